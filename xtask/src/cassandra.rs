@@ -21,6 +21,7 @@ pub(crate) const OLDER_VERSIONS: [&str; 2] = ["4.1.10", "3.11.19"];
 /// Options of a node's JVM. The last two skip waits that a new cluster on one machine does not need.
 /// Compiler threads never exit, so that their CPU time can be measured; Java 8 does not know that option.
 const JVM_OPTIONS: &str = "-XX:+UseG1GC -XX:MaxGCPauseMillis=300 -XX:+IgnoreUnrecognizedVMOptions \
+    -XX:+UseTransparentHugePages -XX:+PerfDisableSharedMem \
     -XX:-UseDynamicNumberOfCompilerThreads -Djdk.attach.allowAttachSelf=true \
     -Dio.netty.tryReflectionSetAccessible=true -Djava.net.preferIPv4Stack=true -Dcassandra-foreground=yes \
     -Dcassandra.storagedir=. -Dcassandra.triggers_dir=. -Dcassandra.consistent.rangemovement=false \
@@ -155,7 +156,12 @@ impl CassandraCluster {
 
     fn configure(&self, node: usize) -> Result<()> {
         let (dir, ip, seed) = (self.node_dir(node), self.ip(node), self.ip(1));
-        let sync = if self.settings.is_durable { "batch" } else { "periodic\ncommitlog_sync_period: 10s" };
+        // A write keeps its thread while it waits for the sync, so the number of threads limits how many share one.
+        let sync = if self.settings.is_durable {
+            "batch\nconcurrent_writes: 128\nconcurrent_counter_writes: 128"
+        } else {
+            "periodic\ncommitlog_sync_period: 10s"
+        };
         let settings = match self.version {
             VERSION => format!("{}commitlog_sync: {sync}", include_str!("../cassandra/cassandra.yaml")),
             _ => include_str!("../cassandra/cassandra-before-5.yaml").to_owned(),
