@@ -1,7 +1,7 @@
 //! Repeated measurements and Markdown tables.
 
 /// The measurements of one quantity, in the order of the rounds.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 pub struct Measurements(pub Vec<f64>);
 
 impl Measurements {

@@ -40,7 +40,7 @@ impl BenchDatabase {
         }
     }
 
-    pub(super) fn nodes(&self) -> usize {
+    fn nodes(&self) -> usize {
         self.pids().len()
     }
 
@@ -105,12 +105,13 @@ impl BenchDatabase {
         Ok(())
     }
 
-    /// Runs `action`, and returns the share of the nodes' CPU time that went to JIT compilers meanwhile.
-    pub(super) fn compiler_share(&self, action: impl FnOnce() -> Result<()>) -> Result<f64> {
+    /// Runs `action`, and returns its result and the share of the nodes' CPU time that went to JIT compilers meanwhile.
+    pub(super) fn compiler_share<T>(&self, action: impl FnOnce() -> Result<T>) -> Result<(T, f64)> {
         let before = self.compiler_threads()?;
-        let ((), total) = system::cpu_time(&self.pids(), action)?;
+        let (result, total) = system::cpu_time(&self.pids(), action)?;
         let used = |(thread, micros): (PathBuf, f64)| micros - before.get(&thread).unwrap_or(&0.0);
-        Ok(self.compiler_threads()?.into_iter().map(used).fold(0.0, |sum, micros| sum + micros) / total)
+        let compilers = self.compiler_threads()?.into_iter().map(used).fold(0.0, |sum, micros| sum + micros);
+        Ok((result, compilers / total.max(1.0)))
     }
 
     /// Gives JIT compilers the highest priority, since they get little time among hundreds of busy threads.

@@ -1,95 +1,110 @@
 //! Dunlin beside Apache Cassandra. `docs/benchmarks.md` describes the method.
 
 mod database;
+mod figures;
 mod measure;
+mod method;
 mod output;
+mod pages;
+mod results;
+mod summary;
 mod tables;
 mod workloads;
 
-use super::report::replace_report;
-use super::system;
 use crate::build;
-use crate::cassandra::{self, CassandraCluster, CassandraSettings};
-use crate::cluster::BenchCluster;
+use crate::cassandra;
+use crate::load::unix_ms;
 use crate::native_load::NativeLoad;
 use crate::process::{RunCommand, absolute, command, root};
-use anyhow::Result;
-use database::BenchDatabase;
-use measure::BenchMethod;
-use output::ComparisonReport;
-use std::fmt::Write;
+use anyhow::{Result, ensure};
+use figures::StageFigures;
+use method::BenchMethod;
+use results::SavedRun;
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Measure Dunlin beside a warmed-up Cassandra, and update docs/benchmarks.md and its charts
+/// Measure Dunlin beside a warmed-up Cassandra, and update the README, docs/benchmarks.md and their charts
 ///
-/// Each database in turn runs a cluster, and gets the same prepared statements from the same driver. Needs Java 17
-/// and Maven, which downloads Cassandra. The data is in the temporary directory: set TMPDIR to a directory on a disk.
+/// In each stage, each database in turn runs a cluster, and gets the same prepared statements from the same driver.
+/// Every measurement is saved at once, in a new file in the target directory. Needs Java 17 and Maven, which
+/// downloads Cassandra. The data is in the temporary directory: set TMPDIR to a directory on a disk.
 #[derive(clap::Args)]
 pub struct CassandraBench {
-    /// Prefixes of the workloads to run: put, get, single, slice, partition, queue, collection, scan, condition,
-    /// counter, index, ann, cold [default: all]
-    workloads: Vec<String>,
     #[command(flatten)]
     method: BenchMethod,
-    /// Do not measure Cassandra
-    #[arg(long)]
-    dunlin_only: bool,
+    /// Continue the run that is saved in FILE, with the cluster at which it stopped
+    #[arg(long, value_name = "FILE", value_parser = absolute, conflicts_with = "BenchMethod")]
+    resume: Option<PathBuf>,
+    /// Measure nothing, and show the run that is saved in FILE, even if it is incomplete
+    #[arg(long, value_name = "FILE", value_parser = absolute, conflicts_with_all = ["BenchMethod", "resume"])]
+    render: Option<PathBuf>,
     /// Directory with the binaries [default: a release build]
     #[arg(long, value_name = "DIR", value_parser = absolute)]
     bin: Option<PathBuf>,
     /// The commit from which the binaries were built
     #[arg(long, default_value = "HEAD")]
     commit: String,
-    /// Directory with benchmarks.md and pictures/ [default: docs, if all workloads run on both databases]
+    /// Directory whose README.md and docs/ are updated [default: the repository, unless workloads are named or a
+    /// stage or Cassandra is left out]
     #[arg(long, value_name = "DIR", value_parser = absolute)]
-    docs: Option<PathBuf>,
+    pages: Option<PathBuf>,
 }
 
 impl CassandraBench {
     /// Runs the benchmark and writes the documents.
     pub(crate) fn run(&self, work: &Path) -> Result<()> {
-        let method = &self.method;
-        let workloads = &workloads::select(method.rows, &self.workloads)?;
-        let is_complete = self.workloads.is_empty() && !self.dunlin_only;
-        let docs = self.docs.clone().or_else(|| is_complete.then(|| root().join("docs")));
-        // Fail now rather than after the measurements.
-        docs.as_deref().map(|docs| page_with(docs, "")).transpose()?;
-        let commit = command("git", "rev-parse --short").arg(&self.commit).read()?;
-        if !self.dunlin_only {
+        let mut run = match self.resume.as_ref().or(self.render.as_ref()) {
+            Some(file) => SavedRun::load(file)?,
+            None => {
+                fs::create_dir_all(build::target_dir())?;
+                let file =
+                    build::target_dir().join(format!("bench-cassandra-{:.0}.json", unix_ms() / 1000.0));
+                SavedRun::new(file, self.short_commit()?, self.method.clone())
+            }
+        };
+        let directory = self.pages.clone().or_else(|| run.method.covers_readme().then(|| root().to_owned()));
+        let files = |run: &SavedRun| directory.as_ref().map(|path| pages::render(path, run)).transpose();
+        if self.render.is_none() {
+            // Fail now rather than after the measurements.
+            files(&run)?;
+            self.measure(&mut run, work)?;
+        }
+        print!("{}", output::markdown(&run, &StageFigures::of_run(&run)?, "")?);
+        for (path, text) in files(&run)?.unwrap_or_default() {
+            fs::write(path, text)?;
+        }
+        Ok(())
+    }
+
+    fn short_commit(&self) -> Result<String> {
+        command("git", "rev-parse --short").arg(&self.commit).read()
+    }
+
+    /// Takes the measurements that `run` lacks. The failure of a stage does not stop the later ones.
+    fn measure(&self, run: &mut SavedRun, work: &Path) -> Result<()> {
+        let (commit, file) = (&run.commit, run.file.display().to_string());
+        ensure!(
+            self.short_commit()? == *commit,
+            "{file} measures {commit}: pass that build with --bin and --commit"
+        );
+        let stages = run.method.stages()?;
+        if !run.method.dunlin_only {
             cassandra::install()?;
         }
         let bin = self.bin.clone().map_or_else(build::release, Ok)?;
-
-        // Cassandra comes first, so that its long warm-up does not separate the two measurements.
-        let mut report = ComparisonReport { workloads, results: Vec::new() };
-        if !self.dunlin_only {
-            let settings = CassandraSettings { heap_gib: method.heap, is_durable: method.durable };
-            let start = || {
-                CassandraCluster::start_with(work, method.nodes.into(), settings)
-                    .map(BenchDatabase::Cassandra)
-            };
-            report.results.push(method.measure(workloads, start)?);
+        NativeLoad::build()?;
+        eprintln!("saving the results in {file}");
+        let mut is_complete = true;
+        for (stage, workloads) in stages {
+            if let Err(error) = measure::run_stage(run, stage, &workloads, &bin, work) {
+                eprintln!("error: the stage {} failed: {error:#}", stage.label());
+                is_complete = false;
+            }
         }
-        let start = || BenchCluster::start(&bin, work, method.nodes.into()).map(BenchDatabase::Dunlin);
-        report.results.insert(0, method.measure(workloads, start)?);
-        let tables = report.markdown(method)?;
-        print!("{tables}");
-
-        let Some(docs) = docs else { return Ok(()) };
-        let mut text = format!("Machine: {}. Commit: `{commit}`.\n{tables}", system::machine());
-        fs::create_dir_all(docs.join("pictures"))?;
-        for (path, chart) in report.charts() {
-            fs::write(docs.join(&path), chart.to_svg()?)?;
-            writeln!(text, "\n![{}]({path})", chart.title)?;
-        }
-        Ok(fs::write(docs.join("benchmarks.md"), page_with(&docs, &text)?)?)
+        ensure!(is_complete, "a stage failed: continue with --resume {file}, or show the rest with --render");
+        Ok(())
     }
-}
-
-/// Returns `benchmarks.md` with new results.
-fn page_with(docs: &Path, results: &str) -> Result<String> {
-    replace_report(&fs::read_to_string(docs.join("benchmarks.md"))?, "cassandra", results)
 }
 
 /// Runs every workload briefly on small tables, to train a profile-guided build.
@@ -97,7 +112,7 @@ pub(crate) fn train(host: String) -> Result<()> {
     let target = NativeLoad::new(host)?;
     let all = workloads::all(40_000);
     tables::create_keyspace(&target, 3, true)?;
-    tables::create(&target, all.iter().map(|workload| &workload.table))?;
+    tables::create(&target, all.iter().map(|workload| &workload.table), &mut BTreeSet::new())?;
     for workload in &all {
         eprintln!("training: {}", workload.label);
         // Instrumented nodes are slow, so some requests may time out.

@@ -82,8 +82,11 @@ pub(super) fn create_keyspace(target: &NativeLoad, replicas: usize, durable_writ
     target.run("", &statement).map(drop)
 }
 
-/// Creates and fills the tables, each once.
-pub(super) fn create<'a>(target: &NativeLoad, tables: impl Iterator<Item = &'a BenchTable>) -> Result<()> {
-    let mut names = BTreeSet::new();
-    tables.filter(|table| names.insert(&table.name)).try_for_each(|table| table.create(target))
+/// Creates and fills the tables whose names are not in `created`, and adds them there.
+pub(super) fn create<'a>(
+    target: &NativeLoad,
+    tables: impl Iterator<Item = &'a BenchTable>,
+    created: &mut BTreeSet<String>,
+) -> Result<()> {
+    tables.filter(|table| created.insert(table.name.clone())).try_for_each(|table| table.create(target))
 }

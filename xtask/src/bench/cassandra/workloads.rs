@@ -288,7 +288,7 @@ fn vectors(rows: u64) -> Vec<BenchWorkload> {
             true => ("clustered", format!("--clusters {}", count.div_ceil(CLUSTER_VECTORS))),
             false => ("random", String::new()),
         };
-        let label = format!("ANN, {} {kind} vectors", thousands(count as f64));
+        let label = format!("search of {} {kind} vectors", thousands(count as f64));
         // Cassandra does not search at higher consistency levels. No searched vector is in the table.
         let options = format!("--one --first {count} --rows {}", count.min(10));
         let statement = "SELECT k FROM $ ORDER BY e ANN OF ? LIMIT 10";
@@ -298,10 +298,9 @@ fn vectors(rows: u64) -> Vec<BenchWorkload> {
         BenchWorkload { recall: Some(recall), ..workload.with_clients(1) }
     };
     let searches = [
-        ("ann-small", rows / 2000, false),
-        ("ann-medium", rows / 200, false),
+        ("ann-small", rows / 200, false),
         ("ann-large", rows / 20, false),
-        ("ann-clustered", rows / 20, true),
+        ("ann-clustered", rows / 2, true),
     ];
     // The writes have a table of their own, so that the searched ones keep their rows.
     let written = table("ann-put", 0, "--clusters 1000".to_owned());
