@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
-"""Tests the book: its links, its references to code, and its commands. DUNLIN_BIN_DIR names a directory with built binaries.
+"""Tests the book's links and references to code, and the commands in the book and the README.
 
+DUNLIN_BIN_DIR names a directory with built binaries.
 Transcripts marked `<!-- run -->` are run (transcript.py). For all other `dunlin` and `nodetool` commands, such as those
 that need systemd or a second machine, the subcommands and options are looked up in `--help`.
 """
@@ -18,6 +19,7 @@ from cluster import binaries, run
 
 DOCS = ROOT / "docs"
 PAGES = sorted(page for page in DOCS.rglob("*.md") if page.name != "SUMMARY.md")
+PAGES_WITH_COMMANDS = [ROOT / "README.md", *PAGES]
 
 
 def broken_links():
@@ -63,14 +65,14 @@ def is_known(program, *arguments):
 
 def unknown_commands():
     # In formats.md, `dunlin schema 2` and the like are the first lines of files.
-    commands = [(page, command) for page in PAGES if page.name != "formats.md" for command in
+    commands = [(page, command) for page in PAGES_WITH_COMMANDS if page.name != "formats.md" for command in
                 re.findall(r"(?:`|^[$#] | -- |until )((?:dunlin|nodetool) [^`|;&#\n]*)", page.read_text(), re.M)]
     print(f"{len(commands)} commands looked up in --help", flush=True)
     return [f"{page.name}: unknown subcommand or option: {command}" for page, command in commands if not is_known(*command.split())]
 
 
 def failed_transcripts():
-    for page in PAGES:
+    for page in PAGES_WITH_COMMANDS:
         if "\n<!-- run" in page.read_text():
             if subprocess.run([sys.executable, ROOT / "tests/book/transcript.py", page]).returncode:
                 yield f"{page.name}: a transcript fails"
