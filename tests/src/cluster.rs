@@ -26,7 +26,7 @@ pub struct LocalCluster {
     /// Node processes that the test added, or restarted after killing them.
     restarted: Vec<Child>,
     /// Released on drop: all tests run in one process, and there are only 100 blocks.
-    _ports: PortReservation,
+    _ports: Option<PortReservation>,
 }
 
 impl LocalCluster {
@@ -38,8 +38,23 @@ impl LocalCluster {
     /// Like [`LocalCluster::start`], with extra environment variables for the nodes. Restarted nodes do not
     /// get them.
     pub fn start_with(dir: &Path, nodes: u16, environment: &[(&str, &str)]) -> LocalCluster {
-        let ports = reserve_port_block(10 * (nodes + 1));
-        let base_port = ports.first;
+        LocalCluster::start_on(dir, nodes, None, environment)
+    }
+
+    /// Like [`LocalCluster::start_with`], on the ports from `base_port` if it is given. Those are not reserved.
+    pub fn start_on(
+        dir: &Path,
+        nodes: u16,
+        base_port: Option<u16>,
+        environment: &[(&str, &str)],
+    ) -> LocalCluster {
+        let (base_port, ports) = match base_port {
+            Some(port) => (port, None),
+            None => {
+                let ports = reserve_port_block(10 * (nodes + 1));
+                (ports.first, Some(ports))
+            }
+        };
         let mut command = Command::new(&binaries().dunlin);
         command
             .args(["local", "--nodes", &nodes.to_string(), "--base-port", &base_port.to_string(), "--dir"])

@@ -64,6 +64,8 @@ pub struct NodeSnapshot {
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SnapshotMetadata {
+    /// Format of the snapshot's files, as in `node.toml`; `None` if a development build took it.
+    pub format_version: Option<i64>,
     /// The cluster's name.
     pub cluster_name: String,
     /// Cluster id; `None` if the node had not joined a cluster.

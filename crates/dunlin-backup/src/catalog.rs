@@ -7,7 +7,7 @@
 use crate::store::{BACKUPS, BackupStore, COMMITLOG, SSTABLES, new_tag};
 use anyhow::{Context, anyhow, bail, ensure};
 use dunlin_admin::SnapshotMetadata;
-use dunlin_storage::format::FORMAT;
+use dunlin_storage::format;
 use dunlin_storage::snapshot::{self, EngineSnapshot, SstFile};
 use dunlin_types::{TableId, TokenRange};
 use serde::{Deserialize, Serialize};
@@ -62,7 +62,16 @@ pub struct StoredSstable {
 
 impl BackupPart {
     /// Builds a backup part from the snapshot in `dir`; its file paths point into that directory.
-    pub fn from_snapshot(snapshot: &EngineSnapshot, dir: &str, of: SnapshotMetadata) -> BackupPart {
+    ///
+    /// # Errors
+    ///
+    /// Fails if the snapshot has another format.
+    pub fn from_snapshot(
+        snapshot: &EngineSnapshot,
+        dir: &str,
+        of: SnapshotMetadata,
+    ) -> anyhow::Result<BackupPart> {
+        format::check(dir, of.format_version, None)?;
         let stored = |(SstFile { path, table, sequence, .. }, bytes)| StoredSstable {
             path,
             table: table.to_string(),
@@ -74,7 +83,7 @@ impl BackupPart {
         let present: Vec<String> = snapshot.tables.iter().map(|table| table.table.to_string()).collect();
         let defined = of.tables.values().map(|table| table.id.clone());
         let absent_tables = defined.filter(|id| !present.contains(id)).collect();
-        BackupPart { created_us: snapshot.created.0, of, absent_tables, files, ..BackupPart::default() }
+        Ok(BackupPart { created_us: snapshot.created.0, of, absent_tables, files, ..BackupPart::default() })
     }
 
     /// Returns an upper bound on the time of any write in the snapshot, in microseconds since the Unix epoch.
@@ -172,7 +181,6 @@ fn checksum(record: &Value) -> Value {
 
 fn write(store: &BackupStore, path: &str, part: &BackupPart) -> anyhow::Result<()> {
     let mut record = serde_json::to_value(part)?;
-    record["format"] = FORMAT.into();
     // Sort the keys so that the checksum does not depend on field order.
     record.sort_all_objects();
     record[CHECKSUM] = checksum(&record);
@@ -184,10 +192,7 @@ fn decode(bytes: &[u8]) -> anyhow::Result<BackupPart> {
     let expected = record.as_object_mut().and_then(|fields| fields.remove(CHECKSUM));
     record.sort_all_objects();
     ensure!(expected == Some(checksum(&record)), "checksum mismatch");
-    ensure!(
-        record["format"] == FORMAT,
-        "it is not in format {FORMAT}: use the build of dunlin that wrote it"
-    );
+    format::check("the backup", record["of"]["format_version"].as_i64(), None)?;
     Ok(serde_json::from_value(record)?)
 }
 
@@ -273,11 +278,8 @@ fn add_snapshots(store: &BackupStore, dir: &str, depth: usize, found: &mut Backu
             Some(_) if entry.name.starts_with(snapshot::AUTO_SNAPSHOT_PREFIX) => {}
             Some(snapshot) => {
                 if let Some(of) = store.read(&format!("{path}/{}", snapshot::METADATA))? {
-                    found
-                        .entry(entry.name)
-                        .or_default()
-                        .parts
-                        .push(BackupPart::from_snapshot(&snapshot, &path, of));
+                    let part = BackupPart::from_snapshot(&snapshot, &path, of)?;
+                    found.entry(entry.name).or_default().parts.push(part);
                 }
             }
             None if depth > 0 => add_snapshots(store, &path, depth - 1, found)?,
@@ -305,6 +307,7 @@ pub fn remove(store: &BackupStore, name: &str, backup: &Backup) -> anyhow::Resul
 
 #[cfg(test)]
 mod tests {
+    use super::*;
     use crate::testkit::store_on;
     use dunlin_testkit::fs::MemFs;
 
@@ -312,6 +315,19 @@ mod tests {
     fn lost_and_found_is_not_searched_for_snapshots() {
         let store = store_on(MemFs::new());
         store.put("lost+found/index", b"not a snapshot index").unwrap();
-        assert!(super::all(&store).unwrap().is_empty());
+        assert!(all(&store).unwrap().is_empty());
+    }
+
+    #[test]
+    fn snapshot_of_another_format_is_rejected() {
+        let snapshot =
+            EngineSnapshot { name: "s".to_owned(), created: dunlin_types::Micros(1), tables: Vec::new() };
+        for (format_version, expected) in
+            [(None, "n1/s is from a development build"), (Some(999), "n1/s has format 999")]
+        {
+            let of = SnapshotMetadata { format_version, ..SnapshotMetadata::default() };
+            let error = BackupPart::from_snapshot(&snapshot, "n1/s", of).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
     }
 }

@@ -72,7 +72,9 @@ impl BackupProblemKind {
             BackupProblemKind::MissingFile => {
                 "the next `dunlin backup create` uploads it again if the node still has it"
             }
-            BackupProblemKind::CorruptRecord => "repair or remove that file",
+            BackupProblemKind::CorruptRecord => {
+                "repair or remove that file, unless it only has another format"
+            }
         }
     }
 }
@@ -125,7 +127,8 @@ pub fn check(backup: &Backup, inventory: &mut Inventory<'_>) -> anyhow::Result<A
     let mut assessment = Assessment::from_parts(parts);
     // A corrupt record is irrelevant if the readable parts already form a complete backup.
     if !assessment.is_complete() {
-        let problem = |record| Problem::new(BackupProblemKind::CorruptRecord, format!("{record} is corrupt"));
+        let problem =
+            |record| Problem::new(BackupProblemKind::CorruptRecord, format!("cannot read {record}"));
         assessment.problems.extend(backup.corrupt.iter().map(problem));
     }
     Ok(assessment)

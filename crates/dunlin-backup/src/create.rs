@@ -166,7 +166,7 @@ fn open_snapshot(
             info.name
         );
     }
-    Ok((fs, BackupPart::from_snapshot(&taken, &directory, of)))
+    Ok((fs, BackupPart::from_snapshot(&taken, &directory, of)?))
 }
 
 /// Checks that a node's snapshot (`part`) may be added to a backup. It must not change a complete backup,

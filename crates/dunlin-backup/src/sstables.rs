@@ -184,7 +184,7 @@ fn retain_unneeded(store: &BackupStore, files: &mut BTreeMap<String, u64>) -> an
     let backups = catalog::created(store)?;
     if let Some(corrupt) = backups.values().flat_map(|backup| &backup.corrupt).next() {
         bail!(
-            "no SSTable was deleted, because catalog record {corrupt} is corrupt and could reference any of \
+            "no SSTable was deleted, because catalog record {corrupt} is unreadable and could reference any of \
              them: repair or remove that file"
         );
     }

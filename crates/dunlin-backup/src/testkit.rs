@@ -5,6 +5,7 @@ use crate::completeness::{self, Assessment};
 use crate::sstables::{self, Inventory};
 use crate::store::BackupStore;
 use dunlin_admin::{SnapshotMember, SnapshotMetadata, SnapshotTableDef};
+use dunlin_storage::format::FORMAT;
 use dunlin_storage::fs::{Fs, replace_file};
 use dunlin_testkit::fs::MemFs;
 use std::sync::Arc;
@@ -34,6 +35,7 @@ pub fn part(node: &str, members: &[&str], second: u64, sequences: &[u64]) -> Bac
         ..SnapshotTableDef::default()
     };
     let of = SnapshotMetadata {
+        format_version: Some(FORMAT.into()),
         node: node.to_owned(),
         host_id: node.to_owned(),
         cluster_id: Some("c".to_owned()),

@@ -83,7 +83,7 @@ pub enum IdentityError {
 /// Contents of `node.toml`, the node's identity file in the data directory.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 struct NodeFile {
-    data_format: u32,
+    format_version: u32,
     /// Version of the software that last used the directory.
     written_by: String,
     host_id: String,
@@ -144,7 +144,7 @@ impl Identity {
             ..NodeFile::default()
         });
         // The format number must be durable before any other file is written in this build's formats.
-        file.data_format = FORMAT;
+        file.format_version = FORMAT;
         file.written_by = env!("CARGO_PKG_VERSION").to_owned();
         file.generation = generation;
         let host = parse(dir, &file.host_id)?;
@@ -271,11 +271,11 @@ fn read(fs: &dyn Fs, dir: &Path, cluster_name: &str) -> Result<Option<NodeFile>,
     let text = String::from_utf8(bytes).map_err(|_| corrupt("not UTF-8".into()))?;
     let table: toml::Table = text.parse().map_err(|e: toml::de::Error| corrupt(e.message().to_owned()))?;
     // Check the format before decoding the fields, so that another build's file is not reported as corrupt.
-    if !table.contains_key("data_format") && !table.contains_key("format") {
+    if !table.keys().any(|key| key.contains("format")) {
         return Err(corrupt("no format".into()));
     }
-    let found = table.get("data_format").and_then(toml::Value::as_integer);
-    format::check(&path, found, table.get("written_by").and_then(toml::Value::as_str))?;
+    let found = table.get("format_version").and_then(toml::Value::as_integer);
+    format::check(path.display(), found, table.get("written_by").and_then(toml::Value::as_str))?;
     let file: NodeFile = table.try_into().map_err(|e: toml::de::Error| corrupt(e.message().to_owned()))?;
     // A node that has not joined a cluster yet may still change its cluster name.
     if file.cluster_id.is_none() {

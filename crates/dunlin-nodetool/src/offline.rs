@@ -190,8 +190,8 @@ fn open(dir: &Path) -> anyhow::Result<(OsFs, Box<dyn LockGuard>)> {
         _ => anyhow::Error::new(error).context(format!("cannot lock {}", dir.join(LOCK).display())),
     })?;
     let node = node_file(&fs)?;
-    let found = node.get("data_format").and_then(toml::Value::as_integer);
-    format::check(&dir.join(NODE), found, node.get("written_by").and_then(toml::Value::as_str))?;
+    let found = node.get("format_version").and_then(toml::Value::as_integer);
+    format::check(dir.join(NODE).display(), found, node.get("written_by").and_then(toml::Value::as_str))?;
     Ok((fs, lock))
 }
 
@@ -219,7 +219,7 @@ mod tests {
             || format!("{:#} {:#}", restore(dir.path(), "s").unwrap_err(), scrub(dir.path()).unwrap_err());
         assert_eq!(error().matches("contains no node.toml").count(), 2, "{}", error());
         let fs = OsFs::new(dir.path()).unwrap();
-        replace_file(&fs, NODE, format!("data_format = {FORMAT}\n").as_bytes()).unwrap();
+        replace_file(&fs, NODE, format!("format_version = {FORMAT}\n").as_bytes()).unwrap();
         let _lock = fs.lock(LOCK).unwrap();
         assert_eq!(error().matches("a node is running on").count(), 2, "{}", error());
     }
@@ -228,7 +228,7 @@ mod tests {
     fn restore_sets_the_restored_marker_and_a_clean_scrub_does_not() {
         let dir = tempfile::tempdir().unwrap();
         let fs = OsFs::new(dir.path()).unwrap();
-        replace_file(&fs, NODE, format!("data_format = {FORMAT}\n").as_bytes()).unwrap();
+        replace_file(&fs, NODE, format!("format_version = {FORMAT}\n").as_bytes()).unwrap();
         let open = || Engine::open(Arc::new(OsFs::new(dir.path()).unwrap()), EngineOptions::default());
         open().unwrap().snapshot("s", Micros(1), None, &Vec::new).unwrap();
         let found = scrub(dir.path()).unwrap();
@@ -268,7 +268,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let fs = OsFs::new(dir.path()).unwrap();
         let host_id = HostId([1; 16]).to_string();
-        replace_file(&fs, NODE, format!("data_format = {FORMAT}\nhost_id = '{host_id}'\n").as_bytes())
+        replace_file(&fs, NODE, format!("format_version = {FORMAT}\nhost_id = '{host_id}'\n").as_bytes())
             .unwrap();
         let of = SnapshotMetadata {
             host_id,
@@ -298,7 +298,7 @@ mod tests {
         replace_file(
             &fs,
             NODE,
-            format!("data_format = {FORMAT}\nhost_id = 'h1'\ncluster_id = 'c1'\n").as_bytes(),
+            format!("format_version = {FORMAT}\nhost_id = 'h1'\ncluster_id = 'c1'\n").as_bytes(),
         )
         .unwrap();
         let engine =

@@ -100,6 +100,17 @@ mod tests {
         Key::new(name.to_owned()).unwrap()
     }
 
+    #[test]
+    fn token_equals_the_golden_file() {
+        let actor = Actor { host: HostId([1; 16]), generation: Generation(2) };
+        let mut context = Context::new();
+        context.advance(actor, 3);
+        context.add_dot(Dot { actor, counter: 300 });
+        let path = format!("{}/tests/golden/context-token-{VERSION}", env!("CARGO_MANIFEST_DIR"));
+        let token = ContextTokens::new(b"cluster").seal(TableId(1), &key("a"), &context);
+        dunlin_testkit::golden::assert_equal(path, token);
+    }
+
     prop_compose! {
         fn contexts()(entries in prop::collection::vec((0..4u8, 1..9u64, 0..100u64, any::<bool>()), 0..8)) -> Context {
             let mut context = Context::new();

@@ -13,6 +13,7 @@ pub mod engine;
 pub mod engine_fuzzing;
 pub mod executor;
 pub mod fs;
+pub mod golden;
 mod instant_runtime;
 #[cfg(feature = "loom")]
 pub mod loom_sync;

@@ -25,8 +25,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use verifier::{NodeTrustStore, provider};
 
-/// ALPN protocol name. Its number changes whenever the framing does.
-const ALPN: &[u8] = b"dunlin-internode/2";
+/// ALPN protocol name. Its number is the protocol version; development builds used other names.
+const ALPN: &[u8] = b"dunlin-cluster/1";
 /// Server name sent in the handshake; it is never verified.
 pub(crate) const SERVER_NAME: &str = "dunlin";
 
@@ -171,6 +171,14 @@ impl TlsIdentity {
 mod tests {
     use super::*;
     use crate::certs;
+
+    #[test]
+    fn protocol_name_is_that_of_the_first_release() {
+        assert_eq!(
+            ALPN, b"dunlin-cluster/1",
+            "nodes of earlier releases could not connect: see docs/upgrade.md"
+        );
+    }
 
     #[test]
     fn client_certificate_names_a_role_and_is_not_accepted_as_a_node() {

@@ -11,7 +11,7 @@ use dunlin_types::watch::WatchScope;
 use dunlin_types::{ClusterError, ErrorCode, TableDef};
 
 /// Format of the contents, stored in the first byte. An authentic token of another format leads to a reset.
-const VERSION: u8 = 2;
+const VERSION: u8 = 1;
 
 /// Encodes and verifies the tokens of one scope.
 pub(crate) struct WatchTokens {
@@ -85,6 +85,13 @@ fn sample_progress() -> WatchProgress {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn token_equals_the_golden_file() {
+        let path = format!("{}/tests/golden/resume-token-{VERSION}", env!("CARGO_MANIFEST_DIR"));
+        let token = WatchTokens { secret: [1; 32] }.seal(Some(&sample_progress()));
+        dunlin_testkit::golden::assert_equal(path, token);
+    }
 
     #[test]
     fn only_the_unchanged_token_opens_and_only_with_its_secret() {

@@ -142,13 +142,15 @@ fn corrupt_record_is_reported_and_blocks_sweep() {
 }
 
 #[test]
-fn backup_of_an_earlier_build_is_rejected() {
+fn backup_of_a_development_build_is_rejected() {
     let store = store_on(MemFs::new());
     let mut record = serde_json::to_value(part("n1", &["n1"], 2, &[1])).unwrap();
+    record["of"].as_object_mut().unwrap().remove("format_version");
+    record["format"] = 1.into();
     record.sort_all_objects();
     record["checksum"] = blake3::hash(record.to_string().as_bytes()).to_hex().as_str().into();
     store.write("backups/old/n1.0123456789.end.json", &record).unwrap();
     let backup = crate::catalog::read(&store, "old").unwrap();
     assert!(backup.parts.is_empty());
-    assert!(backup.corrupt[0].contains("use the build of dunlin that wrote it"), "{:?}", backup.corrupt);
+    assert!(backup.corrupt[0].contains("is from a development build"), "{:?}", backup.corrupt);
 }

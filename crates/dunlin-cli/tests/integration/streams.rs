@@ -79,7 +79,7 @@ fn every_subcommand_handles_unwritable_output() {
     let engine = Engine::open(Arc::new(OsFs::new(&data).unwrap()), EngineOptions::default()).unwrap();
     engine
         .snapshot("s", Micros(1), None, &|| {
-            br#"{"cluster_id": "c1", "node": "n1", "host_id": "h1"}"#.to_vec()
+            br#"{"format_version": 1, "cluster_id": "c1", "node": "n1", "host_id": "h1"}"#.to_vec()
         })
         .unwrap();
     drop(engine);

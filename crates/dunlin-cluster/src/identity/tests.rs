@@ -109,24 +109,23 @@ fn check_rejected(content: &str, expected: &str) {
 
 #[test]
 fn foreign_and_corrupt_directories_are_rejected_with_the_path() {
-    check_rejected("data_format = 999\n", "/data/node.toml has format 999");
-    check_rejected("data_format = 1\n", "/data/node.toml has format 1");
+    check_rejected("format_version = 999\n", "/data/node.toml has format 999");
     check_rejected("", "/data/node.toml is corrupt (no format)");
-    check_rejected("data_format = [", "is corrupt");
-    check_rejected(&format!("data_format = {FORMAT}\nhost_id = 'x'\n"), "is corrupt");
+    check_rejected("format_version = [", "is corrupt");
+    check_rejected(&format!("format_version = {FORMAT}\nhost_id = 'x'\n"), "is corrupt");
     let other = "host_id = '00000000-0000-0000-0000-000000000001'\ncluster_name = 'other'\n\
                  cluster_id = '00000000-0000-0000-0000-000000000001'\ngeneration = 1\nwritten_by = ''\nclean = true\n";
     check_rejected(
-        &format!("data_format = {FORMAT}\n{other}"),
+        &format!("format_version = {FORMAT}\n{other}"),
         "belongs to cluster \"other\", this node is configured for \"c\"",
     );
 }
 
 #[test]
-fn directories_of_earlier_builds_are_rejected_whatever_their_number() {
-    for number in 1..=6 {
-        let content = format!("format = {number}\nhost_id = '00000000-0000-0000-0000-000000000001'\n");
-        check_rejected(&content, "/data/node.toml is from an earlier development build");
+fn directories_of_development_builds_are_rejected_whatever_their_number() {
+    for (key, number) in [("format", 1), ("format", 6), ("data_format", 1), ("data_format", 5)] {
+        let content = format!("{key} = {number}\nhost_id = '00000000-0000-0000-0000-000000000001'\n");
+        check_rejected(&content, "/data/node.toml is from a development build");
         check_rejected(&content, "start a new cluster on empty directories");
     }
 }

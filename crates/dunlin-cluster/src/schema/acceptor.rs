@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 /// Path of the file.
 pub(crate) const FILE: &str = "system/schema";
-const HEAD: &str = "dunlin schema 2\n";
+const HEAD: &str = "dunlin schema 1\n";
 /// Rewrite threshold: the file is rewritten once the appended entries exceed both this size and the size of
 /// its initial schema.
 const REWRITE_THRESHOLD_BYTES: u64 = 256 << 10;

@@ -8,6 +8,7 @@ use dunlin_cql::schema::describe;
 use dunlin_replication::view::View;
 use dunlin_ring::Member;
 use dunlin_storage::Engine;
+use dunlin_storage::format::FORMAT;
 use dunlin_types::schema::Replication;
 use dunlin_types::schema::role::{Permission, Resource, RoleDef, RoleLimits, SUPERUSER, Secret};
 use dunlin_types::{HostId, Micros, TableDef, TableId};
@@ -32,6 +33,7 @@ pub fn metadata_by_member(view: &View, config: &Config) -> Vec<(HostId, Snapshot
     let (changed_at, changed_by) = view.schema.version();
     let types = view.schema.keyspaces().flat_map(|def| describe::types_of_keyspace(&view.schema, &def.name));
     let mut metadata = SnapshotMetadata {
+        format_version: Some(FORMAT.into()),
         schema_version: Some(format!("{:020}-{changed_by}", changed_at.0)),
         roles: view.schema.roles().map(export_role).collect(),
         requires_logins: view.schema.requires_logins(),
@@ -74,6 +76,7 @@ pub(crate) fn of_table(view: &View, config: &Config, table: TableId) -> Bytes {
 /// that hold part of the table.
 pub fn members_only(view: &View) -> SnapshotMetadata {
     SnapshotMetadata {
+        format_version: Some(FORMAT.into()),
         cluster_id: view.newest_layout().map(|layout| layout.cluster.to_string()),
         host_id: view.me.to_string(),
         in_transition: view.layouts.len() > 1,

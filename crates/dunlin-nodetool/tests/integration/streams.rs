@@ -49,7 +49,7 @@ fn arguments_for(subcommand: &str) -> Option<&'static [&'static str]> {
 fn every_subcommand_exits_correctly_with_broken_output_streams() {
     let port = admin(|endpoint| sample_response(endpoint, "n1"));
     let dir = tempfile::tempdir().unwrap();
-    std::fs::write(dir.path().join("node.toml"), format!("data_format = {FORMAT}\n")).unwrap();
+    std::fs::write(dir.path().join("node.toml"), format!("format_version = {FORMAT}\n")).unwrap();
     let engine = Engine::open(Arc::new(OsFs::new(dir.path()).unwrap()), EngineOptions::default()).unwrap();
     engine.snapshot("s", Micros(1), None, &Vec::new).unwrap();
     drop(engine);

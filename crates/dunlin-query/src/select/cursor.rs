@@ -81,6 +81,14 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
+    #[test]
+    fn token_equals_the_golden_file() {
+        let within = Some((Bytes::from_static(b"cut"), 300));
+        let position = ReadPosition { token: Token(9), key: Key::new("key").unwrap(), within };
+        let path = format!("{}/tests/golden/page-token-{VERSION}", env!("CARGO_MANIFEST_DIR"));
+        dunlin_testkit::golden::assert_equal(path, PageCursor { position, left: Some(5) }.seal(TableId(7)));
+    }
+
     proptest! {
         #[test]
         fn token_is_valid_only_for_its_table(

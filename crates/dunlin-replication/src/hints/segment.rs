@@ -63,7 +63,7 @@ mod tests {
         let mut bytes = header(HostId([1; 16])).to_vec();
         put_frame(&mut bytes, &hint(300, b"v".to_vec()));
         let hex: String = bytes.iter().map(|b| format!("{b:02x}")).collect();
-        assert_eq!(hex, GOLDEN);
+        assert_eq!(hex, GOLDEN, "{}", dunlin_testkit::golden::FROZEN);
     }
 
     const GOLDEN: &str = concat!(

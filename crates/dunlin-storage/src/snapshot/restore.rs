@@ -255,3 +255,20 @@ fn install(fs: &dyn Fs, snapshot: &EngineSnapshot) -> Result<(), EngineError> {
     manifest::write_live_catalog(fs, &catalog)?;
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::FORMAT;
+    use crate::fs::MemFs;
+
+    #[test]
+    fn plan_equals_the_golden_file() {
+        let fs = MemFs::new();
+        let plan = SnapshotRestorePlan { phase: SnapshotRestorePhase::Install, name: "saved".to_owned() };
+        plan.write(&fs).unwrap();
+        let path = format!("{}/tests/golden/{FORMAT}/restoring", env!("CARGO_MANIFEST_DIR"));
+        dunlin_testkit::golden::assert_equal(path, read_file(&fs, PLAN).unwrap());
+        assert_eq!(SnapshotRestorePlan::read(&fs).unwrap(), Some(plan));
+    }
+}

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 /// Length of the footer, always the last bytes of the file. It suffices if every number has its longest encoding.
 pub(crate) const FOOTER_BYTES: usize = 336;
-const FORMAT: DocumentFormat = DocumentFormat { magic: *b"DSST", version: 3 };
+const FORMAT: DocumentFormat = DocumentFormat { magic: *b"DSST", version: 1 };
 
 /// Offset and stored length of a part of an SSTable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

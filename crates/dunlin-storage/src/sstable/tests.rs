@@ -8,10 +8,12 @@ use super::{
 use crate::LogPosition;
 use crate::cursor::{Cursor, SeekPosition};
 use crate::error::EngineError;
+use crate::format::FORMAT;
 use crate::fs::memory::FsOperationKind;
 use crate::fs::{Fs, MemFs, OpenMode, read_file};
 use crate::options::ReadMode;
 use bytes::Bytes;
+use dunlin_testkit::golden;
 use dunlin_types::partition::{KeyRange, key};
 use dunlin_types::record::{LwwRecord, RangeTombstones};
 use dunlin_types::schema::Compression;
@@ -320,19 +322,21 @@ fn golden_sstables() {
     }
     for (compression, name) in CODECS.into_iter().zip(["none", "lz4", "zstd"]) {
         let written = read_file(&write(&rows, compression, 300), PATH).unwrap();
-        let path = format!("{name}.sst");
-        let expected = golden(&path, &written);
-        assert!(
-            compression != Compression::None || written == expected,
-            "{path} differs from the golden file"
-        );
-        assert!(compression == Compression::None || expected.len() < written.len() + 300);
-        let fs = MemFs::new();
-        fs.open(PATH, OpenMode::CreateNew).unwrap().write_at(0, &expected).unwrap();
-        let table = open(&fs);
-        assert_eq!(verified(&table), []);
-        let start = SeekPosition::start_of(Token(0));
-        assert!(scan(&table, start, Token(u64::MAX), true).unwrap().into_iter().eq(rows.clone()));
+        let path = |format| golden_path(format, &format!("{name}.sst"));
+        if compression == Compression::None {
+            golden::assert_equal(path(FORMAT), &written);
+        }
+        golden::read_or_create(path(FORMAT), || written);
+        for format in 1..=FORMAT {
+            let stored =
+                golden::read_or_create(path(format), || panic!("format {format} has no golden file"));
+            let fs = MemFs::new();
+            fs.open(PATH, OpenMode::CreateNew).unwrap().write_at(0, &stored).unwrap();
+            let table = open(&fs);
+            assert_eq!(verified(&table), []);
+            let start = SeekPosition::start_of(Token(0));
+            assert!(scan(&table, start, Token(u64::MAX), true).unwrap().into_iter().eq(rows.clone()));
+        }
     }
 }
 
@@ -347,8 +351,7 @@ fn golden_sstable_of_a_partition() {
     ]);
     rows.extend((5..25).map(|n| (at(&[key::ROW, n, n]), record(n.into(), None, Some(b"v")))));
     let fs = write(&rows, Compression::None, 200);
-    let written = read_file(&fs, PATH).unwrap();
-    assert!(written == golden("partition.sst", &written), "differs from the golden file");
+    golden::assert_equal(golden_path(FORMAT, "partition.sst"), read_file(&fs, PATH).unwrap());
     let table = open(&fs);
     assert_eq!(verified(&table), []);
     assert_eq!((table.statistics.range_tombstones, table.statistics.static_rows), (1, 1));
@@ -356,14 +359,8 @@ fn golden_sstable_of_a_partition() {
     assert_eq!(table.index(ReadMode::Blocking).unwrap().separator(1).len(), 5);
 }
 
-/// Returns a golden file, after replacing it with `written` if regeneration was requested.
-fn golden(path: &str, written: &[u8]) -> Vec<u8> {
-    let fs = crate::fs::OsFs::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/integration/golden/sstable"))
-        .unwrap();
-    if std::env::var_os("DUNLIN_WRITE_GOLDEN").is_some() {
-        fs.open(path, OpenMode::Truncate).unwrap().write_at(0, written).unwrap();
-    }
-    read_file(&fs, path).unwrap()
+fn golden_path(format: u32, name: &str) -> String {
+    format!("{}/tests/golden/{format}/sstable/{name}", env!("CARGO_MANIFEST_DIR"))
 }
 
 fn blocks(use_cache: bool) -> BlockReadMode {

@@ -1,13 +1,14 @@
-//! Golden file tests: this version writes exactly these bytes and can read them.
+//! Golden file tests: this build writes exactly the files of its format, and reads those of every format.
 //!
-//! Any difference is a format change and requires a new version number. `docs/upgrade.md` says how to
-//! regenerate the files.
+//! Any difference is a format change and requires a new version number (`docs/upgrade.md`).
 
 use crate::support::{key, latest};
-use dunlin_storage::fs::{Fs, OpenMode, OsFs, create_dirs, parent, read_file};
+use dunlin_storage::format::FORMAT;
+use dunlin_storage::fs::{Fs, OpenMode, OsFs, create_dirs, read_file};
 use dunlin_storage::{Engine, EngineOptions, ReadMode, TableOptions};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
+use dunlin_testkit::golden;
 use dunlin_types::record::SiblingSet;
 use dunlin_types::schema::{Compaction, Compression};
 use dunlin_types::{
@@ -79,37 +80,47 @@ fn check(engine: &Engine) {
     }
 }
 
+/// Returns the path of a golden file of a format.
+pub fn golden_path(format: u32, name: &str) -> String {
+    format!("{}/tests/golden/{format}/{name}", env!("CARGO_MANIFEST_DIR"))
+}
+
 #[test]
 fn golden_files_are_written_and_read() {
-    let golden = OsFs::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/integration/golden"))
-        .expect("golden file directory");
     let written = write();
     let files: Vec<String> =
         written.files().into_iter().map(|(path, _)| path).filter(|path| !path.ends_with(".lock")).collect();
-    if std::env::var_os("DUNLIN_WRITE_GOLDEN").is_some() {
-        for path in &files {
-            create_dirs(&golden, parent(path)).expect("create");
-            let file = golden.open(path, OpenMode::Truncate).expect("create");
-            file.write_at(0, &read_file(&written, path).expect("read")).expect("write");
-        }
-    }
     assert_eq!(files.len(), 6, "catalog, log, manifest, SSTable, two digests: {files:?}");
     for path in &files {
-        let expected = read_file(&golden, path).unwrap_or_else(|e| panic!("{path}: {e}"));
-        let found = read_file(&written, path).expect("read");
-        assert!(found == expected, "{path} differs from the golden file");
+        let bytes = read_file(&written, path).expect("read");
+        golden::assert_equal(golden_path(FORMAT, &format!("engine/{path}")), bytes);
     }
-    check(&Engine::open(Arc::new(copy(&golden, &files)), options()).expect("open the golden files"));
+    for format in 1..=FORMAT {
+        let fs = MemFs::new();
+        copy(&OsFs::new(golden_path(format, "engine")).expect("golden file directory"), &fs, "");
+        check(&Engine::open(Arc::new(fs), options()).expect("open the golden files"));
+    }
 }
 
-/// Returns a disk with the golden files.
-fn copy(golden: &OsFs, files: &[String]) -> MemFs {
-    let fs = MemFs::new();
-    for path in files {
-        let bytes = read_file(golden, path);
-        create_dirs(&fs, parent(path)).expect("create");
-        let file = fs.open(path, OpenMode::CreateNew).expect("create");
-        file.write_at(0, &bytes.expect("read")).expect("write");
+/// Nodes of different releases stream these pages to each other, so they have no format of their own.
+#[test]
+fn golden_page_of_blocks_is_exported() {
+    let engine = Engine::open(Arc::new(write()), options()).expect("open");
+    let (page, _) = engine.export(TABLE, TokenRange::ALL, None, 1 << 20, &mut drop).expect("export");
+    assert!(page.resume.is_none() && !page.blocks.is_empty());
+    golden::assert_equal(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/page-of-blocks"), page.blocks);
+}
+
+/// Copies a directory, whose path is empty or ends in a slash.
+fn copy(from: &OsFs, to: &MemFs, directory: &str) {
+    for entry in from.list(directory.trim_end_matches('/')).expect("list") {
+        let path = format!("{directory}{}", entry.name);
+        if entry.is_dir {
+            create_dirs(to, &path).expect("create");
+            copy(from, to, &format!("{path}/"));
+        } else {
+            let file = to.open(&path, OpenMode::CreateNew).expect("create");
+            file.write_at(0, &read_file(from, &path).expect("read")).expect("write");
+        }
     }
-    fs
 }

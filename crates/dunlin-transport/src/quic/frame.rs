@@ -227,6 +227,7 @@ pub(super) fn parse_response(mut frame: Bytes) -> Result<ResponseFrame, Malforme
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dunlin_testkit::golden;
 
     #[test]
     fn frames_split_at_any_byte() {
@@ -252,6 +253,27 @@ mod tests {
             let expected = [(1, "one"), (2, ""), (u64::MAX, "three")].repeat(3).into_iter();
             assert_eq!(seen, expected.map(|(id, body)| (id, Bytes::from(body))).collect::<Vec<_>>());
         }
+    }
+
+    #[test]
+    fn frames_equal_the_golden_file() {
+        let mut bytes: Vec<u8> =
+            LANES.into_iter().flat_map(|lane| [false, true].map(|own| stream_kind(lane, own))).collect();
+        bytes.extend(request_head(7, Duration::from_millis(250), 3));
+        bytes.extend(response_head(7, ResponseStatus::Handled, 3));
+        bytes.extend(response_head(8, ResponseStatus::Rejected, 0));
+        golden::assert_equal(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/frames"), bytes);
+    }
+
+    /// The piece is only read, because another version of Zstandard may compress differently.
+    #[test]
+    fn golden_piece_is_read() {
+        let plain = [&request_head(7, Duration::from_millis(250), 100)[..], &[b'x'; 100][..]].concat();
+        let stored =
+            golden::read_or_create(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/piece"), || {
+                piece(&plain)
+            });
+        assert_eq!(only_frame(stored).unwrap(), plain[4..]);
     }
 
     #[test]

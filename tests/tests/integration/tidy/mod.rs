@@ -298,6 +298,7 @@ fn files_are_accessed_only_through_the_fs_trait() {
         "crates/dunlin-admin/src/client/",
         "crates/dunlin-sim/src/cli/",
         "crates/dunlin-terminal/",
+        "crates/dunlin-testkit/src/golden.rs",
         "tests/",
         "xtask/",
     ];

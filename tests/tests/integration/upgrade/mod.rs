@@ -1,8 +1,10 @@
-//! Versions of messages and files: they are what the golden files say, and those of other builds are rejected
-//! (docs/upgrade.md).
+//! Compatibility with the releases (docs/upgrade.md): messages and files are what the golden files say, and those of
+//! unknown formats are rejected.
 
 mod disk;
+mod sample;
 mod specimen;
+mod values;
 mod wire;
 
 use std::path::{Path, PathBuf};

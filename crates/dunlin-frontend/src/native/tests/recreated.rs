@@ -20,6 +20,20 @@ async fn recreate(client: &mut NativeTestClient, value_type: &str) {
     ));
 }
 
+/// Most drivers fail if an upgraded node gives a statement another id.
+#[test]
+fn statement_id_equals_the_golden_file() {
+    run(async {
+        let node = TestNode::start().await;
+        let mut client = NativeTestClient::new(&node, &Arc::default()).await;
+        client.query("CREATE TYPE item (a int, b text)", TestParameters::default()).await;
+        recreate(&mut client, "map<text, frozen<item>>").await;
+        let ids = [client.prepare(INSERT).await.id, client.prepare("SELECT * FROM t WHERE k = ?").await.id];
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/statement-ids");
+        dunlin_testkit::golden::assert_equal(path, ids.concat());
+    });
+}
+
 #[test]
 fn values_are_never_bound_to_changed_types() {
     run(async {

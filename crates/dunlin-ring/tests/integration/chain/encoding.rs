@@ -1,8 +1,8 @@
 //! Encoding of large chains, and the golden file.
 
 use crate::ring::{bootstrap_with, member};
-use bytes::Bytes;
 use dunlin_ring::{ChangeSubject, LayoutChain, StagedChange};
+use dunlin_testkit::golden;
 use dunlin_types::schema::{KeyspaceDef, Replication};
 use std::collections::BTreeSet;
 
@@ -25,7 +25,6 @@ fn merged_chain_with_many_candidates_round_trips() {
 
 /// The chain has a candidate, a staged join, and a staged removal with an accepted loss.
 #[test]
-#[allow(clippy::disallowed_methods, reason = "the golden file is a real file")]
 fn chain_equals_the_golden_file() {
     let [me, dead, newcomer] = [1, 2, 3].map(|number| member(number).host);
     let mut chain = LayoutChain::bootstrap(bootstrap_with(8, member(1)));
@@ -47,11 +46,6 @@ fn chain_equals_the_golden_file() {
     chain.stage(newcomer, newcomer, StagedChange::Join(member(3))).unwrap();
     assert!(chain.propose(me, &BTreeSet::from([me]), &keyspaces));
 
-    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/chain");
-    if std::env::var_os("DUNLIN_WRITE_GOLDEN").is_some() {
-        std::fs::write(file, chain.encode()).unwrap();
-    }
-    let golden = Bytes::from(std::fs::read(file).unwrap());
-    assert_eq!(chain.encode(), golden, "the format has changed: see docs/upgrade.md");
-    assert_eq!(LayoutChain::decode(&golden), Ok(chain));
+    golden::assert_equal(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/chain"), chain.encode());
+    assert_eq!(LayoutChain::decode(&chain.encode()), Ok(chain));
 }

@@ -1,14 +1,17 @@
 //! Secondary indexes: a lookup equals a filtered scan, and examines little else.
 
 use super::{Member, TABLE, bundle, deletion, open, range, suffix};
+use crate::golden::golden_path;
 use crate::ingest::{export, ingest};
 use crate::support::{EngineTestRng, table_options};
-use dunlin_storage::fs::{Fs, OpenMode, OsFs, read_file};
+use dunlin_storage::format::FORMAT;
+use dunlin_storage::fs::read_file;
 use dunlin_storage::{
     Engine, EngineError, IndexLookup, IndexStats, MaintenanceLane, ReadMode, TableOptions, TermExtractor,
 };
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
+use dunlin_testkit::golden;
 use dunlin_types::record::raw::latest_value;
 use dunlin_types::record::row::{RawRow, Row};
 use dunlin_types::record::{LwwRecord, Origin};
@@ -304,12 +307,7 @@ fn indexed_sstable_equals_the_golden_file() {
     write(&engine, 0, (0..30).map(|row| put(row, 1, Some((0..8).collect()), 1)));
     engine.flush(None).unwrap();
     let (path, _) = fs.files().into_iter().find(|(path, _)| path.ends_with(".sst")).unwrap();
-    let written = read_file(&fs, &path).unwrap();
-    let golden = OsFs::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/integration/golden")).unwrap();
-    if std::env::var_os("DUNLIN_WRITE_GOLDEN").is_some() {
-        golden.open("indexed.sst", OpenMode::Truncate).unwrap().write_at(0, &written).unwrap();
-    }
-    assert!(written == read_file(&golden, "indexed.sst").unwrap());
+    golden::assert_equal(golden_path(FORMAT, "sstable/indexed.sst"), read_file(&fs, &path).unwrap());
     assert_eq!(count(&engine, 3), (30, 0));
 }
 
