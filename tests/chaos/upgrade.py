@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""The steps of a rolling upgrade under the checker's load (docs/upgrade.md).
+"""A rolling upgrade from a release to this build, under the checker's load (docs/upgrade.md).
 
-Until the first release, the build is restarted against itself. The restarted nodes get another number of workers.
+The upgraded nodes get another number of workers. `cargo xtask nightly --only upgrade` builds the release and runs this.
 
 DUNLIN_BIN_DIR names a directory with this build's binaries.
 """
@@ -12,27 +12,37 @@ import os
 import re
 import time
 from functools import partial
+from pathlib import Path
 
 from checker import Step, check
-from cluster import Cluster, Failed, add_workers_option, binaries, isolate
+from cluster import Cluster, Failed, add_workers_option, binaries, isolate, run
 
 NUMBERS = itertools.count()
 
 
-def restart(cluster, node, environment, note):
-    """Restarts a node slowly enough that the other nodes store hints for it."""
-    note(f"{node} restarts")
+def restart(cluster, node, bin, environment, note):
+    """Restarts a node from the binaries in `bin`, slowly enough that the other nodes store hints for it."""
+    note(f"{node} restarts from {bin}")
     node.stop()
     time.sleep(1)
-    node.environment = environment
+    node.bin, node.environment = bin, environment
     node.start()
     cluster.wait_healthy()
     for other in cluster.nodes:
         other.nodetool("hints", "wait")
 
 
+def downgrade(cluster, node, old, note):
+    """Puts a node back on the release of the node `old`, unless this build has another data format."""
+    formats = {re.search(r"format_version = (\d+)", (each.data / "node.toml").read_text())[1] for each in (node, old)}
+    if len(formats) == 1:
+        restart(cluster, node, old.bin, {}, note)
+    else:
+        note(f"{node} keeps its new data format")
+
+
 def operate(cluster, old, new, note):
-    """Triggers, from a restarted node and from another one, the internode messages that the checker's load does not cause."""
+    """Triggers, from an old node and from an upgraded one, the internode messages that the checker's load does not cause."""
     for here, there in (old, new), (new, old):
         note(f"schema change, scan, repair and snapshot through {here}")
         name = f"mixed{next(NUMBERS)}"
@@ -44,32 +54,35 @@ def operate(cluster, old, new, note):
             raise Failed(f"{new} cannot filter the rows of other nodes")
         here.nodetool("repair")
         here.nodetool("snapshot", "--cluster", "--name", name)
+        run(here.bin / "nodetool", "--host", there.ip, "status")
 
 
 def join(cluster, environment, note):
     note("a new node streams its data")
     if len(cluster.nodes) == 3:
         node = cluster.add()
-        node.environment = environment
+        node.bin, node.environment = binaries(), environment
         node.start()
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("release", type=Path, help="directory with the release's dunlin and nodetool")
     add_workers_option(parser)
     args = parser.parse_args()
     isolate()
-    # Only restarted nodes get the setting.
+    # Only upgraded nodes get the setting.
     os.environ.pop("DUNLIN_NODE__WORKERS", None)
     workers = {"DUNLIN_NODE__WORKERS": str(args.workers)}
-    with Cluster(3, binaries()) as cluster:
+    with Cluster(3, args.release.resolve()) as cluster:
         cluster.start()
         n1, n2, n3 = cluster.nodes
         rows = cluster.dir / "rows.csv"
         rows.write_text("".join(f"key{row},value{row}\n" for row in range(500)))
         n1.execute(f"COPY kv FROM '{rows}'")
-        upgrades = [Step("upgrade", 4, partial(restart, cluster, node, workers)) for node in cluster.nodes]
-        mixed = [Step("operate", 5, partial(operate, cluster, n2, n1)), Step("join", 6, partial(join, cluster, workers))]
+        upgrades = [Step("upgrade", 4, partial(restart, cluster, node, binaries(), workers)) for node in cluster.nodes]
+        mixed = [Step("operate", 5, partial(operate, cluster, n2, n1)), Step("join", 6, partial(join, cluster, workers)),
+                 Step("downgrade", 4, partial(downgrade, cluster, n1, n2))]
         check(cluster, [upgrades[0], *mixed, *upgrades], seed=1, clients=4)
         print(n3.dunlin("verify", rows, "--consistency", "ALL"), n3.nodetool("version", "--all"), sep="")
         for node in cluster.nodes:

@@ -16,6 +16,7 @@ mod native_load;
 mod nightly;
 mod package;
 mod process;
+mod release;
 mod steps;
 
 use clap::Parser;

@@ -4,6 +4,7 @@ use crate::bench::hostile::HostileBench;
 use crate::build;
 use crate::cassandra::{CassandraCluster, OLDER_VERSIONS, VERSION};
 use crate::process::{RunCommand, absolute, command, in_temp_dir, require, root};
+use crate::release;
 use crate::steps::StepFilter;
 use anyhow::{Result, ensure};
 use std::fs::{self, File};
@@ -32,6 +33,9 @@ pub struct NightlyArgs {
     /// A Cassandra node for the migration step [default: download and start 5.0, 4.1 and 3.11 in turn]
     #[arg(long, value_name = "HOST[:PORT]")]
     cassandra: Option<String>,
+    /// Directory with a release's dunlin and nodetool, from which the upgrade step starts [default: build 0.1.0]
+    #[arg(long, value_name = "DIR", value_parser = absolute)]
+    release_dir: Option<PathBuf>,
 }
 
 /// Runs the selected steps.
@@ -46,7 +50,7 @@ pub(crate) fn run(args: &NightlyArgs) -> Result<()> {
         ("book", &book),
         ("migration", &|| migration(args)),
         ("differential", &differential),
-        ("upgrade", &upgrade),
+        ("upgrade", &|| upgrade(args)),
         ("helm", &helm),
         ("chaos", &chaos),
         ("hostile", &|| in_temp_dir(|work| HostileBench { seed: None, seconds: 300 }.run(work))),
@@ -152,9 +156,18 @@ fn differential() -> Result<()> {
     script("python3", &format!("tests/differential/run.py --outages --seed {first_seed}"))?.run()
 }
 
-fn upgrade() -> Result<()> {
+/// Upgrades a cluster from a release to this build.
+fn upgrade(args: &NightlyArgs) -> Result<()> {
     require_namespaces()?;
-    script("python3", "tests/chaos/upgrade.py --workers 8")?.run()
+    let old = match &args.release_dir {
+        Some(directory) => directory.clone(),
+        None => {
+            let commit = release::commit()?;
+            release::check_golden_files(&commit)?;
+            release::binaries(&commit)?
+        }
+    };
+    script("python3", "tests/chaos/upgrade.py --workers 8")?.arg(old).run()
 }
 
 /// Checks the Helm chart, starts nodes from it, and runs its releases under Kubernetes' control plane.

@@ -1,0 +1,61 @@
+//! The first release as the base of the upgrade test: its commit, and its binaries.
+
+use crate::build;
+use crate::process::{RunCommand, command, in_temp_dir};
+use anyhow::{Result, ensure};
+use std::fs;
+use std::path::PathBuf;
+
+const TAG: &str = "v0.1.0";
+/// A golden file that the release wrote. It identifies the release in a clone without tags.
+const GOLDEN_FILE: &str = "tests/golden/format-1.tar.gz";
+
+/// Returns the commit with the release's tag, or else the one that wrote its golden file.
+pub(crate) fn commit() -> Result<String> {
+    if let Ok(commit) = command("git", &format!("rev-parse --verify {TAG}^{{commit}}")).read() {
+        return Ok(commit);
+    }
+    // A shallow clone would attribute the file to its oldest commit.
+    let is_complete =
+        command("git", "rev-parse --is-shallow-repository").read().is_ok_and(|is| is == "false");
+    ensure!(
+        is_complete,
+        "{TAG} is not in this checkout: run `git fetch --unshallow --tags`, or use --release-dir"
+    );
+    let commit = command("git", "log -1 --format=%H --").arg(GOLDEN_FILE).read()?;
+    ensure!(!commit.is_empty(), "no commit has the tag {TAG} or the file {GOLDEN_FILE}: use --release-dir");
+    Ok(commit)
+}
+
+/// Fails if a golden file of the commit has since been changed or deleted.
+pub(crate) fn check_golden_files(commit: &str) -> Result<()> {
+    let args =
+        format!("diff --name-only --no-renames --diff-filter=MD {commit} -- :(glob)**/tests/golden/**");
+    let changed = command("git", &args).read()?;
+    ensure!(changed.is_empty(), "golden files of {TAG} have changed (docs/upgrade.md):\n{changed}");
+    Ok(())
+}
+
+/// Returns a directory with the commit's `dunlin` and `nodetool`. They are built once, and kept in `target/releases`.
+pub(crate) fn binaries(commit: &str) -> Result<PathBuf> {
+    let directory = build::target_dir().join("releases").join(commit);
+    if directory.exists() {
+        return Ok(directory);
+    }
+    println!("building {TAG} from commit {commit}");
+    in_temp_dir(|work| {
+        command("git", "archive --output").arg(work.join("source.tar")).arg(commit).run()?;
+        command("tar", "-xf source.tar").current_dir(work).run()?;
+        build::optimised("build --locked --bin dunlin --bin nodetool --target-dir target")
+            .current_dir(work)
+            .run()?;
+        // An interrupted copy must not count as a build.
+        let unfinished = directory.with_extension("tmp");
+        fs::create_dir_all(&unfinished)?;
+        for name in ["dunlin", "nodetool"] {
+            fs::copy(work.join("target/debug").join(name), unfinished.join(name))?;
+        }
+        Ok(fs::rename(unfinished, &directory)?)
+    })?;
+    Ok(directory)
+}
