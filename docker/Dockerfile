@@ -8,6 +8,8 @@ RUN cargo xtask package static \
  && mkdir -p /out/usr/bin /out/var/lib/dunlin /out/etc/dunlin /out/tmp /out/var/tmp \
  && strip -o /out/usr/bin/dunlin target/*/release/dunlin \
  && ln -s dunlin /out/usr/bin/nodetool \
+ && install -D -m 644 -t /out/usr/share/doc/dunlin LICENSE target/*/release/THIRD-PARTY-LICENSES.txt \
+ && gzip -9n /out/usr/share/doc/dunlin/THIRD-PARTY-LICENSES.txt \
  && install -D -m 644 -t /out/etc/ssl/certs /etc/ssl/certs/ca-certificates.crt
 
 FROM scratch

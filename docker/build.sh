@@ -12,6 +12,14 @@ strip -o "$context/rootfs/usr/bin/dunlin" "$bin/dunlin"
 ln -s dunlin "$context/rootfs/usr/bin/nodetool"
 # CA certificates, for backups to object storage.
 install -D -m 644 -t "$context/rootfs/etc/ssl/certs" /etc/ssl/certs/ca-certificates.crt
+documents=$context/rootfs/usr/share/doc/dunlin
+install -D -m 644 -t "$documents" LICENSE
+# `cargo xtask package static` and `cargo xtask dist` write this file.
+if [ -f "$bin/THIRD-PARTY-LICENSES.txt" ]; then
+  gzip -9n < "$bin/THIRD-PARTY-LICENSES.txt" > "$documents/THIRD-PARTY-LICENSES.txt.gz"
+else
+  echo "$bin has no THIRD-PARTY-LICENSES.txt, so this image must not be distributed" >&2
+fi
 # A dynamically linked build, such as the tests', needs its libraries.
 for library in $(ldd "$bin/dunlin" 2> /dev/null | grep -o '/[^ ]*'); do install -D "$library" "$context/rootfs$library"; done
 if docker info > /dev/null 2>&1; then

@@ -43,7 +43,7 @@ enum XtaskCommand {
     /// Build the files of a release with profile-guided optimisation, and print their directory
     ///
     /// Builds twice, with a training run on a local cluster in between. The result is an archive, a Debian package,
-    /// their checksums, and static binaries for the container image.
+    /// the Helm chart, a list of dependencies with their licences, their checksums, and static binaries for the container image.
     Dist(package::dist::DistArgs),
     /// Run fuzz targets under libFuzzer; failing inputs are saved in fuzz/artifacts
     Fuzz(fuzz::FuzzArgs),

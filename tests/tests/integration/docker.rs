@@ -52,6 +52,7 @@ fn build_context_has_the_sources_and_no_secrets() {
         ".cargo/config.toml",
         "Cargo.lock",
         "Cargo.toml",
+        "LICENSE",
         "crates/dunlin-cli/src/main.rs",
         "docs/expressions.md",
         "tests/Cargo.toml",

@@ -47,6 +47,11 @@ fn debian_package_has_a_valid_configuration_and_service() {
     let conffiles =
         std::fs::read_to_string(unpacked.join("DEBIAN/conffiles")).expect("the package lists its conffiles");
     assert_eq!(conffiles, "/etc/dunlin/dunlin.toml\n");
+    let licences = std::fs::read_to_string(unpacked.join("usr/share/doc/dunlin/THIRD-PARTY-LICENSES.txt"))
+        .expect("the package lists its dependencies");
+    // A crate, the notice of a C library inside a crate, and neither a crate of the tests nor one of the workspace.
+    assert!(licences.contains("\ntokio v") && licences.contains("For Zstandard software"));
+    assert!(!licences.contains("proptest v") && !licences.contains("dunlin-types v"));
 
     // Verify the unit with its command path pointing at the unpacked binary.
     let unit =

@@ -1,5 +1,6 @@
 //! The Debian package. Its maintainer scripts are in `xtask/debian`.
 
+use super::licences;
 use crate::process::{RunCommand, command, in_temp_dir, require, root, wait_until};
 use anyhow::{Context, Result};
 use std::fs;
@@ -31,6 +32,7 @@ pub(crate) fn build(bin: &Path, output: &Path) -> Result<PathBuf> {
     }
     install_commands(bin, tree)?;
     install_config(tree)?;
+    licences::write(&tree.join("usr/share/doc/dunlin"))?;
 
     let version = version(bin)?;
     let architecture = command("dpkg", "--print-architecture").read()?;

@@ -1,7 +1,7 @@
 //! The files of a release, with profile-guided optimisation.
 
 use super::static_binary::{self, Profile};
-use super::{deb, training};
+use super::{chart, deb, licences, training};
 use crate::build::{host_target, target_dir};
 use crate::process::{RunCommand, absolute, command, in_temp_dir, require};
 use anyhow::{Context, Result, ensure};
@@ -12,29 +12,44 @@ use std::path::{Path, PathBuf};
 /// Options of `cargo xtask dist`.
 #[derive(clap::Args)]
 pub struct DistArgs {
-    /// Directory for the archive, the package, SHA256SUMS, and the binaries in bin/ [default: target/dist]
+    /// Directory for the files, and for the binaries in bin/ [default: target/dist]
     #[arg(value_name = "DIR", value_parser = absolute)]
     output: Option<PathBuf>,
     /// The llvm-profdata of the compiler's LLVM version [default: from `rustup component add llvm-tools`]
     #[arg(long, env = "LLVM_PROFDATA", value_name = "FILE", value_parser = absolute)]
     llvm_profdata: Option<PathBuf>,
+    /// Name of the image that the Helm chart runs by default, without a tag
+    #[arg(long, value_name = "REPOSITORY", default_value = "dunlin")]
+    image: String,
 }
 
-/// Builds the binaries, the archive, the Debian package and their checksums, and returns their directory.
+/// Builds the binaries, the archive, the Debian package, the Helm chart, the list of licences and their checksums, and
+/// returns their directory.
 pub(crate) fn build(args: &DistArgs) -> Result<PathBuf> {
     ensure!(cfg!(target_os = "linux"), "a release is built on Linux; use `cargo build --release` here");
     // Checked first, because the builds take half an hour on two cores.
     require(&[("dpkg-deb", "Debian package dpkg"), ("strip", "Debian package binutils")])?;
+    ensure!(
+        Path::new(licences::LGPL).is_file(),
+        "not installed: {} (Debian package base-files)",
+        licences::LGPL
+    );
     let llvm_profdata = args.llvm_profdata.clone().map_or_else(default_llvm_profdata, Ok)?;
     ensure!(llvm_profdata.is_file(), "not installed: llvm-profdata (rustup component add llvm-tools)");
     let output = args.output.clone().unwrap_or_else(|| target_dir().join("dist"));
     let bin = output.join("bin");
     fs::create_dir_all(&bin).with_context(|| format!("cannot create {}", bin.display()))?;
+    licences::write(&bin)?;
 
     let built = profile_guided_build(&llvm_profdata)?;
     command("strip", "-o").arg(bin.join("dunlin")).arg(built.join("dunlin")).run()?;
     command("ln", "-f dunlin nodetool").current_dir(&bin).run()?;
-    write_checksums(&output, &[deb::build(&bin, &output)?, archive(&bin, &output)?])?;
+    let version = deb::version(&bin)?;
+    let name = format!("dunlin-v{version}-{}-linux", std::env::consts::ARCH);
+    let list = output.join(format!("{name}-licenses.txt"));
+    fs::copy(bin.join(licences::FILE), &list)?;
+    let chart = chart::build(&version, &args.image, &output)?;
+    write_checksums(&output, &[archive(&name, &bin, &output)?, deb::build(&bin, &output)?, chart, list])?;
     Ok(output)
 }
 
@@ -67,15 +82,14 @@ fn default_llvm_profdata() -> Result<PathBuf> {
     Ok(sysroot.join(format!("lib/rustlib/{}/bin/llvm-profdata", host_target()?)))
 }
 
-/// Writes `dunlin-vVERSION-ARCHITECTURE-linux.tar.gz` with the binary in `bin`, the example configuration and the
-/// documents, and returns its path.
-fn archive(bin: &Path, output: &Path) -> Result<PathBuf> {
-    let name = format!("dunlin-v{}-{}-linux", deb::version(bin)?, std::env::consts::ARCH);
+/// Writes `NAME.tar.gz` with the binary and the licences in `bin`, the example configuration and the documents, and
+/// returns its path.
+fn archive(name: &str, bin: &Path, output: &Path) -> Result<PathBuf> {
     let staging = tempfile::tempdir()?;
-    let tree = staging.path().join(&name);
+    let tree = staging.path().join(name);
     fs::create_dir(&tree)?;
     command("cp", "-r README.md CHANGELOG.md SECURITY.md LICENSE conf docs")
-        .arg(bin.join("dunlin"))
+        .args([bin.join("dunlin"), bin.join(licences::FILE)])
         .arg(&tree)
         .run()?;
     symlink("dunlin", tree.join("nodetool"))?;

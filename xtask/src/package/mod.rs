@@ -1,7 +1,9 @@
 //! Builds for distribution.
 
+mod chart;
 pub mod deb;
 pub mod dist;
+mod licences;
 mod static_binary;
 mod training;
 
@@ -23,7 +25,7 @@ pub enum PackageKind {
         #[arg(long)]
         test: bool,
     },
-    /// Statically linked binaries with link-time optimisation but no profile, as docker/Dockerfile builds them
+    /// Statically linked binaries with link-time optimisation but no profile, and their licences, for the image
     Static,
 }
 
@@ -38,6 +40,10 @@ pub(crate) fn build(kind: &PackageKind) -> Result<PathBuf> {
             }
             Ok(package)
         }
-        PackageKind::Static => static_binary::build(Profile::None),
+        PackageKind::Static => {
+            let bin = static_binary::build(Profile::None)?;
+            licences::write(&bin)?;
+            Ok(bin)
+        }
     }
 }
