@@ -10,7 +10,9 @@ use crate::replica::local::size_limit;
 use dunlin_types::limits::ROW_BYTES_MAX;
 use dunlin_types::paxos::PaxosScope;
 use dunlin_types::record::Bundle;
-use dunlin_types::{ClusterError, ConflictMode, Durability, Key, Micros, MonoTime, Record, TableDef};
+use dunlin_types::{
+    ClusterError, ConflictMode, Consistency, Durability, Key, Micros, MonoTime, Record, TableDef,
+};
 
 impl Coordinator {
     /// Returns the record of `request`, as a bundle if the table has clustering columns; `None` if it changes
