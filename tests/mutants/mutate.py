@@ -22,9 +22,10 @@ class Mutant:
     number: int
     name: str
     line: int
-    # Byte ranges, in the generated file, of the mutant's own text and of its whole switch.
+    # Byte ranges, in the generated file, of the mutant's own text, of its whole switch and of its function.
     own: range = range(0)
     switch: range = range(0)
+    function: range = range(0)
 
 
 class Source:
@@ -73,6 +74,10 @@ class Source:
             out += b"}}" if is_body else b"})"
         for mutant, _ in here:
             mutant.switch = range(start, len(out))
+        if node.type == "function_item":
+            for mutant in self.mutants:
+                if node.start_point[0] < mutant.line <= node.end_point[0] + 1:
+                    mutant.function = range(start, len(out))
 
 
 def field(node, name):

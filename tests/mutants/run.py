@@ -1,156 +1,194 @@
 #!/usr/bin/env python3
-"""Mutation testing of dunlin-types, dunlin-ring and the quorum trackers: each changed operator or result must fail a test.
+"""Mutation testing: each changed operator or result must fail a test.
 
     pip install tree-sitter==0.27.0 tree-sitter-rust==0.24.2
-    tests/mutants/run.py [--again]        --again: only those that survived the last run
 
-All mutants are compiled at once, in a copy under target/mutants; each is run against the tests that reach it, fastest first.
+The mutants of all scopes are compiled once, in a copy under target/mutants, and a variable selects one at run time. Each
+is run only against the tests that reach it, and first against those that have killed the most in the least time.
+
+A run may be interrupted, and continues where it stopped. A killed mutant is tried again if its file has changed or the
+test that killed it is gone, and a survivor if a test binary has changed.
+
 Exit status 1 if a surviving mutant is not justified in survivors.txt, or if that file lists one that does not survive.
 """
 
-import hashlib
-import itertools
+import argparse
 import json
 import os
 import subprocess
 import sys
 import tempfile
 import time
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from pathlib import Path
 
 sys.dont_write_bytecode = True
-from mutate import Source  # noqa: E402
+from build import COPY, ROOT, WORK, build, digest, parse  # noqa: E402
 
-HERE = Path(__file__).resolve().parent
-ROOT = HERE.parents[1]
-WORK = ROOT / "target/mutants"
-COPY = WORK / "copy"
-MUTATED = {"types": ["**/*.rs"], "ring": ["**/*.rs"], "replication": ["quorum/levels.rs", "quorum/tracker.rs"]}
-TESTED = [*MUTATED, "cql"]
-# In seconds: slower tests are skipped, and the total test time per mutant.
-TEST_MAX, MUTANT_MAX = 4, 12
-SWITCH = """
-fn mutant(number: usize) -> bool {
-    use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-    static TAKEN: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| std::env::var("MUTANT").unwrap().parse().unwrap());
-    static REACHED: [AtomicBool; 1 << 14] = [const { AtomicBool::new(false) }; 1 << 14];
-    if *TAKEN == 0 && !REACHED[number].load(Relaxed) && !REACHED[number].swap(true, Relaxed) {
-        let mut file = std::fs::File::options().append(true).open(std::env::var("REACHED").unwrap()).unwrap();
-        std::io::Write::write_all(&mut file, format!("{number} ").as_bytes()).unwrap();
-    }
-    number == *TAKEN
+# The files that each scope mutates, and the crates whose tests may kill its mutants.
+SCOPES = {
+    "types": (["types/**/*.rs"], ["types", "ring", "cql", "replication"]),
+    "ring": (["ring/**/*.rs"], ["ring", "replication"]),
+    "ranges": (["ranges/**/*.rs"], ["ranges", "replication", "cas"]),
+    "fanout": ([f"replication/quorum/{name}.rs" for name in ("levels", "tracker", "responses", "calls", "fanout")], ["replication", "cas", "watch"]),
+    "paxos": (["paxos/**/*.rs", "cas/acceptor.rs", "cas/proposer/round.rs"], ["paxos", "cas"]),
 }
-"""
+# In seconds of CPU time: the part of a test that counts, and the total test time per mutant.
+TEST_MAX, MUTANT_MAX = 4, 12
 
 
-def put(path, text):
-    """Writes a file only if its text differs, because cargo rebuilds by modification time."""
-    path.parent.mkdir(parents=True, exist_ok=True)
-    if not path.exists() or path.read_bytes() != text:
-        path.write_bytes(text)
+@dataclass
+class Test:
+    binary: str
+    crate: str
+    program: Path
+    name: str
+    # CPU time without a mutant, in seconds, and the mutants that it reached in that time.
+    took: float = 0
+    reached: frozenset = frozenset()
+    is_slow: bool = False
+
+    def __str__(self):
+        return f"{self.binary} {self.name}"
+
+    def run(self, mutant, seconds, reached=""):
+        """Returns whether the test passed, whether it was stopped after `seconds` of CPU time, and the CPU time."""
+        environment = {"MUTANT": str(mutant), "REACHED": reached, "PROPTEST_RNG_SEED": "1", "PROPTEST_MAX_SHRINK_ITERS": "0", "PROPTEST_DISABLE_FAILURE_PERSISTENCE": "1"}
+        # A mutant may loop and allocate forever. A limit on CPU time does not depend on the machine's load. `timeout`
+        # starts a process group, so that an interrupt does not make the test fail.
+        command = ["/usr/bin/timeout", str(20 * seconds), "/usr/bin/prlimit", f"--as={4 << 30}", f"--cpu={seconds}", "--core=0", self.program, "--include-ignored", "--exact", self.name]
+        child = subprocess.Popen(command, cwd=COPY / f"crates/dunlin-{self.crate}", env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        _, child.returncode, usage = os.wait4(child.pid, 0)
+        took = usage.ru_utime + usage.ru_stime
+        return child.returncode == 0, child.returncode != 0 and took > 0.9 * seconds, took
+
+    def kills(self, mutant):
+        passed, was_stopped, _ = self.run(mutant.number, TEST_MAX if self.is_slow else 2 + int(3 * self.took))
+        return not passed and not (self.is_slow and was_stopped)
 
 
-def cargo(*arguments, crates):
-    profile = ["profile.dev.debug=false", "profile.dev.opt-level=0", 'profile.dev.package."*".opt-level=0', "profile.dev.package.dunlin-ring.opt-level=1"]
-    command = ["cargo", *arguments, "--offline", "--message-format=json", *(f"--config={line}" for line in profile), *(f"-pdunlin-{c}" for c in crates)]
-    environment = {**os.environ, "RUSTFLAGS": "--cap-lints=allow", "CARGO_TARGET_DIR": str(WORK / "target")}
-    done = subprocess.run(command, cwd=COPY, env=environment, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
-    return done.returncode == 0, [json.loads(line) for line in done.stdout.splitlines()]
+class Journal(dict):
+    """Results that outlast the run. Each is appended to a file as soon as it is known."""
+
+    def __init__(self, path):
+        lines = path.read_text().splitlines(keepends=True) if path.exists() else []
+        super().__init__(json.loads(line) for line in lines if line.endswith("\n"))
+        path.write_text("".join(json.dumps(item) + "\n" for item in self.items()))
+        self.path = path
+
+    def add(self, key, value):
+        self[key] = value
+        with self.path.open("a") as file:
+            file.write(json.dumps([key, value]) + "\n")
 
 
-def build():
-    """Returns the mutants that compile, and the test binaries."""
-    numbers, sources = itertools.count(1), {}
-    for crate, patterns in MUTATED.items():
-        src = ROOT / f"crates/dunlin-{crate}/src"
-        for file in sorted(file for pattern in patterns for file in src.glob(pattern) if file.name != "lib.rs"):
-            sources[str(file.relative_to(ROOT))] = Source(f"{crate}/{file.relative_to(src)}", file.read_bytes(), numbers)
-    files = subprocess.check_output(["git", "ls-files", "-co", "--exclude-standard", "Cargo.*", "crates", "tests", "xtask"], cwd=ROOT, text=True)
-    roots = {f"crates/dunlin-{crate}/src/lib.rs" for crate in MUTATED}
-    for file in set(files.splitlines()) - set(sources):
-        put(COPY / file, (ROOT / file).read_bytes() + (SWITCH.encode() if file in roots else b""))
-    # Finding the mutants that do not compile takes several builds, so the result is cached by a hash of the sources.
-    known = WORK / f"unviable-{hashlib.sha256(repr([(s.text, [m.name for m in s.mutants]) for s in sources.values()]).encode()).hexdigest()[:16]}"
-    unviable = set(map(int, known.read_text().split())) if known.exists() else set()
-    while True:
-        for file, source in sources.items():
-            put(COPY / file, source.written(unviable))
-        is_built, messages = cargo("test", "--no-run", "--tests", crates=TESTED)
-        if is_built:
-            known.write_text(" ".join(map(str, unviable)))
-            viable = [mutant for source in sources.values() for mutant in source.mutants if mutant.number not in unviable]
-            return viable, [(m["executable"], Path(m["manifest_path"]).parent) for m in messages if m.get("executable") and m["profile"]["test"]]
-        errors = [m["message"] for m in messages if m["reason"] == "compiler-message" and m["message"]["level"] == "error"]
-        blamed = {number for error in errors for number in blame(error, sources, unviable)}
-        if not blamed:
-            sys.exit("".join(error["rendered"] for error in errors) or "cargo fails: try `cargo fetch`")
-        unviable |= blamed
-        print(f"{len(unviable)} mutants do not compile", flush=True)
+def version(program):
+    return f"{program.name} {program.stat().st_mtime_ns}"
 
 
-def blame(error, sources, unviable):
-    """Returns the mutant whose text contains a compiler error, or else the mutants of the smallest enclosing switch."""
-    places = [(sources[span["file_name"]], span["byte_start"]) for span in error["spans"] if span["file_name"] in sources]
-    for part in ("own", "switch"):
-        around = [m for source, at in places for m in source.mutants if m.number not in unviable and at in getattr(m, part)]
-        if around:
-            least = min(len(getattr(mutant, part)) for mutant in around)
-            return [mutant.number for mutant in around if len(getattr(mutant, part)) == least]
-    return []
+def survey(test, journal):
+    """Runs a test without a mutant, to find its duration and the mutants that it reaches: none if it fails."""
+    if journal.get(str(test), [None])[0] != version(test.program):
+        with tempfile.NamedTemporaryFile("r") as file:
+            passed, was_stopped, took = test.run(0, TEST_MAX, file.name)
+            journal.add(str(test), [version(test.program), passed, was_stopped, took, list(map(int, file.read().split()))])
+    _, passed, test.is_slow, test.took, reached = journal[str(test)]
+    if passed or test.is_slow:
+        test.reached = frozenset(reached)
+    else:
+        print(f"skipped because it fails without a mutant: {test}", flush=True)
 
 
-def passes(test, mutant, seconds, reached=""):
-    program, directory, name = test
-    environment = {"MUTANT": str(mutant), "REACHED": reached, "PROPTEST_RNG_SEED": "1", "PROPTEST_MAX_SHRINK_ITERS": "0", "PROPTEST_DISABLE_FAILURE_PERSISTENCE": "1"}
-    # A mutant may loop and allocate forever. A limit on CPU time does not depend on the machine's load.
-    command = ["/usr/bin/prlimit", f"--as={4 << 30}", f"--cpu={seconds}", "--core=0", program, "--include-ignored", "--exact", name]
-    child = subprocess.Popen(["/usr/bin/timeout", str(20 * seconds), *command], cwd=directory, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    _, child.returncode, usage = os.wait4(child.pid, 0)
-    return child.returncode == 0, usage.ru_utime + usage.ru_stime
+class Trial:
+    """Tries the mutants of one source file."""
+
+    def __init__(self, source, tests, journal):
+        self.crate, self.tests, self.journal = source.name.split("/")[0], {str(test): test for test in tests}, journal
+        self.source = digest(source.text)
+        self.binaries = digest(repr(sorted({version(test.program) for test in tests})).encode())
+        self.killed, self.missed = Counter(), Counter()
+
+    def survives(self, mutant):
+        source, binaries, killer = self.journal.get(mutant.name, [None] * 3)
+        if source != self.source or not (killer in self.tests if killer else binaries == self.binaries):
+            killer = self.find_killer(mutant, killer)
+            self.journal.add(mutant.name, [self.source, self.binaries, killer])
+        return not killer
+
+    def find_killer(self, mutant, last_killer):
+        def order(name):
+            test = self.tests[name]
+            return name != last_killer, test.is_slow, test.crate != self.crate, test.took * (1 + self.missed[name]) / (1 + self.killed[name])
+
+        spent = 0
+        for name in sorted((name for name, test in self.tests.items() if mutant.number in test.reached), key=order):
+            if spent >= MUTANT_MAX:
+                break
+            if self.tests[name].kills(mutant):
+                self.killed[name] += 1
+                return name
+            self.missed[name] += 1
+            spent += self.tests[name].took
+        return None
 
 
-def survey(test):
-    """Returns a test's duration, the test, and the mutants that it reaches (none if it fails or is too slow)."""
-    with tempfile.NamedTemporaryFile("r") as reached:
-        passed, took = passes(test, 0, TEST_MAX, reached.name)
-        if not passed:
-            print(f"skipped because it fails or takes more than {TEST_MAX} s: {test[2]}", flush=True)
-        return took, test, set(map(int, reached.read().split())) if passed else set()
+def files_of(scope, sources):
+    crate_and_pattern = (pattern.split("/", 1) for pattern in SCOPES[scope][0])
+    paths = {path for crate, pattern in crate_and_pattern for path in (ROOT / f"crates/dunlin-{crate}/src").glob(pattern)}
+    return [source for file, source in sources.items() if ROOT / file in paths]
 
 
-def survives(mutant, tests):
-    spent = 0
-    for took, test, reached in tests:
-        if mutant.number in reached and spent < MUTANT_MAX:
-            if not passes(test, mutant.number, 2 + int(3 * took))[0]:
-                return False
-            spent += took
-    return True
+def try_scope(scope, sources, unviable, binaries, pool):
+    """Returns the scope's mutants that compile, and those of them that survive."""
+    surveys, verdicts = Journal(WORK / "surveys"), Journal(WORK / "verdicts")
+    tests = [Test(binary, crate, program, line.removesuffix(": test")) for binary, crate, program in binaries if crate in SCOPES[scope][1]
+             for line in subprocess.check_output([program, "--list", "--format=terse"], text=True).splitlines()]
+    list(pool.map(lambda test: survey(test, surveys), tests))
+    trials = [(Trial(source, tests, verdicts), source) for source in sources]
+    work = [(trial, mutant) for trial, source in trials for mutant in source.mutants if mutant.number not in unviable]
+    print(f"{scope}: {len(work)} mutants, {len(tests)} tests", flush=True)
+    survivors = []
+    for done, ((_, mutant), survived) in enumerate(zip(work, pool.map(lambda item: item[0].survives(item[1]), work)), 1):
+        survivors += [mutant] * survived
+        if done % 100 == 0:
+            print(f"{scope}: {done} tried, {len(survivors)} survive", flush=True)
+    return [mutant for _, mutant in work], survivors
 
 
 def main():
-    start = time.monotonic()
-    mutants, programs = build()
-    last = WORK / "survivors"
-    if "--again" in sys.argv:
-        names = {line.split("\t")[0] for line in last.read_text().splitlines()}
-        mutants = [mutant for mutant in mutants if mutant.name in names]
-    listed = [(program, directory, line.removesuffix(": test")) for program, directory in programs
-              for line in subprocess.check_output([program, "--list", "--format=terse"], text=True).splitlines()]
-    with ThreadPoolExecutor(os.cpu_count()) as pool:
-        tests = sorted(pool.map(survey, listed), key=lambda test: test[0])
-        print(f"{len(mutants)} mutants, {len(tests)} tests", flush=True)
-        survivors = []
-        for done, (mutant, survived) in enumerate(zip(mutants, pool.map(lambda mutant: survives(mutant, tests), mutants)), 1):
-            survivors += [mutant] * survived
-            if done % 200 == 0:
-                print(f"{done} tried, {len(survivors)} survive", flush=True)
-    last.write_text("".join(f"{mutant.name}\t{mutant.line}\n" for mutant in survivors))
-    justified = {line.strip() for line in (HERE / "survivors.txt").read_text().splitlines() if line.startswith(" ")}
-    problems = [f"survives, at line {mutant.line}: {mutant.name}" for mutant in survivors if mutant.name not in justified]
-    problems += [f"listed in survivors.txt but killed: {name}" for name in sorted(justified - {mutant.name for mutant in survivors})]
-    print(f"{len(mutants) - len(survivors)} of {len(mutants)} mutants killed, in {time.monotonic() - start:.0f} s")
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("scopes", nargs="*", metavar="SCOPE", help=f"{', '.join(SCOPES)} (default: all)")
+    parser.add_argument("--list", action="store_true", help="print the mutants and check the names in survivors.txt, without compiling")
+    parser.add_argument("--fresh", action="store_true", help="discard the verdicts of earlier runs")
+    parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="number of tests that run at a time")
+    arguments = parser.parse_args()
+    if unknown := set(arguments.scopes) - set(SCOPES):
+        parser.error(f"unknown scope {unknown.pop()}; the scopes are {', '.join(SCOPES)}")
+    scopes = arguments.scopes or list(SCOPES)
+    sources = parse([pattern for patterns, _ in SCOPES.values() for pattern in patterns])
+    justified = {line.strip() for line in Path(__file__).with_name("survivors.txt").read_text().splitlines() if line.startswith(" ")}
+    names = {mutant.name for source in sources.values() for mutant in source.mutants}
+    problems = [f"listed in survivors.txt but not in the code: {name}" for name in sorted(justified - names)]
+    if arguments.list:
+        print("\n".join(f"{m.name}\t{m.line}" for scope in scopes for source in files_of(scope, sources) for m in source.mutants))
+        sys.exit("\n".join(problems) or None)
+
+    WORK.mkdir(parents=True, exist_ok=True)
+    if arguments.fresh:
+        (WORK / "verdicts").unlink(missing_ok=True)
+    unviable, binaries = build(sources, sorted({crate for _, crates in SCOPES.values() for crate in crates}))
+    table = ["| scope | mutants | killed | justified | other survivors | seconds in this run |", "|---|---|---|---|---|---|"]
+    with ThreadPoolExecutor(arguments.jobs) as pool:
+        for scope in scopes:
+            start = time.monotonic()
+            mutants, survivors = try_scope(scope, files_of(scope, sources), unviable, binaries, pool)
+            others = [mutant for mutant in survivors if mutant.name not in justified]
+            problems += [f"survives, at line {mutant.line}: {mutant.name}" for mutant in others]
+            problems += [f"listed in survivors.txt but killed: {m.name}" for m in mutants if m.name in justified and m not in survivors]
+            table.append(f"| {scope} | {len(mutants)} | {len(mutants) - len(survivors)} | {len(survivors) - len(others)} | {len(others)} | {time.monotonic() - start:.0f} |")
+    print("\n".join(table))
     sys.exit("\n".join(problems) or None)
 
 
