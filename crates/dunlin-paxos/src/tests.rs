@@ -1,6 +1,6 @@
 //! The rules whose violation needs more coincidences than the model produces.
 
-use crate::acceptor::{accept, prepare};
+use crate::acceptor::{FLOOR_HOST, accept, may_be_lost, prepare};
 use crate::{AcceptorState, Ballot, ChangeSet, NextProposal, Phase, Preempted, Proposal, Quorum};
 use crate::{is_quiescent, next_ballot};
 use dunlin_types::{HostId, Micros};
@@ -114,4 +114,36 @@ fn higher_promise_prevents_a_quick_read() {
     assert!(!is_quiescent(&[state(1, 1, true), state(2, 1, true)]));
     assert!(!is_quiescent(&[state(1, 1, true), state(2, 2, true)]));
     assert!(!is_quiescent(&[state(1, 1, false), state(1, 1, false)]));
+}
+
+#[test]
+fn only_a_step_that_does_nothing_but_close_its_ballot_may_be_lost() {
+    let step = |step, committed, closed| Proposal { step, closed, ..proposal(1, committed, "") };
+    assert!(may_be_lost(&step(1, "", true)));
+    assert!(![step(0, "", true), step(1, "", false), step(1, "a", true)].iter().any(may_be_lost));
+}
+
+#[test]
+fn ballot_is_closed_only_without_changes_and_waiting_statements() {
+    let is_closed = |(pending, has_waiting): (&'static str, bool)| {
+        NextProposal::recover(ballot(2), [proposal(1, "", pending)]).finish(has_waiting).closed
+    };
+    assert_eq!([("", false), ("", true), ("a", false)].map(is_closed), [true, false, false]);
+}
+
+#[test]
+fn register_has_a_version_from_its_first_change() {
+    let mut next = NextProposal::<Letters>::recover(ballot(1), []);
+    assert!(!next.has_version());
+    next.use_version(next.next_version(Micros(0)));
+    assert!(next.has_version());
+}
+
+#[test]
+fn ballot_exceeds_only_a_floor_in_the_future_by_an_hour() {
+    const FUTURE: u64 = 9_000_000;
+    let round = |seen, now| next_ballot(HostId([2; 16]), seen, now).round;
+    let floor = Ballot { round: FUTURE, host: FLOOR_HOST };
+    assert_eq!(round(floor, 0), FUTURE + 3_600_000_000);
+    assert_eq!([round(floor, FUTURE - 5), round(ballot(FUTURE), 0)], [FUTURE + 1; 2]);
 }

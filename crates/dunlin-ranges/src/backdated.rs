@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 /// Number of writes that are remembered at least. A resynchronisation must wait for earlier ones.
-const WRITES_MIN: usize = 1 << 17;
+pub(super) const WRITES_MIN: usize = 1 << 17;
 
 /// The storage key and the timestamp of a write to one row.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

@@ -22,7 +22,7 @@ const INCOMPLETE_RANGES_MAX: usize = 1024;
 /// reach it, so they do not affect the ranges that the node has always owned.
 pub(super) const LOST_RANGES_MAX: usize = 1 << 16;
 /// Maximum number of times in the [`CommonRestores`] of a table. The earliest are forgotten.
-const COMMON_RESTORES_MAX: usize = 256;
+pub(super) const COMMON_RESTORES_MAX: usize = 256;
 
 /// The incomplete ranges of each table.
 pub type IncompleteRanges = BTreeMap<TableId, Arc<TokenRanges>>;

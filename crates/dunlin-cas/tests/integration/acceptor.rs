@@ -252,3 +252,38 @@ fn ballots_up_to_the_purge_horizon_are_preempted() {
     }
     granted(&cluster, prepare(6));
 }
+
+#[test]
+fn repeated_step_is_granted_and_a_preempted_one_is_not_stored() {
+    let cluster = cluster();
+    for action in [accept(4, 0), accept(4, 0), prepare(6)] {
+        granted(&cluster, action);
+    }
+    assert_eq!(step(&cluster, accept(5, 0)), Ok(PaxosResponse::Preempted(ballot(6))));
+    assert_eq!(granted(&cluster, PaxosAction::Read).state.proposal(), Ok(proposal(4, 0)));
+}
+
+#[test]
+fn present_or_former_owner_that_has_lost_data_does_not_vote_as_a_witness() {
+    for (members, read_version) in [(0..3, 2), (1..2, 3)] {
+        let cluster = cluster();
+        let next = Arc::new(cluster.layout.next(3, members.map(member).collect(), Vec::new()));
+        cluster.set_layouts(0, &[&cluster.layout, &next], read_version);
+        cluster.nodes[0].store.needs_resync.store(true, SeqCst);
+        assert!(step(&cluster, prepare(5)).is_err() && !has_voted(&cluster), "reads use {read_version}");
+    }
+}
+
+#[test]
+fn witness_that_loses_data_during_a_step_returns_none_of_its_own() {
+    let cluster = cluster();
+    let without = Arc::new(cluster.layout.next(3, vec![member(1)], Vec::new()));
+    let with = Arc::new(without.next(4, (0..2).map(member).collect(), Vec::new()));
+    cluster.set_layouts(0, &[&without, &with], 3);
+    granted(&cluster, accept(5, 0));
+    // The loss comes after the read of the row, and during that of the receipts.
+    let store = &cluster.nodes[0].store;
+    store.read_ms.store(4, SeqCst);
+    let result = interrupted(&cluster, prepare(6), async { store.needs_resync.store(true, SeqCst) });
+    assert_eq!(result, Ok(PaxosResponse::Granted(PaxosVote { rows: [None].into(), ..PaxosVote::default() })));
+}

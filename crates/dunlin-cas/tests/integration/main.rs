@@ -6,5 +6,6 @@ mod acceptor;
 mod decisions;
 mod faults;
 mod obsolete_tombstones;
+mod rounds;
 mod shards;
 mod statement;

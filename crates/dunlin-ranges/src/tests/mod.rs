@@ -1,5 +1,7 @@
 //! Tests of the state of ranges with its files. `tests/range_model` checks every order of events.
 
+mod bookkeeping;
+mod boundaries;
 mod steps_back;
 
 use super::horizon::{DeferredWrite, LoweredHorizons, PurgeTime, WriteAdmission};

@@ -6,13 +6,13 @@ use crate::horizon::{Purged, ReportedDecision};
 const SECOND: u64 = 1_000_000;
 
 /// Returns a time in seconds, with a margin of 10 s.
-fn time(now: u64) -> PurgeTime {
+pub(super) fn time(now: u64) -> PurgeTime {
     let now = Micros(now * SECOND);
     PurgeTime { now, epoch: ClockEpoch::default(), margin: Duration::from_secs(10) }
 }
 
 /// Returns the three times of [`Purged`] in seconds.
-fn purged(node: &TestNode, time: PurgeTime) -> [u64; 3] {
+pub(super) fn purged(node: &TestNode, time: PurgeTime) -> [u64; 3] {
     let purged = node.ranges.purged(TABLE, RANGE, host(1), Some(time)).unwrap();
     [purged.horizon, purged.deleted_before, purged.floor].map(|at| at.0 / SECOND)
 }
@@ -40,7 +40,7 @@ fn horizon_in_the_future_is_lowered_and_the_floor_stays() {
 }
 
 /// Returns a time in seconds after the clocks have stepped back to 1000 s.
-fn after_step(now: u64) -> PurgeTime {
+pub(super) fn after_step(now: u64) -> PurgeTime {
     PurgeTime { epoch: ClockEpoch::default().followed_at(Micros(1000 * SECOND)), ..time(now) }
 }
 

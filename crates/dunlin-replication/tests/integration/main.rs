@@ -7,6 +7,7 @@ mod batch_log;
 mod cold_records;
 mod data_centers;
 mod dedup;
+mod fanout;
 mod fold;
 mod get;
 mod handoff;
