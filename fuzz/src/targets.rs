@@ -1,9 +1,21 @@
 //! Fuzz targets for every decoder of data from disk, network or users. No decoder may panic on any input, and
 //! accepted input must round-trip.
 
-// The path is explicit because `tests/tests/integration/fuzz.rs` also includes this file.
+// The paths are explicit because `tests/tests/integration/fuzz.rs` also includes this file.
+#[path = "changes.rs"]
+mod changes;
+#[path = "ingest.rs"]
+mod ingest;
+#[path = "paxos.rs"]
+mod paxos;
+#[path = "segments.rs"]
+mod segments;
+#[path = "support.rs"]
+mod support;
 #[path = "values.rs"]
 mod values;
+#[path = "watch.rs"]
+mod watch;
 
 use bytes::{Bytes, BytesMut};
 use dunlin_cluster::message::MembershipMessage;
@@ -93,6 +105,15 @@ pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget { name: "condition", run: dunlin_query::fuzz_condition, seeds: dunlin_query::condition_seeds },
     FuzzTarget { name: "watch_token", run: fuzz_watch_token, seeds: watch_token_seeds },
     FuzzTarget { name: "page", run: dunlin_query::fuzz_page, seeds: Vec::new },
+    FuzzTarget { name: "paxos_state", run: paxos::state, seeds: paxos::state_seeds },
+    FuzzTarget { name: "paxos_schedule", run: paxos::schedule, seeds: || support::schedules(3000) },
+    FuzzTarget { name: "watch_request", run: watch::request, seeds: watch::request_seeds },
+    FuzzTarget { name: "watch_reply", run: watch::reply, seeds: watch::reply_seeds },
+    FuzzTarget { name: "watch_schedule", run: watch::schedule, seeds: || support::schedules(100) },
+    FuzzTarget { name: "watch_changes", run: changes::changes, seeds: || support::schedules(120) },
+    FuzzTarget { name: "ingest_pages", run: ingest::pages, seeds: ingest::page_seeds },
+    FuzzTarget { name: "ingest_batch", run: ingest::batch, seeds: ingest::batch_seeds },
+    FuzzTarget { name: "native_segment", run: segments::segments, seeds: segments::seeds },
 ];
 
 /// Runs the named target. Called by the fuzzer binaries.
@@ -310,6 +331,8 @@ fn message_seeds() -> Vec<Vec<u8>> {
     let digest = ReplicaResponse::Digest(Some([7; 16])).encode();
     seeds.push(digest.to_vec());
     seeds.push(ReplicaResponse::Relayed(vec![Some(digest), None]).encode().to_vec());
+    let others = paxos::requests().into_iter().chain([ingest::request()]);
+    seeds.extend(others.map(|request| envelope(request).encode().to_vec()));
     seeds
 }
 
@@ -436,8 +459,6 @@ fn native_request(data: &[u8]) {
     native_frames(BytesMut::from(data));
     for format in [SegmentFormat::Plain, SegmentFormat::Lz4] {
         native_frames(native_payloads(format, data));
-        // Mutated segments rarely have the right checksums, so the input also goes into valid ones.
-        assert_eq!(native_payloads(format, &native_segments(format, data)), data);
     }
 }
 

@@ -11,6 +11,17 @@ use targets::TARGETS;
 
 /// Number of mutated inputs per target.
 const ROUNDS: u64 = 2000;
+/// Targets that start an engine or a cluster for each input, or take hundreds of steps, with their smaller numbers.
+const SLOW_ROUNDS: [(&str, u64); 8] = [
+    ("ingest_batch", 10),
+    ("ingest_pages", 50),
+    ("native_segment", 200),
+    ("paxos_schedule", 50),
+    ("watch_changes", 10),
+    ("watch_reply", 10),
+    ("watch_request", 200),
+    ("watch_schedule", 4),
+];
 
 fn fuzz(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz").join(path)
@@ -80,7 +91,8 @@ fn decoders_survive_their_corpora_and_mutations() {
         inputs.push(Vec::new());
         inputs.iter().for_each(|input| (target.run)(input));
         let mut mutator = Mutator(0xd0);
-        for round in 0..ROUNDS {
+        let slow = SLOW_ROUNDS.iter().find(|(name, _)| *name == target.name);
+        for round in 0..slow.map_or(ROUNDS, |(_, rounds)| *rounds) {
             let mut input = inputs[mutator.below(inputs.len())].clone();
             mutator.mutate(&mut input);
             let run = std::panic::catch_unwind(|| (target.run)(&input));

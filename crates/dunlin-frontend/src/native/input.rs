@@ -158,3 +158,30 @@ impl NativeInput {
         }
     }
 }
+
+/// Fuzzing entry point: returns the frames of a connection whose segments arrive in these reads, and the error that ends
+/// it. Frames for which the budget has no memory are left out.
+#[cfg(feature = "testing")]
+pub fn frames_in_segments<'a>(
+    receiving: Arc<ReceiveBudget>,
+    segments: SegmentFormat,
+    reads: impl Iterator<Item = &'a [u8]>,
+    bytes_max: usize,
+) -> (Vec<NativeFrame>, Option<NativeFrameError>) {
+    let (mut input, mut format, mut frames) =
+        (NativeInput::new(receiving), FrameFormat::default(), Vec::new());
+    input.use_segments(segments);
+    for bytes in reads {
+        input.read_buffer().extend_from_slice(bytes);
+        input.on_read();
+        while let Some(item) = input.take(&mut format, bytes_max).transpose() {
+            match item {
+                Ok(NativeInputItem::Frame(frame)) => frames.push(frame),
+                Ok(NativeInputItem::OutOfMemory(_)) => {}
+                Err(error) => return (frames, Some(error)),
+            }
+        }
+        input.shrink();
+    }
+    (frames, None)
+}

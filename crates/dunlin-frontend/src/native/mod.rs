@@ -22,6 +22,9 @@ mod statement_id;
 #[cfg(test)]
 mod tests;
 
+#[cfg(feature = "testing")]
+pub use input::frames_in_segments;
+
 use dunlin_native::FrameFormat;
 use dunlin_native::response::NativeErrorKind;
 use dunlin_query::ClientServices;

@@ -5,7 +5,7 @@ use super::block::Block;
 use super::filter::{Filter, FilterHash};
 use super::footer::{FOOTER_BYTES, Footer};
 use super::index::Index;
-use super::page::BlockPage;
+use super::page::{BlockPage, PAGE_SALT};
 use super::part::{SstPart, TRAILER_BYTES, seal_plain};
 use super::partition_filter::PartitionFilter;
 use super::segment::{SegmentSummary, decode_directory, for_each_posting};
@@ -14,7 +14,7 @@ use super::{
     BlockReadMode, SECONDARY_INDEX, SsTable, SstCursor, SstPostingCursor, SstShared, UnreadableSstRanges,
     pack,
 };
-use crate::checksum::checksum;
+use crate::checksum::{checksum, u32_at};
 use crate::cursor::{Cursor, SeekPosition};
 use crate::document::HEADER_BYTES;
 use crate::error::EngineError;
@@ -124,20 +124,34 @@ fn with_valid_checksum(footer: &[u8]) -> Vec<u8> {
     bytes
 }
 
+/// Corrects the checksum of the part at `offset`, if `bytes` contain it.
+fn reseal_part(bytes: &mut [u8], salt: u64, offset: u64, length: u64) {
+    let (start, end) = (offset as usize, (offset + length) as usize);
+    if let Some(part) = bytes.get_mut(start..end).filter(|part| part.len() >= TRAILER_BYTES) {
+        let sum_at = part.len() - 8;
+        let sum = checksum(salt ^ offset.rotate_left(32), &part[..sum_at]);
+        part[sum_at..].copy_from_slice(&sum.to_le_bytes());
+    }
+}
+
+/// Returns `data` as a page of blocks, with the checksums of all its parts corrected.
+pub fn resealed_page(data: &[u8]) -> BlockPage {
+    let (mut blocks, mut at) = (data.to_vec(), 0);
+    while let Some(length) = u32_at(data, at) {
+        at += size_of::<u32>();
+        reseal_part(&mut blocks, PAGE_SALT, at as u64, length.into());
+        at += length as usize;
+    }
+    BlockPage { blocks: blocks.into(), resume: None }
+}
+
 fn resealed(data: &[u8]) -> Vec<u8> {
     let mut bytes = data.to_vec();
     let Some(footer_at) = data.len().checked_sub(FOOTER_BYTES) else { return bytes };
     let footer = with_valid_checksum(&data[footer_at..]);
     bytes[footer_at..].copy_from_slice(&footer);
     let Ok(footer) = Footer::decode(&footer, "f", footer_at as u64) else { return bytes };
-    let mut reseal = |offset: u64, length: u64| {
-        let (start, end) = (offset as usize, (offset + length) as usize);
-        if let Some(part) = bytes.get_mut(start..end).filter(|part| part.len() >= TRAILER_BYTES) {
-            let sum_at = part.len() - 8;
-            let sum = checksum(footer.salt ^ offset.rotate_left(32), &part[..sum_at]);
-            part[sum_at..].copy_from_slice(&sum.to_le_bytes());
-        }
-    };
+    let mut reseal = |offset: u64, length: u64| reseal_part(&mut bytes, footer.salt, offset, length);
     let raw = |handle: super::BlockHandle| {
         let part = data.get(usize::try_from(handle.offset).ok()?..usize::try_from(handle.end()?).ok()?)?;
         part.get(..part.len().checked_sub(TRAILER_BYTES)?)

@@ -20,7 +20,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use std::ops::Range;
 
 /// Salt of the checksums in every page.
-const PAGE_SALT: u64 = u64::from_le_bytes(*b"DBLKPAGE");
+pub(super) const PAGE_SALT: u64 = u64::from_le_bytes(*b"DBLKPAGE");
 /// Size of the length that precedes each part.
 const LENGTH_BYTES: usize = size_of::<u32>();
 
