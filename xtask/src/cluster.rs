@@ -151,6 +151,14 @@ impl BenchCluster {
         })
     }
 
+    /// Fails if a node that was started individually has exited, and was not stopped.
+    pub(crate) fn check_running(&mut self) -> Result<()> {
+        for (node, child) in &mut self.children {
+            ensure!(child.is_running(), "n{node} has exited");
+        }
+        Ok(())
+    }
+
     /// Sends a signal to a node.
     pub(crate) fn signal(&self, node: usize, kind: Signal) -> Result<()> {
         signal(*self.pids.get(&node).context("the node is not running")?, kind)
@@ -185,6 +193,12 @@ impl BenchCluster {
 
     /// Configures a new node like node 1 and starts it with additional server arguments.
     pub(crate) fn add_node(&mut self, node: usize, args: &str) -> Result<()> {
+        self.configure_node(node)?;
+        self.start_node(node, args)
+    }
+
+    /// Creates the certificate, the data directory and the configuration of a new node, like those of node 1.
+    pub(crate) fn configure_node(&self, node: usize) -> Result<()> {
         let issue = format!("certs issue n{node} --san {} --dir", self.ip(node));
         command(self.bin.join("dunlin"), &issue).arg(self.dir.join("certs")).read()?;
         fs::create_dir_all(self.node_dir(node).join("data"))?;
@@ -200,8 +214,7 @@ impl BenchCluster {
         for (old, new) in parts(1).iter().zip(parts(node)) {
             config = config.replace(old, &new);
         }
-        fs::write(self.node_dir(node).join("dunlin.toml"), config)?;
-        self.start_node(node, args)
+        Ok(fs::write(self.node_dir(node).join("dunlin.toml"), config)?)
     }
 }
 

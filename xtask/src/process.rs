@@ -147,7 +147,12 @@ pub(crate) fn timed<T>(action: impl FnOnce() -> Result<T>) -> Result<f64> {
 
 /// Runs `task` in a temporary directory, which is kept if the task fails.
 pub(crate) fn in_temp_dir<T>(task: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
-    let directory = tempfile::Builder::new().prefix("dunlin-xtask.").tempdir()?;
+    in_temp_dir_of(&std::env::temp_dir(), task)
+}
+
+/// Like [`in_temp_dir`], with a new directory in `parent`.
+pub(crate) fn in_temp_dir_of<T>(parent: &Path, task: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
+    let directory = tempfile::Builder::new().prefix("dunlin-xtask.").tempdir_in(parent)?;
     let result = task(directory.path());
     if result.is_err() && directory.path().read_dir()?.next().is_some() {
         eprintln!("logs and data are kept in {}", directory.keep().display());

@@ -8,16 +8,22 @@ use std::io::{BufWriter, Read, Write};
 use std::path::Path;
 
 /// Size of the random text from which values are cut; much larger than LZ4's window, so values do not compress.
-const POOL_BYTES: usize = 4 << 20;
+pub(crate) const POOL_BYTES: usize = 4 << 20;
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+
+/// Returns random text that needs no quotes in CSV and no escapes in CQL.
+pub(crate) fn random_text(bytes: usize) -> Result<Vec<u8>> {
+    let mut text = vec![0; bytes];
+    File::open("/dev/urandom")?.read_exact(&mut text)?;
+    for byte in &mut text {
+        *byte = ALPHABET[usize::from(*byte) % ALPHABET.len()];
+    }
+    Ok(text)
+}
 
 /// Writes a CSV file with a random value of `value_bytes` bytes for each key number.
 pub(crate) fn write_csv(path: &Path, keys: impl Iterator<Item = usize>, value_bytes: usize) -> Result<()> {
-    let mut pool = vec![0; POOL_BYTES + value_bytes];
-    File::open("/dev/urandom")?.read_exact(&mut pool)?;
-    for byte in &mut pool {
-        *byte = ALPHABET[usize::from(*byte) % ALPHABET.len()];
-    }
+    let pool = random_text(POOL_BYTES + value_bytes)?;
     let mut file = BufWriter::new(File::create(path)?);
     for key in keys {
         // A prime stride gives every key a different offset.

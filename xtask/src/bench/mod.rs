@@ -26,6 +26,7 @@ mod restart;
 mod role_limits;
 mod scaling;
 mod series;
+pub(crate) mod size;
 mod stages;
 pub(crate) mod stats;
 mod steps;
@@ -59,6 +60,7 @@ pub enum Benchmark {
     Wan(moving::WanBench),
     Series(series::SeriesBench),
     Operations(operations::OperationsBench),
+    Size(size::SizeBench),
     Native(native::NativeBench),
     Drivers(drivers::DriversBench),
     Engines(engines::EnginesBench),
@@ -93,6 +95,7 @@ pub(crate) fn run(benchmark: &Benchmark) -> Result<()> {
         Benchmark::Wan(bench) => bench.run(work),
         Benchmark::Series(bench) => bench.run(work),
         Benchmark::Operations(bench) => bench.run(work),
+        Benchmark::Size(bench) => bench.run(work),
         Benchmark::Native(bench) => bench.run(work),
         Benchmark::Drivers(bench) => bench.run(work),
         Benchmark::Engines(bench) => bench.run(),

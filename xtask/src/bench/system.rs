@@ -45,6 +45,11 @@ pub(crate) fn resident_mib(pid: u32) -> Result<f64> {
     Ok(kibibytes(&format!("/proc/{pid}/status"), "VmRSS")? / 1024.0)
 }
 
+/// Returns the resident memory of a process that no file backs, in MiB.
+pub(crate) fn anonymous_mib(pid: u32) -> Result<f64> {
+    Ok(kibibytes(&format!("/proc/{pid}/status"), "RssAnon")? / 1024.0)
+}
+
 /// Returns the peak of the resident memory of a process in whole MiB.
 pub(crate) fn peak_mib(pid: u32) -> Result<u64> {
     Ok(kibibytes(&format!("/proc/{pid}/status"), "VmHWM")? as u64 >> 10)
@@ -63,6 +68,11 @@ fn ticks(pid: u32, count: usize) -> Result<f64> {
 fn parse_ticks(stat: &str, count: usize) -> Result<f64> {
     let fields = stat.rsplit_once(") ").context("cannot parse /proc/PID/stat")?.1.split(' ');
     fields.skip(11).take(count).map(|field| Ok(field.parse::<f64>()?)).sum()
+}
+
+/// Returns the CPU time that a process has used, in seconds.
+pub(crate) fn cpu_seconds(pid: u32) -> Result<f64> {
+    Ok(ticks(pid, 2)? * MICROS_PER_TICK / 1e6)
 }
 
 /// Returns the CPU time in microseconds of each thread of a process, by the thread's directory in `/proc`.
