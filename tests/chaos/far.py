@@ -5,7 +5,7 @@ import time
 from contextlib import contextmanager
 from random import Random
 
-from cluster import TIMEOUT, Failed
+from cluster import TIMEOUT, Failed, wait_until
 from faults import wait_marked_down
 from network import cut, relay_between
 
@@ -14,6 +14,8 @@ BITS_PER_SECOND = 20e6
 LOSS = 0.005
 # A packet that would wait longer than this for the link is dropped.
 QUEUE_SECONDS = 0.1
+# Replication factor of the checker's keyspace, over both data centres.
+REPLICAS = 5
 # These faults need the relay that the link occupies.
 EXCLUDED = ("delay", "loss", "reordering", "duplication")
 
@@ -68,13 +70,14 @@ def new_center(cluster, random, note):
     near[0].execute(f"CREATE KEYSPACE moved WITH replication = {{{replication}}}; CREATE TABLE moved.t (k text PRIMARY KEY, v text)")
     near[0].execute(f"COPY moved.t FROM '{rows}'")
     # COPY waits only for a quorum.
-    near[0].nodetool("repair", "moved")
+    for node in near:
+        node.nodetool("repair", "moved", "-pr")
     victim = random.choice(far)
     note(f"a keyspace gets replicas in the far data centre, and {victim} is killed")
     # The statement waits for 5 s, and the link needs at least 6 s for the compressed rows.
-    near[0].execute(f"ALTER KEYSPACE moved WITH replication = {{{replication}, 'far': {len(far)}}}")
-    if near[0].status()["layout"]["active"] == 1:
-        raise Failed("no transfer is in progress that the kill could interrupt")
+    near[0].execute(f"ALTER KEYSPACE moved WITH replication = {{{replication}, 'far': {min(3, len(far))}}}")
+    # Among many nodes, the change may take longer than that to begin.
+    wait_until("a transfer is in progress that the kill can interrupt", lambda: near[0].status()["layout"]["active"] > 1)
     victim.kill()
     victim.start()
     cluster.wait_healthy()

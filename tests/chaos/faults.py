@@ -6,6 +6,7 @@ import shutil
 import signal
 import subprocess
 import time
+from collections import defaultdict
 from contextlib import contextmanager
 from functools import partial
 from random import Random
@@ -16,6 +17,9 @@ from network import block_worker_ports, cut, relay
 
 # By name: the approximate duration in seconds, the required tool, and `inject(cluster, random, note)`.
 FAULTS = {}
+# The durations are for up to this many nodes. Each further node adds some seconds, most of them to these faults.
+NODES_TIMED = 5
+SECONDS_PER_NODE = defaultdict(lambda: 0.3, {"rolling-restart": 4, "new-center": 3, "kill-all": 1})
 FAKETIME = next(iter(glob.glob("/usr/lib*/**/faketime/libfaketimeMT.so.1")), None)
 
 
@@ -40,6 +44,7 @@ def schedule(cluster, available, seed):
     while available:
         for name in random.sample(sorted(available), len(available)):
             seconds, _, inject = available[name]
+            seconds += round(SECONDS_PER_NODE[name] * max(0, len(cluster.nodes) - NODES_TIMED))
             yield Step(name, seconds, partial(inject, cluster, Random(random.random())))
 
 

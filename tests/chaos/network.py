@@ -1,14 +1,16 @@
 """Faults of the network between nodes: nftables rules, and a UDP relay (not every kernel has netem)."""
 
 import heapq
+import os
 import re
-import select
+import resource
+import selectors
 import socket
 import struct
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 
 from cluster import Failed, run
 
@@ -56,7 +58,7 @@ def relay(nodes, seconds, delays):
 def relay_between(some, others, delays):
     """Relays the packets between two sets of nodes inside the context, with the `delays(sender's address, size)`."""
     ended = threading.Event()
-    with ThreadPoolExecutor() as pool:
+    with ThreadPoolExecutor(initializer=raise_thread_priority) as pool:
         matches = [match(some, others), match(others, some)]
         relayed = pool.submit(relay_while, lambda: not ended.is_set(), some + others, matches, delays)
         try:
@@ -66,13 +68,23 @@ def relay_between(some, others, delays):
         relayed.result()
 
 
+def raise_thread_priority():
+    """Keeps many busy nodes on few cores from starving this thread, if the process has the privilege."""
+    with suppress(PermissionError):
+        os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), -10)
+
+
 def relay_while(is_running, nodes, matches, delays):
+    # There is a socket for each port of each node: more than the usual limit allows, or than select() can watch.
+    resource.setrlimit(resource.RLIMIT_NOFILE, 2 * resource.getrlimit(resource.RLIMIT_NOFILE)[1:])
     with ExitStack() as stack:
         addresses = [(node.ip, port + RELAY_OFFSET) for node in nodes for port in NODE_PORTS]
         inputs = [stack.enter_context(socket.socket(type=socket.SOCK_DGRAM)) for _ in addresses]
+        selector = stack.enter_context(selectors.DefaultSelector())
         for address, diverted in zip(addresses, inputs):
             diverted.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4 << 20)
             diverted.bind(address)
+            selector.register(diverted, selectors.EVENT_READ, address)
         # Raw, so that packets keep their sender; marked, so that they are not diverted again.
         output = stack.enter_context(socket.socket(type=socket.SOCK_RAW, proto=socket.IPPROTO_RAW))
         output.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, 1)
@@ -81,9 +93,9 @@ def relay_while(is_running, nodes, matches, delays):
         stack.enter_context(rules("output", *diverting, "meta mark 1 counter", table="relay"))
         due = []
         while is_running():
-            for diverted in select.select(inputs, [], [], 0.002)[0]:
-                payload, sender = diverted.recvfrom(65535)
-                receiver, port = diverted.getsockname()
+            for ready, _ in selector.select(0.002):
+                payload, sender = ready.fileobj.recvfrom(65535)
+                receiver, port = ready.data
                 for delay in delays(sender[0], len(payload)):
                     copy = packet(sender, (receiver, port - RELAY_OFFSET), payload)
                     heapq.heappush(due, (time.monotonic() + delay, copy, (receiver, 0)))

@@ -21,7 +21,7 @@ def main():
     parser.add_argument("faults", nargs="*", metavar="FAULT", help=f"default: all of {', '.join(faults.FAULTS)}")
     parser.add_argument("--seed", type=int, default=1, help="determines order, victims and severity")
     parser.add_argument("--minutes", type=float, default=0, help="repeat the faults until this much time has passed (default: each fault once)")
-    parser.add_argument("--nodes", type=int, default=5, choices=range(3, 10))
+    parser.add_argument("--nodes", type=int, default=5, choices=range(3, 65), metavar="3..64")
     parser.add_argument("--clients", type=int, default=8, help="each sends up to 50 requests a second")
     parser.add_argument("--serial-clients", type=int, default=6, help="further clients for registers, locks and counters")
     parser.add_argument("--conflicts", default="siblings", choices=["siblings", "last_write_wins"])
@@ -52,8 +52,8 @@ def main():
             faults.mount_small_disk(cluster)
         steps = faults.schedule(cluster, {name: known[name] for name in chosen}, args.seed)
         flags = [f"--serial-clients={args.serial_clients}", f"--conflicts={args.conflicts}"]
-        # With a replica on every node, each write has several in the other data centre.
-        flags += [f"--replicas={args.nodes}"] if args.far else []
+        # A write is relayed only if it has several replicas in the other data centre.
+        flags += [f"--replicas={min(args.nodes, far.REPLICAS)}"] if args.far else []
         with far.two_centers(cluster, args.far, args.seed) if args.far else nullcontext():
             cluster.start()
             check(cluster, islice(steps, len(chosen)), args.seed, args.clients, flags, further=steps, minutes=args.minutes)
