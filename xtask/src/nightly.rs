@@ -1,6 +1,7 @@
 //! The tests that are too slow for every commit. A step fails, and says why, if a tool that it needs is missing.
 
 use crate::bench::hostile::HostileBench;
+use crate::bench::size::SizeBench;
 use crate::build;
 use crate::cassandra::{CassandraCluster, OLDER_VERSIONS, VERSION};
 use crate::process::{RunCommand, absolute, command, in_temp_dir, require, root};
@@ -53,6 +54,8 @@ pub(crate) fn run(args: &NightlyArgs) -> Result<()> {
         ("upgrade", &|| upgrade(args)),
         ("helm", &helm),
         ("chaos", &chaos),
+        ("chaos-large", &|| chaos_script("run.py --nodes 30 --far 15")),
+        ("size", &|| in_temp_dir(|work| SizeBench::smallest().measure(&build::with_assertions()?, work))),
         ("hostile", &|| in_temp_dir(|work| HostileBench { seed: None, seconds: 300 }.run(work))),
         ("demo", &demo),
         ("slow-tests", &|| build::optimised("test --workspace --locked --tests -- --ignored").run()),
@@ -186,17 +189,22 @@ fn helm() -> Result<()> {
         .run()
 }
 
-fn chaos() -> Result<()> {
+/// Runs a script of `tests/chaos`, given with its arguments.
+fn chaos_script(line: &str) -> Result<()> {
     require_namespaces()?;
     require(&[
         ("nft", "Debian package nftables"),
         ("strace", "Debian package strace"),
         ("faketime", "Debian package faketime"),
     ])?;
-    script("python3", "tests/chaos/run.py --nodes 3 --clients 4 --workers 8")?.run()?;
-    script("python3", "tests/chaos/run.py --nodes 5 --far 2 --clients 4")?.run()?;
+    script("python3", &format!("tests/chaos/{line}"))?.run()
+}
+
+fn chaos() -> Result<()> {
+    chaos_script("run.py --nodes 3 --clients 4 --workers 8")?;
+    chaos_script("run.py --nodes 5 --far 2 --clients 4")?;
     // A shared runner is too slow for the default limit, so this checks only that no statement fails.
-    script("python3", "tests/chaos/failover.py --clients 24 --limit 60")?.run()
+    chaos_script("failover.py --clients 24 --limit 60")
 }
 
 fn demo() -> Result<()> {
