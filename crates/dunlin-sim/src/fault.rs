@@ -38,7 +38,7 @@ pub enum SimFault {
     SlowDisk { machine: u32, cost: Nanos, lasts: Nanos },
     /// The disk has only `room` bytes of free space.
     FullDisk { machine: u32, room: u64, lasts: Nanos },
-    /// Network partition into two groups, selected by the bit mask `group`.
+    /// Network partition into two groups, selected by the bit mask `group`, which repeats every 32 machines.
     Split { group: u32, lasts: Nanos },
     /// Messages from one machine to another are blocked in that direction only.
     OneWay { from: u32, to: u32, lasts: Nanos },

@@ -14,6 +14,7 @@ mod disk_waits;
 pub mod fault;
 mod final_state;
 mod focus_options;
+pub mod large;
 pub mod log_check;
 mod native;
 pub mod options;

@@ -113,6 +113,8 @@ pub struct SimOptions {
     pub fault_kinds: Vec<usize>,
     /// Total number of faults to inject, chosen at random.
     pub faults: u64,
+    /// Whether the run has the fixed steps of [`crate::large`] instead of a fault plan and a duration.
+    pub is_large: bool,
     /// Whether the run has only mild faults: every replica is always reachable, and a write is retried only
     /// after the previous attempt has certainly arrived, so it is never applied twice.
     pub gentle: bool,
@@ -233,6 +235,7 @@ impl SimOptions {
             fault_kinds: draw_fault_kinds(&mut rng, worker_rng.chance(0.5), gentle, hints_only),
             // Occasionally inject four times as many faults, so that recovery overlaps with the next fault.
             faults: rng.between(2, 4 + duration / SECOND / 2) * rng.pick(&[1, 1, 1, 4]),
+            is_large: false,
             gentle,
             hints_only,
             sloppy: gc_grace_s == LONG_GC_GRACE_S && rng.chance(0.25),

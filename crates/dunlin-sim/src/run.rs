@@ -5,6 +5,7 @@ use crate::fault::{PlannedFault, SimFault, plan};
 use crate::final_state::{
     ConvergedTable, HEAL_WITHIN, check_other_tables, check_paxos_tables, finish_watchers,
 };
+use crate::large::{LargeRun, LargeRunStep};
 use crate::log_check::WarningCollector;
 use crate::options::SimOptions;
 use crate::oracle::{ElementAssumptions, check_elements, check_watchers};
@@ -140,6 +141,8 @@ pub struct SimReport {
     pub reads_checked: u64,
     /// Time from the end of all faults until the replicas converged.
     pub healed_in: Nanos,
+    /// The steps that a large run has completed.
+    pub steps: Vec<LargeRunStep>,
 }
 
 /// Violations and other results gathered while a simulation runs, for its report.
@@ -148,6 +151,7 @@ struct ScenarioFindings {
     violations: Vec<Violation>,
     end: Option<FinalValues>,
     healed_in: Nanos,
+    steps: Vec<LargeRunStep>,
     over: bool,
 }
 
@@ -179,6 +183,8 @@ pub(crate) fn run_in(world: &Arc<SimWorld>, plan: &SimPlan) -> SimReport {
     world.spawn_on_driver("scenario", scenario.play(plan.faults.clone()));
     let ended = findings.clone();
     let stopped = warnings.collect(|| world.run(RUN_MAX, || ended.lock().over));
+    let ScenarioFindings { mut violations, end, healed_in, steps, .. } =
+        std::mem::take(&mut *findings.lock());
     let mut report = SimReport {
         hash: world.trace().hash(),
         simulated: world.now(),
@@ -187,14 +193,13 @@ pub(crate) fn run_in(world: &Arc<SimWorld>, plan: &SimPlan) -> SimReport {
         branches: world.trace().branches().clone(),
         preemptions: world.preemptions(),
         network: cluster.network.statistics(),
+        healed_in,
+        steps,
         ..SimReport::default()
     };
-    let ScenarioFindings { mut violations, end, healed_in, .. } = std::mem::take(&mut *findings.lock());
     if stopped != SimStopReason::Done {
-        violations.push(Violation {
-            rule: Rule::NOT_HEALED,
-            message: format!("the run did not finish: {stopped:?}"),
-        });
+        let message = format!("the run did not finish: {stopped:?}");
+        violations.push(Violation { rule: Rule::NOT_HEALED, message });
     }
     violations.extend(cluster.take_violations());
     violations.extend(check_event_counts(&report));
@@ -227,7 +232,6 @@ pub(crate) fn run_in(world: &Arc<SimWorld>, plan: &SimPlan) -> SimReport {
     violations.extend(workload.iter().flat_map(|workload| check_conditions(&report, workload, terms)));
     violations.extend(cluster.disk_waits_on_workers());
     cluster.close();
-    report.healed_in = healed_in;
     report.reads_checked = checked;
     report.violations = violations;
     report.writes = history.outcomes();
@@ -335,8 +339,7 @@ impl Scenario {
         world.set_buggify(cluster.options.buggify);
         self.start_clients(&workload);
         cluster.set_statement_fault_handler(self.statement_fault_handler(&workload));
-        cluster.schedule_faults(faults);
-        world.sleep(cluster.options.duration).await;
+        self.inject_faults(faults).await?;
         cluster.heal();
         cluster.inspect_labels();
         if cluster.options.conditions.is_some_and(|table| table.topology_change.is_some()) {
@@ -375,6 +378,19 @@ impl Scenario {
             operator().move_data().await?;
         }
         cluster.stop_all().await
+    }
+
+    /// Injects the run's faults, and returns when they are to end.
+    async fn inject_faults(&self, faults: &[PlannedFault]) -> Result<(), Violation> {
+        if self.cluster.options.is_large {
+            let mut large = LargeRun::new(&self.cluster);
+            let played = large.play().await;
+            self.findings.lock().steps = large.steps;
+            return played;
+        }
+        self.cluster.schedule_faults(faults);
+        self.cluster.world.sleep(self.cluster.options.duration).await;
+        Ok(())
     }
 
     fn start_clients(&self, workload: &Arc<Workload>) {

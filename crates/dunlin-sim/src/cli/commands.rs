@@ -6,6 +6,7 @@ use super::clock::SimStopwatch;
 use super::log;
 use super::summary::Summary;
 use crate::bug::Bug;
+use crate::large::{LARGE_NODES, LargeRunStep};
 use crate::options::SimOptions;
 use crate::planted;
 use crate::real::JepsenFormat;
@@ -152,6 +153,19 @@ enum SimCommand {
         #[arg(long, default_value_t = 1200, value_parser = clap::value_parser!(u64).range(1..=1500))]
         seconds: u64,
     },
+    /// Grows a cluster to hundreds of nodes and lets them fail, under the checked workload. Prints the time until it
+    /// converges after each step, and the messages per node.
+    Large {
+        /// Number of nodes.
+        #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(LARGE_NODES))]
+        nodes: u32,
+        /// Seed that determines the run. The table has siblings if it is odd.
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+        /// Print the nodes' log, filtered with RUST_LOG syntax; `dunlin_sim::large=info` shows the progress.
+        #[arg(long)]
+        log: Option<String>,
+    },
     /// Runs a workload against a real cluster while you inject faults, and verifies the responses that
     /// clients received.
     Check(SimCheckArgs),
@@ -192,6 +206,12 @@ pub fn execute(cli: SimCli) -> anyhow::Result<ExitCode> {
             shrink(plan_of(seed, planted.as_deref(), None, overrides)?)
         }
         SimCommand::Idle { seconds } => run_one(&SimPlan::from_options(SimOptions::idle(seconds * SECOND))),
+        SimCommand::Large { nodes, seed, log } => {
+            if let Some(filter) = log {
+                log::show(&filter)?;
+            }
+            run_one(&SimPlan::from_options(SimOptions::large(seed, nodes)))
+        }
         SimCommand::Check(args) => check(&args),
         SimCommand::Export { file, elle } => {
             export(&file, if elle { JepsenFormat::Elle } else { JepsenFormat::Register })
@@ -234,6 +254,7 @@ fn run_one(plan: &SimPlan) -> anyhow::Result<ExitCode> {
     }
     let watch = SimStopwatch::start();
     let report = run_isolated(plan.clone());
+    print_steps(&report.steps);
     println!("{}", describe(&report));
     let mut summary = Summary::default();
     summary.add(plan.options.seed, &report);
@@ -244,6 +265,23 @@ fn run_one(plan: &SimPlan) -> anyhow::Result<ExitCode> {
         report.simulated as f64 / 1e9 / cpu
     );
     Ok(verdict(plan, &report))
+}
+
+/// Prints the steps of a large run as a Markdown table.
+fn print_steps(steps: &[LargeRunStep]) {
+    if steps.is_empty() {
+        return;
+    }
+    println!("\n| step | nodes | simulated seconds | messages per node | per second | kB per node |");
+    println!("|---|---|---|---|---|---|");
+    for LargeRunStep { name, nodes, took, messages, bytes } in steps {
+        let seconds = *took as f64 / 1e9;
+        let [messages, kilobytes] =
+            [*messages as f64, *bytes as f64 / 1e3].map(|total| total / *nodes as f64);
+        let rate = messages / seconds.max(0.1);
+        println!("| {name} | {nodes} | {seconds:.1} | {messages:.0} | {rate:.0} | {kilobytes:.0} |");
+    }
+    println!();
 }
 
 fn describe(report: &SimReport) -> String {
@@ -295,6 +333,13 @@ fn print_new_violations(seed: u64, report: &SimReport, printed: &mut BTreeSet<St
 
 /// Returns the command that runs a seed again with the same workers, tables, watchers, indexes and planted bug.
 fn replay_command(options: &SimOptions) -> String {
+    if options.is_large {
+        return format!(
+            "cargo sim large --seed {} --nodes {}",
+            options.seed,
+            options.nodes + options.joiners
+        );
+    }
     let mut command = format!("cargo sim run --seed {}", options.seed);
     command.extend(options.planted.map(|bug| format!(" --planted {bug}")));
     if options.workers.start() == options.workers.end() {

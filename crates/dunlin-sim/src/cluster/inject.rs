@@ -147,7 +147,7 @@ impl SimCluster {
     fn inject_network_fault(self: &Arc<Self>, fault: SimFault) {
         match fault {
             SimFault::Split { group, lasts } => {
-                let side = |machine: u32| group >> machine & 1;
+                let side = |machine: u32| group.wrapping_shr(machine) & 1;
                 self.block_for(lasts, |from, to| side(from) != side(to));
             }
             SimFault::OneWay { from: a, to: b, lasts } => {

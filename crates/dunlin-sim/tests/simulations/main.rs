@@ -8,6 +8,7 @@ mod conditions;
 mod deadlock;
 mod determinism;
 mod disk;
+mod large;
 mod oracles;
 mod partitions;
 mod paxos;
