@@ -207,7 +207,7 @@ impl DeferredWrite {
     }
 
     /// Returns whether a step back of the clocks may make the write look older than it is.
-    pub(crate) fn may_be_recent(self, time: PurgeTime) -> bool {
+    pub fn may_be_recent(self, time: PurgeTime) -> bool {
         self.epoch > 0 || self.earliest_date(u64::MAX, time) < self.since
     }
 

@@ -233,7 +233,7 @@ mod tests {
                 .unwrap();
             read_manifest(&fs, "t", table).map(|found| assert_eq!(found, manifest))
         };
-        let corrupt = |what: &str| Err(EngineError::corrupt(&manifest_path("t", TableId(1)), 0, what));
+        let corrupt = |what: &str| Err(EngineError::corrupt(manifest_path("t", TableId(1)), 0, what));
         assert_eq!(read(1, &[(1, 0), (4, LEVEL_MAX)], 1 << 62), Ok(()));
         assert_eq!(read(2, &[], 0), corrupt("table id"));
         for sequences in [[2, 1], [1, 1], [1, 5]] {

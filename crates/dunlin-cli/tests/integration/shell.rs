@@ -8,6 +8,7 @@ use crate::scripted::{
     ReceivedStatements, check, command, dunlin, dunlin_reading, internal_query_response, node, ok_node,
     outcome,
 };
+use dunlin_cql::syntax::statement::Bindable;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -179,13 +180,16 @@ fn paged(fails: Option<u32>) -> (String, ReceivedStatements) {
             return Some("ERROR\tINVALID\tno\n".to_owned());
         };
         let first: u32 = match select.using.page {
-            Some(dunlin_cql::syntax::statement::Bindable::Given(page)) => page.parse().unwrap(),
+            Some(Bindable::Given(page)) => page.parse().unwrap(),
             _ => 0,
         };
         if fails == Some(first) {
             return Some("ERROR\tREAD_TIMEOUT\ttoo few replicas\trequired=2\treceived=1\n".to_owned());
         }
-        let end = select.limit.map_or(25, |limit| limit.to_string().parse::<u32>().unwrap().min(25));
+        let end = match select.limit {
+            Some(Bindable::Given(limit)) => u32::try_from(limit).unwrap().min(25),
+            _ => 25,
+        };
         let last = end.min(first + 10);
         let rows: String = (first..last).map(|i| format!("ROW\tk{i}\tv\n")).collect();
         let page = if last < end { format!("\tpage={last}") } else { String::new() };

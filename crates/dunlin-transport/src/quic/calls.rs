@@ -157,11 +157,11 @@ mod tests {
             all.sort_unstable();
             all
         };
-        assert_eq!(expired(&mut calls, 9), []);
+        assert!(expired(&mut calls, 9).is_empty());
         assert_eq!(expired(&mut calls, 20), [10, 20]);
-        assert_eq!(expired(&mut calls, 29), []);
+        assert!(expired(&mut calls, 29).is_empty());
         assert_eq!(expired(&mut calls, 30), [30]);
-        assert_eq!(expired(&mut calls, 1000), []);
+        assert!(expired(&mut calls, 1000).is_empty());
     }
 
     #[test]

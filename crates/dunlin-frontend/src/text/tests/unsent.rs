@@ -61,7 +61,7 @@ fn slow_readers_share_one_budget_and_block_neither_writes_nor_small_reads() {
 fn applied_conditional_write_keeps_its_reply_without_budget() {
     run(async {
         let node = node().await;
-        let mut state = ConnectionState::new(node.services.clone());
+        let mut state = ConnectionState::new(node.services.clone(), std::sync::Arc::default());
         let insert = "INSERT INTO kv (key, value) VALUES ('9', 'small') IF NOT EXISTS";
         for expected in [None, Some(ErrorCode::Overloaded)] {
             let reply = TestShell::new(&node).reply(insert).await;

@@ -274,7 +274,7 @@ async fn all_replies(node: &TestNode, text: &str) -> Vec<String> {
     wire.send(text).await;
     wire.stream.shutdown().await.unwrap();
     let (rest, result) = wire.read_to_end().await;
-    assert_eq!(result.unwrap(), None);
+    result.unwrap();
     let mut responses = vec![String::new()];
     for line in String::from_utf8(rest).unwrap().lines() {
         let line = line.replace('\t', " ");
