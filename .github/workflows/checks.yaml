@@ -29,3 +29,12 @@ jobs:
           init-shell: none
       - uses: Swatinem/rust-cache@v2
       - run: bash .ci/run
+
+  long-simulations:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+      - run: rustup update stable
+      - uses: Swatinem/rust-cache@v2
+      - run: cargo xtask check --only long-simulations

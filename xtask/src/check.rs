@@ -13,16 +13,25 @@ pub(crate) fn run(filter: &StepFilter) -> Result<()> {
         ("docs", &docs),
         ("dependencies", &dependencies),
         ("tests", &|| cargo("test --workspace --locked").run()),
-        ("simulation", &simulation),
+        ("seeds", &seeds),
+        ("long-simulations", &long_simulations),
     ])
 }
 
-/// Runs the simulations that are too long for an unoptimised build, and 100 seeds derived from the commit.
-fn simulation() -> Result<()> {
-    optimised("test --workspace --locked --test simulations -- --ignored --skip nightly::").run()?;
-    optimised(&format!("build --locked {TEST_FEATURES} --bin dunlin-sim")).run()?;
+/// Simulates 100 seeds derived from the commit, with the unoptimised build of the tests.
+fn seeds() -> Result<()> {
+    cargo(&format!("build --locked {TEST_FEATURES} --bin dunlin-sim")).run()?;
     let commit = command("git", "rev-parse HEAD").read()?;
-    command(target_dir().join("debug/dunlin-sim"), &format!("sweep --seeds 100 --from-commit {commit}")).run()
+    for tables in ["", "--tables paxos", "--tables watch", "--tables indexes"] {
+        let sweep = format!("sweep --seeds 25 --from-commit {commit} {tables}");
+        command(target_dir().join("debug/dunlin-sim"), &sweep).run()?;
+    }
+    Ok(())
+}
+
+/// Runs the simulations that are too long for an unoptimised build: planted bugs, and seeds that have failed.
+fn long_simulations() -> Result<()> {
+    optimised("test --workspace --locked --test simulations -- --ignored --skip nightly::").run()
 }
 
 fn docs() -> Result<()> {
