@@ -7,6 +7,7 @@ mod dependencies;
 mod imports;
 mod methods;
 mod names;
+mod stored_types;
 mod tokens;
 
 use cargo_metadata::{Metadata, MetadataCommand};
