@@ -120,7 +120,7 @@ pub struct ChangedRecord {
     /// Current record of a row, as a read returns it. Range tombstones are [clipped](WatchScope::clip) and may
     /// lack the intervals that have not changed; only their key can occur more than once in a page.
     pub record: RecordBytes,
-    /// Position of the record's last change, or a later one; 0 if that preceded data format 5.
+    /// Position of the record's last change, or a later one.
     pub changed: u64,
     /// [`ChangeCursor::position`] after this entry.
     pub position: u64,
