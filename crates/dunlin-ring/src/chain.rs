@@ -367,22 +367,21 @@ impl LayoutChain {
         if top.is_some_and(|top| !self.is_superseded(top, keyspaces)) {
             return false;
         }
-        let (spec, _) = self.staging.apply_safe_changes(&self.base, live, keyspaces);
-        let unchanged = top.is_some_and(|top| {
-            top.members == spec.members && top.removed == spec.removed && top.altered == spec.altered
+        let (changed, _) = self.staging.apply_safe_changes(&self.base, self.next_version(), live, keyspaces);
+        // A superseded candidate needs a successor, even one that changes nothing.
+        let unchanged = || self.base.next(self.next_version(), self.base.members.clone(), Vec::new());
+        let Some(next) = changed.or_else(|| top.is_some().then(unchanged)) else { return false };
+        let is_proposed = top.is_some_and(|top| {
+            top.members == next.members && top.removed == next.removed && top.altered == next.altered
         });
-        if unchanged || (top.is_none() && !spec.differs) {
-            return false;
-        }
-        let candidate = Arc::new(self.base.next_from_spec(self.next_version(), spec));
-        if self.is_blocked(&candidate) {
+        if is_proposed || self.is_blocked(&next) {
             return false;
         }
         debug_assert!(
-            self.unaccepted_loss(&candidate, keyspaces).is_empty(),
+            self.unaccepted_loss(&next, keyspaces).is_empty(),
             "invariant L4: a proposed layout loses no data that an operator has not accepted"
         );
-        self.candidates.push(candidate);
+        self.candidates.push(Arc::new(next));
         self.refresh();
         true
     }

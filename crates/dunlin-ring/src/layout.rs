@@ -146,7 +146,7 @@ impl Layout {
     /// Derives the next ring layout, with the members and replication settings in `spec`, and reassigns the
     /// vnodes.
     pub(crate) fn next_from_spec(&self, version: u64, spec: LayoutSpec) -> Layout {
-        let LayoutSpec { mut members, mut removed, altered, replaced, .. } = spec;
+        let LayoutSpec { mut members, mut removed, altered, replaced } = spec;
         members.sort_by_key(|m| m.host);
         members.dedup_by_key(|m| m.host);
         removed.sort_unstable();
@@ -348,20 +348,17 @@ impl fmt::Debug for Layout {
 }
 
 /// Members and replication overrides of the next layout, produced by applying the staged changes.
-#[derive(Clone)]
 pub(crate) struct LayoutSpec {
     pub(crate) members: Vec<Member>,
     pub(crate) removed: Vec<HostId>,
     pub(crate) altered: AlteredKeyspaces,
     /// Maps each replaced dead host to the new member that inherits its vnodes.
     pub(crate) replaced: BTreeMap<HostId, HostId>,
-    /// Whether the members or replication settings differ from those of the current ring layout.
-    pub(crate) differs: bool,
 }
 
 impl LayoutSpec {
     pub(crate) fn unchanged(layout: &Layout) -> LayoutSpec {
         let (members, altered) = (layout.members.clone(), layout.altered.clone());
-        LayoutSpec { members, removed: Vec::new(), altered, replaced: BTreeMap::new(), differs: false }
+        LayoutSpec { members, removed: Vec::new(), altered, replaced: BTreeMap::new() }
     }
 }

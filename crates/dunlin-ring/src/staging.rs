@@ -310,8 +310,8 @@ impl Staging {
         data_loss(before, after, keyspaces, |def, cause, holders| self.accepts(before, def, cause, holders))
     }
 
-    /// Applies the staged topology changes to the ring layout `before`. Returns the result, and the changes
-    /// left out because they would lose data.
+    /// Applies the staged topology changes to the ring layout `before`. Returns the resulting layout with the given
+    /// `version`, unless nothing changes, and the changes left out because they would lose data.
     ///
     /// If applying all of them would lose data, they are admitted one at a time until no more can be. One
     /// unsafe change therefore does not delay the others, and a change that another one makes safe proceeds
@@ -319,20 +319,20 @@ impl Staging {
     pub(crate) fn apply_safe_changes(
         &self,
         before: &Layout,
+        version: u64,
         live: &BTreeSet<HostId>,
         keyspaces: &[KeyspaceDef],
-    ) -> (LayoutSpec, Vec<BlockedChange>) {
-        let try_without = |excluded: &BTreeSet<ChangeSubject>| {
-            let spec = self.apply_pending(before, live, excluded);
-            if !spec.differs || keyspaces.is_empty() {
-                return Ok(spec);
-            }
-            let after = before.next_from_spec(before.version + 1, spec.clone());
-            let losses = self.unaccepted_loss(before, &after, keyspaces);
-            if losses.is_empty() { Ok(spec) } else { Err(losses) }
+    ) -> (Option<Layout>, Vec<BlockedChange>) {
+        let without = |excluded: &BTreeSet<ChangeSubject>| {
+            self.apply_pending(before, live, excluded).map(|spec| before.next_from_spec(version, spec))
         };
-        if let Ok(spec) = try_without(&BTreeSet::new()) {
-            return (spec, Vec::new());
+        let try_without = |excluded: &BTreeSet<ChangeSubject>| {
+            let Some(after) = without(excluded) else { return Ok(None) };
+            let losses = self.unaccepted_loss(before, &after, keyspaces);
+            if losses.is_empty() { Ok(Some(after)) } else { Err(losses) }
+        };
+        if let Ok(after) = try_without(&BTreeSet::new()) {
+            return (after, Vec::new());
         }
         let mut excluded = self.subjects(before);
         loop {
@@ -346,12 +346,13 @@ impl Staging {
                 }
             }
             if excluded == waiting {
-                return (self.apply_pending(before, live, &excluded), blocked);
+                return (without(&excluded), blocked);
             }
         }
     }
 
-    /// Applies to `layout` all staged changes that can take effect now, except those in `excluded`:
+    /// Applies to `layout` all staged changes that can take effect now, except those in `excluded`. Returns `None` if
+    /// that changes nothing.
     ///
     /// - Joins and leaves apply if the host is live. Of two new nodes with the same name or address, the
     ///   lower host id joins.
@@ -366,7 +367,7 @@ impl Staging {
         layout: &Layout,
         live: &BTreeSet<HostId>,
         excluded: &BTreeSet<ChangeSubject>,
-    ) -> LayoutSpec {
+    ) -> Option<LayoutSpec> {
         let pending =
             || self.pending(layout).filter(|(host, _)| !excluded.contains(&ChangeSubject::Host(*host)));
         let is_due = |host: HostId, change: &StagedChange| match change {
@@ -418,9 +419,6 @@ impl Staging {
                 _ => {}
             }
         }
-        if members.is_empty() {
-            return LayoutSpec::unchanged(layout);
-        }
         let members: Vec<Member> = members.into_values().collect();
         let mut altered = layout.altered.clone();
         for (name, wanted) in self.pending_keyspaces(layout) {
@@ -429,7 +427,7 @@ impl Staging {
             }
         }
         let differs = members != layout.members || altered != layout.altered;
-        LayoutSpec { members, removed, altered, replaced, differs }
+        (differs && !members.is_empty()).then_some(LayoutSpec { members, removed, altered, replaced })
     }
 
     /// Returns whether decoded changes are ones that nodes could have staged.

@@ -129,12 +129,8 @@ impl LayoutChain {
         let newest = self.newest();
         let before =
             if self.in_transition() && self.is_superseded(newest, keyspaces) { &self.base } else { newest };
-        let (spec, blocked) = self.staging.apply_safe_changes(before, live, keyspaces);
-        let version = 1 + self.candidates.last().unwrap_or(before).version;
-        let after = match spec.differs {
-            true => Arc::new(before.next_from_spec(version, spec)),
-            false => Arc::clone(before),
-        };
+        let (after, blocked) = self.staging.apply_safe_changes(before, self.next_version(), live, keyspaces);
+        let after = after.map_or_else(|| Arc::clone(before), Arc::new);
         LayoutPreview { before: Arc::clone(before), after, blocked }
     }
 
