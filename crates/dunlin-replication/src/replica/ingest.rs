@@ -32,7 +32,7 @@ struct BatchConditions {
     layout: LayoutStamp,
     table: TableId,
     made: Micros,
-    /// Ranges of the pages so far.
+    /// Ranges of the pages, each of which must be in one vnode.
     ranges: Vec<TokenRange>,
 }
 
@@ -44,6 +44,9 @@ impl BatchConditions {
             return Err(ReplicaRejection::Failed("the topology is changing".to_owned()));
         }
         for range in &self.ranges {
+            if view.layouts[0].vnode_of(range.first) != view.layouts[0].vnode_of(range.last) {
+                return Err(ReplicaRejection::Malformed);
+            }
             if !view.owns(table, range.first, view.me) {
                 return Err(ReplicaRejection::NotOwner(view.fence.newest));
             }
@@ -59,19 +62,12 @@ impl BatchConditions {
     }
 }
 
-/// The parts of an SSTable that have arrived.
-#[derive(Default)]
-struct PartialIngestion {
-    file: Option<Ingestion>,
-    ranges: Vec<TokenRange>,
-}
-
 /// The sender, table, file and number of a part.
 type AwaitedPart = (HostId, TableId, u64, usize);
 
 /// The SSTables that wait for a further part. Dropping the channel of one ends its timer.
 #[derive(Default)]
-pub(crate) struct OpenIngestions(Mutex<BTreeMap<AwaitedPart, (PartialIngestion, oneshot::Sender<()>)>>);
+pub(crate) struct OpenIngestions(Mutex<BTreeMap<AwaitedPart, (Ingestion, oneshot::Sender<()>)>>);
 
 impl OpenIngestions {
     /// Appends a part, and ingests the SSTable if that is the last. An error abandons the earlier parts. The records
@@ -87,31 +83,30 @@ impl OpenIngestions {
         if store.is_archiving() {
             return Err(ReplicaRejection::Failed("storage.archive is enabled".to_owned()));
         }
-        let PartialIngestion { mut file, mut ranges } = self.take((from, table, id, part))?;
-        ranges.extend(pages.iter().map(|(range, _)| *range));
-        let conditions = BatchConditions {
+        let mut file = self.take((from, table, id, part))?;
+        let mut conditions = BatchConditions {
             views: Arc::clone(&core.views),
             states: Arc::clone(&core.ranges),
             runtime: Arc::clone(&core.runtime),
             layout: fence.newest,
             table,
             made,
-            ranges,
+            ranges: pages.iter().map(|(range, _)| *range).collect(),
         };
         conditions.check()?;
         store.check_client_write(ClientWrite::Value)?;
         for (_, page) in pages {
             file = Some(store.append_blocks(table, file, page).await?);
         }
+        let file = file.ok_or(ReplicaRejection::Malformed)?;
         if !is_last {
-            self.keep(
-                core,
-                (from, table, id, part + 1),
-                PartialIngestion { file, ranges: conditions.ranges },
-            );
+            self.keep(core, (from, table, id, part + 1), file);
             return Ok(());
         }
-        let (file, repeated) = (file.ok_or(ReplicaRejection::Malformed)?, conditions.clone());
+        // The declared ranges only save writing a file in vain. The tokens in the file decide.
+        conditions.ranges = file.ranges().to_vec();
+        conditions.check()?;
+        let repeated = conditions.clone();
         let check = Box::new(move || repeated.check().is_ok());
         store.ingest(file, Bytes::new(), check).await?;
         // Invariant S3: a new owner may meanwhile have streamed from this replica.
@@ -119,20 +114,20 @@ impl OpenIngestions {
     }
 
     /// Returns the parts before the one that `key` names.
-    fn take(&self, key: AwaitedPart) -> Result<PartialIngestion, ReplicaRejection> {
+    fn take(&self, key: AwaitedPart) -> Result<Option<Ingestion>, ReplicaRejection> {
         let mut open = self.0.lock();
         match key.3 {
             0 if open.len() >= OPEN_FILES_MAX => Err(StoreError::Overloaded.into()),
-            0 => Ok(PartialIngestion::default()),
+            0 => Ok(None),
             _ => match open.remove(&key) {
-                Some((parts, _)) => Ok(parts),
+                Some((parts, _)) => Ok(Some(parts)),
                 None => Err(ReplicaRejection::Failed("an earlier part is missing".to_owned())),
             },
         }
     }
 
     /// Keeps an SSTable until the part that `key` names arrives, or its sender has given up.
-    fn keep(self: &Arc<Self>, core: &ReplicationCore, key: AwaitedPart, parts: PartialIngestion) {
+    fn keep(self: &Arc<Self>, core: &ReplicationCore, key: AwaitedPart, parts: Ingestion) {
         let (timer, taken) = oneshot::channel();
         self.0.lock().insert(key, (parts, timer));
         let (all, runtime) = (Arc::downgrade(self), Arc::clone(&core.runtime));

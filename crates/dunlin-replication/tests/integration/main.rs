@@ -13,6 +13,7 @@ mod get;
 mod handoff;
 mod hints;
 mod index_scan;
+mod ingest;
 mod layouts;
 mod lists;
 mod memory;

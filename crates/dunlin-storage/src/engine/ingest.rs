@@ -25,7 +25,6 @@ pub struct Ingestion {
     writer: Option<SstWriter>,
     /// Sequence number of the file, as long as no manifest can list it.
     unlisted: Option<u64>,
-    /// For each page, the range from its first to its last token.
     ranges: Vec<TokenRange>,
     file_bytes: u64,
 }
@@ -39,6 +38,11 @@ impl Ingestion {
     /// Returns the number of records in the file so far.
     pub fn records(&self) -> u64 {
         self.writer.as_ref().map_or(0, SstWriter::entries)
+    }
+
+    /// Returns, for each page that has records, the range from its first to its last token.
+    pub fn ranges(&self) -> &[TokenRange] {
+        &self.ranges
     }
 
     /// Returns whether the file has reached [`CompactionOptions::file_bytes`], and should be ingested.
