@@ -69,7 +69,7 @@ pub struct RetryReasons {
     /// Whether a replica has an older ring layout or schema than this node.
     pub(super) behind: bool,
     /// Whether a replica needs a repair to be read again.
-    pub(super) stale_copy: bool,
+    pub(crate) stale_copy: bool,
     /// Replica that does not know the table.
     pub(super) unknown: Option<HostId>,
 }

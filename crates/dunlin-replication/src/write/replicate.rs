@@ -129,6 +129,8 @@ impl<'a> WriteFanout<'a> {
             let mut round = self.start_round(&acked, durable, now);
             let is_met = round.wait(&mut timer).await;
             superseded_by = superseded_by.max(round.superseded_by);
+            // The record is not read again, so a replica that finds it stale would do so in every round.
+            round.fanout.retry.stale_copy = false;
             // Invariant L2: a write is not acknowledged under a layout known to be superseded, or for a table that
             // may have been dropped.
             let retry = &round.fanout.retry;

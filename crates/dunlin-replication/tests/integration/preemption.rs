@@ -272,3 +272,21 @@ fn a_read_whose_repair_arrives_after_a_purge_is_repeated() {
         assert_eq!(cluster.stored_values(0, &key("k")), ["v"]);
     });
 }
+
+#[test]
+fn a_write_that_a_replica_rejects_as_a_stale_copy_fails_at_once() {
+    let join = Join::new();
+    let (cluster, record) = (&join.cluster, join.record());
+    cluster.sim.run(async {
+        cluster.pause(1000).await;
+        // The exchange ends while the write is on its way.
+        cluster.link(1, LinkState::Slow(5));
+        let (node, now) = (&cluster.nodes[0], cluster.wall());
+        purge(cluster, 1, cluster.latest.id, now, Micros(now.0 + 2000));
+        let deadline = node.core.runtime.mono().after(Duration::from_secs(10));
+        let write = (&join.key, &record);
+        let committed = node.coordinator.commit_decided(&cluster.latest, write, Consistency::All, deadline);
+        assert!(committed.await.is_err());
+        assert!(cluster.wall().0 - now.0 < 1_000_000, "it did not wait for its deadline");
+    });
+}
