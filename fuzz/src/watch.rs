@@ -71,16 +71,9 @@ pub fn request(data: &[u8]) {
         (WatchAction::Changes { request, .. }, WatchReply::Changes { page, .. }) => {
             assert!(page.entries.len() <= request.rows.max(1) as usize);
             assert!(page.gap.is_none() || page.entries.is_empty());
-            // Range tombstones that were clipped to ranges out of order are malformed, and a coordinator rejects them.
-            let is_ordered = match &request.scope {
-                WatchScope::Partition { rows, .. } => {
-                    rows.is_sorted_by(|a, b| a.end <= b.start && !a.is_empty())
-                }
-                WatchScope::Tokens(_) => true,
-            };
             for entry in &page.entries {
                 assert!(request.scope.contains(entry.token, entry.key.as_bytes()), "{entry:?}");
-                assert!(!is_ordered || entry.record.check().is_ok(), "{entry:?}");
+                assert!(entry.record.check().is_ok(), "{entry:?}");
             }
             let next = serve(cluster, changes_of(ChangesRequest { after: Some(page.next), ..request }));
             assert!(matches!(&next, Ok(WatchReply::Changes { page, .. }) if page.gap.is_none()), "{next:?}");

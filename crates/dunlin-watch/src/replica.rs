@@ -11,6 +11,7 @@ use dunlin_ring::Fence;
 use dunlin_transport::Lane;
 use dunlin_types::partition::key::STATICS;
 use dunlin_types::runtime::{self, BoxFuture};
+use dunlin_types::watch::WatchScope;
 use dunlin_types::{HostId, Key, TableId, Token, TokenRange, TokenRanges};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -32,8 +33,8 @@ impl WatchReplica {
     ///
     /// # Errors
     ///
-    /// Fails if the call is for another node or an outdated layout, this replica has lost data that it is read from
-    /// for, or the store fails.
+    /// Fails if the call is for another node or an outdated layout, its ranges of rows are out of order, this replica
+    /// has lost data that it is read from for, or the store fails.
     pub async fn serve(
         self: &Arc<Self>,
         sender: (HostId, Fence),
@@ -44,6 +45,12 @@ impl WatchReplica {
         let core = &*self.core;
         if to != core.me() {
             return Err(ReplicaRejection::Failed("the call is for another node".into()));
+        }
+        if let WatchAction::Changes { request, .. } = &action
+            && let WatchScope::Partition { rows, .. } = &request.scope
+            && !rows.is_sorted_by(|a, b| !a.is_empty() && a.end <= b.start)
+        {
+            return Err(ReplicaRejection::Malformed);
         }
         let range = action.range();
         let check = || {

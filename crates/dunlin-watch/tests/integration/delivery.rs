@@ -2,12 +2,16 @@
 
 use crate::watcher::{TestWatcher, WatchCluster};
 use dunlin_replication::coordinator::PutRequest;
+use dunlin_replication::message::ReplicaRejection;
+use dunlin_replication::message::watch::{WatchAction, WatchMessage};
 use dunlin_testcluster::wide_table::{MODES, delete, set, set_in};
-use dunlin_testcluster::{RequestTestCluster, member};
+use dunlin_testcluster::{RequestTestCluster, host, member};
 use dunlin_testkit::network::LinkState;
 use dunlin_types::mutation::{Change, ChangeKind};
 use dunlin_types::partition::KeyRange;
+use dunlin_types::partition::key::prefix;
 use dunlin_types::schema::ConflictMode::LastWriteWins;
+use dunlin_types::watch::{ChangesRequest, WatchScope};
 use dunlin_types::{Consistency, ErrorCode, NotReadyReason};
 use dunlin_watch::WatchStart;
 use std::sync::Arc;
@@ -260,4 +264,22 @@ fn silent_replica_delays_only_one_of_many_pages() {
         assert_eq!(watcher.catch_up(&cluster).await.len(), 40);
         assert!((250..500).contains(&(cluster.sim.now_ms() - started)));
     });
+}
+
+#[test]
+fn replica_rejects_a_scope_whose_ranges_are_out_of_order() {
+    let cluster = WatchCluster::new(RequestTestCluster::new(1, 1).with_wide_table(LastWriteWins));
+    let rejection = |ranges: [KeyRange; 2]| {
+        let (table, key) = (&cluster.rows, prefix(b"p").unwrap());
+        let (token, rows) = (cluster.layout.token(table, &key), ranges.into_iter().collect());
+        let scope = WatchScope::Partition { token, key, rows };
+        let request = ChangesRequest { table: table.id, scope, after: None, rows: 1, bytes: 1000 };
+        let action = WatchAction::Changes { request, poll: 1, wait_ms: 0, ended: Vec::new() };
+        let (sender, message) =
+            ((host(0), cluster.nodes[0].views.load().fence), WatchMessage { to: host(0), action });
+        cluster.sim.run(cluster.watches[0].replica.serve(sender, message, true, Duration::from_secs(1))).err()
+    };
+    assert_eq!(rejection([KeyRange::statics(), KeyRange::rows()]), None);
+    assert_eq!(rejection([KeyRange::rows(), KeyRange::statics()]), Some(ReplicaRejection::Malformed));
+    assert_eq!(rejection([KeyRange::partition(), KeyRange::rows()]), Some(ReplicaRejection::Malformed));
 }
