@@ -102,8 +102,10 @@ impl Coordinator {
             return self.restore_record(table, key, record, level, timeout).await.map(|()| true);
         };
         let target = self.target(self.core.views.load(), table, &key, level)?;
-        // Invariant R12: any replica may be the only one with an element that the folded ranges would hide.
-        let level = if has_floor && target.replicas.hosts.len() > 1 { Consistency::All } else { level };
+        // Invariant R12: any replica may be the only one with an element that the folded ranges would hide. With fewer
+        // nodes than replicas ALL is never met, but a lower level may need every node.
+        let needs_all = target.needs.iter().any(|need| need.required as usize >= target.replicas.hosts.len());
+        let level = if has_floor && !needs_all { Consistency::All } else { level };
         let def = Arc::clone(&target.table.def);
         let read = GetRequest::new(&def, key.clone(), level, timeout);
         let (stored, now) = (self.read_stored_row(&read).await?, self.core.runtime.wall());

@@ -185,6 +185,21 @@ fn restore_of_a_folded_row_from_another_table_needs_all_replicas() {
 }
 
 #[test]
+fn folded_row_from_another_table_is_restored_with_fewer_nodes_than_replicas() {
+    let cluster = RequestTestCluster::new(2, 3).with_wide_table(ConflictMode::LastWriteWins);
+    let table = &*cluster.rows;
+    cluster.sim.run(async {
+        let (coordinator, timeout) = (&cluster.nodes[0].coordinator, Duration::from_secs(5));
+        let key = table.storage_key(&key("p"), &suffix(1)).unwrap();
+        for (level, is_restored) in [(Consistency::One, false), (Consistency::Quorum, true)] {
+            let restored =
+                coordinator.restore_foreign_record(table, key.clone(), folded_row(table), level, timeout);
+            assert_eq!(restored.await.ok(), is_restored.then_some(true));
+        }
+    });
+}
+
+#[test]
 fn hints_acknowledge_no_element_while_a_fold_may_lie_in_the_future() {
     let cluster = RequestTestCluster::new(4, 3).with_wide_table(ConflictMode::LastWriteWins);
     cluster.mark_down(0, &[1, 2, 3]);
