@@ -27,7 +27,7 @@ pub const DIR: &str = "snapshots";
 /// has been reverted to older data: it must take a new identity in version vectors (a new generation), as
 /// after an unclean shutdown, and remove the file only once that generation is durable.
 pub const RESTORED: &str = "restored";
-/// Name prefix reserved for the automatic snapshots that a node takes before a table is dropped or truncated.
+/// Name prefix reserved for the automatic snapshots that a node takes before it drops a table or rows. They expire.
 pub const AUTO_SNAPSHOT_PREFIX: &str = "dropped-";
 /// Maximum length of a snapshot name in bytes.
 pub const NAME_BYTES_MAX: usize = 160;

@@ -2,7 +2,7 @@
 //!
 //! A table's files are deleted once no request can refer to it. Each node first snapshots its data of the
 //! table, including a node that was down and drops the table when it returns. Hard links make this cheap;
-//! [`expire`] limits the number and age of the snapshots.
+//! [`expire`] limits the number and age of the snapshots, and of those that a resynchronisation takes.
 
 pub use dunlin_storage::snapshot::AUTO_SNAPSHOT_PREFIX as PREFIX;
 use dunlin_storage::snapshot::NAME_BYTES_MAX;
@@ -93,9 +93,7 @@ pub fn expire(
     }
     for name in expired {
         match engine.clear_snapshot(&name) {
-            Ok(()) => {
-                tracing::info!(snapshot = name, is_full, "deleted the automatic snapshot of a dropped table");
-            }
+            Ok(()) => tracing::info!(snapshot = name, is_full, "deleted an automatic snapshot"),
             Err(error) => {
                 tracing::warn!(snapshot = name, %error, "failed to delete an expired automatic snapshot")
             }

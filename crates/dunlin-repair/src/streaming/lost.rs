@@ -9,6 +9,7 @@ use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::replica::store::{SnapshotRequest, StoreFuture};
 use dunlin_replication::unfinished_registers::paxos_state;
 use dunlin_replication::view::View;
+use dunlin_storage::snapshot::AUTO_SNAPSHOT_PREFIX;
 use dunlin_storage::{Engine, EngineError, ReadMode};
 use dunlin_types::{MonoTime, Position, TableId, TokenRange, TokenRanges};
 use parking_lot::Mutex;
@@ -122,8 +123,8 @@ impl ResyncTask<'_> {
         true
     }
 
-    /// Invariant R2: takes a snapshot of a table before its resynchronisation deletes anything. The last one suffices
-    /// unless more ranges were lost since, or backdated writes may have been forgotten.
+    /// Invariant R2: takes an automatic snapshot of a table before its resynchronisation deletes anything. The last one
+    /// suffices unless more ranges were lost since, or backdated writes may have been forgotten.
     fn keep_snapshot(&self, table: TableId, mark: &LostMark) -> StoreFuture<()> {
         let ReplicationCore { runtime, views, ranges, local, .. } = self.node.core();
         let state = (mark.clone(), ranges.read(RangeStates::backdated_rotations));
@@ -131,7 +132,7 @@ impl ResyncTask<'_> {
             return Box::pin(std::future::ready(Ok(())));
         }
         let created = runtime.wall();
-        let name = format!("resync-{table}-{}", created.0);
+        let name = format!("{AUTO_SNAPSHOT_PREFIX}by-resync-{table}-{}", created.0);
         let metadata = (self.describe)(table);
         let taken = local.store.snapshot(SnapshotRequest { name: name.clone(), created, metadata });
         let (snapshots, table_name) = (Arc::clone(&self.snapshots), views.load().name_of_table(table));
@@ -141,9 +142,9 @@ impl ResyncTask<'_> {
             tracing::warn!(
                 table = table_name,
                 snapshot = name,
-                "the resynchronisation deletes old data that no other replica has, and keeps it in a snapshot; unless \
-                 a write at ONE with an old USING TIMESTAMP is missing, or most clocks were wrong, remove that with \
-                 `nodetool clearsnapshot`"
+                "the resynchronisation deletes old data that no other replica has, and keeps it in a snapshot for \
+                 storage.auto_snapshot_keep_s; no action is needed, unless a write at ONE with an old USING TIMESTAMP \
+                 is missing, or most clocks were wrong"
             );
             Ok(())
         })

@@ -11,7 +11,7 @@ use dunlin_node::Node;
 use dunlin_server::AdminApi;
 use dunlin_storage::Engine;
 use dunlin_storage::fs::replace_file;
-use dunlin_storage::snapshot::RESTORED;
+use dunlin_storage::snapshot::{AUTO_SNAPSHOT_PREFIX, RESTORED};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::{Record, TableId, TokenRange, TokenRanges};
@@ -208,7 +208,8 @@ fn restored_replica_does_not_resurrect_deleted_data() {
         wait_until_purged(&nodes, table).await;
         let engine = nodes[2].store.engine();
         let snapshot = engine.snapshots().expect("a list").remove(0).name;
-        assert!(snapshot.starts_with(&format!("resync-{table}-")), "{snapshot}");
+        let automatic = format!("{AUTO_SNAPSHOT_PREFIX}by-resync-{table}-");
+        assert!(snapshot.starts_with(&automatic), "{snapshot} must expire");
         let (all, mut kept) = (TokenRanges::from(TokenRange::ALL), 0);
         let read = engine.visit_snapshot(&snapshot, table, (&all, None), &mut |_, _, record| {
             kept += usize::from(!Record::decode_slice(record).expect("a record").is_tombstone());
