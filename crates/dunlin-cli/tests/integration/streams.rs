@@ -6,7 +6,7 @@ use crate::scripted::{DUNLIN, check, internal_query_response, node, table, witho
 use crate::served::configuration;
 use dunlin_storage::fs::OsFs;
 use dunlin_storage::{Engine, EngineOptions};
-use dunlin_testkit::conformance::terminal::{Invocation, check_every_subcommand};
+use dunlin_testkit::conformance::terminal::{Invocation, StreamCases, check_every_subcommand};
 use dunlin_types::Micros;
 use std::cell::Cell;
 use std::net::TcpListener;
@@ -62,6 +62,16 @@ fn verify_fails_on_a_mismatch_that_nobody_reads() {
 
 #[test]
 fn every_subcommand_handles_unwritable_output() {
+    check_streams(StreamCases::Sample);
+}
+
+#[test]
+#[ignore = "slow: run by `cargo xtask nightly`"]
+fn every_invocation_handles_every_kind_of_unwritable_output() {
+    check_streams(StreamCases::All);
+}
+
+fn check_streams(cases: StreamCases) {
     let host = large();
     let dir = tempfile::tempdir().unwrap();
     let config = configuration(dir.path(), "");
@@ -91,7 +101,7 @@ fn every_subcommand_handles_unwritable_output() {
     };
     let owned = |args: &[&str]| args.iter().map(|&arg| arg.to_owned()).collect::<Vec<_>>();
 
-    check_every_subcommand(DUNLIN, without_environment, |subcommand| {
+    check_every_subcommand(DUNLIN, without_environment, cases, |subcommand| {
         let at = |args: &[&str], status| Invocation::new(&[args, &["--host", &host]].concat(), status);
         let shell = |args: &[&str]| Invocation::new(&[&["shell", &host], args].concat(), 0);
         match subcommand {

@@ -8,7 +8,7 @@ use crate::scripted::{NODETOOL, admin, sample_response, without_environment};
 use dunlin_storage::format::FORMAT;
 use dunlin_storage::fs::OsFs;
 use dunlin_storage::{Engine, EngineOptions};
-use dunlin_testkit::conformance::terminal::{Invocation, check_every_subcommand};
+use dunlin_testkit::conformance::terminal::{Invocation, StreamCases, check_every_subcommand};
 use dunlin_types::Micros;
 use std::sync::Arc;
 
@@ -47,6 +47,16 @@ fn arguments_for(subcommand: &str) -> Option<&'static [&'static str]> {
 
 #[test]
 fn every_subcommand_exits_correctly_with_broken_output_streams() {
+    check_streams(StreamCases::Sample);
+}
+
+#[test]
+#[ignore = "slow: run by `cargo xtask nightly`"]
+fn every_invocation_exits_correctly_with_every_kind_of_broken_output_stream() {
+    check_streams(StreamCases::All);
+}
+
+fn check_streams(cases: StreamCases) {
     let port = admin(|endpoint| sample_response(endpoint, "n1"));
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("node.toml"), format!("format_version = {FORMAT}\n")).unwrap();
@@ -55,7 +65,7 @@ fn every_subcommand_exits_correctly_with_broken_output_streams() {
     drop(engine);
     let stopped = dir.path().to_str().unwrap();
 
-    check_every_subcommand(NODETOOL, without_environment, |subcommand| {
+    check_every_subcommand(NODETOOL, without_environment, cases, |subcommand| {
         let path: Vec<&str> = subcommand.split(' ').collect();
         let mut lines = Vec::new();
         if subcommand == "restore" {

@@ -47,10 +47,37 @@ enum StreamTarget {
     Full,
 }
 
-const BAD: [StreamTarget; 3] = [StreamTarget::BrokenPipe, StreamTarget::Closed, StreamTarget::Full];
+/// Destinations of standard output and standard error, of which at least one is unusable.
+const CASES: [(StreamTarget, StreamTarget); 9] = {
+    use StreamTarget::{BrokenPipe, Closed, Full, Read};
+    [
+        (BrokenPipe, Read),
+        (Full, Read),
+        (Closed, Read),
+        (Read, BrokenPipe),
+        (Read, Full),
+        (Read, Closed),
+        (BrokenPipe, BrokenPipe),
+        (Full, Full),
+        (Closed, Closed),
+    ]
+};
+/// Number of leading [`CASES`] whose error a subcommand must handle itself. The others do not reach its code: the
+/// runtime replaces a closed descriptor, and errors on standard error are ignored.
+const HANDLED_CASES: usize = 2;
+
+/// The combinations of invocations and unusable streams that [`check_every_subcommand`] runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StreamCases {
+    /// The first invocation of each subcommand has a broken pipe and a full disk as its standard output. In addition,
+    /// the invocations take all cases in turn, one each.
+    Sample,
+    /// Every case for every invocation.
+    All,
+}
 
 /// Runs every subcommand listed in `program`'s help, using the invocations from `runs` plus `--help`, with
-/// each kind of unusable standard output and standard error. `prepare` sets up the environment. An embedded
+/// unusable standard output and standard error. `prepare` sets up the environment. An embedded
 /// `nodetool` counts as one subcommand, because its own test checks the nested ones.
 ///
 /// # Panics
@@ -59,6 +86,7 @@ const BAD: [StreamTarget; 3] = [StreamTarget::BrokenPipe, StreamTarget::Closed, 
 pub fn check_every_subcommand<'a>(
     program: &str,
     prepare: impl Fn(&mut Command),
+    cases: StreamCases,
     mut runs: impl FnMut(&str) -> Vec<Invocation<'a>>,
 ) {
     let start = |arguments: &[String], out, err| outcome(program, &prepare, arguments, out, err);
@@ -67,19 +95,21 @@ pub fn check_every_subcommand<'a>(
         &mut Vec::new(),
     );
     assert!(!subcommands.is_empty(), "the help of {program} lists no subcommands");
+    let mut turn = 0;
     for subcommand in subcommands {
         let mut runs = runs(&subcommand);
         assert!(!runs.is_empty(), "no invocation is defined for the subcommand `{subcommand}`");
         let help: Vec<&str> = subcommand.split(' ').chain(["--help"]).collect();
         runs.push(Invocation::new(&help, 0));
-        for mut run in runs {
+        for (position, mut run) in runs.into_iter().enumerate() {
             let baseline = start(&(run.arguments)(), StreamTarget::Read, StreamTarget::Read);
             assert_eq!(baseline.status, Some(run.status), "{baseline:?}");
-            for bad in BAD {
-                for (out, err) in [(bad, StreamTarget::Read), (StreamTarget::Read, bad), (bad, bad)] {
+            for (case, (out, err)) in CASES.into_iter().enumerate() {
+                if cases == StreamCases::All || case == turn || position == 0 && case < HANDLED_CASES {
                     start(&(run.arguments)(), out, err).check(&baseline, out, err);
                 }
             }
+            turn = (turn + 1) % CASES.len();
         }
     }
 }
