@@ -428,7 +428,7 @@ def main():
             config.write(f'client.certificate = "{secured.dir}/certs/other.crt"\nclient.key = "{secured.dir}/certs/other.key"\n')
         nodes = [each.nodes[0] for each in [target, secured, *([] if args.cassandra else [cluster()])]]
         for node in nodes:
-            node.start()
+            node.start("--bootstrap")
         for node in nodes:
             node.wait_ready()
         source = args.cassandra or nodes[2].ip
@@ -457,7 +457,7 @@ def main():
                 what_dunlin_lacks_is_reported(m)
         with_logins = [cluster(client={"superuser_file": password}).nodes[0] for _ in range(2)]
         for node in with_logins:
-            node.start()
+            node.start("--bootstrap")
         for node in with_logins:
             node.wait_ready()
         roles_are_copied(*(node.ip for node in with_logins), password)

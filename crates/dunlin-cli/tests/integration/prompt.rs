@@ -315,7 +315,8 @@ fn history_is_saved_after_each_statement_and_shared_between_shells() {
     type_line(&mut first, "USE third;");
     first.process_mut().kill(rexpect::process::Signal::SIGKILL).unwrap();
     type_line(&mut second, "USE fourth;");
-    second.process_mut().kill(rexpect::process::Signal::SIGHUP).unwrap();
+    // Not SIGHUP, which the shell would ignore if the tests ran under `nohup`.
+    second.process_mut().kill(rexpect::process::Signal::SIGTERM).unwrap();
     let kept = std::fs::read_to_string(&history).unwrap();
     assert_eq!(kept, "#V2\nUSE first;\nUSE second;\nUSE third;\nUSE fourth;\n");
     assert_eq!(std::fs::metadata(&history).unwrap().permissions().mode() & 0o777, 0o600);

@@ -2,8 +2,8 @@
 
 use crate::hub::{Hub, run};
 use crate::support::{
-    NoNameResolver, address, config, is_converged, ok, sleep, start, start_cluster, start_to_bootstrap, stop,
-    stop_all, three_disks, try_start, until, wait_until_unlocked,
+    NoNameResolver, address, config, is_converged, ok, sleep, start, start_cluster, start_to_bootstrap,
+    start_with_new_ca, stop, stop_all, three_disks, try_start, until, wait_until_unlocked,
 };
 use dunlin_admin::params::Params;
 use dunlin_cluster::message::MembershipMessage;
@@ -87,6 +87,19 @@ fn only_one_of_several_forced_nodes_bootstraps() {
             [3, 1, 2].map(|i| start_to_bootstrap(&hub, config(i, 4), i, Arc::new(NoNameResolver))).into();
         until("three nodes in one layout", || is_converged(&nodes, 3)).await;
         stop_all(&nodes).await;
+    });
+}
+
+/// The other seed is never started.
+#[test]
+fn first_seed_of_a_new_cluster_bootstraps_after_a_timeout() {
+    run(async {
+        let hub = Arc::new(Hub::default());
+        let node = start_with_new_ca(&hub, config(1, 2));
+        sleep(Duration::from_secs(19)).await;
+        assert!(node.readiness.not_ready_reason().is_some(), "the node must wait for the other seed");
+        until("the node is ready", || node.readiness.not_ready_reason().is_none()).await;
+        node.stop().await;
     });
 }
 

@@ -269,9 +269,10 @@ fn clientstats_lists_connections_and_stopdaemon_stops_the_node() {
     });
 }
 
-/// The certificates were just created, and the other seed is never started.
+/// The certificates were just created, and the other seed is never started. [`crate::lifecycle`] waits for the bootstrap,
+/// in virtual time.
 #[test]
-fn first_seed_of_a_new_cluster_bootstraps_after_a_timeout() {
+fn first_seed_with_new_certificates_announces_its_bootstrap() {
     run_in_real_time(async {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let mut seeds = free_addresses(2);
@@ -286,8 +287,7 @@ fn first_seed_of_a_new_cluster_bootstraps_after_a_timeout() {
                 .any(|why| why.contains("it will bootstrap the cluster within 20 s"))
         };
         until("the node announces the bootstrap", waits).await;
-        until("the node is ready", || node.readiness.not_ready_reason().is_none()).await;
-        while_serving(server, async {}).await;
+        server.serve_until(async {}).await;
     });
 }
 
@@ -339,7 +339,7 @@ fn undocumented_samples(metrics: &str) -> Vec<&str> {
 fn metrics_use_the_format_in_the_accept_header() {
     run_in_real_time(async {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let server = Server::start(config(dir.path(), 1, &free_addresses(1)), JoinMode::Discover)
+        let server = Server::start(config(dir.path(), 1, &free_addresses(1)), JoinMode::Bootstrap)
             .expect("the node starts");
         let (admin, client) = (server.admin_addr, server.client_addr);
         while_serving(server, async {
@@ -408,7 +408,7 @@ fn admin_port_rejects_cross_site_requests_and_missing_tokens() {
         std::fs::write(&token, "0123456789abcdef\n").expect("written");
         let mut config = config(dir.path(), 1, &free_addresses(1));
         config.admin.token_file = token;
-        let server = Server::start(config, JoinMode::Discover).expect("the node starts");
+        let server = Server::start(config, JoinMode::Bootstrap).expect("the node starts");
         let admin = server.admin_addr;
         while_serving(server, async {
             let status = async |method: &str, path: &str, headers: &[&str]| {
@@ -468,7 +468,7 @@ fn metrics_port_serves_only_metrics_and_health() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let mut config = config(dir.path(), 1, &free_addresses(1));
         config.metrics.address = "127.0.0.1:0".into();
-        let server = Server::start(config, JoinMode::Discover).expect("the node starts");
+        let server = Server::start(config, JoinMode::Bootstrap).expect("the node starts");
         let port = server.metrics_addr.expect("the port is open");
         while_serving(server, async {
             for (path, shown) in

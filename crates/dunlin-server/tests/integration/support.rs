@@ -3,11 +3,14 @@
 use crate::hub::{Hub, environment};
 use dunlin_admin::params::Params;
 use dunlin_cluster::{JoinMode, NameResolver};
+use dunlin_node::certificates::{Certificate, CertificateRole, Certificates, LoadedCertificates};
 use dunlin_node::config::{Config, Size};
 use dunlin_node::{Node, NodeParts};
 use dunlin_server::AdminApi;
 use dunlin_storage::fs::Fs;
 use dunlin_testkit::fs::MemFs;
+use dunlin_transport::certs::CA_VALIDITY;
+use dunlin_transport::tls::Validity;
 use dunlin_types::MonoTime;
 use dunlin_types::runtime::BoxFuture;
 use std::io;
@@ -115,6 +118,26 @@ pub fn start_with_workers(hub: &Arc<Hub>, config: Config, count: usize) -> Arc<N
         certificates: Arc::default(),
         names: Arc::new(NoNameResolver),
         entry: JoinMode::Bootstrap,
+    };
+    Node::start(parts).expect("the node starts")
+}
+
+/// Starts node 1 with the dates of a CA that `dunlin certs init` created a minute ago.
+pub fn start_with_new_ca(hub: &Arc<Hub>, config: Config) -> Arc<Node> {
+    let created_s = (environment().runtime.wall().0 / 1_000_000).cast_signed() - 60;
+    // Its validity starts a day earlier.
+    let (from_s, until_s) = (created_s - 86_400, created_s + CA_VALIDITY.as_secs().cast_signed());
+    let validity = Validity { file: "ca.crt".into(), from_s, until_s };
+    let certificates = vec![Certificate { holder: CertificateRole::Authority, validity }];
+    let loaded = LoadedCertificates { certificates, ..LoadedCertificates::default() };
+    let parts = NodeParts {
+        workers: hub.add_machine(&config.node.name, address(1), 1),
+        config,
+        fs: Arc::new(MemFs::new()),
+        store_mode: environment().store_mode,
+        certificates: Arc::new(Certificates::new(loaded, Box::new(|loaded| Ok(loaded.clone())))),
+        names: Arc::new(NoNameResolver),
+        entry: JoinMode::Discover,
     };
     Node::start(parts).expect("the node starts")
 }

@@ -359,9 +359,9 @@ fn archived(cluster: &LocalCluster, nodes: u16, store: &str) -> String {
 }
 
 fn archived_with(environment: &[(&str, &str)], cluster: &LocalCluster, nodes: u16, store: &str) -> String {
+    let now = format!("{:020}", jiff::Timestamp::now().as_microsecond());
     for node in 1..=nodes {
         let data = cluster.dir.join(format!("n{node}/data"));
-        let now = format!("{:020}", jiff::Timestamp::now().as_microsecond());
         // Wait for two chunks, because the first may have been started before `now`.
         wait_until("two more chunks", || {
             let names = std::fs::read_dir(data.join("archive")).expect("a directory").flatten();

@@ -192,7 +192,7 @@ fn timeout_bounds_every_subcommand() {
     let (three, four) = (unresponsive(), unresponsive());
     for hosts in [vec![&one], vec![&one, &two], vec![&three], vec![&three, &four]] {
         let hosts = hosts.iter().map(|host| host.as_str()).collect::<Vec<_>>().join(",");
-        for subcommand in [&["get", "k"][..], &["put", "k", "v"], &["delete", "k"], &["scan"]] {
+        let times_out = |subcommand: &[&str]| {
             let started = Instant::now();
             let done = dunlin(&[subcommand, &["--host", &hosts, "--timeout", "1"][..]].concat());
             let took = started.elapsed();
@@ -202,7 +202,12 @@ fn timeout_bounds_every_subcommand() {
             let writes = ["put", "delete"].contains(&subcommand[0]);
             let reached = hosts.contains(&three);
             assert_eq!(err.contains("may have been applied"), writes && reached, "{subcommand:?}: {err}");
-        }
+        };
+        std::thread::scope(|scope| {
+            for subcommand in [&["get", "k"][..], &["put", "k", "v"], &["delete", "k"], &["scan"]] {
+                scope.spawn(move || times_out(subcommand));
+            }
+        });
     }
 }
 
