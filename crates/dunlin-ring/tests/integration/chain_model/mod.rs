@@ -11,6 +11,7 @@ mod scenarios;
 use crate::ring::{fence, keyspace};
 use dunlin_ring::{Fence, Layout, LayoutChain, LayoutDigest, Placement, StagedChange};
 use dunlin_types::HostId;
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -60,16 +61,29 @@ impl std::ops::Deref for HashedChain {
     }
 }
 
-impl ModelState {
-    /// Returns the state after applying `change` to the chain of `node`, or `None` if nothing changed.
-    fn after(&self, node: usize, change: impl FnOnce(&mut LayoutChain) -> bool) -> Option<ModelState> {
-        let mut chain = self.chains[node].chain.clone();
-        change(&mut chain).then(|| {
-            let mut next = self.clone();
-            next.chains[node] = hashed(chain);
-            next
-        })
-    }
+/// A change of a chain, with all that its result depends on besides the chain.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum ChainStep {
+    /// Merges the chain with this digest.
+    Merge(LayoutDigest),
+    Propose(HostId),
+    Acknowledge(HostId),
+    SetSynced(HostId),
+    Advance(HostId),
+    Abort,
+    Remove(HostId),
+}
+
+/// Results that are computed once, by the digests of the chains that they depend on. The states are combinations of far
+/// fewer chains.
+#[derive(Default)]
+struct ChainCache {
+    /// One copy of each chain.
+    chains: BTreeMap<LayoutDigest, Arc<HashedChain>>,
+    /// The chain after a step, or `None` if the step changes nothing.
+    steps: BTreeMap<(LayoutDigest, ChainStep), Option<Arc<HashedChain>>>,
+    /// Results of [`Model::converged`], by the node that is down and the chains of the others.
+    converged: BTreeMap<(usize, Vec<LayoutDigest>), Arc<HashedChain>>,
 }
 
 fn hashed(chain: LayoutChain) -> Arc<HashedChain> {
@@ -100,9 +114,35 @@ struct Model {
     owners: BTreeMap<(LayoutDigest, u32), Vec<NodeSet>>,
     /// Request routings already verified, cached to avoid checking them again.
     sound: BTreeSet<(u32, [NodeSet; 2], Vec<RequestRouting>)>,
+    /// Inputs of the routings already verified: the removed nodes, and each node's read layout and write layouts.
+    routed: BTreeSet<(NodeSet, Vec<(LayoutDigest, Vec<LayoutDigest>)>)>,
+    cache: RefCell<ChainCache>,
 }
 
 impl Model {
+    /// Returns the state after `step` of the chain of `node`, or `None` if nothing changed. `change` performs the step,
+    /// unless its result is known.
+    fn after(
+        &self,
+        world: &ModelState,
+        node: usize,
+        step: ChainStep,
+        change: impl FnOnce(&mut LayoutChain) -> bool,
+    ) -> Option<ModelState> {
+        let mut cache = self.cache.borrow_mut();
+        let ChainCache { chains, steps, .. } = &mut *cache;
+        let changed = steps.entry((world.chains[node].digest, step)).or_insert_with(|| {
+            let mut chain = world.chains[node].chain.clone();
+            change(&mut chain)
+                .then(|| Arc::clone(chains.entry(chain.digest()).or_insert_with(|| hashed(chain))))
+        });
+        changed.as_ref().map(|chain| {
+            let mut next = world.clone();
+            next.chains[node] = Arc::clone(chain);
+            next
+        })
+    }
+
     fn explore(&mut self, start: ModelState, states_max: usize) {
         let mut seen: BTreeSet<[u8; 16]> = BTreeSet::new();
         seen.insert(key(&start));
@@ -132,7 +172,9 @@ impl Model {
             self.local_steps(world, node, &mut found);
             for from in 0..self.hosts.len() {
                 if world.chains[from].digest != world.chains[node].digest {
-                    let merged = world.after(node, |chain| chain.merge(&world.chains[from]));
+                    let theirs = &world.chains[from];
+                    let merged =
+                        self.after(world, node, ChainStep::Merge(theirs.digest), |chain| chain.merge(theirs));
                     found.extend(merged.map(|mut next| {
                         next.removals.observed[node] |= world.removals.observed[from];
                         self.advance(next, node)
@@ -146,7 +188,8 @@ impl Model {
     /// Advances a node's chain as far as possible, as a real node does before it publishes a change.
     fn advance(&self, mut world: ModelState, node: usize) -> ModelState {
         let me = self.hosts[node];
-        while let Some(mut next) = world.after(node, |chain| chain.advance(me)) {
+        while let Some(mut next) = self.after(&world, node, ChainStep::Advance(me), |chain| chain.advance(me))
+        {
             self.completed(&mut next, node, &world);
             let marks = next.chains[node].watermarks(me);
             if marks.ack_digest != marks.base && marks.sync_acked(&marks.ack_digest) {
@@ -159,7 +202,9 @@ impl Model {
 
     fn local_steps(&self, world: &ModelState, node: usize, found: &mut Vec<ModelState>) {
         let me = self.hosts[node];
-        if let Some(mut next) = world.after(node, |chain| chain.acknowledge(me)) {
+        if let Some(mut next) =
+            self.after(world, node, ChainStep::Acknowledge(me), |chain| chain.acknowledge(me))
+        {
             next.acked.insert((node, next.chains[node].watermarks(me).ack_digest));
             found.push(self.advance(next, node));
         }
@@ -171,7 +216,9 @@ impl Model {
                     "data was streamed before all members acknowledged"
                 );
             }
-            let next = world.after(node, |chain| chain.set_synced(me, &candidate.digest()));
+            let next = self.after(world, node, ChainStep::SetSynced(me), |chain| {
+                chain.set_synced(me, &candidate.digest())
+            });
             let mut next = next.expect("set_synced accepts the candidate that is due for syncing");
             next.synced.insert((node, candidate.digest()));
             found.push(self.advance(next, node));
@@ -184,7 +231,9 @@ impl Model {
                 |host: &HostId| matches!(chain.staging().change(*host), Some(StagedChange::Replace(_)));
             let live = self.hosts.iter().filter(|host| !lower(host) && !replaced(host));
             let live: BTreeSet<HostId> = live.copied().collect();
-            if let Some(mut next) = world.after(node, |chain| chain.propose(me, &live, &[])) {
+            if let Some(mut next) =
+                self.after(world, node, ChainStep::Propose(me), |chain| chain.propose(me, &live, &[]))
+            {
                 next.proposals += 1;
                 found.push(self.advance(next, node));
             }
@@ -198,7 +247,7 @@ impl Model {
         if let Some(aborted) = self.abort
             && node == 0
             && world.aborts < self.aborts_max
-            && let Some(mut next) = world.after(node, |chain| match aborted {
+            && let Some(mut next) = self.after(world, node, ChainStep::Abort, |chain| match aborted {
                 Aborted::Of(host) => chain.abort(self.hosts[host]).is_ok(),
                 Aborted::Replication => chain.abort_keyspace("ks"),
             })
@@ -214,17 +263,26 @@ impl Model {
         if let Some(dead) = self.dead
             && node == 1
             && world.removals.all & 1 << node == 0
-            && let Some(mut next) =
-                world.after(node, |chain| chain.stage(me, self.hosts[dead], StagedChange::Remove).is_ok())
+            && let Some(mut next) = self.after(world, node, ChainStep::Remove(me), |chain| {
+                chain.stage(me, self.hosts[dead], StagedChange::Remove).is_ok()
+            })
         {
             next.removals.all |= 1 << node;
             next.removals.observed[node] |= 1 << node;
             let next = self.advance(next, node);
-            let chain = &self.converge(&next, dead)[0];
+            let chain = &self.converged(&next, dead).chain;
             assert!(!chain.in_transition(), "the removal made no progress: {chain:#?}");
             assert!(!chain.completed().contains(self.hosts[dead]), "the removal was lost: {chain:#?}");
             found.push(next);
         }
+    }
+
+    /// Returns the chain of node 0, which must be up, after [`Self::converge`].
+    fn converged(&self, world: &ModelState, down: usize) -> Arc<HashedChain> {
+        let live = world.chains.iter().enumerate().filter(|(node, _)| *node != down);
+        let mut cache = self.cache.borrow_mut();
+        let known = cache.converged.entry((down, live.map(|(_, chain)| chain.digest).collect()));
+        Arc::clone(known.or_insert_with(|| hashed(self.converge(world, down).swap_remove(0))))
     }
 
     /// Returns the chains after all nodes except `down` have exchanged them until nothing changes.
@@ -256,7 +314,7 @@ impl Model {
     /// the aborted layout. The exception is when all of them had sync-acked it, because the down node may
     /// then be reading from it.
     fn assert_abort_takes_effect(&self, world: &ModelState, aborted: Aborted, down: usize) {
-        let chain = &self.converge(world, down)[0];
+        let chain = &self.converged(world, down).chain;
         let base = chain.completed();
         let is_over = |layout: &Layout| match aborted {
             Aborted::Of(host) => layout.contains(self.hosts[host]) == base.contains(self.hosts[host]),
@@ -327,6 +385,15 @@ impl Model {
     /// Checks quorum overlap for every writer, reader, replication factor and vnode.
     fn check_requests(&mut self, world: &ModelState) {
         let gone = self.removed(world);
+        let layouts = self.hosts.iter().zip(&world.chains).map(|(me, chain)| {
+            (
+                chain.read_layout(*me).digest(),
+                chain.write_layouts().iter().map(|layout| layout.digest()).collect(),
+            )
+        });
+        if !self.routed.insert((gone, layouts.collect())) {
+            return;
+        }
         // Only members serve requests.
         let hosts = self.hosts.iter().zip(&world.chains);
         let serving =

@@ -52,9 +52,20 @@ fn explore_removals(
     let aborts_max = usize::from(abort.is_some());
     world.removals.all = u8::from(dead.is_some());
     world.removals.observed[0] = world.removals.all;
-    let (completions, owners, sound) = Default::default();
-    let mut model =
-        Model { hosts, proposals_max, aborts_max, abort, dead, states: 0, completions, owners, sound };
+    let (completions, owners, sound, routed, cache) = Default::default();
+    let mut model = Model {
+        hosts,
+        proposals_max,
+        aborts_max,
+        abort,
+        dead,
+        states: 0,
+        completions,
+        owners,
+        sound,
+        routed,
+        cache,
+    };
     model.explore(world, states_max);
     println!("{} states, {} layouts completed", model.states, model.completions.len());
     model
