@@ -36,6 +36,8 @@ fn debian_package_has_a_valid_configuration_and_service() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut build = Command::new(&binaries().xtask);
     build.args(["package", "deb"]).arg(dir.path()).env("DUNLIN_BIN_DIR", packaged());
+    // Compressing the unoptimised binaries would take most of the time.
+    build.env("DPKG_DEB_COMPRESSOR_TYPE", "none");
     let path = run(&mut build).expect("xtask was built");
     let unpacked = dir.path().join("unpacked");
     run(Command::new("dpkg-deb").arg("--raw-extract").arg(path.trim()).arg(&unpacked));

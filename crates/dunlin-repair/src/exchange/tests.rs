@@ -531,12 +531,13 @@ proptest! {
         let keys: BTreeSet<_> = before_a.keys().chain(before_b.keys()).collect();
         let differing = keys.into_iter().filter(|k| before_a.get(*k) != before_b.get(*k)).count() as u64;
         let outcome = exchange(&a, &b, RANGE, RepairPurpose::Repair).0.unwrap();
-        prop_assert_eq!(a.contents(), b.contents());
+        let after = a.contents();
+        prop_assert_eq!(&after, &b.contents());
         prop_assert!(outcome.records_sent <= differing && outcome.records_received <= differing, "{outcome:?} of {differing}");
         for (key, record) in before_a.iter().chain(&before_b) {
             let mut merged = record.clone();
-            merged.merge(&a.contents()[key]);
-            prop_assert_eq!(&merged, &a.contents()[key], "nothing is lost");
+            merged.merge(&after[key]);
+            prop_assert_eq!(&merged, &after[key], "nothing is lost");
         }
         prop_assert_eq!(exchange(&b, &a, RANGE, RepairPurpose::Repair).0.unwrap(), RepairOutcome::default());
     }

@@ -12,7 +12,6 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../conf/prometheus/alerts.yaml");
-const STEP_MINUTES: u32 = 2;
 const AGES: [&str; 4] = ["_age_seconds{", "_oldest_seconds{", "_lag_seconds{", "_uptime_seconds{"];
 
 pub fn text() -> String {
@@ -48,8 +47,15 @@ impl Scrape {
     }
 }
 
+/// Returns the interval of samples and evaluations, in minutes, for a test of `minutes`. promtool's time is proportional
+/// to their number.
+fn step_minutes(minutes: u32) -> u32 {
+    if minutes < 24 * 60 { 2 } else { 10 }
+}
+
 fn extrapolate(scrapes: &[Scrape], minutes: u32) -> Vec<Value> {
     let [.., before, last] = scrapes else { panic!("at least two scrapes are required") };
+    let interval = step_minutes(minutes);
     let series = |(name, value): (&String, &f64)| {
         let grown = before.1.get(name).map_or(0.0, |before| (value - before).max(0.0));
         let per_second = match name.contains("_total{") {
@@ -58,7 +64,7 @@ fn extrapolate(scrapes: &[Scrape], minutes: u32) -> Vec<Value> {
         };
         let seen: Vec<String> =
             scrapes.iter().map(|scrape| scrape.1.get(name).unwrap_or(value).to_string()).collect();
-        let (step, steps) = (per_second * f64::from(STEP_MINUTES * 60), minutes / STEP_MINUTES);
+        let (step, steps) = (per_second * f64::from(interval * 60), minutes / interval);
         json!({ "series": name, "values": format!("{} {value}+{step}x{steps}", seen.join(" ")) })
     };
     last.1.iter().map(series).collect()
@@ -74,7 +80,7 @@ pub fn fire(scrapes: &[Scrape], minutes: u32, matcher: &str, alerts: &[&str]) ->
         "eval_time": format!("{minutes}m"),
         "exp_samples": expected.collect::<Vec<_>>(),
     });
-    let step = format!("{STEP_MINUTES}m");
+    let step = format!("{}m", step_minutes(minutes));
     let test = json!({ "interval": step, "input_series": extrapolate(scrapes, minutes), "promql_expr_test": [query] });
     let file = tempfile::NamedTempFile::new().expect("a file");
     let tests = json!({ "rule_files": [RULES], "evaluation_interval": step, "tests": [test] });

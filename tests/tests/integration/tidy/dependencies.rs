@@ -1,6 +1,6 @@
 //! Rules for dependencies: crate layers, confined and unused crates, versions, licences and bans.
 
-use crate::tidy::{fail_if_any, metadata, root, sources};
+use crate::tidy::{METADATA, fail_if_any, root, sources};
 use cargo_metadata::DependencyKind;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -70,9 +70,8 @@ fn layer(name: &str) -> Option<usize> {
 
 #[test]
 fn crates_depend_on_lower_layers_only() {
-    let metadata = metadata();
     let mut found = Vec::new();
-    for package in metadata.workspace_packages() {
+    for package in METADATA.workspace_packages() {
         let Some(mine) = layer(&package.name) else {
             found.push(format!("{} is not assigned to a layer", package.name));
             continue;
@@ -91,9 +90,8 @@ fn crates_depend_on_lower_layers_only() {
 
 #[test]
 fn product_crates_do_not_depend_on_test_support() {
-    let metadata = metadata();
     let mut found = Vec::new();
-    for package in metadata.workspace_packages() {
+    for package in METADATA.workspace_packages() {
         for dependency in package.dependencies.iter().filter(|d| d.kind != DependencyKind::Development) {
             if TEST_ONLY.contains(&dependency.name.as_str()) && !TEST_ONLY.contains(&package.name.as_str()) {
                 found.push(format!("{} -> {}", package.name, dependency.name));
@@ -105,9 +103,8 @@ fn product_crates_do_not_depend_on_test_support() {
 
 #[test]
 fn confined_dependencies_stay_confined() {
-    let metadata = metadata();
     let mut found = Vec::new();
-    for package in metadata.workspace_packages() {
+    for package in METADATA.workspace_packages() {
         for dependency in package.dependencies.iter().filter(|d| d.kind == DependencyKind::Normal) {
             if let Some((_, allowed)) = CONFINED.iter().find(|(name, _)| *name == dependency.name)
                 && !allowed.contains(&package.name.as_str())
@@ -127,11 +124,10 @@ fn confined_dependencies_stay_confined() {
 
 #[test]
 fn dependencies_are_used() {
-    let metadata = metadata();
     let sources = sources();
     let mut found = Vec::new();
     // Skip dunlin-tests: its dependencies also serve the fuzz targets that it compiles.
-    for package in metadata.workspace_packages().into_iter().filter(|package| package.name != "dunlin-tests")
+    for package in METADATA.workspace_packages().into_iter().filter(|package| package.name != "dunlin-tests")
     {
         let directory = package.manifest_path.parent().expect("a manifest is in a directory");
         let own: Vec<&String> =
@@ -149,7 +145,7 @@ fn dependencies_are_used() {
 #[test]
 fn versions_are_pinned_in_the_root_manifest() {
     let mut found = Vec::new();
-    for package in metadata().workspace_packages() {
+    for package in METADATA.workspace_packages() {
         let text = std::fs::read_to_string(&package.manifest_path).expect("manifests are readable");
         let dependencies = text.split("dependencies]").skip(1);
         for section in dependencies {
@@ -176,7 +172,7 @@ fn licences_are_allowed() {
     let allowed: BTreeSet<String> = deny_list("allow = [").into_iter().collect();
     assert!(allowed.contains("MIT"));
     let mut found = Vec::new();
-    for package in &metadata().packages {
+    for package in &METADATA.packages {
         let Some(expression) = &package.license else {
             found.push(format!("{} declares no licence", package.name));
             continue;
@@ -214,7 +210,7 @@ fn banned_and_outdated_crates_are_absent() {
     }
     assert!(floors.len() >= 5 && whole.contains("openssl-sys"));
     let mut found = Vec::new();
-    for package in &metadata().packages {
+    for package in &METADATA.packages {
         if whole.contains(package.name.as_str())
             || floors.get(package.name.as_str()).is_some_and(|floor| package.version < *floor)
         {

@@ -13,9 +13,17 @@ mod tokens;
 use cargo_metadata::{Metadata, MetadataCommand};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 const FILE_LINES_MAX: usize = 800;
 const FUNCTION_LINES_MAX: usize = 70;
+
+// Each of these takes seconds to compute, so the tests share them.
+static METADATA: LazyLock<Metadata> = LazyLock::new(metadata);
+static SOURCES: LazyLock<Vec<(PathBuf, String)>> = LazyLock::new(sources);
+static IMPORTS: LazyLock<imports::ImportGraph<'static>> = LazyLock::new(|| imports::import_graph(&SOURCES));
+static METHODS: LazyLock<methods::MethodIndex<'static>> =
+    LazyLock::new(|| methods::MethodIndex::new(&IMPORTS, &SOURCES));
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -123,12 +131,10 @@ fn functions_are_not_too_long() {
 
 #[test]
 fn imports_have_no_cycles() {
-    let sources = sources();
-    let graph = imports::import_graph(&sources);
-    assert!(graph.len() > 500, "too few modules were found");
+    assert!(IMPORTS.len() > 500, "too few modules were found");
     fail_if_any(
         "imports among files must not form a cycle: move the shared code to a module below both",
-        cycles::describe_cycles(&graph, &root()).concat(),
+        cycles::describe_cycles(&IMPORTS, &root()).concat(),
     );
 }
 
@@ -148,14 +154,13 @@ const RECURSIVE_MODULES: &[&str] = &["dunlin-cql/src/syntax/parser", "dunlin-cql
 
 #[test]
 fn method_calls_have_no_cycles() {
-    let sources = sources();
-    let mut graph = imports::import_graph(&sources);
+    let mut graph = IMPORTS.clone();
     let crates = root().join("crates");
     let is_exempt = |file: &Path| {
         let module = file.with_extension("");
         RECURSIVE_MODULES.iter().any(|listed| module.starts_with(crates.join(listed)))
     };
-    methods::MethodIndex::new(&graph, &sources).add_calls(&mut graph, |file| !is_exempt(file));
+    METHODS.add_calls(&mut graph, |file| !is_exempt(file));
     fail_if_any(
         "method calls and imports among files must not form a cycle: move the shared methods to a file below both",
         cycles::describe_cycles(&graph, &root()).concat(),
@@ -168,8 +173,7 @@ const COORDINATOR_DIRECTORIES: &[&str] = &["coordinator", "read", "write", "batc
 
 #[test]
 fn methods_of_a_type_are_in_one_directory() {
-    let sources = sources();
-    let mut spread = methods::MethodIndex::new(&imports::import_graph(&sources), &sources).spread_types();
+    let mut spread = METHODS.spread_types();
     let is_listed = |found: &PathBuf| COORDINATOR_DIRECTORIES.iter().any(|listed| found.starts_with(listed));
     spread.retain(|(name, found)| *name != "Coordinator" || !found.iter().all(is_listed));
     fail_if_any(
@@ -382,7 +386,7 @@ fn internode_types_have_no_serde_attributes_that_break_bincode() {
 #[test]
 fn every_target_has_a_crate_level_doc_comment() {
     let mut found = Vec::new();
-    for package in metadata().workspace_packages() {
+    for package in METADATA.workspace_packages() {
         for target in &package.targets {
             let text = std::fs::read_to_string(&target.src_path).expect("targets have a source");
             if !text.starts_with("//!") {
