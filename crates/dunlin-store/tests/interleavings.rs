@@ -59,12 +59,22 @@ impl Store {
     }
 }
 
-/// Loom reports a deadlock if the committer sleeps forever. A concurrent flush also fsyncs the log, without
-/// notifying any waiter.
 #[test]
 fn every_writer_is_woken_and_only_once_durable() {
+    check_writers(2);
+}
+
+#[test]
+#[ignore = "slow: run by `cargo xtask nightly`"]
+fn every_writer_is_woken_and_only_once_durable_with_three_preemptions() {
+    check_writers(3);
+}
+
+/// Loom reports a deadlock if the committer sleeps forever. A concurrent flush also fsyncs the log, without
+/// notifying any waiter.
+fn check_writers(preemptions: usize) {
     let mut model = loom::model::Builder::new();
-    model.preemption_bound = Some(3);
+    model.preemption_bound = Some(preemptions);
     model.check(|| {
         let store = Arc::new(Store::default());
         let (committing, flushing) = (store.clone(), store.clone());

@@ -6,13 +6,30 @@ use dunlin_tests::tools::tool_available;
 use std::path::Path;
 use std::process::Command;
 
+/// One generated script of each kind.
+const SAMPLE: [&str; 4] =
+    ["seed-1.jsonl", "seed-1-conditions.jsonl", "seed-7-counters.jsonl", "seed-104-indexes.jsonl"];
+
 #[test]
 fn responses_match_those_recorded_from_cassandra() {
+    replay(|name| !name.starts_with("seed-") || SAMPLE.contains(&name));
+}
+
+#[test]
+#[ignore = "slow: run by `cargo xtask nightly`"]
+fn responses_match_all_those_recorded_from_cassandra() {
+    replay(|_| true);
+}
+
+/// Replays the scripts whose file names are selected.
+fn replay(is_selected: fn(&str) -> bool) {
     if !tool_available("python3 --version") {
         return;
     }
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("differential");
-    let scripts = directory.join("recorded").read_dir().unwrap().map(|entry| entry.unwrap().path());
+    let recorded = directory.join("recorded").read_dir().unwrap().map(Result::unwrap);
+    let scripts =
+        recorded.filter(|file| is_selected(&file.file_name().to_string_lossy())).map(|file| file.path());
     let mut replay = Command::new("python3");
     replay.arg(directory.join("run.py")).arg("--replay").args(scripts).env("DUNLIN_BIN_DIR", packaged());
     let output = replay.output().unwrap();

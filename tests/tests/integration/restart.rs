@@ -37,31 +37,39 @@ impl Drop for StopOnDrop<'_> {
 }
 
 #[test]
-fn no_request_fails_during_a_rolling_restart_of_three_or_five_nodes() {
-    for count in [3, 5] {
-        let dir = tempfile::tempdir().expect("a directory");
-        let mut cluster = LocalCluster::start(dir.path(), count);
-        let nodes: Vec<String> = (1..=count).map(|node| cluster.client(node).to_string()).collect();
-        let (done, is_over) = (AtomicU64::new(0), AtomicBool::new(false));
-        std::thread::scope(|scope| {
-            let _stop = StopOnDrop(&is_over);
-            for number in 0..CLIENTS {
-                let work = work(nodes.clone(), format!("k{number}"), &done, &is_over);
-                let runtime =
-                    tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-                scope.spawn(move || runtime.block_on(work).expect("no request fails"));
-            }
-            for node in 1..=count {
-                cluster.kill_with(node, "TERM");
-                let before = done.load(Ordering::Relaxed);
-                wait_until("clients make progress without the node", || {
-                    done.load(Ordering::Relaxed) > before + 50
-                });
-                cluster.restart(node);
-                wait_until("all nodes see all nodes", || {
-                    (1..=count).all(|node| cluster.up(node) == usize::from(count))
-                });
-            }
-        });
-    }
+fn no_request_fails_during_a_rolling_restart_of_three_nodes() {
+    restart_in_turn(3);
+}
+
+#[test]
+#[ignore = "slow: run by `cargo xtask nightly`"]
+fn no_request_fails_during_a_rolling_restart_of_five_nodes() {
+    restart_in_turn(5);
+}
+
+fn restart_in_turn(count: u16) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut cluster = LocalCluster::start(dir.path(), count);
+    let nodes: Vec<String> = (1..=count).map(|node| cluster.client(node).to_string()).collect();
+    let (done, is_over) = (AtomicU64::new(0), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        let _stop = StopOnDrop(&is_over);
+        for number in 0..CLIENTS {
+            let work = work(nodes.clone(), format!("k{number}"), &done, &is_over);
+            let runtime =
+                tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+            scope.spawn(move || runtime.block_on(work).expect("no request fails"));
+        }
+        for node in 1..=count {
+            cluster.kill_with(node, "TERM");
+            let before = done.load(Ordering::Relaxed);
+            wait_until("clients make progress without the node", || {
+                done.load(Ordering::Relaxed) > before + 50
+            });
+            cluster.restart(node);
+            wait_until("all nodes see all nodes", || {
+                (1..=count).all(|node| cluster.up(node) == usize::from(count))
+            });
+        }
+    });
 }

@@ -59,10 +59,20 @@ fn suspect_is_probed_repeatedly_before_it_is_marked_down() {
     assert!(asked.ends_with(&[true; 6]), "{asked:?}");
 }
 
-/// Runs with one message in five lost.
 #[test]
 fn partial_digests_detect_failures_without_false_positives() {
-    for seed in 0..5 {
+    check_partial_digests(1);
+}
+
+#[test]
+#[ignore = "slow: run by `cargo xtask nightly`"]
+fn partial_digests_detect_failures_with_several_seeds() {
+    check_partial_digests(5);
+}
+
+/// Runs with one message in five lost.
+fn check_partial_digests(seeds: u64) {
+    for seed in 0..seeds {
         let (count, max) = (60, 8);
         let mut cluster = GossipCluster::configured(count, seed, |config| config.digest_nodes_max = max);
         cluster.loss = 20;

@@ -8,7 +8,7 @@ use dunlin_sim::cli::run_all;
 use dunlin_sim::fault::{KINDS, PlannedFault, SimFault};
 use dunlin_sim::options::SimOptions;
 use dunlin_sim::run::{SimPlan, run};
-use dunlin_types::time::SECOND;
+use dunlin_types::time::{Nanos, SECOND};
 use std::time::Duration;
 
 const MONTH: i64 = 30 * 86_400_000_000;
@@ -51,13 +51,18 @@ fn last_write_wins_loses_no_write_to_a_fast_clock() {
     assert!(!found.is_empty(), "the oracle must detect the planted bug");
 }
 
-/// A node is killed, and its clock is off by hours when it restarts.
 #[test]
 fn restart_with_a_wrong_clock_causes_no_violation() {
+    check_restart_with_a_wrong_clock(12 * SECOND);
+}
+
+/// A node is killed, and its clock is off by hours when it restarts after 8 s.
+fn check_restart_with_a_wrong_clock(duration_max: Nanos) {
     const HOURS: i64 = 5 * 3_600_000_000;
     for (seed, mode, micros) in [(1, TableMode::LastWriteWins, HOURS), (2, TableMode::Siblings, -HOURS)] {
         let drawn = SimOptions::draw(seed, None);
-        let options = SimOptions { mode, nodes: 4, replicas: [3, 0], gc_grace_s: 864_000, ..drawn };
+        let duration = drawn.duration.min(duration_max);
+        let options = SimOptions { mode, nodes: 4, replicas: [3, 0], gc_grace_s: 864_000, duration, ..drawn };
         let faults = [
             PlannedFault { at: 2 * SECOND, fault: SimFault::Kill { machine: 1, lasts: 6 * SECOND } },
             PlannedFault { at: 5 * SECOND, fault: SimFault::ClockJump { machine: 1, micros } },
@@ -315,4 +320,13 @@ fn horizon_stays_before_the_hints_of_clocks_that_were_behind_for_the_whole_grace
             assert!(script.node(machine).ranges.horizon(script.at().table, script.vnode()) < behind);
         }
     });
+}
+
+/// `cargo xtask check` skips this module.
+mod nightly {
+    #[test]
+    #[ignore = "slow: run by `cargo xtask nightly`"]
+    fn restart_with_a_wrong_clock_causes_no_violation_in_a_long_run() {
+        super::check_restart_with_a_wrong_clock(u64::MAX);
+    }
 }

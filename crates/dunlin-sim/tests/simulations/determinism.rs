@@ -7,6 +7,7 @@ use dunlin_sim::random::RandomPurpose;
 use dunlin_sim::run::SimPlan;
 use dunlin_testkit::executor::RandomStream;
 use dunlin_types::random::SeededRng;
+use dunlin_types::time::SECOND;
 use std::process::Command;
 
 fn hash(seed: u64) -> String {
@@ -42,6 +43,10 @@ fn seeds_produce_the_same_trace_in_every_process() {
 
 #[test]
 fn different_seeds_produce_different_traces() {
+    let hash = |seed| {
+        let options = SimOptions { seed, duration: SECOND, ..SimOptions::draw(1, None) };
+        run_isolated(SimPlan { options, faults: Vec::new() }).hash
+    };
     assert_ne!(hash(1), hash(2));
 }
 

@@ -5,6 +5,7 @@ use dunlin_sim::fault::{PlannedFault, SimFault};
 use dunlin_sim::options::SimOptions;
 use dunlin_sim::run::SimPlan;
 use dunlin_types::time::SECOND;
+use std::collections::BTreeMap;
 
 /// Returns a plan with three nodes that purge tombstones within seconds, and the given fault.
 fn plan(seed: u64, fault: SimFault) -> SimPlan {
@@ -26,36 +27,31 @@ fn plan(seed: u64, fault: SimFault) -> SimPlan {
     SimPlan { options, faults: vec![PlannedFault { at: 2 * SECOND, fault }, compact] }
 }
 
-/// Runs each fault in its own run and returns the number of rollbacks detected in each.
-fn detected_rollbacks(faults: &[SimFault]) -> Vec<u64> {
-    let mut found = vec![0; faults.len()];
-    let plan = |seed: u64| plan(seed, faults[seed as usize - 1].clone());
-    run_all(1..=faults.len() as u64, 2, plan, |seed, report| {
-        assert!(report.violations.is_empty(), "seed {seed}: {:?}", report.violations);
-        found[seed as usize - 1] = report.coverage.get("rollback detection confirmed").copied().unwrap_or(0);
-        true
-    });
-    found
+/// Runs each fault in a run with its seed, and returns the number of rollbacks detected in each.
+fn detected_rollbacks(faults: &[(u64, SimFault)]) -> Vec<u64> {
+    let (faults, mut found) = (BTreeMap::from_iter(faults.iter().cloned()), BTreeMap::new());
+    let seeds: Vec<u64> = faults.keys().copied().collect();
+    run_all(
+        seeds.into_iter(),
+        2,
+        |seed| plan(seed, faults[&seed].clone()),
+        |seed, report| {
+            assert!(report.violations.is_empty(), "seed {seed}: {:?}", report.violations);
+            found.insert(seed, report.coverage.get("rollback detection confirmed").copied().unwrap_or(0));
+            true
+        },
+    );
+    found.into_values().collect()
+}
+
+fn rollback(machines: u32, stopped: bool, everyone: bool) -> SimFault {
+    SimFault::Rollback { machines, stopped, everyone, after: 8 * SECOND, lasts: SECOND }
 }
 
 #[test]
 fn rollback_is_detected_even_if_the_whole_cluster_was_down() {
-    let rollback = |machines, stopped, everyone| SimFault::Rollback {
-        machines,
-        stopped,
-        everyone,
-        after: 8 * SECOND,
-        lasts: SECOND,
-    };
-    let faults = [
-        rollback(0b100, false, false),
-        rollback(0b100, true, false),
-        rollback(0b100, false, true),
-        rollback(0b100, true, true),
-        // The two rolled-back nodes start first and agree with each other.
-        rollback(0b110, false, true),
-    ];
-    assert_eq!(detected_rollbacks(&faults), [1, 1, 1, 1, 2]);
+    let faults = [(2, rollback(0b100, true, false)), (5, rollback(0b110, false, true))];
+    assert_eq!(detected_rollbacks(&faults), [1, 2]);
 }
 
 /// A false rollback detection would fail the run, because no fault explains its log message.
@@ -63,7 +59,26 @@ fn rollback_is_detected_even_if_the_whole_cluster_was_down() {
 #[ignore = "slow: run by `cargo xtask check`"]
 fn power_loss_or_full_restart_is_not_reported_as_a_rollback() {
     detected_rollbacks(&[
-        SimFault::PowerAll { lasts: SECOND },
-        SimFault::RestartAll { order: 0x372, lasts: SECOND },
+        (1, SimFault::PowerAll { lasts: SECOND }),
+        (2, SimFault::RestartAll { order: 0x372, lasts: SECOND }),
     ]);
+}
+
+/// `cargo xtask check` skips this module.
+mod nightly {
+    use super::{detected_rollbacks, rollback};
+
+    #[test]
+    #[ignore = "slow: run by `cargo xtask nightly`"]
+    fn every_kind_of_rollback_is_detected() {
+        let faults = [
+            (1, rollback(0b100, false, false)),
+            (2, rollback(0b100, true, false)),
+            (3, rollback(0b100, false, true)),
+            (4, rollback(0b100, true, true)),
+            // The two rolled-back nodes start first and agree with each other.
+            (5, rollback(0b110, false, true)),
+        ];
+        assert_eq!(detected_rollbacks(&faults), [1, 1, 1, 1, 2]);
+    }
 }

@@ -5,6 +5,7 @@ use dunlin_sim::cli::run_all;
 use dunlin_sim::options::{Protocols, SimOptions};
 use dunlin_sim::run::{SimPlan, run};
 use dunlin_sim::table_options::TablePreset;
+use dunlin_types::time::SECOND;
 
 /// Number of worker threads; CI machines have two cores.
 const WORKERS: usize = 2;
@@ -100,6 +101,10 @@ fn indexes_are_changed_used_and_inspected_deterministically() {
 
 #[test]
 fn authenticated_native_drivers_are_checked_and_deterministic() {
+    check_native_drivers(SimOptions { duration: 10 * SECOND, faults: 4, ..SimOptions::draw(5000, None) });
+}
+
+fn check_native_drivers(base: SimOptions) {
     // The first two clients use the native protocol.
     let options = SimOptions {
         clients_use: Protocols::BothWithLogins,
@@ -109,8 +114,7 @@ fn authenticated_native_drivers_are_checked_and_deterministic() {
         keys: 24,
         scans: 0.1,
         batches: 0.1,
-        faults: 12,
-        ..SimOptions::draw(5000, None)
+        ..base
     };
     let plan = SimPlan::from_options(options);
     let report = run(&plan);
@@ -141,5 +145,11 @@ mod nightly {
     fn oldest_regression_seeds_have_no_violations() {
         let (basic, _) = include_str!("../../seeds.txt").split_once("# With --tables scalar:").unwrap();
         assert_clean(regression_seeds(basic), |seed| SimPlan::from_preset(seed, TablePreset::Basic));
+    }
+
+    #[test]
+    #[ignore = "slow: run by `cargo xtask nightly`"]
+    fn authenticated_native_drivers_are_checked_and_deterministic_in_a_long_run() {
+        check_native_drivers(SimOptions { faults: 12, ..SimOptions::draw(5000, None) });
     }
 }

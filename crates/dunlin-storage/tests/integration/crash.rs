@@ -1,4 +1,4 @@
-//! Crash tests: power fails at every file system operation of scripted workloads, and again during recovery.
+//! Crash tests: power fails at the file system operations of scripted workloads, and again during recovery.
 
 use crate::support::{EngineDriver, time_windows, tiny};
 use dunlin_storage::{EngineError, MaintenanceLane};
@@ -93,26 +93,50 @@ fn crash_at(seed: u64, stop: u64, power: bool, workload: CrashWorkload) -> bool 
 
 type CrashWorkload = fn(&mut EngineDriver) -> Result<(), EngineError>;
 
-fn crash_at_every_operation(seed: u64, power: bool, workload: CrashWorkload) {
-    let mut stop = 1;
-    while crash_at(seed, stop, power, workload) {
-        stop += 1;
-    }
-    assert!(stop > 150, "only {stop} operations: the workload does too little");
+/// Calls `inject` with the number of every `step`th operation, until it reports that the workload has ended before that
+/// one. The first operation depends on `seed`, so that consecutive seeds take different ones.
+pub fn for_operations(seed: u64, step: u64, inject: impl Fn(u64) -> bool) {
+    let operations = (0..).map(|nth| 1 + seed % step + nth * step);
+    let last = operations.take_while(|at| inject(*at)).last().unwrap_or(0);
+    assert!(last >= 150, "only {last} operations: the workload does too little");
+}
+
+fn crash_at_operations(seed: u64, step: u64, power: bool, workload: CrashWorkload) {
+    for_operations(seed, step, |stop| crash_at(seed, stop, power, workload));
+}
+
+fn power_failures(step: u64) {
+    (0..5).for_each(|seed| crash_at_operations(seed, step, true, workload));
+}
+
+fn process_crashes(step: u64) {
+    crash_at_operations(7, step, false, workload);
+}
+
+fn crashes_with_full_disk(step: u64) {
+    (0..3).for_each(|seed| crash_at_operations(seed, step, true, workload_with_full_disk));
+    crash_at_operations(3, step, false, workload_with_full_disk);
 }
 
 #[test]
-fn recovers_from_power_failure_at_every_operation() {
-    (0..5).for_each(|seed| crash_at_every_operation(seed, true, workload));
+fn recovers_from_power_failure_at_every_fifth_operation() {
+    power_failures(5);
 }
 
 #[test]
-fn recovers_from_process_crash_at_every_operation() {
-    crash_at_every_operation(7, false, workload);
+fn recovers_from_process_crash_at_every_fifth_operation() {
+    process_crashes(5);
 }
 
 #[test]
 fn recovers_from_crash_while_disk_fills_and_empties() {
-    (0..3).for_each(|seed| crash_at_every_operation(seed, true, workload_with_full_disk));
-    crash_at_every_operation(3, false, workload_with_full_disk);
+    crashes_with_full_disk(5);
+}
+
+#[test]
+#[ignore = "slow: run by `cargo xtask nightly`"]
+fn recovers_from_every_kind_of_crash_at_every_operation() {
+    power_failures(1);
+    process_crashes(1);
+    crashes_with_full_disk(1);
 }

@@ -1,6 +1,6 @@
-//! Fault injection tests: every mutating operation fails once with each kind of error, and reads fail too.
+//! Fault injection tests: mutating operations fail once with each kind of error, and reads fail too.
 
-use crate::crash::workload;
+use crate::crash::{for_operations, workload};
 use crate::support::{EngineDriver, TABLES, all, key, latest, tiny, try_all, update, value};
 use dunlin_storage::{Engine, EngineError, MaintenanceLane};
 use dunlin_testkit::engine::EngineExt;
@@ -68,20 +68,26 @@ fn fail_at(seed: u64, at: u64, fault: FsFault) -> bool {
     true
 }
 
-#[test]
-fn every_operation_fails_once() {
+fn fail_operations(step: u64) {
     let faults = [
         FsFault::Error(ErrorKind::StorageFull),
         FsFault::Error(ErrorKind::Other),
         FsFault::OutOfFileDescriptors,
     ];
     for (seed, fault) in (1..).zip(faults) {
-        let mut at = 1;
-        while fail_at(seed, at, fault) {
-            at += 1;
-        }
-        assert!(at > 150, "only {at} operations");
+        for_operations(seed, step, |at| fail_at(seed, at, fault));
     }
+}
+
+#[test]
+fn every_fifth_operation_fails_once() {
+    fail_operations(5);
+}
+
+#[test]
+#[ignore = "slow: run by `cargo xtask nightly`"]
+fn every_operation_fails_once() {
+    fail_operations(1);
 }
 
 #[test]

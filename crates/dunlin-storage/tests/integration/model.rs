@@ -56,5 +56,11 @@ fn delete_range(driver: &mut EngineDriver) {
 
 #[test]
 fn histories_match_the_model() {
+    (0..150).for_each(run);
+}
+
+#[test]
+#[ignore = "slow: run by `cargo xtask nightly`"]
+fn many_histories_match_the_model() {
     (0..600).for_each(run);
 }

@@ -48,7 +48,17 @@ impl TransportHarness for ConformanceNodes {
 
 #[test]
 fn transport_passes_the_conformance_suite() {
-    for seed in 0..3 {
+    check_conformance(1);
+}
+
+#[test]
+#[ignore = "slow: run by `cargo xtask nightly`"]
+fn transport_passes_the_conformance_suite_with_several_seeds() {
+    check_conformance(3);
+}
+
+fn check_conformance(seeds: u64) {
+    for seed in 0..seeds {
         let world = SimWorld::new(seed);
         let network = Network::new(world.clone(), NetworkConditions::default());
         let nodes = ConformanceNodes {

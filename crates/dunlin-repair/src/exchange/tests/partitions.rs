@@ -191,16 +191,13 @@ fn checkpoints_save_only_the_changed_chunks_and_restore_no_outdated_one() {
     }
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(32))]
-
-    #[test]
-    fn one_exchange_makes_rows_equal_whatever_the_chunk_sizes_and_the_horizon(
+fn check_random_exchanges(cases: u32) {
+    proptest!(ProptestConfig::with_cases(cases), |(
         writes in prop::collection::vec((0usize..2, 0u8..5, 0u32..120, 1u32..80, 0u16..3, 1u64..16), 1..24),
         bits in 0u32..6,
         page in 1usize..40,
         horizon in 0u64..18,
-    ) {
+    )| {
         let (mut nodes, all) = ([replica(page, 100), replica(page + 3, 100)], replica(1, 100));
         nodes[0].reader.config.chunk_bits = bits;
         nodes[page % 2].store.stops_early.store(true, Ordering::SeqCst);
@@ -221,5 +218,16 @@ proptest! {
             }
             prop_assert_eq!(repair(&nodes[0], &nodes[1]), RepairOutcome::default());
         }
-    }
+    });
+}
+
+#[test]
+fn one_exchange_makes_rows_equal_whatever_the_chunk_sizes_and_the_horizon() {
+    check_random_exchanges(8);
+}
+
+#[test]
+#[ignore = "slow: run by `cargo xtask nightly`"]
+fn one_exchange_makes_rows_equal_in_many_cases() {
+    check_random_exchanges(32);
 }
