@@ -174,7 +174,7 @@ impl CqlValue {
         let stored = bytes.as_ref();
         Some(match value_type {
             ColumnType::Text | ColumnType::Ascii => {
-                CqlValue::Text(SharedText::from_utf8(bytes.clone()).ok()?)
+                CqlValue::Text(SharedText::try_from(bytes.clone()).ok()?)
             }
             ColumnType::Blob => CqlValue::Blob(bytes.clone()),
             // The empty value that Cassandra allows for most types.
@@ -295,7 +295,7 @@ impl CqlValue {
         }
         let literal = match (value_type, self) {
             (ColumnType::Text | ColumnType::Ascii, CqlValue::Blob(bytes)) => {
-                match SharedText::from_utf8(bytes) {
+                match SharedText::try_from(bytes) {
                     Ok(text) => Literal::Text(text.into()),
                     Err(error) => return Err(TypeError(format!("expected text, found bytes: {error}"))),
                 }

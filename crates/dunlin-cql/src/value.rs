@@ -109,7 +109,7 @@ fn has_empty_literal(ty: &ColumnType) -> bool {
 /// or whose literal exceeds [`VALUE_TEXT_BYTES_MAX`], are shown as a blob.
 pub fn value_text(value_type: &ColumnType, bytes: &Bytes) -> SharedText {
     let text = match value_type {
-        ColumnType::Text => SharedText::from_utf8(bytes.clone()).ok(),
+        ColumnType::Text => SharedText::try_from(bytes.clone()).ok(),
         _ if !value_type.is_scalar() => {
             let mut text = String::new();
             write_literal(value_type, bytes, &mut text).map(|()| text.into())

@@ -5,7 +5,6 @@
 //! input in arbitrary chunks.
 
 mod reader;
-mod text;
 
 use crate::value::value_text;
 use bytes::Bytes;
@@ -13,7 +12,9 @@ use dunlin_types::schema::ColumnType;
 use dunlin_types::{ErrorCode, Micros, Token};
 
 pub use reader::{ReplyError, ReplyReader};
-pub use text::SharedText;
+
+/// UTF-8 text in a reference-counted buffer: cheap to clone, and created from received bytes without copying.
+pub type SharedText = bytestring::ByteString;
 
 /// One cell of a result row. Typed cells are converted to text only on demand, because each protocol has its
 /// own encoding.
@@ -52,7 +53,7 @@ impl ReplyCell {
     /// Returns the approximate size of the cell in bytes.
     pub fn approximate_size(&self) -> usize {
         match self {
-            ReplyCell::Text(text) => text.as_bytes().len(),
+            ReplyCell::Text(text) => text.len(),
             ReplyCell::Value(_, bytes) => bytes.len(),
             ReplyCell::Null | ReplyCell::Token(_) | ReplyCell::WriteTime(_) => 1,
         }

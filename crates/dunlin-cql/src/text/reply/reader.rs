@@ -184,7 +184,7 @@ fn cell(field: &str, shared: Option<&Bytes>) -> Option<ReplyCell> {
     match shared {
         // A field with escapes differs from its bytes in the buffer, so it cannot share them.
         Some(line) if !field.contains('\\') => {
-            SharedText::from_utf8(line.slice_ref(field.as_bytes())).ok().map(ReplyCell::Text)
+            SharedText::try_from(line.slice_ref(field.as_bytes())).ok().map(ReplyCell::Text)
         }
         _ => unescape(field).map(ReplyCell::text),
     }
