@@ -4,8 +4,9 @@ use super::assumptions::{CheckAssumptions, ReplicaReach, ReplicationFactors};
 use super::history::{
     Basis, HistoryRead, HistoryWrite, KeyId, RunHistory, TableMode, WriteOutcome, value_of, write_of,
 };
-use super::past::{Pasts, WriteBitSet};
+use super::past::Pasts;
 use super::rule::{Rule, Violation};
+use bit_set::BitSet;
 use dunlin_types::Consistency;
 use dunlin_types::consistency::majority;
 use dunlin_types::time::Nanos;
@@ -98,7 +99,7 @@ struct Obligations {
     copies: ReplicationFactors,
     /// For each set of replicas that some read contacts, the writes that such a read must include: those
     /// acknowledged (index 0) and those returned by an earlier read (index 1).
-    by_reach: Vec<(ReplicaReach, [WriteBitSet; 2])>,
+    by_reach: Vec<(ReplicaReach, [BitSet; 2])>,
 }
 
 /// An acknowledged write or a successful read, whose values later reads may be required to include.
@@ -134,7 +135,7 @@ impl<'a> Sweep<'a> {
         completions.sort_by_key(|(at, _)| *at);
         let mut completions = completions.into_iter().peekable();
         let asked = reads.iter().map(|read| self.reach_of(read));
-        let mut obligations = Obligations::new(self.pasts.writes.len(), self.terms.copies, asked);
+        let mut obligations = Obligations::new(self.terms.copies, asked);
         for (index, read) in reads.iter().enumerate() {
             while let Some((_, operation)) = completions.next_if(|(at, _)| *at < read.invoked) {
                 match operation {
@@ -244,10 +245,10 @@ impl<'a> Sweep<'a> {
         let mut included = self.pasts.deleted_by(read.completed, self.pasts.writes.len());
         for x in shown.iter().copied().chain(self.filtered_out(read)) {
             included.insert(x);
-            included.join(&self.pasts.may[x]);
+            included.union_with(&self.pasts.may[x]);
         }
         let [written, seen] = obligations.for_reach(self.reach_of(read));
-        if let Some(missed) = written.first_missing_in(&included) {
+        if let Some(missed) = written.difference(&included).next() {
             self.report(
                 violations,
                 self.rule_for_missing_write(read, shown, missed),
@@ -255,7 +256,7 @@ impl<'a> Sweep<'a> {
                 &format!("{} is missing", self.describe_write(missed)),
             );
         }
-        if let Some(missed) = seen.first_missing_in(&included) {
+        if let Some(missed) = seen.difference(&included).next() {
             let detail = format!(
                 "{} is missing, although an earlier quorum read returned it",
                 self.describe_write(missed)
@@ -306,19 +307,17 @@ impl<'a> Sweep<'a> {
         &self,
         read: &HistoryRead,
         shown: &[usize],
-        obligations: &[&WriteBitSet],
+        obligations: &[&BitSet],
         out: &mut Vec<Violation>,
     ) {
-        let mut dead = WriteBitSet::new(self.pasts.writes.len());
-        let mut alive = WriteBitSet::new(self.pasts.writes.len());
+        let mut dead = BitSet::new();
         for number in 0..self.pasts.writes.len() {
             if obligations.iter().any(|obligation| obligation.contains(number)) {
-                dead.join(&self.pasts.must[number]);
+                dead.union_with(&self.pasts.must[number]);
             }
         }
         let single = shown.iter().filter(|number| !self.pasts.writes[**number].may_be_double);
-        single.for_each(|number| alive.insert(*number));
-        if let Some(number) = dead.first_common(&alive) {
+        if let Some(number) = single.copied().filter(|number| dead.contains(*number)).min() {
             let detail = format!("{} reappeared after being superseded", self.describe_write(number));
             self.report(out, Rule::RESURRECTION, read, &detail);
         }
@@ -361,15 +360,11 @@ impl<'a> Sweep<'a> {
 }
 
 impl Obligations {
-    fn new(
-        writes: usize,
-        copies: ReplicationFactors,
-        reads: impl Iterator<Item = ReplicaReach>,
-    ) -> Obligations {
-        let mut by_reach: Vec<(ReplicaReach, [WriteBitSet; 2])> = Vec::new();
+    fn new(copies: ReplicationFactors, reads: impl Iterator<Item = ReplicaReach>) -> Obligations {
+        let mut by_reach: Vec<(ReplicaReach, [BitSet; 2])> = Vec::new();
         for reach in reads {
             if by_reach.iter().all(|(known, _)| *known != reach) {
-                by_reach.push((reach, [WriteBitSet::new(writes), WriteBitSet::new(writes)]));
+                by_reach.push((reach, [BitSet::new(), BitSet::new()]));
             }
         }
         Obligations { copies, by_reach }
@@ -382,13 +377,13 @@ impl Obligations {
         for (_, obligations) in
             self.by_reach.iter_mut().filter(|(asked, _)| asked.intersects(held, self.copies))
         {
-            writes.clone().for_each(|number| obligations[kind].insert(number));
+            obligations[kind].extend(writes.clone());
         }
     }
 
     /// Returns the writes that a read contacting the replicas `asked` must include: those acknowledged (index
     /// 0) and those already read (index 1).
-    fn for_reach(&self, asked: ReplicaReach) -> &[WriteBitSet; 2] {
+    fn for_reach(&self, asked: ReplicaReach) -> &[BitSet; 2] {
         let found = self.by_reach.iter().find(|(known, _)| *known == asked);
         &found.expect("the reach of every read was registered in advance").1
     }

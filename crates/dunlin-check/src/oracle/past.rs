@@ -3,6 +3,7 @@
 
 use super::assumptions::{CheckAssumptions, ReplicaReach};
 use super::history::{Basis, HistoryWrite, WriteOutcome};
+use bit_set::BitSet;
 use dunlin_types::time::Nanos;
 
 /// The writes of one key, numbered from 0 in invocation order, each with the sets of writes that it
@@ -10,9 +11,9 @@ use dunlin_types::time::Nanos;
 pub(super) struct Pasts<'a> {
     pub writes: Vec<&'a HistoryWrite>,
     /// For each write, the writes that it certainly supersedes once applied, directly or transitively.
-    pub must: Vec<WriteBitSet>,
+    pub must: Vec<BitSet>,
     /// For each write, the writes that it may supersede; a superset of `must`.
-    pub may: Vec<WriteBitSet>,
+    pub may: Vec<BitSet>,
     terms: CheckAssumptions,
 }
 
@@ -35,9 +36,8 @@ impl<'a> Pasts<'a> {
         pasts
     }
 
-    fn past_of(&self, number: usize, local: impl Fn(usize) -> Option<usize>) -> (WriteBitSet, WriteBitSet) {
-        let count = self.writes.len();
-        let (mut must, mut may) = (WriteBitSet::new(count), WriteBitSet::new(count));
+    fn past_of(&self, number: usize, local: impl Fn(usize) -> Option<usize>) -> (BitSet, BitSet) {
+        let (mut must, mut may) = (BitSet::new(), BitSet::new());
         let write = self.writes[number];
         match &write.basis {
             Basis::Upsert => {
@@ -70,11 +70,11 @@ impl<'a> Pasts<'a> {
                 // Everything in the context was invoked earlier, so its superseded sets are already computed.
                 for shown in seen.shown.iter().filter_map(|id| local(*id)).filter(|n| *n < number) {
                     must.insert(shown);
-                    must.join(&self.must[shown]);
+                    must.union_with(&self.must[shown]);
                     may.insert(shown);
-                    may.join(&self.may[shown]);
+                    may.union_with(&self.may[shown]);
                 }
-                may.join(&self.deleted_by(seen.at, number));
+                may.union_with(&self.deleted_by(seen.at, number));
             }
         }
         may.remove(number);
@@ -84,10 +84,10 @@ impl<'a> Pasts<'a> {
 
     /// Adds to `must` the earlier writes that write `number`, which has no causal context or timestamp,
     /// certainly supersedes, and all that those supersede.
-    fn insert_preceding(&self, must: &mut WriteBitSet, number: usize) {
+    fn insert_preceding(&self, must: &mut BitSet, number: usize) {
         for earlier in (0..number).filter(|n| self.follows(self.writes[number], self.writes[*n])) {
             must.insert(earlier);
-            must.join(&self.must[earlier]);
+            must.union_with(&self.must[earlier]);
         }
     }
 
@@ -107,10 +107,8 @@ impl<'a> Pasts<'a> {
             && reach(later).intersects(reach(earlier), copies)
     }
 
-    fn insert_where(&self, bits: &mut WriteBitSet, wanted: impl Fn(&HistoryWrite) -> bool) {
-        for (number, _) in self.writes.iter().enumerate().filter(|(_, write)| wanted(write)) {
-            bits.insert(number);
-        }
+    fn insert_where(&self, bits: &mut BitSet, wanted: impl Fn(&HistoryWrite) -> bool) {
+        bits.extend((0..self.writes.len()).filter(|number| wanted(self.writes[*number])));
     }
 
     /// Returns the earliest time at which reads may omit the write even if it is the newest: immediately for
@@ -137,95 +135,17 @@ impl<'a> Pasts<'a> {
 
     /// Returns the writes that a read at `time` may omit: the deletes and expired values among the first
     /// `count` writes, and everything those may have superseded by then.
-    pub fn deleted_by(&self, time: Nanos, count: usize) -> WriteBitSet {
-        let mut gone = WriteBitSet::new(self.writes.len());
+    pub fn deleted_by(&self, time: Nanos, count: usize) -> BitSet {
+        let mut gone = BitSet::new();
         for (number, write) in self.writes.iter().enumerate().take(count) {
             let hidden = self.hidden_from(write).is_some_and(|from| from < time);
             if hidden && write.outcome != WriteOutcome::NotApplied {
                 gone.insert(number);
-                gone.join(&self.may[number]);
+                gone.union_with(&self.may[number]);
             }
         }
         let invoked_before = self.writes.partition_point(|write| write.invoked < time);
         gone.truncate(invoked_before);
         gone
-    }
-}
-
-/// A set of integers below a limit that is fixed at creation.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct WriteBitSet(Vec<u64>);
-
-impl WriteBitSet {
-    /// Creates an empty set for integers below `bound`.
-    pub fn new(bound: usize) -> WriteBitSet {
-        WriteBitSet(vec![0; bound.div_ceil(64)])
-    }
-
-    pub fn insert(&mut self, number: usize) {
-        self.0[number / 64] |= 1 << (number % 64);
-    }
-
-    pub fn remove(&mut self, number: usize) {
-        self.0[number / 64] &= !(1 << (number % 64));
-    }
-
-    pub fn contains(&self, number: usize) -> bool {
-        self.0[number / 64] & 1 << (number % 64) != 0
-    }
-
-    pub fn join(&mut self, other: &WriteBitSet) {
-        debug_assert_eq!(self.0.len(), other.0.len(), "the sets are of the writes of one key");
-        for (mine, theirs) in self.0.iter_mut().zip(&other.0) {
-            *mine |= theirs;
-        }
-    }
-
-    /// Removes all integers at or above `bound`.
-    pub fn truncate(&mut self, bound: usize) {
-        for (index, block) in self.0.iter_mut().enumerate() {
-            let left = bound.saturating_sub(index * 64);
-            if left < 64 {
-                *block &= (1u64 << left) - 1;
-            }
-        }
-    }
-
-    /// Returns the smallest integer that is in this set but not in `other`.
-    pub fn first_missing_in(&self, other: &WriteBitSet) -> Option<usize> {
-        first_bit(self.0.iter().zip(&other.0).map(|(mine, theirs)| mine & !theirs))
-    }
-
-    /// Returns the smallest integer that is in both sets.
-    pub fn first_common(&self, other: &WriteBitSet) -> Option<usize> {
-        first_bit(self.0.iter().zip(&other.0).map(|(mine, theirs)| mine & theirs))
-    }
-}
-
-fn first_bit(blocks: impl Iterator<Item = u64>) -> Option<usize> {
-    let (index, block) = blocks.enumerate().find(|(_, block)| *block != 0)?;
-    Some(index * 64 + block.trailing_zeros() as usize)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn set_operations_work_across_block_boundaries() {
-        let mut a = WriteBitSet::new(130);
-        let mut b = WriteBitSet::new(130);
-        for n in [0, 64, 129] {
-            a.insert(n);
-        }
-        b.insert(0);
-        assert_eq!((a.first_missing_in(&b), a.first_common(&b)), (Some(64), Some(0)));
-        b.join(&a);
-        assert_eq!(a.first_missing_in(&b), None);
-        a.truncate(129);
-        assert!(a.contains(64) && !a.contains(129));
-        a.truncate(64);
-        a.remove(0);
-        assert_eq!(a, WriteBitSet::new(130));
     }
 }
