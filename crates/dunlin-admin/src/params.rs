@@ -1,11 +1,15 @@
 //! Conversion between the request of an [`Endpoint`] and the parameters of a query string.
 
 use crate::endpoint::{self, Endpoint, PREFIX};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::value::{MapDeserializer, UnitDeserializer};
 use serde::de::{self, DeserializeOwned, Deserializer, IntoDeserializer, Visitor};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
+
+/// The characters that are percent-encoded in the value of a parameter.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
 /// The decoded parameters of a query string.
 pub type Params = BTreeMap<String, String>;
@@ -62,26 +66,13 @@ pub fn url<E: Endpoint>(_: E, request: &E::Request) -> String {
     for (name, value) in serde_json::json!(request).as_object().into_iter().flatten() {
         let text = match value {
             Value::Null | Value::Bool(false) => continue,
-            Value::String(text) => escape(text),
+            Value::String(text) => utf8_percent_encode(text, ESCAPED).to_string(),
             other => other.to_string(),
         };
         let separator = if url.contains('?') { '&' } else { '?' };
         let _ = write!(url, "{separator}{name}={text}");
     }
     url
-}
-
-/// Percent-encodes the value of a parameter.
-fn escape(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) {
-            out.push(char::from(byte));
-        } else {
-            let _ = write!(out, "%{byte:02X}");
-        }
-    }
-    out
 }
 
 /// The text of one parameter, which is read as the type of its field.
@@ -146,7 +137,7 @@ mod tests {
 
     #[test]
     fn queries_are_escaped() {
-        assert_eq!(escape("a b&ü/"), "a%20b%26%C3%BC%2F");
+        assert_eq!(utf8_percent_encode("a b&ü/", ESCAPED).to_string(), "a%20b%26%C3%BC%2F");
         assert_eq!(endpoint::name("flush?keyspace=a"), "flush");
     }
 
