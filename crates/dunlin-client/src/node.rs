@@ -85,22 +85,6 @@ struct ConnectionSlot {
     in_flight: AtomicUsize,
 }
 
-/// Guard that increments a counter for its lifetime.
-struct InFlightGuard<'a>(&'a AtomicUsize);
-
-impl<'a> InFlightGuard<'a> {
-    fn new(count: &'a AtomicUsize) -> InFlightGuard<'a> {
-        count.fetch_add(1, Ordering::Relaxed);
-        InFlightGuard(count)
-    }
-}
-
-impl Drop for InFlightGuard<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
 impl PooledNode {
     pub(crate) fn new(addr: String, is_contact: bool, settings: &Arc<PoolSettings>) -> PooledNode {
         let slot = || ConnectionSlot {
@@ -167,7 +151,8 @@ impl PooledNode {
         on_peers: impl Fn(&StatementReply),
     ) -> Result<StatementReply, ClientError> {
         let slot = self.choose();
-        let _counted = InFlightGuard::new(&slot.in_flight);
+        slot.in_flight.fetch_add(1, Ordering::Relaxed);
+        scopeguard::defer! { slot.in_flight.fetch_sub(1, Ordering::Relaxed); }
         let busy = || ClientError::Busy { addr: self.addr.clone() };
         // If the connection closes between the check and the send, replace it once.
         for _ in 0..2 {

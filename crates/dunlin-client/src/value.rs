@@ -173,9 +173,7 @@ impl CqlValue {
     fn from_stored(value_type: &ColumnType, bytes: &Bytes) -> Option<CqlValue> {
         let stored = bytes.as_ref();
         Some(match value_type {
-            ColumnType::Text | ColumnType::Ascii => {
-                CqlValue::Text(SharedText::try_from(bytes.clone()).ok()?)
-            }
+            ColumnType::Text | ColumnType::Ascii => CqlValue::Text(SharedText::try_from(bytes.clone()).ok()?),
             ColumnType::Blob => CqlValue::Blob(bytes.clone()),
             // The empty value that Cassandra allows for most types.
             _ if stored.is_empty() => CqlValue::Blob(Bytes::new()),

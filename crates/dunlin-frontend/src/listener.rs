@@ -208,7 +208,9 @@ impl ClientListener {
         };
         services.stats.connections.send_modify(|open| *open += 1);
         // Created outside the task, so that the count is restored even if the task is dropped before it runs.
-        let guard = OpenConnectionGuard { services: Arc::clone(&services) };
+        let guard = scopeguard::guard(Arc::clone(&services), |services| {
+            services.stats.connections.send_modify(|open| *open -= 1);
+        });
         let runtime = Arc::clone(services.runtime());
         let receiving = Arc::clone(&self.receiving);
         let setup = ConnectionSetup { services, protocol: self.protocol.clone(), peer, receiving, drain };
@@ -361,17 +363,6 @@ impl ListenerTls {
 /// Completes when the node starts draining or the sender is dropped.
 async fn drained(mut drain: watch::Receiver<bool>) {
     let _ = drain.wait_for(|drain| *drain).await;
-}
-
-/// Guard that decrements the count of open connections when dropped.
-struct OpenConnectionGuard {
-    services: Arc<ClientServices>,
-}
-
-impl Drop for OpenConnectionGuard {
-    fn drop(&mut self) {
-        self.services.stats.connections.send_modify(|open| *open -= 1);
-    }
 }
 
 /// Records an occurrence. If a log message is due, returns the number of occurrences since the last one.

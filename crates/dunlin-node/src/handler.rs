@@ -59,17 +59,6 @@ struct RequestsInFlight {
     quota: Quota,
 }
 
-/// Guard that counts a request as in flight.
-struct Permit<'a>(&'a Mutex<RequestsInFlight>);
-
-impl Drop for Permit<'_> {
-    fn drop(&mut self) {
-        let RequestsInFlight { count, quota } = &mut *self.0.lock();
-        *count -= 1;
-        quota.release(*count);
-    }
-}
-
 /// A worker's receiver of requests from other nodes: passes each to membership or replication until the node
 /// stops.
 #[repr(align(128))]
@@ -108,11 +97,17 @@ impl NodeHandler {
         self.in_flight.lock().count
     }
 
-    fn try_admit(&self) -> Option<Permit<'_>> {
+    /// Counts a request as in flight until the result is dropped. Returns `None` if the limit is reached.
+    fn try_admit(&self) -> Option<impl Drop> {
+        let release = |in_flight: &Mutex<RequestsInFlight>| {
+            let RequestsInFlight { count, quota } = &mut *in_flight.lock();
+            *count -= 1;
+            quota.release(*count);
+        };
         let RequestsInFlight { count, quota } = &mut *self.in_flight.lock();
         quota.has_room(*count).then(|| {
             *count += 1;
-            Permit(&self.in_flight)
+            scopeguard::guard(&self.in_flight, release)
         })
     }
 

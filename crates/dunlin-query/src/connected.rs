@@ -151,13 +151,13 @@ impl ConnectionRegistry {
         protocol: &'static str,
         is_tls: bool,
         client: Arc<ConnectedClient>,
-    ) -> ConnectionRegistration<'_> {
+    ) -> impl Drop {
         let number = self.next_id.fetch_add(1, Ordering::Relaxed);
         // Show IPv4 clients as IPv4 even if they connected to an IPv6 socket.
         let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
         client.peer.get_or_init(|| peer);
         self.open.lock().insert(number, OpenConnection { peer, protocol, is_tls, client });
-        ConnectionRegistration { connected: self, number }
+        scopeguard::guard(number, move |number| _ = self.open.lock().remove(&number))
     }
 
     /// Returns the open connections, oldest first.
@@ -181,17 +181,5 @@ impl ConnectionRegistry {
         let (number, sequence) = id.split_once('-')?;
         let client = Arc::clone(&self.open.lock().get(&number.parse::<u64>().ok()?)?.client);
         client.running.cancel(sequence.parse().ok()?)
-    }
-}
-
-/// Guard that unregisters a connection on drop; see [`ConnectionRegistry::register`].
-pub struct ConnectionRegistration<'c> {
-    connected: &'c ConnectionRegistry,
-    number: u64,
-}
-
-impl Drop for ConnectionRegistration<'_> {
-    fn drop(&mut self) {
-        self.connected.open.lock().remove(&self.number);
     }
 }

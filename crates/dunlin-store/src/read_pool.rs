@@ -72,29 +72,17 @@ struct ReadQueues {
     undelivered_bytes: usize,
 }
 
-/// Guard that counts a large result until its caller has taken or discarded it.
-struct UndeliveredResult {
-    pool: Arc<Pool>,
-    bytes: usize,
-}
-
-impl UndeliveredResult {
-    fn new(pool: &Arc<Pool>, bytes: usize) -> UndeliveredResult {
-        pool.queues.lock().undelivered_bytes += bytes;
-        UndeliveredResult { pool: Arc::clone(pool), bytes }
-    }
-}
-
-impl Drop for UndeliveredResult {
-    fn drop(&mut self) {
-        let pool = &self.pool;
+/// Counts a large result of `bytes` until its caller has taken or discarded it, which drops the returned guard.
+fn count_undelivered(pool: &Arc<Pool>, bytes: usize) -> impl Drop + use<> {
+    pool.queues.lock().undelivered_bytes += bytes;
+    scopeguard::guard(Arc::clone(pool), move |pool| {
         let mut queues = pool.queues.lock();
-        queues.undelivered_bytes -= self.bytes;
+        queues.undelivered_bytes -= bytes;
         let next = || queues.start_next(ReadPriority::Background, pool.threads_max);
         let started: Vec<_> = std::iter::from_fn(next).collect();
         pool.unlock(queues);
         started.into_iter().for_each(|(priority, read)| pool.start(priority, read));
-    }
+    })
 }
 
 #[derive(Default)]
@@ -187,7 +175,7 @@ impl ReadPool {
             };
             let bytes = result.as_ref().map_or(0, size);
             let undelivered =
-                pool.filter(|_| bytes > SMALL_RESULT_BYTES).map(|pool| UndeliveredResult::new(pool, bytes));
+                pool.filter(|_| bytes > SMALL_RESULT_BYTES).map(|pool| count_undelivered(pool, bytes));
             // The caller may have stopped waiting for the result.
             let _ = sender.send((result, undelivered));
             pool.is_some()

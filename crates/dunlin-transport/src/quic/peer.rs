@@ -389,17 +389,16 @@ async fn receive_large_responses(session: OutboundSession) {
 async fn send_large(session: OutboundSession, large: LargeRequest) {
     let LargeRequest { id, lane, deadline, body } = large;
     let exchange = async {
-        let (mut send, mut receive) = session.connection.open_bi().await.ok()?;
+        let (send, mut receive) = session.connection.open_bi().await.ok()?;
         let timeout = deadline.saturating_duration_since(Instant::now());
         let _ = send.set_priority(session.traffic.next_priority(lane));
         let head = frame::request_head(id, timeout, body.len());
-        let mut sending = ResetOnDrop(Some(&mut send));
-        let stream = sending.0.as_mut()?;
-        stream.write_all(&[frame::stream_kind(lane, true)]).await.ok()?;
-        write_only_frame(stream, &session.traffic, &head, body).await.ok()?;
+        // A partly sent stream is reset. Simply dropping it would finish it as if it were complete.
+        let mut sending = scopeguard::guard(send, |mut send| _ = send.reset(VarInt::from_u32(2)));
+        sending.write_all(&[frame::stream_kind(lane, true)]).await.ok()?;
+        write_only_frame(&mut sending, &session.traffic, &head, body).await.ok()?;
         // The request is complete, so disarm the guard: a reset now could discard data still in transit.
-        sending.0 = None;
-        drop(sending);
+        let _sent = scopeguard::ScopeGuard::into_inner(sending);
         let content = read_dedicated(&mut receive).await?;
         frame::only_frame(content).and_then(frame::parse_response).ok().filter(|response| response.id == id)
     };
@@ -408,17 +407,5 @@ async fn send_large(session: OutboundSession, large: LargeRequest) {
         Ok(None) => session.complete(id, Err(TransportError::Broken)),
         // The timeout sweeper has failed the call, or will do so within its interval.
         Err(_) => {}
-    }
-}
-
-/// Guard that resets a partially sent stream. Simply dropping the stream would finish it as if it were
-/// complete.
-struct ResetOnDrop<'a>(Option<&'a mut SendStream>);
-
-impl Drop for ResetOnDrop<'_> {
-    fn drop(&mut self) {
-        if let Some(stream) = self.0.take() {
-            let _ = stream.reset(VarInt::from_u32(2));
-        }
     }
 }

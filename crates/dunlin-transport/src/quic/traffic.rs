@@ -56,9 +56,16 @@ impl PeerTraffic {
     }
 
     /// Counts the bytes of `connection`, and keeps it open, until the result is dropped.
-    pub fn track(self: &Arc<Self>, connection: &Connection) -> TrackedConnection {
+    pub fn track(self: &Arc<Self>, connection: &Connection) -> impl Drop + use<> {
         self.connections.lock().open.push(connection.clone());
-        TrackedConnection { traffic: self.clone(), id: connection.stable_id() }
+        let id = connection.stable_id();
+        scopeguard::guard(Arc::clone(self), move |traffic| {
+            let mut connections = traffic.connections.lock();
+            if let Some(index) = connections.open.iter().position(|open| open.stable_id() == id) {
+                let connection = connections.open.swap_remove(index);
+                connections.closed = connections.closed.including(&connection);
+            }
+        })
     }
 
     pub fn totals(&self) -> TrafficStats {
@@ -77,21 +84,5 @@ impl PeerTraffic {
             Lane::Gossip | Lane::Request => 0,
         };
         frame::priority(lane) - 1 - rank
-    }
-}
-
-/// Guard that adds the final counts of a connection to those of its peer.
-pub(super) struct TrackedConnection {
-    traffic: Arc<PeerTraffic>,
-    id: usize,
-}
-
-impl Drop for TrackedConnection {
-    fn drop(&mut self) {
-        let mut connections = self.traffic.connections.lock();
-        if let Some(index) = connections.open.iter().position(|open| open.stable_id() == self.id) {
-            let connection = connections.open.swap_remove(index);
-            connections.closed = connections.closed.including(&connection);
-        }
     }
 }

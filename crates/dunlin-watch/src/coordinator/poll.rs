@@ -22,7 +22,7 @@ use dunlin_types::watch::{ChangeCursor, ChangeGap, ChangesPage, ChangesRequest};
 use dunlin_types::{ClusterError, Consistency, HostId, Micros, MonoTime};
 use futures::FutureExt;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::SemaphorePermit;
 
@@ -322,7 +322,9 @@ impl<'a> WatchPoll<'a> {
         if !calls.replies.values().all(|reply| reply.is_subscribed) {
             wait = wait.min(UNSUBSCRIBED_INTERVAL);
         }
-        let _waiting = WaitingPollGuard::new(&self.watch.stats.polls_waiting);
+        let waiting = &self.watch.stats.polls_waiting;
+        waiting.fetch_add(1, Ordering::Relaxed);
+        scopeguard::defer! { waiting.fetch_sub(1, Ordering::Relaxed); }
         // A replica that has restarted has lost its subscriptions.
         let old = &*round.view;
         let differs = |view: &View| {
@@ -360,22 +362,6 @@ fn in_current_layouts(round: &WatchRound<'_>, result: RoundResult) -> Result<Rou
     match round.watch.core.views.peek().supersedes(&round.view) {
         true => Err(round.timed_out().into()),
         false => Ok(result),
-    }
-}
-
-/// Counts a poll as waiting until it is dropped.
-struct WaitingPollGuard<'a>(&'a AtomicU64);
-
-impl<'a> WaitingPollGuard<'a> {
-    fn new(gauge: &'a AtomicU64) -> Self {
-        gauge.fetch_add(1, Ordering::Relaxed);
-        WaitingPollGuard(gauge)
-    }
-}
-
-impl Drop for WaitingPollGuard<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
