@@ -1,7 +1,7 @@
 //! The history of a run: every client request with its outcome.
 
-use dunlin_types::Consistency;
 use dunlin_types::time::Nanos;
+use dunlin_types::{Consistency, named_enum};
 use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 
@@ -20,24 +20,16 @@ pub fn write_of(value: &str) -> Option<WriteId> {
     value.strip_prefix('w')?.parse().ok()
 }
 
-/// The table's conflict resolution mode for concurrent writes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, clap::ValueEnum)]
-#[serde(rename_all = "snake_case")]
-#[value(rename_all = "snake_case")]
-pub enum TableMode {
-    /// All concurrent values are kept as siblings.
-    Siblings,
-    /// Only the value with the largest timestamp is kept.
-    LastWriteWins,
-}
-
-impl TableMode {
-    /// Returns the value of the table option `conflicts`.
-    pub fn name(self) -> &'static str {
-        match self {
-            TableMode::Siblings => "siblings",
-            TableMode::LastWriteWins => "last_write_wins",
-        }
+named_enum! {
+    /// The table's conflict resolution mode for concurrent writes, named as in the table option `conflicts`.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, clap::ValueEnum)]
+    #[serde(rename_all = "snake_case")]
+    #[value(rename_all = "snake_case")]
+    pub enum TableMode {
+        /// All concurrent values are kept as siblings.
+        Siblings = "siblings",
+        /// Only the value with the largest timestamp is kept.
+        LastWriteWins = "last_write_wins",
     }
 }
 

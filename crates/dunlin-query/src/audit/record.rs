@@ -1,6 +1,6 @@
 //! The records of the audit log, and the rules that select them and assign them to streams.
 
-use dunlin_types::ErrorCode;
+use dunlin_types::{ErrorCode, named_enum};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
@@ -48,33 +48,24 @@ pub(crate) fn is_rejection(code: ErrorCode) -> bool {
     matches!(code, Syntax | Invalid | Unauthenticated | Unauthorized)
 }
 
-/// A sequence of records with a queue and files of its own, so that a flood of one kind displaces no other.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum AuditStream {
-    /// Role changes, schema changes and admin commands that took effect, or may have.
-    Changes,
-    /// Successful logins.
-    Logins,
-    /// Failed logins, and other requests without valid credentials.
-    Unauthenticated,
-    /// Other rejected requests, and changes that had no effect.
-    Rejected,
-    /// Reads, writes, and the batches of bulk loads.
-    Data,
-    /// The slow query log.
-    Slow,
-}
-
-impl AuditStream {
-    /// All streams in the order of their declaration, with the prefixes of their file names.
-    pub const ALL: [(AuditStream, &str); 6] = [
-        (AuditStream::Changes, "changes"),
-        (AuditStream::Logins, "logins"),
-        (AuditStream::Unauthenticated, "unauthenticated"),
-        (AuditStream::Rejected, "rejected"),
-        (AuditStream::Data, "data"),
-        (AuditStream::Slow, "slow"),
-    ];
+named_enum! {
+    /// A sequence of records with a queue and files of its own, so that a flood of one kind displaces no other. Its
+    /// name is the prefix of those files.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum AuditStream {
+        /// Role changes, schema changes and admin commands that took effect, or may have.
+        Changes = "changes",
+        /// Successful logins.
+        Logins = "logins",
+        /// Failed logins, and other requests without valid credentials.
+        Unauthenticated = "unauthenticated",
+        /// Other rejected requests, and changes that had no effect.
+        Rejected = "rejected",
+        /// Reads, writes, and the batches of bulk loads.
+        Data = "data",
+        /// The slow query log.
+        Slow = "slow",
+    }
 }
 
 /// A request and its sender.

@@ -61,8 +61,8 @@ impl AuditWriter {
         let (file_bytes, files) = (section.file_size.0, section.files);
         let writer = AuditWriter { log, runtime, fs, prefix, file_bytes, files, streams: Mutex::default() };
         let has_crashed = writer.fs.open(&format!("{prefix}{MARKER}"), OpenMode::Read).is_ok();
-        for ((stream, name), state) in AuditStream::ALL.into_iter().zip(writer.streams.lock().iter_mut()) {
-            let is_used = writer.numbers(name).is_ok_and(|numbers| !numbers.is_empty());
+        for (stream, state) in AuditStream::ALL.into_iter().zip(writer.streams.lock().iter_mut()) {
+            let is_used = writer.numbers(stream.name()).is_ok_and(|numbers| !numbers.is_empty());
             state.follows_crash = has_crashed && (is_used || stream == AuditStream::Changes);
         }
         if let Err(error) = writer.create(MARKER) {
@@ -94,9 +94,9 @@ impl AuditWriter {
     /// Writes the queued records and gaps of all streams, and returns whether that succeeded.
     fn write_queued(&self) -> bool {
         let mut is_complete = true;
-        for ((stream, name), state) in AuditStream::ALL.into_iter().zip(self.streams.lock().iter_mut()) {
-            let queued = self.log.take(stream);
-            self.copy_to_server_log(stream, name, &queued.lines, state);
+        for (stream, state) in AuditStream::ALL.into_iter().zip(self.streams.lock().iter_mut()) {
+            let (name, queued) = (stream.name(), self.log.take(stream));
+            self.copy_to_server_log(stream, &queued.lines, state);
             let crash = state.follows_crash.then(|| self.gap("unclean_stop", None));
             let failed = (state.unwritten > 0).then(|| self.gap("write_failed", Some(state.unwritten)));
             let full = (queued.dropped > 0).then(|| self.gap("queue_full", Some(queued.dropped)));
@@ -126,14 +126,8 @@ impl AuditWriter {
     }
 
     /// Copies all but reads and writes to the server's log, which operators usually collect already.
-    fn copy_to_server_log(
-        &self,
-        stream: AuditStream,
-        name: &str,
-        lines: &[u8],
-        state: &mut AuditStreamState,
-    ) {
-        let now = self.runtime.mono();
+    fn copy_to_server_log(&self, stream: AuditStream, lines: &[u8], state: &mut AuditStreamState) {
+        let (name, now) = (stream.name(), self.runtime.mono());
         if now.since(state.period.0) >= COPY_PERIOD {
             state.period = (now, 0);
         }
