@@ -3,7 +3,10 @@
 use anyhow::{Context, bail, ensure};
 use dunlin_cql::syntax::lexer::{Lexer, TokenKind};
 use dunlin_cql::syntax::splitter::without_comments;
+use dunlin_cql::text::help;
 
+/// The help on the built-in commands, in the form that [`help::page`] reads.
+const HELP: &str = include_str!("help.txt");
 /// First keywords of the commands that end with their line, as in cqlsh, and so need no `;`.
 const LINE_COMMANDS: [&str; 19] = [
     "CAPTURE",
@@ -158,101 +161,16 @@ fn file(command: &str, text: &str) -> anyhow::Result<String> {
     }
 }
 
-/// Overview of the built-in commands, printed after the node's HELP overview.
-pub const HELP_OVERVIEW: &str = "
-Shell commands:
-  files      COPY  SOURCE  CAPTURE
-  output     MORE  EXPAND  ELAPSED  HISTORY  CLEAR  SHOW HOST
-
-Except for COPY, these need no semicolon, nor do CONSISTENCY, DESCRIBE, HELP, LOGIN, PAGING, QUIT, SHOW and TRACING.
-At the prompt, Enter alone means MORE. Ctrl-C cancels a statement, not the shell.
-WATCH prints changes until Ctrl-C or, with USING WAIT 0s, until it has caught up. It then shows how to resume.";
+/// Returns the overview of the built-in commands, which is printed after the node's.
+pub fn help_overview() -> &'static str {
+    help::page(HELP, None).unwrap_or_default()
+}
 
 /// Returns the help text of a built-in command; `None` for topics that the node handles.
 fn help_topic(topic: &str) -> Option<&'static str> {
     let keywords: Vec<String> = topic.split_whitespace().map(str::to_ascii_lowercase).collect();
-    let found = match keywords.join(" ").as_str() {
-        "copy" => COPY,
-        "source" => SOURCE,
-        "more" => MORE,
-        "expand" => EXPAND,
-        "capture" => CAPTURE,
-        "elapsed" => ELAPSED,
-        "history" => HISTORY,
-        "login" => LOGIN,
-        "clear" | "cls" => CLEAR,
-        "show host" => SHOW_HOST,
-        _ => return None,
-    };
-    Some(found)
+    help::page(HELP, Some(&keywords.join(" ")))
 }
-
-const COPY: &str = r#"COPY table [(column, ...)] FROM 'file.csv' | STDIN [WITH option = value [AND ...]]
-COPY table [(column, ...)] TO 'file.csv' | STDOUT [WITH option = value [AND ...]]
-  FROM loads the rows of a CSV file; the last row of a key wins. An invalid row is reported with its line number and
-  the rest is loaded; a row that fails because nodes are down is retried for a minute. Exit status 1 if any row
-  was rejected. TO exports a table's rows; the file appears only once it is complete.
-  Columns: the primary key and any others, in any order; by default all, in the order of SELECT *. An empty cell is null,
-  and "" is an empty string. TTL(column) is the time to live of the whole row or, for a static column, of all static
-  values. With CONTEXT(column), consecutive rows with the same key and context are loaded as concurrent values; without
-  it, TO fails on a row that has concurrent values.
-  Collections, tuples, vectors and user types are written like literals: "{'a': 1, 'b': 2}".
-  A gzip file is decompressed, and TO compresses a file whose name ends in .gz.
-  Options:
-    header = true         the first row names the columns, in any order
-    delimiter = ';'       cell separator; '\t' is a tab
-    quote = ''''          quote character, instead of "
-    escape = '\'          escapes a quote inside quotes, as cqlsh does, instead of doubling it
-    null = 'NA'           the text of a null; an empty cell is then an empty string in a text column
-    datetimeformat = '%d/%m/%Y %H:%M:%S'   the format of timestamps, as for strftime; the default offset is UTC
-    format = 'json'       one JSON object per line, instead of 'csv'; the default for .json, .jsonl and .ndjson
-    source = 'cqlsh'      FROM: the file was exported by cqlsh, which also escapes backslashes and line breaks in text
-    encoding = 'utf8'     the only supported encoding
-    rejects = 'bad.csv'   FROM: saves the line number, reason and text of every rejected row
-  With STDIN in a script or at the prompt, the rows follow the statement, up to a line with \. alone.
-  COPY kv FROM 'rows.csv' WITH header = true AND rejects = 'bad.csv';
-  COPY kv (key, value, CONTEXT(value)) TO 'all.csv' WITH header = true;"#;
-
-const SOURCE: &str = "\
-SOURCE 'file'
-  Runs the statements of a file and stops at the first that fails. A relative path is resolved against the directory of
-  the file that contains the SOURCE command or, at the prompt, against the shell's working directory.
-  SOURCE 'schema.cql';";
-
-const MORE: &str = "\
-MORE
-  Shows the next page of a paused SELECT; Enter alone does the same. Any other statement discards the remaining
-  pages. PAGING sets the page size. Without a terminal all pages are shown.";
-
-const EXPAND: &str = "\
-EXPAND [ON | OFF]
-  ON shows each column of a row on its own line. OFF shows a table, unless it is wider than the terminal. Has no effect
-  with --format tsv or json.";
-
-const CAPTURE: &str = "\
-CAPTURE ['file' | OFF]
-  Appends the output of later statements to the file, with all pages, instead of showing it. Errors, warnings and traces
-  are still shown. Without an argument, shows the file.";
-
-const ELAPSED: &str = "\
-ELAPSED [ON | OFF]
-  Prints the time of each statement to standard error. The default is ON at the prompt, and OFF in scripts.";
-
-const HISTORY: &str = "\
-HISTORY [n]
-  Shows the last 50 or n entries of the prompt's history, which has no statements with passwords.";
-
-const LOGIN: &str = "\
-LOGIN user ['password']
-  Continues the session as this user. Without a password, asks for it.";
-
-const CLEAR: &str = "\
-CLEAR | CLS
-  Clears the screen, as Ctrl-L does.";
-
-const SHOW_HOST: &str = "\
-SHOW HOST
-  Shows the node that the shell is connected to, which changes after a failover.";
 
 #[cfg(test)]
 mod tests {
@@ -277,6 +195,7 @@ mod tests {
             ("SHOW SESSION", None),
             ("SELECT * FROM more", None),
             ("HELP SELECT", None),
+            ("help CLS", Some(ShellCommand::Help("CLEAR | CLS\n  Clears the screen, as Ctrl-L does."))),
             ("(quit)", None),
             ("?", None),
         ] {

@@ -2,7 +2,7 @@
 
 use super::capture::CaptureFile;
 use super::classify::StatementClass;
-use super::command::{self, HELP_OVERVIEW, ShellCommand};
+use super::command::{self, ShellCommand};
 use super::failure::{ExecutionStatus, StatementContext, StatementOrigin};
 use super::response::{ResponsePrinter, conditional_types, show_fields};
 use super::state::ShellState;
@@ -184,7 +184,7 @@ impl ShellState {
         match self.read(ctx.text).await {
             Ok(reply) => {
                 let lines = reply.rows.iter().filter_map(|row| row.first()?.as_deref());
-                self.show_help(lines.chain(HELP_OVERVIEW.lines()))?;
+                self.show_help(lines.chain([""]).chain(command::help_overview().lines()))?;
                 Ok(ExecutionStatus::Done)
             }
             Err(failure) => Ok(self.report_failure(failure, &StatementClass::default(), ctx)),
