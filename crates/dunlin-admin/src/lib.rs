@@ -112,8 +112,9 @@ mod tests {
         );
         check::<SnapshotSummary>("age_s files name size_bytes tables");
         check::<SnapshotMetadata>(
-            "archived_us cluster_id cluster_name completed_us host_id in_transition keyspaces layout_version members node \
-             ownership ranges requires_logins roles schema_version tables tables_stale vnodes",
+            "archived_us cluster_id cluster_name completed_us format_version host_id in_transition keyspaces \
+             layout_version members node ownership ranges requires_logins roles schema_version tables tables_stale \
+             vnodes",
         );
         check::<TaskStatus>("bytes_done bytes_total error eta_s file id result running share table verb");
     }

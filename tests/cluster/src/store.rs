@@ -64,6 +64,8 @@ pub struct StoreFaults {
     pub stops_early: AtomicBool,
     /// Number of pages scanned.
     pub pages: AtomicU64,
+    /// Number of scan steps that were requested.
+    pub scan_steps: AtomicU64,
     /// Total number of entries in the scanned pages.
     pub scanned: AtomicU64,
     /// Callback run once, after the next record is merged into the store and before it is acknowledged.
@@ -502,6 +504,7 @@ impl ReplicaStore for FaultyStore {
     }
 
     fn scan_step(&self, table: Arc<TableDef>, request: ScanStepRequest) -> StoreFuture<ScanStepReply> {
+        self.scan_steps.fetch_add(1, SeqCst);
         self.finish_read(&self.scan_ms, self.with(table.id).scan_step(table, request))
     }
 

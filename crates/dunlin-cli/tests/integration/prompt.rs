@@ -50,6 +50,10 @@ fn type_line(session: &mut PtySession, line: &str) -> String {
 /// with which the line editor turns bracketed paste off and on.
 fn printed(session: &mut PtySession) -> String {
     session.exp_string("\x1b[?2004l").unwrap();
+    printed_until_prompt(session)
+}
+
+fn printed_until_prompt(session: &mut PtySession) -> String {
     let text = session.exp_string("\x1b[?2004h").unwrap();
     session.exp_string("dunlin> ").unwrap();
     // rexpect returns one character per byte.
@@ -231,9 +235,11 @@ fn ctrl_c_cancels_the_statement_but_not_the_shell() {
     type_line(&mut session, "USE shop;");
     for (statement, maybe) in [("SELECT * FROM slow;", false), ("DELETE FROM slow WHERE k = 1;", true)] {
         session.send_line(statement).unwrap();
+        // The terminal discards the output that is still unread at Ctrl-C.
+        session.exp_string("\x1b[?2004l").unwrap();
         executing.recv().unwrap();
         session.send_control('c').unwrap();
-        let shown = printed(&mut session);
+        let shown = printed_until_prompt(&mut session);
         assert!(shown.contains("cancelled"), "{shown}");
         assert_eq!(shown.contains("may have been applied"), maybe, "{shown}");
         received.take();

@@ -43,11 +43,11 @@ fn scans_over_tombstones_respect_their_timeout_and_take_few_requests() {
 
 async fn tombstones_are_skipped_in_large_batches(node: &TestNode, session: &mut TextSession) {
     for statement in ["SELECT key FROM kv LIMIT 1", "SELECT COUNT(*) FROM kv"] {
-        let before = node.store.pages.load(Ordering::Relaxed);
+        let before = node.store.scan_steps.load(Ordering::Relaxed);
         let reply = session.execute(statement).await;
         assert_eq!((keys(&reply).len(), reply.field("page")), (1, None), "{statement}: {reply:?}");
-        let scans = node.store.pages.load(Ordering::Relaxed) - before;
-        assert!(scans <= 12, "{statement}: {scans} pages for {DELETED} deletions");
+        let scans = node.store.scan_steps.load(Ordering::Relaxed) - before;
+        assert!((1..=20).contains(&scans), "{statement}: {scans} steps for {DELETED} deletions");
     }
 }
 

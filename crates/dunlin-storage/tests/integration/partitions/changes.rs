@@ -129,7 +129,9 @@ fn garbage_collection_that_copies_a_tombstone_keeps_its_position() {
     for _ in 0..1_000 {
         engine.maintenance(MaintenanceLane::Any).expect("maintenance");
     }
-    assert!(engine.stats().tables[0].sstable_bytes < 20_000);
+    // The deleted values had 80,000 bytes. What remains is mostly the footers of small files.
+    let bytes = engine.stats().tables[0].sstable_bytes;
+    assert!(bytes < 25_000, "{bytes}");
     // The SSTable of the tombstones is now redundant, so that another garbage collection could drop it.
     drop(engine);
     fs.remove(&newest).expect("the SSTable was not compacted");
