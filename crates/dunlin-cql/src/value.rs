@@ -44,8 +44,8 @@ pub(crate) mod vint;
 use crate::limits::VALUE_TEXT_BYTES_MAX;
 use crate::syntax::literal::Literal;
 use crate::syntax::name::Quoted;
-use crate::text::reply::SharedText;
 use bytes::Bytes;
+use bytestring::ByteString;
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use dunlin_types::schema::ColumnType;
 use duration::CqlDuration;
@@ -107,9 +107,9 @@ fn has_empty_literal(ty: &ColumnType) -> bool {
 
 /// Formats a stored value as text; a value with elements as its CQL literal. Bytes that are invalid for the type,
 /// or whose literal exceeds [`VALUE_TEXT_BYTES_MAX`], are shown as a blob.
-pub fn value_text(value_type: &ColumnType, bytes: &Bytes) -> SharedText {
+pub fn value_text(value_type: &ColumnType, bytes: &Bytes) -> ByteString {
     let text = match value_type {
-        ColumnType::Text => SharedText::try_from(bytes.clone()).ok(),
+        ColumnType::Text => ByteString::try_from(bytes.clone()).ok(),
         _ if !value_type.is_scalar() => {
             let mut text = String::new();
             write_literal(value_type, bytes, &mut text).map(|()| text.into())
