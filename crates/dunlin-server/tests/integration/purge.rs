@@ -180,29 +180,44 @@ fn repair_can_be_previewed_scoped_and_cancelled() {
     });
 }
 
+/// Starts three nodes, and restarts the third from a copy of its disk that has rows whose tombstones were purged since.
+async fn cluster_with_restored_replica(hub: &Arc<Hub>) -> (Vec<Arc<Node>>, TableId) {
+    let mut disks = three_disks();
+    let mut nodes = start_cluster(hub, &disks, fast_purge_config).await;
+    let table = table(&nodes, "").await;
+    write(&nodes[0], |i| format!("INSERT INTO dunlin.t (k, v) VALUES ('{i}', 'v') USING CONSISTENCY ALL"))
+        .await;
+    stop(nodes.pop().expect("the third")).await;
+    let older = disks[2].fork();
+    nodes.push(start(hub, &disks[2], fast_purge_config(3), 3));
+    until("three nodes again", || is_converged(&nodes, 3)).await;
+    write(&nodes[1], |i| format!("DELETE FROM dunlin.t USING CONSISTENCY ALL WHERE k = '{i}'")).await;
+    wait_until_purged(&nodes, table).await;
+
+    stop(nodes.pop().expect("the third")).await;
+    disks[2] = older;
+    replace_file(&disks[2], RESTORED, b"").expect("the restore marker is written");
+    nodes.push(start(hub, &disks[2], fast_purge_config(3), 3));
+    assert!(!nodes[2].ranges.untrusted().is_empty());
+    (nodes, table)
+}
+
+/// Counts the rows of a table in a snapshot, without tombstones.
+fn rows_in_snapshot(engine: &Engine, snapshot: &str, table: TableId) -> usize {
+    let (all, mut rows) = (TokenRanges::from(TokenRange::ALL), 0);
+    let read = engine.visit_snapshot(snapshot, table, (&all, None), &mut |_, _, record| {
+        rows += usize::from(!Record::decode_slice(record).expect("a record").is_tombstone());
+        Ok(())
+    });
+    read.expect("the snapshot is readable");
+    rows
+}
+
 #[test]
 fn restored_replica_does_not_resurrect_deleted_data() {
     run(async {
         let hub = Arc::new(Hub::default());
-        let mut disks = three_disks();
-        let mut nodes = start_cluster(&hub, &disks, fast_purge_config).await;
-        let table = table(&nodes, "").await;
-        write(&nodes[0], |i| {
-            format!("INSERT INTO dunlin.t (k, v) VALUES ('{i}', 'v') USING CONSISTENCY ALL")
-        })
-        .await;
-        stop(nodes.pop().expect("the third")).await;
-        let older = disks[2].fork();
-        nodes.push(start(&hub, &disks[2], fast_purge_config(3), 3));
-        until("three nodes again", || is_converged(&nodes, 3)).await;
-        write(&nodes[1], |i| format!("DELETE FROM dunlin.t USING CONSISTENCY ALL WHERE k = '{i}'")).await;
-        wait_until_purged(&nodes, table).await;
-
-        stop(nodes.pop().expect("the third")).await;
-        disks[2] = older;
-        replace_file(&disks[2], RESTORED, b"").expect("the restore marker is written");
-        nodes.push(start(&hub, &disks[2], fast_purge_config(3), 3));
-        assert!(!nodes[2].ranges.untrusted().is_empty());
+        let (nodes, table) = cluster_with_restored_replica(&hub).await;
         until("the resync completes", || nodes[2].ranges.untrusted().is_empty() && is_converged(&nodes, 3))
             .await;
         wait_until_purged(&nodes, table).await;
@@ -210,17 +225,34 @@ fn restored_replica_does_not_resurrect_deleted_data() {
         let snapshot = engine.snapshots().expect("a list").remove(0).name;
         let automatic = format!("{AUTO_SNAPSHOT_PREFIX}by-resync-{table}-");
         assert!(snapshot.starts_with(&automatic), "{snapshot} must expire");
-        let (all, mut kept) = (TokenRanges::from(TokenRange::ALL), 0);
-        let read = engine.visit_snapshot(&snapshot, table, (&all, None), &mut |_, _, record| {
-            kept += usize::from(!Record::decode_slice(record).expect("a record").is_tombstone());
-            Ok(())
-        });
-        read.expect("the snapshot is readable");
+        let kept = rows_in_snapshot(engine, &snapshot, table);
         assert_eq!(kept, KEYS, "what the resynchronisation has deleted is kept aside");
         for node in &nodes {
             let reply = ok(node, "SELECT COUNT(*) FROM dunlin.t USING CONSISTENCY ONE").await;
             assert!(reply.contains("ROW\t0\n"), "{reply}");
         }
+        stop_all(&nodes).await;
+    });
+}
+
+#[test]
+fn resynchronisation_takes_another_snapshot_if_its_first_is_removed() {
+    run(async {
+        let hub = Arc::new(Hub::default());
+        let (nodes, table) = cluster_with_restored_replica(&hub).await;
+        let engine = nodes[2].store.engine();
+        let snapshots = || engine.snapshots().expect("a list");
+        // Each of the 16 vnodes is a batch of deletions, which takes at least half a millisecond.
+        while snapshots().is_empty() {
+            sleep(Duration::from_millis(1)).await;
+        }
+        engine.clear_snapshot(&snapshots()[0].name).expect("the snapshot is removed");
+        assert!(!nodes[2].ranges.untrusted().is_empty(), "the resynchronisation is still running");
+
+        until("the resync completes", || nodes[2].ranges.untrusted().is_empty()).await;
+        let taken = snapshots();
+        assert_eq!(taken.len(), 1, "the remaining batches share one new snapshot");
+        assert!(rows_in_snapshot(engine, &taken[0].name, table) > 0);
         stop_all(&nodes).await;
     });
 }
