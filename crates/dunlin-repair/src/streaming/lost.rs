@@ -11,6 +11,7 @@ use dunlin_replication::unfinished_registers::paxos_state;
 use dunlin_replication::view::View;
 use dunlin_storage::snapshot::AUTO_SNAPSHOT_PREFIX;
 use dunlin_storage::{Engine, EngineError, ReadMode};
+use dunlin_store::run_job;
 use dunlin_types::{MonoTime, Position, TableId, TokenRange, TokenRanges};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -36,7 +37,7 @@ pub async fn run(
     let mut task = ResyncTask {
         node: &node,
         cluster: &*cluster,
-        describe,
+        describe: Arc::from(describe),
         cleared: BTreeMap::new(),
         snapshots: Arc::default(),
     };
@@ -63,12 +64,15 @@ pub async fn run(
 struct ResyncTask<'a> {
     node: &'a Maintenance,
     cluster: &'a dyn ClusterState,
-    describe: Box<dyn Fn(TableId) -> Bytes + Send + Sync>,
+    describe: Arc<dyn Fn(TableId) -> Bytes + Send + Sync>,
     /// The marks for which the proposals of Paxos tables have been deleted.
     cleared: BTreeMap<TableId, LostMark>,
-    /// The mark and the [`RangeStates::backdated_rotations`] at the last snapshot of each lost table.
-    snapshots: Arc<Mutex<BTreeMap<TableId, (LostMark, u64)>>>,
+    /// The last snapshot of each lost table.
+    snapshots: Arc<Mutex<BTreeMap<TableId, ResyncSnapshot>>>,
 }
+
+/// The mark and the [`RangeStates::backdated_rotations`] at a snapshot, and its name.
+type ResyncSnapshot = ((LostMark, u64), String);
 
 impl ResyncTask<'_> {
     /// Makes one attempt to resynchronise each table's lost ranges.
@@ -124,23 +128,25 @@ impl ResyncTask<'_> {
     }
 
     /// Invariant R2: takes an automatic snapshot of a table before its resynchronisation deletes anything. The last one
-    /// suffices unless more ranges were lost since, or backdated writes may have been forgotten.
+    /// suffices unless it was removed, more ranges were lost since, or backdated writes may have been forgotten.
     fn keep_snapshot(&self, table: TableId, mark: &LostMark) -> StoreFuture<()> {
-        let ReplicationCore { runtime, views, ranges, local, .. } = self.node.core();
-        let state = (mark.clone(), ranges.read(RangeStates::backdated_rotations));
-        if self.snapshots.lock().get(&table) == Some(&state) {
-            return Box::pin(std::future::ready(Ok(())));
-        }
-        let created = runtime.wall();
-        let name = format!("{AUTO_SNAPSHOT_PREFIX}by-resync-{table}-{}", created.0);
-        let metadata = (self.describe)(table);
-        let taken = local.store.snapshot(SnapshotRequest { name: name.clone(), created, metadata });
-        let (snapshots, table_name) = (Arc::clone(&self.snapshots), views.load().name_of_table(table));
+        let state = (mark.clone(), self.node.core().ranges.read(RangeStates::backdated_rotations));
+        let last = self.snapshots.lock().get(&table).filter(|last| last.0 == state).cloned();
+        let (node, describe, snapshots) = (self.node.clone(), self.describe.clone(), self.snapshots.clone());
         Box::pin(async move {
-            taken.await?;
-            snapshots.lock().insert(table, state);
+            if let Some((_, name)) = last
+                && run_job(&node.store, move |engine| engine.has_snapshot(&name)).await?
+            {
+                return Ok(());
+            }
+            let ReplicationCore { runtime, views, local, .. } = node.core();
+            let created = runtime.wall();
+            let name = format!("{AUTO_SNAPSHOT_PREFIX}by-resync-{table}-{}", created.0);
+            let request = SnapshotRequest { name: name.clone(), created, metadata: describe(table) };
+            local.store.snapshot(request).await?;
+            snapshots.lock().insert(table, (state, name.clone()));
             tracing::warn!(
-                table = table_name,
+                table = views.load().name_of_table(table),
                 snapshot = name,
                 "the resynchronisation deletes old data that no other replica has, and keeps it in a snapshot for \
                  storage.auto_snapshot_keep_s; no action is needed, unless a write at ONE with an old USING TIMESTAMP \

@@ -92,6 +92,11 @@ impl Engine {
         self.snapshot(name, now, Some(&[table]), &|| metadata.to_vec()).map(Some)
     }
 
+    /// Returns whether a complete snapshot with this name exists, and its index is readable. Reads no other snapshot.
+    pub fn has_snapshot(&self, name: &str) -> bool {
+        snapshot::check_name(name).is_ok() && matches!(snapshot::read_index(&*self.fs, name), Ok(Some(_)))
+    }
+
     /// Returns the table definition stored in a snapshot.
     ///
     /// # Errors
