@@ -19,11 +19,11 @@ use dunlin_transport::tls::ClientSubject;
 use dunlin_types::runtime::{boxed, timeout};
 use dunlin_types::{ErrorCode, LogLimiter, MonoTime};
 use parking_lot::{Mutex, RwLock};
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -77,8 +77,10 @@ pub struct ClientListener {
 /// TLS state of a client port.
 struct ListenerTls {
     acceptor: SharedAcceptor,
-    /// Handshakes in progress, oldest first, each with the sender whose drop aborts it.
-    handshakes: Mutex<VecDeque<oneshot::Sender<()>>>,
+    /// Handshakes in progress, by sequence number, each with the sender whose drop aborts it.
+    handshakes: Mutex<BTreeMap<u64, oneshot::Sender<()>>>,
+    /// Sequence number of the next handshake.
+    next_handshake: AtomicU64,
     /// Maximum number of handshakes in progress; a new one aborts the oldest. Peers that never finish their
     /// handshake thus occupy at most a quarter of the connections on each of the two client ports, and cannot
     /// lock out other clients.
@@ -110,6 +112,7 @@ impl ClientListener {
             Arc::new(ListenerTls {
                 acceptor,
                 handshakes: Mutex::default(),
+                next_handshake: AtomicU64::new(0),
                 handshakes_max: (services.settings.connections / 4).max(HANDSHAKES_MIN),
                 plaintext_log: Mutex::new(LogLimiter::every(LOG_INTERVAL)),
                 failure_log: Mutex::new(LogLimiter::every(LOG_INTERVAL)),
@@ -295,7 +298,8 @@ async fn accept_tls(
     services: &ClientServices,
     tls: Arc<ListenerTls>,
 ) -> io::Result<Option<Box<TlsStream<TcpStream>>>> {
-    let aborted = tls.start_handshake();
+    let (number, aborted) = tls.start_handshake();
+    let _in_progress = scopeguard::guard(number, |number| drop(tls.handshakes.lock().remove(&number)));
     let runtime = Arc::clone(services.runtime());
     let accept = async {
         let mut first = [0; PEEKED_BYTES];
@@ -346,17 +350,17 @@ async fn reject_plaintext(
 }
 
 impl ListenerTls {
-    /// Registers a handshake as in progress until the result is dropped. That completes if the handshake is aborted to
-    /// admit a newer one.
-    fn start_handshake(&self) -> oneshot::Receiver<()> {
+    /// Registers a handshake. Returns its number, which the caller must remove from `handshakes` at its end, and a
+    /// future that completes if it is aborted to admit a newer one.
+    fn start_handshake(&self) -> (u64, oneshot::Receiver<()>) {
         let (abort, aborted) = oneshot::channel();
+        let number = self.next_handshake.fetch_add(1, Ordering::Relaxed);
         let mut handshakes = self.handshakes.lock();
-        handshakes.retain(|abort| !abort.is_closed());
         if handshakes.len() >= self.handshakes_max {
-            handshakes.pop_front();
+            handshakes.pop_first();
         }
-        handshakes.push_back(abort);
-        aborted
+        handshakes.insert(number, abort);
+        (number, aborted)
     }
 }
 
