@@ -133,11 +133,14 @@ impl Admission {
                 return Ok(AdmissionPermit { admission: Some(Arc::clone(self)), waited: Duration::ZERO });
             }
             let expected = state.expected_wait();
-            let full = expected > wait || !state.can_queue();
-            // Without eviction, one pipelining connection could fill the queue and lock out all others.
-            if full && !state.evict_from_longest_queue(connection, self.rejection(expected)) {
+            if expected > wait || !state.can_queue() {
                 state.rejected += 1;
-                return Err(self.rejection(expected));
+                // Without eviction, one pipelining connection could fill the queue and lock out all others.
+                let Some(evicted) = state.evict_from_longest_queue(connection) else {
+                    drop(state);
+                    return Err(self.rejection(expected));
+                };
+                let _ = evicted.send(Err(self.rejection(expected)));
             }
             state.push(connection)
         };
@@ -276,16 +279,12 @@ impl AdmissionState {
         }
     }
 
-    /// Rejects the newest statement of the longest queue if `connection` has a shorter one. Returns whether
-    /// it did.
-    fn evict_from_longest_queue(&mut self, connection: u64, rejected: QueryError) -> bool {
-        let Some(id) = self.longest_above(connection) else { return false };
-        if let Some(sender) = self.queues.get_mut(&id).and_then(VecDeque::pop_back) {
-            self.waiting -= 1;
-            self.rejected += 1;
-            let _ = sender.send(Err(rejected));
-        }
-        true
+    /// Removes and returns the newest waiter of the longest queue, if `connection` has a shorter one.
+    fn evict_from_longest_queue(&mut self, connection: u64) -> Option<oneshot::Sender<AdmissionResult>> {
+        let id = self.longest_above(connection)?;
+        let evicted = self.queues.get_mut(&id)?.pop_back()?;
+        self.waiting -= 1;
+        Some(evicted)
     }
 
     /// Returns the connection with the longest queue, if that is at least two entries longer than the queue
