@@ -54,9 +54,10 @@ struct Readings {
     peers: Mutex<PeerClocks>,
     /// Lock order: before `peers`.
     history: Mutex<ClockHistory>,
-    /// Copies of the epoch's number and highest time. Call [`ClusterClock::publish`] after each change of `history`.
+    /// Copies of the epoch's number and the highest times. Call [`ClusterClock::publish`] after each change of `history`.
     epoch_number: AtomicU64,
     highest_us: AtomicU64,
+    highest_steady_us: AtomicU64,
     /// Lower bound (`latest` is the upper) to which the local wall clock is clamped to get the median of all
     /// nodes' clocks, as an offset from the monotonic clock in microseconds.
     earliest: AtomicI64,
@@ -112,6 +113,7 @@ impl ClusterClock {
             history: Mutex::default(),
             epoch_number: AtomicU64::new(0),
             highest_us: AtomicU64::new(0),
+            highest_steady_us: AtomicU64::new(0),
             earliest: earliest.into(),
             latest: latest.into(),
             majority: (UNCONFIRMED.0.into(), UNCONFIRMED.1.into()),
@@ -217,6 +219,7 @@ impl ClusterClock {
 
     /// Copies from the locked history what is read without the lock. A reader of the time also sees its epoch.
     fn publish(&self, history: &ClockHistory) {
+        self.shared.highest_steady_us.store(history.highest_steady.0, Ordering::Relaxed);
         self.shared.lowest.store(history.lowest(micros(self.mono())), Ordering::Relaxed);
         self.shared.epoch_number.store(history.epoch.number, Ordering::Relaxed);
         self.shared.highest_us.store(history.highest.0, Ordering::Release);
@@ -353,7 +356,7 @@ impl Clock for ClusterClock {
     }
 
     fn highest_steady(&self) -> Micros {
-        self.shared.history.lock().highest_steady
+        Micros(self.shared.highest_steady_us.load(Ordering::Relaxed))
     }
 
     /// Implements invariant T3.
