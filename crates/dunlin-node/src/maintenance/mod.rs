@@ -16,7 +16,6 @@ use dunlin_storage::{Engine, EngineError};
 use dunlin_store::{StoreHandle, run_job};
 use dunlin_types::runtime::{CLOCK_ERROR_MAX, SharedRuntime, blocking, wait_confirmed};
 use dunlin_types::{LogLimiter, Micros, NotReadyReason, TableId};
-use snapshot_metadata::metadata_by_member;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -157,10 +156,8 @@ impl Archiver {
     /// records its schema and members. Returns `false` if there is no confirmed time to date it with. Blocks on disk I/O.
     pub(crate) fn write_chunk(&self, new_view: Option<&View>) -> Result<bool, EngineError> {
         let Some(before) = self.runtime.confirmed(CLOCK_ERROR_MAX) else { return Ok(false) };
-        let own = new_view.and_then(|view| {
-            metadata_by_member(view, &self.config).into_iter().find(|(host, _)| *host == view.me)
-        });
-        let about = own.and_then(|(_, origin)| serde_json::to_vec(&origin).ok()).unwrap_or_default();
+        let own = new_view.map(|view| snapshot_metadata::of_this_node(view, &self.config));
+        let about = own.and_then(|origin| serde_json::to_vec(&origin).ok()).unwrap_or_default();
         self.engine
             .archive(&|| self.runtime.confirmed(CLOCK_ERROR_MAX).unwrap_or(before), &about)
             .map(|()| true)

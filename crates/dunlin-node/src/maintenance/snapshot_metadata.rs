@@ -63,10 +63,15 @@ pub fn metadata_by_member(view: &View, config: &Config) -> Vec<(HostId, Snapshot
     members.into_values().map(of).collect()
 }
 
+/// Returns this node's entry of [`metadata_by_member`], which always has one.
+pub(super) fn of_this_node(view: &View, config: &Config) -> SnapshotMetadata {
+    let own = metadata_by_member(view, config).into_iter().find(|(host, _)| *host == view.me);
+    own.map(|(_, metadata)| metadata).unwrap_or_default()
+}
+
 /// Returns the encoded metadata for a snapshot of one table on this node.
 pub(crate) fn of_table(view: &View, config: &Config, table: TableId) -> Bytes {
-    let own = metadata_by_member(view, config).into_iter().find(|(host, _)| *host == view.me);
-    let mut metadata = own.map(|(_, metadata)| metadata).unwrap_or_default();
+    let mut metadata = of_this_node(view, config);
     metadata.is_partial = true;
     metadata.tables.retain(|_, def| def.id == table.to_string());
     serde_json::to_vec(&metadata).expect("snapshot metadata always serialises to JSON").into()
