@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::hub::{Hub, run};
-use crate::support::{address, config, is_converged, ok, params, start, start_to_replace, stop, until};
+use crate::support::{address, config, is_converged, ok, params, post, start, start_to_replace, stop, until};
 use dunlin_admin::params::Params;
 use dunlin_admin::{PlanResponse, StatusResponse};
 use dunlin_node::Node;
@@ -57,7 +57,7 @@ fn admin(node: &Arc<Node>) -> AdminApi {
 }
 
 async fn act(node: &Arc<Node>, endpoint: &str, named: &[(&str, &str)]) -> Result<Value, String> {
-    admin(node).execute(endpoint.to_owned(), params(named)).await.map_err(|error| error.to_string())
+    post(&admin(node), endpoint, &params(named)).await.map_err(|error| error.to_string())
 }
 
 fn status(node: &Arc<Node>) -> StatusResponse {
@@ -83,7 +83,7 @@ fn stored(node: &Node) -> usize {
 /// Runs `nodetool cleanup` to completion, and returns the task list as text.
 async fn cleanup(node: &Arc<Node>) -> String {
     let admin = admin(node);
-    admin.execute("cleanup".to_owned(), Params::new()).await.unwrap();
+    post(&admin, "cleanup", &Params::new()).await.unwrap();
     let tasks = || admin.show("tasks", &Params::new()).unwrap().to_string();
     until("cleanup ends", || tasks().contains("tables_cleaned")).await;
     tasks()

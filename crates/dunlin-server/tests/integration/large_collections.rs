@@ -1,7 +1,7 @@
 //! Integration tests of the folding of collections, and of the limit on the size of a row.
 
 use crate::hub::{Hub, run, run_in_real_time};
-use crate::support::{config, is_converged, now, ok, sleep, start, stop, until};
+use crate::support::{config, is_converged, now, ok, post, sleep, start, stop, until};
 use dunlin_admin::params::Params;
 use dunlin_node::Node;
 use dunlin_server::AdminApi;
@@ -119,7 +119,7 @@ fn compact_removes_the_elements_of_a_dropped_column() {
             let started = now();
             while stored_bytes(node, table) > 200 {
                 assert!(now().since(started) < Duration::from_secs(30), "not removed within 30 s");
-                api.execute("compact".to_owned(), Params::new()).await.expect("the task starts");
+                post(&api, "compact", &Params::new()).await.expect("the task starts");
                 sleep(Duration::from_millis(300)).await;
             }
         }

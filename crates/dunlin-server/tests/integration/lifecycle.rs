@@ -2,7 +2,7 @@
 
 use crate::hub::{Hub, run};
 use crate::support::{
-    NoNameResolver, address, config, is_converged, ok, sleep, start, start_cluster, start_to_bootstrap,
+    NoNameResolver, address, config, is_converged, ok, post, sleep, start, start_cluster, start_to_bootstrap,
     start_with_new_ca, stop, stop_all, three_disks, try_start, until, wait_until_unlocked,
 };
 use dunlin_admin::params::Params;
@@ -320,8 +320,7 @@ fn a_fourth_node_joins_with_data_and_a_member_leaves() {
         }
         // Another decommission would leave fewer nodes than replicas.
         let api = AdminApi::new(nodes[0].clone(), None, None);
-        let rejected = api
-            .execute("decommission".into(), Params::new())
+        let rejected = post(&api, "decommission", &Params::new())
             .await
             .expect_err("the decommission should be rejected");
         assert!(rejected.to_string().contains("keyspace dunlin: 3 replicas are requested"), "{rejected}");

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::hub::{Hub, run, run_in_real_time};
-use crate::support::{address, config, is_converged, ok, params, start, until};
+use crate::support::{address, config, is_converged, ok, params, post, start, until};
 use dunlin_admin::params::Params;
 use dunlin_admin::{
     EndpointsResponse, ExplainResponse, PlanResponse, ProxyHistograms, StagedResponse, StatusResponse,
@@ -43,9 +43,7 @@ async fn plan(node: &Arc<Node>, named: &[(&str, &str)]) -> PlanResponse {
 
 async fn act(node: &Arc<Node>, endpoint: &str, named: &[(&str, &str)]) -> Result<StagedResponse, AdminError> {
     let api = AdminApi::new(node.clone(), None, None);
-    api.execute(endpoint.to_owned(), params(named))
-        .await
-        .map(|response| StagedResponse::deserialize(&response).unwrap())
+    post(&api, endpoint, &params(named)).await.map(|response| StagedResponse::deserialize(&response).unwrap())
 }
 
 fn show<T: DeserializeOwned>(node: &Arc<Node>, endpoint: &str, named: &[(&str, &str)]) -> T {
@@ -403,9 +401,9 @@ fn cancelled_task_does_nothing_and_the_next_one_runs() {
         let _before = node.store.run_long(Box::new(move |_| held.recv().or(Ok(()))));
         let api = AdminApi::new(node.clone(), None, None);
         for endpoint in ["compact", "repair", "verify"] {
-            api.execute(endpoint.to_owned(), Params::new()).await.expect("the task starts");
+            post(&api, endpoint, &Params::new()).await.expect("the task starts");
         }
-        let cancel = || api.execute("cancel".to_owned(), Params::from([("id".to_owned(), "1".to_owned())]));
+        let cancel = || post(&api, "cancel", &Params::from([("id".to_owned(), "1".to_owned())]));
         cancel().await.expect("a queued task can be cancelled");
         drop(free);
         let tasks = || api.show("tasks", &Params::new()).expect("a list")["tasks"].clone();

@@ -3,8 +3,8 @@
 
 use crate::hub::{Hub, run};
 use crate::support::{
-    address, config, fast_purge_config, is_converged, now, ok, sleep, start, start_cluster, stop, stop_all,
-    three_disks, until,
+    address, config, fast_purge_config, is_converged, now, ok, post, sleep, start, start_cluster, stop,
+    stop_all, three_disks, until,
 };
 use dunlin_admin::params::Params;
 use dunlin_node::Node;
@@ -150,7 +150,7 @@ fn repair_can_be_previewed_scoped_and_cancelled() {
         let repair = async |more: &[(&str, &str)]| {
             let named = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
             let params: Params = [("table", "t")].iter().chain(more).map(named).collect();
-            let id = api.execute("repair".into(), params).await.expect("the repair starts")["id"].to_string();
+            let id = post(&api, "repair", &params).await.expect("the repair starts")["id"].to_string();
             let state = || api.show("repair", &[("id".to_owned(), id.clone())].into()).expect("its state");
             until("the repair has ended", || state()["running"] == false).await;
             state()
@@ -170,8 +170,8 @@ fn repair_can_be_previewed_scoped_and_cancelled() {
         assert_eq!(entries(&nodes[2], table), KEYS as u64);
 
         hub.cut(address(2), true);
-        let started = api.execute("repair".into(), Params::new()).await.expect("the repair starts");
-        let cancelled = api.execute("repair".into(), [("cancel".to_owned(), "true".to_owned())].into()).await;
+        let started = post(&api, "repair", &Params::new()).await.expect("the repair starts");
+        let cancelled = post(&api, "repair", &[("cancel".to_owned(), "true".to_owned())].into()).await;
         assert_eq!(cancelled.expect("the request succeeds")["cancelled"], 1);
         let state =
             api.show("repair", &[("id".to_owned(), started["id"].to_string())].into()).expect("its state");

@@ -2,7 +2,7 @@
 
 use crate::hub::{Hub, run};
 use crate::support::{
-    address, config, fast_purge_config, is_converged, ok, params, sleep, start, start_cluster, stop,
+    address, config, fast_purge_config, is_converged, ok, params, post, sleep, start, start_cluster, stop,
     stop_all, three_disks, until, warns,
 };
 use dunlin_node::Node;
@@ -48,7 +48,7 @@ async fn remove(nodes: &[Arc<Node>], verb: &str) -> String {
 
 async fn snapshot(node: &Arc<Node>) {
     let api = AdminApi::new(node.clone(), None, None);
-    api.execute("snapshot".into(), params(&[("name", "by-hand")])).await.expect("a snapshot");
+    post(&api, "snapshot", &params(&[("name", "by-hand")])).await.expect("a snapshot");
 }
 
 /// Restores `dunlin.t` through `node`, and returns the finished task as text, or the rejection.
@@ -56,7 +56,7 @@ async fn restore(node: &Arc<Node>, name: &str, flags: &[&str]) -> Result<String,
     let api = AdminApi::new(node.clone(), None, None);
     let mut pairs = vec![("name", name), ("table", "dunlin.t")];
     pairs.extend(flags.iter().map(|flag| (*flag, "true")));
-    let mut task = api.execute("restore".into(), params(&pairs)).await.map_err(|error| error.to_string())?;
+    let mut task = post(&api, "restore", &params(&pairs)).await.map_err(|error| error.to_string())?;
     while task["running"] == true {
         sleep(Duration::from_millis(10)).await;
         task = api.show("task", &params(&[("id", &task["id"].to_string())])).expect("the task");
@@ -462,7 +462,7 @@ fn rows_reach_their_owners_after_a_join_and_a_rename() {
         }
         let api = AdminApi::new(nodes[0].clone(), None, None);
         let load = params(&[("table", "dunlin.t"), ("of", &old), ("into", &old)]);
-        let rejected = format!("{:?}", api.execute("load".into(), load).await.expect_err("another id"));
+        let rejected = format!("{:?}", post(&api, "load", &load).await.expect_err("another id"));
         assert!(rejected.starts_with("BadRequest") && rejected.contains("was truncated"), "{rejected}");
         // The table was empty on both nodes, which differs from having no snapshot.
         let empty = remove(&nodes, "TRUNCATE").await;
@@ -532,14 +532,14 @@ fn restore_of_a_backup_does_not_begin_at_an_unconfirmed_time() {
         let nodes = start_cluster(&hub, &disks, |i| config(i, 2)).await;
         let api = AdminApi::new(nodes[0].clone(), None, None);
         let statement = params(&[("statement", "CREATE TABLE dunlin.t (k int PRIMARY KEY, v text)")]);
-        let defined = api.execute("define".into(), statement.clone()).await.expect("the clocks agree");
+        let defined = post(&api, "define", &statement).await.expect("the clocks agree");
         assert!(defined["time_us"].as_u64() > Some(0), "{defined}");
 
         // Of two clocks, neither can correct the other.
         hub.set_wall_offset(address(1), 3_600_000_000);
         let runtime = &nodes[0].coordinator().core().runtime;
         until("the time is unconfirmed", || runtime.confirmed(CLOCK_ERROR_MAX).is_none()).await;
-        let error = api.execute("define".into(), statement).await.expect_err("the clock is ahead");
+        let error = post(&api, "define", &statement).await.expect_err("the clock is ahead");
         assert!(error.to_string().contains("confirms the clock of n1"), "{error}");
         stop_all(&nodes).await;
     });

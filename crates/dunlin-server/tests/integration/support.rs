@@ -1,18 +1,20 @@
 //! Test harness that runs whole nodes in one process, with in-memory disks.
 
 use crate::hub::{Hub, environment};
+use bytes::Bytes;
 use dunlin_admin::params::Params;
 use dunlin_cluster::{JoinMode, NameResolver};
 use dunlin_node::certificates::{Certificate, CertificateRole, Certificates, LoadedCertificates};
 use dunlin_node::config::{Config, Size};
 use dunlin_node::{Node, NodeParts};
-use dunlin_server::AdminApi;
+use dunlin_server::admin::{AdminApi, AdminError};
 use dunlin_storage::fs::Fs;
 use dunlin_testkit::fs::MemFs;
 use dunlin_transport::certs::CA_VALIDITY;
 use dunlin_transport::tls::Validity;
 use dunlin_types::MonoTime;
 use dunlin_types::runtime::BoxFuture;
+use serde_json::Value;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -216,6 +218,11 @@ pub fn is_converged(nodes: &[Arc<Node>], count: usize) -> bool {
 /// Returns the parameters of an admin request.
 pub fn params(named: &[(&str, &str)]) -> Params {
     named.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+}
+
+/// Runs the operation of a POST endpoint, without a body.
+pub fn post(api: &AdminApi, name: &str, params: &Params) -> BoxFuture<'static, Result<Value, AdminError>> {
+    api.execute(name, params, Bytes::new())
 }
 
 /// Returns whether the node's status has a warning that contains `text`.

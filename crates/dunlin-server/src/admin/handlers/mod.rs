@@ -117,17 +117,12 @@ impl AdminApi {
         Some(find(&ROUTES.async_queries, name, params).ok()?(self.clone(), params, Bytes::new()))
     }
 
-    /// Runs the operation of a POST endpoint.
+    /// Runs the operation of a POST endpoint. `body` is empty unless the endpoint takes an upload.
     ///
     /// # Errors
     ///
     /// Fails if the endpoint is unknown, a parameter is invalid, or the operation is rejected or fails.
-    pub fn execute(&self, name: String, params: Params) -> PendingResponse {
-        self.upload(&name, &params, Bytes::new())
-    }
-
-    /// Like [`Self::execute`], for a request with a body.
-    pub(crate) fn upload(&self, name: &str, params: &Params, body: Bytes) -> PendingResponse {
+    pub fn execute(&self, name: &str, params: &Params, body: Bytes) -> PendingResponse {
         match find(&ROUTES.operations, name, params) {
             Ok(handler) => handler(self.clone(), params, body),
             Err(error) => Box::pin(async { Err(error) }),

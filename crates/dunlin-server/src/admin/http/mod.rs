@@ -200,7 +200,7 @@ async fn execute(
 ) -> Response {
     let body = if UPLOADS.contains(&endpoint.as_str()) { read_upload(body).await } else { Ok(Bytes::new()) };
     match body {
-        Ok(body) => json_response(admin.api.upload(&endpoint, &params, body).await),
+        Ok(body) => json_response(admin.api.execute(&endpoint, &params, body).await),
         Err((status, error)) => error_response(status, &error),
     }
 }
