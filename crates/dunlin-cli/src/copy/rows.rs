@@ -301,6 +301,7 @@ mod tests {
     use crate::copy::records::RecordReader;
     use dunlin_client::{ColumnSchema, TableSchema};
     use futures::FutureExt;
+    use std::sync::Arc;
 
     fn builder(column_list: &str) -> RowBuilder {
         let columns = dunlin_cql::text::column_list::parse(column_list).unwrap().into_iter();
@@ -324,6 +325,16 @@ mod tests {
         let row = push(&mut builder("k int partition_key, a int asc, b int asc, v int regular"), "1,2,,4");
         let ImportedRow::Single(statement) = row.write else { panic!("one statement") };
         assert_eq!(statement, "INSERT INTO t (k, a, v) VALUES (1, 2, 4)");
+    }
+
+    #[test]
+    fn row_may_be_larger_than_one_value() {
+        let rows = builder("k int partition_key, a text regular, b int regular");
+        let raw = Bytes::from("1".repeat(limits::VALUE_BYTES_MAX));
+        let spans = vec![0..1, 0..raw.len(), 0..1];
+        let cells = RecordCells { format: Arc::new(FileFormat::default()), raw, spans };
+        let row = ParsedRecord::new(&rows.mapping, &cells).unwrap().row.unwrap();
+        assert_eq!(row.bytes(), limits::VALUE_BYTES_MAX + 4);
     }
 
     #[test]
