@@ -6,7 +6,7 @@ use anyhow::{anyhow, bail, ensure};
 use bytes::Bytes;
 use dunlin_client::{ColumnSchema, ColumnType};
 use dunlin_cql::value::literal_text;
-use dunlin_types::limits::VALUE_BYTES_MAX;
+use dunlin_types::limits::MUTATION_BYTES_MAX;
 use std::fmt;
 
 /// A validated cell. [`fmt::Display`] formats it for a statement.
@@ -85,8 +85,8 @@ impl RecordValues {
         let parsed = RecordValues { key, values, ttl, context };
         let bytes = parsed.bytes();
         ensure!(
-            bytes <= VALUE_BYTES_MAX,
-            "the row has {bytes} bytes, more than the maximum for any table ({VALUE_BYTES_MAX})"
+            bytes <= MUTATION_BYTES_MAX,
+            "the row has {bytes} bytes, more than the maximum for any table ({MUTATION_BYTES_MAX})"
         );
         Ok(parsed)
     }
