@@ -106,6 +106,7 @@ pub fn expire(
 mod tests {
     use super::*;
     use dunlin_storage::EngineOptions;
+    use dunlin_storage::fs::{create_dirs, replace_file};
     use dunlin_testkit::fs::MemFs;
     use dunlin_types::record::LwwRecord;
     use dunlin_types::{ConflictMode, Durability, HostId, KeyRef, Record, RecordValue, TableDef, Token};
@@ -120,6 +121,23 @@ mod tests {
         drop_table(&engine, def.id, Micros(1), Some(b"{}")).unwrap();
         let expected = format!("dropped-shop.{}-0000000000000007", &name[..130]);
         assert_eq!(engine.snapshots().unwrap()[0].name, expected);
+    }
+
+    #[test]
+    fn corrupt_snapshot_affects_only_itself() {
+        let fs = MemFs::new();
+        let engine = Engine::open(Arc::new(fs.clone()), EngineOptions::small()).unwrap();
+        create_dirs(&fs, "snapshots/bad").unwrap();
+        replace_file(&fs, "snapshots/bad/index", b"not a snapshot index").unwrap();
+        let def = TableDef::key_value(TableId(7), "shop", "t", ConflictMode::LastWriteWins);
+        engine.create_table(def.id, dunlin_store::table_options(&def)).unwrap();
+        drop_table(&engine, def.id, Micros(1), Some(b"{}")).unwrap();
+        let mut all = engine.snapshots().unwrap();
+        assert_eq!(all.len(), 1);
+        expire(&engine, &mut all, Micros(2_000_000), Duration::from_secs(1), false);
+        assert!(engine.snapshots().unwrap().is_empty());
+        engine.clear_snapshot("bad").unwrap();
+        assert!(!fs.files().iter().any(|(path, _)| path.starts_with("snapshots/")));
     }
 
     #[test]
