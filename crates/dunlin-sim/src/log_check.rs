@@ -49,6 +49,7 @@ const EXPLAINED: &[(&str, &[&str])] = &[
     ("the batch log has a torn or corrupt batch", DISK),
     ("cannot read system/time", &["power-at-operation"]),
     ("failed to remove an incomplete snapshot", DISK),
+    ("is unreadable and does not expire", &["power-at-operation"]),
     ("failed to remove an unfinished SSTable", DISK),
     ("failed to remove the files of a dropped table", DISK),
     ("cannot remove a dropped table from disk", DISK),

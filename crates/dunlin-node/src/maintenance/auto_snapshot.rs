@@ -60,7 +60,7 @@ fn snapshot_table(
     let name: String = name.chars().take(NAME_BYTES_MAX - PREFIX.len() - id.len()).collect();
     let snapshot_name = format!("{PREFIX}{name}{id}");
     // The snapshot already exists if the node crashed after taking it but before dropping the table.
-    if engine.snapshots()?.iter().all(|snapshot| snapshot.name != snapshot_name) {
+    if !engine.has_snapshot(&snapshot_name) {
         return Ok(engine
             .snapshot_table(table, &snapshot_name, now, metadata)?
             .filter(|snapshot| !snapshot.is_placeholder())
@@ -136,7 +136,9 @@ mod tests {
         assert_eq!(all.len(), 1);
         expire(&engine, &mut all, Micros(2_000_000), Duration::from_secs(1), false);
         assert!(engine.snapshots().unwrap().is_empty());
+        assert_eq!(engine.unreadable_snapshots(), ["bad"]);
         engine.clear_snapshot("bad").unwrap();
+        assert!(engine.snapshots().unwrap().is_empty() && engine.unreadable_snapshots().is_empty());
         assert!(!fs.files().iter().any(|(path, _)| path.starts_with("snapshots/")));
     }
 

@@ -114,6 +114,8 @@ pub struct Engine {
     chunks: Arc<ChunkPool>,
     /// Cached snapshot list; `None` until it has been loaded. Locked while snapshots are created or removed.
     snapshots: Mutex<Option<Vec<EngineSnapshot>>>,
+    /// Names of the snapshots whose index the last listing could not read. Locked after `snapshots`.
+    unreadable_snapshots: Mutex<Vec<String>>,
     /// Total size of all memtables, in bytes.
     memtable_bytes: Padded<AtomicU64>,
     counters: EngineCounters,
@@ -204,6 +206,7 @@ impl Engine {
             shared,
             chunks,
             snapshots: Mutex::default(),
+            unreadable_snapshots: Mutex::default(),
             memtable_bytes: Padded(AtomicU64::new(memtable_bytes)),
             counters: EngineCounters::default(),
             _lock: lock,

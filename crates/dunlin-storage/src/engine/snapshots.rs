@@ -154,11 +154,11 @@ impl Engine {
         snapshot::visit_with(&*self.fs, &files, None, &from, None, visitor)
     }
 
-    /// Returns all snapshots, sorted by name.
+    /// Returns all snapshots, sorted by name. One whose index cannot be read is left out, and logged once.
     ///
     /// # Errors
     ///
-    /// Fails if the snapshot directory or a snapshot's index cannot be read.
+    /// Fails if the snapshot directory cannot be read, or a resource such as file descriptors is exhausted.
     pub fn snapshots(&self) -> Result<Vec<EngineSnapshot>, EngineError> {
         let mut cached = self.snapshots.lock();
         if let Some(cached) = &*cached {
@@ -166,19 +166,35 @@ impl Engine {
             let mut names = snapshot::names(&*self.fs)?;
             names.sort_unstable();
             if names.iter().eq(cached.iter().map(|snapshot| &snapshot.name)) {
+                self.unreadable_snapshots.lock().clear();
                 return Ok(cached.clone());
             }
         }
-        let mut found = Vec::new();
+        let (mut found, mut unreadable) = (Vec::new(), Vec::new());
         for name in snapshot::names(&*self.fs)? {
-            found.extend(snapshot::read_index(&*self.fs, &name)?);
+            match snapshot::read_index(&*self.fs, &name) {
+                Ok(index) => found.extend(index),
+                Err(error) if error.is_resource_exhausted() => return Err(error),
+                Err(error) => {
+                    if !self.unreadable_snapshots.lock().contains(&name) {
+                        tracing::error!(%error, "snapshot {name} is unreadable and does not expire: remove it with `nodetool clearsnapshot -t {name}`");
+                    }
+                    unreadable.push(name);
+                }
+            }
         }
+        *self.unreadable_snapshots.lock() = unreadable;
         found.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         *cached = Some(found.clone());
         Ok(found)
     }
 
-    /// Removes a snapshot.
+    /// Returns the names of the snapshots that the last call of [`Engine::snapshots`] left out as unreadable.
+    pub fn unreadable_snapshots(&self) -> Vec<String> {
+        self.unreadable_snapshots.lock().clone()
+    }
+
+    /// Removes a snapshot, even an unreadable one.
     ///
     /// # Errors
     ///

@@ -309,7 +309,8 @@ pub(super) async fn clear_snapshot(
         (Some(name), false) => vec![name],
         (None, true) => {
             let all = work::off_worker(node, |node| snapshots(node)).await?;
-            all.into_iter().filter(|s| !s.is_placeholder()).map(|s| s.name).collect()
+            let listed = all.into_iter().filter(|s| !s.is_placeholder()).map(|s| s.name);
+            listed.chain(node.store.engine().unreadable_snapshots()).collect()
         }
         _ => {
             return Err(AdminError::BadRequest(
