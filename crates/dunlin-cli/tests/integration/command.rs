@@ -40,6 +40,54 @@ fn wrong_usage_is_status_2() {
 }
 
 #[test]
+fn port_option_gets_advice_where_there_is_a_host_option() {
+    for line in [
+        "get k --port 9051",
+        "get --port 9051 k",
+        "get --port 9051",
+        "put k v --port=9051",
+        "shell --port 9051",
+        "backup create monday --to store --port 7199",
+    ] {
+        check(&line.split(' ').collect::<Vec<_>>(), 2, "", "--host HOST:PORT");
+    }
+    check(&["local", "--port", "9051"], 2, "", "unexpected argument '--port'");
+    check(&["get", "--", "--port", "9051"], 2, "", "unexpected argument '9051'");
+}
+
+#[test]
+fn restore_asks_for_the_keyspace_of_a_table() {
+    let restore = ["backup", "restore", "monday", "--from", "/nonexistent"];
+    for options in [&["--table", "t"][..], &["--table", "shop.orders", "--as", "t"]] {
+        check(&[&restore[..], options].concat(), 2, "", "give KEYSPACE.TABLE, such as dunlin.t");
+    }
+}
+
+#[test]
+fn check_config_names_the_directory_of_relative_paths() {
+    let (dir, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let file = dir.path().join("n1.toml");
+    let errors_of = |text: &str| {
+        std::fs::write(&file, text).unwrap();
+        let mut run = command(&["check-config", file.to_str().unwrap()]);
+        let (status, _, err) = outcome(&run.current_dir(elsewhere.path()).output().unwrap());
+        assert_eq!(status, 1, "{err}");
+        err
+    };
+    let ports = "client.address = '127.0.0.1:0'\nclient.cql_port = 0\nadmin.address = '127.0.0.1:0'\n\
+                 internode.address = '127.0.0.1:0'\n";
+    let err = errors_of(ports);
+    let working = elsewhere.path().canonicalize().unwrap();
+    assert!(err.contains("relative paths such as certs/ca.crt"), "{err}");
+    assert!(err.contains(&format!("the working directory, now {},", working.display())), "{err}");
+
+    let paths = ["node.data_dir", "internode.ca", "internode.certificate", "internode.key"];
+    let absolute = paths.map(|key| format!("{key} = '{}'\n", dir.path().join(key).display()));
+    let err = errors_of(&format!("{ports}{}", absolute.concat()));
+    assert!(err.contains("cannot read") && !err.contains("relative path"), "{err}");
+}
+
+#[test]
 fn unreachable_node_or_missing_file_is_status_1() {
     let free = format!("127.0.0.1:{}", dunlin_testkit::reserve_ports(1));
     check(&["get", "k", "--host", &free], 1, "", "cannot connect");
@@ -78,7 +126,9 @@ fn certs_creates_ca_and_issues_certificates() {
     let dir = tempfile::tempdir().unwrap();
     let certs = dir.path().join("certs");
     let certs = certs.to_str().unwrap();
-    check(&["certs", "issue", "n1", "--dir", certs], 1, "", "ca.key");
+    let advice = format!("`dunlin certs init --dir {certs}`");
+    check(&["certs", "issue", "n1", "--dir", certs], 1, "", &advice);
+    check(&["certs", "issue", "ann", "--client", "--dir", certs], 1, "", &advice);
     check(&["certs", "init", "--dir", certs], 0, "", "");
     check(&["certs", "init", "--dir", certs], 1, "", "already exists");
     check(&["certs", "issue", "n1", "--san", "127.0.0.1", "--dir", certs], 0, "", "");
