@@ -37,6 +37,10 @@ pub enum CertsError {
     /// The directory already contains a CA, which is never overwritten.
     #[error("{} already exists; an existing CA is never overwritten (remove the file to create a new one)", .0.display())]
     CaExists(PathBuf),
+    /// The directory has no CA key to sign with.
+    #[error("{} has no ca.key: name the CA's directory with --dir, or create a new cluster's CA with \
+             `dunlin certs init --dir {}`", .0.display(), .0.display())]
+    NoCa(PathBuf),
     /// A file could not be read or written.
     #[error("cannot {action} {}: {source}", path.display())]
     File {
@@ -160,8 +164,11 @@ pub fn issue_client(dir: &Path, role: &str) -> Result<NodeFiles, CertsError> {
 
 /// Writes a new key and its certificate, signed by the CA in `dir`, to `<name>.key` and `<name>.crt` there.
 fn sign(dir: &Path, name: &str, mut params: CertificateParams) -> Result<NodeFiles, CertsError> {
-    let ca = dir.join("ca.crt");
-    let ca_key = KeyPair::from_pem(&read(&dir.join("ca.key"))?)?;
+    let (ca, ca_key) = (dir.join("ca.crt"), dir.join("ca.key"));
+    if matches!(ca_key.try_exists(), Ok(false)) {
+        return Err(CertsError::NoCa(dir.to_owned()));
+    }
+    let ca_key = KeyPair::from_pem(&read(&ca_key)?)?;
     let issuer = Issuer::from_ca_cert_pem(&read(&ca)?, ca_key)?;
     params.use_authority_key_identifier_extension = true;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -280,7 +287,7 @@ mod tests {
     #[test]
     fn a_ca_is_never_overwritten_but_a_certificate_can_be_renewed() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(matches!(issue(dir.path(), "n1", &[]), Err(CertsError::File { .. })));
+        assert!(matches!(issue(dir.path(), "n1", &[]), Err(CertsError::NoCa(_))));
         init_ca(dir.path()).unwrap();
         assert!(matches!(init_ca(dir.path()), Err(CertsError::CaExists(_))));
         issue(dir.path(), "n1", &[]).unwrap();
