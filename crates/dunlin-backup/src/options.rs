@@ -16,6 +16,12 @@ fn parse_restore_time(text: &str) -> Result<u64, String> {
     })
 }
 
+/// Checks that the name of a table includes its keyspace.
+fn parse_table(text: &str) -> Result<String, String> {
+    let missing = || format!("the keyspace is missing: give KEYSPACE.TABLE, such as dunlin.{text}");
+    text.contains('.').then(|| text.to_owned()).ok_or_else(missing)
+}
+
 /// Selects the data to restore and the checks to skip.
 #[derive(Args, Debug)]
 pub struct RestoreOptions {
@@ -30,10 +36,10 @@ pub struct RestoreOptions {
     #[arg(long, value_name = "TIME|latest", value_parser = parse_restore_time)]
     pub until: Option<u64>,
     /// Restore only this table
-    #[arg(long, value_name = "KEYSPACE.TABLE")]
+    #[arg(long, value_name = "KEYSPACE.TABLE", value_parser = parse_table)]
     pub table: Option<String>,
     /// Restore the table under this name, for example to compare old rows with current ones
-    #[arg(long = "as", value_name = "KEYSPACE.TABLE", requires = "table")]
+    #[arg(long = "as", value_name = "KEYSPACE.TABLE", requires = "table", value_parser = parse_table)]
     pub into: Option<String>,
     /// Allow restoring into tables that already hold rows; writes made after the backup are kept, but deleted
     /// rows come back if their tombstones were purged
