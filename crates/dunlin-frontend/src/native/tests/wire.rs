@@ -143,7 +143,7 @@ fn invalid_frame_gets_one_error_and_closes_connection() {
         for (bytes, message) in [
             (&[66, 0, 0, 5, 5, 0, 0, 0, 0][..], "Invalid or unsupported protocol version (66)"),
             (&[4, 0, 0, 5, 7, 0x7f, 0, 0, 0], "frame too large"),
-            (b"SELECT 1;", "Invalid or unsupported protocol version"),
+            (b"SELECT 1;", "this port serves Cassandra's native protocol"),
         ] {
             let mut wire = connect(address).await;
             wire.stream.write_all(bytes).await.unwrap();

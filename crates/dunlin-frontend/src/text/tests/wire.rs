@@ -230,6 +230,9 @@ fn native_protocol_client_gets_one_error_frame() {
         wire.send([4, 0, 0, 1, 1, 0, 0, 0, 22, 0, 1]).await;
         let (rest, result) = wire.read_to_end().await;
         assert_eq!(rest[..5], [0x84, 0, 0, 1, 0]);
+        // A driver hides an error about the version, and tries a lower one.
+        let message = String::from_utf8_lossy(&rest);
+        assert!(message.contains("9042") && !message.contains("unsupported protocol version"), "{message}");
         result.unwrap();
     });
 }
