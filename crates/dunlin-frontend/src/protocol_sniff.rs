@@ -152,15 +152,14 @@ fn http_error(message: &str) -> Vec<u8> {
 }
 
 /// Encodes a native protocol `ERROR` frame (protocol error), in the client's protocol version if that is 3 to
-/// 5.
+/// 5. The message must not mention an unsupported version: drivers would hide it and try lower versions.
 fn binary_error(header: [u8; 4], message: &str) -> Vec<u8> {
-    let message = format!("Invalid or unsupported protocol version: {message}");
     let version = match header[0] & 0x7f {
         version @ 3..=5 => version,
         _ => 4,
     };
     let mut body = NativeErrorKind::Protocol.code().to_be_bytes().to_vec();
-    put_string(&mut body, &message);
+    put_string(&mut body, message);
     let mut frame = vec![version | 0x80, 0, header[2], header[3], 0];
     put_bytes(&mut frame, Some(&body));
     frame

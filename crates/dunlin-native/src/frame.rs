@@ -100,6 +100,9 @@ pub enum NativeFrameError {
         /// Stream id of the request; 0 for versions 1 and 2, whose header differs.
         stream: i16,
     },
+    /// The connection starts with text instead of a frame.
+    #[error("this port serves Cassandra's native protocol: the text protocol is on port 9041 by default")]
+    Text,
     /// A frame has another version than the connection's first frame.
     #[error("the protocol version must be the same in all frames of a connection")]
     VersionChanged,
@@ -127,6 +130,7 @@ impl NativeFrameError {
         match self {
             NativeFrameError::TooLong { stream, .. } | NativeFrameError::Version { stream, .. } => stream,
             NativeFrameError::CorruptSegment(_)
+            | NativeFrameError::Text
             | NativeFrameError::VersionChanged
             | NativeFrameError::NotRequest => 0,
         }
@@ -153,6 +157,8 @@ pub fn take(
     let Some(version) = ProtocolVersion::from_number(first) else {
         let stream = match input[..] {
             [0..=2, ..] => 0,
+            // No version defines flags that would make the second byte printable.
+            [_, b' '..=b'~', ..] if format.negotiated.is_none() => return Err(NativeFrameError::Text),
             [_, _, high, low, ..] => i16::from_be_bytes([high, low]),
             _ => return Ok(None),
         };
