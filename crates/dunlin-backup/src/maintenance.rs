@@ -152,7 +152,7 @@ pub fn prune(store: &BackupStore, keep: usize) -> anyhow::Result<()> {
     let (files, bytes) = sstables::sweep(store)?;
     let note =
         if store.objects.is_some() { " (a bucket with versioning keeps them as old versions)" } else { "" };
-    outln!("deleted {files} unreferenced SSTables: {}{note}", format_size(bytes))?;
+    outln!("deleted {}: {}{note}", format_count(files as u64, "unreferenced SSTable"), format_size(bytes))?;
     probe::prune(store)
 }
 

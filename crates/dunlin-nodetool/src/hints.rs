@@ -7,6 +7,7 @@ use crate::session::NodeSession;
 use anyhow::ensure;
 use dunlin_admin::{HintAction, HintParams, HintStatusResponse, HintTarget, endpoint as api};
 use dunlin_terminal::printable;
+use dunlin_types::words::format_count;
 use std::collections::BTreeMap;
 
 /// Executes a `hints` subcommand. Returns the resulting hint list or, for `wait`, the number of hints waited
@@ -20,7 +21,7 @@ pub async fn run(node: &mut NodeSession, subcommand: &HintsCommand) -> anyhow::R
         HintsCommand::List => return Ok(CommandReport::new(node.admin.call(api::Hints, &()).await?, text)),
         HintsCommand::Wait(HintTargetArgs { target }) => {
             let count = wait(node, target.as_deref()).await?;
-            let text = format!("{count} hints waited for: all were delivered or dropped\n");
+            let text = format!("{} waited for: all were delivered or dropped\n", format_count(count, "hint"));
             return Ok(CommandReport::of(&BTreeMap::from([("waited_for", count)]), &text));
         }
         HintsCommand::Pause(args) => (HintAction::Pause, args),

@@ -11,6 +11,7 @@ use dunlin_admin::{
     CancelRepairParams, CancelResponse, RepairCounts, RepairParams, RepairStatus, TableScope, TaskList,
     TaskParams, TaskStatus,
 };
+use dunlin_types::words::format_count;
 use std::fmt::Write as _;
 
 /// Starts a task, shows its progress until it finishes, and returns its result.
@@ -104,8 +105,7 @@ fn check_compared(repair: &RepairStatus, request: &RepairParams) -> anyhow::Resu
 
 /// Reports how many repairs were cancelled.
 fn cancelled(CancelResponse { cancelled }: &CancelResponse) -> String {
-    let plural = if *cancelled == 1 { "" } else { "s" };
-    format!("{cancelled} repair{plural} cancelled; ranges completed so far remain repaired\n")
+    format!("{} cancelled; ranges completed so far remain repaired\n", format_count(*cancelled, "repair"))
 }
 
 /// Renders one row per peer, followed by a summary.
@@ -116,28 +116,25 @@ fn repaired(repair: &RepairStatus) -> String {
     }
     let RepairCounts { ranges, ranges_differing, ranges_stale: stale, records_differing: differing, .. } =
         repair.all;
+    let (compared, keys) = (format_count(ranges, "range") + " compared", format_count(differing, "key"));
     let _ = match (ranges, differing, repair.preview) {
         (0, ..) => writeln!(out, "nothing to compare: no other node has a replica of this data"),
-        (_, 0, _) => writeln!(out, "{ranges} ranges compared, all equal"),
+        (_, 0, _) => writeln!(out, "{compared}, all equal"),
         (_, _, true) => writeln!(
             out,
-            "{ranges} ranges compared, {differing} keys differ in {ranges_differing}; nothing was \
-             transferred (--preview)"
+            "{compared}, {keys} differed in {ranges_differing}; nothing was transferred (--preview)"
         ),
         _ => writeln!(
             out,
-            "{ranges} ranges compared, {differing} keys differed in {ranges_differing}: {} records sent, {} received, {}",
-            repair.all.records_sent,
+            "{compared}, {keys} differed in {ranges_differing}: {} sent, {} received, {}",
+            format_count(repair.all.records_sent, "record"),
             repair.all.records_received,
             size(repair.all.bytes)
         ),
     };
     if stale > 0 {
-        let _ = writeln!(
-            out,
-            "{stale} ranges were skipped: one of the two replicas lost data in them and must resynchronise \
-             first"
-        );
+        out += &format_count(stale, "range");
+        out += " skipped, in which one of the two replicas lost data and must resynchronise first\n";
     }
     out
 }
@@ -198,8 +195,7 @@ mod tests {
         let shown = repaired(&RepairStatus { all: compared, peers, ..RepairStatus::default() });
         assert!(shown.contains("peer") && shown.contains("n2"), "{shown}");
         assert!(
-            shown
-                .ends_with("85 ranges compared, 3 keys differed in 2: 1 records sent, 2 received, 2.0 KiB\n"),
+            shown.ends_with("85 ranges compared, 3 keys differed in 2: 1 record sent, 2 received, 2.0 KiB\n"),
             "{shown}"
         );
         let of = |ranges| RepairStatus {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use dunlin_client::{ColumnSchema, ColumnType};
 use dunlin_cql::value::literal_text;
 use dunlin_types::limits::MUTATION_BYTES_MAX;
+use dunlin_types::words::format_count;
 use std::fmt;
 
 /// A validated cell. [`fmt::Display`] formats it for a statement.
@@ -111,7 +112,7 @@ impl RecordValues {
 /// Fails if it has the wrong number of cells.
 fn has_row(mapping: &Mapping, cells: &RecordCells) -> anyhow::Result<bool> {
     if cells.len() != mapping.fields.len() {
-        bail!("the row has {} columns, not {}", cells.len(), mapping.fields.len());
+        bail!("the row has {}, not {}", format_count(cells.len() as u64, "column"), mapping.fields.len());
     }
     let clustering = &mapping.key[mapping.schema.partition_key().len()..];
     let mut of_row = clustering.iter().chain(&mapping.regulars.columns);

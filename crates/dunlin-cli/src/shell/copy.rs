@@ -10,6 +10,7 @@ use crate::output::RowFormat;
 use anyhow::{Context as _, bail};
 use dunlin_client::{ErrorReply, TableName, TableSchema};
 use dunlin_terminal::{ProgressReporter, StdoutError, errln, explain, outln_or_stop, printable};
+use dunlin_types::words::format_count;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::json;
 use std::io::{IsTerminal, Read as _};
@@ -155,8 +156,8 @@ fn report(
     let is_load = copy.direction == CopyDirection::From;
     let action = if is_load { "loaded" } else { "written" };
     let seconds = took.as_secs_f64();
-    let mut summary =
-        format!("{rows} rows {action} in {seconds:.1} s ({:.0} rows/s)", rows as f64 / seconds.max(0.001));
+    let rate = rows as f64 / seconds.max(0.001);
+    let mut summary = format!("{} {action} in {seconds:.1} s ({rate:.0} rows/s)", format_count(rows, "row"));
     if is_load {
         summary += &format!(", {rejected} rejected");
     }

@@ -129,7 +129,7 @@ fn every_row_is_loaded_once_despite_failures() {
     let (status, out, err) = copy(&host, &from(dir.path(), text, " WITH header = true"));
     assert_eq!(status, 1, "{out}{err}");
     assert!(out.starts_with("700 rows loaded in ") && out.contains("1 rejected"), "{out}");
-    assert!(err.contains("line 702: the row has 1 columns, not 2"), "{err}");
+    assert!(err.contains("line 702: the row has 1 column, not 2"), "{err}");
     assert_eq!(table.0.lock().unwrap().writes.len(), ROWS);
     for i in 0..ROWS {
         assert_eq!(table.values(&format!("key{i}")), [format!("value {i}")]);
@@ -377,7 +377,7 @@ fn rows_stream_through_standard_input_and_output() {
     let text = b"COPY shop.\"T\" FROM STDIN;\nc,3\nd\n\\.\nSELEC;\n";
     let (status, out, err) = outcome(&dunlin_reading(&["shell", &host, "-f", "-"], text));
     assert_eq!(status, 1);
-    assert!(out.starts_with("1 rows loaded") && err.contains("line 2: the row has 1 columns"), "{out}{err}");
+    assert!(out.starts_with("1 row loaded") && err.contains("line 2: the row has 1 column,"), "{out}{err}");
     assert_eq!((table.values("b"), table.values("c")), (vec!["2".into()], vec!["3".into()]));
 }
 

@@ -217,7 +217,7 @@ fn invalid_statements_get_descriptive_errors() {
         "key is part of the primary key, so it cannot be set or deleted",
     );
     check_invalid("INSERT INTO kv (value) VALUES ('x')", "INSERT must include the key column key");
-    check_invalid("INSERT INTO kv (key, value) VALUES ('x')", "INSERT lists 2 columns but 1 values");
+    check_invalid("INSERT INTO kv (key, value) VALUES ('x')", "INSERT lists 2 columns but 1 value");
     check_invalid("INSERT INTO kv (key, key) VALUES ('x', 'y')", "column key is specified more than once");
     check_invalid(
         "INSERT INTO kv (key, value) VALUES (null, 'x')",

@@ -13,6 +13,7 @@ use crate::syntax::statement::{
 };
 use crate::syntax::term::Term;
 use dunlin_types::schema::{ColumnId, ColumnKind, ColumnType};
+use dunlin_types::words::format_count;
 use dunlin_types::{Consistency, TableDef};
 use std::sync::Arc;
 
@@ -108,7 +109,11 @@ fn insert(
     values: Vec<Term>,
 ) -> PlanResult<(WriteEffect, Restrictions)> {
     if names.len() != values.len() {
-        return Err(invalid(format!("INSERT lists {} columns but {} values", names.len(), values.len())));
+        let columns = format_count(names.len() as u64, "column");
+        return Err(invalid(format!(
+            "INSERT lists {columns} but {}",
+            format_count(values.len() as u64, "value")
+        )));
     }
     let mut restrictions = Restrictions::default();
     let mut assignments = Vec::new();

@@ -14,6 +14,7 @@ use dunlin_native::response::WriteType;
 use dunlin_query::{ClientServices, QueryError, RequestBudget};
 use dunlin_types::mutation::{BatchKind, ChangeKind};
 use dunlin_types::schema::Schema;
+use dunlin_types::words::format_count;
 use dunlin_types::{BoundValue, ColumnSpec, ConflictMode, ErrorCode, MonoTime};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -225,11 +226,9 @@ fn in_marker_order<'a>(
         // gocql sends no values with a kind of statement that it does not know, such as `WATCH`.
         let hint =
             if values.is_empty() { "; if the driver omits them, write the values as literals" } else { "" };
-        return Err(invalid(format!(
-            "{} values were supplied for {} bind markers{hint}",
-            values.len(),
-            markers.len()
-        )));
+        let values = format_count(values.len() as u64, "value");
+        let markers = format_count(markers.len() as u64, "bind marker");
+        return Err(invalid(format!("{values} supplied for {markers}{hint}")));
     }
     Ok(Cow::Borrowed(values))
 }
@@ -328,7 +327,7 @@ mod tests {
         };
         assert_eq!(matched(&["b".into(), "a".into()]), Ok(vec![Unset, Null, Unset]));
         assert_eq!(matched(&["c".into(), "a".into()]).unwrap_err(), "no value supplied for bind marker b");
-        assert_eq!(matched(&[]).unwrap_err(), "2 values were supplied for 3 bind markers");
+        assert_eq!(matched(&[]).unwrap_err(), "2 values supplied for 3 bind markers");
     }
 
     #[test]

@@ -7,6 +7,7 @@ use dunlin_admin::{
 };
 use dunlin_terminal::printable;
 use dunlin_types::Token;
+use dunlin_types::words::format_count;
 use std::fmt::Write as _;
 
 const COLUMNS: [&str; 9] = ["replica", "rack", "up", "why", "holds", "size", "written", "hints", "repaired"];
@@ -176,7 +177,7 @@ fn node_row(node: &PlanNode) -> [String; 5] {
     };
     let ranges = |ranges: u64, bytes: Option<u64>| match ranges {
         0 => "-".to_owned(),
-        ranges => format!("{ranges} ranges, {}", estimated_size(bytes)),
+        ranges => format!("{}, {}", format_count(ranges, "range"), estimated_size(bytes)),
     };
     [
         printable(&node.name),
@@ -199,11 +200,12 @@ fn keyspace_line(
 ) -> String {
     let copied = match ranges {
         0 => "nothing is streamed".to_owned(),
-        ranges => format!("{ranges} ranges are streamed, {}", estimated_size(*bytes)),
+        ranges => format!("{} to stream, {}", format_count(*ranges, "range"), estimated_size(*bytes)),
     };
     let places = data_centers.iter().map(|(center, PlanDataCenter { replicas, racks, vnodes_by_rack })| {
-        let of = vnodes_by_rack.len();
-        format!("in {center} every key has at least {replicas} replicas on {racks} of {of} racks")
+        let (replicas, of) =
+            (format_count(*replicas as u64, "replica"), format_count(vnodes_by_rack.len() as u64, "rack"));
+        format!("in {center} every key has at least {replicas} on {racks} of {of}")
     });
     let lost = match ranges_without_copy {
         0 => String::new(),
@@ -316,8 +318,8 @@ mod tests {
              only):\n\nnode  rack    vnodes   gains                            loses\nn1    dc1/r1  8 -> \
              16  8 ranges, about 8.0 MiB on disk  -\nn2    dc1/r1  8 -> \
              0   -                                8 ranges, size unknown on this \
-             node\nn3    dc1/r1  8        -                                -\n\nshop: 8 ranges are streamed, \
-             about 8.0 MiB on disk; in dc1 every key has at least 2 replicas on 1 of 1 racks\n\
+             node\nn3    dc1/r1  8        -                                -\n\nshop: 8 ranges to stream, \
+             about 8.0 MiB on disk; in dc1 every key has at least 2 replicas on 1 of 1 rack\n\
              ! n3 is down\n"
         );
         assert!(plan(&PlanResponse::default()).starts_with("No topology change"));

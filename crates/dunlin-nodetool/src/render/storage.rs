@@ -5,6 +5,7 @@ use dunlin_admin::{
     ClusterSnapshot, NodeSnapshot, PastCompaction, ScrubResult, SnapshotList, SnapshotSummary, VerifyResult,
 };
 use dunlin_terminal::printable;
+use dunlin_types::words::format_count;
 use std::fmt::Write as _;
 
 /// Renders the snapshot list, one line per snapshot.
@@ -45,8 +46,9 @@ pub fn history(all: &[PastCompaction]) -> String {
 pub fn verified(
     VerifyResult { tables_verified: tables, corrupt_locations, corruption }: &VerifyResult,
 ) -> String {
+    let tables = format_count(*tables as u64, "table");
     if corruption.is_empty() {
-        return format!("{tables} tables verified, all SSTables are intact\n");
+        return format!("{tables} verified, all SSTables are intact\n");
     }
     let mut out = String::new();
     for location in corruption {
@@ -58,14 +60,13 @@ pub fn verified(
         }
         out.push('\n');
     }
-    let _ = writeln!(out, "{tables} tables verified, {corrupt_locations} corrupt locations");
-    out
+    format!("{out}{tables} verified, {}\n", format_count(*corrupt_locations as u64, "corrupt location"))
 }
 
 /// Renders the result of `scrub`: the tables that were rewritten and the location of their corrupt files.
 pub fn scrubbed(ScrubResult { tables_checked: tables, scrubbed }: &ScrubResult) -> String {
     if scrubbed.is_empty() {
-        return format!("{tables} tables checked, all SSTables are intact: nothing to do\n");
+        return format_count(*tables as u64, "table") + " checked, all SSTables are intact: nothing to do\n";
     }
     table(scrubbed, "")
         + "\nThe lost data is being fetched from the other replicas; `nodetool status` shows a warning until \
@@ -74,7 +75,8 @@ pub fn scrubbed(ScrubResult { tables_checked: tables, scrubbed }: &ScrubResult) 
 
 /// Renders the summary of a newly taken snapshot.
 pub fn taken(SnapshotSummary { name, files, size_bytes, .. }: &SnapshotSummary) -> String {
-    format!("snapshot {}: {files} SSTables, {}\n", printable(name), size(*size_bytes))
+    let files = format_count(*files as u64, "SSTable");
+    format!("snapshot {}: {files}, {}\n", printable(name), size(*size_bytes))
 }
 
 /// Renders each node's outcome of a cluster-wide snapshot.
@@ -116,7 +118,7 @@ mod tests {
         };
         assert_eq!(
             verified(&VerifyResult { corrupt_locations: 1, corruption: vec![location], ..sound }),
-            "ks.t: tables/ks/t/1.sst at byte 4096: checksum (tokens 1 to 9)\n2 tables verified, 1 corrupt locations\n"
+            "ks.t: tables/ks/t/1.sst at byte 4096: checksum (tokens 1 to 9)\n2 tables verified, 1 corrupt location\n"
         );
         assert!(scrubbed(&ScrubResult::default()).contains("nothing to do"));
     }

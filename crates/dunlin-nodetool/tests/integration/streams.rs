@@ -120,7 +120,7 @@ fn corruption_found_by_verify_is_reported_as_a_failure() {
     });
     let (status, out, err) = scripted::outcome(&scripted::nodetool(&["--port", &port, "verify"], &[]));
     assert_eq!(status, 1, "{out}{err}");
-    assert!(out.contains("1 corrupt locations") && err.contains("nodetool scrub"), "{out}{err}");
+    assert!(out.contains("1 corrupt location\n") && err.contains("nodetool scrub"), "{out}{err}");
 
     let mut unread = std::process::Command::new(NODETOOL);
     without_environment(&mut unread);

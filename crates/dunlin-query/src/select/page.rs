@@ -19,6 +19,7 @@ use dunlin_cql::operation::{Grouping, Partitions, SelectOperation, SiblingRows};
 use dunlin_cql::value::key::KeyValues;
 use dunlin_cql::{Meter, PlanError, ReplyCell};
 use dunlin_types::error::WriteApplied;
+use dunlin_types::words::format_count;
 use dunlin_types::{ErrorCode, MonoTime};
 use std::time::Duration;
 
@@ -325,7 +326,8 @@ impl<'a> ResultPage<'a> {
         let request = self.request;
         let left = self.limit.map(|limit| limit - self.live);
         self.indexes.report(self.services, request, diagnostics);
-        diagnostics.trace(self.services, || format!("read at {}: {} rows", request.consistency, self.live));
+        let event = || format!("read at {}: {}", request.consistency, format_count(self.live, "row"));
+        diagnostics.trace(self.services, event);
         self.warn(&mut diagnostics.warnings);
         let page = next
             .filter(|_| left != Some(0))

@@ -8,6 +8,7 @@ use crate::message::ReplicaRejection;
 use crate::view::View;
 use dunlin_ring::LayoutStamp;
 use dunlin_types::error::WriteApplied;
+use dunlin_types::words::format_count;
 use dunlin_types::{ClusterError, Consistency, ErrorCode, HostId, ReplicaOutcome};
 
 /// Failure of one attempt of a request. It is boxed in results, which keeps successful ones small.
@@ -217,18 +218,14 @@ impl Failure {
 
 impl ReplicaReport {
     fn too_few_up(&self) -> String {
-        format!(
-            "{} live replicas, but only {} are available{}",
-            self.needs(),
-            self.available,
-            self.topology_note()
-        )
+        let (needs, verb) = (self.needs("live replica"), if self.available == 1 { "is" } else { "are" });
+        format!("{needs}, but only {} {verb} available{}", self.available, self.topology_note())
     }
 
     fn too_few_replies(&self, verb: &str) -> String {
         let when = if self.is_timeout { " in time" } else { "" };
         let mut message =
-            format!("{} replicas, {} {verb}{when}{}", self.needs(), self.available, self.topology_note());
+            format!("{}, {} {verb}{when}{}", self.needs("replica"), self.available, self.topology_note());
         let corrupt = self.outcomes.iter().filter(|(_, outcome)| *outcome == ReplicaOutcome::Corrupt);
         let names = corrupt.map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ");
         if !names.is_empty() {
@@ -239,8 +236,9 @@ impl ReplicaReport {
         message
     }
 
-    fn needs(&self) -> String {
-        format!("{} needs {}", self.level.map(|level| level.to_string()).unwrap_or_default(), self.required)
+    fn needs(&self, noun: &str) -> String {
+        let level = self.level.map(|level| level.to_string()).unwrap_or_default();
+        format!("{level} needs {}", format_count(self.required.into(), noun))
     }
 
     /// The counts in an error are those of one set of owners, which is confusing if there are several.

@@ -223,7 +223,7 @@ fn prepared_statement_keeps_its_keyspace_and_marker_count() {
         let (_, message) = failure(
             client.execute(&id, TestParameters { values: &values, ..TestParameters::default() }).await,
         );
-        assert!(message.starts_with("65535 values were supplied for 1 bind markers"), "{message}");
+        assert!(message.starts_with("65535 values supplied for 1 bind marker"), "{message}");
         let read =
             client.execute(&id, TestParameters { values: &values[..1], ..TestParameters::default() }).await;
         assert!(

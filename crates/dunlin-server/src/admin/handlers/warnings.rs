@@ -10,6 +10,7 @@ use dunlin_replication::write::large_siblings::SiblingSetSize;
 use dunlin_storage::ReadMode;
 use dunlin_storage::snapshot::HINTS;
 use dunlin_store::warnings::{find_corruption, name_of};
+use dunlin_types::words::format_count;
 use dunlin_types::{NotReadyReason, TableDef};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -246,7 +247,7 @@ fn hints(node: &Node) -> Vec<String> {
     let mut lines = Vec::new();
     let waiting = node.hints.count();
     if waiting > 0 {
-        lines.push(format!("{waiting} hints waiting for delivery on this node"));
+        lines.push(format_count(waiting, "hint") + " waiting for delivery on this node");
     }
     if node.hints.stats().iter().any(|h| h.dropped.rejected() > 0) {
         lines.push(
