@@ -207,6 +207,15 @@ fn decommission_waits_for_hint_delivery() {
     }
 }
 
+#[test]
+fn one_hint_is_reported_in_the_singular() {
+    let port = admin(
+        |_| json!({ "version": "1", "targets": [{ "host_id": "h2", "count": 1, "kept_ever": 1, "gone_ever": 1 }] }),
+    );
+    let (status, out, err) = outcome(&nodetool(&["--port", &port, "hints", "wait"], &[]));
+    assert!(status == 0 && out.starts_with("1 hint waited for"), "{out}{err}");
+}
+
 /// Starts a node that has unfinished work of every kind, and never responds when an endpoint is requested again.
 fn node_that_responds_once() -> String {
     let requested = Mutex::new(BTreeSet::new());
