@@ -17,7 +17,14 @@ use std::collections::BTreeMap;
 
 /// Assigns vnodes to members and returns each vnode's owner as an index into `members`, which must be sorted
 /// by host id and not empty. `previous` lists each vnode's previous owner, or is empty for a new ring.
-pub fn assign(previous: &[HostId], members: &[Member], vnodes: VnodeCount) -> Vec<u16> {
+///
+/// Without `minimises_moves`, each member gets the same number of vnodes, but the costly search is skipped.
+pub fn assign(
+    previous: &[HostId],
+    members: &[Member],
+    vnodes: VnodeCount,
+    minimises_moves: bool,
+) -> Vec<u16> {
     let q = vnodes.get() as usize;
     let index_of = |host: &HostId| members.binary_search_by_key(host, |m| m.host).ok();
     let before: Vec<Option<usize>> = (0..q).map(|at| previous.get(at).and_then(index_of)).collect();
@@ -28,9 +35,11 @@ pub fn assign(previous: &[HostId], members: &[Member], vnodes: VnodeCount) -> Ve
     let targets = targets(members, &held, q);
     // If one node owned everything (or the ring is new), no existing arrangement is worth preserving.
     let single_previous_owner = previous.windows(2).all(|pair| pair[0] == pair[1]);
-    let owners = if single_previous_owner {
+    let owners = if single_previous_owner || !minimises_moves {
         assign_round_robin(members, &targets, q)
     } else {
+        #[cfg(test)]
+        tests::SEARCHES.set(tests::SEARCHES.get() + 1);
         arrange::arrange(&before, &held, members, &targets)
     };
     debug_assert!(
@@ -95,4 +104,73 @@ fn assign_round_robin(members: &[Member], targets: &[usize], q: usize) -> Vec<us
             nodes[turns.next()]
         })
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{ChangeSubject, Layout, LayoutChain, StagedChange};
+    use dunlin_types::schema::{KeyspaceDef, Replication};
+    use dunlin_types::{ClusterId, PartitionerKey};
+    use std::cell::Cell;
+    use std::collections::BTreeSet;
+    use std::net::SocketAddr;
+
+    thread_local! {
+        /// Number of searches for the vnodes to move that this thread has run.
+        pub(super) static SEARCHES: Cell<usize> = const { Cell::new(0) };
+    }
+
+    fn member(n: u8) -> Member {
+        let (name, rack, data_center) = (format!("n{n}"), "rack1".into(), "dc1".into());
+        let [internode, client, admin] = [SocketAddr::from(([10, 0, 0, n], 7000)); 3];
+        Member { host: HostId([n; 16]), name, rack, data_center, weight: 1, internode, client, admin }
+    }
+
+    /// Returns a layout of the nodes 1 to 4, with 16 vnodes.
+    fn four_nodes() -> Layout {
+        let vnodes = VnodeCount::try_from(16).unwrap();
+        let first = Layout::bootstrap(ClusterId([1; 16]), "test", PartitionerKey([2; 16]), vnodes, member(1));
+        first.next(2, (1..=4).map(member).collect(), Vec::new())
+    }
+
+    #[test]
+    fn shares_do_not_depend_on_the_search() {
+        let layout = four_nodes();
+        let previous: Vec<HostId> = layout.vnodes.iter().map(|vnode| layout.owner(vnode)).collect();
+        // With more members than vnodes, the previous owners decide who gets none.
+        for last in 2..=24 {
+            let members: Vec<Member> = [0].into_iter().chain(2..=last).map(member).collect();
+            let [with, without] = [true, false].map(|minimises_moves| {
+                let mut owners = assign(&previous, &members, layout.vnodes, minimises_moves);
+                owners.sort_unstable();
+                owners
+            });
+            assert_eq!(with, without, "{last} members");
+        }
+    }
+
+    #[test]
+    fn only_the_proposer_searches_and_only_once() {
+        let (mut chain, me) = (LayoutChain::bootstrap(four_nodes()), member(1).host);
+        let (name, replication) = ("ks".to_owned(), Replication::Simple(1));
+        let keyspaces =
+            [KeyspaceDef { name, replication, sloppy_quorum: false, durable_writes: true, id: 7 }];
+        SEARCHES.set(0);
+        // With one replica, the removal would lose data.
+        chain.stage(me, member(4).host, StagedChange::Remove).unwrap();
+        for newcomer in (5..=8).map(member) {
+            let host = newcomer.host;
+            let stage = |chain: &mut LayoutChain| chain.stage(host, host, StagedChange::Join(newcomer));
+            chain.stage_checked(host, &ChangeSubject::Host(host), &keyspaces, &[], stage).unwrap();
+            assert_eq!(chain.blocked_changes(&keyspaces).len(), 1);
+        }
+        let live: BTreeSet<HostId> = (1..=8).map(|n| member(n).host).collect();
+        assert!(!chain.propose(member(2).host, &live, &keyspaces));
+        assert_eq!(SEARCHES.get(), 0);
+
+        assert!(chain.propose(me, &live, &keyspaces));
+        assert_eq!(chain.newest().members.len(), 8);
+        assert_eq!(SEARCHES.get(), 1);
+    }
 }

@@ -5,8 +5,8 @@
 
 use crate::layout::Layout;
 use crate::placement::Placement;
-use dunlin_types::HostId;
 use dunlin_types::schema::{KeyspaceDef, Replication};
+use dunlin_types::{HostId, Token};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -45,7 +45,8 @@ pub struct DataLoss {
 /// keyspace and cause.
 ///
 /// A range is left out if `is_accepted` holds for its keyspace, the cause and its replicas under `before`. A
-/// range that has no replica under `before` has nothing to lose.
+/// range that has no replica under `before` has nothing to lose. The result depends on which members own vnodes in
+/// `after`, but not on which vnodes they own.
 pub fn data_loss(
     before: &Layout,
     after: &Layout,
@@ -57,13 +58,16 @@ pub fn data_loss(
     let mut losses = Vec::new();
     for def in keyspaces {
         let (old, new) = (before.replication_of(def), after.replication_of(def));
-        let (sources, owners) = placements
-            .entry((old, new))
-            .or_insert_with(|| (Placement::new(before, old), Placement::new(after, new)));
+        // All ranges have the same number of replicas.
+        let has_owner = !after.replicas(Token(0), new).is_empty();
+        if has_owner && after.removed.is_empty() {
+            continue;
+        }
+        let sources = placements.entry(old).or_insert_with(|| Placement::new(before, old));
         let mut by_cause: BTreeMap<LossCause, (u32, BTreeSet<HostId>)> = BTreeMap::new();
         for vnode in before.vnodes.iter() {
             let holders = sources.replicas(vnode);
-            let cause = cause(holders, owners.replicas(vnode), &after.removed);
+            let cause = cause(holders, has_owner, &after.removed);
             if let Some(cause) = cause.filter(|cause| !is_accepted(def, *cause, holders)) {
                 let (vnodes, hosts) = by_cause.entry(cause).or_default();
                 *vnodes += 1;
@@ -85,10 +89,10 @@ pub fn data_loss(
     losses
 }
 
-fn cause(holders: &[HostId], owners: &[HostId], removed: &[HostId]) -> Option<LossCause> {
+fn cause(holders: &[HostId], has_owner: bool, removed: &[HostId]) -> Option<LossCause> {
     if holders.is_empty() {
         None
-    } else if owners.is_empty() {
+    } else if !has_owner {
         Some(LossCause::NoOwner)
     } else {
         holders.iter().all(|host| removed.contains(host)).then_some(LossCause::NoSource)

@@ -146,6 +146,11 @@ impl Layout {
     /// Derives the next ring layout, with the members and replication settings in `spec`, and reassigns the
     /// vnodes.
     pub(crate) fn next_from_spec(&self, version: u64, spec: LayoutSpec) -> Layout {
+        Layout { version, ..self.successor(spec, true) }.with_digest()
+    }
+
+    /// Like [`Self::next_from_spec`], but keeps this layout's version and digest. See [`assign`] for the flag.
+    pub(crate) fn successor(&self, spec: LayoutSpec, minimises_moves: bool) -> Layout {
         let LayoutSpec { mut members, mut removed, altered, replaced } = spec;
         members.sort_by_key(|m| m.host);
         members.dedup_by_key(|m| m.host);
@@ -159,9 +164,8 @@ impl Layout {
         // Treat a replacement as the previous owner, so that it inherits the dead node's vnodes.
         let previous: Vec<HostId> =
             previous.map(|host| replaced.get(&host).copied().unwrap_or(host)).collect();
-        let owners = assign(&previous, &members, self.vnodes);
-        Layout { version, parent: self.digest, members, removed, altered, owners, ..self.clone() }
-            .with_digest()
+        let owners = assign(&previous, &members, self.vnodes, minimises_moves);
+        Layout { parent: self.digest, members, removed, altered, owners, ..self.clone() }
     }
 
     fn with_digest(mut self) -> Layout {

@@ -312,10 +312,6 @@ impl Staging {
 
     /// Applies the staged topology changes to the ring layout `before`. Returns the resulting layout with the given
     /// `version`, unless nothing changes, and the changes left out because they would lose data.
-    ///
-    /// If applying all of them would lose data, they are admitted one at a time until no more can be. One
-    /// unsafe change therefore does not delay the others, and a change that another one makes safe proceeds
-    /// with it.
     pub(crate) fn apply_safe_changes(
         &self,
         before: &Layout,
@@ -323,16 +319,30 @@ impl Staging {
         live: &BTreeSet<HostId>,
         keyspaces: &[KeyspaceDef],
     ) -> (Option<Layout>, Vec<BlockedChange>) {
-        let without = |excluded: &BTreeSet<ChangeSubject>| {
-            self.apply_pending(before, live, excluded).map(|spec| before.next_from_spec(version, spec))
+        let blocked = self.blocked(before, live, keyspaces);
+        let excluded: BTreeSet<ChangeSubject> = blocked.iter().map(|one| one.subject.clone()).collect();
+        let spec = self.apply_pending(before, live, &excluded);
+        (spec.map(|spec| before.next_from_spec(version, spec)), blocked)
+    }
+
+    /// Returns the staged topology changes that would lose data if they were applied to `before`.
+    ///
+    /// If applying all of them would lose data, they are admitted one at a time until no more can be. One
+    /// unsafe change therefore does not delay the others, and a change that another one makes safe proceeds
+    /// with it.
+    pub(crate) fn blocked(
+        &self,
+        before: &Layout,
+        live: &BTreeSet<HostId>,
+        keyspaces: &[KeyspaceDef],
+    ) -> Vec<BlockedChange> {
+        let losses_without = |excluded: &BTreeSet<ChangeSubject>| {
+            let Some(spec) = self.apply_pending(before, live, excluded) else { return Vec::new() };
+            // The losses do not depend on which vnodes move.
+            self.unaccepted_loss(before, &before.successor(spec, false), keyspaces)
         };
-        let try_without = |excluded: &BTreeSet<ChangeSubject>| {
-            let Some(after) = without(excluded) else { return Ok(None) };
-            let losses = self.unaccepted_loss(before, &after, keyspaces);
-            if losses.is_empty() { Ok(Some(after)) } else { Err(losses) }
-        };
-        if let Ok(after) = try_without(&BTreeSet::new()) {
-            return (after, Vec::new());
+        if keyspaces.is_empty() || losses_without(&BTreeSet::new()).is_empty() {
+            return Vec::new();
         }
         let mut excluded = self.subjects(before);
         loop {
@@ -340,13 +350,14 @@ impl Staging {
             let waiting = excluded.clone();
             for subject in waiting.iter().cloned() {
                 excluded.remove(&subject);
-                if let Err(losses) = try_without(&excluded) {
+                let losses = losses_without(&excluded);
+                if !losses.is_empty() {
                     excluded.insert(subject.clone());
                     blocked.push(BlockedChange { subject, losses });
                 }
             }
             if excluded == waiting {
-                return (without(&excluded), blocked);
+                return blocked;
             }
         }
     }

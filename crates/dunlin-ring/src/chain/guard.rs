@@ -47,12 +47,12 @@ impl LayoutChain {
         accepted: &[String],
         stage: impl FnOnce(&mut LayoutChain) -> Result<T, StageError>,
     ) -> Result<T, StageError> {
-        let earlier = self.forecast(keyspaces).blocked;
+        let earlier = self.blocked_changes(keyspaces);
         let is_new = |blocked: &BlockedChange| {
             blocked.subject == *subject || earlier.iter().all(|other| other.subject != blocked.subject)
         };
         let caused = |chain: &LayoutChain| -> Vec<DataLoss> {
-            let blocked = chain.forecast(keyspaces).blocked;
+            let blocked = chain.blocked_changes(keyspaces);
             blocked.into_iter().filter(is_new).flat_map(|blocked| blocked.losses).collect()
         };
         // Work on a copy, so that a rejected change leaves the chain untouched.
@@ -126,9 +126,7 @@ impl LayoutChain {
     /// Returns the ring layout that [`Self::propose`] will build from the staged changes if the hosts in
     /// `live` are up. It uses the same code as the proposer, so the preview is exact.
     pub fn preview(&self, live: &BTreeSet<HostId>, keyspaces: &[KeyspaceDef]) -> LayoutPreview {
-        let newest = self.newest();
-        let before =
-            if self.in_transition() && self.is_superseded(newest, keyspaces) { &self.base } else { newest };
+        let before = self.preview_start(keyspaces);
         let (after, blocked) = self.staging.apply_safe_changes(before, self.next_version(), live, keyspaces);
         let after = after.map_or_else(|| Arc::clone(before), Arc::new);
         LayoutPreview { before: Arc::clone(before), after, blocked }
@@ -137,6 +135,20 @@ impl LayoutChain {
     /// Previews the eventual result of the staged topology changes. Assumes that every node is up, except
     /// those being replaced, because a node that is down only delays a change.
     pub fn forecast(&self, keyspaces: &[KeyspaceDef]) -> LayoutPreview {
+        self.preview(&self.eventually_live(), keyspaces)
+    }
+
+    /// Returns the blocked changes of [`Self::forecast`], without its costly search for the vnodes to move.
+    pub fn blocked_changes(&self, keyspaces: &[KeyspaceDef]) -> Vec<BlockedChange> {
+        self.staging.blocked(self.preview_start(keyspaces), &self.eventually_live(), keyspaces)
+    }
+
+    fn preview_start(&self, keyspaces: &[KeyspaceDef]) -> &Arc<Layout> {
+        let newest = self.newest();
+        if self.in_transition() && self.is_superseded(newest, keyspaces) { &self.base } else { newest }
+    }
+
+    fn eventually_live(&self) -> BTreeSet<HostId> {
         let members = self.write_layouts().iter().flat_map(|layout| &layout.members);
         let mut live: BTreeSet<HostId> = members.map(|member| member.host).collect();
         for (host, change) in self.pending_changes() {
@@ -148,6 +160,6 @@ impl LayoutChain {
                 _ => drop(live.insert(host)),
             }
         }
-        self.preview(&live, keyspaces)
+        live
     }
 }

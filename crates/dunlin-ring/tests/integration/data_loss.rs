@@ -1,9 +1,13 @@
 //! Tests that no layout drops the last replica of a range unless an operator accepted the loss.
 
 use crate::ring::{bootstrap_with, join, keyspace, member_in};
-use dunlin_ring::{ChangeSubject, DataLoss, LayoutChain, LossCause, Member, StageError, StagedChange};
+use dunlin_ring::{
+    ChangeSubject, DataLoss, Layout, LayoutChain, LayoutPreview, LossCause, Member, Placement, StageError,
+    StagedChange,
+};
 use dunlin_types::HostId;
 use dunlin_types::schema::{KeyspaceDef, Replication};
+use proptest::prelude::*;
 use std::collections::BTreeSet;
 
 /// Nodes 1 to 4 are in dc1, all others in dc2.
@@ -60,7 +64,7 @@ fn converge(chain: &mut LayoutChain, keyspaces: &[KeyspaceDef], down: &[u64]) {
 }
 
 fn blocked(chain: &LayoutChain, keyspaces: &[KeyspaceDef]) -> Vec<ChangeSubject> {
-    chain.forecast(keyspaces).blocked.into_iter().map(|blocked| blocked.subject).collect()
+    chain.blocked_changes(keyspaces).into_iter().map(|blocked| blocked.subject).collect()
 }
 
 #[test]
@@ -193,4 +197,42 @@ fn an_abort_does_not_hold_back_a_layout_that_a_member_has_committed_to() {
     assert_eq!(chain.unaccepted_loss(&candidate, &keyspaces).len(), 1, "the abort withdrew the acceptance");
     chain.merge(&committed);
     assert_eq!(chain.unaccepted_loss(&candidate, &keyspaces), []);
+}
+
+/// Returns whether a range loses its data, from the replicas of every vnode in both layouts.
+fn loses_a_range(before: &Layout, after: &Layout, replication: &Replication) -> bool {
+    let (old, new) = (Placement::new(before, replication), Placement::new(after, replication));
+    before.vnodes.iter().any(|vnode| {
+        let holders = old.replicas(vnode);
+        let has_no_source = holders.iter().all(|host| after.removed.contains(host));
+        !holders.is_empty() && (has_no_source || new.replicas(vnode).is_empty())
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(100))]
+
+    /// The check does not search for the vnodes to move, whereas a forecast does.
+    #[test]
+    fn changes_are_blocked_exactly_if_the_resulting_layout_would_lose_data(
+        changes in prop::collection::vec((1..=8u64, 0..6usize), 1..5),
+        factor in 1..=2u32,
+        is_in_dc2 in any::<bool>(),
+    ) {
+        let mut chain = cluster(6);
+        for (number, kind) in changes {
+            let change = match kind {
+                0 => StagedChange::Leave,
+                1 => StagedChange::Remove,
+                _ => StagedChange::Join(Member { weight: [0, 3, 100, 10_000][kind - 2], ..node(number) }),
+            };
+            let _ = chain.stage(host(number), host(number), change);
+        }
+        let keyspaces = if is_in_dc2 { in_dc2(factor) } else { [keyspace(factor)] };
+        let loses = |after: &Layout| loses_a_range(chain.completed(), after, &keyspaces[0].replication);
+        let LayoutPreview { after, blocked, .. } = chain.forecast(&keyspaces);
+        prop_assert!(!loses(&after));
+        prop_assert!(blocked.is_empty() || loses(&chain.forecast(&[]).after));
+        prop_assert_eq!(chain.blocked_changes(&keyspaces), blocked);
+    }
 }

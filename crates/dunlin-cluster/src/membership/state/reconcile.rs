@@ -224,7 +224,7 @@ impl MembershipState {
             return;
         }
         check.blocked_for = Some((newest, chain.staging().clone(), version));
-        let blocked = chain.forecast(&keyspaces_with_tables(&self.schema)).blocked;
+        let blocked = chain.blocked_changes(&keyspaces_with_tables(&self.schema));
         let blocked: Vec<_> =
             blocked.iter().map(|blocked| BlockedChangeReport::new(chain, blocked)).collect();
         for BlockedChangeReport { reason, .. } in blocked.iter().filter(|new| !check.blocked.contains(new)) {
