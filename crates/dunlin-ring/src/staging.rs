@@ -199,6 +199,11 @@ impl Staging {
         self.change(host).is_some_and(|change| change.declares_dead() && !self.is_void(change))
     }
 
+    /// Returns whether the decommissioning, removal or replacement of `host` is staged or has been applied.
+    pub fn is_departing(&self, host: HostId) -> bool {
+        self.change(host) == Some(&StagedChange::Leave) || self.is_declared_dead(host)
+    }
+
     /// Returns the member of `layout` that `newcomer` is staged to replace.
     pub(crate) fn replacement_target(&self, newcomer: HostId, layout: &Layout) -> Option<HostId> {
         let is_by =

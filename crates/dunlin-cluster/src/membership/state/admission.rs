@@ -6,9 +6,9 @@ use dunlin_types::HostId;
 use std::net::SocketAddr;
 
 /// A known node whose name or address may conflict with a peer's.
-struct IdentityHolder {
+struct IdentityHolder<'a> {
     host: HostId,
-    name: String,
+    name: &'a str,
     address: Option<SocketAddr>,
     up: bool,
 }
@@ -16,7 +16,7 @@ struct IdentityHolder {
 impl MembershipState {
     /// Checks that `host` is not already known under a different node name.
     pub(crate) fn check_name(&self, host: HostId, name: &str) -> Result<(), ExchangeError> {
-        match self.name(host) {
+        match self.name_ref(host) {
             known if known.is_empty() || known == name => Ok(()),
             known => ExchangeError::conflict(format!(
                 "host id {host} belongs to node {known:?}, the certificate names {name:?}"
@@ -66,11 +66,11 @@ impl MembershipState {
                 if own { &self.member.name } else { name }
             ));
         }
-        let others = |holder: &IdentityHolder| holder.host != from && Some(holder.host) != replaced;
+        let others = |holder: &IdentityHolder<'_>| holder.host != from && Some(holder.host) != replaced;
         for holder in self.holders().into_iter().filter(others) {
             let IdentityHolder { host, name: held, address: at, up } = holder;
-            let location = at.map(|at| format!(" at {at}")).unwrap_or_default();
             if held == name && !is_member {
+                let location = at.map(|at| format!(" at {at}")).unwrap_or_default();
                 // If the new node has the old node's address, the old node cannot still be running there.
                 let up = up && (address.is_none() || address != at);
                 return ExchangeError::conflict(match up {
@@ -106,19 +106,18 @@ impl MembershipState {
     }
 
     /// Lists the names and addresses in use: those of this node, all members and all other live peers.
-    fn holders(&self) -> Vec<IdentityHolder> {
+    fn holders(&self) -> Vec<IdentityHolder<'_>> {
         let me = &self.member;
-        let own =
-            IdentityHolder { host: me.host, name: me.name.clone(), address: Some(me.internode), up: true };
+        let own = IdentityHolder { host: me.host, name: &me.name, address: Some(me.internode), up: true };
         let members = self.members().filter(|member| member.host != me.host).map(|member| IdentityHolder {
             host: member.host,
-            name: member.name.clone(),
+            name: &member.name,
             address: self.address(member.host).or(Some(member.internode)),
             up: self.gossip.is_up(member.host),
         });
         let others = self.gossip.peers().filter(|peer| peer.up).map(|peer| IdentityHolder {
             host: peer.host,
-            name: self.name(peer.host),
+            name: self.name_ref(peer.host),
             address: peer.state.address,
             up: true,
         });

@@ -23,7 +23,7 @@ use dunlin_paxos::Ballot;
 use dunlin_ranges::Ranges;
 use dunlin_replication::readiness::Readiness;
 use dunlin_replication::view::{View, ViewParts};
-use dunlin_ring::{Layout, LayoutChain, LayoutDigest, Member};
+use dunlin_ring::{Layout, LayoutChain, LayoutDigest, Member, StagedChange};
 use dunlin_types::runtime::TaskHandle;
 use dunlin_types::schema::{Schema, SchemaStamp};
 use dunlin_types::{HostId, MonoTime, NotReadyReason};
@@ -106,22 +106,22 @@ impl MembershipState {
 
     /// Returns a node's name, or an empty string if it is unknown.
     pub(crate) fn name(&self, host: HostId) -> String {
-        let member = self.members().find(|member| member.host == host);
-        member.map(|m| m.name.clone()).or_else(|| self.gossip.text(host, key::NAME)).unwrap_or_default()
+        self.name_ref(host).to_owned()
+    }
+
+    fn name_ref(&self, host: HostId) -> &str {
+        let member = self.chain.iter().flat_map(LayoutChain::write_layouts).find_map(|l| l.member(host));
+        member.map(|m| &*m.name).or_else(|| self.gossip.state(host)?.text(key::NAME)).unwrap_or_default()
     }
 
     /// Returns a node's membership state: `waiting`, `joining`, `normal`, `leaving` or `left`.
     pub(crate) fn status(&self, host: HostId) -> &'static str {
         let Some(chain) = &self.chain else { return "waiting" };
-        let change = chain.pending_changes().find(|(h, _)| *h == host).map(|(_, change)| change);
-        let member = chain.completed().contains(host);
-        match (member, change) {
-            (true, Some(change)) if change.ends_membership() => "leaving",
-            (true, _) => "normal",
-            (false, _) => match chain.staging().change(host) {
-                Some(change) if change.ends_membership() => "left",
-                _ => "joining",
-            },
+        match chain.completed().contains(host) {
+            true if chain.staging().is_departing(host) => "leaving",
+            true => "normal",
+            false if chain.staging().change(host).is_some_and(StagedChange::ends_membership) => "left",
+            false => "joining",
         }
     }
 

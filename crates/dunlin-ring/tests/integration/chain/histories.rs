@@ -31,35 +31,37 @@ fn chain_action() -> impl Strategy<Value = ChainAction> {
 /// Returns a cluster of five nodes, three of them members, after running `history`.
 fn after(history: &[ChainAction]) -> ChainCluster {
     let mut cluster = ChainCluster::new(5, 3);
-    for action in history {
-        match action {
-            ChainAction::Stage(at, host, kind) => {
-                let change = match kind {
-                    0 => StagedChange::Join(member(*host as u64 + 1)),
-                    1 => StagedChange::Leave,
-                    2 => StagedChange::Remove,
-                    _ => StagedChange::Replace(member(*at as u64 + 1)),
-                };
-                let _ = cluster.chains[*at].stage(cluster.hosts[*at], cluster.hosts[*host], change);
-            }
-            ChainAction::Replicate(at, copies) => {
-                let (by, wanted) = (cluster.hosts[*at], Replication::Simple(*copies));
-                cluster.chains[*at].stage_keyspace(by, &keyspace(1), wanted);
-            }
-            ChainAction::Abort(at, host) => {
-                let _ = cluster.chains[*at].abort(cluster.hosts[*host]);
-            }
-            ChainAction::Step(at, live) => {
-                let live = live.iter().chain([at]).map(|&n| cluster.hosts[n]).collect();
-                cluster.step(*at, &live);
-            }
-            ChainAction::Receive(at, from) => {
-                let theirs = cluster.chains[*from].clone();
-                cluster.chains[*at].merge(&theirs);
-            }
+    history.iter().for_each(|action| apply(&mut cluster, action));
+    cluster
+}
+
+fn apply(cluster: &mut ChainCluster, action: &ChainAction) {
+    match action {
+        ChainAction::Stage(at, host, kind) => {
+            let change = match kind {
+                0 => StagedChange::Join(member(*host as u64 + 1)),
+                1 => StagedChange::Leave,
+                2 => StagedChange::Remove,
+                _ => StagedChange::Replace(member(*at as u64 + 1)),
+            };
+            let _ = cluster.chains[*at].stage(cluster.hosts[*at], cluster.hosts[*host], change);
+        }
+        ChainAction::Replicate(at, copies) => {
+            let (by, wanted) = (cluster.hosts[*at], Replication::Simple(*copies));
+            cluster.chains[*at].stage_keyspace(by, &keyspace(1), wanted);
+        }
+        ChainAction::Abort(at, host) => {
+            let _ = cluster.chains[*at].abort(cluster.hosts[*host]);
+        }
+        ChainAction::Step(at, live) => {
+            let live = live.iter().chain([at]).map(|&n| cluster.hosts[n]).collect();
+            cluster.step(*at, &live);
+        }
+        ChainAction::Receive(at, from) => {
+            let theirs = cluster.chains[*from].clone();
+            cluster.chains[*at].merge(&theirs);
         }
     }
-    cluster
 }
 
 proptest! {
@@ -89,6 +91,16 @@ proptest! {
         prop_assert_eq!(&merged(&a, &a), &a);
         let both = merged(&a, &b);
         prop_assert!(!both.clone().merge(&a) && !both.clone().merge(&b));
+    }
+
+    #[test]
+    fn member_is_departing_exactly_if_a_pending_change_ends_its_membership(history in prop::collection::vec(chain_action(), 0..120)) {
+        for chain in after(&history).chains {
+            for host in chain.completed().members.iter().map(|m| m.host) {
+                let ends = chain.pending_changes().any(|(other, change)| other == host && change.ends_membership());
+                prop_assert_eq!(chain.staging().is_departing(host), ends);
+            }
+        }
     }
 
     #[test]
