@@ -109,7 +109,8 @@ pub struct LayoutChain {
     /// Digests of proposed ring layouts that can never complete, because a member that they need has moved on
     /// to a higher-ranked proposal.
     abandoned: BTreeSet<LayoutDigest>,
-    staging: Staging,
+    /// Shared among copies of the chain until one changes it, so that they are cheap to make and to compare.
+    staging: Arc<Staging>,
     /// Each member's progress through the current topology change. Members that have not begun it are absent.
     watermarks: BTreeMap<HostId, Watermarks>,
     /// Cache of the ring layouts that receive writes: the last completed one, then each proposed one that can
@@ -129,7 +130,7 @@ impl LayoutChain {
             base,
             candidates: Vec::new(),
             abandoned: BTreeSet::new(),
-            staging: Staging::default(),
+            staging: Arc::default(),
             watermarks: BTreeMap::new(),
             active,
             digest: OnceLock::new(),
@@ -180,8 +181,13 @@ impl LayoutChain {
 
     /// Returns the membership and replication changes that have been requested, including those already
     /// applied.
-    pub fn staging(&self) -> &Staging {
+    pub fn staging(&self) -> &Arc<Staging> {
         &self.staging
+    }
+
+    fn staging_mut(&mut self) -> &mut Staging {
+        self.digest = OnceLock::new();
+        Arc::make_mut(&mut self.staging)
     }
 
     /// Returns the requested joins, leaves, removals and replacements that have not completed yet, sorted by
@@ -312,7 +318,8 @@ impl LayoutChain {
             return false;
         }
         // Staged changes outlive a base, so they are merged even from a peer whose base is older.
-        let mut changed = self.staging.merge(&other.staging);
+        let mut changed =
+            self.staging != other.staging && Arc::make_mut(&mut self.staging).merge(&other.staging);
         // The digest breaks ties, so that all nodes pick the same base whatever the order of merges.
         let order = |layout: &Layout| (layout.version, layout.digest());
         match order(&other.base).cmp(&order(&self.base)) {
@@ -479,8 +486,8 @@ impl LayoutChain {
         let candidate = self.acknowledged(me)?;
         let digest = candidate.digest();
         // Until all have acknowledged, a write may go only to the old replicas and be missed by the stream.
-        let ready = self.all_required(candidate, |marks| marks.acked(&digest));
-        (ready && !self.watermarks(me).synced(&digest)).then_some(candidate)
+        let is_ready = || self.all_required(candidate, |marks| marks.acked(&digest));
+        (!self.watermarks(me).synced(&digest) && is_ready()).then_some(candidate)
     }
 
     /// Records that this node has streamed all data that it owns, in every keyspace, under the proposed ring
@@ -536,7 +543,7 @@ impl LayoutChain {
             self.watermarks.clear();
             // Accepted data loss applies to one change only and expires when that change completes.
             let pending: BTreeSet<HostId> = self.pending_changes().map(|(host, _)| host).collect();
-            self.staging.drop_acceptances(|host| !pending.contains(&host));
+            self.staging_mut().drop_acceptances(|host| !pending.contains(&host));
             self.refresh();
             changed = true;
         }

@@ -6,7 +6,7 @@ use crate::membership::shared::MembershipCore;
 use crate::membership::state::join_request::LEFT;
 use crate::schema::keyspaces_with_tables;
 use dunlin_ranges::RangeFile;
-use dunlin_ring::{ChangeSubject, LayoutChain, StageError};
+use dunlin_ring::{ChangeSubject, LayoutChain, StageError, Staging};
 use dunlin_types::HostId;
 use std::pin::pin;
 use std::sync::Arc;
@@ -125,7 +125,7 @@ pub(crate) async fn modify_staging<T>(
     // If the save failed, the draft was discarded along with the command. Merging changes nothing only if
     // it was saved.
     let state = core.state.lock();
-    let is_saved = state.chain.as_ref().is_some_and(|chain| !chain.staging().clone().merge(&staged));
+    let is_saved = state.chain.as_ref().is_some_and(|chain| !Staging::clone(chain.staging()).merge(&staged));
     if is_saved { Ok(result) } else { Err(OperateError::NotSaved) }
 }
 

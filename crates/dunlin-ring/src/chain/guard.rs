@@ -64,10 +64,9 @@ impl LayoutChain {
         {
             for def in keyspaces.iter().filter(|def| accepted.contains(&def.name)) {
                 for loss in losses.iter().filter(|loss| loss.keyspace == def.name) {
-                    next.staging.accept(by, *host, def, loss.cause);
+                    next.staging_mut().accept(by, *host, def, loss.cause);
                 }
             }
-            next.refresh();
             losses = caused(&next);
         }
         if !losses.is_empty() {
@@ -110,9 +109,8 @@ impl LayoutChain {
         // Record the acceptance even if no node is known to be resynchronising: a node that is down may turn
         // out to be.
         for def in keyspaces.iter().filter(|def| accepted.contains(&def.name)) {
-            self.staging.accept(by, host, def, LossCause::StaleSource);
+            self.staging_mut().accept(by, host, def, LossCause::StaleSource);
         }
-        self.refresh();
         // Marking every member as removed makes `data_loss` call the filter for every range.
         let mut after = Layout::clone(&self.base);
         after.removed = after.members.iter().map(|member| member.host).collect();

@@ -7,7 +7,6 @@ use crate::staging::{StageError, StagedChange, leaves_majority};
 use dunlin_types::HostId;
 use dunlin_types::schema::{KeyspaceDef, Replication};
 use std::collections::BTreeSet;
-use std::sync::OnceLock;
 
 impl LayoutChain {
     /// Stages a membership change for `host` on behalf of node `by`: queues it for a later ring layout.
@@ -45,7 +44,7 @@ impl LayoutChain {
                         return Err(StageError::NotMember(host));
                     }
                     // Not a member yet: stage the removal anyway, to stop the host from joining.
-                    self.set_staged(by, host, change);
+                    self.staging_mut().set(by, host, change);
                     return Ok(true);
                 }
                 let departing: BTreeSet<HostId> = self
@@ -63,7 +62,7 @@ impl LayoutChain {
         if change == StagedChange::Remove {
             self.check_majority_without(host)?;
         }
-        self.set_staged(by, host, change);
+        self.staging_mut().set(by, host, change);
         Ok(true)
     }
 
@@ -73,8 +72,8 @@ impl LayoutChain {
         if *self.base.replication_of(def) == wanted {
             return self.abort_keyspace(&def.name);
         }
-        self.staging.set_keyspace(by, &def.name, ReplicationOverride { id: def.id, replication: wanted });
-        self.digest = OnceLock::new();
+        let change = ReplicationOverride { id: def.id, replication: wanted };
+        self.staging_mut().set_keyspace(by, &def.name, change);
         true
     }
 
@@ -83,8 +82,7 @@ impl LayoutChain {
     pub fn abort_keyspace(&mut self, name: &str) -> bool {
         let is_pending = self.pending_keyspaces().any(|(pending, _)| pending == name);
         if is_pending {
-            self.staging.cancel_keyspace(name);
-            self.digest = OnceLock::new();
+            self.staging_mut().cancel_keyspace(name);
         }
         is_pending
     }
@@ -157,13 +155,7 @@ impl LayoutChain {
         if !self.staging.pending(&self.base).any(|(h, _)| h == host) {
             return Err(StageError::NothingStaged(host));
         }
-        self.staging.cancel(host);
-        self.digest = OnceLock::new();
+        self.staging_mut().cancel(host);
         Ok(())
-    }
-
-    fn set_staged(&mut self, by: HostId, host: HostId, change: StagedChange) {
-        self.staging.set(by, host, change);
-        self.digest = OnceLock::new();
     }
 }

@@ -44,6 +44,8 @@ pub(crate) struct JoinRequest {
     /// Delays the topology changes requested by any node, so that those made at about the same time are
     /// applied together.
     pub(crate) debouncer: ChangeDebouncer,
+    /// Digest of the last chain that was found to have this node as configured, and no pending change.
+    pub(crate) idle_chain: Option<[u8; 32]>,
 }
 
 /// Time to wait for a further topology change after the latest one.

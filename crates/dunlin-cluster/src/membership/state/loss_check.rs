@@ -8,6 +8,7 @@ use dunlin_ring::{
 use dunlin_types::HostId;
 use dunlin_types::schema::{Schema, SchemaStamp};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// A staged topology change that is blocked because it would lose data.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -58,7 +59,7 @@ pub(crate) struct LossCheck {
     /// Requested topology changes that are held back because they would lose data.
     pub(crate) blocked: Vec<BlockedChangeReport>,
     /// Newest ring layout, staged changes and schema version that `blocked` was computed from.
-    pub(crate) blocked_for: Option<(LayoutDigest, Staging, SchemaStamp)>,
+    pub(crate) blocked_for: Option<(LayoutDigest, Arc<Staging>, SchemaStamp)>,
     /// Inputs with which the last attempt to propose a ring layout did nothing: the [`LayoutChain`] digest,
     /// the live hosts, the schema version and whether the node had started.
     pub(crate) idle_for: Option<([u8; 32], BTreeSet<HostId>, SchemaStamp, bool)>,

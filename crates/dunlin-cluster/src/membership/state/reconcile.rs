@@ -89,6 +89,7 @@ impl MembershipState {
         let me = self.me();
         // Fast path for nearly every message: avoid cloning the chain when there is nothing to do.
         if self.draft.is_none() && self.chain.as_ref().is_some_and(|chain| self.is_idle(chain)) {
+            self.join_request.idle_chain = self.chain.as_ref().map(LayoutChain::digest);
             (self.join_request.error, self.join_request.debouncer) = Default::default();
             return;
         }
@@ -140,10 +141,11 @@ impl MembershipState {
     /// Returns whether no topology change is pending or in progress, and the ring has this node's current
     /// addresses, location and weight.
     fn is_idle(&self, chain: &LayoutChain) -> bool {
-        !chain.in_transition()
-            && chain.completed().member(self.me()) == Some(&self.member)
-            && chain.pending_changes().next().is_none()
-            && chain.pending_keyspaces().next().is_none()
+        self.join_request.idle_chain == Some(chain.digest())
+            || (!chain.in_transition()
+                && chain.completed().member(self.me()) == Some(&self.member)
+                && chain.pending_changes().next().is_none()
+                && chain.pending_keyspaces().next().is_none())
     }
 
     /// Removes nodes from gossip that have left the cluster and are down.
@@ -217,13 +219,11 @@ impl MembershipState {
     /// new ones.
     pub(crate) fn find_blocked_changes(&mut self) {
         let (Some(chain), check) = (&self.chain, &mut self.loss_check) else { return };
-        let newest = chain.newest().digest();
-        let version = self.schema.version();
-        let known = check.blocked_for.as_ref().map(|(layout, staging, schema)| (*layout, staging, *schema));
-        if known == Some((newest, chain.staging(), version)) {
+        let inputs = (chain.newest().digest(), chain.staging().clone(), self.schema.version());
+        // Replaced even if it is equal, so that the next comparison is one of pointers.
+        if check.blocked_for.replace(inputs.clone()) == Some(inputs) {
             return;
         }
-        check.blocked_for = Some((newest, chain.staging().clone(), version));
         let blocked = chain.blocked_changes(&keyspaces_with_tables(&self.schema));
         let blocked: Vec<_> =
             blocked.iter().map(|blocked| BlockedChangeReport::new(chain, blocked)).collect();

@@ -5,6 +5,7 @@ use dunlin_ring::{ChangeSubject, LayoutChain, StagedChange};
 use dunlin_testkit::golden;
 use dunlin_types::schema::{KeyspaceDef, Replication};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// Each side of a partitioned cluster may have proposed a different candidate.
 #[test]
@@ -48,4 +49,17 @@ fn chain_equals_the_golden_file() {
 
     golden::assert_equal(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/chain"), chain.encode());
     assert_eq!(LayoutChain::decode(&chain.encode()), Ok(chain));
+}
+
+#[test]
+fn copies_of_a_chain_share_the_staged_changes_until_one_changes_them() {
+    let (me, mut chain) = (member(1).host, LayoutChain::bootstrap(bootstrap_with(8, member(1))));
+    chain.stage(me, member(2).host, StagedChange::Join(member(2))).unwrap();
+    let mut copy = chain.clone();
+    assert!(!copy.merge(&LayoutChain::decode(&chain.encode()).unwrap()));
+    assert!(Arc::ptr_eq(copy.staging(), chain.staging()));
+
+    copy.abort(member(2).host).unwrap();
+    assert_eq!((chain.pending_changes().count(), copy.pending_changes().count()), (1, 0));
+    assert_ne!(copy.digest(), chain.digest());
 }
