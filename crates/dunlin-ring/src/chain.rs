@@ -47,6 +47,7 @@ use dunlin_types::schema::KeyspaceDef;
 use dunlin_types::{ClusterId, HostId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 pub use guard::LayoutPreview;
@@ -116,8 +117,19 @@ pub struct LayoutChain {
     /// Cache of the ring layouts that receive writes: the last completed one, then each proposed one that can
     /// still complete.
     active: Vec<Arc<Layout>>,
-    /// Hash of this struct's encoding, computed on demand and cleared on every change.
-    digest: OnceLock<LayoutDigest>,
+    /// This struct's encoding, computed on demand and cleared on every change.
+    encoded: OnceLock<EncodedChain>,
+}
+
+/// The encoding of a chain, and its hash.
+#[derive(Clone)]
+struct EncodedChain(::bytes::Bytes, LayoutDigest);
+
+/// Omits the encoding, which contains the cluster's secret hash key.
+impl fmt::Debug for EncodedChain {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:02x?}", self.1)
+    }
 }
 
 impl LayoutChain {
@@ -133,7 +145,7 @@ impl LayoutChain {
             staging: Arc::default(),
             watermarks: BTreeMap::new(),
             active,
-            digest: OnceLock::new(),
+            encoded: OnceLock::new(),
         }
     }
 
@@ -186,7 +198,7 @@ impl LayoutChain {
     }
 
     fn staging_mut(&mut self) -> &mut Staging {
-        self.digest = OnceLock::new();
+        self.encoded = OnceLock::new();
         Arc::make_mut(&mut self.staging)
     }
 
@@ -272,7 +284,7 @@ impl LayoutChain {
         self.candidates.iter().find(|c| marks.acked(&c.digest()))
     }
 
-    /// Recomputes the cached list of ring layouts that receive writes, and clears the cached digest.
+    /// Recomputes the cached list of ring layouts that receive writes, and clears the cached encoding.
     fn refresh(&mut self) {
         debug_assert!(
             self.candidates.iter().all(|c| c.parent == self.base.digest() && c.version > self.base.version),
@@ -284,7 +296,7 @@ impl LayoutChain {
         );
         let open = self.candidates.iter().filter(|c| !self.is_blocked(c));
         self.active = std::iter::once(&self.base).chain(open).cloned().collect();
-        self.digest = OnceLock::new();
+        self.encoded = OnceLock::new();
     }
 
     /// Applies `change` to this node's own progress through the topology change, and increments its revision

@@ -1,6 +1,6 @@
 //! Binary encoding of a [`LayoutChain`], used for its digest, on disk and between nodes.
 
-use super::LayoutChain;
+use super::{EncodedChain, LayoutChain};
 use crate::layout::{Layout, LayoutError};
 use bytes::Bytes;
 use dunlin_types::codec::{ByteReader, stable};
@@ -12,9 +12,21 @@ const FORMAT: u8 = 1;
 impl LayoutChain {
     /// Returns the canonical encoding, in which equal chains have equal bytes.
     pub fn encode(&self) -> Bytes {
+        self.encoded().0.clone()
+    }
+
+    fn encoded(&self) -> &EncodedChain {
+        self.encoded.get_or_init(|| {
+            let bytes = self.encode_parts();
+            let digest = *blake3::hash(&bytes).as_bytes();
+            EncodedChain(bytes.into(), digest)
+        })
+    }
+
+    fn encode_parts(&self) -> Vec<u8> {
         let LayoutChain { base, candidates, staging, watermarks, abandoned, .. } = self;
-        let candidates: Vec<_> = candidates.iter().map(|candidate| candidate.encode()).collect();
-        stable::encode(&(FORMAT, base.encode(), candidates, staging, watermarks, abandoned)).into()
+        let candidates: Vec<_> = candidates.iter().map(|candidate| Bytes::from(candidate.encode())).collect();
+        stable::encode(&(FORMAT, Bytes::from(base.encode()), candidates, staging, watermarks, abandoned))
     }
 
     /// Decodes the output of [`LayoutChain::encode`] and checks its invariants. Never panics.
@@ -37,12 +49,12 @@ impl LayoutChain {
             watermarks: reader.value("chain: watermarks")?,
             abandoned: reader.value("chain: abandoned candidates")?,
             active: Vec::new(),
-            digest: OnceLock::new(),
+            encoded: OnceLock::new(),
         };
         reader.finish("chain: end")?;
         chain.check()?;
         // Maps and sets accept their keys in any order and repeatedly, and numbers in a longer form.
-        if chain.encode()[..] != *bytes {
+        if chain.encode_parts()[..] != *bytes {
             return Err(LayoutError::Chain("entries are out of order, repeated or overlong"));
         }
         chain.refresh();
@@ -80,7 +92,7 @@ impl LayoutChain {
     /// Returns the BLAKE3 hash of the canonical encoding. Nodes gossip it, and exchange their ring layouts
     /// when it differs.
     pub fn digest(&self) -> [u8; 32] {
-        *self.digest.get_or_init(|| *blake3::hash(&self.encode()).as_bytes())
+        self.encoded().1
     }
 }
 

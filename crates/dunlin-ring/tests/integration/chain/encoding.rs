@@ -1,6 +1,7 @@
 //! Encoding of large chains, and the golden file.
 
 use crate::ring::{bootstrap_with, member};
+use bytes::Bytes;
 use dunlin_ring::{ChangeSubject, LayoutChain, StagedChange};
 use dunlin_testkit::golden;
 use dunlin_types::schema::{KeyspaceDef, Replication};
@@ -62,4 +63,11 @@ fn copies_of_a_chain_share_the_staged_changes_until_one_changes_them() {
     copy.abort(member(2).host).unwrap();
     assert_eq!((chain.pending_changes().count(), copy.pending_changes().count()), (1, 0));
     assert_ne!(copy.digest(), chain.digest());
+}
+
+#[test]
+fn chain_and_its_copies_are_encoded_once() {
+    let chain = LayoutChain::bootstrap(bootstrap_with(8, member(1)));
+    let (first, copy) = (chain.encode(), chain.clone());
+    assert_eq!(Bytes::from(copy).as_ptr(), first.as_ptr());
 }

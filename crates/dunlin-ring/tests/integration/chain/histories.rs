@@ -104,6 +104,19 @@ proptest! {
     }
 
     #[test]
+    fn cached_encoding_follows_every_change(history in prop::collection::vec(chain_action(), 0..40)) {
+        let mut cluster = after(&[]);
+        for action in &history {
+            apply(&mut cluster, action);
+            for chain in &cluster.chains {
+                let decoded = LayoutChain::decode(&chain.encode()).unwrap();
+                prop_assert_eq!(&decoded, chain);
+                prop_assert_eq!(decoded.digest(), chain.digest());
+            }
+        }
+    }
+
+    #[test]
     fn chain_round_trips_and_tolerates_corrupt_input(history in prop::collection::vec(chain_action(), 0..60), flip in any::<prop::sample::Index>()) {
         let chain = after(&history).chains[0].clone();
         let encoded = chain.encode();
