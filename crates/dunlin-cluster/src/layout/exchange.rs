@@ -14,9 +14,11 @@ use std::time::Duration;
 
 /// Minimum interval between two broadcasts of a changed chain to peers.
 const BROADCAST_INTERVAL: Duration = Duration::from_millis(2);
-/// Maximum number of peers to which a changed chain is pushed at once. Other peers see the new digest in gossip and
-/// fetch it.
-const BROADCAST_PEERS_MAX: usize = 32;
+/// Maximum number of peers to which a changed chain is pushed at once. Other peers get it from those, or see the new
+/// digest in gossip and fetch it.
+const BROADCAST_PEERS_MAX: usize = 7;
+/// Increase of [`throttle_delay`] for each live peer beyond [`BROADCAST_PEERS_MAX`].
+const DELAY_PER_PEER: Duration = Duration::from_micros(500);
 /// Time for which a broadcast waits for the responses.
 const BROADCAST_TIMEOUT: Duration = Duration::from_millis(250);
 
@@ -93,6 +95,13 @@ pub(crate) async fn fetch_chain(core: &Arc<MembershipCore>, address: SocketAddr)
     }
 }
 
+/// Returns the time to add between two broadcasts, and between two gossip rounds that changes cause. During a topology
+/// change, each member's progress changes the chain, whose size grows with the cluster. The delay grows likewise, which
+/// bounds the bytes that a node sends per second.
+pub(crate) fn throttle_delay(core: &MembershipCore) -> Duration {
+    DELAY_PER_PEER * core.state.lock().live_members().len().saturating_sub(BROADCAST_PEERS_MAX) as u32
+}
+
 /// Pushes each change of the chain to live peers immediately, and merges their responses.
 pub(crate) async fn broadcast_loop(core: Arc<MembershipCore>) {
     loop {
@@ -110,7 +119,7 @@ pub(crate) async fn broadcast_loop(core: Arc<MembershipCore>) {
         let all = async { while calls.next().await.is_some() {} };
         // A slow peer must not delay later broadcasts to the others; it catches up through gossip.
         timeout(&*core.runtime, BROADCAST_TIMEOUT, all).await;
-        core.runtime.sleep(BROADCAST_INTERVAL).await;
+        core.runtime.sleep(BROADCAST_INTERVAL + throttle_delay(&core)).await;
     }
 }
 

@@ -133,7 +133,10 @@ impl Gossiper {
             tokio::select! {
                 biased;
                 () = self.core.runtime.sleep(wait) => {}
-                () = self.core.gossip_now.notified() => self.core.runtime.sleep(ROUND_PAUSE.min(wait)).await,
+                () = self.core.gossip_now.notified() => {
+                    let pause = ROUND_PAUSE + exchange::throttle_delay(&self.core);
+                    self.core.runtime.sleep(pause.min(wait)).await;
+                }
                 () = self.core.readiness.changed() => {}
                 () = self.core.clocks.stepped() => {
                     has_stepped = true;
