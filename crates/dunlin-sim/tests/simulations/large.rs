@@ -3,6 +3,7 @@
 use dunlin_sim::cli::run_isolated;
 use dunlin_sim::options::SimOptions;
 use dunlin_sim::run::SimPlan;
+use dunlin_types::time::SECOND;
 
 fn assert_converges(seed: u64, nodes: u32) {
     let report = run_isolated(SimPlan::from_options(SimOptions::large(seed, nodes)));
@@ -10,6 +11,10 @@ fn assert_converges(seed: u64, nodes: u32) {
     let all = nodes as usize;
     let running: Vec<usize> = report.steps.iter().map(|step| step.nodes).collect();
     assert_eq!(running, [all - 5, all, all, all - all.div_ceil(10), all, all, all, all]);
+    // However large the cluster, a node sends less than 8 MB a second, even while all others join.
+    for step in &report.steps {
+        assert!(step.bytes / step.nodes as u64 <= 8_000_000 * step.took.div_ceil(SECOND), "{step:?}");
+    }
     assert!(report.coverage.contains_key("streamed data checked on new owner"));
     assert!(report.writes[0] > 200 && report.reads[0] > 200, "{:?} {:?}", report.writes, report.reads);
 }
