@@ -99,7 +99,8 @@ pub(crate) async fn fetch_chain(core: &Arc<MembershipCore>, address: SocketAddr)
 /// change, each member's progress changes the chain, whose size grows with the cluster. The delay grows likewise, which
 /// bounds the bytes that a node sends per second.
 pub(crate) fn throttle_delay(core: &MembershipCore) -> Duration {
-    DELAY_PER_PEER * core.state.lock().live_members().len().saturating_sub(BROADCAST_PEERS_MAX) as u32
+    let further = core.state.lock().live_members().len().saturating_sub(BROADCAST_PEERS_MAX);
+    DELAY_PER_PEER * u32::try_from(further).unwrap_or(u32::MAX)
 }
 
 /// Pushes each change of the chain to live peers immediately, and merges their responses.
