@@ -15,7 +15,7 @@ use dunlin_admin::{
 use dunlin_storage::fs::{Fs, OsFs, read_file};
 use dunlin_storage::snapshot;
 use dunlin_terminal::{ProgressReporter, errln, explain, outln};
-use dunlin_types::words::format_count;
+use dunlin_types::display::format_count;
 use std::path::{Path, PathBuf};
 
 /// Uploads the node's snapshot called `name`, skipping SSTables that the store already has. If there is no

@@ -9,7 +9,7 @@ use crate::store::BackupStore;
 use crate::{archive, probe};
 use anyhow::bail;
 use dunlin_terminal::{ProgressReporter, errln, outln};
-use dunlin_types::words::format_count;
+use dunlin_types::display::format_count;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Reports each backup, oldest first: recovery point, size, nodes, and the reason if it is incomplete.

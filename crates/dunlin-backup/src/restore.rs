@@ -22,7 +22,7 @@ use dunlin_storage::archive::RecordSorter;
 use dunlin_storage::fs::remove_tree;
 use dunlin_storage::snapshot::SstFile;
 use dunlin_terminal::{errln, outln};
-use dunlin_types::words::format_count;
+use dunlin_types::display::format_count;
 use dunlin_types::{TableId, TokenRanges};
 use std::collections::BTreeMap;
 

@@ -10,7 +10,7 @@ use clap::Args;
 use dunlin_client::{ColumnSchema, Connection, SharedText, StatementReply};
 use dunlin_cql::text::cell_text::parse_cell;
 use dunlin_terminal::{ProgressReporter, outln, printable};
-use dunlin_types::words::listed;
+use dunlin_types::display::listed;
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::process::ExitCode;

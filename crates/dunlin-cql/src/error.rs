@@ -2,8 +2,8 @@
 
 use crate::syntax::lexer::shorten;
 use crate::syntax::name::Quoted;
+use dunlin_types::display::listed;
 use dunlin_types::schema::{ColumnDef, UserType};
-use dunlin_types::words::listed;
 use dunlin_types::{ErrorCode, TableDef};
 use std::fmt::Display;
 

@@ -5,7 +5,7 @@ use crate::part::TimedRow;
 use crate::reader::PartReader;
 use anyhow::Result;
 use dunlin_terminal::ProgressReporter;
-use dunlin_types::words::format_count;
+use dunlin_types::display::format_count;
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 use std::cell::{Cell, RefCell};

@@ -8,7 +8,7 @@ use crate::scylla_schema;
 use anyhow::{Result, anyhow, ensure};
 use dunlin_cql::syntax::name::Quoted;
 use dunlin_cql::{Literal, Statement};
-use dunlin_types::words::listed;
+use dunlin_types::display::listed;
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};

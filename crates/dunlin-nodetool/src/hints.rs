@@ -7,7 +7,7 @@ use crate::session::NodeSession;
 use anyhow::ensure;
 use dunlin_admin::{HintAction, HintParams, HintStatusResponse, HintTarget, endpoint as api};
 use dunlin_terminal::printable;
-use dunlin_types::words::format_count;
+use dunlin_types::display::format_count;
 use std::collections::BTreeMap;
 
 /// Executes a `hints` subcommand. Returns the resulting hint list or, for `wait`, the number of hints waited

@@ -11,7 +11,7 @@ use dunlin_admin::{
     CancelRepairParams, CancelResponse, RepairCounts, RepairParams, RepairStatus, TableScope, TaskList,
     TaskParams, TaskStatus,
 };
-use dunlin_types::words::format_count;
+use dunlin_types::display::format_count;
 use std::fmt::Write as _;
 
 /// Starts a task, shows its progress until it finishes, and returns its result.

@@ -5,7 +5,7 @@
 //!
 //! | modules | contents |
 //! |---|---|
-//! | [`ids`], [`time`], [`codec`], [`limits`], [`words`], `named` | ids, clocks, binary primitives, hard limits, lists in messages, enums with names |
+//! | [`ids`], [`time`], [`codec`], [`limits`], [`display`], `named` | ids, clocks, binary primitives, hard limits, lists in messages, enums with names |
 //! | [`key`], [`version`], [`runtime`], [`rate`], [`striped`], [`consistency`] | keys and tokens, **vector clocks**, the I/O traits, rate limits, consistency levels |
 //! | [`partition`], [`ranges`], [`error`], [`random`] | slices of partitions, token ranges, errors for clients, seeded randomness |
 //! | [`schema`], [`mutation`], [`paxos`] | definitions of tables, writes without versions, ballots and proposals |
@@ -15,6 +15,7 @@
 pub mod binding;
 pub mod codec;
 pub mod consistency;
+pub mod display;
 pub mod error;
 pub mod filter;
 pub mod ids;
@@ -34,7 +35,6 @@ pub mod striped;
 pub mod time;
 pub mod version;
 pub mod watch;
-pub mod words;
 
 pub use binding::{BoundValue, ColumnSpec};
 pub use consistency::{Consistency, Durability, SerialConsistency};

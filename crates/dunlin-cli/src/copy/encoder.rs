@@ -7,7 +7,7 @@ use anyhow::{anyhow, ensure};
 use bytes::Bytes;
 use dunlin_client::ColumnSchema;
 use dunlin_query::load::RowEncoder;
-use dunlin_types::words::listed;
+use dunlin_types::display::listed;
 use dunlin_types::{BoundValue, Key, KeyspaceDef, Micros, TableDef};
 use std::num::NonZero;
 

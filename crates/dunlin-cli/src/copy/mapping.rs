@@ -5,7 +5,7 @@ use super::statement::CopyColumn;
 use anyhow::{Context, anyhow, bail};
 use dunlin_client::{ColumnKind, ColumnSchema, ColumnType, TableSchema};
 use dunlin_types::ConflictMode;
-use dunlin_types::words::listed;
+use dunlin_types::display::listed;
 
 /// The table column that each column of a file holds or refers to. It includes the whole primary key, and
 /// has no duplicates.

@@ -10,7 +10,7 @@ use dunlin_client::{
 };
 use dunlin_terminal::{AtomicFile, ProgressReporter, write_or_stop};
 use dunlin_types::Backoff;
-use dunlin_types::words::listed;
+use dunlin_types::display::listed;
 use flate2::write::GzEncoder;
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;

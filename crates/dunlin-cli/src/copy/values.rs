@@ -6,8 +6,8 @@ use anyhow::{anyhow, bail, ensure};
 use bytes::Bytes;
 use dunlin_client::{ColumnSchema, ColumnType};
 use dunlin_cql::value::literal_text;
+use dunlin_types::display::format_count;
 use dunlin_types::limits::MUTATION_BYTES_MAX;
-use dunlin_types::words::format_count;
 use std::fmt;
 
 /// A validated cell. [`fmt::Display`] formats it for a statement.

@@ -8,7 +8,7 @@ use dunlin_cql::Statement;
 use dunlin_cql::syntax::statement::SchemaStatement;
 use dunlin_cql::syntax::term::{Selector, Term};
 use dunlin_terminal::{StdoutError, errln, outln_or_stop, printable, write_or_stop};
-use dunlin_types::words::format_count;
+use dunlin_types::display::format_count;
 
 /// Output options of the shell.
 #[derive(Debug, Clone, Copy)]

@@ -8,7 +8,7 @@ use crate::value::CqlValue;
 use dunlin_cql::text::reply::SharedText;
 use dunlin_cql::value::TypeError;
 use dunlin_types::Token;
-use dunlin_types::words::listed;
+use dunlin_types::display::listed;
 use std::borrow::Cow;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
 

@@ -9,8 +9,8 @@ use super::types::{NUMBERS, accepts_literal, default_type, has_own_type, is_assi
 use crate::error::{PlanError, PlanResult, invalid, nearest};
 use crate::syntax::lexer::shorten;
 use crate::syntax::term::Term;
+use dunlin_types::display::listed;
 use dunlin_types::schema::{ColumnType as Type, Similarity};
-use dunlin_types::words::listed;
 
 /// Types that a parameter accepts.
 enum Parameter {

@@ -14,8 +14,8 @@ use crate::syntax::name::TableName;
 use crate::syntax::term::{Selector, Term};
 use crate::syntax::type_name::TypeName;
 use crate::text::reply::ReplyCell;
+use dunlin_types::display::listed;
 use dunlin_types::schema::{ColumnDef, ColumnType};
-use dunlin_types::words::listed;
 use dunlin_types::{BoundValue, ColumnSpec};
 use std::sync::Arc;
 

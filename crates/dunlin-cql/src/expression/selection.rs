@@ -15,8 +15,8 @@ use crate::syntax::literal::Literal;
 use crate::syntax::name::Quoted;
 use crate::syntax::term::Term;
 use dunlin_types::ConflictMode;
+use dunlin_types::display::listed;
 use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType};
-use dunlin_types::words::listed;
 
 impl<'a> Typer<'a> {
     /// Checks the arguments of `token(...)` against the partition key. Returns `None` for any other term.

@@ -12,8 +12,8 @@ use crate::syntax::statement::{
     Bindable, ColumnUpdate, Comparison, Predicate, UsingOptions, WriteAction, WriteStatement,
 };
 use crate::syntax::term::Term;
+use dunlin_types::display::format_count;
 use dunlin_types::schema::{ColumnId, ColumnKind, ColumnType};
-use dunlin_types::words::format_count;
 use dunlin_types::{Consistency, TableDef};
 use std::sync::Arc;
 

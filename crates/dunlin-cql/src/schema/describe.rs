@@ -5,11 +5,11 @@ use crate::syntax::name::{Quoted, TableName};
 use crate::syntax::statement::{ColumnDeclaration, IndexColumnDeclaration, PrimaryKey};
 use crate::syntax::type_name::TypeName;
 use crate::system::{self, DEFAULT_KEYSPACE, DEFAULT_TABLE};
+use dunlin_types::display::{joined, listed};
 use dunlin_types::schema::{
     ColumnDef, ColumnKind, ColumnType, Columns, Compaction, Compression, ConflictMode, FieldDef, IndexDef,
     KeptOption, KeyspaceDef, Replication, Schema, TableDef, UserType,
 };
-use dunlin_types::words::{joined, listed};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -4,8 +4,8 @@
 mod resolve;
 
 use crate::syntax::name::{Quoted, TableName};
+use dunlin_types::display::listed;
 use dunlin_types::schema::ColumnType;
-use dunlin_types::words::listed;
 use std::fmt;
 
 /// Syntax tree of a type. `Display` prints it in CQL syntax.

@@ -6,9 +6,9 @@
 
 use crate::syntax::lexer::{Lexer, TokenKind};
 use crate::syntax::name::Quoted;
+use dunlin_types::display::listed;
 use dunlin_types::limits::TYPE_DEPTH_MAX;
 use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType, FieldDef, SortOrder, UserType};
-use dunlin_types::words::listed;
 use std::sync::Arc;
 
 /// Formats the column list of a table.

@@ -5,10 +5,10 @@ use dunlin_cql::text::cell_text;
 use dunlin_cql::text::cell_text::parse_cell;
 use dunlin_cql::value::key::{clustering_values, encode_clustering, partition_key, partition_values};
 use dunlin_cql::value::{literal_text, value_text};
+use dunlin_types::display::listed;
 use dunlin_types::partition::key::{ROW, prefix, split};
 use dunlin_types::partition::{KeyRange, Slice};
 use dunlin_types::schema::ColumnDef;
-use dunlin_types::words::listed;
 use dunlin_types::{Key, TableDef};
 
 /// A partition, or some of its rows, named by an operator.

@@ -7,7 +7,7 @@ use dunlin_admin::{
 };
 use dunlin_terminal::printable;
 use dunlin_types::Token;
-use dunlin_types::words::format_count;
+use dunlin_types::display::format_count;
 use std::fmt::Write as _;
 
 const COLUMNS: [&str; 9] = ["replica", "rack", "up", "why", "holds", "size", "written", "hints", "repaired"];

@@ -5,7 +5,7 @@ use dunlin_admin::{
     ClusterSnapshot, NodeSnapshot, PastCompaction, ScrubResult, SnapshotList, SnapshotSummary, VerifyResult,
 };
 use dunlin_terminal::printable;
-use dunlin_types::words::format_count;
+use dunlin_types::display::format_count;
 use std::fmt::Write as _;
 
 /// Renders the snapshot list, one line per snapshot.

@@ -18,8 +18,8 @@ use dunlin_cql::expression::projection::Aggregation;
 use dunlin_cql::operation::{Grouping, Partitions, SelectOperation, SiblingRows};
 use dunlin_cql::value::key::KeyValues;
 use dunlin_cql::{Meter, PlanError, ReplyCell};
+use dunlin_types::display::format_count;
 use dunlin_types::error::WriteApplied;
-use dunlin_types::words::format_count;
 use dunlin_types::{ErrorCode, MonoTime};
 use std::time::Duration;
 

@@ -7,8 +7,8 @@ use crate::config::RETRY_AFTER_MS;
 use crate::message::ReplicaRejection;
 use crate::view::View;
 use dunlin_ring::LayoutStamp;
+use dunlin_types::display::format_count;
 use dunlin_types::error::WriteApplied;
-use dunlin_types::words::format_count;
 use dunlin_types::{ClusterError, Consistency, ErrorCode, HostId, ReplicaOutcome};
 
 /// Failure of one attempt of a request. It is boxed in results, which keeps successful ones small.

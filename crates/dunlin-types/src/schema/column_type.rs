@@ -1,7 +1,7 @@
 //! CQL types of columns, bind markers and results, and the limits on their nesting.
 
+use crate::display::listed;
 use crate::limits::{TYPE_DEPTH_MAX, TYPE_SIZE_MAX, VECTOR_ELEMENT_SIZE_MAX};
-use crate::words::listed;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;

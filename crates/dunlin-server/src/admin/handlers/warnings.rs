@@ -10,7 +10,7 @@ use dunlin_replication::write::large_siblings::SiblingSetSize;
 use dunlin_storage::ReadMode;
 use dunlin_storage::snapshot::HINTS;
 use dunlin_store::warnings::{find_corruption, name_of};
-use dunlin_types::words::format_count;
+use dunlin_types::display::format_count;
 use dunlin_types::{NotReadyReason, TableDef};
 use std::collections::{BTreeMap, BTreeSet};
 
