@@ -5,14 +5,14 @@
 //! of every altered keyspace, which makes the change a layout change: data is streamed before it is read. The
 //! keyspace definition is updated to match once that layout is complete.
 
-use dunlin_types::schema::Replication;
+use dunlin_types::schema::{KeyspaceDef, Replication};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// Replication setting of an altered keyspace, which overrides the keyspace definition.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct ReplicationOverride {
-    /// The keyspace's [id](dunlin_types::schema::KeyspaceDef::id). The override does not apply to a recreated
+    /// The keyspace's [id](KeyspaceDef::id). The override does not apply to a recreated
     /// keyspace with the same name.
     pub id: u64,
     /// New replication strategy and factors.
@@ -21,3 +21,12 @@ pub struct ReplicationOverride {
 
 /// Replication overrides, indexed by keyspace name.
 pub type AlteredKeyspaces = BTreeMap<String, ReplicationOverride>;
+
+/// Returns the replication of a keyspace's entry in `altered`, or else that of its definition.
+pub(crate) fn effective_replication<'a>(
+    altered: &'a AlteredKeyspaces,
+    keyspace: &'a KeyspaceDef,
+) -> &'a Replication {
+    let altered = altered.get(&keyspace.name).filter(|altered| altered.id == keyspace.id);
+    altered.map_or(&keyspace.replication, |altered| &altered.replication)
+}

@@ -17,25 +17,13 @@ use std::collections::BTreeMap;
 
 /// Assigns vnodes to members and returns each vnode's owner as an index into `members`, which must be sorted
 /// by host id and not empty. `previous` lists each vnode's previous owner, or is empty for a new ring.
-///
-/// Without `minimises_moves`, each member gets the same number of vnodes, but the costly search is skipped.
-pub fn assign(
-    previous: &[HostId],
-    members: &[Member],
-    vnodes: VnodeCount,
-    minimises_moves: bool,
-) -> Vec<u16> {
+pub fn assign(previous: &[HostId], members: &[Member], vnodes: VnodeCount) -> Vec<u16> {
     let q = vnodes.get() as usize;
-    let index_of = |host: &HostId| members.binary_search_by_key(host, |m| m.host).ok();
-    let before: Vec<Option<usize>> = (0..q).map(|at| previous.get(at).and_then(index_of)).collect();
-    let mut held = vec![0; members.len()];
-    for owner in before.iter().flatten() {
-        held[*owner] += 1;
-    }
+    let (before, held) = remaining_owners(previous, members, q);
     let targets = targets(members, &held, q);
     // If one node owned everything (or the ring is new), no existing arrangement is worth preserving.
     let single_previous_owner = previous.windows(2).all(|pair| pair[0] == pair[1]);
-    let owners = if single_previous_owner || !minimises_moves {
+    let owners = if single_previous_owner {
         assign_round_robin(members, &targets, q)
     } else {
         #[cfg(test)]
@@ -53,6 +41,23 @@ pub fn assign(
         .into_iter()
         .map(|owner| u16::try_from(owner).expect("a layout has at most 65535 members"))
         .collect()
+}
+
+/// Returns how many vnodes [`assign`] gives each member, without its costly search for the vnodes to move.
+pub fn shares(previous: &[HostId], members: &[Member], vnodes: VnodeCount) -> Vec<usize> {
+    let q = vnodes.get() as usize;
+    targets(members, &remaining_owners(previous, members, q).1, q)
+}
+
+/// Returns the index in `members` of each vnode's previous owner, and the number of vnodes that each member had.
+fn remaining_owners(previous: &[HostId], members: &[Member], q: usize) -> (Vec<Option<usize>>, Vec<usize>) {
+    let index_of = |host: &HostId| members.binary_search_by_key(host, |m| m.host).ok();
+    let before: Vec<Option<usize>> = (0..q).map(|at| previous.get(at).and_then(index_of)).collect();
+    let mut held = vec![0; members.len()];
+    for owner in before.iter().flatten() {
+        held[*owner] += 1;
+    }
+    (before, held)
 }
 
 /// Computes how many vnodes each member should own, in proportion to its weight. Rounds by largest remainder;
@@ -141,12 +146,11 @@ mod tests {
         // With more members than vnodes, the previous owners decide who gets none.
         for last in 2..=24 {
             let members: Vec<Member> = [0].into_iter().chain(2..=last).map(member).collect();
-            let [with, without] = [true, false].map(|minimises_moves| {
-                let mut owners = assign(&previous, &members, layout.vnodes, minimises_moves);
-                owners.sort_unstable();
-                owners
-            });
-            assert_eq!(with, without, "{last} members");
+            let mut assigned = vec![0; members.len()];
+            for owner in assign(&previous, &members, layout.vnodes) {
+                assigned[usize::from(owner)] += 1;
+            }
+            assert_eq!(shares(&previous, &members, layout.vnodes), assigned, "{last} members");
         }
     }
 

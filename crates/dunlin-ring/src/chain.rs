@@ -39,7 +39,7 @@ mod stage;
 mod withdrawal;
 
 use crate::altered::ReplicationOverride;
-use crate::data_loss::DataLoss;
+use crate::data_loss::{ChangeTarget, DataLoss};
 use crate::layout::{Layout, LayoutDigest};
 use crate::staging::{StagedChange, Staging, leaves_majority};
 use crate::watermarks::Watermarks;
@@ -451,7 +451,7 @@ impl LayoutChain {
         if self.watermarks.values().any(|marks| marks.committed(&digest)) {
             return Vec::new();
         }
-        self.staging.unaccepted_loss(&self.base, candidate, keyspaces)
+        self.staging.unaccepted_loss(&self.base, &ChangeTarget::of(candidate), keyspaces)
     }
 
     /// Acknowledges the highest-ranked proposed ring layout that needs node `me`, which promises that `me`

@@ -3,10 +3,12 @@
 //! This is the one check behind every change of ownership (invariant L4). It compares placements, not commands, so
 //! it covers any change and any combination of changes that a layout can carry.
 
-use crate::layout::Layout;
+use crate::altered::{AlteredKeyspaces, effective_replication};
+use crate::assignment::shares;
+use crate::layout::{Layout, LayoutSpec};
 use crate::placement::Placement;
+use dunlin_types::HostId;
 use dunlin_types::schema::{KeyspaceDef, Replication};
-use dunlin_types::{HostId, Token};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -41,15 +43,48 @@ pub struct DataLoss {
     pub data_centers: Vec<String>,
 }
 
+/// The parts of a ring layout that decide whether a change to it loses data. Which vnodes a member owns does not.
+pub struct ChangeTarget<'a> {
+    pub(crate) removed: &'a [HostId],
+    pub(crate) altered: &'a AlteredKeyspaces,
+    /// Data centres of the members that own vnodes.
+    pub(crate) data_centers: BTreeSet<&'a str>,
+}
+
+impl<'a> ChangeTarget<'a> {
+    /// Returns those parts of `layout`.
+    pub fn of(layout: &'a Layout) -> ChangeTarget<'a> {
+        let owners = layout.owners().iter().map(|owner| &layout.members[usize::from(*owner)]);
+        let data_centers = owners.map(|member| member.data_center.as_str()).collect();
+        ChangeTarget { removed: &layout.removed, altered: &layout.altered, data_centers }
+    }
+
+    /// Returns those parts of the layout that would follow `before`. The members of `spec` must be sorted by host id.
+    pub(crate) fn planned(before: &Layout, spec: &'a LayoutSpec) -> ChangeTarget<'a> {
+        let shares = shares(&before.inherited_owners(&spec.replaced), &spec.members, before.vnodes);
+        let owners = spec.members.iter().zip(shares).filter(|(_, share)| *share > 0);
+        let data_centers = owners.map(|(member, _)| member.data_center.as_str()).collect();
+        ChangeTarget { removed: &spec.removed, altered: &spec.altered, data_centers }
+    }
+
+    fn has_owner(&self, replication: &Replication) -> bool {
+        match replication {
+            Replication::Simple(factor) => *factor > 0,
+            Replication::NetworkTopology(factors) => {
+                factors.iter().any(|(name, factor)| *factor > 0 && self.data_centers.contains(name.as_str()))
+            }
+        }
+    }
+}
+
 /// Returns the data that `keyspaces` would lose if the ring changed from `before` to `after`, grouped by
 /// keyspace and cause.
 ///
 /// A range is left out if `is_accepted` holds for its keyspace, the cause and its replicas under `before`. A
-/// range that has no replica under `before` has nothing to lose. The result depends on which members own vnodes in
-/// `after`, but not on which vnodes they own.
+/// range that has no replica under `before` has nothing to lose.
 pub fn data_loss(
     before: &Layout,
-    after: &Layout,
+    after: &ChangeTarget<'_>,
     keyspaces: &[KeyspaceDef],
     is_accepted: impl Fn(&KeyspaceDef, LossCause, &[HostId]) -> bool,
 ) -> Vec<DataLoss> {
@@ -57,9 +92,8 @@ pub fn data_loss(
     let mut placements = BTreeMap::new();
     let mut losses = Vec::new();
     for def in keyspaces {
-        let (old, new) = (before.replication_of(def), after.replication_of(def));
-        // All ranges have the same number of replicas.
-        let has_owner = !after.replicas(Token(0), new).is_empty();
+        let (old, new) = (before.replication_of(def), effective_replication(after.altered, def));
+        let has_owner = after.has_owner(new);
         if has_owner && after.removed.is_empty() {
             continue;
         }
@@ -67,7 +101,7 @@ pub fn data_loss(
         let mut by_cause: BTreeMap<LossCause, (u32, BTreeSet<HostId>)> = BTreeMap::new();
         for vnode in before.vnodes.iter() {
             let holders = sources.replicas(vnode);
-            let cause = cause(holders, has_owner, &after.removed);
+            let cause = cause(holders, has_owner, after.removed);
             if let Some(cause) = cause.filter(|cause| !is_accepted(def, *cause, holders)) {
                 let (vnodes, hosts) = by_cause.entry(cause).or_default();
                 *vnodes += 1;

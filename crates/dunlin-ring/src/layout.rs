@@ -1,6 +1,6 @@
 //! Ring layouts: numbered, immutable snapshots of cluster membership and vnode ownership.
 
-use crate::altered::AlteredKeyspaces;
+use crate::altered::{AlteredKeyspaces, effective_replication};
 use crate::assignment::assign;
 use crate::member::Member;
 use crate::partitioner::Partitioner;
@@ -146,11 +146,6 @@ impl Layout {
     /// Derives the next ring layout, with the members and replication settings in `spec`, and reassigns the
     /// vnodes.
     pub(crate) fn next_from_spec(&self, version: u64, spec: LayoutSpec) -> Layout {
-        Layout { version, ..self.successor(spec, true) }.with_digest()
-    }
-
-    /// Like [`Self::next_from_spec`], but keeps this layout's version and digest. See [`assign`] for the flag.
-    pub(crate) fn successor(&self, spec: LayoutSpec, minimises_moves: bool) -> Layout {
         let LayoutSpec { mut members, mut removed, altered, replaced } = spec;
         members.sort_by_key(|m| m.host);
         members.dedup_by_key(|m| m.host);
@@ -160,12 +155,15 @@ impl Layout {
             !members.is_empty() && members.len() <= MEMBERS_MAX,
             "a layout must have 1 to {MEMBERS_MAX} members"
         );
-        let previous = self.owners.iter().map(|&owner| self.members[usize::from(owner)].host);
-        // Treat a replacement as the previous owner, so that it inherits the dead node's vnodes.
-        let previous: Vec<HostId> =
-            previous.map(|host| replaced.get(&host).copied().unwrap_or(host)).collect();
-        let owners = assign(&previous, &members, self.vnodes, minimises_moves);
-        Layout { parent: self.digest, members, removed, altered, owners, ..self.clone() }
+        let owners = assign(&self.inherited_owners(&replaced), &members, self.vnodes);
+        Layout { version, parent: self.digest, members, removed, altered, owners, ..self.clone() }
+            .with_digest()
+    }
+
+    /// Returns each vnode's owner, or the host that replaces it and so inherits its vnodes.
+    pub(crate) fn inherited_owners(&self, replaced: &BTreeMap<HostId, HostId>) -> Vec<HostId> {
+        let owners = self.owners.iter().map(|&owner| self.members[usize::from(owner)].host);
+        owners.map(|host| replaced.get(&host).copied().unwrap_or(host)).collect()
     }
 
     fn with_digest(mut self) -> Layout {
@@ -216,8 +214,7 @@ impl Layout {
 
     /// Returns a keyspace's effective replication: its entry in `altered`, or else that of its definition.
     pub fn replication_of<'a>(&'a self, keyspace: &'a KeyspaceDef) -> &'a Replication {
-        let altered = self.altered.get(&keyspace.name).filter(|altered| altered.id == keyspace.id);
-        altered.map_or(&keyspace.replication, |altered| &altered.replication)
+        effective_replication(&self.altered, keyspace)
     }
 
     /// Computes the token of a storage key or partition prefix of `table` with the cluster's partitioner.

@@ -59,7 +59,7 @@ pub mod watermarks;
 pub use altered::{AlteredKeyspaces, ReplicationOverride};
 pub use assignment::assign;
 pub use chain::{LayoutChain, LayoutPreview};
-pub use data_loss::{DataLoss, LossCause, data_loss, describe_losses};
+pub use data_loss::{ChangeTarget, DataLoss, LossCause, data_loss, describe_losses};
 pub use fence::{Fence, FenceMismatch, LayoutStamp};
 pub use layout::{Layout, LayoutDigest, LayoutError};
 pub use member::Member;

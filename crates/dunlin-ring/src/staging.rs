@@ -4,7 +4,7 @@
 mod changes;
 
 use crate::altered::ReplicationOverride;
-use crate::data_loss::{DataLoss, LossCause, data_loss, describe_losses};
+use crate::data_loss::{ChangeTarget, DataLoss, LossCause, data_loss, describe_losses};
 use crate::layout::{Layout, LayoutSpec};
 use crate::member::{Member, MemberConflict};
 use changes::{Changes, Ranked};
@@ -309,7 +309,7 @@ impl Staging {
     pub(crate) fn unaccepted_loss(
         &self,
         before: &Layout,
-        after: &Layout,
+        after: &ChangeTarget<'_>,
         keyspaces: &[KeyspaceDef],
     ) -> Vec<DataLoss> {
         data_loss(before, after, keyspaces, |def, cause, holders| self.accepts(before, def, cause, holders))
@@ -343,8 +343,7 @@ impl Staging {
     ) -> Vec<BlockedChange> {
         let losses_without = |excluded: &BTreeSet<ChangeSubject>| {
             let Some(spec) = self.apply_pending(before, live, excluded) else { return Vec::new() };
-            // The losses do not depend on which vnodes move.
-            self.unaccepted_loss(before, &before.successor(spec, false), keyspaces)
+            self.unaccepted_loss(before, &ChangeTarget::planned(before, &spec), keyspaces)
         };
         if keyspaces.is_empty() || losses_without(&BTreeSet::new()).is_empty() {
             return Vec::new();

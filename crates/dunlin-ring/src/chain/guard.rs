@@ -8,7 +8,7 @@
 //! before it reports that it has synced ([`LayoutChain::unaccepted_loss`]).
 
 use super::LayoutChain;
-use crate::data_loss::{DataLoss, LossCause, data_loss};
+use crate::data_loss::{ChangeTarget, DataLoss, LossCause, data_loss};
 use crate::layout::Layout;
 use crate::staging::{BlockedChange, ChangeSubject, StageError, StagedChange};
 use dunlin_types::HostId;
@@ -112,8 +112,8 @@ impl LayoutChain {
             self.staging_mut().accept(by, host, def, LossCause::StaleSource);
         }
         // Marking every member as removed makes `data_loss` call the filter for every range.
-        let mut after = Layout::clone(&self.base);
-        after.removed = after.members.iter().map(|member| member.host).collect();
+        let members: Vec<HostId> = self.base.members.iter().map(|member| member.host).collect();
+        let after = ChangeTarget { removed: &members, ..ChangeTarget::of(&self.base) };
         let mut losses = data_loss(&self.base, &after, keyspaces, |def, _, holders| {
             !holders.contains(&host) || !self.has_stale_source(def, holders, resyncing)
         });

@@ -14,7 +14,7 @@ use dunlin_cql::schema::describe;
 use dunlin_node::Node;
 use dunlin_replication::view::View;
 use dunlin_ring::{
-    Layout, LayoutChain, LayoutPreview, Member, Placement, StageError, StagedChange, data_loss,
+    ChangeTarget, Layout, LayoutChain, LayoutPreview, Member, Placement, StageError, StagedChange, data_loss,
     moves_between, rack_distribution,
 };
 use dunlin_types::HostId;
@@ -247,7 +247,8 @@ fn moved(node: &Node, view: &View, before: &Layout, after: &Layout) -> (Vec<Plan
         let mut gained = moves_between(before, &old, &new);
         let lost = moves_between(after, &new, &old);
         gained.retain(|found| found.from.iter().any(|source| !after.removed.contains(source)));
-        let losses = data_loss(before, after, std::slice::from_ref(keyspace), |_, _, _| false);
+        let losses =
+            data_loss(before, &ChangeTarget::of(after), std::slice::from_ref(keyspace), |_, _, _| false);
         let add = |bytes: &mut Option<u64>| *bytes = bytes.zip(size).map(|(bytes, size)| bytes + size);
         for found in &gained {
             let Some(node) = nodes.get_mut(&found.to) else { continue };
