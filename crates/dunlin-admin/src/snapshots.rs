@@ -10,8 +10,11 @@ pub const SNAPSHOT_SKEW_S_MAX: u64 = 86_400;
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SnapshotList {
-    /// All snapshots on the node.
+    /// All readable snapshots on the node.
     pub snapshots: Vec<SnapshotSummary>,
+    /// Names of the snapshots whose index cannot be read. They can only be removed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unreadable: Vec<String>,
     /// Directory that contains the snapshots.
     pub directory: String,
 }

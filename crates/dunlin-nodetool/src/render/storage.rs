@@ -10,15 +10,18 @@ use std::fmt::Write as _;
 
 /// Renders the snapshot list, one line per snapshot.
 pub fn snapshots(response: &SnapshotList) -> String {
-    if response.snapshots.is_empty() {
+    if response.snapshots.is_empty() && response.unreadable.is_empty() {
         return "There are no snapshots. `nodetool snapshot -t NAME` takes one.\n".to_owned();
     }
     let row = |s: &SnapshotSummary| {
         let tables = if s.tables.is_empty() { "none".to_owned() } else { printable(&s.tables.join(", ")) };
         [printable(&s.name), age(s.age_s), s.files.to_string(), size(s.size_bytes), tables]
     };
+    let advice = "unreadable: remove it with `nodetool clearsnapshot`";
+    let unreadable = |name: &String| [name.as_str(), "-", "-", "-", advice].map(printable);
+    let rows = response.snapshots.iter().map(row).chain(response.unreadable.iter().map(unreadable));
     let header = ["Snapshot name", "Age", "Files", "Size on disk", "Tables"];
-    format!("{}in {}\n", grid(header, response.snapshots.iter().map(row)), printable(&response.directory))
+    format!("{}in {}\n", grid(header, rows), printable(&response.directory))
 }
 
 /// Renders one line for each completed compaction.
@@ -98,8 +101,13 @@ mod tests {
         assert!(snapshots(&SnapshotList::default()).starts_with("There are no snapshots"));
         let tables = vec!["a.b".to_owned(), "a.c".to_owned()];
         let one = SnapshotSummary { name: "s".to_owned(), age_s: 120, files: 3, size_bytes: 2048, tables };
-        let text = snapshots(&SnapshotList { snapshots: vec![one], directory: "d/snapshots".to_owned() });
-        for part in ["s", "2 min 0 s", "2.0 KiB", "a.b, a.c", "in d/snapshots\n"] {
+        let unreadable = vec!["bad".to_owned()];
+        let text = snapshots(&SnapshotList {
+            snapshots: vec![one],
+            unreadable,
+            directory: "d/snapshots".to_owned(),
+        });
+        for part in ["s", "2 min 0 s", "2.0 KiB", "a.b, a.c", "\nbad ", "unreadable", "in d/snapshots\n"] {
             assert!(text.contains(part), "{part} in {text}");
         }
     }

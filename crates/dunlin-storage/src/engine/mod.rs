@@ -112,10 +112,8 @@ pub struct Engine {
     interrupted: AtomicU64,
     shared: Arc<SstShared>,
     chunks: Arc<ChunkPool>,
-    /// Cached snapshot list; `None` until it has been loaded. Locked while snapshots are created or removed.
-    snapshots: Mutex<Option<Vec<EngineSnapshot>>>,
-    /// Names of the snapshots whose index the last listing could not read. Locked after `snapshots`.
-    unreadable_snapshots: Mutex<Vec<String>>,
+    /// Locked while snapshots are created or removed.
+    snapshots: Mutex<snapshots::SnapshotCache>,
     /// Total size of all memtables, in bytes.
     memtable_bytes: Padded<AtomicU64>,
     counters: EngineCounters,
@@ -206,7 +204,6 @@ impl Engine {
             shared,
             chunks,
             snapshots: Mutex::default(),
-            unreadable_snapshots: Mutex::default(),
             memtable_bytes: Padded(AtomicU64::new(memtable_bytes)),
             counters: EngineCounters::default(),
             _lock: lock,

@@ -9,7 +9,11 @@ use crate::fs::{OpenMode, create_dirs};
 use crate::manifest::{self, Catalog, Manifest, TableCatalogEntry, join_path};
 use crate::snapshot::{self, EngineSnapshot, SnapshotTable, SstFile};
 use dunlin_types::{Micros, Position, TableId, Token, TokenRanges};
+use std::collections::BTreeMap;
 use std::io;
+
+/// The indexes of the known snapshots by name; `None` for one that could not be read.
+pub(super) type SnapshotCache = BTreeMap<String, Option<EngineSnapshot>>;
 
 impl Engine {
     /// Flushes all tables, or `only` some, and takes a snapshot of them named `name`, storing the result of `metadata`
@@ -43,8 +47,7 @@ impl Engine {
     ) -> Result<EngineSnapshot, EngineError> {
         snapshot::check_name(name)?;
         let mut cached = self.snapshots.lock();
-        // Invalidate the cached list; it is only put back on success.
-        let before = cached.take();
+        cached.remove(name);
         let present = snapshot::list_dirs(&*self.fs)?;
         match present.iter().find(|(present, _)| present == name) {
             Some((_, true)) => {
@@ -65,11 +68,7 @@ impl Engine {
                 tracing::warn!(name, %error, "failed to remove an incomplete snapshot; it will be removed at the next startup");
             }
         })?;
-        if let Some(mut all) = before {
-            all.push(taken.clone());
-            all.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-            *cached = Some(all);
-        }
+        cached.insert(name.to_owned(), Some(taken.clone()));
         Ok(taken)
     }
 
@@ -161,37 +160,35 @@ impl Engine {
     /// Fails if the snapshot directory cannot be read, or a resource such as file descriptors is exhausted.
     pub fn snapshots(&self) -> Result<Vec<EngineSnapshot>, EngineError> {
         let mut cached = self.snapshots.lock();
-        if let Some(cached) = &*cached {
-            // Validate the cache: a snapshot may have been added externally, for example from a backup.
-            let mut names = snapshot::names(&*self.fs)?;
-            names.sort_unstable();
-            if names.iter().eq(cached.iter().map(|snapshot| &snapshot.name)) {
-                self.unreadable_snapshots.lock().clear();
-                return Ok(cached.clone());
-            }
-        }
-        let (mut found, mut unreadable) = (Vec::new(), Vec::new());
-        for name in snapshot::names(&*self.fs)? {
-            match snapshot::read_index(&*self.fs, &name) {
-                Ok(index) => found.extend(index),
+        // A snapshot may have been added or removed externally, for example from a backup.
+        let names = snapshot::names(&*self.fs)?;
+        let mut known = std::mem::take(&mut *cached);
+        for name in names {
+            let before = known.remove(&name);
+            let was_unreadable = before == Some(None);
+            let index = match before
+                .flatten()
+                .map_or_else(|| snapshot::read_index(&*self.fs, &name), |index| Ok(Some(index)))
+            {
+                Ok(None) => continue,
+                Ok(index) => index,
                 Err(error) if error.is_resource_exhausted() => return Err(error),
+                Err(_) if was_unreadable => None,
                 Err(error) => {
-                    if !self.unreadable_snapshots.lock().contains(&name) {
-                        tracing::error!(%error, "snapshot {name} is unreadable and does not expire: remove it with `nodetool clearsnapshot -t {name}`");
-                    }
-                    unreadable.push(name);
+                    tracing::error!(%error, "snapshot {name} is unreadable and does not expire: remove it with `nodetool clearsnapshot -t {name}`");
+                    None
                 }
-            }
+            };
+            cached.insert(name, index);
         }
-        *self.unreadable_snapshots.lock() = unreadable;
-        found.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-        *cached = Some(found.clone());
-        Ok(found)
+        Ok(cached.values().flatten().cloned().collect())
     }
 
-    /// Returns the names of the snapshots that the last call of [`Engine::snapshots`] left out as unreadable.
+    /// Returns the names of the snapshots that the last call of [`Engine::snapshots`] left out as unreadable. Waits while
+    /// a snapshot is taken or removed.
     pub fn unreadable_snapshots(&self) -> Vec<String> {
-        self.unreadable_snapshots.lock().clone()
+        let cached = self.snapshots.lock();
+        cached.iter().filter(|(_, index)| index.is_none()).map(|(name, _)| name.clone()).collect()
     }
 
     /// Removes a snapshot, even an unreadable one.
@@ -202,13 +199,11 @@ impl Engine {
     pub fn clear_snapshot(&self, name: &str) -> Result<(), EngineError> {
         snapshot::check_name(name)?;
         let mut cached = self.snapshots.lock();
-        let before = cached.take();
+        cached.remove(name);
         if !snapshot::names(&*self.fs)?.iter().any(|present| present == name) {
             return Err(EngineError::Rejected(format!("there is no snapshot {name}")));
         }
-        snapshot::clear(&*self.fs, name)?;
-        *cached = before.map(|all| all.into_iter().filter(|snapshot| snapshot.name != name).collect());
-        Ok(())
+        snapshot::clear(&*self.fs, name)
     }
 
     fn take_snapshot(

@@ -260,7 +260,8 @@ pub(super) fn list_snapshots(node: &Node) -> Result<SnapshotList, AdminError> {
     let all = snapshots(node)?;
     let listed = all.iter().filter(|snapshot| !snapshot.is_placeholder());
     let directory = node.config.node.data_dir.join(snapshot::DIR).display().to_string();
-    Ok(SnapshotList { snapshots: listed.map(|s| summarize(node, s)).collect(), directory })
+    let unreadable = node.store.engine().unreadable_snapshots();
+    Ok(SnapshotList { snapshots: listed.map(|s| summarize(node, s)).collect(), unreadable, directory })
 }
 
 /// Returns this node's snapshots. May wait for the disk.
@@ -308,9 +309,8 @@ pub(super) async fn clear_snapshot(
     let names: Vec<String> = match (params.name, params.all) {
         (Some(name), false) => vec![name],
         (None, true) => {
-            let all = work::off_worker(node, |node| snapshots(node)).await?;
-            let listed = all.into_iter().filter(|s| !s.is_placeholder()).map(|s| s.name);
-            listed.chain(node.store.engine().unreadable_snapshots()).collect()
+            let all = work::off_worker(node, |node| list_snapshots(node)).await?;
+            all.snapshots.into_iter().map(|s| s.name).chain(all.unreadable).collect()
         }
         _ => {
             return Err(AdminError::BadRequest(
