@@ -80,13 +80,14 @@ fn main() -> ExitCode {
 
 /// Returns the message for `--port`, and for an unknown subcommand that `nodetool` has, such as `status`.
 fn advice(error: &clap::Error, arguments: &[OsString]) -> Option<String> {
-    // A key may start with a hyphen, so the error may name the argument after `--port` instead.
+    // A key or value may start with a hyphen, so the error may be about that, or the argument after it.
     let mut options = arguments.iter().filter_map(|one| one.to_str()).take_while(|one| *one != "--");
     let has_port = options.any(|one| one == "--port" || one.starts_with("--port="));
     let program = DunlinCli::command();
     let command = arguments.iter().fold(&program, |outer, name| outer.find_subcommand(name).unwrap_or(outer));
     let has_host = command.get_arguments().any(|argument| argument.get_long() == Some("host"));
-    if error.kind() == ErrorKind::UnknownArgument && has_port && has_host {
+    if matches!(error.kind(), ErrorKind::UnknownArgument | ErrorKind::ValueValidation) && has_port && has_host
+    {
         return Some("there is no --port option: give the port as --host HOST:PORT".to_owned());
     }
     let name = arguments.get(1).filter(|_| error.kind() == ErrorKind::InvalidSubcommand)?;

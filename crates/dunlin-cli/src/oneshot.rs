@@ -210,6 +210,16 @@ fn line(row: &ScanRow<CqlRow>, schema: &TableSchema, format: Format) -> String {
     }
 }
 
+/// Parses a key. One that looks like an option is probably a mistyped one, unless it follows `--`.
+fn key_argument(key: &str) -> Result<String, &'static str> {
+    let is_escaped =
+        std::env::args_os().skip_while(|argument| argument != "--").any(|argument| argument == key);
+    if key.starts_with("--") && !is_escaped {
+        return Err("there is no such option; if this is the key, put -- before it");
+    }
+    Ok(key.to_owned())
+}
+
 #[derive(Args, Debug)]
 #[command(
     after_help = "Examples: dunlin get alice\n          dunlin get -- --strange-key\nExit status 1 when there is no such key. Concurrent values are printed one per line.\n\
@@ -217,7 +227,7 @@ fn line(row: &ScanRow<CqlRow>, schema: &TableSchema, format: Format) -> String {
 )]
 pub struct GetArgs {
     /// The key; for a primary key of several columns, their values separated by colons
-    #[arg(allow_hyphen_values = true)]
+    #[arg(allow_hyphen_values = true, value_parser = key_argument)]
     pub key: String,
     /// Output format
     #[arg(long, value_enum, default_value_t = Format::Text)]
@@ -234,7 +244,7 @@ pub struct GetArgs {
 )]
 pub struct PutArgs {
     /// The key; for a primary key of several columns, their values separated by colons
-    #[arg(allow_hyphen_values = true)]
+    #[arg(allow_hyphen_values = true, value_parser = key_argument)]
     pub key: String,
     /// The value; - takes it from standard input, @FILE from a file
     #[arg(allow_hyphen_values = true)]
@@ -261,7 +271,7 @@ pub struct PutArgs {
 )]
 pub struct DeleteArgs {
     /// The key; for a primary key of several columns, their values separated by colons
-    #[arg(allow_hyphen_values = true)]
+    #[arg(allow_hyphen_values = true, value_parser = key_argument)]
     pub key: String,
     /// Causal context from an earlier read or write; only the versions it covers are deleted
     #[arg(long)]

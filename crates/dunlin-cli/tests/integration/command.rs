@@ -45,6 +45,7 @@ fn port_option_gets_advice_where_there_is_a_host_option() {
         "get k --port 9051",
         "get --port 9051 k",
         "get --port 9051",
+        "put --port 9051",
         "put k v --port=9051",
         "shell --port 9051",
         "backup create monday --to store --port 7199",
@@ -53,6 +54,13 @@ fn port_option_gets_advice_where_there_is_a_host_option() {
     }
     check(&["local", "--port", "9051"], 2, "", "unexpected argument '--port'");
     check(&["get", "--", "--port", "9051"], 2, "", "unexpected argument '9051'");
+}
+
+#[test]
+fn mistyped_option_is_not_taken_for_a_key() {
+    for line in [&["put", "--tabel", "t"][..], &["delete", "--all"], &["get", "--verbos"]] {
+        check(line, 2, "", "if this is the key, put -- before it");
+    }
 }
 
 #[test]
