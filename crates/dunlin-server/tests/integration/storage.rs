@@ -1,13 +1,13 @@
 //! Integration tests of nodes with missing files, a compaction backlog, or keys with a large sibling set.
 
 use crate::hub::{Hub, run, run_in_real_time};
-use crate::support::{config, is_converged, ok, start, stop, try_start, until};
+use crate::support::{config, is_converged, ok, params, post, start, stop, try_start, until};
 use dunlin_admin::params::Params;
 use dunlin_node::Node;
 use dunlin_node::config::Size;
 use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_server::AdminApi;
-use dunlin_storage::fs::Fs;
+use dunlin_storage::fs::{Fs, create_dirs, replace_file};
 use dunlin_storage::{EngineOptions, scrub_directory};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
@@ -35,6 +35,24 @@ fn remove_files(fs: &MemFs, unwanted: impl Fn(&str) -> bool) {
         .iter()
         .filter(|(path, _)| unwanted(path))
         .for_each(|(path, _)| fs.remove(path).expect("remove"));
+}
+
+#[test]
+fn unreadable_snapshot_is_listed_and_cleared_with_the_others() {
+    run(async {
+        let (_hub, disks, nodes) = cluster(1).await;
+        let api = AdminApi::new(nodes[0].clone(), None, None);
+        nodes[0].store.engine().snapshot("good", Micros(1), None, &Vec::new).expect("a snapshot");
+        create_dirs(&disks[0], "snapshots/bad").expect("a directory");
+        replace_file(&disks[0], "snapshots/bad/index", b"not a snapshot index").expect("a file");
+        let listed = api.show("listsnapshots", &Params::new()).expect("a list");
+        assert!(listed["snapshots"][0]["name"] == "good" && listed["unreadable"][0] == "bad", "{listed}");
+        let cleared =
+            post(&api, "clearsnapshot", &params(&[("all", "true")])).await.expect("both are removed");
+        assert_eq!(cleared["snapshots_cleared"], 2);
+        assert!(!disks[0].files().iter().any(|(path, _)| path.starts_with("snapshots/")));
+        nodes[0].stop().await;
+    });
 }
 
 #[test]

@@ -65,7 +65,7 @@ use crate::fs::{Fs, LockGuard, Space, create_dirs, if_found, is_missing, remove_
 use crate::manifest::{self, Catalog, TABLES};
 use crate::memtable::ChunkPool;
 use crate::options::EngineOptions;
-use crate::snapshot::{self, EngineSnapshot};
+use crate::snapshot;
 use crate::sstable::SstShared;
 use arc_swap::{ArcSwap, Guard};
 use checkpoints::CheckpointRecovery;
