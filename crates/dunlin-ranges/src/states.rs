@@ -23,7 +23,7 @@ pub enum RangeEvent<'a> {
     /// The node owns these ranges in a view that is about to be published. The function tells, without the disk,
     /// whether the table may have records in a range. Gained ranges that may have some become unverified.
     Owned(&'a Arc<TokenRanges>, &'a dyn Fn(TokenRange) -> bool),
-    /// A layout that this node never saw may have given these ranges to other nodes.
+    /// The other owners of these ranges may not have counted this node, because it or they did not know a layout.
     Released(&'a TokenRanges),
     /// The ranges of one [`RangeEffects::unverified`] were checked, and the second ones had old data. They are lost.
     Verified(&'a TokenRanges, &'a [TokenRange]),

@@ -16,11 +16,12 @@ use dunlin_replication::view::{TableView, View};
 use dunlin_ring::Layout;
 use dunlin_storage::{Engine, EngineError, TableContents};
 use dunlin_types::runtime::blocking;
-use dunlin_types::{TableId, TokenRange, TokenRanges};
+use dunlin_types::{MonoTime, TableId, TokenRange, TokenRanges};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use tokio::sync::Notify;
 
 /// Background task that tracks the owned ranges and deletes the data of the others.
@@ -28,6 +29,11 @@ pub struct Cleanup {
     node: Maintenance,
     /// Last view with new layouts or a new schema. Locked while the state of the ranges is changed to match it.
     followed: Mutex<Option<Arc<View>>>,
+    /// The last view if some member has not acknowledged its newest layout, and the time at which that is overdue. Locked
+    /// after `followed`.
+    unacknowledged: Mutex<Option<(Arc<View>, MonoTime)>>,
+    /// Time at which the writes to unowned ranges were last reported.
+    reported: Mutex<MonoTime>,
     /// Gained ranges that have not been checked for old data yet.
     gained: Mutex<Vec<GainedRanges>>,
     ownership_changed: Notify,
@@ -37,8 +43,10 @@ impl Cleanup {
     /// Creates the task. It must be given every view ([`Cleanup::follow`]) from before the first request.
     pub fn new(node: Maintenance) -> Arc<Cleanup> {
         Arc::new(Cleanup {
+            reported: Mutex::new(node.core().runtime.mono()),
             node,
             followed: Mutex::default(),
+            unacknowledged: Mutex::default(),
             gained: Mutex::default(),
             ownership_changed: Notify::new(),
         })
@@ -49,18 +57,52 @@ impl Cleanup {
     /// Invariant S4: gained ranges that may contain old data are unverified on return, before any worker can serve
     /// them.
     pub fn follow(&self, view: &Arc<View>) {
+        let ReplicationCore { runtime, config, .. } = self.node.core();
         let mut followed = self.followed.lock();
+        // After a process pause, an overdue layout or acknowledgement may arrive before the periodic check.
+        self.report_unowned_writes(true);
+        self.release_unacknowledged();
+        // A node that starts does not know for how long it has waited.
+        let delay = if followed.is_some() { config.repair.layout_delay_max() } else { Duration::ZERO };
         let is_same = |old: &Arc<View>| !view.supersedes(old) && Arc::ptr_eq(&view.schema, &old.schema);
-        if followed.as_ref().is_some_and(is_same) {
-            return;
+        if !followed.as_ref().is_some_and(is_same) {
+            *followed = Some(Arc::clone(view));
+            // Ownership is unknown until the layout and schema are known. A node that is outside the cluster,
+            // temporarily or permanently, owns nothing; it keeps its data, which counts as old if the node returns.
+            if view.newest_layout().is_some() && view.tables().next().is_some() {
+                self.release_in_skipped_layouts(view);
+                self.update_owned_ranges(view);
+            }
         }
-        *followed = Some(Arc::clone(view));
-        // Ownership is unknown until the layout and schema are known. A node that is outside the cluster,
-        // temporarily or permanently, owns nothing; it keeps its data, which counts as old if the node returns.
-        if view.newest_layout().is_some() && view.tables().next().is_some() {
-            self.release_in_skipped_layouts(view);
+        let earlier = self.unacknowledged.lock().take();
+        if !view.unacknowledged.is_empty() {
+            let due = earlier.map_or_else(|| runtime.mono().after(delay), |(_, due)| due);
+            *self.unacknowledged.lock() = Some((Arc::clone(view), due));
+            self.release_unacknowledged();
+        }
+    }
+
+    /// Invariant R3: an old owner that does not know the new layout purges without regard to this node. Whenever its
+    /// acknowledgement is overdue, its ranges are therefore gained anew, and what they have received counts as old data.
+    /// The caller holds the lock of `followed`.
+    fn release_unacknowledged(&self) {
+        let ReplicationCore { runtime, config, ranges, .. } = self.node.core();
+        let mut unacknowledged = self.unacknowledged.lock();
+        let Some((view, due)) = unacknowledged.as_mut().filter(|(_, due)| *due <= runtime.mono()) else {
+            return;
+        };
+        *due = runtime.mono().after(config.repair.layout_delay_max());
+        let mut has_released = false;
+        for table in view.tables() {
+            let is_trusted = |range: &TokenRange| ranges.may_serve(table.def.id, *range);
+            let overdue: TokenRanges = view.unacknowledged_gains(table).filter(is_trusted).collect();
+            if !overdue.is_empty() {
+                ranges.apply(table.def.id, RangeEvent::Released(&overdue));
+                has_released = true;
+            }
+        }
+        if has_released {
             self.update_owned_ranges(view);
-            self.ownership_changed.notify_one();
         }
     }
 
@@ -117,11 +159,12 @@ impl Cleanup {
             RangeEffects { has_trust_changed: !gained.is_empty(), ..RangeEffects::default() }
         });
         self.gained.lock().extend(gained);
+        self.ownership_changed.notify_one();
     }
 
     /// Runs the task until the future is dropped.
     pub async fn run(self: Arc<Self>) {
-        futures::future::join3(self.verify_gains(), self.clean_tables(), self.note_unowned_writes()).await;
+        futures::future::join3(self.verify_gains(), self.clean_tables(), self.note_delays()).await;
     }
 
     async fn verify_gains(&self) {
@@ -149,21 +192,35 @@ impl Cleanup {
             tracing::info!(
                 table = views.load().name_of_table(gained.table),
                 ranges = old.len(),
-                "token ranges assigned to this node again still contain old data; repairing them before use"
+                "token ranges assigned to this node contain data that may be outdated; repairing them before use"
             );
             runtime.event("stale_ranges_reassigned", gained.table.0, old.len() as u64);
         }
         self.node.repairer.discard(gained.table, &old, RangeEvent::Verified(&gained.ranges, &old));
     }
 
-    /// Invariant S3: has a table cleaned up again if a delayed write has reached a range that was given away.
-    async fn note_unowned_writes(&self) {
+    /// Invariant S3: has a table cleaned up again if a delayed write has reached a range that was given away. If a newer
+    /// layout is expected, the writes may be in the right place, and are reported only once it is overdue.
+    fn report_unowned_writes(&self, expects_layout: bool) {
+        let ReplicationCore { runtime, config, ranges, observer, .. } = self.node.core();
+        let mut reported = self.reported.lock();
+        if !expects_layout
+            || runtime.mono().since(*reported) > POLL_INTERVAL + config.repair.layout_delay_max()
+        {
+            *reported = runtime.mono();
+            for table in observer.take_unowned_writes() {
+                ranges.apply(table, RangeEvent::UnownedWrite);
+            }
+        }
+    }
+
+    async fn note_delays(&self) {
         let core = self.node.core();
         loop {
             core.runtime.sleep(POLL_INTERVAL).await;
-            for table in core.observer.take_unowned_writes() {
-                core.ranges.apply(table, RangeEvent::UnownedWrite);
-            }
+            let _followed = self.followed.lock();
+            self.report_unowned_writes(core.views.is_behind());
+            self.release_unacknowledged();
         }
     }
 

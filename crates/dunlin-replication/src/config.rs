@@ -75,6 +75,12 @@ impl RepairConfig {
         self.purge_margin / 2
     }
 
+    /// Returns how long a new owner trusts a record while it waits for its ring layout, and again while it waits for the
+    /// old owners to acknowledge that: an eighth of the purge margin.
+    pub fn layout_delay_max(&self) -> Duration {
+        self.purge_margin / 8
+    }
+
     /// Returns the age beyond which a client's timestamp is backdated: a quarter of the purge margin.
     pub(crate) fn backdated_after(&self) -> Duration {
         self.purge_margin / 4

@@ -278,6 +278,12 @@ impl LayoutChain {
         required.filter(|host| is_irrevocable && self.staging.is_declared_dead(*host)).collect()
     }
 
+    /// Returns the hosts that the newest ring layout requires, and that are not known to have acknowledged it.
+    pub fn unacknowledged(&self) -> BTreeSet<HostId> {
+        let newest = self.newest();
+        self.required(newest).filter(|host| !self.watermarks(*host).acked(&newest.digest())).collect()
+    }
+
     /// Returns the proposed ring layout that `host` has acknowledged, and therefore sends its writes to.
     fn acknowledged(&self, host: HostId) -> Option<&Arc<Layout>> {
         let marks = self.watermarks.get(&host)?;

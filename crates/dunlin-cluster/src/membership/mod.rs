@@ -176,7 +176,7 @@ impl Membership {
 
     /// Calls `observer` with the current view, and with each later one before any request can see it. It runs
     /// under the membership state lock, so it must neither wait for the disk nor call membership. A node has
-    /// one observer; later ones are ignored.
+    /// one observer; later ones are ignored. The current view is repeated before each save of the chain.
     pub fn observe_views(&self, observer: impl Fn(&Arc<View>) + Send + Sync + 'static) {
         self.core.set_view_observer(Box::new(observer));
     }

@@ -177,6 +177,12 @@ impl MembershipCore {
         self.view_observer.get_or_init(|| observer)(&self.views.load());
     }
 
+    /// Passes the current view to its observer again.
+    pub(crate) fn repeat_view(&self) {
+        let _state = self.state.lock();
+        self.view_observer.get().inspect(|observer| observer(&self.views.load()));
+    }
+
     /// Applies `change` to the membership state under its lock, takes any topology change steps that are now
     /// due, publishes a new snapshot (view) for requests if needed, and wakes the background tasks that have
     /// work.

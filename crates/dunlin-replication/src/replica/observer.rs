@@ -39,13 +39,9 @@ impl RangeObserver {
     }
 
     /// Returns the tables that were written since the last call in a range that this node still does not own.
-    /// Returns none while a peer has a newer ring layout, under which the writes may be in the right place.
     pub fn take_unowned_writes(&self) -> BTreeSet<TableId> {
         let Some(views) = &self.views else { return BTreeSet::new() };
         let mut vnodes = self.unowned.lock();
-        if vnodes.is_empty() || views.is_behind() {
-            return BTreeSet::new();
-        }
         let view = views.peek();
         let is_unowned = |(table, token): &(TableId, Token)| {
             view.table(*table).is_some_and(|placed| !view.owns(placed, *token, view.me))

@@ -114,6 +114,8 @@ pub struct View {
     pub revision: u32,
     /// Members that an operator is removing, but that no layout can exclude until the current change is complete.
     pub excused: BTreeSet<HostId>,
+    /// Members that may not know the newest ring layout yet, except those that it removes.
+    pub unacknowledged: BTreeSet<HostId>,
     keyspaces: BTreeMap<String, Arc<KeyspaceView>>,
     tables: BTreeMap<TableId, TableView>,
     /// For a worker's copy, the node's view that it was made from.
@@ -192,6 +194,7 @@ impl View {
             has_far_peers,
             revision: REVISION,
             excused: BTreeSet::new(),
+            unacknowledged: BTreeSet::new(),
             keyspaces,
             tables,
             original: None,
@@ -360,6 +363,16 @@ impl View {
     pub fn is_read_from(&self, table: TableId, token: Token, host: HostId) -> bool {
         let placed = self.table(table).and_then(|table| table.keyspace.placements.get(table.keyspace.read));
         placed.is_some_and(|placed| placed.replicas(token).contains(&host))
+    }
+
+    /// Returns the vnodes that this node is gaining, and of which an old owner may not know that yet.
+    pub fn unacknowledged_gains(&self, table: &TableView) -> impl Iterator<Item = TokenRange> {
+        self.owned(table).iter().map(|vnode| vnode.range).filter(move |range| {
+            let old_owners = table.keyspace.placements[0].replicas(range.first);
+            old_owners.iter().any(|owner| self.unacknowledged.contains(owner))
+                && !old_owners.contains(&self.me)
+                && !self.is_read_from(table.def.id, range.first, self.me)
+        })
     }
 
     /// Returns the quorum requirements of `level` for the given replicas. Local levels are counted in `data_center`, or

@@ -116,7 +116,7 @@ fn a_write_under_a_layout_that_arrives_later_is_not_cleaned_up() {
     let (cluster, unowned) = (&join.cluster, &join.cluster.nodes[3].core.observer);
     (0..3).for_each(|node| cluster.set_layouts(node, &[&cluster.layout, &join.next], 2));
     cluster.sim.run(cluster.put(0, cluster.blind_write(&join.key, "v", Consistency::All))).unwrap();
-    assert!(unowned.take_unowned_writes().is_empty());
+    assert!(cluster.nodes[3].core.views.is_behind(), "cleanup waits for the layout");
     cluster.set_layouts(3, &[&cluster.layout, &join.next], 2);
     assert!(unowned.take_unowned_writes().is_empty());
 }

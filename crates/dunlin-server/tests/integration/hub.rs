@@ -90,12 +90,16 @@ pub struct Hub {
     faults: Arc<HubFaults>,
 }
 
+type CutCondition = Box<dyn Fn() -> bool + Send>;
+
 /// The faults and counters of a [`Hub`], which dereferences to them.
 #[derive(Default)]
 pub struct HubFaults {
     /// The machine that last started at each address.
     machines: Mutex<BTreeMap<SocketAddr, MachineId>>,
     cut: Mutex<BTreeSet<SocketAddr>>,
+    /// A node to disconnect, and the condition for that.
+    pending_cut: Mutex<Option<(SocketAddr, CutCondition)>>,
     /// One-way blocked links, as (sender, receiver) pairs.
     blocked_links: Mutex<BTreeSet<(SocketAddr, SocketAddr)>>,
     /// Whether messages that propagate the committed schema are dropped.
@@ -165,12 +169,20 @@ impl HubFaults {
         set(&mut self.cut.lock(), address, cut);
     }
 
+    /// Disconnects a node before the first message at which `condition` holds.
+    pub fn cut_when(&self, address: SocketAddr, condition: impl Fn() -> bool + Send + 'static) {
+        *self.pending_cut.lock() = Some((address, Box::new(condition)));
+    }
+
     /// Drops all traffic in one direction between two nodes, or restores it.
     pub fn block_one_way(&self, from: SocketAddr, to: SocketAddr, blocked: bool) {
         set(&mut self.blocked_links.lock(), (from, to), blocked);
     }
 
     fn link_state(&self, to: SocketAddr, request: &Incoming) -> LinkState {
+        if let Some((address, _)) = self.pending_cut.lock().take_if(|(_, condition)| condition()) {
+            self.cut(address, true);
+        }
         let is_dropped = match request.lane {
             Lane::Gossip if self.drop_schema_messages.load(Ordering::Relaxed) => {
                 matches!(MembershipMessage::decode(&request.body), Ok(MembershipMessage::Schema(_)))

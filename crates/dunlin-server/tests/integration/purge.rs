@@ -36,7 +36,7 @@ async fn table(nodes: &[Arc<Node>], options: &str) -> TableId {
 }
 
 /// Counts the keys in a node's engine, including tombstones.
-fn entries(node: &Node, table: TableId) -> u64 {
+pub fn entries(node: &Node, table: TableId) -> u64 {
     node.store.engine().digest(table, TokenRange::ALL).expect("a readable table").entries
 }
 
@@ -48,7 +48,7 @@ async fn write(node: &Node, statement: impl Fn(usize) -> String) {
 
 /// Waits until no node stores any entry of the table. Shadowed data may be in a separate small SSTable that
 /// is not due for compaction, so this forces a major compaction as `nodetool compact` does.
-async fn wait_until_purged(nodes: &[Arc<Node>], table: TableId) {
+pub async fn wait_until_purged(nodes: &[Arc<Node>], table: TableId) {
     let started = now();
     while nodes.iter().any(|node| entries(node, table) > 0) {
         assert!(now().since(started) < Duration::from_secs(30), "entries were not purged within 30 s");

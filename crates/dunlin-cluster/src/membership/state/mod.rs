@@ -190,6 +190,7 @@ impl MembershipState {
         let announced = view.peers.keys().chain([&me]).map(|host| self.gossip.text(*host, key::REVISION));
         view.revision = common_revision(announced);
         view.excused = self.chain.as_ref().map(LayoutChain::excused_members).unwrap_or_default();
+        view.unacknowledged = self.chain.as_ref().map(LayoutChain::unacknowledged).unwrap_or_default();
         view
     }
 

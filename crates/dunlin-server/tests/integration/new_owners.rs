@@ -1,0 +1,106 @@
+//! Integration tests that a new owner resurrects nothing that the old owners purged before they knew of it.
+
+use crate::hub::{Hub, run};
+use crate::purge::{entries, wait_until_purged};
+use crate::support::{
+    address, fast_purge_config, is_converged, ok, sleep, start, start_cluster, stop, stop_all, three_disks,
+    until,
+};
+use dunlin_node::Node;
+use dunlin_testkit::fs::MemFs;
+use dunlin_types::TableId;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Three nodes, of which only the proposer knows the layout that makes it the third replica of a row. It has that row.
+struct UnknownOwner {
+    hub: Arc<Hub>,
+    old_owners: Vec<Arc<Node>>,
+    /// The proposer's number and disk.
+    number: u16,
+    disk: MemFs,
+    table: TableId,
+    key: u32,
+}
+
+impl UnknownOwner {
+    /// Also returns the proposer, which is disconnected.
+    async fn new() -> (UnknownOwner, Arc<Node>) {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let mut nodes = start_cluster(&hub, &disks, fast_purge_config).await;
+        let index = (0..3).min_by_key(|index| nodes[*index].host()).expect("three nodes");
+        let (proposer, number) = (nodes.remove(index), index as u16 + 1);
+        let replicas = |count| {
+            format!("WITH replication = {{'class': 'SimpleStrategy', 'replication_factor': {count}}}")
+        };
+        ok(&proposer, &format!("CREATE KEYSPACE ks {}", replicas(2))).await;
+        let options = "gc_grace_seconds = 0 AND conflicts = 'last_write_wins'";
+        ok(&proposer, &format!("CREATE TABLE ks.t (k int PRIMARY KEY, v text) WITH {options}")).await;
+        let table = proposer.view().schema.table("ks", "t").expect("the table").id;
+        // Find a key that the proposer does not own.
+        let mut key = 0;
+        while entries(&proposer, table) == u64::from(key) {
+            key += 1;
+            ok(&proposer, &format!("DELETE FROM ks.t USING CONSISTENCY ALL WHERE k = {key}")).await;
+        }
+        wait_until_purged(&[&nodes[..], std::slice::from_ref(&proposer)].concat(), table).await;
+
+        let views = proposer.coordinator().core().views.clone();
+        hub.cut_when(address(number), move || views.peek().layouts.len() == 2);
+        let (mut session, alter) = (proposer.session(), format!("ALTER KEYSPACE ks {}", replicas(3)));
+        let write = async {
+            until("the proposal", || proposer.view().layouts.len() == 2).await;
+            let insert = format!("INSERT INTO ks.t (k, v) VALUES ({key}, 'v') USING CONSISTENCY ONE");
+            proposer.session().execute(&insert).await;
+        };
+        let alter = async {
+            session.execute(&alter).await;
+            std::future::pending().await
+        };
+        tokio::select! { biased; () = write => {}, () = alter => {} }
+        drop(session);
+        assert_eq!(entries(&proposer, table), 1, "the new owner has the row");
+        (UnknownOwner { hub, old_owners: nodes, number, disk: disks[index].clone(), table, key }, proposer)
+    }
+
+    /// Deletes the row on the old owners, and waits until they have purged the tombstone.
+    async fn delete_and_purge(&self) {
+        sleep(Duration::from_millis(10)).await;
+        let delete = format!("DELETE FROM ks.t USING CONSISTENCY ALL WHERE k = {}", self.key);
+        ok(&self.old_owners[0], &delete).await;
+        wait_until_purged(&self.old_owners, self.table).await;
+        assert!(self.old_owners.iter().all(|node| node.view().layouts.len() == 1));
+    }
+
+    /// Completes the topology change, and checks that the row stays deleted.
+    async fn reconnect_and_check(self, proposer: Arc<Node>) {
+        self.hub.cut(address(self.number), false);
+        let nodes = [self.old_owners, vec![proposer]].concat();
+        until("the change is complete", || is_converged(&nodes, 3)).await;
+        let reply = ok(&nodes[2], "SELECT COUNT(*) FROM ks.t USING CONSISTENCY ALL").await;
+        assert!(reply.contains("ROW\t0\n"), "{reply}");
+        stop_all(&nodes).await;
+    }
+}
+
+#[test]
+fn new_owner_behind_a_partition_resurrects_nothing() {
+    run(async {
+        let (cluster, proposer) = UnknownOwner::new().await;
+        cluster.delete_and_purge().await;
+        cluster.reconnect_and_check(proposer).await;
+    });
+}
+
+#[test]
+fn new_owner_that_was_down_resurrects_nothing() {
+    run(async {
+        let (cluster, proposer) = UnknownOwner::new().await;
+        assert!(proposer.ranges.is_all_trusted(), "the acknowledgements are not overdue yet");
+        stop(proposer).await;
+        cluster.delete_and_purge().await;
+        let proposer = start(&cluster.hub, &cluster.disk, fast_purge_config(cluster.number), cluster.number);
+        assert!(!proposer.ranges.is_all_trusted());
+        cluster.reconnect_and_check(proposer).await;
+    });
+}
