@@ -65,7 +65,7 @@ use crate::fs::{Fs, LockGuard, Space, create_dirs, if_found, is_missing, remove_
 use crate::manifest::{self, Catalog, TABLES};
 use crate::memtable::ChunkPool;
 use crate::options::EngineOptions;
-use crate::snapshot;
+use crate::snapshot::{self, EngineSnapshot};
 use crate::sstable::SstShared;
 use arc_swap::{ArcSwap, Guard};
 use checkpoints::CheckpointRecovery;
@@ -112,8 +112,8 @@ pub struct Engine {
     interrupted: AtomicU64,
     shared: Arc<SstShared>,
     chunks: Arc<ChunkPool>,
-    /// Locked while snapshots are created or removed.
-    snapshots: Mutex<snapshots::SnapshotCache>,
+    /// Cached index of each snapshot, or `None` if it is unreadable. Locked while snapshots are created or removed.
+    snapshots: Mutex<BTreeMap<String, Option<EngineSnapshot>>>,
     /// Total size of all memtables, in bytes.
     memtable_bytes: Padded<AtomicU64>,
     counters: EngineCounters,

@@ -9,11 +9,7 @@ use crate::fs::{OpenMode, create_dirs};
 use crate::manifest::{self, Catalog, Manifest, TableCatalogEntry, join_path};
 use crate::snapshot::{self, EngineSnapshot, SnapshotTable, SstFile};
 use dunlin_types::{Micros, Position, TableId, Token, TokenRanges};
-use std::collections::BTreeMap;
 use std::io;
-
-/// The indexes of the known snapshots by name; `None` for one that could not be read.
-pub(super) type SnapshotCache = BTreeMap<String, Option<EngineSnapshot>>;
 
 impl Engine {
     /// Flushes all tables, or `only` some, and takes a snapshot of them named `name`, storing the result of `metadata`
