@@ -45,9 +45,6 @@ pub struct RepairConfig {
     pub page_records: usize,
     /// Approximate maximum number of bytes that repair reads from the local store at a time.
     pub page_bytes: usize,
-    /// Pause between two pages while building a Merkle tree, in addition to any throttling for client load.
-    /// It does not apply within a wide partition.
-    pub page_pause: Duration,
     /// Base-2 logarithm of the average number of rows in a chunk, the unit in which a wide partition is hashed and
     /// compared. A partition is wide from four times as many rows. Nodes need not have the same value.
     pub chunk_bits: u32,
@@ -94,7 +91,6 @@ impl Default for RepairConfig {
             timeout: Duration::from_secs(120),
             page_records: 512,
             page_bytes: 256 << 10,
-            page_pause: Duration::from_millis(1),
             chunk_bits: 8,
             retry_pause: Duration::from_millis(300),
             purge_margin: Duration::from_secs(240),

@@ -22,6 +22,8 @@ const YIELDS_MAX: u32 = 10_000;
 /// least 100 ms).
 #[derive(Default)]
 pub struct InstantRuntime {
+    /// Number of sleeps of any duration so far.
+    pub sleeps: AtomicU64,
     /// Number of waits (sleeps of at least 100 ms) so far.
     pub waits: AtomicU64,
     /// Callbacks to run during a wait (a sleep of at least 100 ms), keyed by the wait's number, starting at
@@ -49,6 +51,7 @@ impl Rng for InstantRuntime {
 
 impl Runtime for InstantRuntime {
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
+        self.sleeps.fetch_add(1, Ordering::Relaxed);
         if duration >= WAIT {
             let count = self.waits.fetch_add(1, Ordering::Relaxed) + 1;
             assert!(count < WAITS_MAX, "too many waits: the code under test appears to be stuck");

@@ -112,7 +112,6 @@ impl RepairTestNode {
             config: RepairConfig {
                 page_records,
                 page_bytes: 1 << 20,
-                page_pause: Duration::ZERO,
                 chunk_bits: 4,
                 purge_margin: Duration::ZERO,
                 ..RepairConfig::default()

@@ -249,7 +249,7 @@ impl<'a> LeafScan<'a> {
             None => {}
         }
         let wide_records = self.reader.wide_records();
-        let mut pages = self.reader.pages(table, KeySlice::of_range(tokens, horizon)).paced(first);
+        let mut pages = self.reader.pages(table, KeySlice::of_range(tokens, horizon)).starting_with(first);
         let mut token = tokens.first;
         let mut read = LeafRead::default();
         while let Some(page) = pages.next().await? {

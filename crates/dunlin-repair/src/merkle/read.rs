@@ -21,8 +21,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Fixed cost of one scan call, expressed as a number of records.
-const SCAN_RECORDS: usize = 8;
 /// Number of records in the first pages of a slice that ends within a token, where the store cannot stop.
 const SHORT_PAGE_RECORDS: usize = 32;
 
@@ -139,7 +137,7 @@ impl RepairReader {
 
     /// Returns the pages of a slice.
     pub(crate) fn pages(&self, table: TableId, slice: KeySlice) -> SlicePages<'_> {
-        SlicePages { reader: self, table, rest: Some(slice), first: None, records: 0, since_pause: None }
+        SlicePages { reader: self, table, rest: Some(slice), first: None, records: 0 }
     }
 
     /// Lists summaries of the records of a slice until `budget` is spent. Also returns the position after which
@@ -231,24 +229,17 @@ pub(crate) struct SlicePages<'a> {
     rest: Option<KeySlice>,
     first: Option<RecordPage>,
     records: usize,
-    /// Records read since the last pause, including the fixed cost of each scan call; `None` without pauses.
-    since_pause: Option<usize>,
 }
 
 impl SlicePages<'_> {
-    /// Adds a pause of [`RepairConfig::page_pause`] between full pages, and supplies the `first` page if it has already
-    /// been read.
-    pub(crate) fn paced(self, first: Option<RecordPage>) -> Self {
-        SlicePages { since_pause: Some(0), first, ..self }
+    /// Supplies the `first` page, if it has already been read.
+    pub(crate) fn starting_with(self, first: Option<RecordPage>) -> Self {
+        SlicePages { first, ..self }
     }
 
     /// Returns the next page, which may be empty; `None` after the last.
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<ScannedRecord>>, StoreError> {
         let Some(KeySlice { tokens, after, upto, horizon }) = self.rest.take() else { return Ok(None) };
-        if self.since_pause >= Some(self.reader.config.page_records) {
-            self.since_pause = Some(0);
-            self.reader.runtime.sleep(self.reader.config.page_pause).await;
-        }
         // Pages grow with what has been read, so that little is read beyond the end.
         let limit = if upto.is_some() { SHORT_PAGE_RECORDS.max(self.records / 2) } else { usize::MAX };
         let mut page = match self.first.take() {
@@ -256,7 +247,6 @@ impl SlicePages<'_> {
             None => self.reader.throttled_page(self.table, tokens, after, limit).await?,
         };
         self.records += page.entries.len();
-        self.since_pause = self.since_pause.map(|since| since + page.entries.len() + SCAN_RECORDS);
         let after = page.last_position();
         if let Some((token, key)) = &upto {
             page.entries.retain(|entry| (entry.token, &entry.key) <= (*token, key));

@@ -103,11 +103,10 @@ fn few_differences_in_a_wide_partition_cost_few_reads_and_bytes() {
 }
 
 #[test]
-fn wide_partition_is_hashed_without_pauses_while_no_client_is_active() {
-    let (node, page_pause) = (replica(100, 2000), std::time::Duration::from_secs(1));
-    let config = RepairConfig { page_pause, ..node.reader.config.clone() };
-    root(&RepairReader { config, ..node.reader.clone() });
-    assert_eq!(node.runtime.waits.load(Ordering::Relaxed), 0);
+fn partitions_of_any_width_are_hashed_without_pauses_while_no_client_is_active() {
+    let node = replica(100, 2000);
+    assert_eq!(root(&node.reader).0, true_root(&node));
+    assert_eq!(node.runtime.sleeps.load(Ordering::Relaxed), 0);
 }
 
 #[test]
