@@ -181,8 +181,10 @@ def faulty_fsync(node, injection, mark):
     """Injects a fault into the node's fsync calls with strace. Enters once `mark` appears in strace's output."""
     trace = node.dir / "strace"
     trace.write_text("")
+    # With direct I/O, a commit is one `pwritev2` with RWF_DSYNC.
+    calls = "fsync,fdatasync,pwritev2"
     strace = subprocess.Popen(["strace", "-fqq", "-o", trace, "-p", str(node.process.pid),
-                               "-e", "trace=fsync,fdatasync", "-e", f"inject=fsync,fdatasync:{injection}"])
+                               "-e", f"trace={calls}", "-e", f"inject={calls}:{injection}"])
     wait_until(f"an fsync of {node} is {mark}", lambda: write_through(node) or mark in trace.read_text())
     yield
     strace.terminate()
