@@ -27,26 +27,30 @@ use tokio::sync::Notify;
 /// Background task that tracks the owned ranges and deletes the data of the others.
 pub struct Cleanup {
     node: Maintenance,
-    /// Last view with new layouts or a new schema. Locked while the state of the ranges is changed to match it.
-    followed: Mutex<Option<Arc<View>>>,
-    /// The last view if some member has not acknowledged its newest layout, and the time at which that is overdue. Locked
-    /// after `followed`.
-    unacknowledged: Mutex<Option<(Arc<View>, MonoTime)>>,
-    /// Time at which the writes to unowned ranges were last reported.
-    reported: Mutex<MonoTime>,
+    /// Locked while the state of the ranges is changed to match it.
+    followed: Mutex<FollowedViews>,
     /// Gained ranges that have not been checked for old data yet.
     gained: Mutex<Vec<GainedRanges>>,
     ownership_changed: Notify,
 }
 
+/// The views that the state of the ranges reflects.
+struct FollowedViews {
+    /// Last view with new layouts or a new schema.
+    view: Option<Arc<View>>,
+    /// The last view if some member has not acknowledged its newest layout, and the time at which that is overdue.
+    unacknowledged: Option<(Arc<View>, MonoTime)>,
+    /// Time at which the writes to unowned ranges were last reported.
+    reported: MonoTime,
+}
+
 impl Cleanup {
     /// Creates the task. It must be given every view ([`Cleanup::follow`]) from before the first request.
     pub fn new(node: Maintenance) -> Arc<Cleanup> {
+        let reported = node.core().runtime.mono();
         Arc::new(Cleanup {
-            reported: Mutex::new(node.core().runtime.mono()),
             node,
-            followed: Mutex::default(),
-            unacknowledged: Mutex::default(),
+            followed: Mutex::new(FollowedViews { view: None, unacknowledged: None, reported }),
             gained: Mutex::default(),
             ownership_changed: Notify::new(),
         })
@@ -60,13 +64,13 @@ impl Cleanup {
         let ReplicationCore { runtime, config, .. } = self.node.core();
         let mut followed = self.followed.lock();
         // After a process pause, an overdue layout or acknowledgement may arrive before the periodic check.
-        self.report_unowned_writes(true);
-        self.release_unacknowledged();
+        self.report_unowned_writes(&mut followed, true);
+        self.release_unacknowledged(&mut followed);
         // A node that starts does not know for how long it has waited.
-        let delay = if followed.is_some() { config.repair.layout_delay_max() } else { Duration::ZERO };
+        let delay = if followed.view.is_some() { config.repair.layout_delay_max() } else { Duration::ZERO };
         let is_same = |old: &Arc<View>| !view.supersedes(old) && Arc::ptr_eq(&view.schema, &old.schema);
-        if !followed.as_ref().is_some_and(is_same) {
-            *followed = Some(Arc::clone(view));
+        if !followed.view.as_ref().is_some_and(is_same) {
+            followed.view = Some(Arc::clone(view));
             // Ownership is unknown until the layout and schema are known. A node that is outside the cluster,
             // temporarily or permanently, owns nothing; it keeps its data, which counts as old if the node returns.
             if view.newest_layout().is_some() && view.tables().next().is_some() {
@@ -74,24 +78,23 @@ impl Cleanup {
                 self.update_owned_ranges(view);
             }
         }
-        let earlier = self.unacknowledged.lock().take();
+        let earlier = followed.unacknowledged.take();
         if !view.unacknowledged.is_empty() {
             let due = earlier.map_or_else(|| runtime.mono().after(delay), |(_, due)| due);
-            *self.unacknowledged.lock() = Some((Arc::clone(view), due));
-            self.release_unacknowledged();
+            followed.unacknowledged = Some((Arc::clone(view), due));
+            self.release_unacknowledged(&mut followed);
         }
     }
 
     /// Invariant R3: an old owner that does not know the new layout purges without regard to this node. Whenever its
     /// acknowledgement is overdue, its ranges are therefore gained anew, and what they have received counts as old data.
-    /// The caller holds the lock of `followed`.
-    fn release_unacknowledged(&self) {
+    fn release_unacknowledged(&self, followed: &mut FollowedViews) {
         let ReplicationCore { runtime, config, ranges, .. } = self.node.core();
-        let mut unacknowledged = self.unacknowledged.lock();
-        let Some((view, due)) = unacknowledged.as_mut().filter(|(_, due)| *due <= runtime.mono()) else {
+        let now = runtime.mono();
+        let Some((view, due)) = followed.unacknowledged.as_mut().filter(|(_, due)| *due <= now) else {
             return;
         };
-        *due = runtime.mono().after(config.repair.layout_delay_max());
+        *due = now.after(config.repair.layout_delay_max());
         let mut has_released = false;
         for table in view.tables() {
             let is_trusted = |range: &TokenRange| ranges.may_serve(table.def.id, *range);
@@ -201,13 +204,12 @@ impl Cleanup {
 
     /// Invariant S3: has a table cleaned up again if a delayed write has reached a range that was given away. If a newer
     /// layout is expected, the writes may be in the right place, and are reported only once it is overdue.
-    fn report_unowned_writes(&self, expects_layout: bool) {
+    fn report_unowned_writes(&self, followed: &mut FollowedViews, expects_layout: bool) {
         let ReplicationCore { runtime, config, ranges, observer, .. } = self.node.core();
-        let mut reported = self.reported.lock();
         if !expects_layout
-            || runtime.mono().since(*reported) > POLL_INTERVAL + config.repair.layout_delay_max()
+            || runtime.mono().since(followed.reported) > POLL_INTERVAL + config.repair.layout_delay_max()
         {
-            *reported = runtime.mono();
+            followed.reported = runtime.mono();
             for table in observer.take_unowned_writes() {
                 ranges.apply(table, RangeEvent::UnownedWrite);
             }
@@ -218,9 +220,9 @@ impl Cleanup {
         let core = self.node.core();
         loop {
             core.runtime.sleep(POLL_INTERVAL).await;
-            let _followed = self.followed.lock();
-            self.report_unowned_writes(core.views.is_behind());
-            self.release_unacknowledged();
+            let mut followed = self.followed.lock();
+            self.report_unowned_writes(&mut followed, core.views.is_behind());
+            self.release_unacknowledged(&mut followed);
         }
     }
 
@@ -228,7 +230,7 @@ impl Cleanup {
         let ReplicationCore { runtime, views, ranges, .. } = self.node.core();
         loop {
             runtime.sleep(POLL_INTERVAL).await;
-            let Some(view) = self.followed.lock().clone() else { continue };
+            let Some(view) = self.followed.lock().view.clone() else { continue };
             // Ownership is not final during a topology change, and a newer layout may assign a range to this node again.
             if !matches!(&view.layouts[..], [layout] if layout.contains(view.me)) || views.is_behind() {
                 continue;
@@ -277,7 +279,7 @@ impl Cleanup {
         // Data written during the cleanup may belong to a newer layout, so the table is clean only if the view is
         // still current.
         let followed = self.followed.lock();
-        let is_current = followed.as_ref().is_some_and(|followed| Arc::ptr_eq(followed, view));
+        let is_current = followed.view.as_ref().is_some_and(|followed| Arc::ptr_eq(followed, view));
         if plan.unconfirmed == 0 && is_current && !views.is_behind() {
             ranges.apply(table, RangeEvent::CleanupEnded);
         }

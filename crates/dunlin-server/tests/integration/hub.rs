@@ -157,6 +157,12 @@ impl Hub {
         environment().world.set_wall_offset(machine, micros);
     }
 
+    /// Suspends the process at `address`, while its clocks run on. Needs virtual time.
+    pub fn pause(&self, address: SocketAddr, duration: Duration) {
+        let machine = self.machines.lock()[&address];
+        environment().world.pause(machine, duration.as_nanos() as u64);
+    }
+
     /// Makes the node that listens at `address` count its traffic in [`HubFaults::bulk_bytes`].
     pub fn count_bulk_bytes(&self, address: SocketAddr) {
         self.network.wrap_handler(address, |inner| Arc::new(BulkCounter(inner, self.faults.clone())));

@@ -7,10 +7,37 @@ use crate::support::{
     until,
 };
 use dunlin_node::Node;
-use dunlin_testkit::fs::MemFs;
+use dunlin_testkit::fs::{FsFault, MemFs};
 use dunlin_types::TableId;
+use std::io::ErrorKind;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
+
+fn replicas(count: u32) -> String {
+    format!("WITH replication = {{'class': 'SimpleStrategy', 'replication_factor': {count}}}")
+}
+
+/// Creates the table `ks.t` with two replicas.
+async fn create_table(node: &Arc<Node>) -> TableId {
+    ok(node, &format!("CREATE KEYSPACE ks {}", replicas(2))).await;
+    let options = "gc_grace_seconds = 0 AND conflicts = 'last_write_wins'";
+    ok(node, &format!("CREATE TABLE ks.t (k int PRIMARY KEY, v text) WITH {options}")).await;
+    node.view().schema.table("ks", "t").expect("the table").id
+}
+
+/// Raises the replication factor, and runs `then` as soon as the layout is proposed. Does not wait for the change.
+async fn propose_third_replica(proposer: &Arc<Node>, then: impl Future<Output = ()>) {
+    let proposed = async {
+        until("the proposal", || proposer.view().layouts.len() == 2).await;
+        then.await;
+    };
+    let alter = async {
+        proposer.session().execute(&format!("ALTER KEYSPACE ks {}", replicas(3))).await;
+        std::future::pending().await
+    };
+    tokio::select! { biased; () = proposed => {}, () = alter => {} }
+}
 
 /// Three nodes, of which only the proposer knows the layout that makes it the third replica of a row. It has that row.
 struct UnknownOwner {
@@ -30,13 +57,7 @@ impl UnknownOwner {
         let mut nodes = start_cluster(&hub, &disks, fast_purge_config).await;
         let index = (0..3).min_by_key(|index| nodes[*index].host()).expect("three nodes");
         let (proposer, number) = (nodes.remove(index), index as u16 + 1);
-        let replicas = |count| {
-            format!("WITH replication = {{'class': 'SimpleStrategy', 'replication_factor': {count}}}")
-        };
-        ok(&proposer, &format!("CREATE KEYSPACE ks {}", replicas(2))).await;
-        let options = "gc_grace_seconds = 0 AND conflicts = 'last_write_wins'";
-        ok(&proposer, &format!("CREATE TABLE ks.t (k int PRIMARY KEY, v text) WITH {options}")).await;
-        let table = proposer.view().schema.table("ks", "t").expect("the table").id;
+        let table = create_table(&proposer).await;
         // Find a key that the proposer does not own.
         let mut key = 0;
         while entries(&proposer, table) == u64::from(key) {
@@ -47,18 +68,8 @@ impl UnknownOwner {
 
         let views = proposer.coordinator().core().views.clone();
         hub.cut_when(address(number), move || views.peek().layouts.len() == 2);
-        let (mut session, alter) = (proposer.session(), format!("ALTER KEYSPACE ks {}", replicas(3)));
-        let write = async {
-            until("the proposal", || proposer.view().layouts.len() == 2).await;
-            let insert = format!("INSERT INTO ks.t (k, v) VALUES ({key}, 'v') USING CONSISTENCY ONE");
-            proposer.session().execute(&insert).await;
-        };
-        let alter = async {
-            session.execute(&alter).await;
-            std::future::pending().await
-        };
-        tokio::select! { biased; () = write => {}, () = alter => {} }
-        drop(session);
+        let insert = format!("INSERT INTO ks.t (k, v) VALUES ({key}, 'v') USING CONSISTENCY ONE");
+        propose_third_replica(&proposer, async { drop(proposer.session().execute(&insert).await) }).await;
         assert_eq!(entries(&proposer, table), 1, "the new owner has the row");
         (UnknownOwner { hub, old_owners: nodes, number, disk: disks[index].clone(), table, key }, proposer)
     }
@@ -103,4 +114,59 @@ fn new_owner_that_was_down_resurrects_nothing() {
         assert!(!proposer.ranges.is_all_trusted());
         cluster.reconnect_and_check(proposer).await;
     });
+}
+
+#[test]
+fn new_owner_that_was_paused_resurrects_nothing() {
+    run(async {
+        let (cluster, proposer) = UnknownOwner::new().await;
+        cluster.hub.pause(address(cluster.number), Duration::from_secs(20));
+        cluster.delete_and_purge().await;
+        assert!(proposer.ranges.is_all_trusted(), "the process is still paused");
+        cluster.reconnect_and_check(proposer).await;
+    });
+}
+
+/// Returns whether a new owner trusts the rows that it received `delay` before their layout, which is due within 5 s.
+async fn trusts_early_rows(delay: Duration) -> bool {
+    let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+    let config = |number| {
+        let mut config = fast_purge_config(number);
+        config.repair.purge_margin_s = 40;
+        config
+    };
+    let nodes = start_cluster(&hub, &disks, config).await;
+    let proposer = nodes.iter().min_by_key(|node| node.host()).expect("three nodes");
+    let (late, disk) = nodes.iter().zip(&disks).max_by_key(|(node, _)| node.host()).expect("three nodes");
+    let table = create_table(proposer).await;
+    // Cleanup finds that the nodes store nothing outside their ranges.
+    sleep(Duration::from_secs(3)).await;
+    // A layout takes effect when it is saved.
+    let views = proposer.coordinator().core().views.clone();
+    disk.set_hook(Some(Box::new(move |operation| {
+        let is_proposed = views.peek().layouts.len() == 2;
+        (is_proposed && operation.path.starts_with("system/layouts"))
+            .then_some(FsFault::Error(ErrorKind::Other))
+    })));
+    hub.drop_bulk_calls.store(true, Ordering::Relaxed);
+    propose_third_replica(proposer, async {
+        for key in 0..20 {
+            ok(proposer, &format!("INSERT INTO ks.t (k, v) VALUES ({key}, 'v') USING CONSISTENCY ALL")).await;
+        }
+    })
+    .await;
+    sleep(delay).await;
+    assert_eq!(late.view().layouts.len(), 1);
+    disk.set_hook(None);
+    until("the layout", || late.view().layouts.len() == 2).await;
+    assert_eq!(entries(late, table), 20, "cleanup waits for the layout");
+    let is_trusted = late.ranges.is_all_trusted();
+    stop_all(&nodes).await;
+    is_trusted
+}
+
+#[test]
+fn rows_that_precede_their_layout_are_kept_and_trusted_unless_it_is_overdue() {
+    run(async { assert!(trusts_early_rows(Duration::from_secs(2)).await) });
+    run(async { assert!(!trusts_early_rows(Duration::from_secs(8)).await) });
 }
