@@ -3,8 +3,8 @@
 use crate::ring;
 
 use crate::ring::{assert_replicas_spread, bootstrap_with, join, member_in, moves};
-use dunlin_ring::{Layout, Placement, Vnode};
-use dunlin_types::schema::Replication;
+use dunlin_ring::{ChangeTarget, Layout, Placement, Vnode, data_loss};
+use dunlin_types::schema::{KeyspaceDef, Replication};
 use std::collections::BTreeSet;
 
 fn racked(nodes: &[(&str, &str)]) -> Layout {
@@ -76,6 +76,27 @@ fn every_data_center_gets_its_own_replicas() {
         let by_center =
             |center| replicas.iter().filter(|&&h| layout.member(h).unwrap().data_center == center).count();
         assert_eq!((by_center("x"), by_center("y"), by_center("z")), (2, 2, 0), "{vnode}");
+    }
+}
+
+#[test]
+fn data_loss_is_reported_exactly_where_the_walk_finds_no_replica() {
+    let before = racked(&[("a", "x"), ("a", "y"), ("a", "z")]);
+    let factors = (0..8).map(|bits| centers(&[("x", bits & 1), ("y", bits & 2), ("z", bits & 4)]));
+    for replication in factors.chain([0, 1, 4].map(Replication::Simple)) {
+        let keyspaces = [KeyspaceDef { replication: replication.clone(), ..ring::keyspace(1) }];
+        for leaver in &before.members {
+            let after = ring::shrink(&before, &[leaver.host]);
+            let [old, new] = [&before, &after].map(|layout| Placement::new(layout, &replication));
+            let is_lost = |vnode: &Vnode| !old.replicas(*vnode).is_empty() && new.replicas(*vnode).is_empty();
+            let losses = data_loss(&before, &ChangeTarget::of(&after), &keyspaces, |_, _, _| false);
+            assert_eq!(
+                losses.iter().map(|loss| loss.vnodes as usize).sum::<usize>(),
+                before.vnodes.iter().filter(is_lost).count(),
+                "{replication:?} without {}",
+                leaver.data_center
+            );
+        }
     }
 }
 
