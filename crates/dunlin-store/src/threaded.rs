@@ -14,6 +14,7 @@ use super::read_threads::ReadThreads;
 use dunlin_ranges::Ranges;
 use dunlin_replication::replica::store::{StoreError, StoreFuture};
 use dunlin_storage::{Engine, EngineError, MaintenanceLane};
+use dunlin_types::rate::LogLimiter;
 use dunlin_types::runtime::{SharedRuntime, blocking};
 use parking_lot::Mutex;
 use std::io;
@@ -26,6 +27,8 @@ use std::time::Duration;
 const MAINTENANCE_EVERY: Duration = Duration::from_millis(200);
 /// Delay after a failed flush or compaction.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// Minimum interval between a thread's warnings of such failures. New work ends the delay early.
+const WARN_EVERY: Duration = Duration::from_secs(10);
 /// Time after which an idle read thread exits.
 const READ_THREAD_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -133,6 +136,7 @@ impl ThreadedDriver {
     /// Runs flushes and short jobs. Flushes are never throttled, because they free memory and commit log
     /// space.
     fn flush_loop(&self) {
+        let mut log = LogLimiter::every(WARN_EVERY);
         while !self.stopping() {
             if self.flush.run_next(&self.core.engine) {
                 continue;
@@ -148,7 +152,7 @@ impl ThreadedDriver {
                     continue;
                 }
                 Ok(_) => {}
-                Err(error) => self.log_failure_and_wait("flushing", &error, &self.flush.notifier),
+                Err(error) => self.back_off("flushing", &error, &mut log, &self.flush.notifier),
             }
             self.flush.notifier.wait_for(MAINTENANCE_EVERY);
         }
@@ -157,11 +161,12 @@ impl ThreadedDriver {
 
     fn compaction_loop(&self, number: usize) {
         let notifier = &self.compact[number];
+        let mut log = LogLimiter::every(WARN_EVERY);
         while !self.stopping() {
             match self.core.engine.maintenance(MaintenanceLane::Compaction) {
                 Ok(step) if step.worked => self.throttle(step.bytes, notifier),
                 Ok(_) => notifier.wait_for(MAINTENANCE_EVERY),
-                Err(error) => self.log_failure_and_wait("compacting", &error, notifier),
+                Err(error) => self.back_off("compacting", &error, &mut log, notifier),
             }
         }
     }
@@ -200,11 +205,13 @@ impl ThreadedDriver {
         self.long.reject_all();
     }
 
-    fn log_failure_and_wait(&self, doing: &str, error: &EngineError, notifier: &ThreadNotifier) {
-        match error {
+    /// Logs a failure, and waits before the next attempt.
+    fn back_off(&self, doing: &str, error: &EngineError, log: &mut LogLimiter, notifier: &ThreadNotifier) {
+        if matches!(error, EngineError::DiskFull(_)) {
             // The disk monitor has already logged the full disk once.
-            EngineError::DiskFull(_) => tracing::debug!(%error, "{doing} is waiting for free disk space"),
-            _ => tracing::warn!(%error, "{doing} failed; retrying"),
+            tracing::debug!(%error, "{doing} is waiting for free disk space");
+        } else if let Some(suppressed) = log.record(self.core.runtime.mono()) {
+            tracing::warn!(%error, suppressed, "{doing} failed; retrying");
         }
         notifier.wait_for(RETRY_AFTER);
     }
