@@ -113,7 +113,8 @@ impl<'a> SortPass<'a> {
         (self.last, self.records) = (at, self.records + 1);
         self.bytes += (key.as_bytes().len() + record.len()) as u64;
         if self.records.is_multiple_of(RECORDS_PER_UPDATE) {
-            self.progress.show(&format!("{keyspace}.{name}: sorting, {} keys", self.records), None);
+            let part = if self.position.from > 0 { " the next part" } else { "" };
+            self.progress.show(&format!("{keyspace}.{name}: sorting{part}, {} keys", self.records), None);
         }
         Ok(true)
     }
