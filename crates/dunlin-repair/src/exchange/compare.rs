@@ -67,9 +67,9 @@ impl Repairer {
         let (mut total, mut last) = (PairOutcome::default(), None);
         let usable = self.usable_ranges(params, ranges);
         total.ranges_needing_resync = (ranges.len() - usable.len()) as u64;
-        let mut rest = &usable[..];
+        let (mut rest, mut window) = (&usable[..], ROOTS_MAX);
         while !rest.is_empty() {
-            let (roots, sizes) = self.read_roots(&hasher, params, exchange, rest).await?;
+            let (roots, sizes) = self.read_roots(&hasher, params, exchange, rest, window).await?;
             let RootsComparison { compared, differing, needs_resync, run, .. } =
                 self.compare_roots(params, exchange.number, roots.clone()).await?;
             let (compared, later) = rest.split_at(compared);
@@ -112,7 +112,7 @@ impl Repairer {
                 self.end(params.host, params.purpose, vec![ended]).await?;
             }
             result?;
-            rest = later;
+            (rest, window) = (later, 2 * compared.len());
         }
         debug_assert_eq!(
             total.ranges + total.ranges_needing_resync,
@@ -142,18 +142,20 @@ impl Repairer {
     }
 
     /// Computes the Merkle roots of as many leading `ranges` as fit in one request. Also returns the
-    /// estimated number of records in each.
+    /// estimated number of records in each. Stops after `window` ranges: a peer that must read its data compares only a
+    /// few for each request, so computing all other roots every time would be quadratic.
     async fn read_roots(
         &self,
         hasher: &RecordHasher,
         params: ExchangeParams,
         exchange: ExchangeId,
         ranges: &[TokenRange],
+        window: usize,
     ) -> Result<(Vec<RangeRoot>, Vec<u64>), RepairError> {
         let mut started = Vec::new();
         let time = self.reader.time();
         let now = if params.purpose == RepairPurpose::Repair { self.core.local.now() } else { None };
-        for &range in ranges.iter().take(ROOTS_MAX) {
+        for &range in ranges.iter().take(window.min(ROOTS_MAX)) {
             let purged = self.core.ranges.purged(params.table, range, params.host, time);
             let horizon = purged.ok_or_else(|| RepairError::Rejected(unconfirmed_time()))?.horizon;
             // Invariant R8: record the start time before reading the tree, so that the tree includes every tombstone
@@ -165,8 +167,6 @@ impl Repairer {
         }
         let ExchangeParams { table, host, purpose, .. } = params;
         let are_old_owners = |range: TokenRange| self.core.views.shares_reads(table, range.first, host);
-        let is_source = purpose == RepairPurpose::Transfer && ranges.iter().copied().any(are_old_owners);
-        let _turn = if is_source { Some(self.source_roots.lock().await) } else { None };
         let resets = |range: TokenRange| resets_labels(purpose, || are_old_owners(range));
         let roots = self.reader.roots(hasher, table, &started, &resets).await?;
         let sized = started.into_iter().zip(roots).map(|((range, horizon), (root, leaves_log2))| {

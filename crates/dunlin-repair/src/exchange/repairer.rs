@@ -91,9 +91,6 @@ pub struct Repairer {
     pub(crate) reader: RepairReader,
     /// Limits this node to one self-initiated exchange at a time, to protect client latency.
     pub(crate) exchanges: Semaphore,
-    /// Held while the source of a copy reads roots. It pulls the same ranges from several owners at once, and each pull
-    /// finds the leaves cached that another has read.
-    pub(super) source_roots: tokio::sync::Mutex<()>,
     /// Notified when the repair interval changes.
     pub(super) rescheduled: tokio::sync::Notify,
     pub(super) divergence: Mutex<BTreeMap<(TableId, HostId), Divergence>>,
@@ -133,7 +130,6 @@ impl Repairer {
             core,
             reader,
             exchanges: Semaphore::new(1),
-            source_roots: tokio::sync::Mutex::default(),
             rescheduled: tokio::sync::Notify::new(),
             divergence: Mutex::default(),
             outdated_snapshots: Mutex::default(),

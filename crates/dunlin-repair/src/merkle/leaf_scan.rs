@@ -98,7 +98,8 @@ impl RepairReader {
     }
 
     /// Returns the Merkle tree of a range's labels, excluding records deleted or expired before `horizon`, and the
-    /// number of records read to build it. The tree includes every write applied before the call.
+    /// number of records read to build it. The tree includes every write applied before the call. Calls for one range
+    /// run one at a time.
     ///
     /// # Errors
     ///
@@ -111,6 +112,7 @@ impl RepairReader {
         horizon: Micros,
     ) -> Result<(MerkleTree, u64), StoreError> {
         self.trees.seed_labels(hasher);
+        let _building = self.trees.build_lock(table, range).lock_owned().await;
         // Register the tree before reading, so that concurrent writes reach its leaves.
         let mut plan = self
             .plan_tree(table, range, horizon)

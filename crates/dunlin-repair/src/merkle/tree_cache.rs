@@ -21,7 +21,7 @@ use dunlin_types::{KeyRef, Micros, TableId, Token, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Bound;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 /// Maximum number of leaves that a node caches.
 const LEAVES_MAX: usize = 1 << 20;
@@ -112,6 +112,8 @@ struct TreeIndex {
     folded: u8,
     /// Tables whose trees have changed, other than by writes, since their last checkpoint.
     unsaved: BTreeSet<TableId>,
+    /// Locks of the trees that are being built, by table and first token.
+    building: BTreeMap<(TableId, Token), Weak<tokio::sync::Mutex<()>>>,
 }
 
 impl TreeIndex {
@@ -182,6 +184,16 @@ impl TreeCache {
     /// deleted before `horizon`. Returns `None` if no tree is cached for the range.
     pub fn plan(&self, table: TableId, range: TokenRange, horizon: Micros) -> Option<TreeReadPlan> {
         self.index.lock().get(table, range).map(|tree| TreeReadPlan::new(table, tree, horizon))
+    }
+
+    /// Returns the lock under which a range's tree is built, so that concurrent repairs share one build. It also
+    /// covers the trees that replace that one. Invariant R9 does not depend on it.
+    pub(crate) fn build_lock(&self, table: TableId, range: TokenRange) -> Arc<tokio::sync::Mutex<()>> {
+        let building = &mut self.index.lock().building;
+        building.retain(|_, lock| lock.strong_count() > 0);
+        let lock = building.get(&(table, range.first)).and_then(Weak::upgrade).unwrap_or_default();
+        building.insert((table, range.first), Arc::downgrade(&lock));
+        lock
     }
 
     /// Creates a tree for a range with all leaves unread, evicting any trees that overlap it.

@@ -44,13 +44,15 @@ pub struct RepairClusterNode {
     pub stream_faults: Arc<StreamFaults>,
 }
 
-/// Faults of a node as the source of blocks.
+/// Faults of a node as the source of blocks or roots.
 pub struct StreamFaults {
     /// First token of the requests that it rejects.
     pub fails_from: AtomicU64,
     pub corrupts_pages: AtomicBool,
     /// A node whose repair requests it rejects.
     pub cut_from: OnceLock<HostId>,
+    /// If set, it compares only the first root of each request, as if the ranges were large, and counts the others here.
+    pub skipped_roots: OnceLock<AtomicU64>,
 }
 
 impl StreamFaults {
@@ -283,6 +285,7 @@ fn node(i: usize, net: &RecordingNetwork, view: View) -> RepairClusterNode {
         fails_from: u64::MAX.into(),
         corrupts_pages: false.into(),
         cut_from: OnceLock::new(),
+        skipped_roots: OnceLock::new(),
     });
     let stream = (Arc::clone(&stream_faults), Arc::clone(&repairer));
     node.serve(move |replica, Envelope { from, fence, request }, _| {
@@ -295,7 +298,12 @@ fn node(i: usize, net: &RecordingNetwork, view: View) -> RepairClusterNode {
                 ReplicaRequest::Repair(_) if faults.cut_from.get() == Some(&from) => {
                     Err(ReplicaRejection::Failed("test".to_owned()))
                 }
-                ReplicaRequest::Repair(request) => {
+                ReplicaRequest::Repair(mut request) => {
+                    if let (RepairRequest::Roots { ranges, .. }, Some(skipped)) =
+                        (&mut request, faults.skipped_roots.get())
+                    {
+                        skipped.fetch_add(ranges.split_off(1).len() as u64, Ordering::Relaxed);
+                    }
                     responder.serve(replica.coordinator().core(), (from, fence), request).await
                 }
                 ReplicaRequest::Stream(request) => faults.serve(&repairer, *request).await,

@@ -1,11 +1,13 @@
 //! Comparison of written leaves by their labels, and the adoption of labels.
 
-use super::{PARTITIONER, RANGE, RepairTestNode, TABLE, exchange, scattered_token};
+use super::{FaultyStore, PARTITIONER, RANGE, RepairTestNode, TABLE, exchange, scattered_token};
 use crate::exchange::initiator::RepairOutcome;
 use crate::merkle::tree::RecordHasher;
 use dunlin_replication::message::repair::RepairPurpose;
+use dunlin_replication::replica::local::LocalReplica;
 use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_storage::TableObserver;
+use dunlin_testkit::executor::{SimRuntime, SimWorld};
 use dunlin_testkit::run;
 use dunlin_types::record::SiblingSet;
 use dunlin_types::{
@@ -13,6 +15,7 @@ use dunlin_types::{
     TokenRange,
 };
 use proptest::prelude::*;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// Returns a replica with 200 rows and a tree of the given depth, which must be at least 5.
@@ -67,6 +70,23 @@ fn replicas_with_the_same_writes_in_any_order_read_nothing() {
     }
     assert_eq!(repair(&a, &b), (RepairOutcome::default(), 1, 0));
     assert_eq!(a.contents(), b.contents());
+}
+
+#[test]
+fn concurrent_repairs_read_a_range_without_a_tree_once() {
+    let records_read = |repairs: usize| {
+        let (world, mut node) = (SimWorld::scripted(), RepairTestNode::new(50));
+        node.store = Arc::new(FaultyStore::new(SimRuntime::start(&world)));
+        node.reader.local = LocalReplica::new(node.store.clone(), node.runtime.clone(), Arc::default());
+        (0..500).for_each(|key| put(&node, key, 1));
+        node.store.scan_ms.store(1, Ordering::Relaxed);
+        let hasher = RecordHasher::new(PARTITIONER);
+        let build = |_| node.reader.tree(&hasher, TABLE, RANGE, Micros(0));
+        let trees = world.block_on(futures::future::try_join_all((0..repairs).map(build))).unwrap();
+        assert!(trees.iter().all(|(tree, _)| tree.root() == trees[0].0.root()));
+        node.reader.records_read.load(Ordering::Relaxed)
+    };
+    assert_eq!(records_read(3), records_read(1));
 }
 
 #[test]
