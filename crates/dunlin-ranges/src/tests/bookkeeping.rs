@@ -63,6 +63,30 @@ fn released_range_is_cleaned_up_once_that_is_saved() {
 }
 
 #[test]
+fn clean_table_is_cleaned_up_again_only_when_it_gives_a_range_away() {
+    let node = TestNode::new();
+    let is_due_with = |owned: &[TokenRange]| {
+        node.apply(RangeEvent::Owned(&Arc::new(owned.to_vec().into()), &|_| true));
+        node.ranges.read(|states| states.is_cleanup_due(TABLE))
+    };
+    assert!(is_due_with(&[RANGE]));
+    node.apply(RangeEvent::CleanupStarted);
+    node.apply(RangeEvent::CleanupEnded);
+    assert!(!is_due_with(&[RANGE, OTHER_RANGE]));
+    assert!(is_due_with(&[OTHER_RANGE]));
+}
+
+#[test]
+fn one_save_ends_the_wait_for_it() {
+    let node = TestNode::new();
+    node.ranges.apply(TABLE, RangeEvent::HorizonInherited(RANGE, Micros(60)));
+    let mut saved = pin!(node.ranges.saved());
+    assert!(saved.as_mut().now_or_never().is_none());
+    node.ranges.save(&node.fs).unwrap();
+    assert!(saved.now_or_never().is_some());
+}
+
+#[test]
 fn event_that_changes_nothing_is_neither_saved_nor_told_to_compaction() {
     let node = TestNode::new();
     node.allow(&[], 50);

@@ -147,6 +147,7 @@ fn refetch_discards_the_earlier_reply() {
     }
     tally.record(2, false);
     assert_eq!((tracker.step(&tally), tally.failed()), (ReadStep::Agreed, 0b100));
+    assert_eq!(tracker.digest_only(), 0b010);
     for index in [1, 2] {
         tracker.discard(index);
         tally.reopen(index);

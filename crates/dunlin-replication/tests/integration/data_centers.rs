@@ -107,6 +107,20 @@ fn write_crosses_once_and_reaches_every_replica() {
 }
 
 #[test]
+fn read_uses_no_relay() {
+    let cluster = two_centers();
+    // The far replicas respond with digests, and are then asked for their records together.
+    let value = "v".repeat(3000);
+    cluster.sim.run(async {
+        cluster.mark_down(3, &[0, 1, 2]);
+        cluster.put(3, cluster.write(&key("k"), &value, Consistency::LocalQuorum)).await.unwrap();
+        cluster.pause(10).await;
+        assert_eq!(cluster.values(0, &key("k"), Consistency::All).await, [value]);
+    });
+    assert!(relays(&cluster).is_empty());
+}
+
+#[test]
 fn silent_relay_is_bypassed_and_then_avoided() {
     for level in [Consistency::LocalQuorum, Consistency::EachQuorum] {
         let cluster = two_centers();

@@ -72,16 +72,19 @@ fn coordinator_that_is_a_replica_calls_only_the_others_that_it_needs() {
 
 #[test]
 fn differing_replicas_are_merged_and_repaired_before_responding() {
-    let cluster = RequestTestCluster::new(3, 3);
-    cluster.sim.run(async {
-        cluster.put(0, cluster.write(&key("k"), "old", Consistency::All)).await.unwrap();
-        diverge(&cluster, "new").await;
-        assert_eq!(cluster.stored_values(1, &key("k")), ["old"]);
-        assert_eq!(cluster.values(1, &key("k"), Consistency::All).await, ["new"]);
-        for node in 0..3 {
-            assert_eq!(cluster.stored_values(node, &key("k")), ["new"], "node {node}");
-        }
-    });
+    // A replica sends a small record in place of its digest.
+    for new in ["new", &"new".repeat(1000)] {
+        let cluster = RequestTestCluster::new(3, 3);
+        cluster.sim.run(async {
+            cluster.put(0, cluster.write(&key("k"), "old", Consistency::All)).await.unwrap();
+            diverge(&cluster, new).await;
+            assert_eq!(cluster.stored_values(1, &key("k")), ["old"]);
+            assert_eq!(cluster.values(1, &key("k"), Consistency::All).await, [new]);
+            for node in 0..3 {
+                assert_eq!(cluster.stored_values(node, &key("k")), [new], "node {node}");
+            }
+        });
+    }
 }
 
 #[test]
