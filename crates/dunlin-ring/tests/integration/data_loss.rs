@@ -236,3 +236,31 @@ proptest! {
         prop_assert_eq!(chain.blocked_changes(&keyspaces), blocked);
     }
 }
+
+#[test]
+fn removal_is_rejected_while_all_remaining_replicas_are_resynchronising() {
+    let (mut chain, keyspaces) = (cluster(3), [keyspace(3)]);
+    let all = [1, 2, 3].map(host);
+    assert!(!chain.has_stale_source(&keyspaces[0], &all, &all), "no node is being removed");
+    stage_as_operator(&mut chain, (3, StagedChange::Remove), &keyspaces, &[]).unwrap();
+    assert!(!chain.has_stale_source(&keyspaces[0], &all[2..], &all), "that range has no source at all");
+    let mut check = |resyncing: &[HostId], accepted: &[String]| {
+        chain.check_sources((host(1), host(3)), resyncing, &keyspaces, accepted)
+    };
+    check(&all[..1], &[]).unwrap();
+    let Err(StageError::DataLoss(losses)) = check(&all[..2], &[]) else { panic!("the removal is allowed") };
+    assert_eq!((losses[0].cause, losses[0].vnodes), (LossCause::StaleSource, 64));
+    check(&all[..2], &["ks".to_owned()]).unwrap();
+}
+
+#[test]
+fn member_is_unacknowledged_until_it_acknowledges_the_proposed_layout() {
+    let (mut chain, keyspaces) = (cluster(3), [keyspace(2)]);
+    stage_as_operator(&mut chain, (3, StagedChange::Leave), &keyspaces, &[]).unwrap();
+    let mut waiting = BTreeSet::from([1, 2, 3].map(host));
+    assert!(waiting.iter().any(|me| chain.propose(*me, &waiting, &keyspaces)));
+    while let Some(me) = waiting.pop_first() {
+        chain.acknowledge(me);
+        assert_eq!(chain.unacknowledged(), waiting);
+    }
+}

@@ -1,7 +1,7 @@
 //! Merge laws and encodings of range tombstones, bundles, and rows in the short and the long form.
 
 use bytes::Bytes;
-use dunlin_types::partition::{Cut, KeyRange, key};
+use dunlin_types::partition::{Cut, KeyRange, Slice, key};
 use dunlin_types::record::raw::{Shadowed, shadow};
 use dunlin_types::record::row::Row;
 use dunlin_types::record::{Bundle, BundleMember, BundleWriter, LwwRecord, Origin, RangeTombstones};
@@ -235,4 +235,45 @@ fn deletion_counts_from_the_earliest_time_at_which_it_can_be_purged() {
     let row = Row::from_cells(Origin::Client, Micros(6), None, &[(1, Some("a".into())), (2, None)]);
     assert_eq!(times(&Record::Latest(LwwRecord::from_row(&row))), [Some(6), None]);
     assert_eq!(times(&single(2, None, Some(0))), [None; 2]);
+}
+
+#[test]
+fn range_includes_its_start_and_excludes_its_end() {
+    assert!(range(2, 2).is_empty() && !range(2, 3).is_empty());
+    assert_eq!(KeyRange::single(&suffix(2)).as_single(), Some(&suffix(2)));
+    assert_eq!(range(2, 3).as_single(), None);
+    let is_covered = |row| KeyRange::any_contains(&[range(1, 2), range(2, 3)], &suffix(row));
+    assert_eq!([0, 1, 2, 3].map(is_covered), [false, true, true, false]);
+    assert!(Cut::From(suffix(2)).includes(&suffix(2)) && !Cut::Before(suffix(2)).includes(&suffix(2)));
+}
+
+#[test]
+fn valid_slice_has_limits_and_ordered_ranges_of_rows() {
+    let slice = |ranges: &[KeyRange]| Slice::new(ranges.into());
+    let valid = slice(&[range(1, 2), range(2, 3)]);
+    assert!(valid.is_valid());
+    for invalid in [
+        Slice { rows: 0, ..valid.clone() },
+        Slice { bytes: Slice::BYTES_MAX + 1, ..valid },
+        slice(&[range(2, 2)]),
+        slice(&[KeyRange::statics()]),
+        slice(&[range(1, 3), range(2, 4)]),
+    ] {
+        assert!(!invalid.is_valid(), "{invalid:?}");
+    }
+}
+
+#[test]
+fn only_canonical_range_tombstones_are_decoded() {
+    // The first interval deletes the rows 1 and 2 at time 5.
+    let is_decoded = |start, end, written| {
+        let interval = |start, end, written| [2, key::ROW, start, 2, key::ROW, end, written];
+        let bytes =
+            [&[Record::RANGE_TOMBSTONES, 2][..], &interval(1, 3, 5), &interval(start, end, written)].concat();
+        RangeTombstones::decode(&bytes).is_ok()
+    };
+    assert!(is_decoded(4, 6, 5) && is_decoded(3, 6, 7));
+    assert!(!is_decoded(3, 6, 5), "adjacent intervals of one time are joined");
+    assert!(!is_decoded(2, 6, 7), "intervals do not overlap");
+    assert!(!is_decoded(4, 4, 7), "an interval is not empty");
 }

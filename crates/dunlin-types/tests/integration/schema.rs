@@ -152,3 +152,27 @@ fn with_changes_applies_only_the_changed_options() {
     let to = TableDef { gc_grace_s: 9, ..from.clone() };
     assert_eq!(present.with_changes(&from, &to), TableDef { gc_grace_s: 9, ..present });
 }
+
+#[test]
+fn role_has_the_rights_of_the_roles_that_it_is_a_member_of() {
+    let mut schema = shop();
+    schema.set_role("root", at(6), Some(RoleDef { superuser: true, ..reader("root", &[]) }));
+    let [clerk, owner] =
+        ["bob", "root"].map(|of| RoleDef { member_of: [of.to_owned()].into(), ..reader("new", &[]) });
+    assert!(schema.has_role(&clerk, "bob") && !schema.has_role(&clerk, "ann"));
+    assert!(schema.has_permission(&clerk, Permission::Select, &in_shop("items")));
+    assert!(!schema.has_permission(&clerk, Permission::Select, &in_shop("carts")));
+    assert!(schema.is_superuser(&owner) && !schema.is_superuser(&clerk));
+}
+
+#[test]
+fn only_a_new_role_turns_logins_on_again() {
+    let mut schema = shop();
+    assert!(schema.requires_logins());
+    schema.set_requires_logins(at(6), false);
+    schema.set_role("ann", at(7), Some(reader("ann", &[])));
+    schema.set_role("bob", at(8), None);
+    assert!(!schema.requires_logins());
+    schema.set_role("bob", at(9), Some(reader("bob", &[])));
+    assert!(schema.requires_logins());
+}
