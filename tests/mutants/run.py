@@ -15,6 +15,7 @@ Exit status 1 if a surviving mutant is not justified in survivors.txt, or if tha
 import argparse
 import json
 import os
+import signal
 import subprocess
 import sys
 import tempfile
@@ -29,7 +30,7 @@ from build import COPY, ROOT, WORK, build, digest, parse  # noqa: E402
 
 # The files that each scope mutates, and the crates whose tests may kill its mutants.
 SCOPES = {
-    "types": (["types/**/*.rs"], ["types", "ring", "cql", "replication"]),
+    "types": (["types/**/*.rs"], ["types", "ring", "cql", "replication", "ranges", "paxos", "cas", "watch"]),
     "ring": (["ring/**/*.rs"], ["ring", "replication"]),
     "ranges": (["ranges/**/*.rs"], ["ranges", "replication", "cas"]),
     "fanout": ([f"replication/quorum/{name}.rs" for name in ("levels", "tracker", "responses", "calls", "fanout")], ["replication", "cas", "watch"]),
@@ -37,6 +38,8 @@ SCOPES = {
 }
 # In seconds of CPU time: the part of a test that counts, and the total test time per mutant.
 TEST_MAX, MUTANT_MAX = 4, 12
+# Exit codes of `timeout` at its own limit, and at that of CPU time. The reported CPU time can be well below the latter.
+STOPPED = (124, -signal.SIGKILL, 128 + signal.SIGKILL)
 
 
 @dataclass
@@ -60,9 +63,9 @@ class Test:
         # starts a process group, so that an interrupt does not make the test fail.
         command = ["/usr/bin/timeout", str(20 * seconds), "/usr/bin/prlimit", f"--as={4 << 30}", f"--cpu={seconds}", "--core=0", self.program, "--include-ignored", "--exact", self.name]
         child = subprocess.Popen(command, cwd=COPY / f"crates/dunlin-{self.crate}", env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-        _, child.returncode, usage = os.wait4(child.pid, 0)
-        took = usage.ru_utime + usage.ru_stime
-        return child.returncode == 0, child.returncode != 0 and took > 0.9 * seconds, took
+        _, status, usage = os.wait4(child.pid, 0)
+        child.returncode = os.waitstatus_to_exitcode(status)
+        return child.returncode == 0, child.returncode in STOPPED, usage.ru_utime + usage.ru_stime
 
     def kills(self, mutant):
         passed, was_stopped, _ = self.run(mutant.number, TEST_MAX if self.is_slow else 2 + int(3 * self.took))
