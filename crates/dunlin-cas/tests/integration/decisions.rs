@@ -18,6 +18,7 @@ use dunlin_types::{
     SerialConsistency,
 };
 use futures::future::join_all;
+use std::time::Duration;
 
 fn in_both_modes(test: impl AsyncFn(&CasCluster)) {
     for mode in MODES {
@@ -156,28 +157,39 @@ fn ballot_in_the_future_expires_nothing_and_dates_only_partitions_with_rows_from
 /// The quorum has purged the register and a tombstone from the time when the clocks were ahead.
 #[test]
 fn change_supersedes_a_tombstone_from_the_future_that_only_a_slow_or_absent_voter_still_has() {
-    for link in [LinkState::Slow(50), LinkState::RequestLost] {
+    for (link, timeout_ms) in
+        [(LinkState::Slow(50), 2000), (LinkState::RequestLost, 2000), (LinkState::RequestLost, 180)]
+    {
         let cluster = CasCluster::new(RequestTestCluster::new(3, 3), ConflictMode::LastWriteWins);
         cluster.sim.run(async {
-            let [proposer, _, last] = cluster.proposer_order();
+            let [proposer, second, last] = cluster.proposer_order();
             let written = Micros(cluster.wall().0 + 8 * 3_600_000_000);
             let floor = Micros(written.0 + 1_000_000);
             let key = prefix(b"p").unwrap();
             let at = KeyRef::new(cluster.rows.id, cluster.layout.token(&cluster.rows, &key), &key);
             let vnode = cluster.layout.range_of(cluster.layout.vnode_of(at.token));
-            cluster.nodes[proposer].core.ranges.apply(
-                at.table,
-                RangeEvent::FloorInherited(vnode, LoweredHorizons::default().with(1, floor)),
-            );
+            for node in [proposer, second] {
+                cluster.nodes[node].core.ranges.apply(
+                    at.table,
+                    RangeEvent::FloorInherited(vnode, LoweredHorizons::default().with(1, floor)),
+                );
+            }
             cluster.promise_everywhere(floor).await;
             let deleted = Record::Latest(LwwRecord::new(Origin::Client, RecordValue::tombstone(written)));
             let record =
                 RecordBytes::from_record(&Record::Bundle(Bundle::new(vec![(suffix(0), deleted)], None)));
             cluster.nodes[last].core.local.merge(at, &record, Durability::Synced).await.unwrap();
             cluster.link(last, link);
-            let outcome = cluster.decide(proposer, Insert(0)).await;
+            let timeout = Duration::from_millis(timeout_ms);
+            let request = CasRequest { timeout, ..cluster.conditional(Insert(0)) };
+            let outcome = cluster.cas(proposer, request).await.map_err(|error| (error.code, error.applied));
             let after = if link == LinkState::RequestLost { floor } else { written };
-            assert_eq!(outcome, CasOutcome::Applied { written: Micros(after.0 + 1) });
+            // A short timeout must not shorten the wait for the voter.
+            let expected = match timeout_ms {
+                ..200 => Err((ErrorCode::WriteTimeout, Some(WriteApplied::No))),
+                _ => Ok(CasOutcome::Applied { written: Micros(after.0 + 1) }),
+            };
+            assert_eq!(outcome, expected);
         });
     }
 }
