@@ -90,9 +90,13 @@ pub const TARGETS: &[FuzzTarget] = &[
     },
     FuzzTarget { name: "hint_segment", run: hint_segment, seeds: hint_seeds },
     FuzzTarget { name: "tree_checkpoint", run: tree_checkpoint, seeds: tree_checkpoint_seeds },
-    FuzzTarget { name: "layout_chain", run: layout_chain, seeds: Vec::new },
+    FuzzTarget {
+        name: "layout_chain",
+        run: layout_chain,
+        seeds: || vec![include_bytes!("../../crates/dunlin-ring/tests/golden/chain").to_vec()],
+    },
     FuzzTarget { name: "replica_message", run: replica_message, seeds: message_seeds },
-    FuzzTarget { name: "membership_message", run: membership_message, seeds: Vec::new },
+    FuzzTarget { name: "membership_message", run: membership_message, seeds: membership_seeds },
     FuzzTarget { name: "transport_frame", run: dunlin_transport::quic::fuzz_frame, seeds: frame_seeds },
     FuzzTarget { name: "language", run: language, seeds: language_seeds },
     FuzzTarget { name: "client_reply", run: client_reply, seeds: reply_seeds },
@@ -340,6 +344,14 @@ fn membership_message(data: &[u8]) {
     let Ok(message) = MembershipMessage::decode(&Bytes::copy_from_slice(data)) else { return };
     let bytes = message.encode();
     assert_eq!(MembershipMessage::decode(&bytes).map(|again| again.encode()), Ok(bytes));
+}
+
+/// Returns the golden message of each variant.
+fn membership_seeds() -> Vec<Vec<u8>> {
+    let lines = include_str!("../../tests/golden/wire-1.1.txt").lines();
+    let messages = lines.filter_map(|line| line.strip_prefix("Membership")?.split_once(' '));
+    let byte = |digits| u8::from_str_radix(digits, 16).expect("the messages are in hexadecimal");
+    messages.map(|(_, hex)| (0..hex.len()).step_by(2).map(|at| byte(&hex[at..at + 2])).collect()).collect()
 }
 
 fn frame_seeds() -> Vec<Vec<u8>> {
