@@ -11,19 +11,19 @@ use proptest::prelude::*;
 use std::collections::BTreeSet;
 
 /// Nodes 1 to 4 are in dc1, all others in dc2.
-fn node(number: u64) -> Member {
+pub fn node(number: u64) -> Member {
     Member { weight: 100, ..member_in(number, "r1", if number <= 4 { "dc1" } else { "dc2" }) }
 }
 
-fn host(number: u64) -> HostId {
+pub fn host(number: u64) -> HostId {
     node(number).host
 }
 
-fn cluster(nodes: u64) -> LayoutChain {
+pub fn cluster(nodes: u64) -> LayoutChain {
     LayoutChain::bootstrap(join(&bootstrap_with(64, node(1)), (2..=nodes).map(node).collect()))
 }
 
-fn in_center(name: &str, factor: u32) -> Replication {
+pub fn in_center(name: &str, factor: u32) -> Replication {
     Replication::NetworkTopology([(name.to_owned(), factor)].into())
 }
 
@@ -263,4 +263,44 @@ fn member_is_unacknowledged_until_it_acknowledges_the_proposed_layout() {
         chain.acknowledge(me);
         assert_eq!(chain.unacknowledged(), waiting);
     }
+}
+
+#[test]
+fn an_acceptance_outlasts_the_abort_and_the_completion_of_other_changes() {
+    let (mut chain, keyspaces) = (cluster(5), in_dc2(1));
+    // The replacement waits, because node 9 is down.
+    stage_as_operator(&mut chain, (5, StagedChange::Replace(node(9))), &keyspaces, &["ks"]).unwrap();
+    for number in [3, 4] {
+        stage_as_operator(&mut chain, (number, StagedChange::Leave), &keyspaces, &[]).unwrap();
+    }
+    chain.abort(host(3)).unwrap();
+    converge(&mut chain, &keyspaces, &[9]);
+    assert_eq!([3, 4, 5].map(|number| chain.completed().contains(host(number))), [true, false, true]);
+    assert_eq!(blocked(&chain, &keyspaces), []);
+}
+
+#[test]
+fn changes_that_are_safe_only_together_are_not_blocked() {
+    let (mut here, mut there, keyspaces) = (cluster(5), cluster(5), in_dc2(1));
+    let moved = Member { data_center: "dc3".into(), ..node(5) };
+    here.stage(host(5), host(5), StagedChange::Join(moved)).unwrap();
+    there.stage_keyspace(host(1), &keyspaces[0], in_center("dc3", 1));
+    assert_eq!([&here, &there].map(|chain| blocked(chain, &keyspaces).len()), [1, 1]);
+    here.merge(&there);
+    assert_eq!(blocked(&here, &keyspaces), []);
+}
+
+#[test]
+fn a_change_to_zero_replicas_is_blocked() {
+    let (mut chain, keyspaces) = (cluster(3), [keyspace(3)]);
+    chain.stage_keyspace(host(1), &keyspaces[0], Replication::Simple(0));
+    assert_eq!(blocked(&chain, &keyspaces), [ChangeSubject::Keyspace("ks".into())]);
+}
+
+#[test]
+fn a_rejection_describes_every_loss() {
+    let keyspaces = [keyspace(1), KeyspaceDef { name: "other".into(), ..keyspace(1) }];
+    let losses = stage_as_operator(&mut cluster(4), (4, StagedChange::Remove), &keyspaces, &[]).unwrap_err();
+    let expected = format!("{}; {}", losses[0], losses[1]);
+    assert_eq!(StageError::DataLoss(losses).to_string(), expected);
 }

@@ -6,6 +6,7 @@ mod balance;
 mod bytes;
 mod chain;
 mod chain_model;
+mod changes;
 mod data_loss;
 mod preview;
 mod ring;

@@ -1,11 +1,12 @@
 //! Tests of rows with multi-cell columns: merge laws, encoding, and siblings.
 
 use bytes::Bytes;
+use dunlin_types::limits::{ROW_BYTES_HARD_MAX, ROW_BYTES_MAX};
 use dunlin_types::mutation::{ElementChange, ElementOperation};
-use dunlin_types::record::row::{Row, sibling_rows};
-use dunlin_types::record::trim::trim_expired;
+use dunlin_types::record::row::{RawRow, Row, list, sibling_rows};
+use dunlin_types::record::trim::{trim_dropped, trim_expired};
 use dunlin_types::record::{LwwRecord, Origin, SiblingSet};
-use dunlin_types::{Actor, Generation, HostId, Micros, Record, RecordBytes, RecordValue};
+use dunlin_types::{Actor, Context, Generation, HostId, Micros, Record, RecordBytes, RecordValue};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
@@ -201,4 +202,63 @@ fn overwrite_of_a_sibling_frees_the_space_of_large_elements() {
     assert!(Record::Siblings(set.clone()).to_bytes().len() < 200);
     set.merge(&concurrent);
     assert_eq!(live(&combined(&set)), [2, 3, 9].into());
+}
+
+#[test]
+fn only_a_write_that_adds_to_a_collection_has_the_lower_size_limit() {
+    for (elements, limit) in [
+        (&[CLEAR][..], None),
+        (&[add(1)], Some(ROW_BYTES_MAX)),
+        (&[change(1, None)], Some(ROW_BYTES_HARD_MAX)),
+        (&[CLEAR, add(1)], Some(ROW_BYTES_HARD_MAX)),
+        (&[CLEAR, ElementChange { column: 2, ..add(1) }], Some(ROW_BYTES_MAX)),
+    ] {
+        let record = write(1, 5, None, elements);
+        assert_eq!(RawRow::open(record.as_raw()).unwrap().size_limit(), limit, "{elements:?}");
+    }
+}
+
+#[test]
+fn later_list_elements_are_prepended_before_and_appended_after_earlier_ones() {
+    let mut row = Row::default();
+    for (at, position, value) in [(1, 0, "c"), (2, -1, "b"), (3, 0, "d"), (4, -1, "a")] {
+        let operation = ElementOperation::AddToList { path: list::path(at, position), value: value.into() };
+        row.add_elements(Origin::Client, Micros(at), None, &[ElementChange { column: 1, operation }]);
+    }
+    let sorted: BTreeSet<_> =
+        row.cells().iter().filter_map(|cell| list::split(cell.value.data.as_ref()?)).collect();
+    assert_eq!(Vec::from_iter(sorted.iter().map(|(_, value)| value[0])), b"abcd");
+}
+
+#[test]
+fn removal_wins_over_an_addition_in_the_same_write() {
+    let mut set = SiblingSet::default();
+    upsert(&mut set, 1, 1, &[add(1), change(1, None), change(2, None), add(2), add(3)]);
+    assert_eq!(live(&combined(&set)), [3].into());
+}
+
+#[test]
+fn collection_is_overwritten_even_if_the_schema_lacks_its_column() {
+    let mut row = write(1, 5, None, &[CLEAR, add(2)]).to_row().unwrap();
+    row.inherit(write(1, 2, None, &[add(1)]).to_row().unwrap(), HostId([1; 16]), true, |_| false);
+    assert_eq!(live(&row), [2].into());
+}
+
+#[test]
+fn element_that_survived_a_concurrent_collection_tombstone_survives_later_updates() {
+    let concurrent = [write(1, 2, None, &[add(1)]), write(2, 5, None, &[CLEAR])];
+    let row = Row::combine(concurrent.map(|record| record.to_row().unwrap()), Micros(0));
+    let (mut set, actor) =
+        (SiblingSet::default(), Actor { host: HostId([1; 16]), generation: Generation(1) });
+    for at in [7, 8] {
+        set.write(&Context::new(), actor, at, row.to_value(Micros(at), actor.host));
+    }
+    assert_eq!(live(&combined(&set)), [1].into());
+}
+
+#[test]
+fn dropped_collection_keeps_none_of_its_paths() {
+    let trimmed = trim_dropped(&Record::Latest(write(1, 5, None, &[add(1), add(2)])).to_bytes(), &[1]);
+    let tombstone = Row::from_cells(Origin::Client, Micros(5), None, &[(1, None)]);
+    assert_eq!(trimmed, Some(Record::Latest(LwwRecord::from_row(&tombstone)).to_bytes()));
 }

@@ -4,10 +4,11 @@ use bytes::Bytes;
 use dunlin_types::record::fold::{FoldRule, fold_new_sibling};
 use dunlin_types::record::raw::{Shadowed, floor_max, shadow};
 use dunlin_types::record::row::{Row, RowCell};
+use dunlin_types::record::trim::expiry_as_deletion;
 use dunlin_types::record::{LwwRecord, Origin, SiblingSet};
-use dunlin_types::schema::ConflictMode;
+use dunlin_types::schema::{ColumnKind, ColumnType, Columns, ConflictMode, SortOrder};
 use dunlin_types::{
-    Actor, Context, Generation, HostId, Micros, Record, RecordBytes, RecordValue, TableDef, TableId,
+    Actor, Context, Dot, Generation, HostId, Micros, Record, RecordBytes, RecordValue, TableDef, TableId,
 };
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -138,6 +139,8 @@ fn backdated_collections_are_not_folded() {
     assert!(!is_folded(removal(at(0), at(101)), 500), "older than the retention when it was received");
     assert!(!is_folded(removal(at(0), at(50)), 50), "not received before the horizon");
     assert!(is_folded(removal(at(0), at(50)), 51));
+    assert!(is_folded(removal(at(0), at(100)), 500), "just within the retention");
+    assert!(is_folded(removal(Micros(10u64.pow(15)), Micros(0)), 500), "the earliest clock time");
 }
 
 #[test]
@@ -180,7 +183,7 @@ fn row_that_can_be_purged_is_left_to_compaction() {
         let row = RecordBytes::from_record(&record([last, cell(b"b", 2, false)]));
         let rule =
             |before| FoldRule { table: &table, before: at(before), elements_min: 1, retention_us: 100 };
-        assert!(rule(6).is_candidate(&row) && !rule(8).is_candidate(&row));
+        assert!(rule(7).is_candidate(&row) && !rule(8).is_candidate(&row));
     }
 }
 
@@ -210,4 +213,114 @@ fn emptied_row_shrinks_and_keeps_its_floor_until_it_is_deleted() {
     assert_eq!(purgeable_at(&emptied), None);
     let deletion = Record::Latest(LwwRecord::row(HOST, &cell(&[], 8, false).value));
     assert_eq!(purgeable_at(&merged([&emptied, &deletion])), Some(at(8)));
+}
+
+#[test]
+fn record_is_a_candidate_from_three_bytes_per_required_element() {
+    let table = TableDef::key_value(TableId(1), "ks", "t", ConflictMode::LastWriteWins);
+    let rule = |elements_min| FoldRule { table: &table, before: at(9), elements_min, retention_us: 100 };
+    for path in ["a", "ab", "abc"] {
+        let row = RecordBytes::from_record(&record([cell(path.as_bytes(), 1, true)]));
+        assert!(rule(row.length() / 3).is_candidate(&row) && !rule(row.length() / 3 + 1).is_candidate(&row));
+    }
+}
+
+#[test]
+fn collection_is_due_if_it_has_enough_garbage_or_was_emptied_after_a_fold() {
+    let table = TableDef::key_value(TableId(1), "ks", "t", ConflictMode::LastWriteWins);
+    let dead = || cell(b"a", 2, false);
+    let kept = |length, time| cell(&vec![7; length], time, true);
+    let expired = |size: usize| {
+        let value =
+            RecordValue { written: at(2), expires: Some(at(3)), data: Some(vec![0; size - 3].into()) };
+        RowCell { value, ..dead() }
+    };
+    for (case, cells, has_floor, elements_min, is_due) in [
+        ("too few", vec![dead()], false, 2, false),
+        ("emptied", vec![dead()], true, 2, true),
+        ("not emptied", vec![dead(), kept(1, 2)], true, 2, false),
+        ("a mebibyte", vec![expired(1 << 20)], false, 2, true),
+        ("less than a mebibyte", vec![expired((1 << 20) - 1)], false, 2, false),
+        ("grows by a kibibyte", vec![dead(), kept(505, 2)], false, 1, true),
+        ("grows by more", vec![dead(), kept(506, 2)], false, 1, false),
+        ("a recent element bounds no range", vec![dead(), kept(506, 9)], false, 1, true),
+    ] {
+        let mut row = Row::from_iter(cells);
+        if has_floor {
+            row.raise_floor(1, at(1));
+        }
+        let rule = FoldRule { table: &table, before: at(9), elements_min, retention_us: 100 };
+        assert_eq!(rule.is_due(&Record::Latest(LwwRecord::from_row(&row))), is_due, "{case}");
+    }
+}
+
+#[test]
+fn folded_range_starts_directly_after_a_live_element_and_counts_as_a_write() {
+    let folded = fold(&record([cell(b"a", 2, true), cell(b"a\0", 2, false)]), 5);
+    assert_eq!(folded.combined_row(at(5)).unwrap().cells(), [cell(b"a", 2, true)]);
+    let updated = merged([&folded, &record([cell(b"a", 7, true)])]);
+    assert_eq!(RecordBytes::from_record(&updated).view().unwrap().written_min, at(2));
+}
+
+#[test]
+fn only_sibling_loses_old_element_tombstones_except_those_of_clustering_columns() {
+    let columns = Columns::new([
+        ("p", ColumnType::Text, ColumnKind::PartitionKey),
+        ("c", ColumnType::Text, ColumnKind::Clustering(SortOrder::Ascending)),
+        ("v", ColumnType::Text, ColumnKind::Regular),
+    ]);
+    let table = TableDef::new(TableId(1), "ks", "t", columns.unwrap(), ConflictMode::Siblings);
+    let [key, column] = [table.clustering()[0].id, table.regulars()[0].id];
+    let kept = Row::from_iter([
+        RowCell { column: key, ..cell(b"k", 2, false) },
+        RowCell { column, ..cell(b"", 1, false) },
+        RowCell { column, ..cell(b"a", 2, true) },
+        RowCell { column, ..cell(b"b", 5, false) },
+    ]);
+    let mut row = kept.clone();
+    row.merge(Row::from_iter([RowCell { column, ..cell(b"c", 4, false) }]));
+    let alone = |row: &Row| {
+        let dot = Dot { actor: Actor { host: HOST, generation: Generation(1) }, counter: 1 };
+        SiblingSet::detached(&Context::new(), dot, row.to_value(at(5), HOST))
+    };
+    let rule = FoldRule { table: &table, before: at(5), elements_min: 1, retention_us: 100 };
+    assert_eq!(rule.fold(&Record::Siblings(alone(&row))), Some(Record::Siblings(alone(&kept))));
+    assert_eq!(rule.fold(&Record::Siblings(alone(&kept))), None);
+
+    let superseded = alone(&Row::from_iter([RowCell { column, ..cell(b"c", 2, true) }]));
+    fold_new_sibling(&table, &mut row, &superseded, at(5));
+    assert_eq!(row, kept);
+}
+
+#[test]
+fn live_element_is_lost_only_if_it_is_unknown_and_between_the_deletion_and_the_floor() {
+    let mut folded = Row::from_iter([cell(b"", 2, false), cell(b"known", 4, false)]);
+    folded.raise_floor(1, at(5));
+    for (cell, is_lost) in [
+        (cell(b"a", 2, true), false),
+        (cell(b"a", 3, true), true),
+        (cell(b"a", 5, true), true),
+        (cell(b"a", 6, true), false),
+        (cell(b"a", 3, false), false),
+        (cell(b"known", 3, true), false),
+    ] {
+        let row = Row::from_iter([cell]);
+        assert_eq!(row.loses_elements_to(&folded, at(9)), is_lost, "{row:?}");
+    }
+}
+
+#[test]
+fn tombstones_and_simple_cells_add_no_element() {
+    let cells = [cell(b"a", 1, true), cell(b"a", 1, false), cell(b"", 1, true)];
+    assert_eq!(cells.map(|cell| cell.adds_element()), [true, false, false]);
+}
+
+#[test]
+fn expired_element_counts_as_deleted_within_the_grace_period_of_its_write() {
+    for (path, deleted) in [(&b""[..], 9_000_000), (b"a", 2_000_000)] {
+        let mut expired = cell(path, 0, true);
+        expired.value.expires = Some(at(9_000_000));
+        let tombstone = RowCell { origin: Origin::Backdated(at(deleted)), ..cell(path, 0, false) };
+        assert_eq!(expiry_as_deletion(&record([expired]), at(9_000_000), 2), Some(record([tombstone])));
+    }
 }

@@ -15,7 +15,7 @@ fn suffix(row: u8) -> Bytes {
     vec![key::ROW, row].into()
 }
 
-fn range(start: u8, end: u8) -> KeyRange {
+pub(crate) fn range(start: u8, end: u8) -> KeyRange {
     KeyRange { start: suffix(start), end: suffix(end) }
 }
 

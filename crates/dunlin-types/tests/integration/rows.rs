@@ -1,10 +1,11 @@
 //! Tests of row semantics and of rejecting invalid row encodings.
 
 use bytes::Bytes;
-use dunlin_types::record::row::{Row, encode_cells, single_cell};
-use dunlin_types::record::{LwwRecord, RawValue};
+use dunlin_types::record::row::{RawRow, Row, encode_cells, single_cell};
+use dunlin_types::record::trim::trim_dropped;
+use dunlin_types::record::{BundleMember, LwwRecord, RawValue, SiblingSet};
 use dunlin_types::schema::MARKER;
-use dunlin_types::{HostId, Micros, Record, RecordBytes, RecordValue};
+use dunlin_types::{Actor, Context, Dot, Generation, HostId, Micros, Record, RecordBytes, RecordValue};
 
 const HOST: HostId = HostId([1; 16]);
 
@@ -40,6 +41,7 @@ fn single_cell_takes_one_more_byte_than_its_data_and_none_when_deleted() {
         let record = LwwRecord::from_row(&row);
         assert_eq!(record.value.data.as_deref(), Some(payload));
         assert_eq!(record.to_row(), Ok(row));
+        assert_eq!(RawRow::open(record.as_raw()).unwrap().remaining(), 2);
     }
 }
 
@@ -62,6 +64,10 @@ fn shortcuts_for_a_single_cell_agree_with_the_general_encoding() {
         let data = cells[1].1.as_deref().filter(|_| expires != Some(Micros(u64::MAX)));
         let cell = data.map(|_| RawValue { origin: HOST.into(), written, expires, data });
         assert_eq!(single_cell(general.as_raw()).map(|only| only.value), cell);
+        assert_eq!(
+            RecordBytes::from_record(&Record::Latest(general)).view().unwrap().is_single_cell,
+            cell.is_some()
+        );
     }
 }
 
@@ -99,4 +105,43 @@ fn later_corrupt_row_wins_in_either_merge_order() {
         record.merge(&corrupt(theirs));
         assert_eq!(record, corrupt(2));
     }
+}
+
+#[test]
+fn unsorted_elements_and_unknown_element_flags_are_rejected() {
+    // The first element has the path 5.
+    let opens = |flags, path| {
+        Row::decode(HOST, &value(1, vec![0, 1, 1, 16, 6, 0, 1, 5, flags, 1, path].into())).is_ok()
+    };
+    assert!(opens(0, 6));
+    assert!(!opens(0, 5) && !opens(0, 4) && !opens(128, 6));
+}
+
+#[test]
+fn range_tombstone_deletes_a_corrupt_row_that_is_not_later() {
+    let mut corrupt = Record::Latest(LwwRecord::row(HOST, &value(5, "no row".into())));
+    assert!(corrupt.retain_after(Micros(4)) && !corrupt.retain_after(Micros(5)));
+}
+
+#[test]
+fn merging_a_row_with_itself_keeps_an_encoding_that_is_not_canonical() {
+    let long_form = value(5, vec![0, 2, 0, 1, 0, 1, 1, 0].into());
+    assert_ne!(LwwRecord::row(HOST, &long_form).value, long_form);
+    let record = Record::Latest(LwwRecord { origin: HOST.into(), value: long_form });
+    let mut merged = record.clone();
+    merged.merge(&record);
+    assert_eq!(merged, record);
+}
+
+#[test]
+fn empty_value_of_a_dropped_column_is_trimmed_unless_a_sibling_wrote_it_itself() {
+    let empty = |written| row(written, &[(2, Some(""))]);
+    assert!(trim_dropped(&Record::Latest(LwwRecord::from_row(&empty(5))).to_bytes(), &[2]).is_some());
+    let dot = Dot { actor: Actor { host: HOST, generation: Generation(1) }, counter: 1 };
+    let [inherited, own] = [3, 5].map(|written| {
+        let value = empty(written).to_value(Micros(5), HOST);
+        Record::Siblings(SiblingSet::detached(&Context::new(), dot, value)).to_bytes()
+    });
+    assert_eq!(trim_dropped(&own, &[2]), None);
+    assert_eq!(trim_dropped(&inherited, &[2]), Some(own));
 }

@@ -1,33 +1,48 @@
 //! Tests of the default methods of the I/O traits, using a minimal runtime.
 
-use dunlin_types::runtime::{BoxFuture, Clock, Rng, Runtime, TaskHandle, TaskObserver, instrumented};
+use dunlin_types::runtime::{
+    BoxFuture, Clock, ClockEpoch, Rng, Runtime, TaskHandle, TaskObserver, instrumented, wait_confirmed,
+};
 use dunlin_types::{Micros, MonoTime};
 use futures::FutureExt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Minimal runtime whose random number generator always returns the given value.
-struct MinimalRuntime(u64);
+/// Minimal runtime whose random number generator always returns `random`. Its time passes only in sleeps, and is
+/// confirmed after the first.
+#[derive(Default)]
+struct MinimalRuntime {
+    random: u64,
+    slept_ns: AtomicU64,
+    is_aborted: AtomicBool,
+}
 
 impl Clock for MinimalRuntime {
     fn mono(&self) -> MonoTime {
-        unreachable!()
+        MonoTime(self.slept_ns.load(Ordering::Relaxed))
     }
     fn wall(&self) -> Micros {
-        unreachable!()
+        Micros(7)
+    }
+    fn confirmed(&self, _: Duration) -> Option<Micros> {
+        (self.mono().0 > 0).then(|| self.wall())
+    }
+    fn epoch(&self) -> ClockEpoch {
+        ClockEpoch::default().followed_at(self.wall())
     }
 }
 
 impl Rng for MinimalRuntime {
     fn random(&self) -> u64 {
-        self.0
+        self.random
     }
 }
 
 impl Runtime for MinimalRuntime {
-    fn sleep(&self, _: Duration) -> BoxFuture<'static, ()> {
-        unreachable!()
+    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
+        self.slept_ns.store(self.mono().after(duration).0, Ordering::Relaxed);
+        Box::pin(async {})
     }
     fn spawn(&self, _: &'static str, _: BoxFuture<'static, ()>) -> TaskHandle {
         unreachable!()
@@ -36,19 +51,20 @@ impl Runtime for MinimalRuntime {
         unreachable!()
     }
     fn abort_process(&self, _: &str) {
-        unreachable!()
+        self.is_aborted.store(true, Ordering::Relaxed);
     }
 }
 
 #[test]
 fn below_scales_random_bits_to_the_bound() {
-    assert_eq!([0, 1 << 63, u64::MAX].map(|random| MinimalRuntime(random).below(10)), [0, 5, 9]);
-    assert_eq!(MinimalRuntime(u64::MAX).below(0), 0);
+    let below = |random, bound| MinimalRuntime { random, ..Default::default() }.below(bound);
+    assert_eq!([0, 1 << 63, u64::MAX].map(|random| below(random, 10)), [0, 5, 9]);
+    assert_eq!(below(u64::MAX, 0), 0);
 }
 
 #[test]
 fn buggify_is_off_by_default() {
-    assert!(!MinimalRuntime(0).buggify("write_alone"));
+    assert!(!MinimalRuntime::default().buggify("write_alone"));
 }
 
 #[test]
@@ -70,4 +86,25 @@ fn dropping_a_task_reports_its_exit() {
     assert_eq!((task.as_mut().now_or_never(), running.0.load(Ordering::Relaxed)), (None, 1));
     drop(task);
     assert_eq!(running.0.load(Ordering::Relaxed), 0);
+}
+
+#[test]
+fn wall_clock_is_in_the_confirmed_epoch_by_default() {
+    assert_eq!(MinimalRuntime::default().wall_epoch(), 1);
+}
+
+#[test]
+fn process_is_aborted_after_its_last_work() {
+    let (runtime, during_work) = (MinimalRuntime::default(), std::cell::Cell::new(None));
+    let is_aborted = || runtime.is_aborted.load(Ordering::Relaxed);
+    runtime.abort_process_after("test", &|| during_work.set(Some(is_aborted())));
+    assert_eq!((during_work.get(), is_aborted()), (Some(false), true));
+}
+
+#[test]
+fn confirmed_time_is_awaited_only_for_the_given_duration() {
+    let wait = |seconds| {
+        wait_confirmed(&MinimalRuntime::default(), Duration::from_secs(seconds)).now_or_never().unwrap()
+    };
+    assert_eq!([0, 1].map(wait), [None, Some(Micros(7))]);
 }

@@ -1,7 +1,7 @@
 //! Tests of schema merging and role permissions.
 
 use dunlin_types::schema::role::{Permission, Resource, RoleDef};
-use dunlin_types::schema::{Replication, Schema, SchemaStamp};
+use dunlin_types::schema::{KeptOption, Replication, Schema, SchemaStamp};
 use dunlin_types::{HostId, KeyspaceDef, Micros, TableDef, TableId};
 
 fn at(time: u64) -> SchemaStamp {
@@ -175,4 +175,37 @@ fn only_a_new_role_turns_logins_on_again() {
     assert!(!schema.requires_logins());
     schema.set_role("bob", at(9), Some(reader("bob", &[])));
     assert!(schema.requires_logins());
+}
+
+#[test]
+fn with_changes_removes_only_the_kept_options_that_were_reset() {
+    let with = |names: &[&str]| TableDef {
+        kept_options: names.iter().map(|name| ((*name).to_owned(), KeptOption::Scalar("1".into()))).collect(),
+        ..table("carts", 20)
+    };
+    let changed =
+        with(&["same", "reset", "meanwhile"]).with_changes(&with(&["same", "reset"]), &with(&["same"]));
+    assert_eq!(changed, with(&["same", "meanwhile"]));
+}
+
+#[test]
+fn paxos_table_is_added_by_a_change_and_never_removed() {
+    let (mut schema, without) = (shop(), table("carts", 20));
+    let with = TableDef { has_paxos_table: true, ..without.clone() };
+    assert_eq!(without.with_changes(&without, &with), with);
+    assert_eq!(with.with_changes(&with, &without), with);
+    schema.set_table("shop", "carts", at(6), Some(with));
+    assert!(schema.has_paxos_tables() && !shop().has_paxos_tables());
+}
+
+#[test]
+fn unshared_copy_shares_only_the_unchanged_tables_of_the_previous_copy() {
+    let mut schema = shop();
+    let previous = schema.unshared_copy(None);
+    schema.set_table("shop", "carts", at(6), Some(table("carts", 60)));
+    let copy = schema.unshared_copy(Some(&previous));
+    assert_eq!(copy, schema);
+    let shared_with =
+        |other: &Schema| copy.tables().zip(other.tables()).filter(|(a, b)| std::ptr::eq(*a, *b)).count();
+    assert_eq!([&schema, &previous].map(shared_with), [0, 1]);
 }

@@ -1,6 +1,7 @@
 //! Tests of version tracking against a slow reference model that stores full causal histories: every write to
 //! a key, with the exact set of writes it had seen.
 
+use dunlin_types::codec::ByteReader;
 use dunlin_types::record::SiblingSet;
 use dunlin_types::{Actor, Context, Dot, Generation, HostId, Micros, Record, RecordValue, TableId};
 use proptest::prelude::*;
@@ -334,4 +335,29 @@ fn non_replica_actors_of_different_hosts_are_distinct() {
     let of = |bit: u32| Actor { host: HostId((1u128 << bit).to_le_bytes()), generation: Generation(1) };
     let actors = (0..128).flat_map(|bit| [of(bit), of(bit).non_replica_actor()]);
     assert_eq!(actors.collect::<BTreeSet<_>>().len(), 256);
+}
+
+#[test]
+fn earlier_start_of_a_host_is_open_until_it_is_closed() {
+    let restarted = Actor { generation: Generation(2), ..actor(1) };
+    let (mut with_entry, mut with_dot) = (Context::new(), Context::new());
+    with_entry.advance(actor(1), 1);
+    with_dot.add_dot(Dot { actor: actor(1), counter: 1 });
+    for mut context in [with_entry, with_dot] {
+        assert!(context.is_open_before(restarted) && !context.is_open_before(actor(1)));
+        context.close(actor(1));
+        assert!(!context.is_open_before(restarted));
+    }
+}
+
+#[test]
+fn context_has_no_zero_counter_and_no_covered_dot() {
+    let mut context = Context::new();
+    context.advance(actor(1), 0);
+    assert!(context.is_empty());
+    let is_decoded = |entry, dot| {
+        let list_of_one = |counter| [&[1][..], &actor(1).host.0, &[1, counter]].concat();
+        Context::decode(&mut ByteReader::from_slice(&[entry, dot].map(list_of_one).concat())).is_ok()
+    };
+    assert!(is_decoded(1, 2) && !is_decoded(0, 2) && !is_decoded(2, 2));
 }

@@ -1,13 +1,10 @@
 //! Tests of what a `WATCH` covers, and of its cursor.
 
+use crate::partitions::range;
 use dunlin_types::partition::{KeyRange, key};
 use dunlin_types::record::RangeTombstones;
 use dunlin_types::watch::{ChangeCursor, ChangeScan, WatchScope};
 use dunlin_types::{Key, Micros, Token};
-
-fn range(start: u8, end: u8) -> KeyRange {
-    KeyRange { start: vec![key::ROW, start].into(), end: vec![key::ROW, end].into() }
-}
 
 fn scope(rows: &[KeyRange]) -> WatchScope {
     WatchScope::Partition { token: Token(1), key: Key::new("p").unwrap(), rows: rows.into() }
