@@ -223,6 +223,11 @@ impl RequestTestCluster {
         self.net.set(self.nodes[to].address, link);
     }
 
+    /// Returns the index of the node at `address`.
+    pub fn node_at(&self, address: SocketAddr) -> Option<usize> {
+        self.nodes.iter().position(|node| node.address == address)
+    }
+
     /// Finds a key whose replicas include all of the given nodes.
     pub fn key_at(&self, layout: &Layout, factor: u32, wanted: &[usize]) -> Key {
         let wanted: Vec<HostId> = wanted.iter().map(|i| host(*i)).collect();

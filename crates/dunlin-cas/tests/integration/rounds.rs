@@ -60,7 +60,7 @@ fn prepares(cluster: &CasCluster) -> Vec<(usize, u64)> {
     let prepares = calls.iter().filter_map(|(to, sent)| {
         let ReplicaRequest::Paxos(request) = &sent.request else { return None };
         let PaxosAction::Prepare(ballot) = request.action else { return None };
-        Some((cluster.nodes.iter().position(|node| node.address == *to)?, ballot.round))
+        Some((cluster.node_at(*to)?, ballot.round))
     });
     prepares.collect()
 }

@@ -41,11 +41,11 @@ pub struct RepairClusterNode {
     pub hints: Arc<HintStore>,
     /// If set, the request that ends an exchange reaches another responder than the earlier ones, as after a restart.
     pub restarts: Arc<AtomicBool>,
-    pub stream_faults: Arc<StreamFaults>,
+    pub source_faults: Arc<SourceFaults>,
 }
 
 /// Faults of a node as the source of blocks or roots.
-pub struct StreamFaults {
+pub struct SourceFaults {
     /// First token of the requests that it rejects.
     pub fails_from: AtomicU64,
     pub corrupts_pages: AtomicBool,
@@ -55,7 +55,7 @@ pub struct StreamFaults {
     pub skipped_roots: OnceLock<AtomicU64>,
 }
 
-impl StreamFaults {
+impl SourceFaults {
     async fn serve(
         &self,
         repairer: &Repairer,
@@ -281,13 +281,13 @@ fn node(i: usize, net: &RecordingNetwork, view: View) -> RepairClusterNode {
     let responders = [(); 2].map(|()| Arc::new(Responder::of(&repairer)));
     let restarts = Arc::new(AtomicBool::new(false));
     let is_restarting = Arc::clone(&restarts);
-    let stream_faults = Arc::new(StreamFaults {
+    let source_faults = Arc::new(SourceFaults {
         fails_from: u64::MAX.into(),
         corrupts_pages: false.into(),
         cut_from: OnceLock::new(),
         skipped_roots: OnceLock::new(),
     });
-    let stream = (Arc::clone(&stream_faults), Arc::clone(&repairer));
+    let stream = (Arc::clone(&source_faults), Arc::clone(&repairer));
     node.serve(move |replica, Envelope { from, fence, request }, _| {
         let has_restarted = is_restarting.load(Ordering::Relaxed)
             && matches!(request, ReplicaRequest::Repair(RepairRequest::Ended { .. }));
@@ -312,5 +312,5 @@ fn node(i: usize, net: &RecordingNetwork, view: View) -> RepairClusterNode {
         }
     });
     let TestClusterNode { store, views, core, handler, hints, .. } = node;
-    RepairClusterNode { store, views, repairer, core, handler, hints, restarts, stream_faults }
+    RepairClusterNode { store, views, repairer, core, handler, hints, restarts, source_faults }
 }

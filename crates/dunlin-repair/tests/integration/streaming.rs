@@ -125,7 +125,7 @@ fn interrupted_copy_resumes_after_a_restart_and_inherits_no_horizon_early() {
     (0..500).for_each(|key| cluster.put(0, key, 20));
     purged(&cluster, 0, 10);
     cluster.grow(&[0, 1]);
-    cluster.nodes[0].stream_faults.fails_from.store(HALF, Relaxed);
+    cluster.nodes[0].source_faults.fails_from.store(HALF, Relaxed);
     let node = &cluster.nodes[1];
     let (layout, lost) = (LayoutStamp::of(&cluster.layouts[1]), BTreeSet::new());
     let ignore = |_: &TransferProgress| {};
@@ -133,7 +133,7 @@ fn interrupted_copy_resumes_after_a_restart_and_inherits_no_horizon_early() {
     assert!(cluster.sim.run(timeout(&*node.core.runtime, Duration::from_secs(1), first)).is_none());
     assert_eq!([0, HALF].map(|token| horizon(&cluster, 1, token)), [Micros(10), Micros(0)]);
 
-    cluster.nodes[0].stream_faults.fails_from.store(u64::MAX, Relaxed);
+    cluster.nodes[0].source_faults.fails_from.store(u64::MAX, Relaxed);
     cluster.net.calls.lock().unwrap().clear();
     let restarted = Repairer::new(Arc::clone(&node.core), Arc::default(), Arc::clone(&node.hints));
     cluster.sim.run(sync(&cluster, &restarted));
@@ -174,7 +174,7 @@ fn stalled_copy_reports_the_reason_and_the_node_at_fault() {
         cluster.grow(&[0, 1]);
         let node = &cluster.nodes[1];
         let fault =
-            if is_local { &node.store.overloaded } else { &cluster.nodes[0].stream_faults.corrupts_pages };
+            if is_local { &node.store.overloaded } else { &cluster.nodes[0].source_faults.corrupts_pages };
         fault.store(true, Relaxed);
         let seen = std::sync::Mutex::new(None);
         let repair = |progress: &TransferProgress| {
@@ -196,7 +196,7 @@ fn source_of_corrupt_pages_is_replaced() {
     let mut cluster = RepairTestCluster::new(4, 3);
     cluster.write_at_majorities(600);
     cluster.grow(&[0, 1, 2, 3]);
-    cluster.nodes[0].stream_faults.corrupts_pages.store(true, Relaxed);
+    cluster.nodes[0].source_faults.corrupts_pages.store(true, Relaxed);
     cluster.sync(3).unwrap();
     assert_eq!(exchanged(&cluster, 3), 0);
     assert!(!exported(&cluster, 0).is_empty());
@@ -365,8 +365,8 @@ fn owner_that_the_source_cannot_reach_is_pulled_from_directly() {
     let mut cluster = RepairTestCluster::new(4, 3);
     (0..600).for_each(|key| cluster.put(key as usize % 3, key, 1));
     cluster.grow(&[0, 1, 2, 3]);
-    cluster.nodes[0].stream_faults.cut_from.set(host(1)).unwrap();
-    cluster.nodes[1].stream_faults.cut_from.set(host(0)).unwrap();
+    cluster.nodes[0].source_faults.cut_from.set(host(1)).unwrap();
+    cluster.nodes[1].source_faults.cut_from.set(host(0)).unwrap();
     cluster.sync(3).unwrap();
     assert!(exchanged(&cluster, 3) > 0);
     cluster.assert_complete(3, 600);

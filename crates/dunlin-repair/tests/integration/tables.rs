@@ -29,7 +29,7 @@ fn small_table_gets_trees_only_where_it_differs() {
 fn peer_that_compares_one_root_at_a_time_is_not_sent_all_others_each_time() {
     let cluster = RepairTestCluster::new(2, 2);
     (0..100).for_each(|key| cluster.put(0, key, 50));
-    let skipped = cluster.nodes[1].stream_faults.skipped_roots.get_or_init(Default::default);
+    let skipped = cluster.nodes[1].source_faults.skipped_roots.get_or_init(Default::default);
     let total = cluster.sim.run(cluster.nodes[0].repairer.run_once(&RepairScope::default(), &|_| {})).total();
     assert!(cluster.contents(0) == cluster.contents(1));
     assert!((1..2 * total.ranges).contains(&skipped.load(Ordering::Relaxed)), "{skipped:?}");

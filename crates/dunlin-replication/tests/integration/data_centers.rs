@@ -72,7 +72,7 @@ fn local_read_finds_the_write_of_its_context_in_another_data_center() {
 pub fn relays(cluster: &RequestTestCluster) -> Vec<usize> {
     let calls = cluster.net.calls.lock().unwrap();
     let relayed = calls.iter().filter(|(_, sent)| matches!(sent.request, ReplicaRequest::Relay(_)));
-    relayed.map(|(to, _)| cluster.nodes.iter().position(|node| node.address == *to).unwrap()).collect()
+    relayed.map(|(to, _)| cluster.node_at(*to).unwrap()).collect()
 }
 
 /// Returns the nodes that store the key `k`.
