@@ -20,3 +20,7 @@ mod script;
 mod seeds;
 mod topology;
 mod warnings;
+
+/// The allocator of the binary. With 200 nodes, that of glibc takes much of the time.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
