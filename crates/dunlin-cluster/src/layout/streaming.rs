@@ -3,6 +3,7 @@
 use crate::layout::store;
 use crate::membership::shared::MembershipCore;
 use crate::membership::state::MembershipState;
+use crate::schema::distributor::SchemaDistributor;
 use crate::schema::keyspaces_with_tables;
 use crate::schema::proposer::SchemaProposer;
 use dunlin_gossip::key;
@@ -91,6 +92,7 @@ impl FromStr for StreamProgress {
 pub struct RangeStreamer {
     core: Arc<MembershipCore>,
     proposer: Arc<SchemaProposer>,
+    distributor: Arc<SchemaDistributor>,
     /// Performs the range transfers. Set after construction, because the repairer itself depends on the
     /// membership service.
     pub(crate) repairer: OnceLock<Arc<Repairer>>,
@@ -98,10 +100,15 @@ pub struct RangeStreamer {
 }
 
 impl RangeStreamer {
-    pub(crate) fn new(core: &Arc<MembershipCore>, proposer: &Arc<SchemaProposer>) -> Arc<RangeStreamer> {
+    pub(crate) fn new(
+        core: &Arc<MembershipCore>,
+        proposer: &Arc<SchemaProposer>,
+        distributor: &Arc<SchemaDistributor>,
+    ) -> Arc<RangeStreamer> {
         Arc::new(RangeStreamer {
             core: core.clone(),
             proposer: proposer.clone(),
+            distributor: distributor.clone(),
             repairer: OnceLock::default(),
             progress: Mutex::default(),
         })
@@ -119,7 +126,7 @@ impl RangeStreamer {
         // Wait for a running schema proposal: a change agreed under the old layouts alone must be applied
         // before they are retired.
         self.proposer.wait_for_proposal().await;
-        // Wait for schema agreement: a node that lacks a table's definition would not stream its data.
+        self.exchange_schemas(&layout).await;
         while !self.core.state.lock().has_schema_agreement() {
             self.core.runtime.sleep(SCHEMA_PAUSE).await;
         }
@@ -170,6 +177,23 @@ impl RangeStreamer {
         }
         self.core.runtime.event("layout_synced", version, self.core.me().short());
         self.mark_synced(&layout.digest()).await;
+    }
+
+    /// Invariant L1: learns of every table that was written to before the members acknowledged `layout`, which would
+    /// otherwise not be streamed. Gossip cannot tell: it lags, and after a restart it shows no member as up.
+    async fn exchange_schemas(&self, layout: &Layout) {
+        let members: Vec<_> =
+            self.core.state.lock().chain.iter().flat_map(|chain| chain.required(layout)).collect();
+        let exchange = |host| async move {
+            let is_excused = || self.core.views.peek().excused.contains(&host);
+            while host != self.core.me()
+                && !is_excused()
+                && !self.distributor.exchange_schema_with(host).await
+            {
+                self.core.runtime.sleep(RETRY).await;
+            }
+        };
+        futures::future::join_all(members.into_iter().map(exchange)).await;
     }
 
     async fn mark_synced(&self, digest: &LayoutDigest) {

@@ -97,7 +97,7 @@ impl Membership {
                 gate: gate.clone(),
                 status: status.clone(),
             }),
-            streamer: RangeStreamer::new(&core, &proposer),
+            streamer: RangeStreamer::new(&core, &proposer, &distributor),
             core,
             status,
             rollback,

@@ -120,32 +120,32 @@ impl SchemaDistributor {
         drop(self.core.runtime.spawn("schema-drop", Box::pin(task)));
     }
 
-    /// Exchanges committed schemas with a peer. Returns whether the peer then has this node's schema or a
+    /// Exchanges committed schemas with a peer. Returns its host id if it then has this node's schema or a
     /// newer one.
-    pub(crate) async fn exchange_schema(self: &Arc<Self>, address: SocketAddr) -> bool {
+    pub(crate) async fn exchange_schema(self: &Arc<Self>, address: SocketAddr) -> Option<HostId> {
         let chosen = self.core.committed();
         let version = chosen.schema.version();
         self.send_schema(address, &chosen, version).await
     }
 
     /// Exchanges committed schemas with `peer`. Returns whether it then has this node's schema or a newer
-    /// one; `false` if its address is unknown.
+    /// one; `false` if its address is unknown, or another node responds there.
     pub(crate) async fn exchange_schema_with(self: &Arc<Self>, peer: HostId) -> bool {
         let address = self.core.state.lock().address(peer);
         match address {
-            Some(address) => self.exchange_schema(address).await,
+            Some(address) => self.exchange_schema(address).await == Some(peer),
             None => false,
         }
     }
 
     /// Sends a committed schema, which this node may not have applied yet, to a peer as a delta from `base`,
-    /// the version that the peer probably has. Returns whether the peer then has that schema or a newer one.
+    /// the version that the peer probably has. Returns its host id if it then has that schema or a newer one.
     async fn send_schema(
         self: &Arc<Self>,
         address: SocketAddr,
         committed: &CommittedSchema,
         mut base: SchemaStamp,
-    ) -> bool {
+    ) -> Option<HostId> {
         let version = committed.schema.version();
         // Retry with the peer's actual version as the base. A few attempts suffice because that version only
         // grows.
@@ -153,14 +153,14 @@ impl SchemaDistributor {
             let message = MembershipMessage::Schema(self.schema_message(committed, base));
             let Some(MembershipMessage::Schema(response)) = self.core.send_request(address, &message).await
             else {
-                return false;
+                return None;
             };
             let (from, theirs) = (response.from, response.version);
             if theirs > version
                 && let Err(reason) = self.receive_schema(&response).await
             {
                 self.core.contacts.log_rejection(address, &reason);
-                return false;
+                return None;
             }
             if theirs >= version {
                 self.core.update_state(|state| {
@@ -171,11 +171,11 @@ impl SchemaDistributor {
                         state.startup_sync.schema.insert(from);
                     }
                 });
-                return true;
+                return Some(from);
             }
             base = theirs;
         }
-        false
+        None
     }
 
     fn schema_message(&self, committed: &CommittedSchema, base: SchemaStamp) -> SchemaMessage {
@@ -235,7 +235,7 @@ impl SchemaDistributor {
         };
         let send = |(host, address)| async move {
             let delivered = within(&*self.core.runtime, timeout, async {
-                while !self.send_schema(address, chosen, base).await {
+                while self.send_schema(address, chosen, base).await.is_none() {
                     self.core.runtime.sleep(SEND_RETRY).await;
                     // A node that has gone down must not hold up the statement until the timeout.
                     if !self.core.state.lock().gossip.is_up(host) {

@@ -1,10 +1,11 @@
-//! Integration tests that a new owner resurrects nothing that the old owners purged before they knew of it.
+//! Integration tests that a new owner resurrects nothing that the old owners purged before they knew of it, and
+//! misses no table.
 
 use crate::hub::{Hub, run};
 use crate::purge::{entries, wait_until_purged};
 use crate::support::{
-    address, fast_purge_config, is_converged, ok, sleep, start, start_cluster, stop, stop_all, three_disks,
-    until,
+    address, config, fast_purge_config, is_converged, ok, sleep, start, start_cluster, stop, stop_all,
+    three_disks, until,
 };
 use dunlin_node::Node;
 use dunlin_testkit::fs::{FsFault, MemFs};
@@ -169,4 +170,49 @@ async fn trusts_early_rows(delay: Duration) -> bool {
 fn rows_that_precede_their_layout_are_kept_and_trusted_unless_it_is_overdue() {
     run(async { assert!(trusts_early_rows(Duration::from_secs(2)).await) });
     run(async { assert!(!trusts_early_rows(Duration::from_secs(8)).await) });
+}
+
+/// Adds a node that has the acknowledged layout but not the schema at a time when it sees no other node as up.
+async fn join_without_the_schema(restarts: bool) {
+    let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+    let mut nodes = start_cluster(&hub, &disks[..2], |number| config(number, 1)).await;
+    ok(&nodes[0], &format!("CREATE KEYSPACE ks {}", replicas(1))).await;
+    ok(&nodes[0], "CREATE TABLE ks.t (k int PRIMARY KEY, v text)").await;
+    for key in 0..20 {
+        ok(&nodes[0], &format!("INSERT INTO ks.t (k, v) VALUES ({key}, 'v') USING CONSISTENCY ALL")).await;
+    }
+    let mut joining = start(&hub, &disks[2], config(3, 1), 3);
+    disks[2].set_hook(Some(Box::new(|operation| {
+        operation.path.starts_with("system/schema").then_some(FsFault::Error(ErrorKind::Other))
+    })));
+    until("the layout", || joining.view().layouts.len() == 2 && joining.view().unacknowledged.is_empty())
+        .await;
+    assert!(joining.view().schema.table("ks", "t").is_none());
+    if restarts {
+        stop(joining).await;
+        disks[2].set_hook(None);
+        joining = start(&hub, &disks[2], config(3, 1), 3);
+    } else {
+        let block = |is| (1..=2).for_each(|from| hub.block_one_way(address(from), address(3), is));
+        block(true);
+        until("isolation", || nodes.iter().all(|node| !joining.view().is_alive(node.host()))).await;
+        sleep(Duration::from_millis(100)).await;
+        disks[2].set_hook(None);
+        block(false);
+    }
+    nodes.push(joining);
+    until("the change is complete", || is_converged(&nodes, 3)).await;
+    let reply = ok(&nodes[2], "SELECT COUNT(*) FROM ks.t USING CONSISTENCY ONE").await;
+    assert!(reply.contains("ROW\t20\n"), "{reply}");
+    stop_all(&nodes).await;
+}
+
+#[test]
+fn new_owner_that_restarts_without_the_schema_streams_every_table() {
+    run(join_without_the_schema(true));
+}
+
+#[test]
+fn new_owner_that_is_isolated_without_the_schema_streams_every_table() {
+    run(join_without_the_schema(false));
 }
