@@ -177,7 +177,14 @@ impl ClusterStatus {
         // turn waits for this check.
         let is_synced = !state.readiness.reasons().contains_key(&NotReadyReason::Starting)
             || down.iter().all(|host| chain.newest().removed.contains(host));
-        is_synced && up.into_iter().all(agrees)
+        // A node that was rolled back may have forgotten a table, so every majority needs another member that is up.
+        let (voters, excused) = (&chain.completed().members, chain.excused_members());
+        let unheard = || voters.iter().map(|m| m.host).filter(|h| *h == state.me() || down.contains(h));
+        let knows_all_tables = !state.ranges.is_everything_lost()
+            || unheard().count() <= voters.len() / 2
+            || unheard()
+                .all(|h| h == state.me() || chain.newest().removed.contains(&h) || excused.contains(&h));
+        is_synced && knows_all_tables && up.into_iter().all(agrees)
     }
 
     /// Logs clocks that have become skewed or have recovered since the last call, ignoring nodes that are no

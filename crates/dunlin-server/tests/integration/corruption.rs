@@ -219,14 +219,15 @@ fn restored_node_reuses_no_dots_and_serves_no_reads_until_resynced() {
         assert_eq!(third.ranges.untrusted(), [(table, TokenRange::ALL.into())].into());
         assert!(third.store.check_readable(table, TokenRange::ALL).is_err());
         let gone = || cluster.disks[2].list("").expect("the directory").iter().all(|e| e.name != RESTORED);
-        until("the restore marker is removed once the lost ranges are durable", gone).await;
-        until("two nodes see each other", || cluster.nodes[2].view().alive.len() == 2).await;
+        until("the startup sync", || cluster.nodes[2].readiness.not_ready_reason().is_none()).await;
         let reply =
             cluster.nodes[2].session().execute("SELECT value FROM dunlin.kv WHERE key = 'new1'").await;
         assert!(reply.code().is_some(), "one intact replica must not form a quorum");
         assert!(warnings(&cluster.nodes[2]).contains("data of dunlin.kv was lost on this node"));
+        assert!(!gone(), "the unreachable member may have a table that this node has forgotten");
 
         cluster.hub.cut(address(1), false);
+        until("the restore marker is removed once the lost ranges are durable", gone).await;
         until("the resync completes", || cluster.nodes[2].ranges.untrusted().is_empty()).await;
         assert!(cluster.nodes[2].store.check_readable(table, TokenRange::ALL).is_ok());
         until("three nodes again", || is_converged(&cluster.nodes, 3)).await;

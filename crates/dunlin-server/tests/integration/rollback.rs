@@ -2,16 +2,17 @@
 
 use crate::hub::{Hub, run};
 use crate::support::{
-    config, is_converged, ok, sleep, start, start_cluster, stop, stop_all, three_disks, until, warns,
+    address, config, is_converged, ok, sleep, start, start_cluster, stop, stop_all, three_disks, until, warns,
 };
 use dunlin_node::Node;
 use dunlin_ranges::horizon::{DeferredWrite, PurgeTime, ReportedDecision, WriteAdmission};
 use dunlin_storage::fs::{Fs, replace_file};
 use dunlin_storage::snapshot;
 use dunlin_testkit::fs::{FsFault, MemFs};
-use dunlin_types::{Micros, Token};
+use dunlin_types::{Micros, Token, TokenRange};
 use std::io::ErrorKind;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 #[test]
@@ -214,4 +215,49 @@ fn receipts_survive_a_resynchronisation_of_all_nodes() {
         assert!(reply.contains("ROW\t1\n"), "{reply}");
         stop_all(&nodes).await;
     });
+}
+
+/// Rolls the third node back to before a table was created, while it reaches only a node that lacks the table too.
+async fn roll_back_to_before_a_table(was_joining: bool) {
+    let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+    let mut nodes = start_cluster(&hub, &disks[..2], |i| config(i, 2)).await;
+    hub.drop_bulk_calls.store(true, Ordering::Relaxed);
+    nodes.push(start(&hub, &disks[2], config(3, 2), 3));
+    until("the layout", || nodes[2].view().layouts.len() == 2).await;
+    let joining = disks[2].fork();
+    hub.drop_bulk_calls.store(false, Ordering::Relaxed);
+    wait_until_resynced(&nodes).await;
+    let older = if was_joining { joining } else { disks[2].fork() };
+
+    stop(nodes.remove(1)).await;
+    let replication = "{'class': 'SimpleStrategy', 'replication_factor': 3}";
+    ok(&nodes[0], &format!("CREATE KEYSPACE ks WITH replication = {replication}")).await;
+    ok(&nodes[0], "CREATE TABLE ks.t (k int PRIMARY KEY, v text)").await;
+    ok(&nodes[0], "INSERT INTO ks.t (k, v) VALUES (1, 'v') USING CONSISTENCY QUORUM").await;
+    let table = nodes[0].view().schema.table("ks", "t").expect("the table").id;
+    stop(nodes.remove(1)).await;
+    hub.cut(address(1), true);
+    replace_file(&older, snapshot::RESTORED, b"").expect("the restore marker is written");
+    nodes.extend([start(&hub, &disks[1], config(2, 2), 2), start(&hub, &older, config(3, 2), 3)]);
+    sleep(Duration::from_secs(5)).await;
+
+    hub.drop_bulk_calls.store(true, Ordering::Relaxed);
+    hub.cut(address(1), false);
+    until("the table", || nodes[2].view().table(table).is_some()).await;
+    sleep(Duration::from_secs(2)).await;
+    assert!(!nodes[2].ranges.may_serve(table, TokenRange::ALL), "the empty table is trusted");
+    hub.drop_bulk_calls.store(false, Ordering::Relaxed);
+    wait_until_resynced(&nodes).await;
+    assert_eq!(crate::purge::entries(&nodes[2], table), 1);
+    stop_all(&nodes).await;
+}
+
+#[test]
+fn rolled_back_member_distrusts_a_table_that_it_learns_of_late() {
+    run(roll_back_to_before_a_table(false));
+}
+
+#[test]
+fn node_rolled_back_into_its_join_distrusts_a_table_that_it_learns_of_late() {
+    run(roll_back_to_before_a_table(true));
 }
