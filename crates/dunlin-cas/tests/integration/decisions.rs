@@ -157,8 +157,9 @@ fn ballot_in_the_future_expires_nothing_and_dates_only_partitions_with_rows_from
 /// The quorum has purged the register and a tombstone from the time when the clocks were ahead.
 #[test]
 fn change_supersedes_a_tombstone_from_the_future_that_only_a_slow_or_absent_voter_still_has() {
-    for (link, timeout_ms) in
-        [(LinkState::Slow(50), 2000), (LinkState::RequestLost, 2000), (LinkState::RequestLost, 180)]
+    let (slow, lost) = (LinkState::Slow(50), LinkState::RequestLost);
+    for (link, floors, timeout_ms) in
+        [(slow, 1, 2000), (lost, 1, 2000), (slow, 2, 2000), (lost, 2, 2000), (lost, 2, 180)]
     {
         let cluster = CasCluster::new(RequestTestCluster::new(3, 3), ConflictMode::LastWriteWins);
         cluster.sim.run(async {
@@ -168,7 +169,7 @@ fn change_supersedes_a_tombstone_from_the_future_that_only_a_slow_or_absent_vote
             let key = prefix(b"p").unwrap();
             let at = KeyRef::new(cluster.rows.id, cluster.layout.token(&cluster.rows, &key), &key);
             let vnode = cluster.layout.range_of(cluster.layout.vnode_of(at.token));
-            for node in [proposer, second] {
+            for node in [proposer, second].into_iter().take(floors) {
                 cluster.nodes[node].core.ranges.apply(
                     at.table,
                     RangeEvent::FloorInherited(vnode, LoweredHorizons::default().with(1, floor)),
