@@ -13,6 +13,10 @@ memtable: {configurations: {trie: {class_name: TrieMemtable}, default: {inherits
 sstable: {selected_format: bti}
 default_compaction: {class_name: UnifiedCompactionStrategy, parameters: {scaling_parameters: T4}}
 paxos_variant: v2
+commitlog_disk_access_mode: auto
+trickle_fsync: true
+column_index_size: 4KiB
+key_cache_size: 0MiB
 
 # Nodes that share a few cores are slow until their code is compiled.
 read_request_timeout: 30s

@@ -119,7 +119,8 @@ fn setup(run: &SavedRun, stages: &[StageFigures]) -> String {
     format!(
         "These are medians from `cargo xtask bench cassandra`, whose rounds differ by up to a factor of {spread:.1}.\n\
          Machine: {machine}.\n\
-         Three nodes (one for vectors) served prepared statements at QUORUM. Large tables started with {} rows.\n\
+         Three nodes served prepared statements at QUORUM; vectors had one node with twice the heap.\n\
+         Large tables started with {} rows.\n\
          Dunlin fsyncs by default, and Cassandra does not. Dunlin always fsyncs conditional writes and counters.\n\
          Cassandra {cassandra_version} had heaps of {} GiB, its settings for new clusters, and a warm-up in each mode.\n{}",
         thousands(method.rows as f64),
