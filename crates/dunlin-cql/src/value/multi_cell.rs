@@ -141,7 +141,8 @@ pub fn assemble_block(ty: &ColumnType, block: RawValue<'_>, now: Micros) -> Opti
     if !matches!(ty, ColumnType::User(_)) {
         *out.first_chunk_mut()? = count.to_be_bytes();
     }
-    (count > 0).then(|| out.into())
+    // The only live field may be one that a later schema adds.
+    (count > 0 || live(block, now).next().is_some()).then(|| out.into())
 }
 
 #[inline]

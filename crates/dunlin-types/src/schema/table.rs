@@ -266,9 +266,9 @@ impl TableDef {
     }
 
     /// Returns whether a live cell of this column makes its row exist. A cell of a dropped column does not, nor one
-    /// that keeps the written form of a clustering value.
+    /// that keeps the written form of a clustering value. One of a column that a later schema adds does.
     pub fn makes_row_exist(&self, id: ColumnId) -> bool {
-        id == MARKER || self.column_by_id(id).is_some_and(|column| !column.kind.is_key())
+        id == MARKER || self.column_by_id(id).map_or(id > self.columns.last_id(), |def| !def.kind.is_key())
     }
 
     /// Returns whether the table has clustering columns.

@@ -71,7 +71,7 @@ fn counter_table_remains_one_when_its_counters_are_dropped() {
 fn key_columns_and_dropped_columns_do_not_make_a_row_exist() {
     let old = table(&[CLUSTERING, Regular, Regular]);
     let new = dropped(&old, "c3");
-    assert!(new.makes_row_exist(MARKER));
+    assert!(new.makes_row_exist(MARKER) && new.makes_row_exist(new.columns.last_id() + 1));
     assert_eq!(
         ["c1", "c2", "c3"].map(|name| new.makes_row_exist(old.column(name).unwrap().id)),
         [false, true, false]
