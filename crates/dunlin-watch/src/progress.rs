@@ -23,7 +23,9 @@ const PENDING_BYTES: usize = 1024;
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct WatchProgress {
     table: TableId,
-    last_column_drop: Option<Micros>,
+    /// Time of the last drop of a column plus the number of fields in user types, so that either change resets the
+    /// watcher. A coordinator omits the fields that it does not know yet.
+    columns_version: Option<Micros>,
     /// The only data centre whose replicas are followed, at a local level.
     data_center: Option<String>,
     /// Whether the watcher does not want the rows that existed at the start.
@@ -109,9 +111,11 @@ impl WatchProgress {
         is_since_now: bool,
         now: Micros,
     ) -> WatchProgress {
+        let fields = table.columns().iter().flat_map(|def| def.ty.user_types()).flat_map(|ty| &ty.fields);
+        let version = table.dropped_columns.last().map_or(0, |(_, at)| at.0) + fields.count() as u64;
         WatchProgress {
             table: table.id,
-            last_column_drop: table.dropped_columns.last().map(|(_, at)| *at),
+            columns_version: (version > 0).then_some(Micros(version)),
             data_center: data_center.map(str::to_owned),
             is_since_now,
             replicas: BTreeMap::new(),
@@ -130,7 +134,7 @@ impl WatchProgress {
 
     /// Checks that a watcher may continue from here, given the progress that a `new` watcher of `table` would have.
     pub fn check_resumable(&self, new: &WatchProgress, table: &TableDef) -> Result<(), WatchResetReason> {
-        if (self.table, self.last_column_drop) != (new.table, new.last_column_drop) {
+        if (self.table, self.columns_version) != (new.table, new.columns_version) {
             Err(WatchResetReason::Schema)
         } else if self.data_center != new.data_center {
             Err(WatchResetReason::DataCenter)

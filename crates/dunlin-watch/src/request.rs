@@ -88,7 +88,7 @@ pub enum WatchResetReason {
     DataLoss,
     /// The token is older than the table's `gc_grace_seconds` allow, or than a change of owners allows.
     Outdated,
-    /// The table was truncated or created again, or a column was dropped.
+    /// The table was truncated or created again, a column was dropped, or a field added to one of its user types.
     Schema,
     /// The token was issued for the replicas of other data centres.
     DataCenter,
