@@ -13,7 +13,7 @@ use dunlin_storage::snapshot::{RESTORED, mark_restored, restore_times};
 use dunlin_storage::state_file::{self, StateFile};
 use dunlin_storage::{LogPosition, file_digests, prefix_digests};
 use dunlin_types::schema::Schema;
-use dunlin_types::{ClusterId, Generation, Micros, PartitionerKey, TableId};
+use dunlin_types::{ClusterId, Generation, Micros, PartitionerKey};
 use std::io;
 use std::sync::Arc;
 
@@ -106,9 +106,8 @@ impl ClusterFiles {
         Ok(is_unmarked || forgotten.is_some())
     }
 
-    /// Checks the saved chain, and creates the schema's tables in storage. Returns the dropped tables whose files are
-    /// still on disk and must be removed.
-    pub(crate) fn open_tables(&mut self, parts: &MembershipParts) -> Result<Vec<TableId>, MembershipError> {
+    /// Checks the saved chain, and creates the schema's tables in storage.
+    pub(crate) fn open_tables(&mut self, parts: &MembershipParts) -> Result<(), MembershipError> {
         let MembershipParts { fs, identity, tables, .. } = parts;
         create_dirs(&**fs, state_file::DIR)?;
         if self.chain.is_none() && identity.cluster().is_none() {
@@ -117,11 +116,8 @@ impl ClusterFiles {
             self.acceptor.reset()?;
         }
         match_cluster(identity, self.chain.as_ref().map(LayoutChain::cluster))?;
-        // Never drop tables for an empty schema: the schema file may have been lost, and peers have a copy.
-        match *self.schema() == Schema::default() {
-            true => Ok(Vec::new()),
-            false => tables.open(self.schema()).map_err(MembershipError::Tables),
-        }
+        let defined: Vec<_> = self.schema().tables().map(|def| def.clone().into()).collect();
+        tables.create_tables(&defined).map_err(MembershipError::Tables)
     }
 }
 

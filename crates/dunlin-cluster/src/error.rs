@@ -71,9 +71,6 @@ pub enum MetadataError {
     /// A vote on a schema change cannot be written.
     #[error("cannot write the schema change vote to disk: {0}")]
     Vote(io::Error),
-    /// The node has tables but no schema.
-    #[error("the node has tables, but system/schema is missing: restore it from a backup or another node")]
-    SchemaMissing,
     /// The engine cannot create a table or an index.
     #[error("failed to create tables: {0}")]
     Tables(EngineError),

@@ -32,16 +32,19 @@ pub struct EngineTables {
 }
 
 impl SchemaSink for EngineTables {
-    fn open(&self, schema: &Schema) -> Result<Vec<TableId>, MetadataError> {
-        let dropped = open(self.store.engine(), schema)?;
-        let mut lineages = self.lineages.lock();
-        lineages.extend(schema.tables().map(|def| (def.id, def.lineage)));
-        let known: BTreeSet<TableId> =
-            lineages.keys().flat_map(|id| [*id, id.paxos()]).chain(dropped.iter().copied()).collect();
+    fn find_dropped(&self, schema: &Schema) -> Vec<TableId> {
+        let dropped = find_dropped(self.store.engine(), schema);
+        let known: BTreeSet<TableId> = self
+            .lineages
+            .lock()
+            .keys()
+            .flat_map(|id| [*id, id.paxos()])
+            .chain(dropped.iter().copied())
+            .collect();
         for table in self.ranges.read(RangeStates::held).into_keys().filter(|table| !known.contains(table)) {
             self.ranges.apply(table, RangeEvent::Dropped);
         }
-        Ok(dropped)
+        dropped
     }
 
     fn create_tables(&self, tables: &[Arc<TableDef>]) -> Result<(), MetadataError> {
@@ -121,18 +124,12 @@ pub(crate) fn open_engine(
     Ok(engine)
 }
 
-fn open(engine: &Engine, schema: &Schema) -> Result<Vec<TableId>, MetadataError> {
-    // A completely empty schema next to existing tables means that the schema was lost; the tables must not
-    // be dropped.
-    if *schema == Schema::default() && !engine.tables().is_empty() {
-        return Err(MetadataError::SchemaMissing);
-    }
+fn find_dropped(engine: &Engine, schema: &Schema) -> Vec<TableId> {
     // The schema has no record that these tables were dropped, so their data must be kept.
     let lost = orphaned(engine, schema).into_iter().map(|(id, _)| id);
     let wanted: BTreeSet<TableId> =
         schema.tables().map(|def| def.id).chain(lost).flat_map(|id| [id, id.paxos()]).collect();
-    create_tables(engine, schema.tables())?;
-    Ok(engine.tables().into_iter().filter(|table| !wanted.contains(table)).collect())
+    engine.tables().into_iter().filter(|table| !wanted.contains(table)).collect()
 }
 
 /// Returns the engine tables of a table: its own, and its Paxos table if it has one.
@@ -173,10 +170,9 @@ mod tests {
     fn lost_schema_drops_no_tables() {
         let fs = Arc::new(dunlin_testkit::fs::MemFs::new());
         let engine = Engine::open(fs, EngineOptions::small()).unwrap();
-        assert_eq!(open(&engine, &Schema::default()).unwrap(), []);
         let schema = default_schema((Micros(1), HostId::from_words(1, 1)), 7, 3);
-        open(&engine, &schema).unwrap();
-        assert!(open(&engine, &Schema::default()).is_err());
+        create_tables(&engine, schema.tables()).unwrap();
+        assert_eq!(find_dropped(&engine, &Schema::default()), []);
         assert_eq!(engine.tables(), [TableId(7)]);
         // A newly created schema that never contained the table does not drop it either.
         let host = HostId::from_words(1, 1);
@@ -185,14 +181,11 @@ mod tests {
             TableDef { name: "t".into(), id: TableId(8), ..schema.table("dunlin", "kv").unwrap().clone() };
         other.set_keyspace("dunlin", (Micros(2), host), schema.keyspace("dunlin").cloned());
         other.set_table("dunlin", "t", (Micros(2), host), Some(def));
-        assert_eq!(open(&engine, &other).unwrap(), []);
+        create_tables(&engine, other.tables()).unwrap();
+        assert_eq!(find_dropped(&engine, &other), []);
         assert_eq!(engine.tables(), [TableId(7), TableId(8)]);
         assert_eq!(orphaned(&engine, &other), [(TableId(7), "tables/dunlin/kv".to_owned())]);
         other.set_table("dunlin", "kv", (Micros(3), host), None);
-        assert_eq!(
-            open(&engine, &other).unwrap(),
-            vec![TableId(7)],
-            "an explicitly dropped table is removed"
-        );
+        assert_eq!(find_dropped(&engine, &other), vec![TableId(7)], "an explicitly dropped table is removed");
     }
 }

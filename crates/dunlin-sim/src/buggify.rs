@@ -3,7 +3,7 @@
 /// Names of all buggify points (hooks that force rare paths) in the production code, so that a report can
 /// list those that never triggered. A name is hashed with the seed to decide whether its point is active, so
 /// renaming a point changes the runs of the regression seeds.
-pub const BUGGIFY_POINTS: [&str; 37] = [
+pub const BUGGIFY_POINTS: [&str; 38] = [
     // Delays acknowledging a new ring layout.
     "acknowledge_late",
     // Replaces the dots of logged batches with a version vector entry although there are few.
@@ -46,6 +46,8 @@ pub const BUGGIFY_POINTS: [&str; 37] = [
     "scan_unfiltered",
     // Sizes the steps of a scan by a random estimate of the table's density.
     "scan_wrong_density",
+    // Delays applying a committed schema.
+    "schema_applied_late",
     // Yields after every row that a read adds to its page.
     "select_pauses",
     // Limits a gossip digest to four nodes.

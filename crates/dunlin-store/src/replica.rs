@@ -367,7 +367,7 @@ impl ReplicaStore for StoreHandle {
         let ranges = self.core.ranges.clone();
         let runtime = self.core.runtime.clone();
         self.run_long(Box::new(move |engine| {
-            let lost_before = ranges.untrusted();
+            let before = ranges.read(|states| states.untrusted());
             let held = snapshot_ranges(&ranges, &engine.tables());
             let archived_us = engine.archive_stats().and_then(|stats| stats.newest).map(|newest| newest.0);
             let requested = serde_json::from_slice::<SnapshotMetadata>(&about).ok();
@@ -380,9 +380,11 @@ impl ReplicaStore for StoreHandle {
                     return about.to_vec();
                 };
                 // Include ranges that were lost at either the start or the end of the snapshot.
-                let mut stale = ranges.untrusted();
-                stale.extend(lost_before.clone());
-                metadata.tables_stale = stale.keys().map(ToString::to_string).collect();
+                let mut stale = engine.tables();
+                stale.retain(|id| {
+                    !before.may_serve(*id, TokenRange::ALL) || !ranges.may_serve(*id, TokenRange::ALL)
+                });
+                metadata.tables_stale = stale.iter().map(ToString::to_string).collect();
                 metadata.ranges.clone_from(&held);
                 metadata.archived_us = archived_us;
                 metadata.completed_us = runtime.wall().0;

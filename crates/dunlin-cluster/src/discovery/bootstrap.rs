@@ -270,7 +270,7 @@ impl Bootstrap {
             let save = move |acceptor: &mut SchemaAcceptor| {
                 acceptor.commit(Ballot::NONE, &schema)?;
                 saver.save_first_chain(&saved_chain)?;
-                Ok(saver.tables.open(&schema))
+                Ok(saver.tables.create_tables(&Vec::from_iter(schema.tables().cloned().map(Arc::new))))
             };
             let opened = distributor.with_acceptor(save).await?;
             core.update_state(|state| {

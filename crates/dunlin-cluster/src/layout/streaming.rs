@@ -20,8 +20,6 @@ use std::str::FromStr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// Poll interval while waiting for schema agreement before streaming.
-const SCHEMA_PAUSE: Duration = Duration::from_millis(20);
 /// Delay before restarting a failed range transfer.
 const RETRY: Duration = Duration::from_millis(500);
 /// Time for which a node that has finished streaming waits for the others to show that they are up.
@@ -127,9 +125,6 @@ impl RangeStreamer {
         // before they are retired.
         self.proposer.wait_for_proposal().await;
         self.exchange_schemas(&layout).await;
-        while !self.core.state.lock().has_schema_agreement() {
-            self.core.runtime.sleep(SCHEMA_PAUSE).await;
-        }
         loop {
             let Some(repairer) = self.repairer.get() else { return };
             let started = self.core.runtime.mono();

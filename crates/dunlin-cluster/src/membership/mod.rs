@@ -69,22 +69,17 @@ impl Membership {
     ///
     /// Fails if the files contradict `node.toml`, or if that or the schema's tables cannot be written.
     pub fn new(parts: MembershipParts, mut files: ClusterFiles) -> Result<Arc<Membership>, MembershipError> {
-        let dropped = files.open_tables(&parts)?;
-        Ok(Arc::new_cyclic(|this| Membership::assemble(parts, files, dropped, this.clone())))
+        files.open_tables(&parts)?;
+        Ok(Arc::new_cyclic(|this| Membership::assemble(parts, files, this.clone())))
     }
 
-    fn assemble(
-        parts: MembershipParts,
-        files: ClusterFiles,
-        dropped: Vec<TableId>,
-        this: Weak<Self>,
-    ) -> Self {
+    fn assemble(parts: MembershipParts, files: ClusterFiles, this: Weak<Self>) -> Self {
         let ClusterFiles { chain, acceptor } = files;
         let time_keeper = TimeKeeper::open(&parts);
         let callbacks = Arc::new(MembershipCallbacks(this));
         let core = MembershipCore::new(parts, chain, &acceptor, callbacks.clone(), callbacks);
         let status = Arc::new(ClusterStatus { core: core.clone() });
-        let distributor = SchemaDistributor::new(&core, acceptor, dropped);
+        let distributor = SchemaDistributor::new(&core, acceptor);
         let proposer = SchemaProposer::new(&core, &distributor);
         let rollback = RollbackDetector::new(&core);
         let gate = TrafficGate::new(&core, &rollback);
@@ -120,6 +115,7 @@ impl Membership {
         spawn("runs-disk", Box::pin(self.rollback.clone().save_runs_loop()));
         spawn("seeds", Box::pin(self.gossiper.clone().resolve_seeds_loop()));
         spawn("votes", Box::pin(self.proposer.clone().resolve_undecided_votes()));
+        spawn("drops", Box::pin(self.distributor.clone().resume_drops()));
         spawn("replicas", Box::pin(self.schema.clone().update_definitions_loop()));
         spawn("time", Box::pin(self.time_keeper.run(self.core.clone())));
         spawn("isolation", Box::pin(self.status.clone().log_isolation_loop()));
@@ -130,7 +126,6 @@ impl Membership {
             tracing::warn!("--bootstrap is ignored: this node is already part of a cluster");
         }
         drop(tasks);
-        self.distributor.resume_drops();
         self.core.update_state(|_| ());
     }
 
@@ -274,10 +269,14 @@ impl PeerSync for MembershipCallbacks {
     }
 
     fn exchange_progress(&self, peer: HostId) -> BoxFuture<'static, bool> {
-        let rollback = self.0.upgrade().map(|membership| membership.rollback.clone());
+        let membership = self.0.upgrade();
         Box::pin(async move {
-            let Some(rollback) = rollback else { return false };
-            rollback.exchange_progress(peer).await
+            let Some(Membership { core, distributor, rollback, .. }) = membership.as_deref() else {
+                return false;
+            };
+            // Invariant D10: the schema limits what a repair allows to be purged.
+            let agrees = core.state.lock().agrees_on(peer, dunlin_gossip::key::SCHEMA_DIGEST);
+            (agrees || distributor.exchange_schema_with(peer).await) && rollback.exchange_progress(peer).await
         })
     }
 }

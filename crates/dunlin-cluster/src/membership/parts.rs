@@ -99,13 +99,8 @@ impl MembershipSettings {
 
 /// Interface through which membership applies a schema to this node's storage.
 pub trait SchemaSink: Send + Sync {
-    /// Creates the schema's tables at startup, and returns the dropped tables that are still in storage.
-    /// Blocks on disk I/O.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a table cannot be created, or if the schema is empty although the node stores tables.
-    fn open(&self, schema: &Schema) -> Result<Vec<TableId>, MetadataError>;
+    /// Returns the tables in storage that `schema` has dropped, and forgets the held ranges of other unknown tables.
+    fn find_dropped(&self, schema: &Schema) -> Vec<TableId>;
 
     /// Creates tables and their Paxos tables in storage according to their definitions. Blocks on disk I/O.
     ///

@@ -60,7 +60,7 @@ impl Transport for UnusedParts {
 }
 
 impl SchemaSink for UnusedParts {
-    fn open(&self, _: &Schema) -> Result<Vec<TableId>, MetadataError> {
+    fn find_dropped(&self, _: &Schema) -> Vec<TableId> {
         unreachable!()
     }
 
@@ -197,8 +197,7 @@ fn node_votes_only_under_its_own_newest_layout() {
     let (core, from, cluster) = (new_node(), HostId([0xff; 16]), ClusterId([1; 16]));
     observe_join(&core, &[], |_| ());
     core.update_state(|state| state.gossip.set_cluster(cluster));
-    let distributor =
-        SchemaDistributor::new(&core, SchemaAcceptor::open(core.fs.clone()).unwrap(), Vec::new());
+    let distributor = SchemaDistributor::new(&core, SchemaAcceptor::open(core.fs.clone()).unwrap());
     let proposer = SchemaProposer::new(&core, &distributor);
     let (ballot, base) = (Ballot { round: 1, host: from }, Schema::default().version());
     let vote = |newest| {

@@ -7,6 +7,7 @@ use crate::membership::state::MembershipState;
 use crate::membership::state::loss_check::BlockedChangeReport;
 use dunlin_gossip::{UnreachablePeer, key};
 use dunlin_ring::LayoutChain;
+use dunlin_types::consistency::majority;
 use dunlin_types::{Backoff, ClusterId, HostId, MonoTime, NotReadyReason, TableId, TokenRanges};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -171,20 +172,21 @@ impl ClusterStatus {
         let Some(chain) = &state.chain else { return false };
         let agrees =
             |host| state.agrees_on(host, key::CHAIN_DIGEST) && state.agrees_on(host, key::SCHEMA_DIGEST);
-        let (up, down): (Vec<HostId>, Vec<HostId>) =
-            state.members().map(|member| member.host).partition(|host| state.gossip.is_up(*host));
-        // If a majority is being removed as dead, the node becomes ready only after that removal, which in
-        // turn waits for this check.
-        let is_synced = !state.readiness.reasons().contains_key(&NotReadyReason::Starting)
-            || down.iter().all(|host| chain.newest().removed.contains(host));
-        // A node that was rolled back may have forgotten a table, so every majority needs another member that is up.
-        let (voters, excused) = (&chain.completed().members, chain.excused_members());
-        let unheard = || voters.iter().map(|m| m.host).filter(|h| *h == state.me() || down.contains(h));
-        let knows_all_tables = !state.ranges.is_everything_lost()
-            || unheard().count() <= voters.len() / 2
-            || unheard()
-                .all(|h| h == state.me() || chain.newest().removed.contains(&h) || excused.contains(&h));
-        is_synced && knows_all_tables && up.into_iter().all(agrees)
+        let voters = &chain.completed().members;
+        let unsynced =
+            || voters.iter().map(|m| m.host).filter(|h| *h == state.me() || !state.has_synced_with(*h));
+        let is_synced = match state.ranges.is_everything_lost() {
+            // A node that was rolled back may have forgotten a table, so every majority needs another member.
+            true => unsynced().count() < majority(voters.len()),
+            false => !state.readiness.reasons().contains_key(&NotReadyReason::Starting),
+        };
+        // The removal of a dead majority waits for this check, and until then no schema vote can be resolved.
+        let dead = &chain.excused_members() | &chain.newest().removed.iter().copied().collect();
+        let can_vote = voters.iter().filter(|m| !dead.contains(&m.host)).count() >= majority(voters.len());
+        let committed = &state.startup_sync.committed_schema;
+        let is_exempt = |h| h == state.me() || dead.contains(&h) || (!can_vote && committed.contains(&h));
+        let mut up = state.members().map(|member| member.host).filter(|host| state.gossip.is_up(*host));
+        (is_synced || unsynced().all(is_exempt)) && up.all(agrees)
     }
 
     /// Logs clocks that have become skewed or have recovered since the last call, ignoring nodes that are no

@@ -17,6 +17,8 @@ use std::time::Duration;
 
 /// Delay before retrying the removal of dropped tables.
 const RETRY: Duration = Duration::from_secs(5);
+/// Poll interval while a node that was rolled back catches up.
+const CATCH_UP_PAUSE: Duration = Duration::from_millis(100);
 /// Delay before retrying to send the schema to a peer.
 const SEND_RETRY: Duration = Duration::from_millis(50);
 
@@ -26,21 +28,14 @@ pub(crate) struct SchemaDistributor {
     pub(crate) acceptor: Arc<Mutex<SchemaAcceptor>>,
     /// Lock held while a committed schema is applied locally.
     applying_schema: tokio::sync::Mutex<()>,
-    /// Dropped tables whose files were still on disk when this process started.
-    dropped: Mutex<Vec<TableId>>,
 }
 
 impl SchemaDistributor {
-    pub(crate) fn new(
-        core: &Arc<MembershipCore>,
-        acceptor: SchemaAcceptor,
-        dropped: Vec<TableId>,
-    ) -> Arc<SchemaDistributor> {
+    pub(crate) fn new(core: &Arc<MembershipCore>, acceptor: SchemaAcceptor) -> Arc<SchemaDistributor> {
         Arc::new(SchemaDistributor {
             core: core.clone(),
             acceptor: Arc::new(Mutex::new(acceptor)),
             applying_schema: tokio::sync::Mutex::default(),
-            dropped: Mutex::new(dropped),
         })
     }
 
@@ -80,6 +75,9 @@ impl SchemaDistributor {
             schema.version() > before.version(),
             "invariant L6: a committed schema never goes back"
         );
+        if self.core.runtime.buggify("schema_applied_late") {
+            self.core.runtime.sleep(Duration::from_secs(2)).await;
+        }
         // Keeps this node's later timestamps ahead of the change, even if its clock is a little behind.
         self.core.clock.observe(schema.stamp_max(), self.core.runtime.wall());
         let (created, dropped) = diff_tables(&before, &schema, &delta);
@@ -254,8 +252,16 @@ impl SchemaDistributor {
     }
 
     /// Starts removing the dropped tables whose files were still on disk when this process started.
-    pub(crate) fn resume_drops(&self) {
-        self.spawn_drop_tables(std::mem::take(&mut *self.dropped.lock()));
+    pub(crate) async fn resume_drops(self: Arc<Self>) {
+        // Invariant D10: to a schema from before a truncation, the current table looks dropped.
+        while self.core.state.lock().ranges.is_everything_lost() {
+            self.core.runtime.sleep(CATCH_UP_PAUSE).await;
+        }
+        let _guard = self.applying_schema.lock().await;
+        let tables = self.core.tables.clone();
+        // Unlike the published schema, the saved one has the tables of a change that was only partly applied.
+        let dropped = self.with_acceptor(move |acceptor| Ok(tables.find_dropped(acceptor.schema()))).await;
+        self.spawn_drop_tables(dropped.unwrap_or_default());
     }
 }
 

@@ -202,7 +202,7 @@ impl Repairer {
             // before it must be detectable.
             if !self.core.views.peer_sync().exchange_progress(peer).await {
                 return Err(RepairError::Unreachable(
-                    "the peer did not report its commit log position".to_owned(),
+                    "cannot exchange commit log positions and schemas with the peer".to_owned(),
                 ));
             }
         }

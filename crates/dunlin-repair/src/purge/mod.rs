@@ -145,8 +145,9 @@ impl TombstonePurger {
             };
             let settled = margin.settled_before(now);
             let view = core.views.load();
-            // Until the layout and schema are known, ownership is unknown, so no repair state may be dropped.
-            if view.newest_layout().is_some() && view.tables().next().is_some() {
+            // Invariant D10: until the layout and schema are known, no repair state may be dropped.
+            let has_schema = view.tables().next().is_some() && !core.ranges.is_everything_lost();
+            if view.newest_layout().is_some() && has_schema {
                 // Within one view only exchanges that were in flight leave state to drop, so prune once per
                 // cycle or when the view changes.
                 if round == 0 || !Weak::ptr_eq(&pruned, &Arc::downgrade(&view)) {

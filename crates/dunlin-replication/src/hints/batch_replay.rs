@@ -29,11 +29,10 @@ impl HintStore {
     }
 
     async fn replay(&self, core: &Arc<ReplicationCore>, LoggedBatch { id, writes }: &LoggedBatch) {
-        let view = core.views.load();
-        let log = &self.batches;
-        if view.layouts.is_empty() {
+        if core.views.peek().layouts.is_empty() || core.ranges.is_everything_lost() {
             return;
         }
+        let (view, log) = (core.views.load(), &self.batches);
         let of_tables = writes.iter().filter(|write| view.table(write.at.table).is_some()).cloned();
         let (expired, writes): (Vec<_>, _) = of_tables.partition(|write| is_too_old(core, &view, write));
         let batch = LoggedBatch { id: *id, writes };

@@ -48,8 +48,8 @@ async fn deliver_hints(core: &Arc<ReplicationCore>, hints: &Arc<HintStore>) {
         for target in hints.deliverable(&core.views.load()) {
             let backing_off = backoffs.get(&target).is_some_and(|(until, _)| now < *until);
             // At most one delivery per target: two would send the same segment and overwrite each other's
-            // progress.
-            if !backing_off && !busy.contains(&target) {
+            // progress. Invariant D10: after a rollback, the tables, grace periods and owners may be outdated.
+            if !backing_off && !busy.contains(&target) && !core.ranges.is_everything_lost() {
                 busy.push(target);
                 active.push(hints.deliver(core, target));
             }

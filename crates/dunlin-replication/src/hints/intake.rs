@@ -65,6 +65,11 @@ pub(super) async fn apply_locally(
     sender: (HostId, Fence),
     hints: Vec<Hint>,
 ) -> Result<Vec<HintOutcome>, ReplicaRejection> {
+    // Invariant D10: the sender may know of a longer grace period.
+    let has_expired = hints.iter().any(|hint| is_too_old(core, &core.views.peek(), hint));
+    if has_expired && sender.0 != core.me() && !core.views.peer_sync().compare_schema(sender.0).await {
+        return Err(ReplicaRejection::Failed("its schema may be outdated".to_owned()));
+    }
     let view = core.views.load();
     // Hints go to the owners in every layout that the sender knows, so a sender that lacks a layout must
     // catch up first.
@@ -84,7 +89,7 @@ async fn apply(core: &ReplicationCore, view: &View, hint: Hint) -> HintOutcome {
     match view.table(table) {
         None => return HintOutcome::UnknownTable,
         Some(placed) if !view.owns(placed, token, core.me()) => return HintOutcome::NotOwner,
-        // The sender checks this too, but a sender that was rolled back may use an outdated grace period. After a
+        // The sender checks this too, but may use an outdated grace period. After a
         // step back only the sender knows the age, because this node may have been down while the clocks were behind.
         Some(_) if hint.epoch == 0 && is_too_old(core, view, &hint) => return HintOutcome::Obsolete,
         Some(_) => {}

@@ -220,13 +220,13 @@ impl Replica {
             ReplicaRequest::LookupRequestId(request) => {
                 Ok(ReplicaResponse::Lookup(self.coordinator.lookup_request_id(&request, timeout).await?))
             }
+            // Invariant D10: delivery and replay take an unknown table for dropped.
+            ReplicaRequest::Hints(_) | ReplicaRequest::BatchLog(_) if !self.knows_tables(&request) => {
+                Err(ReplicaRejection::UnknownTable)
+            }
             ReplicaRequest::Hints(request) => {
                 let received = boxed(self.coordinator.hints.receive(&self.core, sender, request));
                 received.await.map(ReplicaResponse::Hints)
-            }
-            // A replay takes a table that it does not know for dropped.
-            ReplicaRequest::BatchLog(_) if !self.knows_tables(&request) => {
-                Err(ReplicaRejection::UnknownTable)
             }
             ReplicaRequest::BatchLog(request) => {
                 self.coordinator.hints.batches.receive(&self.core, request).await

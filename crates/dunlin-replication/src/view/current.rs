@@ -29,7 +29,7 @@ pub trait PeerSync: Send + Sync {
     fn compare_schema(&self, peer: HostId) -> BoxFuture<'static, bool>;
 
     /// Exchanges durable commit log positions with a peer, so that either node can later detect that the other's
-    /// data directory was rolled back. Returns whether the exchange succeeded.
+    /// data directory was rolled back, and schemas if they differ. Returns whether both succeeded.
     fn exchange_progress(&self, _peer: HostId) -> BoxFuture<'static, bool> {
         Box::pin(std::future::ready(true))
     }

@@ -281,6 +281,12 @@ fn hints_from_a_sender_with_a_stale_layout_are_rejected() {
             request: ReplicaRequest::Hints(request),
         };
         let replica = &cluster.nodes[loser].handler;
+        let unsure = replica.dispatch(envelope.clone(), Duration::from_secs(1)).await;
+        assert!(
+            matches!(unsure, ReplicaResponse::Rejected(ReplicaRejection::Failed(_))),
+            "an old hint needs the sender's schema"
+        );
+        *cluster.nodes[loser].peer_sync.publish_schema.lock().unwrap() = Some(Box::new(|| ()));
         let rejected = replica.dispatch(envelope.clone(), Duration::from_secs(1)).await;
         assert!(
             matches!(rejected, ReplicaResponse::Rejected(ReplicaRejection::StaleLayout(_))),

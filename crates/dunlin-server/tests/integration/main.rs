@@ -17,6 +17,7 @@ mod lifecycle;
 mod logins;
 mod new_owners;
 mod operate;
+mod outdated_schema;
 mod partitioner;
 mod process;
 mod purge;

@@ -2,10 +2,11 @@
 //! misses no table.
 
 use crate::hub::{Hub, run};
+use crate::outdated_schema::fail_schema_writes;
 use crate::purge::{entries, wait_until_purged};
 use crate::support::{
-    address, config, fast_purge_config, is_converged, ok, sleep, start, start_cluster, stop, stop_all,
-    three_disks, until,
+    address, config, fast_purge_config, is_converged, ok, replicas, sleep, start, start_cluster, stop,
+    stop_all, three_disks, until,
 };
 use dunlin_node::Node;
 use dunlin_testkit::fs::{FsFault, MemFs};
@@ -14,10 +15,6 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-
-fn replicas(count: u32) -> String {
-    format!("WITH replication = {{'class': 'SimpleStrategy', 'replication_factor': {count}}}")
-}
 
 /// Creates the table `ks.t` with two replicas.
 async fn create_table(node: &Arc<Node>) -> TableId {
@@ -182,9 +179,7 @@ async fn join_without_the_schema(restarts: bool) {
         ok(&nodes[0], &format!("INSERT INTO ks.t (k, v) VALUES ({key}, 'v') USING CONSISTENCY ALL")).await;
     }
     let mut joining = start(&hub, &disks[2], config(3, 1), 3);
-    disks[2].set_hook(Some(Box::new(|operation| {
-        operation.path.starts_with("system/schema").then_some(FsFault::Error(ErrorKind::Other))
-    })));
+    fail_schema_writes(&disks[2]);
     until("the layout", || joining.view().layouts.len() == 2 && joining.view().unacknowledged.is_empty())
         .await;
     assert!(joining.view().schema.table("ks", "t").is_none());

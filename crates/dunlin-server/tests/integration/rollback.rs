@@ -2,7 +2,8 @@
 
 use crate::hub::{Hub, run};
 use crate::support::{
-    address, config, is_converged, ok, sleep, start, start_cluster, stop, stop_all, three_disks, until, warns,
+    address, config, is_converged, ok, replicas, sleep, start, start_cluster, stop, stop_all, three_disks,
+    until, warns,
 };
 use dunlin_node::Node;
 use dunlin_ranges::horizon::{DeferredWrite, PurgeTime, ReportedDecision, WriteAdmission};
@@ -230,8 +231,7 @@ async fn roll_back_to_before_a_table(was_joining: bool) {
     let older = if was_joining { joining } else { disks[2].fork() };
 
     stop(nodes.remove(1)).await;
-    let replication = "{'class': 'SimpleStrategy', 'replication_factor': 3}";
-    ok(&nodes[0], &format!("CREATE KEYSPACE ks WITH replication = {replication}")).await;
+    ok(&nodes[0], &format!("CREATE KEYSPACE ks {}", replicas(3))).await;
     ok(&nodes[0], "CREATE TABLE ks.t (k int PRIMARY KEY, v text)").await;
     ok(&nodes[0], "INSERT INTO ks.t (k, v) VALUES (1, 'v') USING CONSISTENCY QUORUM").await;
     let table = nodes[0].view().schema.table("ks", "t").expect("the table").id;

@@ -215,6 +215,11 @@ pub fn is_converged(nodes: &[Arc<Node>], count: usize) -> bool {
     })
 }
 
+/// Returns the clause that gives a keyspace `count` replicas.
+pub fn replicas(count: u32) -> String {
+    format!("WITH replication = {{'class': 'SimpleStrategy', 'replication_factor': {count}}}")
+}
+
 /// Returns the parameters of an admin request.
 pub fn params(named: &[(&str, &str)]) -> Params {
     named.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()

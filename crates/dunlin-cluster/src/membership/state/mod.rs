@@ -210,11 +210,6 @@ impl MembershipState {
         self.gossip.value(host, name) == self.gossip.value(self.me(), name)
     }
 
-    /// Returns whether all live nodes have the same schema as this node.
-    pub(crate) fn has_schema_agreement(&self) -> bool {
-        self.gossip.live().into_iter().all(|host| self.agrees_on(host, key::SCHEMA_DIGEST))
-    }
-
     /// Returns the live peers whose chains differ from this node's, according to their gossiped digests.
     pub(crate) fn peers_with_different_chain(&self) -> Vec<(HostId, SocketAddr)> {
         let mut peers = self.live_members();

@@ -253,16 +253,16 @@ impl MembershipState {
         waits.then(|| format!("it is waiting briefly for {names}"))
     }
 
-    fn has_synced_with(&self, host: HostId) -> bool {
+    pub(crate) fn has_synced_with(&self, host: HostId) -> bool {
         self.startup_sync.layouts.contains(&host)
             && self.startup_sync.schema.contains(&host)
             && self.rollback.is_verified(host)
     }
 
-    /// Returns whether this node is starting and must still exchange chain and schema with `host`, even if its
-    /// gossiped digests match, since those may be stale.
+    /// Returns whether this node is starting or was rolled back, and must still exchange chain and schema with `host`,
+    /// even if its gossiped digests match, since those may be stale.
     pub(crate) fn needs_startup_sync(&self, host: HostId) -> bool {
-        !self.startup_sync.is_complete && !self.has_synced_with(host)
+        (!self.startup_sync.is_complete || self.ranges.is_everything_lost()) && !self.has_synced_with(host)
     }
 
     /// Returns the addresses of the members with which this starting node has not yet exchanged ring and

@@ -13,6 +13,7 @@ use dunlin_node::maintenance::scrub::scrub_table;
 use dunlin_node::maintenance::{auto_snapshot, fold_tables, snapshot_metadata};
 use dunlin_repair::cleanup::CleanupPlan;
 use dunlin_replication::coordinator::snapshot_cluster;
+use dunlin_replication::quorum::stale_layout::sync_schema_with;
 use dunlin_replication::replica::store::SnapshotRequest;
 use dunlin_storage::{Engine, EngineSnapshot, FileCorruption, snapshot};
 use dunlin_store::table_of_directory;
@@ -223,6 +224,10 @@ pub(super) async fn take_snapshot(
     params: SnapshotParams,
     is_selected: impl Fn(HostId) -> bool,
 ) -> Result<ClusterSnapshot, AdminError> {
+    // Invariant D10: every member records this node's table definitions.
+    let (core, view) = (node.coordinator().core(), node.view());
+    let live = view.alive.iter().filter(|host| is_selected(**host));
+    futures::future::join_all(live.map(|host| sync_schema_with(core, *host, Duration::MAX))).await;
     let now = snapshot_time(node).await?;
     let name = params.name.unwrap_or_else(|| (now.0 / 1_000_000).to_string());
     if name.starts_with(auto_snapshot::PREFIX) {
@@ -246,8 +251,7 @@ pub(super) async fn take_snapshot(
         let about = serde_json::to_vec_pretty(&origin).map_err(|e| AdminError::Failed(e.to_string()))?;
         requests.push((host, SnapshotRequest { name: name.clone(), created: now, metadata: about.into() }));
     }
-    let done = snapshot_cluster(node.coordinator().core(), requests).await;
-    let view = node.view();
+    let done = snapshot_cluster(core, requests).await;
     let results =
         done.into_iter().map(|(host, done)| NodeSnapshot { node: view.name_of(host), error: done.err() });
     let mut nodes: Vec<NodeSnapshot> = results.collect();
