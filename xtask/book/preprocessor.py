@@ -17,9 +17,9 @@ def configuration():
     code = "".join(file.read_text() for file in Path("crates/dunlin-node/src/config").rglob("*.rs"))
     for section, example in re.findall(r"^\[(\w+)\]\n(.*?)(?=^\[|\Z)", Path("conf/dunlin.toml").read_text(), re.M | re.S):
         struct = re.search(rf"pub {section}: (\w+Section),", code)[1]
-        fields = re.search(rf"pub struct {struct} \{{\n(.*?)^\}}", code, re.M | re.S)[1]
+        fields = re.search(rf"^( *)pub struct {struct} \{{\n(.*?)^\1\}}", code, re.M | re.S)[2]
         yield f"\n## `[{section}]`\n\n| key | type | default | meaning |\n|---|---|---|---|"
-        for meaning, key, kind in re.findall(r"((?: +///.*\n)+)(?: +#.*\n)* +pub (\w+): (.*),", fields):
+        for meaning, key, kind in re.findall(r"((?: +///.*\n)+)(?: +#.*\n)* +pub (\w+): ([\w<>]+)", fields):
             advice, default, shared = re.search(rf"((?:^#.*\n)*)^{key} = (.*)\n(\w?)", example, re.M).groups()
             kind = "integer" if re.fullmatch(r"u(\d+|size)", kind) else TYPES.get(kind, "choice")
             # Prefer the comment in conf/dunlin.toml if it is longer and describes only this key.
