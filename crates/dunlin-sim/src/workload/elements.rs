@@ -45,6 +45,7 @@ impl SimClient {
 
     async fn change_type(&mut self, running: RunningNode) {
         let text = element_text::type_change(self.rng.below(16));
+        self.cluster.world.trace_event("user type change sent", &[]);
         self.send(running, &text, "user type changed").await;
     }
 

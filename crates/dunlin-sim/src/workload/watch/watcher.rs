@@ -197,10 +197,15 @@ impl SimWatcher {
         let has = |event: &str| events.contains_key(event);
         let is_outdated = has("watch_reset_outdated");
         let have_owners_changed = self.may_have_lost_owners || has("watch_kept_owner_unread");
+        let is_altered = if self.scope.table == TABLE {
+            cluster.options.table.alters
+        } else {
+            has("user type change sent")
+        };
         // Clocks differ by at most four days, so they purge nothing under the long grace period.
         (cluster.options.purges_tombstones() && (is_outdated || has("watch_reset_purged")))
             || (have_owners_changed && (is_outdated || has("watch_reset_data_loss")))
-            || (cluster.options.table.alters && self.scope.table == TABLE && has("watch_reset_schema"))
+            || (is_altered && has("watch_reset_schema"))
             || self.may_have_sent_misdated_token
             || cluster.disks_lost() > 0
     }
