@@ -10,7 +10,7 @@ mod cluster;
 mod cold;
 mod collisions;
 mod compare;
-mod data;
+pub(crate) mod data;
 mod drivers;
 mod engines;
 mod failures;

@@ -27,7 +27,7 @@ pub struct DistArgs {
 /// returns their directory.
 pub(crate) fn build(args: &DistArgs) -> Result<PathBuf> {
     ensure!(cfg!(target_os = "linux"), "a release is built on Linux; use `cargo build --release` here");
-    // Checked first, because the builds take half an hour on two cores.
+    // Checked first, because the builds take up to an hour on two cores.
     require(&[("dpkg-deb", "Debian package dpkg"), ("strip", "Debian package binutils")])?;
     ensure!(
         Path::new(licences::LGPL).is_file(),

@@ -1,7 +1,8 @@
 //! The training run of a profile-guided build. Code that it never reaches is optimised for size, so it covers both
 //! protocols, both conflict modes, several workers, reads that miss the block cache, maintenance, slices,
-//! collections, conditions, counters and indexes.
+//! collections, conditions, counters, indexes, bulk loads, backups and streaming.
 
+use crate::bench::data::write_csv;
 use crate::cluster::BenchCluster;
 use crate::load::{RunningLoad, generator};
 use crate::native_load::KeyValueTable;
@@ -26,6 +27,7 @@ const SETTINGS: &[(&str, &str)] =
 
 /// Runs the workloads on three nodes of the instrumented binaries in `bin`, which write their counters when they exit.
 pub(super) fn run(bin: &Path, work: &Path) -> Result<()> {
+    move_data(bin, work)?;
     let cluster = BenchCluster::start_with_env(bin, work, 3, SETTINGS)?;
     for workload in WORKLOADS {
         eprintln!("training: {workload}");
@@ -42,6 +44,30 @@ pub(super) fn run(bin: &Path, work: &Path) -> Result<()> {
         eprintln!("training: {mix} over the native protocol");
         table.command(mix, "--clients 64 --connections 2 --seconds 4").read()?;
     }
-    crate::bench::cassandra::train(cluster.ip(1))?;
+    crate::bench::cassandra::train(&cluster)?;
+    cluster.remove()
+}
+
+/// Loads, backs up, restores, streams and repairs a table of each conflict mode, on a cluster of their own.
+fn move_data(bin: &Path, work: &Path) -> Result<()> {
+    eprintln!("training: bulk load, backup, restore and streaming");
+    let mut cluster = BenchCluster::start_with_env(bin, work, 3, SETTINGS)?;
+    let (csv, backups) = (work.join("rows.csv"), work.join("backups"));
+    write_csv(&csv, 0..100_000, 100)?;
+    std::fs::create_dir(&backups)?;
+    for mode in ["siblings", "last_write_wins"] {
+        let (table, columns) = (format!("dunlin.loaded_{mode}"), "key text PRIMARY KEY, value text");
+        cluster.execute(&format!("CREATE TABLE {table} ({columns}) WITH conflicts = '{mode}'"))?;
+        cluster.dunlin(1, &format!("load --table {table}")).arg(&csv).read()?;
+        for node in 1..=3 {
+            cluster.dunlin(node, "backup create").args([mode, "--to"]).arg(&backups).read()?;
+        }
+        let restore = format!("backup restore {mode} --table {table} --as dunlin.restored_{mode}");
+        cluster.dunlin(1, &restore).arg("--from").arg(&backups).read()?;
+    }
+    cluster.add_node(4, "")?;
+    cluster.wait_for_members(1, 4)?;
+    cluster.nodetool(1, "wait").read()?;
+    cluster.nodetool(4, "repair").read()?;
     cluster.remove()
 }

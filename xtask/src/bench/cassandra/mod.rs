@@ -13,6 +13,7 @@ mod workloads;
 
 use crate::build;
 use crate::cassandra;
+use crate::cluster::BenchCluster;
 use crate::load::unix_ms;
 use crate::native_load::NativeLoad;
 use crate::process::{RunCommand, absolute, command, root};
@@ -107,18 +108,21 @@ impl CassandraBench {
     }
 }
 
-/// Runs every workload briefly on small tables, to train a profile-guided build.
-pub(crate) fn train(host: String) -> Result<()> {
-    let target = NativeLoad::new(host)?;
+/// Runs every workload briefly on small tables, before and after a flush, to train a profile-guided build.
+pub(crate) fn train(cluster: &BenchCluster) -> Result<()> {
+    let target = NativeLoad::new(cluster.ip(1))?;
     let all = workloads::all(40_000);
     tables::create_keyspace(&target, 3, true)?;
     tables::create(&target, all.iter().map(|workload| &workload.table), &mut BTreeSet::new())?;
-    for workload in &all {
-        eprintln!("training: {}", workload.label);
-        // Instrumented nodes are slow, so some requests may time out.
-        let options =
-            format!("{} --clients {} --seconds 2 --ignore-errors", workload.options, workload.clients);
-        target.run(&options, &workload.statement)?;
+    for source in ["memtables", "SSTables"] {
+        for workload in &all {
+            eprintln!("training with {source}: {}", workload.label);
+            // Instrumented nodes are slow, so some requests may time out.
+            let options =
+                format!("{} --clients {} --seconds 1 --ignore-errors", workload.options, workload.clients);
+            target.run(&options, &workload.statement)?;
+        }
+        (1..=3).try_for_each(|node| cluster.nodetool(node, "flush").read().map(drop))?;
     }
-    Ok(())
+    cluster.nodetool(1, "compact").read().map(drop)
 }
