@@ -5,7 +5,7 @@ use crate::process::{RunCommand, command};
 use anyhow::Result;
 use std::path::{Path, PathBuf};
 
-/// Crates that are optimised for size in a build without a profile, which keeps the image below 20 MB. The final
+/// Crates that are optimised for size in a build without a profile, to keep the image small. The final
 /// link-time pass over the whole program uses the level of `dunlin-cli`.
 const OPTIMISED_FOR_SIZE: &[&str] = &["dunlin-cli", "dunlin-nodetool", "object_store"];
 
