@@ -45,7 +45,9 @@ impl SimClient {
 
     async fn change_type(&mut self, running: RunningNode) {
         let text = element_text::type_change(self.rng.below(16));
-        self.cluster.world.trace_event("user type change sent", &[]);
+        if text.starts_with("ALTER TYPE") {
+            self.cluster.world.trace_event("new field of a user type sent", &[]);
+        }
         self.send(running, &text, "user type changed").await;
     }
 

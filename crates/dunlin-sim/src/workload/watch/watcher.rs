@@ -6,7 +6,7 @@ use crate::cluster::RunningNode;
 use crate::oracle::WatchHistory;
 use crate::workload::client::SimClient;
 use crate::workload::statement::UsingClause;
-use crate::workload::{KEYSPACE, RECONNECT, TABLE, TIMEOUTS_MS};
+use crate::workload::{COLLECTIONS_TABLE, KEYSPACE, RECONNECT, TABLE, TIMEOUTS_MS};
 use dunlin_check::oracle::{HistoryRead, KeyId, Rule, Violation};
 use dunlin_cql::{Body, CqlReply};
 use dunlin_types::time::{Nanos, SECOND};
@@ -197,11 +197,8 @@ impl SimWatcher {
         let has = |event: &str| events.contains_key(event);
         let is_outdated = has("watch_reset_outdated");
         let have_owners_changed = self.may_have_lost_owners || has("watch_kept_owner_unread");
-        let is_altered = if self.scope.table == TABLE {
-            cluster.options.table.alters
-        } else {
-            has("user type change sent")
-        };
+        let is_altered = (self.scope.table == TABLE && cluster.options.table.alters)
+            || (self.scope.table == COLLECTIONS_TABLE && has("new field of a user type sent"));
         // Clocks differ by at most four days, so they purge nothing under the long grace period.
         (cluster.options.purges_tombstones() && (is_outdated || has("watch_reset_purged")))
             || (have_owners_changed && (is_outdated || has("watch_reset_data_loss")))
