@@ -106,6 +106,17 @@ impl BenchCluster {
         command(self.bin.join("nodetool"), &format!("--host {} --format json {args}", self.ip(node)))
     }
 
+    /// Runs `nodetool` on one running node after the other.
+    pub(crate) fn nodetool_on_all(&self, args: &str) -> Result<()> {
+        self.pids.keys().try_for_each(|&node| self.nodetool(node, args).read().map(drop))
+    }
+
+    /// Creates a table with the columns of `dunlin.kv` and the conflict mode `conflicts`.
+    pub(crate) fn create_kv_table(&self, table: &str, conflicts: &str) -> Result<()> {
+        let columns = "key text PRIMARY KEY, value text";
+        self.execute(&format!("CREATE TABLE {table} ({columns}) WITH conflicts = '{conflicts}';")).map(drop)
+    }
+
     /// Executes CQL statements on node 1 and returns the shell's output.
     pub(crate) fn execute(&self, statements: &str) -> Result<String> {
         let file = self.dir.join("statements.cql");

@@ -40,9 +40,7 @@ impl ClusterBench {
         println!("| `nodetool status` | {:.1} ms |", status.median());
 
         let cluster = BenchCluster::start(&bin, work, 3)?;
-        cluster.execute(
-            "CREATE TABLE lww (key text PRIMARY KEY, value text) WITH conflicts = 'last_write_wins'",
-        )?;
+        cluster.create_kv_table("lww", "last_write_wins")?;
         for clients in [64, 256] {
             self.compare_modes(&cluster, clients, "put", "put")?;
             self.compare_modes(&cluster, clients, "get", "get")?;

@@ -57,7 +57,7 @@ impl CollisionsBench {
             fs::write(&file, numbers.map(|n| format!("{},value{n}", key(n))).collect::<Vec<_>>().join("\n"))?;
             writes += timed(|| {
                 cluster.execute(&format!("COPY dunlin.t FROM '{}'", file.display()))?;
-                (1..=3).try_for_each(|node| cluster.nodetool(node, "flush").read().map(drop))
+                cluster.nodetool_on_all("flush")
             })?;
         }
         let token = cluster.execute(&format!("SELECT TOKEN(k) FROM t WHERE k = {}", key(0)))?;

@@ -173,9 +173,7 @@ impl CompareBench {
         match load {
             CaseLoad::Text(conflicts, extra) => {
                 // To create a table, the generator would read system tables that the base build may not have.
-                cluster.execute(&format!(
-                    "CREATE TABLE dunlin.text_load (key text PRIMARY KEY, value text) WITH conflicts = '{conflicts}';"
-                ))?;
+                cluster.create_kv_table("dunlin.text_load", conflicts)?;
                 let options =
                     format!("--mix {mix} {options} --table dunlin.text_load --keep --keys 20000 {extra}");
                 let load = RunningLoad::start(&mut generator(&self.new[0], &cluster.hosts(3), &options))?;
@@ -202,11 +200,8 @@ fn bytes_per_row(bin: &Path, work: &Path) -> Result<[f64; 2]> {
     let mut bytes = [0.0; 2];
     for (mode, bytes) in CONFLICT_MODES.iter().zip(&mut bytes) {
         let before = cluster.metric(1, "dunlin_sstable_bytes ")?;
-        cluster.execute(&format!(
-            "CREATE TABLE dunlin.{mode} (key text PRIMARY KEY, value text) WITH conflicts = '{mode}';\n\
-             CONSISTENCY ALL;\nCOPY dunlin.{mode} FROM '{}';",
-            csv.display()
-        ))?;
+        cluster.create_kv_table(&format!("dunlin.{mode}"), mode)?;
+        cluster.execute(&format!("CONSISTENCY ALL;\nCOPY dunlin.{mode} FROM '{}';", csv.display()))?;
         cluster.nodetool(1, "flush").read()?;
         *bytes = (cluster.metric(1, "dunlin_sstable_bytes ")? - before) / ROWS as f64;
     }

@@ -5,7 +5,7 @@ use super::system::cpu_time;
 use crate::cluster::BenchCluster;
 use crate::load::LoadResult;
 use crate::native_load::{KeyValueTable, NativeLoad};
-use crate::process::{RunCommand, absolute};
+use crate::process::absolute;
 use anyhow::Result;
 use clap::ValueEnum;
 use std::path::{Path, PathBuf};
@@ -91,7 +91,7 @@ impl LargerBench {
         for cluster in clusters {
             // The repair makes sure that a scan at ONE finds every row.
             for subcommand in ["repair", "flush", "compact"] {
-                (1..=6).try_for_each(|node| cluster.nodetool(node, subcommand).read().map(drop))?;
+                cluster.nodetool_on_all(subcommand)?;
             }
         }
         for (selector, check) in [("*", "--rows"), ("count(*)", "--count")] {

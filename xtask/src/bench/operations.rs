@@ -110,10 +110,8 @@ impl OperationsBench {
         write_csv(&csv, 0..self.rows(), self.value_bytes.get())?;
         for mode in ["siblings", "last_write_wins"] {
             let [copied, loaded] = ["copied", "loaded"].map(|name| format!("dunlin.{name}_{mode}"));
-            for table in [&copied, &loaded] {
-                let columns = "key text PRIMARY KEY, value text";
-                cluster.execute(&format!("CREATE TABLE {table} ({columns}) WITH conflicts = '{mode}'"))?;
-            }
+            cluster.create_kv_table(&copied, mode)?;
+            cluster.create_kv_table(&loaded, mode)?;
             let load = timed(|| cluster.dunlin(1, &format!("load --table {loaded}")).arg(&csv).read())?;
             cluster.dunlin(1, &format!("verify --table {loaded}")).arg(&csv).read()?;
             let copy = timed(|| cluster.execute(&format!("COPY {copied} FROM '{}'", csv.display())))?;
@@ -150,7 +148,7 @@ impl OperationsBench {
         std::fs::create_dir(&backups)?;
         load_csv(&cluster, &csv, keys.clone(), self.value_bytes.get())?;
         for subcommand in ["flush", "compact"] {
-            on_each_node(&|node| cluster.nodetool(node, subcommand).read())?;
+            cluster.nodetool_on_all(subcommand)?;
         }
         let copy =
             (1..=3).map(|node| copy_seconds(&cluster, node)).collect::<Result<Measurements>>()?.median();

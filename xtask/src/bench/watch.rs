@@ -201,8 +201,8 @@ impl WatchBench {
 }
 
 fn recreate_table(cluster: &BenchCluster) -> Result<()> {
-    let create = "CREATE TABLE watched (key text PRIMARY KEY, value text) WITH conflicts = 'last_write_wins'";
-    cluster.execute(&format!("DROP TABLE IF EXISTS watched; {create};")).map(drop)
+    cluster.execute("DROP TABLE IF EXISTS watched;")?;
+    cluster.create_kv_table("watched", "last_write_wins")
 }
 
 /// Polls while a load runs, and then until the watcher has caught up. It starts `backlog` writes behind.

@@ -56,8 +56,8 @@ fn move_data(bin: &Path, work: &Path) -> Result<()> {
     write_csv(&csv, 0..100_000, 100)?;
     std::fs::create_dir(&backups)?;
     for mode in ["siblings", "last_write_wins"] {
-        let (table, columns) = (format!("dunlin.loaded_{mode}"), "key text PRIMARY KEY, value text");
-        cluster.execute(&format!("CREATE TABLE {table} ({columns}) WITH conflicts = '{mode}'"))?;
+        let table = format!("dunlin.loaded_{mode}");
+        cluster.create_kv_table(&table, mode)?;
         cluster.dunlin(1, &format!("load --table {table}")).arg(&csv).read()?;
         for node in 1..=3 {
             cluster.dunlin(node, "backup create").args([mode, "--to"]).arg(&backups).read()?;

@@ -3,7 +3,7 @@
 use crate::bench::system;
 use crate::cassandra::CassandraCluster;
 use crate::cluster::BenchCluster;
-use crate::process::{RunCommand, sleep, timed};
+use crate::process::{sleep, timed};
 use anyhow::Result;
 use rustix::process::{Pid, Signal, setpriority_process};
 use std::collections::BTreeMap;
@@ -60,13 +60,12 @@ impl BenchDatabase {
 
     /// Flushes the memtables of all nodes.
     pub(super) fn flush(&self) -> Result<()> {
-        for node in 1..=self.nodes() {
-            match self {
-                BenchDatabase::Dunlin(cluster) => cluster.nodetool(node, "flush bench").read()?,
-                BenchDatabase::Cassandra(cluster) => cluster.nodetool(node, "flush bench")?,
-            };
+        match self {
+            BenchDatabase::Dunlin(cluster) => cluster.nodetool_on_all("flush bench"),
+            BenchDatabase::Cassandra(cluster) => {
+                (1..=self.nodes()).try_for_each(|node| cluster.nodetool(node, "flush bench").map(drop))
+            }
         }
-        Ok(())
     }
 
     /// Drains and stops one node, and returns the seconds from its next start until it serves.

@@ -122,7 +122,7 @@ pub(crate) fn train(cluster: &BenchCluster) -> Result<()> {
                 format!("{} --clients {} --seconds 1 --ignore-errors", workload.options, workload.clients);
             target.run(&options, &workload.statement)?;
         }
-        (1..=3).try_for_each(|node| cluster.nodetool(node, "flush").read().map(drop))?;
+        cluster.nodetool_on_all("flush")?;
     }
     cluster.nodetool(1, "compact").read().map(drop)
 }
