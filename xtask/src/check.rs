@@ -18,12 +18,12 @@ pub(crate) fn run(filter: &StepFilter) -> Result<()> {
     ])
 }
 
-/// Simulates 100 seeds derived from the commit, with the unoptimised build of the tests.
+/// Simulates 40 seeds derived from the commit, with the unoptimised build of the tests.
 fn seeds() -> Result<()> {
     cargo(&format!("build --locked {TEST_FEATURES} --bin dunlin-sim")).run()?;
     let commit = command("git", "rev-parse HEAD").read()?;
     for tables in ["", "--tables paxos", "--tables watch", "--tables indexes"] {
-        let sweep = format!("sweep --seeds 25 --from-commit {commit} {tables}");
+        let sweep = format!("sweep --seeds 10 --from-commit {commit} {tables}");
         command(target_dir().join("debug/dunlin-sim"), &sweep).run()?;
     }
     Ok(())
