@@ -98,7 +98,39 @@ pub(super) fn describe_warm_up(compiler_share: f64) -> String {
     text
 }
 
-/// Returns the paragraph that names where Cassandra is better, and where the rates of the rounds overlap.
+/// Returns the sentence that says how Dunlin was built.
+pub(super) fn describe_build(run: &SavedRun) -> &'static str {
+    if run.method.profile_guided {
+        "Dunlin was the profile-guided build of a release, whose training includes these workloads.\n"
+    } else {
+        "Dunlin was built without profile-guided optimisation.\n"
+    }
+}
+
+/// Returns a warning if Cassandra's p99 at an equal rate was no lower than at full load, which suggests a disturbance.
+fn describe_unexplained_latencies(stages: &[StageFigures]) -> String {
+    let mut found = Vec::new();
+    for figures in stages {
+        for workload in &figures.workloads {
+            if let [_, WorkloadResults { p99_ms, paced, .. }] = figures.of(workload.name).as_slice()
+                && paced.p99_ms.median() >= p99_ms.median()
+            {
+                let [min, max] = [paced.p99_ms.min(), paced.p99_ms.max()].map(figure);
+                found.push(format!("{} {} ({min} to {max} ms)", workload.label, figures.stage.label()));
+            }
+        }
+    }
+    if found.is_empty() {
+        return String::new();
+    }
+    format!(
+        "Cassandra's p99 at an equal rate was no lower than at full load, and so may not be its best, in\n{}.\n",
+        found.join("; ")
+    )
+}
+
+/// Returns the paragraph that names where Cassandra is better, where the rates of the rounds overlap, and which figures
+/// are in doubt.
 pub(super) fn describe_losses(stages: &[StageFigures]) -> String {
     let (mut lost, mut level) = (Vec::new(), Vec::new());
     for figures in stages {
@@ -135,7 +167,7 @@ pub(super) fn describe_losses(stages: &[StageFigures]) -> String {
     if stages.iter().flat_map(|figures| &figures.results).any(|results| !results.is_complete) {
         text += "**This run is incomplete.**\n";
     }
-    text
+    text + &describe_unexplained_latencies(stages)
 }
 
 /// Returns both values if Cassandra's is the better one.

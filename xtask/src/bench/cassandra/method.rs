@@ -71,6 +71,9 @@ pub(super) struct BenchMethod {
     /// Run only these stages
     #[arg(long, value_name = "STAGE", value_delimiter = ',')]
     pub only: Vec<BenchStage>,
+    /// State in the results that the binaries are from `cargo xtask dist`
+    #[arg(long)]
+    pub profile_guided: bool,
     /// Do not measure Cassandra
     #[arg(long)]
     pub dunlin_only: bool,

@@ -89,6 +89,7 @@ impl CassandraBench {
             self.short_commit()? == *commit,
             "{file} measures {commit}: pass that build with --bin and --commit"
         );
+        ensure!(self.bin.is_some() || !run.method.profile_guided, "pass the profile-guided build with --bin");
         let stages = run.method.stages()?;
         if !run.method.dunlin_only {
             cassandra::install()?;

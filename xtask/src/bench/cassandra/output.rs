@@ -1,7 +1,7 @@
 //! The tables of the comparison in `docs/benchmarks.md`.
 
 use super::figures::{
-    FigureRows, StageFigures, cells, describe_losses, describe_warm_up, figure, paced_latency,
+    FigureRows, StageFigures, cells, describe_build, describe_losses, describe_warm_up, figure, paced_latency,
 };
 use super::method::{BenchStage, PACED};
 use super::results::{SavedRun, WorkloadResults};
@@ -19,6 +19,7 @@ pub(super) fn markdown(run: &SavedRun, stages: &[StageFigures], charts: &str) ->
          Large tables have {rows} rows, and up to {CLIENTS} requests are in flight.\n\
          Each figure is the median of {runs} rounds of {seconds} s; brackets give the range.\n"
     );
+    text += describe_build(run);
     if !method.dunlin_only {
         write!(text, "\n{}", describe_losses(stages))?;
     }

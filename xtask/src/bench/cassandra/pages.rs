@@ -50,7 +50,7 @@ mod tests {
     fn put(rate: f64, achieved: f64, p99_ms: f64) -> WorkloadResults {
         let (achieved, p99_ms) = (Measurements(vec![achieved]), Measurements(vec![p99_ms]));
         let paced = PacedResults { scheduled: 100.0, rate: achieved, p99_ms, ..PacedResults::default() };
-        WorkloadResults { paced, ..rates(&[rate]) }
+        WorkloadResults { paced, p99_ms: Measurements(vec![50.0]), ..rates(&[rate]) }
     }
 
     #[test]
@@ -85,7 +85,9 @@ mod tests {
              put with an index without fsync (200 against 300 requests/s).\n\
              **It is not clearly faster** in different counters without fsync.\n\
              **This run is incomplete.**",
+            "may not be its best, in\nput with fsync (900 to 900 ms).\n",
             "a factor of 1.5.",
+            "without profile-guided optimisation",
         ] {
             assert!(readme.contains(expected), "{expected} is not in {readme}");
         }

@@ -1,7 +1,7 @@
 //! The main figures of all stages side by side: the README's table, and the charts.
 
 use super::figures::{
-    FigureRows, StageFigures, cells, describe_losses, describe_warm_up, figure, paced_latency,
+    FigureRows, StageFigures, cells, describe_build, describe_losses, describe_warm_up, figure, paced_latency,
 };
 use super::method::{BenchStage, MAIN, PACED};
 use super::results::{SavedRun, WorkloadResults};
@@ -117,14 +117,15 @@ fn setup(run: &SavedRun, stages: &[StageFigures]) -> String {
         _ => figures.compiler_share(|workload| MAIN.contains(&workload.name)),
     });
     format!(
-        "These are medians from `cargo xtask bench cassandra`, whose rounds differ by up to a factor of {spread:.1}.\n\
+        "These are medians from `cargo xtask bench cassandra`. The rates of its rounds differ by up to a factor of {spread:.1}.\n\
          Machine: {machine}.\n\
          Three nodes served prepared statements at QUORUM; vectors had one node with twice the heap.\n\
          Large tables started with {} rows.\n\
          Dunlin fsyncs by default, and Cassandra does not. Dunlin always fsyncs conditional writes and counters.\n\
-         Cassandra {cassandra_version} had heaps of {} GiB, its settings for new clusters, and a warm-up in each mode.\n{}",
+         Cassandra {cassandra_version} had heaps of {} GiB, its settings for new clusters, and a warm-up in each mode.\n{}{}",
         thousands(method.rows as f64),
         method.heap,
         describe_warm_up(shares.fold(f64::NAN, f64::max)),
+        describe_build(run),
     )
 }
