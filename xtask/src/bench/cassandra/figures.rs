@@ -130,7 +130,7 @@ fn describe_unexplained_latencies(stages: &[StageFigures]) -> String {
 }
 
 /// Returns the paragraph that names where Cassandra is better, where the rates of the rounds overlap, and which figures
-/// are in doubt.
+/// may be wrong.
 pub(super) fn describe_losses(stages: &[StageFigures]) -> String {
     let (mut lost, mut level) = (Vec::new(), Vec::new());
     for figures in stages {
