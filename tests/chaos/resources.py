@@ -1,4 +1,4 @@
-"""Samples the resources of a node, and decides whether they level off."""
+"""Samples the resources of a node, and decides whether they grow too fast."""
 
 import statistics
 import time
@@ -60,4 +60,4 @@ class Resources:
         elif growing:
             raise Failed(f"still growing on {self.node}: {', '.join(growing)}")
         else:
-            print("\nall resources level off")
+            print("\nno resource grew by more than its limit; slower growth shows in the trend")
