@@ -98,12 +98,12 @@ pub(super) fn describe_warm_up(compiler_share: f64) -> String {
     text
 }
 
-/// Returns the sentence that says how Dunlin was built.
+/// Returns the sentence that says how Dunlin was built, if the run records that.
 pub(super) fn describe_build(run: &SavedRun) -> &'static str {
     if run.method.profile_guided {
         "Dunlin was the profile-guided build of a release, whose training includes these workloads.\n"
     } else {
-        "Dunlin was built without profile-guided optimisation.\n"
+        ""
     }
 }
 

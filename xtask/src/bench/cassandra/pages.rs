@@ -57,7 +57,8 @@ mod tests {
     fn interrupted_run_is_rendered_from_its_file() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("run.json");
-        let mut run = SavedRun::new(file.clone(), "abc".to_owned(), BenchMethod::from_arguments(""));
+        let mut run =
+            SavedRun::new(file.clone(), "abc".to_owned(), BenchMethod::from_arguments("--profile-guided"));
         let compiling = WorkloadResults { compiler_share: Measurements(vec![0.2]), ..rates(&[300.0]) };
         for (stage, name, dunlin, cassandra) in [
             (BenchStage::Fsync, "put", put(600.0, 100.0, 2.5), put(300.0, 50.0, 900.0)),
@@ -87,7 +88,7 @@ mod tests {
              **This run is incomplete.**",
             "may not be its best, in\nput with fsync (900 to 900 ms).\n",
             "a factor of 1.5.",
-            "without profile-guided optimisation",
+            "Dunlin was the profile-guided build",
         ] {
             assert!(readme.contains(expected), "{expected} is not in {readme}");
         }
