@@ -39,7 +39,7 @@ impl StepsBench {
             }
             let cluster = BenchCluster::start(&bin, work, 3)?;
             if let Some(workload) = workload {
-                (1..=3).try_for_each(|node| cluster.nodetool(node, "tpstats --reset").read().map(drop))?;
+                cluster.nodetool_on_all("tpstats --reset")?;
                 workload(&cluster)?;
             }
             println!("| {name} | {} |", poll_statistics(&cluster)?);
