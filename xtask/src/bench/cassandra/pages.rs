@@ -15,7 +15,11 @@ const RESULTS_FILE: &str = "benchmarks-cassandra.json";
 /// Returns the path and new content of each file below `root`, which has `README.md` and `docs`.
 pub(super) fn render(root: &Path, run: &SavedRun) -> Result<Vec<(PathBuf, String)>> {
     let (docs, stages) = (root.join("docs"), StageFigures::of_run(run)?);
-    let mut files = vec![(docs.join(RESULTS_FILE), run.to_json()?)];
+    let (mut files, copy) = (Vec::new(), docs.join(RESULTS_FILE));
+    // Parsing can change the last digit of a figure, so a run that was loaded from the copy must not replace it.
+    if run.file != copy {
+        files.push((copy, run.to_json()?));
+    }
     let mut links = String::new();
     for (path, chart) in summary::charts(&stages) {
         files.push((docs.join(&path), chart.to_svg()?));
