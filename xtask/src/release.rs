@@ -2,29 +2,20 @@
 
 use crate::build;
 use crate::process::{RunCommand, command, in_temp_dir};
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use std::fs;
 use std::path::PathBuf;
 
 const TAG: &str = "v0.1.0";
-/// A golden file that the release wrote. It identifies the release in a clone without tags.
-const GOLDEN_FILE: &str = "tests/golden/format-1.tar.gz";
+/// The commit whose build was tested for the release. It stands in for the tag in a clone without it.
+const TESTED_COMMIT: &str = "f4d855f7eb33c7e6b0ed3be3f3d1d414736f11d7";
 
-/// Returns the commit with the release's tag, or else the one that wrote its golden file.
+/// Returns the commit with the release's tag, or else the one that was tested for the release.
 pub(crate) fn commit() -> Result<String> {
-    if let Ok(commit) = command("git", &format!("rev-parse --verify {TAG}^{{commit}}")).read() {
-        return Ok(commit);
-    }
-    // A shallow clone would attribute the file to its oldest commit.
-    let is_complete =
-        command("git", "rev-parse --is-shallow-repository").read().is_ok_and(|is| is == "false");
-    ensure!(
-        is_complete,
-        "{TAG} is not in this checkout: run `git fetch --unshallow --tags`, or use --release-dir"
-    );
-    let commit = command("git", "log -1 --format=%H --").arg(GOLDEN_FILE).read()?;
-    ensure!(!commit.is_empty(), "no commit has the tag {TAG} or the file {GOLDEN_FILE}: use --release-dir");
-    Ok(commit)
+    let resolve = |name| command("git", &format!("rev-parse --verify {name}^{{commit}}")).read().ok();
+    resolve(TAG).or_else(|| resolve(TESTED_COMMIT)).with_context(|| {
+        format!("{TAG} is not in this checkout: run `git fetch --unshallow --tags`, or use --release-dir")
+    })
 }
 
 /// Fails if a golden file of the commit has since been changed or deleted.
