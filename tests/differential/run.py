@@ -223,7 +223,7 @@ def main():
         size, settings = (len(NODES), SETTINGS) if args.outages else (args.nodes, SMALL_STORE)
         coordinators = Coordinators(stack.enter_context(started_cluster(size, settings)))
         single_node = args.outages and stack.enter_context(started_cluster(1, SMALL_STORE)).nodes[0]
-        remaining = scripts(args)
+        remaining, done = scripts(args), 0
         while group := list(islice(remaining, SCRIPTS_TOGETHER if args.outages else 1)):
             for name, steps in group:
                 if args.outages:
@@ -234,6 +234,8 @@ def main():
                 if args.record:
                     save(args.record / f"{name}.jsonl", steps)
             compare_together(coordinators, group, totals)
+            done += len(group)
+            print(f"{done} of {len(args.replay) or args.seeds} scripts compared", file=sys.stderr)
         if args.outages and not args.replay:
             missing = coordinators.missing_evidence(totals["statements"] >= COMPLETE_RUN_MIN and args.kinds == KINDS_WITH_OUTAGES)
     for what, count in sorted({**totals, **coordinators.evidence}.items()):
