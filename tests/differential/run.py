@@ -173,6 +173,7 @@ def compare_together(coordinators, named_scripts, totals):
     """Executes scripts that have the same sequence of outages, so that one restart serves them all."""
     runs = [compare(coordinators, name, steps, totals) for name, steps in named_scripts]
     for outages in zip_longest(*runs):
+        print(f"{totals['statements']} statements compared", file=sys.stderr)
         coordinators.set_down(next(filter(None, outages), None))
     coordinators.set_down(None)
 
