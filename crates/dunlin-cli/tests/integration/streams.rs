@@ -167,7 +167,8 @@ fn check_streams(cases: StreamCases) {
             "migrate copy" => vec![Invocation::new(&["migrate", "copy"], 2)],
             "migrate verify" => vec![Invocation::new(&["migrate", "verify"], 2)],
             "bench" => {
-                let bench = ["bench", "--seconds", "0.01", "--clients", "1", "--keys", "3"];
+                // Without a rate, a client that starts 10 ms late sends nothing, which counts as a failure.
+                let bench = ["bench", "--seconds", "0.01", "--rate", "100", "--clients", "1", "--keys", "3"];
                 vec![at(&bench, 0), at(&[&bench[..], &["--format", "json"]].concat(), 0)]
             }
             // This prints a note that there are no seeds.

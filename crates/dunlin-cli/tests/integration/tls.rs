@@ -36,7 +36,7 @@ fn every_client_subcommand_supports_tls_or_reports_that_it_is_required() {
         &["verify", rows],
         &["shell", "-e", "SELECT * FROM kv"],
         &["shell", "-e", "SHOW VERSION"],
-        &["bench", "--seconds", "0.01", "--clients", "1", "--keys", "3"],
+        &["bench", "--seconds", "0.01", "--rate", "100", "--clients", "1", "--keys", "3"],
     ] {
         let to = [subcommand, &["--host", host]].concat();
         for option in ["--tls-ca", "--tls"] {
