@@ -76,6 +76,8 @@ fn key_columns_and_dropped_columns_do_not_make_a_row_exist() {
         ["c1", "c2", "c3"].map(|name| new.makes_row_exist(old.column(name).unwrap().id)),
         [false, true, false]
     );
+    let without_newest = dropped(&added(&new, "c4", Int), "c4");
+    assert!(!without_newest.makes_row_exist(without_newest.columns.last_id()));
 }
 
 #[test]
