@@ -1,8 +1,19 @@
 //! Repeated measurements and Markdown tables.
 
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::value::RawValue;
+
 /// The measurements of one quantity, in the order of the rounds.
-#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
-pub struct Measurements(pub Vec<f64>);
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Measurements(#[serde(deserialize_with = "parse_exactly")] pub Vec<f64>);
+
+/// Parses a JSON array of numbers. The parser of `serde_json` can change a last digit, unless it has the feature
+/// `float_roundtrip`, which a workspace build would also give to the database.
+fn parse_exactly<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<f64>, D::Error> {
+    let numbers = Vec::<Box<RawValue>>::deserialize(deserializer)?;
+    numbers.iter().map(|number| number.get().parse().map_err(D::Error::custom)).collect()
+}
 
 impl Measurements {
     /// Adds a measurement.

@@ -15,11 +15,7 @@ const RESULTS_FILE: &str = "benchmarks-cassandra.json";
 /// Returns the path and new content of each file below `root`, which has `README.md` and `docs`.
 pub(super) fn render(root: &Path, run: &SavedRun) -> Result<Vec<(PathBuf, String)>> {
     let (docs, stages) = (root.join("docs"), StageFigures::of_run(run)?);
-    let (mut files, copy) = (Vec::new(), docs.join(RESULTS_FILE));
-    // Parsing can change the last digit of a figure, so a run that was loaded from the copy must not replace it.
-    if run.file != copy {
-        files.push((copy, run.to_json()?));
-    }
+    let mut files = vec![(docs.join(RESULTS_FILE), run.to_json()?)];
     let mut links = String::new();
     for (path, chart) in summary::charts(&stages) {
         files.push((docs.join(&path), chart.to_svg()?));
@@ -55,6 +51,18 @@ mod tests {
         let (achieved, p99_ms) = (Measurements(vec![achieved]), Measurements(vec![p99_ms]));
         let paced = PacedResults { scheduled: 100.0, rate: achieved, p99_ms, ..PacedResults::default() };
         WorkloadResults { paced, p99_ms: Measurements(vec![50.0]), ..rates(&[rate]) }
+    }
+
+    #[test]
+    fn published_pages_follow_from_the_published_results() {
+        let run = SavedRun::load(&root().join("docs").join(RESULTS_FILE)).unwrap();
+        for (path, text) in render(root(), &run).unwrap() {
+            assert!(
+                fs::read_to_string(&path).unwrap() == text,
+                "{} differs: run `cargo xtask bench cassandra --render docs/{RESULTS_FILE}`",
+                path.display()
+            );
+        }
     }
 
     #[test]
