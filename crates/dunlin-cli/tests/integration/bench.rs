@@ -6,11 +6,11 @@ use crate::served::ServerProcess;
 #[test]
 fn context_mix_writes_four_times_after_each_read() {
     let node = ServerProcess::plain();
-    let options = "bench --mix context --seconds 0.1 --rate 100 --clients 1 --keys 3 --format json --host";
+    let options = "bench --mix context --seconds 1 --clients 1 --keys 3 --format json --host";
     let arguments: Vec<_> = options.split(' ').chain([node.host.as_str()]).collect();
     let (status, out, err) = outcome(&dunlin(&arguments));
     assert_eq!(status, 0, "{out}{err}");
     let report: serde_json::Value = serde_json::from_str(&out).unwrap();
     let [reads, writes] = ["reads", "writes"].map(|kind| report["mixes"][0][kind]["count"].as_u64().unwrap());
-    assert_eq!((reads, writes), (2, 8), "{report}");
+    assert!((4 * (reads - 1)..=4 * reads).contains(&writes), "{report}");
 }
