@@ -39,7 +39,7 @@ impl ContextTokens {
 
     /// Encodes `context` as a token bound to `table` and `key`.
     pub fn seal(&self, table: TableId, key: &Key, context: &Context) -> String {
-        let entries = context.vector().len() + context.dots().len();
+        let entries = context.vector().len() + context.intervals().len();
         let mut bytes = Vec::with_capacity(1 + TAG_BYTES + size_of::<Dot>() * (entries + 1));
         bytes.push(VERSION);
         bytes.extend_from_slice(&[0; TAG_BYTES]);

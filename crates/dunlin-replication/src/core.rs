@@ -1,6 +1,7 @@
 //! State shared by the coordinator, replica, hint delivery and repair: a node's I/O interfaces and settings.
 
 use crate::config::{RETRY_AFTER_MS, ReplicationConfig};
+use crate::detached_dots::DetachedDots;
 use crate::load::foreground::ForegroundLoad;
 use crate::load::record_memory::{KeptRecords, RecordMemory};
 use crate::message::{MergeRequest, ReplicaResponse};
@@ -118,6 +119,7 @@ pub struct ReplicationCore {
     /// Keys with many or large siblings.
     pub large_siblings: Arc<LargeSiblingSets>,
     pub(crate) folded_rows: Arc<FoldedRows>,
+    pub(crate) detached_dots: Arc<DetachedDots>,
     /// State of the local replica's ranges: trust, repair times and purge horizons.
     pub ranges: Arc<Ranges>,
     /// Observer of all writes to the local replica.
@@ -150,6 +152,7 @@ impl ReplicationCore {
             response_memory: RecordMemory::default(),
             large_siblings: Arc::default(),
             folded_rows: Arc::default(),
+            detached_dots: Arc::default(),
             ranges: parts.ranges,
             observer,
             unfinished: Arc::default(),

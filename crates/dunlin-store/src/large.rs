@@ -8,7 +8,7 @@
 use dunlin_replication::write::large_siblings::SiblingSetSize;
 use dunlin_types::limits::{REPLICATION_FACTORS_SUM_MAX, SIBLINGS_BYTES_MAX};
 use dunlin_types::record::RawBundle;
-use dunlin_types::{Key, KeyAddress, KeyRef, Record, RecordBytes, ScannedRecord, TableId};
+use dunlin_types::{Key, KeyAddress, KeyRef, Micros, Record, RecordBytes, ScannedRecord, TableId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
@@ -35,7 +35,10 @@ impl LargeRecords {
     /// Notes the key for reporting if `record`, its complete stored record, has a large sibling set.
     pub(super) fn note_read(&self, at: KeyRef<'_>, record: &RecordBytes) {
         for_each_large(at, record, |at, record| {
-            if Record::decode_slice(record).is_ok_and(|record| SiblingSetSize::of(&record).is_large()) {
+            // Expired siblings count here. The key is measured again before it is reported.
+            if Record::decode_slice(record)
+                .is_ok_and(|record| SiblingSetSize::of(&record, Micros(0)).is_large())
+            {
                 self.add(at, usize::MAX);
             }
         });

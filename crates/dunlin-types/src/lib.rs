@@ -46,4 +46,4 @@ pub use rate::{Backoff, LogLimiter, TokenBucket};
 pub use record::{Record, RecordBytes, RecordPage, RecordValue, ScannedRecord};
 pub use schema::{ConflictMode, KeyspaceDef, TableDef};
 pub use time::{Hlc, HlcClock, Micros, MonoTime};
-pub use version::{Context, Dot};
+pub use version::{Context, Dot, DotInterval};

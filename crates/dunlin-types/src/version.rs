@@ -8,11 +8,12 @@
 //!
 //! The siblings of a key share one context in a [`SiblingSet`](crate::record::SiblingSet) (Almeida et al. 2014,
 //! "Scalable and accurate causality tracking for eventually consistent stores"). Unlike in the papers, a context
-//! also has individual dots, so that it can cover one write without the earlier writes of its actor. Unlike in
+//! also has intervals of dots, so that it can cover some writes without the earlier ones of their actor. Unlike in
 //! Dynamo, a clock is never truncated; the entries of ended incarnations are [closed](Context::close) instead.
 
 use crate::codec::{ByteReader, DecodeError, put_varint};
 use crate::ids::{Actor, Generation, HostId};
+use crate::time::Micros;
 use serde::{Deserialize, Deserializer, Serialize, de};
 
 /// Unique id of one write: the actor that coordinated it and that actor's counter. An actor uses one counter
@@ -25,6 +26,30 @@ pub struct Dot {
     pub counter: u64,
 }
 
+/// Consecutive dots of one actor.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct DotInterval {
+    /// Actor of the dots.
+    pub actor: Actor,
+    /// Lowest counter.
+    pub first: u64,
+    /// Highest counter; at least `first`.
+    pub last: u64,
+}
+
+impl DotInterval {
+    /// Returns whether the interval sorts before `other`, and neither overlaps nor adjoins it.
+    fn is_apart_before(&self, other: &DotInterval) -> bool {
+        (self.actor, self.last.saturating_add(1)) < (other.actor, other.first)
+    }
+}
+
+impl From<Dot> for DotInterval {
+    fn from(Dot { actor, counter }: Dot) -> DotInterval {
+        DotInterval { actor, first: counter, last: counter }
+    }
+}
+
 /// Version vector counter that marks an actor (one start of a node) as closed: the entry covers all its
 /// writes and all writes from earlier starts of the same host.
 const CLOSED: u64 = u64::MAX;
@@ -32,22 +57,24 @@ const CLOSED: u64 = u64::MAX;
 /// Actor whose version vector entry is [`Context::last_column`]. No dot has it. It is stored, and must not change.
 const COLUMNS: Actor = Actor { host: HostId(*b"columns.\0\0\0\0\0\0\0\0"), generation: Generation(1) };
 
+/// Actor whose version vector entry is the time of [`Context::note_hinted`]. No dot has it. It is stored, and must not change.
+const HINTED: Actor = Actor { host: HostId(*b"hinted..\0\0\0\0\0\0\0\0"), generation: Generation(1) };
+
 /// Causal context: a set of writes to one key, stored as a version vector (all writes of an actor up to a
-/// counter) plus individual dots above it.
+/// counter) plus intervals of dots above it.
 ///
 /// An incarnation may be *closed*, together with all earlier incarnations of its host, once it is proven that
 /// it has ended and that none of its writes unseen by the context's holder is still in flight. One vector
 /// entry then replaces any number of entries. A closed context covers additional writes, but none of those
 /// can ever appear, so it behaves like any other context and propagates through joins.
 ///
-/// Invariant: both parts are sorted and free of duplicates, no dot is covered by the vector, and a closed
-/// entry is the lowest entry of its host. Joining the same contexts in any order therefore gives equal
-/// results with identical encodings. Individual dots are never folded into the vector, because counters are
-/// shared by all keys and the counters of one key have gaps.
+/// Invariant: both parts are sorted and free of duplicates, an interval neither overlaps nor adjoins another or the
+/// vector, and a closed entry is the lowest entry of its host. Joining the same contexts in any order therefore gives
+/// equal results with identical encodings.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct Context {
     vector: Vec<(Actor, u64)>,
-    dots: Vec<Dot>,
+    intervals: Vec<DotInterval>,
 }
 
 impl Context {
@@ -58,17 +85,18 @@ impl Context {
 
     /// Returns whether the context covers no writes.
     pub fn is_empty(&self) -> bool {
-        self.vector.is_empty() && self.dots.is_empty()
+        self.vector.is_empty() && self.intervals.is_empty()
     }
 
     /// Returns a copy of the context with every actor replaced by the result of `actor`.
     pub(crate) fn map_actors(&self, actor: impl Fn(Actor) -> Actor) -> Context {
-        let actor = |old: Actor| if old == COLUMNS { old } else { actor(old) };
+        let actor = |old: Actor| if old == COLUMNS || old == HINTED { old } else { actor(old) };
         let mut vector: Vec<_> = self.vector.iter().map(|(a, counter)| (actor(*a), *counter)).collect();
-        let mut dots: Vec<_> = self.dots.iter().map(|dot| Dot { actor: actor(dot.actor), ..*dot }).collect();
+        let mut intervals: Vec<_> =
+            self.intervals.iter().map(|old| DotInterval { actor: actor(old.actor), ..*old }).collect();
         vector.sort_unstable();
-        dots.sort_unstable();
-        Context { vector, dots }
+        intervals.sort_unstable();
+        Context { vector, intervals }
     }
 
     /// Returns the version vector, sorted by actor.
@@ -76,9 +104,9 @@ impl Context {
         &self.vector
     }
 
-    /// Returns the individual dots that the version vector does not cover.
-    pub fn dots(&self) -> &[Dot] {
-        &self.dots
+    /// Returns the covered dots that are above the version vector, in ascending order.
+    pub fn intervals(&self) -> &[DotInterval] {
+        &self.intervals
     }
 
     /// Returns the version vector's counter for an actor: 0 if there is no entry, `u64::MAX` if all its
@@ -104,29 +132,53 @@ impl Context {
         self.advance(COLUMNS, column.into());
     }
 
+    /// Notes that a covered write was acknowledged at `time`, although it was stored only as hints.
+    pub fn note_hinted(&mut self, time: Micros) {
+        self.advance(HINTED, time.0);
+    }
+
+    /// Removes and returns the latest time that was [noted](Context::note_hinted).
+    pub fn take_hinted(&mut self) -> Option<Micros> {
+        let at = self.vector.binary_search_by_key(&HINTED, |e| e.0).ok()?;
+        Some(Micros(self.vector.remove(at).1))
+    }
+
     /// Returns whether the context covers the write `dot`.
     pub fn covers(&self, dot: Dot) -> bool {
-        dot.counter <= self.counter(dot.actor) || self.dots.binary_search(&dot).is_ok()
+        self.covers_interval(dot.into())
+    }
+
+    fn covers_interval(&self, DotInterval { actor, first, last }: DotInterval) -> bool {
+        if last <= self.counter(actor) {
+            return true;
+        }
+        let at = self.intervals.partition_point(|own| (own.actor, own.last) < (actor, last));
+        self.intervals.get(at).is_some_and(|own| own.actor == actor && own.first <= first)
     }
 
     /// Returns whether this context covers every write that `other` covers.
     pub fn covers_all(&self, other: &Context) -> bool {
-        other.dots.iter().all(|d| self.covers(*d))
+        other.intervals.iter().all(|interval| self.covers_interval(*interval))
             && other.vector.iter().all(|&(actor, counter)| counter <= self.counter(actor))
     }
 
     /// Adds a single write without covering its actor's earlier writes.
     pub fn add_dot(&mut self, dot: Dot) {
-        if dot.counter <= self.counter(dot.actor) {
-            return;
+        self.add_interval(dot.into());
+    }
+
+    /// Adds consecutive writes without covering their actor's earlier writes.
+    pub fn add_interval(&mut self, interval: DotInterval) {
+        debug_assert!(interval.first <= interval.last, "an interval has at least one dot");
+        if !self.is_above_vector(&interval) || interval.last == CLOSED {
+            return self.advance(interval.actor, interval.last);
         }
-        if let Err(at) = self.dots.binary_search(&dot) {
-            self.dots.insert(at, dot);
-        }
+        let (at, joined) = self.take_adjoining(interval);
+        self.intervals.insert(at, joined);
     }
 
     /// Adds all writes of `actor` up to and including `counter`.
-    pub fn advance(&mut self, actor: Actor, counter: u64) {
+    pub fn advance(&mut self, actor: Actor, mut counter: u64) {
         // A closed entry also covers the host's earlier starts, whose entries must go to keep the encoding
         // canonical.
         if counter == CLOSED {
@@ -135,12 +187,40 @@ impl Context {
         if counter <= self.counter(actor) {
             return;
         }
+
+        if !self.intervals.is_empty() {
+            counter = self.take_adjoining(DotInterval { actor, first: 1, last: counter }).1.last;
+        }
         match self.vector.binary_search_by_key(&actor, |e| e.0) {
             Ok(i) => self.vector[i].1 = counter,
             Err(i) => self.vector.insert(i, (actor, counter)),
         }
-        // Keep the encoding canonical: drop the dots that the vector now covers.
-        self.dots.retain(|d| d.actor != actor || d.counter > counter);
+    }
+
+    /// Returns whether there is a gap between the vector and `interval`.
+    fn is_above_vector(&self, interval: &DotInterval) -> bool {
+        interval.first > self.counter(interval.actor).saturating_add(1)
+    }
+
+    /// Removes the intervals that overlap or adjoin `new`. Returns their position, and their union with it.
+    fn take_adjoining(&mut self, mut new: DotInterval) -> (usize, DotInterval) {
+        let start = self.intervals.partition_point(|own| own.is_apart_before(&new));
+        let end = self.intervals.partition_point(|own| !new.is_apart_before(own));
+        for own in self.intervals.drain(start..end) {
+            new.first = new.first.min(own.first);
+            new.last = new.last.max(own.last);
+        }
+        (start, new)
+    }
+
+    /// Drops all but the latest `count` intervals of each actor. The context then covers fewer writes, so this is
+    /// only for a client's context, and never for that of a record.
+    pub fn keep_latest_intervals(&mut self, count: usize) {
+        if self.intervals.len() > count {
+            let by_actor = self.intervals.chunk_by(|a, b| a.actor == b.actor);
+            self.intervals =
+                by_actor.flat_map(|all| &all[all.len().saturating_sub(count)..]).copied().collect();
+        }
     }
 
     /// Covers all writes of the actor `last` and of all earlier starts of its host with a single version
@@ -154,7 +234,7 @@ impl Context {
         self.vector.retain(|(actor, _)| !is_being_closed(actor));
         let at = self.vector.partition_point(|e| e.0 < last);
         self.vector.insert(at, (last, CLOSED));
-        self.dots.retain(|d| !is_being_closed(&d.actor));
+        self.intervals.retain(|interval| !is_being_closed(&interval.actor));
         debug_assert!(
             self.is_canonical(),
             "invariant V7: one entry covers all closed incarnations of a host"
@@ -166,7 +246,7 @@ impl Context {
     pub fn is_open_before(&self, actor: Actor) -> bool {
         let before = |other: &Actor| other.host == actor.host && other.generation < actor.generation;
         self.vector.iter().any(|(other, counter)| before(other) && *counter != CLOSED)
-            || self.dots.iter().any(|dot| before(&dot.actor))
+            || self.intervals.iter().any(|interval| before(&interval.actor))
     }
 
     /// Adds all writes that `other` covers (set union).
@@ -174,8 +254,8 @@ impl Context {
         for &(actor, counter) in &other.vector {
             self.advance(actor, counter);
         }
-        for &dot in &other.dots {
-            self.add_dot(dot);
+        for &interval in &other.intervals {
+            self.add_interval(interval);
         }
         debug_assert!(self.covers_all(other), "invariant V6: a join covers both contexts");
     }
@@ -187,9 +267,10 @@ impl Context {
         for &(actor, counter) in &self.vector {
             put_dot(out, Dot { actor, counter });
         }
-        put_varint(out, self.dots.len() as u64);
-        for &dot in &self.dots {
-            put_dot(out, dot);
+        put_varint(out, self.intervals.len() as u64);
+        for &DotInterval { actor, first, last } in &self.intervals {
+            put_dot(out, Dot { actor, counter: first });
+            put_varint(out, last - first);
         }
     }
 
@@ -208,14 +289,16 @@ impl Context {
     /// partially filled.
     pub(crate) fn read(&mut self, reader: &mut ByteReader<'_>) -> Result<(), DecodeError> {
         self.vector.clear();
-        self.dots.clear();
+        self.intervals.clear();
         let entries = reader.count(DOT_BYTES_MIN, "version vector")?;
         self.vector.reserve_exact(entries);
         for _ in 0..entries {
             self.vector.push(read_dot(reader).map(|dot| (dot.actor, dot.counter))?);
         }
-        for _ in 0..reader.count(DOT_BYTES_MIN, "dots")? {
-            self.dots.push(read_dot(reader)?);
+        for _ in 0..reader.count(DOT_BYTES_MIN, "intervals")? {
+            let Dot { actor, counter: first } = read_dot(reader)?;
+            let last = first.saturating_add(reader.varint("interval: length")?);
+            self.intervals.push(DotInterval { actor, first, last });
         }
         if self.is_canonical() { Ok(()) } else { Err(reader.error(NOT_CANONICAL)) }
     }
@@ -226,8 +309,10 @@ impl Context {
     fn is_canonical(&self) -> bool {
         self.vector.is_sorted_by(|a, b| a.0 < b.0 && (b.1 != CLOSED || a.0.host != b.0.host))
             && self.vector.iter().all(|(_, counter)| *counter > 0)
-            && self.dots.is_sorted_by(|a, b| a < b)
-            && self.dots.iter().all(|dot| dot.counter > self.counter(dot.actor))
+            && self.intervals.is_sorted_by(DotInterval::is_apart_before)
+            && self.intervals.iter().all(|interval| {
+                self.is_above_vector(interval) && (interval.first..CLOSED).contains(&interval.last)
+            })
     }
 }
 
@@ -238,10 +323,10 @@ impl<'de> Deserialize<'de> for Context {
         #[derive(Deserialize)]
         struct Parts {
             vector: Vec<(Actor, u64)>,
-            dots: Vec<Dot>,
+            intervals: Vec<DotInterval>,
         }
-        let Parts { vector, dots } = Parts::deserialize(deserializer)?;
-        Some(Context { vector, dots })
+        let Parts { vector, intervals } = Parts::deserialize(deserializer)?;
+        Some(Context { vector, intervals })
             .filter(Context::is_canonical)
             .ok_or_else(|| de::Error::custom(NOT_CANONICAL))
     }

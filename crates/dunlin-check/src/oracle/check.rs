@@ -266,7 +266,9 @@ impl<'a> Sweep<'a> {
         self.check_resurrection(read, shown, &[written, seen], violations);
         for id in read.after.iter().flat_map(|seen| &seen.shown) {
             let number = self.ids.binary_search(id).ok();
-            if let Some(missed) = number.filter(|number| !included.contains(*number)) {
+            if let Some(missed) =
+                number.filter(|number| !included.contains(*number) && !self.may_be_lost(*number))
+            {
                 let detail = format!(
                     "{} is missing, although the read's AFTER context requires it",
                     self.describe_write(missed)
@@ -274,6 +276,16 @@ impl<'a> Sweep<'a> {
                 self.report(violations, Rule::SESSION_GUARANTEE, read, &detail);
             }
         }
+    }
+
+    /// Returns whether crashes or lost disks may have destroyed every copy of a write.
+    fn may_be_lost(&self, number: usize) -> bool {
+        let write = self.pasts.writes[number];
+        let holders = match write.outcome {
+            WriteOutcome::Acknowledged(_) => ReplicaReach::of(write.level, write.center, self.terms.copies),
+            _ => ReplicaReach::any(1),
+        };
+        write.is_buffered || self.surviving(holders).is_none()
     }
 
     /// Returns the writes whose values a read may have found and omitted because of its filter.

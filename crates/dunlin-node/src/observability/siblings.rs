@@ -44,6 +44,7 @@ pub(crate) async fn check(core: &ReplicationCore, store: &StoreHandle) {
 /// Reads a key on the read pool and records the size of its siblings.
 async fn measure(core: &ReplicationCore, store: &StoreHandle, KeyAddress { table, token, key }: KeyAddress) {
     let large_siblings = Arc::clone(&core.large_siblings);
+    let now = core.runtime.wall();
     let job = move |engine: &Engine, mode: ReadMode| {
         match engine.read(KeyRef::new(table, token, &key), mode) {
             Ok(found) => {
@@ -51,7 +52,7 @@ async fn measure(core: &ReplicationCore, store: &StoreHandle, KeyAddress { table
                 large_siblings.record(
                     table,
                     &key,
-                    record.as_ref().map(SiblingSetSize::of).unwrap_or_default(),
+                    record.map(|record| SiblingSetSize::of(&record, now)).unwrap_or_default(),
                 );
             }
             Err(EngineError::UnknownTable(_)) => {

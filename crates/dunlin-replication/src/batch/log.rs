@@ -14,7 +14,7 @@ use bytes::Bytes;
 use dunlin_storage::fs::{self, Fs, FsFile, OpenMode};
 use dunlin_storage::prefix_digests::{self, PrefixDigest};
 use dunlin_types::runtime::{SharedRuntime, blocking};
-use dunlin_types::{Actor, Backoff, MonoTime, TableId, Token};
+use dunlin_types::{Backoff, MonoTime, TableId, Token};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -69,8 +69,9 @@ struct LogState {
     unsynced: BTreeSet<BatchId>,
     /// Counter of the last id that this node has assigned.
     last_counter: u64,
-    /// Ids that this node has assigned and whose records may yet reach their first replica.
-    unfinished: BTreeSet<BatchId>,
+    /// Ids that this node has assigned and whose records may yet reach their first replica, each with the counter of
+    /// the latest dot before its batch began.
+    unfinished: BTreeMap<BatchId, u64>,
     /// Partitions whose fold floors a batch that this node is coordinating has read, or is about to read.
     floors_read: BTreeMap<BatchId, Vec<(TableId, Token)>>,
     is_closed: bool,
@@ -88,7 +89,7 @@ struct LogEntry {
 pub(crate) struct OpenBatch {
     log: Arc<BatchLog>,
     pub id: BatchId,
-    /// Counter up to which all batches of this actor had reached their replicas, or never will, when this one
+    /// Counter up to which the dots of this node's batches had reached their replicas, or never would, when this one
     /// began.
     pub finished: u64,
 }
@@ -143,14 +144,15 @@ impl BatchLog {
         self.state.lock().bytes as u64
     }
 
-    /// Assigns the id of a batch that this node, with the given regular actor, is about to coordinate.
-    pub(crate) fn begin(self: &Arc<Self>, actor: Actor) -> OpenBatch {
+    /// Assigns the id of a batch that this node is about to coordinate.
+    pub(crate) fn begin(self: &Arc<Self>, core: &ReplicationCore) -> OpenBatch {
         let mut state = self.state.lock();
         state.last_counter += 1;
-        let id = BatchId { actor: actor.batch_actor(), counter: state.last_counter };
-        state.unfinished.insert(id);
+        let id = BatchId { actor: core.actor.batch_actor(), counter: state.last_counter };
+        state.unfinished.insert(id, core.detached_dots.last());
         // Invariant V5: a version vector entry of the batch actor may cover only finished batches.
-        OpenBatch { log: Arc::clone(self), id, finished: state.unfinished.first().unwrap_or(&id).counter - 1 }
+        let finished = *state.unfinished.values().next().expect("this batch is unfinished");
+        OpenBatch { log: Arc::clone(self), id, finished }
     }
 
     /// Adds a batch in memory, unless the log or the disk is full. From then on it may be replayed.
@@ -386,7 +388,7 @@ fn read_batches(fs: &dyn Fs) -> io::Result<Vec<LoggedBatch>> {
 mod tests {
     use super::*;
     use dunlin_testkit::fs::MemFs;
-    use dunlin_types::{Dot, Generation, HostId};
+    use dunlin_types::{Actor, Dot, Generation, HostId};
 
     #[test]
     fn older_copy_is_a_mismatch_and_a_crash_is_not() {

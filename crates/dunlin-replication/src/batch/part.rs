@@ -22,8 +22,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Number of dots of this node's batches in a row's context from which they are replaced by a vector entry.
-const DOTS_MAX: usize = 8;
+/// Number of intervals of this node's batches in a row's context from which they are replaced by a vector entry.
+const INTERVALS_MAX: usize = 8;
 
 /// State that the parts of one batch share while they are prepared.
 pub(crate) struct BatchPreparation {
@@ -163,9 +163,10 @@ impl Coordinator {
         row: &RowWrite,
     ) -> Result<PriorRow<'static>, Box<ClusterError>> {
         let mut found = PriorRow::from(reader.read_siblings(row).await?);
-        let own = found.set.seen().dots().iter().filter(|dot| dot.actor == batch.open.id.actor);
-        let dots = own.filter(|dot| dot.counter <= batch.open.finished).count();
-        let is_due = dots >= DOTS_MAX || self.core.runtime.buggify("batch_dots_replaced_early");
+        let own =
+            found.set.seen().intervals().iter().filter(|interval| interval.actor == batch.open.id.actor);
+        let intervals = own.filter(|interval| interval.last <= batch.open.finished).count();
+        let is_due = intervals >= INTERVALS_MAX || self.core.runtime.buggify("batch_dots_replaced_early");
         if is_due && reader.target.replicas.alive == reader.target.replicas.all() {
             let timeout = self.core.remaining(reader.deadline) / 4;
             let read =
@@ -192,7 +193,7 @@ impl Coordinator {
             (None, Some((write, rows))) => {
                 let priors =
                     rows.iter().map(|row| PriorRow { set: Cow::Borrowed(&*row.set), ..*row }).collect();
-                let author = Author::Batch { id: batch.open.id, finished: batch.open.finished };
+                let author = Author::Batch { finished: batch.open.finished };
                 let (record, dot) = versioner.add_sibling(write, priors, author, batch.time)?;
                 Ok(VersionedWrite { record, mark: WriteMark::Dot(dot), reason: MergeReason::Write })
             }

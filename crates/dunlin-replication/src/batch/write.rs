@@ -63,8 +63,7 @@ impl Coordinator {
         // Purging relies on a record not being sent long after it was built.
         let timeouts = requests.iter().map(|request| request.timeout);
         let end = in_flight.started.after(timeouts.fold(core.config.repair.purge_margin / 4, Duration::max));
-        let begin =
-            |time| BatchPreparation { open: self.hints.batches.begin(core.actor), time, bytes: 0.into() };
+        let begin = |time| BatchPreparation { open: self.hints.batches.begin(core), time, bytes: 0.into() };
         let wall =
             confirmed_time(core, first.consistency, first.timeout).await.map_err(BatchError::at(None))?;
         let has_only_siblings =

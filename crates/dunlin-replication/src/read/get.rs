@@ -22,7 +22,8 @@ use dunlin_types::partition::Slice;
 use dunlin_types::partition::key::STATICS;
 use dunlin_types::runtime::{MaybeReady, boxed};
 use dunlin_types::{
-    ClusterError, Context as Seen, ErrorCode, Key, KeyAddress, MonoTime, Record, RecordBytes, ReplicaOutcome,
+    ClusterError, Context as Seen, ErrorCode, Key, KeyAddress, Micros, MonoTime, Record, RecordBytes,
+    ReplicaOutcome,
 };
 use smallvec::SmallVec;
 use std::ops::Range;
@@ -341,21 +342,23 @@ impl<'a> ReadExecutor<'a> {
     }
 
     /// Queries the remaining replicas until the merged record includes every version in the client's causal
-    /// context `after` (read-your-writes).
+    /// context `after` that still exists (read-your-writes).
     async fn await_context(
         &mut self,
         record: Option<RecordBytes>,
         after: &Seen,
     ) -> Result<Option<RecordBytes>, Box<Failure>> {
+        let mut after = after.clone();
+        let hinted = after.take_hinted();
         let row =
             self.slice.and_then(|slice| slice.ranges.first()?.as_single()).map_or(&[STATICS][..], |row| row);
         let covers = |record: &Option<RecordBytes>| {
             let has_seen = |record: &RecordBytes| match record.decode() {
                 // The token belongs to the one row of the slice, or else to the static row.
                 Ok(Record::Bundle(bundle)) => {
-                    bundle.get(row).is_some_and(|row| row.context().covers_all(after))
+                    bundle.get(row).is_some_and(|row| row.context().covers_all(&after))
                 }
-                record => record.is_ok_and(|record| record.context().covers_all(after)),
+                record => record.is_ok_and(|record| record.context().covers_all(&after)),
             };
             // A `last_write_wins` record has no causal context, so waiting could never make it cover one.
             record.as_ref().is_some_and(|record| record.is_last_write_wins() || has_seen(record))
@@ -374,7 +377,10 @@ impl<'a> ReadExecutor<'a> {
         let mut timer = self.core.runtime.sleep(delay);
         loop {
             match self.tracker.merged() {
-                Ok(merged) if covers(&merged) && self.tracker.digest_only() == 0 => {
+                Ok(merged)
+                    if (covers(&merged) || self.has_all_that_remains(hinted))
+                        && self.tracker.digest_only() == 0 =>
+                {
                     return if is_strong(self.target.level) { self.repair(merged).await } else { Ok(merged) };
                 }
                 Ok(_) => {}
@@ -393,6 +399,14 @@ impl<'a> ReadExecutor<'a> {
                 }
             }
         }
+    }
+
+    /// Returns whether the versions of a context that no reply has will never arrive, because they were purged or lost:
+    /// every replica has responded, and a version that was `hinted` at that time is too old to be delivered.
+    fn has_all_that_remains(&self, hinted: Option<Micros>) -> bool {
+        let grace = Duration::from_secs(self.target.table.def.gc_grace_s.into());
+        self.fanout.responses.tally().done() == self.target.replicas.all()
+            && hinted.is_none_or(|time| time < self.core.runtime.wall().before(grace))
     }
 
     fn step(&self) -> ReadStep {
@@ -466,11 +480,5 @@ impl<'a> ReadExecutor<'a> {
     /// Returns the failure of the read in its present state.
     pub fn failure(&self, cause: FailureCause) -> Box<Failure> {
         self.fanout.failure(cause)
-    }
-
-    /// Returns the merged record, if every replica of every active ring layout has returned a valid one.
-    pub fn merged_from_all(&self) -> Option<Option<RecordBytes>> {
-        let has_all = self.fanout.responses.tally().done() == self.target.replicas.all();
-        self.tracker.merged().ok().filter(|_| has_all)
     }
 }

@@ -2,7 +2,7 @@
 //! which writes are rejected.
 
 use dunlin_types::limits::{SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
-use dunlin_types::{Key, Record, TableId};
+use dunlin_types::{Key, Micros, Record, RecordValue, TableId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,18 +13,24 @@ const KEYS_MAX: usize = 100;
 /// Number and total size of one key's siblings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SiblingSetSize {
-    /// Number of siblings, including tombstones.
+    /// Number of siblings.
     pub siblings: usize,
     /// Total size of the siblings' values in bytes.
     pub bytes: usize,
 }
 
 impl SiblingSetSize {
-    /// Measures a record. A `last_write_wins` record counts as one sibling of size zero.
-    pub fn of(record: &Record) -> SiblingSetSize {
+    /// Measures the siblings of a record that are neither tombstones nor expired at `now`. A `last_write_wins` record
+    /// counts as one sibling of size zero.
+    pub fn of(record: &Record, now: Micros) -> SiblingSetSize {
         let Record::Siblings(set) = record else { return SiblingSetSize { siblings: 1, bytes: 0 } };
-        let bytes = set.values().iter().filter_map(|(_, value)| value.data.as_ref()).map(|data| data.len());
-        SiblingSetSize { siblings: set.values().len(), bytes: bytes.sum() }
+        let live = set.values().iter().map(|(_, value)| value).filter(|value| value.visible(now).is_some());
+        live.fold(SiblingSetSize::default(), SiblingSetSize::with)
+    }
+
+    /// Returns the size with one more sibling.
+    pub(crate) fn with(self, value: &RecordValue) -> SiblingSetSize {
+        SiblingSetSize { siblings: self.siblings + 1, bytes: self.bytes + value.data_bytes() }
     }
 
     /// Returns whether the count or size has reached a quarter of the limit at which writes are rejected.

@@ -20,6 +20,11 @@ use dunlin_types::{
 use smallvec::SmallVec;
 use std::sync::Arc;
 
+/// Maximum number of intervals of each actor in the context that a write returns. A client that keeps writing beside a
+/// sibling, each time with the context of its last write, would otherwise gain one with every write. The versions in the
+/// older intervals are already superseded.
+const RETURNED_INTERVALS_MAX: usize = 8;
+
 /// Result of one attempt to have a replica coordinate a write.
 enum Attempt {
     Done(Result<Context, Box<ClusterError>>),
@@ -43,7 +48,11 @@ impl Coordinator {
         loop {
             let target = self.target(view, def, request.key(), level)?;
             let (rejection, reasons) = match self.attempt(&target, request, &layout_retry, deadline).await {
-                Attempt::Done(result) => return result,
+                Attempt::Done(result) => {
+                    let mut context = result?;
+                    context.keep_latest_intervals(RETURNED_INTERVALS_MAX);
+                    return Ok(context);
+                }
                 Attempt::Rejected(rejection, reasons) => (rejection, reasons),
             };
             let Some(next) = boxed(layout_retry.next(&target.view, &reasons)).await else {
@@ -118,7 +127,12 @@ impl Coordinator {
             // No replica coordinated, but the availability check passed: hints or fallback replicas can
             // satisfy the level.
             _ if target.level == Consistency::Any || replicas.alive == 0 => {
-                Attempt::Done(boxed(self.put_hinted(request, target, deadline)).await)
+                let mut result = boxed(self.put_hinted(request, target, deadline)).await;
+                if let Ok(context) = &mut result {
+                    // A read that finds the write on no replica must not conclude that it is gone.
+                    context.note_hinted(self.core.runtime.wall());
+                }
+                Attempt::Done(result)
             }
             last => Attempt::Done(Err(self.not_coordinated_error(&responses, unavailable, last))),
         }

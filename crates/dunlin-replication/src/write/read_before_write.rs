@@ -169,14 +169,7 @@ impl PriorReader<'_> {
             let purpose = ReadPurpose::BeforeWrite(read.wanted());
             let mut executor =
                 ReadExecutor::new(coordinator, &target, &write.key, purpose, core.runtime.mono()..deadline);
-            let result = match executor.run(read.covering).await {
-                // If no replica has the versions that the context names, they were purged, or lost before an fsync.
-                Err(failure) if matches!(failure.cause, FailureCause::ContextNotCovered) => {
-                    executor.merged_from_all().ok_or(failure)
-                }
-                result => result,
-            };
-            let failure = match result {
+            let failure = match executor.run(read.covering).await {
                 Ok(found) if !target.is_layout_stale(core) => match observed(found, read) {
                     // The write seemed complete only because this node has not heard of an added column.
                     PriorState::Versions(set) if write.omits_added_cells(&set, &target.table.def) => {

@@ -263,7 +263,7 @@ fn contexts_stay_short_but_never_cover_a_pending_batch() {
         write_many().await;
         assert_eq!(cluster.partition_texts("p").await, ["a"]);
         let rows = cluster.nodes[0].store.contents(cluster.rows.id);
-        assert!(rows.values().all(|row| row.context().dots().len() < 10), "{rows:?}");
+        assert!(rows.values().all(|row| row.context().intervals().len() < 10), "{rows:?}");
     });
 }
 

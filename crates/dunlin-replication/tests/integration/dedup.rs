@@ -258,9 +258,8 @@ fn hint_only_write_is_deduplicated_on_the_node_storing_the_hints() {
                 write.change().context = None;
             }
             let first = cluster.put(0, write.clone()).await.unwrap();
-            assert_eq!(cluster.put(0, write).await.unwrap(), first);
+            assert_eq!(cluster.put(0, write).await.unwrap(), first, "the retry has the same dot");
         });
         assert_eq!(cluster.nodes[0].hints.count() - before, 3);
     }
-    assert_eq!(dots(&cluster), 1);
 }

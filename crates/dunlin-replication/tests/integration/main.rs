@@ -4,6 +4,7 @@
 
 mod alter;
 mod batch_log;
+mod bookkeeping;
 mod cold_records;
 mod data_centers;
 mod dedup;

@@ -213,7 +213,7 @@ fn context_does_not_grow_in_a_chain_of_writes() {
             write.change().context = Some(returned);
             returned = context(cluster.put(i % 3, write).await.unwrap());
         }
-        assert!(returned.vector().len() + returned.dots().len() <= 3, "{returned:?}");
+        assert!(returned.vector().len() + returned.intervals().len() <= 3, "{returned:?}");
         assert_eq!(cluster.values(0, &key("k"), Consistency::Quorum).await, ["v29"]);
     });
 }
@@ -245,6 +245,8 @@ fn surviving_siblings_are_not_resent() {
     let token = cluster.layout.token(&text_table(), &key);
     cluster.sim.run(async {
         for n in 0..40 {
+            // As if another key was written in between, so that the dots are not consecutive.
+            core.dots.fetch_add(1, Ordering::SeqCst);
             let value = format!("{n:02}{}", "x".repeat(100_000));
             let mut write = cluster.write(&key, &value, Consistency::All);
             write.change().context = Some(Context::new());
@@ -256,7 +258,7 @@ fn surviving_siblings_are_not_resent() {
             assert!(copies[0] == copies[1] && copies[1] == copies[2], "replicas differ after write {n}");
             let Some(Record::Siblings(set)) = &copies[0] else { panic!("the replica has no sibling set") };
             assert_eq!(set.values().len(), n + 1);
-            assert!(set.seen().dots().len() <= 32, "the number of individual dots must stay bounded");
+            assert!(set.seen().intervals().len() <= 32, "the number of intervals must stay bounded");
         }
         let sent: Vec<usize> = std::mem::take(&mut *cluster.net.calls.lock().unwrap())
             .into_iter()
@@ -554,7 +556,10 @@ fn writes_to_an_incomplete_range_get_standalone_dots() {
         let node = &cluster.nodes[0];
         let (token, table) = (cluster.layout.token(&text_table(), &key), cluster.siblings.id);
         let range = cluster.layout.range_of(cluster.layout.vnode_of(token));
-        let dot_of = |outcome| context(outcome).dots()[0].actor;
+        let dot_of = |outcome| {
+            let returned = context(outcome);
+            returned.intervals().first().map_or_else(|| returned.vector()[0].0, |interval| interval.actor)
+        };
         let put = || {
             let mut write = cluster.write(&key, "v", Consistency::All);
             write.change().context = Some(Default::default());

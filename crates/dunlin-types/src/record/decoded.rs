@@ -144,7 +144,7 @@ impl Record {
     pub fn approximate_size(&self) -> usize {
         match self {
             Record::Siblings(set) => {
-                let dots = set.seen().vector().len() + set.seen().dots().len() + set.values().len();
+                let dots = set.seen().vector().len() + set.seen().intervals().len() + set.values().len();
                 dots * DOT_BYTES_MIN + set.data_bytes()
             }
             Record::Latest(latest) => DOT_BYTES_MIN + latest.value.data_bytes(),

@@ -192,10 +192,12 @@ impl Record {
 /// Skips the causal context of an encoded siblings record and returns the number of siblings that follow.
 #[inline(always)]
 fn skip_context(reader: &mut ByteReader<'_>) -> Result<usize, DecodeError> {
-    for what in ["version vector", "dots"] {
-        for _ in 0..reader.count(DOT_BYTES_MIN, what)? {
-            skip_dot(reader)?;
-        }
+    for _ in 0..reader.count(DOT_BYTES_MIN, "version vector")? {
+        skip_dot(reader)?;
+    }
+    for _ in 0..reader.count(DOT_BYTES_MIN, "intervals")? {
+        skip_dot(reader)?;
+        reader.skip_varint("interval: length")?;
     }
     reader.count(DOT_BYTES_MIN + 2, "siblings")
 }

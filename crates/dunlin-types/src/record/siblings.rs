@@ -4,7 +4,7 @@ use super::value::RecordValue;
 use crate::codec::{ByteReader, DecodeError, put_varint};
 use crate::ids::{Actor, TableId};
 use crate::time::Hlc;
-use crate::version::{Context, DOT_BYTES_MIN, Dot, put_dot, read_dot};
+use crate::version::{Context, DOT_BYTES_MIN, Dot, DotInterval, put_dot, read_dot};
 
 /// Kind byte that starts the encoding.
 pub(super) const SIBLINGS_KIND: u8 = 1;
@@ -75,6 +75,11 @@ impl SiblingSet {
         self.values.insert(at, (dot, value));
         // `decode` rejects records that violate this invariant.
         assert!(self.seen.covers(dot), "invariant V6: a record's context covers all its siblings");
+    }
+
+    /// Marks dots as seen, of which the caller knows that they are siblings of this set or never wrote its key.
+    pub fn cover(&mut self, interval: DotInterval) {
+        self.seen.add_interval(interval);
     }
 
     /// Shrinks the version vector by replacing the entries of `last` and of all earlier starts of its host

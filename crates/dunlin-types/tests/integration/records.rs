@@ -6,7 +6,7 @@ use dunlin_types::record::raw::{self, JoinResult, RecordView, join};
 use dunlin_types::record::row::Row;
 use dunlin_types::record::{LwwRecord, SiblingSet};
 use dunlin_types::{
-    Actor, Context, Dot, Generation, HostId, Micros, Record, RecordBytes, RecordValue, TableId,
+    Actor, Context, Dot, DotInterval, Generation, HostId, Micros, Record, RecordBytes, RecordValue, TableId,
 };
 use proptest::prelude::*;
 
@@ -130,6 +130,27 @@ proptest! {
         prop_assert!(grown.covers(probe));
         let before = Dot { actor: probe.actor, counter: probe.counter - 1 };
         prop_assert!(before.counter == 0 || grown.covers(before) == a.covers(before));
+    }
+
+    #[test]
+    fn intervals_cover_exactly_their_dots_in_one_form(added in prop::collection::vec((dots(), 0..4u64), 0..8)) {
+        let mut by_interval = Context::new();
+        let mut expected = std::collections::BTreeSet::new();
+        for (Dot { actor, counter: first }, more) in added {
+            by_interval.add_interval(DotInterval { actor, first, last: first + more });
+            expected.extend((first..=first + more).map(|counter| Dot { actor, counter }));
+        }
+
+        let mut by_dot = Context::new();
+        for dot in expected.iter().rev() {
+            by_dot.add_dot(*dot);
+            for probe in (1..16).map(|counter| Dot { counter, ..*dot }) {
+                prop_assert_eq!(by_interval.covers(probe), expected.contains(&probe));
+            }
+            prop_assert!(by_interval.covers_all(&by_dot));
+            prop_assert_eq!(by_dot.covers_all(&by_interval), Some(dot) == expected.first());
+        }
+        prop_assert_eq!(by_interval, by_dot);
     }
 
     #[test]
@@ -266,7 +287,7 @@ fn duplicate_entries_and_uncovered_siblings_are_rejected() {
     // The arguments are counters of one actor; all values are tombstones.
     let decodes = |vector: &[u8], dots: &[u8], values: &[u8]| {
         let mut bytes = vec![Record::SIBLINGS];
-        for (counters, value) in [(vector, &[][..]), (dots, &[]), (values, &[0, 1])] {
+        for (counters, value) in [(vector, &[][..]), (dots, &[0]), (values, &[0, 1])] {
             bytes.push(counters.len() as u8);
             bytes.extend(counters.iter().flat_map(|counter| [&[9; 16][..], &[1, *counter], value].concat()));
         }
@@ -275,6 +296,7 @@ fn duplicate_entries_and_uncovered_siblings_are_rejected() {
     };
     assert!(decodes(&[2], &[4, 6], &[2, 4]));
     assert!(!decodes(&[2, 3], &[], &[]) && !decodes(&[2], &[4, 4], &[]));
+    assert!(!decodes(&[2], &[3], &[]) && !decodes(&[2], &[4, 5], &[]), "adjoining dots have one form");
     assert!(!decodes(&[2], &[4], &[4, 4]) && !decodes(&[2], &[4], &[3]));
 }
 

@@ -357,7 +357,10 @@ fn context_has_no_zero_counter_and_no_covered_dot() {
     assert!(context.is_empty());
     let is_decoded = |entry, dot| {
         let list_of_one = |counter| [&[1][..], &actor(1).host.0, &[1, counter]].concat();
-        Context::decode(&mut ByteReader::from_slice(&[entry, dot].map(list_of_one).concat())).is_ok()
+        Context::decode(&mut ByteReader::from_slice(
+            &[list_of_one(entry), list_of_one(dot), vec![0]].concat(),
+        ))
+        .is_ok()
     };
-    assert!(is_decoded(1, 2) && !is_decoded(0, 2) && !is_decoded(2, 2));
+    assert!(is_decoded(1, 3) && !is_decoded(0, 2) && !is_decoded(2, 2));
 }

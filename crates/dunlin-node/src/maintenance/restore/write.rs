@@ -7,7 +7,7 @@ use dunlin_types::limits::{SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
 use dunlin_types::record::raw::floor_max;
 use dunlin_types::runtime::{blocking, timeout};
 use dunlin_types::{
-    ConflictMode, Consistency, Key, Record, ScannedRecord, TableDef, TableId, Token, TokenRange,
+    ConflictMode, Consistency, Key, Micros, Record, ScannedRecord, TableDef, TableId, Token, TokenRange,
 };
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -122,7 +122,9 @@ pub(super) async fn check_siblings(
     table: &Arc<TableDef>,
     records: &Arc<Vec<(Key, Record)>>,
 ) -> Result<(), RestoreWriteError> {
-    let is_wanted = |entry: &ScannedRecord| entry.record.decode().is_ok_and(|stored| is_full(&stored));
+    let now = coordinator.core().runtime.wall();
+    let is_wanted =
+        move |entry: &ScannedRecord| entry.record.decode().is_ok_and(|stored| is_full(&stored, now));
     // Without a scan, every row is read.
     let full = stored_keys(coordinator, table, Arc::clone(records), is_wanted).await.ok();
     if full.as_ref().is_some_and(BTreeSet::is_empty) {
@@ -151,10 +153,13 @@ async fn check_row(
     let read = GetRequest::new(table, key.clone(), Consistency::All, STEP_TIMEOUT);
     let stored =
         coordinator.get(&read).await.map_err(|error| RestoreWriteError::Unacknowledged(error.message))?;
-    let Some(mut row) = stored.and_then(|bytes| bytes.decode().ok()).filter(is_full) else { return Ok(()) };
-    let siblings = SiblingSetSize::of(&row).siblings;
+    let now = coordinator.core().runtime.wall();
+    let Some(mut row) = stored.and_then(|bytes| bytes.decode().ok()).filter(|row| is_full(row, now)) else {
+        return Ok(());
+    };
+    let siblings = SiblingSetSize::of(&row, now).siblings;
     row.merge(record);
-    if SiblingSetSize::of(&row).siblings <= siblings {
+    if SiblingSetSize::of(&row, now).siblings <= siblings {
         return Ok(());
     }
     Err(RestoreWriteError::Incompatible(format!(
@@ -166,8 +171,8 @@ async fn check_row(
     )))
 }
 
-fn is_full(record: &Record) -> bool {
-    let size = SiblingSetSize::of(record);
+fn is_full(record: &Record, now: Micros) -> bool {
+    let size = SiblingSetSize::of(record, now);
     size.siblings >= SIBLINGS_MAX || size.bytes >= SIBLINGS_BYTES_MAX
 }
 

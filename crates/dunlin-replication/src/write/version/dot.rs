@@ -2,33 +2,31 @@
 //! the versions in its context ([`Versioner::add_sibling`]). Which dot that is depends on the [`Author`].
 
 use super::Versioner;
+use super::limits::Survivors;
 use crate::coordinator::WriteTime;
 use crate::message::SiblingWrite;
 use crate::message::rows::{RowWrite, last_added_column};
-use crate::quorum::errors::row_too_large;
 use crate::write::large_siblings::SiblingSetSize;
 use crate::write::sibling_write::PerRow;
-use dunlin_types::error::WriteApplied;
-use dunlin_types::limits::{ROW_BYTES_MAX, SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
 use dunlin_types::paxos::PaxosScope;
+use dunlin_types::record::SiblingSet;
 use dunlin_types::record::fold::fold_new_sibling;
-use dunlin_types::record::row::{RawRow, Row, sibling_rows};
-use dunlin_types::record::{RawValue, SiblingSet};
+use dunlin_types::record::row::{Row, sibling_rows};
 use dunlin_types::{
-    Actor, ClusterError, Context, Dot, ErrorCode, Generation, Hlc, HostId, Micros, Record, RecordValue,
+    Actor, ClusterError, Context, Dot, DotInterval, Generation, Hlc, HostId, Micros, Record, RecordValue,
 };
 use std::borrow::Cow;
 use std::sync::atomic::Ordering;
 
-/// Maximum number of dots of one actor that a record lists outside its version vector. At this limit the
-/// actor's next write is sent together with the key's other siblings, which folds those dots into one version
+/// Maximum number of intervals of one actor that a record lists outside its version vector. At this limit the
+/// actor's next write is sent together with the key's other siblings, which folds them into one version
 /// vector entry.
-const DETACHED_DOTS_MAX: usize = 32;
+const DETACHED_INTERVALS_MAX: usize = 32;
 
 /// The party that assigns the dot of a write to a `siblings` table.
 ///
 /// A version vector entry covers all earlier writes of its actor, so only an author that has seen those writes may
-/// add one. Each kind of author has its own actor, and the others add their dots individually.
+/// add one. Each kind of author has its own actor, and the others add [intervals](crate::detached_dots).
 #[derive(Clone, Copy)]
 pub(crate) enum Author<'a> {
     /// A replica of the key, under the token's mutex. This is the usual case, and the only one in Dynamo.
@@ -43,9 +41,7 @@ pub(crate) enum Author<'a> {
     NonReplica,
     /// The coordinator of a logged batch, which logs the record before any replica sees it.
     Batch {
-        /// Id of the batch.
-        id: Dot,
-        /// Counter up to which all batches of this actor have finished.
+        /// Counter up to which the batches with dots of this actor have finished.
         finished: u64,
     },
     /// The proposer of a conditional write, which has read all earlier ones of this scope.
@@ -106,7 +102,7 @@ impl Versioner<'_> {
     ///
     /// # Errors
     ///
-    /// Fails with TOO_MANY_SIBLINGS if a row would exceed the limit on the number or total size of siblings, and
+    /// Fails with TOO_MANY_SIBLINGS if a row would exceed the limit on the number or total size of live siblings, and
     /// with TOO_LARGE if the write adds elements to a row that is too large.
     pub fn add_sibling(
         &self,
@@ -120,7 +116,10 @@ impl Versioner<'_> {
             write.rows.len(),
             "invariant V2: all rows of a write get their version together"
         );
-        let (dot, written) = self.next_version(&priors, author, time.written);
+        let (dot, intervals) = self.next_dot(write, &priors, author);
+        let mut intervals = intervals.into_iter();
+        let time = WriteTime { written: write_time(&priors, author, time.written), ..time };
+
         let mut sets = PerRow::with_capacity(priors.len());
         for (row, prior) in write.rows.iter().zip(priors) {
             let folded = match author {
@@ -130,8 +129,28 @@ impl Versioner<'_> {
             };
             let mut supersedes =
                 row.context.as_ref().map_or_else(|| Cow::Owned(prior.set.seen().clone()), Cow::Borrowed);
-            let value =
-                self.complete_row(row, &prior.set, &supersedes, (dot, WriteTime { written, ..time }), folded);
+            let survivors = Survivors::of(&prior.set, &supersedes, self.table, time.wall);
+            let value = self.complete_row(
+                row,
+                &prior.set,
+                (&supersedes, &survivors.excess_dead),
+                (dot, time),
+                folded,
+            );
+
+            if let Author::NonReplica = author {
+                // A partial write inherits the cells that it does not set, which are unavailable here.
+                if row.omits_columns(self.table) {
+                    supersedes = Cow::default();
+                }
+            } else {
+                self.check_row_size(write, row, (dot, &value), &prior.set)?;
+                self.check_siblings(write, row, &value, survivors.live, &prior.set)?;
+            }
+
+            for dead in survivors.excess_dead {
+                supersedes.to_mut().add_dot(dead);
+            }
             if let Some(versions) = prior.versions {
                 supersedes.to_mut().join(versions.seen());
             }
@@ -140,66 +159,56 @@ impl Versioner<'_> {
             if added > supersedes.last_column() {
                 supersedes.to_mut().note_column(added);
             }
-            let new = NewSibling { dot, value, supersedes };
-            let surviving = match author {
-                Author::NonReplica => SiblingSetSize::default(),
-                _ => self.check_limits(write, row, &new, &prior.set)?,
-            };
-            let set = self.insert(new, row, prior, surviving, author);
+
+            let mut set = self.insert(NewSibling { dot, value, supersedes }, prior, survivors.all, author);
+            if let Some(interval) = intervals.next() {
+                set.cover(interval);
+            }
             debug_assert!(set.seen().covers(dot), "invariant V1: one dot names the write in all its rows");
             sets.push(set);
         }
         Ok((write.join(sets), dot))
     }
 
-    /// Returns the dot and the write time of a new version. That time must be later than every sibling: it
-    /// distinguishes a row's own cells from inherited ones, and orders deletions after the cells they remove.
-    fn next_version(&self, priors: &[PriorRow<'_>], author: Author<'_>, now: Hlc) -> (Dot, Hlc) {
-        // Invariant V1: all keys share the counter. A replica takes it under the token's mutex, so the counters of
-        // one key increase in write order.
-        let next_counter = || self.dots.fetch_add(1, Ordering::Relaxed) + 1;
-        let latest = || priors.iter().map(PriorRow::written_max).max().unwrap_or_default();
+    /// Returns the dot of a new version. If its author may not add a version vector entry, also returns the interval
+    /// that it covers in each row.
+    fn next_dot(
+        &self,
+        write: &SiblingWrite,
+        priors: &[PriorRow<'_>],
+        author: Author<'_>,
+    ) -> (Dot, Vec<DotInterval>) {
+        let detached =
+            |actor| self.detached_dots.next(actor, write.table, write.rows.iter().map(|row| &row.key));
         match author {
-            Author::Replica { range, .. } => {
-                let counter = next_counter();
-                // If the range was given away and removed, or is not back yet, a version vector entry would
-                // supersede the missing writes.
-                let actor = if range.is_complete() { self.actor } else { self.actor.non_replica_actor() };
-                (Dot { actor, counter }, now.max(Micros(latest().0.saturating_add(1))))
+            // Invariant V1: all keys share the counter. A replica takes it under the token's mutex, so the counters of
+            // one key increase in write order.
+            Author::Replica { range, .. } if range.is_complete() => {
+                let counter = self.dots.fetch_add(1, Ordering::Relaxed) + 1;
+                (Dot { actor: self.actor, counter }, Vec::new())
             }
-            // Under the node's usual actor, a later version vector entry would supersede this write unseen.
-            Author::NonReplica => {
-                (Dot { actor: self.actor.non_replica_actor(), counter: next_counter() }, now)
-            }
-            Author::Batch { id, finished } => {
-                debug_assert!(
-                    finished < id.counter,
-                    "invariant V5: a batch gets its versions before it finishes"
-                );
-                debug_assert!(
-                    now > latest() || now.0 == u64::MAX,
-                    "invariant V5: a batch is later than what it has read"
-                );
-                (id, now)
-            }
+            // The node lacks the range, or a part of it. Under its usual actor, a version vector entry would supersede
+            // writes unseen.
+            Author::Replica { .. } | Author::NonReplica => detached(self.actor.non_replica_actor()),
+            Author::Batch { .. } => detached(self.actor.batch_actor()),
             Author::Paxos { scope, counter } => {
                 let actor = paxos_actor(scope);
                 // The counter is the higher one, unless the rows were restored from a cluster with later clocks.
                 let seen =
                     priors.iter().map(|prior| prior.set.seen().counter(actor)).max().unwrap_or_default();
-                (Dot { actor, counter: counter.max(seen.saturating_add(1)) }, now)
+                (Dot { actor, counter: counter.max(seen.saturating_add(1)) }, Vec::new())
             }
-            Author::Load { dot } => (dot, now),
+            Author::Load { dot } => (dot, Vec::new()),
         }
     }
 
     /// Returns the value of a new version: the cells of `write`, and the others of the siblings that it supersedes.
-    /// Elements that were dead before `folded` are not inherited.
+    /// It also takes over the deletions in the `dead` siblings. Elements that were dead before `folded` are not inherited.
     fn complete_row(
         &self,
         write: &RowWrite,
         set: &SiblingSet,
-        supersedes: &Context,
+        (supersedes, dead): (&Context, &[Dot]),
         (dot, WriteTime { wall, written }): (Dot, WriteTime),
         folded: Option<Micros>,
     ) -> RecordValue {
@@ -212,7 +221,8 @@ impl Versioner<'_> {
         // If the siblings that the writer has read were replaced since, it inherits from all current ones.
         let is_read = set.values().iter().any(|(dot, _)| supersedes.covers(*dot));
         let siblings = set.values().iter().zip(sibling_rows(set, wall));
-        let sources = siblings.filter(|((dot, _), _)| !is_read || supersedes.covers(*dot));
+        let sources =
+            siblings.filter(|((dot, _), _)| !is_read || supersedes.covers(*dot) || dead.contains(dot));
         let mut earlier = Row::combine(sources.map(|(_, row)| row), wall);
         // A column that this node does not know is kept: it was added more recently.
         earlier.retain(|cell| !table.columns.is_dropped(cell.column));
@@ -229,45 +239,10 @@ impl Versioner<'_> {
         row.to_value(written, dot.actor.host)
     }
 
-    /// Returns the size of the siblings in `set` that survive `new`, and notes whether the row is now large.
-    fn check_limits(
-        &self,
-        write: &SiblingWrite,
-        row: &RowWrite,
-        new: &NewSibling<'_>,
-        set: &SiblingSet,
-    ) -> Result<SiblingSetSize, Box<ClusterError>> {
-        let size = new.value.data_bytes();
-        if size > ROW_BYTES_MAX {
-            let own = RawValue {
-                data: row.value.as_deref(),
-                ..RawValue::new(new.dot.actor.host.into(), &new.value)
-            };
-            let limit = RawRow::open(own).ok().and_then(RawRow::size_limit);
-            if limit.is_some_and(|limit| set.data_bytes().min(size) >= limit) {
-                return Err(row_too_large(self.table, write.consistency));
-            }
-        }
-        let surviving = set.values().iter().filter(|(dot, _)| !new.supersedes.covers(*dot));
-        let (siblings, bytes) =
-            surviving.fold((0, 0), |(n, sum), (_, left)| (n + 1, sum + left.data_bytes()));
-        let all = SiblingSetSize { siblings: siblings + 1, bytes: bytes + size };
-        self.large_siblings.record(write.table, &row.key, all);
-        // Only surviving siblings count, so a write that supersedes them all is always accepted and can
-        // resolve a key that has reached the limits.
-        if siblings >= SIBLINGS_MAX || (siblings > 0 && all.bytes > SIBLINGS_BYTES_MAX) {
-            // Contexts in responses belong to the last row. That of another row would supersede unread versions.
-            let context = write.rows.last().filter(|last| last.key == row.key).map(|_| set.seen().clone());
-            return Err(too_many_siblings(set, context));
-        }
-        Ok(SiblingSetSize { siblings, bytes })
-    }
-
     /// Returns the siblings to write: the new one alone, or with those that survive it.
     fn insert(
         &self,
         new: NewSibling<'_>,
-        row: &RowWrite,
         prior: PriorRow<'_>,
         surviving: SiblingSetSize,
         author: Author<'_>,
@@ -276,10 +251,10 @@ impl Versioner<'_> {
         match author {
             Author::Replica { range, detach_threshold_bytes } => {
                 let mut set = prior.set.into_owned();
-                let of_actor = set.seen().dots().iter().filter(|other| other.actor == dot.actor).count();
+                let of_actor = set.seen().intervals().iter().filter(|other| other.actor == dot.actor).count();
                 if surviving.siblings > 0
                     && surviving.bytes >= detach_threshold_bytes
-                    && of_actor < DETACHED_DOTS_MAX
+                    && of_actor < DETACHED_INTERVALS_MAX
                 {
                     // A detached write cannot close earlier incarnations, because it omits their surviving siblings.
                     return SiblingSet::detached(&supersedes, dot, value);
@@ -299,13 +274,11 @@ impl Versioner<'_> {
                 }
                 set
             }
-            // A partial write inherits the cells that it does not set, which are unavailable here.
-            Author::NonReplica if row.omits_columns(self.table) => {
-                let mut context = Context::new();
-                context.note_column(last_added_column(value.data.as_deref(), self.table));
-                SiblingSet::detached(&context, dot, value)
-            }
-            Author::Batch { finished, .. } if prior.is_from_all => {
+            Author::Batch { finished } if prior.is_from_all => {
+                debug_assert!(
+                    finished < dot.counter,
+                    "invariant V5: a batch gets its versions before it finishes"
+                );
                 // Invariant V5: every finished batch that wrote this row was read. So a vector entry that ends
                 // before the first surviving one covers no version that is still needed.
                 let survivors = prior
@@ -334,6 +307,23 @@ impl Versioner<'_> {
     }
 }
 
+/// Returns the write time of a new version. It must be later than every sibling: it distinguishes a row's own cells
+/// from inherited ones, and orders deletions after the cells they remove.
+fn write_time(priors: &[PriorRow<'_>], author: Author<'_>, now: Hlc) -> Hlc {
+    let latest = || priors.iter().map(PriorRow::written_max).max().unwrap_or_default();
+    match author {
+        Author::Replica { .. } => now.max(Micros(latest().0.saturating_add(1))),
+        Author::Batch { .. } => {
+            debug_assert!(
+                now > latest() || now.0 == u64::MAX,
+                "invariant V5: a batch is later than what it has read"
+            );
+            now
+        }
+        Author::NonReplica | Author::Paxos { .. } | Author::Load { .. } => now,
+    }
+}
+
 /// Returns the version vector actor of all conditional writes in a scope. Each has read all earlier ones, so one
 /// entry covers them. The proposer's own actor would not do: its next plain write would cover a pending change.
 fn paxos_actor(scope: &PaxosScope) -> Actor {
@@ -348,7 +338,11 @@ fn paxos_actor(scope: &PaxosScope) -> Actor {
 /// once per `gc_grace`.
 fn close_ended_incarnations(set: &mut SiblingSet, actor: Actor, local: &dyn LocalRangeState) {
     let seen = set.seen();
-    let known = seen.vector().iter().map(|(other, _)| *other).chain(seen.dots().iter().map(|dot| dot.actor));
+    let known = seen
+        .vector()
+        .iter()
+        .map(|(other, _)| *other)
+        .chain(seen.intervals().iter().map(|interval| interval.actor));
     let own = known.filter(|other| other.host == actor.host && other.generation < actor.generation);
     let proved =
         |later: &Actor| seen.is_open_before(*later) && local.earlier_incarnations_ended(later.generation);
@@ -359,20 +353,11 @@ fn close_ended_incarnations(set: &mut SiblingSet, actor: Actor, local: &dyn Loca
     }
 }
 
-fn too_many_siblings(set: &SiblingSet, context: Option<Context>) -> Box<ClusterError> {
-    let message = format!(
-        "the key has {} siblings, too many or too large to add another; read the key, merge the siblings, \
-         and write the result with the returned context",
-        set.values().len()
-    );
-    let error = ClusterError::new(ErrorCode::TooManySiblings, message);
-    Box::new(ClusterError { applied: Some(WriteApplied::No), context, ..error })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::core::FoldedRows;
+    use crate::detached_dots::DetachedDots;
     use crate::write::large_siblings::LargeSiblingSets;
     use bytes::Bytes;
     use dunlin_types::partition::key;
@@ -449,6 +434,7 @@ mod tests {
                 table,
                 actor,
                 dots: &AtomicU64::new(5),
+                detached_dots: &DetachedDots::default(),
                 backdated_after: Duration::MAX,
                 tombstone_period_bits: key::PERIOD_BITS,
                 large_siblings: &LargeSiblingSets::default(),
@@ -495,6 +481,7 @@ mod tests {
             table: &table,
             actor,
             dots: &AtomicU64::new(2),
+            detached_dots: &DetachedDots::default(),
             backdated_after: Duration::MAX,
             tombstone_period_bits: key::PERIOD_BITS,
             large_siblings: &LargeSiblingSets::default(),
@@ -508,7 +495,7 @@ mod tests {
             expires: None,
             context: Some(context.clone()),
         };
-        let value = versioner.complete_row(&put, &set, &context, (dot(3), at(6)), None);
+        let value = versioner.complete_row(&put, &set, (&context, &[]), (dot(3), at(6)), None);
         set.write(&context, actor, 3, value);
 
         let rows = sibling_rows(&set, Micros(9));

@@ -6,6 +6,7 @@
 use super::{Author, PriorRow, Versioner};
 use crate::coordinator::{PutRequest, WriteTime};
 use crate::core::FoldedRows;
+use crate::detached_dots::DetachedDots;
 use crate::write::large_siblings::LargeSiblingSets;
 use dunlin_types::partition::key;
 use dunlin_types::{
@@ -39,6 +40,7 @@ pub fn loaded_record(
         // Between equal timestamps the greater origin wins, and so the later line.
         actor: actor(line, time.0),
         dots: &AtomicU64::default(),
+        detached_dots: &DetachedDots::default(),
         backdated_after: Duration::MAX,
         tombstone_period_bits: key::PERIOD_BITS,
         large_siblings: &LargeSiblingSets::default(),

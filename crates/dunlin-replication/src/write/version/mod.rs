@@ -4,6 +4,7 @@
 //! [vector clock](dunlin_types::version).
 
 mod dot;
+mod limits;
 mod load;
 mod timestamp;
 
@@ -12,6 +13,7 @@ pub use load::loaded_record;
 
 use super::large_siblings::LargeSiblingSets;
 use crate::core::{FoldedRows, ReplicationCore};
+use crate::detached_dots::DetachedDots;
 use crate::message::{MergeReason, WriteMark};
 use dunlin_types::{Actor, Record, TableDef};
 use std::sync::atomic::AtomicU64;
@@ -32,6 +34,7 @@ pub(crate) struct Versioner<'a> {
     actor: Actor,
     /// Counter of the latest dot of this incarnation.
     dots: &'a AtomicU64,
+    detached_dots: &'a DetachedDots,
     /// Age of a client's timestamp beyond which it is backdated. A tombstone that is not needs no local deletion
     /// time, because the purge margin covers the difference.
     backdated_after: Duration,
@@ -46,6 +49,7 @@ impl<'a> Versioner<'a> {
             table,
             actor: core.actor,
             dots: &core.dots,
+            detached_dots: &core.detached_dots,
             backdated_after: core.config.repair.backdated_after(),
             tombstone_period_bits: core.config.tombstone_period_bits,
             large_siblings: &core.large_siblings,
