@@ -162,7 +162,7 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<ExitCode> {
     table.write(write, &key, args.format).await
 }
 
-/// Prints the rows of a table or partition page by page, up to `--limit`.
+/// Prints the rows of a table or partition page by page. `--limit` counts the siblings of a row as one.
 ///
 /// # Errors
 ///
@@ -180,11 +180,8 @@ pub async fn scan(args: ScanArgs) -> anyhow::Result<ExitCode> {
         scan = scan.limit(limit);
     }
     let mut rows = scan.all_columns();
-    let mut left = args.limit.unwrap_or(u64::MAX);
     let mut text = String::new();
-    while left > 0
-        && let Some(row) = rows.next().await
-    {
+    while let Some(row) = rows.next().await {
         match row {
             Ok(row) => text += &line(&row, &table.schema, args.format),
             Err(error) => {
@@ -196,7 +193,6 @@ pub async fn scan(args: ScanArgs) -> anyhow::Result<ExitCode> {
         if text.len() >= SCAN_BUFFER_BYTES {
             write_or_stop(std::mem::take(&mut text).as_bytes())?;
         }
-        left -= 1;
     }
     write_or_stop(text.as_bytes())?;
     Ok(ExitCode::SUCCESS)
@@ -223,7 +219,7 @@ fn key_argument(key: &str) -> Result<String, &'static str> {
 #[derive(Args, Debug)]
 #[command(
     after_help = "Examples: dunlin get alice\n          dunlin get -- --strange-key\nExit status 1 when there is no such key. Concurrent values are printed one per line.\n\
-    --format json gives {\"key\", \"values\", \"context\"}. An absent key has a context too, for a first write conditional on the key still being absent."
+    --format json gives {\"key\", \"values\", \"context\"}. An absent key has a context too: a write with it keeps concurrent writes as siblings."
 )]
 pub struct GetArgs {
     /// The key; for a primary key of several columns, their values separated by colons
@@ -294,7 +290,7 @@ pub struct ScanArgs {
     /// Read the partition in the reverse of its clustering order
     #[arg(long, requires = "partition")]
     pub reverse: bool,
-    /// Stop after this many rows
+    /// Stop after this many rows, each with all its siblings
     #[arg(long)]
     pub limit: Option<u64>,
     /// Output format; JSON has one object per line

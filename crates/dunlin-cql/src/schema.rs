@@ -123,9 +123,9 @@ pub fn apply(
         SchemaChange::DropIndex { table, index } => indexes::remove(context, &table, &index),
         SchemaChange::DropTable(def) => change_table(context, &def, |_| None),
         // Truncation gives the table a new id, so the old data is dropped along with the old id.
-        SchemaChange::Truncate(def) => {
-            change_table(context, &def, |present| Some(TableDef { id: TableId(id), ..present.clone() }))
-        }
+        SchemaChange::Truncate(def) => change_table(context, &def, |present| {
+            Some(TableDef { id: TableId(id), truncations: present.truncations + 1, ..present.clone() })
+        }),
     }
 }
 

@@ -3,13 +3,15 @@
 //! A keyed tag binds each token to its table and key. A corrupt token, or one for another key, is rejected,
 //! so it cannot supersede versions that the client never read.
 
+use crate::error::QueryError;
 use data_encoding::BASE64URL_NOPAD;
 use dunlin_cql::limits::TOKEN_TEXT_BYTES_MAX;
-use dunlin_types::codec::ByteReader;
-use dunlin_types::{Context, Dot, Key, TableId};
+use dunlin_types::codec::{ByteReader, put_varint};
+use dunlin_types::{Context, Dot, ErrorCode, Key, TableDef};
+use std::cmp::Ordering;
 
 /// Token format version, stored in the first byte.
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 /// Length of the authentication tag in bytes.
 const TAG_BYTES: usize = 12;
 
@@ -22,6 +24,19 @@ pub enum BadToken {
     /// The tag does not match: the token belongs to another key, table or cluster, or is corrupt.
     #[error("the context token does not belong to this key")]
     OtherKey,
+    /// The table was truncated after the token was issued.
+    #[error("the context token is from before the table was truncated: read the key again")]
+    Truncated,
+    /// The token was issued after a `TRUNCATE` of which this node has not heard yet.
+    #[error("the context token is newer than this node's definition of the table; retry the statement")]
+    SchemaBehind,
+}
+
+impl From<BadToken> for QueryError {
+    fn from(error: BadToken) -> QueryError {
+        let code = if error == BadToken::SchemaBehind { ErrorCode::NotReady } else { ErrorCode::BadContext };
+        QueryError::not_applied(code, error.to_string())
+    }
 }
 
 /// Encodes and verifies context tokens with a secret that all nodes of a cluster derive identically.
@@ -38,23 +53,29 @@ impl ContextTokens {
     }
 
     /// Encodes `context` as a token bound to `table` and `key`.
-    pub fn seal(&self, table: TableId, key: &Key, context: &Context) -> String {
+    pub fn seal(&self, table: &TableDef, key: &Key, context: &Context) -> String {
         let entries = context.vector().len() + context.intervals().len();
         let mut bytes = Vec::with_capacity(1 + TAG_BYTES + size_of::<Dot>() * (entries + 1));
         bytes.push(VERSION);
         bytes.extend_from_slice(&[0; TAG_BYTES]);
+        put_varint(&mut bytes, table.truncations);
         context.encode(&mut bytes);
         let tag = self.tag(table, key, &bytes[1 + TAG_BYTES..]);
         bytes[1..=TAG_BYTES].copy_from_slice(&tag);
         BASE64URL_NOPAD.encode(&bytes)
     }
 
-    /// Verifies a token against `table` and `key`, and returns the context in it.
+    /// Verifies a token against `table` and `key`, and returns the context in it. The empty text is the empty
+    /// context of every key.
     ///
     /// # Errors
     ///
-    /// Fails if the text is too long or malformed, or if its tag does not match this table, key and cluster.
-    pub fn open(&self, table: TableId, key: &Key, text: &str) -> Result<Context, BadToken> {
+    /// Fails if the text is too long or malformed, if its tag does not match this table, key and cluster, or if a
+    /// `TRUNCATE` lies between the token and `table`.
+    pub fn open(&self, table: &TableDef, key: &Key, text: &str) -> Result<Context, BadToken> {
+        if text.is_empty() {
+            return Ok(Context::new());
+        }
         if text.len() > TOKEN_TEXT_BYTES_MAX {
             return Err(BadToken::Corrupt);
         }
@@ -71,14 +92,19 @@ impl ContextTokens {
             return Err(BadToken::OtherKey);
         }
         let mut reader = ByteReader::new(&body);
+        let truncations = reader.varint("truncations").map_err(|_| BadToken::Corrupt)?;
         let context = Context::decode(&mut reader).map_err(|_| BadToken::Corrupt)?;
         reader.finish("context token").map_err(|_| BadToken::Corrupt)?;
-        Ok(context)
+        match truncations.cmp(&table.truncations) {
+            Ordering::Less => Err(BadToken::Truncated),
+            Ordering::Equal => Ok(context),
+            Ordering::Greater => Err(BadToken::SchemaBehind),
+        }
     }
 
-    fn tag(&self, table: TableId, key: &Key, body: &[u8]) -> [u8; TAG_BYTES] {
+    fn tag(&self, table: &TableDef, key: &Key, body: &[u8]) -> [u8; TAG_BYTES] {
         let mut hasher = blake3::Hasher::new_keyed(&self.secret);
-        hasher.update(&table.0.to_le_bytes());
+        hasher.update(&table.lineage.0.to_le_bytes());
         // The length prefix keeps the boundary between key and body unambiguous.
         hasher.update(&(key.as_bytes().len() as u64).to_le_bytes());
         hasher.update(key.as_bytes());
@@ -91,13 +117,28 @@ impl ContextTokens {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dunlin_types::{Actor, Generation, HostId};
+    use dunlin_types::{Actor, ConflictMode, Generation, HostId, TableId};
     use proptest::prelude::*;
 
     const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
     fn key(name: &str) -> Key {
         Key::new(name.to_owned()).unwrap()
+    }
+
+    fn table(id: u64) -> TableDef {
+        TableDef::key_value(TableId(id), "ks", "t", ConflictMode::Siblings)
+    }
+
+    #[test]
+    fn token_tells_on_which_side_of_a_truncation_it_was_issued() {
+        let tokens = ContextTokens::new(b"cluster");
+        let truncated = TableDef { id: TableId(2), truncations: 1, ..table(1) };
+        let open =
+            |issued, known| tokens.open(known, &key("a"), &tokens.seal(issued, &key("a"), &Context::new()));
+        let original = table(1);
+        assert_eq!(open(&original, &truncated), Err(BadToken::Truncated));
+        assert_eq!(open(&truncated, &original), Err(BadToken::SchemaBehind));
     }
 
     #[test]
@@ -107,7 +148,7 @@ mod tests {
         context.advance(actor, 3);
         context.add_dot(Dot { actor, counter: 300 });
         let path = format!("{}/tests/golden/context-token-{VERSION}", env!("CARGO_MANIFEST_DIR"));
-        let token = ContextTokens::new(b"cluster").seal(TableId(1), &key("a"), &context);
+        let token = ContextTokens::new(b"cluster").seal(&table(1), &key("a"), &context);
         dunlin_testkit::golden::assert_equal(path, token);
     }
 
@@ -126,30 +167,30 @@ mod tests {
         #[test]
         fn token_opens_only_for_its_own_key(context in contexts()) {
             let tokens = ContextTokens::new(b"cluster");
-            let text = tokens.seal(TableId(1), &key("a"), &context);
+            let text = tokens.seal(&table(1), &key("a"), &context);
             prop_assert!(text.bytes().all(|b| ALPHABET.contains(&b)));
-            prop_assert_eq!(tokens.open(TableId(1), &key("a"), &text), Ok(context));
-            prop_assert_eq!(tokens.open(TableId(1), &key("b"), &text), Err(BadToken::OtherKey));
-            prop_assert_eq!(tokens.open(TableId(2), &key("a"), &text), Err(BadToken::OtherKey));
-            prop_assert_eq!(ContextTokens::new(b"other").open(TableId(1), &key("a"), &text), Err(BadToken::OtherKey));
+            prop_assert_eq!(tokens.open(&table(1), &key("a"), &text), Ok(context));
+            prop_assert_eq!(tokens.open(&table(1), &key("b"), &text), Err(BadToken::OtherKey));
+            prop_assert_eq!(tokens.open(&table(2), &key("a"), &text), Err(BadToken::OtherKey));
+            prop_assert_eq!(ContextTokens::new(b"other").open(&table(1), &key("a"), &text), Err(BadToken::OtherKey));
         }
 
         #[test]
         fn modified_or_truncated_token_is_rejected(context in contexts(), at: prop::sample::Index, letter in 0..64usize, cut: prop::sample::Index) {
             let tokens = ContextTokens::new(b"cluster");
-            let text = tokens.seal(TableId(1), &key("a"), &context);
+            let text = tokens.seal(&table(1), &key("a"), &context);
             let mut changed = text.clone().into_bytes();
             let at = at.index(changed.len());
             changed[at] = ALPHABET[letter];
             let changed = String::from_utf8(changed).unwrap();
-            prop_assert_eq!(tokens.open(TableId(1), &key("a"), &changed).is_ok(), changed == text);
-            let cut = &text[..cut.index(text.len())];
-            prop_assert!(tokens.open(TableId(1), &key("a"), cut).is_err());
+            prop_assert_eq!(tokens.open(&table(1), &key("a"), &changed).is_ok(), changed == text);
+            let cut = &text[..=cut.index(text.len() - 1)];
+            prop_assert!(tokens.open(&table(1), &key("a"), cut).is_err());
         }
 
         #[test]
-        fn arbitrary_text_is_rejected(text: String) {
-            prop_assert!(ContextTokens::new(b"cluster").open(TableId(1), &key("a"), &text).is_err());
+        fn arbitrary_text_is_rejected(text in ".+") {
+            prop_assert!(ContextTokens::new(b"cluster").open(&table(1), &key("a"), &text).is_err());
         }
     }
 }

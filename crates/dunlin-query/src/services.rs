@@ -361,15 +361,13 @@ impl ClientServices {
         token: &str,
     ) -> Result<Context, QueryError> {
         let tokens = self.tokens().ok_or_else(QueryError::no_cluster)?;
-        tokens
-            .open(table.id, key, token)
-            .map_err(|error| QueryError::not_applied(ErrorCode::BadContext, error.to_string()))
+        Ok(tokens.open(table, key, token)?)
     }
 
     /// Encodes a causal context as a client token that is valid only for `key`. Returns `None` until the node
     /// has joined a cluster.
     pub(crate) fn seal_context(&self, table: &TableDef, key: &Key, context: &Context) -> Option<String> {
-        Some(self.tokens()?.seal(table.id, key, context))
+        Some(self.tokens()?.seal(table, key, context))
     }
 
     /// Converts the coordinator's error for a request on `key`.

@@ -283,7 +283,7 @@ impl ChangeRows<'_> {
         let metering = self.metering;
         metering.step(|meter| {
             for cells in if row.versions.is_empty() { &no_cells[..] } else { &row.versions[..] } {
-                let source = VersionSource { partition, suffix, clustering, row, cells };
+                let source = VersionSource { partition, suffix, clustering, row, cells, static_version: 0 };
                 meter.allow(source.bytes(), ROW_UNITS_PER_BYTE);
                 let selected = self.select.projection.row(&source, meter).map_err(selector_failed)?;
                 self.rows.push(result_row(change, selected, ReplyCell::Null));

@@ -49,7 +49,9 @@ pub(crate) async fn put(
     diagnostics.trace(services, || format!("acknowledged at {}", write.consistency));
     let context = outcome
         .context
-        .and_then(|context| Some(tokens.seal(request.table.id, &request.context_key()?, &context)));
+        .and_then(|context| Some(tokens.seal(&request.table, &request.context_key()?, &context)));
+    // A list operation may turn out to change nothing. The client has then seen what it had seen before.
+    let context = context.or_else(|| write.contexts.pop().map(|(_, token)| token));
     Ok(QueryResult::Written { context })
 }
 

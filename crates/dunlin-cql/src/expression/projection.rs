@@ -15,7 +15,7 @@ use crate::syntax::term::{Selector, Term};
 use crate::syntax::type_name::TypeName;
 use crate::text::reply::ReplyCell;
 use dunlin_types::display::listed;
-use dunlin_types::schema::{ColumnDef, ColumnType};
+use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType};
 use dunlin_types::{BoundValue, ColumnSpec};
 use std::sync::Arc;
 
@@ -39,6 +39,7 @@ struct SelectClause {
     selected: Vec<ColumnDef>,
     aggregates: Vec<AggregateCall>,
     shows_context: bool,
+    shows_static_context: bool,
     needs_environment: bool,
 }
 
@@ -61,6 +62,10 @@ impl Typer<'_> {
             shows_context: any(
                 |node| matches!(node, ExpressionNode::Row(input) if matches!(**input, RowInput::Context(_))),
             ),
+            shows_static_context: any(|node| {
+                let ExpressionNode::Row(input) = node else { return false };
+                matches!(&**input, RowInput::Context(column) if column.kind == ColumnKind::Static)
+            }),
             needs_environment: any(|node| {
                 node.is_generator() || node.is_unfolded_math() || matches!(node, ExpressionNode::Marker(..))
             }),
@@ -195,6 +200,11 @@ impl Projection {
     /// Returns whether the clause reads a causal context.
     pub fn shows_context(&self) -> bool {
         self.clause.shows_context
+    }
+
+    /// Returns whether the clause reads the causal context of the static columns.
+    pub fn shows_static_context(&self) -> bool {
+        self.clause.shows_static_context
     }
 
     /// Returns whether the clause is `CONTEXT(column)` and nothing else.

@@ -43,6 +43,27 @@ pub struct WriteOperation {
 }
 
 impl WriteOperation {
+    /// Makes the write supersede only what a context token covers. The empty token covers nothing.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the write deletes a range, or has several rows and the token is not empty. The static columns count
+    /// as a row.
+    pub fn set_context(&mut self, token: String) -> Result<(), PlanError> {
+        let changes = &self.mutation.changes;
+        if changes.iter().any(|change| matches!(change.kind, ChangeKind::DeleteRange(_))) {
+            return Err(invalid("a context applies to a single row, not to a range"));
+        }
+        if changes.len() > 1 && !token.is_empty() {
+            return Err(invalid(
+                "a context applies to a single row, and static columns have their own: write each in a statement \
+                 of its own, in a batch if they must change together",
+            ));
+        }
+        self.contexts = std::iter::repeat_n(token, changes.len()).enumerate().collect();
+        Ok(())
+    }
+
     /// Returns whether the write only adds to counters, and so commutes with others that do.
     pub fn is_increment(&self) -> bool {
         let deletes = |change: &Change| match &change.kind {
@@ -191,6 +212,9 @@ pub struct CasOperation {
     pub generated: BTreeSet<ColumnId>,
     /// Whether a statement with `IF` assigns to a static column. A failure then shows the static row.
     pub writes_statics: bool,
+    /// Whether conditions and their result see the siblings of a row as one row with the latest values, as the
+    /// client's reads do.
+    pub reduces_siblings: bool,
     /// Columns of the conditions in the order of the result, with repetitions.
     pub(crate) tested: Vec<ColumnId>,
     /// Whether the write is a conditional batch, whose result includes the primary key.
@@ -248,6 +272,7 @@ impl CasOperation {
             .extend(next.additions.into_iter().map(|one| Addition { change: offset + one.change, ..one }));
         self.generated.extend(next.generated);
         self.writes_statics |= next.writes_statics;
+        self.reduces_siblings |= next.reduces_siblings;
         self.tested.extend(next.tested);
         next.conditions.into_iter().try_for_each(|(row, condition)| self.require(row, condition))
     }

@@ -4,7 +4,7 @@ use super::assignment::{RowChanges, hold_elements};
 use super::indexes::check_written_vectors;
 use super::keys::{check_expansion, extend_key};
 use super::operand::missing_value;
-use super::planner::Planner;
+use super::planner::{ClientProtocol, Planner};
 use super::using::{text, token};
 use super::write::{PreparedWrite, WriteEffect};
 use crate::error::{PlanResult, invalid, too_large};
@@ -48,7 +48,9 @@ impl PreparedWrite {
         let keys = self.build(&mut builder, environment)?;
         let cas = self.uses_paxos().then(|| self.bind_cas(planner, &mut builder, environment)).transpose()?;
         let request = using.bind_request(values)?;
-        let mut context = token(using.context.as_ref(), "CONTEXT", values)?;
+        // A null or unset context is the empty one. Taken as absent, it would supersede the writes of others.
+        let mut context = token(using.context.as_ref(), "CONTEXT", values)?
+            .or(using.context.as_ref().map(|_| String::new()));
         let durability = using.durability.unwrap_or_else(|| {
             let is_durable = planner.schema.keyspace(&table.keyspace).is_none_or(|def| def.durable_writes);
             if is_durable { Durability::Synced } else { Durability::Buffered }
@@ -57,10 +59,9 @@ impl PreparedWrite {
             repeat_n((builder.changes, builder.lists, cas), keys.len()).zip(keys)
         {
             check_key_lengths(table, &partition, &changes)?;
-            emit(WriteOperation {
+            let mut write = WriteOperation {
                 table: Arc::clone(table),
-                // If a statement writes both statics and a row, its context is that of the row, which is last.
-                contexts: changes.len().checked_sub(1).zip(context.take()).into_iter().collect(),
+                contexts: Vec::new(),
                 mutation: Mutation { partition, changes },
                 lists,
                 cas,
@@ -69,7 +70,11 @@ impl PreparedWrite {
                 consistency: self.consistency(planner).without_paxos(),
                 timeout: using.timeout,
                 durability,
-            })?;
+            };
+            if let Some(token) = context.take() {
+                write.set_context(token)?;
+            }
+            emit(write)?;
         }
         Ok(())
     }
@@ -94,6 +99,8 @@ impl PreparedWrite {
         });
         if let Some(condition) = &self.condition {
             cas.writes_statics = self.writes_statics();
+            cas.reduces_siblings = planner.session.protocol == ClientProtocol::Native
+                && self.table.conflicts == ConflictMode::Siblings;
             condition.bind(self.named_row(&builder.changes, environment)?, environment, &mut cas)?;
         }
         Ok(cas)

@@ -111,7 +111,6 @@ pub(super) fn run(
 
 fn response_format(operation: &Operation, shape: ResponseFormat) -> ResponseFormat {
     match operation {
-        // Even if null was bound to `USING CONTEXT ?`, the client expects the row that was announced.
         Operation::Write(write) => {
             let write_type = match write.cas {
                 None => WriteType::Simple,

@@ -149,7 +149,8 @@ impl ResponseFormat {
         if !self.returns_context {
             return NativeResponse::Void;
         }
-        let cells = vec![context.map(|context| context.to_owned().into())];
+        // A write that sets no column has seen nothing, which is the empty context.
+        let cells = vec![Some(context.unwrap_or_default().to_owned().into())];
         NativeResponse::Rows(RowsResult::new(context_column(), 1, cells))
     }
 
@@ -254,7 +255,7 @@ fn full_message(mut error: QueryError) -> String {
     if let (ErrorCode::TooManySiblings, Some(context)) =
         (error.code, replicas.and_then(|replicas| replicas.context.as_ref()))
     {
-        message.push_str(&format!("; write with USING CONTEXT '{context}'"));
+        message.push_str(&format!("; to discard them all instead, write with USING CONTEXT '{context}'"));
     }
     if let Some(ErrorDetail::Position { line, column }) = error.detail.as_deref() {
         message.push_str(&format!(" (line {line}, column {column})"));

@@ -34,7 +34,7 @@ impl CasEvaluator for ConditionEvaluator {
 
 fn decide(input: &CasInput<'_>) -> Result<CasDecision, QueryError> {
     let statement = CasStatement::decode(input.statement)?;
-    let stored = StoredRows::new(input.table, input.current, input.now);
+    let stored = StoredRows::new(input.table, input.current, input.now, statement.reduces_siblings);
     for (suffix, condition) in &statement.conditions {
         if !holds(&stored, suffix, condition)? {
             return result::encode(&stored, &statement).map(CasDecision::Reject);
@@ -43,7 +43,7 @@ fn decide(input: &CasInput<'_>) -> Result<CasDecision, QueryError> {
     changes(input, &stored, statement).map(CasDecision::Apply)
 }
 
-/// Returns whether a condition holds for every live sibling of a row.
+/// Returns whether a condition holds for every version of a row that the client's reads show.
 fn holds(stored: &StoredRows<'_>, suffix: &[u8], condition: &RowCondition) -> Result<bool, QueryError> {
     let mut versions = stored.versions(suffix)?;
     let conditions = match condition {

@@ -26,6 +26,8 @@ pub struct CasStatement {
     pub(super) additions: Vec<Addition>,
     /// See [`CasOperation::writes_statics`].
     pub(super) writes_statics: bool,
+    /// See [`CasOperation::reduces_siblings`].
+    pub(super) reduces_siblings: bool,
 }
 
 impl CasStatement {
@@ -41,6 +43,7 @@ impl CasStatement {
             lists: std::mem::take(&mut write.lists),
             additions: cas.additions.clone(),
             writes_statics: cas.writes_statics,
+            reduces_siblings: cas.reduces_siblings,
         }
     }
 
@@ -76,8 +79,7 @@ impl CasStatement {
     pub(super) fn encode_deletions(&self) -> Option<Bytes> {
         let changes: Vec<_> = self.changes.iter().filter(|(kind, _)| !kind.is_empty()).cloned().collect();
         let (conditions, lists, additions) = Default::default();
-        let deletions =
-            CasStatement { conditions, changes, lists, additions, writes_statics: self.writes_statics };
+        let deletions = CasStatement { conditions, changes, lists, additions, ..*self };
         (!deletions.changes.is_empty()).then(|| codec::encode(&deletions))
     }
 

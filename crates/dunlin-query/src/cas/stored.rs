@@ -17,12 +17,19 @@ pub(super) struct StoredRows<'a> {
     /// Time by which TTLs are evaluated.
     pub now: Micros,
     current: Option<&'a Record>,
+    /// See [`RowDecoder::reduces`].
+    reduces: bool,
     bytes_left: Cell<usize>,
 }
 
 impl<'a> StoredRows<'a> {
-    pub fn new(table: &'a TableDef, current: Option<&'a Record>, now: Micros) -> StoredRows<'a> {
-        StoredRows { table, now, current, bytes_left: Cell::new(CONDITION_BYTES_MAX) }
+    pub fn new(
+        table: &'a TableDef,
+        current: Option<&'a Record>,
+        now: Micros,
+        reduces: bool,
+    ) -> StoredRows<'a> {
+        StoredRows { table, now, current, reduces, bytes_left: Cell::new(CONDITION_BYTES_MAX) }
     }
 
     /// Looks up a column that the statement reads. The proposer's schema is never older than the statement's.
@@ -45,10 +52,11 @@ impl<'a> StoredRows<'a> {
         }
     }
 
-    /// Returns the live siblings of a row, as a read shows them.
+    /// Returns the live siblings of a row, as a read by the same client shows them.
     pub fn versions(&self, suffix: &[u8]) -> Result<SmallVec<[LiveCells; 1]>, QueryError> {
         let Some(record) = self.record(suffix).map(Record::to_bytes) else { return Ok(SmallVec::new()) };
-        let decoder = RowDecoder { table: self.table, now: self.now, needs_context: false, reduces: false };
+        let decoder =
+            RowDecoder { table: self.table, now: self.now, needs_context: false, reduces: self.reduces };
         Ok(decoder.decode(&record, &record, |_| true).map_err(corrupt_record)?.versions)
     }
 

@@ -251,8 +251,7 @@ impl<'a> ResultPage<'a> {
     ) -> Result<u64, QueryError> {
         self.count_conflict(row);
         let request = self.request;
-        let mut versions =
-            row.versions.iter().map(|cells| VersionSource { partition, suffix, clustering, row, cells });
+        let mut versions = partition.versions(suffix, clustering, row);
         versions.clone().for_each(|row| meter.allow(row.bytes(), ROW_UNITS_PER_BYTE));
         let bytes_before = self.rows.bytes;
         match (&mut self.group, &request.grouping) {

@@ -5,6 +5,7 @@ use super::cursor::ReadPosition;
 use super::page::{ResultPage, selector_failed};
 use super::row::{DecodedRow, LiveCells, RowDecoder, corrupt_record};
 use super::source::{PartitionSource, VersionSource};
+use crate::context_token::BadToken;
 use crate::error::QueryError;
 use crate::services::ClientServices;
 use bytes::Bytes;
@@ -171,7 +172,11 @@ impl<'a> PartitionReader<'a> {
 
     fn open_context(&self, services: &ClientServices, token: &str) -> Result<Context, QueryError> {
         let key = Key::new([self.key.as_bytes(), self.single_row()].concat()).map_err(key_too_long)?;
-        services.open_context(&self.request.table, &key, token)
+        match services.tokens().ok_or_else(QueryError::no_cluster)?.open(&self.request.table, &key, token) {
+            // The `TRUNCATE` has deleted all that the token covers, and every read reflects it.
+            Err(BadToken::Truncated) => Ok(Context::new()),
+            opened => Ok(opened?),
+        }
     }
 
     /// Adds the rows of the next slice, or the only row of a table without clustering columns, as far as the
@@ -284,6 +289,11 @@ impl<'a> PartitionReader<'a> {
             // A static cell may have changed since the partition's previous slice.
             return self.skip_to(page, None);
         }
+        // The context of the static row covers all its siblings, so they are all shown with it.
+        let all_statics =
+            request.projection.shows_static_context().then(|| decode_statics(page.decoder)).transpose()?;
+        let statics = all_statics.as_ref().unwrap_or(&statics);
+        let source = PartitionSource { statics, ..source };
         let (mut added, cut) = match request.distinct && has_statics {
             true => (0, None),
             false => self.add_rows(page, &source, rows, left).map(|(added, stop)| (added, stop.or(cut)))?,
@@ -300,7 +310,7 @@ impl<'a> PartitionReader<'a> {
             page.end_group(None)?;
             added = 1;
         } else if added > 0 && statics.reduced > 0 && self.selects(|kind| kind == ColumnKind::Static) {
-            page.count_conflict(&statics);
+            page.count_conflict(statics);
         }
         self.returned += added;
         self.progress = cut.map_or(PartitionProgress::Done, PartitionProgress::UpTo);
@@ -378,7 +388,14 @@ impl<'a> PartitionReader<'a> {
         let (failure, is_live) = (Cell::new(None), Cell::new(false));
         let matches = |cells: &LiveCells| {
             is_live.set(true);
-            let version = VersionSource { partition: source, suffix, clustering, row: source.statics, cells };
+            let version = VersionSource {
+                partition: source,
+                suffix,
+                clustering,
+                row: source.statics,
+                cells,
+                static_version: 0,
+            };
             meter.allow(cells.bytes(), FILTER_UNITS_PER_BYTE);
             page.filters.accepts(|kind| !is_of_partition(kind), &version, meter).unwrap_or_else(|error| {
                 failure.set(Some(error));
@@ -404,8 +421,14 @@ impl<'a> PartitionReader<'a> {
         } else if page.is_newest_first() {
             row.versions.sort_by_key(|cells| Reverse(cells.written_max()));
         }
-        let next =
-            VersionSource { partition: source, suffix, clustering, row: &row, cells: &row.versions[0] };
+        let next = VersionSource {
+            partition: source,
+            suffix,
+            clustering,
+            row: &row,
+            cells: &row.versions[0],
+            static_version: 0,
+        };
         if page.end_group(Some(&next))? {
             *added += 1;
             if *added == self.wanted() || page.wanted() == 0 {
@@ -467,7 +490,8 @@ fn partition_matches(page: &ResultPage<'_>, partition: &PartitionSource<'_>) -> 
     let row = partition.statics;
     let no_cells = LiveCells::default();
     let cells = row.versions.first().unwrap_or(&no_cells);
-    let version = VersionSource { partition, suffix: &[STATICS], clustering: &[], row, cells };
+    let version =
+        VersionSource { partition, suffix: &[STATICS], clustering: &[], row, cells, static_version: 0 };
     page.metering.step(|meter| {
         meter.allow(cells.bytes(), FILTER_UNITS_PER_BYTE);
         page.filters.accepts(is_of_partition, &version, meter).map_err(selector_failed)

@@ -24,7 +24,25 @@ pub(crate) struct PartitionSource<'a> {
     pub has_absent_contexts: bool,
 }
 
-impl PartitionSource<'_> {
+impl<'a> PartitionSource<'a> {
+    /// Returns each version of a row, with each version of the static row.
+    pub fn versions(
+        &'a self,
+        suffix: &'a [u8],
+        clustering: &'a [Bytes],
+        row: &'a DecodedRow,
+    ) -> impl Iterator<Item = VersionSource<'a>> + Clone {
+        let statics = if key::is_row(suffix) { self.statics.versions.len().max(1) } else { 1 };
+        (0..row.versions.len() * statics).map(move |at| VersionSource {
+            partition: self,
+            suffix,
+            clustering,
+            row,
+            cells: &row.versions[at / statics],
+            static_version: at % statics,
+        })
+    }
+
     /// Returns the causal context token of a row, which need not exist.
     pub fn context_token(&self, suffix: &[u8], row: &DecodedRow) -> Option<String> {
         if row.context.is_none() && !self.has_absent_contexts {
@@ -43,12 +61,15 @@ pub(crate) struct VersionSource<'a> {
     pub clustering: &'a [Bytes],
     pub row: &'a DecodedRow,
     pub cells: &'a LiveCells,
+    /// Index of the version of the static row that is shown with it.
+    pub static_version: usize,
 }
 
 impl VersionSource<'_> {
     /// Returns the size of the cells that a projection can read.
     pub fn bytes(&self) -> usize {
-        let statics = self.partition.statics.versions.first().filter(|_| key::is_row(self.suffix));
+        let statics =
+            self.partition.statics.versions.get(self.static_version).filter(|_| key::is_row(self.suffix));
         self.cells.bytes() + statics.map_or(0, LiveCells::bytes)
     }
 
@@ -59,7 +80,7 @@ impl VersionSource<'_> {
     fn cell(&self, column: &ColumnDef) -> Option<&RecordValue> {
         match column.kind {
             ColumnKind::Static if key::is_row(self.suffix) => {
-                self.partition.statics.versions.first()?.get(column.id)
+                self.partition.statics.versions.get(self.static_version)?.get(column.id)
             }
             _ => self.cells.get(column.id),
         }

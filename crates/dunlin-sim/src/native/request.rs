@@ -122,8 +122,8 @@ impl DriverRequest {
         let (key, value): (&str, &[u8]) = match &id {
             Some(id) => ("dunlin.request", id),
             None if self.uses_paxos && self.is_data => return vec![0, 0],
-            // Ask for the context: this is the only place where upserts and absent keys return one.
-            None => ("dunlin.context", &[]),
+            // With a payload, reads return all siblings, and upserts and absent keys return their context.
+            None => ("dunlin.request", &[]),
         };
         let mut payload = vec![0, 1];
         put_string(&mut payload, key);

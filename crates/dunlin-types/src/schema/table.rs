@@ -112,6 +112,8 @@ pub struct TableDef {
     pub id: TableId,
     /// Id with which the table was created. `TRUNCATE` keeps it, so it tells a truncated table from a re-created one.
     pub lineage: TableId,
+    /// Number of times that the table was truncated.
+    pub truncations: u64,
     /// Name of the keyspace that contains the table.
     pub keyspace: String,
     /// Table name.
@@ -157,6 +159,7 @@ impl TableDef {
         TableDef {
             id,
             lineage: id,
+            truncations: 0,
             keyspace: keyspace.to_owned(),
             name: name.to_owned(),
             columns,

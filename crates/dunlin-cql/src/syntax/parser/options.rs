@@ -22,8 +22,8 @@ pub(crate) const USING_OPTIONS: [(&str, ParseOption); 12] = [
         Ok(using.serial.replace(parser.serial_consistency()?).is_some())
     }),
     ("TTL", |parser, using| parser.replace_integer(&mut using.ttl_s)),
-    ("CONTEXT", |parser, using| parser.set_once(&mut using.context, StatementParser::text)),
-    ("AFTER", |parser, using| parser.set_once(&mut using.after, StatementParser::text)),
+    ("CONTEXT", |parser, using| parser.set_once(&mut using.context, StatementParser::context)),
+    ("AFTER", |parser, using| parser.set_once(&mut using.after, StatementParser::context)),
     ("TIMESTAMP", |parser, using| parser.replace_integer(&mut using.timestamp_us)),
     ("TIMEOUT", |parser, using| Ok(using.timeout.replace(parser.duration()?).is_some())),
     ("DURABILITY", |parser, using| Ok(using.durability.replace(parser.durability()?).is_some())),
@@ -65,6 +65,11 @@ impl StatementParser<'_> {
         })?;
         self.expect_symbol("}")?;
         Ok(OptionValue::Map(entries))
+    }
+
+    /// Parses a context token. `NULL`, which drivers put in the text for a missing value, is the empty context.
+    fn context(&mut self) -> ParseResult<String> {
+        if self.accept_unlisted_keyword("NULL")? { Ok(String::new()) } else { self.text() }
     }
 
     /// Parses an optional `USING` clause.

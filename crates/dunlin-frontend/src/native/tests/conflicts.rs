@@ -49,7 +49,7 @@ async fn write_concurrently(node: &TestNode, client: &mut NativeTestClient, key:
     }
 }
 
-fn texts(response: &ResponseEnvelope) -> Vec<String> {
+pub(super) fn texts(response: &ResponseEnvelope) -> Vec<String> {
     let NativeResponse::Rows(rows) = &response.message else { panic!("{response:?}") };
     cells(rows).iter().map(|cell| text(cell).to_owned()).collect()
 }
@@ -85,7 +85,7 @@ fn every_kind_of_read_returns_one_row_per_key_unless_contexts_are_requested() {
                 client.rows(&format!("SELECT a, CONTEXT(a) FROM t {rest}"), TestParameters::default()).await;
             assert_eq!(all.count, 2 * keys, "{rest}");
             assert_eq!(
-                texts(&query_with_payload(client, &select, "dunlin.context", b"").await).len(),
+                texts(&query_with_payload(client, &select, "dunlin.request", b"").await).len(),
                 2 * keys,
                 "{rest}"
             );

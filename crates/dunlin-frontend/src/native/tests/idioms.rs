@@ -123,19 +123,6 @@ fn batch_can_be_prepared_as_one_statement() {
 }
 
 #[test]
-fn write_with_null_context_returns_a_context() {
-    run(async {
-        let node = TestNode::start().await;
-        let mut client = NativeTestClient::new(&node, &Arc::default()).await;
-        let write = "INSERT INTO kv (key, value) VALUES ('k', 'v') USING CONTEXT ?";
-        let with = TestParameters { values: &[None], ..TestParameters::default() };
-        assert_eq!(client.rows(write, with.clone()).await.count, 1);
-        let id = client.prepare(write).await.id;
-        assert!(matches!(client.execute(&id, with).await.message, NativeResponse::Rows(_)));
-    });
-}
-
-#[test]
 fn unset_value_keeps_cell_and_null_clears_it() {
     run(async {
         let node = TestNode::start().await;

@@ -5,6 +5,7 @@ mod bounds;
 mod budget;
 mod conditions;
 mod conflicts;
+mod contexts;
 mod counters;
 mod idioms;
 mod payload;
