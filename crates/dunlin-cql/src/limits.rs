@@ -52,7 +52,7 @@ pub const TIMEOUT_MAX: Duration = Duration::from_secs(120);
 pub const WATCH_WAIT_MAX: Duration = Duration::from_secs(60);
 /// Default `WAIT` of a `WATCH` in the text protocol.
 pub const WATCH_WAIT_DEFAULT: Duration = Duration::from_secs(30);
-/// Maximum page size, in rows.
+/// Maximum page size of the text protocol, in rows.
 pub const PAGE_ROWS_MAX: u32 = 100_000;
 /// Maximum `LIMIT` of a search with `ANN OF`, as in Cassandra.
 pub const ANN_LIMIT_MAX: u64 = 1000;

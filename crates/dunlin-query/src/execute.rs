@@ -15,8 +15,8 @@ use crate::system::roles;
 use crate::table_access::TableAccess;
 use crate::{cas, routing, schema, select, system, watch, write};
 use dunlin_cql::Operation;
-use dunlin_cql::operation::Partitions;
 use dunlin_cql::operation::authorization::requirements;
+use dunlin_cql::operation::{Partitions, SelectOperation};
 use dunlin_cql::syntax::statement::RoleListing;
 use dunlin_replication::trace::within;
 use dunlin_types::mutation::ChangeKind;
@@ -124,9 +124,10 @@ async fn dispatch(
             return boxed(cas::execute(services, write, started)).await;
         }
         Operation::Write(write) => write::put(services, write, started, diagnostics).await,
-        Operation::Select(request) if request.is_unbounded() => {
-            let read = boxed(select::select(&metering, request, started, diagnostics));
-            return boxed(supervise(services, &prepared.client, permit, read)).await.map(QueryResult::Rows);
+        Operation::Select(request) if let Some(long_after) = long_after(services, request) => {
+            let read = std::pin::pin!(select::select(&metering, request, started, diagnostics));
+            let supervised = supervise(services, &prepared.client, permit, long_after, read);
+            return boxed(supervised).await.map(QueryResult::Rows);
         }
         Operation::Select(request) => {
             let outcome =
@@ -262,11 +263,20 @@ async fn execute_other(
     Ok(QueryResult::Rows(rows))
 }
 
-/// Time after which a read counts as long, and the interval at which it then checks whether to stop.
+/// Interval at which a long read checks whether to stop.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Runs a read that filters or aggregates, and so may take any length of time, until it ends,
-/// its client disconnects or the node stops serving.
+/// Returns the time after which a read counts as long, if it may take any length of time.
+fn long_after(services: &ClientServices, read: &SelectOperation) -> Option<Duration> {
+    if read.is_unbounded() {
+        return Some(CHECK_INTERVAL);
+    }
+    // Any number of tombstones may precede the rows that fill a page. That is rare, and ordinary reads must not use
+    // up the permits of long ones merely because a replica is slow or distant.
+    (read.fills_pages && !read.is_single_row).then(|| services.settings.read_timeout.get() + CHECK_INTERVAL)
+}
+
+/// Runs a read until it ends or, once it has taken `long_after`, its client disconnects or the node stops serving.
 ///
 /// A long read exchanges its admission permit for one of a separate pool. The adaptive limit may be low, and long
 /// reads would otherwise take all of it from short statements.
@@ -274,11 +284,12 @@ pub(crate) async fn supervise<T>(
     services: &ClientServices,
     client: &ConnectedClient,
     permit: AdmissionPermit,
+    long_after: Duration,
     read: impl Future<Output = Result<T, QueryError>> + Send,
 ) -> Result<T, QueryError> {
     tokio::select! {
         biased;
-        Err(error) = hold_permit(services, client, permit) => Err(error),
+        Err(error) = hold_permit(services, client, permit, long_after) => Err(error),
         outcome = read => outcome,
     }
 }
@@ -288,11 +299,12 @@ async fn hold_permit(
     services: &ClientServices,
     client: &ConnectedClient,
     permit: AdmissionPermit,
+    long_after: Duration,
 ) -> Result<Infallible, QueryError> {
     let runtime = services.runtime();
-    runtime.sleep(CHECK_INTERVAL).await;
+    runtime.sleep(long_after).await;
     let _permit = services.long_reads.try_acquire().map_err(|_| {
-        let message = "too many long-running filters and aggregates on this node; retry later";
+        let message = "too many long-running reads on this node; retry later";
         QueryError::overloaded(message, Duration::from_secs(1))
     })?;
     drop(permit);

@@ -95,12 +95,12 @@ pub struct ClientSettings {
     pub read_timeout: Reloadable<Duration>,
     /// Default timeout of a write.
     pub write_timeout: Reloadable<Duration>,
-    /// Default timeout for each page of a scan.
+    /// Default timeout for each step of a scan.
     pub scan_timeout: Duration,
-    /// A page of results ends after about this many bytes.
+    /// A page of the text protocol ends after about this many bytes.
     pub page_bytes: usize,
     /// Approximate maximum size in bytes of a result without paging. A scan ends there with a warning and a page
-    /// token; other reads fail.
+    /// token; other reads fail. A page of the native protocol also ends there, with a warning.
     pub unpaged_bytes: usize,
     /// Admission control limits across all connections: concurrency, queue length and queueing time.
     pub admission: AdmissionSettings,
@@ -203,7 +203,7 @@ pub struct FrontEndStats {
 /// Function that returns the name and the current value of each of the node's settings.
 pub type SettingsReader = Box<dyn Fn() -> Vec<(String, String)> + Send + Sync>;
 
-/// Maximum number of long-running filters and aggregates that a node coordinates.
+/// Maximum number of long-running reads that a node coordinates.
 const LONG_READS_MAX: usize = 256;
 /// Maximum number of threads of a node that read system tables or describe the schema.
 const CATALOG_READS_MAX: usize = 4;
@@ -242,7 +242,7 @@ pub struct ClientServices {
     pub work_budget: Arc<Budget>,
     /// Memory budget for responses that clients have not read yet.
     pub unsent_budget: Arc<Budget>,
-    /// Permits for long-running filters and aggregates.
+    /// Permits for long-running reads.
     pub long_reads: Arc<Semaphore>,
     /// Permits for `WATCH` statements.
     pub watch_polls: Arc<Semaphore>,

@@ -55,8 +55,9 @@ pub struct SelectOperation {
     pub per_partition_limit: Option<u64>,
     /// Maximum number of rows per page; `None` without paging.
     pub page_rows: Option<u32>,
-    /// Whether a page other than the last may have no rows.
-    pub allows_empty_pages: bool,
+    /// Whether a page is filled however long that takes. Cassandra's clients often take a page with fewer rows than
+    /// they asked for as the whole result.
+    pub fills_pages: bool,
     /// Token that says where the read resumes, not yet decoded.
     pub page: Option<String>,
     /// Consistency level from the statement, or else from the session.

@@ -43,8 +43,6 @@ pub struct SessionState {
     pub serial: SerialConsistency,
     /// Page size set by `PAGING`; `None` means `OFF`.
     pub page_rows: Option<u32>,
-    /// Whether a page other than the last may have no rows.
-    pub allows_empty_pages: bool,
     /// Whether `TRACING` is on.
     pub tracing: bool,
     /// Client protocol, which selects the protocol-specific defaults.
@@ -64,7 +62,6 @@ impl Default for SessionState {
             consistency: Consistency::Quorum,
             serial: SerialConsistency::Serial,
             page_rows: Some(PAGE_ROWS_DEFAULT),
-            allows_empty_pages: true,
             tracing: false,
             protocol: ClientProtocol::Text,
             value_bytes_max: VALUE_BYTES_MAX,

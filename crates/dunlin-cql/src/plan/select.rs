@@ -244,7 +244,7 @@ impl PreparedSelect {
             limit: limit(self.limit.as_ref(), "LIMIT", values)?,
             per_partition_limit: limit(self.per_partition_limit.as_ref(), "PER PARTITION LIMIT", values)?,
             page_rows: session.page_rows.filter(|_| is_paged),
-            allows_empty_pages: session.allows_empty_pages,
+            fills_pages: is_native,
             page: token(using.page.as_ref(), "PAGE", values)?,
             consistency: read_level(using, session)?,
             timeout: using.timeout,

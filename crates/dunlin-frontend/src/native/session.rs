@@ -12,7 +12,6 @@ use super::statement_id::{StatementAliases, accepts_values_of, id_of};
 use super::{NativeServices, describe};
 use crate::codec::LONG_BYTES;
 use bytes::Bytes;
-use dunlin_cql::limits::PAGE_ROWS_MAX;
 use dunlin_cql::operation::authorization::AuthRequirement;
 use dunlin_cql::text::reply::TraceLine;
 use dunlin_cql::{ClientProtocol, FunctionSources, InMemoryQuery, Meter, Operation, SessionState};
@@ -75,8 +74,6 @@ pub struct NativeSession {
     is_anonymous: bool,
     /// `STARTUP` was received.
     is_started: bool,
-    /// Whether the driver continues after an empty page.
-    allows_empty_pages: bool,
     /// Protocol version and compression of the connection.
     pub(super) format: FrameFormat,
     /// The [`EVENTS`] that the client registered for.
@@ -142,7 +139,6 @@ impl NativeSession {
             awaits_credentials: false,
             is_anonymous: false,
             is_started: false,
-            allows_empty_pages: true,
             format: FrameFormat::default(),
             registered: BTreeSet::new(),
         }
@@ -224,8 +220,6 @@ impl NativeSession {
             option("DRIVER_NAME").unwrap_or_default(),
             option("DRIVER_VERSION").unwrap_or_default(),
         );
-        // In the Node.js driver, `for await` silently ends at the first empty page.
-        self.allows_empty_pages = !option("DRIVER_NAME").is_some_and(|name| name.contains("Node.js"));
         if let Some(name) = option("COMPRESSION").filter(|name| !name.is_empty()) {
             let unsupported =
                 || NativeError::protocol(format!("unsupported compression {name}: use lz4 or snappy"));
@@ -322,8 +316,7 @@ impl NativeSession {
             keyspace: parameters.keyspace.as_ref().unwrap_or(&self.keyspace).clone(),
             consistency: parameters.consistency,
             serial: parameters.serial.and_then(Consistency::serial).unwrap_or_default(),
-            page_rows: parameters.page_size.map(|rows| rows.min(PAGE_ROWS_MAX)),
-            allows_empty_pages: self.allows_empty_pages,
+            page_rows: parameters.page_size,
             tracing: false,
             protocol: ClientProtocol::Native,
             value_bytes_max: self.services.settings.value_bytes,

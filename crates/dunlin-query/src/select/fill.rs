@@ -81,7 +81,7 @@ impl PartitionReader<'_> {
         let services = page.services;
         let mut slices = Vec::new();
         while !self.is_done() {
-            let is_enough = slices.len() == SLICES_MAX || page.is_retry && !slices.is_empty();
+            let is_enough = slices.len() == SLICES_MAX || page.is_contended && !slices.is_empty();
             let Some(timeout) = page.next_timeout()?.filter(|_| !(is_enough && page.may_end_early())) else {
                 break;
             };
@@ -90,7 +90,7 @@ impl PartitionReader<'_> {
                     format!("too many rows for one read at {serial}: restrict the clustering columns");
                 return Err(QueryError::not_applied(ErrorCode::TooLarge, message));
             }
-            let may_skip_rows = page.is_retry || page.request.is_unbounded() || !slices.is_empty();
+            let may_skip_rows = page.is_contended || page.request.is_unbounded() || !slices.is_empty();
             let rows = if may_skip_rows { u64::MAX } else { page.wanted().min(self.wanted()) };
             let get = self.get_request(services, rows, timeout)?;
             let read = services.proposer.get_serial(&get, serial).await?;

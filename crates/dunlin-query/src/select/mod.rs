@@ -46,16 +46,20 @@ pub(crate) async fn select(
     diagnostics: &mut StatementDiagnostics,
 ) -> Result<QueryRows, QueryError> {
     let services = metering.services;
-    let mut attempts = 1;
+    let (mut attempts, mut is_contended) = (1, false);
     loop {
-        let outcome = read_page(metering, request, started, attempts > 1, diagnostics).await;
+        let outcome = read_page(metering, request, started, is_contended, diagnostics).await;
         match outcome {
             Err(_) if follow_truncation(services, &mut request.table) => {}
             Err(error) if error.code == ErrorCode::Stale && request.serial().is_some() => {
                 let timeout = request.timeout.unwrap_or(services.settings.read_timeout.get());
-                if attempts == SERIAL_ATTEMPTS_MAX || services.runtime().mono().since(started) >= timeout {
+                let elapsed = services.runtime().mono().since(started);
+                if attempts == SERIAL_ATTEMPTS_MAX || elapsed >= timeout {
                     return Err(QueryError { code: ErrorCode::ReadTimeout, ..error });
                 }
+                // A short page is the last resort where pages are filled, but it must come before the timeout.
+                is_contended =
+                    !request.fills_pages || attempts >= SERIAL_ATTEMPTS_MAX / 2 || elapsed >= timeout / 4;
                 attempts += 1;
             }
             outcome => return outcome,
@@ -68,7 +72,7 @@ async fn read_page(
     metering: &Metering<'_>,
     request: &SelectOperation,
     started: MonoTime,
-    is_retry: bool,
+    is_contended: bool,
     diagnostics: &mut StatementDiagnostics,
 ) -> Result<QueryRows, QueryError> {
     let open = |text: &String| PageCursor::open(request.table.lineage, text).ok_or_else(invalid_page_token);
@@ -77,7 +81,7 @@ async fn read_page(
         let cursor = request.page.as_ref().map(open).transpose()?;
         let mut page =
             ResultPage::new(metering, request, cursor.as_ref().and_then(|cursor| cursor.left), started);
-        (page.is_retry, page.nearest.number, page.indexes.used) = (is_retry, search, used);
+        (page.is_contended, page.nearest.number, page.indexes.used) = (is_contended, search, used);
         // The rarer cases are boxed to keep the future of a single-partition read small.
         let next = match (&request.partitions, cursor.map(|cursor| cursor.position)) {
             (Partitions::Keys(keys), None) if keys.len() == 1 && request.token_filter.is_none() => {

@@ -1,4 +1,7 @@
 //! The page of results that a `SELECT` is filling, and its limits in rows, bytes and time.
+//!
+//! In the text protocol, a page ends early to keep responses small and prompt. In the native protocol it is filled
+//! (invariant F5): time never ends it, and a bound that does is reported in a warning.
 
 use super::buffer::ResultBuffer;
 use super::cursor::{PageCursor, ReadPosition};
@@ -25,8 +28,7 @@ use std::time::Duration;
 
 /// Number of deleted or expired rows for each live one from which a read warns.
 const DEAD_ROWS_WARNING: u64 = 1000;
-/// Time after which a page of filtered or grouped rows ends, unless the statement sets a timeout. It is half of the
-/// 2 s for which Cassandra's Java driver waits by default.
+/// Time after which a page of filtered or grouped rows ends in the text protocol, unless the statement sets a timeout.
 const FILTERED_PAGE_TIME: Duration = Duration::from_secs(1);
 
 /// One page of results. All counts of rows take the siblings of a row, and the rows of a group, as one.
@@ -45,15 +47,15 @@ pub(super) struct ResultPage<'a> {
     pub dead: u64,
     /// Whether the read has advanced, so that ending the page now would not repeat it.
     pub has_advanced: bool,
-    /// Whether an earlier attempt at this page was discarded, because a partition changed during a serial read.
-    pub is_retry: bool,
+    /// Whether a serial read should end the page after one slice, because a partition changed in earlier attempts.
+    pub is_contended: bool,
     /// Whether the connection yields after every row, in a simulation.
     pub always_yields: bool,
     pub rows: ResultBuffer<'a>,
     /// The group that may still get rows. A page never ends within a group.
     group: Option<Box<RowGroup<'a>>>,
     /// Whether a group has ended after the page's time was up, or the node has no memory for another row.
-    is_late: bool,
+    must_end: bool,
     live: u64,
     /// Maximum number of rows in this page; `None` if the result is not paged.
     page_rows: Option<u64>,
@@ -122,12 +124,12 @@ impl<'a> ResultPage<'a> {
             context: None,
             dead: 0,
             has_advanced: false,
-            is_retry: false,
+            is_contended: false,
             always_yields: services.runtime().buggify("select_pauses"),
             rows,
             filters: ResolvedFilters::new(&request.table, &request.filters),
             group: request.is_total().then(|| Box::new(RowGroup::of_all_rows(request))),
-            is_late: false,
+            must_end: false,
             live: 0,
             page_rows,
             limit,
@@ -137,12 +139,13 @@ impl<'a> ResultPage<'a> {
 
     fn bytes_max(&self) -> usize {
         let settings = &self.services.settings;
-        self.page_rows.map_or(settings.unpaged_bytes, |_| settings.page_bytes)
+        let prefers_small_pages = self.page_rows.is_some() && !self.request.fills_pages;
+        if prefers_small_pages { settings.page_bytes } else { settings.unpaged_bytes }
     }
 
     /// Returns the number of rows that the page can still take.
     pub fn wanted(&self) -> u64 {
-        if self.is_late || self.rows.bytes >= self.bytes_max() {
+        if self.must_end || self.rows.bytes >= self.bytes_max() {
             return 0;
         }
         self.page_rows.unwrap_or(u64::MAX).min(self.limit.unwrap_or(u64::MAX)) - self.live
@@ -197,16 +200,16 @@ impl<'a> ResultPage<'a> {
         }
         let metering = self.metering;
         match metering.pace_keeping(bytes).await {
-            Err(error) if error.code == ErrorCode::Overloaded && self.may_end_early() => self.is_late = true,
+            Err(error) if error.code == ErrorCode::Overloaded && self.may_end_early() => self.must_end = true,
             paced => paced?,
         }
-        Ok(!self.is_late)
+        Ok(!self.must_end)
     }
 
     /// Returns the result of a request to the replicas, or `None` if it timed out and the page can end instead.
     pub fn unless_timed_out<T>(&self, result: Result<T, QueryError>) -> Result<Option<T>, QueryError> {
         match result {
-            Err(error) if error.code == ErrorCode::ReadTimeout && self.may_end_early() => Ok(None),
+            Err(error) if error.code == ErrorCode::ReadTimeout && self.may_end_by_time() => Ok(None),
             result => result.map(Some),
         }
     }
@@ -214,17 +217,25 @@ impl<'a> ResultPage<'a> {
     fn is_due(&self) -> bool {
         let half = self.clock.limit / 2;
         let is_capped = self.request.is_unbounded() && !self.clock.is_total;
-        self.may_end_early()
+        self.may_end_by_time()
             && self.clock.elapsed(self.services) > if is_capped { half.min(FILTERED_PAGE_TIME) } else { half }
     }
 
-    /// An empty page is allowed only if the client accepts it, and the `LIMIT` spans several pages: otherwise
-    /// clients expect just one.
+    fn may_end_by_time(&self) -> bool {
+        !self.request.fills_pages && self.may_end_early()
+    }
+
+    /// Returns whether the page could end here although it is not full.
     pub fn may_end_early(&self) -> bool {
-        self.has_advanced
-            && self.group.is_none()
-            && (self.live > 0 || self.request.allows_empty_pages)
-            && self.page_rows.is_some_and(|rows| self.live > 0 || self.limit.is_none_or(|limit| limit > rows))
+        let Some(page_rows) = self.page_rows else { return false };
+        // Clients of either protocol expect a single page if the `LIMIT` fits in one.
+        let may_be_empty = !self.request.fills_pages && self.limit.is_none_or(|limit| limit > page_rows);
+        self.has_advanced && self.group.is_none() && (self.live > 0 || may_be_empty)
+    }
+
+    /// Returns whether the page should end because the node lacks the memory for another row of `bytes`.
+    fn is_out_of_memory(&self, bytes: usize) -> bool {
+        !self.metering.has_room(bytes) && self.may_end_early()
     }
 
     fn timed_out(&self) -> QueryError {
@@ -276,7 +287,7 @@ impl<'a> ResultPage<'a> {
         self.live += counted;
         let grouped = self.group.as_ref().map_or(0, |group| group.aggregation.held_bytes());
         self.metering.set_held(self.rows.bytes + grouped)?;
-        self.is_late |= !self.metering.has_room(self.rows.bytes - bytes_before) && self.may_end_early();
+        self.must_end |= self.is_out_of_memory(self.rows.bytes - bytes_before);
         Ok(counted)
     }
 
@@ -289,9 +300,10 @@ impl<'a> ResultPage<'a> {
         if next.map_or(Ok(false), includes).map_err(selector_failed)? {
             return Ok(false);
         }
+        let bytes_before = self.rows.bytes;
         self.add_group()?;
         self.live += 1;
-        self.is_late = self.is_due();
+        self.must_end = self.is_due() || self.is_out_of_memory(self.rows.bytes - bytes_before);
         Ok(true)
     }
 
@@ -331,13 +343,35 @@ impl<'a> ResultPage<'a> {
         let page = next
             .filter(|_| left != Some(0))
             .map(|position| PageCursor { position, left }.seal(request.table.lineage));
-        if self.page_rows.is_none() {
-            self.check_unpaged_size(page.is_some(), &mut diagnostics.warnings)?;
+        match self.page_rows {
+            None => self.check_unpaged_size(page.is_some(), &mut diagnostics.warnings)?,
+            Some(page_rows) if request.fills_pages && page.is_some() && self.live < page_rows => {
+                diagnostics.warnings.push(self.short_page_warning(page_rows));
+            }
+            Some(_) => {}
         }
         let rows = self.rows.finish();
         let headings = if request.has_headings { request.projection.columns() } else { &[] };
         let columns = headings.iter().map(|column| column.name.clone()).collect();
         Ok(QueryRows { page, context: self.context, ..QueryRows::new(columns, rows) })
+    }
+
+    /// Returns the warning that names the bound at which a page ended before it had `page_rows` rows.
+    fn short_page_warning(&self, page_rows: u64) -> String {
+        debug_assert!(self.live > 0, "invariant F5: only the last page is empty");
+        let reason = if self.rows.bytes >= self.bytes_max() {
+            format!("a page is limited to {} bytes", self.bytes_max())
+        } else if self.must_end {
+            "the node is short of memory for results".to_owned()
+        } else {
+            debug_assert!(self.request.serial().is_some(), "invariant F5: only a bound makes a page short");
+            "the partition is too large or changes too often for one serial read".to_owned()
+        };
+        format!(
+            "this page has only {} of {page_rows} rows and is not the last, because {reason}: fetch the \
+             following pages too",
+            self.live
+        )
     }
 
     /// A single row is returned whatever its size, and a scan can be continued even without paging.

@@ -415,7 +415,8 @@ impl<'a> PartitionReader<'a> {
             }
             return Ok(true);
         }
-        if request.distinct {
+        // `DISTINCT` can select the regular columns of a compact table, in which the siblings differ.
+        if request.distinct && !self.selects(|kind| kind == ColumnKind::Regular) {
             row.versions.truncate(1);
             row.reduced = 0;
         } else if page.is_newest_first() {

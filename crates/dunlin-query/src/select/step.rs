@@ -59,7 +59,7 @@ impl ScanSteps {
     ) -> Result<Option<ScanBatch>, QueryError> {
         let coordinator = &page.services.coordinator;
         let request = page.request;
-        // Other reads hold an admission permit to their end, so the role's next statement waits instead.
+        // Other reads keep their admission permit for seconds, so the role's next statement waits instead.
         if request.is_unbounded() {
             page.metering.throttle().await;
         }

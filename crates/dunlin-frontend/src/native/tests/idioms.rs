@@ -3,33 +3,8 @@
 use super::{NativeSession, NativeTestClient, PREPARE, QUERY, STARTUP, TestParameters, cells, failure, text};
 use crate::text::tests::{TestNode, run};
 use dunlin_native::NativeResponse;
-use dunlin_native::wire::{put_bytes, put_int, put_string};
-use dunlin_query::ClientSettings;
+use dunlin_native::wire::{put_bytes, put_int};
 use std::sync::Arc;
-use std::time::Duration;
-
-#[test]
-fn only_the_last_page_is_empty_for_the_node_js_driver() {
-    run(async {
-        let scan_timeout = Duration::from_millis(400);
-        let node = TestNode::with(ClientSettings { scan_timeout, ..ClientSettings::default() }).await;
-        let mut client = NativeTestClient::new(&node, &Arc::default()).await;
-        for key in 0..100 {
-            client.query(&format!("DELETE FROM lww WHERE k = {key}"), TestParameters::default()).await;
-        }
-        // The time of a page is up after two of the scan's four steps.
-        node.store.scan_ms.store(101, std::sync::atomic::Ordering::Relaxed);
-        for (driver, is_last) in [("gocql", false), ("Apache Cassandra Node.js Driver", true)] {
-            let mut options = vec![0, 1];
-            put_string(&mut options, "DRIVER_NAME");
-            put_string(&mut options, driver);
-            client.request(STARTUP, options).await;
-            let with = TestParameters { page_size: Some(1), ..TestParameters::default() };
-            let rows = client.rows("SELECT * FROM lww", with).await;
-            assert_eq!((rows.count, rows.page.is_none()), (0, is_last), "{driver}");
-        }
-    });
-}
 
 #[test]
 fn scan_resumes_from_token_of_key() {

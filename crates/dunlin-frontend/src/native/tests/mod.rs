@@ -8,6 +8,7 @@ mod conflicts;
 mod contexts;
 mod counters;
 mod idioms;
+mod pages;
 mod payload;
 mod recreated;
 mod system_schema;
