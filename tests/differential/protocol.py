@@ -1,5 +1,6 @@
 """A minimal client for version 4 of the native protocol. Unlike a driver, it hides no difference between the bytes of cells."""
 
+import hashlib
 import re
 import socket
 import struct
@@ -15,6 +16,8 @@ TYPES = dict(enumerate("ascii bigint blob boolean counter decimal double float i
 CUSTOM_TYPES = {"DurationType": "duration", "LegacyTimeUUIDType": "timeuuid"}
 INTEGER_BYTES = {"tinyint": 1, "smallint": 2, "int": 4, "bigint": 8, "timestamp": 8, "time": 8}
 PAGES_MAX = 10_000
+# Longer blobs are compared by their hash.
+SHOWN_BYTES_MAX = 4096
 # Times to live are multiples of this many seconds. Rounding the columns with this alias hides the time that passes during a run.
 TTL_UNIT, ROUNDED_TTL = 10_000, "rounded_ttl"
 
@@ -71,9 +74,15 @@ def sized(data):
     return struct.pack(">i", len(data)) + data
 
 
+def value_bytes(value):
+    """Decodes hex digits, which `*N` repeats N times."""
+    digits, _, times = value.partition("*")
+    return bytes.fromhex(digits) * int(times or 1)
+
+
 def pack_values(values):
     special = {"null": struct.pack(">i", -1), "unset": struct.pack(">i", -2)}
-    return struct.pack(">H", len(values)) + b"".join(special.get(value) or sized(bytes.fromhex(value)) for value in values)
+    return struct.pack(">H", len(values)) + b"".join(special.get(value) or sized(value_bytes(value)) for value in values)
 
 
 def show(kind, cell):
@@ -86,6 +95,8 @@ def show(kind, cell):
         return str(int.from_bytes(cell, "big", signed=True))
     if (kind, len(cell)) in (("float", 4), ("double", 8)):
         return repr(struct.unpack(">" + kind[0], cell)[0])
+    if kind == "blob" and len(cell) > SHOWN_BYTES_MAX:
+        return f"{len(cell)} bytes with hash {hashlib.sha256(cell).hexdigest()[:16]}"
     return "0x" + cell.hex()
 
 
@@ -109,8 +120,9 @@ def read_page(reader, step, page, lines):
     columns, rows = reader.columns(flags, count), reader.int()
     if page == 0:
         lines.append(f"columns {heading(columns)}")
-    # Pages may be short or empty, but not too long.
-    if rows > step.get("page", rows):
+    # Full pages and a shorter last one need no line: equal rows then imply equal pages.
+    size = step.get("page", rows)
+    if rows > size or rows < size and paging_state is not None:
         lines.append(f"a page of {rows} rows")
     lines += [" | ".join([(show_ttl if name == ROUNDED_TTL else show)(kind, reader.bytes()) for name, kind in columns]) for _ in range(rows)]
     return paging_state

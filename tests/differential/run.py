@@ -25,6 +25,7 @@ from generator import Generator  # noqa: E402
 from indexes import IndexGenerator  # noqa: E402
 from known import applied, explain, normalized, reason_to_skip, result  # noqa: E402
 from outages import NODES, SETTINGS, Coordinators, is_statement, script_with_outages  # noqa: E402
+from pages import PageGenerator, slow_replica  # noqa: E402
 from protocol import Connection  # noqa: E402
 
 REPORTS = ROOT / "target" / "differential"
@@ -32,7 +33,8 @@ DIFFERENCES_PER_SCRIPT_MAX = 10
 INDEX_BUILD_POLLS_MAX = 600
 # A documented difference: an index on a clustering column makes Cassandra reject some multi-column relations.
 TUPLE_FILTER_ERROR = re.compile("Multi-column slice restrictions cannot be used|Multicolumn IN filters")
-GENERATORS = {"plain": Generator, "conditions": ConditionGenerator, "counters": CounterGenerator, "indexes": IndexGenerator}
+GENERATORS = {"plain": Generator, "conditions": ConditionGenerator, "counters": CounterGenerator, "indexes": IndexGenerator,
+              "pages": PageGenerator}
 KINDS = ["plain", "conditions", "plain", "conditions", "counters", "indexes"]
 KINDS_WITH_OUTAGES = [*["plain", "indexes"] * 3, "plain", "plain", "conditions", "counters"]
 # Number of scripts that share their outages. Each has a table, and keeps its expected responses in memory.
@@ -151,7 +153,8 @@ def compare(coordinators, name, steps, totals):
                 continue
             if step.get("is_sampled"):
                 coordinators.sample(step, space)
-            actual, message = coordinators.connection(step, space).response({**step, "cql": step.get("cql", "") + step.get("dunlin_suffix", "")})
+            with slow_replica(coordinators, step, totals):
+                actual, message = coordinators.connection(step, space).response({**step, "cql": step.get("cql", "") + step.get("dunlin_suffix", "")})
             has_rows = is_read(step) and not step["expected"][-1].startswith(("columns ", "error "))
             totals.update({"statements": 1, "statements that return rows": int(has_rows), "statements that are rejected": int(bool(message))})
             if outcome := applied(actual):
@@ -195,7 +198,7 @@ def arguments():
     reference.add_argument("--outages", action="store_true", help="compare three nodes that miss writes in turn with a single Dunlin node")
     parser.add_argument("--seed", type=int, default=0, help="the first seed (default: 0)")
     parser.add_argument("--seeds", type=int, default=200, help="number of seeds; each has one table (default: 200)")
-    parser.add_argument("--kinds", nargs="+", choices=GENERATORS, help="the kinds of script, which the seeds take in turn (default: all)")
+    parser.add_argument("--kinds", nargs="+", choices=GENERATORS, help="the kinds of script, which the seeds take in turn (default: all but pages)")
     parser.add_argument("--length", type=int, default=1000, help="statements for each seed (default: 1000)")
     parser.add_argument("--nodes", type=int, default=1, help="Dunlin nodes, and their replication factor (default: 1; always 3 with --outages)")
     parser.add_argument("--record", type=Path, metavar="DIR", help="save the scripts here, with the expected responses")
@@ -204,6 +207,8 @@ def arguments():
     args = parser.parse_args()
     if not (args.cassandra or args.outages or args.replay):
         parser.error("give --cassandra, --outages or --replay")
+    if args.outages and "pages" in (args.kinds or []):
+        parser.error("scripts of the kind pages have no outages: use --cassandra with --nodes 3")
     args.kinds = args.kinds or (KINDS_WITH_OUTAGES if args.outages else KINDS)
     return args
 

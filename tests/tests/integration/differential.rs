@@ -6,23 +6,28 @@ use dunlin_tests::tools::tool_available;
 use std::path::Path;
 use std::process::Command;
 
-/// One generated script of each kind.
+/// One generated script of each kind that needs only one node.
 const SAMPLE: [&str; 4] =
     ["seed-1.jsonl", "seed-1-conditions.jsonl", "seed-7-counters.jsonl", "seed-104-indexes.jsonl"];
 
 #[test]
 fn responses_match_those_recorded_from_cassandra() {
-    replay(|name| !name.starts_with("seed-") || SAMPLE.contains(&name));
+    replay(1, |name| !name.starts_with("seed-") || SAMPLE.contains(&name));
 }
 
 #[test]
 #[ignore = "slow: run by `cargo xtask nightly`"]
 fn responses_match_all_those_recorded_from_cassandra() {
-    replay(|_| true);
+    replay(1, |_| true);
 }
 
-/// Replays the scripts whose file names are selected.
-fn replay(is_selected: fn(&str) -> bool) {
+#[test]
+fn pages_match_those_of_cassandra_with_large_rows_and_a_slow_replica() {
+    replay(3, |name| name.ends_with("-pages.jsonl"));
+}
+
+/// Replays the scripts whose file names are selected, on a cluster of `nodes`.
+fn replay(nodes: u8, is_selected: fn(&str) -> bool) {
     if !tool_available("python3 --version") {
         return;
     }
@@ -32,7 +37,7 @@ fn replay(is_selected: fn(&str) -> bool) {
         recorded.filter(|file| is_selected(&file.file_name().to_string_lossy())).map(|file| file.path());
     let mut replay = Command::new("python3");
     replay.arg(directory.join("run.py")).arg("--replay").args(scripts).env("DUNLIN_BIN_DIR", packaged());
-    let output = replay.output().unwrap();
+    let output = replay.arg(format!("--nodes={nodes}")).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
 }
 
