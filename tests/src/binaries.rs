@@ -13,6 +13,8 @@ pub struct Binaries {
     pub nodetool: PathBuf,
     /// Path of the `xtask` binary, which builds the Debian package.
     pub xtask: PathBuf,
+    /// Path of the client's `cart` example.
+    pub cart: PathBuf,
     /// Path of the client's `sqlite_mirror` example, which is built only with the feature `sqlite`.
     pub sqlite_mirror: PathBuf,
 }
@@ -30,7 +32,7 @@ pub fn binaries() -> &'static Binaries {
         cargo.args(["--bin", "dunlin", "--bin", "nodetool", "--bin", "xtask"]);
         // Building an example also gives dependencies the same features as in tests, so they are not compiled
         // twice.
-        cargo.args(["--example", "rows"]);
+        cargo.args(["--example", "cart"]);
         if cfg!(feature = "sqlite") {
             cargo.args(["--example", "sqlite_mirror", "--features", "dunlin-tests/sqlite"]);
         }
@@ -42,7 +44,9 @@ pub fn binaries() -> &'static Binaries {
         let status = cargo.status().expect("cargo runs");
         assert!(status.success(), "failed to build the binaries");
         let [dunlin, nodetool, xtask] = ["dunlin", "nodetool", "xtask"].map(|name| profile_dir.join(name));
-        Binaries { dunlin, nodetool, xtask, sqlite_mirror: profile_dir.join("examples/sqlite_mirror") }
+        let [cart, sqlite_mirror] =
+            ["cart", "sqlite_mirror"].map(|name| profile_dir.join("examples").join(name));
+        Binaries { dunlin, nodetool, xtask, cart, sqlite_mirror }
     })
 }
 

@@ -1,6 +1,7 @@
 //! End-to-end tests on real node processes: SIGKILL and catch-up through hints at QUORUM, snapshots and
 //! restore, corruption, descriptor limits and malformed input.
 
+mod cart;
 mod estimates;
 #[cfg(feature = "sqlite")]
 mod sqlite_mirror;
