@@ -181,7 +181,7 @@ async fn stored_keys(
     coordinator: &Coordinator,
     table: &Arc<TableDef>,
     records: Arc<Vec<(Key, Record)>>,
-    is_wanted: fn(&ScannedRecord) -> bool,
+    is_wanted: impl Fn(&ScannedRecord) -> bool,
 ) -> Result<BTreeSet<Key>, String> {
     let core = coordinator.core();
     let layout =
