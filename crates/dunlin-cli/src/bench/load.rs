@@ -107,13 +107,17 @@ impl LoadWorker {
         }
     }
 
-    /// Keeps the pipeline full, sending a new statement whenever a response arrives.
+    /// Keeps the pipeline full, sending a new statement whenever a response arrives. It fills the pipeline at least
+    /// once, even if a short measurement has ended before this client starts.
     async fn closed_loop(&mut self) -> anyhow::Result<()> {
+        let mut is_first = true;
         loop {
             let now = Instant::now();
-            while now < self.until && self.in_flight.len() < self.plan.args.pipeline as usize {
+            while (is_first || now < self.until) && self.in_flight.len() < self.plan.args.pipeline as usize {
                 self.queue(now, now);
             }
+            is_first = false;
+
             self.connection.flush().await?;
             if self.in_flight.is_empty() {
                 return Ok(());
