@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 pub struct VersionResponse {
     /// Software version of the queried node.
     pub version: String,
+    /// Cluster id; `None` until the node belongs to a cluster.
+    pub cluster_id: Option<String>,
     /// Newest internode protocol revision that every member supports.
     pub revision_in_use: u32,
     /// Last reported version of every node.

@@ -197,12 +197,10 @@ impl<'a> BulkLoader<'a> {
     async fn connect_peer(&self, address: String, table: &str) -> Option<(String, BatchConnection)> {
         let options = AdminOptions { host: Some(address), ..self.node.clone() };
         let mut client = options.connect().await.ok()?;
-        // A loopback address leads to another node than the member. Only this cluster may see the token.
+        // A loopback address leads to another node than the member.
         let peer = client.call(api::Info, &()).await.ok()?.read().ok()?;
-        let is_usable =
-            peer.cluster_id == self.info.cluster_id && load_target(&mut client, table).await.is_ok();
-        is_usable
-            .then_some((peer.host_id, BatchConnection { client, peer: options.host, is_diverted: false }))
+        load_target(&mut client, table).await.ok()?;
+        Some((peer.host_id, BatchConnection { client, peer: options.host, is_diverted: false }))
     }
 
     /// Sends a batch, and repeats it through the named node for up to `RETRY_TIMEOUT`, because a node may be briefly
@@ -227,8 +225,12 @@ impl<'a> BulkLoader<'a> {
                 Err(error) => error,
             };
             let until = *until.get_or_insert_with(|| Instant::now() + RETRY_TIMEOUT);
-            if Instant::now() >= until || error.is::<InvalidAdminRequest>() {
+            if error.is::<InvalidAdminRequest>() {
                 return Err(error);
+            }
+            if Instant::now() >= until {
+                // The reason why there is no new connection says more than the failure of the old one.
+                return Err(self.node.connect().await.err().unwrap_or(error));
             }
             tokio::time::sleep(RETRY_DELAY).await;
             if let Ok(connected) = self.node.connect().await {

@@ -168,7 +168,7 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<ExitCode> {
 ///
 /// Fails if the settings are invalid, a page cannot be read, or the output cannot be written.
 pub async fn scan(args: ScanArgs) -> anyhow::Result<ExitCode> {
-    let table = TableClient::open(&args.target).await?;
+    let table = TableClient::open_with_discovery(&args.target).await?;
     let mut scan = match &args.partition {
         Some(prefix) => table.client.slice(&args.target.table, table.parse_key(prefix)?),
         None => table.client.scan(&args.target.table),

@@ -66,14 +66,15 @@ impl Settings {
         Ok(Settings { hosts, timeout, consistency: consistency.unwrap_or(Consistency::Quorum), connector })
     }
 
-    /// Builds a client for the whole cluster.
+    /// Builds a client whose coordinator is the first host that works. With `discovery`, it can also fail over to the
+    /// other nodes of that cluster.
     ///
     /// # Errors
     ///
     /// Fails if the client rejects the settings.
-    pub fn client(&self) -> anyhow::Result<Client> {
+    pub fn client(&self, discovery: bool) -> anyhow::Result<Client> {
         let builder = Client::builder().nodes(&self.hosts).connector(self.connector.clone());
-        Ok(builder.consistency(self.consistency).build()?)
+        Ok(builder.consistency(self.consistency).discovery(discovery).load_balancing(false).build()?)
     }
 
     /// Opens a connection at the configured consistency level to the host with this index, modulo their number.
@@ -189,7 +190,7 @@ impl FromStr for NodeList {
     next_help_heading = "Connection (also configurable in the environment or in ~/.config/dunlin/client.toml)"
 )]
 pub struct ConnectArgs {
-    /// Node to connect to; may be repeated. The default port is 9041 [env: DUNLIN_HOST] [default: 127.0.0.1]
+    /// Node that coordinates the requests; may be repeated. The default port is 9041 [env: DUNLIN_HOST] [default: 127.0.0.1]
     #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',')]
     pub host: Vec<NodeAddress>,
     /// Use TLS and trust node certificates issued by this CA (PEM) [env: DUNLIN_TLS_CA]

@@ -20,11 +20,21 @@ pub(crate) struct TableClient {
 }
 
 impl TableClient {
+    /// Opens a client for a single request, which goes only to the given hosts.
     pub(crate) async fn open(target: &TargetArgs) -> anyhow::Result<TableClient> {
+        TableClient::connect(target, false).await
+    }
+
+    /// Opens a client for a series of requests, which continues on other nodes of the cluster if the given hosts fail.
+    pub(crate) async fn open_with_discovery(target: &TargetArgs) -> anyhow::Result<TableClient> {
+        TableClient::connect(target, true).await
+    }
+
+    async fn connect(target: &TargetArgs, discovery: bool) -> anyhow::Result<TableClient> {
         let settings = target.settings()?;
         let timeout = settings.timeout;
         let deadline = Instant::now() + timeout;
-        let client = settings.client()?;
+        let client = settings.client(discovery)?;
         let schema =
             client.schema(&target.table).await.map_err(|error| explain_error(error, timeout, false))?;
         Ok(TableClient { timeout, client, schema, deadline })

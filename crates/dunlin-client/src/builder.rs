@@ -69,6 +69,7 @@ impl Default for ClientBuilder {
                 consistency: None,
                 connections_per_node: 2,
                 in_flight_max: 512,
+                load_balancing: true,
             },
             idempotent_writes: true,
             discovery: true,
@@ -146,12 +147,20 @@ impl ClientBuilder {
         self
     }
 
-    /// Creates the client. No connection is opened until the first call.
+    /// Sets whether calls are spread over all nodes. Otherwise the first contact node coordinates them, and the other
+    /// nodes are used only if it fails. Default: enabled.
+    pub fn load_balancing(mut self, on: bool) -> ClientBuilder {
+        self.pool.load_balancing = on;
+        self
+    }
+
+    /// Creates the client. No connection is opened until the first call. The client uses only the cluster that it
+    /// reaches first, or the one that its [connector](ClientBuilder::connector) has already reached.
     ///
     /// # Errors
     ///
     /// Fails if no contact node was given or an address is invalid.
-    pub fn build(self) -> Result<Client, BuildError> {
+    pub fn build(mut self) -> Result<Client, BuildError> {
         let mut given: Vec<String> = Vec::new();
         for node in &self.nodes {
             let addr = node.parse::<NodeAddress>()?.to_string();
@@ -162,6 +171,9 @@ impl ClientBuilder {
         if given.is_empty() {
             return Err(BuildError::NoNodes);
         }
+
+        // Clones of one builder may be given the nodes of different clusters.
+        self.pool.connector.cluster = self.pool.connector.cluster.detached();
         Ok(Client::from_dispatch(Dispatch {
             timeout: self.pool.connector.timeout(),
             cluster: NodePool::new(given, self.pool.into()),

@@ -39,8 +39,7 @@ impl NodePool {
         self.nodes.read().iter().any(|node| !is_in(node, tried) && node.backoff_until().is_none())
     }
 
-    /// Picks the node for the next attempt. Prefers nodes that are not in `tried` and not in backoff; of the
-    /// next two in round-robin order, takes the one with fewer statements in flight.
+    /// Picks the node for the next attempt. Prefers nodes that are not in `tried` and not in backoff.
     pub(crate) fn pick(&self, tried: &[Arc<PooledNode>]) -> Arc<PooledNode> {
         let nodes = self.nodes.read();
         let healthy: Vec<&Arc<PooledNode>> =
@@ -48,15 +47,20 @@ impl NodePool {
         let untried: Vec<&Arc<PooledNode>> =
             healthy.iter().copied().filter(|node| !is_in(node, tried)).collect();
         let choice = match (untried.is_empty(), healthy.is_empty()) {
-            (false, _) => self.less_loaded_of_two(&untried),
-            (true, false) => self.less_loaded_of_two(&healthy),
+            (false, _) => self.choose(&untried),
+            (true, false) => self.choose(&healthy),
             // All nodes are in backoff: prefer one not tried yet, then the one whose backoff ends first.
             (true, true) => nodes.iter().min_by_key(|node| (is_in(node, tried), node.backoff_until())),
         };
         choice.expect("the pool has at least one node").clone()
     }
 
-    fn less_loaded_of_two<'a>(&self, nodes: &[&'a Arc<PooledNode>]) -> Option<&'a Arc<PooledNode>> {
+    /// Of the next two nodes in round-robin order, returns the one with fewer statements in flight. Without load
+    /// balancing, returns the first node.
+    fn choose<'a>(&self, nodes: &[&'a Arc<PooledNode>]) -> Option<&'a Arc<PooledNode>> {
+        if !self.settings.load_balancing {
+            return nodes.first().copied();
+        }
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let first = nodes[turn % nodes.len()];
         // Vary the step, so that every pair of nodes gets compared.

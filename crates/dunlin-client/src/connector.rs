@@ -1,6 +1,7 @@
-//! Connection setup: TCP, TLS and login.
+//! Connection setup: TCP, TLS, the check of the cluster id, and login.
 
 use crate::address::NodeAddress;
+use crate::cluster_pin::ClusterPin;
 use crate::connection::{Connection, HANDSHAKE_MAX, MaybeTlsStream};
 use crate::error::{ClientError, timed_out};
 use crate::tls::{self, ClientTls};
@@ -19,6 +20,8 @@ pub const LONG_QUERY_TIMEOUT: Duration = Duration::from_secs(3600);
 pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 86_400);
 
 /// Opens connections with a common timeout, TLS configuration and login.
+///
+/// A connector and its clones connect to one cluster only: the first that any of them reaches.
 #[derive(Clone, Debug)]
 pub struct Connector {
     timeout: Duration,
@@ -26,13 +29,20 @@ pub struct Connector {
     tls: Option<ClientTls>,
     /// User name and password.
     login: Option<(String, Secret)>,
+    pub(crate) cluster: ClusterPin,
 }
 
 impl Connector {
     /// Creates a connector for plain TCP without login. `timeout` applies to opening a connection and to each
     /// wait for a reply on it.
     pub fn new(timeout: Duration) -> Connector {
-        Connector { timeout, tls: None, login: None, long_query_timeout: None }
+        Connector {
+            timeout,
+            tls: None,
+            login: None,
+            long_query_timeout: None,
+            cluster: ClusterPin::default(),
+        }
     }
 
     /// Gives the long queries of a [`crate::Client`] or [`crate::FailoverConnection`] a timeout of their own.
@@ -64,13 +74,19 @@ impl Connector {
         self
     }
 
+    /// Restricts the connections to the cluster of `cluster`, which may have been reached at another port.
+    #[must_use]
+    pub fn with_cluster(self, cluster: ClusterPin) -> Connector {
+        Connector { cluster, ..self }
+    }
+
     /// Connects to `addr`, given as `host` or `host:port` (see [`NodeAddress`]). The timeout covers name
     /// resolution, TCP, TLS and login together.
     ///
     /// # Errors
     ///
-    /// Fails if the address is invalid or unreachable, the TLS handshake or the login fails, or the timeout
-    /// expires.
+    /// Fails if the address is invalid or unreachable, the TLS handshake or the login fails, the node belongs to
+    /// another cluster or to none yet, or the timeout expires.
     pub async fn connect(&self, addr: &str) -> Result<Connection, ClientError> {
         let late = || ClientError::Connect { addr: addr.to_owned(), source: timed_out() };
         timeout(self.timeout, self.open(addr)).await.unwrap_or_else(|_| Err(late()))
@@ -87,11 +103,24 @@ impl Connector {
             Some(tls) => Box::new(tls_handshake(tls, &node, stream).await?),
         };
         let mut connection = Connection::new(node, stream, self.tls.is_some(), self.timeout);
+
+        // Before the login, so that another cluster does not see the password.
+        self.check_cluster(&mut connection).await?;
         if let Some((user, Secret(password))) = &self.login {
             let (user, password) = (Literal::Text(user.clone()), Literal::Text(password.clone()));
             connection.execute(&format!("LOGIN {user} {password}")).await?;
         }
         Ok(connection)
+    }
+
+    async fn check_cluster(&self, connection: &mut Connection) -> Result<(), ClientError> {
+        let session = connection.execute("SHOW SESSION").await?;
+        let Some(id) = session.field("cluster_id") else {
+            let what = "it reports no cluster id: check that it is a Dunlin node of this client's version"
+                .to_owned();
+            return Err(ClientError::Handshake { addr: connection.addr().to_owned(), what });
+        };
+        self.cluster.check(connection.addr(), Some(id))
     }
 }
 

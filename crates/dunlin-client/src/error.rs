@@ -34,7 +34,7 @@ pub enum ClientError {
         source: std::io::Error,
     },
     /// The peer is incompatible with the connection settings: TLS on one side only, an untrusted certificate,
-    /// or the wrong port. Nothing was applied, and the message says what to change.
+    /// the wrong port, or another cluster. Nothing was applied, and the message says what to change.
     #[error("cannot use {addr}: {what}")]
     Handshake {
         /// The address tried.

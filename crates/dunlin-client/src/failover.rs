@@ -89,12 +89,17 @@ impl FailoverConnection {
     }
 
     /// Creates another session with the same nodes and settings. It starts `offset` nodes after the one in
-    /// use, so that sessions with different offsets spread over the cluster.
+    /// use, so that sessions with different offsets spread over the cluster. Its second choice is the node in use,
+    /// which may be the only one that can be reached from here.
     pub fn fork(&self, offset: usize) -> FailoverConnection {
+        let mut nodes = self.nodes.clone();
+        nodes.rotate_left(self.current);
+        let first = nodes.remove(offset % self.nodes.len());
+        nodes.insert(0, first);
         FailoverConnection {
             connector: self.connector.clone(),
-            nodes: self.nodes.clone(),
-            current: self.index_after(offset),
+            nodes,
+            current: 0,
             connection: None,
             settings: self.settings.clone(),
             is_lost: false,

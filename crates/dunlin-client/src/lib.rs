@@ -30,6 +30,7 @@ mod builder;
 pub mod call;
 mod client;
 mod cluster;
+mod cluster_pin;
 mod connection;
 mod connector;
 mod convert;
@@ -55,6 +56,7 @@ pub use call::{
     WatchUpdate, WriteReceipt,
 };
 pub use client::Client;
+pub use cluster_pin::ClusterPin;
 pub use connection::Connection;
 pub use connector::{Connector, LONG_QUERY_TIMEOUT, tls_handshake};
 pub use convert::FromCqlValue;

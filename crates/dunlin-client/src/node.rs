@@ -32,6 +32,7 @@ pub(crate) struct PoolSettings {
     pub consistency: Option<Consistency>,
     pub connections_per_node: usize,
     pub in_flight_max: usize,
+    pub load_balancing: bool,
 }
 
 /// One attempt to execute a statement.
@@ -209,9 +210,8 @@ impl PooledNode {
         }
     }
 
-    /// Connects, sets the session's consistency level and passes the node's peers to `on_peers`. That query also
-    /// verifies that the server is a Dunlin node. No caller's statement has been sent yet, so a broken connection is
-    /// reported as a connect error.
+    /// Connects, sets the session's consistency level and passes the node's peers to `on_peers`. No caller's
+    /// statement has been sent yet, so a broken connection is reported as a connect error.
     pub(crate) async fn connect(
         &self,
         on_peers: impl Fn(&StatementReply),
@@ -230,7 +230,7 @@ impl PooledNode {
         if level.is_some() {
             connection.receive().await.map_err(not_broken)??;
         }
-        // Even an error reply proves that the server is a Dunlin node.
+        // A node that does not list its peers can still be used.
         let peers = connection.receive().await.map_err(not_broken)?;
         *self.resolved_addr.lock() = connection.peer_addr();
         if let Ok(peers) = peers {

@@ -184,7 +184,7 @@ async fn operate(cli: &NodetoolCli, node: &mut NodeSession) -> anyhow::Result<Re
             Report::fields(tasks::run(node, api::Restore, &request).await?)
         }
         Command::Indexes { wait } => indexes::run(cli, node, *wait).await?,
-        Command::Selftest(args) => selftest::run(node, args).await?,
+        Command::Selftest(args) => selftest::run(node, args, &cli.credentials).await?,
         Command::Drain => Report::fields(node.run(api::Drain, &()).await?),
         Command::Stopdaemon => wait::stop(node, &cli.address()?).await?,
         Command::Wait { goal: Some(goal) } => wait::run(node, *goal).await?,

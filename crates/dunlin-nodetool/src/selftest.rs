@@ -5,6 +5,7 @@ use crate::args::SelftestArgs;
 use crate::render::CommandReport;
 use crate::session::NodeSession;
 use anyhow::{Context, anyhow, bail};
+use dunlin_admin::client::AdminCredentials;
 use dunlin_admin::endpoint as api;
 use dunlin_check::oracle::TableMode;
 use dunlin_check::real::{CheckOptions, CheckRun, ClusterUnderTest, connector};
@@ -20,9 +21,13 @@ const FINAL_READ_TIMEOUT: Nanos = 20 * SECOND;
 ///
 /// # Errors
 ///
-/// Fails if the node has no cluster, a member is down, a client port is unreachable, or the workload cannot
-/// run.
-pub async fn run(session: &mut NodeSession, args: &SelftestArgs) -> anyhow::Result<CommandReport> {
+/// Fails if the node has no cluster, a member is down, a client port is unreachable or belongs to another cluster
+/// than `credentials`, or the workload cannot run.
+pub async fn run(
+    session: &mut NodeSession,
+    args: &SelftestArgs,
+    credentials: &AdminCredentials,
+) -> anyhow::Result<CommandReport> {
     let mut nodes = session.admin.call(api::Status, &()).await?.read()?.nodes;
     nodes.retain(|node| ["normal", "leaving"].contains(&node.state.as_str()));
     if nodes.is_empty() {
@@ -31,13 +36,14 @@ pub async fn run(session: &mut NodeSession, args: &SelftestArgs) -> anyhow::Resu
     if let Some(node) = nodes.iter().find(|node| !node.up) {
         bail!("{} is down, but the test must read every replica: see `nodetool status`", node.name);
     }
-    let connector = connector(args.client_tls_ca.as_deref(), args.user.as_deref())?;
+    let connector = connector(args.client_tls_ca.as_deref(), args.user.as_deref())?
+        .with_cluster(credentials.cluster.clone());
     let mut hosts = Vec::new();
     // Check each port first, because the test clients would silently avoid a closed one.
     for node in &nodes {
         let host =
             node.client.clone().with_context(|| format!("{} does not advertise a client port", node.name))?;
-        // Only a statement reveals that the port requires TLS or a login.
+        // Only a statement reveals that the port requires a login.
         let probe = async { connector.connect(&host).await?.execute("SELECT * FROM system.local;").await };
         probe.await.with_context(|| {
             format!("cannot connect to the client port of {} (for TLS there, use --client-tls-ca)", node.name)

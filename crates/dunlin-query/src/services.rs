@@ -380,7 +380,7 @@ impl ClientServices {
     /// # Errors
     ///
     /// Fails with `NOT_READY` if it does not.
-    pub(crate) fn check_serving(&self) -> Result<(), QueryError> {
+    pub fn check_serving(&self) -> Result<(), QueryError> {
         let readiness = self.backend.readiness();
         let Some(reason) = readiness.not_ready_reason() else { return Ok(()) };
         let detail = readiness.reasons().remove(&reason).unwrap_or_default();

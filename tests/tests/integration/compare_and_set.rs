@@ -42,7 +42,7 @@ fn lose_first_replies(node: SocketAddr) -> String {
         for line in BufReader::new(&stream).lines().map_while(Result::ok) {
             let reply = upstream.statement(line.trim_end_matches(';')).unwrap();
             let mut seen = seen.lock().unwrap();
-            if !line.starts_with("SELECT") && !seen.contains(&line) {
+            if !line.starts_with("SELECT") && !line.starts_with("SHOW") && !seen.contains(&line) {
                 return seen.push(line);
             }
             (&stream).write_all(reply.as_bytes()).unwrap();

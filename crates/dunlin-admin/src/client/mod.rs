@@ -19,7 +19,7 @@ use crate::endpoint::{self, Access, Endpoint};
 use crate::http::{self, HttpConnection};
 use crate::params::url;
 use anyhow::{Context, anyhow, bail};
-use dunlin_client::{ClientTls, tls_handshake};
+use dunlin_client::{ClientTls, ClusterPin, tls_handshake};
 use dunlin_terminal::ProgressReporter;
 use hyper::body::Bytes;
 use hyper::{Method, Request, StatusCode, header};
@@ -96,14 +96,21 @@ impl AdminClient {
     ///
     /// # Errors
     ///
-    /// Fails if the connection fails or times out, or the peer is not a Dunlin admin port. The message names
-    /// the address and what to check.
+    /// Fails if the connection fails or times out, the peer is not a Dunlin admin port, or `credentials` have been
+    /// used with another cluster. The message names the address and what to check.
     pub async fn connect(
         address: &NodeAddress,
         limit: Option<Duration>,
         credentials: &AdminCredentials,
     ) -> anyhow::Result<AdminClient> {
-        AdminClient::connect_with(address, limit, credentials.tls()?, credentials.token_file.clone()).await
+        AdminClient::connect_with(
+            address,
+            limit,
+            credentials.tls()?,
+            credentials.token_file.clone(),
+            &credentials.cluster,
+        )
+        .await
     }
 
     /// Connects like [`AdminClient::connect`], with a TLS configuration that does not depend on the environment.
@@ -116,18 +123,22 @@ impl AdminClient {
         limit: Option<Duration>,
         tls: Option<ClientTls>,
         token_file: Option<PathBuf>,
+        cluster: &ClusterPin,
     ) -> anyhow::Result<AdminClient> {
         let until = limit.map(|limit| Instant::now() + limit);
         let connection = open(address, tls.as_ref(), soonest(CONNECT_TIMEOUT, until)).await?;
         let mut admin =
             AdminClient { address: address.clone(), tls, connection, token_file, deadline: until };
-        let response = admin.call(endpoint::Version, &()).await?;
-        if response.read().map_or(true, |version| version.version.is_empty()) {
+
+        // This endpoint is public, so another cluster does not see the token.
+        let node = admin.call(endpoint::Version, &()).await?.read().unwrap_or_default();
+        if node.version.is_empty() {
             bail!(
                 "{} responded, but is not a Dunlin node: check [admin] in the node's configuration",
                 admin.address
             );
         }
+        cluster.check(&address.to_string(), node.cluster_id.as_deref())?;
         Ok(admin)
     }
 

@@ -1,7 +1,7 @@
 //! The address of the admin port, the admin token (`admin.token_file`) and the TLS settings, from options or the environment.
 
 use anyhow::{Context, bail, ensure};
-use dunlin_client::{ClientTls, NodeAddress, ParseAddressError};
+use dunlin_client::{ClientTls, ClusterPin, NodeAddress, ParseAddressError};
 use dunlin_terminal::or_variable;
 use std::path::{Path, PathBuf};
 
@@ -55,6 +55,9 @@ pub struct AdminCredentials {
     /// DUNLIN_ADMIN_TLS_SERVER_NAME]
     #[arg(long, value_name = "NAME", global = true)]
     pub tls_server_name: Option<String>,
+    /// The only cluster with which these credentials are used: the first that is reached.
+    #[arg(skip)]
+    pub cluster: ClusterPin,
 }
 
 impl AdminCredentials {

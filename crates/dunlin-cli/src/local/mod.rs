@@ -14,7 +14,7 @@ use anyhow::{Context, bail, ensure};
 use comfy_table::{Table, presets};
 use dunlin_admin::client::AdminClient;
 use dunlin_admin::endpoint;
-use dunlin_client::{ClientTls, NodeAddress};
+use dunlin_client::{ClientTls, ClusterPin, NodeAddress};
 use dunlin_terminal::{ProgressReporter, errln, outln};
 use plan::{LocalClusterPlan, NodePlan};
 use process::NodeProcess;
@@ -182,7 +182,7 @@ async fn connect(node: &NodePlan) -> anyhow::Result<AdminClient> {
     let tls = config.admin.tls.then(|| ClientTls::from_ca_file(&config.internode.ca)).transpose()?;
     let token_file = Some(config.admin.token_file).filter(|file| !file.as_os_str().is_empty());
     let address = NodeAddress::new(node.admin.ip().to_string(), node.admin.port());
-    AdminClient::connect_with(&address, Some(ADMIN_TIMEOUT), tls, token_file).await
+    AdminClient::connect_with(&address, Some(ADMIN_TIMEOUT), tls, token_file, &ClusterPin::default()).await
 }
 
 fn table(plan: &LocalClusterPlan, nodes: &[NodeProcess], took: Duration) -> String {

@@ -62,7 +62,7 @@ pub async fn run(args: WatchArgs) -> anyhow::Result<ExitCode> {
         consistency: args.consistency,
         connect: args.connect.clone(),
     };
-    let table = TableClient::open(&target).await?;
+    let table = TableClient::open_with_discovery(&target).await?;
     let name = &table.schema.name;
     let watch = table.client.watch(name);
     let (watch, scope) = match (&args.partition, args.part) {

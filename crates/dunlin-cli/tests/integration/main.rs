@@ -4,6 +4,7 @@
 
 mod bench;
 mod command;
+mod coordinator;
 mod copy;
 mod cqlsh;
 mod local;

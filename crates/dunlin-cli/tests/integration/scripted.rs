@@ -60,7 +60,7 @@ pub fn check(arguments: &[&str], status: i32, out: &str, err: &str) {
 }
 
 /// Starts a fake node on a free port that replies to each statement with `respond`; `None` closes the
-/// connection.
+/// connection. The node itself answers the first statement of a connection, which asks for the cluster id.
 pub fn node(respond: impl Fn(&str) -> Option<String> + Send + Sync + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap().to_string();
@@ -71,13 +71,16 @@ pub fn node(respond: impl Fn(&str) -> Option<String> + Send + Sync + 'static) ->
             let respond = respond.clone();
             std::thread::spawn(move || {
                 let (mut splitter, mut text, mut bytes) = (Splitter::new(), Vec::new(), [0; 64 << 10]);
+                let mut first_reply = Some("OK\tcluster_id=fake\n".to_owned());
                 while let Ok(length @ 1..) = stream.read(&mut bytes) {
                     let mut rest = &bytes[..length];
                     while let Some(end) = splitter.feed(rest) {
                         text.extend_from_slice(&rest[..end]);
                         rest = &rest[end..];
                         let statement = String::from_utf8(std::mem::take(&mut text)).unwrap();
-                        let Some(reply) = respond(statement.trim()) else { return };
+                        let Some(reply) = first_reply.take().or_else(|| respond(statement.trim())) else {
+                            return;
+                        };
                         if stream.write_all(reply.as_bytes()).is_err() {
                             return;
                         }

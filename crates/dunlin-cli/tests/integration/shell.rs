@@ -567,6 +567,8 @@ fn closed_connection_is_reopened_before_a_write() {
         for stream in listener.incoming() {
             let stream = stream.unwrap();
             let mut lines = BufReader::new(stream.try_clone().unwrap()).lines();
+            assert_eq!(lines.next().unwrap().unwrap(), "SHOW SESSION;");
+            (&stream).write_all(b"OK\tcluster_id=fake\n").unwrap();
             while let Some(Ok(line)) = lines.next() {
                 let own = recorder.record(&line);
                 let reply = own.clone().unwrap_or_else(|| "OK\n".to_owned());

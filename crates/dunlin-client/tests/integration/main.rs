@@ -7,6 +7,7 @@ mod collections;
 mod failover;
 mod node;
 mod nodes;
+mod other_cluster;
 mod reply_matching;
 mod retry;
 mod rows;

@@ -125,6 +125,9 @@ pub fn metadata_reply(statement: &str) -> Option<&'static str> {
              ROW\tdunlin\tusers\tid bigint partition_key, \"City\" text regular, age int regular\tsiblings\nEND\trows=3\n",
         );
     }
+    if statement == "SHOW SESSION;" {
+        return Some("OK\tcluster_id=mock\n");
+    }
     if statement.contains("system.nodes") {
         return Some("COLUMNS\tclient_address\nEND\trows=0\n");
     }

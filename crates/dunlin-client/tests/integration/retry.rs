@@ -168,11 +168,12 @@ async fn connection_closed_while_idle_is_replaced() {
     let client = Client::builder().nodes([addr]).idempotent_writes(false).build().unwrap();
     let (closed, was_closed) = tokio::sync::oneshot::channel();
     let server = tokio::spawn(async move {
+        let session: &[u8] = b"OK\tcluster_id=mock\n";
         let peers: &[u8] = b"COLUMNS\tclient_address\nEND\trows=0\n";
         let tables: &[u8] = b"COLUMNS\tkeyspace_name\ttable_name\tcolumns\n\
             ROW\tdunlin\tt\tkey text partition_key, value text regular\nEND\trows=1\n";
         let mut closed = Some(closed);
-        for replies in [vec![peers, tables, b"OK\n"], vec![peers, b"OK\n"]] {
+        for replies in [vec![session, peers, tables, b"OK\n"], vec![session, peers, b"OK\n"]] {
             let mut stream = BufReader::new(listener.accept().await.unwrap().0);
             for reply in replies {
                 stream.read_line(&mut String::new()).await.unwrap();

@@ -226,9 +226,15 @@ impl TextSession {
         }
     }
 
+    /// Answers `SHOW SESSION`, by which clients also check the cluster id before they log in.
     fn show(&self) -> CqlReply {
         let state = &self.state;
         let view = self.services.view();
+        let Some(layout) = view.newest_layout() else {
+            let no_cluster =
+                || QueryError::not_applied(ErrorCode::NotReady, "this node has not joined a cluster");
+            return error_reply(self.services.check_serving().err().unwrap_or_else(no_cluster));
+        };
         CqlReply::ok_with("keyspace", &state.keyspace)
             .with("consistency", state.consistency.name())
             .with("serial_consistency", state.serial.name())
@@ -236,6 +242,7 @@ impl TextSession {
             .with("tracing", self.tracing())
             .with("user", self.login.as_ref().map_or("", |login| &login.name))
             .with("node", view.name_of(view.me))
+            .with("cluster_id", layout.cluster.to_string())
     }
 
     fn paging(&self) -> String {

@@ -257,7 +257,7 @@ fn session_statements() {
             .check(
                 "SHOW SESSION",
                 "OK·keyspace=dunlin·consistency=ONE·serial_consistency=SERIAL·\
-                 paging=1000·tracing=OFF·user=·node=n1\n",
+                 paging=1000·tracing=OFF·user=·node=n1·cluster_id=09090909-0909-0909-0909-090909090909\n",
             )
             .await;
         shell

@@ -151,6 +151,7 @@ pub(super) fn versions(node: &Node) -> VersionResponse {
         });
     VersionResponse {
         version: VERSION.to_owned(),
+        cluster_id: node.view().newest_layout().map(|layout| layout.cluster.to_string()),
         revision_in_use: node.view().revision,
         nodes: nodes.collect(),
     }
