@@ -1,6 +1,7 @@
 //! A driver session with either cluster: login, retries, and values as bytes.
 
 use crate::args::{ClusterAccess, MigrationConsistency};
+use crate::members::MemberCheck;
 use crate::tls;
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
@@ -22,6 +23,7 @@ use scylla::statement::Consistency;
 use scylla::statement::prepared::PreparedStatement;
 use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use uuid::Uuid;
 
@@ -99,24 +101,21 @@ impl DriverSession {
             MigrationConsistency::All => Consistency::All,
         });
         let mut builder = SessionBuilder::new()
-            .known_node(host)
             .fetch_schema_metadata(false)
             .auto_await_schema_agreement(false)
             .tls_context(tls::client_config(&access)?)
             .default_execution_profile_handle(profile.build().into_handle());
-        if let Some(name) = data_center {
-            builder = builder.prefer_datacenter(name.to_owned());
-        }
         if let Some((user, path)) = &access.login {
             let text = std::fs::read_to_string(path)
                 .with_context(|| format!("cannot read the password file {}", path.display()))?;
             builder = builder.user(user, text.lines().next().unwrap_or_default());
         }
         let side = access.side;
-        let session = match tokio::time::timeout(CONNECT_TIMEOUT, builder.build()).await {
-            Ok(result) => result.map_err(|error| anyhow!(explain_connect_error(&error, &access))),
-            Err(_) => Err(anyhow!("no response; give the port for drivers, which is usually 9042")),
-        };
+        let session =
+            open_session(builder, host, data_center).await.map_err(|error| match error.downcast_ref() {
+                Some(cause) => anyhow!(explain_connect_error(cause, &access)),
+                None => error,
+            });
         let session = session.with_context(|| format!("cannot connect to the {side} at {host}"))?;
         let mut cluster = DriverSession {
             session,
@@ -214,6 +213,16 @@ impl DriverSession {
             retries += 1;
         }
     }
+}
+
+/// Opens a session that uses only the cluster of `host`. `builder` has the login and TLS settings.
+async fn open_session(mut builder: SessionBuilder, host: &str, data_center: Option<&str>) -> Result<Session> {
+    let members = MemberCheck::new(builder.clone(), host).await?;
+    builder = builder.known_node_addr(members.contact).address_translator(Arc::new(members));
+    if let Some(name) = data_center {
+        builder = builder.prefer_datacenter(name.to_owned());
+    }
+    Ok(tokio::time::timeout(CONNECT_TIMEOUT, builder.build()).await.context("its nodes do not respond")??)
 }
 
 fn server_error(error: &ExecutionError) -> Option<(&DbError, &String)> {

@@ -20,6 +20,7 @@ mod checkpoint;
 mod connection;
 mod copy;
 mod identity;
+mod members;
 mod options;
 mod part;
 mod reader;
