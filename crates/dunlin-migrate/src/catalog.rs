@@ -284,6 +284,25 @@ mod tests {
     }
 
     #[test]
+    fn a_view_is_replaced_by_an_index_or_a_table_that_can_be_created() {
+        let (mut catalog, _) = recorded(include_str!("../schemas/views.json"));
+        let views = catalog.objects.iter().filter(|object| object.kind == "materialized_view");
+        let statements: Vec<_> = views.map(|view| view.notes[1].clone()).collect();
+        let expected = [
+            "PRIMARY KEY ((day, player), game))",
+            "PRIMARY KEY ((game), score, player)) WITH CLUSTERING ORDER BY (score desc, player asc)",
+            "CREATE INDEX by_tags ON games.scores (full(\"Tags\")) USING 'sai';",
+            "CREATE INDEX daily ON games.scores (day) USING 'sai';",
+            "CREATE TABLE games.high (",
+        ];
+        assert_eq!(statements.len(), expected.len());
+        for (statement, expected) in statements.iter().zip(expected) {
+            assert!(statement.contains(expected), "{statement}");
+            catalog.define(statement, &mut Vec::new()).unwrap();
+        }
+    }
+
+    #[test]
     fn a_masked_column_makes_its_table_unsupported() {
         let mut rows: serde_json::Value =
             serde_json::from_str(include_str!("../schemas/cassandra-4.1.json")).unwrap();

@@ -10,7 +10,7 @@ use dunlin_cql::syntax::name::Quoted;
 use dunlin_cql::{Literal, Statement};
 use dunlin_types::display::listed;
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The keyspaces of Cassandra and ScyllaDB. A user's keyspace may also start with `system`.
@@ -127,11 +127,10 @@ impl SystemSchemaRows {
                 indexes.values().flatten().any(|index| scylla_schema::is_index_view(row, index))
             };
             let reason = || Err(anyhow!("{}s are not supported", kind.replace('_', " ")));
-            objects.extend(
-                self.of(table, keyspace)
-                    .filter(|row| !is_index(row))
-                    .map(|row| object(kind, row, name, reason())),
-            );
+            for row in self.of(table, keyspace).filter(|row| !is_index(row)) {
+                let notes = if table == "views" { view_replacement(row, &columns) } else { Vec::new() };
+                objects.push(CatalogObject { notes, ..object(kind, row, name, reason()) });
+            }
         }
         objects
     }
@@ -277,4 +276,57 @@ fn index_target(target: &str, columns: &[&Value]) -> String {
         _ if function.is_empty() || has_type(&["set<"]) => name(column),
         _ => format!("{function}({})", name(column)),
     }
+}
+
+/// Returns the lines that say how to replace a materialised view: advice, and then a statement. `columns` has those of
+/// the keyspace's tables and views.
+fn view_replacement(view: &Value, columns: &BTreeMap<&str, Vec<&Value>>) -> Vec<String> {
+    let columns_of = |name: &str| columns.get(string(&view[name]));
+    let (Some(own), Some(base_columns)) = (columns_of("view_name"), columns_of("base_table_name")) else {
+        return Vec::new();
+    };
+    let (base, filter) = (qualified(view, "base_table_name"), string(&view["where_clause"]));
+    let is_filtered =
+        filter.to_uppercase().split(" AND ").any(|part| !part.trim_end().ends_with("IS NOT NULL"));
+
+    if !is_filtered && let Some(column) = lookup_column(own, base_columns) {
+        let name = Quoted(string(&view["view_name"]));
+        let target = index_target(&Quoted(column).to_string(), base_columns);
+        return vec![
+            format!("instead, query {base} with this index, which returns partitions in token order:"),
+            format!("CREATE INDEX {name} ON {base} ({target}) USING 'sai';"),
+        ];
+    }
+
+    // The shell's default would keep siblings, which a view does not have.
+    let table = json!({
+        "keyspace_name": view["keyspace_name"],
+        "table_name": view["view_name"],
+        "flags": ["compound"],
+        "conflicts": "last_write_wins",
+    });
+    let advice =
+        format!("instead, let the application keep the rows of {base} WHERE {filter} in this table:");
+    create_table(&table, own).map(|statement| vec![advice, statement + ";"]).unwrap_or_default()
+}
+
+/// Returns the partition key of a view if an index can replace it: it is one column, and the rest of the view's key is
+/// that of the base table, in the same order.
+fn lookup_column<'a>(view: &[&'a Value], base: &[&'a Value]) -> Option<&'a str> {
+    // The name of each such key column, and whether it descends.
+    let key = |columns: &[&'a Value], kind: &str| -> Vec<(&'a str, bool)> {
+        let mut key: Vec<_> = columns.iter().copied().filter(|column| column["kind"] == kind).collect();
+        key.sort_by_key(|column| column["position"].as_i64());
+        key.into_iter()
+            .map(|column| (string(&column["column_name"]), column["clustering_order"] == "desc"))
+            .collect()
+    };
+    let [partition] = key(view, "partition_key")[..] else { return None };
+    let base_partition = key(base, "partition_key");
+    if base_partition == [partition] {
+        return None;
+    }
+    let rest =
+        base_partition.into_iter().chain(key(base, "clustering")).filter(|(name, _)| *name != partition.0);
+    rest.eq(key(view, "clustering")).then_some(partition.0)
 }
