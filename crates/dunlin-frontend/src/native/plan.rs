@@ -6,7 +6,7 @@ use super::statement_id::result_id_of;
 use dunlin_cql::operation::{Describe, SchemaChange, TypeChange, WriteOperation};
 use dunlin_cql::syntax::statement::Statement as Parsed;
 use dunlin_cql::syntax::statement::{CreateTable, RoleListing, SchemaStatement, Since};
-use dunlin_cql::{InMemoryQuery, Meter, Operation, SessionState, plan_metered};
+use dunlin_cql::{InMemoryQuery, Meter, Operation, SessionState, parse_with_markers, plan_metered};
 use dunlin_native::column::ColumnSpecs;
 use dunlin_native::request::Parameters;
 use dunlin_native::response::{self, SchemaChangeTarget, SchemaChangeType, WriteType};
@@ -239,12 +239,26 @@ pub(super) fn prepare(
     schema: &Schema,
     meter: &Meter<'_>,
 ) -> Result<CachedStatement, QueryError> {
-    let mut compiled = CompiledStatement::new(text, state, schema)?;
+    let statement = parse_with_markers(text)?;
+    let keyspace = if is_fully_qualified(&statement) { String::new() } else { state.keyspace.clone() };
+    let mut compiled = CompiledStatement::of_parsed(statement, state, schema)?;
     if matches!(compiled.kind, CompiledKind::Other(..))
         && let NativePlan::Run(_, shape) = bind(&compiled, &[], &Parameters::default(), state, schema, meter)?
     {
         compiled.columns = shape.columns;
     }
     let result_id = result_id_of(&compiled);
-    Ok(CachedStatement { text: text.to_owned(), keyspace: state.keyspace.clone(), compiled, result_id })
+    Ok(CachedStatement { text: text.to_owned(), keyspace, compiled, result_id })
+}
+
+/// Returns whether a statement reads or writes rows, and names the keyspace of each table. Cassandra gives exactly
+/// these statements the same id before and after `USE`.
+fn is_fully_qualified(statement: &Parsed) -> bool {
+    match statement {
+        Parsed::Select(select) | Parsed::Watch(select) => select.table.keyspace.is_some(),
+        Parsed::Write(write) => write.table.keyspace.is_some(),
+        Parsed::Batch { writes, .. } => writes.iter().all(|write| write.table.keyspace.is_some()),
+        Parsed::Schema { statement: SchemaStatement::Truncate(table), .. } => table.keyspace.is_some(),
+        _ => false,
+    }
 }

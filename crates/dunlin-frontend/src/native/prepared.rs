@@ -56,7 +56,15 @@ pub(super) enum CompiledKind {
 impl CompiledStatement {
     /// Parses a statement, and validates it if it reads or writes rows.
     pub fn new(text: &str, state: &SessionState, schema: &Schema) -> Result<CompiledStatement, QueryError> {
-        let statement = parse_with_markers(text)?;
+        CompiledStatement::of_parsed(parse_with_markers(text)?, state, schema)
+    }
+
+    /// Validates a parsed statement if it reads or writes rows.
+    pub fn of_parsed(
+        statement: Statement,
+        state: &SessionState,
+        schema: &Schema,
+    ) -> Result<CompiledStatement, QueryError> {
         if let Statement::Select(select) = &statement
             && let keyspace = select.table.keyspace.as_ref().unwrap_or(&state.keyspace)
             && system::is_keyspace(keyspace)
@@ -138,7 +146,7 @@ fn specs(keyspace: &str, table: &str, columns: &[ColumnSpec]) -> ColumnSpecs {
 /// A cached prepared statement.
 pub(super) struct CachedStatement {
     pub text: String,
-    /// Keyspace for the statement's unqualified names.
+    /// Keyspace for the statement's unqualified names; empty if it is known to have none.
     pub keyspace: String,
     pub compiled: CompiledStatement,
     /// Hash of the result columns.

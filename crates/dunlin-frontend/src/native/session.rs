@@ -8,7 +8,7 @@ use super::prepared::{CachedStatement, TABLE_REPLACED};
 use super::reply::{
     ResponseEnvelope, ResponseFormat, error_response, failure_reasons, native_error, rows_response,
 };
-use super::statement_id::{StatementAliases, accepts_values_of, id_of};
+use super::statement_id::{SentColumns, StatementAliases, accepts_values_of, id_of};
 use super::{NativeServices, describe};
 use crate::codec::LONG_BYTES;
 use bytes::Bytes;
@@ -49,7 +49,7 @@ const EVENTS: [&str; 3] = ["TOPOLOGY_CHANGE", "STATUS_CHANGE", "SCHEMA_CHANGE"];
 /// State of one native protocol session: keyspace, login, compression and event registrations.
 ///
 /// Work on a large statement outlives the call that starts it, so it takes a clone, which shares the login and
-/// the aliases.
+/// what is known about the prepared statements.
 #[derive(Clone)]
 pub struct NativeSession {
     pub(super) services: Arc<ClientServices>,
@@ -66,6 +66,7 @@ pub struct NativeSession {
     /// is asked for a password instead.
     pub certificate: Option<Arc<AuthenticatedUser>>,
     aliases: Arc<StatementAliases>,
+    sent_columns: Arc<SentColumns>,
     /// Held by a read of `system_traces`, so that a connection fetches the traces of one read at a time.
     trace_read: Arc<tokio::sync::Mutex<()>>,
     /// `AUTHENTICATE` was sent, and one `AUTH_RESPONSE` is expected.
@@ -135,6 +136,7 @@ impl NativeSession {
             user: Arc::default(),
             certificate: None,
             aliases: Arc::default(),
+            sent_columns: Arc::default(),
             trace_read: Arc::default(),
             awaits_credentials: false,
             is_anonymous: false,
@@ -202,7 +204,9 @@ impl NativeSession {
             }
             NativeRequest::Prepare { text, keyspace } => self.prepare(text, keyspace, bytes),
             NativeRequest::Query { statement, parameters } => {
-                self.run(JobStatements::Single(self.resolve(statement)?), parameters, tracing, bytes)
+                let assumes_columns = parameters.skips_metadata && parameters.result_id.is_none();
+                let statement = self.resolve(statement, assumes_columns)?;
+                self.run(JobStatements::Single(statement), parameters, tracing, bytes)
             }
             NativeRequest::Batch { statements, kind, parameters } => {
                 let statements = self.resolve_batch(statements)?;
@@ -279,15 +283,22 @@ impl NativeSession {
         })))
     }
 
-    fn lookup_prepared(&self, id: &Bytes) -> Result<Arc<CachedStatement>, NativeError> {
+    /// Looks up a prepared statement. With `assumes_columns`, the driver may decode the result by columns that it has
+    /// cached and does not identify, so it must have got the current ones on this connection.
+    fn lookup_prepared(
+        &self,
+        id: &Bytes,
+        assumes_columns: bool,
+    ) -> Result<Arc<CachedStatement>, NativeError> {
         let schema = &self.services.coordinator.core().views.peek().schema;
-        self.native.statements.get(self.services.worker, &self.aliases.resolve(id), schema).ok_or_else(|| {
+        let cached = self.native.statements.get(self.services.worker, &self.aliases.resolve(id), schema);
+        cached.filter(|cached| !assumes_columns || self.sent_columns.are_current(id, cached)).ok_or_else(|| {
             // A driver that ignores the new id would otherwise loop forever between PREPARE and EXECUTE.
             if !self.aliases.note_unknown(id) {
                 return NativeError::invalid(TABLE_REPLACED);
             }
             let message =
-                "unknown prepared statement: it is not cached on this node, or its table has changed";
+                "unknown prepared statement: it is not cached on this node, or its table may have changed";
             NativeError::new(NativeErrorKind::Unprepared(id.clone()), message)
         })
     }
@@ -295,10 +306,11 @@ impl NativeSession {
     fn resolve(
         &self,
         RequestStatement { query, values }: RequestStatement,
+        assumes_columns: bool,
     ) -> Result<JobStatement, NativeError> {
         let text = match query {
             QueryOrId::Text(text) => StatementSource::Text(text),
-            QueryOrId::Prepared(id) => StatementSource::Prepared(self.lookup_prepared(&id)?),
+            QueryOrId::Prepared(id) => StatementSource::Prepared(self.lookup_prepared(&id, assumes_columns)?),
         };
         Ok(JobStatement { text, values })
     }
@@ -308,7 +320,7 @@ impl NativeSession {
             let message = format!("too many statements in batch: the maximum is {KEYS_PER_STATEMENT_MAX}");
             return Err(NativeError::invalid(message));
         }
-        statements.into_iter().map(|statement| self.resolve(statement)).collect()
+        statements.into_iter().map(|statement| self.resolve(statement, false)).collect()
     }
 
     fn state(&self, parameters: &Parameters) -> SessionState {
@@ -367,6 +379,7 @@ impl NativeSession {
         let keyspace = statement.keyspace.clone();
         self.native.statements.add(self.services.worker, id.clone(), statement);
         let id = self.aliases.on_prepared(&id, |earlier| accepts_values_of(earlier, &keyspace, &markers));
+        self.sent_columns.record(&id, result_id);
         NativeResponse::Prepared(PreparedResult { id, result_id, markers, keys, result })
     }
 

@@ -3,8 +3,8 @@
 //! A driver encodes values with the types that it received with an id, and most drivers keep those types when
 //! they prepare again after `UNPREPARED`. The id therefore covers the types: values encoded for a dropped
 //! table cannot be executed against its replacement, on any node, even if another client has prepared the
-//! same text. An id consists of three hashes: of the text, of the bind marker types, and of the result
-//! columns, which some drivers also cache. The last is also the result metadata id of protocol version 5.
+//! same text. An id consists of two hashes: of the text, and of the bind marker types. As in Cassandra, it does not
+//! depend on the result columns, nor on the connection's keyspace if the statement names its own.
 //!
 //! Most drivers fail permanently if preparing again returns a different id. If the marker types are
 //! unchanged, that failure is unnecessary, so the driver gets its existing id back, as an alias on its own
@@ -19,36 +19,34 @@ use bytes::Bytes;
 use dunlin_cql::schema::describe;
 use dunlin_native::column::{ColumnSpecs, ResultId};
 use dunlin_types::schema::ColumnType;
+use lru::LruCache;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Length of the part of a prepared statement id that hashes the statement text.
 const TEXT_BYTES: usize = 16;
-/// Length of each of the other two parts of a prepared statement id: the hash of the bind marker types and
-/// that of the result columns.
+/// Length of the hash of the bind marker types, and of that of the result columns.
 const TYPES_BYTES: usize = 8;
-/// Length of the three hashes of a prepared statement id.
-const HASHES_BYTES: usize = TEXT_BYTES + 2 * TYPES_BYTES;
+/// Length of the two hashes of a prepared statement id.
+const HASHES_BYTES: usize = TEXT_BYTES + TYPES_BYTES;
 /// Maximum length of a prepared statement id, with the field counts of 64 user types.
 const ID_BYTES_MAX: usize = HASHES_BYTES + 2 * 64;
 /// Maximum number of outdated prepared statement ids per connection that are mapped to current ones.
 const ALIASES_MAX: usize = 1024;
+/// Maximum number of statements whose result columns a connection remembers.
+const SENT_COLUMNS_MAX: usize = 4096;
 
 /// Computes a statement's id, which is the same on every node that has the same schema.
 pub(super) fn id_of(statement: &CachedStatement, markers: &ColumnSpecs) -> Bytes {
     let keyspace = statement.keyspace.as_str();
     let text = [keyspace, &statement.text];
     let markers = MarkerSignature::new(keyspace, markers, &[]);
-    let parts = [
-        &hash(text)[..TEXT_BYTES],
-        &hash(markers.parts)[..TYPES_BYTES],
-        &statement.result_id[..],
-        markers.field_counts.as_flattened(),
-    ];
+    let parts =
+        [&hash(text)[..TEXT_BYTES], &hash(markers.parts)[..TYPES_BYTES], markers.field_counts.as_flattened()];
     parts.concat().into_iter().take(ID_BYTES_MAX).collect()
 }
 
-/// Computes the hash of a statement's result columns.
+/// Computes the hash of a statement's result columns, which is the result metadata id of protocol version 5.
 pub(super) fn result_id_of(statement: &CompiledStatement) -> ResultId {
     let parts = statement.columns.iter().flat_map(|result| &result.columns).flat_map(|column| {
         let fields = column.ty.user_types().map(|def| describe::user_type(def));
@@ -163,8 +161,7 @@ impl StatementAliases {
         let Some(text) = id.first_chunk::<TEXT_BYTES>() else { return id.clone() };
         let mut aliases = self.0.lock();
         let Some(alias) = aliases.get_mut(text) else { return id.clone() };
-        let has_same_markers =
-            alias.target.get(..TEXT_BYTES + TYPES_BYTES).is_some_and(|held| id.starts_with(held));
+        let has_same_markers = alias.target.get(..HASHES_BYTES).is_some_and(|held| id.starts_with(held));
         alias.is_obsolete = !has_same_markers && !accepts(&alias.target);
         if alias.is_obsolete {
             return id.clone();
@@ -175,6 +172,37 @@ impl StatementAliases {
             aliases.remove(text);
         }
         held
+    }
+}
+
+/// The result columns that one connection got when it last prepared each statement, by the hash of the statement text.
+///
+/// Before version 5, a driver cannot say which columns it holds, and gocql decodes rows by them even if the response has
+/// others. Only `UNPREPARED` makes it fetch the current ones.
+pub(super) struct SentColumns(Mutex<LruCache<[u8; TEXT_BYTES], ResultId>>);
+
+impl Default for SentColumns {
+    fn default() -> SentColumns {
+        // A bounded cache would allocate its whole capacity for every connection.
+        SentColumns(Mutex::new(LruCache::unbounded()))
+    }
+}
+
+impl SentColumns {
+    /// Records the columns of a response to `PREPARE`.
+    pub fn record(&self, id: &[u8], columns: ResultId) {
+        let Some(text) = id.first_chunk() else { return };
+        let mut sent = self.0.lock();
+        sent.put(*text, columns);
+        if sent.len() > SENT_COLUMNS_MAX {
+            sent.pop_lru();
+        }
+    }
+
+    /// Returns whether the connection is known to have the result columns of `statement`, if that has any.
+    pub fn are_current(&self, id: &[u8], statement: &CachedStatement) -> bool {
+        let were_sent = |text| self.0.lock().get(text) == Some(&statement.result_id);
+        statement.compiled.columns.is_none() || id.first_chunk::<TEXT_BYTES>().is_some_and(were_sent)
     }
 }
 

@@ -49,6 +49,7 @@ struct TestParameters<'a> {
     page_size: Option<i32>,
     page: Option<Bytes>,
     timestamp: Option<i64>,
+    skips_metadata: bool,
 }
 
 impl TestParameters<'_> {
@@ -58,6 +59,7 @@ impl TestParameters<'_> {
         let bit = |there: bool, bit: u8| if there { bit } else { 0 };
         out.push(
             bit(!self.values.is_empty(), 1)
+                | bit(self.skips_metadata, 2)
                 | bit(self.page_size.is_some(), 4)
                 | bit(self.page.is_some(), 8)
                 | bit(self.timestamp.is_some(), 0x20),

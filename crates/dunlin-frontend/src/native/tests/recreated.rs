@@ -35,6 +35,39 @@ fn statement_id_equals_the_golden_file() {
 }
 
 #[test]
+fn id_depends_on_the_keyspace_only_for_unqualified_names_and_never_on_result_columns() {
+    run(async {
+        let node = TestNode::start().await;
+        let mut client = NativeTestClient::new(&node, &Arc::default()).await;
+        recreate(&mut client, "bigint").await;
+        let mut ids = Vec::new();
+        for (text, is_kept) in [
+            ("SELECT * FROM dunlin.t WHERE k = ?", true),
+            ("SELECT * FROM system.local", true),
+            ("DELETE FROM dunlin.t WHERE k = ?", true),
+            ("TRUNCATE dunlin.t", true),
+            ("BEGIN BATCH DELETE FROM dunlin.t WHERE k = 1 APPLY BATCH", true),
+            ("BEGIN BATCH DELETE FROM dunlin.t WHERE k = 1; DELETE FROM t WHERE k = 1 APPLY BATCH", false),
+            ("SELECT v FROM t", false),
+            ("TRUNCATE t", false),
+        ] {
+            ids.push((text, is_kept, client.prepare(text).await.id));
+        }
+
+        let create =
+            "CREATE KEYSPACE other WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1}";
+        for text in ["ALTER TABLE t ADD w int", create, "USE other"] {
+            let response = client.query(text, TestParameters::default()).await.message;
+            assert!(!matches!(response, NativeResponse::Error(_)), "{response:?}");
+        }
+        recreate(&mut client, "bigint").await;
+        for (text, is_kept, id) in ids {
+            assert_eq!(client.prepare(text).await.id == id, is_kept, "{text}");
+        }
+    });
+}
+
+#[test]
 fn values_are_never_bound_to_changed_types() {
     run(async {
         let (node, native) = (TestNode::start().await, Arc::<NativeServices>::default());
@@ -99,15 +132,13 @@ fn every_connection_learns_new_result_columns_and_keeps_its_id() {
         recreate(&mut clients[0], "bigint").await;
         let old = clients[0].prepare("SELECT v FROM t").await;
         recreate(&mut clients[0], "double").await;
+        let with = TestParameters { skips_metadata: true, ..TestParameters::default() };
         for client in &mut clients {
-            let (kind, _) = failure(client.execute(&old.id, TestParameters::default()).await);
+            let (kind, _) = failure(client.execute(&old.id, with.clone()).await);
             assert_eq!(kind, NativeErrorKind::Unprepared(old.id.clone()));
             let again = client.prepare("SELECT v FROM t").await;
             assert!(again.id == old.id && again.result != old.result);
-            assert!(matches!(
-                client.execute(&old.id, TestParameters::default()).await.message,
-                NativeResponse::Rows(_)
-            ));
+            assert!(matches!(client.execute(&old.id, with.clone()).await.message, NativeResponse::Rows(_)));
         }
     });
 }

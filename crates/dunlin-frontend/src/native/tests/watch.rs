@@ -25,8 +25,12 @@ fn paging_state_is_the_token_and_overrides_since() {
         client.query("UPDATE kv SET value = 'x' WHERE key IN ('a', 'b')", TestParameters::default()).await;
         let (first, mut page, mut changes) = (cells(&unpaged), None, Vec::new());
         for _ in 0..2 {
-            let with =
-                TestParameters { values: &[first[3].as_deref()], page_size: Some(1), page, timestamp: None };
+            let with = TestParameters {
+                values: &[first[3].as_deref()],
+                page_size: Some(1),
+                page,
+                ..TestParameters::default()
+            };
             let response = client.execute(&watch.id, with).await;
             let NativeResponse::Rows(rows) = response.message else { panic!("{response:?}") };
             assert_eq!((rows.count, Some(&rows.columns)), (2, watch.result.as_ref()));
