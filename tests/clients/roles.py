@@ -61,9 +61,9 @@ async def main():
         await admin.run(f"CREATE ROLE {ROLE[0]} WITH PASSWORD = 'a long ''one''' AND LOGIN = true")
         await admin.run("LIST ROLES")
     async with step("wrong credentials are rejected"):
-        await rejected(read((ROLE[0], "wrong")), "wrong user or password", "credentials")
+        await rejected(read((ROLE[0], "wrong")), "Provided username and/or password are incorrect", "credentials")
     async with step("a role is limited to its permissions"):
-        await rejected(read(ROLE), f"role {ROLE[0]} has no SELECT permission on table dunlin.kv")
+        await rejected(read(ROLE), f"User {ROLE[0]} has no SELECT permission on <table dunlin.kv>")
         await admin.run(f"GRANT SELECT ON dunlin.kv TO {ROLE[0]}")
         await admin.run(f"LIST ALL PERMISSIONS OF {ROLE[0]}")
         await read(ROLE)

@@ -10,7 +10,7 @@ ROWS = 2
 QUORUM = struct.pack(">H", 4)
 LEVELS = {"ONE": struct.pack(">H", 1), "QUORUM": QUORUM, "ALL": struct.pack(">H", 5)}
 ERRORS = {0: "Server", 0x1300: "ReadFailure", 0x1400: "FunctionFailure", 0x2000: "Syntax", 0x2200: "Invalid", 0x2300: "Config",
-          0x2400: "AlreadyExists", 0x2500: "Unprepared"}
+          0x2400: "AlreadyExists", 0x2500: "Unprepared", 0x100: "BadCredentials", 0x2100: "Unauthorized"}
 TYPES = dict(enumerate("ascii bigint blob boolean counter decimal double float int text timestamp uuid text varint timeuuid inet "
                        "date time smallint tinyint".split(), 1))
 CUSTOM_TYPES = {"DurationType": "duration", "LegacyTimeUUIDType": "timeuuid"}

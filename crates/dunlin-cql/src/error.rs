@@ -1,9 +1,12 @@
 //! Errors of planning, of evaluating expressions and of applying schema changes.
+//!
+//! Drivers and tools tell invalid requests apart by their words. A message about something that exists already, is
+//! missing or is forbidden therefore has Cassandra's key words, with their capitals and contractions.
 
 use crate::syntax::lexer::shorten;
 use crate::syntax::name::Quoted;
 use dunlin_types::display::listed;
-use dunlin_types::schema::{ColumnDef, UserType};
+use dunlin_types::schema::{ColumnDef, ColumnKind, UserType};
 use dunlin_types::{ErrorCode, TableDef};
 use std::fmt::Display;
 
@@ -34,8 +37,19 @@ pub(crate) fn too_large(message: impl Into<String>) -> PlanError {
     PlanError { code: ErrorCode::TooLarge, message: message.into() }
 }
 
-pub(crate) fn already_exists(what: impl Display) -> PlanError {
-    PlanError { code: ErrorCode::AlreadyExists, message: format!("{what} already exists") }
+/// Creates the error for a `CREATE` of a keyspace, or of a `table` in it, that exists.
+pub(crate) fn already_exists(keyspace: &str, table: Option<&str>) -> PlanError {
+    let what = match table {
+        Some(table) => format!("already existing table \"{table}\" to keyspace \"{keyspace}\""),
+        None => format!("existing keyspace \"{keyspace}\""),
+    };
+    let message = format!("Cannot add {what}: it already exists; use IF NOT EXISTS, or another name");
+    PlanError { code: ErrorCode::AlreadyExists, message }
+}
+
+/// Creates the error for a change whose object (`what`) was dropped after the change was planned.
+pub(crate) fn dropped(what: impl Display) -> PlanError {
+    invalid(format!("{what} doesn't exist any more"))
 }
 
 pub(crate) fn function_failure(message: impl Into<String>) -> PlanError {
@@ -44,10 +58,19 @@ pub(crate) fn function_failure(message: impl Into<String>) -> PlanError {
 
 /// Creates the error for a name that is not among `columns`. `table` is `None` for a system table.
 pub(crate) fn unknown_column(table: Option<&TableDef>, columns: &[ColumnDef], name: &str) -> PlanError {
-    let table = table.map_or("the table".to_owned(), |table| format!("table {}", Quoted(&table.name)));
+    let table = table.map_or("the table".to_owned(), |table| {
+        format!("table {}.{}", Quoted(&table.keyspace), Quoted(&table.name))
+    });
     let name = shorten(name);
     let hint = hint(&name, columns.iter().map(|column| column.name.as_str()));
-    invalid(format!("{table} has no column {}{hint}", Quoted(&name)))
+    invalid(format!("Undefined column name {} in {table}{hint}", Quoted(&name)))
+}
+
+/// Creates the error for a write that does not name the key column `column`.
+pub(crate) fn missing_key(column: &ColumnDef, advice: &str) -> PlanError {
+    let parts =
+        if column.kind == ColumnKind::PartitionKey { "partition key parts" } else { "clustering keys" };
+    invalid(format!("Some {parts} are missing: {}; {advice}", Quoted(&column.name)))
 }
 
 /// Returns the position of a field of a user-defined type, or the error for an unknown name.
@@ -55,7 +78,12 @@ pub(crate) fn field_position(user: &UserType, name: &str) -> PlanResult<usize> {
     let names = || user.fields.iter().map(|field| field.name.as_str());
     names().position(|field| field == name).ok_or_else(|| {
         let name = shorten(name);
-        invalid(format!("type {} has no field {}{}", Quoted(&user.name), Quoted(&name), hint(&name, names())))
+        let hint = hint(&name, names());
+        invalid(format!(
+            "Unknown field '{name}': type {} has no field {}{hint}",
+            Quoted(&user.name),
+            Quoted(&name)
+        ))
     })
 }
 

@@ -18,6 +18,7 @@ mod schema;
 mod select;
 mod using;
 mod watch;
+mod wording;
 mod write;
 
 #[cfg(test)]
@@ -34,6 +35,7 @@ use crate::text::help;
 use dunlin_types::Token;
 use dunlin_types::schema::Schema;
 use planner::{Planner, system_table};
+use wording::ErrorWording;
 
 pub use crate::error::PlanError;
 pub use crate::expression::FunctionSources;
@@ -65,7 +67,7 @@ pub fn plan_metered(
     session: &SessionState,
     meter: &Meter<'_>,
 ) -> Result<Operation, PlanError> {
-    let planner = Planner { schema, session };
+    let planner = Planner { schema, session, wording: ErrorWording::of(&statement) };
     match statement {
         Statement::Select(select) if system::is_keyspace(planner.keyspace_of(&select.table)) => {
             let select = InMemorySelect::new(planner.keyspace_of(&select.table), &select)?;
@@ -146,14 +148,16 @@ impl Planner<'_> {
             DescribeStatement::Unsupported(_) => Describe::NoObjects,
             DescribeStatement::Named(name)
                 if name.keyspace.is_none()
-                    && (system::is_keyspace(&name.table) || self.keyspace(&name.table).is_ok()) =>
+                    && (keyspace.is_empty()
+                        || system::is_keyspace(&name.table)
+                        || self.keyspace(&name.table).is_ok()) =>
             {
                 self.describe(DescribeStatement::Keyspace { name: Some(name.table), only: false })?
             }
             DescribeStatement::Table(name) | DescribeStatement::Named(name)
                 if system::is_keyspace(self.keyspace_of(&name)) =>
             {
-                Describe::Table(system_table(self.keyspace_of(&name), &name.table)?.clone())
+                Describe::Table(system_table(self.keyspace_of(&name), &name.table, self.wording)?.clone())
             }
             DescribeStatement::Named(name) if self.table(&name).is_err() && self.index(&name).is_ok() => {
                 self.describe(DescribeStatement::Index(name))?

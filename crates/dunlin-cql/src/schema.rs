@@ -14,7 +14,7 @@ mod user_types;
 pub use context::SchemaOutcome;
 pub use roles::existing_role;
 
-use crate::error::{PlanError, PlanResult, invalid};
+use crate::error::{PlanError, PlanResult, already_exists, dropped, invalid};
 use crate::operation::{ColumnChange, RoleChange, SchemaChange};
 use crate::syntax::statement::RoleGrant;
 use crate::system::{DEFAULT_KEYSPACE, DEFAULT_TABLE};
@@ -91,7 +91,11 @@ pub fn apply(
         SchemaChange::CreateKeyspace(def) => {
             if let Some(present) = schema.keyspace(&def.name) {
                 let differs = describe::keyspace_differences(present, &def);
-                return context.already_exists(format!("keyspace {}", def.name), differs);
+                return context.already_exists(
+                    already_exists(&def.name, None),
+                    format!("keyspace {}", def.name),
+                    differs,
+                );
             }
             let name = def.name.clone();
             Ok(context.changed(|next| next.set_keyspace(&name, stamp, Some(KeyspaceDef { id, ..def }))))
@@ -144,10 +148,11 @@ fn change_keyspace(
 fn create_table(context: ChangeContext<'_>, def: TableDef) -> PlanResult<SchemaOutcome> {
     let schema = context.schema;
     if schema.keyspace(&def.keyspace).is_none() {
-        return Err(invalid(format!("keyspace {} no longer exists", def.keyspace)));
+        return Err(dropped(format!("Keyspace '{}'", def.keyspace)));
     }
     if let Some(present) = schema.table(&def.keyspace, &def.name) {
-        return context.already_exists(table_label(&def), describe::table_differences(present, &def));
+        let error = already_exists(&def.keyspace, Some(&def.name));
+        return context.already_exists(error, table_label(&def), describe::table_differences(present, &def));
     }
     let def = user_types::refresh_table(schema, def)?;
     debug_assert!(
@@ -169,13 +174,33 @@ fn alter_columns(
     change: &ColumnChange,
     skips: bool,
 ) -> PlanResult<SchemaOutcome> {
-    let columns = change.apply(table, skips).map_err(|error| {
-        let code = if error == ColumnError::MixedCounters { ErrorCode::Config } else { ErrorCode::Invalid };
-        PlanError { code, message: error.to_string() }
-    })?;
+    let columns = change.apply(table, skips).map_err(|error| column_error(table, change, &error))?;
     let time = if let ColumnChange::Drop(_, Some(time)) = change { *time } else { context.stamp.0 };
     let altered = user_types::refresh_table(context.schema, table.with_columns(columns, time))?;
     Ok(if altered == *table { SchemaOutcome::Unchanged(None) } else { context.with_table(altered) })
+}
+
+/// Describes why a change to the columns of `table` is invalid.
+fn column_error(table: &TableDef, change: &ColumnChange, error: &ColumnError) -> PlanError {
+    let table = format!("{}.{}", table.keyspace, table.name);
+    let message = match (error, change) {
+        (ColumnError::Duplicate(name), _) => {
+            format!("Column with name '{name}' already exists in table {table}")
+        }
+        (ColumnError::Unknown(name), ColumnChange::Drop(..)) => {
+            format!("Column {name} was not found in table '{table}'")
+        }
+        (ColumnError::Unknown(name), _) => format!("Undefined column name {name} in table {table}"),
+        (ColumnError::PrimaryKey(name), ColumnChange::Drop(..)) => {
+            format!("Cannot drop PRIMARY KEY column {name}: the primary key cannot be changed")
+        }
+        (ColumnError::Indexed { column, index }, _) => {
+            format!("column {column} has dependent secondary indexes ({index}): drop the index first")
+        }
+        _ => error.to_string(),
+    };
+    let code = if *error == ColumnError::MixedCounters { ErrorCode::Config } else { ErrorCode::Invalid };
+    PlanError { code, message }
 }
 
 /// Replaces the current definition of a table with the result of `change`; `None` drops it.

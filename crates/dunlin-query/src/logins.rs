@@ -138,7 +138,10 @@ impl ClientServices {
         }
         self.backend.record_rejection(ErrorCode::Unauthenticated);
         runtime.sleep(FAILED_LOGIN_DELAY.saturating_sub(runtime.mono().since(started))).await;
-        Err(QueryError::not_applied(ErrorCode::Unauthenticated, "wrong user or password"))
+        Err(QueryError::not_applied(
+            ErrorCode::Unauthenticated,
+            "Provided username and/or password are incorrect",
+        ))
     }
 
     /// Returns the current definition of a login's role, or `None` for the superuser from the configuration.

@@ -31,11 +31,11 @@ func roles(nodes []string, superuser string) {
 		return ""
 	})
 	step("wrong credentials are rejected", func() string {
-		rejected(readAs(nodes[0], "gocql", "wrong"), "wrong user or password")
+		rejected(readAs(nodes[0], "gocql", "wrong"), "Provided username and/or password are incorrect")
 		return ""
 	})
 	step("a role is limited to its permissions", func() string {
-		rejected(readAs(nodes[0], "gocql", password), "role gocql has no SELECT permission on table dunlin.kv")
+		rejected(readAs(nodes[0], "gocql", password), "User gocql has no SELECT permission on <table dunlin.kv>")
 		admin.run("GRANT SELECT ON dunlin.kv TO gocql")
 		admin.run("LIST ALL PERMISSIONS OF gocql")
 		check(readAs(nodes[0], "gocql", password))

@@ -2,6 +2,7 @@
 //! migration from another Dunlin cluster.
 
 use dunlin_tests::binaries::packaged;
+use dunlin_tests::cluster::LocalCluster;
 use dunlin_tests::tools::tool_available;
 use std::path::Path;
 use std::process::Command;
@@ -38,6 +39,24 @@ fn replay(nodes: u8, is_selected: fn(&str) -> bool) {
     let mut replay = Command::new("python3");
     replay.arg(directory.join("run.py")).arg("--replay").args(scripts).env("DUNLIN_BIN_DIR", packaged());
     let output = replay.arg(format!("--nodes={nodes}")).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
+}
+
+#[test]
+fn errors_have_the_key_words_of_cassandra() {
+    if !tool_available("python3 --version") {
+        return;
+    }
+    let (dir, password) = (tempfile::tempdir().unwrap(), "the-password-of-the-superuser");
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), password).unwrap();
+    let secret = file.path().to_str().unwrap();
+    let logins = [("DUNLIN_CLIENT__SUPERUSER_FILE", secret), ("DUNLIN_ADMIN__TOKEN_FILE", secret)];
+    let cluster = LocalCluster::start_with(dir.path(), 1, &logins);
+
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("differential/error_words.py");
+    let address = format!("127.0.0.1:{}", cluster.base_port + 3);
+    let output = Command::new("python3").arg(script).args([&address, "admin", password]).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
 }
 

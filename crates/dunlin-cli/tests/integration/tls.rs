@@ -169,7 +169,7 @@ fn client_certificate_logs_in_as_its_role() {
     let (status, _, err) = with(&["put", "k", "v"], &cert, &key);
     assert_eq!(status, 0, "{err}");
     let (_, _, err) = with(&["shell", "-e", "SELECT * FROM kv"], &cert, &key);
-    assert!(err.contains("role shop has no SELECT permission"), "{err}");
+    assert!(err.contains("User shop has no SELECT permission"), "{err}");
     let (status, _, err) = with(&["put", "k", "v"], &node.certificate("n1.crt"), &node.certificate("n1.key"));
     assert_ne!(status, 0, "a certificate from another CA is rejected: {err}");
 }

@@ -132,7 +132,10 @@ impl SchemaChanges {
             warnings = self.proposer.commit_definition(change, false, timeout).await?;
         }
         let Some(def) = self.core.committed().schema.keyspace(&name).cloned() else {
-            return Err(schema_error(ErrorCode::Invalid, format!("keyspace {name} no longer exists")));
+            return Err(schema_error(
+                ErrorCode::Invalid,
+                format!("Keyspace '{name}' doesn't exist any more"),
+            ));
         };
         let wanted = replication.clone();
         let staged = store::stage_checked(&self.core, subject, &[], |me, chain| {

@@ -24,8 +24,8 @@ use std::sync::Arc;
 pub enum ReplicationError {
     /// The replication names a data center that has no member.
     #[error(
-        "unknown data center '{unknown}' in the replication of keyspace {keyspace}; the cluster has '{}'. Names are \
-         case-sensitive, and the nodes of a new data center must join first",
+        "Unrecognized strategy option {{{unknown}}}: unknown data center '{unknown}' in the replication of keyspace \
+         {keyspace}; the cluster has '{}'. Names are case-sensitive, and the nodes of a new data center must join first",
         .known.join("', '")
     )]
     UnknownDataCenter {

@@ -297,7 +297,7 @@ fn unknown_function(name: &str) -> PlanError {
         .chain(SIMILARITIES.map(|(known, _)| known))
         .chain(["from_json", "writetime", "context", "token"]);
     invalid(match nearest(&name, names) {
-        Some(known) => format!("unknown function {name}; did you mean {known}?"),
-        None => format!("unknown function {name}; user-defined functions are not supported"),
+        Some(known) => format!("Unknown function '{name}'; did you mean {known}?"),
+        None => format!("Unknown function '{name}'; user-defined functions are not supported"),
     })
 }

@@ -41,8 +41,10 @@ pub(crate) fn json_row<'a>(
     let omitted = OmittedFields::default();
     for (key, value) in object {
         let name = name_of_key(&key);
-        let column =
-            table.column(&name).ok_or_else(|| unknown_column(Some(table), table.columns(), &name))?;
+        let column = table.column(&name).ok_or_else(|| {
+            unknown_column(Some(table), table.columns(), &name)
+                .prefixed("JSON values map contains unrecognized column: ")
+        })?;
         let value = canonical_value(&column.ty, value.get(), mapped, &omitted).map_err(|error| {
             invalid(format!("invalid JSON value for column {} of type {}: {error}", Quoted(&name), column.ty))
         })?;

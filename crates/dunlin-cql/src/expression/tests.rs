@@ -140,7 +140,7 @@ fn errors_say_what_to_change() {
         "cannot infer the type of ?: put the type before it, as in (int) ?"
     );
     assert_eq!(message(Type::Int, "blobAsInt(0x00)"), "the 1-byte blob is not a valid int");
-    assert_eq!(message(Type::Date, "to_dat(0)"), "unknown function to_dat; did you mean to_date?");
+    assert_eq!(message(Type::Date, "to_dat(0)"), "Unknown function 'to_dat'; did you mean to_date?");
     assert_eq!(message(Type::Int, "max(1)"), "aggregates are allowed only in a SELECT clause");
     assert_eq!(
         message(Type::Int, "{1: [2]}"),

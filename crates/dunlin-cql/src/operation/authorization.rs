@@ -18,8 +18,8 @@ pub enum AuthRequirement {
     Role(String),
     /// The client's role must be this role or a member of it, or have `DESCRIBE` on this resource.
     Member(String, Resource),
-    /// The client must be a superuser.
-    Superuser,
+    /// The client must be a superuser. The text completes the error message "Only superusers ...".
+    Superuser(&'static str),
 }
 
 /// Returns all authorization requirements of an operation. An empty list means that no login is required.
@@ -66,7 +66,8 @@ pub fn requirements(operation: &Operation) -> Vec<AuthRequirement> {
 /// checked when the change is applied.
 fn set_role(role: &SetRole) -> AuthRequirement {
     match (role.is_new, role.superuser) {
-        (true, Some(true)) | (false, Some(_)) => AuthRequirement::Superuser,
+        (true, Some(true)) => AuthRequirement::Superuser("can create a role with superuser status"),
+        (false, Some(_)) => AuthRequirement::Superuser("are allowed to alter superuser status"),
         (true, _) => AuthRequirement::Permission(Permission::Create, Resource::AllRoles),
         (false, None) => AuthRequirement::Role(role.name.clone()),
     }
@@ -106,10 +107,14 @@ pub(crate) fn schema_change_requirements(change: &SchemaChange) -> Vec<AuthRequi
             };
             (permission, Resource::AllTables(change.planned().keyspace.clone()))
         }
-        SchemaChange::RequireLogins(_) => return vec![AuthRequirement::Superuser],
+        SchemaChange::RequireLogins(_) => {
+            return vec![AuthRequirement::Superuser("can turn logins on or off")];
+        }
         SchemaChange::RequestedBy { change, .. } => return schema_change_requirements(change),
         SchemaChange::Role(RoleChange::Set(role)) => return vec![set_role(role)],
-        SchemaChange::Role(RoleChange::Restore(_)) => return vec![AuthRequirement::Superuser],
+        SchemaChange::Role(RoleChange::Restore(_)) => {
+            return vec![AuthRequirement::Superuser("can restore roles")];
+        }
         SchemaChange::Role(RoleChange::Drop(name)) => (Permission::Drop, Resource::Role(name.clone())),
         SchemaChange::Role(RoleChange::Membership(RoleGrant { role, .. })) => {
             (Permission::Authorize, Resource::Role(role.clone()))
@@ -131,7 +136,7 @@ pub(crate) fn schema_change_requirements(change: &SchemaChange) -> Vec<AuthRequi
 pub fn check_requirements(schema: &Schema, role: &RoleDef, needs: &[AuthRequirement]) -> Result<(), String> {
     match needs.iter().find(|need| !satisfies(schema, role, need)) {
         None => Ok(()),
-        Some(need) => Err(format!("role {} {}", role.name, lack_of(need))),
+        Some(need) => Err(refusal(&role.name, need)),
     }
 }
 
@@ -146,20 +151,40 @@ fn satisfies(schema: &Schema, role: &RoleDef, need: &AuthRequirement) -> bool {
         AuthRequirement::Member(name, on) => {
             schema.has_role(role, name) || schema.has_permission(role, Permission::Describe, on)
         }
-        AuthRequirement::Superuser => schema.is_superuser(role),
+        AuthRequirement::Superuser(_) => schema.is_superuser(role),
     }
 }
 
-/// Describes a role that does not meet `need`. The text does not depend on whether another role exists.
-fn lack_of(need: &AuthRequirement) -> String {
+/// Returns the message for a `user` who does not meet `need`. It does not depend on whether another role exists.
+fn refusal(user: &str, need: &AuthRequirement) -> String {
+    let lacks = |permission: Permission, on: &Resource| {
+        format!("User {user} has no {} permission on <{on}> or any of its parents", permission.name())
+    };
+    // Cassandra has other words where roles are managed.
+    let lacks_on_role = |permission, on: &Resource| {
+        format!(
+            "User {user} does not have sufficient privileges to perform the requested operation: {}",
+            lacks(permission, on)
+        )
+    };
+    let may_not_view = |what: &str, on| {
+        format!("You are not authorized to view {what}: {}", lacks(Permission::Describe, on))
+    };
+
     match need {
-        AuthRequirement::Permission(permission, on) => {
-            format!("has no {} permission on {on}", permission.name())
+        AuthRequirement::Login => "You have not logged in".to_owned(),
+        AuthRequirement::Permission(Permission::Describe, on @ Resource::AllRoles) => {
+            may_not_view("everyone's permissions", on)
         }
-        AuthRequirement::Role(name) => format!("has no ALTER permission on role {name}"),
-        AuthRequirement::Member(name, on) => {
-            format!("is not a member of {name}, and has no DESCRIBE permission on {on}")
+        AuthRequirement::Permission(permission, on @ (Resource::AllRoles | Resource::Role(_))) => {
+            lacks_on_role(*permission, on)
         }
-        AuthRequirement::Login | AuthRequirement::Superuser => "is not a superuser".to_owned(),
+        AuthRequirement::Permission(permission, on) => lacks(*permission, on),
+        AuthRequirement::Role(name) => lacks_on_role(Permission::Alter, &Resource::Role(name.clone())),
+        AuthRequirement::Member(name, on @ Resource::AllRoles) => {
+            may_not_view(&format!("roles granted to {name}"), on)
+        }
+        AuthRequirement::Member(name, on) => may_not_view(&format!("{name}'s permissions"), on),
+        AuthRequirement::Superuser(what) => format!("Only superusers {what}, and {user} is not a superuser"),
     }
 }

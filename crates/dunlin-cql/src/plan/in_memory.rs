@@ -6,6 +6,7 @@ use super::operand::Constraint;
 use super::planner::{SessionState, system_table};
 use super::prepared::in_order;
 use super::using::{declare, limit};
+use super::wording::ErrorWording;
 use crate::error::{PlanError, PlanResult, invalid};
 use crate::expression::projection::Projection;
 use crate::expression::{Environment, Typer};
@@ -43,7 +44,7 @@ impl InMemorySelect {
         if select.using.after.is_some() || select.using.page.is_some() {
             return Err(invalid("AFTER and PAGE are not supported on system tables"));
         }
-        let def: &'static TableDef = system_table(keyspace, &select.table.table)?;
+        let def: &'static TableDef = system_table(keyspace, &select.table.table, ErrorWording::Data)?;
         let column = |(id, column): (_, &ColumnDef)| ColumnDef {
             id,
             ..(column.name.as_str(), column.ty.clone(), ColumnKind::Regular).into()
@@ -56,7 +57,9 @@ impl InMemorySelect {
         }
         let named = |name: &String| {
             let found = table.iter().find(|column| column.name == *name).cloned();
-            found.ok_or_else(|| invalid(format!("{} has no column {}", select.table, Quoted(name))))
+            found.ok_or_else(|| {
+                invalid(format!("Undefined column name {} in table {}", Quoted(name), select.table))
+            })
         };
         let filter = |relation: &Relation| {
             let (names, is_tuple, predicate) = match relation {

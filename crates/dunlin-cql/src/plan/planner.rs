@@ -1,6 +1,7 @@
 //! The context of planning: the state of the session, and name resolution with errors that suggest the intended name.
 
-use crate::error::{PlanError, PlanResult, hint, invalid, unknown_column};
+use super::wording::ErrorWording;
+use crate::error::{PlanResult, invalid, unknown_column};
 use crate::expression::{FunctionSources, MappedAddress, TypedMarker};
 use crate::limits::PAGE_ROWS_DEFAULT;
 use crate::schema::system_tables;
@@ -77,21 +78,22 @@ pub(super) type Markers = Vec<TypedMarker>;
 pub(super) struct Planner<'a> {
     pub schema: &'a Schema,
     pub session: &'a SessionState,
+    pub wording: ErrorWording,
 }
 
 impl<'a> Planner<'a> {
     pub fn keyspace(&self, name: &str) -> PlanResult<&'a KeyspaceDef> {
         if name.is_empty() {
             return Err(invalid(
-                "no keyspace has been specified: USE one, or name the table as keyspace.table",
+                "No keyspace has been specified: USE one, or name the table as keyspace.table",
             ));
         }
         if system::is_keyspace(name) {
-            return Err(invalid(format!("the {name} keyspace is read-only")));
+            return Err(self.wording.read_only(name));
         }
         self.schema.keyspace(name).ok_or_else(|| {
             let names = self.schema.keyspaces().map(|def| def.name.as_str());
-            invalid(format!("keyspace {} does not exist{}", Quoted(name), hint(name, names)))
+            self.wording.missing_keyspace(name, names)
         })
     }
 
@@ -107,7 +109,12 @@ impl<'a> Planner<'a> {
         let keyspace = &self.keyspace(self.keyspace_of(name))?.name;
         self.schema.user_type(keyspace, &name.table).ok_or_else(|| {
             let defined = self.schema.user_types().filter(|def| def.keyspace == *keyspace);
-            not_found("type", &shorten(&name.table), keyspace, defined.map(|def| def.name.as_str()))
+            self.wording.missing(
+                "Type",
+                keyspace,
+                &shorten(&name.table),
+                defined.map(|def| def.name.as_str()),
+            )
         })
     }
 
@@ -116,7 +123,7 @@ impl<'a> Planner<'a> {
         self.schema.index(keyspace, &name.table).ok_or_else(|| {
             let tables = self.schema.tables().filter(|def| def.keyspace == *keyspace);
             let names = tables.flat_map(|def| &def.indexes).map(|index| index.name.as_str());
-            not_found("index", &shorten(&name.table), keyspace, names)
+            self.wording.missing("Index", keyspace, &shorten(&name.table), names)
         })
     }
 
@@ -125,31 +132,21 @@ impl<'a> Planner<'a> {
         if let Some(table) = self.schema.shared_table(keyspace, &name.table) {
             return Ok(table);
         }
-        if system::is_keyspace(keyspace) {
-            return Err(invalid(format!("tables in the {keyspace} keyspace are read-only")));
-        }
         self.keyspace(keyspace)?;
         let names = self.schema.tables().filter(|def| def.keyspace == keyspace).map(|def| def.name.as_str());
-        Err(not_found("table", &name.table, keyspace, names))
+        Err(self.wording.missing("Table", keyspace, &name.table, names))
     }
 }
 
 /// Looks up a table of a system keyspace.
-pub(super) fn system_table(keyspace: &str, name: &str) -> PlanResult<&'static Arc<TableDef>> {
+pub(super) fn system_table(
+    keyspace: &str,
+    name: &str,
+    wording: ErrorWording,
+) -> PlanResult<&'static Arc<TableDef>> {
     let tables = || system_tables::of_keyspace(keyspace);
     let found = tables().find(|def| def.name == name);
-    found.ok_or_else(|| not_found("table", name, keyspace, tables().map(|def| def.name.as_str())))
-}
-
-/// Creates the error for a table, index or type (`kind`) that is not among the `names` in its keyspace.
-pub(super) fn not_found<'n>(
-    kind: &str,
-    name: &str,
-    keyspace: &str,
-    names: impl Iterator<Item = &'n str>,
-) -> PlanError {
-    let hint = hint(name, names);
-    invalid(format!("{kind} {} does not exist in keyspace {}{hint}", Quoted(name), Quoted(keyspace)))
+    found.ok_or_else(|| wording.missing("Table", keyspace, name, tables().map(|def| def.name.as_str())))
 }
 
 /// Looks up a column by name.

@@ -5,6 +5,7 @@ use super::planner::{Markers, Planner, SessionState};
 use super::restrictions::Restrictions;
 use super::select::PreparedSelect;
 use super::watch::PreparedWatch;
+use super::wording::ErrorWording;
 use super::write::PreparedWrite;
 use crate::error::{PlanError, invalid};
 use crate::expression::Environment;
@@ -52,7 +53,7 @@ impl PreparedStatement {
         schema: &Schema,
         session: &SessionState,
     ) -> Result<PreparedStatement, PlanError> {
-        let planner = Planner { schema, session };
+        let planner = Planner { schema, session, wording: ErrorWording::Data };
         let mut markers = Markers::new();
         let kind = match statement {
             Statement::Select(select) => PreparedKind::Select(planner.select(select, &mut markers)?),
@@ -130,7 +131,7 @@ impl PreparedStatement {
         session: &SessionState,
         meter: &Meter<'_>,
     ) -> Result<Operation, PlanError> {
-        let planner = &Planner { schema, session };
+        let planner = &Planner { schema, session, wording: ErrorWording::Data };
         let environment = &Environment::new(values, session.sources.as_ref(), meter);
         if let PreparedKind::Write(write) = &self.kind {
             write.check_consistency(planner)?;
@@ -186,6 +187,6 @@ impl PreparedStatement {
             return Err(invalid("only INSERT, UPDATE and DELETE are allowed in a batch"));
         };
         let environment = Environment::new(values, session.sources.as_ref(), meter);
-        batch.bind(position, write, &Planner { schema, session }, &environment)
+        batch.bind(position, write, &Planner { schema, session, wording: ErrorWording::Data }, &environment)
     }
 }

@@ -203,8 +203,7 @@ impl Restrictions {
                 format!("partition key column {name} accepts only {all} and ranges of TOKEN()")
             }
             _ if self.partition.is_empty() => {
-                let is_free = |part: &&ColumnDef| self.filters.iter().all(|one| one.columns[0].id != part.id);
-                let missing = Quoted(&table.partition_key().iter().find(is_free).unwrap_or(column).name);
+                let missing = Quoted(&self.unrestricted_partition_column(table).unwrap_or(column).name);
                 format!("partition key column {missing} must be restricted with {any} to look up {name}")
             }
             _ => {
@@ -212,6 +211,12 @@ impl Restrictions {
                 format!("key column {missing} must be restricted with {any}, because it precedes {name}")
             }
         })
+    }
+
+    /// Returns the first column of the partition key that no relation names.
+    pub fn unrestricted_partition_column<'t>(&self, table: &'t TableDef) -> Option<&'t ColumnDef> {
+        let is_free = |part: &&ColumnDef| self.filters.iter().all(|one| one.columns[0].id != part.id);
+        table.partition_key().iter().find(is_free).filter(|_| self.partition.is_empty())
     }
 
     /// Returns the number of clustering columns that are restricted with `=` or `IN`.

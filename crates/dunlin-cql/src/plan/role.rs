@@ -66,7 +66,9 @@ impl Planner<'_> {
             Resource::Table(keyspace, table) => {
                 let name = TableName { keyspace: (!keyspace.is_empty()).then_some(keyspace), table };
                 let table = match self.keyspace_of(&name) {
-                    keyspace if system::is_keyspace(keyspace) => system_table(keyspace, &name.table)?,
+                    keyspace if system::is_keyspace(keyspace) => {
+                        system_table(keyspace, &name.table, self.wording)?
+                    }
                     _ => self.table(&name)?,
                 };
                 return Ok(Resource::Table(table.keyspace.clone(), table.name.clone()));
@@ -88,7 +90,7 @@ fn grantable(mut permissions: Vec<Permission>, on: &Resource) -> PlanResult<Vec<
     let is_restricted =
         on.keyspace().is_some_and(|name| system::is_keyspace(name) && !system::is_virtual(name));
     if is_restricted && permissions != [Permission::Select] {
-        let message = format!("{on} is read-only: only SELECT can be granted on it");
+        let message = format!("{on} is read-only: granting anything but SELECT on it is not permitted");
         return Err(PlanError { code: ErrorCode::Unauthorized, message });
     }
     Ok(permissions)

@@ -23,7 +23,7 @@ use dunlin_types::limits::{REPLICATION_FACTOR_MAX, REPLICATION_FACTORS_SUM_MAX};
 use dunlin_types::schema::{
     ColumnType, ConflictMode, FieldDef, KeyspaceDef, Replication, Schema, TableDef, UserType,
 };
-use dunlin_types::{ErrorCode, Micros, TableId};
+use dunlin_types::{Micros, TableId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use table_options::{is_cassandras, parse_conflicts, set_table_options};
@@ -80,7 +80,14 @@ impl Planner<'_> {
             SchemaStatement::DropType(name) => {
                 SchemaChange::Type(TypeChange::Drop(self.user_type(&name)?.clone()))
             }
-            SchemaStatement::DropUnsupported { .. } => return Ok(Operation::Nothing),
+            SchemaStatement::DropUnsupported { .. } if if_needed => return Ok(Operation::Nothing),
+            SchemaStatement::DropUnsupported { kind, name } => {
+                let (initial, rest) = (&kind[..1], kind[1..].to_lowercase());
+                let kinds = kind.to_lowercase() + "s";
+                return Err(invalid(format!(
+                    "{initial}{rest} '{name}' doesn't exist: user-defined {kinds} are not supported"
+                )));
+            }
             SchemaStatement::Truncate(name) => SchemaChange::Truncate(self.table(&name)?.clone()),
         };
         Ok(change(if_needed, planned))
@@ -125,9 +132,7 @@ impl Planner<'_> {
             (Ok(index), _) => Ok(change(if_not_exists, SchemaChange::CreateIndex { table, index })),
             // As in Cassandra, a name that is taken makes the rest of the definition irrelevant.
             (Err(_), Some(_)) if if_not_exists => Ok(Operation::Nothing),
-            (Err(_), Some((_, index))) => {
-                Err(invalid(format!("index {} already exists", Quoted(&index.name))))
-            }
+            (Err(_), Some((_, index))) => Err(invalid(format!("Index '{}' already exists", index.name))),
             (Err(error), None) => Err(error),
         }
     }
@@ -140,7 +145,9 @@ impl Planner<'_> {
     ) -> PlanResult<SchemaChange> {
         check_name(&name, "keyspace", NAME_BYTES_MAX)?;
         if system::is_keyspace(&name) {
-            return Err(invalid(format!("the name {name} is reserved for a system keyspace")));
+            return Err(invalid(format!(
+                "System keyspace '{name}' is not user-modifiable: choose another name"
+            )));
         }
         if !options.iter().any(|option| option.name == "replication") {
             return Err(invalid(
@@ -153,7 +160,7 @@ impl Planner<'_> {
         // With `IF NOT EXISTS`, submit the change even if the keyspace exists: its definition may differ, or may not
         // have reached every node yet.
         if !if_not_exists && self.schema.keyspace(&def.name).is_some() {
-            return Err(already_exists(format!("keyspace {}", Quoted(&def.name))));
+            return Err(already_exists(&def.name, None));
         }
         Ok(SchemaChange::CreateKeyspace(def))
     }
@@ -169,9 +176,7 @@ impl Planner<'_> {
         compact::check_columns(&def)?;
         set_table_options(&mut def, create.options, true)?;
         if !if_not_exists && self.schema.table(keyspace, &def.name).is_some() {
-            let message =
-                format!("table {} already exists in keyspace {}", Quoted(&def.name), Quoted(keyspace));
-            return Err(PlanError { code: ErrorCode::AlreadyExists, message });
+            return Err(already_exists(keyspace, Some(&def.name)));
         }
         Ok(SchemaChange::CreateTable(def))
     }

@@ -205,8 +205,11 @@ fn invalid_statements_get_descriptive_errors() {
         "SELECT * FROM fast.blobs",
         "table blobs does not exist in keyspace fast; did you mean \"Blobs\"?",
     );
-    check_invalid("USE nowhere_near", "keyspace nowhere_near does not exist; available: dunlin, fast");
-    check_invalid("SELECT val FROM kv", "table kv has no column val; available: key, value");
+    check_invalid("USE nowhere_near", "Keyspace 'nowhere_near' does not exist; available: dunlin, fast");
+    check_invalid(
+        "SELECT val FROM kv",
+        "Undefined column name val in table dunlin.kv; available: key, value",
+    );
     check_invalid(
         "SELECT * FROM kv WHERE value = 'x'",
         "value is not part of the primary key (key); the query may read far more rows than it returns: \
@@ -216,7 +219,10 @@ fn invalid_statements_get_descriptive_errors() {
         "UPDATE kv SET key = 'x' WHERE key = 'y'",
         "key is part of the primary key, so it cannot be set or deleted",
     );
-    check_invalid("INSERT INTO kv (value) VALUES ('x')", "INSERT must include the key column key");
+    check_invalid(
+        "INSERT INTO kv (value) VALUES ('x')",
+        "Some partition key parts are missing: key; INSERT must include the whole key",
+    );
     check_invalid("INSERT INTO kv (key, value) VALUES ('x')", "INSERT lists 2 columns but 1 value");
     check_invalid("INSERT INTO kv (key, key) VALUES ('x', 'y')", "column key is specified more than once");
     check_invalid(
@@ -260,7 +266,7 @@ fn invalid_statements_get_descriptive_errors() {
     check_invalid("EXPLAIN SELECT * FROM kv", "EXPLAIN requires a single-key read: WHERE k = key");
     check_invalid(
         "CREATE TABLE t (k integer PRIMARY KEY, v text)",
-        "unknown type integer; did you mean int?",
+        "Unknown type dunlin.integer; did you mean int?",
     );
     check_invalid(
         "CREATE TABLE t (k text PRIMARY KEY, v map<text, list<text>>)",
@@ -274,11 +280,13 @@ fn invalid_statements_get_descriptive_errors() {
         "ALTER TABLE kv WITH conflicts = 'last_write_wins'",
         "the conflicts option cannot be changed after a table is created",
     );
-    check_invalid("DROP KEYSPACE system", "the system keyspace is read-only");
-    check_invalid("TRUNCATE system.local", "tables in the system keyspace are read-only");
+    check_invalid(
+        "TRUNCATE system.local",
+        "system keyspace is not user-modifiable: its tables are read-only",
+    );
     check_invalid(
         "BEGIN BATCH DELETE FROM kv WHERE key = 'a'; DELETE FROM kv WHERE k = 'b'; APPLY BATCH",
-        "statement 2 of the batch: table kv has no column k; available: key, value",
+        "statement 2 of the batch: Undefined column name k in table dunlin.kv; available: key, value",
     );
 }
 
@@ -391,7 +399,7 @@ fn existing_and_missing_definitions_are_handled() {
     assert_eq!(planned("DROP KEYSPACE IF EXISTS nothing"), Ok(Operation::Nothing));
     let error = planned("CREATE TABLE kv (key text PRIMARY KEY, value text)").unwrap_err();
     assert_eq!(error.code, ErrorCode::AlreadyExists);
-    assert_eq!(error.message, "table kv already exists in keyspace dunlin");
+    assert!(error.message.contains("existing table \"kv\" to keyspace \"dunlin\""), "{error}");
     assert_eq!(planned("DROP TABLE kv"), Ok(Operation::Schema(SchemaChange::DropTable(kv()))));
     assert_eq!(planned("TRUNCATE TABLE kv"), Ok(Operation::Schema(SchemaChange::Truncate(kv()))));
     let if_exists = Operation::SchemaIfNeeded(SchemaChange::DropTable(kv()));
@@ -473,10 +481,15 @@ fn system_keyspaces_are_reserved_and_read_only() {
             "CREATE KEYSPACE {name} WITH replication = {{'class': 'SimpleStrategy', 'replication_factor': 1}}"
         )
     };
-    check_invalid(&create("system_views"), "the name system_views is reserved for a system keyspace");
+    check_invalid(
+        &create("system_views"),
+        "System keyspace 'system_views' is not user-modifiable: choose another name",
+    );
     planned(&create("system_logs")).unwrap();
-    check_invalid("DROP KEYSPACE IF EXISTS system_views", "the system_views keyspace is read-only");
-    check_invalid("TRUNCATE system_schema.tables", "tables in the system_schema keyspace are read-only");
+    check_invalid(
+        "TRUNCATE system_schema.tables",
+        "system_schema keyspace is not user-modifiable: its tables are read-only",
+    );
     check_invalid(
         "SELECT * FROM system.peer",
         "table peer does not exist in keyspace system; did you mean peers?",

@@ -5,7 +5,7 @@ use super::conditions::PreparedIf;
 use super::planner::{Markers, Planner, column};
 use super::restrictions::Restrictions;
 use super::using::{self, declare};
-use crate::error::{PlanResult, invalid};
+use crate::error::{PlanResult, invalid, missing_key};
 use crate::expression::Typer;
 use crate::syntax::name::Quoted;
 use crate::syntax::statement::{
@@ -83,7 +83,10 @@ impl Planner<'_> {
             }
         };
         if let Some(reason) = restrictions.filtering_reason(table, true) {
-            return Err(invalid(reason));
+            return Err(match restrictions.unrestricted_partition_column(table) {
+                Some(missing) => missing_key(missing, &reason),
+                None => invalid(reason),
+            });
         }
         let condition = condition.map(|clause| PreparedIf::new(table, &mut typer, &clause)).transpose()?;
         using.check_for_write()?;
@@ -130,7 +133,7 @@ fn insert(
     let clustering = &table.clustering()[..table.clustering_length_min()];
     let mut key = table.partition_key().iter().chain(clustering.iter().filter(|_| names_row));
     if let Some(missing) = key.find(|column| !names.contains(&column.name)) {
-        return Err(invalid(format!("INSERT must include the key column {}", Quoted(&missing.name))));
+        return Err(missing_key(missing, "INSERT must include the whole key"));
     }
     if assignments.is_empty() && !table.has_row_markers() {
         return Err(invalid(
@@ -252,11 +255,10 @@ impl PreparedWrite {
             }
             let is_range = restrictions.prefix_length() < row_length || !restrictions.bounds.is_empty();
             if let Some(column) = unrestricted.filter(|_| names_row && is_range) {
-                return Err(invalid(format!(
-                    "clustering column {} must be restricted with = or IN: only whole rows can be deleted by \
-                     range, and none updated",
-                    Quoted(&column.name)
-                )));
+                return Err(missing_key(
+                    column,
+                    "it must be restricted with = or IN: only whole rows can be deleted by range, and none updated",
+                ));
             }
         }
         let deletes_range = matches!(effect, WriteEffect::Delete) && unrestricted.is_some();

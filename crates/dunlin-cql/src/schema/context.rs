@@ -1,6 +1,6 @@
 //! The inputs that all schema changes share, and their results.
 
-use crate::error::{PlanResult, already_exists, invalid};
+use crate::error::{PlanError, PlanResult, dropped};
 use dunlin_types::TableDef;
 use dunlin_types::schema::{Schema, SchemaStamp};
 
@@ -35,28 +35,27 @@ impl ChangeContext<'_> {
         self.changed(|next| next.set_table(&def.keyspace.clone(), &def.name.clone(), self.stamp, Some(def)))
     }
 
-    /// Returns the result of a `CREATE` of an object (`what`) that exists: an error or, with
+    /// Returns the result of a `CREATE` of an object (`what`) that exists: `error` or, with
     /// `IF NOT EXISTS`, no change and a warning if `differs` lists differences between the two definitions.
-    pub fn already_exists(self, what: String, differs: Vec<String>) -> PlanResult<SchemaOutcome> {
+    pub fn already_exists(
+        self,
+        error: PlanError,
+        what: String,
+        differs: Vec<String>,
+    ) -> PlanResult<SchemaOutcome> {
         if !self.if_needed {
-            return Err(already_exists(what));
+            return Err(error);
         }
         let warning =
             (!differs.is_empty()).then(|| format!("{what} already exists, and {}", differs.join("; ")));
         Ok(SchemaOutcome::Unchanged(warning))
     }
 
-    /// Like [`Self::already_exists`], but fails with `INVALID`, because the native protocol's `ALREADY_EXISTS` can name
-    /// only keyspaces and tables.
-    pub fn other_object_exists(self, what: String, differs: Option<String>) -> PlanResult<SchemaOutcome> {
-        self.already_exists(what, Vec::from_iter(differs)).map_err(|error| invalid(error.message))
-    }
-
     /// Returns the result of changing an object (`what`) that has been dropped: an error or, with
     /// `IF EXISTS`, no change.
     pub fn no_longer_exists(self, what: String) -> PlanResult<SchemaOutcome> {
         if !self.if_needed {
-            return Err(invalid(format!("{what} no longer exists")));
+            return Err(dropped(what));
         }
         Ok(SchemaOutcome::Unchanged(None))
     }

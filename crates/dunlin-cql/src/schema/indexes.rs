@@ -22,11 +22,18 @@ pub(super) fn create(
     if let Some((owner, present)) = context.schema.index(&table.keyspace, &index.name) {
         let differs = owner.name != table.name || !present.is_duplicate_of(&index);
         let differs = differs.then(|| format!("has another definition: {}", describe::index(owner, present)));
-        return context.other_object_exists(label(table, present), differs);
+        let error = invalid(format!("Index '{}' already exists", present.name));
+        return context.already_exists(error, label(table, present), Vec::from_iter(differs));
     }
     if let Some(present) = table.indexes.iter().find(|present| present.is_duplicate_of(&index)) {
         let differs = (!index.name.is_empty()).then(|| format!("{} was not created", index.name));
-        return context.other_object_exists(format!("the equal {}", label(table, present)), differs);
+        let name = if index.name.is_empty() { "without a name" } else { &index.name };
+        let error = invalid(format!(
+            "Index {name} is a duplicate of existing index {}: an equal index already exists",
+            present.name
+        ));
+        let what = format!("the equal {}", label(table, present));
+        return context.already_exists(error, what, Vec::from_iter(differs));
     }
     check_fits(table, &index)
         .map_err(|error| error.prefixed(format!("cannot index table {}.{}: ", table.keyspace, table.name)))?;
@@ -81,7 +88,10 @@ fn check_fits(table: &TableDef, index: &IndexDef) -> PlanResult<()> {
     if let Some(other) = table.indexes_on(index.column).find(|other| class(other) == class(index)) {
         let target = describe::index_target(table, other);
         let name = &other.name;
-        return Err(invalid(format!("{target} already has the custom index {name}: drop it first")));
+        return Err(invalid(format!(
+            "Cannot create more than one storage-attached index on the same column: {target} already has the custom \
+             index {name}: drop it first"
+        )));
     }
     if table.indexes.len() >= INDEXES_MAX {
         return Err(invalid(format!("a table can have at most {INDEXES_MAX} indexes")));

@@ -21,7 +21,8 @@ pub(super) fn apply(context: ChangeContext<'_>, change: RoleChange) -> PlanResul
     let ChangeContext { schema, stamp, id, if_needed } = context;
     let next = match change {
         RoleChange::Set(SetRole { name, is_new: true, .. }) if schema.role(&name).is_some() => {
-            return context.other_object_exists(format!("role {name}"), None);
+            let error = invalid(format!("Role {name} already exists"));
+            return context.already_exists(error, format!("role {name}"), Vec::new());
         }
         RoleChange::Set(SetRole { name, is_new: false, .. }) | RoleChange::Drop(name)
             if if_needed && schema.role(&name).is_none() =>
@@ -65,7 +66,7 @@ pub(super) fn apply(context: ChangeContext<'_>, change: RoleChange) -> PlanResul
 ///
 /// Fails if there is none. The error names no other role.
 pub fn existing_role<'s>(schema: &'s Schema, name: &str) -> Result<&'s RoleDef, PlanError> {
-    schema.role(name).ok_or_else(|| invalid(format!("role {name} does not exist")))
+    schema.role(name).ok_or_else(|| invalid(format!("Role {name} doesn't exist")))
 }
 
 /// Checks that `author`, whose login used the hash `password` or a certificate, may make `requested` if that is a role
@@ -89,23 +90,22 @@ pub(super) fn check_author(
     };
     check_requirements(schema, by, &schema_change_requirements(requested))
         .map_err(|message| PlanError { code: ErrorCode::Unauthorized, message })?;
-    let unauthorized = |what: &str| {
-        Err(PlanError { code: ErrorCode::Unauthorized, message: format!("role {author} may not {what}") })
-    };
+    let unauthorized =
+        |message: &str| Err(PlanError { code: ErrorCode::Unauthorized, message: message.to_owned() });
     match change {
-        RoleChange::Drop(name) if name == author => {
-            Err(invalid(format!("role {author} cannot drop itself: log in as another role")))
-        }
+        RoleChange::Drop(name) if name == author => Err(invalid(format!(
+            "Cannot DROP primary role for current login: log in as another role than {author}"
+        ))),
         RoleChange::Set(SetRole { name, is_new: false, superuser: Some(_), .. })
             if schema.has_role(by, name) =>
         {
-            unauthorized("alter the superuser status of itself or of a role of which it is a member")
+            unauthorized("You aren't allowed to alter your own superuser status or that of your roles")
         }
         _ if schema.is_superuser(by) => Ok(()),
         RoleChange::Set(SetRole { name, is_new: false, login, options, .. })
             if name == author && (login.is_some() || options.is_some()) =>
         {
-            unauthorized("alter itself, except for its password")
+            unauthorized("You aren't allowed to alter LOGIN or OPTIONS of your own role, only its password")
         }
         // The password would outlast the certificate.
         RoleChange::Set(SetRole { name, is_new: false, .. })
@@ -114,7 +114,7 @@ pub(super) fn check_author(
                 && !schema.has_permission(by, Permission::Alter, &Resource::Role(name.clone())) =>
         {
             unauthorized(
-                "set its password after a login by certificate, unless it is granted ALTER on itself",
+                "You aren't allowed to set your password after a login by certificate, without ALTER on your role",
             )
         }
         RoleChange::Set(SetRole { name, is_new: false, .. })
@@ -122,7 +122,9 @@ pub(super) fn check_author(
         | RoleChange::Membership(RoleGrant { role: name, .. })
             if schema.role(name).is_some_and(|role| schema.is_superuser(role)) =>
         {
-            unauthorized("alter, drop, grant or revoke a superuser")
+            unauthorized(
+                "Only superusers can drop a role with superuser status, or alter, grant or revoke it",
+            )
         }
         _ => Ok(()),
     }
@@ -156,11 +158,11 @@ fn with_membership(schema: &Schema, is_grant: bool, role: &str, mut member: Role
         check_no_cycle(schema, role, name)?;
         // As in Cassandra, an indirect membership counts too.
         if schema.has_role(&member, role) {
-            return Err(invalid(format!("role {name} is already a member of {role}")));
+            return Err(invalid(format!("{name} is a member of {role} already")));
         }
         member.member_of.insert(role.to_owned());
     } else if !member.member_of.remove(role) {
-        return Err(invalid(format!("role {name} is not a direct member of {role}")));
+        return Err(invalid(format!("{name} is not a member of {role}, or only through another role")));
     }
     Ok(member)
 }
@@ -168,7 +170,9 @@ fn with_membership(schema: &Schema, is_grant: bool, role: &str, mut member: Role
 /// Checks that `role` exists, and is not itself `member` or a member of that.
 fn check_no_cycle(schema: &Schema, role: &str, member: &str) -> PlanResult<()> {
     if schema.has_role(existing_role(schema, role)?, member) {
-        return Err(invalid(format!("granting {role} to {member} would make {member} a member of itself")));
+        return Err(invalid(format!(
+            "{role} is a member of {member}, so the grant would make {member} a member of itself"
+        )));
     }
     Ok(())
 }
@@ -204,7 +208,7 @@ fn check_resource(schema: &Schema, on: &Resource) -> PlanResult<()> {
     if exists || on.keyspace().is_some_and(system::is_keyspace) {
         return Ok(());
     }
-    Err(invalid(format!("{on} does not exist")))
+    Err(invalid(format!("Resource <{on}> doesn't exist")))
 }
 
 /// Adds the roles of a backup, and checks them against the rules that `GRANT` enforces. Existing roles are kept: a

@@ -8,7 +8,7 @@
 mod tests;
 
 use super::context::{ChangeContext, SchemaOutcome};
-use crate::error::{PlanResult, invalid};
+use crate::error::{PlanResult, dropped, invalid};
 use crate::operation::{FieldChange, TypeChange};
 use crate::schema::describe;
 use crate::syntax::type_name::TypeName;
@@ -26,10 +26,16 @@ pub(super) fn apply(context: ChangeContext<'_>, change: &TypeChange) -> PlanResu
     let what = format!("type {keyspace}.{name}");
     let (verb, next) = match (change, schema.user_type(keyspace, name)) {
         (TypeChange::Create(def), Some(present)) => {
-            return context.other_object_exists(what, describe::type_difference(present, def));
+            let error =
+                invalid(format!("A user type with name '{name}' already exists in keyspace {keyspace}"));
+            return context.already_exists(
+                error,
+                what,
+                Vec::from_iter(describe::type_difference(present, def)),
+            );
         }
         (TypeChange::Create(_), None) if schema.keyspace(keyspace).is_none() => {
-            return Err(invalid(format!("keyspace {keyspace} no longer exists")));
+            return Err(dropped(format!("Keyspace '{keyspace}'")));
         }
         (TypeChange::Create(def), None) => ("create", define(schema, def, stamp)),
         (_, None) => return context.no_longer_exists(what),
@@ -52,7 +58,8 @@ pub(super) fn apply(context: ChangeContext<'_>, change: &TypeChange) -> PlanResu
         next.as_ref().ok().is_none_or(|next| has_current_copies(next) || !has_current_copies(schema)),
         "invariant L7: a change to a type rewrites its users"
     );
-    next.map(SchemaOutcome::Changed).map_err(|error| error.prefixed(format!("cannot {verb} {what}: ")))
+    next.map(SchemaOutcome::Changed)
+        .map_err(|error| error.prefixed(format!("Cannot {verb} user type '{keyspace}.{name}': ")))
 }
 
 /// Returns whether the user types inside all tables and types equal their definitions.
@@ -102,8 +109,10 @@ fn refresh_type(schema: &Schema, def: &UserType) -> PlanResult<Arc<UserType>> {
 }
 
 fn check_defined(schema: &Schema, ty: &ColumnType) -> PlanResult<()> {
-    let dropped = ty.user_types().find(|def| schema.user_type(&def.keyspace, &def.name).is_none());
-    dropped.map_or(Ok(()), |def| Err(invalid(format!("type {}.{} no longer exists", def.keyspace, def.name))))
+    let missing = ty.user_types().find(|def| schema.user_type(&def.keyspace, &def.name).is_none());
+    missing.map_or(Ok(()), |def| {
+        Err(invalid(format!("Unknown type {}.{}: it was dropped", def.keyspace, def.name)))
+    })
 }
 
 fn latest(schema: &Schema, ty: &ColumnType) -> ColumnType {
@@ -116,7 +125,7 @@ fn latest(schema: &Schema, ty: &ColumnType) -> ColumnType {
 fn define(schema: &Schema, def: &UserType, stamp: SchemaStamp) -> PlanResult<Schema> {
     let mut names = BTreeSet::new();
     if let Some(repeated) = def.fields.iter().find(|field| !names.insert(&field.name)) {
-        return Err(invalid(format!("it would have two fields named {}", repeated.name)));
+        return Err(invalid(format!("Duplicate field name {}", repeated.name)));
     }
     let def = refresh_type(schema, def)?;
     if def.fields.iter().any(|field| field.ty.uses_type(&def.name)) {
@@ -138,10 +147,10 @@ fn define(schema: &Schema, def: &UserType, stamp: SchemaStamp) -> PlanResult<Sch
 }
 
 fn remove(schema: &Schema, def: &UserType, stamp: SchemaStamp) -> PlanResult<Schema> {
-    let types = types_using(schema, def).map(|user| format!("type {}", user.name));
+    let types = types_using(schema, def).map(|user| format!("user type {}", user.name));
     let tables = tables_using(schema, def, |_| true).map(|user| format!("table {}", user.name));
     if let Some(user) = types.chain(tables).next() {
-        return Err(invalid(format!("{user} still uses it")));
+        return Err(invalid(format!("it is still used by {user}")));
     }
     let mut next = schema.clone();
     next.set_user_type(&def.keyspace, &def.name, stamp, None);
@@ -149,6 +158,9 @@ fn remove(schema: &Schema, def: &UserType, stamp: SchemaStamp) -> PlanResult<Sch
 }
 
 fn with_field(schema: &Schema, def: &UserType, mut field: FieldDef) -> PlanResult<UserType> {
+    if position(def, &field.name).is_some() {
+        return Err(invalid(format!("a field with name {} already exists", field.name)));
+    }
     if def.fields.len() >= COLUMNS_MAX {
         return Err(invalid(format!("a type can have at most {COLUMNS_MAX} fields")));
     }
@@ -171,7 +183,7 @@ fn with_names(def: &UserType, pairs: &[(String, String)], skips_unknown: bool) -
         match position(def, from) {
             Some(at) => altered.fields[at].name.clone_from(to),
             None if skips_unknown => {}
-            None => return Err(invalid(format!("it has no field named {from}"))),
+            None => return Err(invalid(format!("Unknown field {from}"))),
         }
     }
     Ok(altered)

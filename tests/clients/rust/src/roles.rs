@@ -8,7 +8,7 @@ const PASSWORD: &str = "a long 'one'";
 /// A logged-in driver session.
 pub trait DriverLogin: Sized {
     /// Error text that the driver reports for a wrong password.
-    const REJECTED: &str = "wrong user or password";
+    const REJECTED: &str = "Provided username and/or password are incorrect";
 
     fn log_in(node: &str, user: &str, password: &str) -> impl Future<Output = Result<Self>>;
     fn run(&self, statement: &str) -> impl Future<Output = Result<()>>;
@@ -48,7 +48,7 @@ pub async fn steps<L: DriverLogin>(nodes: &[String], superuser: &str, role: &str
     })
     .await;
     step("a role does what it may, and nothing else", async {
-        let denied = format!("role {role} has no SELECT permission on table dunlin.kv");
+        let denied = format!("User {role} has no SELECT permission on <table dunlin.kv>");
         expect_error(read::<L>(&nodes[0], role, PASSWORD), &denied).await?;
         admin.run(&format!("GRANT SELECT ON dunlin.kv TO {role}")).await?;
         admin.run(&format!("LIST ALL PERMISSIONS OF {role}")).await?;

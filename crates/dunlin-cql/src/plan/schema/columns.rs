@@ -13,7 +13,7 @@ pub(super) fn of_new_table(create: &CreateTable, schema: &Schema, keyspace: &str
     let mut values = value_columns(&create.columns, schema, keyspace)?;
     let key = match &create.primary_keys[..] {
         [key] => key,
-        [] => return Err(invalid(ColumnError::NoPartitionKey.to_string())),
+        [] => return Err(invalid(format!("No PRIMARY KEY: {}", ColumnError::NoPartitionKey))),
         _ => return Err(invalid("a table has one PRIMARY KEY: for several columns, use PRIMARY KEY (a, b)")),
     };
     let partition = key.partition.iter().map(|name| (name, ColumnKind::PartitionKey));
@@ -23,7 +23,11 @@ pub(super) fn of_new_table(create: &CreateTable, schema: &Schema, keyspace: &str
         let found = values.iter().position(|other| other.name == *name).map(|at| values.remove(at));
         let problem = match found {
             None if keys.iter().any(|other| other.name == *name) => "is listed more than once",
-            None => "is not defined",
+            None => {
+                return Err(invalid(format!(
+                    "Unknown column '{name}' referenced in PRIMARY KEY: it is not defined"
+                )));
+            }
             Some(ColumnDef { kind: ColumnKind::Static, .. }) => "cannot be static",
             Some(column) => {
                 keys.push(checked(ColumnDef { kind, ..column })?);
@@ -39,7 +43,7 @@ pub(super) fn of_new_table(create: &CreateTable, schema: &Schema, keyspace: &str
     }
     Columns::new(keys.into_iter().chain(values)).map_err(|error| match error {
         ColumnError::Duplicate(name) => {
-            invalid(format!("column {} is specified more than once", Quoted(&name)))
+            invalid(format!("Duplicate column '{name}': it is specified more than once"))
         }
         error => invalid(error.to_string()),
     })

@@ -33,7 +33,7 @@ pub(crate) fn check_options(options: &[WithOption], known: &[&str]) -> PlanResul
             let meant = nearest(&option.name, known.iter().copied());
             let hint = meant
                 .map_or(format!("valid options: {}", known.join(", ")), |m| format!("did you mean {m}?"));
-            return Err(syntax(format!("unknown option {}; {hint}", Quoted(&option.name))));
+            return Err(syntax(format!("Unknown property '{}'; {hint}", option.name)));
         }
     }
     Ok(())

@@ -57,7 +57,7 @@ fn clustered_table_is_described_in_cassandras_order() {
 fn invalid_definitions_name_the_problem() {
     for (rest, part) in [
         ("(a int, b int, PRIMARY KEY (a, b, a))", "a is listed more than once"),
-        ("(a int, a int, PRIMARY KEY (a))", "a is specified more than once"),
+        ("(a int, a int, PRIMARY KEY (a))", "Duplicate column 'a'"),
         ("(a int, b int STATIC, PRIMARY KEY (a, b))", "b cannot be static"),
         ("(a int PRIMARY KEY, b int STATIC)", "no clustering columns"),
         ("(a int PRIMARY KEY, b int PRIMARY KEY)", "a table has one PRIMARY KEY"),
@@ -65,7 +65,7 @@ fn invalid_definitions_name_the_problem() {
         ("(a duration PRIMARY KEY)", "cannot be a duration"),
         ("(a int, b int, c int, PRIMARY KEY (a, b, c)) WITH CLUSTERING ORDER BY (c ASC)", "out of order"),
         ("(a int PRIMARY KEY, b vector<float, -1>)", "1 to 1048576 dimensions"),
-        ("(a int PRIMARY KEY, b frozen<address>)", "unknown type address"),
+        ("(a int PRIMARY KEY, b frozen<address>)", "Unknown type dunlin.address"),
         ("(a int PRIMARY KEY, b other.address)", "belongs to another keyspace"),
         ("(a int PRIMARY KEY, b list<counter>)", "a counter cannot be part of another type: use bigint"),
         ("(a int PRIMARY KEY, b frozen<map<duration, int>>)", "cannot be a duration"),
@@ -80,8 +80,8 @@ fn invalid_definitions_name_the_problem() {
     let keyspace =
         "CREATE KEYSPACE k WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 0}";
     check_rejected(&[keyspace], Config, "between 1 and 16");
-    check_rejected(&["DROP INDEX i"], Invalid, "index i does not exist");
-    check_rejected(&["DESCRIBE TYPE address"], Invalid, "type address does not exist");
+    check_rejected(&["DROP INDEX i"], Invalid, "Index 'dunlin.i' doesn't exist");
+    check_rejected(&["DESCRIBE TYPE address"], Invalid, "Type 'address' not found");
     check_rejected(&["DROP MATERIALIZED VIEW v"], Invalid, "materialized views are not supported");
 }
 

@@ -37,7 +37,7 @@ fn role_options_are_parsed_and_validated() {
         ),
         (
             "GRANT MODIFY ON system.local TO ann",
-            "UNAUTHORIZED: table system.local is read-only: only SELECT can be granted on it",
+            "UNAUTHORIZED: table system.local is read-only: granting anything but SELECT on it is not permitted",
         ),
         (
             "CREATE ROLE bob WITH PASSWORD = 'a' AND HASHED PASSWORD = 'b'",
@@ -50,12 +50,12 @@ fn role_options_are_parsed_and_validated() {
         ("CREATE ROLE bob WITH LOGIN = 'yes'", "INVALID: login must be true or false"),
         (
             "CREATE ROLE bob WITH colour = 1",
-            "SYNTAX: unknown option colour; valid options: password, hashed password, login, superuser, options",
+            "SYNTAX: Unknown property 'colour'; valid options: password, hashed password, login, superuser, options",
         ),
         ("CREATE ROLE bob WITH PASSWORD = ''", "INVALID: a password must be 1 to 1024 bytes long"),
         (
             "GRANT SELECT ON nothing TO ann",
-            "INVALID: table nothing does not exist in keyspace dunlin; available: kv, lww",
+            "INVALID: Resource <table dunlin.nothing> doesn't exist; available: kv, lww",
         ),
     ] {
         assert_eq!(planned(statement).unwrap_err().to_string(), expected, "{statement}");

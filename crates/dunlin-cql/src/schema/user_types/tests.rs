@@ -61,15 +61,15 @@ fn invalid_changes_name_the_problem() {
     let schema = schema_of(ITEM_AND_BOX);
     for (script, part) in [
         ("CREATE TYPE item (a int)", "already exists"),
-        ("CREATE TYPE t (a int, a text)", "two fields named a"),
+        ("CREATE TYPE t (a int, a text)", "Duplicate field name a"),
         ("CREATE TYPE t (a item)", "use frozen<item>"),
         ("CREATE TABLE t (k int PRIMARY KEY, v box)", "v must be frozen"),
         ("ALTER TYPE item ADD c frozen<box>", "cannot contain itself"),
-        ("ALTER TYPE item RENAME a TO b", "two fields named b"),
-        ("ALTER TYPE item RENAME a TO c AND c TO d", "no field named c"),
+        ("ALTER TYPE item RENAME a TO b", "Duplicate field name b"),
+        ("ALTER TYPE item RENAME a TO c AND c TO d", "Unknown field c"),
         ("ALTER TYPE iten ADD c int", "did you mean item?"),
-        ("DROP TYPE item", "type box still uses it"),
-        ("ALTER TABLE kv ADD v vector<box, 1>; DROP TYPE box", "table kv still uses it"),
+        ("DROP TYPE item", "still used by user type box"),
+        ("ALTER TABLE kv ADD v vector<box, 1>; DROP TYPE box", "still used by table kv"),
         ("ALTER TABLE kv ADD v item; ALTER TABLE kv DROP v", "not frozen"),
         ("CREATE TABLE t (k frozen<box> PRIMARY KEY); ALTER TYPE item ADD c int", "keys of table t"),
     ] {

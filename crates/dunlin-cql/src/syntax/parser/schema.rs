@@ -78,7 +78,7 @@ impl StatementParser<'_> {
         }
         let starts_here = |kind: &&str| kind.split(' ').take(1).any(|first| self.is_unlisted_keyword(first));
         if let Some(kind) = DROPPABLE_OBJECTS.into_iter().find(starts_here) {
-            return Ok(Statement::Schema { statement: self.drop_unsupported(kind)?, if_needed: true });
+            return self.drop_unsupported(kind);
         }
         let (kind, if_exists) = (self.object_kind()?, self.if_exists()?);
         let drop_role = |name| Statement::Role(RoleStatement::Drop { if_exists, name });
@@ -92,17 +92,14 @@ impl StatementParser<'_> {
         Ok(Statement::Schema { statement, if_needed: if_exists })
     }
 
-    fn drop_unsupported(&mut self, kind: &'static str) -> ParseResult<SchemaStatement> {
-        let rejection = self.reject_unsupported_object();
+    fn drop_unsupported(&mut self, kind: &'static str) -> ParseResult<Statement> {
         kind.split(' ').try_for_each(|keyword| self.expect_keyword(keyword))?;
-        if !self.if_exists()? {
-            rejection?;
-        }
+        let if_needed = self.if_exists()?;
         let name = self.table()?;
         if matches!(kind, "FUNCTION" | "AGGREGATE") && self.accept_symbol("(")? && !self.accept_symbol(")")? {
             self.list(limits::ARGUMENTS_MAX, "arguments", Self::type_name)?;
         }
-        Ok(SchemaStatement::DropUnsupported { kind, name })
+        Ok(Statement::Schema { statement: SchemaStatement::DropUnsupported { kind, name }, if_needed })
     }
 
     pub(super) fn truncate(&mut self) -> ParseResult<Statement> {

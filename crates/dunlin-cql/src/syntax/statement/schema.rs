@@ -32,7 +32,7 @@ pub enum SchemaStatement {
     AlterType(TableName, TypeAlteration),
     /// `DROP TYPE name`.
     DropType(TableName),
-    /// `DROP ... IF EXISTS` of a kind of object that Dunlin does not have, which therefore does nothing.
+    /// `DROP` of a kind of object that Dunlin does not have. With `IF EXISTS`, it does nothing.
     DropUnsupported {
         /// Keywords of the kind, such as `MATERIALIZED VIEW`.
         kind: &'static str,

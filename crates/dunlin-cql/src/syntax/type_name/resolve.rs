@@ -78,9 +78,9 @@ fn user_type(name: &TableName, schema: &Schema, keyspace: &str) -> PlanResult<Co
     let scalars = ColumnType::SCALARS.map(|ty| ty.name());
     let defined = schema.user_types().filter(|def| def.keyspace == keyspace).map(|def| def.name.as_str());
     Err(invalid(match cql_equivalent(&name).or_else(|| nearest(&name, defined.chain(scalars))) {
-        Some(hint) => format!("unknown type {name}; did you mean {hint}?"),
+        Some(hint) => format!("Unknown type {keyspace}.{name}; did you mean {hint}?"),
         None => format!(
-            "unknown type {name}: define it with CREATE TYPE, or use list<T>, set<T>, map<K, V>, tuple<...>, \
+            "Unknown type {keyspace}.{name}: define it with CREATE TYPE, or use list<T>, set<T>, map<K, V>, tuple<...>, \
              vector<T, n>, {}",
             scalars.join(", ")
         ),

@@ -146,7 +146,7 @@ fn session_has_no_keyspace_until_use() {
         for statement in ["CREATE TABLE t (k int PRIMARY KEY)", "DROP TABLE IF EXISTS kv", "SELECT * FROM kv"]
         {
             let (_, message) = failure(client.query(statement, TestParameters::default()).await);
-            assert!(message.starts_with("no keyspace has been specified"), "{statement}: {message}");
+            assert!(message.starts_with("No keyspace has been specified"), "{statement}: {message}");
         }
         let create =
             "CREATE KEYSPACE ks WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1}";

@@ -550,7 +550,10 @@ fn driver_logs_in_and_is_limited_to_role_permissions() {
         assert_eq!(traces.count, 1);
         assert!(traces.cells.iter().flatten().all(|cell| !String::from_utf8_lossy(cell).contains("secret")));
         let (mut stranger, rejected) = login("ann", "wrong").await;
-        assert_eq!(failure(rejected), (NativeErrorKind::BadCredentials, "wrong user or password".to_owned()));
+        assert_eq!(
+            failure(rejected),
+            (NativeErrorKind::BadCredentials, "Provided username and/or password are incorrect".to_owned())
+        );
         let rejected = stranger.query("SELECT * FROM kv", TestParameters::default()).await;
         assert_eq!(failure(rejected).0, NativeErrorKind::BadCredentials);
         let (mut ann, _) = login("ann", "secret").await;
@@ -560,7 +563,7 @@ fn driver_logs_in_and_is_limited_to_role_permissions() {
         let with = TestParameters { values: &[Some(b"a")], ..TestParameters::default() };
         let (kind, message) = failure(ann.execute(&known.id, with.clone()).await);
         assert_eq!(kind, NativeErrorKind::Unauthorized);
-        assert_eq!(message, "role ann has no SELECT permission on table dunlin.kv");
+        assert_eq!(message, "User ann has no SELECT permission on <table dunlin.kv> or any of its parents");
         assert_eq!(
             admin.query("GRANT SELECT ON kv TO ann", TestParameters::default()).await.message,
             NativeResponse::Void

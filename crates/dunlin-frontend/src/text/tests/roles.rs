@@ -43,7 +43,7 @@ fn unauthenticated_client_learns_nothing() {
         shell.check(&format!("SELECT '{}'", "x".repeat(20_000)), rejected).await;
         shell.check("CONSISTENCY ONE", "OK\n").await;
         assert!(shell.text("HELP LOGIN").await.starts_with("COLUMNS\thelp"));
-        let wrong = "ERROR·UNAUTHENTICATED·wrong user or password·applied=no\n";
+        let wrong = "ERROR·UNAUTHENTICATED·Provided username and/or password are incorrect·applied=no\n";
         shell.check("LOGIN 'admin' 'secret'", wrong).await;
         shell.check("LOGIN 'nobody' 'secret'", wrong).await;
         shell.check("LIST ROLES", rejected).await;
@@ -67,8 +67,7 @@ fn keyspace_permission_covers_its_tables() {
         admin.check("REVOKE SELECT ON kv FROM ann", still_has).await;
         admin.check("CREATE ROLE bob", "OK\n").await;
         ann.check("GRANT SELECT ON kv TO bob", "OK\n").await;
-        let no_modify =
-            "ERROR·UNAUTHORIZED·role ann has no MODIFY permission on table dunlin.kv·applied=no\n";
+        let no_modify = "ERROR·UNAUTHORIZED·User ann has no MODIFY permission on <table dunlin.kv> or any of its parents·applied=no\n";
         ann.check("GRANT MODIFY ON kv TO bob", no_modify).await;
         admin
             .check(
@@ -122,13 +121,21 @@ fn role_can_change_only_its_own_password() {
         ann.check("ALTER ROLE ann WITH PASSWORD = 'other'", "OK\n").await;
         let mut again = TestShell::new(&node);
         again
-            .check("LOGIN 'ann' 'secret'", "ERROR·UNAUTHENTICATED·wrong user or password·applied=no\n")
+            .check(
+                "LOGIN 'ann' 'secret'",
+                "ERROR·UNAUTHENTICATED·Provided username and/or password are incorrect·applied=no\n",
+            )
             .await;
         again.check("LOGIN 'ann' 'other'", "OK\n").await;
         admin.check("ALTER ROLE ann WITH SUPERUSER = true", "OK\n").await;
         again.check("CREATE ROLE eve", "OK\n").await;
         // This role has no password and may not log in.
-        again.check("LOGIN 'eve' ''", "ERROR·UNAUTHENTICATED·wrong user or password·applied=no\n").await;
+        again
+            .check(
+                "LOGIN 'eve' ''",
+                "ERROR·UNAUTHENTICATED·Provided username and/or password are incorrect·applied=no\n",
+            )
+            .await;
     });
 }
 

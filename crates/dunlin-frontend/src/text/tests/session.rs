@@ -75,7 +75,7 @@ fn protocol_documentation_examples_work() {
         shell
             .check(
                 "CREATE TABLE events (id uuid, at timestamp, what text, PRIMARY KEY (id, time));",
-                "ERROR·INVALID·primary key column time is not defined\n",
+                "ERROR·INVALID·Unknown column 'time' referenced in PRIMARY KEY: it is not defined\n",
             )
             .await;
     });
@@ -319,7 +319,8 @@ fn described_schema_can_be_replayed() {
         shell
             .check(
                 "CREATE TABLE kv (k text PRIMARY KEY, v text)",
-                "ERROR·ALREADY_EXISTS·table kv already exists in keyspace dunlin\n",
+                "ERROR·ALREADY_EXISTS·Cannot add already existing table \"kv\" to keyspace \"dunlin\": it already exists; \
+                 use IF NOT EXISTS, or another name\n",
             )
             .await;
         shell.check("CREATE TABLE IF NOT EXISTS kv (key text PRIMARY KEY, value text)", "OK\n").await;
