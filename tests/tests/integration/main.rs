@@ -14,6 +14,7 @@ mod docker;
 mod fuzz;
 mod monitoring;
 mod nodetool;
+mod other_cluster;
 mod packages;
 mod page;
 mod restart;
