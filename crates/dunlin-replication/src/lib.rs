@@ -32,7 +32,7 @@ pub mod config;
 pub mod coordinator;
 pub mod core;
 pub mod detached_dots;
-mod framing;
+pub mod framing;
 pub mod hints;
 pub mod load;
 pub mod message;
