@@ -21,6 +21,13 @@ pub struct PlanError {
 }
 
 impl PlanError {
+    /// Returns the error of a statement that depends on the time, on a node whose time is not confirmed.
+    pub fn unconfirmed_time() -> PlanError {
+        let message = "no majority of the nodes confirms the clock of this node, and the statement reads the time or \
+                       a value with a TTL: use another node, and check NTP";
+        PlanError { code: ErrorCode::NotReady, message: message.to_owned() }
+    }
+
     /// Puts `prefix` before the message.
     pub(crate) fn prefixed(self, prefix: impl Display) -> PlanError {
         PlanError { message: format!("{prefix}{}", self.message), ..self }

@@ -218,8 +218,8 @@ impl From<SyntaxError> for QueryError {
 impl From<PlanError> for QueryError {
     fn from(PlanError { code, message }: PlanError) -> QueryError {
         match code {
-            // A `TOO_LARGE` error states that nothing was applied, wherever it originates.
-            ErrorCode::TooLarge => QueryError::not_applied(code, message),
+            // These errors state that nothing was applied, wherever they originate.
+            ErrorCode::TooLarge | ErrorCode::NotReady => QueryError::not_applied(code, message),
             ErrorCode::Overloaded => QueryError::out_of_memory(message),
             _ => QueryError::new(code, message),
         }

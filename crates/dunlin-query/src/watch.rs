@@ -25,6 +25,7 @@ use dunlin_cql::value::key::{
 };
 use dunlin_types::partition::KeyRange;
 use dunlin_types::partition::key::STATICS;
+use dunlin_types::runtime::{CLOCK_ERROR_MAX, UNCONFIRMED_TIME};
 use dunlin_types::schema::ColumnKind;
 use dunlin_types::watch::WatchScope;
 use dunlin_types::{ErrorCode, Key, TableDef};
@@ -159,7 +160,7 @@ async fn result_of_page(
     let select = &request.select;
     let decoder = RowDecoder {
         table: &select.table,
-        now: metering.services.runtime().wall(),
+        now: metering.services.runtime().confirmed(CLOCK_ERROR_MAX).unwrap_or(UNCONFIRMED_TIME),
         needs_context: select.projection.shows_context(),
         reduces: select.siblings == SiblingRows::Latest,
     };
@@ -217,7 +218,7 @@ impl ChangeRows<'_> {
 
     fn add_record(&mut self, key: &Key, record: &Bytes) -> Result<(), QueryError> {
         self.metering.spend_on_record(record);
-        let mut row = self.decoder.decode(record, record, |_| true).map_err(corrupt_record)?;
+        let mut row = self.decoder.decode(record, record, |_| true)?;
         // Other nodes may have learned of a new column first. Its value would never be delivered again.
         if row.last_column > self.select.table.columns.last_id() {
             return Err(outdated_schema());

@@ -36,6 +36,10 @@ impl<I: Default + Unpin, T> Future for Tagged<I, T> {
 /// Largest error of a time by which data expires or is deleted. It is a quarter of the default purge margin.
 pub const CLOCK_ERROR_MAX: Duration = Duration::from_secs(60);
 
+/// The time of a read on a node that has no [confirmed](Clock::confirmed) one. No value has expired by then, and the read
+/// fails if it meets a value with a TTL.
+pub const UNCONFIRMED_TIME: Micros = Micros(0);
+
 /// Returns whether `time` is more than [`CLOCK_ERROR_MAX`] after `other`, so that no correct clock showed it first.
 #[inline]
 pub fn is_far_ahead(time: Micros, other: Micros) -> bool {

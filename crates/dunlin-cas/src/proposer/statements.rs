@@ -20,11 +20,9 @@ use dunlin_replication::view::View;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::partition::Slice;
 use dunlin_types::paxos::{PaxosScope, ReceiptId};
-use dunlin_types::record::row::{Row, sibling_rows};
 use dunlin_types::runtime::{boxed, timeout};
 use dunlin_types::{
-    ClusterError, Consistency, ErrorCode, Key, Micros, MonoTime, Record, ReplicaOutcome, SerialConsistency,
-    TableId,
+    ClusterError, Consistency, ErrorCode, Key, MonoTime, ReplicaOutcome, SerialConsistency, TableId,
 };
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -227,7 +225,7 @@ impl Proposer {
             return None;
         }
         if let Some(record) = record {
-            record.decode().ok().filter(|record| !has_ttl(record))?;
+            record.decode().ok().filter(|record| !record.has_ttl())?;
             core.local.observe(&record.view().ok()?);
         }
         count(&self.stats.quick_reads);
@@ -370,18 +368,4 @@ fn as_read_error(error: ClusterError) -> Box<ClusterError> {
         code => code,
     };
     Box::new(ClusterError { code, applied: None, ..error })
-}
-
-/// Returns whether any cell expires. A row's own expiry does not tell: it is that of its last cell.
-fn has_ttl(record: &Record) -> bool {
-    let expires = |row: &Row| {
-        let mut values = row.cells().iter().map(|cell| &cell.value);
-        values.any(|value| value.data.is_some() && value.expires.is_some())
-    };
-    match record {
-        Record::Bundle(bundle) => bundle.records().any(has_ttl),
-        Record::Siblings(set) => sibling_rows(set, Micros(0)).iter().any(expires),
-        Record::Latest(latest) => latest.to_row().as_ref().is_ok_and(expires),
-        Record::RangeTombstones(_) | Record::Paxos(_) => false,
-    }
 }

@@ -2,14 +2,14 @@
 //! selected.
 
 use super::cost;
-use crate::error::{PlanResult, invalid};
+use crate::error::{PlanError, PlanResult, invalid};
 use crate::meter::Meter;
 use crate::value::key::needs_cell;
 use crate::value::nested::entry_width;
 use crate::value::validate::OmittedFields;
 use crate::value::{elements, join_elements};
 use bytes::Bytes;
-use dunlin_types::runtime::{Clock, Rng, SharedRuntime};
+use dunlin_types::runtime::{CLOCK_ERROR_MAX, Clock, Rng, SharedRuntime};
 use dunlin_types::schema::{ColumnDef, ColumnId, ColumnKind, ColumnType};
 use dunlin_types::{BoundValue, Key, Micros, Token};
 use smallvec::SmallVec;
@@ -59,7 +59,7 @@ pub struct Environment<'a> {
     pub(super) omitted: OmittedFields,
     /// Values and times of the multi-cell columns that were read from the row.
     assembled: RefCell<SmallVec<[(AssembledPart, Option<Bytes>); 4]>>,
-    now: OnceCell<Micros>,
+    now: OnceCell<Option<Micros>>,
     /// Number of `timeuuid` values generated so far.
     timeuuids: Cell<u64>,
 }
@@ -113,9 +113,12 @@ impl<'a> Environment<'a> {
     }
 
     /// Returns the statement's time. The clock is read once, so all calls in a statement see the same value.
+    /// Fails if it is not confirmed (invariant T1).
     pub(super) fn now(&self) -> PlanResult<Micros> {
         let sources = self.required_sources()?;
-        Ok(*self.now.get_or_init(|| sources.clock.wall()))
+        self.now
+            .get_or_init(|| sources.clock.confirmed(CLOCK_ERROR_MAX))
+            .ok_or_else(PlanError::unconfirmed_time)
     }
 
     /// Returns the time for a new `timeuuid`, in units of 100 ns since 1970. It increases with each call, so

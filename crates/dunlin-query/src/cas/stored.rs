@@ -57,7 +57,7 @@ impl<'a> StoredRows<'a> {
         let Some(record) = self.record(suffix).map(Record::to_bytes) else { return Ok(SmallVec::new()) };
         let decoder =
             RowDecoder { table: self.table, now: self.now, needs_context: false, reduces: self.reduces };
-        Ok(decoder.decode(&record, &record, |_| true).map_err(corrupt_record)?.versions)
+        Ok(decoder.decode(&record, &record, |_| true)?.versions)
     }
 
     /// Returns the row that a change builds on, with its siblings combined.

@@ -29,7 +29,9 @@ use crate::replan::follow_truncation;
 use crate::request_budget::Metering;
 use crate::result::QueryRows;
 use cursor::{PageCursor, invalid_page_token};
+use dunlin_cql::PlanError;
 use dunlin_cql::operation::{Partitions, SelectOperation};
+use dunlin_replication::write::confirmed_time::wait_for_time;
 use dunlin_types::runtime::boxed;
 use dunlin_types::{ErrorCode, MonoTime};
 use page::ResultPage;
@@ -47,6 +49,7 @@ pub(crate) async fn select(
 ) -> Result<QueryRows, QueryError> {
     let services = metering.services;
     let (mut attempts, mut is_contended) = (1, false);
+    let mut has_waited_for_time = false;
     loop {
         let outcome = read_page(metering, request, started, is_contended, diagnostics).await;
         match outcome {
@@ -61,6 +64,13 @@ pub(crate) async fn select(
                 is_contended =
                     !request.fills_pages || attempts >= SERIAL_ATTEMPTS_MAX / 2 || elapsed >= timeout / 4;
                 attempts += 1;
+            }
+            // After a start or a step of the clock, the next gossip exchanges usually confirm the time.
+            Err(error) if !has_waited_for_time && error == PlanError::unconfirmed_time().into() => {
+                let core = services.coordinator.core();
+                let timeout = request.timeout.unwrap_or(services.settings.read_timeout.get());
+                boxed(wait_for_time(core, "this read", request.consistency, timeout)).await?;
+                has_waited_for_time = true;
             }
             outcome => return outcome,
         }

@@ -264,7 +264,7 @@ impl<'a> PartitionReader<'a> {
         let decode_statics = |decoder: RowDecoder<'_>| {
             static_record.map_or_else(
                 || Ok(DecodedRow::default()),
-                |row| decoder.decode(row.buffer, row.record, |_| true).map_err(corrupt_record),
+                |row| decoder.decode(row.buffer, row.record, |_| true),
             )
         };
         // After a yield, the static row is the one that was already counted and tested.
@@ -402,7 +402,7 @@ impl<'a> PartitionReader<'a> {
                 false
             })
         };
-        let mut row = page.decoder.decode(buffer, record, matches).map_err(corrupt_record)?;
+        let mut row = page.decoder.decode(buffer, record, matches)?;
         // An exhausted meter must not look like a row that does not match.
         if let Some(error) = failure.into_inner() {
             return Err(selector_failed(error));

@@ -2,11 +2,13 @@
 
 use crate::error::QueryError;
 use bytes::Bytes;
+use dunlin_cql::PlanError;
 use dunlin_cql::value::multi_cell::{assemble_block, has_live_element};
 use dunlin_types::codec::DecodeError;
 use dunlin_types::record::raw::{latest_value, only_sibling};
 use dunlin_types::record::row::{RawColumn, RawElements, RawRow, Row, RowCell, sibling_rows, single_cell};
 use dunlin_types::record::{Origin, RawValue};
+use dunlin_types::runtime::UNCONFIRMED_TIME;
 use dunlin_types::schema::{ColumnDef, ColumnId, MARKER};
 use dunlin_types::{Context, ErrorCode, Hlc, Micros, Record, RecordValue, TableDef};
 use smallvec::SmallVec;
@@ -75,6 +77,7 @@ impl DecodedRow {
 #[derive(Clone, Copy)]
 pub(crate) struct RowDecoder<'a> {
     pub table: &'a TableDef,
+    /// Time by which values expire, or [`UNCONFIRMED_TIME`].
     pub now: Micros,
     pub needs_context: bool,
     /// Whether siblings are reduced to one row with the latest live cell of each column. That affects only the
@@ -85,7 +88,21 @@ pub(crate) struct RowDecoder<'a> {
 impl RowDecoder<'_> {
     /// Decodes `record`, which is a part of `buffer`, and keeps the siblings that `matches` accepts. A causal
     /// context covers all siblings, so with one they are all kept if any matches.
+    ///
+    /// Fails if the record is corrupt, or has a value with a TTL while the time is not confirmed (invariant T1).
     pub fn decode(
+        &self,
+        buffer: &Bytes,
+        record: &[u8],
+        matches: impl Fn(&LiveCells) -> bool,
+    ) -> Result<DecodedRow, QueryError> {
+        if self.now == UNCONFIRMED_TIME && Record::decode_slice(record).map_err(corrupt_record)?.has_ttl() {
+            return Err(PlanError::unconfirmed_time().into());
+        }
+        self.decode_versions(buffer, record, matches).map_err(corrupt_record)
+    }
+
+    fn decode_versions(
         &self,
         buffer: &Bytes,
         record: &[u8],

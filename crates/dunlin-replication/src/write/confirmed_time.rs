@@ -1,4 +1,4 @@
-//! The wait of a write or a watch for a time that a majority of the members confirms.
+//! The wait of a request for a time that a majority of the members confirms.
 
 use crate::core::ReplicationCore;
 use crate::quorum::errors::with_applied;

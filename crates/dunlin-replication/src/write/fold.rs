@@ -9,6 +9,7 @@ use dunlin_types::record::LwwRecord;
 use dunlin_types::record::fold::{FoldRule, latest_row};
 use dunlin_types::record::raw::floor_max;
 use dunlin_types::record::row::{Row, RowCell};
+use dunlin_types::runtime::{CLOCK_ERROR_MAX, UNCONFIRMED_TIME};
 use dunlin_types::schema::ConflictMode;
 use dunlin_types::{
     ClusterError, Consistency, Key, KeyAddress, Micros, Record, ScannedRecord, TableDef, TokenRange,
@@ -108,7 +109,8 @@ impl Coordinator {
         let level = if has_floor && !needs_all { Consistency::All } else { level };
         let def = Arc::clone(&target.table.def);
         let read = GetRequest::new(&def, key.clone(), level, timeout);
-        let (stored, now) = (self.read_stored_row(&read).await?, self.core.runtime.wall());
+        let stored = self.read_stored_row(&read).await?;
+        let now = self.core.runtime.confirmed(CLOCK_ERROR_MAX).unwrap_or(UNCONFIRMED_TIME);
         let conflicts_with =
             |other: &Row| row.loses_elements_to(other, now) || other.loses_elements_to(&row, now);
         if conflicts_with(&stored) {

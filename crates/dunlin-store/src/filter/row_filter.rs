@@ -8,13 +8,14 @@ use dunlin_cql::expression::condition::matches;
 use dunlin_cql::value::key::{KeyValues, clustering_values, partition_values};
 use dunlin_cql::value::multi_cell::assemble_block;
 use dunlin_replication::message::scan::ScanFilter;
-use dunlin_types::TableDef;
 use dunlin_types::filter::ValueTest;
 use dunlin_types::partition::KeyRange;
 use dunlin_types::partition::key::STATICS;
 use dunlin_types::record::raw::{latest_value, only_sibling};
 use dunlin_types::record::row::{RawColumn, RawRow};
+use dunlin_types::runtime::UNCONFIRMED_TIME;
 use dunlin_types::schema::ColumnDef;
+use dunlin_types::{Record, TableDef};
 
 /// Maximum number of conditions that a replica tests on one value or key. Each may read all of it, and only the
 /// coordinator limits the work of a statement.
@@ -126,6 +127,10 @@ impl<'a> ReplicaRowFilter<'a> {
     /// Returns whether a row is live and meets the conditions. A null meets none.
     fn cells_match(&self, mut conditions: &[ResolvedCondition<'_>], record: &[u8]) -> Option<bool> {
         let now = self.filter.now;
+        if now == UNCONFIRMED_TIME && Record::decode_slice(record).ok()?.has_ttl() {
+            return None;
+        }
+
         let view = latest_value(record).ok()?.or_else(|| only_sibling(record).ok()?)?;
         if !view.is_live(now) {
             return Some(false);
@@ -202,7 +207,7 @@ mod tests {
     use dunlin_types::filter::ColumnFilter;
     use dunlin_types::record::{LwwRecord, Origin};
     use dunlin_types::schema::{ColumnKind, ColumnType, ConflictMode};
-    use dunlin_types::{Micros, Record, RecordValue, TableId};
+    use dunlin_types::{Micros, RecordValue, TableId};
 
     fn count_at(table: &TableDef, now: u64) -> ScanFilter {
         let columns_digest = ScanFilter::columns_digest(table);

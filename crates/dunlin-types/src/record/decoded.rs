@@ -118,6 +118,20 @@ impl Record {
         }
     }
 
+    /// Returns whether any cell expires. A row's own expiry does not tell: it is that of its last cell.
+    pub fn has_ttl(&self) -> bool {
+        let expires = |row: &Row| {
+            let mut values = row.cells().iter().map(|cell| &cell.value);
+            values.any(|value| value.data.is_some() && value.expires.is_some())
+        };
+        match self {
+            Record::Bundle(bundle) => bundle.records().any(Record::has_ttl),
+            Record::Siblings(set) => sibling_rows(set, Micros(0)).iter().any(expires),
+            Record::Latest(latest) => latest.to_row().as_ref().is_ok_and(expires),
+            Record::RangeTombstones(_) | Record::Paxos(_) => false,
+        }
+    }
+
     /// Returns whether the record contains only tombstones.
     pub fn is_tombstone(&self) -> bool {
         match self {

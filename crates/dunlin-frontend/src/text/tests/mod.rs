@@ -19,6 +19,7 @@ mod system_tables;
 mod tls;
 mod truncate;
 pub(crate) mod types;
+mod unconfirmed_time;
 mod unsent;
 mod warnings;
 mod watch;
