@@ -151,12 +151,11 @@ impl Actor {
         Actor { host, generation: self.generation }
     }
 
-    /// Returns the actor that replaces this one when rows of the dropped table `table` are restored into
-    /// another table. Counters are shared across tables, so without a new actor, later writes in the target
-    /// table would appear to supersede the restored rows.
-    pub(crate) fn restored_from(self, table: TableId) -> Actor {
-        let mut masks = *b"........restored";
-        masks[..8].copy_from_slice(&table.0.to_le_bytes());
+    /// Returns the actor under which this one writes to a table. Counters are shared by all tables, so with one actor
+    /// a write would supersede the rows that are later restored from another table, without having seen them.
+    pub fn in_table(self, table: TableId) -> Actor {
+        let mut masks = [0; 16];
+        masks[8..].copy_from_slice(&table.0.to_be_bytes());
         self.masked(masks)
     }
 }

@@ -88,17 +88,6 @@ impl Context {
         self.vector.is_empty() && self.intervals.is_empty()
     }
 
-    /// Returns a copy of the context with every actor replaced by the result of `actor`.
-    pub(crate) fn map_actors(&self, actor: impl Fn(Actor) -> Actor) -> Context {
-        let actor = |old: Actor| if old == COLUMNS || old == HINTED { old } else { actor(old) };
-        let mut vector: Vec<_> = self.vector.iter().map(|(a, counter)| (actor(*a), *counter)).collect();
-        let mut intervals: Vec<_> =
-            self.intervals.iter().map(|old| DotInterval { actor: actor(old.actor), ..*old }).collect();
-        vector.sort_unstable();
-        intervals.sort_unstable();
-        Context { vector, intervals }
-    }
-
     /// Returns the version vector, sorted by actor.
     pub fn vector(&self) -> &[(Actor, u64)] {
         &self.vector

@@ -302,7 +302,8 @@ impl DeletionCheck<'_> {
     /// and were written before their purge horizon.
     fn deletion(&self, mine: &ScannedRecord, theirs: Option<&Record>) -> Result<Option<Record>, RepairError> {
         let core = &self.repairer.core;
-        let new_dot = || Dot { actor: core.actor, counter: core.dots.fetch_add(1, Ordering::Relaxed) + 1 };
+        let actor = core.actor.in_table(self.table);
+        let new_dot = || Dot { actor, counter: core.dots.fetch_add(1, Ordering::Relaxed) + 1 };
         let time = self.repairer.reader.time().ok_or_else(|| RepairError::Rejected(unconfirmed_time()))?;
         let is_new = |written| {
             let write = BackdatedWrite::new(mine.token, mine.key.as_bytes(), written);

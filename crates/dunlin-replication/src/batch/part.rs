@@ -163,8 +163,8 @@ impl Coordinator {
         row: &RowWrite,
     ) -> Result<PriorRow<'static>, Box<ClusterError>> {
         let mut found = PriorRow::from(reader.read_siblings(row).await?);
-        let own =
-            found.set.seen().intervals().iter().filter(|interval| interval.actor == batch.open.id.actor);
+        let actor = batch.open.id.actor.in_table(request.table.id);
+        let own = found.set.seen().intervals().iter().filter(|interval| interval.actor == actor);
         let intervals = own.filter(|interval| interval.last <= batch.open.finished).count();
         let is_due = intervals >= INTERVALS_MAX || self.core.runtime.buggify("batch_dots_replaced_early");
         if is_due && reader.target.replicas.alive == reader.target.replicas.all() {

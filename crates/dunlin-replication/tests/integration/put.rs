@@ -479,7 +479,7 @@ fn earlier_incarnations_are_closed_after_repair_with_all_owners() {
         cluster.put(0, cluster.write(&key, "v", Consistency::All)).await.unwrap();
     });
     // Node 0 crashes and restarts as a new incarnation, with its data intact.
-    let old = cluster.nodes[0].core.actor;
+    let old = cluster.nodes[0].core.actor.in_table(cluster.siblings.id);
     let record = RecordBytes::from_record(&cluster.nodes[0].store.peek(&key).unwrap());
     cluster.nodes[0] = cluster.make_incarnation(0, Generation(old.generation.0 + 1));
     let node = &cluster.nodes[0];
@@ -567,16 +567,16 @@ fn writes_to_an_incomplete_range_get_standalone_dots() {
         };
         // Only a write beside a sibling returns its dot on its own.
         put().await.unwrap();
-        assert_eq!(dot_of(put().await.unwrap()), node.core.actor);
+        assert_eq!(dot_of(put().await.unwrap()), node.core.actor.in_table(table));
         node.core.ranges.apply(table, RangeEvent::Deleting(&[range]));
-        assert_eq!(dot_of(put().await.unwrap()), node.core.actor.non_replica_actor());
+        assert_eq!(dot_of(put().await.unwrap()), node.core.actor.in_table(table).non_replica_actor());
         for peer in [1, 2] {
             let exchange =
                 ExchangeId { peer: dunlin_testcluster::host(peer), side: ExchangeRole::Initiator, number: 1 };
             node.core.ranges.apply(table, RangeEvent::ExchangeStarted(range, exchange, Micros(5)));
             node.core.ranges.apply(table, RangeEvent::ExchangeEnded(range, exchange, Micros(0)));
         }
-        assert_eq!(dot_of(put().await.unwrap()), node.core.actor);
+        assert_eq!(dot_of(put().await.unwrap()), node.core.actor.in_table(table));
     });
 }
 

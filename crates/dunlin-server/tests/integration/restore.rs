@@ -263,6 +263,56 @@ fn deleted_rows_stay_deleted_when_a_late_node_returns() {
 }
 
 #[test]
+fn older_snapshot_brings_back_nothing_that_a_later_one_has_superseded() {
+    run(async {
+        let nodes = start_cluster(&Arc::new(Hub::default()), &[MemFs::new()], |i| config(i, 1)).await;
+        let node = &nodes[0];
+        fill(node, "WITH conflicts = 'siblings'").await;
+        let older = remove(&nodes, "TRUNCATE").await;
+        restore(node, &older, &[]).await.expect("the only part");
+        ok(node, "DELETE FROM dunlin.t WHERE p = 0").await;
+        ok(node, "UPDATE dunlin.t SET v = 'new' WHERE p = 1 AND c = 0").await;
+        let later = remove(&nodes, "TRUNCATE").await;
+
+        for names in [[&older, &later], [&later, &older]] {
+            for name in names {
+                restore(node, name, &[]).await.expect("the only part");
+            }
+            let rows = ok(node, "SELECT v FROM dunlin.t WHERE p IN (0, 1) AND c = 0").await;
+            assert!(rows.contains("ROW\tnew\n") && !rows.contains("ROW\tv\n"), "{rows}");
+            remove(&nodes, "TRUNCATE").await;
+        }
+        stop_all(&nodes).await;
+    });
+}
+
+#[test]
+fn no_kind_of_write_supersedes_a_row_that_is_restored_later() {
+    run(async {
+        let nodes = start_cluster(&Arc::new(Hub::default()), &[MemFs::new()], |i| config(i, 1)).await;
+        let node = &nodes[0];
+        ok(node, "CREATE TABLE dunlin.t (k int PRIMARY KEY, v int) WITH conflicts = 'siblings'").await;
+        let write = async |value: u32| {
+            let insert = |key: u32| format!("INSERT INTO dunlin.t (k, v) VALUES ({key}, {value})");
+            ok(node, &insert(1)).await;
+            ok(node, &format!("{} IF NOT EXISTS", insert(2))).await;
+            // Enough for a version vector entry to replace their dots.
+            for _ in 0..20 {
+                ok(node, &format!("BEGIN BATCH {}; {}; APPLY BATCH", insert(3), insert(4))).await;
+            }
+        };
+        write(1).await;
+        let name = remove(&nodes, "TRUNCATE").await;
+        write(2).await;
+
+        restore(node, &name, &[]).await.expect("the only part");
+        let rows = ok(node, "SELECT v FROM dunlin.t").await;
+        assert_eq!(["ROW\t1\n", "ROW\t2\n"].map(|row| rows.matches(row).count()), [4, 4], "{rows}");
+        stop_all(&nodes).await;
+    });
+}
+
+#[test]
 fn restore_stops_if_a_later_deletion_is_purged_after_its_start() {
     run(async {
         let (hub, disks) = (Arc::new(Hub::default()), three_disks());

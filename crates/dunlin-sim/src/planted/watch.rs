@@ -75,7 +75,9 @@ pub(super) fn alter_response(bug: Bug, request: &ReplicaRequest, response: &mut 
     match bug {
         // The only replica of a key assigns the versions of all writes that it receives directly.
         Bug::RepairUnreported => page.entries.retain(|entry| match entry.record.decode() {
-            Ok(Record::Siblings(set)) => set.values().iter().any(|(dot, _)| dot.actor.host == call.to),
+            Ok(Record::Siblings(set)) => {
+                set.values().iter().any(|(dot, _)| dot.actor.host.short() == call.to.short())
+            }
             _ => true,
         }),
         Bug::IngestionUnreported => page.entries.clear(),

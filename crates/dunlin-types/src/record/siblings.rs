@@ -2,7 +2,7 @@
 
 use super::value::RecordValue;
 use crate::codec::{ByteReader, DecodeError, put_varint};
-use crate::ids::{Actor, TableId};
+use crate::ids::Actor;
 use crate::time::Hlc;
 use crate::version::{Context, DOT_BYTES_MIN, Dot, DotInterval, put_dot, read_dot};
 
@@ -102,20 +102,6 @@ impl SiblingSet {
         let mut seen = context.clone();
         seen.add_dot(dot);
         SiblingSet { seen, values: vec![(dot, value)] }
-    }
-
-    /// Returns a copy of a dropped table's record with new version vector actors, so that it can be restored
-    /// into another table without appearing superseded by writes there. The result is the same on every node.
-    pub fn restored_from(&self, dropped_table: TableId) -> SiblingSet {
-        let actor = |actor: Actor| actor.restored_from(dropped_table);
-        let renamed =
-            |(dot, value): &(Dot, RecordValue)| (Dot { actor: actor(dot.actor), ..*dot }, value.clone());
-        let mut values: Vec<_> = self.values.iter().map(renamed).collect();
-        // Renaming the actors may have changed the order of the dots.
-        values.sort_by_key(|v| v.0);
-        let restored = SiblingSet { seen: self.seen.map_actors(actor), values };
-        debug_assert!(restored.is_canonical(), "invariant V1: renamed dots stay distinct and covered");
-        restored
     }
 
     /// Removes the data of the siblings other than `kept`, leaving versions and write times. The result must

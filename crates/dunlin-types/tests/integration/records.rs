@@ -323,18 +323,13 @@ fn record_without_values_is_never_purgeable() {
 }
 
 #[test]
-fn restored_actors_stay_distinct() {
-    for table in [0, u64::MAX] {
-        let hosts: std::collections::BTreeSet<HostId> = (0..128u8)
-            .map(|bit| HostId((1u128 << bit).to_be_bytes()))
-            .flat_map(|host| {
-                let dot = Dot { actor: Actor { host, generation: Generation(1) }, counter: 1 };
-                let set = SiblingSet::detached(&Context::new(), dot, value_of(dot));
-                [host, set.restored_from(TableId(table)).values()[0].0.actor.host]
-            })
-            .collect();
-        assert_eq!(hosts.len(), 256);
+fn actors_of_other_hosts_and_tables_are_distinct() {
+    let mut actors = std::collections::BTreeSet::new();
+    for bit in 0..128 {
+        let actor = Actor { host: HostId((1u128 << bit).to_be_bytes()), generation: Generation(1) };
+        actors.extend([0, u64::MAX].map(|table| actor.in_table(TableId(table))));
     }
+    assert_eq!(actors.len(), 256);
 }
 
 #[test]

@@ -259,21 +259,18 @@ fn every_short_run_agrees_with_the_model() {
     }
 }
 
-/// An actor's counter is shared by all tables, so a write to a recreated table covers all of the actor's
-/// earlier dots. It must not supersede rows restored from the previous table.
+/// A node's counter is shared by all tables. A write to a recreated table must not supersede rows restored from the
+/// previous one.
 #[test]
 fn restored_rows_become_siblings_of_later_writes() {
     let actor = Actor { host: HostId([7; 16]), generation: Generation(1) };
-    let written = |counter| {
+    let written = |table, counter| {
+        let actor = actor.in_table(table);
         let mut set = SiblingSet::default();
         set.write(&Context::new(), actor, counter, value(Dot { actor, counter }));
         set
     };
-    let (old, new) = (written(5), written(9));
-    let mut joined = new.clone();
-    joined.merge(&old);
-    assert_eq!(joined, new, "without new actors, the old record is superseded");
-    let back = old.restored_from(TableId(3));
+    let (back, mut joined) = (written(TableId(3), 5), written(TableId(4), 9));
     joined.merge(&back);
     assert_eq!(joined.values().len(), 2);
     let before = joined.clone();

@@ -9,7 +9,7 @@ mod write;
 
 pub use dunlin_admin::RestoreParams;
 pub(crate) use serve::serve;
-pub use write::{RestoreWriteError, convert_record, ingest_records, write_records};
+pub use write::{RestoreWriteError, check_record_kind, ingest_records, write_records};
 
 use dunlin_admin::{LOAD_BATCH_BYTES, LOAD_BATCH_RECORDS, SnapshotMetadata};
 use dunlin_cluster::schema::too_few_nodes;
@@ -219,7 +219,8 @@ impl TableRestore {
             }
             bytes += left.len();
             written += u64::from(!record.visible(now).is_empty());
-            batch.push((key, convert_record(into, from, record)?));
+            check_record_kind(into, &record)?;
+            batch.push((key, record));
             if batch.len().is_multiple_of(RECORDS_PER_YIELD) {
                 runtime.yield_now().await;
             }

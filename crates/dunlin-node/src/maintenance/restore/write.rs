@@ -44,7 +44,7 @@ pub enum RestoreWriteError {
     Incompatible(String),
 }
 
-/// Makes [converted](convert_record) records of the table `from`, or of no table, durable on all their owners, as
+/// Makes [checked](check_record_kind) records of the table `from`, or of no table, durable on all their owners, as
 /// SSTables. They may be in any order, and must not be bundles. Idempotent.
 ///
 /// # Errors
@@ -289,21 +289,17 @@ fn folded_error(table: &TableDef, key: &Key) -> String {
     )
 }
 
-/// Converts a record that was written to table `from` into a record of `table`.
+/// Checks that `table` can store a record.
 ///
 /// # Errors
 ///
-/// Fails if one table keeps siblings and the other is last-write-wins.
-pub fn convert_record(table: &TableDef, from: TableId, record: Record) -> Result<Record, String> {
+/// Fails if only one of them is of a table that keeps siblings.
+pub fn check_record_kind(table: &TableDef, record: &Record) -> Result<(), String> {
     match (record, table.conflicts) {
-        (Record::Siblings(set), ConflictMode::Siblings) if from != table.id => {
-            Ok(Record::Siblings(set.restored_from(from)))
+        (Record::Siblings(_), ConflictMode::Siblings) | (Record::Latest(_), ConflictMode::LastWriteWins) => {
+            Ok(())
         }
-        (record @ Record::Siblings(_), ConflictMode::Siblings)
-        | (record @ Record::Latest(_), ConflictMode::LastWriteWins) => Ok(record),
-        (record @ Record::RangeTombstones(_), ConflictMode::LastWriteWins) if table.is_clustered() => {
-            Ok(record)
-        }
+        (Record::RangeTombstones(_), ConflictMode::LastWriteWins) if table.is_clustered() => Ok(()),
         (_, mode) => Err(format!(
             "the restored rows are incompatible with a table that has conflicts = '{}'",
             mode.name()

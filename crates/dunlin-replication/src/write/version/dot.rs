@@ -192,7 +192,7 @@ impl Versioner<'_> {
             Author::Replica { .. } | Author::NonReplica => detached(self.actor.non_replica_actor()),
             Author::Batch { .. } => detached(self.actor.batch_actor()),
             Author::Paxos { scope, counter } => {
-                let actor = paxos_actor(scope);
+                let actor = paxos_actor(scope).in_table(self.table.id);
                 // The counter is the higher one, unless the rows were restored from a cluster with later clocks.
                 let seen =
                     priors.iter().map(|prior| prior.set.seen().counter(actor)).max().unwrap_or_default();

@@ -55,11 +55,11 @@ pub fn loaded_record(
         // Earlier loads are replaced, unless they may have cells that this one would have to inherit.
         let mut earlier = Context::new();
         if !row.omits_columns(table) {
-            earlier.close(actor(0, time.0.saturating_sub(1)));
+            earlier.close(actor(table.id.0, time.0.saturating_sub(1)));
         }
         row.context = Some(earlier);
     }
     let priors = write.rows.iter().map(|_| PriorRow::default()).collect();
-    let author = Author::Load { dot: Dot { actor: actor(0, time.0), counter: line } };
+    let author = Author::Load { dot: Dot { actor: actor(table.id.0, time.0), counter: line } };
     versioner.add_sibling(&write, priors, author, at).map(|(record, _)| (key, record))
 }

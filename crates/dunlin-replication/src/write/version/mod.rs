@@ -15,7 +15,7 @@ use super::large_siblings::LargeSiblingSets;
 use crate::core::{FoldedRows, ReplicationCore};
 use crate::detached_dots::DetachedDots;
 use crate::message::{MergeReason, WriteMark};
-use dunlin_types::{Actor, Record, TableDef};
+use dunlin_types::{Actor, ConflictMode, Record, TableDef};
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ pub(crate) struct VersionedWrite {
 /// Assigns this node's versions to writes to one table.
 pub(crate) struct Versioner<'a> {
     table: &'a TableDef,
-    /// The current incarnation of this node.
+    /// The current incarnation of this node; in a `siblings` table, its actor in that table.
     actor: Actor,
     /// Counter of the latest dot of this incarnation.
     dots: &'a AtomicU64,
@@ -47,7 +47,10 @@ impl<'a> Versioner<'a> {
     pub fn new(core: &'a ReplicationCore, table: &'a TableDef) -> Versioner<'a> {
         Versioner {
             table,
-            actor: core.actor,
+            actor: match table.conflicts {
+                ConflictMode::Siblings => core.actor.in_table(table.id),
+                ConflictMode::LastWriteWins => core.actor,
+            },
             dots: &core.dots,
             detached_dots: &core.detached_dots,
             backdated_after: core.config.repair.backdated_after(),

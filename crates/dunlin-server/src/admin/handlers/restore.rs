@@ -14,12 +14,12 @@ use dunlin_admin::{
 };
 use dunlin_node::Node;
 use dunlin_node::maintenance::restore::{
-    RestoreWriteError, TableRestore, convert_record, load_records, replaced_error,
+    RestoreWriteError, TableRestore, check_record_kind, load_records, replaced_error,
 };
 use dunlin_replication::view::View;
 use dunlin_transport::codec;
 use dunlin_types::codec::{ByteReader, DecodeError};
-use dunlin_types::{Key, Micros, Record, TableDef, TableId};
+use dunlin_types::{Key, Micros, Record, TableDef};
 use std::sync::Arc;
 
 /// Handles `restore`: starts a task that restores one table from the snapshots of all members.
@@ -89,7 +89,7 @@ pub(super) async fn load(
         return Err(AdminError::BadRequest(replaced_error(name)));
     }
     let def = Arc::clone(&table);
-    let records = off_worker(node, move |_| decode_records(&def, of.unwrap_or(into), &body)).await?;
+    let records = off_worker(node, move |_| decode_records(&def, &body)).await?;
     let (coordinator, count) = (node.coordinator().clone(), records.len());
     match load_records(coordinator, node.store.clone(), &table, of, records, started_us.map(Micros)).await {
         Ok(fallback) => Ok(LoadResponse { records: count, fallback }),
@@ -98,15 +98,16 @@ pub(super) async fn load(
     }
 }
 
-/// Decodes the body of `load`, whose records were written to the table `from`, into records of `table`.
-fn decode_records(table: &TableDef, from: TableId, body: &Bytes) -> Result<Vec<(Key, Record)>, AdminError> {
+/// Decodes the body of `load` into records of `table`.
+fn decode_records(table: &TableDef, body: &Bytes) -> Result<Vec<(Key, Record)>, AdminError> {
     let (mut reader, mut records) = (ByteReader::new(body), Vec::new());
     let malformed = |e: DecodeError| AdminError::BadRequest(format!("malformed request body: {e}"));
     while reader.remaining() > 0 {
         let key = reader.bytes("key").map_err(malformed)?;
         let key = Key::new(key).map_err(|e| AdminError::BadRequest(e.to_string()))?;
         let record = Record::decode(&reader.bytes("record").map_err(malformed)?).map_err(malformed)?;
-        records.push((key, convert_record(table, from, record).map_err(AdminError::BadRequest)?));
+        check_record_kind(table, &record).map_err(AdminError::BadRequest)?;
+        records.push((key, record));
     }
     Ok(records)
 }

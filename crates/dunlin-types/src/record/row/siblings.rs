@@ -199,13 +199,12 @@ mod tests {
     #[test]
     fn short_and_long_rows_are_siblings_of_each_other() {
         use crate::record::trim::trim_expired;
-        use crate::{Record, RecordBytes, TableId};
+        use crate::{Record, RecordBytes};
         let short_lived = RecordValue { expires: Some(Micros(20)), ..set_cell(2, 4, Some("short")) };
         let long = over(&[&short_lived], set_cell(3, 3, Some("long")));
         // The cell of the short row has the same bytes as the whole long row.
         let short = LwwRecord::new(HOST, long.clone()).value;
-        let mut both =
-            RecordBytes::from_record(&Record::Siblings(siblings(&[&short, &long]).restored_from(TableId(1))));
+        let mut both = RecordBytes::from_record(&Record::Siblings(siblings(&[&short, &long])));
         let columns = |record: &RecordBytes| -> Vec<Vec<u16>> {
             let Ok(Record::Siblings(set)) = record.decode() else { panic!("{record:?}") };
             let live = |row: &Row| (0..5).filter(|id| row.cell(*id, NOW).is_some()).collect();
