@@ -6,6 +6,7 @@ use super::values::{CellLiteral, ParsedRecord, RecordValues};
 use anyhow::bail;
 use bytes::Bytes;
 use dunlin_client::ColumnType;
+use dunlin_cql::value::ordered::encode_ordered;
 use dunlin_types::ConflictMode;
 use dunlin_types::display::listed;
 use dunlin_types::limits::{self, SIBLINGS_MAX};
@@ -266,8 +267,17 @@ impl RowBuilder {
         }
     }
 
+    /// Hashes a key. Clustering values that name the same row, such as 1.5 and 1.50, have the same hash.
     fn hash(&self, key: &[CellLiteral]) -> u64 {
-        self.hasher.hash_one(Vec::from_iter(key.iter().map(|cell| &cell.value)))
+        let (partition, clustering) = key.split_at(self.mapping.schema.partition_key().len());
+        let mut row = Vec::new();
+        for cell in clustering {
+            row.push(u8::from(cell.value.is_some()));
+            if let Some(value) = &cell.value {
+                encode_ordered(&cell.ty, value, &mut row);
+            }
+        }
+        self.hasher.hash_one((Vec::from_iter(partition.iter().map(|cell| &cell.value)), row))
     }
 
     /// Completes the start of an INSERT statement with the values and options.
@@ -325,6 +335,14 @@ mod tests {
         let row = push(&mut builder("k int partition_key, a int asc, b int asc, v int regular"), "1,2,,4");
         let ImportedRow::Single(statement) = row.write else { panic!("one statement") };
         assert_eq!(statement, "INSERT INTO t (k, a, v) VALUES (1, 2, 4)");
+    }
+
+    #[test]
+    fn forms_of_a_decimal_are_one_row_but_two_partitions() {
+        let mut rows = builder("k decimal partition_key, c decimal asc");
+        let [first, same, other] =
+            ["1.5,1.5", "1.5,1.50", "1.50,1.5"].map(|line| push(&mut rows, line).key_hash);
+        assert!(first == same && first != other);
     }
 
     #[test]
