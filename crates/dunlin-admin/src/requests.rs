@@ -206,6 +206,8 @@ pub struct LoadParams {
     pub table: String,
     /// Id of the table that the records came from, in hexadecimal. Absent if they come from no table.
     pub of: Option<String>,
+    /// Ids of the multi-cell columns that a bulk load overwrites, separated by commas. Absent if there are none.
+    pub collections: Option<String>,
     /// Id that the table to write to must still have, as returned by `define`.
     pub into: String,
     /// Time at which the restore or load began, in microseconds since the Unix epoch. With it, the request fails if the

@@ -7,7 +7,7 @@
 )]
 
 use crate::options::AdminOptions;
-use crate::sort::{LoadPosition, SortPass, SortSpace};
+use crate::sort::{LoadPosition, SortPass, SortSpace, unwrap_record};
 use anyhow::Context;
 use bytes::Bytes;
 use dunlin_admin::client::{AdminClient, InvalidAdminRequest};
@@ -165,7 +165,12 @@ impl<'a> BulkLoader<'a> {
         }
         // The channel also closes when the reader fails.
         reader.join().map_err(|_| anyhow::anyhow!("the reader thread panicked"))??;
-        let next = position.to.map(|from| LoadPosition { from, to: None, token: 0 });
+        let next = position.to.map(|from| LoadPosition {
+            pass: position.pass.saturating_add(1),
+            from,
+            to: None,
+            token: 0,
+        });
         next.map(save).transpose().map(|_| next)
     }
 
@@ -283,7 +288,7 @@ fn read_batches(
             batch.body.reserve(LOAD_BATCH_BYTES + LOAD_BATCH_BYTES / 16);
         }
         put_bytes(&mut batch.body, key);
-        put_bytes(&mut batch.body, record);
+        put_bytes(&mut batch.body, unwrap_record(record)?);
         (batch.count, batch.token) = (batch.count + 1, token.0);
         Ok(())
     });

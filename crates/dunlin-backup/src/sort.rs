@@ -5,10 +5,14 @@
 
 use anyhow::Context;
 use dunlin_ring::Partitioner;
+use dunlin_storage::EngineError;
 use dunlin_storage::archive::{RecordSorter, SortedRecords};
 use dunlin_storage::fs::{Fs, OsFs, remove_tree};
 use dunlin_terminal::ProgressReporter;
-use dunlin_types::{Key, KeyRef, PartitionerKey, TableDef};
+use dunlin_types::record::raw::latest_value;
+use dunlin_types::record::row::single_cell;
+use dunlin_types::record::{LwwRecord, Origin};
+use dunlin_types::{Key, KeyRef, Micros, PartitionerKey, Record, RecordValue, TableDef};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::sync::Arc;
@@ -54,6 +58,8 @@ impl SortSpace {
 /// backup. The temporary files are not needed, because the pass is sorted again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct LoadPosition {
+    /// Number of passes before the current one.
+    pub pass: u64,
     /// Start of the current pass in the input. Everything before it is on all its owners.
     pub from: u64,
     /// Exclusive end of that pass, if it ends before the input does.
@@ -90,12 +96,18 @@ impl<'a> SortPass<'a> {
         Ok(SortPass { space, table, partitioner, sorter, position, last: 0, records: 0, bytes: 0, progress })
     }
 
+    /// Returns the number of passes before this one.
+    pub fn number(&self) -> u64 {
+        self.position.pass
+    }
+
     /// Adds the encoded record at the place `at` of the input, unless an earlier pass had it. Places must not decrease.
-    /// Returns `false` if the record belongs to the next pass. Records with the same place share a pass.
+    /// Returns `false` if the record belongs to the next pass. Records with the same place share a pass. A record
+    /// replaces the earlier ones of its key in the pass. It must not be a bundle.
     ///
     /// # Errors
     ///
-    /// Fails if the record is malformed, or a temporary file cannot be written.
+    /// Fails if a temporary file cannot be written.
     pub fn push(&mut self, at: u64, key: &Key, record: &[u8]) -> anyhow::Result<bool> {
         // A resumed pass may have less space and end earlier. It never grows: only its own records were partly sent.
         if self.bytes >= self.space.pass_bytes && at != self.last {
@@ -109,7 +121,9 @@ impl<'a> SortPass<'a> {
         }
         let (TableDef { id, keyspace, name, .. }, (partitioner, secret)) = (self.table, self.partitioner);
         let address = KeyRef::new(*id, partitioner.token(&secret, self.table, key), key);
-        self.sorter.push(address, record).map_err(|error| self.space.explain(error))?;
+        let pushed =
+            wrap_record(record, self.records).with_bytes(|wrapped| self.sorter.push(address, wrapped));
+        pushed.map_err(|error| self.space.explain(error))?;
         (self.last, self.records) = (at, self.records + 1);
         self.bytes += (key.as_bytes().len() + record.len()) as u64;
         if self.records.is_multiple_of(RECORDS_PER_UPDATE) {
@@ -119,19 +133,31 @@ impl<'a> SortPass<'a> {
         Ok(true)
     }
 
-    /// Ends the pass. Returns its records, which are in memory and in SSTables of the temporary space, its position,
-    /// and the size of the records in bytes.
+    /// Ends the pass. Returns its [wrapped](wrap_record) records, which are in memory and in SSTables of the temporary
+    /// space, its position, and the size of the records in bytes.
     pub(crate) fn finish(self) -> (SortedRecords, LoadPosition, u64) {
         (self.sorter.into_records(self.table.id), self.position, self.bytes)
     }
+}
+
+/// Returns a row whose only cell is `record`, with `number` as its timestamp. The sorter, which merges the rows of a key
+/// cell by cell, then keeps the record with the highest number, and nothing of the others.
+fn wrap_record(record: &[u8], number: u64) -> Record {
+    let cell = RecordValue { written: Micros(number), expires: None, data: Some(record.to_vec().into()) };
+    Record::Latest(LwwRecord::new(Origin::Client, cell))
+}
+
+/// Reverses [`wrap_record`].
+pub(crate) fn unwrap_record(wrapped: &[u8]) -> Result<&[u8], EngineError> {
+    let cell = latest_value(wrapped).ok().flatten().and_then(single_cell);
+    cell.and_then(|cell| cell.value.data).ok_or(EngineError::Malformed { what: "a sorted record", offset: 0 })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use dunlin_testkit::fs::MemFs;
-    use dunlin_types::record::LwwRecord;
-    use dunlin_types::{ConflictMode, HostId, Micros, Record, RecordValue, TableId};
+    use dunlin_types::{ConflictMode, HostId, TableId};
 
     #[test]
     fn resumed_pass_shrinks_to_its_space_and_never_grows() {
@@ -140,7 +166,7 @@ mod tests {
         let (key, record) = (Key::new("k").unwrap(), record.to_bytes());
         for (pass_bytes, end) in [(1, 3), (u64::MAX, 5)] {
             let space = SortSpace { fs: Arc::new(MemFs::new()), location: String::new(), pass_bytes };
-            let position = LoadPosition { from: 2, to: Some(5), token: 7 };
+            let position = LoadPosition { pass: 1, from: 2, to: Some(5), token: 7 };
             let partitioner = (Partitioner::Murmur3, PartitionerKey([0; 16]));
             let mut pass = SortPass::begin(&space, &table, partitioner, position).unwrap();
             assert_eq!((1..9).find(|at| !pass.push(*at, &key, &record).unwrap()), Some(end));

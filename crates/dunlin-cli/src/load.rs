@@ -1,13 +1,14 @@
 //! `dunlin load`: turns a file of COPY into records, sorts them, and has their owners ingest them as SSTables.
 
 use crate::copy::records::{FileRecord, RecordReader};
-use crate::copy::{self, CopyProgress, CopyStatement, EncodedLine, LineEncoder};
+use crate::copy::{self, CopyColumn, CopyProgress, CopyStatement, EncodedLine, LineEncoder};
 use crate::sort_directory::{SortArgs, SortDirectory};
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use dunlin_admin::LoadParams;
 use dunlin_backup::{AdminOptions, BulkLoader, LoadPosition};
 use dunlin_client::{ColumnSchema, TableName, TableSchema};
+use dunlin_query::load::record_in_pass;
 use dunlin_terminal::{CheckpointFile, errln, outln, printable};
 use dunlin_types::display::format_count;
 use dunlin_types::schema::ColumnDef;
@@ -81,6 +82,8 @@ struct LoadCheckpoint {
     input: String,
     /// Write time of all rows, in microseconds since the Unix epoch.
     time_us: u64,
+    /// Whether any attempt had `--merge`. Its rows may have inherited cells, which a repetition must keep.
+    merge: bool,
     position: LoadPosition,
 }
 
@@ -111,7 +114,7 @@ impl LoadCheckpoint {
                  {name}, and load the file again with --merge"
             );
             errln!("resuming the load in {name}");
-            return Ok(saved);
+            return Ok(LoadCheckpoint { merge: merge || saved.merge, ..saved });
         }
         ensure!(
             merge || !loader.holds_rows,
@@ -123,6 +126,7 @@ impl LoadCheckpoint {
             table,
             input,
             time_us: loader.time.0,
+            merge,
             position: LoadPosition::default(),
         })
     }
@@ -161,9 +165,16 @@ pub async fn run(args: LoadArgs) -> anyhow::Result<ExitCode> {
     let of_file = (args.file.file_name(), version, &statement.format, statement.header, &mapping.fields);
     let input = format!("{of_file:?} {:?} {}", loader.table.columns(), loader.table.default_time_to_live_s);
     let mut checkpoint = LoadCheckpoint::resume_or_begin(&path, saved, &loader, input, args.merge)?;
+    let collections = collection_ids(&loader.table, &mapping.fields);
     let encoder = LineEncoder::new(mapping, &loader.keyspace, &loader.table, Micros(checkpoint.time_us))?;
-    let started_us = (!args.merge).then_some(checkpoint.time_us);
-    let request = LoadParams { table: table.clone(), of: None, into: checkpoint.table.clone(), started_us };
+    let started_us = (!checkpoint.merge).then_some(checkpoint.time_us);
+    let request = LoadParams {
+        table: table.clone(),
+        of: None,
+        collections,
+        into: checkpoint.table.clone(),
+        started_us,
+    };
 
     let start = checkpoint.position;
     let mut save = |position: LoadPosition| {
@@ -214,7 +225,7 @@ async fn send_lines(
                 rejects.reject(*line, &reason.to_string(), raw)?;
             }
             for (key, record) in encoded.iter().flatten().flatten() {
-                while !pass.push(*line, key, record)? {
+                while !pass.push(*line, key, &record_in_pass(record, pass.number())?)? {
                     let next = loader.send(pass, request, save).await?;
                     pass = loader.begin_pass(next.expect("a pass that rejects a record has an end"))?;
                 }
@@ -244,6 +255,14 @@ async fn start_encoding(
     }
     let encoder = Arc::clone(encoder);
     Ok(Some(tokio::task::spawn_blocking(move || (encoder.encode_all(&chunk), chunk))))
+}
+
+/// Returns [`LoadParams::collections`] for a file with these fields.
+fn collection_ids(table: &TableDef, fields: &[CopyColumn]) -> Option<String> {
+    let is_in_file = |column: &&ColumnDef| fields.contains(&CopyColumn::Column(column.name.clone()));
+    let collections = table.columns().iter().filter(|column| column.is_multi_cell).filter(is_in_file);
+    let ids: Vec<_> = collections.map(|column| column.id.to_string()).collect();
+    (!ids.is_empty()).then(|| ids.join(","))
 }
 
 fn schema_of(table: &TableDef) -> TableSchema {

@@ -5,8 +5,11 @@ use dunlin_cql::operation::WriteOperation;
 use dunlin_cql::{Meter, Operation, PreparedStatement, SessionState};
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::write::loaded_record;
+use dunlin_types::codec::DecodeError;
+use dunlin_types::record::LwwRecord;
 use dunlin_types::schema::Schema;
 use dunlin_types::{BoundValue, HostId, Key, KeyspaceDef, Micros, Record, TableDef};
+use std::borrow::Cow;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
@@ -52,7 +55,7 @@ impl RowEncoder {
             _ => return Err("a load only inserts values, without conditions".to_owned()),
         };
         let WriteOperation { table, mut mutation, lists, consistency, durability, .. } = write;
-        // All lines share one id, so that a static list, which each row of its partition repeats, is stored once.
+        // All lines can share one id, because each replaces the whole list.
         let searched = AtomicUsize::new(0);
         let mut editor = ListEditor::new(self.time.0, &searched);
         for of_list in by_list(&lists) {
@@ -71,9 +74,31 @@ impl RowEncoder {
     }
 }
 
+/// Returns an encoded record as the pass with this number, from 0, writes it. Within a pass only the last line of a key is
+/// sent. In a `last_write_wins` table, each pass is a microsecond later than the one before, so that it replaces its rows.
+///
+/// # Errors
+///
+/// Fails if the record is malformed.
+pub fn record_in_pass(record: &[u8], pass: u64) -> Result<Cow<'_, [u8]>, DecodeError> {
+    if pass == 0 {
+        return Ok(record.into());
+    }
+    let Record::Latest(latest) = Record::decode_slice(record)? else { return Ok(record.into()) };
+
+    let mut cells = latest.to_row()?.cells().to_vec();
+    for cell in &mut cells {
+        cell.value.written = cell.value.written.after(Duration::from_micros(pass));
+    }
+    let later = Record::Latest(LwwRecord::from_row(&cells.into_iter().collect()));
+    Ok(later.with_bytes(<[u8]>::to_vec).into())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dunlin_replication::write::supersede_loads;
+    use dunlin_types::record::SiblingSet;
     use dunlin_types::{ConflictMode, TableId};
 
     #[test]
@@ -101,7 +126,37 @@ mod tests {
     }
 
     #[test]
-    fn later_line_and_later_load_win_in_any_order() {
+    fn loads_of_some_columns_keep_the_others_and_a_bounded_context() {
+        let schema = dunlin_cql::schema::default_schema((Micros(1), HostId([1; 16])), 7, 3);
+        let table = TableDef::key_value(TableId(1), "dunlin", "t", ConflictMode::Siblings);
+        let load = |stored: &SiblingSet, time: u64, insert: &str| {
+            let encoder = RowEncoder::new(schema.keyspace("dunlin").unwrap(), &table, insert, Micros(time))?;
+            let (key, record) = encoder.encode(&[], 1)?;
+            let Record::Siblings(mut set) = supersede_loads(&table, &[], &key, &record, stored)? else {
+                panic!("the table keeps siblings")
+            };
+            set.merge(stored);
+            Ok::<_, String>(set)
+        };
+        let only_key = "INSERT INTO t (key) VALUES ('k')";
+
+        let mut stored =
+            load(&SiblingSet::default(), 5, "INSERT INTO t (key, value) VALUES ('k', 'v')").unwrap();
+        for time in (10..=200).step_by(10) {
+            stored = load(&stored, time, only_key).unwrap();
+            assert_eq!(load(&stored, time, only_key).as_ref(), Ok(&stored), "a batch may be repeated");
+        }
+        assert_eq!(stored.seen().vector().len(), 9);
+
+        // Both began before the last load, and one before all that are still open.
+        assert!(load(&stored, 15, only_key).unwrap_err().contains("began later"));
+        let stored = load(&stored, 195, only_key).unwrap();
+        assert_eq!(stored.values().len(), 1);
+        assert_eq!(Record::Siblings(stored).combined_row(Micros(300)).unwrap().value_count(), 1);
+    }
+
+    #[test]
+    fn later_pass_and_later_load_win_in_any_order() {
         let schema = dunlin_cql::schema::default_schema((Micros(1), HostId([1; 16])), 7, 3);
         for mode in [ConflictMode::Siblings, ConflictMode::LastWriteWins] {
             let table = TableDef::key_value(TableId(1), "dunlin", "t", mode);
@@ -110,7 +165,8 @@ mod tests {
                 let encoder =
                     RowEncoder::new(schema.keyspace("dunlin").unwrap(), &table, insert, Micros(time));
                 let values = ["k", value].map(|text| BoundValue::Value(text.into()));
-                encoder.unwrap().encode(&values, line).unwrap().1
+                let (_, record) = encoder.unwrap().encode(&values, line).unwrap();
+                Record::decode_slice(&record_in_pass(&record.to_bytes(), line / 100).unwrap()).unwrap()
             };
             let ascending = [record(50, 2, "c"), record(50, 256, "b"), record(60, 1, "a")];
             for (earlier, later) in [(0, 1), (1, 2), (0, 2)] {

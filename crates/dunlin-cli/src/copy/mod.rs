@@ -31,5 +31,5 @@ pub mod values;
 pub use encoder::{EncodedLine, LineEncoder};
 pub use load::{load, read_mapping};
 pub use progress::{CopyProgress, STALL_TIMEOUT};
-pub use statement::{CopyDirection, CopyStatement, parse};
+pub use statement::{CopyColumn, CopyDirection, CopyStatement, parse};
 pub use unload::unload;

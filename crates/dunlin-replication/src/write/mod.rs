@@ -41,7 +41,7 @@ pub mod update_queue;
 pub(crate) mod version;
 pub mod write_call;
 
-pub use version::loaded_record;
+pub use version::{is_load, loaded_record, replaced_loads, supersede_loads};
 
 // `idempotency_cache` imports these names from here, so that `tests/interleavings.rs` can substitute model-
 // checked versions.

@@ -6,7 +6,9 @@ use crate::support::{
     stop_all, three_disks, until, warns,
 };
 use dunlin_node::Node;
-use dunlin_node::maintenance::restore::{RestoreParams, RestoreWriteError, TableRestore, load_records};
+use dunlin_node::maintenance::restore::{
+    LoadSource, RestoreParams, RestoreWriteError, TableRestore, load_records,
+};
 use dunlin_ranges::RangeEvent;
 use dunlin_server::AdminApi;
 use dunlin_storage::fs::{Fs, create_dirs, read_file, replace_file};
@@ -90,7 +92,8 @@ async fn stored_records(node: &Node) -> Vec<(Key, Record)> {
 /// Loads a batch into `dunlin.t` as `dunlin load --merge` does, and returns the reason if it was not ingested.
 async fn load_batch(node: &Node, records: Vec<(Key, Record)>) -> Result<Option<String>, RestoreWriteError> {
     let table = node.view().schema.shared_table("dunlin", "t").cloned().expect("the table");
-    load_records(node.coordinator().clone(), node.store.clone(), &table, None, records, None).await
+    let source = LoadSource::File { collections: &[] };
+    load_records(node.coordinator().clone(), node.store.clone(), &table, source, records, None).await
 }
 
 fn sstables(node: &Node) -> u64 {
@@ -169,7 +172,7 @@ fn load_adds_no_sibling_beyond_the_limit() {
             panic!("the table keeps siblings")
         };
         let sibling = |number: usize| {
-            let actor = Actor { host: HostId([9; 16]), generation: Generation(number as u64) };
+            let actor = Actor { host: HostId::from_words(9, number as u64), generation: Generation(1) };
             let (dot, value) = (Dot { actor, counter: 1 }, set.values()[0].1.clone());
             (key.clone(), Record::Siblings(SiblingSet::detached(&Context::new(), dot, value)))
         };
@@ -343,7 +346,7 @@ fn batch_of_a_backup_is_rejected_once_a_deletion_since_its_start_may_be_purged()
         let table = nodes[0].view().schema.shared_table("dunlin", "t").cloned().expect("the table");
         let load = |started| {
             let (coordinator, store) = (nodes[0].coordinator().clone(), nodes[0].store.clone());
-            load_records(coordinator, store, &table, Some(table.id), records.clone(), started)
+            load_records(coordinator, store, &table, LoadSource::Table(table.id), records.clone(), started)
         };
         let started = Some(nodes[0].runtime.wall());
         load(started).await.expect("nothing is purged");
@@ -374,7 +377,9 @@ fn check_of_a_batch_holds_purging_off_for_the_margin_however_often_the_table_is_
         sleep(Duration::from_secs(20)).await;
         let (coordinator, store) = (nodes[0].coordinator().clone(), nodes[0].store.clone());
         let (records, started) = (stored_records(&nodes[0]).await, Some(nodes[0].runtime.wall()));
-        load_records(coordinator, store, &table, Some(table.id), records, started).await.expect("a load");
+        load_records(coordinator, store, &table, LoadSource::Table(table.id), records, started)
+            .await
+            .expect("a load");
         let held = latest();
         sleep(Duration::from_secs(7)).await;
         assert_eq!(latest(), held);

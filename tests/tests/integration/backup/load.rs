@@ -1,6 +1,6 @@
 //! `dunlin load`, which takes the path of a restore.
 
-use super::{rows, run};
+use super::{rows, run, succeeded};
 use dunlin_tests::binaries::binaries;
 use dunlin_tests::cluster::{LocalCluster, RawTextConnection};
 use std::fs::File;
@@ -87,6 +87,35 @@ fn load_gives_the_rows_of_copy_and_resumes_without_undoing_later_writes() {
         let (_, output) = load(&[]);
         assert!(output.contains("already holds rows"), "{output}");
     }
+}
+
+#[test]
+fn load_replaces_a_restored_load_and_keeps_other_columns_when_it_resumes() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let cluster = LocalCluster::start(&dir.path().join("cluster"), 1);
+    let mut connection = RawTextConnection::open(cluster.client(1)).expect("node 1 accepts");
+    let (path, admin) = (dir.path().join("rows.csv"), format!("127.0.0.1:{}", cluster.admin_port(1)));
+    let common = ["load", path.to_str().expect("UTF-8"), "--table", "dunlin.t", "--header", "--host", &admin];
+    let load = |lines: &str, more: &[&str]| {
+        std::fs::write(&path, lines).expect("a file");
+        dunlin(&[&common[..], &["--merge"], more].concat())
+    };
+    let nodetool = |args: &[&str]| succeeded(args, &cluster.nodetool(1, args));
+
+    run(&mut connection, "CREATE TABLE dunlin.t (k int PRIMARY KEY, a text, b text)");
+    load("k,a,b\n1,mon,mon\n2,mon,mon\n", &[]);
+    nodetool(&["snapshot", "--tag", "mon"]);
+    run(&mut connection, "TRUNCATE dunlin.t");
+    nodetool(&["restore", "mon", "--table", "dunlin.t"]);
+    load("k,a,b\n1,tue,tue\n", &[]);
+    assert_eq!(rows(&mut connection, "dunlin.t"), "ROW\t1\ttue\ttue\nROW\t2\tmon\tmon");
+
+    // The first attempt fails after its last batch. The second has no --merge.
+    run(&mut connection, "UPDATE dunlin.t SET a = 'client' WHERE k = 2");
+    load("k,a\n1,wed\n2,wed\nx,rejected\n", &["--with", "rejects = '/dev/full'"]);
+    let (_, output) = dunlin(&common);
+    assert!(output.contains("resuming the load"), "{output}");
+    assert_eq!(rows(&mut connection, "dunlin.t"), "ROW\t1\twed\ttue\nROW\t2\tclient\tmon\nROW\t2\twed\t\\N");
 }
 
 #[test]

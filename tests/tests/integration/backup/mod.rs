@@ -4,6 +4,7 @@
 mod collections;
 mod encryption;
 mod load;
+mod load_histories;
 mod object_storage;
 mod partitions;
 
@@ -207,9 +208,9 @@ fn lost_cluster_is_restored_onto_a_different_number_of_nodes() {
     // If the backup's parts differ from those in the checkpoint, the restore starts over.
     let (half, parts) = (1_u64 << 63, snapshots_of(store, "tuesday"));
     for (position, parts, expected) in [
-        (json!({ "from": half, "token": 0 }), parts.clone(), KEYS / 4..KEYS * 3 / 4),
-        (json!({ "from": 0, "to": half, "token": half }), parts, KEYS * 5 / 8..KEYS * 7 / 8),
-        (json!({ "from": half, "token": half }), json!({}), KEYS..KEYS + 1),
+        (json!({ "pass": 0, "from": half, "token": 0 }), parts.clone(), KEYS / 4..KEYS * 3 / 4),
+        (json!({ "pass": 0, "from": 0, "to": half, "token": half }), parts, KEYS * 5 / 8..KEYS * 7 / 8),
+        (json!({ "pass": 0, "from": half, "token": half }), json!({}), KEYS..KEYS + 1),
     ] {
         // No purge horizon is later than that start.
         let reached = json!({

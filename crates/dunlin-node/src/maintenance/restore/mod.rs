@@ -5,6 +5,7 @@
 
 mod parts;
 mod serve;
+mod sibling_load;
 mod write;
 
 pub use dunlin_admin::RestoreParams;
@@ -22,15 +23,17 @@ use dunlin_storage::RangeFilter;
 use dunlin_store::StoreHandle;
 use dunlin_transport::Lane;
 use dunlin_types::runtime::timeout;
+use dunlin_types::schema::ColumnId;
 use dunlin_types::{
     ConflictMode, Consistency, HostId, Key, Micros, MonoTime, Record, ScannedRecord, TableDef, TableId, Token,
 };
 use futures::future::join_all;
 use parts::{RestorePart, RestoreParts};
+use sibling_load::SiblingLoad;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
-use write::{STEP_TIMEOUT, check_siblings, ingest_or_write, split_group, write_checked};
+use write::{STEP_TIMEOUT, ingest_or_write, split_group, write_checked};
 
 /// Maximum number of attempts to read a page or to write a batch.
 const ATTEMPTS_MAX: u32 = 20;
@@ -492,6 +495,18 @@ impl RestoreCalls {
     }
 }
 
+/// The origin of a batch of records.
+#[derive(Clone, Copy, Debug)]
+pub enum LoadSource<'a> {
+    /// A backup of the table with this id.
+    Table(TableId),
+    /// The file of a bulk load.
+    File {
+        /// Its multi-cell columns, in ascending order.
+        collections: &'a [ColumnId],
+    },
+}
+
 /// Makes a batch of a backup or of a bulk load durable on all its owners. Returns the reason if its records had to be
 /// written one by one. Idempotent.
 ///
@@ -503,16 +518,37 @@ pub async fn load_records(
     coordinator: Coordinator,
     store: Arc<StoreHandle>,
     table: &Arc<TableDef>,
+    source: LoadSource<'_>,
+    records: Vec<(Key, Record)>,
+    started: Option<Micros>,
+) -> Result<Option<String>, RestoreWriteError> {
+    let calls = &RestoreCalls { coordinator, store };
+    match source {
+        LoadSource::Table(from) => write_loaded(calls, table, Some(from), records, started).await,
+        // A load with a start time has found the table empty, so it has no earlier loads to supersede.
+        LoadSource::File { collections }
+            if started.is_none() && table.conflicts == ConflictMode::Siblings =>
+        {
+            let mut load = SiblingLoad::new(&calls.coordinator, table, collections, records).await?;
+            let mut fallback = None;
+            while let Some(records) = load.next_records().await? {
+                fallback = fallback.or(write_loaded(calls, table, None, records, started).await?);
+            }
+            Ok(fallback)
+        }
+        LoadSource::File { .. } => write_loaded(calls, table, None, records, started).await,
+    }
+}
+
+/// Writes records for [`load_records`], between checks of the purge horizons.
+async fn write_loaded(
+    calls: &RestoreCalls,
+    table: &Arc<TableDef>,
     from: Option<TableId>,
     records: Vec<(Key, Record)>,
     started: Option<Micros>,
 ) -> Result<Option<String>, RestoreWriteError> {
-    let (calls, records) = (&RestoreCalls { coordinator, store }, Arc::new(records));
     calls.check_load(table, started, "would come back").await?;
-    // A load with a start time has found the table empty, so siblings of earlier loads cannot have accumulated.
-    if from.is_none() && started.is_none() && table.conflicts == ConflictMode::Siblings {
-        check_siblings(&calls.coordinator, table, &records).await?;
-    }
     let coordinator = &calls.coordinator;
     let write = move |records: Arc<Vec<(Key, Record)>>| async move {
         let mut left = &records[..];
@@ -524,7 +560,7 @@ pub async fn load_records(
         }
         Ok::<(), RestoreWriteError>(())
     };
-    let fallback = ingest_or_write(coordinator, table, from, records, write).await?;
+    let fallback = ingest_or_write(coordinator, table, from, Arc::new(records), write).await?;
     // With a short purge margin, a member may have purged between a check and the write. Its horizon shows that.
     calls.check_load(table, started, "may be back, or would come back").await.map(|()| fallback)
 }

@@ -1,15 +1,12 @@
 //! The two ways in which restored or loaded records reach their owners: as SSTable blocks, or one by one.
 
 use dunlin_query::pacer::Pacer;
-use dunlin_replication::coordinator::{Coordinator, GetRequest, ScanRequest};
-use dunlin_replication::write::large_siblings::SiblingSetSize;
-use dunlin_types::limits::{SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
+use dunlin_replication::coordinator::{Coordinator, ScanRequest};
 use dunlin_types::record::raw::floor_max;
 use dunlin_types::runtime::{blocking, timeout};
 use dunlin_types::{
-    ConflictMode, Consistency, Key, Micros, Record, ScannedRecord, TableDef, TableId, Token, TokenRange,
+    ConflictMode, Consistency, Key, Record, ScannedRecord, TableDef, TableId, Token, TokenRange,
 };
-use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,8 +21,6 @@ const CHECKED_WRITE_TIMEOUT: Duration = Duration::from_secs(120);
 const TOO_SLOW: &str = "the owners took more than two minutes";
 /// Maximum number of records that are written concurrently.
 const WRITES_IN_PARALLEL: usize = 256;
-/// Maximum number of stored rows whose siblings are read concurrently.
-const READS_IN_PARALLEL: usize = 32;
 /// Size in bytes at which a group of records ends, from which those are taken.
 const GROUP_BYTES: usize = 256 << 10;
 /// Number of records in a page of the search for stored rows.
@@ -33,7 +28,7 @@ const SCAN_PAGE_RECORDS: u32 = 4096;
 /// Number of stored records that are worth examining to save the write of one.
 const EXAMINED_PER_RECORD_MAX: usize = 8;
 /// Reason for work that was not done because the process is exiting.
-const STOPPING: &str = "the node is shutting down";
+pub(super) const STOPPING: &str = "the node is shutting down";
 
 /// Failure to write restored records, with its message.
 #[derive(Debug)]
@@ -116,68 +111,8 @@ async fn write_foldable(
     }
 }
 
-/// Fails if one of `records` would add a sibling to a row that has reached a limit on siblings.
-pub(super) async fn check_siblings(
-    coordinator: &Coordinator,
-    table: &Arc<TableDef>,
-    records: &Arc<Vec<(Key, Record)>>,
-) -> Result<(), RestoreWriteError> {
-    let now = coordinator.core().runtime.wall();
-    let is_wanted =
-        move |entry: &ScannedRecord| entry.record.decode().is_ok_and(|stored| is_full(&stored, now));
-    // Without a scan, every row is read.
-    let full = stored_keys(coordinator, table, Arc::clone(records), is_wanted).await.ok();
-    if full.as_ref().is_some_and(BTreeSet::is_empty) {
-        return Ok(());
-    }
-    let pacer = Pacer::default();
-    for group in records.chunks(READS_IN_PARALLEL) {
-        let mut checks = Vec::new();
-        for (key, record) in group {
-            pacer.start_key(&*coordinator.core().runtime).await;
-            if full.as_ref().is_none_or(|full| full.contains(key)) {
-                checks.push(check_row(coordinator, table, key, record));
-            }
-        }
-        try_join_all(checks).await?;
-    }
-    Ok(())
-}
-
-async fn check_row(
-    coordinator: &Coordinator,
-    table: &Arc<TableDef>,
-    key: &Key,
-    record: &Record,
-) -> Result<(), RestoreWriteError> {
-    let read = GetRequest::new(table, key.clone(), Consistency::All, STEP_TIMEOUT);
-    let stored =
-        coordinator.get(&read).await.map_err(|error| RestoreWriteError::Unacknowledged(error.message))?;
-    let now = coordinator.core().runtime.wall();
-    let Some(mut row) = stored.and_then(|bytes| bytes.decode().ok()).filter(|row| is_full(row, now)) else {
-        return Ok(());
-    };
-    let siblings = SiblingSetSize::of(&row, now).siblings;
-    row.merge(record);
-    if SiblingSetSize::of(&row, now).siblings <= siblings {
-        return Ok(());
-    }
-    Err(RestoreWriteError::Incompatible(format!(
-        "the row with the stored key \"{}\" in {}.{} has {siblings} siblings, too many or too large to add another: \
-         read it, merge its siblings and write the result",
-        key.as_bytes().escape_ascii(),
-        table.keyspace,
-        table.name
-    )))
-}
-
-fn is_full(record: &Record, now: Micros) -> bool {
-    let size = SiblingSetSize::of(record, now);
-    size.siblings >= SIBLINGS_MAX || size.bytes >= SIBLINGS_BYTES_MAX
-}
-
 /// Returns the wanted keys that any owner has in the span of tokens of `records`. Fails if the span has far more.
-async fn stored_keys(
+pub(super) async fn stored_keys(
     coordinator: &Coordinator,
     table: &Arc<TableDef>,
     records: Arc<Vec<(Key, Record)>>,

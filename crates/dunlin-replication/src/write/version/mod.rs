@@ -9,7 +9,7 @@ mod load;
 mod timestamp;
 
 pub(crate) use dot::{Author, LocalRangeState, PriorRow};
-pub use load::loaded_record;
+pub use load::{is_load, loaded_record, replaced_loads, supersede_loads};
 
 use super::large_siblings::LargeSiblingSets;
 use crate::core::{FoldedRows, ReplicationCore};

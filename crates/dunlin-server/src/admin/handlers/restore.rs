@@ -14,12 +14,14 @@ use dunlin_admin::{
 };
 use dunlin_node::Node;
 use dunlin_node::maintenance::restore::{
-    RestoreWriteError, TableRestore, check_record_kind, load_records, replaced_error,
+    LoadSource, RestoreWriteError, TableRestore, check_record_kind, load_records, replaced_error,
 };
 use dunlin_replication::view::View;
 use dunlin_transport::codec;
 use dunlin_types::codec::{ByteReader, DecodeError};
+use dunlin_types::schema::ColumnId;
 use dunlin_types::{Key, Micros, Record, TableDef};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Handles `restore`: starts a task that restores one table from the snapshots of all members.
@@ -81,8 +83,10 @@ pub(super) async fn load(
     params: &LoadParams,
     body: Bytes,
 ) -> Result<LoadResponse, AdminError> {
-    let LoadParams { table: name, of, into, started_us } = params;
+    let LoadParams { table: name, of, collections, into, started_us } = params;
     let of = of.as_deref().map(|of| define::table_id("of", of)).transpose()?;
+    let collections = collections.as_deref().map(column_ids).transpose()?.unwrap_or_default();
+    let source = of.map_or(LoadSource::File { collections: &collections }, LoadSource::Table);
     let into = define::table_id("into", into)?;
     let table = find_table(&node.view(), name)?;
     if table.id != into {
@@ -91,11 +95,19 @@ pub(super) async fn load(
     let def = Arc::clone(&table);
     let records = off_worker(node, move |_| decode_records(&def, &body)).await?;
     let (coordinator, count) = (node.coordinator().clone(), records.len());
-    match load_records(coordinator, node.store.clone(), &table, of, records, started_us.map(Micros)).await {
+    match load_records(coordinator, node.store.clone(), &table, source, records, started_us.map(Micros)).await
+    {
         Ok(fallback) => Ok(LoadResponse { records: count, fallback }),
         Err(RestoreWriteError::Unacknowledged(message)) => Err(AdminError::Conflict(message)),
         Err(RestoreWriteError::Incompatible(message)) => Err(AdminError::BadRequest(message)),
     }
+}
+
+/// Parses column ids that are separated by commas, and returns them in ascending order.
+fn column_ids(list: &str) -> Result<Vec<ColumnId>, AdminError> {
+    let ids: Result<BTreeSet<_>, _> = list.split(',').map(str::parse).collect();
+    ids.map(Vec::from_iter)
+        .map_err(|_| AdminError::BadRequest("collections must be column ids, separated by commas".to_owned()))
 }
 
 /// Decodes the body of `load` into records of `table`.
