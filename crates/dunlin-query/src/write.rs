@@ -50,7 +50,7 @@ pub(crate) async fn put(
     let context = outcome
         .context
         .and_then(|context| Some(tokens.seal(&request.table, &request.context_key()?, &context)));
-    // A list operation may turn out to change nothing. The client has then seen what it had seen before.
+    // A write may turn out to change nothing. The client has then seen what it had seen before.
     let context = context.or_else(|| write.contexts.pop().map(|(_, token)| token));
     Ok(QueryResult::Written { context })
 }
@@ -105,9 +105,23 @@ fn write_timeout(services: &ClientServices, write: &WriteOperation) -> Duration 
 fn to_request(services: &ClientServices, write: &mut WriteOperation) -> Result<PutRequest, QueryError> {
     let Mutation { partition, changes } = &mut write.mutation;
     for (index, token) in &write.contexts {
-        let key = row_key(&write.table, partition, &changes[*index]);
-        changes[*index].context =
-            key.map(|key| services.open_context(&write.table, &key, token)).transpose()?;
+        let change = &mut changes[*index];
+        let key = row_key(&write.table, partition, change);
+        change.context = key.map(|key| services.open_context(&write.table, &key, token)).transpose()?;
+        // A client that has seen nothing has nothing to delete. Its tombstone would hide cells that siblings inherited.
+        if let ChangeKind::DeleteRow { row } = &change.kind
+            && change.context.as_ref().is_some_and(Context::is_empty)
+        {
+            change.kind = ChangeKind::Write {
+                row: row.clone(),
+                cells: Default::default(),
+                elements: Default::default(),
+            };
+        }
+    }
+    // Lists name their changes by index, so with them the empty changes are removed later.
+    if write.lists.is_empty() && !write.contexts.is_empty() {
+        changes.retain(|change| !change.kind.is_empty());
     }
     let changes = if write.lists.is_empty() { std::mem::take(changes) } else { changes.clone() };
     Ok(PutRequest {

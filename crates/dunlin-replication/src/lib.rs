@@ -31,7 +31,7 @@ pub mod batch;
 pub mod config;
 pub mod coordinator;
 pub mod core;
-pub mod detached_dots;
+mod detached_dots;
 pub mod framing;
 pub mod hints;
 pub mod load;

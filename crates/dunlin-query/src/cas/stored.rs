@@ -4,7 +4,7 @@ use crate::error::QueryError;
 use crate::select::row::{LiveCells, RowDecoder, cell_value, corrupt_record};
 use bytes::Bytes;
 use dunlin_cql::limits::CONDITION_BYTES_MAX;
-use dunlin_types::partition::key::is_row;
+use dunlin_types::partition::key::{STATICS, is_row};
 use dunlin_types::record::row::Row;
 use dunlin_types::schema::{ColumnDef, ColumnId};
 use dunlin_types::{ErrorCode, Micros, Record, TableDef};
@@ -52,11 +52,17 @@ impl<'a> StoredRows<'a> {
         }
     }
 
+    fn has_live_row(&self) -> bool {
+        let mut rows = self.suffixes().filter_map(|suffix| self.record(suffix));
+        rows.any(|row| !row.visible(self.now).is_empty())
+    }
+
     /// Returns the live siblings of a row, as a read by the same client shows them.
     pub fn versions(&self, suffix: &[u8]) -> Result<SmallVec<[LiveCells; 1]>, QueryError> {
         let Some(record) = self.record(suffix).map(Record::to_bytes) else { return Ok(SmallVec::new()) };
-        let decoder =
-            RowDecoder { table: self.table, now: self.now, needs_context: false, reduces: self.reduces };
+        // Beside a row, reads in both protocols show only the latest static values.
+        let reduces = self.reduces || suffix == [STATICS] && self.has_live_row();
+        let decoder = RowDecoder { table: self.table, now: self.now, needs_context: false, reduces };
         Ok(decoder.decode(&record, &record, |_| true)?.versions)
     }
 

@@ -74,11 +74,17 @@ impl Coordinator {
             let message = "the write timed out before a hint could be stored";
             return Err(not_applied(ErrorCode::WriteTimeout, message, level));
         }
+        // A read with the returned context that finds the write on no replica must not conclude that it is gone.
+        let as_hinted = |mut context: Context| {
+            context.note_hinted(core.runtime.wall());
+            context
+        };
+
         // No replica is reachable, so only this node's idempotency cache can detect a duplicate.
         let known = request.request_id.and_then(|id| self.requests.get(id, request.table, request.key()));
         if let Some(write) = known {
             let value = request.rows.last().and_then(|row| row.value.as_deref());
-            return Ok(context_with(request.last_context(), write.mark, value, &target.table.def));
+            return Ok(as_hinted(context_with(request.last_context(), write.mark, value, &target.table.def)));
         }
         let now = WriteTime::of_sibling(core);
         let nothing = request.rows.iter().map(|_| PriorRow::default()).collect();
@@ -111,7 +117,7 @@ impl Coordinator {
             self.requests.record(write, request.table, key);
         }
 
-        Ok(context)
+        Ok(as_hinted(context))
     }
 }
 

@@ -127,12 +127,7 @@ impl Coordinator {
             // No replica coordinated, but the availability check passed: hints or fallback replicas can
             // satisfy the level.
             _ if target.level == Consistency::Any || replicas.alive == 0 => {
-                let mut result = boxed(self.put_hinted(request, target, deadline)).await;
-                if let Ok(context) = &mut result {
-                    // A read that finds the write on no replica must not conclude that it is gone.
-                    context.note_hinted(self.core.runtime.wall());
-                }
-                Attempt::Done(result)
+                Attempt::Done(boxed(self.put_hinted(request, target, deadline)).await)
             }
             last => Attempt::Done(Err(self.not_coordinated_error(&responses, unavailable, last))),
         }

@@ -3,6 +3,7 @@
 use super::conflicts::texts;
 use super::payload::query_with_payload;
 use super::{NativeTestClient, TestParameters, failure};
+use crate::text::TextSession;
 use crate::text::tests::{TestNode, run};
 use std::sync::Arc;
 
@@ -154,8 +155,42 @@ fn deleted_cell_stays_hidden_when_its_dead_sibling_is_superseded() {
         query(client, &format!("DELETE FROM t USING CONTEXT '{seen}' WHERE k = 1")).await;
 
         for _ in 0..12 {
-            query(client, "DELETE b, c FROM t USING CONTEXT '' WHERE k = 1").await;
+            query(client, &format!("DELETE b, c FROM t USING CONTEXT '{seen}' WHERE k = 1")).await;
             assert_eq!(query(client, "SELECT a, b FROM t").await, ["null", "kept"]);
         }
+    });
+}
+
+#[test]
+fn deletions_that_have_seen_nothing_hide_no_inherited_cell() {
+    run(async {
+        let node = TestNode::start().await;
+        let client = &mut NativeTestClient::new(&node, &Arc::default()).await;
+        for statement in [
+            "CREATE TABLE t (k int PRIMARY KEY, a text, b text) WITH conflicts = 'siblings'",
+            "INSERT INTO t (k, b) VALUES (1, 'inherited')",
+            "UPDATE t SET a = 'own' WHERE k = 1",
+        ] {
+            client.query(statement, TestParameters::default()).await;
+        }
+
+        for statement in [
+            "DELETE FROM t USING CONTEXT NULL WHERE k = 1",
+            "DELETE b FROM t USING CONTEXT NULL WHERE k = 1",
+            "INSERT INTO t (k, a, b) VALUES (1, 'own', null) USING CONTEXT NULL",
+        ] {
+            query(client, statement).await;
+            assert_eq!(query(client, "SELECT a, b FROM t").await, ["own", "inherited"], "{statement}");
+        }
+    });
+}
+
+#[test]
+fn condition_in_the_text_protocol_tests_the_static_value_that_a_row_shows() {
+    run(async {
+        let node = TestNode::start().await;
+        let client = &mut with_static_siblings(&node).await;
+        TextSession::new(node.services.clone()).execute("UPDATE t SET s = 'c' WHERE p = 1 IF s = 'b'").await;
+        assert_eq!(query(client, "SELECT s FROM t").await, ["c"]);
     });
 }

@@ -2,7 +2,6 @@
 //! the versions in its context ([`Versioner::add_sibling`]). Which dot that is depends on the [`Author`].
 
 use super::Versioner;
-use super::limits::Survivors;
 use crate::coordinator::WriteTime;
 use crate::message::SiblingWrite;
 use crate::message::rows::{RowWrite, last_added_column};
@@ -11,7 +10,7 @@ use crate::write::sibling_write::PerRow;
 use dunlin_types::paxos::PaxosScope;
 use dunlin_types::record::SiblingSet;
 use dunlin_types::record::fold::fold_new_sibling;
-use dunlin_types::record::row::{Row, sibling_rows};
+use dunlin_types::record::row::{Row, is_single_cell, sibling_rows};
 use dunlin_types::{
     Actor, ClusterError, Context, Dot, DotInterval, Generation, Hlc, HostId, Micros, Record, RecordValue,
 };
@@ -129,14 +128,17 @@ impl Versioner<'_> {
             };
             let mut supersedes =
                 row.context.as_ref().map_or_else(|| Cow::Owned(prior.set.seen().clone()), Cow::Borrowed);
-            let survivors = Survivors::of(&prior.set, &supersedes, self.table, time.wall);
-            let value = self.complete_row(
+            let survivors = self.survivors(&prior.set, &supersedes);
+            let mut value = self.complete_row(
                 row,
                 &prior.set,
                 (&supersedes, &survivors.excess_dead),
                 (dot, time),
                 folded,
             );
+            if row.context.as_ref().is_some_and(Context::is_empty) && !matches!(author, Author::Load { .. }) {
+                value = self.without_own_deletions(dot, value);
+            }
 
             if let Author::NonReplica = author {
                 // A partial write inherits the cells that it does not set, which are unavailable here.
@@ -237,6 +239,20 @@ impl Versioner<'_> {
             fold_new_sibling(table, &mut row, set, before);
         }
         row.to_value(written, dot.actor.host)
+    }
+
+    /// Removes the cell tombstones of a write that has seen nothing. They delete nothing that it has read, and would
+    /// hide cells that other siblings have inherited.
+    fn without_own_deletions(&self, dot: Dot, value: RecordValue) -> RecordValue {
+        let data = value.data.as_deref().filter(|data| !is_single_cell(data));
+        let Some(Ok(mut row)) = data.map(|_| Row::decode(dot.actor.host, &value)) else { return value };
+        // The tombstones of a key column hold the written form of its value.
+        let is_key = |id| self.table.column_by_id(id).is_some_and(|column| column.kind.is_key());
+        row.retain(|cell| {
+            cell.value.data.is_some() || cell.value.written < value.written || is_key(cell.column)
+        });
+        // A row without cells would be encoded as the deletion of the whole row.
+        if row.cells().is_empty() { value } else { row.to_value(value.written, dot.actor.host) }
     }
 
     /// Returns the siblings to write: the new one alone, or with those that survive it.
@@ -435,6 +451,7 @@ mod tests {
                 actor,
                 dots: &AtomicU64::new(5),
                 detached_dots: &DetachedDots::default(),
+                runtime: None,
                 backdated_after: Duration::MAX,
                 tombstone_period_bits: key::PERIOD_BITS,
                 large_siblings: &LargeSiblingSets::default(),
@@ -482,6 +499,7 @@ mod tests {
             actor,
             dots: &AtomicU64::new(2),
             detached_dots: &DetachedDots::default(),
+            runtime: None,
             backdated_after: Duration::MAX,
             tombstone_period_bits: key::PERIOD_BITS,
             large_siblings: &LargeSiblingSets::default(),

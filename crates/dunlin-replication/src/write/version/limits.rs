@@ -12,7 +12,7 @@ use dunlin_types::error::WriteApplied;
 use dunlin_types::limits::{ROW_BYTES_MAX, SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
 use dunlin_types::record::row::{RawRow, sibling_rows};
 use dunlin_types::record::{RawValue, SiblingSet};
-use dunlin_types::{ClusterError, Context, Dot, ErrorCode, Micros, RecordValue, TableDef};
+use dunlin_types::{ClusterError, Context, Dot, ErrorCode, RecordValue};
 use std::cmp::Reverse;
 
 /// Maximum number of dead siblings that survive a write.
@@ -22,7 +22,7 @@ const DEAD_BYTES_MAX: usize = 1 << 20;
 
 /// The siblings of a row that the context of a write does not cover.
 #[derive(Default)]
-pub(super) struct Survivors {
+pub(super) struct UnreadSiblings {
     /// Those that a read shows.
     pub live: SiblingSetSize,
     /// The live ones, and the dead ones that stay.
@@ -31,13 +31,16 @@ pub(super) struct Survivors {
     pub excess_dead: Vec<Dot>,
 }
 
-impl Survivors {
-    pub fn of(set: &SiblingSet, context: &Context, table: &TableDef, now: Micros) -> Survivors {
-        let mut survivors = Survivors::default();
+impl Versioner<'_> {
+    /// Divides the siblings that `context` does not cover into live and dead ones.
+    pub(super) fn survivors(&self, set: &SiblingSet, context: &Context) -> UnreadSiblings {
+        let mut survivors = UnreadSiblings::default();
         if set.values().iter().all(|(dot, _)| context.covers(*dot)) {
             return survivors;
         }
 
+        // Invariant T2: a clock that has stepped forward must not make a write supersede live values.
+        let now = self.runtime.and_then(|runtime| runtime.steady()).unwrap_or_default();
         let mut siblings: Vec<_> = set.values().iter().zip(sibling_rows(set, now)).collect();
         siblings.retain(|((dot, _), _)| !context.covers(*dot));
         siblings.sort_by_key(|((_, value), _)| Reverse(value.written));
@@ -45,22 +48,20 @@ impl Survivors {
         let mut dead = SiblingSetSize::default();
         for ((dot, value), row) in siblings {
             let mut live_cells = row.cells().iter().filter(|cell| cell.value.visible(now).is_some());
-            if live_cells.any(|cell| table.makes_row_exist(cell.column)) {
+            if live_cells.any(|cell| self.table.makes_row_exist(cell.column)) {
                 survivors.live = survivors.live.with(value);
             } else {
-                dead = dead.with(value);
-                if dead.siblings > DEAD_SIBLINGS_MAX || dead.bytes > DEAD_BYTES_MAX {
+                if dead.siblings == DEAD_SIBLINGS_MAX || dead.bytes + value.data_bytes() > DEAD_BYTES_MAX {
                     survivors.excess_dead.push(*dot);
                     continue;
                 }
+                dead = dead.with(value);
             }
             survivors.all = survivors.all.with(value);
         }
         survivors
     }
-}
 
-impl Versioner<'_> {
     /// Fails if the new version of a row adds elements to one that has reached the size limit for that.
     pub(super) fn check_row_size(
         &self,
