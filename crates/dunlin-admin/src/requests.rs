@@ -208,6 +208,9 @@ pub struct LoadParams {
     pub of: Option<String>,
     /// Ids of the multi-cell columns that a bulk load overwrites, separated by commas. Absent if there are none.
     pub collections: Option<String>,
+    /// Whether the table was empty when this attempt of a bulk load began, so that it has no earlier loads to supersede.
+    #[serde(default)]
+    pub was_empty: bool,
     /// Id that the table to write to must still have, as returned by `define`.
     pub into: String,
     /// Time at which the restore or load began, in microseconds since the Unix epoch. With it, the request fails if the

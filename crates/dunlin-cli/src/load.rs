@@ -172,6 +172,7 @@ pub async fn run(args: LoadArgs) -> anyhow::Result<ExitCode> {
         table: table.clone(),
         of: None,
         collections,
+        was_empty: !checkpoint.merge && !loader.holds_rows,
         into: checkpoint.table.clone(),
         started_us,
     };

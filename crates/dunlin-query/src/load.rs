@@ -150,6 +150,8 @@ mod tests {
 
         // Both began before the last load, and one before all that are still open.
         assert!(load(&stored, 15, only_key).unwrap_err().contains("began later"));
+        let whole_row = "INSERT INTO t (key, value) VALUES ('k', 'w')";
+        assert!(load(&stored, 15, whole_row).unwrap_err().contains("began later"));
         let stored = load(&stored, 195, only_key).unwrap();
         assert_eq!(stored.values().len(), 1);
         assert_eq!(Record::Siblings(stored).combined_row(Micros(300)).unwrap().value_count(), 1);

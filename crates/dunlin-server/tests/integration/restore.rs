@@ -92,7 +92,7 @@ async fn stored_records(node: &Node) -> Vec<(Key, Record)> {
 /// Loads a batch into `dunlin.t` as `dunlin load --merge` does, and returns the reason if it was not ingested.
 async fn load_batch(node: &Node, records: Vec<(Key, Record)>) -> Result<Option<String>, RestoreWriteError> {
     let table = node.view().schema.shared_table("dunlin", "t").cloned().expect("the table");
-    let source = LoadSource::File { collections: &[] };
+    let source = LoadSource::File { collections: &[], was_empty: false };
     load_records(node.coordinator().clone(), node.store.clone(), &table, source, records, None).await
 }
 

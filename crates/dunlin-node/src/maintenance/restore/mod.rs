@@ -504,6 +504,8 @@ pub enum LoadSource<'a> {
     File {
         /// Its multi-cell columns, in ascending order.
         collections: &'a [ColumnId],
+        /// Whether the load has found the table empty, and so has no earlier loads to supersede.
+        was_empty: bool,
     },
 }
 
@@ -525,10 +527,7 @@ pub async fn load_records(
     let calls = &RestoreCalls { coordinator, store };
     match source {
         LoadSource::Table(from) => write_loaded(calls, table, Some(from), records, started).await,
-        // A load with a start time has found the table empty, so it has no earlier loads to supersede.
-        LoadSource::File { collections }
-            if started.is_none() && table.conflicts == ConflictMode::Siblings =>
-        {
+        LoadSource::File { collections, was_empty: false } if table.conflicts == ConflictMode::Siblings => {
             let mut load = SiblingLoad::new(&calls.coordinator, table, collections, records).await?;
             let mut fallback = None;
             while let Some(records) = load.next_records().await? {

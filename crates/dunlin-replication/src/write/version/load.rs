@@ -95,9 +95,10 @@ pub fn supersede_loads(
 ) -> Result<Record, String> {
     let Record::Siblings(set) = loaded else { return Err("it has no version vector".to_owned()) };
     let [(dot, value)] = set.values() else { return Err("it must have one version".to_owned()) };
-    if is_closed(stored.seen(), dot.actor) && replaced_loads(loaded).is_none() {
+    if is_closed(stored.seen(), dot.actor) {
         return Err(
-            "loads that began later have replaced it: delete the checkpoint, and load the file again"
+            "loads that began later have replaced it, or a clock has stepped back: delete the checkpoint, \
+             and load the file again"
                 .to_owned(),
         );
     }

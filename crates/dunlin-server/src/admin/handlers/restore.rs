@@ -83,10 +83,11 @@ pub(super) async fn load(
     params: &LoadParams,
     body: Bytes,
 ) -> Result<LoadResponse, AdminError> {
-    let LoadParams { table: name, of, collections, into, started_us } = params;
+    let LoadParams { table: name, of, collections, was_empty, into, started_us } = params;
     let of = of.as_deref().map(|of| define::table_id("of", of)).transpose()?;
     let collections = collections.as_deref().map(column_ids).transpose()?.unwrap_or_default();
-    let source = of.map_or(LoadSource::File { collections: &collections }, LoadSource::Table);
+    let source =
+        of.map_or(LoadSource::File { collections: &collections, was_empty: *was_empty }, LoadSource::Table);
     let into = define::table_id("into", into)?;
     let table = find_table(&node.view(), name)?;
     if table.id != into {
