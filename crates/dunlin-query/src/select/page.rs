@@ -31,6 +31,9 @@ use std::time::Duration;
 const DEAD_ROWS_WARNING: u64 = 1000;
 /// Time after which a page of filtered or grouped rows ends in the text protocol, unless the statement sets a timeout.
 const FILTERED_PAGE_TIME: Duration = Duration::from_secs(1);
+/// Time after which the filling of a page fails, unless the statement sets a timeout. A driver that has given up keeps
+/// its connection, so nothing else would end its read.
+const FILLED_PAGE_TIME_MAX: Duration = Duration::from_secs(120);
 
 /// One page of results. All counts of rows take the siblings of a row, and the rows of a group, as one.
 pub(super) struct ResultPage<'a> {
@@ -181,8 +184,12 @@ impl<'a> ResultPage<'a> {
         if self.wanted() == 0 || self.is_due() {
             return Ok(None);
         }
+        let is_capped = self.request.fills_pages && self.page_rows.is_some() && !self.clock.is_total;
+        if is_capped && self.clock.elapsed(self.services) > FILLED_PAGE_TIME_MAX {
+            return Err(self.timed_out(FILLED_PAGE_TIME_MAX));
+        }
         match self.clock.remaining(self.services) {
-            Duration::ZERO => Err(self.timed_out()),
+            Duration::ZERO => Err(self.timed_out(self.clock.limit)),
             timeout => Ok(Some(timeout)),
         }
     }
@@ -236,15 +243,23 @@ impl<'a> ResultPage<'a> {
 
     /// Returns whether the page should end because the node lacks the memory for another row of `bytes`.
     fn is_out_of_memory(&self, bytes: usize) -> bool {
-        !self.metering.has_room(bytes) && self.may_end_early()
+        (!self.metering.has_room(bytes) || self.is_too_large_to_send(bytes)) && self.may_end_early()
     }
 
-    fn timed_out(&self) -> QueryError {
+    /// Returns whether a page that is larger than those of the text protocol would, with `bytes` more, leave less than a
+    /// quarter of the memory for unsent responses.
+    fn is_too_large_to_send(&self, bytes: usize) -> bool {
+        let ClientServices { settings, unsent_budget, .. } = self.services;
+        self.rows.bytes >= settings.page_bytes
+            && unsent_budget.available() < self.rows.bytes + bytes + settings.unsent_bytes / 4
+    }
+
+    fn timed_out(&self, limit: Duration) -> QueryError {
         let skipped = if self.request.filters.is_empty() { "deleted or expired" } else { "other" };
         let message = format!(
             "read timed out after {} ms: found {} live rows and {} {skipped} rows; raise the limit \
              with USING TIMEOUT",
-            self.clock.limit.as_millis(),
+            limit.as_millis(),
             self.live,
             self.dead
         );

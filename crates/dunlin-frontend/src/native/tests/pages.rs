@@ -99,9 +99,16 @@ fn every_kind_of_read_fills_its_pages() {
 fn a_page_that_a_bound_shortens_has_a_row_and_a_warning() {
     run(async {
         let small_pages = ClientSettings { unpaged_bytes: 3 * ROW_BYTES, ..ClientSettings::default() };
-        for (settings, reserved_fifths, reason) in
-            [(small_pages, 0, "limited to 60000 bytes"), (ClientSettings::default(), 4, "short of memory")]
-        {
+        let little_to_send = ClientSettings {
+            page_bytes: ROW_BYTES,
+            unsent_bytes: 5 * ROW_BYTES,
+            ..ClientSettings::default()
+        };
+        for (settings, reserved_fifths, reason) in [
+            (small_pages, 0, "limited to 60000 bytes"),
+            (little_to_send, 0, "short of memory"),
+            (ClientSettings::default(), 4, "short of memory"),
+        ] {
             let node = TestNode::with(settings).await;
             let client = &mut client_with_rows(&node).await;
             let reserved = node.services.settings.work_bytes / 5 * reserved_fifths;
