@@ -158,13 +158,16 @@ fn a_last_write_wins_table_has_no_context() {
 fn a_scan_prints_the_rows_of_all_pages() {
     let (host, _) = serving(TEXT_TABLE, |statement| {
         Some(match statement.contains("PAGE 'p1'") {
+            _ if statement.contains("LIMIT 1") => {
+                "COLUMNS\tkey\tvalue\nROW\ta\t1\nROW\ta\t2\nEND\trows=2\n".to_owned()
+            }
             false => "COLUMNS\tkey\tvalue\nROW\ta\t1\nROW\tb\tx\\ty\nEND\trows=2\tpage=p1\n".to_owned(),
             true => "COLUMNS\tkey\tvalue\nROW\tc\t3\nEND\trows=1\n".to_owned(),
         })
     });
     let run = |arguments: &[&str]| outcome(&dunlin(&[&["scan", "--host", &host], arguments].concat()));
     assert_eq!(run(&[]), (0, "a\t1\nb\tx\\ty\nc\t3\n".to_owned(), String::new()));
-    assert_eq!(run(&["--limit", "1"]).1, "a\t1\n");
+    assert_eq!(run(&["--limit", "1"]).1, "a\t1\na\t2\n", "a row comes with all its siblings");
     assert_eq!(run(&["--format", "json"]).1.lines().last().unwrap(), r#"{"key":"c","value":"3"}"#);
 }
 
