@@ -7,21 +7,21 @@ use std::fs;
 use std::path::PathBuf;
 
 const TAG: &str = "v0.1.0";
-/// The commit whose build was tested for the release. It stands in for the tag in a clone without it.
-const TESTED_COMMIT: &str = "f4d855f7eb33c7e6b0ed3be3f3d1d414736f11d7";
+/// Git's pattern for all golden files.
+const GOLDEN_FILES: &str = ":(glob)**/tests/golden/**";
 
-/// Returns the commit with the release's tag, or else the one that was tested for the release.
+/// Returns the commit with the release's tag. Before the release, returns the first commit with the current formats.
 pub(crate) fn commit() -> Result<String> {
-    let resolve = |name| command("git", &format!("rev-parse --verify {name}^{{commit}}")).read().ok();
-    resolve(TAG).or_else(|| resolve(TESTED_COMMIT)).with_context(|| {
+    let git = |args: String| command("git", &args).read();
+    let tagged = git(format!("rev-parse --verify {TAG}^{{commit}}"));
+    tagged.or_else(|_| git(format!("rev-list -1 HEAD -- {GOLDEN_FILES}"))).with_context(|| {
         format!("{TAG} is not in this checkout: run `git fetch --unshallow --tags`, or use --release-dir")
     })
 }
 
 /// Fails if a golden file of the commit has since been changed or deleted.
 pub(crate) fn check_golden_files(commit: &str) -> Result<()> {
-    let args =
-        format!("diff --name-only --no-renames --diff-filter=MD {commit} -- :(glob)**/tests/golden/**");
+    let args = format!("diff --name-only --no-renames --diff-filter=MD {commit} -- {GOLDEN_FILES}");
     let changed = command("git", &args).read()?;
     ensure!(changed.is_empty(), "golden files of {TAG} have changed (docs/upgrade.md):\n{changed}");
     Ok(())

@@ -322,9 +322,11 @@ mod tests {
     fn snapshot_of_another_format_is_rejected() {
         let snapshot =
             EngineSnapshot { name: "s".to_owned(), created: dunlin_types::Micros(1), tables: Vec::new() };
-        for (format_version, expected) in
-            [(None, "n1/s is from a development build"), (Some(999), "n1/s has format 999")]
-        {
+        for (format_version, expected) in [
+            (None, "n1/s is from a development build"),
+            (Some(1), "n1/s is from a development build"),
+            (Some(999), "n1/s has format 999"),
+        ] {
             let of = SnapshotMetadata { format_version, ..SnapshotMetadata::default() };
             let error = BackupPart::from_snapshot(&snapshot, "n1/s", of).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");

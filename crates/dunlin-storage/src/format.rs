@@ -5,7 +5,9 @@ use std::fmt::Display;
 
 /// Format of the files that this build writes. Incremented whenever any file format or the meaning of stored keys
 /// changes (`docs/upgrade.md`). Stored as `format_version` in `node.toml` and in the metadata of snapshots.
-pub const FORMAT: u32 = 1;
+pub const FORMAT: u32 = 2;
+/// Format of the first release. Lower numbers are those of development builds, and are rejected.
+pub const FIRST_FORMAT: u32 = 2;
 
 /// Error for a data directory or a snapshot in a format that this build cannot read.
 #[derive(Debug, thiserror::Error)]
@@ -14,7 +16,7 @@ pub struct UnsupportedFormat(String);
 
 /// Checks the `format_version` that `subject` records along with the software version `written_by`.
 ///
-/// Development builds numbered their formats from 1 too, under other keys, so their files have no `format_version`.
+/// The files of early development builds have no `format_version`.
 ///
 /// # Errors
 ///
@@ -27,11 +29,11 @@ pub fn check(
     let writer = written_by.map_or("the release".to_owned(), |version| format!("dunlin {version}"));
     Err(UnsupportedFormat(match format {
         Some(found) if found == i64::from(FORMAT) => return Ok(()),
-        Some(found) => format!(
+        Some(found) if found >= i64::from(FIRST_FORMAT) => format!(
             "{subject} has format {found}, but this build reads format {FORMAT}; nothing was changed. Use {writer}, \
              which wrote it, or restore a backup from before the upgrade"
         ),
-        None => format!(
+        _ => format!(
             "{subject} is from a development build before release 0.1.0; nothing was changed. Use that build, or start \
              a new cluster on empty directories. To keep the data, export it with `COPY ... TO` on that build, and \
              import it with `COPY ... FROM`"

@@ -8,7 +8,7 @@ use super::{
 use crate::LogPosition;
 use crate::cursor::{Cursor, SeekPosition};
 use crate::error::EngineError;
-use crate::format::FORMAT;
+use crate::format::{FIRST_FORMAT, FORMAT};
 use crate::fs::memory::FsOperationKind;
 use crate::fs::{Fs, MemFs, OpenMode, read_file};
 use crate::options::ReadMode;
@@ -327,7 +327,7 @@ fn golden_sstables() {
             golden::assert_equal(path(FORMAT), &written);
         }
         golden::read_or_create(path(FORMAT), || written);
-        for format in 1..=FORMAT {
+        for format in FIRST_FORMAT..=FORMAT {
             let stored =
                 golden::read_or_create(path(format), || panic!("format {format} has no golden file"));
             let fs = MemFs::new();

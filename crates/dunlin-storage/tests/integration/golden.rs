@@ -3,7 +3,7 @@
 //! Any difference is a format change and requires a new version number (`docs/upgrade.md`).
 
 use crate::support::{key, latest};
-use dunlin_storage::format::FORMAT;
+use dunlin_storage::format::{FIRST_FORMAT, FORMAT};
 use dunlin_storage::fs::{Fs, OpenMode, OsFs, create_dirs, read_file};
 use dunlin_storage::{Engine, EngineOptions, ReadMode, TableOptions};
 use dunlin_testkit::engine::EngineExt;
@@ -95,7 +95,7 @@ fn golden_files_are_written_and_read() {
         let bytes = read_file(&written, path).expect("read");
         golden::assert_equal(golden_path(FORMAT, &format!("engine/{path}")), bytes);
     }
-    for format in 1..=FORMAT {
+    for format in FIRST_FORMAT..=FORMAT {
         let fs = MemFs::new();
         copy(&OsFs::new(golden_path(format, "engine")).expect("golden file directory"), &fs, "");
         check(&Engine::open(Arc::new(fs), options()).expect("open the golden files"));

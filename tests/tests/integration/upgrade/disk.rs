@@ -6,7 +6,7 @@ use crate::upgrade::sample::{
     self, BATCHED, HINTED_ROWS, MODES, NESTED_KEY, SUPERUSER, assert_results, files, rows, run, session,
     start, watch,
 };
-use dunlin_storage::format::FORMAT;
+use dunlin_storage::format::{FIRST_FORMAT, FORMAT};
 use dunlin_testkit::golden::{FROZEN, read_or_create};
 use dunlin_tests::binaries::binaries;
 use dunlin_tests::cluster::{LocalCluster, wait_until};
@@ -61,7 +61,7 @@ fn golden_directories_and_backups_of_every_format_are_read() {
         sample
     };
     read_or_create(path(FORMAT), create);
-    for format in 1..=FORMAT {
+    for format in FIRST_FORMAT..=FORMAT {
         check_sample(&std::fs::read(path(format)).unwrap(), format);
     }
 }
@@ -185,6 +185,7 @@ fn directories_of_other_formats_are_rejected_and_left_unchanged() {
     let development = ["is from a development build", "start a new cluster"];
     for (line, expected) in [
         ("format_version = 999", ["has format 999", "dunlin 99.0.0"]),
+        ("format_version = 1", development),
         ("data_format = 1", development),
         ("format = 1", development),
     ] {

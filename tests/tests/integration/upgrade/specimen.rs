@@ -49,7 +49,13 @@ struct SpecimenDeserializer<'a> {
 
 impl<'a> SpecimenDeserializer<'a> {
     fn number(&self) -> u32 {
-        crc32fast::hash(self.path.as_bytes())
+        let hash = crc32fast::hash(self.path.as_bytes());
+        // An interval of dots must not end before it starts.
+        match self.path.rsplit_once(".intervals.0.") {
+            Some((_, "first")) => hash >> 1,
+            Some((_, "last")) => hash | 1 << 31,
+            _ => hash,
+        }
     }
 
     fn text(&self) -> String {
