@@ -6,10 +6,10 @@
 //! counter with which it last wrote each row. Invariant V16: no counter since then belongs to that row, so the write
 //! covers them all. The intervals of successive writes adjoin, and merge into one in whatever order they arrive.
 
-use dunlin_types::{Actor, Dot, DotInterval, Key, TableId};
+use dunlin_types::{Actor, Dot, DotInterval, Key};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// Number of most recently written rows that are remembered at least. Twice as many take about 4 MiB.
 const ROWS_MIN: usize = 1 << 16;
@@ -39,13 +39,9 @@ impl DetachedDots {
     }
 
     /// Returns a new dot for a write to `rows`, and for each row the interval that it may cover, which ends with the dot.
-    pub fn next<'a>(
-        &self,
-        actor: Actor,
-        table: TableId,
-        rows: impl Iterator<Item = &'a Key>,
-    ) -> (Dot, Vec<DotInterval>) {
-        let seed = xxh3_64_with_seed(&actor.host.0, table.0);
+    /// `actor` is the one [in their table](Actor::in_table).
+    pub fn next<'a>(&self, actor: Actor, rows: impl Iterator<Item = &'a Key>) -> (Dot, Vec<DotInterval>) {
+        let seed = xxh3_64(&actor.host.0);
         let hashes: Vec<u64> = rows.map(|key| xxh3_64_with_seed(key.as_bytes(), seed)).collect();
 
         let mut recent = self.0.lock();
@@ -85,7 +81,7 @@ mod tests {
     fn interval_adjoins_the_previous_write_of_a_recent_row_and_never_covers_that_of_a_forgotten_one() {
         let dots = DetachedDots::default();
         let actor = Actor { host: HostId([1; 16]), generation: Generation(1) };
-        let write = |row: &str| dots.next(actor, TableId(1), [Key::new(row.to_owned()).unwrap()].iter()).1[0];
+        let write = |row: &str| dots.next(actor, [Key::new(row.to_owned()).unwrap()].iter()).1[0];
 
         let mut frequent = write("frequent");
         let rare = write("rare");

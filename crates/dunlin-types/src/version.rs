@@ -216,7 +216,7 @@ impl Context {
     /// vector entry, which keeps the vector small. The caller must have proven that the context's holder has
     /// seen every such write that still exists anywhere (`docs/semantics.md`, "Versions and conflicts").
     pub fn close(&mut self, last: Actor) {
-        if self.counter(last) == CLOSED {
+        if self.is_closed(last) {
             return;
         }
         let is_being_closed = |actor: &Actor| actor.host == last.host && actor.generation <= last.generation;
@@ -228,6 +228,11 @@ impl Context {
             self.is_canonical(),
             "invariant V7: one entry covers all closed incarnations of a host"
         );
+    }
+
+    /// Returns whether `actor` is [closed](Context::close), so that all its writes are covered.
+    pub fn is_closed(&self, actor: Actor) -> bool {
+        self.counter(actor) == CLOSED
     }
 
     /// Returns whether the context has entries from earlier starts of `actor`'s host that [`Context::close`]

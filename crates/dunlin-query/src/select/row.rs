@@ -219,7 +219,7 @@ impl RowDecoder<'_> {
 
     fn cells_of_row(&self, row: &Row, collections: &LiveCells) -> Option<LiveCells> {
         let live = row.cells().iter().filter(|cell| cell.value.visible(self.now).is_some());
-        live.clone().any(|cell| self.table.makes_row_exist(cell.column)).then(|| {
+        row.exists_in(self.table, self.now).then(|| {
             // Siblings that differ only in a dropped column must compare as equal.
             let defined =
                 live.filter(|cell| cell.path.is_empty() && self.table.column_by_id(cell.column).is_some());

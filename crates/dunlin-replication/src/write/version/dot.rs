@@ -180,8 +180,7 @@ impl Versioner<'_> {
         priors: &[PriorRow<'_>],
         author: Author<'_>,
     ) -> (Dot, Vec<DotInterval>) {
-        let detached =
-            |actor| self.detached_dots.next(actor, write.table, write.rows.iter().map(|row| &row.key));
+        let detached = |actor| self.detached_dots.next(actor, write.rows.iter().map(|row| &row.key));
         match author {
             // Invariant V1: all keys share the counter. A replica takes it under the token's mutex, so the counters of
             // one key increase in write order.
@@ -328,7 +327,7 @@ impl Versioner<'_> {
 fn write_time(priors: &[PriorRow<'_>], author: Author<'_>, now: Hlc) -> Hlc {
     let latest = || priors.iter().map(PriorRow::written_max).max().unwrap_or_default();
     match author {
-        Author::Replica { .. } => now.max(Micros(latest().0.saturating_add(1))),
+        Author::Replica { .. } | Author::Load { .. } => now.max(Micros(latest().0.saturating_add(1))),
         Author::Batch { .. } => {
             debug_assert!(
                 now > latest() || now.0 == u64::MAX,
@@ -336,7 +335,7 @@ fn write_time(priors: &[PriorRow<'_>], author: Author<'_>, now: Hlc) -> Hlc {
             );
             now
         }
-        Author::NonReplica | Author::Paxos { .. } | Author::Load { .. } => now,
+        Author::NonReplica | Author::Paxos { .. } => now,
     }
 }
 

@@ -47,8 +47,7 @@ impl Versioner<'_> {
 
         let mut dead = SiblingSetSize::default();
         for ((dot, value), row) in siblings {
-            let mut live_cells = row.cells().iter().filter(|cell| cell.value.visible(now).is_some());
-            if live_cells.any(|cell| self.table.makes_row_exist(cell.column)) {
+            if row.exists_in(self.table, now) {
                 survivors.live = survivors.live.with(value);
             } else {
                 if dead.siblings == DEAD_SIBLINGS_MAX || dead.bytes + value.data_bytes() > DEAD_BYTES_MAX {

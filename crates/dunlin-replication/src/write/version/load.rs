@@ -76,7 +76,7 @@ pub fn is_load(actor: Actor) -> bool {
 pub fn replaced_loads(loaded: &Record) -> Option<Actor> {
     let Record::Siblings(set) = loaded else { return None };
     let (dot, _) = set.values().first()?;
-    Some(preceding(dot.actor)).filter(|actor| is_closed(set.seen(), *actor))
+    Some(preceding(dot.actor)).filter(|actor| set.seen().is_closed(*actor))
 }
 
 /// Returns the record that writes a `loaded` row over the siblings of other loads in `stored`, as an `INSERT` would.
@@ -95,7 +95,7 @@ pub fn supersede_loads(
 ) -> Result<Record, String> {
     let Record::Siblings(set) = loaded else { return Err("it has no version vector".to_owned()) };
     let [(dot, value)] = set.values() else { return Err("it must have one version".to_owned()) };
-    if is_closed(stored.seen(), dot.actor) {
+    if stored.seen().is_closed(dot.actor) {
         return Err(
             "loads that began later have replaced it, or a clock has stepped back: delete the checkpoint, \
              and load the file again"
@@ -139,9 +139,7 @@ pub fn supersede_loads(
         consistency: Consistency::All,
         durability: Durability::Synced,
     };
-    // Inherited cells are told from the row's own by their earlier time.
-    let written = value.written.max(Micros(prior.written_max().0.saturating_add(1)));
-    let at = WriteTime { wall: value.written, written };
+    let at = WriteTime { wall: value.written, written: value.written };
     let added = with_versioner(table, dot.actor, |versioner| {
         versioner.add_sibling(&write, [prior.into()].into(), Author::Load { dot: *dot }, at)
     });
@@ -165,10 +163,6 @@ fn context_of_loads(seen: &Context, own: Actor) -> Context {
 /// Returns the latest actor that an earlier load into the same table can have.
 fn preceding(load: Actor) -> Actor {
     Actor { generation: Generation(load.generation.0.saturating_sub(1)), ..load }
-}
-
-fn is_closed(seen: &Context, actor: Actor) -> bool {
-    seen.counter(actor) == u64::MAX
 }
 
 /// Calls `work` with a versioner that has no state of a node.

@@ -6,7 +6,7 @@ use super::merge::{apply_folded, reconcile, sort_unique};
 use super::raw::{RawCell, RawRow};
 use crate::codec::DecodeError;
 use crate::record::value::{Origin, RawValue, RecordValue};
-use crate::schema::MARKER;
+use crate::schema::{MARKER, TableDef};
 use crate::time::{Hlc, Micros};
 use bytes::Bytes;
 
@@ -172,6 +172,11 @@ impl Row {
     /// Returns a column's value at `now`, or `None` if it was never written, was deleted, or has expired.
     pub fn cell(&self, column: u16, now: Micros) -> Option<&RecordValue> {
         self.find(column, &[]).filter(|value| value.visible(now).is_some())
+    }
+
+    /// Returns whether a read of `table` at `now` shows the row.
+    pub fn exists_in(&self, table: &TableDef, now: Micros) -> bool {
+        self.cells.iter().any(|cell| cell.value.visible(now).is_some() && table.makes_row_exist(cell.column))
     }
 
     /// Returns whether the row has any live cell at `now`.
