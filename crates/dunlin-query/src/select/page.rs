@@ -18,6 +18,7 @@ use crate::services::ClientServices;
 use bytes::Bytes;
 use dunlin_cql::expression::condition::ResolvedFilters;
 use dunlin_cql::expression::projection::Aggregation;
+use dunlin_cql::limits::TIMEOUT_MAX;
 use dunlin_cql::operation::{Grouping, Partitions, SelectOperation, SiblingRows};
 use dunlin_cql::value::key::KeyValues;
 use dunlin_cql::{Meter, PlanError, ReplyCell};
@@ -31,9 +32,6 @@ use std::time::Duration;
 const DEAD_ROWS_WARNING: u64 = 1000;
 /// Time after which a page of filtered or grouped rows ends in the text protocol, unless the statement sets a timeout.
 const FILTERED_PAGE_TIME: Duration = Duration::from_secs(1);
-/// Time after which the filling of a page fails, unless the statement sets a timeout. A driver that has given up keeps
-/// its connection, so nothing else would end its read.
-const FILLED_PAGE_TIME_MAX: Duration = Duration::from_secs(120);
 
 /// One page of results. All counts of rows take the siblings of a row, and the rows of a group, as one.
 pub(super) struct ResultPage<'a> {
@@ -184,9 +182,10 @@ impl<'a> ResultPage<'a> {
         if self.wanted() == 0 || self.is_due() {
             return Ok(None);
         }
+        // A driver that has given up keeps its connection, so nothing else would end its read.
         let is_capped = self.request.fills_pages && self.page_rows.is_some() && !self.clock.is_total;
-        if is_capped && self.clock.elapsed(self.services) > FILLED_PAGE_TIME_MAX {
-            return Err(self.timed_out(FILLED_PAGE_TIME_MAX));
+        if is_capped && self.clock.elapsed(self.services) > TIMEOUT_MAX {
+            return Err(self.timed_out(TIMEOUT_MAX));
         }
         match self.clock.remaining(self.services) {
             Duration::ZERO => Err(self.timed_out(self.clock.limit)),
@@ -255,10 +254,14 @@ impl<'a> ResultPage<'a> {
     }
 
     fn timed_out(&self, limit: Duration) -> QueryError {
+        let advice = if limit < TIMEOUT_MAX {
+            "raise the limit with USING TIMEOUT"
+        } else {
+            "lower the page size, or restrict the read further"
+        };
         let skipped = if self.request.filters.is_empty() { "deleted or expired" } else { "other" };
         let message = format!(
-            "read timed out after {} ms: found {} live rows and {} {skipped} rows; raise the limit \
-             with USING TIMEOUT",
+            "read timed out after {} ms: found {} live rows and {} {skipped} rows; {advice}",
             limit.as_millis(),
             self.live,
             self.dead
