@@ -1,7 +1,7 @@
 //! Fuzz targets for Paxos: the stored state of an acceptor, and schedules of a register.
 
 #[allow(dead_code, reason = "the tests of dunlin-paxos use the rest")]
-#[path = "../../crates/dunlin-paxos/tests/integration/model.rs"]
+#[path = "../../crates/core/paxos/tests/integration/model.rs"]
 mod model;
 
 use super::support::{joined, parts};

@@ -93,7 +93,7 @@ pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget {
         name: "layout_chain",
         run: layout_chain,
-        seeds: || vec![include_bytes!("../../crates/dunlin-ring/tests/golden/chain").to_vec()],
+        seeds: || vec![include_bytes!("../../crates/core/ring/tests/golden/chain").to_vec()],
     },
     FuzzTarget { name: "replica_message", run: replica_message, seeds: message_seeds },
     FuzzTarget { name: "membership_message", run: membership_message, seeds: membership_seeds },

@@ -1,7 +1,7 @@
 //! Fuzz targets for `WATCH`: the requests to a replica, its replies, and schedules of writes and polls.
 
 #[allow(dead_code, clippy::unwrap_used, reason = "the tests of dunlin-watch use the rest, and may unwrap")]
-#[path = "../../crates/dunlin-watch/tests/integration/watcher.rs"]
+#[path = "../../crates/query/watch/tests/integration/watcher.rs"]
 mod watcher;
 
 use super::support::{joined, parts};

@@ -37,7 +37,7 @@ def broken_links():
 
 
 def missing_references():
-    for code in re.findall(r'= "([A-Z_]+)",', (ROOT / "crates/dunlin-types/src/error.rs").read_text()):
+    for code in re.findall(r'= "([A-Z_]+)",', (ROOT / "crates/core/types/src/error.rs").read_text()):
         if f"| `{code}` |" not in (DOCS / "errors.md").read_text():
             yield f"errors.md lacks {code}"
     sources = "".join(file.read_text() for directory in ("crates", "tests/tests") for file in (ROOT / directory).rglob("*.rs"))

@@ -67,7 +67,7 @@ OWN_DEFINITIONS = [
     "CREATE TABLE unified (k int PRIMARY KEY) WITH compaction = {'class': 'UnifiedCompactionStrategy'} AND compression = 'zstd'",
     "CREATE TABLE windows (k int PRIMARY KEY) WITH compaction = {'class': 'TimeWindowCompactionStrategy', 'compaction_window_unit': 'SECONDS'}",
 ]
-SCHEMAS = Path(__file__).resolve().parents[2] / "crates/dunlin-migrate/schemas"
+SCHEMAS = Path(__file__).resolve().parents[2] / "crates/tools/migrate/schemas"
 OLD_ROWS = [
     """INSERT INTO orders (region, customer, day, id, owner, buyer, tags, "It's", path)
         VALUES ('eu', 'ann', '2020-01-02', 1, 'bo', {name: 'ann', homes: [{street: 's', "Zip": 1}]}, {'new'}, {'a': 1}, [2, 1])""",

@@ -53,7 +53,7 @@ fn build_context_has_the_sources_and_no_secrets() {
         "Cargo.lock",
         "Cargo.toml",
         "LICENSE",
-        "crates/dunlin-cli/src/main.rs",
+        "crates/tools/cli/src/main.rs",
         "docs/expressions.md",
         "tests/Cargo.toml",
         "xtask/src/main.rs",
@@ -61,7 +61,7 @@ fn build_context_has_the_sources_and_no_secrets() {
     let others = [
         ".git/config",
         "certs/ca.key",
-        "crates/dunlin-cli/certs/ca.key",
+        "crates/tools/cli/certs/ca.key",
         "docker/certs/ca.key",
         "dunlin-data/n1/data/system/schema",
         "dunlin-secret/superuser",

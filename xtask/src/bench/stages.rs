@@ -16,7 +16,7 @@ const STAGES: &[(&str, &[&str])] = &[
     ("kernel: wake-ups and polling", &["futex", "epoll", "eventfd", "schedule"]),
     ("framing and parsing", &["cql::syntax::", "::input::", "NativeInput"]),
     ("planning and response encoding", &["dunlin_cql::", "dunlin_native::"]),
-    ("storage engine", &["dunlin_storage::", "dunlin_store::"]),
+    ("storage engine", &["dunlin_storage::", "dunlin_local_replica::"]),
     ("digests", &["RecordBytes::digest", "blake3"]),
     ("internode message encoding", &["transport::codec", "bincode", "replication::message"]),
     ("QUIC", &["quinn", "rustls", "aws_lc"]),

@@ -19,7 +19,7 @@ const LAYERS: &[&[&str]] = &[
     ],
     &["dunlin-ranges", "dunlin-client"],
     &["dunlin-replication", "dunlin-admin"],
-    &["dunlin-cas", "dunlin-watch", "dunlin-store"],
+    &["dunlin-cas", "dunlin-watch", "dunlin-local-replica"],
     &["dunlin-repair"],
     &["dunlin-cluster", "dunlin-testkit"],
     &["dunlin-query"],

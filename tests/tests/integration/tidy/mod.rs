@@ -140,7 +140,7 @@ fn imports_have_no_cycles() {
 
 #[test]
 fn modules_of_the_types_are_layered() {
-    let sources = sources_in(&["crates/dunlin-types"]);
+    let sources = sources_in(&["crates/core/types"]);
     let modules = cycles::among_modules(&imports::import_graph(&sources));
     assert!(modules.len() > 20, "too few modules were found");
     fail_if_any(
@@ -150,7 +150,7 @@ fn modules_of_the_types_are_layered() {
 }
 
 /// Modules whose files call each other because they follow a recursive grammar.
-const RECURSIVE_MODULES: &[&str] = &["dunlin-cql/src/syntax/parser", "dunlin-cql/src/expression"];
+const RECURSIVE_MODULES: &[&str] = &["query/cql/src/syntax/parser", "query/cql/src/expression"];
 
 #[test]
 fn method_calls_have_no_cycles() {
@@ -198,7 +198,7 @@ fn public_functions_have_a_caller() {
     let mut found = Vec::new();
     // The client library's callers are outside this workspace.
     for (path, text) in
-        sources.iter().filter(|(path, _)| !path.starts_with(root().join("crates/dunlin-client")))
+        sources.iter().filter(|(path, _)| !path.starts_with(root().join("crates/tools/client")))
     {
         let public = text.lines().filter(|line| line.trim_start().starts_with("pub "));
         let names = public.filter_map(|line| line.split_once(" fn ")?.1.split(is_end).next());
@@ -287,23 +287,23 @@ fn every_select_is_biased() {
 fn files_are_accessed_only_through_the_fs_trait() {
     // I/O boundary code that never runs in the simulator, and tests.
     let allowed = [
-        "crates/dunlin-storage/src/fs/",
-        "crates/dunlin-transport/src/certs",
-        "crates/dunlin-transport/src/quic",
-        "crates/dunlin-query/src/secret.rs",
-        "crates/dunlin-server/src/config",
-        "crates/dunlin-server/src/process",
-        "crates/dunlin-server/src/observability/log.rs",
-        "crates/dunlin-server/src/observability/process_metrics.rs",
-        "crates/dunlin-server/src/admin/http",
-        "crates/dunlin-check/src/real/nodes.rs",
-        "crates/dunlin-cli/",
-        "crates/dunlin-migrate/",
-        "crates/dunlin-nodetool/",
-        "crates/dunlin-admin/src/client/",
-        "crates/dunlin-sim/src/cli/",
-        "crates/dunlin-terminal/",
-        "crates/dunlin-testkit/src/golden.rs",
+        "crates/core/storage/src/fs/",
+        "crates/core/transport/src/certs",
+        "crates/core/transport/src/quic",
+        "crates/query/query/src/secret.rs",
+        "crates/node/server/src/config",
+        "crates/node/server/src/process",
+        "crates/node/server/src/observability/log.rs",
+        "crates/node/server/src/observability/process_metrics.rs",
+        "crates/node/server/src/admin/http",
+        "crates/tools/check/src/real/nodes.rs",
+        "crates/tools/cli/",
+        "crates/tools/migrate/",
+        "crates/tools/nodetool/",
+        "crates/node/admin/src/client/",
+        "crates/testing/sim/src/cli/",
+        "crates/tools/terminal/",
+        "crates/testing/testkit/src/golden.rs",
         "tests/",
         "xtask/",
     ];
@@ -361,7 +361,7 @@ fn internode_types_have_no_serde_attributes_that_break_bincode() {
     for (path, text) in sources() {
         let place = path.strip_prefix(root().join("crates")).unwrap_or(&path).display().to_string();
         // `node.toml` is TOML, and is never sent.
-        let is_toml = place == "dunlin-cluster/src/identity.rs";
+        let is_toml = place == "core/cluster/src/identity.rs";
         if is_toml || !crates.iter().any(|name| place.starts_with(&format!("dunlin-{name}/"))) {
             continue;
         }

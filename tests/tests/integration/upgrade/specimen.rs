@@ -32,7 +32,7 @@ pub fn specimen<T: DeserializeOwned>(wanted: &str) -> (T, Vec<Variant>) {
 /// Returns sample bytes for types that are serialised in a format of their own.
 fn opaque(of_type: &str) -> Vec<u8> {
     match of_type.trim_end_matches('>').rsplit("::").next() {
-        Some("LayoutChain") => std::fs::read(golden("../../crates/dunlin-ring/tests/golden/chain")).unwrap(),
+        Some("LayoutChain") => std::fs::read(golden("../../crates/core/ring/tests/golden/chain")).unwrap(),
         Some("Record" | "RecordBytes") => b"\x02sixteen byte id.\x01\x07\x02\x01v".to_vec(),
         Some("PaxosRecord") => b"\x06\0\0\0\0\0\0\0\x07sixteen byte id.".to_vec(),
         _ => b"bytes".to_vec(),

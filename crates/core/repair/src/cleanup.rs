@@ -1,0 +1,399 @@
+//! Cleanup: deletes the data of ranges that this node no longer owns, and finds old data in those that it gains.
+//!
+//! Ranges that the node does not own are emptied as soon as no topology change is in progress; streaming for an
+//! aborted change leaves such data too. A range is deleted only after each of its owners has confirmed that it stores
+//! the range ([`CleanupPlan`]), so one without an owner is never deleted.
+//!
+//! Each view is examined before it is published, and so without the disk: a gained range that may contain old data
+//! is unverified at once. One loop finds out whether it does. Another one deletes data, and may have to queue behind
+//! other long-running work.
+
+use crate::maintenance::{Maintenance, POLL_INTERVAL};
+use dunlin_ranges::{RangeEffects, RangeEvent, RangeStates};
+use dunlin_replication::core::ReplicationCore;
+use dunlin_replication::view::current::Views;
+use dunlin_replication::view::{TableView, View};
+use dunlin_ring::Layout;
+use dunlin_storage::{Engine, EngineError, TableContents};
+use dunlin_types::runtime::blocking;
+use dunlin_types::{MonoTime, TableId, TokenRange, TokenRanges};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// Background task that tracks the owned ranges and deletes the data of the others.
+pub struct Cleanup {
+    node: Maintenance,
+    /// Locked while the state of the ranges is changed to match it.
+    followed: Mutex<FollowedViews>,
+    /// Gained ranges that have not been checked for old data yet.
+    gained: Mutex<Vec<GainedRanges>>,
+    ownership_changed: Notify,
+}
+
+/// The views that the state of the ranges reflects.
+struct FollowedViews {
+    /// Last view with new layouts or a new schema.
+    view: Option<Arc<View>>,
+    /// The last view if some member has not acknowledged its newest layout, and the time at which that is overdue.
+    unacknowledged: Option<(Arc<View>, MonoTime)>,
+    /// Time at which the writes to unowned ranges were last reported.
+    reported: MonoTime,
+}
+
+impl Cleanup {
+    /// Creates the task. It must be given every view ([`Cleanup::follow`]) from before the first request.
+    pub fn new(node: Maintenance) -> Arc<Cleanup> {
+        let reported = node.core().runtime.mono();
+        Arc::new(Cleanup {
+            node,
+            followed: Mutex::new(FollowedViews { view: None, unacknowledged: None, reported }),
+            gained: Mutex::default(),
+            ownership_changed: Notify::new(),
+        })
+    }
+
+    /// Takes note of a view that is about to be published. Does not wait for the disk.
+    ///
+    /// Invariant S4: gained ranges that may contain old data are unverified on return, before any worker can serve
+    /// them.
+    pub fn follow(&self, view: &Arc<View>) {
+        let ReplicationCore { runtime, config, .. } = self.node.core();
+        let mut followed = self.followed.lock();
+        // After a process pause, an overdue layout or acknowledgement may arrive before the periodic check.
+        self.report_unowned_writes(&mut followed, true);
+        self.release_unacknowledged(&mut followed);
+        // A node that starts does not know for how long it has waited.
+        let delay = if followed.view.is_some() { config.repair.layout_delay_max() } else { Duration::ZERO };
+        let is_same = |old: &Arc<View>| !view.supersedes(old) && Arc::ptr_eq(&view.schema, &old.schema);
+        if !followed.view.as_ref().is_some_and(is_same) {
+            followed.view = Some(Arc::clone(view));
+            // Ownership is unknown until the layout and schema are known. A node that is outside the cluster,
+            // temporarily or permanently, owns nothing; it keeps its data, which counts as old if the node returns.
+            if view.newest_layout().is_some() && view.tables().next().is_some() {
+                self.release_in_skipped_layouts(view);
+                self.update_owned_ranges(view);
+            }
+        }
+        let earlier = followed.unacknowledged.take();
+        if !view.unacknowledged.is_empty() {
+            let due = earlier.map_or_else(|| runtime.mono().after(delay), |(_, due)| due);
+            followed.unacknowledged = Some((Arc::clone(view), due));
+            self.release_unacknowledged(&mut followed);
+        }
+    }
+
+    /// Invariant R3: an old owner that does not know the new layout purges without regard to this node. Whenever its
+    /// acknowledgement is overdue, its ranges are therefore gained anew, and what they have received counts as old data.
+    fn release_unacknowledged(&self, followed: &mut FollowedViews) {
+        let ReplicationCore { runtime, config, ranges, .. } = self.node.core();
+        let now = runtime.mono();
+        let Some((view, due)) = followed.unacknowledged.as_mut().filter(|(_, due)| *due <= now) else {
+            return;
+        };
+        *due = now.after(config.repair.layout_delay_max());
+        let mut has_released = false;
+        for table in view.tables() {
+            let is_trusted = |range: &TokenRange| ranges.may_serve(table.def.id, *range);
+            let overdue: TokenRanges = view.unacknowledged_gains(table).filter(is_trusted).collect();
+            if !overdue.is_empty() {
+                ranges.apply(table.def.id, RangeEvent::Released(&overdue));
+                has_released = true;
+            }
+        }
+        if has_released {
+            self.update_owned_ranges(view);
+        }
+    }
+
+    /// If layouts were both retired and added since the previous view, one that this node never saw may have given a
+    /// range to other nodes. A range then stays held only if a layout of both views assigns it to this node. At a
+    /// start, the previous view is the one for which the held ranges were saved.
+    fn release_in_skipped_layouts(&self, view: &View) {
+        let old = self.node.core().ranges.read(RangeStates::held_layouts);
+        let lasted = |layout: &Arc<Layout>| old.contains(&layout.digest());
+        let lasting = view.layouts.iter().filter(|layout| lasted(layout)).count();
+        if lasting == view.layouts.len() || lasting == old.len() {
+            return;
+        }
+        for table in view.tables() {
+            let placed = || table.keyspace.placements.iter().filter(|placed| lasted(&placed.layout));
+            let is_held =
+                |range: &TokenRange| placed().any(|placed| placed.replicas(range.first).contains(&view.me));
+            let held: TokenRanges =
+                view.owned(table).iter().map(|vnode| vnode.range).filter(is_held).collect();
+            self.node.core().ranges.apply(table.def.id, RangeEvent::Released(&held.complement()));
+        }
+    }
+
+    fn update_owned_ranges(&self, view: &View) {
+        let ranges = &self.node.core().ranges;
+        let held = ranges.read(RangeStates::held);
+        let mut by_keyspace: BTreeMap<&str, Arc<TokenRanges>> = BTreeMap::new();
+        let mut changed = Vec::new();
+        for table in view.tables() {
+            let id = table.def.id;
+            let before = held.get(&id);
+            let owned = by_keyspace.entry(&table.def.keyspace).or_insert_with(|| {
+                let owned = owned_ranges(view, table);
+                before.filter(|before| ***before == owned).cloned().unwrap_or_else(|| Arc::new(owned))
+            });
+            // The common case, which keeps a schema change cheap when there are many tables.
+            if before.is_some_and(|before| Arc::ptr_eq(before, owned)) {
+                continue;
+            }
+            changed.push((id, Arc::clone(owned), self.node.store.engine().contents(id).ok()));
+        }
+        let mut gained = Vec::new();
+        // One step for all tables, because each step publishes the untrusted ranges of every table.
+        ranges.update(|states| {
+            for (id, owned, contents) in changed {
+                let may_have_data =
+                    |range| contents.as_ref().is_some_and(|contents| contents.may_have_records(range));
+                let unverified = states.apply(id, RangeEvent::Owned(&owned, &may_have_data)).unverified;
+                if let Some(contents) = contents.filter(|_| !unverified.is_empty()) {
+                    gained.push(GainedRanges::new(id, unverified, contents));
+                }
+            }
+            states.set_held_layouts(view.layouts.iter().map(|layout| layout.digest()).collect());
+            RangeEffects { has_trust_changed: !gained.is_empty(), ..RangeEffects::default() }
+        });
+        self.gained.lock().extend(gained);
+        self.ownership_changed.notify_one();
+    }
+
+    /// Runs the task until the future is dropped.
+    pub async fn run(self: Arc<Self>) {
+        futures::future::join3(self.verify_gains(), self.clean_tables(), self.note_delays()).await;
+    }
+
+    async fn verify_gains(&self) {
+        let core = self.node.core();
+        loop {
+            self.ownership_changed.notified().await;
+            let all = std::mem::take(&mut *self.gained.lock());
+            for gained in all {
+                self.verify(Arc::new(gained)).await;
+            }
+            core.ranges.request_save();
+        }
+    }
+
+    async fn verify(&self, gained: Arc<GainedRanges>) {
+        let ReplicationCore { runtime, views, .. } = self.node.core();
+        let old = loop {
+            let gained = Arc::clone(&gained);
+            match blocking(&**runtime, move || gained.with_old_data()).await {
+                Some(old) => break old,
+                None => runtime.sleep(POLL_INTERVAL).await,
+            }
+        };
+        if !old.is_empty() {
+            tracing::info!(
+                table = views.load().name_of_table(gained.table),
+                ranges = old.len(),
+                "token ranges assigned to this node contain data that may be outdated; repairing them before use"
+            );
+            runtime.event("stale_ranges_reassigned", gained.table.0, old.len() as u64);
+        }
+        self.node.repairer.discard(gained.table, &old, RangeEvent::Verified(&gained.ranges, &old));
+    }
+
+    /// Invariant S3: has a table cleaned up again if a delayed write has reached a range that was given away. If a newer
+    /// layout is expected, the writes may be in the right place, and are reported only once it is overdue.
+    fn report_unowned_writes(&self, followed: &mut FollowedViews, expects_layout: bool) {
+        let ReplicationCore { runtime, config, ranges, observer, .. } = self.node.core();
+        if !expects_layout
+            || runtime.mono().since(followed.reported) > POLL_INTERVAL + config.repair.layout_delay_max()
+        {
+            followed.reported = runtime.mono();
+            for table in observer.take_unowned_writes() {
+                ranges.apply(table, RangeEvent::UnownedWrite);
+            }
+        }
+    }
+
+    async fn note_delays(&self) {
+        let core = self.node.core();
+        loop {
+            core.runtime.sleep(POLL_INTERVAL).await;
+            let mut followed = self.followed.lock();
+            self.report_unowned_writes(&mut followed, core.views.is_behind());
+            self.release_unacknowledged(&mut followed);
+        }
+    }
+
+    async fn clean_tables(&self) {
+        let ReplicationCore { runtime, views, ranges, .. } = self.node.core();
+        loop {
+            runtime.sleep(POLL_INTERVAL).await;
+            let Some(view) = self.followed.lock().view.clone() else { continue };
+            // Ownership is not final during a topology change, and a newer layout may assign a range to this node again.
+            if !matches!(&view.layouts[..], [layout] if layout.contains(view.me)) || views.is_behind() {
+                continue;
+            }
+            for table in view.tables().map(|table| table.def.id) {
+                if ranges.read(|states| states.is_cleanup_due(table)) && !views.load().supersedes(&view) {
+                    self.clean(&view, table).await;
+                }
+            }
+        }
+    }
+
+    async fn clean(&self, view: &Arc<View>, table: TableId) {
+        let ReplicationCore { runtime, views, ranges, .. } = self.node.core();
+        ranges.apply(table, RangeEvent::CleanupStarted);
+        let Some(plan) = CleanupPlan::prepare(&self.node, view, table).await.map(Arc::new) else { return };
+        let had_data = Arc::new(OnceLock::new());
+        let job = {
+            let plan = Arc::clone(&plan);
+            let views = Arc::clone(views);
+            let had_data = Arc::clone(&had_data);
+            move |engine: &Engine| -> Result<(), EngineError> {
+                // Ownership may have changed while the job was queued.
+                let Some(kept) = plan.keep(&views) else { return Ok(()) };
+                let contents = engine.contents(table)?;
+                let any = kept.complement().into_iter().any(|run| contents.has_records(run));
+                drop(contents);
+                if !any || engine.cleanup(table, &|| plan.keep(&views), &mut |_| ControlFlow::Continue(()))? {
+                    let _ = had_data.set(any);
+                }
+                Ok(())
+            }
+        };
+        if let Err(error) = self.node.store.run_long(Box::new(job)).await {
+            tracing::debug!(%table, %error, "failed to remove data of ranges that this node no longer owns; will retry");
+        }
+        let Some(&had_data) = had_data.get() else { return };
+        if had_data {
+            self.node.repairer.invalidate(table, &plan.ranges);
+            runtime.event("unowned_data_removed", table.0, 0);
+            tracing::info!(
+                table = view.name_of_table(table),
+                "removed data of ranges that this node no longer owns"
+            );
+        }
+        // Data written during the cleanup may belong to a newer layout, so the table is clean only if the view is
+        // still current.
+        let followed = self.followed.lock();
+        let is_current = followed.view.as_ref().is_some_and(|followed| Arc::ptr_eq(followed, view));
+        if plan.unconfirmed == 0 && is_current && !views.is_behind() {
+            ranges.apply(table, RangeEvent::CleanupEnded);
+        }
+    }
+}
+
+/// Ranges of a table that this node has gained and that may contain old data. It records the table as it was
+/// at that moment, so that the writes which the ranges receive from then on are not mistaken for old data.
+struct GainedRanges {
+    table: TableId,
+    ranges: TokenRanges,
+    /// Those of `ranges` in which the memtables had records.
+    in_memtables: TokenRanges,
+    contents: TableContents,
+}
+
+impl GainedRanges {
+    fn new(table: TableId, ranges: TokenRanges, contents: TableContents) -> GainedRanges {
+        let in_memtables =
+            ranges.iter().copied().filter(|range| contents.memtables_have_records(*range)).collect();
+        GainedRanges { table, ranges, in_memtables, contents }
+    }
+
+    /// Returns the ranges that contained records when they were gained. Blocks on disk I/O.
+    fn with_old_data(&self) -> Vec<TokenRange> {
+        let is_old = |range: &TokenRange| {
+            self.in_memtables.overlaps(*range) || self.contents.sstables_have_records(*range)
+        };
+        self.ranges.iter().copied().filter(is_old).collect()
+    }
+}
+
+/// Ranges of one table that cleanup may delete: those that this node does not own, except where the owners
+/// have not confirmed that they store them.
+pub struct CleanupPlan {
+    /// The view in which the owners confirmed that they store the ranges.
+    view: Arc<View>,
+    ranges: TokenRanges,
+    /// Number of vnodes that this node no longer owns but keeps, because their owners have not confirmed that
+    /// they store them.
+    pub unconfirmed: usize,
+}
+
+impl CleanupPlan {
+    /// Plans the cleanup of a table: for every vnode that this node stores but no longer owns, asks the
+    /// owners to confirm that they store it. Returns `None` if `view` has no ring yet or there is no such table.
+    pub async fn prepare(node: &Maintenance, view: &Arc<View>, table: TableId) -> Option<CleanupPlan> {
+        let layout = Arc::clone(view.newest_layout()?);
+        let owned = owned_ranges(view, view.table(table)?);
+        let unowned = owned.complement();
+        let contents = node.store.engine().contents(table).ok()?;
+        let runs = unowned.clone();
+        let find_stored = move || -> Vec<TokenRange> {
+            let with_data: TokenRanges = runs.into_iter().filter(|run| contents.has_records(*run)).collect();
+            let vnodes = layout.vnodes.iter().map(|vnode| layout.range_of(vnode));
+            vnodes.filter(|range| with_data.overlaps(*range) && contents.has_records(*range)).collect()
+        };
+        let stored = blocking(&*node.core().runtime, find_stored).await?;
+        let unconfirmed = node.repairer.unconfirmed_ranges(view, table, &stored).await;
+        let ranges = unowned.without(&unconfirmed.iter().copied().collect());
+        debug_assert!(
+            !unconfirmed.iter().chain(owned.iter()).any(|range| ranges.overlaps(*range)),
+            "invariant L5: cleanup must keep the owned and the unconfirmed ranges"
+        );
+        if unconfirmed.len() < stored.len() {
+            node.repairer.discard(table, &ranges, RangeEvent::Deleting(&ranges));
+        }
+        Some(CleanupPlan { view: Arc::clone(view), ranges, unconfirmed: unconfirmed.len() })
+    }
+
+    /// Returns the token ranges that cleanup must not delete; `None` if ownership may have changed since this
+    /// plan was made.
+    pub fn keep(&self, views: &Views) -> Option<TokenRanges> {
+        (!views.is_behind() && !views.load().supersedes(&self.view)).then(|| self.ranges.complement())
+    }
+}
+
+/// Returns the ranges of a table that this node owns in any active layout.
+fn owned_ranges(view: &View, table: &TableView) -> TokenRanges {
+    view.owned(table).iter().map(|vnode| vnode.range).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dunlin_storage::EngineOptions;
+    use dunlin_testkit::fs::MemFs;
+    use dunlin_types::record::LwwRecord;
+    use dunlin_types::{
+        ConflictMode, Durability, HostId, KeyRef, Micros, Record, RecordValue, TableDef, Token,
+    };
+
+    #[test]
+    fn only_records_from_before_a_range_was_gained_are_old_data() {
+        let engine = Engine::open(Arc::new(MemFs::new()), EngineOptions::small()).unwrap();
+        let table = TableId(1);
+        let def = TableDef::key_value(table, "ks", "t", ConflictMode::LastWriteWins);
+        engine.create_table(table, dunlin_local_replica::table_options(&def)).unwrap();
+        let value = RecordValue { written: Micros(1), expires: None, data: Some("x".into()) };
+        let record = Record::Latest(LwwRecord::new(HostId::from_words(1, 1), value));
+        let write =
+            |token| engine.merge(KeyRef::new(table, Token(token), "k"), &record, Durability::Synced).unwrap();
+        let range = |first| TokenRange { first: Token(first), last: Token(first + 5) };
+        write(10);
+        write(40);
+        engine.flush(None).unwrap();
+        write(20);
+        let contents = engine.contents(table).unwrap();
+        let candidates =
+            [10, 20, 30, 50].map(range).into_iter().filter(|range| contents.may_have_records(*range));
+        let gained = GainedRanges::new(table, candidates.collect(), contents);
+        assert_eq!(*gained.ranges, [10, 20, 30].map(range));
+        write(30);
+        engine.flush(None).unwrap();
+        assert_eq!(gained.with_old_data(), [10, 20].map(range));
+    }
+}

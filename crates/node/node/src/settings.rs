@@ -1,0 +1,202 @@
+//! Translates the configuration into the settings of the node's components.
+
+#[cfg(feature = "testing")]
+mod small;
+
+use crate::config::{AuditSection, ClientSection, Config, ConfigError};
+use dunlin_cluster::{JoinMode, MembershipSettings};
+use dunlin_local_replica::ThreadOptions;
+use dunlin_query::ClientSettings;
+use dunlin_query::admission::AdmissionSettings;
+use dunlin_query::audit::AuditFilter;
+use dunlin_query::concurrency_limit::ConcurrencyLimitSettings;
+use dunlin_replication::config::{RepairConfig, ReplicationConfig};
+use dunlin_replication::hints::HintConfig;
+use dunlin_ring::Member;
+use dunlin_storage::EngineOptions;
+use dunlin_storage::parallel::Threads;
+use dunlin_types::HostId;
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// Version of the software.
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// Lower bound of the adaptive statement concurrency limit, however high the latency.
+const STATEMENTS_MIN: usize = 64;
+
+/// Execution mode of the store's blocking work.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum StoreMode {
+    /// Dedicated threads, with group commit.
+    Threads,
+    /// The runtime's blocking calls, on virtual time and with small sizes, for simulation.
+    #[cfg(feature = "testing")]
+    Inline,
+}
+
+/// Returns the storage engine's options.
+pub fn engine(config: &Config, mode: StoreMode) -> EngineOptions {
+    let archive_bytes_max = if config.storage.archive { config.storage.archive_size_max.0 } else { 0 };
+    match mode {
+        StoreMode::Threads => EngineOptions {
+            log_segment_bytes: config.storage.log_segment_size.0,
+            log_bytes_max: config.storage.log_size_max.0,
+            archive_bytes_max,
+            memtable_bytes: config.storage.memtable_size.0,
+            memtables_bytes_max: config.storage.memtables_size_max.0,
+            block_cache_bytes: config.storage.block_cache_size.0,
+            direct_reads: config.storage.direct_reads,
+            parallel: Threads::available(),
+            stopwatch: Some(crate::runtime::stopwatch),
+            ..EngineOptions::default()
+        },
+        #[cfg(feature = "testing")]
+        StoreMode::Inline => EngineOptions { archive_bytes_max, ..small::engine(config) },
+    }
+}
+
+/// Returns the options of the store's threads.
+pub fn threads(config: &Config) -> ThreadOptions {
+    let storage = &config.storage;
+    ThreadOptions {
+        read_threads: storage.read_threads,
+        compaction_threads: storage.compaction_threads,
+        compaction_bytes_per_second: storage.compaction_bytes_per_second.0,
+        flush_every_bytes: storage.memtable_size.0 / 8,
+        level0_max: EngineOptions::default().compaction.level0_max,
+    }
+}
+
+/// Returns the settings of hinted handoff.
+pub fn hints(config: &Config) -> HintConfig {
+    HintConfig {
+        window: Duration::from_secs(config.replication.hints_window_s).into(),
+        target_bytes_max: config.replication.hints_target_size_max.0.into(),
+        rate_bytes: config.replication.hints_rate.0.into(),
+        ..HintConfig::default()
+    }
+}
+
+/// Returns the replication settings.
+pub fn replication(config: &Config, mode: StoreMode) -> ReplicationConfig {
+    let defaults = match mode {
+        StoreMode::Threads => ReplicationConfig::default(),
+        #[cfg(feature = "testing")]
+        StoreMode::Inline => small::replication(),
+    };
+    ReplicationConfig {
+        speculative_after: Duration::from_millis(config.replication.speculative_after_ms),
+        repair: RepairConfig {
+            interval: Duration::from_secs(config.repair.interval_s).into(),
+            purge_margin: Duration::from_secs(config.repair.purge_margin_s),
+            verify_interval: Duration::from_secs(config.repair.verify_interval_s),
+            stream_rate: config.repair.stream_rate.0.into(),
+            ..defaults.repair
+        },
+        ..defaults
+    }
+}
+
+/// Returns the limits and timeouts for the clients of a node with `workers`.
+pub fn clients(config: &Config, workers: usize) -> ClientSettings {
+    let ceiling = config.limits.statements;
+    ClientSettings {
+        admission: AdmissionSettings {
+            limit: ConcurrencyLimitSettings {
+                floor: STATEMENTS_MIN.min(ceiling),
+                ceiling,
+                target: Duration::from_millis(config.limits.latency_target_ms),
+            },
+            queue: 2 * ceiling,
+            wait: Duration::from_millis(config.limits.queue_wait_ms),
+        },
+        read_timeout: Duration::from_millis(config.replication.read_timeout_ms).into(),
+        write_timeout: Duration::from_millis(config.replication.write_timeout_ms).into(),
+        workers,
+        connections: config.limits.connections,
+        statement_bytes: config.limits.statement_size_max.to_usize(),
+        value_bytes: config.limits.value_size_max.to_usize(),
+        watch_polls: config.limits.watch_polls,
+        receive_timeout: Duration::from_secs(config.client.receive_timeout_s),
+        idle_timeout: Duration::from_secs(config.client.idle_timeout_s),
+        pipeline: config.limits.pipeline,
+        exports_traces: !config.tracing.otlp_address.is_empty(),
+        trace_probability: config.tracing.probability.into(),
+        audit: audit_filter(config),
+        slow_query: Duration::from_millis(config.audit.slow_query_ms).into(),
+        scan_timeout: Duration::from_secs(10),
+        stall_timeout: Duration::from_secs(30),
+        page_bytes: 4 << 20,
+        unpaged_bytes: 64 << 20,
+        pipeline_in_parallel: 128,
+        input_bytes: 512 << 20,
+        work_bytes: 512 << 20,
+        unsent_bytes: 512 << 20,
+    }
+}
+
+/// Returns the selection of the audit log's records.
+pub fn audit_filter(config: &Config) -> AuditFilter {
+    let AuditSection { categories, keyspaces, roles, .. } = config.audit.clone();
+    AuditFilter { categories, keyspaces, roles }
+}
+
+/// Returns the settings of membership. `is_new` tells whether the cluster is being set up.
+pub fn membership(config: &Config, entry: JoinMode, is_new: bool) -> MembershipSettings {
+    MembershipSettings {
+        cluster_name: config.cluster.name.clone(),
+        vnodes: config.cluster.vnodes,
+        partitioner: config.cluster.partitioner,
+        join_mode: entry,
+        is_new,
+        default_replication_factor: config.cluster.default_replication_factor,
+        requires_logins: config.client.has_superuser(),
+        gossip_interval: Duration::from_millis(config.gossip.interval_ms),
+        phi_threshold: config.gossip.phi_threshold,
+        clock_step_hold: Duration::from_secs(config.repair.clock_step_hold_s),
+        version: VERSION,
+    }
+}
+
+/// Returns the listen address of the CQL native protocol, given the client port's address, or `None` if it is
+/// disabled. If the client port is 0 (any free port), so is the CQL port.
+pub fn cql(config: &Config, client: SocketAddr) -> Option<SocketAddr> {
+    let port = Some(config.client.cql_port).filter(|port| *port > 0)?;
+    Some(SocketAddr::new(client.ip(), if client.port() == 0 { 0 } else { port }))
+}
+
+/// Returns whether the node may start although binding the CQL port failed with `error`. This is so if the
+/// port is in use and is the default one, which several nodes on one address cannot share.
+pub fn is_cql_port_optional(config: &Config, error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::AddrInUse && config.client.cql_port == ClientSection::default().cql_port
+}
+
+/// Builds this node's entry in the cluster's member list from its configuration.
+pub fn member(config: &Config, host: HostId, internode: SocketAddr) -> Result<Member, ConfigError> {
+    let client = match config.client.advertise.as_str() {
+        "" => reachable(literal("client.address", &config.client.address)?, internode),
+        advertised => literal("client.advertise", advertised)?,
+    };
+    Ok(Member {
+        host,
+        name: config.node.name.clone(),
+        rack: config.node.rack.clone(),
+        data_center: config.node.data_center.clone(),
+        weight: config.node.weight,
+        internode,
+        client,
+        admin: reachable(literal("admin.address", &config.admin.address)?, internode),
+    })
+}
+
+/// Replaces a wildcard listen address with the node's internode IP address, keeping the port.
+fn reachable(listen: SocketAddr, internode: SocketAddr) -> SocketAddr {
+    if listen.ip().is_unspecified() { SocketAddr::new(internode.ip(), listen.port()) } else { listen }
+}
+
+/// Parses an address of the configuration, whose host name has been resolved. `key` names it in the error.
+pub fn literal(key: &str, address: &str) -> Result<SocketAddr, ConfigError> {
+    address.parse().map_err(|_| ConfigError::at(key, format!("{address:?} is not an IP address with a port")))
+}

@@ -1,0 +1,118 @@
+//! Bugs planted around a node: in its configuration, on its disk, or through direct access to its storage
+//! engine.
+
+use crate::bug::Bug;
+use crate::cluster::SimCluster;
+use dunlin_local_replica::table_options;
+use dunlin_node::Node;
+use dunlin_node::config::{Config, Size};
+use dunlin_replication::view::View;
+use dunlin_storage::fs::Fs;
+use dunlin_storage::fuzzing::reseal_log;
+use dunlin_storage::snapshot::RESTORED;
+use dunlin_storage::{Engine, EngineOptions, PurgeRule, TableOptions, file_digests};
+use dunlin_testkit::fs::MemFs;
+use dunlin_types::time::MILLISECOND;
+use dunlin_types::{Micros, NotReadyReason, TokenRange};
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// Value at which [`Bug::DotsReused`] resets a node's write counter for version vectors to 0.
+const DOTS_MAX: u64 = 30;
+
+/// Changes a node's configuration as needed to produce the run's planted (deliberately injected) bug.
+pub fn configure(planted: Option<Bug>, config: &mut Config) {
+    match planted {
+        Some(Bug::HintsAndRepairOff) => {
+            config.repair.interval_s = 0;
+            config.replication.hints_target_size_max = Size(0);
+        }
+        // Verification reads leaves without syncing the log, which repair does at the end of each exchange.
+        Some(Bug::CheckpointBeforeSync) => config.repair.verify_interval_s = 1,
+        Some(Bug::StepBelievedAtOnce) => config.repair.clock_step_hold_s = 0,
+        Some(Bug::BootstrapSkipsSeeds) => config.cluster.seeds.clear(),
+        Some(Bug::AdmissionUnbounded) => config.limits.statements *= 100,
+        Some(Bug::CallsUnbounded) => config.limits.internode_requests *= 50,
+        _ => {}
+    }
+}
+
+/// Before a node starts, changes its disk as needed to produce the run's planted (deliberately injected) bug.
+///
+/// # Errors
+///
+/// Fails if the disk cannot be changed.
+pub fn before_start(planted: Option<Bug>, fs: &MemFs) -> io::Result<()> {
+    match planted {
+        // The recorded commit log position would reveal the restore too.
+        Some(Bug::RestoreUndetected) => match fs.remove(RESTORED).and_then(|()| fs.remove("system/runs")) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            Err(_) => Ok(()),
+            Ok(()) => file_digests::accept(fs, "system/runs"),
+        },
+        Some(Bug::OlderTableTrusted) => {
+            let paths = fs.files().into_iter().map(|(path, _)| path);
+            paths
+                .filter(|path| path.starts_with("tables/") && path.ends_with(".manifest"))
+                .try_for_each(|path| file_digests::accept(fs, &path))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// If [`Bug::LogUnchecked`] is planted, makes a corrupt commit log pass its checks, provided that a node can
+/// start with the result. Returns whether it did.
+pub fn conceal_log_corruption(planted: Option<Bug>, fs: &MemFs) -> bool {
+    let starts = |copy: MemFs| {
+        reseal_log(&copy).is_ok() && Engine::open(Arc::new(copy), EngineOptions::small()).is_ok()
+    };
+    planted == Some(Bug::LogUnchecked) && starts(fs.fork()) && reseal_log(fs).is_ok()
+}
+
+/// Just before a node receives a client statement, alters its state if [`Bug::ServesEarly`],
+/// [`Bug::DeletedRowsIndexed`], [`Bug::LiveColumnTrimmed`] or [`Bug::DotsReused`] is planted.
+pub fn before_statement(planted: Option<Bug>, node: &Node) {
+    let is_not_alone =
+        |view: Arc<View>| view.peers.keys().any(|host| *host != view.me && view.is_alive(*host));
+    if planted == Some(Bug::ServesEarly) && is_not_alone(node.view()) {
+        node.readiness.clear(NotReadyReason::Starting);
+    }
+    if planted == Some(Bug::DeletedRowsIndexed) {
+        super::indexes::alter_terms(Bug::DeletedRowsIndexed, node);
+    }
+    if planted == Some(Bug::LiveColumnTrimmed)
+        && let Some(def) = node.view().schema.table("sim", "t")
+    {
+        let dropped_columns = Vec::from_iter(def.column("v").map(|column| column.id));
+        // A failure leaves the options as they were.
+        let _ =
+            node.store.engine().create_table(def.id, TableOptions { dropped_columns, ..table_options(def) });
+    }
+    let dots = &node.coordinator().core().dots;
+    if planted == Some(Bug::DotsReused) && dots.load(Ordering::Relaxed) >= DOTS_MAX {
+        dots.store(0, Ordering::Relaxed);
+    }
+}
+
+/// Periodically makes every storage engine purge tombstones by age alone, for [`Bug::PurgedEarly`]. For
+/// [`Bug::PaxosStatePurgedEarly`], it does so only in Paxos tables, and compacts them.
+pub async fn purge_early(cluster: Arc<SimCluster>) {
+    let is_paxos = cluster.options.planted == Some(Bug::PaxosStatePurgedEarly);
+    loop {
+        for running in cluster.running_all() {
+            let now = Micros(cluster.world.wall_micros(running.host));
+            for table in running.node.view().tables().filter(|table| table.base.is_some() == is_paxos) {
+                let of_age = Micros(now.0.saturating_sub(u64::from(table.def.gc_grace_s) * 1_000_000));
+                if let Some(rule) = PurgeRule::new(now, [(TokenRange::ALL, of_age)]) {
+                    // A table that was dropped meanwhile needs no rule.
+                    let _ = running.node.store.engine().set_purge_rule(table.def.id, rule);
+                }
+                if is_paxos {
+                    cluster.compact(running.host.0 - 1, Some(table.def.id));
+                }
+            }
+        }
+        cluster.world.sleep(500 * MILLISECOND).await;
+    }
+}
