@@ -1,5 +1,5 @@
 //! Benchmarks Dunlin's storage engine against RocksDB, fjall and LMDB. All run the same workloads through one
-//! trait, each in its own process, with the engines interleaved. See `docs/benchmarks.md`.
+//! trait, each in its own process, with the engines interleaved. See `docs/evidence/benchmarks.md`.
 
 mod data;
 mod machine;

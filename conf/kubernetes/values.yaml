@@ -1,4 +1,4 @@
-# Values of the chart, with their defaults. docs/kubernetes.md explains how to operate the cluster.
+# Values of the chart, with their defaults. docs/operating/kubernetes.md explains how to operate the cluster.
 
 # Number of nodes. Change it only with Helm, which decommissions the surplus nodes before their pods are removed.
 replicas: 3

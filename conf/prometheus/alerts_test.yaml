@@ -120,7 +120,7 @@ tests:
             exp_annotations:
               summary: "Nodes cannot reach each other"
               description: "All nodes are running, but some consider others down. Check the network between them."
-              runbook_url: docs/alerts.md#dunlinnodesunreachable
+              runbook_url: docs/operating/alerts.md#dunlinnodesunreachable
 
   - name: a disk that fills by three percent per hour is predicted to be full within a day
     interval: 1m

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""A rolling upgrade from a release to this build, under the checker's load (docs/upgrade.md).
+"""A rolling upgrade from a release to this build, under the checker's load (docs/operating/upgrade.md).
 
 The upgraded nodes get another number of workers. `cargo xtask nightly --only upgrade` builds the release and runs this.
 

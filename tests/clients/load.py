@@ -8,7 +8,7 @@ connection breaks. Besides the last acknowledged value, a read may return only:
 - An earlier upsert, until a read shows that it is gone. An upsert replaces only what its coordinating replica has, so after
   a change of coordinator the previous value may remain as a sibling.
 - A write that was in flight while a node was killed. It may be in that node's commit log only; the driver's retry then
-  counts as a new write, and the first one appears when the node restarts (docs/native.md). These are counted.
+  counts as a new write, and the first one appears when the node restarts (docs/using/drivers.md). These are counted.
 """
 import asyncio
 import time

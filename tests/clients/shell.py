@@ -55,7 +55,7 @@ def typed():
     printed = cqlsh(f"CONSISTENCY QUORUM; BEGIN UNLOGGED BATCH {write % 'a'} {write % 'b'} APPLY BATCH; SELECT * FROM cqlsh.typed")
     contains(printed, "(2 rows)", *(value.strip("'") for value in values.values()))
     contains(cqlsh("DESC cqlsh.typed"), "of_inet inet")
-    # As in docs/native.md.
+    # As in docs/using/drivers.md.
     contains(cqlsh("SELECT * FROM dunlin.kv"), " key ", "| value")
 
 
@@ -79,7 +79,7 @@ def rejected():
 
 
 def copied():
-    # No line breaks within values: cqlsh counts each as the end of a row (docs/native.md).
+    # No line breaks within values: cqlsh counts each as the end of a row (docs/using/drivers.md).
     rows = [(f"key {n}", f'value "{n}", ünd' if n % 100 == 0 else f"value {n}") for n in range(ROWS)]
     with open("in.csv", "w", newline="", encoding="utf-8") as file:
         # cqlsh escapes quotes with a backslash.

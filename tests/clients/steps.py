@@ -360,8 +360,8 @@ async def page_after_restart(session):
 
 
 def example():
-    """Runs the Python example of docs/native.md unchanged."""
-    page = (pathlib.Path(__file__).parents[2] / "docs/native.md").read_text(encoding="utf-8")
+    """Runs the Python example of docs/using/drivers.md unchanged."""
+    page = (pathlib.Path(__file__).parents[2] / "docs/using/drivers.md").read_text(encoding="utf-8")
     names = {}
     exec(page.split("```python\n")[1].split("```")[0].replace("127.0.0.1", NODES[0]), names)
     same(names["session"].execute("SELECT value FROM kv WHERE key = 'alice' USING CONSISTENCY ALL").one().value, "3 apples")

@@ -41,7 +41,7 @@ def paging(session, keyspace):
     follow(iter(session.execute(resume, [token])), mirror, {-1: "kept", 1: "new", 2: "old"})
 
     names = {}
-    page = (pathlib.Path(__file__).parents[2] / "docs/native.md").read_text(encoding="utf-8")
+    page = (pathlib.Path(__file__).parents[2] / "docs/using/drivers.md").read_text(encoding="utf-8")
     exec(page.split("## WATCH\n")[1].split("```python\n")[1].split("```")[0], names)
     documented = names["changes"](session, f"WATCH * FROM {table} WHERE room = 'a' LIMIT 1")
     same(next(documented).change, "reset")

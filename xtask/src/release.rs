@@ -23,7 +23,7 @@ pub(crate) fn commit() -> Result<String> {
 pub(crate) fn check_golden_files(commit: &str) -> Result<()> {
     let args = format!("diff --name-only --no-renames --diff-filter=MD {commit} -- {GOLDEN_FILES}");
     let changed = command("git", &args).read()?;
-    ensure!(changed.is_empty(), "golden files of {TAG} have changed (docs/upgrade.md):\n{changed}");
+    ensure!(changed.is_empty(), "golden files of {TAG} have changed (docs/operating/upgrade.md):\n{changed}");
     Ok(())
 }
 

@@ -54,7 +54,7 @@ fn build_context_has_the_sources_and_no_secrets() {
         "Cargo.toml",
         "LICENSE",
         "crates/tools/cli/src/main.rs",
-        "docs/expressions.md",
+        "docs/reference/expressions.md",
         "tests/Cargo.toml",
         "xtask/src/main.rs",
     ];

@@ -9,7 +9,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// Environment variable that makes the test rewrite the table in docs/metrics.md instead of comparing it.
+/// Environment variable that makes the test rewrite the table in docs/reference/metrics.md instead of comparing it.
 const WRITE: &str = "DUNLIN_WRITE_DOCS";
 
 fn root() -> PathBuf {
@@ -73,7 +73,7 @@ fn metrics(text: &str) -> BTreeMap<String, Metric> {
     found
 }
 
-/// Renders the metrics table of docs/metrics.md.
+/// Renders the metrics table of docs/reference/metrics.md.
 fn table(metrics: &BTreeMap<String, Metric>) -> String {
     let mut table = "| metric | type | labels | unit | description |\n|---|---|---|---|---|\n".to_owned();
     for (name, Metric { kind, help, labels }) in metrics {
@@ -85,9 +85,9 @@ fn table(metrics: &BTreeMap<String, Metric>) -> String {
     table
 }
 
-/// Returns the metric names in the first column of docs/metrics.md.
+/// Returns the metric names in the first column of docs/reference/metrics.md.
 fn documented() -> BTreeSet<String> {
-    let rows = read("docs/metrics.md");
+    let rows = read("docs/reference/metrics.md");
     rows.lines().filter_map(|row| row.strip_prefix("| `")?.split('`').next().map(str::to_owned)).collect()
 }
 
@@ -106,16 +106,17 @@ fn every_metric_is_documented() {
             .iter()
             .all(|name| scraped.contains(name))
     });
-    let (text, now) = (read("docs/metrics.md"), table(&metrics(&scraped)));
-    let (before, written) = text.split_at(text.find("| metric |").expect("docs/metrics.md has its table"));
+    let (text, now) = (read("docs/reference/metrics.md"), table(&metrics(&scraped)));
+    let (before, written) =
+        text.split_at(text.find("| metric |").expect("docs/reference/metrics.md has its table"));
     if std::env::var_os(WRITE).is_some() {
-        std::fs::write(root().join("docs/metrics.md"), format!("{before}{now}"))
-            .expect("docs/metrics.md is writable");
+        std::fs::write(root().join("docs/reference/metrics.md"), format!("{before}{now}"))
+            .expect("docs/reference/metrics.md is writable");
     } else {
         let new: Vec<&str> = now.lines().filter(|row| !written.lines().any(|old| old == *row)).collect();
         assert!(
             now == written,
-            "docs/metrics.md differs from a node's metrics; run with {WRITE}=1 to regenerate it: {new:#?}"
+            "docs/reference/metrics.md differs from a node's metrics; run with {WRITE}=1 to regenerate it: {new:#?}"
         );
     }
     promtool(&["check", "metrics"], &scraped);
@@ -124,7 +125,7 @@ fn every_metric_is_documented() {
     assert_eq!(
         Vec::from_iter(labels).join(" "),
         bounded,
-        "docs/metrics.md must state the cardinality bound of every label"
+        "docs/reference/metrics.md must state the cardinality bound of every label"
     );
 }
 
@@ -142,7 +143,7 @@ fn named(text: &str) -> BTreeSet<String> {
 #[test]
 fn alerts_and_dashboard_use_only_existing_metrics() {
     let documented = documented();
-    assert!(documented.len() > 50, "docs/metrics.md has its table");
+    assert!(documented.len() > 50, "docs/reference/metrics.md has its table");
     for file in
         ["conf/prometheus/alerts.yaml", "conf/prometheus/alerts_test.yaml", "conf/grafana/dunlin.json"]
     {
@@ -158,20 +159,20 @@ fn every_alert_is_explained_and_tested() {
     let (rules, tests, docs) = (
         read("conf/prometheus/alerts.yaml"),
         read("conf/prometheus/alerts_test.yaml"),
-        read("docs/alerts.md"),
+        read("docs/operating/alerts.md"),
     );
     let of = |key| rules.lines().filter_map(move |line| line.trim().strip_prefix(key));
     let alerts: Vec<&str> = of("- alert: ").collect();
-    let links: Vec<&str> = of("runbook_url: docs/alerts.md#").collect();
+    let links: Vec<&str> = of("runbook_url: docs/operating/alerts.md#").collect();
     assert!(alerts.len() > 10 && links.len() == alerts.len(), "each alert has a runbook link");
     for alert in alerts {
-        assert!(docs.contains(alert), "docs/alerts.md does not explain {alert}");
+        assert!(docs.contains(alert), "docs/operating/alerts.md does not explain {alert}");
         assert!(tests.contains(alert), "alerts_test.yaml does not test {alert}");
     }
     let anchors: BTreeSet<String> =
         docs.lines().filter_map(|line| line.strip_prefix("## ")).map(str::to_lowercase).collect();
     for link in &links {
-        assert!(anchors.contains(*link), "docs/alerts.md has no heading {link}");
+        assert!(anchors.contains(*link), "docs/operating/alerts.md has no heading {link}");
     }
     promtool(&["check", "rules", "conf/prometheus/alerts.yaml"], "");
     promtool(&["test", "rules", "conf/prometheus/alerts_test.yaml"], "");

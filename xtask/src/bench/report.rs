@@ -1,4 +1,4 @@
-//! The tables and charts of `docs/benchmarks.md`.
+//! The tables and charts of `docs/evidence/benchmarks.md`.
 
 use super::chart::BarChart;
 use super::stats::{Measurements, table_header, thousands};
@@ -31,7 +31,7 @@ const MODES: [(&str, &str); 6] = [
     ("last_write_wins", "ALL"),
 ];
 
-/// Measure throughput, latency and start-up time, and update docs/benchmarks.md and its charts (about 3 minutes)
+/// Measure throughput, latency and start-up time, and update docs/evidence/benchmarks.md and its charts (about 3 minutes)
 #[derive(clap::Args)]
 pub struct ReportBench {
     /// Duration of each measurement

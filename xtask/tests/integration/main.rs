@@ -4,7 +4,7 @@ use std::process::Command;
 
 #[test]
 fn every_documented_benchmark_exists() {
-    let page = include_str!("../../../docs/benchmarks.md");
+    let page = include_str!("../../../docs/evidence/benchmarks.md");
     let (_, table) = page.split_once("| name | measures |\n").expect("the page has a table of benchmarks");
     let cells = table.lines().map_while(|line| line.split('|').nth(1));
     let names: Vec<_> = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();

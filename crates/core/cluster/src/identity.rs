@@ -1,7 +1,7 @@
 //! Node identity: the data directory lock and `node.toml`.
 //!
 //! The file records the host id, generation, and whether the last run shut down cleanly. See
-//! `docs/semantics.md`, "Node identity, generations". Every change is durable before the call returns.
+//! `docs/reference/semantics.md`, "Node identity, generations". Every change is durable before the call returns.
 
 use dunlin_storage::format::{self, FORMAT, UnsupportedFormat};
 use dunlin_storage::fs::{Fs, LockGuard, OpenMode, read_file, replace_file};

@@ -166,7 +166,7 @@ pub fn announced_revision(value: Option<&str>) -> u32 {
 }
 
 /// Returns the lowest protocol revision announced by any member, up or down. Messages of a later revision must not
-/// be sent (docs/upgrade.md).
+/// be sent (docs/operating/upgrade.md).
 pub(crate) fn common_revision(members: impl Iterator<Item = Option<String>>) -> u32 {
     members.map(|value| announced_revision(value.as_deref())).min().unwrap_or(1)
 }

@@ -11,7 +11,7 @@
 //!   message does not depend on that of the partition.
 //!
 //! The caller sends the messages, stores the state and applies the changes; `tests/integration` has a complete
-//! small example. `docs/decisions/paxos.md` has the rules for topology changes, lost data and purging.
+//! small example. `docs/internals/decisions/paxos.md` has the rules for topology changes, lost data and purging.
 
 pub mod acceptor;
 mod proposer;

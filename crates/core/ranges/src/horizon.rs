@@ -1,4 +1,4 @@
-//! The values with which a purge horizon is compared and reported (`docs/decisions/purge.md`).
+//! The values with which a purge horizon is compared and reported (`docs/internals/decisions/purge.md`).
 
 use dunlin_types::runtime::{CLOCK_ERROR_MAX, Clock, ClockEpoch, is_far_ahead};
 use dunlin_types::{Micros, Token, TokenRanges};

@@ -1,4 +1,4 @@
-//! The rule for purging tombstones (`docs/decisions/purge.md`).
+//! The rule for purging tombstones (`docs/internals/decisions/purge.md`).
 //!
 //! Compaction may purge the tombstones of a vnode that were written before a time T, its *purge limit*, if
 //!

@@ -3,7 +3,7 @@
 //! - A range is *lost* if the replica lacks fsynced data there, because a corrupt SSTable was scrubbed or the data
 //!   directory was rolled back, or if it has old data from an earlier ownership. It may then lack tombstones whose
 //!   values it still has. It serves no reads, counts only as a witness (invariant L9) and is sent to no peer until it has
-//!   been resynchronised (`docs/semantics.md`, "Durability"). It still accepts writes.
+//!   been resynchronised (`docs/reference/semantics.md`, "Durability"). It still accepts writes.
 //! - A range is *unverified* while the node finds out whether it has old data there. It is not served meanwhile, but
 //!   is neither saved nor resynchronised.
 //! - A range is *incomplete* if this incarnation has deleted or lost data there. Its counter in a version vector

@@ -1,5 +1,5 @@
 //! Digests of the files that are appended to, which reveal a file that has lost durable content (invariant R15;
-//! `docs/decisions/rollback.md`).
+//! `docs/internals/decisions/rollback.md`).
 //!
 //! A digest is the name of an empty file, `commitlog/digests/prefixes/<path>@<length>@<hash>.digest`. It states that
 //! the file begins with certain bytes. It is written only after those are durable, and is durably removed before the

@@ -176,7 +176,7 @@ mod tests {
     fn protocol_name_is_that_of_the_first_release() {
         assert_eq!(
             ALPN, b"dunlin-cluster/2",
-            "nodes of earlier releases could not connect: see docs/upgrade.md"
+            "nodes of earlier releases could not connect: see docs/operating/upgrade.md"
         );
     }
 

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 named_enum! {
     /// Consistency level: the number of replicas that must respond to a request. Chosen per request; see
-    /// `docs/semantics.md`, "Consistency levels".
+    /// `docs/reference/semantics.md`, "Consistency levels".
     #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
     pub enum Consistency {
         /// One acknowledgement, where a stored hint counts as one. Valid only for writes.

@@ -214,7 +214,7 @@ impl Context {
 
     /// Covers all writes of the actor `last` and of all earlier starts of its host with a single version
     /// vector entry, which keeps the vector small. The caller must have proven that the context's holder has
-    /// seen every such write that still exists anywhere (`docs/semantics.md`, "Versions and conflicts").
+    /// seen every such write that still exists anywhere (`docs/reference/semantics.md`, "Versions and conflicts").
     pub fn close(&mut self, last: Actor) {
         if self.is_closed(last) {
             return;

@@ -5,7 +5,7 @@
 //! `reader` scans token ranges into rows of cells, each with its write time
 //! and expiry, and `writer` turns those into statements. `rejection` binds the same statements without a target.
 //! `roles` copies the roles.
-//! `docs/migration.md` says what is preserved.
+//! `docs/using/migration.md` says what is preserved.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 #![allow(

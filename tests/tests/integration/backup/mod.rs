@@ -1,4 +1,4 @@
-//! Disaster recovery drills from docs/backups.md: a cluster is lost, and its rows are restored into
+//! Disaster recovery drills from docs/operating/backups.md: a cluster is lost, and its rows are restored into
 //! another one.
 
 mod collections;

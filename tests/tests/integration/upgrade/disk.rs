@@ -33,7 +33,7 @@ const MARKERS: [&str; 15] = [
     "dunlin time 1",
 ];
 
-/// Returns the kind and version markers of the first node's files, read at the offsets given in docs/formats.md.
+/// Returns the kind and version markers of the first node's files, read at the offsets given in docs/internals/formats.md.
 fn markers(dir: &Path) -> BTreeSet<String> {
     let marker = |(path, bytes): (PathBuf, Vec<u8>)| {
         let marker = match path.extension().or(path.file_name())?.to_str()? {
@@ -135,11 +135,11 @@ fn check_settings_and_metrics(dir: &Path) {
         rows.map(|row| row.split('|').take(4).collect()).collect()
     };
     let released = metrics(&std::fs::read_to_string(dir.join("metrics.md")).unwrap());
-    let current = metrics(include_str!("../../../../docs/metrics.md"));
+    let current = metrics(include_str!("../../../../docs/reference/metrics.md"));
     let removed: Vec<_> = released.difference(&current).collect();
     assert!(
         !released.is_empty() && removed.is_empty(),
-        "released metrics have changed (docs/upgrade.md): {removed:?}"
+        "released metrics have changed (docs/operating/upgrade.md): {removed:?}"
     );
 }
 

@@ -1,4 +1,4 @@
-//! Compatibility with the releases (docs/upgrade.md): messages and files are what the golden files say, and those of
+//! Compatibility with the releases (docs/operating/upgrade.md): messages and files are what the golden files say, and those of
 //! unknown formats are rejected.
 
 mod disk;

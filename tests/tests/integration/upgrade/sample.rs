@@ -134,7 +134,7 @@ pub fn write() -> Vec<u8> {
 
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     std::fs::copy(root.join("conf/dunlin.toml"), dir.join("example.toml")).unwrap();
-    std::fs::copy(root.join("docs/metrics.md"), dir.join("metrics.md")).unwrap();
+    std::fs::copy(root.join("docs/reference/metrics.md"), dir.join("metrics.md")).unwrap();
     let args = "-czf sample.tar.gz --exclude=reserve --exclude=*.spare --exclude=audit n1/data n2/data n3/data plain \
                 encrypted backup.key checkpoint context results.json example.toml metrics.md";
     run(dir, "tar", args);

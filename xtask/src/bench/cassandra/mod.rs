@@ -1,4 +1,4 @@
-//! Dunlin beside Apache Cassandra. `docs/benchmarks.md` describes the method.
+//! Dunlin beside Apache Cassandra. `docs/evidence/benchmarks.md` describes the method.
 
 mod database;
 mod figures;
@@ -25,7 +25,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Measure Dunlin beside a warmed-up Cassandra, and update the README, docs/benchmarks.md and their charts
+/// Measure Dunlin beside a warmed-up Cassandra, and update the README, docs/evidence/benchmarks.md and their charts
 ///
 /// In each stage, each database in turn runs a cluster, and gets the same prepared statements from the same driver.
 /// Every measurement is saved at once, in a new file in the target directory. Needs Java 17 and Maven, which

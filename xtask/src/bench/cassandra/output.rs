@@ -1,4 +1,4 @@
-//! The tables of the comparison in `docs/benchmarks.md`.
+//! The tables of the comparison in `docs/evidence/benchmarks.md`.
 
 use super::figures::{
     FigureRows, StageFigures, cells, describe_build, describe_losses, describe_warm_up, figure, paced_latency,

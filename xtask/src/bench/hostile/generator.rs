@@ -270,7 +270,7 @@ mod tests {
 
     #[test]
     fn every_documented_function_is_generated() {
-        let page = include_str!("../../../../docs/expressions.md");
+        let page = include_str!("../../../../docs/reference/expressions.md");
         let section = page.split("\n## ").find(|section| section.starts_with("Functions")).unwrap();
         let templates = format!("{LEAVES:?}{TERMS:?}{ITEMS}{AGGREGATES}{ASSIGNMENTS}");
         let cells =

@@ -1,4 +1,4 @@
-//! History of the steps of the confirmed time (`docs/decisions/purge.md`).
+//! History of the steps of the confirmed time (`docs/internals/decisions/purge.md`).
 //!
 //! A step back makes dates repeat, so it begins a new [`ClockEpoch`]. Gossip carries the epoch, and the readings of a
 //! majority include a member that has seen the step, so a node knows the epoch when it has a confirmed time.

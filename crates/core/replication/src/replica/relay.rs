@@ -1,4 +1,4 @@
-//! The relay's side of a write from another data centre (`docs/decisions/relay.md`).
+//! The relay's side of a write from another data centre (`docs/internals/decisions/relay.md`).
 
 use super::Replica;
 use crate::core::ReplicationCore;

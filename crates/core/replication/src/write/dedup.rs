@@ -1,7 +1,7 @@
 //! Write deduplication: before a write with a request id is applied, all replicas are queried for that id.
 //!
 //! Every replica that stores a write caches its request id for a while. A retry is applied twice only if no
-//! replica that stores the first attempt is reachable (`docs/decisions/dedup.md`).
+//! replica that stores the first attempt is reachable (`docs/internals/decisions/dedup.md`).
 //!
 //! A `last_write_wins` write does not count as applied while its timestamp is older than a previously
 //! acknowledged write. The coordinator assigns a later timestamp when replicas report this. If it missed

@@ -1,5 +1,5 @@
 //! Archive chunks: the commit log records written in one time interval. The file format is described in
-//! `docs/formats.md`.
+//! `docs/internals/formats.md`.
 
 use crate::LogPosition;
 use crate::commit_log::frame::LogRecordRef;

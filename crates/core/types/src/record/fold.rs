@@ -1,4 +1,4 @@
-//! Folding: removal of the deleted and expired elements of a row's collections (`docs/decisions/folding.md`).
+//! Folding: removal of the deleted and expired elements of a row's collections (`docs/internals/decisions/folding.md`).
 //!
 //! Live elements never change. A folded record wins the merge with the record that it was made from, so it
 //! replicates like any other write.

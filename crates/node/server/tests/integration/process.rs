@@ -601,7 +601,7 @@ fn matches_pattern(text: &str, wanted: &str) -> bool {
 
 #[test]
 fn protocol_doc_transcripts_match_server_responses() {
-    let document = include_str!("../../../../../docs/protocol.md");
+    let document = include_str!("../../../../../docs/reference/protocol.md");
     let transcripts =
         document.split("```transcript\n").skip(1).map(|rest| rest.split("```").next().expect("a part"));
     // Statements with their expected response lines.

@@ -1,4 +1,4 @@
-//! Server replies, as structured values and in the wire format described in `docs/protocol.md`: lines of
+//! Server replies, as structured values and in the wire format described in `docs/reference/protocol.md`: lines of
 //! tab-separated fields, escaped as in PostgreSQL's COPY text format.
 //!
 //! Servers encode replies with [`CqlReply::encode`]. Clients decode them with [`ReplyReader`], which accepts

@@ -4,7 +4,7 @@
 //! A [`connection`] splits bytes into frames and runs many requests concurrently. Its [`session`] plans each
 //! request ([`plan`]) and converts replies to native responses ([`reply`]). Drivers read the tables of
 //! [`dunlin_query::system`] when they connect, and receive [`events`] later.
-//! `docs/native.md` documents the behaviour for clients.
+//! `docs/using/drivers.md` documents the behaviour for clients.
 
 pub mod connection;
 mod describe;

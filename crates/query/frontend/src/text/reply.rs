@@ -1,4 +1,4 @@
-//! Conversion of statement results and errors to text protocol replies, as described in `docs/protocol.md`.
+//! Conversion of statement results and errors to text protocol replies, as described in `docs/reference/protocol.md`.
 
 use dunlin_cql::{Body, CqlReply, MemoryAccount, ReplyCell};
 use dunlin_query::error::{BatchProgress, ErrorDetail, QuorumCounts};

@@ -1,4 +1,4 @@
-//! The contents of a history file; `docs/simulation.md` describes the format.
+//! The contents of a history file; `docs/evidence/simulation.md` describes the format.
 
 use super::serial_summary::SerialSummary;
 use anyhow::{Context, bail, ensure};

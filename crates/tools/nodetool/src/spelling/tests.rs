@@ -4,7 +4,7 @@ use super::*;
 use crate::args::NodetoolCommand;
 use clap::{CommandFactory, Parser};
 
-const PAGE: &str = include_str!("../../../../../docs/cassandra-operators.md");
+const PAGE: &str = include_str!("../../../../../docs/operating/cassandra-operators.md");
 
 fn try_parse(line: &str) -> Result<NodetoolCli, String> {
     let arguments: Vec<OsString> =
