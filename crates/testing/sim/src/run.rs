@@ -8,13 +8,13 @@ use crate::final_state::{
 use crate::large::{LargeRun, LargeRunStep};
 use crate::log_check::WarningCollector;
 use crate::options::SimOptions;
+use crate::oracle::linearizability::check_serial;
 use crate::oracle::{ElementAssumptions, check_elements, check_watchers};
 use crate::random::RandomPurpose;
 use crate::repair_cost;
 use crate::table_options::{SimCollections, TablePreset};
 use crate::workload::{ALTERED_TABLE, COLLECTIONS_TABLE, KEYSPACE, SimClient, TABLE, Workload, unpadded};
 use dunlin_check::oracle::{CheckAssumptions, FinalValues, KeyId, Rule, Violation, check, check_around};
-use dunlin_linearizability::check_serial;
 use dunlin_testkit::executor::UPDATE_REORDERED;
 use dunlin_testkit::executor::{PreemptionCounts, SimStopReason, SimWorld};
 use dunlin_testkit::network::NetworkStatistics;

@@ -27,15 +27,13 @@ const LAYERS: &[&[&str]] = &[
     &["dunlin-node"],
     &["dunlin-server"],
     &["dunlin-check", "dunlin-backup", "dunlin-migrate"],
-    &["dunlin-linearizability"],
     &["dunlin-nodetool"],
     &["dunlin-cli", "dunlin-sim"],
     &["dunlin-tests"],
 ];
 
 /// Crates that exist only for testing and are never part of a product binary.
-const TEST_ONLY: &[&str] =
-    &["dunlin-testkit", "dunlin-testcluster", "dunlin-linearizability", "dunlin-sim", "dunlin-tests"];
+const TEST_ONLY: &[&str] = &["dunlin-testkit", "dunlin-testcluster", "dunlin-sim", "dunlin-tests"];
 
 /// Third-party crates, each with the only workspace crates that may depend on it. Unlisted crates are
 /// unrestricted.

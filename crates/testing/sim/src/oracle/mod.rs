@@ -1,8 +1,9 @@
-//! Checkers of batches, slices, collections and watchers, which only the simulator's workloads need. They build
-//! on the history of single keys and its checker, [`dunlin_check::oracle`].
+//! Checkers of batches, slices, collections, conditional statements and watchers, which only the simulator needs.
+//! They build on the history of single keys and its checker, [`dunlin_check::oracle`].
 
 mod batch;
 mod elements;
+pub mod linearizability;
 mod slice;
 mod watch;
 

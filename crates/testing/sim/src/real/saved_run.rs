@@ -1,13 +1,13 @@
 //! The contents of a history file; `docs/evidence/simulation.md` describes the format.
 
 use super::serial_summary::SerialSummary;
+use crate::oracle::linearizability::check_serial;
+use crate::oracle::linearizability::history::{
+    CounterAction, CounterOperation, INCREMENTS_MAX, RegisterOperation, SerialHistory,
+};
 use anyhow::{Context, bail, ensure};
 use dunlin_check::oracle::{CheckAssumptions, RunHistory};
 use dunlin_check::real::{CheckReport, HistoryLine, RunRecord};
-use dunlin_linearizability::check_serial;
-use dunlin_linearizability::history::{
-    CounterAction, CounterOperation, INCREMENTS_MAX, RegisterOperation, SerialHistory,
-};
 use dunlin_types::time::Nanos;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};

@@ -4,14 +4,14 @@
 //! Clients therefore work in small groups, each of which regularly moves on to new partitions.
 
 use super::serial_statement::{ROWS, all_rows, cell, conditional, conditional_response};
+use crate::oracle::linearizability::history::{
+    CounterAction, CounterOperation, INCREMENTS_MAX, RegisterCondition, RegisterOperation, RegisterResponse,
+    RegisterRow, SerialHistory,
+};
 use anyhow::ensure;
 use dunlin_check::oracle::{KeyId, WriteOutcome};
 use dunlin_check::real::{CheckRun, failure_kind};
 use dunlin_client::{ClientError, StatementReply};
-use dunlin_linearizability::history::{
-    CounterAction, CounterOperation, INCREMENTS_MAX, RegisterCondition, RegisterOperation, RegisterResponse,
-    RegisterRow, SerialHistory,
-};
 use dunlin_types::Consistency;
 use dunlin_types::random::SeededRng;
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};

@@ -1,9 +1,11 @@
 //! Converts register operations to CQL, and replies to the responses of a history.
 
+use crate::oracle::linearizability::history::{
+    RegisterCondition, RegisterOperation, RegisterResponse, RegisterRow,
+};
 use anyhow::Context;
 use dunlin_check::real::CheckRun;
 use dunlin_client::StatementReply;
-use dunlin_linearizability::history::{RegisterCondition, RegisterOperation, RegisterResponse, RegisterRow};
 use dunlin_types::time::SECOND;
 use std::str::FromStr;
 

@@ -1,7 +1,7 @@
 //! Operation counts and the worst latency of the register, lock and counter workloads.
 
+use crate::oracle::linearizability::history::{CounterAction, RegisterResponse, SerialHistory};
 use dunlin_check::oracle::WriteOutcome;
-use dunlin_linearizability::history::{CounterAction, RegisterResponse, SerialHistory};
 use dunlin_types::time::{Nanos, SECOND};
 use std::fmt;
 

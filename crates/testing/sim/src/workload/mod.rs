@@ -40,9 +40,9 @@ pub use statement::unpadded;
 
 use crate::native::Driver;
 use crate::options::SimOptions;
+use crate::oracle::linearizability::history::SerialHistory;
 use crate::oracle::{AtomicBatch, ElementHistory, WatchHistory};
 use dunlin_check::oracle::{KeyId, RunHistory};
-use dunlin_linearizability::history::SerialHistory;
 use dunlin_types::schema::IndexId;
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use dunlin_types::{Consistency, Key};

@@ -1,7 +1,9 @@
 //! State shared by the clients of the registers and counters.
 
+use crate::oracle::linearizability::history::{
+    INCREMENTS_MAX, RegisterOperation, RegisterResponse, SerialHistory,
+};
 use dunlin_check::oracle::KeyId;
-use dunlin_linearizability::history::{INCREMENTS_MAX, RegisterOperation, RegisterResponse, SerialHistory};
 use std::collections::BTreeMap;
 
 /// A statement with a request id that has succeeded. Its receipt must survive the rest of the run.

@@ -4,13 +4,13 @@
 //! levels. With a clustering column, each pair shares a partition.
 
 use super::attempts::{SerialAttempt, SerialRoute};
+use crate::oracle::linearizability::history::{CounterAction, CounterOperation};
 use crate::table_options::{COUNTERS_TABLE, SimConditions};
 use crate::workload::KEYSPACE;
 use crate::workload::client::SimClient;
 use crate::workload::serial_log::SerialLog;
 use crate::workload::statement::{UsingClause, read_result, write_outcome};
 use dunlin_check::oracle::{KeyId, Rule, Violation, WriteOutcome};
-use dunlin_linearizability::history::{CounterAction, CounterOperation};
 use dunlin_types::Consistency::{All, LocalOne, LocalQuorum, One, Quorum};
 
 impl SimClient {

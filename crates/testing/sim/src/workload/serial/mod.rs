@@ -1,4 +1,4 @@
-//! Workloads that use Paxos: registers, leases and counters, for [`dunlin_linearizability::check_serial`].
+//! Workloads that use Paxos: registers, leases and counters, for [`crate::oracle::linearizability::check_serial`].
 
 mod attempts;
 mod counters;

@@ -2,10 +2,10 @@
 
 use super::attempts::SerialRoute;
 use super::register_text::RANGE_DELETION;
+use crate::oracle::linearizability::history::RegisterOperation;
 use crate::table_options::SimConditions;
 use crate::workload::client::SimClient;
 use dunlin_check::oracle::{TableMode, Violation};
-use dunlin_linearizability::history::RegisterOperation;
 use dunlin_testkit::executor::WALL_START_MICROS;
 use dunlin_types::Consistency;
 

@@ -3,13 +3,15 @@
 //! Row 0 of a partition is the static column `s`, and row `n` is the column `v` of the row with `c = 'cn'`. A table
 //! without a clustering column has only row 1.
 
+use crate::oracle::linearizability::history::{
+    RegisterCondition, RegisterOperation, RegisterResponse, RegisterRow,
+};
 use crate::table_options::{REGISTERS_TABLE, SimConditions};
 use crate::workload::KEYSPACE;
 use crate::workload::rows::SimRow;
 use crate::workload::statement::write_outcome;
 use dunlin_check::oracle::WriteOutcome;
 use dunlin_cql::{Body, CqlReply, ReplyCell};
-use dunlin_linearizability::history::{RegisterCondition, RegisterOperation, RegisterResponse, RegisterRow};
 use dunlin_types::schema::SortOrder;
 use std::collections::BTreeSet;
 

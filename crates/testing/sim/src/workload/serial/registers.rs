@@ -4,13 +4,13 @@
 
 use super::attempts::{SerialAttempt, SerialRoute};
 use super::register_text::{self, RANGE_DELETION, rows_of};
+use crate::oracle::linearizability::history::{RegisterCondition, RegisterOperation, RegisterResponse};
 use crate::table_options::SimConditions;
 use crate::workload::RECONNECT;
 use crate::workload::client::SimClient;
 use crate::workload::serial_log::SerialLog;
 use crate::workload::statement::UsingClause;
 use dunlin_check::oracle::{KeyId, Rule, Violation};
-use dunlin_linearizability::history::{RegisterCondition, RegisterOperation, RegisterResponse};
 use dunlin_types::Consistency::{All, LocalOne, LocalQuorum, LocalSerial, One, Quorum, Serial};
 use dunlin_types::time::SECOND;
 

@@ -2,5 +2,6 @@
 
 mod batch;
 mod elements;
+mod linearizability;
 mod slice;
 mod watch;

@@ -1,8 +1,8 @@
 //! Checks a [`SerialHistory`] of conditional statements, locks and counters.
 //!
-//! This crate has the sequential specifications. The search for a linearization is that of `porcupine-rs`, a port
+//! This module has the sequential specifications. The search for a linearization is that of `porcupine-rs`, a port
 //! of Porcupine (Wing, Gong 1993; Lowe 2017). It is apart from `dunlin-check` so that no product binary depends on
-//! that crate.
+//! `porcupine-rs`.
 
 mod counters;
 pub mod history;
@@ -10,7 +10,7 @@ mod register_model;
 mod registers;
 mod search;
 
-use crate::history::SerialHistory;
+use self::history::SerialHistory;
 use dunlin_check::oracle::{CheckAssumptions, KeyId, Violation};
 use std::collections::BTreeMap;
 

@@ -3,13 +3,13 @@
 //! A total identifies its increments. Each read is checked for those that it must and must not have, at any
 //! consistency levels. A counter with only the global shard must also be linearizable for quorum reads.
 
-use crate::history::{CounterAction, CounterOperation};
-use crate::search::{SequentialOperation, linearize};
+use super::history::{CounterAction, CounterOperation};
+use super::search::{SequentialOperation, linearize};
 use dunlin_check::oracle::{CheckAssumptions, Rule, Violation, WriteOutcome};
 use dunlin_types::Consistency;
 use dunlin_types::time::Nanos;
 
-pub(crate) fn check(operations: &[CounterOperation], assumptions: CheckAssumptions) -> Result<(), Violation> {
+pub(super) fn check(operations: &[CounterOperation], assumptions: CheckAssumptions) -> Result<(), Violation> {
     let mut counter =
         CounterCheck { increments: Vec::new(), deletions: Vec::new(), reads: Vec::new(), assumptions };
     for operation in operations.iter().filter(|operation| operation.outcome != WriteOutcome::NotApplied) {

@@ -4,8 +4,8 @@ use CounterAction::{Delete, FinalRead, Increment};
 use RegisterCondition::{Absent, Equals, Exists};
 use RegisterResponse::{Applied, NotApplied, Read, Rejected, Unknown};
 use dunlin_check::oracle::{CheckAssumptions, Rule, TableMode, WriteOutcome};
-use dunlin_linearizability::check_serial;
-use dunlin_linearizability::history::{
+use dunlin_sim::oracle::linearizability::check_serial;
+use dunlin_sim::oracle::linearizability::history::{
     CounterAction, CounterOperation, RegisterCondition, RegisterOperation, RegisterResponse, RegisterRow,
     SerialHistory,
 };

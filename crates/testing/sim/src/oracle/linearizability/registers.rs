@@ -1,8 +1,8 @@
 //! Checks the conditional statements and serial reads of one partition.
 
-use crate::history::{RegisterCondition, RegisterOperation, RegisterResponse};
-use crate::register_model::RegisterStep;
-use crate::search::linearize;
+use super::history::{RegisterCondition, RegisterOperation, RegisterResponse};
+use super::register_model::RegisterStep;
+use super::search::linearize;
 use dunlin_check::oracle::{Rule, Violation};
 use dunlin_types::time::Nanos;
 use std::collections::BTreeSet;
@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 const REFINEMENTS: [Rule; 4] =
     [Rule::FENCING_TOKEN_ORDER, Rule::APPLIED_LATE, Rule::LEASE_DURATION, Rule::LEASE_REVIVED];
 
-pub(crate) fn check(operations: &[&RegisterOperation], clocks_apart: Nanos) -> Result<(), Violation> {
+pub(super) fn check(operations: &[&RegisterOperation], clocks_apart: Nanos) -> Result<(), Violation> {
     let mut steps = Vec::new();
     for &operation in operations {
         let result = first_result(operation)?;

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 const STEPS_MAX: u64 = 5_000_000;
 
 /// An operation, with its response, of a sequential specification.
-pub(crate) trait SequentialOperation: Clone + Debug + Sync {
+pub(super) trait SequentialOperation: Clone + Debug + Sync {
     /// State of the object. The default is the initial one.
     type State: Clone + Debug + Default + Eq + Hash + Send + Sync;
 
@@ -58,7 +58,7 @@ impl<T: SequentialOperation> Model for SearchStep<'_, T> {
 
 /// Searches for a linearization. If there is none, returns a violation of `rule` that names the first operation
 /// which the search could never order.
-pub(crate) fn linearize<T: SequentialOperation>(operations: &[T], rule: Rule) -> Result<(), Violation> {
+pub(super) fn linearize<T: SequentialOperation>(operations: &[T], rule: Rule) -> Result<(), Violation> {
     const END: i64 = i64::MAX - 1;
     let time = |at: Nanos| i64::try_from(at).unwrap_or(END).min(END - 1);
     let steps = AtomicU64::new(0);

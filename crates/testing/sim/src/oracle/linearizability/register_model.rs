@@ -6,8 +6,8 @@
 //! An `INSERT` also writes a row marker with its TTL, which an `UPDATE` does not renew. If the time goes back between
 //! the two, the updated value expires first, and the row exists without a value until the marker expires.
 
-use crate::history::{RegisterCondition, RegisterOperation, RegisterResponse, RegisterRow};
-use crate::search::SequentialOperation;
+use super::history::{RegisterCondition, RegisterOperation, RegisterResponse, RegisterRow};
+use super::search::SequentialOperation;
 use dunlin_check::oracle::Rule;
 use dunlin_types::time::{Nanos, SECOND};
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use std::fmt;
 
 /// State of a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct RegisterModel {
+pub(super) struct RegisterModel {
     rows: BTreeMap<u8, ModelValue>,
     /// The row markers that may outlive their row's value, with their latest time of expiry.
     markers: BTreeMap<u8, Nanos>,
@@ -38,7 +38,7 @@ struct ModelValue {
 
 /// An operation that took effect or may have.
 #[derive(Clone, Copy)]
-pub(crate) struct RegisterStep<'a> {
+pub(super) struct RegisterStep<'a> {
     pub operation: &'a RegisterOperation,
     /// The first response that is not an error, with its time.
     pub result: Option<&'a (Nanos, RegisterResponse)>,
