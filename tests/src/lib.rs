@@ -1,4 +1,4 @@
-//! Whole-project tests: repository rules ([tidy](../tests/integration/tidy/mod.rs)), real processes and Docker.
+//! Whole-project tests: real processes and Docker.
 //!
 //! This library contains their shared helpers: locating the workspace and its binaries, driving a real
 //! cluster on loopback, and running the client library's documentation examples against a node.

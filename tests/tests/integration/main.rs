@@ -1,4 +1,4 @@
-//! Tests of the whole project: repository rules, real processes, packages and Docker.
+//! Tests of the whole project: real processes, packages and Docker.
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, reason = "tests use real time, files and threads")]
 
@@ -19,7 +19,6 @@ mod packages;
 mod page;
 mod restart;
 mod secrets;
-mod tidy;
 mod traces;
 mod upgrade;
 mod workers;

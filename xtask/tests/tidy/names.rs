@@ -1,7 +1,7 @@
 //! Naming rules: standard terms, doc comments that name their subject, and distinct type names.
 
-use crate::tidy::tokens::product_tokens;
-use crate::tidy::{fail_if_any, root, sources_in};
+use crate::tokens::product_tokens;
+use crate::{fail_if_any, root, sources_in};
 use std::collections::BTreeMap;
 
 /// Retired words, each group with the terms to use instead.

@@ -1,6 +1,6 @@
 //! Rules for dependencies: crate layers, confined and unused crates, versions, licences and bans.
 
-use crate::tidy::{METADATA, fail_if_any, root, sources};
+use crate::{METADATA, fail_if_any, root, sources};
 use cargo_metadata::DependencyKind;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -68,7 +68,7 @@ fn reachable<'a>(graph: &ImportGraph<'a>, start: &'a Path) -> BTreeSet<&'a Path>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tidy::imports::import_graph;
+    use crate::imports::import_graph;
 
     /// Returns the cycles of a small crate, after appending `extra` to the file `to`.
     fn cycles_with(to: &str, extra: &str) -> Vec<Vec<String>> {

@@ -3,8 +3,8 @@
 //! A golden file does not notice that two fields with equal values have changed places, or two variants that it lacks.
 //! `stored_types.txt` therefore has a line with the file and the declaration of each such type.
 
-use crate::tidy::tokens::product_tokens;
-use crate::tidy::{fail_if_any, root};
+use crate::tokens::product_tokens;
+use crate::{fail_if_any, root};
 
 /// Returns the tokens of `text` that can affect an encoding, each after a space.
 fn significant(text: &str) -> String {

@@ -2,6 +2,8 @@
 //!
 //! Each rule comes from ARCHITECTURE.md or CONTRIBUTING.md, and its failure message restates it.
 
+#![allow(clippy::disallowed_methods, reason = "the rules read the repository")]
+
 mod cycles;
 mod dependencies;
 mod imports;
@@ -28,7 +30,7 @@ static METHODS: LazyLock<methods::MethodIndex<'static>> =
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .parent()
-        .expect("tests/ is a subdirectory of the workspace")
+        .expect("xtask/ is a subdirectory of the workspace")
         .to_owned()
 }
 
