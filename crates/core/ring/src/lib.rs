@@ -64,7 +64,7 @@ pub use fence::{Fence, FenceMismatch, LayoutStamp};
 pub use layout::{Layout, LayoutDigest, LayoutError};
 pub use member::Member;
 pub use partitioner::Partitioner;
-pub use placement::{Move, Placement, RackDistribution, moves_between, rack_distribution};
+pub use placement::{Move, Placement, RackDistribution, moves_between, rack_distribution, too_few_nodes};
 pub use staging::{BlockedChange, ChangeSubject, StageError, StagedChange, Staging};
 pub use vnode::{Vnode, VnodeCount};
 pub use watermarks::Watermarks;

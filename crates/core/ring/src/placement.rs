@@ -171,3 +171,32 @@ pub fn rack_distribution(layout: &Layout, placement: &Placement) -> BTreeMap<Str
     });
     found.filter(|(_, distribution)| !distribution.racks.is_empty()).collect()
 }
+
+/// Returns a message for the cluster, or each data centre, in which `replication` requires more replicas than
+/// there are nodes. A member whose weight is too small for one vnode stores no replicas and is not counted.
+pub fn too_few_nodes(replication: &Replication, layout: &Layout) -> Vec<String> {
+    let owners: BTreeSet<usize> = layout.owners().iter().map(|owner| usize::from(*owner)).collect();
+    let shortage = |center: Option<&str>, wanted: u32| {
+        let members = layout.members.iter().enumerate();
+        let members = members.filter(|(_, member)| center.is_none_or(|center| member.data_center == center));
+        let (owning, idle): (Vec<_>, Vec<_>) = members.partition(|(at, _)| owners.contains(at));
+
+        let place = center.map_or_else(|| "the cluster".to_owned(), |center| format!("data center {center}"));
+        let there = owning.len();
+        let s = if owning.len() == 1 { "" } else { "s" };
+        let mut text = format!("{wanted} replicas are requested but {place} has {there} node{s}");
+        if !idle.is_empty() {
+            let names: Vec<&str> = idle.iter().map(|(_, member)| member.name.as_str()).collect();
+            text +=
+                &format!(" with vnodes (node.weight is too small to get a vnode on {})", names.join(", "));
+        }
+        (wanted as usize > there).then_some(text)
+    };
+
+    match replication {
+        Replication::Simple(wanted) => shortage(None, *wanted).into_iter().collect(),
+        Replication::NetworkTopology(centers) => {
+            centers.iter().filter_map(|(center, wanted)| shortage(Some(center), *wanted)).collect()
+        }
+    }
+}

@@ -7,10 +7,12 @@ use crate::passwords::supported_hash;
 use crate::result::{QueryResult, QueryRows};
 use crate::routing::{REPLICA_COLUMNS, replica_rows};
 use crate::services::{ClientServices, SCHEMA_TIMEOUT};
-use dunlin_cluster::schema::{expand_replication, too_few_nodes};
 use dunlin_cql::operation::{Describe, RoleChange, SchemaChange, SetRole};
 use dunlin_cql::schema::{describe, system_tables};
+use dunlin_ring::{Layout, too_few_nodes};
 use dunlin_types::ErrorCode;
+use dunlin_types::limits::REPLICATION_FACTORS_SUM_MAX;
+use dunlin_types::schema::Replication;
 use dunlin_types::schema::role::Secret;
 
 const CDC_WARNING: &str = "cdc = true has no effect: to follow the changes of any table, use WATCH";
@@ -47,6 +49,38 @@ fn with_author(login: Option<&AuthenticatedUser>, change: SchemaChange) -> Schem
     }
 }
 
+/// Expands the `replication_factor` of a `NetworkTopologyStrategy` keyspace to every data center of `layout`
+/// that the statement does not name. As in Cassandra, an `ALTER` keeps the counts that the keyspace has.
+///
+/// # Errors
+///
+/// Fails if that gives no replicas or too many.
+fn expand_replication(change: &mut SchemaChange, layout: &Layout) -> Result<(), QueryError> {
+    let (def, before) = match change {
+        SchemaChange::CreateKeyspace(def) => (def, None),
+        SchemaChange::AlterKeyspace { from, to, .. } => (to, Some(&from.replication)),
+        _ => return Ok(()),
+    };
+    let Replication::NetworkTopology(factors) = &mut def.replication else { return Ok(()) };
+    let Some(default) = factors.remove("replication_factor") else { return Ok(()) };
+    for center in layout.members.iter().map(|member| &member.data_center) {
+        let present = match before {
+            Some(Replication::NetworkTopology(before)) => before.get(center).copied(),
+            _ => None,
+        };
+        factors.entry(center.clone()).or_insert(present.unwrap_or(default));
+    }
+    factors.retain(|_, count| *count > 0);
+    match factors.values().sum() {
+        1..=REPLICATION_FACTORS_SUM_MAX => Ok(()),
+        _ => {
+            let message =
+                format!("a key needs 1 to {REPLICATION_FACTORS_SUM_MAX} replicas across all data centers");
+            Err(QueryError::not_applied(ErrorCode::Config, message))
+        }
+    }
+}
+
 /// Commits a schema change. With `if_needed` (`IF EXISTS`, `IF NOT EXISTS`), a change that has nothing to do
 /// succeeds.
 pub(crate) async fn change_schema(
@@ -62,8 +96,7 @@ pub(crate) async fn change_schema(
         return Err(QueryError::not_applied(ErrorCode::Invalid, message));
     }
     if let Some(layout) = services.view().newest_layout() {
-        expand_replication(&mut change, layout)
-            .map_err(|error| QueryError::not_applied(ErrorCode::Config, error.to_string()))?;
+        expand_replication(&mut change, layout)?;
     }
     let change = with_author(login, change);
     let advice = match change.inner() {

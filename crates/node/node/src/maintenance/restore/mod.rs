@@ -9,11 +9,11 @@ mod sibling_load;
 mod write;
 
 pub use dunlin_admin::RestoreParams;
+use dunlin_ring::too_few_nodes;
 pub(crate) use serve::serve;
 pub use write::{RestoreWriteError, check_record_kind, ingest_records, write_records};
 
 use dunlin_admin::{LOAD_BATCH_BYTES, LOAD_BATCH_RECORDS, SnapshotMetadata};
-use dunlin_cluster::schema::too_few_nodes;
 use dunlin_local_replica::StoreHandle;
 use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::core::decode_response;

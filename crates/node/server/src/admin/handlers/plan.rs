@@ -8,14 +8,14 @@ use dunlin_admin::{
     PlanDataCenter, PlanKeyspace, PlanNode, PlanParams, PlanResponse, PlannedChange, TopologyChange,
 };
 use dunlin_cluster::BlockedChangeReport;
-use dunlin_cluster::schema::{check_data_centers, keyspaces_with_tables, too_few_nodes};
+use dunlin_cluster::schema::{check_data_centers, keyspaces_with_tables};
 use dunlin_cql::operation::SchemaChange;
 use dunlin_cql::schema::describe;
 use dunlin_node::Node;
 use dunlin_replication::view::View;
 use dunlin_ring::{
     ChangeTarget, Layout, LayoutChain, LayoutPreview, Member, Placement, StageError, StagedChange, data_loss,
-    moves_between, rack_distribution,
+    moves_between, rack_distribution, too_few_nodes,
 };
 use dunlin_types::HostId;
 use dunlin_types::schema::{KeyspaceDef, Replication};

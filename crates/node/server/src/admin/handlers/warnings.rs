@@ -2,12 +2,12 @@
 
 use super::work::age_s;
 use dunlin_cluster::message::announced_revision;
-use dunlin_cluster::schema::too_few_nodes;
 use dunlin_gossip::key;
 use dunlin_local_replica::warnings::{find_corruption, name_of};
 use dunlin_node::Node;
 use dunlin_ranges::horizon::ReportedDecision;
 use dunlin_replication::write::large_siblings::SiblingSetSize;
+use dunlin_ring::too_few_nodes;
 use dunlin_storage::ReadMode;
 use dunlin_storage::snapshot::HINTS;
 use dunlin_types::display::format_count;
