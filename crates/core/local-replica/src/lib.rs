@@ -55,7 +55,7 @@ pub use filter::term_extractors;
 pub use handle::{StoreHandle, run_job};
 pub use jobs::EngineJob;
 pub use large::LargeRecords;
-pub use read_pool::{ReadPool, ReadPriority};
+pub use read_pool::{ReadPool, ReadPoolCounts, ReadPriority};
 pub use snapshot_ranges::snapshot_ranges;
 pub use threaded::ThreadOptions;
 

@@ -3,7 +3,6 @@
 //! The pool decides which reads run and in which order. A [`ThreadSource`] provides the threads, so the
 //! simulator runs the same code as production.
 
-use dunlin_admin::ReadQueueStats;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::{Engine, EngineError, ReadMode};
 use dunlin_types::runtime::SharedRuntime;
@@ -37,6 +36,21 @@ pub enum ReadPriority {
     /// A read for repair, streaming, a table scan or maintenance. It does not fill the block cache, and such
     /// reads together use at most a quarter of the threads.
     Background,
+}
+
+/// The numbers of reads of one priority on the [`ReadPool`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ReadPoolCounts {
+    /// Reads that are running.
+    pub running: usize,
+    /// Reads that wait for a thread.
+    pub pending: usize,
+    /// Reads that have run.
+    pub completed: u64,
+    /// Reads rejected because the queue was full.
+    pub rejected: u64,
+    /// Queued reads dropped after a timeout.
+    pub dropped: u64,
 }
 
 /// Work that occupies one of the pool's threads: a read, and then the queued ones.
@@ -89,7 +103,7 @@ fn count_undelivered(pool: &Arc<Pool>, bytes: usize) -> impl Drop + use<> {
 struct Queue {
     /// Reads that wait for a thread.
     waiting: VecDeque<Read>,
-    stats: ReadQueueStats,
+    stats: ReadPoolCounts,
 }
 
 /// A read, which is given the pool, or `None` if the queue is full. Returns whether it ran.
@@ -224,14 +238,10 @@ impl ReadPool {
     }
 
     /// Returns the state and counters of the reads of one priority.
-    pub fn stats(&self, priority: ReadPriority) -> ReadQueueStats {
-        let task = match priority {
-            ReadPriority::Client => "client-reads",
-            ReadPriority::Background => "background-reads",
-        };
+    pub fn stats(&self, priority: ReadPriority) -> ReadPoolCounts {
         let mut queues = self.0.queues.lock();
         let queue = queues.of(priority);
-        ReadQueueStats { task: task.to_owned(), pending: queue.waiting.len(), ..queue.stats }
+        ReadPoolCounts { pending: queue.waiting.len(), ..queue.stats }
     }
 }
 

@@ -1,7 +1,6 @@
 //! Tests of the read pool's order and limits, on a runtime whose threads run only when the test says so.
 
-use super::read_pool::{ReadPool, ReadPriority, UNDELIVERED_BYTES_MAX};
-use dunlin_admin::ReadQueueStats;
+use super::read_pool::{ReadPool, ReadPoolCounts, ReadPriority, UNDELIVERED_BYTES_MAX};
 use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::{Engine, EngineOptions, ReadMode};
 use dunlin_testkit::fs::MemFs;
@@ -130,8 +129,7 @@ fn abandoned_reads_are_dropped_unread() {
     drop(test.submit("bc"));
     let _last = test.submit("d");
     assert_eq!(test.run_thread(), "ad");
-    let stats =
-        ReadQueueStats { task: "client-reads".into(), completed: 2, dropped: 2, ..Default::default() };
+    let stats = ReadPoolCounts { completed: 2, dropped: 2, ..Default::default() };
     assert_eq!(test.pool.stats(ReadPriority::Client), stats);
 }
 

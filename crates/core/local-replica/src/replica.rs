@@ -11,7 +11,6 @@ use crate::read::{self, PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
 use crate::read_pool::ReadPriority;
 use crate::snapshot_ranges::snapshot_ranges;
 use bytes::Bytes;
-use dunlin_admin::SnapshotMetadata;
 use dunlin_ranges::RangeEvent;
 use dunlin_replication::message::scan::{
     CandidateOutput, IndexCandidate, IndexStepReply, IndexStepRequest, ScanBatch, ScanStepReply,
@@ -26,6 +25,7 @@ use dunlin_storage::{
 };
 use dunlin_types::partition::Slice;
 use dunlin_types::runtime::{BoxFuture, MaybeReady};
+use dunlin_types::snapshot::SnapshotMetadata;
 use dunlin_types::watch::{ChangesPage, ChangesRequest, RecordPositions, WatchScope};
 use dunlin_types::{
     Durability, Hlc, KeyRef, Position, Record, RecordBytes, RecordPage, ScannedRecord, TableDef, TableId,

@@ -1,7 +1,7 @@
 //! The state of this node's token ranges, as a snapshot records it.
 
-use dunlin_admin::SnapshotRanges;
 use dunlin_ranges::Ranges;
+use dunlin_types::snapshot::SnapshotRanges;
 use dunlin_types::{TableId, TokenRange, TokenRanges};
 use std::collections::BTreeMap;
 

@@ -10,7 +10,7 @@
 //! | [`partition`], [`ranges`], [`error`], [`random`] | slices of partitions, token ranges, errors for clients, seeded randomness |
 //! | [`schema`], [`mutation`], [`paxos`] | definitions of tables, writes without versions, ballots and proposals |
 //! | [`record`], [`filter`] | **what a replica stores, and how two replicas merge it**; conditions on columns |
-//! | [`watch`], [`binding`] | changes for watchers; bind markers and their values |
+//! | [`watch`], [`binding`], [`snapshot`] | changes for watchers; bind markers and their values; the metadata of snapshots |
 
 pub mod binding;
 pub mod codec;
@@ -31,6 +31,7 @@ pub mod rate;
 pub mod record;
 pub mod runtime;
 pub mod schema;
+pub mod snapshot;
 pub mod striped;
 pub mod time;
 pub mod version;

@@ -6,7 +6,7 @@ use dunlin_admin::{
     PastCompaction, PeerConnection, QueueLengths, ReadQueueStats, RunningCompaction, TableReport, TableSizes,
     ThreadPoolStats, TransportCounts, WorkerStats,
 };
-use dunlin_local_replica::ReadPriority;
+use dunlin_local_replica::{ReadPoolCounts, ReadPriority};
 use dunlin_node::observability::keys::partition_text;
 use dunlin_node::runtime::TokioRuntime;
 use dunlin_node::{Node, Worker};
@@ -267,7 +267,12 @@ pub(super) fn indexes(node: &Node) -> Vec<IndexStatus> {
 
 /// Returns one row for each priority.
 pub(super) fn read_pool(node: &Node) -> Vec<ReadQueueStats> {
-    [ReadPriority::Client, ReadPriority::Background].map(|priority| node.store.reads().stats(priority)).into()
+    let row = |task: &str, priority| {
+        let ReadPoolCounts { running, pending, completed, rejected, dropped } =
+            node.store.reads().stats(priority);
+        ReadQueueStats { task: task.to_owned(), running, pending, completed, rejected, dropped }
+    };
+    vec![row("client-reads", ReadPriority::Client), row("background-reads", ReadPriority::Background)]
 }
 
 /// Returns the load of each worker. Without its runtime, a worker's busy time is zero.
