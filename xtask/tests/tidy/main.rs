@@ -292,7 +292,7 @@ fn files_are_accessed_only_through_the_fs_trait() {
         "crates/core/storage/src/fs/",
         "crates/core/transport/src/certs",
         "crates/core/transport/src/quic",
-        "crates/query/query/src/secret.rs",
+        "crates/query/query/src/auth/secret.rs",
         "crates/node/server/src/config",
         "crates/node/server/src/process",
         "crates/node/server/src/observability/log.rs",

@@ -10,7 +10,7 @@ use dunlin_cas::{Proposer, acceptor};
 use dunlin_cluster::Membership;
 use dunlin_cluster::message::{MembershipMessage, MembershipRejection};
 use dunlin_local_replica::StoreHandle;
-use dunlin_query::quota::Quota;
+use dunlin_query::limits::quota::Quota;
 use dunlin_repair::streaming::source;
 use dunlin_repair::{Repairer, Responder};
 use dunlin_replication::core::ReplicationCore;

@@ -24,7 +24,7 @@ use dunlin_cluster::clocks::ClusterClock;
 use dunlin_cluster::identity::Identity;
 use dunlin_local_replica::warnings::find_corruption;
 use dunlin_local_replica::{StoreHandle, run_job};
-use dunlin_query::admission::AdmissionStats;
+use dunlin_query::limits::admission::AdmissionStats;
 use dunlin_ranges::{RangeEvent, RangeFile, RangeStates, Ranges};
 use dunlin_repair::Repairer;
 use dunlin_repair::cleanup::Cleanup;

@@ -4,7 +4,7 @@ use crate::output::OutputBuffer;
 use crate::timeouts::{ConnectionTimeouts, ExpiredTimeout};
 use bytes::BytesMut;
 use dunlin_query::ClientServices;
-use dunlin_query::connected::ConnectedClient;
+use dunlin_query::tracking::connected::ConnectedClient;
 use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;

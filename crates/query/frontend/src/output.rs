@@ -4,7 +4,7 @@
 //! All other responses are small and always sent.
 
 use dunlin_native::segment::{SegmentEncoder, SegmentFormat};
-use dunlin_query::budget::{Budget, BudgetReservation};
+use dunlin_query::limits::budget::{Budget, BudgetReservation};
 use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;

@@ -1,7 +1,7 @@
 //! Warnings and trace lines of a statement: turns spans into lines for `TRACING ON`, and queues traces for export.
 
 use crate::services::ClientServices;
-use crate::trace_export::TracedStatement;
+use crate::tracking::trace_export::TracedStatement;
 use dunlin_cql::Operation;
 use dunlin_cql::text::reply::TraceLine;
 use dunlin_replication::trace::{RequestTrace, SPANS_MAX, Span, SpanKind};

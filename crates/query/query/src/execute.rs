@@ -1,18 +1,18 @@
 //! Statement execution: turns planned operations into coordinator calls, and their outcomes into typed results.
 
-use crate::admission::AdmissionPermit;
-use crate::connected::ConnectedClient;
 use crate::diagnostics::{self, StatementDiagnostics};
 use crate::error::QueryError;
+use crate::limits::admission::AdmissionPermit;
+use crate::limits::role_limits::StatementCost;
 use crate::logins::AuthenticatedUser;
 use crate::request_budget::Metering;
 use crate::result::{QueryResponse, QueryResult, QueryRows};
-use crate::role_limits::StatementCost;
-use crate::running::interruptible;
 use crate::services::ClientServices;
 use crate::statement::PlannedStatement;
 use crate::system::roles;
-use crate::table_access::TableAccess;
+use crate::tracking::connected::ConnectedClient;
+use crate::tracking::running::interruptible;
+use crate::tracking::table_access::TableAccess;
 use crate::{cas, routing, schema, select, system, watch, write};
 use dunlin_cql::Operation;
 use dunlin_cql::operation::authorization::requirements;

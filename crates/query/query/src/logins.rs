@@ -6,10 +6,10 @@
 //! Permissions are looked up in the committed schema for every statement, so changes also apply to open connections. A
 //! login is valid only while the password that it used is current, or until its certificate expires.
 
-use crate::connected::ConnectedClient;
 use crate::error::QueryError;
 use crate::services::ClientServices;
-use crate::tracking::begin_login;
+use crate::tracked::begin_login;
+use crate::tracking::connected::ConnectedClient;
 use dunlin_cql::operation::authorization::{AuthRequirement, check_requirements};
 use dunlin_transport::tls::ClientSubject;
 use dunlin_types::ErrorCode;

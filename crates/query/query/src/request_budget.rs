@@ -3,12 +3,12 @@
 //! A request runs in synchronous steps, each under a [`Meter`], and its connection yields between them. What it keeps
 //! is reserved from the node's budget. Both can fail, so they apply only to reads, and to writes that have not started.
 
-use crate::budget::BudgetReservation;
-use crate::connected::ConnectedClient;
 use crate::error::QueryError;
+use crate::limits::budget::BudgetReservation;
+use crate::limits::role_limits::RoleUsage;
 use crate::pacer::UNITS_PER_YIELD;
-use crate::role_limits::RoleUsage;
 use crate::services::ClientServices;
+use crate::tracking::connected::ConnectedClient;
 use dunlin_cql::syntax::lexer::count_terms;
 use dunlin_cql::{MemoryAccount, Meter, Operation, PlanError};
 use dunlin_types::ErrorCode;

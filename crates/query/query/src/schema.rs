@@ -1,9 +1,9 @@
 //! Execution of the statements that change or describe the schema, which includes the roles.
 
+use crate::auth::passwords::supported_hash;
 use crate::diagnostics::StatementDiagnostics;
 use crate::error::QueryError;
 use crate::logins::AuthenticatedUser;
-use crate::passwords::supported_hash;
 use crate::result::{QueryResult, QueryRows};
 use crate::routing::{REPLICA_COLUMNS, replica_rows};
 use crate::services::{ClientServices, SCHEMA_TIMEOUT};

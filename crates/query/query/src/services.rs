@@ -1,18 +1,18 @@
 //! State and settings shared by the client sessions of a worker, and their interface to the node.
 
 use crate::FileSecret;
-use crate::admission::{Admission, AdmissionSettings};
-use crate::audit::{AuditFilter, AuditLog};
-use crate::budget::{Budget, BudgetReservation};
+use crate::auth::login_throttle::LoginThrottle;
+use crate::auth::passwords::Passwords;
 use crate::cas::evaluate::ConditionEvaluator;
-use crate::connected::ConnectionRegistry;
 use crate::context_token::ContextTokens;
 use crate::error::QueryError;
-use crate::login_throttle::LoginThrottle;
-use crate::passwords::Passwords;
-use crate::role_limits::RoleLimiters;
-use crate::table_access::TableAccess;
-use crate::trace_export::TraceExportQueue;
+use crate::limits::admission::{Admission, AdmissionSettings};
+use crate::limits::budget::{Budget, BudgetReservation};
+use crate::limits::role_limits::RoleLimiters;
+use crate::tracking::audit::{AuditFilter, AuditLog};
+use crate::tracking::connected::ConnectionRegistry;
+use crate::tracking::table_access::TableAccess;
+use crate::tracking::trace_export::TraceExportQueue;
 use dunlin_cas::Proposer;
 use dunlin_cql::PlanCache;
 use dunlin_cql::operation::SchemaChange;
@@ -146,7 +146,7 @@ pub struct ClientSettings {
 #[cfg(feature = "testing")]
 impl Default for ClientSettings {
     fn default() -> ClientSettings {
-        use crate::concurrency_limit::ConcurrencyLimitSettings;
+        use crate::limits::concurrency_limit::ConcurrencyLimitSettings;
         ClientSettings {
             read_timeout: Duration::from_secs(5).into(),
             write_timeout: Duration::from_secs(5).into(),

@@ -1,9 +1,9 @@
 //! A planned statement, as the front ends pass it to the executor.
 
-use crate::connected::ConnectedClient;
 use crate::logins::AuthenticatedUser;
 use crate::request_budget::RequestBudget;
-use crate::tracking::TrackedStatement;
+use crate::tracked::TrackedStatement;
+use crate::tracking::connected::ConnectedClient;
 use dunlin_cql::Operation;
 use dunlin_types::mutation::{Change, ChangeKind};
 use dunlin_types::runtime::Runtime;

@@ -3,7 +3,6 @@
 //! The coordinator finds the changes, and [`result_of_page`] turns them into rows. A poll outlasts the checks that
 //! precede every statement, so they are repeated whenever the cluster view changes, and before rows are returned.
 
-use crate::connected::ConnectedClient;
 use crate::error::QueryError;
 use crate::logins::AuthenticatedUser;
 use crate::replan::follow_truncation;
@@ -13,6 +12,7 @@ use crate::select::row::{DecodedRow, LiveCells, RowDecoder, corrupt_record};
 use crate::select::source::{PartitionSource, VersionSource};
 use crate::select::{key_too_long, selector_failed, split, token_of};
 use crate::services::ClientServices;
+use crate::tracking::connected::ConnectedClient;
 use bytes::Bytes;
 use dunlin_cql::ReplyCell;
 use dunlin_cql::limits::TOKEN_TEXT_BYTES_MAX;

@@ -1,9 +1,9 @@
 //! Execution of `INSERT`, `UPDATE`, `DELETE` and batches.
 
 use crate::cas;
-use crate::costly::warn_of_batch;
 use crate::diagnostics::StatementDiagnostics;
 use crate::error::{BatchLogState, BatchProgress, QueryError};
+use crate::limits::costly::warn_of_batch;
 use crate::list_editor::{ListEditor, by_list};
 use crate::pacer::Pacer;
 use crate::replan::follow_truncation;

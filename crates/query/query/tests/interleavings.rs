@@ -1,9 +1,9 @@
 //! Loom model check of the limits that workers share, using the production source files.
 #![allow(clippy::unwrap_used, dead_code)]
 
-#[path = "../src/budget.rs"]
+#[path = "../src/limits/budget.rs"]
 mod budget;
-#[path = "../src/quota.rs"]
+#[path = "../src/limits/quota.rs"]
 mod quota;
 
 use budget::{Budget, BudgetReservation};

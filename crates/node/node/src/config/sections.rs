@@ -1,7 +1,7 @@
 //! Configuration sections and their defaults.
 
 use super::Size;
-use dunlin_query::audit::AuditCategory::{self, Admin, Login, Rejected, Role, Schema};
+use dunlin_query::tracking::audit::AuditCategory::{self, Admin, Login, Rejected, Role, Schema};
 use dunlin_ring::Partitioner;
 use dunlin_types::limits;
 use serde::{Deserialize, Serialize};

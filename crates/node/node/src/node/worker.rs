@@ -8,7 +8,7 @@ use crate::settings;
 use dunlin_cluster::Membership;
 use dunlin_cql::operation::SchemaChange;
 use dunlin_local_replica::StoreHandle;
-use dunlin_query::quota::Quota;
+use dunlin_query::limits::quota::Quota;
 use dunlin_query::{ClientBackend, ClientServices, TableAccess};
 use dunlin_repair::{Repairer, Responder};
 use dunlin_replication::coordinator::Coordinator;

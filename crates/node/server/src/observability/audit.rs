@@ -4,7 +4,7 @@
 //! kept open, so a collector may remove any of them at any time.
 
 use dunlin_node::config::AuditSection;
-use dunlin_query::audit::{AuditLog, AuditStream};
+use dunlin_query::tracking::audit::{AuditLog, AuditStream};
 use dunlin_storage::fs::{Fs, FsFile, OpenMode, read_exact_at};
 use dunlin_types::MonoTime;
 use dunlin_types::runtime::{SharedRuntime, blocking, timeout};

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use dunlin_admin::http::HttpConnection;
 use dunlin_node::Node;
 use dunlin_query::ClientServices;
-use dunlin_query::trace_export::TracedStatement;
+use dunlin_query::tracking::trace_export::TracedStatement;
 use dunlin_replication::trace::{Span, SpanKind};
 use dunlin_replication::view::View;
 use dunlin_types::HostId;

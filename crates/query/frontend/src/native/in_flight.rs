@@ -8,7 +8,7 @@
 use super::order::{AccessedKeys, KeyOrder};
 use super::reply::{ResponseEnvelope, failure};
 use dunlin_native::response::NativeErrorKind;
-use dunlin_query::budget::BudgetReservation;
+use dunlin_query::limits::budget::BudgetReservation;
 use dunlin_types::MonoTime;
 use dunlin_types::runtime::Tagged;
 use futures::FutureExt;

@@ -29,7 +29,7 @@ pub use input::frames_in_segments;
 use dunlin_native::FrameFormat;
 use dunlin_native::response::NativeErrorKind;
 use dunlin_query::ClientServices;
-use dunlin_query::budget::Budget;
+use dunlin_query::limits::budget::Budget;
 use std::sync::Arc;
 
 /// Memory budget for queued statements across all native connections.

@@ -22,10 +22,10 @@ use dunlin_native::segment::SegmentFormat;
 use dunlin_native::{
     FrameCompression, FrameFormat, NativeFrame, NativeRequest, NativeResponse, ProtocolVersion,
 };
-use dunlin_query::connected::ConnectedClient;
 use dunlin_query::logins::AuthenticatedUser;
 use dunlin_query::system::{self, read_catalog, reads_traces, store_trace};
-use dunlin_query::tracking::{TrackedStatement, audit_unplanned};
+use dunlin_query::tracked::{TrackedStatement, audit_unplanned};
+use dunlin_query::tracking::connected::ConnectedClient;
 use dunlin_query::{
     ClientServices, Metering, PlannedStatement, QueryError, QueryResponse, RequestBudget, execute,
 };

@@ -7,9 +7,9 @@ use dunlin_cql::syntax::statement::SessionStatement;
 use dunlin_cql::{
     CqlReply, FunctionSources, Meter, Operation, SessionState, StatementShape, parse, plan_metered,
 };
-use dunlin_query::connected::ConnectedClient;
 use dunlin_query::logins::AuthenticatedUser;
-use dunlin_query::tracking::{TrackedStatement, audit_unplanned};
+use dunlin_query::tracked::{TrackedStatement, audit_unplanned};
+use dunlin_query::tracking::connected::ConnectedClient;
 use dunlin_query::{ClientServices, Metering, PlannedStatement, QueryError, RequestBudget, execute};
 use dunlin_types::ErrorCode;
 use dunlin_types::runtime::{blocking, boxed};

@@ -1,7 +1,7 @@
 //! `system_views`: the connections, running statements, settings and index builds of this node.
 
 use super::source::{SystemCell, SystemRows, SystemSource, bigint, boolean, inet, int, sorted, text};
-use crate::connected::OpenConnection;
+use crate::tracking::connected::OpenConnection;
 use dunlin_types::schema::ColumnType;
 
 fn unless_empty(value: &str) -> SystemCell {

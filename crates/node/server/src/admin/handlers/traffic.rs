@@ -12,7 +12,7 @@ use dunlin_cas::PaxosStats;
 use dunlin_node::Node;
 use dunlin_node::observability::keys::partition_text;
 use dunlin_node::observability::metrics::SampleWriter;
-use dunlin_query::connected::{ClientDetails, OpenConnection};
+use dunlin_query::tracking::connected::{ClientDetails, OpenConnection};
 use dunlin_replication::load::hot_keys::{Frequency, KeyAccess, RequestSampler, SampledKey};
 use dunlin_replication::load::latencies::LatencyBuckets;
 use dunlin_replication::unfinished_registers::StalledRegister;

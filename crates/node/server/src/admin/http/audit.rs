@@ -8,7 +8,7 @@ use axum::response::Response;
 use dunlin_admin::endpoint::{Endpoint as _, Load, PREFIX};
 use dunlin_cql::syntax::redact::REDACTED_BYTES_MAX;
 use dunlin_query::QueryError;
-use dunlin_query::audit::{AuditCategory, AuditLog, AuditRecord, AuditStream};
+use dunlin_query::tracking::audit::{AuditCategory, AuditLog, AuditRecord, AuditStream};
 use dunlin_types::ErrorCode;
 use dunlin_types::error::WriteApplied;
 use std::net::SocketAddr;

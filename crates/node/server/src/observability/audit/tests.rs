@@ -2,7 +2,7 @@
 
 use super::*;
 use dunlin_node::config::Size;
-use dunlin_query::audit::{AuditCategory, AuditFilter, AuditRecord};
+use dunlin_query::tracking::audit::{AuditCategory, AuditFilter, AuditRecord};
 use dunlin_testkit::fs::MemFs;
 use dunlin_testkit::{InstantRuntime, run};
 use serde_json::Value;

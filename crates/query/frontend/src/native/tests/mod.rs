@@ -27,9 +27,9 @@ use dunlin_native::response::{NativeErrorKind, NativeEvent, PreparedResult, Rows
 use dunlin_native::wire::{put_bytes, put_int, put_short, put_short_bytes, put_string};
 use dunlin_native::{ColumnType, NativeFrame, NativeResponse};
 use dunlin_query::ClientSettings;
-use dunlin_query::admission::AdmissionSettings;
-use dunlin_query::audit::{AuditCategory, AuditStream};
-use dunlin_query::concurrency_limit::ConcurrencyLimitSettings;
+use dunlin_query::limits::admission::AdmissionSettings;
+use dunlin_query::limits::concurrency_limit::ConcurrencyLimitSettings;
+use dunlin_query::tracking::audit::{AuditCategory, AuditStream};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -3,8 +3,8 @@
 use super::{TestNode, run};
 use crate::text::TextSession;
 use dunlin_query::ClientSettings;
-use dunlin_query::admission::{Admission, AdmissionPermit, AdmissionSettings};
-use dunlin_query::concurrency_limit::ConcurrencyLimitSettings;
+use dunlin_query::limits::admission::{Admission, AdmissionPermit, AdmissionSettings};
+use dunlin_query::limits::concurrency_limit::ConcurrencyLimitSettings;
 use dunlin_types::ErrorCode;
 use dunlin_types::runtime::SharedRuntime;
 use std::sync::{Arc, Mutex};

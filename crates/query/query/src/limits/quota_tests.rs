@@ -1,6 +1,6 @@
 //! Tests of the division of a limit among workers.
 
-use crate::quota::{BORROW, Quota};
+use crate::limits::quota::{BORROW, Quota};
 
 /// Takes places until the quota allows no more, and returns their number.
 fn fill(quota: &mut Quota) -> usize {

@@ -1,17 +1,17 @@
 //! Admission control: queues statements per connection and sheds load before any work is done.
 //!
-//! The number of concurrent statements is limited ([`crate::concurrency_limit`]). The others wait briefly in
+//! The number of concurrent statements is limited ([`crate::limits::concurrency_limit`]). The others wait briefly in
 //! per-connection queues that are served round-robin, so a connection that pipelines a thousand statements
 //! gets only its fair share. A statement that could not start soon is rejected immediately. When the queues
 //! are full, the newest statement of the longest queue is rejected in favour of a connection with a shorter
 //! queue.
 //!
 //! Each worker has its own queues and adaptive limit. The maximum numbers of executing and of queued
-//! statements apply to the whole node ([`crate::quota`]).
+//! statements apply to the whole node ([`crate::limits::quota`]).
 
-use crate::concurrency_limit::{ConcurrencyLimit, ConcurrencyLimitSettings};
 use crate::error::QueryError;
-use crate::quota::Quota;
+use crate::limits::concurrency_limit::{ConcurrencyLimit, ConcurrencyLimitSettings};
+use crate::limits::quota::Quota;
 use dunlin_types::MonoTime;
 use dunlin_types::runtime::SharedRuntime;
 use parking_lot::Mutex;

@@ -1,7 +1,7 @@
 //! Registry of open client connections, as shown to operators.
 
 use crate::pacer::Pacer;
-use crate::running::{RunningEntry, RunningStatements};
+use crate::tracking::running::{RunningEntry, RunningStatements};
 use dunlin_types::MonoTime;
 use dunlin_types::runtime::{Runtime, timeout};
 use parking_lot::Mutex;
@@ -175,7 +175,7 @@ impl ConnectionRegistry {
         open.into_iter().flat_map(of_connection).collect()
     }
 
-    /// Cancels the statement with this id if that is [safe](crate::running), and returns whether it was. Returns `None`
+    /// Cancels the statement with this id if that is [safe](crate::tracking::running), and returns whether it was. Returns `None`
     /// if no such statement is in progress.
     pub fn cancel(&self, id: &str) -> Option<bool> {
         let (number, sequence) = id.split_once('-')?;

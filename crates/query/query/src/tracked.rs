@@ -1,11 +1,11 @@
 //! Follows statements and logins from their arrival to their outcome, for the list of running statements, the audit
 //! log and the slow query log.
 
-use crate::audit::{AuditCategory, AuditRecord, AuditStream, PendingRecord, is_rejection};
-use crate::connected::ConnectedClient;
 use crate::error::{QueryError, ReplicaFailure};
-use crate::running::{RunningGuard, StatementTimes};
 use crate::services::ClientServices;
+use crate::tracking::audit::{AuditCategory, AuditRecord, AuditStream, PendingRecord, is_rejection};
+use crate::tracking::connected::ConnectedClient;
+use crate::tracking::running::{RunningGuard, StatementTimes};
 use dunlin_cql::Operation;
 use dunlin_cql::operation::authorization::{AuthRequirement, requirements};
 use dunlin_cql::syntax::redact::{REDACTED_BYTES_MAX, redact, redact_unparsed};

@@ -4,8 +4,8 @@
 //! is rejected only if the turn is too far away. In both cases its connection takes no further requests for a while, so
 //! a client that pipelines, or retries at once, fills its socket instead of using the CPU.
 
-use crate::connected::ConnectedClient;
 use crate::error::QueryError;
+use crate::tracking::connected::ConnectedClient;
 use dunlin_cql::Operation;
 use dunlin_cql::operation::{Partitions, WriteOperation};
 use dunlin_types::runtime::{Runtime, timeout};
