@@ -1,10 +1,6 @@
 //! Fault plan of a run: the kind, time and target of each fault.
 
-mod kinds;
-
-pub use kinds::KINDS;
-pub(crate) use kinds::{DATA_LOSS_KINDS, WORKER_PORTS};
-
+use crate::fault_kinds::{DATA_LOSS_KINDS, KINDS, WORKER_PORTS};
 use crate::options::SimOptions;
 use crate::random::RandomPurpose;
 use dunlin_types::random::SeededRng;

@@ -1,6 +1,6 @@
 //! Options of the runs with watchers or indexes.
 
-use crate::fault::KINDS;
+use crate::fault_kinds::KINDS;
 use crate::options::{LONG_GC_GRACE_S, Protocols, SimOptions};
 use crate::random::RandomPurpose;
 use crate::table_options::{SimClustering, SimFocus, SimIndexes, SimTableOptions};

@@ -2,7 +2,7 @@
 //! Groce et al. 2012).
 
 use crate::bug::Bug;
-use crate::fault::{KINDS, WORKER_PORTS};
+use crate::fault_kinds::{DATA_LOSS_KINDS, KINDS, WORKER_PORTS};
 use crate::random::RandomPurpose;
 use crate::table_options::{SimCollections, SimConditions, SimFocus, SimIndexes, SimTableOptions};
 use dunlin_check::oracle::{ReplicationFactors, TableMode};
@@ -382,7 +382,7 @@ impl SimOptions {
 
     /// Returns whether any enabled fault kind destroys fsynced data.
     pub fn loses_disks(&self) -> bool {
-        crate::fault::DATA_LOSS_KINDS.iter().any(|kind| self.has_fault(kind))
+        DATA_LOSS_KINDS.iter().any(|kind| self.has_fault(kind))
     }
 
     /// Returns whether the run searches vectors. It must be one in which QUORUM reads see the last acknowledged write.

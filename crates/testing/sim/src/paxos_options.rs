@@ -1,6 +1,6 @@
 //! Options of the runs with conditional statements and counters.
 
-use crate::fault::KINDS;
+use crate::fault_kinds::KINDS;
 use crate::options::{Protocols, SimOptions};
 use crate::random::RandomPurpose;
 use crate::table_options::{SimConditions, SimTableOptions};

@@ -6,15 +6,12 @@
 
 use crate::cluster::{RunningNode, SimCluster};
 use crate::final_state::ConvergedTable;
+use crate::values::changed;
 use dunlin_check::oracle::{Rule, Violation};
 use dunlin_repair::{RepairProgress, RepairScope};
 use dunlin_replication::replica::store::ReplicaStore;
-use dunlin_types::record::row::Row;
-use dunlin_types::schema::MARKER;
 use dunlin_types::time::MILLISECOND;
-use dunlin_types::{
-    Actor, Context, Durability, Generation, HostId, Key, KeyRef, Record, RecordBytes, RecordValue, Token,
-};
+use dunlin_types::{Durability, Key, KeyRef, Record, RecordBytes, Token};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -97,25 +94,4 @@ fn key_in_fullest_vnode<'a>(
         }
     }
     by_vnode.into_values().max_by_key(Vec::len).map(|rows| rows[rows.len() / 2])
-}
-
-/// Returns the record as if an additional write, numbered `change`, had reached only this replica.
-pub(crate) fn changed(record: &Record, change: u64) -> Record {
-    let host = HostId::from_words(1, 1);
-    let data = Some(Row::encode_write([(MARKER, Some("".into()))].into_iter()));
-    let mut record = record.clone();
-    match &mut record {
-        Record::Siblings(set) => {
-            let written = set.values().iter().map(|(_, v)| v.written).max().unwrap_or_default();
-            let value = RecordValue { written, expires: None, data };
-            set.write(&Context::new(), Actor { host, generation: Generation(1) }, change, value);
-        }
-        Record::Latest(latest) => {
-            latest.origin = host.into();
-            latest.value = RecordValue { written: latest.value.written, expires: None, data };
-            latest.value.written.0 += change;
-        }
-        Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => {}
-    }
-    record
 }

@@ -8,6 +8,11 @@ use dunlin_types::schema::SortOrder;
 use dunlin_types::time::{MILLISECOND, Nanos};
 use std::ops::Range;
 
+/// Keyspace used by the workload.
+pub const KEYSPACE: &str = "sim";
+/// Main table of the workload.
+pub const TABLE: &str = "t";
+
 /// Features of the data model that a run uses. The default is none of them.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct SimTableOptions {

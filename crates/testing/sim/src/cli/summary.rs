@@ -1,7 +1,7 @@
 //! Summary statistics of a batch of runs.
 
 use crate::buggify::BUGGIFY_POINTS;
-use crate::fault::KINDS;
+use crate::fault_kinds::KINDS;
 use crate::run::SimReport;
 use dunlin_testkit::executor::PreemptionCounts;
 use dunlin_types::time::Nanos;

@@ -2,7 +2,7 @@
 
 use super::stored::stored_keys;
 use super::{RunningNode, SimCluster, inspect};
-use crate::workload::unpadded;
+use crate::values::unpadded;
 use bytes::Bytes;
 use dunlin_check::oracle::{Rule, Violation};
 use dunlin_replication::replica::store::ReplicaStore;

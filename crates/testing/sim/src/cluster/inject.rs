@@ -6,7 +6,8 @@ use crate::fault::{PlannedFault, SimFault};
 use crate::planted;
 use dunlin_cluster::OperateError;
 use dunlin_testkit::network::SimLink;
-use dunlin_types::time::{Nanos, SECOND};
+use dunlin_types::Micros;
+use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use std::sync::Arc;
 
 /// Interval at which the nodes take turns to flush their memtables, in runs with cold data.
@@ -19,13 +20,31 @@ impl SimCluster {
     /// Schedules the planned faults, each at its offset from now.
     pub fn schedule_faults(self: &Arc<Self>, plan: &[PlannedFault]) {
         if matches!(self.options.planted, Some(Bug::PurgedEarly | Bug::PaxosStatePurgedEarly)) {
-            self.world.spawn_on_driver("premature tombstone purge", planted::node::purge_early(self.clone()));
+            self.world.spawn_on_driver("premature tombstone purge", self.clone().purge_early());
         }
         if self.options.cold_data {
             self.world.spawn_on_driver("flushes", self.clone().flush_in_turn());
         }
         for PlannedFault { at, fault } in plan.iter().cloned() {
             self.inject_later(at, fault);
+        }
+    }
+
+    /// Periodically makes every storage engine purge tombstones by age alone, for [`Bug::PurgedEarly`]. For
+    /// [`Bug::PaxosStatePurgedEarly`], it does so only in Paxos tables, and compacts them.
+    async fn purge_early(self: Arc<Self>) {
+        let is_paxos = self.options.planted == Some(Bug::PaxosStatePurgedEarly);
+        loop {
+            for running in self.running_all() {
+                let now = Micros(self.world.wall_micros(running.host));
+                for table in running.node.view().tables().filter(|table| table.base.is_some() == is_paxos) {
+                    planted::node::purge_by_age(&running.node, &table.def, now);
+                    if is_paxos {
+                        self.compact(running.host.0 - 1, Some(table.def.id));
+                    }
+                }
+            }
+            self.world.sleep(500 * MILLISECOND).await;
         }
     }
 

@@ -2,6 +2,7 @@
 //! before the client does.
 
 use crate::bug::Bug;
+use crate::table_options::{KEYSPACE, TABLE};
 use dunlin_cql::{Body, CqlReply, ReplyCell};
 use dunlin_node::{Node, Worker};
 use dunlin_testkit::executor::{MachineId, SimWorld};
@@ -141,7 +142,7 @@ async fn context_of_all(worker: &Worker, write: &str) -> Option<String> {
         .1
         .split('\'')
         .next()?;
-    let table = format!("{}.{}", crate::workload::KEYSPACE, crate::workload::TABLE);
+    let table = format!("{KEYSPACE}.{TABLE}");
     let select = format!("SELECT CONTEXT(v) FROM {table} WHERE k = '{key}' USING CONSISTENCY ONE;");
     match worker.session().execute(&select).await.body {
         Body::Rows { rows, .. } => Some(rows.first()?.first()?.to_text()?.to_string()),

@@ -17,7 +17,7 @@ mod watch;
 pub(crate) mod wire;
 
 use crate::bug::Bug;
-use crate::fault::KINDS;
+use crate::fault_kinds::KINDS;
 use crate::options::{LONG_GC_GRACE_S, Protocols, SimOptions};
 use crate::table_options::{SimClustering, SimConditions, SimFocus, SimIndexes, SimTableOptions};
 use dunlin_check::oracle::TableMode;

@@ -2,7 +2,6 @@
 //! engine.
 
 use crate::bug::Bug;
-use crate::cluster::SimCluster;
 use dunlin_local_replica::table_options;
 use dunlin_node::Node;
 use dunlin_node::config::{Config, Size};
@@ -12,8 +11,7 @@ use dunlin_storage::fuzzing::reseal_log;
 use dunlin_storage::snapshot::RESTORED;
 use dunlin_storage::{Engine, EngineOptions, PurgeRule, TableOptions, file_digests};
 use dunlin_testkit::fs::MemFs;
-use dunlin_types::time::MILLISECOND;
-use dunlin_types::{Micros, NotReadyReason, TokenRange};
+use dunlin_types::{Micros, NotReadyReason, TableDef, TokenRange};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -95,24 +93,11 @@ pub fn before_statement(planted: Option<Bug>, node: &Node) {
     }
 }
 
-/// Periodically makes every storage engine purge tombstones by age alone, for [`Bug::PurgedEarly`]. For
-/// [`Bug::PaxosStatePurgedEarly`], it does so only in Paxos tables, and compacts them.
-pub async fn purge_early(cluster: Arc<SimCluster>) {
-    let is_paxos = cluster.options.planted == Some(Bug::PaxosStatePurgedEarly);
-    loop {
-        for running in cluster.running_all() {
-            let now = Micros(cluster.world.wall_micros(running.host));
-            for table in running.node.view().tables().filter(|table| table.base.is_some() == is_paxos) {
-                let of_age = Micros(now.0.saturating_sub(u64::from(table.def.gc_grace_s) * 1_000_000));
-                if let Some(rule) = PurgeRule::new(now, [(TokenRange::ALL, of_age)]) {
-                    // A table that was dropped meanwhile needs no rule.
-                    let _ = running.node.store.engine().set_purge_rule(table.def.id, rule);
-                }
-                if is_paxos {
-                    cluster.compact(running.host.0 - 1, Some(table.def.id));
-                }
-            }
-        }
-        cluster.world.sleep(500 * MILLISECOND).await;
+/// Makes a node's storage engine purge the tombstones of a table by their age at `now` alone.
+pub fn purge_by_age(node: &Node, table: &TableDef, now: Micros) {
+    let of_age = Micros(now.0.saturating_sub(u64::from(table.gc_grace_s) * 1_000_000));
+    if let Some(rule) = PurgeRule::new(now, [(TokenRange::ALL, of_age)]) {
+        // A table that was dropped meanwhile needs no rule.
+        let _ = node.store.engine().set_purge_rule(table.id, rule);
     }
 }

@@ -7,6 +7,7 @@ use super::statement::{self, UsingClause};
 use super::{BATCHES_TABLE, KEYSPACE, RECONNECT, TIMEOUTS_MS};
 use crate::fault::SimFault;
 use crate::oracle::{AtomicBatch, BatchGuarantees};
+use crate::values::padded;
 use dunlin_check::oracle::{Violation, WriteOutcome};
 use dunlin_cql::{Body, CqlReply};
 use dunlin_types::Consistency;
@@ -44,7 +45,7 @@ impl SimClient {
         let mut batch = AtomicBatch { number, rows, is_logged, outcome: WriteOutcome::Unknown };
         self.workload.batches.lock().push(batch);
         let using = UsingClause::plain(Consistency::Quorum, self.rng.pick(&TIMEOUTS_MS)).text();
-        let value = format!("'{}'", statement::padded(number, self.rng.below(400)));
+        let value = format!("'{}'", padded(number, self.rng.below(400)));
         let insert = |row: SimRow| {
             format!("INSERT INTO {KEYSPACE}.{BATCHES_TABLE} {} {using};", row.insertion("v", &value))
         };

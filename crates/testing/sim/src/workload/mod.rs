@@ -33,10 +33,10 @@ mod vectors;
 mod watch;
 mod write;
 
+pub use crate::table_options::{KEYSPACE, TABLE};
 pub use batches::batch_rows;
 pub use client::SimClient;
 pub use rows::{SimRow, stored_values};
-pub use statement::unpadded;
 
 use crate::native::Driver;
 use crate::options::SimOptions;
@@ -51,10 +51,6 @@ use serial_log::SerialLog;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Keyspace used by the workload.
-pub const KEYSPACE: &str = "sim";
-/// Main table of the workload.
-pub const TABLE: &str = "t";
 /// Table whose rows are written one cell at a time.
 const CELLS_TABLE: &str = "cells";
 /// Table whose rows are written by pipelined statements.

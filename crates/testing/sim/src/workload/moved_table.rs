@@ -8,7 +8,7 @@ use super::client::SimClient;
 use super::statement::time_windows;
 use crate::bug::Bug;
 use crate::cluster::{ConvergedRecords, OUTAGES};
-use crate::repair_cost::changed;
+use crate::values::changed;
 use dunlin_check::oracle::{Rule, TableMode, Violation};
 use dunlin_node::maintenance::restore::{ingest_records, write_records};
 use dunlin_query::load::RowEncoder;

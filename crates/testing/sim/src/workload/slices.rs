@@ -4,12 +4,13 @@
 use super::client::SimClient;
 use super::ranges::RowSelection;
 use super::rows::parse_id;
-use super::statement::{UsingClause, unpadded};
+use super::statement::UsingClause;
 use super::{KEYSPACE, TABLE, TIMEOUTS_MS};
 use crate::cluster::RunningNode;
 use crate::options::pick_level;
 use crate::oracle::rows_read;
 use crate::table_options::SimClustering;
+use crate::values::unpadded;
 use dunlin_check::oracle::{HistoryRead, KeyId, ObservedContext, Rule, TableMode, Violation, write_of};
 use dunlin_cql::{Body, CqlReply, ReplyCell};
 use dunlin_types::Consistency;

@@ -8,7 +8,8 @@ use super::{
 use crate::native::{PASSWORD, ROLE};
 use crate::options::{Protocols, SimOptions};
 use crate::table_options::{REGISTERS_TABLE, SimConditions};
-use dunlin_check::oracle::{KeyId, ReplicationFactors, WriteId, WriteOutcome, value_of, write_of};
+use crate::values::unpadded;
+use dunlin_check::oracle::{KeyId, ReplicationFactors, WriteId, WriteOutcome};
 use dunlin_cql::{Body, CqlReply};
 use dunlin_types::schema::SortOrder;
 use dunlin_types::time::Nanos;
@@ -269,21 +270,6 @@ pub(super) fn delete(row: &SimRow, using: &UsingClause<'_>) -> String {
 
 pub(super) fn delete_where(relations: &str, using: &UsingClause<'_>) -> String {
     format!("DELETE FROM {KEYSPACE}.{TABLE} {} WHERE {relations};", using.text())
-}
-
-const PADDING: char = '.';
-
-/// Returns the value of a write, followed by `padding` filler characters.
-pub(super) fn padded(write: WriteId, padding: u64) -> String {
-    let mut text = value_of(write);
-    text.extend(std::iter::repeat_n(PADDING, padding as usize));
-    text
-}
-
-/// Strips the padding from a workload value. Any other text is returned unchanged.
-pub fn unpadded(value: &str) -> String {
-    let bare = value.trim_end_matches(PADDING);
-    if write_of(bare).is_some() { bare.to_owned() } else { value.to_owned() }
 }
 
 /// Extracts the values by key from a scan reply. Returns `Ok(None)` if the scan failed or is incomplete, and

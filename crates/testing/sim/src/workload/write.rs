@@ -7,6 +7,7 @@ use super::rows::class_of_row;
 use super::statement::{self, UsingClause};
 use crate::cluster::RunningNode;
 use crate::options::pick_level;
+use crate::values::padded;
 use dunlin_check::oracle::{Basis, HistoryWrite, KeyId, ObservedContext, WriteId, WriteOutcome};
 use dunlin_check::workload::{KeyClass, ObservedToken};
 use dunlin_cql::CqlReply;
@@ -155,11 +156,11 @@ impl SimClient {
                 && !row.is_static()
                 && matches!(write.basis, Basis::Clock | Basis::Upsert) =>
             {
-                let value = (!is_delete).then(|| statement::padded(ids[0], padding));
+                let value = (!is_delete).then(|| padded(ids[0], padding));
                 statement::write_if_exists(&row, value.as_deref(), &using)
             }
             None if is_delete => statement::delete(&row, &using),
-            None => statement::write(&row, &statement::padded(ids[0], padding), &using, &options),
+            None => statement::write(&row, &padded(ids[0], padding), &using, &options),
         };
         SimWrite { ids, key: range.is_none().then_some(key), text, token, timestamp, repeatable }
     }

@@ -1,7 +1,8 @@
 //! Tests that a seed produces the same run when repeated in one process and in another process.
 
 use dunlin_sim::cli::run_isolated;
-use dunlin_sim::fault::{KINDS, plan};
+use dunlin_sim::fault::plan;
+use dunlin_sim::fault_kinds::KINDS;
 use dunlin_sim::options::SimOptions;
 use dunlin_sim::random::RandomPurpose;
 use dunlin_sim::run::SimPlan;

@@ -1,7 +1,7 @@
 //! Tests that replace dead nodes while other nodes join, crash and restart.
 
 use dunlin_sim::cli::run_all;
-use dunlin_sim::fault::KINDS;
+use dunlin_sim::fault_kinds::KINDS;
 use dunlin_sim::options::SimOptions;
 use dunlin_sim::run::SimPlan;
 

@@ -1,6 +1,6 @@
 //! A watcher's copy of the rows in its scope, and the interpretation of `WATCH` results.
 
-use crate::workload::statement::unpadded;
+use crate::values::unpadded;
 use dunlin_cql::ReplyCell;
 use dunlin_cql::text::watch::WatchChange;
 use std::collections::BTreeMap;
