@@ -194,7 +194,9 @@ pub fn plan(options: &SimOptions) -> Vec<PlannedFault> {
             }
         }
     }
-    planned.iter_mut().for_each(|planned| fit_partial_rollback(planned, options.duration));
+    for planned in &mut planned {
+        fit_partial_rollback(planned, options.duration);
+    }
     planned.extend(plan_worker_ports(options));
     planned.sort_by_key(|planned| planned.at);
     planned

@@ -115,7 +115,9 @@ impl LargeRun {
 
         let killed: Vec<u32> = (0..nodes).step_by(10).collect();
         self.kill(&killed).await?;
-        killed.into_iter().for_each(|machine| cluster.start(machine));
+        for machine in killed {
+            cluster.start(machine);
+        }
         self.converge("the killed nodes start again").await?;
 
         cluster.inject(SimFault::Split { group: 0x1111_1111, lasts: SPLIT_FOR });

@@ -93,7 +93,9 @@ impl RecordingNetwork {
         let link = nodes.get(&address).map_or(LinkState::Up, |(_, link)| *link);
         let replaced = nodes.insert(address, (machine, link));
         drop(nodes);
-        replaced.into_iter().for_each(|(replaced, _)| self.network.host_down(replaced));
+        if let Some((replaced, _)) = replaced {
+            self.network.host_down(replaced);
+        }
         let transport = SimTransport::bind(&self.world, &self.network, machine, process, "test", address);
         (runtime, transport.expect("the address was released"))
     }
@@ -102,6 +104,8 @@ impl RecordingNetwork {
 impl Drop for RecordingNetwork {
     fn drop(&mut self) {
         // The network and the nodes that listen on it refer to each other.
-        self.nodes.lock().values().for_each(|(machine, _)| self.network.host_down(*machine));
+        for (machine, _) in self.nodes.lock().values() {
+            self.network.host_down(*machine);
+        }
     }
 }

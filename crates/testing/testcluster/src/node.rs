@@ -165,7 +165,9 @@ impl PeerSync for RecordingPeerSync {
     fn compare_schema(&self, peer: HostId) -> BoxFuture<'static, bool> {
         self.schema_exchanges.lock().unwrap().push(peer);
         let publish_schema = self.publish_schema.lock().unwrap();
-        publish_schema.iter().for_each(|publish| publish());
+        if let Some(publish) = &*publish_schema {
+            publish();
+        }
         Box::pin(std::future::ready(publish_schema.is_some()))
     }
 }

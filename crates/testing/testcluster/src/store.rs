@@ -218,26 +218,22 @@ impl FaultyStore {
     }
 
     fn readable(&self) -> StoreResult<()> {
-        match self.corrupt.load(SeqCst) {
-            true => Err(StoreError::Corrupt("test".into())),
-            false => Ok(()),
-        }
+        if self.corrupt.load(SeqCst) { Err(StoreError::Corrupt("test".into())) } else { Ok(()) }
     }
 
     fn writable(&self) -> StoreResult<()> {
-        match self.read_only.load(SeqCst) {
-            true => Err(StoreError::ReadOnly("test".into())),
-            false if self.overloaded.load(SeqCst) => Err(StoreError::Overloaded),
-            false => Ok(()),
+        if self.read_only.load(SeqCst) {
+            Err(StoreError::ReadOnly("test".into()))
+        } else if self.overloaded.load(SeqCst) {
+            Err(StoreError::Overloaded)
+        } else {
+            Ok(())
         }
     }
 
     fn in_memory(&self, at: KeyRef<'_>) -> StoreResult<()> {
         let is_pinned = self.pins.lock().get(&at.copied()).is_some_and(|pin| pin.strong_count() > 0);
-        match self.cold.load(SeqCst) && !is_pinned {
-            true => Err(StoreError::NotInMemory),
-            false => Ok(()),
-        }
+        if self.cold.load(SeqCst) && !is_pinned { Err(StoreError::NotInMemory) } else { Ok(()) }
     }
 
     /// Returns a future that yields `result` after `ms` milliseconds.
@@ -347,9 +343,10 @@ impl ReplicaStore for FaultyStore {
     }
 
     fn read(&self, at: KeyRef<'_>, slice: Option<&Slice>) -> MaybeReady<StoreResult<Option<RecordBytes>>> {
-        let found = match self.reads_overloaded.load(SeqCst) {
-            true => self.after(&self.read_ms, Err(StoreError::Overloaded)),
-            false => self.finish_read(&self.read_ms, self.with(at.table).read(at, slice)),
+        let found = if self.reads_overloaded.load(SeqCst) {
+            self.after(&self.read_ms, Err(StoreError::Overloaded))
+        } else {
+            self.finish_read(&self.read_ms, self.with(at.table).read(at, slice))
         };
         let (mut held, key) = (self.held.subscribe(), at.key.to_vec());
         MaybeReady::Pending(Box::pin(async move {
@@ -402,9 +399,10 @@ impl ReplicaStore for FaultyStore {
 
     fn written_since(&self, at: KeyRef<'_>, since: Hlc) -> MaybeReady<StoreResult<Option<Hlc>>> {
         let written = self.complete(self.with(at.table).written_since(at, since));
-        match self.cold.load(SeqCst) {
-            true => MaybeReady::Pending(self.read_from_disk(written)),
-            false => MaybeReady::ready(written),
+        if self.cold.load(SeqCst) {
+            MaybeReady::Pending(self.read_from_disk(written))
+        } else {
+            MaybeReady::ready(written)
         }
     }
 
@@ -425,7 +423,9 @@ impl ReplicaStore for FaultyStore {
         let durable = self.finish_write(self.with(at.table).merge(at, record, durability), durability);
         let event = self.after_merge.lock().take();
         Box::pin(async move {
-            event.into_iter().for_each(|event| event());
+            if let Some(event) = event {
+                event();
+            }
             durable.await
         })
     }
@@ -456,9 +456,10 @@ impl ReplicaStore for FaultyStore {
     }
 
     fn check_client_write(&self, write: ClientWrite) -> StoreResult<()> {
-        match self.full.load(SeqCst) && write == ClientWrite::Value {
-            true => Err(StoreError::DiskFull("test".into())),
-            false => self.inner.check_client_write(write),
+        if self.full.load(SeqCst) && write == ClientWrite::Value {
+            Err(StoreError::DiskFull("test".into()))
+        } else {
+            self.inner.check_client_write(write)
         }
     }
 
@@ -471,10 +472,7 @@ impl ReplicaStore for FaultyStore {
     }
 
     fn check_readable(&self, _: TableId, _: TokenRange) -> StoreResult<()> {
-        match self.needs_resync.load(SeqCst) {
-            true => Err(StoreError::Corrupt("data was lost".into())),
-            false => Ok(()),
-        }
+        if self.needs_resync.load(SeqCst) { Err(StoreError::Corrupt("data was lost".into())) } else { Ok(()) }
     }
 
     fn scan(
@@ -514,7 +512,9 @@ impl ReplicaStore for FaultyStore {
 
     fn changes(&self, mut request: ChangesRequest) -> StoreFuture<ChangesPage> {
         let restores = self.restores.load(SeqCst);
-        request.after.iter_mut().filter(|after| after.epoch != 0).for_each(|after| after.epoch ^= restores);
+        for after in request.after.iter_mut().filter(|after| after.epoch != 0) {
+            after.epoch ^= restores;
+        }
         self.finish_read(&self.scan_ms, async {
             let mut page = self.with(request.table).changes(request).await?;
             page.next.epoch ^= restores;

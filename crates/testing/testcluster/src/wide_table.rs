@@ -67,7 +67,9 @@ impl RequestTestCluster {
     pub fn publish_rows_table(&mut self, table: TableDef, nodes: std::ops::Range<usize>) {
         self.rows = Arc::new(table.clone());
         Arc::make_mut(&mut self.schema).set_table("ks", &self.rows.name, (Micros(5), host(0)), Some(table));
-        nodes.for_each(|node| self.mark_down(node, &[]));
+        for node in nodes {
+            self.mark_down(node, &[]);
+        }
     }
 
     /// Returns a write to a partition of the `rows` table at QUORUM.

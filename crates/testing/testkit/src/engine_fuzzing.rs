@@ -53,7 +53,9 @@ fn open_with(path: &str, data: &[u8]) {
             let (scanned, _) = engine
                 .scan(table, TokenRange::ALL, None, 100, 1 << 16, ReadMode::Blocking)
                 .unwrap_or_default();
-            scanned.entries.iter().for_each(|entry| drop(entry.record.decode()));
+            for entry in &scanned.entries {
+                drop(entry.record.decode());
+            }
         }
     }
 }

@@ -45,11 +45,17 @@ impl Summary {
         self.polls += report.polls;
         self.messages += report.network.sent;
         self.reads_checked += report.reads_checked;
-        self.writes.iter_mut().zip(report.writes).for_each(|(sum, n)| *sum += n);
-        self.reads.iter_mut().zip(report.reads).for_each(|(sum, n)| *sum += n);
+        for (sum, n) in self.writes.iter_mut().zip(report.writes) {
+            *sum += n;
+        }
+        for (sum, n) in self.reads.iter_mut().zip(report.reads) {
+            *sum += n;
+        }
         for (sums, counts) in [(&mut self.coverage, &report.coverage), (&mut self.branches, &report.branches)]
         {
-            counts.iter().for_each(|(what, times)| *sums.entry(what).or_default() += times);
+            for (what, times) in counts {
+                *sums.entry(what).or_default() += times;
+            }
         }
         for (runs, event) in self.runs_with.iter_mut().zip(COUNTED_BY_RUN) {
             *runs += u64::from(report.coverage.contains_key(event));

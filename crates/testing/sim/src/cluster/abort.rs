@@ -68,11 +68,10 @@ impl SimCluster {
             StagedChange::Join(member) | StagedChange::Replace(member) => {
                 let Some(machine) = self.machine_named(&member.name) else { return };
                 *self.machine(machine).join_aborted.lock() = true;
-                match self.is_healed() {
-                    true => self.restart_aborted_joiner(machine),
-                    false => self.schedule_unless_healed(lasts, move |cluster| {
-                        cluster.restart_aborted_joiner(machine)
-                    }),
+                if self.is_healed() {
+                    self.restart_aborted_joiner(machine)
+                } else {
+                    self.schedule_unless_healed(lasts, move |cluster| cluster.restart_aborted_joiner(machine))
                 }
             }
             StagedChange::Remove | StagedChange::ForceRemove => {

@@ -97,7 +97,9 @@ impl SimCluster {
     /// Sets all clocks ahead, before the first node starts.
     pub(crate) fn set_clocks_ahead(&self) {
         self.world.trace_event("fault clock-born-ahead", &[]);
-        (0..self.len()).for_each(|machine| self.set_clock(machine, FORMED_AHEAD_US));
+        for machine in 0..self.len() {
+            self.set_clock(machine, FORMED_AHEAD_US);
+        }
     }
 
     /// Lets repair raise the purge horizons and ballot floors while the clocks are ahead, and then corrects them.
@@ -113,7 +115,9 @@ impl SimCluster {
         self.world
             .sleep((self.options.repair_interval_s + 3 * self.options.purge_margin_s + 1) * SECOND)
             .await;
-        (0..self.len()).for_each(|machine| self.set_clock(machine, 0));
+        for machine in 0..self.len() {
+            self.set_clock(machine, 0);
+        }
         self.world.sleep(RECOVERY).await;
     }
 

@@ -353,9 +353,10 @@ fn without_dropped(record: Record, def: &TableDef) -> Record {
 /// Returns the time, in microseconds, before which replicas may have purged tombstones and expired values.
 fn purge_horizon(running: &RunningNode, gc_grace_s: u64, clocks_skewed: bool) -> u64 {
     // With clock skew, one replica may have purged a record that is still in the future for another.
-    match clocks_skewed {
-        true => u64::MAX,
-        false => running.node.runtime.wall().0.saturating_sub(gc_grace_s * 1_000_000),
+    if clocks_skewed {
+        u64::MAX
+    } else {
+        running.node.runtime.wall().0.saturating_sub(gc_grace_s * 1_000_000)
     }
 }
 

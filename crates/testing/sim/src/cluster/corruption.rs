@@ -207,9 +207,12 @@ impl SimCluster {
             let view = node.view();
             let weak = Arc::downgrade(&node);
             let job = node.store.run_long(Box::new(move |engine| {
-                let mut on_progress = |_| match weak.upgrade().is_none_or(|node| node.store.stopping()) {
-                    true => ControlFlow::Break(()),
-                    false => ControlFlow::Continue(()),
+                let mut on_progress = |_| {
+                    if weak.upgrade().is_none_or(|node| node.store.stopping()) {
+                        ControlFlow::Break(())
+                    } else {
+                        ControlFlow::Continue(())
+                    }
                 };
                 view.tables().try_for_each(|table| {
                     scrub_table(&weak, engine, table.def.id, &table.def.name, &mut on_progress).map(drop)

@@ -152,7 +152,9 @@ impl SimCluster {
             SimFault::FlipTable { machine, lasts } => self.flip_table(machine, lasts),
             SimFault::Compact { machines } => {
                 let chosen = (0..self.len()).filter(|machine| machines >> machine & 1 == 1);
-                chosen.for_each(|machine| self.compact(machine, None));
+                for machine in chosen {
+                    self.compact(machine, None);
+                }
             }
             // These faults are statements from extra clients and operators; see `crate::workload`.
             SimFault::Schema { .. }

@@ -48,7 +48,9 @@ impl SimCluster {
                 return Err(Violation { rule: Rule::PAXOS_STATE_LEFT, message });
             }
             self.world.sleep(COMPACTION_INTERVAL).await;
-            (0..self.len()).for_each(|machine| self.compact(machine, None));
+            for machine in 0..self.len() {
+                self.compact(machine, None);
+            }
         }
         self.world.trace_event("all Paxos state purged", &[]);
         Ok(())

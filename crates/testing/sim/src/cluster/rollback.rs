@@ -54,7 +54,9 @@ impl SimCluster {
         let chosen: Vec<(u32, u32)> =
             running.map(|machine| (machine, *self.machine(machine).wipes.lock())).collect();
         if stopped {
-            chosen.iter().for_each(|(machine, _)| self.restart_cleanly(*machine, 2 * STOP_TIME));
+            for (machine, _) in &chosen {
+                self.restart_cleanly(*machine, 2 * STOP_TIME);
+            }
         }
         self.schedule_unless_healed(if stopped { STOP_TIME } else { 0 }, move |cluster| {
             let copy =
@@ -70,9 +72,9 @@ impl SimCluster {
     fn stop_and_restore_images(self: &Arc<Self>, mut images: Vec<DiskImage>, everyone: bool, lasts: Nanos) {
         images.retain(|image| self.running(image.machine).is_some());
         if everyone {
-            self.active_machines()
-                .into_iter()
-                .for_each(|machine| self.restart_cleanly(machine, 2 * STOP_TIME + 2 * lasts));
+            for machine in self.active_machines() {
+                self.restart_cleanly(machine, 2 * STOP_TIME + 2 * lasts);
+            }
         }
         self.schedule_unless_healed(if everyone { STOP_TIME } else { 0 }, move |cluster| {
             let is_current = |image: &DiskImage| *cluster.machine(image.machine).wipes.lock() == image.wipes;

@@ -46,7 +46,9 @@ impl SimCluster {
             let membership = running.node.membership.clone();
             async move { membership.topology().decommission(accepted).await }
         });
-        futures::future::join_all(commands).await.iter().for_each(|result| self.note_outcome(result));
+        for result in futures::future::join_all(commands).await.iter() {
+            self.note_outcome(result);
+        }
     }
 
     /// Kills several nodes and removes them at the same instant, each through a different node. Restarts any
@@ -128,7 +130,9 @@ impl SimCluster {
     ///
     /// Returns the unmet condition if the cluster does not become healthy in time.
     pub async fn abort_all_changes(self: &Arc<Self>) -> Result<Vec<RunningNode>, NotConverged> {
-        self.active_machines().into_iter().for_each(|machine| self.start(machine));
+        for machine in self.active_machines() {
+            self.start(machine);
+        }
         let deadline = self.world.now() + SETTLED_WITHIN;
         while self.world.now() < deadline {
             self.world.sleep(SECOND).await;

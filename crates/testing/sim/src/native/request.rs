@@ -170,7 +170,9 @@ impl DriverRequest {
         );
         self.statements[0].put_values(&mut body);
         put_int(&mut body, self.page_rows.map_or(PAGE_ROWS, i32::from));
-        self.page.iter().for_each(|page| put_bytes(&mut body, Some(page)));
+        if let Some(page) = &self.page {
+            put_bytes(&mut body, Some(page));
+        }
         body.extend(serial.into_iter().flat_map(u16::to_be_bytes));
         body.extend(self.timestamp.into_iter().flat_map(i64::to_be_bytes));
         (flags::PAYLOAD, if ids.is_empty() { opcode::QUERY } else { opcode::EXECUTE }, body)
@@ -180,7 +182,9 @@ impl DriverRequest {
 impl DriverStatement {
     fn put_values(&self, body: &mut Vec<u8>) {
         put_short(body, self.values.len() as u16);
-        self.values.iter().for_each(|value| put_bytes(body, Some(value.as_bytes())));
+        for value in &self.values {
+            put_bytes(body, Some(value.as_bytes()));
+        }
     }
 }
 

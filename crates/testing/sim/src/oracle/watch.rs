@@ -67,7 +67,9 @@ fn find_returned_value(
     let mut was_removed: BTreeMap<KeyId, BTreeMap<&String, bool>> = BTreeMap::new();
     for read in &watcher.delivered {
         let known = was_removed.entry(read.key).or_default();
-        known.iter_mut().for_each(|(value, removed)| *removed |= !read.values.contains(*value));
+        for (value, removed) in known.iter_mut() {
+            *removed |= !read.values.contains(*value);
+        }
         for value in read.values.iter().filter(|value| origin(history, value).is_some_and(is_stable)) {
             if *known.entry(value).or_default() {
                 let message = format!("{value} was delivered again after a state without it: {read:?}");

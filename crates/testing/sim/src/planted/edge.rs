@@ -36,7 +36,9 @@ pub async fn execute(
     match (bug, &mut reply.body) {
         (Bug::UnknownReportedRejected, Body::Error { fields, .. }) => {
             let applied = fields.iter_mut().filter(|(name, _)| name == "applied");
-            applied.for_each(|(_, value)| "no".clone_into(value));
+            for (_, value) in applied {
+                "no".clone_into(value);
+            }
         }
         // All siblings of a key share a context.
         (Bug::SiblingsCollapse, Body::Rows { rows, .. }) if text.contains("WHERE") => rows.truncate(1),

@@ -115,7 +115,9 @@ fn alter_records(page: &mut BlockPage, alter: impl FnOnce(&mut Vec<(Token, Vec<u
     if visited.is_ok() {
         alter(&mut records);
         let mut builder = BlockPageBuilder::new(Compression::None, 1024);
-        records.iter().for_each(|(token, key, record)| builder.push(*token, key, record));
+        for (token, key, record) in &records {
+            builder.push(*token, key, record);
+        }
         page.blocks = builder.finish().blocks;
     }
 }
@@ -135,7 +137,9 @@ fn alter_gathered(bug: Bug, node: &Node, request: &StreamRequest, reply: &mut St
             everyone()
         }
         Bug::RelayNotAwaited if sizes.contains(&None) => {
-            sizes.iter_mut().for_each(|size| *size = size.or(Some(0)));
+            for size in sizes.iter_mut() {
+                *size = size.or(Some(0));
+            }
             everyone()
         }
         _ => return,
@@ -149,7 +153,11 @@ fn alter_repair(bug: Bug, request: &RepairRequest, reply: &mut RepairResponse) {
             Bug::HorizonNotInherited,
             RepairRequest::Roots { purpose: RepairPurpose::Transfer, .. },
             RepairResponse::Differ { differing, .. },
-        ) => differing.iter_mut().for_each(|range| range.purged = Default::default()),
+        ) => {
+            for range in differing.iter_mut() {
+                range.purged = Default::default();
+            }
+        }
         (
             Bug::SumsAlwaysEqual | Bug::LabelAdoptedUnchecked,
             RepairRequest::Sums { ranges, .. },

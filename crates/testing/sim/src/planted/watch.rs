@@ -82,7 +82,11 @@ pub(super) fn alter_response(bug: Bug, request: &ReplicaRequest, response: &mut 
         }),
         Bug::IngestionUnreported => page.entries.clear(),
         // The cursor is right unless the limit leaves a part of the replica's page for the next poll.
-        Bug::CursorAhead => page.entries.iter_mut().for_each(|entry| entry.position = page.next.position),
+        Bug::CursorAhead => {
+            for entry in &mut page.entries {
+                entry.position = page.next.position;
+            }
+        }
         Bug::ResetAfterRestart if has_restarted => page.gap = Some(ChangeGap::Lost),
         _ => {}
     }

@@ -209,13 +209,19 @@ fn fake_response(bug: Bug, request: &ReplicaRequest) -> Option<ReplicaResponse> 
 fn alter_request(bug: Bug, request: &mut ReplicaRequest) {
     match (bug, request) {
         (Bug::ContextIgnored, ReplicaRequest::Coordinate(write)) => {
-            write.rows.iter_mut().for_each(|row| row.context = Some(Context::new()));
+            for row in &mut write.rows {
+                row.context = Some(Context::new());
+            }
         }
         (Bug::ForwardedAsUpsert, ReplicaRequest::Coordinate(write)) => {
-            write.rows.iter_mut().for_each(|row| row.context = None);
+            for row in &mut write.rows {
+                row.context = None;
+            }
         }
         (Bug::HintAgeFromSchema, ReplicaRequest::Hints(request)) => {
-            request.hints.iter_mut().for_each(|hint| hint.created = dunlin_types::Micros(u64::MAX / 2));
+            for hint in &mut request.hints {
+                hint.created = dunlin_types::Micros(u64::MAX / 2);
+            }
         }
         (Bug::ForwardedAtOne, ReplicaRequest::Coordinate(write)) => write.consistency = Consistency::One,
         (_, ReplicaRequest::Merge(merge)) => match (bug, merge.reason) {
@@ -260,7 +266,11 @@ fn alter_response(bug: Bug, request: &ReplicaRequest, mut response: DecodedCallR
             Bug::StreamingTruncated,
             ReplicaRequest::Repair(RepairRequest::List { purpose: RepairPurpose::Transfer, .. }),
             Ok(ReplicaResponse::Repair(RepairResponse::Lists { lists, .. })),
-        ) => lists.iter_mut().for_each(|list| list.truncate(list.len().saturating_sub(1))),
+        ) => {
+            for list in lists.iter_mut() {
+                list.truncate(list.len().saturating_sub(1));
+            }
+        }
         (Bug::RepairSendsAll, _, Ok(ReplicaResponse::Repair(RepairResponse::Lists { lists, .. }))) => {
             lists.iter_mut().for_each(Vec::clear);
         }

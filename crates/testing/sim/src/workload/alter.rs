@@ -66,9 +66,10 @@ impl SimClient {
         let (row, name) = (self.rng.below(ROWS), self.rng.pick(&COLUMNS));
         let (table, using) =
             (format!("{KEYSPACE}.{ALTERED_TABLE}"), UsingClause::plain(Consistency::Quorum, 1000).text());
-        let text = match self.rng.chance(0.5) {
-            true => format!("INSERT INTO {table} (k, {name}) VALUES ('k{row}', '{name}{row}') {using};"),
-            false => format!("UPDATE {table} {using} SET {name} = '{name}{row}' WHERE k = 'k{row}';"),
+        let text = if self.rng.chance(0.5) {
+            format!("INSERT INTO {table} (k, {name}) VALUES ('k{row}', '{name}{row}') {using};")
+        } else {
+            format!("UPDATE {table} {using} SET {name} = '{name}{row}' WHERE k = 'k{row}';")
         };
         let (before, highest_before) = (self.agreed_id(name), self.highest_id(name));
         let reply = self.execute(running, &text).await;

@@ -286,11 +286,10 @@ impl QuorumClient {
             machines.iter().all(|machine| cluster.is_ready(*machine))
                 && cluster.running_all().iter().all(sees_all)
         };
-        match self.wait_until(COMPLETE_WITHIN, are_up).await {
-            true => Ok(()),
-            false => {
-                Err(Violation { rule: Rule::NOT_HEALED, message: "a moved node is not ready".to_owned() })
-            }
+        if self.wait_until(COMPLETE_WITHIN, are_up).await {
+            Ok(())
+        } else {
+            Err(Violation { rule: Rule::NOT_HEALED, message: "a moved node is not ready".to_owned() })
         }
     }
 

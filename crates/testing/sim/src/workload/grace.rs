@@ -25,7 +25,9 @@ impl SimClient {
         while self.cluster.world.now() < until && !self.workload.is_over() {
             self.cluster.world.sleep(SECOND / 5).await;
         }
-        (0..self.cluster.len()).for_each(|machine| self.cluster.compact(machine, None));
+        for machine in 0..self.cluster.len() {
+            self.cluster.compact(machine, None);
+        }
         self.set_grace(RAISED_GC_GRACE_S).await;
         self.cluster.world.sleep(SECOND / 2).await;
         self.pause_hints(false);
@@ -35,7 +37,9 @@ impl SimClient {
     }
 
     fn pause_hints(&self, paused: bool) {
-        self.cluster.running_all().iter().for_each(|running| running.node.hints.set_paused(None, paused));
+        for running in self.cluster.running_all() {
+            running.node.hints.set_paused(None, paused);
+        }
     }
 
     async fn set_grace(&mut self, seconds: u64) {

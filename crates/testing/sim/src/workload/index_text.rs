@@ -68,9 +68,12 @@ pub(super) struct MainTableFilter {
 impl MainTableFilter {
     /// Returns the clauses between the table's name and `USING`. At least one column must be restricted.
     pub fn clauses(&self, options: &SimOptions) -> String {
-        let relation = |column, first: &str, last: &str| match first == last {
-            true => format!("{column} = '{first}'"),
-            false => format!("{column} >= '{first}' AND {column} <= '{last}'"),
+        let relation = |column, first: &str, last: &str| {
+            if first == last {
+                format!("{column} = '{first}'")
+            } else {
+                format!("{column} >= '{first}' AND {column} <= '{last}'")
+            }
         };
         let mut relations =
             Vec::from_iter(self.partition.map(|key| format!("k = '{}'", partition_text(key, options))));

@@ -109,11 +109,10 @@ impl SimClient {
             let level = self.rng.pick(&LEVELS);
             let using = format!("USING CONSISTENCY {level} AND TIMEOUT {}ms", self.rng.pick(&TIMEOUTS_MS));
             let writes = self.rng.chance(0.5);
-            let text = match writes {
-                true => {
-                    format!("INSERT INTO {KEYSPACE}.{table} (k, v) VALUES ('new{number}', 'new') {using};")
-                }
-                false => format!("SELECT k FROM {KEYSPACE}.{table} {using};"),
+            let text = if writes {
+                format!("INSERT INTO {KEYSPACE}.{table} (k, v) VALUES ('new{number}', 'new') {using};")
+            } else {
+                format!("SELECT k FROM {KEYSPACE}.{table} {using};")
             };
             self.workload.enter();
             let reply = self.execute(running, &text).await;

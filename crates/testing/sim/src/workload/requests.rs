@@ -53,9 +53,10 @@ impl SimClient {
     /// Executes one random read or write on a node, as part of a burst.
     pub async fn run_once(mut self, running: RunningNode) -> Vec<Violation> {
         let key = self.key();
-        match self.rng.chance(0.8) {
-            true => self.read(running, key).await,
-            false => self.write(running, key).await,
+        if self.rng.chance(0.8) {
+            self.read(running, key).await
+        } else {
+            self.write(running, key).await
         }
         self.violations
     }

@@ -139,9 +139,10 @@ pub(super) fn time_windows(seconds: u64) -> String {
 
 /// Returns the statements that create the tables of registers and counters.
 fn serial_schema(table: SimConditions, conflicts: &str, gc_grace_s: u64) -> Vec<String> {
-    let (key, statics) = match table.is_clustered {
-        true => ("c text, PRIMARY KEY (k, c)", ", s text STATIC"),
-        false => ("PRIMARY KEY (k)", ""),
+    let (key, statics) = if table.is_clustered {
+        ("c text, PRIMARY KEY (k, c)", ", s text STATIC")
+    } else {
+        ("PRIMARY KEY (k)", "")
     };
     let create = |name: &str, columns: &str, options: &str| {
         format!(
@@ -262,9 +263,10 @@ pub(super) fn write_if_exists(row: &SimRow, value: Option<&str>, using: &UsingCl
 }
 
 pub(super) fn delete(row: &SimRow, using: &UsingClause<'_>) -> String {
-    match row.is_static() {
-        true => format!("DELETE s FROM {KEYSPACE}.{TABLE} {} WHERE {};", using.text(), row.relations()),
-        false => delete_where(&row.relations(), using),
+    if row.is_static() {
+        format!("DELETE s FROM {KEYSPACE}.{TABLE} {} WHERE {};", using.text(), row.relations())
+    } else {
+        delete_where(&row.relations(), using)
     }
 }
 

@@ -115,7 +115,9 @@ impl SimClient {
                     rack: self.rng.pick(&["r0", "r9"]),
                     weight: self.rng.pick(&[1, 100, u32::MAX]),
                 };
-                chosen.into_iter().for_each(|machine| cluster.reconfigure(machine, site));
+                for machine in chosen {
+                    cluster.reconfigure(machine, site);
+                }
             }
             4 => cluster.decommission_at_once(&chosen, accepted).await,
             5 | 6 => cluster.remove_at_once(&chosen, accepted).await,

@@ -76,7 +76,9 @@ impl SimClient {
         let now = self.now();
         let outcome =
             reply.as_ref().map_or(WriteOutcome::Unknown, |reply| statement::write_outcome(reply, now));
-        prepared.iter().for_each(|write| self.complete(write, center, outcome));
+        for write in &prepared {
+            self.complete(write, center, outcome);
+        }
         match outcome {
             WriteOutcome::Acknowledged(_) => self.cluster.world.trace_event("batch acknowledged", &[writes]),
             _ => self.count_failure(reply.as_ref()),
@@ -84,8 +86,11 @@ impl SimClient {
     }
 
     fn complete(&self, write: &SimWrite, center: usize, outcome: WriteOutcome) {
-        self.workload
-            .with_history(|history| write.ids.iter().for_each(|id| history.complete(*id, center, outcome)));
+        self.workload.with_history(|history| {
+            for id in &write.ids {
+                history.complete(*id, center, outcome);
+            }
+        });
     }
 
     /// Decides whether a write to `key` becomes a range deletion in its partition. That takes no context.

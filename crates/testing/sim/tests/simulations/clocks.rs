@@ -158,7 +158,9 @@ fn forward_step_of_all_clocks_deletes_nothing() {
             }
             for _ in 0..4 {
                 script.sleep(5).await;
-                script.machines().into_iter().for_each(|machine| script.cluster.compact(machine, None));
+                for machine in script.machines() {
+                    script.cluster.compact(machine, None);
+                }
             }
             script.execute(0, INCREMENT).await;
             script.set_clocks(&script.machines(), 0);

@@ -73,7 +73,9 @@ fn paxos_state_is_purged() {
 fn statements_succeed_during_topology_changes_and_runs_are_deterministic() {
     let report = |seed| run(&SimPlan::from_preset(seed, TablePreset::Paxos));
     let reports: Vec<_> = (1..=10).map(report).collect();
-    reports.iter().for_each(|report| assert_eq!(report.violations, []));
+    for report in &reports {
+        assert_eq!(report.violations, []);
+    }
     assert!(
         reports
             .iter()

@@ -18,7 +18,9 @@ fn preemption_point_under_a_lock_is_reported() {
         let holder = async move {
             let (_held, wanted) = (lock.lock(), lock.clone());
             inner.spawn_on_worker(host, 1, "waiter", Box::pin(async move { drop(wanted.lock()) }));
-            (0..100).for_each(|_| inner.preempt(host, "under_lock"));
+            for _ in 0..100 {
+                inner.preempt(host, "under_lock");
+            }
         };
         world.spawn(host, "holder", Box::pin(holder));
         world.run(SECOND, || false);

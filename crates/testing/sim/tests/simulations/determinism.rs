@@ -58,7 +58,9 @@ fn fault_plan_is_determined_by_the_options() {
         let options = SimOptions::draw(seed, None);
         assert_eq!(plan(&options), plan(&SimOptions::draw(seed, None)));
         assert!(plan(&options).is_sorted_by_key(|planned| planned.at));
-        options.fault_kinds.iter().for_each(|kind| kinds[*kind] += 1);
+        for kind in &options.fault_kinds {
+            kinds[*kind] += 1;
+        }
     }
     assert!(kinds.iter().all(|times| *times > 50), "{kinds:?}");
 }

@@ -267,7 +267,9 @@ impl Script {
     /// Compacts a table on all nodes until none has a record, for at most `seconds`. Returns whether none has.
     pub async fn is_purged_within(&self, table: TableId, seconds: u64) -> bool {
         for _ in 0..seconds / 5 {
-            self.machines().into_iter().for_each(|machine| self.cluster.compact(machine, Some(table)));
+            for machine in self.machines() {
+                self.cluster.compact(machine, Some(table));
+            }
             self.sleep(5).await;
             if self.machines().into_iter().all(|machine| self.records(machine, table) == 0) {
                 return true;

@@ -65,7 +65,9 @@ fn fixed_seed_range_has_no_violations() {
 fn watchers_receive_every_kind_of_change_and_are_deterministic() {
     let report = |seed| run(&SimPlan::from_preset(seed, TablePreset::Watch));
     let reports: Vec<_> = (24..40).map(report).collect();
-    reports.iter().for_each(|report| assert_eq!(report.violations, []));
+    for report in &reports {
+        assert_eq!(report.violations, []);
+    }
     for event in [
         "watcher received siblings",
         "watcher received a deletion",
@@ -83,7 +85,9 @@ fn watchers_receive_every_kind_of_change_and_are_deterministic() {
 fn indexes_are_changed_used_and_inspected_deterministically() {
     let report = |seed| run(&SimPlan::from_preset(seed, TablePreset::Indexes));
     let reports: Vec<_> = (1..9).map(report).collect();
-    reports.iter().for_each(|report| assert_eq!(report.violations, []));
+    for report in &reports {
+        assert_eq!(report.violations, []);
+    }
     for event in [
         "index created",
         "index dropped",

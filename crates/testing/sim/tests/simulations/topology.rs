@@ -122,7 +122,9 @@ async fn serving_after(cluster: &Arc<SimCluster>, killed: &[u32], back: &[u32], 
     for &machine in killed {
         cluster.inject(SimFault::Kill { machine, lasts: FOREVER });
     }
-    back.iter().for_each(|machine| cluster.start_later(*machine, 100 * MILLISECOND));
+    for machine in back {
+        cluster.start_later(*machine, 100 * MILLISECOND);
+    }
     cluster.world.sleep(wait).await;
     let serves = |machine: &u32| {
         cluster.running(*machine).is_some_and(|running| running.node.readiness.summary().is_none())
@@ -139,7 +141,9 @@ fn restarted_nodes_serve_while_the_other_data_center_is_down() {
     let done = Arc::new(AtomicBool::new(false));
     let (nodes, finished) = (cluster.clone(), done.clone());
     world.spawn_on_driver("scenario", async move {
-        (0..6).for_each(|machine| nodes.start(machine));
+        for machine in 0..6 {
+            nodes.start(machine);
+        }
         assert_eq!(nodes.wait_until_healthy(60 * SECOND).await.map(drop), Ok(()));
         // The node briefly waits for a majority; after that, one serving member is enough.
         assert_eq!(serving_after(&nodes, &[1, 3, 5, 0], &[0], 2 * SECOND).await, [0; 0]);

@@ -97,9 +97,10 @@ impl SimDelays {
 
     /// Returns a delay of blocking work, either before it runs or before it completes.
     pub fn blocking(&mut self, allows_long: bool) -> Nanos {
-        match allows_long && self.blocking.chance(self.long_blocking_chance) {
-            true => self.blocking.heavy_tail(MILLISECOND, LONG_BLOCKING_MAX),
-            false => self.blocking.heavy_tail(0, BLOCKING_MAX),
+        if allows_long && self.blocking.chance(self.long_blocking_chance) {
+            self.blocking.heavy_tail(MILLISECOND, LONG_BLOCKING_MAX)
+        } else {
+            self.blocking.heavy_tail(0, BLOCKING_MAX)
         }
     }
 }

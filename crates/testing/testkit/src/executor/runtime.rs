@@ -86,10 +86,11 @@ impl Runtime for SimRuntime {
     }
 
     fn run_blocking(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()> {
-        match self.is_running() {
-            true => self.world.run_blocking(self.host, work),
+        if self.is_running() {
+            self.world.run_blocking(self.host, work)
+        } else {
             // A task of the process is dropped before it can continue; a simulated operator continues.
-            false => self.yield_now(),
+            self.yield_now()
         }
     }
 

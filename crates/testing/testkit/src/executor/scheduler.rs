@@ -179,12 +179,11 @@ impl SimWorld {
         tracing::trace!(task = step.name, thread = ?step.thread, "poll");
         let is_done = future.as_mut().poll(&mut Context::from_waker(&waker)).is_ready();
         let mut core = self.core.lock();
-        let removed = match is_done {
-            true => {
-                core.tasks.remove(id);
-                Some(future)
-            }
-            false => core.tasks.put_back(id, future),
+        let removed = if is_done {
+            core.tasks.remove(id);
+            Some(future)
+        } else {
+            core.tasks.put_back(id, future)
         };
         drop(core);
         // Destructors are part of the step.
@@ -230,9 +229,10 @@ impl WorldState {
         held: &mut Vec<TaskId>,
     ) -> Option<(TaskId, SimStep, BoxFuture<'static, ()>, Waker)> {
         while !self.ready.is_empty() {
-            let id = match self.is_scripted {
-                true => self.ready.remove(0),
-                false => self.ready.swap_remove(self.order.below(self.ready.len() as u64) as usize),
+            let id = if self.is_scripted {
+                self.ready.remove(0)
+            } else {
+                self.ready.swap_remove(self.order.below(self.ready.len() as u64) as usize)
             };
             let Some(step) = self.tasks.next_step(id) else { continue };
             if self.steps.iter().any(|suspended| must_wait_for(&step, suspended)) {

@@ -230,7 +230,9 @@ fn preemption_runs_other_threads_and_clients_but_not_the_same_worker_or_faults()
         runtime.of_worker(1).spawn("other worker", logs(&steps, "other worker"));
         let blocking = steps.clone();
         drop(runtime.run_blocking(Box::new(move || blocking.lock().push("blocking"))));
-        (0..100).for_each(|_| runtime.preemption_point("point"));
+        for _ in 0..100 {
+            runtime.preemption_point("point");
+        }
         steps.lock().push("resumed");
     };
     main.spawn("preempted", Box::pin(task));
@@ -253,14 +255,17 @@ fn suspended_step_ends_before_its_task_or_process_does() {
         let task = async move {
             let (other, aborted) = (runtime.of_worker(1), steps.clone());
             let abort = async move {
-                match aborts_process {
-                    true => other.abort_process("told to"),
-                    false => handle.lock().iter().for_each(|task| task.abort()),
+                if aborts_process {
+                    other.abort_process("told to");
+                } else if let Some(task) = &*handle.lock() {
+                    task.abort();
                 }
                 aborted.lock().push("aborted");
             };
             runtime.of_worker(1).spawn("aborts", Box::pin(abort));
-            (0..100).for_each(|_| runtime.preemption_point("point"));
+            for _ in 0..100 {
+                runtime.preemption_point("point");
+            }
             steps.lock().push(if inner.is_up(host) { "resumed" } else { "resumed after the exit" });
             runtime.yield_now().await;
             steps.lock().push("polled again");

@@ -26,10 +26,9 @@ impl SimCluster {
             match layouts.complete.insert(complete.version, complete.clone()) {
                 None => {
                     let required = layouts.required.insert(LayoutStamp::of(complete), Vec::new());
-                    required
-                        .iter()
-                        .flatten()
-                        .for_each(|required| self.inspect_new_owner(nodes, required, complete.version));
+                    for required in required.iter().flatten() {
+                        self.inspect_new_owner(nodes, required, complete.version);
+                    }
                 }
                 Some(other) if other.digest() != complete.digest() => {
                     let message =

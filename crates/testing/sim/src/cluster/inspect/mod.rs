@@ -36,7 +36,9 @@ impl SimCluster {
                 self.sample_stored_records(&nodes, table, &keys);
                 self.inspect_horizons();
             }
-            nodes.into_iter().for_each(|running| self.inspect_queues(&running.node));
+            for running in nodes {
+                self.inspect_queues(&running.node);
+            }
             self.world.sleep(INSPECTION_INTERVAL).await;
         }
     }

@@ -75,9 +75,10 @@ impl ElementReadCheck<'_> {
     fn check_count(&self, count: usize) -> Result<(), Violation> {
         let least = self.read.rows.clone().filter(|row| self.must_match(*row)).count();
         let most = self.read.rows.clone().filter(|row| self.may_match(*row)).count();
-        match (least..=most).contains(&count) {
-            true => Ok(()),
-            false => self.fail(Rule::WRONG_COUNT, &format!("the count must be from {least} to {most}")),
+        if (least..=most).contains(&count) {
+            Ok(())
+        } else {
+            self.fail(Rule::WRONG_COUNT, &format!("the count must be from {least} to {most}"))
         }
     }
 

@@ -38,7 +38,9 @@ fn check_each<T>(
     check: impl Fn(&[T]) -> Result<(), Violation>,
 ) -> Vec<Violation> {
     let mut groups: BTreeMap<KeyId, Vec<T>> = BTreeMap::new();
-    operations.for_each(|(key, operation)| groups.entry(key).or_default().push(operation));
+    for (key, operation) in operations {
+        groups.entry(key).or_default().push(operation);
+    }
     let violation_of = |(key, group): (KeyId, Vec<T>)| {
         let Violation { rule, message } = check(&group).err()?;
         Some(Violation { rule, message: format!("{kind} {key}: {message}") })

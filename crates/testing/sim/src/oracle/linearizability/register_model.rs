@@ -117,11 +117,14 @@ impl RegisterStep<'_> {
         let RegisterOperation { invoked, conditions, .. } = self.operation;
         state.rows.retain(|_, stored| stored.expires.is_none_or(|(_, latest)| *invoked <= latest));
         state.markers.retain(|_, latest| *invoked <= *latest);
-        self.shown().iter().filter(|(_, value)| value.is_none()).for_each(|(row, _)| state.expire(*row));
+        for (row, _) in self.shown().iter().filter(|(_, value)| value.is_none()) {
+            state.expire(*row);
+        }
         for &(row, condition) in conditions {
-            let must_be_absent = match self.condition_failed() {
-                true => state.satisfies(conditions),
-                false => condition == RegisterCondition::Absent,
+            let must_be_absent = if self.condition_failed() {
+                state.satisfies(conditions)
+            } else {
+                condition == RegisterCondition::Absent
             };
             if must_be_absent {
                 state.expire(row);

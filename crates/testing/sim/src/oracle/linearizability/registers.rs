@@ -41,12 +41,10 @@ fn first_result(operation: &RegisterOperation) -> Result<Option<&(Nanos, Registe
     let is_error = |response: &_| matches!(response, RegisterResponse::Rejected | RegisterResponse::Unknown);
     let mut results = operation.responses.iter().filter(|(_, response)| !is_error(response));
     let first = results.next();
-    match first.is_some_and(|(_, first)| results.any(|(_, later)| later != first)) {
-        true => Err(Violation {
-            rule: Rule::DECIDED_TWICE,
-            message: format!("the results differ: {operation:?}"),
-        }),
-        false => Ok(first),
+    if first.is_some_and(|(_, first)| results.any(|(_, later)| later != first)) {
+        Err(Violation { rule: Rule::DECIDED_TWICE, message: format!("the results differ: {operation:?}") })
+    } else {
+        Ok(first)
     }
 }
 

@@ -122,9 +122,10 @@ impl SimClient {
 }
 
 fn relations(table: SimConditions, counter: KeyId) -> String {
-    match table.is_clustered {
-        true => format!("k = 'p{}' AND c = 'c{counter}'", counter / 2),
-        false => format!("k = 'c{counter}'"),
+    if table.is_clustered {
+        format!("k = 'p{}' AND c = 'c{counter}'", counter / 2)
+    } else {
+        format!("k = 'c{counter}'")
     }
 }
 

@@ -22,15 +22,18 @@ impl SimClient {
 
     async fn use_registers_and_counters(&mut self, table: SimConditions) -> Result<(), Violation> {
         while !self.workload.is_over() {
-            match table.has_registers && !(table.has_counters && self.rng.chance(0.4)) {
-                true if self.rng.chance(0.04) => self.alternate_with_plain_writes(table).await?,
-                true => self.use_register(table).await?,
-                false => self.use_counter(table).await?,
+            if !table.has_registers || (table.has_counters && self.rng.chance(0.4)) {
+                self.use_counter(table).await?;
+            } else if self.rng.chance(0.04) {
+                self.alternate_with_plain_writes(table).await?;
+            } else {
+                self.use_register(table).await?;
             }
             // Clients often resume at the same instant, so that few statements cause much contention.
-            let pause = match self.rng.chance(0.5) {
-                true => table.think_time - self.now() % table.think_time,
-                false => self.rng.heavy_tail(RECONNECT, 7 * table.think_time),
+            let pause = if self.rng.chance(0.5) {
+                table.think_time - self.now() % table.think_time
+            } else {
+                self.rng.heavy_tail(RECONNECT, 7 * table.think_time)
             };
             self.cluster.world.sleep(pause).await;
         }

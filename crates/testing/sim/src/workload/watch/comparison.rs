@@ -86,7 +86,9 @@ impl SimWatcher {
     /// Removes unknown rows, and values with a TTL because expiry is not delivered. Sorts the siblings.
     fn comparable(&self, mut rows: MirrorRows) -> MirrorRows {
         rows.retain(|key, siblings| {
-            siblings.iter_mut().for_each(|values| values.retain(|value| !self.depends_on_ttl(key, value)));
+            for values in siblings.iter_mut() {
+                values.retain(|value| !self.depends_on_ttl(key, value));
+            }
             siblings.retain(|values| !values.is_empty());
             siblings.sort();
             siblings.dedup();

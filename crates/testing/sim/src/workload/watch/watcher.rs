@@ -156,7 +156,9 @@ impl SimWatcher {
     /// Applies a page to the mirror, and records copies of `poll` for the rows of the main table.
     fn apply(&mut self, page: &MirrorPage, poll: &HistoryRead) -> Result<(), Violation> {
         // A row may be removed with its range and then delivered, so only the state after the page counts.
-        page.changes.iter().for_each(|change| self.mirror.apply(change));
+        for change in &page.changes {
+            self.mirror.apply(change);
+        }
         for change in &page.changes {
             self.count(match change {
                 MirrorChange::Reset if self.mirror.token.is_none() => "watcher received the initial reset",
