@@ -38,7 +38,7 @@ def broken_links():
 
 def missing_references():
     for code in re.findall(r'= "([A-Z_]+)",', (ROOT / "crates/core/types/src/error.rs").read_text()):
-        if f"| `{code}` |" not in (DOCS / "errors.md").read_text():
+        if f"| `{code}` |" not in (DOCS / "reference/errors.md").read_text():
             yield f"errors.md lacks {code}"
     sources = "".join(file.read_text() for directory in ("crates", "tests/tests") for file in (ROOT / directory).rglob("*.rs"))
     for last_cell in re.findall(r"\| ([^|]*) \|$", (DOCS / "security.md").read_text(), re.M):

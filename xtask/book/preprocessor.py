@@ -29,7 +29,7 @@ def configuration():
 
 def included(match):
     """Returns the included document without its title, and without links to source files, which the book lacks."""
-    text = Path(match[1]).read_text().split("\n", 1)[1].replace("](docs/", "](")
+    text = Path(match[1]).read_text().split("\n", 1)[1].replace("](docs/", "](../")
     return re.sub(r"\[([^]]*)\]\(crates/[^)]*\)", r"\1", text)
 
 
@@ -37,7 +37,7 @@ def process(items):
     for chapter in (item["Chapter"] for item in items if "Chapter" in item):
         text = re.sub(r"<!-- include: (\S+) -->", included, chapter["content"])
         text = re.sub("<!-- configuration -->", lambda _: "\n".join(configuration()), text)
-        chapter["content"] = text.replace("](../conf/", "](conf/")
+        chapter["content"] = text.replace("../conf/", "conf/")
         process(chapter["sub_items"])
 
 

@@ -43,7 +43,7 @@ pub struct ReportBench {
     /// The commit from which the binaries were built
     #[arg(long, default_value = "HEAD")]
     commit: String,
-    /// Directory with benchmarks.md and pictures/ [default: docs]
+    /// Directory with evidence/benchmarks.md and pictures/ [default: docs]
     #[arg(long, value_name = "DIR", value_parser = absolute)]
     docs: Option<PathBuf>,
 }
@@ -66,7 +66,7 @@ impl ReportBench {
     /// Runs the benchmark and writes the documents.
     pub(crate) fn run(&self, work: &Path) -> Result<()> {
         let docs = self.docs.clone().unwrap_or_else(|| root().join("docs"));
-        let page = docs.join("benchmarks.md");
+        let page = docs.join("evidence/benchmarks.md");
         // Fail now rather than after the measurements.
         replace_report(&fs::read_to_string(&page)?, "report", "")?;
         let commit = command("git", "rev-parse --short").arg(&self.commit).read()?;
@@ -124,8 +124,8 @@ impl ReportBench {
         )?;
         writeln!(text, "acknowledgement, {} keys, 100-byte values.", thousands(KEYS.into()))?;
         writeln!(text, "Each figure is the median of {} runs of {} s.\n", self.runs, self.seconds)?;
-        writeln!(text, "![Throughput by number of clients](pictures/bench-throughput.svg)\n")?;
-        writeln!(text, "![Latency by number of clients](pictures/bench-latency.svg)\n")?;
+        writeln!(text, "![Throughput by number of clients](../pictures/bench-throughput.svg)\n")?;
+        writeln!(text, "![Latency by number of clients](../pictures/bench-latency.svg)\n")?;
         writeln!(text, "{}", table_header(&format!("`siblings` at QUORUM | {COLUMNS}")))?;
         for concurrency in CONCURRENCY {
             writeln!(text, "| {} | {} |", label(concurrency), cells((concurrency, DEFAULT_MODE)))?;

@@ -19,11 +19,11 @@ pub(super) fn render(root: &Path, run: &SavedRun) -> Result<Vec<(PathBuf, String
     let mut links = String::new();
     for (path, chart) in summary::charts(&stages) {
         files.push((docs.join(&path), chart.to_svg()?));
-        writeln!(links, "\n![{}]({path})", chart.title)?;
+        writeln!(links, "\n![{}](../{path})", chart.title)?;
     }
-    writeln!(links, "\nThe figures of every round are in [`{RESULTS_FILE}`]({RESULTS_FILE}).")?;
+    writeln!(links, "\nThe figures of every round are in [`{RESULTS_FILE}`](../{RESULTS_FILE}).")?;
     let sections = [
-        (docs.join("benchmarks.md"), output::markdown(run, &stages, &links)?),
+        (docs.join("evidence/benchmarks.md"), output::markdown(run, &stages, &links)?),
         (root.join("README.md"), summary::markdown(run, &stages)?),
     ];
     for (path, section) in sections {
