@@ -12,10 +12,12 @@ use crate::load::hot_keys::KeyAccess;
 use crate::message::hints::{Hint, LoggedBatch};
 use crate::quorum::errors::{not_started_error, rejection_error, with_applied, write_error};
 use crate::write::confirmed_time::confirmed_time;
+use crate::write::kind::WriteKind;
+use crate::write::replicate::WriteFanout;
 use crate::write::version::VersionedWrite;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{boxed, timeout};
-use dunlin_types::{ClusterError, ConflictMode, Durability, ErrorCode, Hlc, MonoTime};
+use dunlin_types::{ClusterError, ConflictMode, ErrorCode, Hlc, MonoTime};
 use futures::TryFutureExt;
 use futures::future::{join, join_all, try_join_all};
 use std::sync::Arc;
@@ -215,13 +217,13 @@ impl Coordinator {
             return Err(failed(not_started_error(part.request.consistency)));
         }
         count(&self.core.stats.writes);
-        let mut fanout = self.fanout_for(part.request, &part.target, &part.key, write, deadline);
+
         let (signal, copied) = oneshot::channel();
-        // The batch leaves the log when the replicas have responded, so a crash must not lose their part.
-        (fanout.write.durability, fanout.maybe_applied, fanout.copied) =
-            (Durability::Synced, true, Some(signal));
+        let kind = WriteKind::BatchPart { request: part.request, write, copied: signal };
+        let mut fanout =
+            WriteFanout::new(self, Arc::clone(&part.target), (&part.key, &write.record), kind, deadline);
         let result = fanout.run().await;
-        self.cache_request_id(&fanout, &part.target, result.is_ok());
+        fanout.cache_request_id(&part.target, result.is_ok());
         Ok((result.map_err(failed)?.filter(|_| part.adjusts_timestamp()), copied))
     }
 

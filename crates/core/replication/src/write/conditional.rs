@@ -1,18 +1,16 @@
 //! The records of conditional statements, which supersede everything that their statement has read.
 
+use super::kind::WriteKind;
 use super::range_delete::RangeReader;
 use super::replicate::WriteFanout;
 use super::version::{Author, PriorRow, Versioner};
 use crate::coordinator::{Coordinator, PutRequest, WriteTime};
-use crate::message::MergeReason;
 use crate::quorum::errors::row_too_large;
 use crate::replica::local::size_limit;
 use dunlin_types::limits::ROW_BYTES_MAX;
 use dunlin_types::paxos::PaxosScope;
 use dunlin_types::record::Bundle;
-use dunlin_types::{
-    ClusterError, ConflictMode, Consistency, Durability, Key, Micros, MonoTime, Record, TableDef,
-};
+use dunlin_types::{ClusterError, ConflictMode, Consistency, Key, Micros, MonoTime, Record, TableDef};
 
 impl Coordinator {
     /// Returns the record of `request`, as a bundle if the table has clustering columns; `None` if it changes
@@ -65,9 +63,7 @@ impl Coordinator {
         deadline: MonoTime,
     ) -> Result<(), Box<ClusterError>> {
         let target = self.target(self.core.views.load(), table, key, level)?;
-        let mut fanout = WriteFanout::new(self, target, (key, record), Durability::Synced, deadline);
-        fanout.write.reason = MergeReason::Repair;
-        fanout.run().await.map(drop)
+        WriteFanout::new(self, target, (key, record), WriteKind::Decided, deadline).run().await.map(drop)
     }
 
     fn superseding_siblings(

@@ -4,6 +4,7 @@
 //! writes its local record atomically, which assigns the write's dot, and sends the merged record to the
 //! other replicas.
 
+use super::kind::WriteKind;
 use super::local_update::{CoordinateError, CoordinatedWrite, Observed, Version};
 use super::read_before_write::PriorReader;
 use super::replicate::WriteFanout;
@@ -92,7 +93,7 @@ impl Coordinator {
             Versioner::new(core, &target.table.def).add_sibling(request, nothing, Author::NonReplica, now)?;
         let last = request.rows.last().and_then(|row| SiblingWrite::siblings_in(&record, row));
         let context = last.map(SiblingSet::seen).cloned().unwrap_or_default();
-        let idempotent = request.request_id.map(|id| IdempotentWrite { id, mark: WriteMark::Dot(dot) });
+        let mark = WriteMark::Dot(dot);
         let key = request.key();
         if level == Consistency::Any {
             let others: SmallVec<[HostId; 6]> =
@@ -107,14 +108,12 @@ impl Coordinator {
             require_durable_hint(stored, level)?;
         } else {
             count(&core.stats.writes);
-            let write = (key, &record);
-            let mut fanout = WriteFanout::new(self, Arc::clone(target), write, request.durability, deadline);
-            fanout.write.idempotent = idempotent;
-            fanout.run().await?;
+            let kind = WriteKind::SloppySiblings { request, mark };
+            WriteFanout::new(self, Arc::clone(target), (key, &record), kind, deadline).run().await?;
         }
         // Cache the request id only after success: a cache hit above is reported as an acknowledged write.
-        if let Some(write) = idempotent {
-            self.requests.record(write, request.table, key);
+        if let Some(id) = request.request_id {
+            self.requests.record(IdempotentWrite { id, mark }, request.table, key);
         }
 
         Ok(as_hinted(context))
@@ -157,27 +156,23 @@ impl<'a> CoordinatedWrite<'a> {
         version: Version,
     ) -> (WriteFanout<'a>, Context) {
         let CoordinatedWrite { coordinator, request, deadline, target, .. } = self;
-        let SiblingWrite { request_id, durability, .. } = *request;
-        let idempotent = request_id.map(|id| IdempotentWrite { id, mark: version.mark() });
-
         let table = &*target.table.def;
         let client_context =
             request.rows.last().map(|row| write_context(version, &record, row, table)).unwrap_or_default();
-        let mut detached_write = None;
+
+        let mut detached = None;
         if let Version::New(dot) = version {
             debug_assert!(
                 version.mark().is_in(&record),
                 "invariant V9: the record that is sent has the write"
             );
-            detached_write = detached_for_hints(request, dot, &record, table);
+            detached = detached_for_hints(request, dot, &record, table);
         }
-        let mut fanout =
-            WriteFanout::new(coordinator, target, (request.key(), &record), durability, deadline);
-        fanout.detached_write = detached_write;
-        fanout.write.idempotent = idempotent;
+
         // The fanout awaits the local commit log write together with the remote calls, so that they overlap.
-        fanout.durable = Some(trace::local_span("commit log write", || durable));
-        (fanout, client_context)
+        let durable = trace::local_span("commit log write", || durable);
+        let kind = WriteKind::Siblings { request, mark: version.mark(), durable, detached };
+        (WriteFanout::new(coordinator, target, (request.key(), &record), kind, deadline), client_context)
     }
 }
 

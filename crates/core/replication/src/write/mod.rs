@@ -2,6 +2,7 @@
 //!
 //! Every write has three steps. `put` validates it, `version` turns it into a record with a timestamp or a dot, and
 //! `replicate` sends that record to all replicas, waits for a quorum, and stores a hint for each that missed it.
+//! `kind` has the ways in which that last step differs between writes.
 //!
 //! | write | path |
 //! |---|---|
@@ -24,6 +25,7 @@ pub mod idempotency_cache;
 #[cfg(test)]
 mod idempotency_cache_tests;
 mod ingest;
+pub(crate) mod kind;
 pub mod large_siblings;
 pub(crate) mod local_update;
 pub mod missed;

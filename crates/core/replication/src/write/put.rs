@@ -1,16 +1,16 @@
 //! Start of a write, on the node that received it.
 
+use super::kind::WriteKind;
 use super::replicate::WriteFanout;
 use crate::coordinator::{Coordinator, PutOutcome, PutRequest, WriteTime};
 use crate::load::hot_keys::KeyAccess;
-use crate::message::MergeReason;
 use crate::quorum::failure::FailureCause;
 use crate::quorum::responses::Responses;
 use crate::write::confirmed_time::confirmed_time;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{CLOCK_ERROR_MAX, boxed};
 use dunlin_types::schema::ConflictMode;
-use dunlin_types::{ClusterError, Consistency, Durability, Key, Record, TableDef};
+use dunlin_types::{ClusterError, Consistency, Key, Record, TableDef};
 use std::time::Duration;
 
 impl Coordinator {
@@ -117,10 +117,6 @@ impl Coordinator {
                 .into_write_error(WriteApplied::No));
         }
         let deadline = core.runtime.mono().after(timeout);
-        let mut fanout = WriteFanout::new(self, target, (&key, &record), Durability::Synced, deadline);
-        (fanout.stores_hints, fanout.needs_replicas) = (false, true);
-        fanout.write.reason = MergeReason::Restore;
-        core.ranges.note_backdated(fanout.write.made);
-        fanout.run().await.map(drop)
+        WriteFanout::new(self, target, (&key, &record), WriteKind::Restore, deadline).run().await.map(drop)
     }
 }

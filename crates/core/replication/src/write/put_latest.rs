@@ -1,15 +1,15 @@
 //! Writes to `last_write_wins` tables.
 
+use super::kind::WriteKind;
 use super::replicate::WriteFanout;
-use super::version::{VersionedWrite, Versioner};
+use super::version::Versioner;
 use crate::coordinator::{Coordinator, PutRequest, WriteTime};
 use crate::core::count;
-use crate::message::IdempotentWrite;
 use crate::quorum::errors::{not_started_error, rejection_error};
 use crate::quorum::target::RequestTarget;
 use crate::replica::local::later_write;
-use dunlin_types::runtime::{MaybeReady, boxed, is_far_ahead, timeout};
-use dunlin_types::{ClusterError, ConflictMode, Consistency, Key, Micros, MonoTime};
+use dunlin_types::runtime::{MaybeReady, boxed, timeout};
+use dunlin_types::{ClusterError, Consistency, Key, Micros, MonoTime};
 use std::sync::Arc;
 
 impl Coordinator {
@@ -64,12 +64,12 @@ impl Coordinator {
                     let at = (&request.table, &request.mutation.partition);
                     write.record = boxed(self.split_nested_ranges(at, write.record, level, deadline)).await;
                 }
-                self.fanout_for(request, &target, key, &write, deadline)
+                let kind =
+                    WriteKind::LastWriteWins { request, write: &write, is_repeated: is_repeated || is_retry };
+                WriteFanout::new(self, Arc::clone(&target), (key, &write.record), kind, deadline)
             };
-            // The first round succeeded, so a failure of the second must not report `applied=no`.
-            fanout.maybe_applied = is_repeated || is_retry;
             let result = fanout.run().await;
-            self.cache_request_id(&fanout, &target, result.is_ok());
+            fanout.cache_request_id(&target, result.is_ok());
             let Some(later) = result?.filter(|later| adjusts && !is_repeated && *later >= time.written)
             else {
                 break;
@@ -82,48 +82,6 @@ impl Coordinator {
             );
         }
         Ok(())
-    }
-
-    /// Prepares sending a write that no replica has applied first.
-    pub(crate) fn fanout_for(
-        &self,
-        request: &PutRequest,
-        target: &Arc<RequestTarget>,
-        key: &Key,
-        write: &VersionedWrite,
-        deadline: MonoTime,
-    ) -> WriteFanout<'_> {
-        let mut fanout =
-            WriteFanout::new(self, Arc::clone(target), (key, &write.record), request.durability, deadline);
-        fanout.write.idempotent = request.request_id.map(|id| IdempotentWrite { id, mark: write.mark });
-        fanout.write.reason = write.reason;
-        let before = self.core.backdated_before(fanout.write.made);
-        if request.mutation.changes.iter().any(|change| change.timestamp.is_some_and(|at| at < before)) {
-            self.core.ranges.note_backdated(fanout.write.made);
-            fanout.needs_replicas = request.adds_element_before(before);
-        }
-        let counts_hints = target.level == Consistency::Any || !target.fallbacks.is_empty();
-        if counts_hints && request.table.conflicts == ConflictMode::LastWriteWins && request.adds_element() {
-            // If the clocks were once ahead, a fold may have reached beyond the present, here or on any node.
-            fanout.needs_replicas |= self.core.ranges.highest_purge_floor() > before
-                || is_far_ahead(self.core.runtime.highest_steady(), fanout.write.made);
-        }
-        fanout
-    }
-
-    /// Caches the request id of a write that was sent. A replica can verify a cached id against its record,
-    /// whatever the outcome. Other nodes cache only acknowledged writes.
-    pub(crate) fn cache_request_id(
-        &self,
-        fanout: &WriteFanout<'_>,
-        target: &RequestTarget,
-        is_acknowledged: bool,
-    ) {
-        if let Some(write) = fanout.write.idempotent
-            && (is_acknowledged || target.replicas.index_of(self.core.me()).is_some())
-        {
-            self.requests.record(write, target.table_id(), &fanout.write.at.key);
-        }
     }
 
     /// Returns the local replica's timestamp of a key, if this node is a replica and it is at or after `since`.

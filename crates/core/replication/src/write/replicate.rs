@@ -2,6 +2,7 @@
 //! acknowledgements that the consistency level requires. Merging a record is idempotent, so the fanout is
 //! repeated if the layout changes during the write.
 
+use super::kind::{HintPolicy, WriteKind, WriteOptions};
 use super::missed::MissedReplicas;
 use super::write_call::{Acknowledgement, PendingWrite, store_on_fallback};
 use crate::batch::peers::has_enough_copies;
@@ -9,7 +10,7 @@ use crate::coordinator::Coordinator;
 use crate::core::count;
 use crate::hints::{HintStore, QueueTarget};
 use crate::message::hints::{Hint, HintOutcome};
-use crate::message::{MergeReason, MergeRequest, ReplicaRejection};
+use crate::message::{MergeRequest, ReplicaRejection};
 use crate::quorum::calls::ReplicaError;
 use crate::quorum::errors::{below_floor, outcome_unknown, row_too_large, with_applied};
 use crate::quorum::failure::FailureCause;
@@ -24,8 +25,8 @@ use crate::view::View;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{BoxFuture, boxed};
 use dunlin_types::{
-    ClusterError, Consistency, Durability, ErrorCode, Hlc, HostId, Key, Micros, MonoTime, Record,
-    RecordBytes, ReplicaOutcome,
+    ClusterError, Consistency, ErrorCode, Hlc, HostId, Key, Micros, MonoTime, Record, RecordBytes,
+    ReplicaOutcome,
 };
 use std::sync::Arc;
 use tokio::sync::oneshot;
@@ -37,21 +38,8 @@ pub(crate) struct WriteFanout<'a> {
     target: Arc<RequestTarget>,
     deadline: MonoTime,
     /// Request sent to the replicas.
-    pub write: MergeRequest,
-    /// The new write without its siblings, set if the record also contains old values. Hints then store only
-    /// this, because a hint expires with its oldest value.
-    pub detached_write: Option<RecordBytes>,
-    /// Pending commit log write of the local replica, if the record was already applied locally.
-    pub durable: Option<DurabilityFuture>,
-    /// Whether an earlier attempt or round may have applied the write somewhere.
-    pub maybe_applied: bool,
-    /// Whether replicas that miss the record get a hint. Hints are dated now, so an old record must have none.
-    pub stores_hints: bool,
-    /// Whether hints do not count towards the level, as for a record that a replica must check against a floor.
-    pub needs_replicas: bool,
-    /// Signalled once the record no longer needs the batch log, which may be after the level was met. Dropped if
-    /// too few replicas store it.
-    pub copied: Option<oneshot::Sender<()>>,
+    write: MergeRequest,
+    options: WriteOptions,
 }
 
 /// State of one attempt to send a write to all its replicas. A write may take several such rounds, for
@@ -67,33 +55,35 @@ struct WriteRound<'a> {
 }
 
 impl<'a> WriteFanout<'a> {
-    /// Prepares sending a client's write to its replicas, initially without a request id.
+    /// Prepares sending a record to its replicas.
+    #[inline]
     pub fn new(
         coordinator: &'a Coordinator,
         target: Arc<RequestTarget>,
         (key, record): (&Key, &Record),
-        durability: Durability,
+        kind: WriteKind<'_>,
         deadline: MonoTime,
     ) -> WriteFanout<'a> {
+        let made = coordinator.core.runtime.wall();
+        let options = kind.into_options(&coordinator.core, &target, made);
         let write = MergeRequest {
             at: target.address(key.clone()),
             record: RecordBytes::from_record(record),
-            made: coordinator.core.runtime.wall(),
-            durability,
-            reason: MergeReason::Write,
-            idempotent: None,
+            made,
+            durability: options.durability,
+            reason: options.reason,
+            idempotent: options.idempotent,
         };
-        WriteFanout {
-            coordinator,
-            target,
-            deadline,
-            write,
-            detached_write: None,
-            durable: None,
-            maybe_applied: false,
-            stores_hints: true,
-            needs_replicas: false,
-            copied: None,
+        WriteFanout { coordinator, target, deadline, write, options }
+    }
+
+    /// Caches the request id of a write that was first sent to `target`. A replica can verify a cached id against its
+    /// record, whatever the outcome. Other nodes cache only acknowledged writes.
+    pub fn cache_request_id(&self, target: &RequestTarget, is_acknowledged: bool) {
+        if let Some(write) = self.write.idempotent
+            && (is_acknowledged || target.replicas.index_of(target.view.me).is_some())
+        {
+            self.coordinator.requests.record(write, target.table_id(), &self.write.at.key);
         }
     }
 
@@ -115,17 +105,14 @@ impl<'a> WriteFanout<'a> {
         let mut now = core.runtime.mono();
         // One timer serves all rounds, so that a layout change does not extend the client's timeout.
         let mut timer = core.runtime.sleep(self.deadline.since(now));
-        // A record that is already stored locally, or is being repaired, can never be reported as
-        // `applied=no`.
-        self.maybe_applied |= self.durable.is_some() || self.write.reason == MergeReason::Repair;
         // The layouts may have changed during the local write; the current ones apply.
         if self.target.is_layout_stale(core) {
             self.retarget(core.views.load())?;
         }
         loop {
-            let durable = self.durable.take();
+            let durable = self.options.durable.take();
             // A later round signals nothing: it carries over acknowledgements of fallback replicas, which are no copies.
-            let copied = self.copied.take();
+            let copied = self.options.copied.take();
             let mut round = self.start_round(&acked, durable, now);
             let is_met = round.wait(&mut timer).await;
             superseded_by = superseded_by.max(round.superseded_by);
@@ -159,7 +146,7 @@ impl<'a> WriteFanout<'a> {
             // The next round resends to the replicas whose calls are outstanding, so these need no hints.
             self.coordinator.background_calls.finish(&mut round.fanout, |_, _, _| {});
             drop(round);
-            self.maybe_applied = true;
+            self.options.maybe_applied = true;
             self.retarget(view)?;
             now = core.runtime.mono();
         }
@@ -191,7 +178,7 @@ impl<'a> WriteFanout<'a> {
         }
         for &(index, fallback) in fallbacks {
             let host = replicas.hosts[index];
-            if !self.needs_replicas
+            if self.options.hints == HintPolicy::Counted
                 && !acked.contains(&host)
                 && let Some(hint) = self.hint_source().to_hint(&self.coordinator.hints)
             {
@@ -217,7 +204,7 @@ impl<'a> WriteFanout<'a> {
     }
 
     fn hint_source(&self) -> HintSource {
-        let record = self.detached_write.as_ref().unwrap_or(&self.write.record).clone();
+        let record = self.options.detached.as_ref().unwrap_or(&self.write.record).clone();
         HintSource {
             target: Arc::clone(&self.target),
             key: self.write.at.key.clone(),
@@ -230,7 +217,7 @@ impl<'a> WriteFanout<'a> {
     /// The transport's timeouts bound that wait.
     fn finish(&self, fanout: &mut Fanout<'_, MergeRequest>, signal: Option<oneshot::Sender<()>>) {
         let Coordinator { hints, background_calls, .. } = self.coordinator;
-        if !self.stores_hints {
+        if self.options.hints == HintPolicy::Never {
             return background_calls.finish(fanout, |_, _, _| {});
         }
         let RequestTarget { view, replicas, .. } = &*self.target;
@@ -254,7 +241,7 @@ impl<'a> WriteFanout<'a> {
     fn give_up(&self, round: WriteRound<'_>) -> BoxFuture<'a, Result<(), Box<ClusterError>>> {
         let coordinator = self.coordinator;
         let RequestTarget { replicas, level, .. } = &*self.target;
-        if round.declined > 0 || self.needs_replicas || *level != Consistency::Any {
+        if round.declined > 0 || self.options.hints != HintPolicy::Counted || *level != Consistency::Any {
             return boxed(std::future::ready(Err(self.fail(round))));
         }
         let error = round.fanout.failure(FailureCause::TooFewReplies).into_write_error(WriteApplied::Maybe);
@@ -278,7 +265,7 @@ impl<'a> WriteFanout<'a> {
         let RequestTarget { table, level, .. } = &*self.target;
         if declined > 0 {
             // No hints: they would bypass the limit.
-            let is_declined = !self.maybe_applied && declined >= self.target.reachable().count_ones();
+            let is_declined = !self.options.maybe_applied && declined >= self.target.reachable().count_ones();
             if floor > Micros(0) {
                 self.coordinator.core.runtime.event("below_floor", self.target.token.0, floor.0);
                 let error = below_floor(&table.def, floor, *level);
@@ -290,7 +277,7 @@ impl<'a> WriteFanout<'a> {
         let outcomes = &fanout.responses.outcomes;
         let is_declined =
             |outcome| matches!(outcome, Some(ReplicaOutcome::Overloaded | ReplicaOutcome::Down));
-        if !self.maybe_applied
+        if !self.options.maybe_applied
             && outcomes.contains(&Some(ReplicaOutcome::Overloaded))
             && outcomes.iter().copied().all(is_declined)
         {
@@ -336,7 +323,7 @@ impl WriteRound<'_> {
     }
 }
 
-/// Counts the replicas that have stored a write, for [`WriteFanout::copied`].
+/// Counts the replicas that have stored a write, for a [`WriteKind::BatchPart`].
 struct CopyCounter {
     stored: u32,
     alive: u32,
