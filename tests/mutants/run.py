@@ -33,7 +33,7 @@ SCOPES = {
     "types": (["types/**/*.rs"], ["types", "ring", "cql", "replication", "ranges", "paxos", "cas", "watch"]),
     "ring": (["ring/**/*.rs"], ["ring", "replication"]),
     "ranges": (["ranges/**/*.rs"], ["ranges", "replication", "cas"]),
-    "fanout": ([f"replication/quorum/{name}.rs" for name in ("levels", "tracker", "responses", "calls", "fanout")], ["replication", "cas", "watch"]),
+    "fanout": ([f"replication/quorum/{name}.rs" for name in ("levels", "mask", "tracker", "responses", "calls", "fanout")], ["replication", "cas", "watch"]),
     "paxos": (["paxos/**/*.rs", "cas/acceptor.rs", "cas/proposer/round.rs"], ["paxos", "cas"]),
 }
 # In seconds of CPU time: the part of a test that counts, and the total test time per mutant.

@@ -112,5 +112,5 @@ fn is_responsible(view: &View, table: &TableView, token: Token, scope: &PaxosSco
     let Some(own) = replicas.index_of(view.me) else { return false };
     let PaxosScope::Local(name) = scope else { return true };
     let needs = view.needs(table, &replicas, CountedLayouts::All, Consistency::LocalSerial, Some(&**name));
-    needs.iter().all(|need| need.members == 0) || needs.iter().any(|need| need.members & 1 << own != 0)
+    needs.iter().all(|need| need.members.is_empty()) || needs.iter().any(|need| need.members.contains(own))
 }

@@ -86,7 +86,7 @@ pub(crate) fn explain(
         .iter()
         .map(|need| need.required)
         .sum();
-    let alive = (replicas.read_mask() & replicas.alive).count_ones();
+    let alive = (replicas.read_mask() & replicas.alive).count();
     let verdict = if alive >= required { "can be served" } else { ErrorCode::Unavailable.name() };
     row("consistency", consistency.to_string(), format!("needs {required}, {alive} are up: {verdict}"));
     Ok(QueryRows::of_texts(["item", "value", "note"], rows))

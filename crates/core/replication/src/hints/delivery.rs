@@ -10,7 +10,7 @@ use crate::message::hints::{
     HINTS_BYTES_MAX, HINTS_MAX, Hint, HintOutcome, HintsPurpose, HintsRequest, HintsResponse,
 };
 use crate::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
-use crate::quorum::levels::{Mask, indexes};
+use crate::quorum::mask::Mask;
 use crate::quorum::relay::{RelayKind, call_through_relay};
 use crate::view::{LayoutPlacement, TableView, View};
 use bytes::Bytes;
@@ -461,11 +461,11 @@ impl HintSender<'_> {
     ) -> (BTreeSet<(HostId, usize)>, Option<u64>) {
         let mut by_group: BTreeMap<LiveOwners, Vec<usize>> = BTreeMap::new();
         for (index, hosts) in owners.iter().enumerate() {
-            let far = self.view.far_groups(hosts, Mask::MAX);
-            let relayed = far.iter().fold(0, |all: Mask, group| all | group);
-            let single = (0..hosts.len()).map(|at| -> Mask { 1 << at }).filter(|one| relayed & one == 0);
+            let far = self.view.far_groups(hosts, Mask::ALL);
+            let relayed = far.iter().fold(Mask::EMPTY, |all, group| all | *group);
+            let single = (0..hosts.len()).filter(|at| !relayed.contains(*at)).map(Mask::single);
             for group in far.into_iter().chain(single) {
-                let mut group: LiveOwners = indexes(group).map(|at| hosts[at]).collect();
+                let mut group: LiveOwners = group.indexes().map(|at| hosts[at]).collect();
                 group.sort_unstable();
                 by_group.entry(group).or_default().push(index);
             }

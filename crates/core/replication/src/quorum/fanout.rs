@@ -6,7 +6,8 @@
 
 use super::calls::{Call, CallResult, EndedCall, Execution, OutstandingCall, ReplicaCalls, ReplicaError};
 use super::failure::{Failure, FailureCause, RetryReasons};
-use super::levels::{Mask, indexes, is_strong};
+use super::levels::is_strong;
+use super::mask::Mask;
 use super::relay::{RelayKind, call_through_relay};
 use super::responses::Responses;
 use super::target::RequestTarget;
@@ -65,22 +66,21 @@ impl<'a, C: Call> Fanout<'a, C> {
     /// Calls those of `replicas` that are up. `now` is passed in because reading the clock is not free.
     pub fn send(&mut self, replicas: Mask, call: &C, now: MonoTime) {
         let RequestTarget { view, replicas: set, .. } = self.responses.target;
-        debug_assert_eq!(
-            replicas & self.responses.awaited(),
-            0,
+        debug_assert!(
+            !replicas.intersects(self.responses.awaited()),
             "a replica counts once, so it gets one call at a time"
         );
         let called = replicas & set.alive;
-        let own_index = set.index_of(self.core.me()).filter(|own| called & 1 << own != 0);
-        let mut others = own_index.map_or(called, |own| called & !(1 << own));
+        let own_index = set.index_of(self.core.me()).filter(|&own| called.contains(own));
+        let mut others = own_index.map_or(called, |own| called.without(own));
         // The request is encoded once, and only if a replica is remote. The last one gets it without a clone.
-        if others != 0 {
+        if !others.is_empty() {
             let body = call.encode(view);
             if view.has_far_peers && call.is_relayed() {
                 others = self.send_through_relays(others, &body, now);
             }
-            let bodies = repeat_n(body, others.count_ones() as usize);
-            for (index, body) in indexes(others).zip(bodies) {
+            let bodies = repeat_n(body, others.count() as usize);
+            for (index, body) in others.indexes().zip(bodies) {
                 let remote =
                     Execution::remote(self.core, view, set.hosts[index], body, self.deadline.since(now));
                 self.start(index, remote, now);
@@ -102,11 +102,11 @@ impl<'a, C: Call> Fanout<'a, C> {
         let is_near = |host: HostId| view.is_alive(host) && view.far_center(host).is_none();
         for group in view.far_groups(&target.replicas.hosts, replicas) {
             let is_awaited =
-                group & target.counted() != 0 && (is_strong(target.level) || !target.is_met_by(is_near));
+                group.intersects(target.counted()) && (is_strong(target.level) || !target.is_met_by(is_near));
             let kind = if is_awaited { RelayKind::Awaited } else { RelayKind::Background };
             let hosts: SmallVec<[HostId; 3]> = target.hosts(group).collect();
             let calls = call_through_relay(self.core, view, &hosts, (body.clone(), kind), self.deadline);
-            for (index, call) in indexes(group).zip(calls) {
+            for (index, call) in group.indexes().zip(calls) {
                 self.start(index, Execution::Remote(call), now);
             }
             replicas &= !group;
@@ -135,7 +135,7 @@ impl<'a, C: Call> Fanout<'a, C> {
             let RequestTarget { view, replicas, .. } = self.responses.target;
             let mut took = observe(self.core, view, replicas.hosts[ended.tag], &ended, &mut self.retry);
             let index = ended.tag;
-            if ended.empty_if_witness(self.core, || replicas.read_mask() & 1 << index == 0) {
+            if ended.empty_if_witness(self.core, || !replicas.read_mask().contains(index)) {
                 took = None;
             }
             self.responses.record(index, ended.outcome());

@@ -1,29 +1,11 @@
 //! Quorum requirements: each consistency level expressed as sets of replicas and the number that must respond
 //! from each.
 
+use super::mask::Mask;
 use dunlin_types::Consistency;
 use dunlin_types::consistency::majority;
-use dunlin_types::limits::REPLICATION_FACTORS_SUM_MAX;
 use dunlin_types::schema::Replication;
 use smallvec::SmallVec;
-
-/// Bit set of a request's replicas, by their index in its replica list.
-pub type Mask = u128;
-
-/// Returns the indexes of the replicas in a bit set, in ascending order.
-pub fn indexes(mut replicas: Mask) -> impl Iterator<Item = usize> {
-    std::iter::from_fn(move || {
-        let lowest = (replicas != 0).then(|| replicas.trailing_zeros() as usize)?;
-        replicas &= replicas - 1;
-        Some(lowest)
-    })
-}
-
-/// Maximum number of replicas of one request, over all active ring layouts and data centres.
-pub const REPLICAS_MAX: usize = Mask::BITS as usize;
-
-// Four layouts with disjoint owners must fit at the highest allowed replication factor.
-const _: () = assert!(4 * REPLICATION_FACTORS_SUM_MAX as usize <= REPLICAS_MAX);
 
 /// Requirement that a number of replicas from a given set respond.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -78,7 +60,7 @@ impl CandidateReplicas<'_> {
 
     fn within(&self, data_center: &str) -> Mask {
         let indexed = self.data_centers.iter().enumerate();
-        indexed.filter(|(_, name)| **name == data_center).fold(0, |mask, (i, _)| mask | 1 << i)
+        indexed.filter(|(_, name)| **name == data_center).map(|(index, _)| index).collect()
     }
 
     fn quorum_within(
@@ -89,7 +71,7 @@ impl CandidateReplicas<'_> {
     ) -> QuorumRequirement {
         let members = members & self.within(data_center);
         let factor = match replication {
-            Replication::Simple(_) => members.count_ones() as usize,
+            Replication::Simple(_) => members.count() as usize,
             Replication::NetworkTopology(factors) => factors.get(data_center).map_or(0, |n| *n as usize),
         };
         QuorumRequirement { members, required: majority(factor) as u32 }
@@ -106,7 +88,7 @@ impl CandidateReplicas<'_> {
             Replication::Simple(_) => {
                 let mut names: SmallVec<[&str; 4]> = SmallVec::new();
                 for (i, name) in self.data_centers.iter().enumerate() {
-                    if members & 1 << i != 0 && !names.contains(name) {
+                    if members.contains(i) && !names.contains(name) {
                         names.push(name);
                         needs.push(self.quorum_within(members, replication, name));
                     }
@@ -142,13 +124,14 @@ mod tests {
     fn check(
         replication: &Replication,
         data_centers: &[&str],
-        layouts: &[Mask],
+        layouts: &[u128],
         level: Consistency,
-        expected: &[(Mask, u32)],
+        expected: &[(u128, u32)],
     ) {
-        let layouts: Vec<_> = layouts.iter().map(|owners| (*owners, replication)).collect();
+        let layouts: Vec<_> = layouts.iter().map(|owners| (Mask::from_bits(*owners), replication)).collect();
         let needs = CandidateReplicas { layouts: &layouts, data_centers, local: "a" }.needs(level);
         let found: Vec<(Mask, u32)> = needs.iter().map(|n| (n.members, n.required)).collect();
+        let expected: Vec<_> = expected.iter().map(|&(bits, count)| (Mask::from_bits(bits), count)).collect();
         assert_eq!(found, expected, "{level} of {replication:?} over {data_centers:?}");
     }
 

@@ -10,6 +10,7 @@ pub mod failure;
 pub mod fanout;
 pub mod levels;
 pub mod liveness;
+pub mod mask;
 pub(crate) mod relay;
 pub mod responses;
 pub mod speculative_retry;

@@ -1,7 +1,7 @@
 //! The outcome of a request at each of its replicas. Free of I/O.
 
 use super::failure::{Failure, FailureCause, ReplicaReport, RetryReasons};
-use super::levels::{Mask, indexes};
+use super::mask::Mask;
 use super::target::RequestTarget;
 use super::tracker::{QuorumProgress, QuorumTally};
 use crate::core::{ReplicationCore, count};
@@ -24,7 +24,7 @@ impl<'a> Responses<'a> {
     #[inline]
     pub fn new(target: &'a RequestTarget) -> Responses<'a> {
         let outcomes = SmallVec::from_elem(None, target.replicas.hosts.len());
-        Responses { target, tally: target.tally(), outcomes, called: 0 }
+        Responses { target, tally: target.tally(), outcomes, called: Mask::EMPTY }
     }
 
     /// Returns the successes and failures.
@@ -41,21 +41,21 @@ impl<'a> Responses<'a> {
     /// Records that a replica is called. An earlier result of it no longer counts.
     #[inline]
     pub(super) fn record_call(&mut self, index: usize) {
-        self.called |= 1 << index;
+        self.called.insert(index);
         self.tally.reopen(index);
     }
 
     /// Records the outcome at a replica, in place of any earlier one.
     #[inline]
     pub fn record(&mut self, index: usize, outcome: ReplicaOutcome) {
-        self.called |= 1 << index;
+        self.called.insert(index);
         self.outcomes[index] = Some(outcome);
         self.tally.record(index, is_success(outcome));
     }
 
     /// Records an outcome for those of `replicas` that have none.
     pub fn record_missing(&mut self, replicas: Mask, outcome: ReplicaOutcome) {
-        for index in indexes(replicas & self.target.replicas.all()) {
+        for index in (replicas & self.target.replicas.all()).indexes() {
             if self.outcomes[index].is_none() {
                 self.record(index, outcome);
             }
@@ -69,12 +69,12 @@ impl<'a> Responses<'a> {
 
     /// Returns the first replica in `order` that has not been called.
     pub fn next_spare(&self, order: &[usize]) -> Option<usize> {
-        order.iter().copied().find(|index| self.called & 1 << index == 0)
+        order.iter().copied().find(|index| !self.called.contains(*index))
     }
 
     /// Returns the replicas whose first call has not ended.
     pub fn awaited(&self) -> Mask {
-        indexes(self.called).filter(|index| self.outcomes[*index].is_none()).fold(0, |all, i| all | 1 << i)
+        self.called.indexes().filter(|index| self.outcomes[*index].is_none()).collect()
     }
 
     /// Returns the failure of the request in its present state, without reasons for a retry.
@@ -92,7 +92,7 @@ impl<'a> Responses<'a> {
         };
         let outcome = |index: usize| match self.outcomes[index] {
             Some(outcome) => outcome,
-            None if replicas.alive & 1 << index == 0 => ReplicaOutcome::Down,
+            None if !replicas.alive.contains(index) => ReplicaOutcome::Down,
             None if is_timeout => ReplicaOutcome::Timeout,
             None => ReplicaOutcome::NotAsked,
         };
@@ -103,7 +103,7 @@ impl<'a> Responses<'a> {
             level: Some(*level),
             required,
             available,
-            alive: replicas.alive.count_ones(),
+            alive: replicas.alive.count(),
             outcomes: hosts.map(|(index, host)| (view.name_of(*host), outcome(index))).collect(),
             is_timeout,
             is_topology_changing: needs.len() > 1

@@ -2,7 +2,8 @@
 //! layout or two with every overlap, one to three data centres, and every combination of replica states.
 
 use super::tracker::{QuorumProgress, QuorumTally};
-use crate::quorum::levels::{CandidateReplicas, Mask, QuorumRequirements};
+use crate::quorum::levels::{CandidateReplicas, QuorumRequirements};
+use crate::quorum::mask::Mask;
 use dunlin_types::Consistency;
 use dunlin_types::schema::Replication;
 use std::collections::BTreeMap;
@@ -63,7 +64,7 @@ impl Case {
     }
 
     fn needs(&self, level: Consistency) -> QuorumRequirements {
-        let mask = |owners: &Vec<usize>| owners.iter().fold(0, |mask: Mask, i| mask | 1 << i);
+        let mask = |owners: &Vec<usize>| owners.iter().copied().collect::<Mask>();
         let layouts: Vec<_> = self.layouts.iter().map(|owners| (mask(owners), &self.replication)).collect();
         let names: Vec<&str> = self.centers.iter().map(|center| CENTERS[*center]).collect();
         CandidateReplicas { layouts: &layouts, data_centers: &names, local: CENTERS[0] }.needs(level)
@@ -133,7 +134,11 @@ fn level_is_achievable_exactly_when_live_replicas_satisfy_it() {
             let tally = QuorumTally::new(&needs);
             for alive in 0..1u32 << case.size() {
                 let expected = case.holds(level, |i| alive & 1 << i != 0);
-                assert_eq!(tally.possible_with(Mask::from(alive)), expected, "{level} with {alive:b}");
+                assert_eq!(
+                    tally.possible_with(Mask::from_bits(alive.into())),
+                    expected,
+                    "{level} with {alive:b}"
+                );
                 checked += 1;
             }
         }
@@ -229,9 +234,9 @@ fn check_every_state(replicas_max: usize) -> u64 {
 /// Checks that the chosen replicas suffice whenever all replicas that have not responded would.
 fn check_choice(case: &Case, level: Consistency, tally: &QuorumTally<'_>, states: &[ReplicaCallState]) {
     let chosen = tally.choose((0..states.len()).filter(|i| states[*i] == 0));
-    assert!((0..states.len()).all(|i| chosen & 1 << i == 0 || states[i] == 0));
-    let with_chosen = case.holds(level, |i| states[i] == 1 || chosen & 1 << i != 0);
-    assert_eq!(with_chosen, case.holds(level, |i| states[i] != 2), "{level} {states:?} chose {chosen:b}");
+    assert!((0..states.len()).all(|i| !chosen.contains(i) || states[i] == 0));
+    let with_chosen = case.holds(level, |i| states[i] == 1 || chosen.contains(i));
+    assert_eq!(with_chosen, case.holds(level, |i| states[i] != 2), "{level} {states:?} chose {chosen:?}");
 }
 
 #[test]
@@ -271,7 +276,7 @@ fn shortfall_reports_the_requirement_furthest_from_met() {
         let needs = case.needs(Consistency::EachQuorum);
         let tally = QuorumTally::new(&needs);
         let mask = (0..3).filter(|i| *i < done[0]).chain((3..6).filter(|i| i - 3 < done[1]));
-        let mask = mask.fold(0, |mask: Mask, i| mask | 1 << i);
+        let mask: Mask = mask.collect();
         let (required, received) = tally.shortfall(mask);
         assert_eq!(required, 2);
         // In the second data centre, only the first of the three old owners is an owner in the second layout.
@@ -293,5 +298,5 @@ fn last_result_counts_and_reopen_clears_it() {
     tally.record(1, true);
     assert_eq!(tally.progress(), QuorumProgress::Enough);
     tally.record(0, false);
-    assert_eq!((tally.done(), tally.failed()), (0b10, 0b01));
+    assert_eq!((tally.done(), tally.failed()), (Mask::single(1), Mask::single(0)));
 }

@@ -1,7 +1,8 @@
 //! Routing of a request under one cluster view, computed once: replicas, quorum requirements and fallback
 //! replicas.
 
-use super::levels::{Mask, QuorumRequirements, indexes, is_strong};
+use super::levels::{QuorumRequirements, is_strong};
+use super::mask::Mask;
 use super::tracker::QuorumTally;
 use crate::core::ReplicationCore;
 use crate::view::peer::PeerNode;
@@ -51,7 +52,7 @@ impl RequestTarget {
         let counted = if is_strong(level) { CountedLayouts::All } else { CountedLayouts::Read };
         let needs = view.needs(&table, &replicas, counted, level, None);
         debug_assert!(
-            is_strong(level) || needs.iter().all(|need| need.members & !replicas.read_mask() == 0),
+            is_strong(level) || needs.iter().all(|need| need.members.is_subset(replicas.read_mask())),
             "invariant L1: a single replica that is read has finished streaming"
         );
         RequestTarget { view, table, token, level, replicas, needs, fallbacks: Vec::new() }
@@ -68,7 +69,7 @@ impl RequestTarget {
         let mut target = RequestTarget::of_read(view, table, token, level);
         if target.table.keyspace.def.sloppy_quorum {
             for need in &mut target.needs {
-                need.required = need.required.min((need.members & target.replicas.alive).count_ones());
+                need.required = need.required.min((need.members & target.replicas.alive).count());
             }
         }
         target
@@ -116,23 +117,23 @@ impl RequestTarget {
 
     /// Returns the replicas that are up or have a fallback replica.
     pub(crate) fn reachable(&self) -> Mask {
-        self.fallbacks.iter().fold(self.replicas.alive, |mask, (index, _)| mask | 1 << index)
+        self.fallbacks.iter().fold(self.replicas.alive, |mask, (index, _)| mask.with(*index))
     }
 
     /// Returns whether the replicas with the selected indexes meet the consistency level.
     pub fn is_met_by_indexes(&self, is_selected: impl Fn(&usize) -> bool) -> bool {
         let indexes = (0..self.replicas.hosts.len()).filter(is_selected);
-        self.tally().possible_with(indexes.fold(0, |mask, index| mask | 1 << index))
+        self.tally().possible_with(indexes.collect())
     }
 
     /// Returns whether `host` is an owner in the ring layout that serves reads.
     pub(crate) fn is_read_from(&self, host: HostId) -> bool {
-        self.replicas.index_of(host).is_some_and(|index| self.replicas.read_mask() & 1 << index != 0)
+        self.replicas.index_of(host).is_some_and(|index| self.replicas.read_mask().contains(index))
     }
 
     /// Returns the replicas that count towards the consistency level.
     pub fn counted(&self) -> Mask {
-        self.needs.iter().fold(0, |all: Mask, need| all | need.members)
+        self.needs.iter().fold(Mask::EMPTY, |all, need| all | need.members)
     }
 
     /// Returns the host ids of the [counted](Self::counted) replicas.
@@ -148,7 +149,7 @@ impl RequestTarget {
 
     /// Returns the host ids of the replicas in a bit set.
     pub fn hosts(&self, replicas: Mask) -> impl Iterator<Item = HostId> {
-        indexes(replicas).map(|index| self.replicas.hosts[index])
+        replicas.indexes().map(|index| self.replicas.hosts[index])
     }
 
     /// Returns the replicas in a bit set, other than this node.
@@ -178,11 +179,11 @@ impl RequestTarget {
             let peer = view.peers.get(&host).filter(|_| host != me);
             let is_silent = peer.is_some_and(|peer| peer.health.should_avoid(now));
             let (is_far, latency) = view.distance(host);
-            (replicas.read_mask() & 1 << index == 0, is_silent, is_far && host != me, cost(host, latency))
+            (!replicas.read_mask().contains(index), is_silent, is_far && host != me, cost(host, latency))
         });
         if view.has_far_peers {
             let readable = self.readable();
-            order.retain(|index| readable & 1 << *index != 0);
+            order.retain(|index| readable.contains(*index));
         }
         if core.runtime.buggify("read_order_reversed") {
             order.reverse();
@@ -209,7 +210,7 @@ fn choose_fallbacks(
     let Some(layout) = view.newest_layout().filter(|_| is_sloppy) else {
         return chosen;
     };
-    let mut down: SmallVec<[usize; 2]> = indexes(replicas.all() & !replicas.alive).collect();
+    let mut down: SmallVec<[usize; 2]> = (replicas.all() & !replicas.alive).indexes().collect();
     let center = |host: &HostId| view.peers.get(host).map(|peer| peer.data_center.as_str());
     let mut walk =
         layout.walk(token).filter(|host| view.is_alive(*host) && replicas.index_of(*host).is_none());

@@ -2,7 +2,8 @@
 //! need repair.
 
 use crate::message::RecordDigest;
-use crate::quorum::levels::{Mask, QuorumRequirement};
+use crate::quorum::levels::QuorumRequirement;
+use crate::quorum::mask::Mask;
 use dunlin_types::RecordBytes;
 use smallvec::SmallVec;
 
@@ -28,20 +29,23 @@ pub struct QuorumTally<'a> {
 impl<'a> QuorumTally<'a> {
     /// Creates a tally with no responses.
     pub fn new(needs: &'a [QuorumRequirement]) -> QuorumTally<'a> {
-        QuorumTally { needs, done: 0, failed: 0 }
+        QuorumTally { needs, done: Mask::EMPTY, failed: Mask::EMPTY }
     }
 
     /// Records the success or failure of replica `index`, in place of any earlier result.
     pub fn record(&mut self, index: usize, is_success: bool) {
         self.reopen(index);
-        self.done |= Mask::from(is_success) << index;
-        self.failed |= Mask::from(!is_success) << index;
+        if is_success {
+            self.done.insert(index);
+        } else {
+            self.failed.insert(index);
+        }
     }
 
     /// Clears the result of replica `index`, which is being queried again.
     pub fn reopen(&mut self, index: usize) {
-        self.done &= !(1 << index);
-        self.failed &= !(1 << index);
+        self.done.remove(index);
+        self.failed.remove(index);
     }
 
     /// Returns the replicas that succeeded.
@@ -57,7 +61,7 @@ impl<'a> QuorumTally<'a> {
     /// Returns whether the level is met, still pending or no longer achievable.
     #[inline]
     pub fn progress(&self) -> QuorumProgress {
-        assert_eq!(self.done & self.failed, 0, "a replica cannot have both succeeded and failed");
+        assert!(!self.done.intersects(self.failed), "a replica cannot have both succeeded and failed");
         let mut progress = QuorumProgress::Enough;
         for need in self.needs {
             if count_members(need, self.done) < need.required {
@@ -88,14 +92,13 @@ impl<'a> QuorumTally<'a> {
     /// Picks replicas from `candidates`, in the given order, until they and the replicas that already
     /// succeeded meet every requirement. Candidates that would not help are skipped.
     pub fn choose(&self, candidates: impl IntoIterator<Item = usize>) -> Mask {
-        let mut chosen: Mask = 0;
+        let mut chosen = Mask::EMPTY;
         for index in candidates {
-            let bit = 1 << index;
             let useful = |need: &QuorumRequirement| {
-                need.members & bit != 0 && count_members(need, self.done | chosen) < need.required
+                need.members.contains(index) && count_members(need, self.done | chosen) < need.required
             };
-            if (self.done | chosen) & bit == 0 && self.needs.iter().any(useful) {
-                chosen |= bit;
+            if !(self.done | chosen).contains(index) && self.needs.iter().any(useful) {
+                chosen.insert(index);
             }
         }
         chosen
@@ -103,7 +106,7 @@ impl<'a> QuorumTally<'a> {
 }
 
 fn count_members(need: &QuorumRequirement, replicas: Mask) -> u32 {
-    (need.members & replicas).count_ones()
+    (need.members & replicas).count()
 }
 
 /// Successful response of a replica to a read.
@@ -152,7 +155,7 @@ impl ReadTracker {
     /// Returns the next action of the read. The successes in `tally` must be the replicas that have a reply here.
     pub fn step(&self, tally: &QuorumTally<'_>) -> ReadStep {
         debug_assert_eq!(
-            self.replies.iter().fold(0, |mask: Mask, r| mask | 1 << r.0),
+            self.replies.iter().map(|(index, _)| *index).collect::<Mask>(),
             tally.done(),
             "invariant L1: exactly the replicas whose replies are merged count towards the level"
         );
@@ -166,11 +169,11 @@ impl ReadTracker {
         let has_record = self.replies.iter().any(|r| matches!(r.1, ReadReply::Record(_)));
         match (same, has_record) {
             (true, true) => return ReadStep::Agreed,
-            // All digests agree, so one full record is enough: keep only the lowest set bit.
-            (true, false) => fetch &= fetch.wrapping_neg(),
+            // All digests agree, so one full record is enough.
+            (true, false) => fetch = Mask::from_iter(fetch.first()),
             (false, _) => {}
         }
-        if fetch == 0 { ReadStep::Differ } else { ReadStep::Fetch(fetch) }
+        if fetch.is_empty() { ReadStep::Differ } else { ReadStep::Fetch(fetch) }
     }
 
     /// Returns whether all replies stand for the same record.
@@ -219,7 +222,7 @@ impl ReadTracker {
 
     /// Returns the replicas that sent only a digest.
     pub fn digest_only(&self) -> Mask {
-        self.replies.iter().filter(|r| matches!(r.1, ReadReply::Digest(_))).fold(0, |mask, r| mask | 1 << r.0)
+        self.replies.iter().filter(|r| matches!(r.1, ReadReply::Digest(_))).map(|r| r.0).collect()
     }
 
     /// Returns each replica that replied with less than `merged`, and the part that it lacks.

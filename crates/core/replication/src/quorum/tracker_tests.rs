@@ -1,7 +1,8 @@
 //! Exhaustive tests of the read tracker against a reference implementation, for up to five replicas.
 
 use super::tracker::{QuorumTally, ReadReply, ReadStep, ReadTracker};
-use crate::quorum::levels::{CandidateReplicas, Mask, QuorumRequirements};
+use crate::quorum::levels::{CandidateReplicas, QuorumRequirements};
+use crate::quorum::mask::Mask;
 use dunlin_types::record::LwwRecord;
 use dunlin_types::schema::Replication;
 use dunlin_types::{Consistency, HostId, Micros, Record, RecordBytes, RecordValue};
@@ -27,7 +28,7 @@ fn reference_needs(
 
 fn needs(level: Consistency, layouts: &[OwnerIndexes], factor: usize, replicas: usize) -> QuorumRequirements {
     let replication = Replication::Simple(factor as u32);
-    let mask = |owners: &OwnerIndexes| owners.iter().fold(0, |mask: Mask, i| mask | 1 << i);
+    let mask = |owners: &OwnerIndexes| owners.iter().copied().collect::<Mask>();
     let layouts: Vec<_> = layouts.iter().map(|owners| (mask(owners), &replication)).collect();
     let data_centers = vec!["a"; replicas];
     CandidateReplicas { layouts: &layouts, data_centers: &data_centers, local: "a" }.needs(level)
@@ -116,7 +117,7 @@ fn check_read(needs: &QuorumRequirements, slow: &[(OwnerIndexes, usize)], patter
     let hopeless =
         slow.iter().any(|(owners, required)| owners.iter().filter(|i| open(i)).count() < *required);
     let same = responded.windows(2).all(|pair| held(pattern[pair[0]]) == held(pattern[pair[1]]));
-    let mask = |list: &[usize]| list.iter().fold(0, |mask: Mask, i| mask | 1 << i);
+    let mask = |list: &[usize]| list.iter().copied().collect::<Mask>();
     let expected = match () {
         () if hopeless => ReadStep::Impossible,
         () if !enough => ReadStep::Wait,
@@ -146,14 +147,17 @@ fn refetch_discards_the_earlier_reply() {
         tally.record(index, true);
     }
     tally.record(2, false);
-    assert_eq!((tracker.step(&tally), tally.failed()), (ReadStep::Agreed, 0b100));
-    assert_eq!(tracker.digest_only(), 0b010);
+    assert_eq!((tracker.step(&tally), tally.failed()), (ReadStep::Agreed, Mask::single(2)));
+    assert_eq!(tracker.digest_only(), Mask::single(1));
     for index in [1, 2] {
         tracker.discard(index);
         tally.reopen(index);
     }
-    assert_eq!((tracker.step(&tally), tally.done(), tally.failed()), (ReadStep::Wait, 0b001, 0));
-    assert_eq!(tracker.digest_only(), 0);
+    assert_eq!(
+        (tracker.step(&tally), tally.done(), tally.failed()),
+        (ReadStep::Wait, Mask::single(0), Mask::EMPTY)
+    );
+    assert_eq!(tracker.digest_only(), Mask::EMPTY);
 }
 
 #[test]
@@ -161,5 +165,5 @@ fn choose_skips_responded_and_non_member_replicas() {
     let quorum = needs(Consistency::Quorum, &[vec![1, 2, 3]], 3, 4);
     let mut tally = QuorumTally::new(&quorum);
     tally.record(1, true);
-    assert_eq!(tally.choose(0..4), 0b0100);
+    assert_eq!(tally.choose(0..4), Mask::single(2));
 }

@@ -11,7 +11,8 @@ use crate::message::{ReplicaReadKind, ReplicaResponse, RequestRef};
 use crate::quorum::calls::{Call, CallResult, Measures};
 use crate::quorum::failure::{Failure, FailureCause};
 use crate::quorum::fanout::{Event, Fanout, Response, or_timer};
-use crate::quorum::levels::{Mask, indexes, is_strong};
+use crate::quorum::levels::is_strong;
+use crate::quorum::mask::Mask;
 use crate::quorum::stale_layout::LayoutRetry;
 use crate::quorum::target::RequestTarget;
 use crate::quorum::tracker::{QuorumProgress, ReadReply, ReadStep, ReadTracker};
@@ -257,8 +258,8 @@ impl<'a> ReadExecutor<'a> {
         let chosen = self.fanout.responses.tally().choose(self.order.iter().copied());
         let mut wanted = self.full_read_kind();
         for at in 0..self.order.len() {
-            if chosen & 1 << self.order[at] != 0 {
-                self.query(1 << self.order[at], wanted, self.started);
+            if chosen.contains(self.order[at]) {
+                self.query(Mask::single(self.order[at]), wanted, self.started);
                 if self.purpose == ReadPurpose::Client {
                     wanted = ReplicaReadKind::Digest;
                 }
@@ -373,13 +374,13 @@ impl<'a> ReadExecutor<'a> {
         // At a local level, the other data centres are queried only if this one lacks the versions or is slow.
         let mut far = self.fanout.responses.uncalled() & !self.target.readable();
         let left = self.core.remaining(self.fanout.deadline);
-        let delay = if far == 0 { left } else { self.core.config.speculative_after.min(left / 2) };
+        let delay = if far.is_empty() { left } else { self.core.config.speculative_after.min(left / 2) };
         let mut timer = self.core.runtime.sleep(delay);
         loop {
             match self.tracker.merged() {
                 Ok(merged)
                     if (covers(&merged) || self.has_all_that_remains(hinted))
-                        && self.tracker.digest_only() == 0 =>
+                        && self.tracker.digest_only().is_empty() =>
                 {
                     return if is_strong(self.target.level) { self.repair(merged).await } else { Ok(merged) };
                 }
@@ -392,7 +393,7 @@ impl<'a> ReadExecutor<'a> {
             self.keep_replies()?;
             match or_timer(self.fanout.next_response(), &mut timer).await {
                 Event::Response(response) => self.handle_response(response),
-                _ if far == 0 => return Err(self.failure(FailureCause::ContextNotCovered)),
+                _ if far.is_empty() => return Err(self.failure(FailureCause::ContextNotCovered)),
                 Event::Idle | Event::Timer => {
                     self.query_full(std::mem::take(&mut far));
                     timer = self.core.runtime.sleep(self.core.remaining(self.fanout.deadline));
@@ -417,12 +418,12 @@ impl<'a> ReadExecutor<'a> {
     /// Requests the full record from the next replica not yet queried. Returns `false` if there is none.
     fn query_next_replica(&mut self) -> bool {
         let next = self.fanout.responses.next_spare(&self.order);
-        next.map(|index| self.query_full(1 << index)).is_some()
+        next.map(|index| self.query_full(Mask::single(index))).is_some()
     }
 
     /// Requests the full record from replicas, in place of any digest that they have sent.
     fn query_full(&mut self, replicas: Mask) {
-        indexes(replicas).for_each(|index| self.tracker.discard(index));
+        replicas.indexes().for_each(|index| self.tracker.discard(index));
         self.query(replicas, self.full_read_kind(), self.core.runtime.mono());
     }
 

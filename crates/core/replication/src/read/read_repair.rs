@@ -6,7 +6,8 @@ use crate::core::count;
 use crate::message::MergeRequest;
 use crate::quorum::failure::{Failure, FailureCause, RetryReasons, corrupt};
 use crate::quorum::fanout::{Event, Fanout, or_timer};
-use crate::quorum::levels::{Mask, is_strong};
+use crate::quorum::levels::is_strong;
+use crate::quorum::mask::Mask;
 use crate::quorum::responses::Responses;
 use crate::quorum::target::RequestTarget;
 use crate::quorum::tracker::{QuorumProgress, ReadReply, ReadTracker};
@@ -74,7 +75,7 @@ impl<'a> ReadRepair<'a> {
         read: &mut Responses<'_>,
         retry: &mut RetryReasons,
     ) -> Result<Option<RecordBytes>, Box<Failure>> {
-        debug_assert_eq!(replies.digest_only(), 0, "a digest does not show what its replica lacks");
+        debug_assert!(replies.digest_only().is_empty(), "a digest does not show what its replica lacks");
         let core = &self.coordinator.core;
         let before = match self.includes_obsolete_tombstones {
             true => Micros(0),
@@ -88,19 +89,18 @@ impl<'a> ReadRepair<'a> {
             return Ok(merged);
         }
         count(&core.stats.read_repairs);
-        core.runtime.event("read_repair", self.target.token.0, read.tally().done().count_ones().into());
+        core.runtime.event("read_repair", self.target.token.0, read.tally().done().count().into());
         let mut fanout = Fanout::new(core, self.target, self.deadline);
         fanout.retry = *retry;
-        let stale = missing.iter().fold(0, |mask: Mask, (index, _)| mask | 1 << index);
-        debug_assert_eq!(
-            stale & !self.target.replicas.alive,
-            0,
+        let stale: Mask = missing.iter().map(|(index, _)| *index).collect();
+        debug_assert!(
+            stale.is_subset(self.target.replicas.alive),
             "a replica that was read is up, and is repaired"
         );
         fanout.responses.record_missing(read.tally().done() & !stale, ReplicaOutcome::Ok);
         // Stale replicas mostly lack the same, which is then encoded once.
         for alike in missing.chunk_by(|a, b| a.1 == b.1) {
-            let replicas = alike.iter().fold(0, |mask: Mask, (index, _)| mask | 1 << index);
+            let replicas = alike.iter().map(|(index, _)| *index).collect();
             self.send(&mut fanout, replicas, alike[0].1.clone());
         }
         let is_stored = !is_strong(self.target.level) || self.await_quorum(&mut fanout, &needed, read).await;
@@ -140,7 +140,7 @@ impl<'a> ReadRepair<'a> {
             // After a failure or a delay, send the record to all remaining live replicas: any of them can
             // complete the quorum.
             let others = fanout.responses.uncalled() & self.target.replicas.alive & self.target.readable();
-            if others != 0
+            if !others.is_empty()
                 && let Some(whole) = record.missing_from(None)
             {
                 self.send(fanout, others, whole);

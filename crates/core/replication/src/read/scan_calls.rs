@@ -39,7 +39,7 @@ impl UnsentCalls {
         let mut all = UnsentCalls::default();
         for (at, (target, order)) in targets.iter().zip(orders).enumerate() {
             let chosen = target.tally().choose(order.iter().copied());
-            for (rank, index) in order.iter().filter(|index| chosen & 1 << **index != 0).enumerate() {
+            for (rank, index) in order.iter().filter(|index| chosen.contains(**index)).enumerate() {
                 all.add((at, target), *index, rank == 0);
             }
         }

@@ -5,7 +5,7 @@ use crate::core::ReplicationCore;
 use crate::message::hints::HintsPurpose;
 use crate::message::relay::RelayRequest;
 use crate::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
-use crate::quorum::levels::REPLICAS_MAX;
+use crate::quorum::mask::REPLICAS_MAX;
 use bytes::Bytes;
 use dunlin_transport::Lane;
 use dunlin_types::{HostId, Micros, MonoTime, runtime};

@@ -15,7 +15,8 @@ pub(crate) mod replica_set;
 use arc_swap::{ArcSwap, Guard};
 
 use crate::message::{Envelope, REVISION, ReplicaRequest};
-use crate::quorum::levels::{CandidateReplicas, Mask, QuorumRequirements};
+use crate::quorum::levels::{CandidateReplicas, QuorumRequirements};
+use crate::quorum::mask::Mask;
 use crate::quorum::speculative_retry::SpeculativeRetry;
 use crate::view::peer::PeerNode;
 pub use crate::view::replica_set::ReplicaSet;
@@ -298,14 +299,13 @@ impl View {
     pub(crate) fn far_groups(&self, hosts: &[HostId], among: Mask) -> SmallVec<[Mask; 2]> {
         let mut groups: SmallVec<[(&str, Mask); 2]> = SmallVec::new();
         for (index, host) in hosts.iter().enumerate() {
-            let replica: Mask = 1 << index;
-            let Some(center) = self.far_center(*host).filter(|_| among & replica != 0) else { continue };
+            let Some(center) = self.far_center(*host).filter(|_| among.contains(index)) else { continue };
             match groups.iter().position(|(name, _)| *name == center) {
-                Some(at) => groups[at].1 |= replica,
-                None => groups.push((center, replica)),
+                Some(at) => groups[at].1.insert(index),
+                None => groups.push((center, Mask::single(index))),
             }
         }
-        groups.into_iter().map(|(_, group)| group).filter(|group| group.count_ones() > 1).collect()
+        groups.into_iter().map(|(_, group)| group).filter(|group| group.count() > 1).collect()
     }
 
     /// Returns a node's name, or its host id if it is not a member.
@@ -392,7 +392,7 @@ impl View {
             CountedLayouts::Read => *read..*read + 1,
         };
         let layout = |at: usize| {
-            (replicas.layouts.get(at).copied().unwrap_or(0), replication_under(placed.get(at), def))
+            (replicas.layouts.get(at).copied().unwrap_or_default(), replication_under(placed.get(at), def))
         };
         if !level.is_local() && level != Consistency::EachQuorum {
             let layouts: SmallVec<[_; 2]> = counted.map(layout).collect();

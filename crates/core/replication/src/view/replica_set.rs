@@ -1,13 +1,13 @@
 //! Replica sets: the owners of a token in one or more ring layouts.
 
-use crate::quorum::levels::{Mask, REPLICAS_MAX};
+use crate::quorum::mask::{Mask, REPLICAS_MAX};
 use dunlin_types::HostId;
 use smallvec::SmallVec;
 
 /// The distinct replicas of one token over all active ring layouts, with those of the oldest layout first.
 #[derive(Clone, Debug)]
 pub struct ReplicaSet {
-    /// Host ids of the replicas. Bit `i` of a [`Mask`] stands for `hosts[i]`.
+    /// Host ids of the replicas. Index `i` of a [`Mask`] stands for `hosts[i]`.
     pub hosts: SmallVec<[HostId; 6]>,
     /// Owners under each active ring layout, oldest first.
     pub layouts: SmallVec<[Mask; 2]>,
@@ -28,22 +28,19 @@ impl ReplicaSet {
         read: usize,
         is_alive: impl Fn(HostId) -> bool,
     ) -> ReplicaSet {
-        let mut set = ReplicaSet { hosts: SmallVec::new(), layouts: SmallVec::new(), read, alive: 0 };
+        let mut set =
+            ReplicaSet { hosts: SmallVec::new(), layouts: SmallVec::new(), read, alive: Mask::EMPTY };
         for owners in layouts {
             let before = set.hosts.len();
-            let mask = owners.iter().try_fold(0, |mask: Mask, host| Some(mask | 1 << set.add(*host)?));
+            let mask: Option<Mask> = owners.iter().map(|host| set.add(*host)).collect();
             if mask.is_none() {
                 set.hosts.truncate(before);
             }
             set.layouts.push(mask.unwrap_or_default());
         }
         let alive = set.hosts.iter().enumerate().filter(|(_, host)| is_alive(**host));
-        set.alive = alive.fold(0, |mask, (index, _)| mask | 1 << index);
-        debug_assert_eq!(
-            set.all().count_ones() as usize,
-            set.hosts.len(),
-            "every replica counts in some layout"
-        );
+        set.alive = alive.map(|(index, _)| index).collect();
+        debug_assert_eq!(set.all().count() as usize, set.hosts.len(), "every replica counts in some layout");
         set
     }
 
@@ -63,7 +60,7 @@ impl ReplicaSet {
 
     /// Returns the indexes of the live replicas, sorted by the key that `preference` gives each.
     pub fn live_by<K: Ord>(&self, preference: impl Fn(usize, HostId) -> K) -> SmallVec<[usize; 6]> {
-        let live = self.hosts.iter().enumerate().filter(|(index, _)| self.alive & 1 << index != 0);
+        let live = self.hosts.iter().enumerate().filter(|(index, _)| self.alive.contains(*index));
         let mut order: SmallVec<[(K, usize); 6]> =
             live.map(|(index, host)| (preference(index, *host), index)).collect();
         order.sort_unstable();
@@ -72,13 +69,13 @@ impl ReplicaSet {
 
     /// Returns the owners in the ring layout that serves reads.
     pub fn read_mask(&self) -> Mask {
-        self.layouts.get(self.read).copied().unwrap_or(0)
+        self.layouts.get(self.read).copied().unwrap_or_default()
     }
 
     /// Returns the owners in all ring layouts.
     #[inline]
     pub fn all(&self) -> Mask {
-        self.layouts.iter().fold(0, |all, mask| all | mask)
+        self.layouts.iter().fold(Mask::EMPTY, |all, owners| all | *owners)
     }
 }
 
@@ -93,7 +90,7 @@ mod tests {
         let layouts = [&hosts[..64], &hosts[64..120], &hosts[110..129], &hosts[120..128]];
         let set = ReplicaSet::of(layouts, 0, |host| host != hosts[1]);
         assert_eq!(set.hosts[..], hosts[..128]);
-        assert_eq!(set.layouts.iter().map(|mask| mask.count_ones()).collect::<Vec<_>>(), [64, 56, 0, 8]);
-        assert_eq!((set.all(), set.alive), (Mask::MAX, !2));
+        assert_eq!(set.layouts.iter().map(|mask| mask.count()).collect::<Vec<_>>(), [64, 56, 0, 8]);
+        assert_eq!((set.all(), set.alive), (Mask::ALL, Mask::ALL.without(1)));
     }
 }

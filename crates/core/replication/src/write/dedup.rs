@@ -15,7 +15,7 @@ use crate::message::{
 use crate::quorum::calls::{Call, CallResult, ReplicaError};
 use crate::quorum::errors::overloaded;
 use crate::quorum::fanout::{Event, Fanout, Response, or_timer};
-use crate::quorum::levels::{Mask, indexes};
+use crate::quorum::mask::Mask;
 use crate::quorum::target::RequestTarget;
 use crate::replica::store::StoreError;
 use crate::view::View;
@@ -51,9 +51,9 @@ impl LookupResponses {
                 let both = self.found.take().into_iter().chain([applied]);
                 self.found = both.max_by_key(|known| (known.record.written_max(), known.mark.time()));
             }
-            Lookup::Unknown => self.not_applied |= 1 << index,
+            Lookup::Unknown => self.not_applied.insert(index),
             Lookup::Superseded => {
-                self.not_applied |= 1 << index;
+                self.not_applied.insert(index);
                 self.was_superseded = true;
             }
             Lookup::Busy { retry_after_ms } => self.busy = Some(retry_after_ms),
@@ -168,9 +168,8 @@ impl Coordinator {
         let wait = (deadline.since(now) / 4).min(WAIT_MAX);
         // Skip peers that were unresponsive a moment ago.
         let is_responsive =
-            |index: &usize| target.peers(1 << index).any(|peer| !peer.health.should_avoid(now));
-        let mut silent =
-            indexes(target.replicas.alive).filter(is_responsive).fold(0, |all: Mask, i| all | 1 << i);
+            |index: &usize| target.peers(Mask::single(*index)).any(|peer| !peer.health.should_avoid(now));
+        let mut silent: Mask = target.replicas.alive.indexes().filter(is_responsive).collect();
         let mut fanout = Fanout::new(core, target, now.after(wait));
         fanout.send(silent, request, now);
         let mut timer = core.runtime.sleep(wait);
@@ -182,7 +181,7 @@ impl Coordinator {
                 Err(ReplicaError::Rejected(_)) => {}
                 Err(ReplicaError::Failed(_)) => continue,
             }
-            silent &= !(1 << index);
+            silent.remove(index);
             // The other peers have not timed out if the wait ends early.
             if lookup.is_conclusive() {
                 return;

@@ -2,7 +2,7 @@
 //! crosses the link once. Free of I/O.
 
 use crate::hints::QueueTarget;
-use crate::quorum::levels::{Mask, indexes};
+use crate::quorum::mask::Mask;
 use crate::quorum::responses::Responses;
 use crate::view::View;
 use dunlin_types::HostId;
@@ -24,14 +24,16 @@ impl MissedReplicas {
     /// Records the end of the call to a replica.
     #[inline]
     pub fn record(&mut self, index: usize, is_stored: bool) {
-        self.awaited &= !(1 << index);
-        self.failed |= Mask::from(!is_stored) << index;
+        self.awaited.remove(index);
+        if !is_stored {
+            self.failed.insert(index);
+        }
     }
 
     /// Calls `store` for each target that is to get a hint now. `hosts` are the write's replicas under `view`.
     #[inline]
     pub fn store_due(&mut self, view: &View, hosts: &[HostId], store: impl FnMut(QueueTarget)) {
-        if self.failed != 0 {
+        if !self.failed.is_empty() {
             self.take_due(view, hosts).into_iter().for_each(store);
         }
     }
@@ -39,17 +41,17 @@ impl MissedReplicas {
     fn take_due(&mut self, view: &View, hosts: &[HostId]) -> SmallVec<[QueueTarget; 3]> {
         let mut due = std::mem::take(&mut self.failed);
         let mut targets = SmallVec::new();
-        for group in view.far_groups(hosts, Mask::MAX) {
-            if group & due == group {
-                targets.extend(QueueTarget::shared_by(view, hosts[group.trailing_zeros() as usize]));
+        for group in view.far_groups(hosts, Mask::ALL) {
+            if group.is_subset(due) {
+                targets.extend(group.first().and_then(|index| QueueTarget::shared_by(view, hosts[index])));
                 due &= !group;
-            } else if group & (due | self.awaited) == group {
+            } else if group.is_subset(due | self.awaited) {
                 // The remaining replicas of this data centre may fail too.
                 self.failed |= group & due;
                 due &= !group;
             }
         }
-        let nodes = indexes(due).map(|index| hosts[index]).filter(|host| *host != view.me);
+        let nodes = due.indexes().map(|index| hosts[index]).filter(|host| *host != view.me);
         targets.extend(nodes.map(QueueTarget::Node));
         targets
     }

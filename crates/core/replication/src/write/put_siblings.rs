@@ -126,7 +126,7 @@ impl Coordinator {
             }
             // No replica coordinated, but the availability check passed: hints or fallback replicas can
             // satisfy the level.
-            _ if target.level == Consistency::Any || replicas.alive == 0 => {
+            _ if target.level == Consistency::Any || replicas.alive.is_empty() => {
                 Attempt::Done(boxed(self.put_hinted(request, target, deadline)).await)
             }
             last => Attempt::Done(Err(self.not_coordinated_error(&responses, unavailable, last))),
@@ -194,7 +194,7 @@ impl Coordinator {
         let me = self.core.me();
         let prefer_remote = self.core.runtime.buggify("forward_although_replica");
         let mut order = replicas.live_by(|index, host| {
-            let in_read_layout = replicas.read_mask() & 1 << index != 0;
+            let in_read_layout = replicas.read_mask().contains(index);
             let not_serving = view.not_serving.contains_key(&host);
             let (is_far, latency) = view.distance(host);
             // At a weak level a write supersedes only what its coordinator stores, so successive writes must

@@ -138,7 +138,7 @@ impl PriorReader<'_> {
     pub async fn read_siblings(self, row: &RowWrite) -> Result<SiblingSet, Box<ClusterError>> {
         let target = self.target;
         // Only level ANY and sloppy quorums get this far without a replica.
-        if target.replicas.alive == 0 && (row.context.is_none() || !row.inherits(&target.table.def)) {
+        if target.replicas.alive.is_empty() && (row.context.is_none() || !row.inherits(&target.table.def)) {
             return Ok(SiblingSet::default());
         }
         let level = if target.level == Consistency::Any { Consistency::One } else { target.level };

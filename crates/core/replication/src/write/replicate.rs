@@ -15,7 +15,6 @@ use crate::quorum::calls::ReplicaError;
 use crate::quorum::errors::{below_floor, outcome_unknown, row_too_large, with_applied};
 use crate::quorum::failure::FailureCause;
 use crate::quorum::fanout::{Event, Fanout, or_timer};
-use crate::quorum::levels::indexes;
 use crate::quorum::responses::is_success;
 use crate::quorum::stale_layout::LayoutRetry;
 use crate::quorum::target::RequestTarget;
@@ -129,7 +128,7 @@ impl<'a> WriteFanout<'a> {
                 debug_assert!(
                     self.target.needs.iter().all(|need| {
                         let stored =
-                            indexes(need.members).filter_map(|at| round.fanout.responses.outcomes[at]);
+                            need.members.indexes().filter_map(|at| round.fanout.responses.outcomes[at]);
                         stored.filter(|outcome| is_success(*outcome)).count() >= need.required as usize
                     }),
                     "invariant L1: an acknowledged write has met its level in every active layout"
@@ -192,14 +191,17 @@ impl<'a> WriteFanout<'a> {
         }
         let unsent = fanout.responses.uncalled();
         fanout.responses.record_missing(unsent & !replicas.alive, ReplicaOutcome::Down);
-        let own = replicas.index_of(view.me).filter(|own| unsent & 1 << own != 0);
-        fanout.send(own.map_or(unsent, |own| unsent & !(1 << own)), &self.write, now);
+        let own = replicas.index_of(view.me).filter(|&own| unsent.contains(own));
+        fanout.send(own.map_or(unsent, |own| unsent.without(own)), &self.write, now);
         // Write locally last, so that the remote calls are in flight during the local fsync.
         if let Some(own) = own {
             let merge = || PendingWrite::merge(&self.coordinator.core, &self.write);
             fanout.add(own, durable.map_or_else(merge, PendingWrite::Local), now);
         }
-        debug_assert_eq!(fanout.responses.uncalled(), 0, "invariant L2: a write goes to every live replica");
+        debug_assert!(
+            fanout.responses.uncalled().is_empty(),
+            "invariant L2: a write goes to every live replica"
+        );
         WriteRound { fanout, superseded_by: None, declined: 0, floor: Micros(0) }
     }
 
@@ -223,7 +225,7 @@ impl<'a> WriteFanout<'a> {
         let RequestTarget { view, replicas, .. } = &*self.target;
         let mut missed = MissedReplicas::new(&fanout.responses);
         missed.store_due(view, &replicas.hosts, |target| self.hint_source().store(hints, target));
-        let mut copies = CopyCounter { stored: 0, alive: replicas.alive.count_ones(), signal };
+        let mut copies = CopyCounter { stored: 0, alive: replicas.alive.count(), signal };
         fanout.responses.outcomes.iter().flatten().for_each(|outcome| copies.add(*outcome));
         if fanout.calls.is_empty() {
             return;
@@ -265,7 +267,7 @@ impl<'a> WriteFanout<'a> {
         let RequestTarget { table, level, .. } = &*self.target;
         if declined > 0 {
             // No hints: they would bypass the limit.
-            let is_declined = !self.options.maybe_applied && declined >= self.target.reachable().count_ones();
+            let is_declined = !self.options.maybe_applied && declined >= self.target.reachable().count();
             if floor > Micros(0) {
                 self.coordinator.core.runtime.event("below_floor", self.target.token.0, floor.0);
                 let error = below_floor(&table.def, floor, *level);

@@ -6,7 +6,7 @@ use dunlin_replication::message::{ReadRequest, ReplicaReadKind, ReplicaRequest, 
 use dunlin_replication::quorum::calls::{Call, CallResult, Measures};
 use dunlin_replication::quorum::failure::FailureCause;
 use dunlin_replication::quorum::fanout::{Fanout, RangeFanout};
-use dunlin_replication::quorum::levels::Mask;
+use dunlin_replication::quorum::mask::Mask;
 use dunlin_replication::quorum::responses::Responses;
 use dunlin_replication::quorum::target::RequestTarget;
 use dunlin_replication::view::View;
@@ -55,7 +55,7 @@ fn times(cluster: &RequestTestCluster) -> (MonoTime, MonoTime) {
 }
 
 fn mask_of(target: &RequestTarget, node: usize) -> Mask {
-    1 << target.replicas.index_of(host(node)).unwrap()
+    Mask::single(target.replicas.index_of(host(node)).unwrap())
 }
 
 /// Returns three members that node 3 is joining, a key that moves to it, and one that does not.
@@ -93,7 +93,7 @@ fn only_a_witness_that_has_lost_data_counts_as_empty() {
         fanout.send(host(node), fanout.targets_of(host(node)), &probe);
         assert_eq!(Vec::from_iter(fanout.awaited()), [host(node)]);
         assert_eq!(cluster.sim.run(fanout.next_response()).unwrap().reply, expected, "node {node}");
-        assert_eq!(fanout.responses()[0].tally().done() != 0, expected.is_some());
+        assert_eq!(fanout.responses()[0].tally().done().is_empty(), expected.is_none());
     }
 }
 

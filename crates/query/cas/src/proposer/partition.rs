@@ -212,10 +212,11 @@ impl PartitionProposer {
         );
         let PartitionVoters { target, members, .. } = &self.voters;
         let all = if std::mem::take(&mut self.closes_everywhere) { target.replicas.all() } else { *members };
-        match if have_voters_accepted { all & !members } else { all } {
-            0 => Ok(()),
-            to => PaxosRound::new(&self.proposer, &self.voters, request, self.deadline())?.close(to).await,
+        let remaining = if have_voters_accepted { all & !*members } else { all };
+        if remaining.is_empty() {
+            return Ok(());
         }
+        PaxosRound::new(&self.proposer, &self.voters, request, self.deadline())?.close(remaining).await
     }
 
     async fn round(

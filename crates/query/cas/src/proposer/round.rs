@@ -17,7 +17,7 @@ use dunlin_replication::quorum::calls::{Call, ReplicaError};
 use dunlin_replication::quorum::errors::{not_applied, outcome_of};
 use dunlin_replication::quorum::failure::FailureCause;
 use dunlin_replication::quorum::fanout::{Event, Fanout, Response, or_timer};
-use dunlin_replication::quorum::levels::Mask;
+use dunlin_replication::quorum::mask::Mask;
 use dunlin_replication::quorum::target::RequestTarget;
 use dunlin_replication::quorum::tracker::QuorumProgress;
 use dunlin_replication::view::View;
@@ -115,7 +115,7 @@ impl<'a> PaxosRound<'a> {
         let voters = self.voters;
         let resyncs = core.ranges.resyncs();
         let own_vote = self.vote_locally().await?;
-        self.collect_votes(own_vote, if hears_all { 0 } else { self.spare_voters() }).await;
+        self.collect_votes(own_vote, if hears_all { Mask::EMPTY } else { self.spare_voters() }).await;
         if hears_all && self.phase.has_succeeded(voters) {
             self.collect_remaining_votes().await;
         }
@@ -132,7 +132,7 @@ impl<'a> PaxosRound<'a> {
         }
         debug_assert!(
             self.fanout.responses.progress() == QuorumProgress::Enough
-                && self.fanout.responses.tally().done() & 1 << self.own != 0,
+                && self.fanout.responses.tally().done().contains(self.own),
             "invariant P3: a round needs this node's vote and a majority in every active layout"
         );
         Ok(self.phase.into_granted().into_iter().map(|(_, vote)| vote).collect())
@@ -172,13 +172,17 @@ impl<'a> PaxosRound<'a> {
             PaxosAction::Prepare(_) | PaxosAction::Read => false,
         };
         if concerns_all {
-            return 0;
+            return Mask::EMPTY;
         }
         let quorum = self.voters.fastest_quorum();
         let is_thrifty = self.proposer.queues.running() >= BUSY_PROPOSERS
             || self.has_just_voted(quorum)
             || self.proposer.core.runtime.buggify("paxos_thrifty_round");
-        if is_thrifty { self.voters.members & self.voters.target.replicas.alive & !quorum } else { 0 }
+        if is_thrifty {
+            self.voters.members & self.voters.target.replicas.alive & !quorum
+        } else {
+            Mask::EMPTY
+        }
     }
 
     /// Returns whether the other replicas in `quorum` are expected to vote before the spare voters are asked. That is
@@ -194,7 +198,7 @@ impl<'a> PaxosRound<'a> {
         let core = &*self.proposer.core;
         let mut own_vote = std::pin::pin!(own_vote.finish().fuse());
         self.send_to(self.voters.members & !spare);
-        let mut timer = core.runtime.sleep(if spare == 0 {
+        let mut timer = core.runtime.sleep(if spare.is_empty() {
             core.remaining(self.fanout.deadline)
         } else {
             SPARE_VOTERS_DELAY
@@ -203,7 +207,7 @@ impl<'a> PaxosRound<'a> {
         while !self.phase.has_succeeded(self.voters)
             && self.phase.preempted_by().is_none()
             && self.fanout.responses.progress() != QuorumProgress::Impossible
-            && self.fanout.responses.tally().failed() & 1 << self.own == 0
+            && !self.fanout.responses.tally().failed().contains(self.own)
         {
             let needs_spare = tokio::select! {
                 biased;
@@ -218,16 +222,16 @@ impl<'a> PaxosRound<'a> {
                     let vote = vote_in(core, &self.voters.target, response);
                     let has_failed = vote.is_none();
                     if let Some((index, vote)) = vote {
-                        if spare == 0 {
+                        if spare.is_empty() {
                             self.note_if_early(index);
                         }
                         self.record_vote(index, vote);
                     }
                     has_failed
                 }
-                () = &mut timer => if spare == 0 { return } else { true },
+                () = &mut timer => if spare.is_empty() { return } else { true },
             };
-            if needs_spare && spare != 0 {
+            if needs_spare && !spare.is_empty() {
                 self.send_to(std::mem::take(&mut spare));
                 timer = core.runtime.sleep(core.remaining(self.fanout.deadline));
             }
@@ -248,9 +252,9 @@ impl<'a> PaxosRound<'a> {
     /// Prefers a voter in later rounds if this one still needed its response.
     fn note_if_early(&self, index: usize) {
         let tally = self.fanout.responses.tally();
-        if !tally.possible_with(tally.done() & !(1 << index) | 1 << self.own) {
+        if !tally.possible_with(tally.done().without(index).with(self.own)) {
             let now = self.proposer.core.runtime.mono();
-            self.voters.target.peers(1 << index).for_each(|peer| peer.health.record_early_vote(now));
+            self.voters.target.peers(Mask::single(index)).for_each(|peer| peer.health.record_early_vote(now));
         }
     }
 
@@ -269,7 +273,7 @@ impl<'a> PaxosRound<'a> {
     }
 
     fn own_rejection(&mut self, rejection: ReplicaRejection) -> BallotError {
-        self.fanout.responses.record_missing(Mask::MAX, ReplicaOutcome::NotAsked);
+        self.fanout.responses.record_missing(Mask::ALL, ReplicaOutcome::NotAsked);
         self.fanout.responses.record(self.own, outcome_of(&rejection));
         self.error()
     }
@@ -296,7 +300,7 @@ impl<'a> PaxosRound<'a> {
             hosts: target.replicas.hosts.clone(),
         };
         let non_voters = target.replicas.alive & !self.voters.members;
-        if non_voters != 0 {
+        if !non_voters.is_empty() {
             let mut writes = Fanout::new(&self.proposer.core, target, self.fanout.deadline);
             let write = MergeRequest::repair(commit.at.clone(), rows.clone(), self.started);
             writes.send(non_voters, &write, self.proposer.core.runtime.mono());

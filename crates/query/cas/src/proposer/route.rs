@@ -110,7 +110,7 @@ impl Proposer {
         if self.core.runtime.buggify("paxos_last_proposer") {
             order.reverse();
         }
-        let proposers = order.into_iter().filter(|index| voters.proposers() & 1 << index != 0);
+        let proposers = order.into_iter().filter(|index| voters.proposers().contains(*index));
         proposers.map(|index| replicas.hosts[index]).find(|host| !is_excluded(host))
     }
 

@@ -4,7 +4,8 @@ use super::queue::RegisterId;
 use dunlin_paxos::Quorum;
 use dunlin_replication::message::paxos::{PaxosAction, PaxosReads, PaxosRequest};
 use dunlin_replication::quorum::errors::{key_too_large, not_applied, ring_unknown};
-use dunlin_replication::quorum::levels::{Mask, QuorumRequirement, QuorumRequirements};
+use dunlin_replication::quorum::levels::{QuorumRequirement, QuorumRequirements};
+use dunlin_replication::quorum::mask::Mask;
 use dunlin_replication::quorum::target::RequestTarget;
 use dunlin_replication::view::{CountedLayouts, TableView, View};
 use dunlin_types::codec::DecodeError;
@@ -36,7 +37,7 @@ impl PartitionVoters {
         scope: PaxosScope,
     ) -> Result<PartitionVoters, Box<ClusterError>> {
         let mut voters = PartitionVoters::of_scope(view, table, partition, scope)?;
-        if voters.members == 0 {
+        if voters.members.is_empty() {
             let RequestTarget { view, table, token, .. } = voters.target;
             voters.target = RequestTarget::of_read(view, table, token, Consistency::Serial);
             voters.members = voters.target.replicas.all();
@@ -95,7 +96,7 @@ impl PartitionVoters {
             target.needs = needs_of(&target, &scope);
         }
         debug_assert!(
-            level.is_local() || target.needs.iter().all(|need| 2 * need.required > need.members.count_ones()),
+            level.is_local() || target.needs.iter().all(|need| 2 * need.required > need.members.count()),
             "invariant P3: any two quorums of a layout intersect"
         );
         let members = target.counted();
@@ -128,7 +129,7 @@ impl PartitionVoters {
 
     /// Returns this node's index among the replicas, if it is one of `among`.
     pub fn own_index(&self, among: Mask) -> Option<usize> {
-        self.target.replicas.index_of(self.target.view.me).filter(|index| among & 1 << index != 0)
+        self.target.replicas.index_of(self.target.view.me).filter(|index| among.contains(*index))
     }
 
     /// Returns whether `scope` has the same quorums, so that its operations can share a ballot.
@@ -142,7 +143,7 @@ impl PartitionVoters {
         let is_met = |wanted: &QuorumRequirement| {
             needs
                 .iter()
-                .any(|vote| vote.required >= wanted.required + (vote.members & !wanted.members).count_ones())
+                .any(|vote| vote.required >= wanted.required + (vote.members & !wanted.members).count())
         };
         view.needs(table, replicas, CountedLayouts::All, level, None).iter().all(is_met)
     }
@@ -162,8 +163,8 @@ impl PartitionVoters {
     pub fn describe(&self, mut error: Box<ClusterError>) -> Box<ClusterError> {
         error.consistency = Some(self.target.level);
         if error.code == ErrorCode::WriteTimeout && error.replicas.is_empty() {
-            error.required = self.target.tally().shortfall(0).0;
-            error.alive = self.target.replicas.alive.count_ones();
+            error.required = self.target.tally().shortfall(Mask::EMPTY).0;
+            error.alive = self.target.replicas.alive.count();
         }
         error
     }

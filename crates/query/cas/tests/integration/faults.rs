@@ -388,7 +388,7 @@ fn owner_that_moves_to_another_data_centre_counts_in_each_layout_by_its_name_the
     assert!(gains(&view, view.fence.newest).is_empty());
     let table = view.table(cluster.rows.id).unwrap();
     let target = RequestTarget::of_read(Arc::clone(&view), table.clone(), Token(0), Consistency::LocalQuorum);
-    let needs = Vec::from_iter(target.needs.iter().map(|need| (need.members.count_ones(), need.required)));
+    let needs = Vec::from_iter(target.needs.iter().map(|need| (need.members.count(), need.required)));
     assert_eq!(needs, [(3, 2), (4, 3)]);
     assert!(target.hosts(target.needs[0].members).all(|owner| owner != host(0)));
 }

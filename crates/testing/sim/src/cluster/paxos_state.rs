@@ -93,5 +93,5 @@ fn lacks_local_majority(view: &View, table: &TableView, token: Token, record: &R
     let Some((_, PaxosScope::Local(name))) = state.register() else { return false };
     let replicas = view.replicas(table, token);
     let needs = view.needs(table, &replicas, CountedLayouts::All, Consistency::LocalSerial, Some(&*name));
-    needs.iter().all(|need| (1..need.required).contains(&need.members.count_ones()))
+    needs.iter().all(|need| (1..need.required).contains(&need.members.count()))
 }
