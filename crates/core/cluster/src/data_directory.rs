@@ -11,7 +11,7 @@ use dunlin_ring::{LayoutChain, Partitioner};
 use dunlin_storage::fs::{Fs, create_dirs, replace_file};
 use dunlin_storage::snapshot::{RESTORED, mark_restored, restore_times};
 use dunlin_storage::state_file::{self, StateFile};
-use dunlin_storage::{LogPosition, file_digests, prefix_digests};
+use dunlin_storage::{LogPosition, file_digests};
 use dunlin_types::schema::Schema;
 use dunlin_types::{ClusterId, Generation, Micros, PartitionerKey};
 use std::io;
@@ -122,24 +122,22 @@ impl ClusterFiles {
 }
 
 /// Returns the replaced files whose content no other node can supply, and accepts them (invariant R15). It checks the
-/// hints, the batch log, and the state files at `paths`. The tables must be intact without the content of those.
+/// state files at `paths`. The tables must be intact without the content of those.
 ///
 /// # Errors
 ///
 /// Fails if a file cannot be read, or its digests cannot be changed.
 pub fn find_replaced_files(fs: &dyn Fs, paths: &[&str]) -> io::Result<Vec<String>> {
-    let appended = prefix_digests::find_mismatches(fs)?;
-    let whole = find_mismatches(fs, paths.iter().copied())?;
-    let all: Vec<String> = appended.iter().cloned().chain(whole.iter().copied().map(str::to_owned)).collect();
-    if !all.is_empty() {
+    let replaced = find_mismatches(fs, paths.iter().copied())?;
+    if !replaced.is_empty() {
         warn_replaced(
-            &all.join(", "),
+            &replaced.join(", "),
             "the tables are intact, but what only these files held is lost; see `nodetool status`",
         );
     }
-    appended.iter().try_for_each(|path| prefix_digests::remove(fs, path))?;
-    whole.iter().try_for_each(|path| file_digests::accept(fs, path))?;
-    Ok(all)
+
+    replaced.iter().try_for_each(|path| file_digests::accept(fs, path))?;
+    Ok(replaced.into_iter().map(str::to_owned).collect())
 }
 
 /// Returns the `paths` whose files do not match their digests.

@@ -68,7 +68,6 @@ mod memtable_tests;
 mod observer;
 pub mod options;
 pub mod parallel;
-pub mod prefix_digests;
 mod quarantine;
 mod range_filter;
 mod salvage;

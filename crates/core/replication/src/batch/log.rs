@@ -12,7 +12,6 @@ use crate::replica::floor::AddedElements;
 use crate::replica::store::ClientWrite;
 use bytes::Bytes;
 use dunlin_storage::fs::{self, Fs, FsFile, OpenMode};
-use dunlin_storage::prefix_digests::{self, PrefixDigest};
 use dunlin_types::runtime::{SharedRuntime, blocking};
 use dunlin_types::{Backoff, MonoTime, TableId, Token};
 use parking_lot::Mutex;
@@ -198,9 +197,7 @@ impl BatchLog {
             None => state.entries.values().map(batch_of).collect(),
         };
         drop(state);
-        match open
-            .map_or_else(|| BatchFile::create(&*self.fs, &batches), |open| open.append(&*self.fs, &batches))
-        {
+        match open.map_or_else(|| BatchFile::create(&*self.fs, &batches), |open| open.append(&batches)) {
             Ok(open) => {
                 *file = Some(open);
                 let mut state = self.state.lock();
@@ -320,35 +317,22 @@ struct BatchFile {
     file: Arc<dyn FsFile>,
     length: u64,
     length_max: u64,
-    digest: PrefixDigest,
 }
 
 impl BatchFile {
     /// Replaces the file atomically and durably.
     fn create(fs: &dyn Fs, batches: &[Arc<LoggedBatch>]) -> io::Result<BatchFile> {
         let bytes = encode(MAGIC.to_vec(), batches);
-        prefix_digests::remove(fs, PATH)?;
         fs::replace_file(fs, PATH, &bytes)?;
-        let (length, mut digest) = (bytes.len() as u64, PrefixDigest::default());
-        digest.append(&bytes);
-        if !batches.is_empty() {
-            digest.record(fs, PATH);
-        }
-        Ok(BatchFile {
-            file: fs.open(PATH, OpenMode::Write)?,
-            length,
-            length_max: 2 * length + SLACK_BYTES,
-            digest,
-        })
+        let length = bytes.len() as u64;
+        Ok(BatchFile { file: fs.open(PATH, OpenMode::Write)?, length, length_max: 2 * length + SLACK_BYTES })
     }
 
     /// Appends durably. After a failure the end of the file is unknown, so it cannot be appended to again.
-    fn append(mut self, fs: &dyn Fs, batches: &[Arc<LoggedBatch>]) -> io::Result<BatchFile> {
+    fn append(self, batches: &[Arc<LoggedBatch>]) -> io::Result<BatchFile> {
         let bytes = encode(Vec::new(), batches);
         self.file.write_at(self.length, &bytes)?;
         self.file.sync()?;
-        self.digest.append(&bytes);
-        self.digest.record(fs, PATH);
         Ok(BatchFile { length: self.length + bytes.len() as u64, ..self })
     }
 
@@ -391,35 +375,12 @@ mod tests {
     use dunlin_types::{Actor, Dot, Generation, HostId};
 
     #[test]
-    fn older_copy_is_a_mismatch_and_a_crash_is_not() {
-        let (fs, actor) = (MemFs::new(), Actor { host: HostId([1; 16]), generation: Generation(1) });
-        fs::create_dirs(&fs, "hints").unwrap();
-        let mismatches = |fs: &MemFs| prefix_digests::find_mismatches(fs).unwrap();
-        assert!(mismatches(&fs).is_empty());
-        let batches =
-            [1, 2].map(|counter| Arc::new(LoggedBatch { id: Dot { actor, counter }, writes: Vec::new() }));
-        let file = BatchFile::create(&fs, &batches[..1]).unwrap();
-        let older = fs.fork();
-        file.append(&fs, &batches[1..]).unwrap();
-        for seed in 0..20 {
-            let crashed = fs.fork();
-            if seed % 2 == 0 {
-                BatchFile::create(&crashed, &batches[1..]).unwrap();
-            }
-            crashed.crash(seed);
-            assert!(mismatches(&crashed).is_empty(), "seed {seed}");
-        }
-        fs::replace_file(&fs, PATH, &fs::read_file(&older, PATH).unwrap()).unwrap();
-        assert_eq!(mismatches(&fs), [PATH]);
-    }
-
-    #[test]
     fn corrupt_file_yields_a_prefix_of_its_batches() {
         let (fs, actor) = (MemFs::new(), Actor { host: HostId([1; 16]), generation: Generation(1) });
         fs.create_dir("hints").unwrap();
         let batches = [1, 2, 3].map(|counter| LoggedBatch { id: Dot { actor, counter }, writes: Vec::new() });
         let shared = batches.clone().map(Arc::new);
-        BatchFile::create(&fs, &shared[..1]).unwrap().append(&fs, &shared[1..]).unwrap();
+        BatchFile::create(&fs, &shared[..1]).unwrap().append(&shared[1..]).unwrap();
         assert_eq!(read_batches(&fs).unwrap(), batches);
         let whole = fs::read_file(&fs, PATH).unwrap();
         for at in 0..whole.len() {

@@ -346,7 +346,7 @@ impl HintStore {
         let Some(((mut open, pending), closed, added)) = taken else { return true };
         // Encoding and I/O run without the `targets` lock, so that new hints can be added meanwhile.
         let encoded = pending.encode();
-        let synced = closed.into_iter().try_for_each(|mut segment| segment.sync(&*self.fs, target));
+        let synced = closed.into_iter().try_for_each(|mut segment| segment.sync());
         let written = synced.and_then(|()| queue::append(&*self.fs, target, &mut open, &encoded, durability));
         let mut targets = self.targets.lock();
         let Some(queue) = targets.get_mut(&target) else { return written.is_ok() };

@@ -5,7 +5,6 @@ use super::target::QueueTarget;
 use super::{HintsDropped, segment};
 use crate::message::hints::Hint;
 use dunlin_storage::fs::{self, Fs, FsFile, OpenMode};
-use dunlin_storage::prefix_digests::{self, PrefixDigest};
 use dunlin_types::{Durability, Micros};
 use std::collections::VecDeque;
 use std::io;
@@ -40,16 +39,14 @@ pub(super) struct OpenHintSegment {
     file: Option<Arc<dyn FsFile>>,
     /// Whether the file has writes that are not yet fsynced.
     dirty: bool,
-    digest: PrefixDigest,
 }
 
 impl OpenHintSegment {
-    /// Makes the written hints durable. A start then notices if they are gone (invariant R15).
-    pub(super) fn sync(&mut self, fs: &dyn Fs, target: QueueTarget) -> io::Result<()> {
+    /// Makes the written hints durable.
+    pub(super) fn sync(&mut self) -> io::Result<()> {
         if let Some(file) = self.file.as_ref().filter(|_| self.dirty) {
             file.sync()?;
             self.dirty = false;
-            self.digest.record(fs, &path(target, self.number));
         }
         Ok(())
     }
@@ -105,7 +102,7 @@ impl HintQueue {
             queue.next_number = queue.next_number.max(number + 1);
             let hints = read(fs, target, number)?;
             let Some(oldest) = hints.iter().map(|h| h.created).min() else {
-                remove(fs, target, number)?;
+                fs.remove(&path(target, number))?;
                 continue;
             };
             let count = hints.len() as u64;
@@ -254,15 +251,9 @@ impl HintQueue {
 
 /// Deletes a segment file. A failure is only logged: after a restart its hints are delivered again.
 pub(super) fn remove_file(fs: &dyn Fs, target: QueueTarget, number: u64) {
-    if let Err(error) = remove(fs, target, number) {
+    if let Err(error) = fs.remove(&path(target, number)) {
         tracing::warn!(queue = %target, %error, "failed to delete a hint segment file that is no longer needed");
     }
-}
-
-fn remove(fs: &dyn Fs, target: QueueTarget, number: u64) -> io::Result<()> {
-    let path = path(target, number);
-    prefix_digests::remove(fs, &path)?;
-    fs.remove(&path)
 }
 
 /// Appends encoded hints to the open segment, creating its file if necessary.
@@ -285,7 +276,6 @@ pub(super) fn append(
             file.write_at(0, &segment::header(target.host()))?;
             // Without this, a crash could lose the new file even after its contents are fsynced.
             fs.sync_dir(&directory)?;
-            open.digest.append(&segment::header(target.host()));
             open.length = segment::HEADER_BYTES as u64;
             open.file = Some(Arc::clone(&file));
             file
@@ -294,9 +284,8 @@ pub(super) fn append(
     file.write_at(open.length, encoded)?;
     open.length += encoded.len() as u64;
     open.dirty |= !encoded.is_empty();
-    open.digest.append(encoded);
     if durability == Durability::Synced {
-        open.sync(fs, target)?;
+        open.sync()?;
     }
     Ok(())
 }

@@ -12,7 +12,6 @@ use crate::error::EngineError;
 use crate::file_digests;
 use crate::fs::{Fs, create_dirs, if_found, parent, read_file, remove_tree, replace_file};
 use crate::manifest::{self, CATALOG, LOCK, Manifest, TABLES, join_path};
-use crate::prefix_digests;
 use dunlin_types::Micros;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -225,7 +224,6 @@ fn remove_live_files(fs: &dyn Fs) -> io::Result<()> {
     let mut paths = live_files(fs)?;
     // Hints are not saved in `replaced/`: they may be on another volume, which allows no hard link.
     walk(fs, HINTS, &mut paths)?;
-    prefix_digests::remove(fs, HINTS)?;
     let mut dirs = BTreeSet::new();
     for path in paths {
         fs.remove(&path)?;

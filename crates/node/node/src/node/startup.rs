@@ -34,7 +34,7 @@ const RESTORE_TIMES_INTERVAL: Duration = Duration::from_secs(30);
 const ACCESS_RANGES: &str =
     "read or write system/lost, system/held or system/repaired (the state of its token ranges)";
 const ACCESS_RUNS: &str = "read or write system/runs (the start history that detects a rolled-back disk)";
-const CHECK_DIGESTS: &str = "check hints/ and system/ against commitlog/digests/";
+const CHECK_DIGESTS: &str = "check system/ against commitlog/digests/";
 
 /// The node's open data directory.
 pub(super) struct LocalData {

@@ -145,7 +145,7 @@ fn hints_that_a_restore_of_all_owners_discards_are_reported() {
 }
 
 #[test]
-fn older_hints_are_reported_and_a_crash_is_not() {
+fn older_request_ids_are_reported_and_a_crash_is_not() {
     run(async {
         let (hub, disks) = (Arc::new(Hub::default()), three_disks());
         let mut nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
@@ -162,13 +162,13 @@ fn older_hints_are_reported_and_a_crash_is_not() {
         let node = start(&hub, &crashed, config(1, 3), 1);
         assert!(node.replaced_files.is_empty() && node.hints.count() > 0);
         stop(node).await;
-        for path in ["hints", "system/requests"] {
-            disks[0].restore_path(&older, path).expect("the copy is put back");
-            let node = start(&hub, &disks[0], config(1, 3), 1);
-            assert!(matches!(&node.replaced_files[..], [file] if file.starts_with(path)), "{path}");
-            assert!(node.ranges.is_all_trusted(), "the tables are intact without {path}");
-            stop(node).await;
-        }
+
+        let path = "system/requests";
+        disks[0].restore_path(&older, path).expect("the copy is put back");
+        let node = start(&hub, &disks[0], config(1, 3), 1);
+        assert_eq!(node.replaced_files, [path]);
+        assert!(node.ranges.is_all_trusted(), "the tables are intact without {path}");
+        stop(node).await;
     });
 }
 

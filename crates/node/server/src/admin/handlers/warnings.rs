@@ -9,7 +9,6 @@ use dunlin_ranges::horizon::ReportedDecision;
 use dunlin_replication::write::large_siblings::SiblingSetSize;
 use dunlin_ring::too_few_nodes;
 use dunlin_storage::ReadMode;
-use dunlin_storage::snapshot::HINTS;
 use dunlin_types::display::format_count;
 use dunlin_types::{NotReadyReason, TableDef};
 use std::collections::{BTreeMap, BTreeSet};
@@ -66,23 +65,13 @@ fn down_nodes(node: &Node) -> Vec<String> {
 
 /// Warns, until the next start, about the files whose lost content no other node can supply.
 fn replaced_files(node: &Node) -> Vec<String> {
-    let (hints, others): (Vec<_>, Vec<_>) =
-        node.replaced_files.iter().partition(|path| path.starts_with(HINTS));
-    let hints = hints.first().map(|first| {
-        format!(
-            "{first} was replaced by an older copy, or is missing or corrupt (affected files of hints: {}): writes \
-             at ANY that existed only there are lost, and a logged batch may be incomplete; repeat such writes, and \
-             run `nodetool repair` for the others",
-            hints.len()
-        )
-    });
-    let others = others.into_iter().map(|path| {
+    let lines = node.replaced_files.iter().map(|path| {
         format!(
             "{path} was replaced by an older copy, or is missing or corrupt: no data is lost, but deletions by age \
              may lag, or a write that was retried across this start may be applied twice; a restart clears this warning"
         )
     });
-    hints.into_iter().chain(others).collect()
+    lines.collect()
 }
 
 /// Warns, until the next start, about decisions by date that may have lost writes or kept deleted rows.
