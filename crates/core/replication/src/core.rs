@@ -2,6 +2,7 @@
 
 use crate::config::{RETRY_AFTER_MS, ReplicationConfig};
 use crate::detached_dots::DetachedDots;
+use crate::hint_expiry::HintExpiry;
 use crate::load::foreground::ForegroundLoad;
 use crate::load::record_memory::{KeptRecords, RecordMemory};
 use crate::message::{MergeRequest, ReplicaResponse};
@@ -120,6 +121,7 @@ pub struct ReplicationCore {
     pub large_siblings: Arc<LargeSiblingSets>,
     pub(crate) folded_rows: Arc<FoldedRows>,
     pub(crate) detached_dots: Arc<DetachedDots>,
+    pub(crate) hint_expiry: Arc<HintExpiry>,
     /// State of the local replica's ranges: trust, repair times and purge horizons.
     pub ranges: Arc<Ranges>,
     /// Observer of all writes to the local replica.
@@ -153,6 +155,7 @@ impl ReplicationCore {
             large_siblings: Arc::default(),
             folded_rows: Arc::default(),
             detached_dots: Arc::default(),
+            hint_expiry: Arc::default(),
             ranges: parts.ranges,
             observer,
             unfinished: Arc::default(),

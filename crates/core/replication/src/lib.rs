@@ -33,6 +33,7 @@ pub mod coordinator;
 pub mod core;
 mod detached_dots;
 pub mod framing;
+mod hint_expiry;
 pub mod hints;
 pub mod load;
 pub mod message;

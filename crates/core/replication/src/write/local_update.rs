@@ -16,7 +16,7 @@ use crate::view::{TableView, View};
 use bytes::Bytes;
 use dunlin_ring::Fence;
 use dunlin_types::error::WriteApplied;
-use dunlin_types::runtime::{boxed, timeout};
+use dunlin_types::runtime::{CLOCK_ERROR_MAX, boxed, timeout};
 use dunlin_types::{
     ClusterError, Dot, ErrorCode, Generation, HostId, Micros, MonoTime, Record, TableId, Token,
 };
@@ -306,16 +306,24 @@ impl LocalRangeState for LocalRange<'_> {
                 || view.table(self.table).is_some_and(|table| self.repaired_at(&view, table).is_some()))
     }
 
-    /// No write from before this host's process run `incarnation` is in flight if the vnode was repaired
-    /// after that run began, and it began so long ago that older hints are no longer delivered.
+    /// That holds once the vnode has been repaired after the last hint of those writes expired. An earlier repair misses
+    /// a hint that another replica receives afterwards.
     fn earlier_incarnations_ended(&self, incarnation: Generation) -> bool {
-        let view = self.core.views.peek();
+        let core = self.core;
+        let config = &core.config.repair;
+        let view = core.views.peek();
         let Some(table) = view.table(self.table) else { return false };
-        let Some(now) = self.core.runtime.steady() else { return false };
+
         // A generation is at least the incarnation's start time in Unix seconds, unless the clock was behind then.
-        let began_us = incarnation.0.saturating_mul(1_000_000).max(self.core.runtime.late_start().0);
-        let retention_us = self.core.config.repair.tombstone_life(table.def.gc_grace_s).as_micros() as u64;
-        now.0 > began_us.saturating_add(retention_us)
-            && self.repaired_at(&view, table).is_some_and(|at| at.0 >= began_us)
+        let began = Micros(incarnation.0.saturating_mul(1_000_000)).max(core.runtime.late_start());
+        let hints_expire = began.after(config.tombstone_life(table.def.gc_grace_s));
+        if core.runtime.steady().is_none_or(|now| now <= hints_expire) {
+            return false;
+        }
+
+        // The margin is for the nodes that learn of a shorter grace period later, and for their hints in flight.
+        let Some(now) = core.runtime.confirmed(CLOCK_ERROR_MAX) else { return false };
+        let last_delivery = core.hint_expiry.observe(&view, hints_expire, now).after(config.purge_margin);
+        self.repaired_at(&view, table).is_some_and(|at| at >= last_delivery)
     }
 }

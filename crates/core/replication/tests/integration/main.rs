@@ -13,6 +13,7 @@ mod fold;
 mod get;
 mod handoff;
 mod hints;
+mod incarnations;
 mod index_scan;
 mod ingest;
 mod layouts;

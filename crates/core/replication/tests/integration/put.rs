@@ -1,8 +1,7 @@
 //! Write tests: choice of coordinator, required acknowledgements, no duplicate forwarding, and error details.
 
 use crate::hints::is_accounted_for;
-use dunlin_ranges::RangeEvent;
-use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
+use crate::incarnations::{BEYOND_MARGIN_MS, mark_repaired};
 use dunlin_replication::hints::{HintConfig, HintStore};
 use dunlin_replication::message::ReplicaRequest;
 use dunlin_replication::replica::store::ReplicaStore;
@@ -491,20 +490,12 @@ fn earlier_incarnations_are_closed_after_repair_with_all_owners() {
             Some(Record::Siblings(set)) => set.seen().vector().to_vec(),
             other => panic!("{other:?}"),
         };
-        let range = cluster.layout.range_of(cluster.layout.vnode_of(token));
-        let mark_repaired = |peer: usize| {
-            let exchange =
-                ExchangeId { peer: dunlin_testcluster::host(peer), side: ExchangeRole::Initiator, number: 1 };
-            node.core
-                .ranges
-                .apply(table, RangeEvent::ExchangeStarted(range, exchange, node.core.local.now().unwrap()));
-            node.core.ranges.apply(table, RangeEvent::ExchangeEnded(range, exchange, Micros(0)));
-        };
         cluster.put(0, cluster.write(&key, "a", Consistency::All)).await.unwrap();
-        mark_repaired(1);
+        cluster.pause(BEYOND_MARGIN_MS).await;
+        mark_repaired(&cluster, &key, &[1]);
         cluster.put(0, cluster.write(&key, "b", Consistency::All)).await.unwrap();
         assert!(vector(0).iter().any(|(actor, counter)| *actor == old && *counter == 1), "{:?}", vector(0));
-        mark_repaired(2);
+        mark_repaired(&cluster, &key, &[2]);
         cluster.put(0, cluster.write(&key, "c", Consistency::All)).await.unwrap();
         for node in 0..3 {
             assert!(vector(node).contains(&(old, u64::MAX)), "{:?}", vector(node));

@@ -56,8 +56,8 @@ pub(crate) trait LocalRangeState {
     /// it started. (The store itself rejects writes to a range that has lost data.)
     fn is_complete(&self) -> bool;
 
-    /// Returns whether it is certain that no write coordinated by this host's process runs before
-    /// `incarnation` is still in flight.
+    /// Returns whether the local replica has every write that this host coordinated before `incarnation`, as far as any
+    /// replica has it or can still receive it.
     fn earlier_incarnations_ended(&self, incarnation: Generation) -> bool;
 }
 
@@ -348,7 +348,7 @@ fn paxos_actor(scope: &PaxosScope) -> Actor {
 }
 
 /// Shortens the version vector of `set` by marking earlier incarnations (process runs) of the actor's host as
-/// closed, that is, fully seen, if they provably have no writes in flight (invariant V7). Incarnations named in the
+/// closed, that is, fully seen, if this replica provably has all their writes (invariant V7). Incarnations named in the
 /// record are checked as well as the current one, so that this also works for a node that restarts more often than
 /// once per `gc_grace`.
 fn close_ended_incarnations(set: &mut SiblingSet, actor: Actor, local: &dyn LocalRangeState) {

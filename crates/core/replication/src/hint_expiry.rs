@@ -1,0 +1,40 @@
+//! The time since which the hints of an ended incarnation are known to have expired.
+//!
+//! Invariant V7: only a later repair proves that a replica has all writes of that incarnation. The time is observed and
+//! not computed, because the grace period may have been longer before, and the clocks may have stepped. See
+//! `docs/internals/decisions/closed-incarnations.md`.
+
+use crate::view::View;
+use dunlin_ring::Fence;
+use dunlin_types::Micros;
+use dunlin_types::schema::SchemaStamp;
+use parking_lot::Mutex;
+
+/// The latest observation that hints have expired, shared by all workers and tables of a node. Replacing it by a later
+/// one is always safe.
+#[derive(Default)]
+pub(crate) struct HintExpiry(Mutex<Option<Observation>>);
+
+struct Observation {
+    /// Version of the schema, which has the grace periods.
+    schema: SchemaStamp,
+    /// The active ring layouts and their number. A former owner may have handed a write to any of the others.
+    layouts: (Fence, usize),
+    /// Steady time that had been reached.
+    expired: Micros,
+    /// Confirmed time of the observation.
+    at: Micros,
+}
+
+impl HintExpiry {
+    /// Records that the steady time has passed `expired` by the confirmed time `now`. Returns the confirmed time since
+    /// which that has been known under the schema and the ring layouts of `view`.
+    pub fn observe(&self, view: &View, expired: Micros, now: Micros) -> Micros {
+        let schema = view.schema.version();
+        let layouts = (view.fence, view.layouts.len());
+
+        let mut last = self.0.lock();
+        last.take_if(|last| last.schema != schema || last.layouts != layouts || last.expired < expired);
+        last.get_or_insert(Observation { schema, layouts, expired, at: now }).at
+    }
+}
