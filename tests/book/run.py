@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Tests the book's links and references to code, and the commands in the book and the README.
 
 DUNLIN_BIN_DIR names a directory with built binaries.
@@ -10,12 +9,8 @@ import re
 import subprocess
 import sys
 from functools import cache
-from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
-sys.path.append(str(ROOT / "tests/chaos"))
-
-from cluster import binaries, run
+from tests.support.cluster import ROOT, binaries, run
 
 DOCS = ROOT / "docs"
 PAGES = sorted(page for page in DOCS.rglob("*.md") if page.name != "SUMMARY.md")
@@ -41,7 +36,7 @@ def missing_references():
         if f"| `{code}` |" not in (DOCS / "reference/errors.md").read_text():
             yield f"errors.md lacks {code}"
     sources = "".join(file.read_text() for directory in ("crates", "tests/tests") for file in (ROOT / directory).rglob("*.rs"))
-    for last_cell in re.findall(r"\| ([^|]*) \|$", (DOCS / "security.md").read_text(), re.M):
+    for last_cell in re.findall(r"\| ([^|]*) \|$", (DOCS / "operating/security.md").read_text(), re.M):
         for test in re.findall(r"`(\w+)`", last_cell):
             if f"fn {test}(" not in sources:
                 yield f"security.md cites the test {test}, which does not exist"
@@ -74,7 +69,7 @@ def unknown_commands():
 def failed_transcripts():
     for page in PAGES_WITH_COMMANDS:
         if "\n<!-- run" in page.read_text():
-            if subprocess.run([sys.executable, ROOT / "tests/book/transcript.py", page]).returncode:
+            if subprocess.run([sys.executable, "-m", "tests.book.transcript", page]).returncode:
                 yield f"{page.name}: a transcript fails"
 
 

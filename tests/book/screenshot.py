@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Takes the README's picture of the status page, while `dunlin bench` loads three nodes with half reads and half writes.
 
 Needs Chromium and an idle machine. Uses a release build, or the binaries in DUNLIN_BIN_DIR.
@@ -13,9 +12,7 @@ import tempfile
 import time
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "chaos"))
-
-from cluster import ROOT, Failed, binaries, isolate, wait_until
+from tests.support.cluster import ROOT, Failed, binaries, isolate, wait_until
 
 WIDTH = 1280
 # Chromium reads commands of the DevTools protocol from descriptor 3, and responds on 4.
@@ -62,7 +59,7 @@ def start(directory, arguments, file, text):
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(prog="python3 -m tests.book.screenshot", description=__doc__)
     parser.add_argument("--output", type=Path, default=ROOT / "docs/pictures/status-page.png")
     parser.add_argument("--seconds", type=float, default=59, help="time for which the page is open; its charts span a minute")
     parser.add_argument("options", nargs="*", help="further options of `dunlin bench`, after `--`")

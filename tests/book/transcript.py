@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Runs the transcripts of one page as they are written, in one shell, on a private network and with an empty /mnt.
 
     <!-- run -->  or  <!-- run: COMMANDS that prepare the example -->
@@ -20,9 +19,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "chaos"))
-
-from cluster import TIMEOUT, binaries, isolate, run
+from tests.support.cluster import TIMEOUT, binaries, isolate, run
 
 END = "end of command, status"
 PRELUDE = """

@@ -5,7 +5,7 @@ import subprocess
 import time
 from collections import Counter, deque, namedtuple
 
-from cluster import TIMEOUT, Failed, binaries
+from tests.support.cluster import TIMEOUT, Failed, binaries
 
 # `action(note)` takes about `seconds`, leaves the cluster able to heal, and may be run more than once.
 Step = namedtuple("Step", "name seconds action")

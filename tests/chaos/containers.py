@@ -4,8 +4,8 @@ import os
 import subprocess
 import time
 
-from cluster import ROOT, Cluster, Node, run
-from faults import wait_marked_down
+from tests.chaos.faults import wait_marked_down
+from tests.support.cluster import ROOT, Cluster, Node, run
 
 NETWORK = f"dunlin-chaos-{os.getpid()}"
 

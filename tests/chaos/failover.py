@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Kills Paxos proposers under load, and measures how long conditional statements and counter updates wait (docs/evidence/chaos.md).
 
 DUNLIN_BIN_DIR names a directory with built binaries. Exit status 0: no violation, no error response, and no slow statement.
@@ -9,8 +8,8 @@ import os
 import time
 from functools import partial
 
-from checker import Step, check
-from cluster import Cluster, Failed, add_workers_option, isolate
+from tests.chaos.checker import Step, check
+from tests.support.cluster import Cluster, Failed, add_workers_option, isolate
 
 
 def paxos_rounds(node):
@@ -33,7 +32,7 @@ def kill_proposer(cluster, note):
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(prog="python3 -m tests.chaos.failover", description=__doc__)
     parser.add_argument("--clients", type=int, default=48, help="every six contend for a register, a lock and a counter")
     parser.add_argument("--limit", type=float, default=1, metavar="SECONDS", help="for a statement with its retries (default: 1)")
     add_workers_option(parser)

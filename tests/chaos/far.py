@@ -5,9 +5,9 @@ import time
 from contextlib import contextmanager
 from random import Random
 
-from cluster import TIMEOUT, Failed, wait_until
-from faults import wait_marked_down
-from network import cut, relay_between
+from tests.chaos.faults import wait_marked_down
+from tests.chaos.network import cut, relay_between
+from tests.support.cluster import TIMEOUT, Failed, wait_until
 
 ONE_WAY_SECONDS = 0.025
 BITS_PER_SECOND = 20e6

@@ -11,9 +11,9 @@ from contextlib import contextmanager
 from functools import partial
 from random import Random
 
-from checker import Step
-from cluster import run, wait_until
-from network import block_worker_ports, cut, relay
+from tests.chaos.checker import Step
+from tests.chaos.network import block_worker_ports, cut, relay
+from tests.support.cluster import run, wait_until
 
 # By name: the approximate duration in seconds, the required tool, and `inject(cluster, random, note)`.
 FAULTS = {}

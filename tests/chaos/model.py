@@ -7,7 +7,7 @@ import json
 import operator
 import time
 
-from cluster import Failed
+from tests.support.cluster import Failed
 
 # A row with a TTL has the earliest time of its expiry in `expires`. A delayed write expires up to this many seconds later.
 EXPIRY_DELAY_MAX = 60

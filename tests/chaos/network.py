@@ -12,7 +12,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 
-from cluster import Failed, run
+from tests.support.cluster import Failed, run
 
 WORKER_PORTS = range(11000, 11031)
 NODE_PORTS = [7000, *WORKER_PORTS]

@@ -5,7 +5,7 @@ import time
 from contextlib import suppress
 from os import path, walk
 
-from cluster import Failed
+from tests.support.cluster import Failed
 
 MIB = 1 << 20
 # In a shorter run, caches are still filling and the first purges are still to come after the first third.

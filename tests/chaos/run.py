@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Injects faults into a cluster of real processes while the checker verifies the clients' history (docs/evidence/chaos.md).
 
 DUNLIN_BIN_DIR names a directory with built binaries. Exit status 0: every fault took effect, healed, and caused no violation.
@@ -9,15 +8,13 @@ import os
 from contextlib import nullcontext
 from itertools import islice
 
-import containers
-import far
-import faults
-from checker import check
-from cluster import SMALL_STORE, Cluster, add_workers_option, binaries, isolate
+from tests.chaos import containers, far, faults
+from tests.chaos.checker import check
+from tests.support.cluster import SMALL_STORE, Cluster, add_workers_option, binaries, isolate
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(prog="python3 -m tests.chaos.run", description=__doc__)
     parser.add_argument("faults", nargs="*", metavar="FAULT", help=f"default: all of {', '.join(faults.FAULTS)}")
     parser.add_argument("--seed", type=int, default=1, help="determines order, victims and severity")
     parser.add_argument("--minutes", type=float, default=0, help="repeat the faults until this much time has passed (default: each fault once)")

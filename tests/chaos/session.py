@@ -3,14 +3,10 @@
 import re
 import socket
 import struct
-import sys
 import time
 
-from cluster import ROOT, Failed
-
-sys.path.append(str(ROOT / "tests/differential"))
-
-import protocol
+from tests.support import protocol
+from tests.support.cluster import Failed
 
 PAGE_ROWS = 100
 RESPONSE_TIMEOUT = 30

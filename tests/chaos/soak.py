@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Uses all features at once for hours, under faults and topology changes (docs/evidence/chaos.md).
 
 Exit status 0: no result was wrong and, in a run of 90 minutes or more, no resource of n1, which is never restarted, grew too fast.
@@ -14,13 +13,23 @@ import subprocess
 import time
 from contextlib import ExitStack, contextmanager
 
-import faults
-from checker import ROUND_SECONDS, Round, Summary
-from cluster import SMALL_STORE, TIMEOUT, Cluster, Failed, add_workers_option, binaries, isolate, run, wait_until
-from model import Model
-from resources import Resources
-from session import PROTOCOLS
-from workload import OPERATIONS, Workload
+from tests.chaos import faults
+from tests.chaos.checker import ROUND_SECONDS, Round, Summary
+from tests.chaos.model import Model
+from tests.chaos.resources import Resources
+from tests.chaos.session import PROTOCOLS
+from tests.chaos.workload import OPERATIONS, Workload
+from tests.support.cluster import (
+    SMALL_STORE,
+    TIMEOUT,
+    Cluster,
+    Failed,
+    add_workers_option,
+    binaries,
+    isolate,
+    run,
+    wait_until,
+)
 
 CONFLICTS = ["last_write_wins", "siblings"]
 BULK_KEYS, BULK_VALUE_BYTES = 10_000, 1000
@@ -214,7 +223,7 @@ class Soak:
 
 def main():
     optional = [*FAULTS, *OPERATIONS, "index_change", "backup"]
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(prog="python3 -m tests.chaos.soak", description=__doc__)
     parser.add_argument("--minutes", type=int, default=120, help="duration of the load; the last round is then finished (default: 120)")
     parser.add_argument("--rate", type=int, default=100, help="operations a second that are checked against a model (default: 100)")
     parser.add_argument("--bulk-rate", type=int, default=200, help="further reads and writes of 1 kB a second (default: 200)")

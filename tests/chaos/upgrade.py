@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """A rolling upgrade from a release to this build, under the checker's load (docs/operating/upgrade.md).
 
 The upgraded nodes get another number of workers. `cargo xtask nightly --only upgrade` builds the release and runs this.
@@ -14,8 +13,8 @@ import time
 from functools import partial
 from pathlib import Path
 
-from checker import Step, check
-from cluster import Cluster, Failed, add_workers_option, binaries, isolate, run
+from tests.chaos.checker import Step, check
+from tests.support.cluster import Cluster, Failed, add_workers_option, binaries, isolate, run
 
 NUMBERS = itertools.count()
 
@@ -66,7 +65,7 @@ def join(cluster, environment, note):
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(prog="python3 -m tests.chaos.upgrade", description=__doc__)
     parser.add_argument("release", type=Path, help="directory with the release's dunlin and nodetool")
     add_workers_option(parser)
     args = parser.parse_args()

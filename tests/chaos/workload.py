@@ -8,9 +8,9 @@ from collections import Counter, deque
 from concurrent.futures import ThreadPoolExecutor
 from random import Random
 
-from cluster import Failed
-from model import Model, Watcher, key_of
-from session import Session, Temporary
+from tests.chaos.model import Model, Watcher, key_of
+from tests.chaos.session import Session, Temporary
+from tests.support.cluster import Failed
 
 PARTITIONS, PARTITION_ROWS_MAX, ELEMENTS_MAX, VALUES, NEIGHBOURS = 48, 24, 8, 50, 5
 GC_GRACE_SECONDS = 120

@@ -4,7 +4,7 @@ import os
 import subprocess
 import sys
 
-from runner import same, step
+from tests.clients.runner import same, step
 
 
 async def main():

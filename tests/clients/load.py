@@ -13,7 +13,7 @@ connection breaks. Besides the last acknowledged value, a read may return only:
 import asyncio
 import time
 
-from runner import until
+from tests.clients.runner import until
 
 WRITERS = 8
 # Seconds between two writes of a writer; the test is about order, not throughput.

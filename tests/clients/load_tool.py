@@ -1,4 +1,4 @@
-"""Tests the load tool latte with its own workloads: `python load_tool.py LATTE WORKLOAD_DIRECTORY`, started by run.py
+"""Tests the load tool latte with its own workloads: `python -m tests.clients.load_tool LATTE WORKLOAD_DIRECTORY`, started by run.py
 (see runner.py).
 """
 import asyncio
@@ -8,7 +8,7 @@ import pathlib
 import subprocess
 import sys
 
-from runner import fail, same, step
+from tests.clients.runner import fail, same, step
 
 NODES = os.environ["DUNLIN_NODES"].split(",")
 LATTE, WORKLOADS = sys.argv[1], pathlib.Path(sys.argv[2])

@@ -1,4 +1,4 @@
-"""Tests authentication and permissions: `python roles.py CLIENT [PATH_OF_CQLSH]`, started by run.py (see runner.py).
+"""Tests authentication and permissions: `python -m tests.clients.roles CLIENT [PATH_OF_CQLSH]`, started by run.py (see runner.py).
 
 The superuser's password is in DUNLIN_SUPERUSER.
 """
@@ -7,8 +7,8 @@ import os
 import subprocess
 import sys
 
-from drivers import Acsylla, Cassandra
-from runner import fail, step
+from tests.clients.drivers import Acsylla, Cassandra
+from tests.clients.runner import fail, step
 
 NODES = os.environ["DUNLIN_NODES"].split(",")
 CLIENT = sys.argv[1]

@@ -1,4 +1,4 @@
-"""Tests the routing of a Python driver's default policy: `python routing.py DRIVER [REPLICAS]` (see runner.py).
+"""Tests the routing of a Python driver's default policy: `python -m tests.clients.routing DRIVER [REPLICAS]` (see runner.py).
 
 The replicas of a key come from EXPLAIN. With Murmur3 every request has to go to one of them. With SipHash
 the driver must compute no tokens.
@@ -7,9 +7,9 @@ import asyncio
 import os
 import sys
 
-from drivers import Cassandra
-from runner import same, step
-from steps import KEYSPACE, NODES, TYPES
+from tests.clients.drivers import Cassandra
+from tests.clients.runner import same, step
+from tests.clients.steps import KEYSPACE, NODES, TYPES
 
 REPLICAS = int(sys.argv[2]) if sys.argv[2:] else 1
 KEYS = 1000

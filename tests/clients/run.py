@@ -1,5 +1,4 @@
-#!/usr/bin/env python3
-"""Tests unmodified Cassandra clients against a three-node cluster: `python3 tests/clients/run.py [CLIENT ...]`.
+"""Tests unmodified Cassandra clients against a three-node cluster: `python3 -m tests.clients.run [CLIENT ...]`.
 
 Installs the versions named below into a temporary directory, starts a cluster on free loopback addresses, and prints each
 client's results. Needs the venv module (Debian package python3-venv), cargo for the Rust drivers, Java 17 with Maven,
@@ -21,12 +20,9 @@ import tempfile
 import threading
 import time
 
-HERE = pathlib.Path(__file__).resolve().parent
-sys.dont_write_bytecode = True
-sys.path.append(str(HERE.parent / "chaos"))
+from tests.support.cluster import ROOT, Cluster, Failed, binaries, free_network
 
-from cluster import ROOT, Cluster, Failed, binaries, free_network  # noqa: E402
-
+HERE = ROOT / "tests/clients"
 # Timeout of a client's program, and of a large system's, in seconds.
 CLIENT_TIMEOUT, SYSTEM_TIMEOUT = 300, 1800
 
@@ -163,7 +159,7 @@ def prepare(client, work):
         install(["cargo", "build", "--locked", "--bin", client, "--manifest-path", HERE / "rust" / "Cargo.toml", "--target-dir", target])
         return [[target / "debug" / client]] * 2, {}
     if client == LATTE:
-        return [[sys.executable, HERE / "load_tool.py", *build_latte()]], {"PYTHONDONTWRITEBYTECODE": "1"}
+        return [[sys.executable, "-m", "tests.clients.load_tool", *build_latte()]], {}
     if client == GO:
         return [[build_go(work)]] * 2, {}
     if client == GO_V2:
@@ -173,7 +169,7 @@ def prepare(client, work):
     if client == SPARK:
         return [build_java(work, SPARK, "-Xmx1g", *(f"--add-opens=java.base/{package}=ALL-UNNAMED" for package in SPARK_OPENS))], {}
     if client == TEMPORAL:
-        return [[sys.executable, HERE / "temporal.py", *build_temporal(work)]], {"PYTHONDONTWRITEBYTECODE": "1"}
+        return [[sys.executable, "-m", "tests.clients.temporal", *build_temporal(work)]], {}
     if client == NODE:
         return [build_node(work)] * 2, {}
     python = work / "venv" / "bin" / "python"
@@ -183,11 +179,11 @@ def prepare(client, work):
     pip = [python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--retries", "2", "--no-deps", "--target", packages]
     install([*pip, *PACKAGES[client]])
     cqlsh = [packages / "bin" / "cqlsh"] if client == "cqlsh" else []
-    program = [HERE / "shell.py", *cqlsh] if cqlsh else [HERE / "steps.py", client]
-    programs = [[python, *program], [python, HERE / "roles.py", client, *cqlsh]]
+    program = ["-m", "tests.clients.shell", *cqlsh] if cqlsh else ["-m", "tests.clients.steps", client]
+    programs = [[python, *program], [python, "-m", "tests.clients.roles", client, *cqlsh]]
     if client.endswith("-driver"):
-        programs.append([python, HERE / "routing.py", client])
-    return programs, {"PYTHONPATH": str(packages), "PYTHONDONTWRITEBYTECODE": "1"}
+        programs.append([python, "-m", "tests.clients.routing", client])
+    return programs, {"PYTHONPATH": f"{ROOT}:{packages}"}
 
 
 def prepare_cart(client, work, environment):
@@ -199,7 +195,7 @@ def prepare_cart(client, work, environment):
         example = ["node", shutil.copy(CARTS / "cart.js", work / NODE)]
     else:
         example = [work / "venv" / "bin" / "python", CARTS / "cart.py"]
-    return [[sys.executable, "-B", HERE / "cart.py", *example]], environment
+    return [[sys.executable, "-m", "tests.clients.cart", *example]], environment
 
 
 def control(cluster, action, number):
@@ -216,7 +212,8 @@ def control(cluster, action, number):
 
 def run(command, environment, cluster, work, timeout):
     """Runs a client's program and serves its requests. Returns the number of passed steps and the failures."""
-    environment = {**os.environ, **environment, "DUNLIN_NODES": ",".join(node.ip for node in cluster.nodes[:3])}
+    # The program runs outside the repository, where Python would not find this package.
+    environment = {**os.environ, "PYTHONPATH": str(ROOT), **environment, "DUNLIN_NODES": ",".join(node.ip for node in cluster.nodes[:3])}
     process = subprocess.Popen(command, env=environment, cwd=work, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
     limit = threading.Timer(timeout, process.kill)
     limit.start()

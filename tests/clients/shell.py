@@ -1,4 +1,4 @@
-"""Tests cqlsh: `python shell.py PATH_OF_CQLSH`, started by run.py (see runner.py)."""
+"""Tests cqlsh: `python -m tests.clients.shell PATH_OF_CQLSH`, started by run.py (see runner.py)."""
 import asyncio
 import csv
 import os
@@ -6,7 +6,7 @@ import pathlib
 import subprocess
 import sys
 
-from runner import fail, same, step
+from tests.clients.runner import fail, same, step
 
 NODE = os.environ["DUNLIN_NODES"].split(",")[0]
 KEYSPACE = "cqlsh"

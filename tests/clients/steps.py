@@ -1,4 +1,4 @@
-"""Tests a Python driver: `python steps.py DRIVER`, started by run.py.
+"""Tests a Python driver: `python -m tests.clients.steps DRIVER`, started by run.py.
 
 The nodes' addresses are in DUNLIN_NODES. Results are reported to run.py (see runner.py).
 """
@@ -13,10 +13,9 @@ import sys
 import time
 import uuid
 
-import load
-import watch
-from drivers import Acsylla, Cassandra, plain
-from runner import ask, fail, same, step, until
+from tests.clients import load, watch
+from tests.clients.drivers import Acsylla, Cassandra, plain
+from tests.clients.runner import ask, fail, same, step, until
 
 NODES = os.environ["DUNLIN_NODES"].split(",")
 DRIVER = sys.argv[1]

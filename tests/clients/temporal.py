@@ -1,4 +1,4 @@
-"""Runs the suites with which Temporal tests its Cassandra persistence: `python temporal.py TEST_BINARY PACKAGE_DIRECTORY`,
+"""Runs the suites with which Temporal tests its Cassandra persistence: `python -m tests.clients.temporal TEST_BINARY PACKAGE_DIRECTORY`,
 started by run.py (see runner.py). Each suite is a step, and creates a keyspace with one replica.
 """
 import asyncio
@@ -7,7 +7,7 @@ import re
 import subprocess
 import sys
 
-from runner import fail, step
+from tests.clients.runner import fail, step
 
 BINARY, PACKAGE = sys.argv[1:]
 SUITES = "^TestCassandra.*Suite$"

@@ -2,7 +2,7 @@
 import pathlib
 import time
 
-from runner import TIMEOUT, fail, same
+from tests.clients.runner import TIMEOUT, fail, same
 
 
 def follow(rows, mirror, expected):

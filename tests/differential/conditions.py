@@ -1,9 +1,9 @@
 """Generates scripts with conditional statements, and scripts for tables of counters."""
 
-from generator import Generator
-from nested import COLLECTIONS, NULL, kind_of
-from schema import Column, Table
-from values import NUMBERS, integer
+from tests.differential.generator import Generator
+from tests.differential.nested import COLLECTIONS, NULL, kind_of
+from tests.differential.schema import Column, Table
+from tests.differential.values import NUMBERS, integer
 
 
 class ConditionGenerator(Generator):

@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """Checks that a node's errors have the codes and key words in error_words.txt.
 
-usage: error_words.py HOST[:PORT] SUPERUSER PASSWORD
+usage: python3 -m tests.differential.error_words HOST[:PORT] SUPERUSER PASSWORD
 
 The node is Dunlin or Cassandra, with authentication and authorisation. Cassandra must not cache roles or permissions
 (`roles_validity: 0ms`, `permissions_validity: 0ms`). The script leaves a keyspace and roles behind, so use a new node.
@@ -10,7 +9,7 @@ import re
 import sys
 from pathlib import Path
 
-from protocol import Connection, Rejected, sized
+from tests.support.protocol import Connection, Rejected, sized
 
 AUTH_RESPONSE = 0x0F
 ROLE_PASSWORD = "secret-password"

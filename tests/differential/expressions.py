@@ -1,9 +1,9 @@
 """Random items of a SELECT clause: functions, casts, arithmetic, elements and aggregates, some of them with wrong types."""
 
-from nested import COLLECTIONS, Nested, value_of
-from protocol import ROUNDED_TTL, TTL_UNIT
-from schema import names
-from values import NUMBERS, TYPES, random_value
+from tests.differential.nested import COLLECTIONS, Nested, value_of
+from tests.differential.schema import names
+from tests.differential.values import NUMBERS, TYPES, random_value
+from tests.support.protocol import ROUNDED_TTL
 
 
 def operand(rng, table, kinds):

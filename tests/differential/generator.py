@@ -5,11 +5,11 @@ import random
 import re
 import struct
 
-from expressions import aggregate, selector
-from nested import COLLECTIONS, NULL, collection, contains, kind_of, some_elements, value_of
-from protocol import ROUNDED_TTL, TTL_UNIT, sized
-from schema import Table, names
-from values import integer, string
+from tests.differential.expressions import aggregate, selector
+from tests.differential.nested import COLLECTIONS, NULL, collection, contains, kind_of, some_elements, value_of
+from tests.differential.schema import Table, names
+from tests.differential.values import integer, string
+from tests.support.protocol import ROUNDED_TTL, TTL_UNIT, sized
 
 
 class Generator:

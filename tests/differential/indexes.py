@@ -3,10 +3,10 @@
 import re
 from typing import NamedTuple
 
-from generator import Generator
-from nested import COLLECTIONS, contains, kind_of
-from schema import Column, Table
-from values import string
+from tests.differential.generator import Generator
+from tests.differential.nested import COLLECTIONS, contains, kind_of
+from tests.differential.schema import Column, Table
+from tests.differential.values import string
 
 SPELLINGS = [string(text, text.encode()) for text in ("ea", "Ea", "éA", "Éa", "e\u0301a", "x" * 70 + "a", "x" * 70 + "A")]
 

@@ -5,8 +5,8 @@ import struct
 from dataclasses import dataclass, field
 from decimal import Decimal
 
-from protocol import sized
-from values import INTEGER_BITS, KEY_TYPES, TYPES, Value, random_value
+from tests.differential.values import INTEGER_BITS, KEY_TYPES, TYPES, Value, random_value
+from tests.support.protocol import sized
 
 COLLECTIONS = ("list", "set", "map")
 NULL = Value("null", None, "null")

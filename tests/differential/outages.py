@@ -4,8 +4,8 @@ import random
 import re
 from collections import Counter
 
-from cluster import SMALL_STORE
-from protocol import Connection
+from tests.support.cluster import SMALL_STORE
+from tests.support.protocol import Connection
 
 NODES = (1, 2, 3)
 # A window of 0 drops all hints after the first. Quick gossip shortens the restarts.

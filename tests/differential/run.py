@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Sends random statements to Dunlin and to a reference, and compares the responses. See tests/differential/README.md.
 
 Starts its own Dunlin cluster from the binaries in DUNLIN_BIN_DIR; without it they are built. Exit status 1 if there is an
@@ -16,17 +15,14 @@ from contextlib import ExitStack, closing, contextmanager
 from itertools import islice, zip_longest
 from pathlib import Path
 
-sys.dont_write_bytecode = True
-sys.path.append(str(Path(__file__).resolve().parents[1] / "chaos"))
-
-from cluster import ROOT, SMALL_STORE, Cluster, free_network  # noqa: E402
-from conditions import ConditionGenerator, CounterGenerator  # noqa: E402
-from generator import Generator  # noqa: E402
-from indexes import IndexGenerator  # noqa: E402
-from known import applied, explain, normalized, reason_to_skip, result  # noqa: E402
-from outages import NODES, SETTINGS, Coordinators, is_statement, script_with_outages  # noqa: E402
-from pages import PageGenerator, slow_replica  # noqa: E402
-from protocol import Connection  # noqa: E402
+from tests.differential.conditions import ConditionGenerator, CounterGenerator
+from tests.differential.generator import Generator
+from tests.differential.indexes import IndexGenerator
+from tests.differential.known import applied, explain, normalized, reason_to_skip, result
+from tests.differential.outages import NODES, SETTINGS, Coordinators, is_statement, script_with_outages
+from tests.differential.pages import PageGenerator, slow_replica
+from tests.support.cluster import ROOT, SMALL_STORE, Cluster, free_network
+from tests.support.protocol import Connection
 
 REPORTS = ROOT / "target" / "differential"
 DIFFERENCES_PER_SCRIPT_MAX = 10

@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 
-from nested import COLLECTIONS, distinct_values, element_pool, kind_of, nested_type
-from values import KEY_TYPES, TYPES
+from tests.differential.nested import COLLECTIONS, distinct_values, element_pool, kind_of, nested_type
+from tests.differential.values import KEY_TYPES, TYPES
 
 
 @dataclass(eq=False)

@@ -14,9 +14,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from urllib.error import HTTPError
 
-import pods
-from chart import run
-from pods import NETWORK, Pod, wait_until
+from tests.helm import pods
+from tests.helm.chart import run
+from tests.helm.pods import NETWORK, Pod, wait_until
 
 HOST = f"{NETWORK}.250"
 SERVER = f"https://{HOST}:6443"

@@ -8,8 +8,8 @@ import ssl
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection, HTTPException
 
-from chart import VARIANTS, render, run
-from pods import Pod, wait_until
+from tests.helm.chart import VARIANTS, render, run
+from tests.helm.pods import Pod, wait_until
 
 # An endpoint of the admin API that shows statements.
 PRIVATE_PATH = "/api/v1/queries"

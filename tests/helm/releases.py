@@ -2,10 +2,10 @@
 
 import json
 
-from chart import CHART, run
-from control_plane import NAMESPACE, control_plane
-from nodes import cql, racks
-from pods import wait_until
+from tests.helm.chart import CHART, run
+from tests.helm.control_plane import NAMESPACE, control_plane
+from tests.helm.nodes import cql, racks
+from tests.helm.pods import wait_until
 
 ROWS = 200
 SELECTOR = "app.kubernetes.io/component=node"

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Tests `dunlin migrate` with the binaries in DUNLIN_BIN_DIR; without it they are built.
 
 Without --cassandra, a Dunlin node is the source and the tables are small. Both sides are compared through a client that
@@ -11,17 +10,13 @@ import json
 import random
 import secrets
 import subprocess
-import sys
 import time
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-sys.dont_write_bytecode = True
-sys.path += [str(Path(__file__).resolve().parents[1] / directory) for directory in ("chaos", "differential")]
-
-from cluster import SMALL_STORE, TIMEOUT, Cluster, Failed, binaries, free_network, run, wait_until  # noqa: E402
-from generator import Generator  # noqa: E402
-from protocol import ROUNDED_TTL, Connection  # noqa: E402
+from tests.differential.generator import Generator
+from tests.support.cluster import SMALL_STORE, TIMEOUT, Cluster, Failed, binaries, free_network, run, wait_until
+from tests.support.protocol import ROUNDED_TTL, Connection
 
 SCALARS = {
     "ascii": "'a'", "bigint": "-9223372036854775808", "blob": "0x00ff", "boolean": "true", "date": "'1969-12-31'",
@@ -410,7 +405,7 @@ def a_random_table_is_copied(m, seed):
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(prog="python3 -m tests.migration.run", description=__doc__)
     parser.add_argument("--cassandra", metavar="HOST[:PORT]", help="a Cassandra node, 3.11 or later, without authentication")
     parser.add_argument("--wide", type=int, default=20_000, help="rows of Cassandra's wide partition (default: 20000)")
     parser.add_argument("--seeds", type=int, default=20, help="number of random tables in Cassandra (default: 20)")

@@ -8,7 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from mutate import Source
+from tests.mutants.mutate import Source
 
 ROOT = Path(__file__).resolve().parents[2]
 WORK = ROOT / "target/mutants"

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Mutation testing: each changed operator or result must fail a test.
 
     pip install tree-sitter==0.27.0 tree-sitter-rust==0.24.2
@@ -25,8 +24,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
-sys.dont_write_bytecode = True
-from build import COPY, ROOT, WORK, build, digest, parse  # noqa: E402
+from tests.mutants.build import COPY, ROOT, WORK, build, digest, parse
 
 # The files that each scope mutates, and the crates whose tests may kill its mutants.
 SCOPES = {
@@ -161,7 +159,7 @@ def try_scope(scope, sources, unviable, binaries, pool):
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(prog="python3 -m tests.mutants.run", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("scopes", nargs="*", metavar="SCOPE", help=f"{', '.join(SCOPES)} (default: all)")
     parser.add_argument("--list", action="store_true", help="print the mutants and check the names in survivors.txt, without compiling")
     parser.add_argument("--fresh", action="store_true", help="discard the verdicts of earlier runs")

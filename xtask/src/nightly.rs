@@ -54,7 +54,7 @@ pub(crate) fn run(args: &NightlyArgs) -> Result<()> {
         ("upgrade", &|| upgrade(args)),
         ("helm", &helm),
         ("chaos", &chaos),
-        ("chaos-large", &|| chaos_script("run.py --nodes 30 --far 15")),
+        ("chaos-large", &|| chaos_script("run --nodes 30 --far 15")),
         ("size", &|| in_temp_dir(|work| SizeBench::smallest().measure(&build::with_assertions()?, work))),
         ("hostile", &|| in_temp_dir(|work| HostileBench { seed: None, seconds: 300 }.run(work))),
         ("demo", &demo),
@@ -118,7 +118,7 @@ fn clients() -> Result<()> {
     let has_venv = command("python3", "-c").arg("import ensurepip").succeeds();
     ensure!(has_venv, "not installed: Python's venv module (Debian package python3-venv)");
     println!("the drivers are downloaded into a temporary directory and into target/");
-    script("python3", "tests/clients/run.py")?.env("DUNLIN_REQUIRE_TOOLS", "1").run()
+    script("python3", "-m tests.clients.run")?.env("DUNLIN_REQUIRE_TOOLS", "1").run()
 }
 
 /// Tests the client's example `sqlite_mirror`, which other builds leave out because it compiles SQLite.
@@ -136,11 +136,11 @@ fn book() -> Result<()> {
         ("jq", "Debian package jq"),
         ("curl", "Debian package curl"),
     ])?;
-    script("python3", "tests/book/run.py")?.run()
+    script("python3", "-m tests.book.run")?.run()
 }
 
 fn migration(args: &NightlyArgs) -> Result<()> {
-    let test = |host: &str| script("python3", "tests/migration/run.py --cassandra")?.arg(host).run();
+    let test = |host: &str| script("python3", "-m tests.migration.run --cassandra")?.arg(host).run();
     if let Some(host) = &args.cassandra {
         return test(host);
     }
@@ -156,7 +156,7 @@ fn migration(args: &NightlyArgs) -> Result<()> {
 fn differential() -> Result<()> {
     require(&[("python3", "Debian package python3")])?;
     let first_seed = UNIX_EPOCH.elapsed()?.as_secs() * 1000;
-    script("python3", &format!("tests/differential/run.py --outages --seed {first_seed}"))?.run()
+    script("python3", &format!("-m tests.differential.run --outages --seed {first_seed}"))?.run()
 }
 
 /// Upgrades a cluster from a release to this build.
@@ -170,7 +170,7 @@ fn upgrade(args: &NightlyArgs) -> Result<()> {
             release::binaries(&commit)?
         }
     };
-    script("python3", "tests/chaos/upgrade.py --workers 8")?.arg(old).run()
+    script("python3", "-m tests.chaos.upgrade --workers 8")?.arg(old).run()
 }
 
 /// Checks the Helm chart, starts nodes from it, and runs its releases under Kubernetes' control plane.
@@ -184,12 +184,12 @@ fn helm() -> Result<()> {
         ("kube-apiserver", "conda-forge package kubernetes-server"),
         ("kubectl", "conda-forge package kubernetes-client"),
     ])?;
-    command(python, "tests/helm/run.py chart nodes releases")
+    command(python, "-m tests.helm.run chart nodes releases")
         .env("DUNLIN_BIN_DIR", build::with_assertions()?)
         .run()
 }
 
-/// Runs a script of `tests/chaos`, given with its arguments.
+/// Runs a module of `tests/chaos`, given with its arguments.
 fn chaos_script(line: &str) -> Result<()> {
     require_namespaces()?;
     require(&[
@@ -197,14 +197,14 @@ fn chaos_script(line: &str) -> Result<()> {
         ("strace", "Debian package strace"),
         ("faketime", "Debian package faketime"),
     ])?;
-    script("python3", &format!("tests/chaos/{line}"))?.run()
+    script("python3", &format!("-m tests.chaos.{line}"))?.run()
 }
 
 fn chaos() -> Result<()> {
-    chaos_script("run.py --nodes 3 --clients 4 --workers 8")?;
-    chaos_script("run.py --nodes 5 --far 2 --clients 4")?;
+    chaos_script("run --nodes 3 --clients 4 --workers 8")?;
+    chaos_script("run --nodes 5 --far 2 --clients 4")?;
     // A shared runner is too slow for the default limit, so this checks only that no statement fails.
-    chaos_script("failover.py --clients 24 --limit 60")
+    chaos_script("failover --clients 24 --limit 60")
 }
 
 fn demo() -> Result<()> {

@@ -27,6 +27,13 @@ fn pages_match_those_of_cassandra_with_large_rows_and_a_slow_replica() {
     replay(3, |name| name.ends_with("-pages.jsonl"));
 }
 
+/// Creates a command that runs a Python module in the repository root.
+fn python(module: &str) -> Command {
+    let mut python = Command::new("python3");
+    python.args(["-m", module]).current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
+    python
+}
+
 /// Replays the scripts whose file names are selected, on a cluster of `nodes`.
 fn replay(nodes: u8, is_selected: fn(&str) -> bool) {
     if !tool_available("python3 --version") {
@@ -36,8 +43,8 @@ fn replay(nodes: u8, is_selected: fn(&str) -> bool) {
     let recorded = directory.join("recorded").read_dir().unwrap().map(Result::unwrap);
     let scripts =
         recorded.filter(|file| is_selected(&file.file_name().to_string_lossy())).map(|file| file.path());
-    let mut replay = Command::new("python3");
-    replay.arg(directory.join("run.py")).arg("--replay").args(scripts).env("DUNLIN_BIN_DIR", packaged());
+    let mut replay = python("tests.differential.run");
+    replay.arg("--replay").args(scripts).env("DUNLIN_BIN_DIR", packaged());
     let output = replay.arg(format!("--nodes={nodes}")).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
 }
@@ -54,9 +61,9 @@ fn errors_have_the_key_words_of_cassandra() {
     let logins = [("DUNLIN_CLIENT__SUPERUSER_FILE", secret), ("DUNLIN_ADMIN__TOKEN_FILE", secret)];
     let cluster = LocalCluster::start_with(dir.path(), 1, &logins);
 
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("differential/error_words.py");
     let address = format!("127.0.0.1:{}", cluster.base_port + 3);
-    let output = Command::new("python3").arg(script).args([&address, "admin", password]).output().unwrap();
+    let output =
+        python("tests.differential.error_words").args([&address, "admin", password]).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
 }
 
@@ -65,7 +72,6 @@ fn a_migration_preserves_every_cell() {
     if !tool_available("python3 --version") {
         return;
     }
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("migration/run.py");
-    let output = Command::new("python3").arg(script).env("DUNLIN_BIN_DIR", packaged()).output().unwrap();
+    let output = python("tests.migration.run").env("DUNLIN_BIN_DIR", packaged()).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
 }

@@ -48,7 +48,7 @@ impl DriversBench {
             let cluster =
                 BenchCluster::start_with_env(&bin, work, 6, &[("DUNLIN_CLUSTER__PARTITIONER", partitioner)])?;
             println!("6 nodes, 3 replicas, {partitioner}:");
-            command(tools.join("python"), "-B tests/clients/routing.py cassandra-driver 3")
+            command(tools.join("python"), "-m tests.clients.routing cassandra-driver 3")
                 .env("DUNLIN_NODES", cluster.ip(1))
                 .env("DUNLIN_PARTITIONER", partitioner)
                 .run()?;

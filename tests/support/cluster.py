@@ -75,7 +75,7 @@ def isolate():
     if subprocess.run([*unshare, "true"]).returncode:
         sys.exit("this needs Linux namespaces: run it as root, or allow unprivileged user namespaces")
     os.environ.update(DUNLIN_ISOLATED="1", PATH=os.environ["PATH"] + ":/usr/sbin:/sbin")
-    os.execvp("unshare", [*unshare, sys.executable, "-u", *sys.argv])
+    os.execvp("unshare", [*unshare, sys.executable, "-u", *sys.orig_argv[1:]])
 
 
 def free_network():

@@ -1,0 +1,1 @@
+"""Fault injection into real nodes."""

@@ -1,0 +1,1 @@
+"""Tests of Cassandra's drivers and tools."""

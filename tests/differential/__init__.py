@@ -1,0 +1,1 @@
+"""Comparison of responses with those of Cassandra, or of a single node."""
