@@ -6,6 +6,7 @@ import json
 import os
 import subprocess
 import sys
+from functools import cache
 from pathlib import Path
 
 from tests.mutants.mutate import Source
@@ -35,11 +36,19 @@ def digest(data):
     return hashlib.sha256(data).hexdigest()[:16]
 
 
+@cache
+def directory_of(crate):
+    """Returns a crate's directory in the repository, such as `crates/core/ring` for `ring`."""
+    for directory in ROOT.glob(f"crates/*/{crate}"):
+        return directory.relative_to(ROOT)
+    sys.exit(f"there is no crate {crate}: update SCOPES in run.py")
+
+
 def parse(patterns):
     """Returns the sources that match patterns such as `ring/**/*.rs`, by their path in the repository."""
     numbers, sources = {}, {}
     for crate, pattern in (pattern.split("/", 1) for pattern in patterns):
-        src = ROOT / f"crates/dunlin-{crate}/src"
+        src = ROOT / directory_of(crate) / "src"
         own = numbers.setdefault(crate, itertools.count(len(numbers) * CRATE_MUTANTS_MAX + 1))
         files = [file.relative_to(src) for file in sorted(src.glob(pattern))]
         if not files:
@@ -87,7 +96,7 @@ def build(sources, crates):
             put(COPY / file, source.written(unviable))
         done, messages = cargo(crates)
         if done.returncode == 0:
-            binaries = [(m, Path(m["manifest_path"]).parent.name.removeprefix("dunlin-")) for m in messages if m.get("executable") and m["profile"]["test"]]
+            binaries = [(m, Path(m["manifest_path"]).parent.name) for m in messages if m.get("executable") and m["profile"]["test"]]
             return unviable, [(f"{crate}/{m['target']['name']}", crate, Path(m["executable"])) for m, crate in binaries]
         errors = [m["message"] for m in messages if m["reason"] == "compiler-message" and m["message"]["level"] == "error"]
         blamed = [(error, blame(error, sources, unviable)) for error in errors if error["spans"]]

@@ -24,7 +24,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.mutants.build import COPY, ROOT, WORK, build, digest, parse
+from tests.mutants.build import COPY, ROOT, WORK, build, digest, directory_of, parse
 
 # The files that each scope mutates, and the crates whose tests may kill its mutants.
 SCOPES = {
@@ -60,7 +60,7 @@ class Test:
         # A mutant may loop and allocate forever. A limit on CPU time does not depend on the machine's load. `timeout`
         # starts a process group, so that an interrupt does not make the test fail.
         command = ["/usr/bin/timeout", str(20 * seconds), "/usr/bin/prlimit", f"--as={4 << 30}", f"--cpu={seconds}", "--core=0", self.program, "--include-ignored", "--exact", self.name]
-        child = subprocess.Popen(command, cwd=COPY / f"crates/dunlin-{self.crate}", env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        child = subprocess.Popen(command, cwd=COPY / directory_of(self.crate), env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         _, status, usage = os.wait4(child.pid, 0)
         child.returncode = os.waitstatus_to_exitcode(status)
         return child.returncode == 0, child.returncode in STOPPED, usage.ru_utime + usage.ru_stime
@@ -137,7 +137,7 @@ class Trial:
 
 def files_of(scope, sources):
     crate_and_pattern = (pattern.split("/", 1) for pattern in SCOPES[scope][0])
-    paths = {path for crate, pattern in crate_and_pattern for path in (ROOT / f"crates/dunlin-{crate}/src").glob(pattern)}
+    paths = {path for crate, pattern in crate_and_pattern for path in (ROOT / directory_of(crate) / "src").glob(pattern)}
     return [source for file, source in sources.items() if ROOT / file in paths]
 
 
