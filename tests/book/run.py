@@ -35,7 +35,9 @@ def missing_references():
     for code in re.findall(r'= "([A-Z_]+)",', (ROOT / "crates/core/types/src/error.rs").read_text()):
         if f"| `{code}` |" not in (DOCS / "reference/errors.md").read_text():
             yield f"errors.md lacks {code}"
-    sources = "".join(file.read_text() for directory in ("crates", "tests/tests") for file in (ROOT / directory).rglob("*.rs"))
+    sources = "".join(
+        file.read_text() for directory in ("crates", "tests/tests") for file in (ROOT / directory).rglob("*.rs")
+    )
     for last_cell in re.findall(r"\| ([^|]*) \|$", (DOCS / "operating/security.md").read_text(), re.M):
         for test in re.findall(r"`(\w+)`", last_cell):
             if f"fn {test}(" not in sources:
@@ -55,15 +57,25 @@ def is_known(program, *arguments):
         if re.fullmatch(r"[a-z][a-z-]*", argument) and not is_value and "\nCommands:" in help_of(program, *subcommands):
             subcommands.append(argument)
     text = help_of(program, *subcommands)
-    return text and all(re.search(rf"{option}(?![\w-])", text) for option in re.findall(r"--\w[\w-]*", " ".join(arguments)))
+    return text and all(
+        re.search(rf"{option}(?![\w-])", text) for option in re.findall(r"--\w[\w-]*", " ".join(arguments))
+    )
 
 
 def unknown_commands():
     # In formats.md, `dunlin schema 1` and the like are the first lines of files.
-    commands = [(page, command) for page in PAGES_WITH_COMMANDS if page.name != "formats.md" for command in
-                re.findall(r"(?:`|^[$#] | -- |until )((?:dunlin|nodetool) [^`|;&#\n]*)", page.read_text(), re.M)]
+    commands = [
+        (page, command)
+        for page in PAGES_WITH_COMMANDS
+        if page.name != "formats.md"
+        for command in re.findall(r"(?:`|^[$#] | -- |until )((?:dunlin|nodetool) [^`|;&#\n]*)", page.read_text(), re.M)
+    ]
     print(f"{len(commands)} commands looked up in --help", flush=True)
-    return [f"{page.name}: unknown subcommand or option: {command}" for page, command in commands if not is_known(*command.split())]
+    return [
+        f"{page.name}: unknown subcommand or option: {command}"
+        for page, command in commands
+        if not is_known(*command.split())
+    ]
 
 
 def failed_transcripts():

@@ -1,4 +1,5 @@
-"""Takes the README's picture of the status page, while `dunlin bench` loads three nodes with half reads and half writes.
+"""Takes the README's picture of the status page, while `dunlin bench` loads three nodes with half reads and half
+writes.
 
 Needs Chromium and an idle machine. Uses a release build, or the binaries in DUNLIN_BIN_DIR.
 """
@@ -29,13 +30,17 @@ class Browser:
     """One tab of a headless Chromium."""
 
     def __init__(self, directory):
-        self.process = subprocess.Popen(CHROMIUM, shell=True, cwd=directory, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        self.process = subprocess.Popen(
+            CHROMIUM, shell=True, cwd=directory, stdin=subprocess.PIPE, stdout=subprocess.PIPE
+        )
         self.session, self.received = {}, b""
         tab = self.call("Target.createTarget", url="about:blank")
         self.session = self.call("Target.attachToTarget", **tab, flatten=True)
 
     def call(self, method, **params):
-        self.process.stdin.write(json.dumps({"id": 1, "method": method, "params": params, **self.session}).encode() + b"\0")
+        self.process.stdin.write(
+            json.dumps({"id": 1, "method": method, "params": params, **self.session}).encode() + b"\0"
+        )
         self.process.stdin.flush()
         while True:
             while b"\0" not in self.received:
@@ -51,7 +56,9 @@ class Browser:
 def start(directory, arguments, file, text):
     """Starts `dunlin` with its output in COMMAND.log, and waits until `file` contains `text`."""
     log, file = directory / f"{arguments[0]}.log", directory / file
-    process = subprocess.Popen([binaries() / "dunlin", *arguments], cwd=directory, stdout=log.open("w"), stderr=subprocess.STDOUT)
+    process = subprocess.Popen(
+        [binaries() / "dunlin", *arguments], cwd=directory, stdout=log.open("w"), stderr=subprocess.STDOUT
+    )
     wait_until(f"dunlin {arguments[0]} has started", lambda: process.poll() is not None or text in file.read_text())
     if process.poll() is not None:
         raise Failed(log.read_text())
@@ -61,7 +68,9 @@ def start(directory, arguments, file, text):
 def main():
     parser = argparse.ArgumentParser(prog="python3 -m tests.book.screenshot", description=__doc__)
     parser.add_argument("--output", type=Path, default=ROOT / "docs/pictures/status-page.png")
-    parser.add_argument("--seconds", type=float, default=59, help="time for which the page is open; its charts span a minute")
+    parser.add_argument(
+        "--seconds", type=float, default=59, help="time for which the page is open; its charts span a minute"
+    )
     parser.add_argument("options", nargs="*", help="further options of `dunlin bench`, after `--`")
     args = parser.parse_args()
     # All processes end with this one.
@@ -70,7 +79,15 @@ def main():
         directory = Path(directory)
         browser = Browser(directory)
         nodes = start(directory, ["local"], "local.log", "\nready\n")
-        arguments = ["bench", "127.0.0.1", "127.0.0.2", "127.0.0.3", "--mix=a", "--seconds=86400", "--timeline=timeline"]
+        arguments = [
+            "bench",
+            "127.0.0.1",
+            "127.0.0.2",
+            "127.0.0.3",
+            "--mix=a",
+            "--seconds=86400",
+            "--timeline=timeline",
+        ]
         load = start(directory, arguments + args.options, "timeline", "\n")
         browser.call("Emulation.setDeviceMetricsOverride", width=WIDTH, height=800, deviceScaleFactor=1, mobile=False)
         browser.call("Page.navigate", url="http://127.0.0.1:7199/")
@@ -78,7 +95,9 @@ def main():
         if load.poll() is not None:
             raise Failed((directory / "bench.log").read_text())
         height = browser.call("Runtime.evaluate", expression=CROP)["result"]["value"]
-        picture = browser.call("Page.captureScreenshot", clip={"x": 0, "y": 0, "width": WIDTH, "height": height, "scale": 1})
+        picture = browser.call(
+            "Page.captureScreenshot", clip={"x": 0, "y": 0, "width": WIDTH, "height": height, "scale": 1}
+        )
         args.output.write_bytes(base64.b64decode(picture["data"]))
         print(args.output)
         load.kill()

@@ -7,7 +7,8 @@
     its output                   if any is shown; `...` stands for anything
     ```
 
-`--context A...` stands for the context printed last. `dunlin local` keeps running in the background, as in another terminal.
+`--context A...` stands for the context printed last. `dunlin local` keeps running in the background, as in another
+terminal.
 """
 
 import os
@@ -37,8 +38,16 @@ dunlin() {
 class Shell:
     def __init__(self, directory):
         environment = {"PATH": f"{binaries()}:{os.environ['PATH']}", "HOME": directory}
-        self.bash = subprocess.Popen(["bash"], cwd=directory, env=environment, text=True, bufsize=1,
-                                     stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+        self.bash = subprocess.Popen(
+            ["bash"],
+            cwd=directory,
+            env=environment,
+            text=True,
+            bufsize=1,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+        )
         self.context = ""
         self.check(PRELUDE)
 
@@ -65,7 +74,9 @@ def main(page):
     commands = 0
     with tempfile.TemporaryDirectory(prefix="dunlin-book.", ignore_cleanup_errors=True) as directory:
         shell = Shell(directory)
-        for setup, block in re.findall(r"^<!-- run(?::(.*?))? -->\n```console\n(.*?)^```", page.read_text(), re.M | re.S):
+        for setup, block in re.findall(
+            r"^<!-- run(?::(.*?))? -->\n```console\n(.*?)^```", page.read_text(), re.M | re.S
+        ):
             shell.check(setup or ":")
             for command, rest in re.findall(r"^\$ (.*)\n((?:(?!\$ ).*\n)*)", block, re.M):
                 typed = re.compile(r"^dunlin> (.*\n)", re.M)

@@ -18,10 +18,24 @@ class Round:
 
     def __init__(self, cluster, seconds, seed, clients, flags=()):
         self.process = subprocess.Popen(
-            [binaries() / "dunlin-sim", "check", "--notes", f"--host={cluster.nodes[0].ip}", f"--seconds={seconds}",
-             f"--seed={seed}", f"--clients={clients}", f"--recovery-timeout={TIMEOUT}", f"--history={cluster.dir}/history.jsonl",
-             *flags],
-            stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, bufsize=1)
+            [
+                binaries() / "dunlin-sim",
+                "check",
+                "--notes",
+                f"--host={cluster.nodes[0].ip}",
+                f"--seconds={seconds}",
+                f"--seed={seed}",
+                f"--clients={clients}",
+                f"--recovery-timeout={TIMEOUT}",
+                f"--history={cluster.dir}/history.jsonl",
+                *flags,
+            ],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            bufsize=1,
+        )
         first = self.process.stdout.readline()
         if "read/write clients" not in first:
             raise Failed(f"the checker did not start: {first}{self.process.communicate()[0]}")

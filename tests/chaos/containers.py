@@ -13,8 +13,25 @@ NETWORK = f"dunlin-chaos-{os.getpid()}"
 class Container(Node):
     def start(self):
         directory = self.dir.parent
-        run("docker", "create", "--name", f"{NETWORK}-{self}", "--network", NETWORK, "--ip", self.ip, "--no-healthcheck",
-            "--user", os.getuid(), "--volume", f"{directory}:{directory}", "dunlin:local", "server", "--config", self.config)
+        run(
+            "docker",
+            "create",
+            "--name",
+            f"{NETWORK}-{self}",
+            "--network",
+            NETWORK,
+            "--ip",
+            self.ip,
+            "--no-healthcheck",
+            "--user",
+            os.getuid(),
+            "--volume",
+            f"{directory}:{directory}",
+            "dunlin:local",
+            "server",
+            "--config",
+            self.config,
+        )
         self.process = subprocess.Popen(["docker", "start", "--attach", f"{NETWORK}-{self}"])
 
     def kill(self):

@@ -1,6 +1,8 @@
-"""Kills Paxos proposers under load, and measures how long conditional statements and counter updates wait (docs/evidence/chaos.md).
+"""Kills Paxos proposers under load, and measures how long conditional statements and counter updates wait
+(docs/evidence/chaos.md).
 
-DUNLIN_BIN_DIR names a directory with built binaries. Exit status 0: no violation, no error response, and no slow statement.
+DUNLIN_BIN_DIR names a directory with built binaries. Exit status 0: no violation, no error response, and no slow
+statement.
 """
 
 import argparse
@@ -33,8 +35,12 @@ def kill_proposer(cluster, note):
 
 def main():
     parser = argparse.ArgumentParser(prog="python3 -m tests.chaos.failover", description=__doc__)
-    parser.add_argument("--clients", type=int, default=48, help="every six contend for a register, a lock and a counter")
-    parser.add_argument("--limit", type=float, default=1, metavar="SECONDS", help="for a statement with its retries (default: 1)")
+    parser.add_argument(
+        "--clients", type=int, default=48, help="every six contend for a register, a lock and a counter"
+    )
+    parser.add_argument(
+        "--limit", type=float, default=1, metavar="SECONDS", help="for a statement with its retries (default: 1)"
+    )
     add_workers_option(parser)
     args = parser.parse_args()
     isolate()

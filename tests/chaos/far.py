@@ -67,7 +67,9 @@ def new_center(cluster, random, note):
     near, far = in_center(cluster, "near"), in_center(cluster, "far")
     rows, replication = cluster.dir / "moved.csv", f"'class': 'NetworkTopologyStrategy', 'near': {min(3, len(near))}"
     rows.write_text("".join(f"{key},{base64.b64encode(random.randbytes(7500)).decode()}\n" for key in range(2000)))
-    near[0].execute(f"CREATE KEYSPACE moved WITH replication = {{{replication}}}; CREATE TABLE moved.t (k text PRIMARY KEY, v text)")
+    near[0].execute(
+        f"CREATE KEYSPACE moved WITH replication = {{{replication}}}; CREATE TABLE moved.t (k text PRIMARY KEY, v text)"
+    )
     near[0].execute(f"COPY moved.t FROM '{rows}'")
     # COPY waits only for a quorum.
     for node in near:
@@ -77,7 +79,9 @@ def new_center(cluster, random, note):
     # The statement waits for 5 s, and the link needs at least 6 s for the compressed rows.
     near[0].execute(f"ALTER KEYSPACE moved WITH replication = {{{replication}, 'far': {min(3, len(far))}}}")
     # Among many nodes, the change may take longer than that to begin.
-    wait_until("a transfer is in progress that the kill can interrupt", lambda: near[0].status()["layout"]["active"] > 1)
+    wait_until(
+        "a transfer is in progress that the kill can interrupt", lambda: near[0].status()["layout"]["active"] > 1
+    )
     victim.kill()
     victim.start()
     cluster.wait_healthy()

@@ -26,6 +26,7 @@ FAKETIME = next(iter(glob.glob("/usr/lib*/**/faketime/libfaketimeMT.so.1")), Non
 def fault(seconds, needs=None):
     def register(inject):
         FAULTS[inject.__name__.replace("_", "-")] = (seconds, needs, inject)
+
     return register
 
 
@@ -183,8 +184,20 @@ def faulty_fsync(node, injection, mark):
     trace.write_text("")
     # With direct I/O, a commit is one `pwritev2` with RWF_DSYNC.
     calls = "fsync,fdatasync,pwritev2"
-    strace = subprocess.Popen(["strace", "-fqq", "-o", trace, "-p", str(node.process.pid),
-                               "-e", f"trace={calls}", "-e", f"inject={calls}:{injection}"])
+    strace = subprocess.Popen(
+        [
+            "strace",
+            "-fqq",
+            "-o",
+            trace,
+            "-p",
+            str(node.process.pid),
+            "-e",
+            f"trace={calls}",
+            "-e",
+            f"inject={calls}:{injection}",
+        ]
+    )
     wait_until(f"an fsync of {node} is {mark}", lambda: write_through(node) or mark in trace.read_text())
     yield
     strace.terminate()
@@ -209,7 +222,9 @@ def failed_sync(cluster, random, note):
     node = random.choice(cluster.restartable())
     note(f"fsync calls of {node} fail with EIO")
     with faulty_fsync(node, "error=EIO", "INJECTED"):
-        wait_until(f"{node} closes its log", lambda: write_through(node) or node.status_of(node)["obstacle"] == "log_closed")
+        wait_until(
+            f"{node} closes its log", lambda: write_through(node) or node.status_of(node)["obstacle"] == "log_closed"
+        )
     time.sleep(2)
     note(f"{node} is restarted")
     node.kill()
@@ -217,7 +232,10 @@ def failed_sync(cluster, random, note):
 
 
 def wait_skew_measured(node, observer, seconds):
-    wait_until(f"{observer} detects the clock skew", lambda: abs(int(observer.status_of(node)["clock_ahead_us"] or 0) / 1e6 - seconds) < 5)
+    wait_until(
+        f"{observer} detects the clock skew",
+        lambda: abs(int(observer.status_of(node)["clock_ahead_us"] or 0) / 1e6 - seconds) < 5,
+    )
 
 
 @fault(10, "libfaketime")
@@ -238,8 +256,13 @@ def clock_jump(cluster, random, note):
     node, observer = random.sample(cluster.nodes, 2)
     offset, staged = node.dir / "clock", node.dir / "clock.new"
     offset.write_text("+0")
-    cluster.restart(node, LD_PRELOAD=FAKETIME, FAKETIME_TIMESTAMP_FILE=str(offset), FAKETIME_CACHE_DURATION="1",
-                    FAKETIME_DONT_FAKE_MONOTONIC="1")
+    cluster.restart(
+        node,
+        LD_PRELOAD=FAKETIME,
+        FAKETIME_TIMESTAMP_FILE=str(offset),
+        FAKETIME_CACHE_DURATION="1",
+        FAKETIME_DONT_FAKE_MONOTONIC="1",
+    )
     for seconds in (*random.sample([-3600, -30, 30, 3600], 2), 0):
         note(f"the clock of {node} jumps to an offset of {seconds:+} s")
         staged.write_text(f"{seconds:+}")

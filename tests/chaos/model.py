@@ -9,7 +9,8 @@ import time
 
 from tests.support.cluster import Failed
 
-# A row with a TTL has the earliest time of its expiry in `expires`. A delayed write expires up to this many seconds later.
+# A row with a TTL has the earliest time of its expiry in `expires`. A delayed write expires up to this many seconds
+# later.
 EXPIRY_DELAY_MAX = 60
 BOUNDS = {"clear_from": operator.ge, "clear_after": operator.gt, "clear_to": operator.le, "clear_before": operator.lt}
 
@@ -63,7 +64,9 @@ class Model:
         """Given all rows, applies each unknown write that they show in full. A partial one fails the next check."""
         for changes in self.unknown:
             applied = Model({key: row for key, row in changes.items() if row})
-            if not any(applied.differences([row for row in found if key_of(row) in changes], started, lambda row: True)):
+            if not any(
+                applied.differences([row for row in found if key_of(row) in changes], started, lambda row: True)
+            ):
                 self.apply(changes)
         self.unknown = []
 
@@ -88,7 +91,9 @@ class Watcher:
             elif change == "delete":
                 self.rows.pop(key_of(row), None)
             else:
-                within = {(p, c) for p, c in self.rows if p == row["p"] and (row["c"] is None or BOUNDS[change](c, row["c"]))}
+                within = {
+                    (p, c) for p, c in self.rows if p == row["p"] and (row["c"] is None or BOUNDS[change](c, row["c"]))
+                }
                 if change in ("clear_from", "clear_after"):
                     cleared = within
                 else:

@@ -49,7 +49,8 @@ def block_worker_ports(node):
 
 
 def relay(nodes, seconds, delays):
-    """Relays all internode packets for `seconds`. `delays()` returns one delay per copy to deliver; none drops a packet."""
+    """Relays all internode packets for `seconds`. `delays()` returns one delay per copy to deliver; none drops a
+    packet."""
     end = time.monotonic() + seconds
     relay_while(lambda: time.monotonic() < end, nodes, [""], lambda sender, size: delays())
 
@@ -89,7 +90,9 @@ def relay_while(is_running, nodes, matches, delays):
         output = stack.enter_context(socket.socket(type=socket.SOCK_RAW, proto=socket.IPPROTO_RAW))
         output.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, 1)
         diversions = ", ".join(f"{port} : {port + RELAY_OFFSET}" for port in NODE_PORTS)
-        diverting = (f"{packets} meta mark 0 udp dport set udp dport map {{ {diversions} }} counter" for packets in matches)
+        diverting = (
+            f"{packets} meta mark 0 udp dport set udp dport map {{ {diversions} }} counter" for packets in matches
+        )
         stack.enter_context(rules("output", *diverting, "meta mark 1 counter", table="relay"))
         due = []
         while is_running():
@@ -105,5 +108,7 @@ def relay_while(is_running, nodes, matches, delays):
 
 def packet(sender, receiver, payload):
     """Builds an IPv4 UDP packet. The kernel fills in the IP length and checksum; the UDP checksum is optional."""
-    ip = struct.pack("!B7xBB2x4s4s", 0x45, 64, socket.IPPROTO_UDP, socket.inet_aton(sender[0]), socket.inet_aton(receiver[0]))
+    ip = struct.pack(
+        "!B7xBB2x4s4s", 0x45, 64, socket.IPPROTO_UDP, socket.inet_aton(sender[0]), socket.inet_aton(receiver[0])
+    )
     return ip + struct.pack("!HHH2x", sender[1], receiver[1], 8 + len(payload)) + payload

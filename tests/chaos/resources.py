@@ -12,8 +12,14 @@ MIB = 1 << 20
 VERDICT_MINUTES_MIN = 90
 # From the second third of a run to the last, a mean may rise by this factor plus the resource's slack.
 GROWTH_MAX = 1.1
-SLACK = {"MiB of memory": 2, "file descriptors": 5, "threads": 4, "MiB of commit log": 8, "MiB of other files": 2,
-         "MiB of checked tables": 0.25}
+SLACK = {
+    "MiB of memory": 2,
+    "file descriptors": 5,
+    "threads": 4,
+    "MiB of commit log": 8,
+    "MiB of other files": 2,
+    "MiB of checked tables": 0.25,
+}
 
 
 def disk_usage(directory):
@@ -27,7 +33,8 @@ def disk_usage(directory):
 
 class Resources:
     def __init__(self, node, tables):
-        """`tables` are prefixes of table names. These are also measured apart, because the bulk data would hide their growth."""
+        """`tables` are prefixes of table names. These are also measured apart, because the bulk data would hide their
+        growth."""
         self.node, self.tables, self.hours, self.samples = node, tables, [], []
 
     def sample(self):
@@ -35,18 +42,31 @@ class Resources:
         log = disk_usage(data / "commitlog")
         checked = sum(disk_usage(table) for prefix in self.tables for table in data.glob(f"tables/dunlin/{prefix}*"))
         self.hours.append(time.monotonic() / 3600)
-        self.samples.append([metrics["process_resident_memory_bytes"] / MIB, metrics["process_open_fds"], metrics["process_threads"],
-                             log, disk_usage(data) - log, checked])
+        self.samples.append(
+            [
+                metrics["process_resident_memory_bytes"] / MIB,
+                metrics["process_open_fds"],
+                metrics["process_threads"],
+                log,
+                disk_usage(data) - log,
+                checked,
+            ]
+        )
         print(f"{self.node}:", ", ".join(f"{value:.4g} {name}" for name, value in zip(SLACK, self.samples[-1])))
 
     def summarize(self):
         """Prints the means of each third of the run, and returns the names of the resources that keep growing."""
         third, growing = len(self.samples) // 3, []
         if third:
-            print(f"\n| {self.node} | first third | second | last | maximum | trend per hour after the first |\n|---|---|---|---|---|---|")
+            print(
+                f"\n| {self.node} | first third | second | last | maximum | trend per hour after the first |"
+                f"\n|---|---|---|---|---|---|"
+            )
             for name, values in zip(SLACK, zip(*self.samples)):
-                first, second, last = map(statistics.mean, (values[:-2 * third], values[-2 * third:-third], values[-third:]))
-                slope = statistics.linear_regression(self.hours[-2 * third:], values[-2 * third:]).slope
+                first, second, last = map(
+                    statistics.mean, (values[: -2 * third], values[-2 * third : -third], values[-third:])
+                )
+                slope = statistics.linear_regression(self.hours[-2 * third :], values[-2 * third :]).slope
                 print(f"| {name} | {first:.1f} | {second:.1f} | {last:.1f} | {max(values):.1f} | {slope:+.1f} |")
                 if last > GROWTH_MAX * second + SLACK[name]:
                     growing.append(name)

@@ -1,6 +1,8 @@
-"""Injects faults into a cluster of real processes while the checker verifies the clients' history (docs/evidence/chaos.md).
+"""Injects faults into a cluster of real processes while the checker verifies the clients' history
+(docs/evidence/chaos.md).
 
-DUNLIN_BIN_DIR names a directory with built binaries. Exit status 0: every fault took effect, healed, and caused no violation.
+DUNLIN_BIN_DIR names a directory with built binaries. Exit status 0: every fault took effect, healed, and caused no
+violation.
 """
 
 import argparse
@@ -17,13 +19,25 @@ def main():
     parser = argparse.ArgumentParser(prog="python3 -m tests.chaos.run", description=__doc__)
     parser.add_argument("faults", nargs="*", metavar="FAULT", help=f"default: all of {', '.join(faults.FAULTS)}")
     parser.add_argument("--seed", type=int, default=1, help="determines order, victims and severity")
-    parser.add_argument("--minutes", type=float, default=0, help="repeat the faults until this much time has passed (default: each fault once)")
+    parser.add_argument(
+        "--minutes",
+        type=float,
+        default=0,
+        help="repeat the faults until this much time has passed (default: each fault once)",
+    )
     parser.add_argument("--nodes", type=int, default=5, choices=range(3, 65), metavar="3..64")
     parser.add_argument("--clients", type=int, default=8, help="each sends up to 50 requests a second")
-    parser.add_argument("--serial-clients", type=int, default=6, help="further clients for registers, locks and counters")
+    parser.add_argument(
+        "--serial-clients", type=int, default=6, help="further clients for registers, locks and counters"
+    )
     parser.add_argument("--conflicts", default="siblings", choices=["siblings", "last_write_wins"])
-    parser.add_argument("--far", type=int, default=0, metavar="N",
-                        help=f"put N nodes into a second data centre, behind a slow, lossy link; adds {', '.join(far.FAULTS)}")
+    parser.add_argument(
+        "--far",
+        type=int,
+        default=0,
+        metavar="N",
+        help=f"put N nodes into a second data centre, behind a slow, lossy link; adds {', '.join(far.FAULTS)}",
+    )
     parser.add_argument("--docker", action="store_true", help="disconnect containers instead")
     add_workers_option(parser)
     args = parser.parse_args()
@@ -53,7 +67,9 @@ def main():
         flags += [f"--replicas={min(args.nodes, far.REPLICAS)}"] if args.far else []
         with far.two_centers(cluster, args.far, args.seed) if args.far else nullcontext():
             cluster.start()
-            check(cluster, islice(steps, len(chosen)), args.seed, args.clients, flags, further=steps, minutes=args.minutes)
+            check(
+                cluster, islice(steps, len(chosen)), args.seed, args.clients, flags, further=steps, minutes=args.minutes
+            )
 
 
 if __name__ == "__main__":

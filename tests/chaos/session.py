@@ -23,9 +23,19 @@ class Temporary(OSError):
 
 
 class TextConnection:
-    TEMPORARY = {"UNAVAILABLE", "OVERLOADED", "NOT_READY", "DISK_FULL", "STALE",
-                 "READ_TIMEOUT", "READ_FAILURE", "WRITE_TIMEOUT", "WRITE_FAILURE"}
-    # A schema change that cannot be saved fails with INTERNAL (docs/reference/errors.md). No fault explains another cause.
+    TEMPORARY = {
+        "UNAVAILABLE",
+        "OVERLOADED",
+        "NOT_READY",
+        "DISK_FULL",
+        "STALE",
+        "READ_TIMEOUT",
+        "READ_FAILURE",
+        "WRITE_TIMEOUT",
+        "WRITE_FAILURE",
+    }
+    # A schema change that cannot be saved fails with INTERNAL (docs/reference/errors.md). No fault explains another
+    # cause.
     NOT_SAVED = re.compile("ERROR\tINTERNAL\t.*(No space left on device|the disk is full)")
 
     def __init__(self, ip):

@@ -1,7 +1,7 @@
 """Uses all features at once for hours, under faults and topology changes (docs/evidence/chaos.md).
 
-Exit status 0: no result was wrong and, in a run of 90 minutes or more, no resource of n1, which is never restarted, grew too fast.
-DUNLIN_BIN_DIR names a directory with built binaries.
+Exit status 0: no result was wrong and, in a run of 90 minutes or more, no resource of n1, which is never restarted,
+grew too fast. DUNLIN_BIN_DIR names a directory with built binaries.
 """
 
 import argparse
@@ -39,7 +39,10 @@ STATEMENT_SECONDS_MAX = 7
 # `kill-all` would restart n1, and the model of TTLs needs correct clocks.
 FAULTS = [name for name in faults.FAULTS if name not in ("kill-all", "clock-skew", "clock-jump")]
 # A table with conditions purges only when its owners have stayed the same for a repair and the purge margin.
-SETTINGS = {"storage": {**SMALL_STORE["storage"], "auto_snapshot_keep_s": 60}, "repair": {"interval_s": 120, "purge_margin_s": 20}}
+SETTINGS = {
+    "storage": {**SMALL_STORE["storage"], "auto_snapshot_keep_s": 60},
+    "repair": {"interval_s": 120, "purge_margin_s": 20},
+}
 
 
 def join(cluster):
@@ -93,10 +96,15 @@ def retry(what, action):
 class Soak:
     def __init__(self, cluster, args):
         self.cluster, self.args, self.summary = cluster, args, Summary()
-        self.workloads = [Workload(cluster, protocol, conflicts, args.rate / 4, args.seed, args.skip)
-                          for protocol in PROTOCOLS for conflicts in CONFLICTS]
+        self.workloads = [
+            Workload(cluster, protocol, conflicts, args.rate / 4, args.seed, args.skip)
+            for protocol in PROTOCOLS
+            for conflicts in CONFLICTS
+        ]
         self.resources = Resources(cluster.nodes[0], [workload.name for workload in self.workloads])
-        self.faults = faults.schedule(cluster, {name: faults.FAULTS[name] for name in FAULTS if name not in args.skip}, args.seed)
+        self.faults = faults.schedule(
+            cluster, {name: faults.FAULTS[name] for name in FAULTS if name not in args.skip}, args.seed
+        )
         self.healed, self.backups = 0, 0
 
     def start_bulk_load(self):
@@ -104,9 +112,22 @@ class Soak:
         # All its values are equal, so with compression they would take no space.
         n1.execute("CREATE TABLE bulk (k text PRIMARY KEY, v text) WITH compression = 'none'")
         load = subprocess.Popen(
-            [n1.bin / "dunlin", "bench", n1.ip, "--mix=a", "--clients=8", "--keep", "--format=json", "--table=bulk",
-             f"--rate={self.args.bulk_rate}", f"--keys={BULK_KEYS}", f"--value-size={BULK_VALUE_BYTES}",
-             f"--seconds={60 * self.args.minutes}"], stdout=subprocess.PIPE)
+            [
+                n1.bin / "dunlin",
+                "bench",
+                n1.ip,
+                "--mix=a",
+                "--clients=8",
+                "--keep",
+                "--format=json",
+                "--table=bulk",
+                f"--rate={self.args.bulk_rate}",
+                f"--keys={BULK_KEYS}",
+                f"--value-size={BULK_VALUE_BYTES}",
+                f"--seconds={60 * self.args.minutes}",
+            ],
+            stdout=subprocess.PIPE,
+        )
         while not re.search(rf"\b{BULK_KEYS}\b", n1.execute("SELECT COUNT(*) FROM bulk")):
             if load.poll() is not None:
                 raise Failed("the bulk table could not be filled")
@@ -136,14 +157,25 @@ class Soak:
                 raise Failed("the bulk load has ended early")
             print(f"{time.strftime('%T')} round {number + 1}, {left / 60:.1f} minutes left")
             self.run_round(number, min(ROUND_SECONDS, max(20, int(left))))
-            self.audit(f"round-{number + 1}" if number % BACKUP_ROUNDS == 0 and "backup" not in self.args.skip else None)
+            self.audit(
+                f"round-{number + 1}" if number % BACKUP_ROUNDS == 0 and "backup" not in self.args.skip else None
+            )
             self.resources.sample()
 
     def run_round(self, number, seconds):
         """Makes one change, and then injects faults, while the checker's clients contend for keys."""
         change, clients = CHANGES[number % len(CHANGES)], self.args.clients
-        checker = Round(self.cluster, seconds, self.args.seed + number, clients, [
-            f"--serial-clients={clients}", f"--conflicts={CONFLICTS[number % 2]}", f"--disks-lost={int(change in (replace, removenode))}"])
+        checker = Round(
+            self.cluster,
+            seconds,
+            self.args.seed + number,
+            clients,
+            [
+                f"--serial-clients={clients}",
+                f"--conflicts={CONFLICTS[number % 2]}",
+                f"--disks-lost={int(change in (replace, removenode))}",
+            ],
+        )
         time.sleep(2)
         self.step(checker, change.__name__, lambda note: (note("begins"), change(self.cluster)))
         while checker.seconds_left() > 8 and (fault := next(self.faults, None)):
@@ -178,7 +210,9 @@ class Soak:
         with self.paused():
             last_error = max(workload.session.failed_at for workload in self.workloads)
             time.sleep(max(0, max(self.healed, last_error) + STATEMENT_SECONDS_MAX - time.monotonic()))
-            wait_until("the batch logs are empty", lambda: not any(node.metrics()["dunlin_batchlog_bytes"] for node in nodes))
+            wait_until(
+                "the batch logs are empty", lambda: not any(node.metrics()["dunlin_batchlog_bytes"] for node in nodes)
+            )
             for node in nodes:
                 node.nodetool("hints", "wait")
             for workload in self.workloads:
@@ -201,10 +235,14 @@ class Soak:
         run(n1.bin / "dunlin", "backup", "prune", "--keep", 1, "--from", location)
         run(n1.bin / "dunlin", "backup", "verify", name, "--from", location)
         for workload, model in zip(self.workloads, models):
-            n1.dunlin("backup", "restore", name, "--from", location, "--table", workload.table, "--as", "dunlin.restored")
+            n1.dunlin(
+                "backup", "restore", name, "--from", location, "--table", workload.table, "--as", "dunlin.restored"
+            )
             with workload.lock:
-                retry("the restored table is read",
-                      lambda: model.check(f"backup of {workload.name}", *workload.select("", "dunlin.restored")))
+                retry(
+                    "the restored table is read",
+                    lambda: model.check(f"backup of {workload.name}", *workload.select("", "dunlin.restored")),
+                )
             n1.execute("DROP TABLE restored")
         self.backups += 1
 
@@ -214,8 +252,14 @@ class Soak:
         required = [name for name in [*OPERATIONS, "index_change"] if name not in self.args.skip]
         for name in [*required, "temporary errors", "unknown outcomes"]:
             print(f"| {name} |", " | ".join(str(workload.counts[name]) for workload in self.workloads), "|")
-        print(f"\n{sum(workload.watcher.resets for workload in self.workloads)} watch resets, {self.backups} backups restored")
-        print(f"bulk load: {bulk['operations_per_second']:.0f} requests/s for {bulk['seconds']:.0f} s; errors: {bulk['errors'] or 'none'}")
+        print(
+            f"\n{sum(workload.watcher.resets for workload in self.workloads)} watch resets, "
+            f"{self.backups} backups restored"
+        )
+        print(
+            f"bulk load: {bulk['operations_per_second']:.0f} requests/s for {bulk['seconds']:.0f} s; "
+            f"errors: {bulk['errors'] or 'none'}"
+        )
         self.resources.report(self.args.minutes)
         if missing := [name for name in required if not all(workload.counts[name] for workload in self.workloads)]:
             raise Failed(f"never succeeded in some table: {', '.join(missing)}")
@@ -224,12 +268,27 @@ class Soak:
 def main():
     optional = [*FAULTS, *OPERATIONS, "index_change", "backup"]
     parser = argparse.ArgumentParser(prog="python3 -m tests.chaos.soak", description=__doc__)
-    parser.add_argument("--minutes", type=int, default=120, help="duration of the load; the last round is then finished (default: 120)")
-    parser.add_argument("--rate", type=int, default=100, help="operations a second that are checked against a model (default: 100)")
-    parser.add_argument("--bulk-rate", type=int, default=200, help="further reads and writes of 1 kB a second (default: 200)")
-    parser.add_argument("--clients", type=int, default=3, help="the checker's plain clients, and its serial ones (default: 3 each)")
+    parser.add_argument(
+        "--minutes", type=int, default=120, help="duration of the load; the last round is then finished (default: 120)"
+    )
+    parser.add_argument(
+        "--rate", type=int, default=100, help="operations a second that are checked against a model (default: 100)"
+    )
+    parser.add_argument(
+        "--bulk-rate", type=int, default=200, help="further reads and writes of 1 kB a second (default: 200)"
+    )
+    parser.add_argument(
+        "--clients", type=int, default=3, help="the checker's plain clients, and its serial ones (default: 3 each)"
+    )
     parser.add_argument("--seed", type=int, default=1, help="determines the order of the faults")
-    parser.add_argument("--skip", nargs="+", default=[], choices=optional, metavar="NAME", help=f"leave out some of {', '.join(optional)}")
+    parser.add_argument(
+        "--skip",
+        nargs="+",
+        default=[],
+        choices=optional,
+        metavar="NAME",
+        help=f"leave out some of {', '.join(optional)}",
+    )
     add_workers_option(parser)
     args = parser.parse_args()
     if min(args.minutes, args.rate, args.bulk_rate, args.clients) < 1:

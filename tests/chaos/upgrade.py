@@ -41,7 +41,8 @@ def downgrade(cluster, node, old, note):
 
 
 def operate(cluster, old, new, note):
-    """Triggers, from an old node and from an upgraded one, the internode messages that the checker's load does not cause."""
+    """Triggers, from an old node and from an upgraded one, the internode messages that the checker's load does not
+    cause."""
     for here, there in (old, new), (new, old):
         note(f"schema change, scan, repair and snapshot through {here}")
         name = f"mixed{next(NUMBERS)}"
@@ -80,8 +81,11 @@ def main():
         rows.write_text("".join(f"key{row},value{row}\n" for row in range(500)))
         n1.execute(f"COPY kv FROM '{rows}'")
         upgrades = [Step("upgrade", 4, partial(restart, cluster, node, binaries(), workers)) for node in cluster.nodes]
-        mixed = [Step("operate", 5, partial(operate, cluster, n2, n1)), Step("join", 6, partial(join, cluster, workers)),
-                 Step("downgrade", 4, partial(downgrade, cluster, n1, n2))]
+        mixed = [
+            Step("operate", 5, partial(operate, cluster, n2, n1)),
+            Step("join", 6, partial(join, cluster, workers)),
+            Step("downgrade", 4, partial(downgrade, cluster, n1, n2)),
+        ]
         check(cluster, [upgrades[0], *mixed, *upgrades], seed=1, clients=4)
         print(n3.dunlin("verify", rows, "--consistency", "ALL"), n3.nodetool("version", "--all"), sep="")
         for node in cluster.nodes:

@@ -16,12 +16,28 @@ PARTITIONS, PARTITION_ROWS_MAX, ELEMENTS_MAX, VALUES, NEIGHBOURS = 48, 24, 8, 50
 GC_GRACE_SECONDS = 120
 # A topology change waits for schema agreement, so there must be pauses even on a slow machine.
 INDEX_CHANGE_SECONDS = 45
-COLUMNS = "p int, c int, v int, tags set<int>, attrs map<text, int>, items list<int>, point vector<float, 2>, expires bigint"
+COLUMNS = (
+    "p int, c int, v int, tags set<int>, attrs map<text, int>, items list<int>, point vector<float, 2>, expires bigint"
+)
 # The indexes that are created and dropped. Those of `v` and `point` stay.
 INDEXES = {"tags": "tags", "attrs": "ENTRIES(attrs)", "items": "items", "c": "c"}
 # Relative frequencies. Each is a method of Workload that takes a partition.
-OPERATIONS = {"insert": 12, "ttl": 4, "update": 8, "collection": 14, "delete": 2, "range_deletion": 1, "batch": 5, "condition": 5,
-              "counter": 4, "slice": 14, "lookup": 4, "filter": 2, "ann": 1, "watch": 2}
+OPERATIONS = {
+    "insert": 12,
+    "ttl": 4,
+    "update": 8,
+    "collection": 14,
+    "delete": 2,
+    "range_deletion": 1,
+    "batch": 5,
+    "condition": 5,
+    "counter": 4,
+    "slice": 14,
+    "lookup": 4,
+    "filter": 2,
+    "ann": 1,
+    "watch": 2,
+}
 
 
 class Workload(threading.Thread):
@@ -42,12 +58,17 @@ class Workload(threading.Thread):
 
     def create_tables(self):
         grace = f"gc_grace_seconds = {GC_GRACE_SECONDS}"
-        self.execute(f"CREATE TABLE {self.table} ({COLUMNS}, PRIMARY KEY (p, c)) WITH conflicts = '{self.conflicts}' AND {grace}")
+        self.execute(
+            f"CREATE TABLE {self.table} ({COLUMNS}, PRIMARY KEY (p, c)) WITH conflicts = '{self.conflicts}' AND {grace}"
+        )
         self.execute(f"CREATE TABLE {self.counters} (p int PRIMARY KEY, n counter) WITH {grace}")
         if "lookup" in self.operations:
             self.execute(f"CREATE INDEX ON {self.table} (v) USING 'sai'")
         if "ann" in self.operations:
-            self.execute(f"CREATE INDEX ON {self.table} (point) USING 'sai' WITH OPTIONS = {{'similarity_function': 'euclidean'}}")
+            self.execute(
+                f"CREATE INDEX ON {self.table} (point) USING 'sai' "
+                f"WITH OPTIONS = {{'similarity_function': 'euclidean'}}"
+            )
 
     def run(self):
         index_changed = time.monotonic()
@@ -95,7 +116,9 @@ class Workload(threading.Thread):
     def select(self, clauses, table=None):
         """Returns the rows, and the time at which the read began."""
         started = time.time()
-        return [json.loads(text) for [text] in self.execute(f"SELECT JSON * FROM {table or self.table} {clauses}")], started
+        return [
+            json.loads(text) for [text] in self.execute(f"SELECT JSON * FROM {table or self.table} {clauses}")
+        ], started
 
     def read(self, clauses, selects):
         found, started = self.select(clauses)
@@ -110,7 +133,7 @@ class Workload(threading.Thread):
 
     def point(self):
         """Returns a random vector. All lie on one line, where the estimates of the vector index miss no neighbour."""
-        return [float(self.random.randrange(VALUES ** 2))] * 2
+        return [float(self.random.randrange(VALUES**2))] * 2
 
     def existing_row(self, p):
         """Returns a row without a TTL, and the condition that selects it."""
@@ -122,11 +145,21 @@ class Workload(threading.Thread):
     def insertion(self, p, ttl=0):
         """Makes room in a partition, and returns the statement and the changes that add a row to it."""
         if len(rows := self.rows_of(p)) >= PARTITION_ROWS_MAX:
-            oldest = rows[:len(rows) // 3]
-            self.write(f"DELETE FROM {self.table} WHERE p = {p} AND c <= {oldest[-1]['c']}", dict.fromkeys(map(key_of, oldest)))
+            oldest = rows[: len(rows) // 3]
+            self.write(
+                f"DELETE FROM {self.table} WHERE p = {p} AND c <= {oldest[-1]['c']}", dict.fromkeys(map(key_of, oldest))
+            )
         self.last_c += 1
-        row = {"p": p, "c": self.last_c, "v": self.value(), "tags": [self.value()], "attrs": {"0": self.value()}, "items": None,
-               "point": self.point(), "expires": int(time.time()) + ttl - 1 if ttl else None}
+        row = {
+            "p": p,
+            "c": self.last_c,
+            "v": self.value(),
+            "tags": [self.value()],
+            "attrs": {"0": self.value()},
+            "items": None,
+            "point": self.point(),
+            "expires": int(time.time()) + ttl - 1 if ttl else None,
+        }
         return f"INSERT INTO {self.table} JSON '{json.dumps(row)}' USING TTL {ttl}", {key_of(row): row}
 
     def insert(self, p):
@@ -137,22 +170,32 @@ class Workload(threading.Thread):
 
     def update(self, p):
         (row, where), v, point = self.existing_row(p), self.value(), self.point()
-        self.write(f"UPDATE {self.table} SET v = {v}, point = {point} {where}", {key_of(row): {**row, "v": v, "point": point}})
+        self.write(
+            f"UPDATE {self.table} SET v = {v}, point = {point} {where}", {key_of(row): {**row, "v": v, "point": point}}
+        )
 
     def collection(self, p):
         (row, where), x, name = self.existing_row(p), self.value(), str(self.random.randrange(ELEMENTS_MAX))
         tags, attrs, items = row["tags"] or [], row["attrs"] or {}, row["items"] or []
-        column, assignment, value = self.random.choice([change for change in [
-            ("tags", f" += {{{x}}}", sorted({*tags, x})),
-            ("tags", f" -= {{{min(tags, default=x)}}}", tags[1:]),
-            ("tags", f" = {{{x}}}", [x]),
-            ("attrs", f"['{name}'] = {x}", {**attrs, name: x}),
-            ("attrs", f" -= {{'{name}'}}", {other: attrs[other] for other in attrs if other != name}),
-            ("items", f" += [{x}]", [*items, x]),
-            ("items", f" = [{x}] + items", [x, *items]),
-            ("items", f" -= {items[:1] or [x]}", [item for item in items if item != items[0]]),
-        ] if len(change[2]) <= ELEMENTS_MAX])
-        self.write(f"UPDATE {self.table} SET {column}{assignment} {where}", {key_of(row): {**row, column: value or None}})
+        column, assignment, value = self.random.choice(
+            [
+                change
+                for change in [
+                    ("tags", f" += {{{x}}}", sorted({*tags, x})),
+                    ("tags", f" -= {{{min(tags, default=x)}}}", tags[1:]),
+                    ("tags", f" = {{{x}}}", [x]),
+                    ("attrs", f"['{name}'] = {x}", {**attrs, name: x}),
+                    ("attrs", f" -= {{'{name}'}}", {other: attrs[other] for other in attrs if other != name}),
+                    ("items", f" += [{x}]", [*items, x]),
+                    ("items", f" = [{x}] + items", [x, *items]),
+                    ("items", f" -= {items[:1] or [x]}", [item for item in items if item != items[0]]),
+                ]
+                if len(change[2]) <= ELEMENTS_MAX
+            ]
+        )
+        self.write(
+            f"UPDATE {self.table} SET {column}{assignment} {where}", {key_of(row): {**row, column: value or None}}
+        )
 
     def delete(self, p):
         row, where = self.existing_row(p)
@@ -187,40 +230,53 @@ class Workload(threading.Thread):
         self.read_counter(p, "QUORUM")
 
     def read_counter(self, p, level):
-        total = sum(int(n) for [n] in self.execute(f"SELECT n FROM {self.counters} WHERE p = {p} USING CONSISTENCY {level}"))
+        total = sum(
+            int(n) for [n] in self.execute(f"SELECT n FROM {self.counters} WHERE p = {p} USING CONSISTENCY {level}")
+        )
         if not 0 <= total - self.totals[p] <= self.unknown_totals[p]:
             raise Failed(f"counter {p} is {total}, expected {self.totals[p]} and at most {self.unknown_totals[p]} more")
         return total
 
     def slice(self, p):
         low, order = self.random.choice([0, self.existing_row(p)[0]["c"]]), self.random.choice(["ASC", "DESC"])
-        found = self.read(f"WHERE p = {p} AND c >= {low} ORDER BY c {order}", lambda row: row["p"] == p and row["c"] >= low)
+        found = self.read(
+            f"WHERE p = {p} AND c >= {low} ORDER BY c {order}", lambda row: row["p"] == p and row["c"] >= low
+        )
         if found != sorted(found, key=key_of, reverse=order == "DESC"):
             raise Failed(f"partition {p} is not in {order} order: {found}")
 
     def lookup(self, p):
         x = self.value()
-        self.read(*self.random.choice([
-            (f"WHERE v = {x}", lambda row: row["v"] == x),
-            (f"WHERE v > {x} AND v <= {x + 3}", lambda row: x < row["v"] <= x + 3),
-            (f"WHERE p = {p} AND v < {x}", lambda row: row["p"] == p and row["v"] < x),
-        ]))
+        self.read(
+            *self.random.choice(
+                [
+                    (f"WHERE v = {x}", lambda row: row["v"] == x),
+                    (f"WHERE v > {x} AND v <= {x + 3}", lambda row: x < row["v"] <= x + 3),
+                    (f"WHERE p = {p} AND v < {x}", lambda row: row["p"] == p and row["v"] < x),
+                ]
+            )
+        )
 
     def filter(self, _):
         """Reads by a column whose index may exist, be absent, or be in the course of its build."""
         x, recent = self.value(), self.last_c - 200
-        relation, selects = self.random.choice([
-            (f"tags CONTAINS {x}", lambda row: x in (row["tags"] or [])),
-            (f"items CONTAINS {x}", lambda row: x in (row["items"] or [])),
-            (f"attrs['0'] = {x}", lambda row: (row["attrs"] or {}).get("0") == x),
-            (f"c > {recent}", lambda row: row["c"] > recent),
-        ])
+        relation, selects = self.random.choice(
+            [
+                (f"tags CONTAINS {x}", lambda row: x in (row["tags"] or [])),
+                (f"items CONTAINS {x}", lambda row: x in (row["items"] or [])),
+                (f"attrs['0'] = {x}", lambda row: (row["attrs"] or {}).get("0") == x),
+                (f"c > {recent}", lambda row: row["c"] > recent),
+            ]
+        )
         self.read(f"WHERE {relation} ALLOW FILTERING", selects)
 
     def index_change(self, _):
         column = self.random.choice(list(INDEXES))
-        self.execute(f"DROP INDEX IF EXISTS {self.table}_{column}" if column in self.indexes else
-                     f"CREATE INDEX IF NOT EXISTS {self.name}_{column} ON {self.table} ({INDEXES[column]}) USING 'sai'")
+        self.execute(
+            f"DROP INDEX IF EXISTS {self.table}_{column}"
+            if column in self.indexes
+            else f"CREATE INDEX IF NOT EXISTS {self.name}_{column} ON {self.table} ({INDEXES[column]}) USING 'sai'"
+        )
         self.indexes ^= {column}
 
     def ann(self, _):
@@ -230,9 +286,15 @@ class Workload(threading.Thread):
 
         def distance(row):
             return sum((a - b) ** 2 for a, b in zip(row["point"], target))
+
         if len(found) > NEIGHBOURS or found != sorted(found, key=distance):
             raise Failed(f"{clauses}: too many rows, or in the wrong order: {found}")
-        self.model.check(clauses, found, started, lambda row: len(found) < NEIGHBOURS or row in found or distance(row) < distance(found[-1]))
+        self.model.check(
+            clauses,
+            found,
+            started,
+            lambda row: len(found) < NEIGHBOURS or row in found or distance(row) < distance(found[-1]),
+        )
 
     def watch(self, p):
         """Checks the watcher's rows, and then writes while it waits for a change."""

@@ -1,4 +1,5 @@
 """Tests one of the programs in examples/cart, whose command is in the arguments; started by run.py."""
+
 import asyncio
 import os
 import subprocess

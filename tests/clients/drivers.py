@@ -1,8 +1,9 @@
 """The Python drivers behind one small interface, so that all run the same tests (steps.py).
 
-A connection has `hosts()` and `up()` (the addresses that the driver knows, and considers up), `tables(keyspace)` (from the
-driver's schema metadata), `prepare(text)`, `run(statement, values, ...)` and `batch(statements)`.
+A connection has `hosts()` and `up()` (the addresses that the driver knows, and considers up), `tables(keyspace)` (from
+the driver's schema metadata), `prepare(text)`, `run(statement, values, ...)` and `batch(statements)`.
 """
+
 import asyncio
 import datetime
 import ipaddress
@@ -118,7 +119,9 @@ class Acsylla:
         return new
 
     async def on_host(self, event, address):
-        {"ADD": self.known.add, "REMOVE": self.known.discard, "UP": self.alive.add, "DOWN": self.alive.discard}[event.name](str(address))
+        {"ADD": self.known.add, "REMOVE": self.known.discard, "UP": self.alive.add, "DOWN": self.alive.discard}[
+            event.name
+        ](str(address))
 
     def hosts(self):
         return set(self.known)
@@ -157,7 +160,11 @@ class Acsylla:
 
         batch = acsylla.create_batch_unlogged()
         for statement, values in statements:
-            batch.add_statement(acsylla.create_statement(statement, parameters=values) if isinstance(statement, str) else statement.bind(values))
+            batch.add_statement(
+                acsylla.create_statement(statement, parameters=values)
+                if isinstance(statement, str)
+                else statement.bind(values)
+            )
         await self.session.execute_batch(batch)
 
     async def close(self):

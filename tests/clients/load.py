@@ -1,15 +1,16 @@
 """Writers that track the values each key may have, and fail if a read returns any other.
 
-Each key has one writer, which writes increasing numbers. Half of the keys are written with the context of the last read, so
-a write that a driver or node applies twice leaves a sibling. The other half use plain upserts, which drivers retry when a
-connection breaks. Besides the last acknowledged value, a read may return only:
+Each key has one writer, which writes increasing numbers. Half of the keys are written with the context of the last
+read, so a write that a driver or node applies twice leaves a sibling. The other half use plain upserts, which drivers
+retry when a connection breaks. Besides the last acknowledged value, a read may return only:
 
 - A write with an unknown outcome, at any time.
-- An earlier upsert, until a read shows that it is gone. An upsert replaces only what its coordinating replica has, so after
-  a change of coordinator the previous value may remain as a sibling.
+- An earlier upsert, until a read shows that it is gone. An upsert replaces only what its coordinating replica has, so
+  after a change of coordinator the previous value may remain as a sibling.
 - A write that was in flight while a node was killed. It may be in that node's commit log only; the driver's retry then
   counts as a new write, and the first one appears when the node restarts (docs/using/drivers.md). These are counted.
 """
+
 import asyncio
 import time
 
@@ -39,7 +40,10 @@ class Key:
         self.twice |= (set(values) - allowed) & self.interrupted
         wrong = set(values) - allowed - self.interrupted
         if wrong or len(set(values)) != len(values):
-            raise AssertionError(f"{self.name} has {values}: {self.value} was acknowledged last, {sorted(self.open)} have an unknown outcome")
+            raise AssertionError(
+                f"{self.name} has {values}: {self.value} was acknowledged last, "
+                f"{sorted(self.open)} have an unknown outcome"
+            )
         if self.value is not None and self.value not in values and not self.open.intersection(values):
             raise AssertionError(f"{self.name} has {values}: {self.value} was acknowledged and is lost")
         self.superseded.intersection_update(values)
@@ -91,14 +95,23 @@ class Writers:
 
     async def end(self):
         """Stops the load, reads every key from all replicas, and returns a summary."""
-        await until(f"{ACKNOWLEDGED_MIN} writes acknowledged", lambda: sum(key.acknowledged for key in self.keys) >= ACKNOWLEDGED_MIN, 60)
+        await until(
+            f"{ACKNOWLEDGED_MIN} writes acknowledged",
+            lambda: sum(key.acknowledged for key in self.keys) >= ACKNOWLEDGED_MIN,
+            60,
+        )
         self.is_stopped = True
         await asyncio.gather(*self.tasks)
         for key in self.keys:
             key.check([value for value, _ in await self.read_all_replicas(key)])
-        acknowledged, opened = (sum(map(count, self.keys)) for count in (lambda key: key.acknowledged, lambda key: len(key.open)))
+        acknowledged, opened = (
+            sum(map(count, self.keys)) for count in (lambda key: key.acknowledged, lambda key: len(key.open))
+        )
         twice = sum(len(key.twice) for key in self.keys)
-        return f"{acknowledged} writes acknowledged, {opened} with unknown outcome, {twice} applied twice, {self.failed_reads} reads failed, at most {self.pause:.1f} s between two writes"
+        return (
+            f"{acknowledged} writes acknowledged, {opened} with unknown outcome, {twice} applied twice, "
+            f"{self.failed_reads} reads failed, at most {self.pause:.1f} s between two writes"
+        )
 
     async def read_all_replicas(self, key):
         """Reads at ALL, with retries: a restarted node may not respond to the others immediately."""

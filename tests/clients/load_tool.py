@@ -1,6 +1,7 @@
-"""Tests the load tool latte with its own workloads: `python -m tests.clients.load_tool LATTE WORKLOAD_DIRECTORY`, started by run.py
-(see runner.py).
+"""Tests the load tool latte with its own workloads: `python -m tests.clients.load_tool LATTE WORKLOAD_DIRECTORY`,
+started by run.py (see runner.py).
 """
+
 import asyncio
 import json
 import os
@@ -18,7 +19,10 @@ ROWS = 5_000
 def latte(command, workload, *options):
     done = subprocess.run(
         [LATTE, command, *options, WORKLOADS / f"{workload}.rn", NODES[0]],
-        stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=120,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        timeout=120,
     )
     if done.returncode:
         fail(f"exit status {done.returncode} of latte {command}: {done.stdout[-800:]}")

@@ -1,7 +1,9 @@
-"""Tests authentication and permissions: `python -m tests.clients.roles CLIENT [PATH_OF_CQLSH]`, started by run.py (see runner.py).
+"""Tests authentication and permissions: `python -m tests.clients.roles CLIENT [PATH_OF_CQLSH]`, started by run.py (see
+runner.py).
 
 The superuser's password is in DUNLIN_SUPERUSER.
 """
+
 import asyncio
 import os
 import subprocess
@@ -27,7 +29,7 @@ class Cqlsh:
         return cls(node, login)
 
     async def run(self, text):
-        done = subprocess.run([*self.command, text], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, timeout=60)
+        done = subprocess.run([*self.command, text], capture_output=True, text=True, timeout=60)
         if done.returncode:
             raise RuntimeError(done.stderr)
 

@@ -1,8 +1,10 @@
-"""Tests the routing of a Python driver's default policy: `python -m tests.clients.routing DRIVER [REPLICAS]` (see runner.py).
+"""Tests the routing of a Python driver's default policy: `python -m tests.clients.routing DRIVER [REPLICAS]` (see
+runner.py).
 
 The replicas of a key come from EXPLAIN. With Murmur3 every request has to go to one of them. With SipHash
 the driver must compute no tokens.
 """
+
 import asyncio
 import os
 import sys
@@ -22,7 +24,10 @@ def routed(session):
     select, hits = session.prepare("SELECT v FROM routed WHERE k = ?"), 0
     for key in range(KEYS):
         coordinator = session.execute(select, [key]).response_future.coordinator_host
-        plan = [(row.item, row.value) for row in session.execute(f"EXPLAIN SELECT v FROM routed WHERE k = {key}", host=coordinator)]
+        plan = [
+            (row.item, row.value)
+            for row in session.execute(f"EXPLAIN SELECT v FROM routed WHERE k = {key}", host=coordinator)
+        ]
         hits += ("replica", dict(plan)["coordinator"]) in plan
     return hits
 
@@ -43,7 +48,10 @@ def tokens(session):
 async def main():
     connection = await Cassandra.connect(NODES[0], ("admin", PASSWORD) if PASSWORD else None)
     session = connection.session
-    session.execute(f"CREATE KEYSPACE {KEYSPACE} WITH replication = {{'class': 'NetworkTopologyStrategy', 'datacenter1': {REPLICAS}}}")
+    session.execute(
+        f"CREATE KEYSPACE {KEYSPACE} "
+        f"WITH replication = {{'class': 'NetworkTopologyStrategy', 'datacenter1': {REPLICAS}}}"
+    )
     session.set_keyspace(KEYSPACE)
     is_murmur3 = os.environ.get("DUNLIN_PARTITIONER") != "siphash"
     async with step("requests sent to a replica") as remarks:

@@ -1,14 +1,15 @@
 """Tests unmodified Cassandra clients against a three-node cluster: `python3 -m tests.clients.run [CLIENT ...]`.
 
-Installs the versions named below into a temporary directory, starts a cluster on free loopback addresses, and prints each
-client's results. Needs the venv module (Debian package python3-venv), cargo for the Rust drivers, Java 17 with Maven,
-Node.js 20 with npm, and for gocql Go 1.25 and the package lists of Debian 12 or newer. For Temporal, Go fetches the
-toolchain that it needs. DUNLIN_BIN_DIR names a directory with `dunlin` and `nodetool`; without it they are built in
+Installs the versions named below into a temporary directory, starts a cluster on free loopback addresses, and prints
+each client's results. Needs the venv module (Debian package python3-venv), cargo for the Rust drivers, Java 17 with
+Maven, Node.js 20 with npm, and for gocql Go 1.25 and the package lists of Debian 12 or newer. For Temporal, Go fetches
+the toolchain that it needs. DUNLIN_BIN_DIR names a directory with `dunlin` and `nodetool`; without it they are built in
 target/debug. With --build the clients are only installed.
 
 Exit status 1 if a step failed. A client that cannot be installed is reported as skipped, or is a failure if
 DUNLIN_REQUIRE_TOOLS is set.
 """
+
 import json
 import os
 import pathlib
@@ -26,7 +27,14 @@ HERE = ROOT / "tests/clients"
 # Timeout of a client's program, and of a large system's, in seconds.
 CLIENT_TIMEOUT, SYSTEM_TIMEOUT = 300, 1800
 
-CASSANDRA = ["cassandra-driver==3.30.1", "Deprecated==1.3.1", "click==8.5.1", "geomet==1.1.0", "lz4==4.4.5", "wrapt==2.5.2"]
+CASSANDRA = [
+    "cassandra-driver==3.30.1",
+    "Deprecated==1.3.1",
+    "click==8.5.1",
+    "geomet==1.1.0",
+    "lz4==4.4.5",
+    "wrapt==2.5.2",
+]
 PACKAGES = {
     "cassandra-driver": CASSANDRA,
     "scylla-driver": ["scylla-driver==3.29.12", "PyYAML==6.0.5", "click==8.5.1", "geomet==1.1.0", "lz4==4.4.5"],
@@ -46,15 +54,26 @@ DEBIAN_GO = [
     "golang-github-pierrec-lz4-dev",
     "golang-gopkg-inf.v0-dev",
 ]
-# Its successor, apache/cassandra-gocql-driver, from the Go module proxy: the same programs with another import path. Its
-# versions are in go-v2/go.mod.
+# Its successor, apache/cassandra-gocql-driver, from the Go module proxy: the same programs with another import path.
+# Its versions are in go-v2/go.mod.
 GO_V2, GO_V2_MODULE = "gocql-v2", "github.com/apache/cassandra-gocql-driver/v2"
 # The Java and Node.js drivers. Their programs and versions are in the directories of these names.
 JAVA, NODE = "java", "node"
 # Options that reduce the CPU time of a short-lived JVM.
 JVM = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
 # Messages of pip, cargo, go, Maven, npm and apt-get that mean the registry is unreachable.
-UNREACHABLE = ("after connection broken by", "Could not resolve host", "Could not connect", "Couldn't connect", "Connection refused", "Timeout was reached", "Unable to locate package", "dial tcp", "Unknown host", "ENOTFOUND")
+UNREACHABLE = (
+    "after connection broken by",
+    "Could not resolve host",
+    "Could not connect",
+    "Couldn't connect",
+    "Connection refused",
+    "Timeout was reached",
+    "Unable to locate package",
+    "dial tcp",
+    "Unknown host",
+    "ENOTFOUND",
+)
 
 # A load tool that takes minutes to build. Its workloads come with its sources.
 LATTE, LATTE_VERSION = "latte", "0.29.0"
@@ -62,7 +81,17 @@ LATTE, LATTE_VERSION = "latte", "0.29.0"
 SYSTEMS = SPARK, TEMPORAL = "spark", "temporal"
 TEMPORAL_MODULE, TEMPORAL_TESTS = "go.temporal.io/server@v1.32.0", "common/persistence/tests"
 # The packages of the JDK whose private members Spark uses.
-SPARK_OPENS = ["java.io", "java.lang", "java.lang.invoke", "java.net", "java.nio", "java.util", "java.util.concurrent", "sun.nio.ch", "sun.util.calendar"]
+SPARK_OPENS = [
+    "java.io",
+    "java.lang",
+    "java.lang.invoke",
+    "java.net",
+    "java.nio",
+    "java.util",
+    "java.util.concurrent",
+    "sun.nio.ch",
+    "sun.util.calendar",
+]
 CLIENTS = [*PACKAGES, *RUST, GO, GO_V2, JAVA, NODE, LATTE, *SYSTEMS]
 # The shopping carts, and the clients that they use. `cargo test` runs the one in Rust.
 CARTS, CART_CLIENTS = ROOT / "examples" / "cart", ["cassandra-driver", GO_V2, NODE]
@@ -94,7 +123,12 @@ def build_go(work):
     install(["apt-get", "download", "--quiet", *DEBIAN_GO], cwd=sources)
     for package in sources.glob("*.deb"):
         install(["dpkg-deb", "--extract", package, sources])
-    environment = {"GO111MODULE": "off", "GOPATH": str(sources / "usr/share/gocode"), "GOTOOLCHAIN": "local", "CGO_ENABLED": "0"}
+    environment = {
+        "GO111MODULE": "off",
+        "GOPATH": str(sources / "usr/share/gocode"),
+        "GOTOOLCHAIN": "local",
+        "CGO_ENABLED": "0",
+    }
     install(["go", "build", "-o", sources / "steps"], cwd=HERE / "go", env={**os.environ, **environment})
     return sources / "steps"
 
@@ -115,7 +149,10 @@ def build_java(work, client, *options):
     shutil.copy(HERE / JAVA / "Runner.java", sources)
     resolve = ["mvn", "--quiet", "--batch-mode", "dependency:copy-dependencies", "-DoutputDirectory=lib"]
     install(resolve, cwd=sources, env={"MAVEN_OPTS": " ".join(JVM), **os.environ})
-    install(["javac", *(f"-J{option}" for option in JVM), "-proc:none", "-cp", "lib/*", *sources.glob("*.java")], cwd=sources)
+    install(
+        ["javac", *(f"-J{option}" for option in JVM), "-proc:none", "-cp", "lib/*", *sources.glob("*.java")],
+        cwd=sources,
+    )
     return ["java", *JVM, *options, "-cp", f"{sources}:{sources}/lib/*", "Steps"]
 
 
@@ -132,7 +169,21 @@ def build_latte():
         raise Missing("it needs OpenSSL's headers (Debian package libssl-dev)")
     target = ROOT / "target" / LATTE
     crate = f"latte-cli@{LATTE_VERSION}"
-    install(["cargo", "install", crate, "--locked", "--debug", "--config", "profile.dev.debug=false", "--root", target, "--target-dir", target])
+    install(
+        [
+            "cargo",
+            "install",
+            crate,
+            "--locked",
+            "--debug",
+            "--config",
+            "profile.dev.debug=false",
+            "--root",
+            target,
+            "--target-dir",
+            target,
+        ]
+    )
     cargo = pathlib.Path(os.environ.get("CARGO_HOME") or pathlib.Path.home() / ".cargo")
     workloads = next(cargo.glob(f"registry/src/*/latte-cli-{LATTE_VERSION}/workloads/basic"))
     return [target / "bin" / "latte", workloads]
@@ -144,19 +195,35 @@ def build_temporal(work):
     environment = {**os.environ, "GOTOOLCHAIN": "auto", "CGO_ENABLED": "0"}
     download = install(["go", "mod", "download", "-json", TEMPORAL_MODULE], cwd=work, env=environment)
     # Messages about downloads may precede the JSON object.
-    package = pathlib.Path(json.loads(download[download.index("{"):])["Dir"]) / TEMPORAL_TESTS
+    package = pathlib.Path(json.loads(download[download.index("{") :])["Dir"]) / TEMPORAL_TESTS
     # Optimisation and debug information would only lengthen the build.
-    install(["go", "test", "-c", "-vet=off", "-gcflags=all=-N -l -dwarf=false", "-o", work / TEMPORAL], cwd=package, env=environment)
+    install(
+        ["go", "test", "-c", "-vet=off", "-gcflags=all=-N -l -dwarf=false", "-o", work / TEMPORAL],
+        cwd=package,
+        env=environment,
+    )
     return [work / TEMPORAL, package]
 
 
 def prepare(client, work):
-    """Installs a client. Returns the commands of its test programs and their environment variables. The first command is for
-    a cluster without authentication, the others for one with authentication."""
+    """Installs a client. Returns the commands of its test programs and their environment variables. The first command
+    is for a cluster without authentication, the others for one with authentication."""
     if client in RUST:
         need("cargo")
         target = ROOT / "target" / "clients"
-        install(["cargo", "build", "--locked", "--bin", client, "--manifest-path", HERE / "rust" / "Cargo.toml", "--target-dir", target])
+        install(
+            [
+                "cargo",
+                "build",
+                "--locked",
+                "--bin",
+                client,
+                "--manifest-path",
+                HERE / "rust" / "Cargo.toml",
+                "--target-dir",
+                target,
+            ]
+        )
         return [[target / "debug" / client]] * 2, {}
     if client == LATTE:
         return [[sys.executable, "-m", "tests.clients.load_tool", *build_latte()]], {}
@@ -167,7 +234,11 @@ def prepare(client, work):
     if client == JAVA:
         return [build_java(work, JAVA)] * 2, {}
     if client == SPARK:
-        return [build_java(work, SPARK, "-Xmx1g", *(f"--add-opens=java.base/{package}=ALL-UNNAMED" for package in SPARK_OPENS))], {}
+        return [
+            build_java(
+                work, SPARK, "-Xmx1g", *(f"--add-opens=java.base/{package}=ALL-UNNAMED" for package in SPARK_OPENS)
+            )
+        ], {}
     if client == TEMPORAL:
         return [[sys.executable, "-m", "tests.clients.temporal", *build_temporal(work)]], {}
     if client == NODE:
@@ -176,7 +247,19 @@ def prepare(client, work):
     if not python.exists():
         install([sys.executable, "-m", "venv", work / "venv"])
     packages = work / client
-    pip = [python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--retries", "2", "--no-deps", "--target", packages]
+    pip = [
+        python,
+        "-m",
+        "pip",
+        "install",
+        "--quiet",
+        "--disable-pip-version-check",
+        "--retries",
+        "2",
+        "--no-deps",
+        "--target",
+        packages,
+    ]
     install([*pip, *PACKAGES[client]])
     cqlsh = [packages / "bin" / "cqlsh"] if client == "cqlsh" else []
     program = ["-m", "tests.clients.shell", *cqlsh] if cqlsh else ["-m", "tests.clients.steps", client]
@@ -189,7 +272,11 @@ def prepare(client, work):
 def prepare_cart(client, work, environment):
     """Like `prepare`, for the example in examples/cart that uses an installed client."""
     if client == GO_V2:
-        install(["go", "build", "-buildvcs=false", "-o", work / "cart"], cwd=CARTS, env={**os.environ, "GOTOOLCHAIN": "local", "CGO_ENABLED": "0"})
+        install(
+            ["go", "build", "-buildvcs=false", "-o", work / "cart"],
+            cwd=CARTS,
+            env={**os.environ, "GOTOOLCHAIN": "local", "CGO_ENABLED": "0"},
+        )
         example = [work / "cart"]
     elif client == NODE:
         example = ["node", shutil.copy(CARTS / "cart.js", work / NODE)]
@@ -213,8 +300,15 @@ def control(cluster, action, number):
 def run(command, environment, cluster, work, timeout):
     """Runs a client's program and serves its requests. Returns the number of passed steps and the failures."""
     # The program runs outside the repository, where Python would not find this package.
-    environment = {**os.environ, "PYTHONPATH": str(ROOT), **environment, "DUNLIN_NODES": ",".join(node.ip for node in cluster.nodes[:3])}
-    process = subprocess.Popen(command, env=environment, cwd=work, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    environment = {
+        **os.environ,
+        "PYTHONPATH": str(ROOT),
+        **environment,
+        "DUNLIN_NODES": ",".join(node.ip for node in cluster.nodes[:3]),
+    }
+    process = subprocess.Popen(
+        command, env=environment, cwd=work, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    )
     limit = threading.Timer(timeout, process.kill)
     limit.start()
     passed, failed = 0, []
@@ -253,11 +347,18 @@ def test_clients(ready, work, results, superuser, partitioner="murmur3"):
         cluster.start()
         failed_before = sum(map(len, results.values()))
         for client, (commands, environment) in ready.items():
-            environment = {**environment, "DUNLIN_SUPERUSER": superuser, "DUNLIN_PARTITIONER": partitioner, "DUNLIN_BIN_DIR": str(directory)}
+            environment = {
+                **environment,
+                "DUNLIN_SUPERUSER": superuser,
+                "DUNLIN_PARTITIONER": partitioner,
+                "DUNLIN_BIN_DIR": str(directory),
+            }
             for command in commands[1:] if superuser else commands[:1]:
                 print(f"== {client}{' with authentication' if superuser else ''}, {partitioner}", flush=True)
                 start = time.monotonic()
-                passed, failed = run(command, environment, cluster, work, SYSTEM_TIMEOUT if client in SYSTEMS else CLIENT_TIMEOUT)
+                passed, failed = run(
+                    command, environment, cluster, work, SYSTEM_TIMEOUT if client in SYSTEMS else CLIENT_TIMEOUT
+                )
                 results.setdefault(client, []).extend(failed)
                 print(f"   {passed} passed, {len(failed)} failed in {time.monotonic() - start:.0f} s", flush=True)
         cluster.keep_files = sum(map(len, results.values())) > failed_before

@@ -1,10 +1,12 @@
-"""The line protocol between a client's test program and run.py: requests on standard output, responses on standard input.
+"""The line protocol between a client's test program and run.py: requests on standard output, responses on standard
+input.
 
-    passed NAME [(REMARK)]      the result of a step
-    failed NAME: REASON
-    ask kill N | ask start N    kill node N with SIGKILL, or start it and wait until it is ready; the response is `done`
-    ask join N | ask leave N    add node N to the cluster, or decommission it
+passed NAME [(REMARK)]      the result of a step
+failed NAME: REASON
+ask kill N | ask start N    kill node N with SIGKILL, or start it and wait until it is ready; the response is `done`
+ask join N | ask leave N    add node N to the cluster, or decommission it
 """
+
 import asyncio
 import contextlib
 import sys

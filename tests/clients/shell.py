@@ -1,4 +1,5 @@
 """Tests cqlsh: `python -m tests.clients.shell PATH_OF_CQLSH`, started by run.py (see runner.py)."""
+
 import asyncio
 import csv
 import os
@@ -17,7 +18,7 @@ TABLE = "CREATE TABLE cqlsh.goods (k text PRIMARY KEY, v text)"
 def cqlsh(text, status=0):
     """Runs statements. Returns the standard output, or the standard error if `status` is not 0."""
     command = [sys.executable, sys.argv[1], NODE, "9042", "--no-color", "--request-timeout", "60", "-e", text]
-    done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, timeout=200)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=200)
     if done.returncode != status:
         fail(f"exit status {done.returncode} of {text!r:.100}: {done.stdout[-500:]} {done.stderr[-500:]}")
     if "cqlsh was built against" in done.stdout:
@@ -32,7 +33,9 @@ def contains(text, *parts):
 
 
 def described():
-    cqlsh(f"CREATE KEYSPACE {KEYSPACE} WITH replication = {{'class': 'SimpleStrategy', 'replication_factor': 3}}; {TABLE}")
+    cqlsh(
+        f"CREATE KEYSPACE {KEYSPACE} WITH replication = {{'class': 'SimpleStrategy', 'replication_factor': 3}}; {TABLE}"
+    )
     contains(cqlsh("DESCRIBE KEYSPACES"), KEYSPACE, "dunlin")
     contains(cqlsh(f"USE {KEYSPACE}; DESCRIBE TABLES"), "goods")
     contains(cqlsh("DESCRIBE CLUSTER"), "local")
@@ -46,13 +49,23 @@ def described():
 
 def typed():
     values = {
-        "int": "-7", "bigint": "9223372036854775807", "decimal": "1.5", "double": "0.25", "boolean": "True", "blob": "0x00ff",
-        "inet": "'2001:db8::1'", "date": "'2026-12-24'", "uuid": "550e8400-e29b-41d4-a716-446655440000", "varint": str(10**40),
+        "int": "-7",
+        "bigint": "9223372036854775807",
+        "decimal": "1.5",
+        "double": "0.25",
+        "boolean": "True",
+        "blob": "0x00ff",
+        "inet": "'2001:db8::1'",
+        "date": "'2026-12-24'",
+        "uuid": "550e8400-e29b-41d4-a716-446655440000",
+        "varint": str(10**40),
     }
     columns = [f"of_{name}" for name in values]
     cqlsh(f"CREATE TABLE cqlsh.typed (k text PRIMARY KEY, {', '.join(f'of_{name} {name}' for name in values)})")
     write = f"INSERT INTO cqlsh.typed (k, {', '.join(columns)}) VALUES ('%s', {', '.join(values.values())});"
-    printed = cqlsh(f"CONSISTENCY QUORUM; BEGIN UNLOGGED BATCH {write % 'a'} {write % 'b'} APPLY BATCH; SELECT * FROM cqlsh.typed")
+    printed = cqlsh(
+        f"CONSISTENCY QUORUM; BEGIN UNLOGGED BATCH {write % 'a'} {write % 'b'} APPLY BATCH; SELECT * FROM cqlsh.typed"
+    )
     contains(printed, "(2 rows)", *(value.strip("'") for value in values.values()))
     contains(cqlsh("DESC cqlsh.typed"), "of_inet inet")
     # As in docs/using/drivers.md.
@@ -67,7 +80,10 @@ def conditional():
 
 
 def counted():
-    cqlsh("CREATE TABLE cqlsh.views (k int PRIMARY KEY, n counter); CONSISTENCY QUORUM; UPDATE cqlsh.views SET n += 617 WHERE k = 1")
+    cqlsh(
+        "CREATE TABLE cqlsh.views (k int PRIMARY KEY, n counter); CONSISTENCY QUORUM; "
+        "UPDATE cqlsh.views SET n += 617 WHERE k = 1"
+    )
     # An import adds to the counters.
     copy = "COPY cqlsh.views TO 'views.csv'; COPY cqlsh.views FROM 'views.csv'"
     contains(cqlsh(f"CONSISTENCY QUORUM; {copy}; SELECT n FROM cqlsh.views; DESCRIBE cqlsh.views"), "1234", "n counter")
@@ -98,7 +114,10 @@ def partitioned():
     rows = [f"a,{seq % 2},{seq},tea" for seq in range(1500)]
     pathlib.Path("chat.csv").write_text("\n".join(rows), encoding="utf-8")
     create = "CREATE TABLE cqlsh.chat (room text, day int, seq int, topic text STATIC, PRIMARY KEY ((room, day), seq))"
-    cqlsh(f"{create}; CONSISTENCY QUORUM; COPY cqlsh.chat FROM 'chat.csv'; COPY cqlsh.chat TO 'again.csv' WITH PAGESIZE = 100")
+    cqlsh(
+        f"{create}; CONSISTENCY QUORUM; COPY cqlsh.chat FROM 'chat.csv'; COPY cqlsh.chat TO 'again.csv' "
+        f"WITH PAGESIZE = 100"
+    )
     same(sorted(pathlib.Path("again.csv").read_text(encoding="utf-8").split()), sorted(rows))
 
 
@@ -110,15 +129,23 @@ def dunlin(text):
 def exchanged():
     awkward, at = r"""'it''s "a", \n {b}: ü'""", "'2026-12-24T10:20:30.500Z'"
     values = {
-        "text": awkward, "timestamp": at, "set<text>": f"{{'', 'null', {awkward}}}", "map<timestamp, blob>": f"{{{at}: 0x00ff}}",
-        "map<time, date>": "{'10:00:00': '2026-12-24'}", "map<inet, boolean>": "{'::1': true}", "frozen<set<int>>": "{}",
-        "list<frozen<map<int, double>>>": "[{}, {1: -0.25}]", "vector<float, 2>": "[0.5, 2]", "tuple<int, text>": "(1, 'a')",
-        "place": '{"Zip": 150}', "list<frozen<place>>": f"[{{city: {awkward}}}]",
+        "text": awkward,
+        "timestamp": at,
+        "set<text>": f"{{'', 'null', {awkward}}}",
+        "map<timestamp, blob>": f"{{{at}: 0x00ff}}",
+        "map<time, date>": "{'10:00:00': '2026-12-24'}",
+        "map<inet, boolean>": "{'::1': true}",
+        "frozen<set<int>>": "{}",
+        "list<frozen<map<int, double>>>": "[{}, {1: -0.25}]",
+        "vector<float, 2>": "[0.5, 2]",
+        "tuple<int, text>": "(1, 'a')",
+        "place": '{"Zip": 150}',
+        "list<frozen<place>>": f"[{{city: {awkward}}}]",
     }
     names = [f"c{n}" for n in range(len(values))]
     dunlin(f"""USE cqlsh; CREATE TYPE place ("Zip" int, city text);
-        CREATE TABLE nested (k frozen<list<int>> PRIMARY KEY, {', '.join(map(' '.join, zip(names, values)))});
-        INSERT INTO nested (k, {', '.join(names)}) VALUES ([1, 2], {', '.join(values.values())})""")
+        CREATE TABLE nested (k frozen<list<int>> PRIMARY KEY, {", ".join(map(" ".join, zip(names, values)))});
+        INSERT INTO nested (k, {", ".join(names)}) VALUES ([1, 2], {", ".join(values.values())})""")
     select, truncate = "SELECT * FROM cqlsh.nested", "TRUNCATE cqlsh.nested"
     before = dunlin(select)
     dunlin(f"COPY cqlsh.nested TO 'nested.csv' WITH escape = '\\'; {truncate}")

@@ -2,6 +2,7 @@
 
 The nodes' addresses are in DUNLIN_NODES. Results are reported to run.py (see runner.py).
 """
+
 import asyncio
 import contextlib
 import datetime
@@ -36,7 +37,7 @@ TYPES = {
     "varint": [0, -129, 10**40],
     "decimal": [decimal.Decimal(text) for text in ("0", "-1.5", "12345678901234567890.123")],
     "double": [0.1, -1e300, float("inf")],
-    "float": [0.5, -2.0**100],
+    "float": [0.5, -(2.0**100)],
     "boolean": [True, False],
     "timestamp": [MOMENT, datetime.datetime(1970, 1, 1)],
     "date": [DATE, datetime.date(1969, 7, 20)],
@@ -114,19 +115,25 @@ async def types(session):
 async def columns(session):
     for conflicts in ("siblings", "last_write_wins"):
         table = f"{KEYSPACE}.wide_{conflicts}"
-        await session.run(f"CREATE TABLE {table} (k text PRIMARY KEY, a text, b int, c blob) WITH conflicts = '{conflicts}'")
+        await session.run(
+            f"CREATE TABLE {table} (k text PRIMARY KEY, a text, b int, c blob) WITH conflicts = '{conflicts}'"
+        )
         await session.run(await session.prepare(f"INSERT INTO {table} (k, a, b) VALUES (?, ?, ?)"), ["x", "one", 1])
         await session.run(await session.prepare(f"UPDATE {table} SET b = ?, c = ? WHERE k = ?"), [2, b"\x00", "x"])
         found = await session.run(f"SELECT * FROM {table}")
         same((found.names, found.rows), (["k", "a", "b", "c"], [("x", "one", 2, b"\x00")]))
         await session.run(f"DELETE a FROM {table} WHERE k = 'x'")
-        same((await session.run(await session.prepare(f"SELECT a, b FROM {table} WHERE k = ?"), ["x"])).rows, [(None, 2)])
+        same(
+            (await session.run(await session.prepare(f"SELECT a, b FROM {table} WHERE k = ?"), ["x"])).rows, [(None, 2)]
+        )
 
 
 async def conditions(session):
     for conflicts in ("siblings", "last_write_wins"):
         table = f"{KEYSPACE}.seats_{conflicts}"
-        await session.run(f"CREATE TABLE {table} (k text PRIMARY KEY, owner text, price int) WITH conflicts = '{conflicts}'")
+        await session.run(
+            f"CREATE TABLE {table} (k text PRIMARY KEY, owner text, price int) WITH conflicts = '{conflicts}'"
+        )
         insert = await session.prepare(f"INSERT INTO {table} (k, owner, price) VALUES (?, ?, 5) IF NOT EXISTS")
         update = await session.prepare(f"UPDATE {table} SET owner = ? WHERE k = 'a' IF price IN ?")
         # The columns of one prepared statement's result depend on its outcome.
@@ -159,7 +166,9 @@ async def partitions(session):
         table = f"{KEYSPACE}.chat_{conflicts}"
         definition = "room text, day int, seq int, topic text STATIC, body text, PRIMARY KEY ((room, day), seq)"
         await session.run(f"CREATE TABLE {table} ({definition}) WITH conflicts = '{conflicts}'")
-        insert = await session.prepare(f"INSERT INTO {table} (room, day, seq, topic, body) VALUES (?, ?, ?, 'tea', 'hi')")
+        insert = await session.prepare(
+            f"INSERT INTO {table} (room, day, seq, topic, body) VALUES (?, ?, ?, 'tea', 'hi')"
+        )
         await asyncio.gather(*(session.run(insert, ["a", 1, seq]) for seq in range(30)))
         partition = f"FROM {table} WHERE room = 'a' AND day = 1"
         await session.run(await session.prepare(f"DELETE {partition} AND seq < ?"), [10])
@@ -177,14 +186,19 @@ async def collections(session):
         add = await session.prepare(f"UPDATE {table} SET s = s + ?, m = m + ?, l = l + ? WHERE k = 1 AND c = ?")
         await asyncio.gather(*(session.run(add, [{n}, {str(n): n}, ["x"], n % 3]) for n in range(6)))
         select = await session.prepare(f"SELECT s, m, l FROM {table} WHERE s CONTAINS ? ALLOW FILTERING")
-        same([(set(s), dict(m), l) for s, m, l in (await session.run(select, [5], page=1)).rows], [({2, 5}, {"2": 2, "5": 5}, ["x", "x"])])
+        same(
+            [(set(s), dict(m), items) for s, m, items in (await session.run(select, [5], page=1)).rows],
+            [({2, 5}, {"2": 2, "5": 5}, ["x", "x"])],
+        )
         same((await session.run(f"SELECT count(*), max(c) FROM {table} GROUP BY k", page=2)).rows, [(3, 2)])
 
 
 async def nested_values(session):
     table, row = f"{KEYSPACE}.nested", ((1, None), ("Oslo", [2, 1]), [0.5, -1.0])
     await session.run(f"CREATE TYPE {KEYSPACE}.place (city text, zips frozen<list<int>>)")
-    await session.run(f"CREATE TABLE {table} (k tuple<int, text> PRIMARY KEY, p place, v vector<float, 2>, l list<int>)")
+    await session.run(
+        f"CREATE TABLE {table} (k tuple<int, text> PRIMARY KEY, p place, v vector<float, 2>, l list<int>)"
+    )
     same(session.cluster.metadata.keyspaces[KEYSPACE].user_types["place"].field_types, ["text", "frozen<list<int>>"])
     await session.run(await session.prepare(f"INSERT INTO {table} (k, p, v) VALUES (?, ?, ?)"), row)
     # A retry is the same request, with the same timestamp, on another node.
@@ -207,7 +221,8 @@ async def version_3():
 
 
 async def versions_4_and_5():
-    """Requests and responses longer than a segment, many short ones at once, and durations, whose id is new in version 5."""
+    """Requests and responses longer than a segment, many short ones at once, and durations, whose id is new in version
+    5."""
     from cassandra.util import Duration
 
     for version, compression in ((4, False), (4, "lz4"), (5, False), (5, "lz4")):
@@ -312,7 +327,10 @@ def payloads(session):
         result = session.execute(text + " USING CONSISTENCY QUORUM", custom_payload={"dunlin.context": context})
         return sorted(row.v for row in result), result.response_future.custom_payload["dunlin.context"]
 
-    read, write = f"SELECT v FROM {KEYSPACE}.plain WHERE k = 'bag'", f"INSERT INTO {KEYSPACE}.plain (k, v) VALUES ('bag', '%s')"
+    read, write = (
+        f"SELECT v FROM {KEYSPACE}.plain WHERE k = 'bag'",
+        f"INSERT INTO {KEYSPACE}.plain (k, v) VALUES ('bag', '%s')",
+    )
     _, context = run(read)
     for value in ("milk", "bread"):
         run(write % value, context)
@@ -363,7 +381,10 @@ def example():
     page = (pathlib.Path(__file__).parents[2] / "docs/using/drivers.md").read_text(encoding="utf-8")
     names = {}
     exec(page.split("```python\n")[1].split("```")[0].replace("127.0.0.1", NODES[0]), names)
-    same(names["session"].execute("SELECT value FROM kv WHERE key = 'alice' USING CONSISTENCY ALL").one().value, "3 apples")
+    same(
+        names["session"].execute("SELECT value FROM kv WHERE key = 'alice' USING CONSISTENCY ALL").one().value,
+        "3 apples",
+    )
     names["session"].cluster.shutdown()
 
 

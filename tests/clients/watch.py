@@ -1,4 +1,5 @@
 """Tests WATCH by paging with cassandra-driver and scylla-driver, at their default consistency level and timeout."""
+
 import pathlib
 import time
 

@@ -18,7 +18,7 @@ class ConditionGenerator(Generator):
         self.table.is_wide = False
         # With few rows, conditions often hold.
         for column in self.table.primary_key:
-            del column.pool[2 + (len(self.table.primary_key) < 3):]
+            del column.pool[2 + (len(self.table.primary_key) < 3) :]
         self.is_conditional = False
 
     def comparison(self, values, is_ordered=True):
@@ -34,7 +34,10 @@ class ConditionGenerator(Generator):
         kind = kind_of(column.type)
         if kind in COLLECTIONS and self.chance(0.3):
             is_key = self.chance(0.5 if kind == "map" else 0.03)
-            return f"{column.name} CONTAINS{' KEY' * is_key} {self.term(self.rng.choice(column.type.pools[0 if is_key else -1]))}"
+            return (
+                f"{column.name} CONTAINS{' KEY' * is_key} "
+                f"{self.term(self.rng.choice(column.type.pools[0 if is_key else -1]))}"
+            )
         if self.chance({"list": 0.4, "map": 0.4, "user": 0.5, "set": 0.02}.get(kind, 0)):
             (target, values), parts = self.element(column), column.type.parts
             # Cassandra compares a map's value as if it were a key: see findings/cassandra-map-condition.sh.
@@ -62,10 +65,15 @@ class ConditionGenerator(Generator):
             return f"{start} IF NOT EXISTS{using}{options}"
         if not table.value_columns or self.chance(0.2):
             return text + " IF EXISTS"
-        columns = self.rng.choices(table.columns if self.chance(0.02) else table.value_columns, k=self.rng.choice([1, 1, 1, 2, 3]))
+        columns = self.rng.choices(
+            table.columns if self.chance(0.02) else table.value_columns, k=self.rng.choice([1, 1, 1, 2, 3])
+        )
         # Cassandra computes sums and list operations only in rows that have a condition.
-        if set(columns) <= set(table.statics) and (changed := [column for column in table.regulars if column.name in text]) and \
-                (" + " in text or any(kind_of(column.type) == "list" for column in changed)):
+        if (
+            set(columns) <= set(table.statics)
+            and (changed := [column for column in table.regulars if column.name in text])
+            and (" + " in text or any(kind_of(column.type) == "list" for column in changed))
+        ):
             columns.append(changed[0])
         return f"{text} IF {' AND '.join(map(self.condition, columns))}"
 
@@ -79,7 +87,10 @@ class ConditionGenerator(Generator):
         # A documented difference: in a siblings table, a batch is applied in the order of its statements.
         indexes = range(1 if self.has_siblings else self.rng.randint(1, 3))
         if self.chance(0.5):
-            step = {"batch": [self.step(lambda: self.batch_member(index)) for index in indexes], "logged": self.chance(0.5)}
+            step = {
+                "batch": [self.step(lambda: self.batch_member(index)) for index in indexes],
+                "logged": self.chance(0.5),
+            }
         else:
             step = self.step(lambda: f"BEGIN BATCH {'; '.join(map(self.batch_member, indexes))}; APPLY BATCH")
         self.partition = {}
@@ -94,7 +105,9 @@ class ConditionGenerator(Generator):
 
 class CounterTable(Table):
     def value_column(self, prefix):
-        return Column(self.new_name(prefix), "bigint", [], frequent=[integer("bigint", total) for total in (0, 1, 2, 7, -3)])
+        return Column(
+            self.new_name(prefix), "bigint", [], frequent=[integer("bigint", total) for total in (0, 1, 2, 7, -3)]
+        )
 
     def definition(self, column):
         text = super().definition(column)
@@ -115,8 +128,13 @@ class CounterGenerator(Generator):
     def assignment(self, column):
         name, sign = column.name, self.rng.choice("++-")
         amount = self.term(NULL if self.chance(0.01) else self.rng.choice(column.frequent), True)
-        valid, invalid = [f"{name} = {name} {sign} {amount}", f"{name} {sign}= {amount}"], [f"{name} = {amount}", f"{name} = {amount} + {name}"]
-        return self.rng.choice(valid if self.chance(0.98) else invalid) + (", " + self.assignment(column) if self.chance(0.1) else "")
+        valid, invalid = (
+            [f"{name} = {name} {sign} {amount}", f"{name} {sign}= {amount}"],
+            [f"{name} = {amount}", f"{name} = {amount} + {name}"],
+        )
+        return self.rng.choice(valid if self.chance(0.98) else invalid) + (
+            ", " + self.assignment(column) if self.chance(0.1) else ""
+        )
 
     def write(self):
         key, columns = self.target(1)

@@ -5,6 +5,7 @@ usage: python3 -m tests.differential.error_words HOST[:PORT] SUPERUSER PASSWORD
 The node is Dunlin or Cassandra, with authentication and authorisation. Cassandra must not cache roles or permissions
 (`roles_validity: 0ms`, `permissions_validity: 0ms`). The script leaves a keyspace and roles behind, so use a new node.
 """
+
 import re
 import sys
 from pathlib import Path

@@ -1,4 +1,5 @@
-"""Random items of a SELECT clause: functions, casts, arithmetic, elements and aggregates, some of them with wrong types."""
+"""Random items of a SELECT clause: functions, casts, arithmetic, elements and aggregates, some of them with wrong
+types."""
 
 from tests.differential.nested import COLLECTIONS, Nested, value_of
 from tests.differential.schema import names
@@ -18,7 +19,12 @@ def operand(rng, table, kinds):
 
 def arithmetic(rng, table):
     # Cassandra takes a bigint through a double on its way to a decimal, and loses digits.
-    kinds = rng.choice([[kind for kind in NUMBERS if kind != "bigint"], [kind for kind in NUMBERS if kind not in ("varint", "decimal")]])
+    kinds = rng.choice(
+        [
+            [kind for kind in NUMBERS if kind != "bigint"],
+            [kind for kind in NUMBERS if kind not in ("varint", "decimal")],
+        ]
+    )
     text = operand(rng, table, kinds)[0]
     for _ in range(rng.choice([1, 1, 2])):
         other = rng.choice([operand(rng, table, kinds)[0], rng.choice(["0", "2", "-7", "0.5", "1000"])])
@@ -44,23 +50,38 @@ def function(rng, table):
     value, kind = operand(rng, table, TYPES)
     duration = random_value(rng, "duration").literal
     # Cassandra takes a cast to varint through 64 bits.
-    target = rng.choice(["text"] * 5 + [to for to in TYPES if to != "varint" or kind not in ("float", "double", "decimal")])
-    return rng.choice([
-        lambda: cast(table, value, kind, target),
-        lambda: cast(table, *operand(rng, table, NUMBERS), rng.choice([to for to in NUMBERS if to != "varint"])),
-        lambda: f"{spelled('to_json')}({value})",
-        lambda: f"{spelled(kind + '_as_blob')}({value})",
-        lambda: f"blob_as_{kind}({kind}_as_blob({value}))",
-        lambda: f"{spelled('to_date', 'to_timestamp', 'to_unix_timestamp')}({of('timeuuid', 'timestamp', 'date', 'text')})",
-        lambda: f"{spelled('min_timeuuid', 'max_timeuuid')}({of('timestamp')})",
-        lambda: f"{of('timestamp', 'date')} {rng.choice('+-')} {duration}",
-        lambda: f"floor({of('timestamp', 'timeuuid', 'date', 'time')}, {rng.choice(['1h', '7m', '2d', '1mo', '1y'])})",
-        lambda: f"{of('text', 'ascii')} + {of('text', 'ascii')}",
-        lambda: f"round({rng.choice([of('int', 'varint', 'decimal'), rng.randint(-20, 20) / 4])})",
-        lambda: f"{rng.choice(['exp', 'log', 'log10'])}(({rng.choice(['int', 'float', 'decimal', 'varint'])}) {rng.randint(2, 9)})",
-        lambda: f"{rng.choice(['mask_null', 'mask_default', 'mask_hash'])}({value})",
-        lambda: f"{rng.choice(['mask_inner', 'mask_outer'])}({of('text', 'ascii')}, {rng.randint(-1, 2)}, {rng.randint(0, 2)})",
-    ])()
+    target = rng.choice(
+        ["text"] * 5 + [to for to in TYPES if to != "varint" or kind not in ("float", "double", "decimal")]
+    )
+    return rng.choice(
+        [
+            lambda: cast(table, value, kind, target),
+            lambda: cast(table, *operand(rng, table, NUMBERS), rng.choice([to for to in NUMBERS if to != "varint"])),
+            lambda: f"{spelled('to_json')}({value})",
+            lambda: f"{spelled(kind + '_as_blob')}({value})",
+            lambda: f"blob_as_{kind}({kind}_as_blob({value}))",
+            lambda: (
+                f"{spelled('to_date', 'to_timestamp', 'to_unix_timestamp')}"
+                f"({of('timeuuid', 'timestamp', 'date', 'text')})"
+            ),
+            lambda: f"{spelled('min_timeuuid', 'max_timeuuid')}({of('timestamp')})",
+            lambda: f"{of('timestamp', 'date')} {rng.choice('+-')} {duration}",
+            lambda: (
+                f"floor({of('timestamp', 'timeuuid', 'date', 'time')}, {rng.choice(['1h', '7m', '2d', '1mo', '1y'])})"
+            ),
+            lambda: f"{of('text', 'ascii')} + {of('text', 'ascii')}",
+            lambda: f"round({rng.choice([of('int', 'varint', 'decimal'), rng.randint(-20, 20) / 4])})",
+            lambda: (
+                f"{rng.choice(['exp', 'log', 'log10'])}("
+                f"({rng.choice(['int', 'float', 'decimal', 'varint'])}) {rng.randint(2, 9)})"
+            ),
+            lambda: f"{rng.choice(['mask_null', 'mask_default', 'mask_hash'])}({value})",
+            lambda: (
+                f"{rng.choice(['mask_inner', 'mask_outer'])}({of('text', 'ascii')}, {rng.randint(-1, 2)}, "
+                f"{rng.randint(0, 2)})"
+            ),
+        ]
+    )()
 
 
 def literal(value):
@@ -85,7 +106,9 @@ def nested_selector(rng, column, has_timestamps, spell):
     if choice < 0.25 and not column.pool:
         # With a bind marker for the element, Cassandra reports an internal error.
         text = rng.choice([text, part_of(rng, text, nested, literal)[0]])
-        return rng.choice([f"ttl({text}) AS {ROUNDED_TTL}", *[f"writetime({text})", f"maxwritetime({text})"] * has_timestamps])
+        return rng.choice(
+            [f"ttl({text}) AS {ROUNDED_TTL}", *[f"writetime({text})", f"maxwritetime({text})"] * has_timestamps]
+        )
     for depth in range(rng.choice([0, 1, 1, 1, 2, 3])):
         if isinstance(nested, Nested):
             # The servers name a marker differently if it selects from the result of another selection.
@@ -93,11 +116,16 @@ def nested_selector(rng, column, has_timestamps, spell):
     if choice < 0.7 or not isinstance(nested, Nested):
         return text
     if nested.kind == "vector":
-        return f"similarity_{rng.choice(['cosine', 'euclidean', 'dot_product'])}({text}, {spell(value_of(rng, nested))})"
+        return (
+            f"similarity_{rng.choice(['cosine', 'euclidean', 'dot_product'])}({text}, {spell(value_of(rng, nested))})"
+        )
     functions = ["to_json"]
     if nested.kind in COLLECTIONS:
-        functions += ["map_keys", "map_values", "collection_count"] if nested.kind == "map" else \
-            ["collection_" + name for name in aggregates_of(nested.parts[0])]
+        functions += (
+            ["map_keys", "map_values", "collection_count"]
+            if nested.kind == "map"
+            else ["collection_" + name for name in aggregates_of(nested.parts[0])]
+        )
     return f"{rng.choice(functions)}({text})"
 
 

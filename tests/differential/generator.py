@@ -1,4 +1,5 @@
-"""Generates the script of a seed: one table, and writes, reads and maintenance on it. See README.md for the form of a step."""
+"""Generates the script of a seed: one table, and writes, reads and maintenance on it. See README.md for the form of a
+step."""
 
 import json
 import random
@@ -74,7 +75,11 @@ class Generator:
         if nested.kind == "user":
             index = self.rng.randrange(len(nested.fields))
             return f"{column.name}.{nested.fields[index]}", nested.pools[index]
-        key = integer("int", self.rng.choice([0, 0, 0, 0, 1, 1, 2, -1])) if nested.kind == "list" else self.rng.choice(nested.pools[0])
+        key = (
+            integer("int", self.rng.choice([0, 0, 0, 0, 1, 1, 2, -1]))
+            if nested.kind == "list"
+            else self.rng.choice(nested.pools[0])
+        )
         return f"{column.name}[{self.term(NULL if self.chance(0.01) else key, self.chance(0.1))}]", nested.pools[-1]
 
     def names_elements(self, column):
@@ -90,7 +95,11 @@ class Generator:
             target, pool = self.element(column)
             return f"{target} = {self.term(NULL if self.chance(0.15) else self.rng.choice(pool), True)}{more}"
         sign = self.rng.choice("++-")
-        value = collection("set", some_elements(self.rng, column.type)) if (kind, sign) == ("map", "-") else self.value(column)
+        value = (
+            collection("set", some_elements(self.rng, column.type))
+            if (kind, sign) == ("map", "-")
+            else self.value(column)
+        )
         operand = self.term(NULL if self.chance(0.02) else value, True)
         if sign == "+" and self.chance(0.35 if kind == "list" else 0.01):
             return f"{name} = {operand} + {name}{more}"
@@ -113,7 +122,10 @@ class Generator:
             items = [self.operand(columns, as_tuple) for _ in range(self.rng.choice([0, 1, 1, *[2, 3, 4] * 4]))]
             # Cassandra takes an empty value in a bound list for null.
             is_one_marker = is_one_marker and all(data for _, data in items)
-            text, data = f"({', '.join(text for text, _ in items)})", struct.pack(">i", len(items)) + b"".join(sized(data) for _, data in items)
+            text, data = (
+                f"({', '.join(text for text, _ in items)})",
+                struct.pack(">i", len(items)) + b"".join(sized(data) for _, data in items),
+            )
         else:
             text, data = self.operand(columns, as_tuple)
         return f"{left} {operator} " + (f"‹{data.hex()}›" if is_one_marker else text)
@@ -133,13 +145,13 @@ class Generator:
         relations, rest = self.equalities(self.table.clustering[:depth]), self.table.clustering[depth:]
         if rest and self.has_new_operators and self.chance(0.2):
             as_tuple = self.chance(0.3)
-            columns = rest[:self.rng.randint(1, len(rest)) if as_tuple else 1]
+            columns = rest[: self.rng.randint(1, len(rest)) if as_tuple else 1]
             return [*relations, self.relation(columns, self.rng.choice(["BETWEEN", "BETWEEN", "NOT IN"]), as_tuple)]
         lengths = set()
         for operator in self.some(["<", ">"], 0) if rest else []:
             # Beside a multi-column bound, Cassandra misreads a single-column bound that is a tuple.
             as_tuple = self.chance(0.4) and kind_of(rest[0].type) != "tuple"
-            columns = rest[:self.rng.randint(1, len(rest)) if as_tuple else 1]
+            columns = rest[: self.rng.randint(1, len(rest)) if as_tuple else 1]
             lengths.add(len(columns))
             relations.append(self.relation(columns, operator + "=" * self.chance(0.5), as_tuple))
         # Cassandra may get such a range wrong: see findings/cassandra-in-duplicates.sh.
@@ -163,7 +175,10 @@ class Generator:
             key, value = (self.term(self.rng.choice(column.type.pools[index])) for index in (0, -1))
             of_maps = [f" CONTAINS KEY {key}", f"[{key}] = {value}"] * (kind == "map" or self.chance(0.03))
             return column.name + self.rng.choice([f" CONTAINS {value}", *of_maps])
-        return self.relation([column], self.rng.choice(["=", "=", "IN", "<", "<=", ">", ">=", *["BETWEEN", "NOT IN"] * self.has_new_operators]))
+        return self.relation(
+            [column],
+            self.rng.choice(["=", "=", "IN", "<", "<=", ">", ">=", *["BETWEEN", "NOT IN"] * self.has_new_operators]),
+        )
 
     def filters(self, relations, is_scan):
         """Returns conditions on any columns, mostly on those that `relations` do not restrict."""
@@ -172,7 +187,7 @@ class Generator:
         # In a named partition, Cassandra matches removed elements: see findings/cassandra-static-contains.sh.
         if not is_scan or set(columns) & set(self.table.partition_key):
             columns = [column for column in columns if not (column.is_multi_cell and column in self.table.statics)]
-        return [self.filter(column) for column in columns + columns[:self.chance(0.15)]]
+        return [self.filter(column) for column in columns + columns[: self.chance(0.15)]]
 
     def where(self, relations):
         """Joins relations. A few clauses get one too few or too many, which usually makes them invalid."""
@@ -191,9 +206,18 @@ class Generator:
     def timestamp_options(self):
         """Sometimes returns a timestamp near the present one, which causes ties and writes that arrive late."""
         # A documented difference: Dunlin orders the elements of a list by their timestamps.
-        if not self.is_stamped or self.expires_soon or self.table.has_default_ttl or self.table.may_have_lists or self.chance(0.6):
+        if (
+            not self.is_stamped
+            or self.expires_soon
+            or self.table.has_default_ttl
+            or self.table.may_have_lists
+            or self.chance(0.6)
+        ):
             return []
-        return ["TIMESTAMP " + self.term(integer("bigint", (self.clock + self.rng.randint(-40, 20)) // 16 * 16 * self.tick), True)]
+        return [
+            "TIMESTAMP "
+            + self.term(integer("bigint", (self.clock + self.rng.randint(-40, 20)) // 16 * 16 * self.tick), True)
+        ]
 
     def using(self, allows_ttl=True):
         options = self.timestamp_options()
@@ -206,7 +230,9 @@ class Generator:
     def target(self, least):
         """Returns the key columns and the value columns of a write."""
         # No older cell may outlive an INSERT: see findings/cassandra-expired-insert.sh.
-        columns = self.table.value_columns if self.expires_soon and least == 0 else self.some(self.table.value_columns, least)
+        columns = (
+            self.table.value_columns if self.expires_soon and least == 0 else self.some(self.table.value_columns, least)
+        )
         only_statics = columns and all(column in self.table.statics for column in columns)
         return self.table.partition_key if only_statics and self.chance(0.85) else self.table.primary_key, columns
 
@@ -215,7 +241,10 @@ class Generator:
         self.rng.shuffle(columns)
         if self.chance(0.9):
             return f"INSERT INTO t ({names(columns)}) VALUES ({', '.join(map(self.cell, columns))}){self.using()}"
-        fields = [f"{json.dumps(column.name)}: {self.value(column).json if column.pool or self.chance(0.9) else 'null'}" for column in columns]
+        fields = [
+            f"{json.dumps(column.name)}: {self.value(column).json if column.pool or self.chance(0.9) else 'null'}"
+            for column in columns
+        ]
         text = "{" + ", ".join(fields) + "}"
         default = self.rng.choice(["", " DEFAULT NULL", " DEFAULT UNSET"])
         return f"INSERT INTO t JSON {self.term(string(text, text.encode()))}{default}{self.using()}"
@@ -223,7 +252,10 @@ class Generator:
     def write(self):
         choice, (key, columns) = self.rng.random(), self.target(1)
         if choice < 0.1:
-            return f"DELETE FROM t{self.using(False)}{self.where(self.equalities(self.table.partition_key) + self.row_range())}"
+            return (
+                f"DELETE FROM t{self.using(False)}"
+                f"{self.where(self.equalities(self.table.partition_key) + self.row_range())}"
+            )
         if choice < (0.3 if any(column.is_multi_cell for column in columns) else 0.65) or not columns:
             return self.insert()
         # Cassandra repeats the change of a static list for every row that IN names.
@@ -244,8 +276,12 @@ class Generator:
         elif self.chance(0.5):
             step = {"batch": [self.step(self.write) for _ in range(count)], "logged": logged}
         else:
-            step = self.step(lambda: f"BEGIN {'UNLOGGED ' * (not logged)}BATCH{self.using(False) * self.chance(0.3)} "
-                                     f"{'; '.join(self.write() for _ in range(count))}; APPLY BATCH")
+            step = self.step(
+                lambda: (
+                    f"BEGIN {'UNLOGGED ' * (not logged)}BATCH{self.using(False) * self.chance(0.3)} "
+                    f"{'; '.join(self.write() for _ in range(count))}; APPLY BATCH"
+                )
+            )
         self.partition = {}
         return step
 
@@ -258,35 +294,48 @@ class Generator:
         values = [self.value(column) for column in self.table.partition_key]
         # An empty key has the minimum token, which Cassandra takes for the end of the ring if it is an upper bound.
         if self.chance(0.4) or not operator.startswith(">") and [value.data for value in values] == [b""]:
-            return self.term(integer("bigint", self.rng.randrange(-2**63, 2**63)))
+            return self.term(integer("bigint", self.rng.randrange(-(2**63), 2**63)))
         return f"token({', '.join(map(self.term, values))})"
 
     def order_by(self):
         reverse, clustering = self.chance(0.7), self.table.clustering
-        columns = clustering[self.chance(0.1):self.rng.randint(1, len(clustering))] or clustering
-        return " ORDER BY " + ", ".join(f"{column.name} {'DESC' if column.descending ^ reverse ^ self.chance(0.02) else 'ASC'}" for column in columns)
+        columns = clustering[self.chance(0.1) : self.rng.randint(1, len(clustering))] or clustering
+        return " ORDER BY " + ", ".join(
+            f"{column.name} {'DESC' if column.descending ^ reverse ^ self.chance(0.02) else 'ASC'}"
+            for column in columns
+        )
 
     def group_by(self):
         table = self.table
-        columns = table.primary_key[:len(table.partition_key) + self.rng.randint(0, len(table.clustering))]
-        *before, last = columns[self.chance(0.15):] or table.columns[-1:]
+        columns = table.primary_key[: len(table.partition_key) + self.rng.randint(0, len(table.clustering))]
+        *before, last = columns[self.chance(0.15) :] or table.columns[-1:]
         is_rounded = last.type in ("timestamp", "date", "timeuuid") and last in table.clustering and self.chance(0.5)
-        return " GROUP BY " + ", ".join([*(column.name for column in before), f"floor({last.name}, 20y)" if is_rounded else last.name])
+        return " GROUP BY " + ", ".join(
+            [*(column.name for column in before), f"floor({last.name}, 20y)" if is_rounded else last.name]
+        )
 
     def select(self, scans=0.3, filters=0.35):
         """Returns a query. The arguments are the probabilities of a scan and of filters."""
         table, choice, is_scan = self.table, self.rng.random(), self.chance(scans)
         is_distinct, is_filtered = choice < 0.08, self.chance(filters)
         if is_distinct:
-            items = "DISTINCT " + names(table.partition_key[self.chance(0.1):] + self.some(table.statics, 0) or table.columns)
+            items = "DISTINCT " + names(
+                table.partition_key[self.chance(0.1) :] + self.some(table.statics, 0) or table.columns
+            )
         elif choice < 0.28:
             items = ", ".join(aggregate(self.rng, table) for _ in range(self.rng.randint(1, 3)))
         elif choice < 0.55:
             items = "*"
         else:
-            items = ", ".join(selector(self.rng, table, self.is_stamped, self.term) for _ in range(self.rng.randint(1, 4)))
+            items = ", ".join(
+                selector(self.rng, table, self.is_stamped, self.term) for _ in range(self.rng.randint(1, 4))
+            )
             # Unless it reads the whole column, Cassandra can omit elements: see findings/cassandra-two-selections.sh.
-            items += "".join(f", {column.name}" for column in table.columns if column.is_multi_cell and items.count(column.name + "[") > 1)
+            items += "".join(
+                f", {column.name}"
+                for column in table.columns
+                if column.is_multi_cell and items.count(column.name + "[") > 1
+            )
         relations = self.token_range() if is_scan else self.equalities(table.partition_key)
         if not is_scan and self.chance(0.03):
             relations += self.token_range()
@@ -294,7 +343,9 @@ class Generator:
             relations += self.row_range()
         if is_filtered:
             relations += self.filters(relations, is_scan)
-        text = f"SELECT {'JSON ' * (self.chance(0.08) and ROUNDED_TTL not in items)}{items} FROM t{self.where(relations)}"
+        text = (
+            f"SELECT {'JSON ' * (self.chance(0.08) and ROUNDED_TTL not in items)}{items} FROM t{self.where(relations)}"
+        )
         if self.chance(0.5 if 0.08 <= choice < 0.28 else 0.05):
             text += self.group_by()
         if table.clustering and self.chance(0.02 if is_scan or is_distinct else 0.35):
@@ -302,12 +353,17 @@ class Generator:
             text = (text.replace("JSON *", "*") if " IN " in text else text) + self.order_by()
         for clause, probability in (("PER PARTITION LIMIT", 0.15), ("LIMIT", 0.3)):
             if self.chance(probability) and not self.filters_static_elements(text):
-                text += f" {clause} {self.term(integer('int', self.rng.choice([1, 1, 2, 3, 7, 600]) * self.chance(0.99)), True)}"
+                text += (
+                    f" {clause} "
+                    f"{self.term(integer('int', self.rng.choice([1, 1, 2, 3, 7, 600]) * self.chance(0.99)), True)}"
+                )
         return text + " ALLOW FILTERING" * self.chance(0.93 if is_filtered else 0.03)
 
     def filters_static_elements(self, select):
         """With such a filter, Cassandra loses rows if the result has a limit or pages."""
-        return any(column.is_multi_cell and column.name in select.partition(" WHERE ")[2] for column in self.table.statics)
+        return any(
+            column.is_multi_cell and column.name in select.partition(" WHERE ")[2] for column in self.table.statics
+        )
 
     def can_be_paged(self, select):
         """Cassandra cannot page groups with DISTINCT or without clustering columns."""

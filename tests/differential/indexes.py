@@ -8,7 +8,9 @@ from tests.differential.nested import COLLECTIONS, contains, kind_of
 from tests.differential.schema import Column, Table
 from tests.differential.values import string
 
-SPELLINGS = [string(text, text.encode()) for text in ("ea", "Ea", "éA", "Éa", "e\u0301a", "x" * 70 + "a", "x" * 70 + "A")]
+SPELLINGS = [
+    string(text, text.encode()) for text in ("ea", "Ea", "éA", "Éa", "e\u0301a", "x" * 70 + "a", "x" * 70 + "A")
+]
 
 
 class Index(NamedTuple):
@@ -55,7 +57,10 @@ class IndexGenerator(Generator):
         return not any(contains(column.type, kind) for kind in ["duration", "vector"] + ["blob"] * is_attached)
 
     def create_index(self):
-        column, is_attached = self.rng.choice(self.table.columns + self.table.regulars), self.chance(self.attached_share)
+        column, is_attached = (
+            self.rng.choice(self.table.columns + self.table.regulars),
+            self.chance(self.attached_share),
+        )
         kind = kind_of(column.type)
         targets = ["keys", "values", "entries"] if kind == "map" else ["values"]
         target = self.rng.choice(targets) if column.is_multi_cell else "full" * (kind in COLLECTIONS)
@@ -68,7 +73,11 @@ class IndexGenerator(Generator):
 
     def text_options(self, index):
         column = index.column
-        indexed_type = column.type.parts[0 if index.target == "keys" else -1] if index.target in ("keys", "values") else column.type
+        indexed_type = (
+            column.type.parts[0 if index.target == "keys" else -1]
+            if index.target in ("keys", "values")
+            else column.type
+        )
         # A documented difference: Cassandra ignores the options in a query that it answers from a legacy index.
         if indexed_type != "text" or column.pool or self.attached_share < 1 or self.chance(0.3):
             return ""
@@ -92,7 +101,12 @@ class IndexGenerator(Generator):
         column = index.column
         if column.is_multi_cell:
             key, value = (self.term(self.rng.choice(column.type.pools[at])) for at in (0, -1))
-            return [column.name + {"keys": f" CONTAINS KEY {key}", "values": f" CONTAINS {value}", "entries": f"[{key}] = {value}"}[index.target]]
+            return [
+                column.name
+                + {"keys": f" CONTAINS KEY {key}", "values": f" CONTAINS {value}", "entries": f"[{key}] = {value}"}[
+                    index.target
+                ]
+            ]
         if self.uses_like(column):
             return [self.like(column)]
         if self.has_new_operators and self.chance(0.15):
@@ -103,13 +117,15 @@ class IndexGenerator(Generator):
 
     def filters(self, relations, is_scan):
         free = [index for index in self.indexes if index.column.name not in " ".join(relations)]
-        lookups = sum(map(self.lookup, self.some(free)[:self.rng.choice([1, 1, 2, 3])]), [])
+        lookups = sum(map(self.lookup, self.some(free)[: self.rng.choice([1, 1, 2, 3])]), [])
         return lookups + (super().filters(relations + lookups, is_scan) if not lookups or self.chance(0.2) else [])
 
     def row_range(self):
         # A documented difference: Cassandra rejects some ranges of a tuple if a column has a storage-attached index.
         is_indexed = any(index.is_attached and index.column in self.table.clustering for index in self.indexes)
-        return [relation for relation in super().row_range() if not (is_indexed and re.match(r"\([^)]*\) [<>]", relation))]
+        return [
+            relation for relation in super().row_range() if not (is_indexed and re.match(r"\([^)]*\) [<>]", relation))
+        ]
 
     def select(self):
         text = super().select(scans=0.7, filters=0.9)

@@ -43,7 +43,9 @@ def contains(value_type, kind):
 def distinct_values(rng, value_type, count):
     values = [value_of(rng, value_type) for _ in range(count * 3)]
     # One spelling of each decimal: which of two Cassandra returns depends on its flushes.
-    distinct = {Decimal(value.literal) if value_type == "decimal" and value.data else value.data: value for value in values}
+    distinct = {
+        Decimal(value.literal) if value_type == "decimal" and value.data else value.data: value for value in values
+    }
     return list(distinct.values())[:count]
 
 
@@ -64,7 +66,9 @@ def nested_type(rng, user_types, is_key, depth=0, is_sorted=False):
         return rng.choice(["int", "text"] * 5 + (KEY_TYPES if is_ordered else TYPES))
 
     parts = ["float"] if kind == "vector" else [part(index) for index in range(count)]
-    nested = Nested(kind, parts, [element_pool(rng, part) for part in parts], rng.randint(1, 3) if kind == "vector" else 3)
+    nested = Nested(
+        kind, parts, [element_pool(rng, part) for part in parts], rng.randint(1, 3) if kind == "vector" else 3
+    )
     # Cassandra does not sort a bound set or map within a tuple, a user-defined type or a descending column.
     if is_sorted and kind in ("set", "map"):
         nested.pools[0].sort(key=lambda value: int(value.literal) if parts[0] in INTEGER_BITS else value.data)
@@ -89,7 +93,9 @@ def collection(kind, elements, values=()):
     if kind != "map":
         literal = joined("{}" if kind == "set" else "[]", (element.literal for element in elements))
         return Value(literal, count + packed(elements), joined("[]", (element.json for element in elements)))
-    members = (f"{key.json if key.json[0] == chr(34) else json.dumps(key.json)}: {value.json}" for key, value in entries)
+    members = (
+        f"{key.json if key.json[0] == chr(34) else json.dumps(key.json)}: {value.json}" for key, value in entries
+    )
     literal = joined("{}", (f"{key.literal}: {value.literal}" for key, value in entries))
     return Value(literal, count + packed(sum(entries, ())), joined("{}", members))
 
@@ -97,7 +103,10 @@ def collection(kind, elements, values=()):
 def some_elements(rng, nested):
     """Returns distinct elements or keys. They are unsorted, but equal sets have them in the same order."""
     pool = nested.pools[0]
-    return [pool[index] for index in sorted(rng.sample(range(len(pool)), rng.randint(rng.random() < 0.7, min(nested.size, len(pool)))))]
+    return [
+        pool[index]
+        for index in sorted(rng.sample(range(len(pool)), rng.randint(rng.random() < 0.7, min(nested.size, len(pool)))))
+    ]
 
 
 def value_of(rng, value_type, spell=lambda value: value.literal):

@@ -9,7 +9,12 @@ from tests.support.protocol import Connection
 
 NODES = (1, 2, 3)
 # A window of 0 drops all hints after the first. Quick gossip shortens the restarts.
-SETTINGS = {**SMALL_STORE, "replication": {"hints_window_s": 0}, "repair": {"interval_s": 0}, "gossip": {"interval_ms": 50}}
+SETTINGS = {
+    **SMALL_STORE,
+    "replication": {"hints_window_s": 0},
+    "repair": {"interval_s": 0},
+    "gossip": {"interval_ms": 50},
+}
 # The steps of a script between which it waits for the others: each node is down in turn, and then none is.
 OUTAGES = [{"down": number} for number in (*NODES, None)]
 # The nodes' counters of reads that found differences.
@@ -19,21 +24,24 @@ MISMATCHES = {
     "dunlin_index_mismatches_total": "partitions that an index query read again",
 }
 # What a read can have, by the text of its statement.
-FEATURES = {name: re.compile(pattern) for name, pattern in {
-    "a limit": r"(?<!PARTITION) LIMIT ",
-    "a limit per partition": " PER PARTITION LIMIT ",
-    "a filter": " ALLOW FILTERING",
-    "a static column": r'(?i)\bs[axz]\d',
-    "a filter on a collection": " CONTAINS ",
-    "an aggregate": r"\b(count|min|max|sum|avg)\(",
-    "a token range": r"WHERE token\(",
-    "DISTINCT": " DISTINCT ",
-    "GROUP BY": " GROUP BY ",
-    "ORDER BY": " ORDER BY ",
-    "BETWEEN": " BETWEEN ",
-    "NOT IN": " NOT IN ",
-    "LIKE": " LIKE ",
-}.items()}
+FEATURES = {
+    name: re.compile(pattern)
+    for name, pattern in {
+        "a limit": r"(?<!PARTITION) LIMIT ",
+        "a limit per partition": " PER PARTITION LIMIT ",
+        "a filter": " ALLOW FILTERING",
+        "a static column": r"(?i)\bs[axz]\d",
+        "a filter on a collection": " CONTAINS ",
+        "an aggregate": r"\b(count|min|max|sum|avg)\(",
+        "a token range": r"WHERE token\(",
+        "DISTINCT": " DISTINCT ",
+        "GROUP BY": " GROUP BY ",
+        "ORDER BY": " ORDER BY ",
+        "BETWEEN": " BETWEEN ",
+        "NOT IN": " NOT IN ",
+        "LIKE": " LIKE ",
+    }.items()
+}
 SMALL_PAGE, SMALL_PAGE_MAX = "pages of a few rows", 7
 SAMPLED, STALE = "reads that were first sent to one replica", "reads that one replica answered wrongly"
 SAMPLED_SHARE = 0.25
@@ -46,7 +54,8 @@ def is_statement(step):
 
 
 def script_with_outages(generator, length):
-    """Returns a script of about `length` statements. It repeats a few writes during each of OUTAGES but the last, and then reads."""
+    """Returns a script of about `length` statements. It repeats a few writes during each of OUTAGES but the last, and
+    then reads."""
     rng = random.Random(generator.rng.random())
     generator.has_new_operators = True
 

@@ -1,4 +1,5 @@
-"""Scripts in which a server is tempted to end a page early: the rows are large, many are deleted, or a replica is slow."""
+"""Scripts in which a server is tempted to end a page early: the rows are large, many are deleted, or a replica is
+slow."""
 
 import random
 import signal
@@ -40,7 +41,11 @@ class PageGenerator:
         rng = self.rng
         values = f"{partition}, {1000 + row}, {rng.randrange(2)}, {rng.randrange(2)}, ?"
         body = f"{rng.randrange(256):02x}*{rng.randint(*ROW_BYTES)}"
-        return {"cql": f"INSERT INTO t (k, c, indexed, filtered, body) VALUES ({values})", "values": [body], "level": "ALL"}
+        return {
+            "cql": f"INSERT INTO t (k, c, indexed, filtered, body) VALUES ({values})",
+            "values": [body],
+            "level": "ALL",
+        }
 
     def read(self, select):
         start, filtering, _ = select.partition(" ALLOW FILTERING")

@@ -1,8 +1,9 @@
 """Sends random statements to Dunlin and to a reference, and compares the responses. See tests/differential/README.md.
 
-Starts its own Dunlin cluster from the binaries in DUNLIN_BIN_DIR; without it they are built. Exit status 1 if there is an
-unexplained difference, or if the replicas did not differ with --outages.
+Starts its own Dunlin cluster from the binaries in DUNLIN_BIN_DIR; without it they are built. Exit status 1 if there is
+an unexplained difference, or if the replicas did not differ with --outages.
 """
+
 import argparse
 import difflib
 import json
@@ -29,8 +30,13 @@ DIFFERENCES_PER_SCRIPT_MAX = 10
 INDEX_BUILD_POLLS_MAX = 600
 # A documented difference: an index on a clustering column makes Cassandra reject some multi-column relations.
 TUPLE_FILTER_ERROR = re.compile("Multi-column slice restrictions cannot be used|Multicolumn IN filters")
-GENERATORS = {"plain": Generator, "conditions": ConditionGenerator, "counters": CounterGenerator, "indexes": IndexGenerator,
-              "pages": PageGenerator}
+GENERATORS = {
+    "plain": Generator,
+    "conditions": ConditionGenerator,
+    "counters": CounterGenerator,
+    "indexes": IndexGenerator,
+    "pages": PageGenerator,
+}
 KINDS = ["plain", "conditions", "plain", "conditions", "counters", "indexes"]
 KINDS_WITH_OUTAGES = [*["plain", "indexes"] * 3, "plain", "plain", "conditions", "counters"]
 # Number of scripts that share their outages. Each has a table, and keeps its expected responses in memory.
@@ -43,7 +49,9 @@ COMPLETE_RUN_MIN = 100_000
 def keyspace(connection, replicas):
     """Yields the name of a new keyspace. `connection` returns a connection to a node that is up."""
     name = "differential_" + secrets.token_hex(4)
-    connection().execute(f"CREATE KEYSPACE {name} WITH replication = {{'class': 'SimpleStrategy', 'replication_factor': {replicas}}}")
+    connection().execute(
+        f"CREATE KEYSPACE {name} WITH replication = {{'class': 'SimpleStrategy', 'replication_factor': {replicas}}}"
+    )
     try:
         yield name
     finally:
@@ -65,6 +73,7 @@ def save(path, steps):
 
 def await_indexes(connection):
     """Waits until Cassandra has built the indexes of the connection's keyspace. Before that, it fails their queries."""
+
     def count(where):
         return connection.response({"cql": f"SELECT count(*) FROM {where} = '{connection.keyspace}'"})
 
@@ -76,7 +85,8 @@ def await_indexes(connection):
 
 
 def record(address, steps, is_cassandra=True):
-    """Adds the reference's response to each statement. It is not flushed, because that must not change its responses."""
+    """Adds the reference's response to each statement. It is not flushed, because that must not change its
+    responses."""
     with closing(Connection(address)) as connection, keyspace(lambda: connection, 1) as name:
         connection.use(name)
         for step in steps:
@@ -97,8 +107,13 @@ def record(address, steps, is_cassandra=True):
 
 def record_without_indexes(address, steps):
     """Adds the rows that Cassandra returns without indexes, where those differ although no text option applies."""
+
     def without_index(step):
-        return {**step, "cql": step["cql"].removesuffix(" ALLOW FILTERING") + " ALLOW FILTERING"} if is_read(step) else dict(step)
+        return (
+            {**step, "cql": step["cql"].removesuffix(" ALLOW FILTERING") + " ALLOW FILTERING"}
+            if is_read(step)
+            else dict(step)
+        )
 
     others = [step for step in steps if not step.get("cql", "").startswith(("CREATE INDEX", "DROP INDEX"))]
     if len(others) == len(steps):
@@ -106,7 +121,9 @@ def record_without_indexes(address, steps):
     with_options = re.findall(r"(\w+)\W+ USING 'sai' WITH", " ".join(step.get("cql", "") for step in steps))
     for step, filtered in zip(others, record(address, [without_index(step) for step in others])):
         step.pop("without_indexes", None)
-        is_comparable = "message" not in filtered and ("message" not in step or TUPLE_FILTER_ERROR.match(step["message"]))
+        is_comparable = "message" not in filtered and (
+            "message" not in step or TUPLE_FILTER_ERROR.match(step["message"])
+        )
         if is_read(step) and is_comparable and result(step["expected"]) != result(filtered["expected"]):
             if not set(with_options) & set(re.findall(r'(\w+)"? (?:=|IN|CONTAINS) ', step["cql"])):
                 step["without_indexes"] = result(filtered["expected"])
@@ -119,11 +136,19 @@ def report(name, steps, actual, message, is_from_cassandra):
     # Where replicas differ, earlier reads matter, because they repair.
     save(path, [*(earlier for earlier in before if not (is_from_cassandra and is_read(earlier))), step])
     request = {key: value for key, value in step.items() if key not in ("expected", "message", "without_indexes")}
-    lines = [earlier["cql"] + earlier.get("dunlin_suffix", "") for earlier in before if earlier.get("cql", "").startswith(("CREATE", "ALTER", "DROP"))]
+    lines = [
+        earlier["cql"] + earlier.get("dunlin_suffix", "")
+        for earlier in before
+        if earlier.get("cql", "").startswith(("CREATE", "ALTER", "DROP"))
+    ]
     lines.append(json.dumps(request))
-    reference, tested, option = ("Cassandra", "Dunlin", "") if is_from_cassandra else ("one node", "three nodes", "--outages ")
+    reference, tested, option = (
+        ("Cassandra", "Dunlin", "") if is_from_cassandra else ("one node", "three nodes", "--outages ")
+    )
     titles = f"{reference} {step.get('message', '')}", f"{tested} {message}"
-    lines += list(difflib.unified_diff(normalized(step["expected"]), normalized(actual), *titles, lineterm="", n=1))[:16]
+    lines += list(difflib.unified_diff(normalized(step["expected"]), normalized(actual), *titles, lineterm="", n=1))[
+        :16
+    ]
     print(f"DIFFERENCE: reproduce with {option}--replay {path}", *lines, sep="\n    ", flush=True)
 
 
@@ -150,9 +175,17 @@ def compare(coordinators, name, steps, totals):
             if step.get("is_sampled"):
                 coordinators.sample(step, space)
             with slow_replica(coordinators, step, totals):
-                actual, message = coordinators.connection(step, space).response({**step, "cql": step.get("cql", "") + step.get("dunlin_suffix", "")})
+                actual, message = coordinators.connection(step, space).response(
+                    {**step, "cql": step.get("cql", "") + step.get("dunlin_suffix", "")}
+                )
             has_rows = is_read(step) and not step["expected"][-1].startswith(("columns ", "error "))
-            totals.update({"statements": 1, "statements that return rows": int(has_rows), "statements that are rejected": int(bool(message))})
+            totals.update(
+                {
+                    "statements": 1,
+                    "statements that return rows": int(has_rows),
+                    "statements that are rejected": int(bool(message)),
+                }
+            )
             if outcome := applied(actual):
                 totals[f"conditional statements with [applied] = {outcome}"] += 1
             if actual == step["expected"] or is_from_cassandra and normalized(actual) == normalized(step["expected"]):
@@ -160,10 +193,14 @@ def compare(coordinators, name, steps, totals):
             if is_from_cassandra and (reason := explain(step, actual, message)):
                 totals[f"explained: {reason}"] += 1
             else:
-                report(name, steps[:index + 1], actual, message, is_from_cassandra)
+                report(name, steps[: index + 1], actual, message, is_from_cassandra)
                 differences += 1
             # After a write that only one server accepted, the data differs.
-            if differences == DIFFERENCES_PER_SCRIPT_MAX or not is_read(step) and was_written(actual) != was_written(step["expected"]):
+            if (
+                differences == DIFFERENCES_PER_SCRIPT_MAX
+                or not is_read(step)
+                and was_written(actual) != was_written(step["expected"])
+            ):
                 break
     totals["unexplained differences"] += differences
 
@@ -184,22 +221,45 @@ def scripts(args):
     for seed in [] if args.replay else range(args.seed, args.seed + args.seeds):
         kind = args.kinds[seed % len(args.kinds)]
         generator = GENERATORS[kind](seed)
-        yield f"seed-{seed}-{kind}", script_with_outages(generator, args.length) if args.outages else generator.script(args.length)
+        yield (
+            f"seed-{seed}-{kind}",
+            script_with_outages(generator, args.length) if args.outages else generator.script(args.length),
+        )
 
 
 def arguments():
     parser = argparse.ArgumentParser(prog="cargo xtask differential", description=__doc__)
     reference = parser.add_mutually_exclusive_group()
-    reference.add_argument("--cassandra", metavar="HOST[:PORT]", help="a single Cassandra 5.0 node without authentication")
-    reference.add_argument("--outages", action="store_true", help="compare three nodes that miss writes in turn with a single Dunlin node")
+    reference.add_argument(
+        "--cassandra", metavar="HOST[:PORT]", help="a single Cassandra 5.0 node without authentication"
+    )
+    reference.add_argument(
+        "--outages", action="store_true", help="compare three nodes that miss writes in turn with a single Dunlin node"
+    )
     parser.add_argument("--seed", type=int, default=0, help="the first seed (default: 0)")
     parser.add_argument("--seeds", type=int, default=200, help="number of seeds; each has one table (default: 200)")
-    parser.add_argument("--kinds", nargs="+", choices=GENERATORS, help="the kinds of script, which the seeds take in turn (default: all but pages)")
+    parser.add_argument(
+        "--kinds",
+        nargs="+",
+        choices=GENERATORS,
+        help="the kinds of script, which the seeds take in turn (default: all but pages)",
+    )
     parser.add_argument("--length", type=int, default=1000, help="statements for each seed (default: 1000)")
-    parser.add_argument("--nodes", type=int, default=1, help="Dunlin nodes, and their replication factor (default: 1; always 3 with --outages)")
+    parser.add_argument(
+        "--nodes",
+        type=int,
+        default=1,
+        help="Dunlin nodes, and their replication factor (default: 1; always 3 with --outages)",
+    )
     parser.add_argument("--record", type=Path, metavar="DIR", help="save the scripts here, with the expected responses")
-    parser.add_argument("--replay", type=Path, metavar="FILE", nargs="+", default=[],
-                        help="execute saved scripts; without --cassandra or --outages, compare with their recorded responses")
+    parser.add_argument(
+        "--replay",
+        type=Path,
+        metavar="FILE",
+        nargs="+",
+        default=[],
+        help="execute saved scripts; without --cassandra or --outages, compare with their recorded responses",
+    )
     args = parser.parse_args()
     if not (args.cassandra or args.outages or args.replay):
         parser.error("give --cassandra, --outages or --replay")
@@ -214,7 +274,9 @@ def started_cluster(size, settings):
     network = free_network()
     # Snapshots of the dropped tables would only fill the disk.
     storage = {**settings["storage"], "auto_snapshot": False}
-    with Cluster(size, settings={**settings, "cluster": {"seeds": [f"{network}.1:7000"]}, "storage": storage}, network=network) as cluster:
+    with Cluster(
+        size, settings={**settings, "cluster": {"seeds": [f"{network}.1:7000"]}, "storage": storage}, network=network
+    ) as cluster:
         cluster.start()
         yield cluster
 
@@ -239,7 +301,9 @@ def main():
             done += len(group)
             print(f"{done} of {len(args.replay) or args.seeds} scripts compared", file=sys.stderr)
         if args.outages and not args.replay:
-            missing = coordinators.missing_evidence(totals["statements"] >= COMPLETE_RUN_MIN and args.kinds == KINDS_WITH_OUTAGES)
+            missing = coordinators.missing_evidence(
+                totals["statements"] >= COMPLETE_RUN_MIN and args.kinds == KINDS_WITH_OUTAGES
+            )
     for what, count in sorted({**totals, **coordinators.evidence}.items()):
         print(f"{count:8} {what}")
     for what in missing:

@@ -43,7 +43,9 @@ class Table:
         # A wide table has partitions that a replica returns in several steps.
         self.is_wide = depth > 0 and rng.random() < 0.1
         self.partition_key = [self.key_column("k", 2 if parts > 1 or self.is_wide else 5) for _ in range(parts)]
-        self.clustering = [self.key_column("c", round((3000 if self.is_wide else 8 * depth**2) ** (1 / depth))) for _ in range(depth)]
+        self.clustering = [
+            self.key_column("c", round((3000 if self.is_wide else 8 * depth**2) ** (1 / depth))) for _ in range(depth)
+        ]
         self.statics = [self.value_column("s") for _ in range(rng.choice([0, 0, 1, 2]) if depth else 0)]
         self.regulars = [self.value_column("v") for _ in range(rng.choice([0, 1, 1, 2, 3, 3, 4, 6]))]
         self.has_default_ttl = rng.random() < 0.1
@@ -73,28 +75,45 @@ class Table:
         kind = self.rng.choice(["int", "text", "bigint"] * 3 + KEY_TYPES)
         if self.rng.random() < self.nested_share / 3:
             kind = nested_type(self.rng, self.user_types, is_key=True, is_sorted=prefix == "c")
-        return Column(self.new_name(prefix), kind, distinct_values(self.rng, kind, size), prefix == "c" and self.rng.random() < 0.4)
+        return Column(
+            self.new_name(prefix),
+            kind,
+            distinct_values(self.rng, kind, size),
+            prefix == "c" and self.rng.random() < 0.4,
+        )
 
     def value_column(self, prefix):
         kind = self.rng.choice(["int", "text"] * 2 + TYPES)
         if self.rng.random() < self.nested_share:
             kind = nested_type(self.rng, self.user_types, is_key=False)
-        is_multi_cell = kind_of(kind) in (*COLLECTIONS, "user") and self.rng.random() < 0.8 and (kind.kind != "list" or self.may_have_lists)
-        return Column(self.new_name(prefix), kind, [], is_multi_cell=is_multi_cell, frequent=distinct_values(self.rng, kind, 3))
+        is_multi_cell = (
+            kind_of(kind) in (*COLLECTIONS, "user")
+            and self.rng.random() < 0.8
+            and (kind.kind != "list" or self.may_have_lists)
+        )
+        return Column(
+            self.new_name(prefix), kind, [], is_multi_cell=is_multi_cell, frequent=distinct_values(self.rng, kind, 3)
+        )
 
     def definition(self, column):
         return f"{column.name} {column.declared_type}{' STATIC' * (column in self.statics)}"
 
     def create_types(self):
         """Returns the statements that create the types which are new since the last call."""
-        new, self.types_created = self.user_types[self.types_created:], len(self.user_types)
-        return [f"CREATE TYPE {user.name} ({', '.join(f'{name} {part}' for name, part in zip(user.fields, user.parts))})" for user in new]
+        new, self.types_created = self.user_types[self.types_created :], len(self.user_types)
+        return [
+            f"CREATE TYPE {user.name} ({', '.join(f'{name} {part}' for name, part in zip(user.fields, user.parts))})"
+            for user in new
+        ]
 
     def create(self):
         columns = [self.definition(column) for column in self.rng.sample(self.columns, len(self.columns))]
         key = ", ".join([f"({names(self.partition_key)})", *(column.name for column in self.clustering)])
         strategy = self.rng.choice(["Leveled", "SizeTiered"])
-        options = [f"default_time_to_live = {200_000_000 * self.has_default_ttl}", f"compaction = {{'class': '{strategy}CompactionStrategy'}}"]
+        options = [
+            f"default_time_to_live = {200_000_000 * self.has_default_ttl}",
+            f"compaction = {{'class': '{strategy}CompactionStrategy'}}",
+        ]
         if self.clustering:
             order = ", ".join(f"{column.name} {'DESC' if column.descending else 'ASC'}" for column in self.clustering)
             options.insert(0, f"CLUSTERING ORDER BY ({order})")

@@ -46,7 +46,9 @@ def vint(n):
 
 
 def integer(kind, n):
-    return Value(str(n), varint(n) if kind == "varint" else n.to_bytes(INTEGER_BITS[kind] // 8, "big", signed=True), str(n))
+    return Value(
+        str(n), varint(n) if kind == "varint" else n.to_bytes(INTEGER_BITS[kind] // 8, "big", signed=True), str(n)
+    )
 
 
 def edge_bytes(rng, size):
@@ -56,21 +58,34 @@ def edge_bytes(rng, size):
 def number(rng, kind):
     if kind in INTEGER_BITS:
         edge = 1 << rng.choice([7, INTEGER_BITS[kind] - 1])
-        return integer(kind, rng.choice([rng.randint(-3, 9), rng.randint(-3, 9), -edge, edge - 1, rng.randrange(-edge, edge)]))
+        return integer(
+            kind, rng.choice([rng.randint(-3, 9), rng.randint(-3, 9), -edge, edge - 1, rng.randrange(-edge, edge)])
+        )
     if kind == "decimal":
-        digits, scale = rng.choice([0, 10, rng.randint(-200, 200), rng.randint(-10**12, 10**12)]), rng.randint(-3, 9)
+        digits, scale = rng.choice([0, 10, rng.randint(-200, 200), rng.randint(-(10**12), 10**12)]), rng.randint(-3, 9)
         return bare(str(Decimal(f"{digits}e{-scale}")), struct.pack(">i", scale) + varint(digits))
-    text = rng.choice(["NaN", "Infinity", "-Infinity", "0.0", "-0.0", "1e-5", "0.1", "1.5e7", *[str(rng.randint(-99, 99) / 4)] * 8])
+    text = rng.choice(
+        ["NaN", "Infinity", "-Infinity", "0.0", "-0.0", "1e-5", "0.1", "1.5e7", *[str(rng.randint(-99, 99) / 4)] * 8]
+    )
     return bare(text, struct.pack(">" + kind[0], float(text)))
 
 
 def temporal(rng, kind):
     if kind == "duration":
-        sign, months, days, ms = rng.choice([1, 1, -1]), rng.choice([0, 1, 14]), rng.choice([0, 1, 45]), rng.choice([0, 0, 7, 5_400_000])
-        return bare(f"{'-' * (sign < 0)}{months}mo{days}d{ms}ms", b"".join(vint(sign * n) for n in (months, days, ms * 10**6)))
+        sign, months, days, ms = (
+            rng.choice([1, 1, -1]),
+            rng.choice([0, 1, 14]),
+            rng.choice([0, 1, 45]),
+            rng.choice([0, 0, 7, 5_400_000]),
+        )
+        return bare(
+            f"{'-' * (sign < 0)}{months}mo{days}d{ms}ms", b"".join(vint(sign * n) for n in (months, days, ms * 10**6))
+        )
     if kind == "time":
         seconds, nanos = rng.choice([0, 86399, rng.randrange(86400)]), rng.choice([0, 999_999_999, 5_000_000])
-        return string(f"{EPOCH + timedelta(seconds=seconds):%H:%M:%S}.{nanos:09}", struct.pack(">q", seconds * 10**9 + nanos))
+        return string(
+            f"{EPOCH + timedelta(seconds=seconds):%H:%M:%S}.{nanos:09}", struct.pack(">q", seconds * 10**9 + nanos)
+        )
     days = rng.choice([0, -1, 19753, 19782, rng.randint(-9000, 40000)])
     if kind == "date":
         return string(f"{EPOCH + timedelta(days):%Y-%m-%d}", struct.pack(">I", days + 2**31))
@@ -99,6 +114,10 @@ def random_value(rng, kind):
         return string(str(ipaddress.ip_address(data)), data)
     if kind in ("uuid", "timeuuid"):
         version = 1 if kind == "timeuuid" else rng.choice([1, 1, 4, 7])
-        data = rng.choice([bytes(6), edge_bytes(rng, 6)]) + bytes([version << 4 | 1, rng.choice([0xEE, 0xEF])]) + edge_bytes(rng, 8)
+        data = (
+            rng.choice([bytes(6), edge_bytes(rng, 6)])
+            + bytes([version << 4 | 1, rng.choice([0xEE, 0xEF])])
+            + edge_bytes(rng, 8)
+        )
         return bare(str(uuid.UUID(bytes=data)), data)
     return temporal(rng, kind)

@@ -1,4 +1,5 @@
-"""Kubernetes' own API server, controllers and scheduler, with a stand-in for the kubelets and for a volume provisioner."""
+"""Kubernetes' own API server, controllers and scheduler, with a stand-in for the kubelets and for a volume
+provisioner."""
 
 import json
 import os
@@ -50,12 +51,16 @@ class ControlPlane:
     def write_config(self, name, token):
         path = self.directory / f"{name}.kubeconfig"
         path.touch(mode=0o600)
-        path.write_text(json.dumps({
-            "clusters": [{"name": "test", "cluster": {"server": SERVER, "insecure-skip-tls-verify": True}}],
-            "users": [{"name": "test", "user": {"token": token}}],
-            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test", "namespace": "db"}}],
-            "current-context": "test",
-        }))
+        path.write_text(
+            json.dumps(
+                {
+                    "clusters": [{"name": "test", "cluster": {"server": SERVER, "insecure-skip-tls-verify": True}}],
+                    "users": [{"name": "test", "user": {"token": token}}],
+                    "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test", "namespace": "db"}}],
+                    "current-context": "test",
+                }
+            )
+        )
         return path
 
     def call(self, path, body=None, method=None):
@@ -93,13 +98,30 @@ class ControlPlane:
         here, etcd, peer = self.directory, f"http://{HOST}:2379", f"http://{HOST}:2380"
         run("dunlin", "certs", "init", "--dir", here)
         (here / "tokens").write_text(f"{self.token},admin,admin,system:masters\n")
-        self.spawn(stack, "etcd", f"--data-dir={here}/etcd", f"--listen-client-urls={etcd}",
-                   f"--advertise-client-urls={etcd}", f"--listen-peer-urls={peer}")
-        self.spawn(stack, "kube-apiserver", f"--etcd-servers={etcd}", f"--bind-address={HOST}", f"--cert-dir={here}",
-                   "--advertise-address=192.0.2.1", "--endpoint-reconciler-type=none", "--authorization-mode=RBAC",
-                   f"--token-auth-file={here}/tokens", "--service-account-issuer=test",
-                   f"--service-account-key-file={here}/ca.crt", f"--service-account-signing-key-file={here}/ca.key",
-                   "--disable-admission-plugins=TaintNodesByCondition", "--feature-gates=PodTopologyLabelsAdmission=true")
+        self.spawn(
+            stack,
+            "etcd",
+            f"--data-dir={here}/etcd",
+            f"--listen-client-urls={etcd}",
+            f"--advertise-client-urls={etcd}",
+            f"--listen-peer-urls={peer}",
+        )
+        self.spawn(
+            stack,
+            "kube-apiserver",
+            f"--etcd-servers={etcd}",
+            f"--bind-address={HOST}",
+            f"--cert-dir={here}",
+            "--advertise-address=192.0.2.1",
+            "--endpoint-reconciler-type=none",
+            "--authorization-mode=RBAC",
+            f"--token-auth-file={here}/tokens",
+            "--service-account-issuer=test",
+            f"--service-account-key-file={here}/ca.crt",
+            f"--service-account-signing-key-file={here}/ca.key",
+            "--disable-admission-plugins=TaintNodesByCondition",
+            "--feature-gates=PodTopologyLabelsAdmission=true",
+        )
         wait_until("the API server is up", self.is_up)
         client = [f"--kubeconfig={self.config}", "--leader-elect=false", "--secure-port=0"]
         self.spawn(stack, "kube-controller-manager", *client, f"--controllers={CONTROLLERS}")
@@ -113,12 +135,18 @@ class ControlPlane:
 
     def provision(self, claim):
         uid, spec = claim["metadata"]["uid"], claim["spec"]
-        self.call("/api/v1/persistentvolumes", {"metadata": {"name": uid}, "spec": {
-            "capacity": spec["resources"]["requests"],
-            "accessModes": spec["accessModes"],
-            "hostPath": {"path": "/unused"},
-            "claimRef": {"namespace": "db", "name": claim["metadata"]["name"], "uid": uid},
-        }})
+        self.call(
+            "/api/v1/persistentvolumes",
+            {
+                "metadata": {"name": uid},
+                "spec": {
+                    "capacity": spec["resources"]["requests"],
+                    "accessModes": spec["accessModes"],
+                    "hostPath": {"path": "/unused"},
+                    "claimRef": {"namespace": "db", "name": claim["metadata"]["name"], "uid": uid},
+                },
+            },
+        )
 
     def start_pod(self, item):
         metadata, spec = item["metadata"], item["spec"]
@@ -146,7 +174,11 @@ class ControlPlane:
             reported = {condition["type"]: condition["status"] for condition in item["status"].get("conditions", [])}
             if (phase, ready) != (item["status"]["phase"], reported.get("Ready")):
                 # A time in the past shortens the wait for minReadySeconds.
-                condition = {"type": "Ready", "status": ready, "lastTransitionTime": item["metadata"]["creationTimestamp"]}
+                condition = {
+                    "type": "Ready",
+                    "status": ready,
+                    "lastTransitionTime": item["metadata"]["creationTimestamp"],
+                }
                 self.call(f"{path}/status", {"status": {"phase": phase, "conditions": [condition]}}, "PATCH")
 
     def serve(self, stopped):

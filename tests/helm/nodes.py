@@ -58,7 +58,9 @@ def check_keys(pod, objects):
     tree = os.walk(pod.directory / "dunlin/etc", followlinks=True)
     readable = [open(os.path.join(parent, name), "rb").read() for parent, _, names in tree for name in names]
     secrets = [item["data"] for (kind, _), item in objects.items() if kind == "Secret"]
-    keys = [name for data in secrets for name in data if name.endswith(".key") and base64.b64decode(data[name]) in readable]
+    keys = [
+        name for data in secrets for name in data if name.endswith(".key") and base64.b64decode(data[name]) in readable
+    ]
     assert keys == [f"{pod.name}.key"], keys
 
 
@@ -69,7 +71,8 @@ def tls_context(objects):
 
 
 def check_http_ports(pod, objects):
-    """Checks that the metrics port needs no token and shows nothing else, and that the admin port needs TLS and the token."""
+    """Checks that the metrics port needs no token and shows nothing else, and that the admin port needs TLS and the
+    token."""
 
     def status(port, path, host, context=None, **headers):
         with closing(HTTPConnection(host, port)) as connection:
@@ -128,5 +131,7 @@ def check(directory):
             check_http_ports(pod, objects)
 
     with ExitStack() as stack:
-        [pod], _ = start({"replicas": 1, "racksFromZones": False, "tls": {"enabled": False}}, directory / "plain", stack)
+        [pod], _ = start(
+            {"replicas": 1, "racksFromZones": False, "tls": {"enabled": False}}, directory / "plain", stack
+        )
         cql(pod, "SELECT key FROM dunlin.kv")

@@ -78,7 +78,9 @@ class Pod:
             data = self.get("Secret", volume["secret"]["secretName"])["data"]
             files = {key: base64.b64decode(value).decode() for key, value in data.items()}
         elif "configMap" in volume:
-            files = {key: rewrite(text) for key, text in self.get("ConfigMap", volume["configMap"]["name"])["data"].items()}
+            files = {
+                key: rewrite(text) for key, text in self.get("ConfigMap", volume["configMap"]["name"])["data"].items()
+            }
         directory = self.directory / "volumes" / name
         directory.mkdir(parents=True, exist_ok=True)
         for key, text in files.items():
@@ -110,7 +112,12 @@ class Pod:
         command = [*container.get("command", ["dunlin"]), *container.get("args", [])]
         command = [rewrite(expand(part, variables)) for part in command]
         variables = {name: rewrite(value) for name, value in variables.items()}
-        variables |= {"PATH": os.environ["PATH"], "DUNLIN_HOST": self.ip, "DUNLIN_ADMIN_HOST": self.ip, **self.variables}
+        variables |= {
+            "PATH": os.environ["PATH"],
+            "DUNLIN_HOST": self.ip,
+            "DUNLIN_ADMIN_HOST": self.ip,
+            **self.variables,
+        }
         root.with_suffix(".json").write_text(json.dumps([variables, str(root), mounts]))
         with (self.directory / "log").open("a") as log:
             return subprocess.Popen(command, env=variables, stdout=log, stderr=log), links

@@ -37,7 +37,9 @@ class Release:
         names = [f"dunlin-{ordinal}" for ordinal in range(count)]
         run("kubectl", "rollout", "status", "statefulset/dunlin", "--timeout=300s")
         wait_until(f"the pods are {names}", lambda: self.names("pods") == names)
-        wait_until("the claims match", lambda: self.names("persistentvolumeclaims") == [f"data-{name}" for name in names])
+        wait_until(
+            "the claims match", lambda: self.names("persistentvolumeclaims") == [f"data-{name}" for name in names]
+        )
         run(*self.first().command("nodetool", "--timeout", "300", "wait"))
         wait_until(f"the members are {names}", lambda: sorted(racks(self.first())) == names)
 
@@ -57,7 +59,9 @@ def check_scaling(release):
     release.settle(5)
     assert all(data.items() <= release.secrets()[name].items() for name, data in secrets.items())
     assert "helm upgrade" in run("kubectl", "scale", "statefulset/dunlin", "--replicas=3", fails=True)
-    assert "helm upgrade" in run("kubectl", "patch", "statefulset/dunlin", "-p", '{"spec": {"replicas": 3}}', fails=True)
+    assert "helm upgrade" in run(
+        "kubectl", "patch", "statefulset/dunlin", "-p", '{"spec": {"replicas": 3}}', fails=True
+    )
 
     # The job accepts a node that has already left.
     run(*release.plane.nodes()["dunlin-4"].command("nodetool", "decommission", "--wait"))

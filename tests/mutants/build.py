@@ -20,7 +20,8 @@ CRATE_MUTANTS_MAX = 1 << 12
 SWITCH = b"""
 fn mutant(number: usize) -> bool {
     use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-    static TAKEN: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| std::env::var("MUTANT").unwrap().parse().unwrap());
+    static TAKEN: std::sync::LazyLock<usize> =
+        std::sync::LazyLock::new(|| std::env::var("MUTANT").unwrap().parse().unwrap());
     static REACHED: [AtomicBool; %d] = [const { AtomicBool::new(false) }; %d];
     let (taken, reached) = (*TAKEN, &REACHED[number %% REACHED.len()]);
     if taken == 0 && !reached.load(Relaxed) && !reached.swap(true, Relaxed) {
@@ -67,10 +68,15 @@ def put(path, text):
 
 
 def copy(sources):
-    """Copies all other files, and adds the switch to the mutated crates and to the loom tests, which include their files."""
-    listed = subprocess.check_output(["git", "ls-files", "-co", "--exclude-standard", "Cargo.*", "crates", "tests", "xtask"], cwd=ROOT, text=True)
+    """Copies all other files, and adds the switch to the mutated crates and to the loom tests, which include their
+    files."""
+    listed = subprocess.check_output(
+        ["git", "ls-files", "-co", "--exclude-standard", "Cargo.*", "crates", "tests", "xtask"], cwd=ROOT, text=True
+    )
     files = {file for file in listed.splitlines() if (ROOT / file).is_file()}
-    roots = {f"{file.split('/src/')[0]}/{root}" for file in sources for root in ("src/lib.rs", "tests/interleavings.rs")}
+    roots = {
+        f"{file.split('/src/')[0]}/{root}" for file in sources for root in ("src/lib.rs", "tests/interleavings.rs")
+    }
     for file in files - set(sources):
         put(COPY / file, (ROOT / file).read_bytes() + (SWITCH if file in roots else b""))
     for removed in [file for file in COPY.rglob("*") if file.is_file() and str(file.relative_to(COPY)) not in files]:
@@ -78,7 +84,14 @@ def copy(sources):
 
 
 def cargo(crates):
-    command = ["cargo", "build", "--tests", "--keep-going", "--message-format=json", *(f"-pdunlin-{crate}" for crate in crates)]
+    command = [
+        "cargo",
+        "build",
+        "--tests",
+        "--keep-going",
+        "--message-format=json",
+        *(f"-pdunlin-{crate}" for crate in crates),
+    ]
     environment = {**os.environ, "RUSTFLAGS": "--cap-lints=allow", "CARGO_TARGET_DIR": str(WORK / "target")}
     done = subprocess.run(command, cwd=COPY, env=environment, capture_output=True, text=True)
     return done, [json.loads(line) for line in done.stdout.splitlines()]
@@ -89,16 +102,26 @@ def build(sources, crates):
     copy(sources)
     # Finding the mutants that do not compile takes several builds, so they are remembered until their file changes.
     known = WORK / "unviable"
-    keys = {f"{digest(source.text)} {mutant.name}": mutant.number for source in sources.values() for mutant in source.mutants}
+    keys = {
+        f"{digest(source.text)} {mutant.name}": mutant.number
+        for source in sources.values()
+        for mutant in source.mutants
+    }
     unviable = {keys[key] for key in known.read_text().splitlines() if key in keys} if known.exists() else set()
     while True:
         for file, source in sources.items():
             put(COPY / file, source.written(unviable))
         done, messages = cargo(crates)
         if done.returncode == 0:
-            binaries = [(m, Path(m["manifest_path"]).parent.name) for m in messages if m.get("executable") and m["profile"]["test"]]
+            binaries = [
+                (m, Path(m["manifest_path"]).parent.name)
+                for m in messages
+                if m.get("executable") and m["profile"]["test"]
+            ]
             return unviable, [(f"{crate}/{m['target']['name']}", crate, Path(m["executable"])) for m, crate in binaries]
-        errors = [m["message"] for m in messages if m["reason"] == "compiler-message" and m["message"]["level"] == "error"]
+        errors = [
+            m["message"] for m in messages if m["reason"] == "compiler-message" and m["message"]["level"] == "error"
+        ]
         blamed = [(error, blame(error, sources, unviable)) for error in errors if error["spans"]]
         if not any(numbers for _, numbers in blamed):
             # The code itself is broken, so some mutants may have been blamed wrongly.
@@ -110,11 +133,18 @@ def build(sources, crates):
 
 
 def blame(error, sources, unviable):
-    """Returns the mutant whose text contains a compiler error, or else those of the smallest enclosing switch or function."""
-    spans = [(os.path.normpath(span["file_name"]), span["byte_start"]) for message in (error, *error["children"]) for span in message["spans"]]
+    """Returns the mutant whose text contains a compiler error, or else those of the smallest enclosing switch or
+    function."""
+    spans = [
+        (os.path.normpath(span["file_name"]), span["byte_start"])
+        for message in (error, *error["children"])
+        for span in message["spans"]
+    ]
     places = [(sources[file], at) for file, at in spans if file in sources]
     for part in ("own", "switch", "function"):
-        around = [m for source, at in places for m in source.mutants if m.number not in unviable and at in getattr(m, part)]
+        around = [
+            m for source, at in places for m in source.mutants if m.number not in unviable and at in getattr(m, part)
+        ]
         if around:
             least = min(len(getattr(mutant, part)) for mutant in around)
             return [mutant.number for mutant in around if len(getattr(mutant, part)) == least]

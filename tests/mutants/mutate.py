@@ -9,9 +9,30 @@ import tree_sitter_rust
 from tree_sitter import Language, Parser
 
 OPERATORS = {
-    "==": ["!="], "!=": ["=="], "<": ["<=", ">="], "<=": ["<", ">"], ">": [">=", "<="], ">=": [">", "<"],
-    "&&": ["||"], "||": ["&&"], "+": ["-"], "-": ["+"], "*": ["+"], "/": ["*"], "%": ["/"], "&": ["|"], "|": ["&"], "^": ["&"],
-    "<<": [">>"], ">>": ["<<"], "+=": ["-="], "-=": ["+="], "*=": ["+="], "|=": ["&="], "&=": ["|="], "^=": ["|="],
+    "==": ["!="],
+    "!=": ["=="],
+    "<": ["<=", ">="],
+    "<=": ["<", ">"],
+    ">": [">=", "<="],
+    ">=": [">", "<"],
+    "&&": ["||"],
+    "||": ["&&"],
+    "+": ["-"],
+    "-": ["+"],
+    "*": ["+"],
+    "/": ["*"],
+    "%": ["/"],
+    "&": ["|"],
+    "|": ["&"],
+    "^": ["&"],
+    "<<": [">>"],
+    ">>": ["<<"],
+    "+=": ["-="],
+    "-=": ["+="],
+    "*=": ["+="],
+    "|=": ["&="],
+    "&=": ["|="],
+    "^=": ["|="],
 }
 # The values that replace a function's body, by return type. Other types use their default.
 RESULTS = {"": ["()"], "bool": ["true", "false"]}
@@ -43,7 +64,9 @@ class Source:
         for description, text in changes(node) if function else ():
             name = f"{self.name} {function}: {description}"
             duplicates = sum(mutant.name.split(" #")[0] == name for mutant in self.mutants)
-            self.mutants.append(Mutant(next(numbers), name + (f" #{duplicates + 1}" if duplicates else ""), node.start_point[0] + 1))
+            self.mutants.append(
+                Mutant(next(numbers), name + (f" #{duplicates + 1}" if duplicates else ""), node.start_point[0] + 1)
+            )
             self.at.setdefault(node.id, []).append((self.mutants[-1], text))
         for child in node.children:
             self.find(child, function, numbers)
@@ -66,10 +89,10 @@ class Source:
             out += b"{"
         at = node.start_byte
         for child in node.children:
-            out += self.text[at:child.start_byte]
+            out += self.text[at : child.start_byte]
             self.write(child, out, without)
             at = child.end_byte
-        out += self.text[at:node.end_byte]
+        out += self.text[at : node.end_byte]
         if here:
             out += b"}}" if is_body else b"})"
         for mutant, _ in here:

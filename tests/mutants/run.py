@@ -2,8 +2,8 @@
 
     pip install tree-sitter==0.27.0 tree-sitter-rust==0.24.2
 
-The mutants of all scopes are compiled once, in a copy under target/mutants, and a variable selects one at run time. Each
-is run only against the tests that reach it, and first against those that have killed the most in the least time.
+The mutants of all scopes are compiled once, in a copy under target/mutants, and a variable selects one at run time.
+Each is run only against the tests that reach it, and first against those that have killed the most in the least time.
 
 A run may be interrupted, and continues where it stopped. A killed mutant is tried again if its file has changed or the
 test that killed it is gone, and a survivor if a test binary has changed.
@@ -31,7 +31,10 @@ SCOPES = {
     "types": (["types/**/*.rs"], ["types", "ring", "cql", "replication", "ranges", "paxos", "cas", "watch"]),
     "ring": (["ring/**/*.rs"], ["ring", "replication"]),
     "ranges": (["ranges/**/*.rs"], ["ranges", "replication", "cas"]),
-    "fanout": ([f"replication/quorum/{name}.rs" for name in ("levels", "mask", "tracker", "responses", "calls", "fanout")], ["replication", "cas", "watch"]),
+    "fanout": (
+        [f"replication/quorum/{name}.rs" for name in ("levels", "mask", "tracker", "responses", "calls", "fanout")],
+        ["replication", "cas", "watch"],
+    ),
     "paxos": (["paxos/**/*.rs", "cas/acceptor.rs", "cas/proposer/round.rs"], ["paxos", "cas"]),
 }
 # In seconds of CPU time: the part of a test that counts, and the total test time per mutant.
@@ -56,11 +59,34 @@ class Test:
 
     def run(self, mutant, seconds, reached=""):
         """Returns whether the test passed, whether it was stopped after `seconds` of CPU time, and the CPU time."""
-        environment = {"MUTANT": str(mutant), "REACHED": reached, "PROPTEST_RNG_SEED": "1", "PROPTEST_MAX_SHRINK_ITERS": "0", "PROPTEST_DISABLE_FAILURE_PERSISTENCE": "1"}
+        environment = {
+            "MUTANT": str(mutant),
+            "REACHED": reached,
+            "PROPTEST_RNG_SEED": "1",
+            "PROPTEST_MAX_SHRINK_ITERS": "0",
+            "PROPTEST_DISABLE_FAILURE_PERSISTENCE": "1",
+        }
         # A mutant may loop and allocate forever. A limit on CPU time does not depend on the machine's load. `timeout`
         # starts a process group, so that an interrupt does not make the test fail.
-        command = ["/usr/bin/timeout", str(20 * seconds), "/usr/bin/prlimit", f"--as={4 << 30}", f"--cpu={seconds}", "--core=0", self.program, "--include-ignored", "--exact", self.name]
-        child = subprocess.Popen(command, cwd=COPY / directory_of(self.crate), env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        command = [
+            "/usr/bin/timeout",
+            str(20 * seconds),
+            "/usr/bin/prlimit",
+            f"--as={4 << 30}",
+            f"--cpu={seconds}",
+            "--core=0",
+            self.program,
+            "--include-ignored",
+            "--exact",
+            self.name,
+        ]
+        child = subprocess.Popen(
+            command,
+            cwd=COPY / directory_of(self.crate),
+            env=environment,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+        )
         _, status, usage = os.wait4(child.pid, 0)
         child.returncode = os.waitstatus_to_exitcode(status)
         return child.returncode == 0, child.returncode in STOPPED, usage.ru_utime + usage.ru_stime
@@ -94,7 +120,9 @@ def survey(test, journal):
     if journal.get(str(test), [None])[0] != version(test.program):
         with tempfile.NamedTemporaryFile("r") as file:
             passed, was_stopped, took = test.run(0, TEST_MAX, file.name)
-            journal.add(str(test), [version(test.program), passed, was_stopped, took, list(map(int, file.read().split()))])
+            journal.add(
+                str(test), [version(test.program), passed, was_stopped, took, list(map(int, file.read().split()))]
+            )
     _, passed, test.is_slow, test.took, reached = journal[str(test)]
     if passed or test.is_slow:
         test.reached = frozenset(reached)
@@ -121,7 +149,12 @@ class Trial:
     def find_killer(self, mutant, last_killer):
         def order(name):
             test = self.tests[name]
-            return name != last_killer, test.is_slow, test.crate != self.crate, test.took * (1 + self.missed[name]) / (1 + self.killed[name])
+            return (
+                name != last_killer,
+                test.is_slow,
+                test.crate != self.crate,
+                test.took * (1 + self.missed[name]) / (1 + self.killed[name]),
+            )
 
         spent = 0
         for name in sorted((name for name, test in self.tests.items() if mutant.number in test.reached), key=order):
@@ -137,21 +170,29 @@ class Trial:
 
 def files_of(scope, sources):
     crate_and_pattern = (pattern.split("/", 1) for pattern in SCOPES[scope][0])
-    paths = {path for crate, pattern in crate_and_pattern for path in (ROOT / directory_of(crate) / "src").glob(pattern)}
+    paths = {
+        path for crate, pattern in crate_and_pattern for path in (ROOT / directory_of(crate) / "src").glob(pattern)
+    }
     return [source for file, source in sources.items() if ROOT / file in paths]
 
 
 def try_scope(scope, sources, unviable, binaries, pool):
     """Returns the scope's mutants that compile, and those of them that survive."""
     surveys, verdicts = Journal(WORK / "surveys"), Journal(WORK / "verdicts")
-    tests = [Test(binary, crate, program, line.removesuffix(": test")) for binary, crate, program in binaries if crate in SCOPES[scope][1]
-             for line in subprocess.check_output([program, "--list", "--format=terse"], text=True).splitlines()]
+    tests = [
+        Test(binary, crate, program, line.removesuffix(": test"))
+        for binary, crate, program in binaries
+        if crate in SCOPES[scope][1]
+        for line in subprocess.check_output([program, "--list", "--format=terse"], text=True).splitlines()
+    ]
     list(pool.map(lambda test: survey(test, surveys), tests))
     trials = [(Trial(source, tests, verdicts), source) for source in sources]
     work = [(trial, mutant) for trial, source in trials for mutant in source.mutants if mutant.number not in unviable]
     print(f"{scope}: {len(work)} mutants, {len(tests)} tests", flush=True)
     survivors = []
-    for done, ((_, mutant), survived) in enumerate(zip(work, pool.map(lambda item: item[0].survives(item[1]), work)), 1):
+    for done, ((_, mutant), survived) in enumerate(
+        zip(work, pool.map(lambda item: item[0].survives(item[1]), work)), 1
+    ):
         survivors += [mutant] * survived
         if done % 100 == 0:
             print(f"{scope}: {done} tried, {len(survivors)} survive", flush=True)
@@ -159,9 +200,13 @@ def try_scope(scope, sources, unviable, binaries, pool):
 
 
 def main():
-    parser = argparse.ArgumentParser(prog="python3 -m tests.mutants.run", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        prog="python3 -m tests.mutants.run", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("scopes", nargs="*", metavar="SCOPE", help=f"{', '.join(SCOPES)} (default: all)")
-    parser.add_argument("--list", action="store_true", help="print the mutants and check the names in survivors.txt, without compiling")
+    parser.add_argument(
+        "--list", action="store_true", help="print the mutants and check the names in survivors.txt, without compiling"
+    )
     parser.add_argument("--fresh", action="store_true", help="discard the verdicts of earlier runs")
     parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="number of tests that run at a time")
     arguments = parser.parse_args()
@@ -169,26 +214,44 @@ def main():
         parser.error(f"unknown scope {unknown.pop()}; the scopes are {', '.join(SCOPES)}")
     scopes = arguments.scopes or list(SCOPES)
     sources = parse([pattern for patterns, _ in SCOPES.values() for pattern in patterns])
-    justified = {line.strip() for line in Path(__file__).with_name("survivors.txt").read_text().splitlines() if line.startswith(" ")}
+    justified = {
+        line.strip()
+        for line in Path(__file__).with_name("survivors.txt").read_text().splitlines()
+        if line.startswith(" ")
+    }
     names = {mutant.name for source in sources.values() for mutant in source.mutants}
     problems = [f"listed in survivors.txt but not in the code: {name}" for name in sorted(justified - names)]
     if arguments.list:
-        print("\n".join(f"{m.name}\t{m.line}" for scope in scopes for source in files_of(scope, sources) for m in source.mutants))
+        print(
+            "\n".join(
+                f"{m.name}\t{m.line}" for scope in scopes for source in files_of(scope, sources) for m in source.mutants
+            )
+        )
         sys.exit("\n".join(problems) or None)
 
     WORK.mkdir(parents=True, exist_ok=True)
     if arguments.fresh:
         (WORK / "verdicts").unlink(missing_ok=True)
     unviable, binaries = build(sources, sorted({crate for _, crates in SCOPES.values() for crate in crates}))
-    table = ["| scope | mutants | killed | justified | other survivors | seconds in this run |", "|---|---|---|---|---|---|"]
+    table = [
+        "| scope | mutants | killed | justified | other survivors | seconds in this run |",
+        "|---|---|---|---|---|---|",
+    ]
     with ThreadPoolExecutor(arguments.jobs) as pool:
         for scope in scopes:
             start = time.monotonic()
             mutants, survivors = try_scope(scope, files_of(scope, sources), unviable, binaries, pool)
             others = [mutant for mutant in survivors if mutant.name not in justified]
             problems += [f"survives, at line {mutant.line}: {mutant.name}" for mutant in others]
-            problems += [f"listed in survivors.txt but killed: {m.name}" for m in mutants if m.name in justified and m not in survivors]
-            table.append(f"| {scope} | {len(mutants)} | {len(mutants) - len(survivors)} | {len(survivors) - len(others)} | {len(others)} | {time.monotonic() - start:.0f} |")
+            problems += [
+                f"listed in survivors.txt but killed: {m.name}"
+                for m in mutants
+                if m.name in justified and m not in survivors
+            ]
+            table.append(
+                f"| {scope} | {len(mutants)} | {len(mutants) - len(survivors)} | "
+                f"{len(survivors) - len(others)} | {len(others)} | {time.monotonic() - start:.0f} |"
+            )
     print("\n".join(table))
     sys.exit("\n".join(problems) or None)
 

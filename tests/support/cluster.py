@@ -1,4 +1,5 @@
-"""The cluster launcher of all Python tests (chaos, upgrade, book, clients): real node processes on loopback addresses."""
+"""The cluster launcher of all Python tests (chaos, upgrade, book, clients): real node processes on loopback
+addresses."""
 
 import json
 import os
@@ -19,7 +20,12 @@ ROOT = Path(__file__).resolve().parents[2]
 TIMEOUT = 240
 # Small enough that flushes, compactions and log segment recycling happen even at a low request rate.
 SMALL_STORE = {
-    "storage": {"memtable_size": "1 MiB", "log_segment_size": "4 MiB", "log_size_max": "32 MiB", "block_cache_size": "8 MiB"},
+    "storage": {
+        "memtable_size": "1 MiB",
+        "log_segment_size": "4 MiB",
+        "log_size_max": "32 MiB",
+        "block_cache_size": "8 MiB",
+    },
 }
 
 
@@ -60,8 +66,14 @@ def binaries(profile="release"):
 
 def add_workers_option(parser):
     """Adds `--workers`. Its default is DUNLIN_NODE__WORKERS, or else 1."""
-    parser.add_argument("--workers", type=int, choices=range(1, 33), metavar="N",
-                        default=int(os.environ.get("DUNLIN_NODE__WORKERS") or 1), help="workers of each node (default: 1)")
+    parser.add_argument(
+        "--workers",
+        type=int,
+        choices=range(1, 33),
+        metavar="N",
+        default=int(os.environ.get("DUNLIN_NODE__WORKERS") or 1),
+        help="workers of each node (default: 1)",
+    )
 
 
 def isolate():
@@ -104,24 +116,37 @@ class Node:
         sections = {
             "cluster": {"seeds": [f"{cluster.network}.{seed}:7000" for seed in (1, 2)]},
             "node": {"name": self.name, "data_dir": self.data},
-            "internode": {"address": f"{self.ip}:7000", "ca": certs / "ca.crt",
-                          "certificate": certs / f"{self.name}.crt", "key": certs / f"{self.name}.key"},
+            "internode": {
+                "address": f"{self.ip}:7000",
+                "ca": certs / "ca.crt",
+                "certificate": certs / f"{self.name}.crt",
+                "key": certs / f"{self.name}.key",
+            },
             "client": {"address": f"{self.ip}:9041", "allow_plaintext": True},
             "admin": {"address": f"{self.ip}:7199"},
             "log": {"file": self.log},
         }
         for section, keys in cluster.settings.items():
             sections.setdefault(section, {}).update(keys)
-        self.config.write_text("".join(f"{section}.{key} = {json.dumps(value, default=str)}\n"
-                                       for section, keys in sections.items() for key, value in keys.items()))
+        self.config.write_text(
+            "".join(
+                f"{section}.{key} = {json.dumps(value, default=str)}\n"
+                for section, keys in sections.items()
+                for key, value in keys.items()
+            )
+        )
 
     def __str__(self):
         return self.name
 
     def start(self, *arguments, **environment):
         with self.log.open("a") as log:
-            self.process = subprocess.Popen([self.bin / "dunlin", "server", "--config", self.config, *arguments],
-                                            stdin=subprocess.DEVNULL, stderr=log, env={**os.environ, **self.environment, **environment})
+            self.process = subprocess.Popen(
+                [self.bin / "dunlin", "server", "--config", self.config, *arguments],
+                stdin=subprocess.DEVNULL,
+                stderr=log,
+                env={**os.environ, **self.environment, **environment},
+            )
 
     def kill(self):
         if self.process:
@@ -207,10 +232,15 @@ class Cluster:
 
     def wait_healthy(self):
         """Waits until every node reports all nodes as serving, with no layout change in progress."""
+
         def is_healthy(status):
             serving = [row for row in status["nodes"] if row["up"] and row["state"] == "normal" and not row["obstacle"]]
             return len(serving) == len(self.nodes) and status["layout"]["active"] == 1
-        wait_until("all nodes serve, and no topology change is in progress", lambda: all(is_healthy(node.status()) for node in self.nodes))
+
+        wait_until(
+            "all nodes serve, and no topology change is in progress",
+            lambda: all(is_healthy(node.status()) for node in self.nodes),
+        )
 
     def restartable(self):
         return [node for node in self.nodes if node is not self.keeps_running]

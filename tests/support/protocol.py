@@ -1,4 +1,5 @@
-"""A minimal client for version 4 of the native protocol. Unlike a driver, it hides no difference between the bytes of cells."""
+"""A minimal client for version 4 of the native protocol. Unlike a driver, it hides no difference between the bytes of
+cells."""
 
 import hashlib
 import re
@@ -9,16 +10,32 @@ ERROR, STARTUP, QUERY, PREPARE, EXECUTE, BATCH = 0x00, 0x01, 0x07, 0x09, 0x0A, 0
 ROWS = 2
 QUORUM = struct.pack(">H", 4)
 LEVELS = {"ONE": struct.pack(">H", 1), "QUORUM": QUORUM, "ALL": struct.pack(">H", 5)}
-ERRORS = {0: "Server", 0x1300: "ReadFailure", 0x1400: "FunctionFailure", 0x2000: "Syntax", 0x2200: "Invalid", 0x2300: "Config",
-          0x2400: "AlreadyExists", 0x2500: "Unprepared", 0x100: "BadCredentials", 0x2100: "Unauthorized"}
-TYPES = dict(enumerate("ascii bigint blob boolean counter decimal double float int text timestamp uuid text varint timeuuid inet "
-                       "date time smallint tinyint".split(), 1))
+ERRORS = {
+    0: "Server",
+    0x1300: "ReadFailure",
+    0x1400: "FunctionFailure",
+    0x2000: "Syntax",
+    0x2200: "Invalid",
+    0x2300: "Config",
+    0x2400: "AlreadyExists",
+    0x2500: "Unprepared",
+    0x100: "BadCredentials",
+    0x2100: "Unauthorized",
+}
+TYPES = dict(
+    enumerate(
+        "ascii bigint blob boolean counter decimal double float int text timestamp uuid text varint timeuuid inet "
+        "date time smallint tinyint".split(),
+        1,
+    )
+)
 CUSTOM_TYPES = {"DurationType": "duration", "LegacyTimeUUIDType": "timeuuid"}
 INTEGER_BYTES = {"tinyint": 1, "smallint": 2, "int": 4, "bigint": 8, "timestamp": 8, "time": 8}
 PAGES_MAX = 10_000
 # Longer blobs are compared by their hash.
 SHOWN_BYTES_MAX = 4096
-# Times to live are multiples of this many seconds. Rounding the columns with this alias hides the time that passes during a run.
+# Times to live are multiples of this many seconds. Rounding the columns with this alias hides the time that passes
+# during a run.
 TTL_UNIT, ROUNDED_TTL = 10_000, "rounded_ttl"
 
 
@@ -32,7 +49,7 @@ class Reader:
 
     def take(self, size):
         self.at += size
-        return self.data[self.at - size:self.at]
+        return self.data[self.at - size : self.at]
 
     def int(self):
         return int.from_bytes(self.take(4), "big", signed=True)
@@ -82,7 +99,9 @@ def value_bytes(value):
 
 def pack_values(values):
     special = {"null": struct.pack(">i", -1), "unset": struct.pack(">i", -2)}
-    return struct.pack(">H", len(values)) + b"".join(special.get(value) or sized(value_bytes(value)) for value in values)
+    return struct.pack(">H", len(values)) + b"".join(
+        special.get(value) or sized(value_bytes(value)) for value in values
+    )
 
 
 def show(kind, cell):
@@ -124,7 +143,10 @@ def read_page(reader, step, page, lines):
     size = step.get("page", rows)
     if rows > size or rows < size and paging_state is not None:
         lines.append(f"a page of {rows} rows")
-    lines += [" | ".join([(show_ttl if name == ROUNDED_TTL else show)(kind, reader.bytes()) for name, kind in columns]) for _ in range(rows)]
+    lines += [
+        " | ".join([(show_ttl if name == ROUNDED_TTL else show)(kind, reader.bytes()) for name, kind in columns])
+        for _ in range(rows)
+    ]
     return paging_state
 
 
@@ -191,13 +213,19 @@ class Connection:
     def batch(self, step, lines):
         body = struct.pack(">BH", 2 if step.get("counter") else not step["logged"], len(step["batch"]))
         for member in step["batch"]:
-            body += b"\1" + self.prepare(member["cql"], lines) if "values" in member else b"\0" + sized(member["cql"].encode())
+            body += (
+                b"\1" + self.prepare(member["cql"], lines)
+                if "values" in member
+                else b"\0" + sized(member["cql"].encode())
+            )
             body += pack_values(member.get("values", []))
         options = struct.pack(">Bq", 0x20, step["timestamp"]) if "timestamp" in step else b"\0"
         read_page(self.request(BATCH, body + QUORUM + options), step, 0, lines)
 
     def statement(self, step, lines):
-        opcode, start = (EXECUTE, self.prepare(step["cql"], lines)) if "values" in step else (QUERY, sized(step["cql"].encode()))
+        opcode, start = (
+            (EXECUTE, self.prepare(step["cql"], lines)) if "values" in step else (QUERY, sized(step["cql"].encode()))
+        )
         parts = {
             0x01: pack_values(step["values"]) if step.get("values") else b"",
             0x04: struct.pack(">i", step["page"]) if "page" in step else b"",
@@ -206,7 +234,9 @@ class Connection:
         }
         start += LEVELS[step.get("level", "QUORUM")]
         for page in range(PAGES_MAX):
-            reader = self.request(opcode, start + bytes([sum(flag for flag in parts if parts[flag])]) + b"".join(parts.values()))
+            reader = self.request(
+                opcode, start + bytes([sum(flag for flag in parts if parts[flag])]) + b"".join(parts.values())
+            )
             paging_state = read_page(reader, step, page, lines)
             if paging_state is None:
                 return

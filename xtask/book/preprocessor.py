@@ -5,7 +5,15 @@ import re
 import sys
 from pathlib import Path
 
-TYPES = {"String": "text", "PathBuf": "path", "Size": "size", "Vec<String>": "list", "Vec<AuditCategory>": "list", "bool": "boolean", "f64": "number"}
+TYPES = {
+    "String": "text",
+    "PathBuf": "path",
+    "Size": "size",
+    "Vec<String>": "list",
+    "Vec<AuditCategory>": "list",
+    "bool": "boolean",
+    "f64": "number",
+}
 
 
 def prose(comment):
@@ -13,9 +21,12 @@ def prose(comment):
 
 
 def configuration():
-    """Takes keys, types and descriptions from the structs, and defaults from conf/dunlin.toml (a test keeps them in sync)."""
+    """Takes keys, types and descriptions from the structs, and defaults from conf/dunlin.toml (a test keeps them in
+    sync)."""
     code = "".join(file.read_text() for file in Path("crates/node/node/src/config").rglob("*.rs"))
-    for section, example in re.findall(r"^\[(\w+)\]\n(.*?)(?=^\[|\Z)", Path("conf/dunlin.toml").read_text(), re.M | re.S):
+    for section, example in re.findall(
+        r"^\[(\w+)\]\n(.*?)(?=^\[|\Z)", Path("conf/dunlin.toml").read_text(), re.M | re.S
+    ):
         struct = re.search(rf"pub {section}: (\w+Section),", code)[1]
         fields = re.search(rf"^( *)pub struct {struct} \{{\n(.*?)^\1\}}", code, re.M | re.S)[2]
         yield f"\n## `[{section}]`\n\n| key | type | default | meaning |\n|---|---|---|---|"
