@@ -1,7 +1,7 @@
 //! The checks to run before every commit.
 
 use crate::build::{TEST_FEATURES, cargo, optimised, target_dir};
-use crate::process::{RunCommand, command, is_installed};
+use crate::process::{RunCommand, command, is_installed, require};
 use crate::steps::StepFilter;
 use anyhow::Result;
 
@@ -10,6 +10,7 @@ pub(crate) fn run(filter: &StepFilter) -> Result<()> {
     filter.run(&[
         ("format", &|| cargo("fmt --all -- --check").run()),
         ("lints", &|| cargo("clippy --workspace --all-targets --locked --quiet -- -D warnings").run()),
+        ("python", &python),
         ("docs", &docs),
         ("dependencies", &dependencies),
         ("tests", &|| cargo("test --workspace --locked").run()),
@@ -32,6 +33,13 @@ fn seeds() -> Result<()> {
 /// Runs the simulations that are too long for an unoptimised build: planted bugs, and seeds that have failed.
 fn long_simulations() -> Result<()> {
     optimised("test --workspace --locked --test simulations -- --ignored --skip nightly::").run()
+}
+
+/// Checks the format and the lints of the Python code.
+fn python() -> Result<()> {
+    require(&[("ruff", "run `. .ci/install`, or install the version in ruff.toml with pip")])?;
+    command("ruff", "format --check").run()?;
+    command("ruff", "check").run()
 }
 
 fn docs() -> Result<()> {
