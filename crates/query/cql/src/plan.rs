@@ -116,6 +116,7 @@ impl Planner<'_> {
     fn describe(&self, what: DescribeStatement) -> PlanResult<Describe> {
         let SessionState { protocol, keyspace, .. } = self.session;
         let scope = (*protocol == ClientProtocol::Native && !keyspace.is_empty()).then(|| keyspace.clone());
+
         Ok(match what {
             DescribeStatement::Keyspaces => Describe::Keyspaces,
             DescribeStatement::Tables => Describe::Tables(scope),

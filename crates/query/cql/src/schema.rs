@@ -73,6 +73,7 @@ pub fn apply(
     id: u64,
 ) -> Result<SchemaOutcome, PlanError> {
     let context = ChangeContext { schema, if_needed, stamp, id };
+
     match change {
         SchemaChange::Role(change) => roles::apply(context, change),
         SchemaChange::RequireLogins(is_on) if schema.requires_logins() == is_on => {

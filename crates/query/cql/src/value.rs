@@ -222,6 +222,7 @@ pub fn value_literal_from_text(value_type: &ColumnType, text: &str) -> Result<Li
         ColumnType::Duration => Literal::Duration(text.to_owned()),
         _ => number::literal_from_text(value_type, text).ok_or_else(wrong)?,
     };
+
     let bytes = value_bytes(value_type, literal)?;
     value_literal(value_type, &bytes).ok_or_else(wrong)
 }

@@ -61,6 +61,7 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
             if self.state.closing && self.codec.is_idle() && self.state.output.is_flushed() {
                 break;
             }
+
             self.acknowledge();
             let woken = poll_fn(|context| {
                 let polled = self.poll(context)?;
@@ -77,12 +78,14 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
                 }
                 polled.map(io::Result::Ok)
             });
+
             if let Err(error) = woken.await {
                 self.set_client_gone(Duration::ZERO);
                 // A dropped write might still be applied, so started requests run to completion.
                 poll_fn(|context| self.codec.poll_discard(context)).await;
                 return Err(error);
             }
+
             let must_yield = std::mem::take(&mut self.state.must_yield);
             if self.state.client.pacer.is_due() {
                 // After so much work, the runtime must also poll its sockets and timers.
@@ -93,6 +96,7 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
                 self.codec.yield_now(&self.state).await;
             }
         }
+
         debug_assert_eq!(self.codec.held_bytes(), 0, "every response is sent before the connection closes");
         let shutdown = boxed(stream::close_gracefully(&mut self.stream, self.state.linger));
         // All responses are already written, so a peer that is slow to close is not an error.
@@ -160,6 +164,7 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
         progress |= self.codec.poll_requests(&mut self.state, context).is_ready();
         self.state.must_yield |= self.state.client.pacer.is_due();
         progress |= self.send(context)?;
+
         progress |= self.pause.take_if(|pause| pause.as_mut().poll(context).is_ready()).is_some();
         self.check_for_reset()?;
         if self.awaits_input()
@@ -168,6 +173,7 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
             self.state.starved = false;
             progress = true;
         }
+
         let state = &mut self.state;
         if progress && C::IS_INTERACTIVE {
             state.timeouts.restart_send();

@@ -118,6 +118,7 @@ impl ClientListener {
                 failure_log: Mutex::new(LogLimiter::every(LOG_INTERVAL)),
             })
         });
+
         Ok(ClientListener {
             port: Arc::new(ClientPort::bind(address)?),
             services,
@@ -152,6 +153,7 @@ impl ClientListener {
                 _ = changes.changed() => continue,
                 accepted = accept => accepted,
             };
+
             match accepted {
                 Ok((stream, peer, closed)) => self.admit(stream, peer, closed),
                 Err(error) => {
@@ -165,10 +167,12 @@ impl ClientListener {
                 }
             }
         }
+
         let ClientListener { port, services, workers, .. } = self;
         // Closed before the wait, so that new clients are refused at once instead of waiting in the backlog.
         port.open.send_replace(None);
         drop(port);
+
         let open = || workers.iter().map(|worker| open_connections(worker)).sum::<usize>();
         let all_ended = async {
             for worker in &workers {
@@ -176,6 +180,7 @@ impl ClientListener {
             }
         };
         let _ = timeout(&**services.runtime(), drain_timeout, all_ended).await;
+
         info!(open = open(), "client port closed");
         open()
     }
@@ -185,6 +190,7 @@ impl ClientListener {
         // Among equals the last worker is chosen, because the first also runs the background tasks.
         let idlest = self.workers.iter().rev().min_by_key(|worker| open_connections(worker));
         let services = Arc::clone(idlest.unwrap_or(&self.services));
+
         let few_descriptors = descriptors::are_nearly_exhausted(&stream);
         if open >= services.settings.connections || few_descriptors {
             services.stats.rejected.fetch_add(1, Ordering::Relaxed);
@@ -195,6 +201,7 @@ impl ClientListener {
                 };
                 warn!(%peer, open, times, reason, "rejecting client connections");
             }
+
             let reply =
                 CqlReply::error(ErrorCode::Overloaded, "too many connections").with("retry_after_ms", "1000");
             let message = match &self.protocol {
@@ -204,16 +211,19 @@ impl ClientListener {
             };
             return reject_connection(stream, &message);
         }
+
         // The socket leaves this worker's event loop here, and joins that of its own worker in the task.
         let stream = match stream.into_std() {
             Ok(stream) => stream,
             Err(error) => return debug!(%peer, %error, "client connection failed"),
         };
+
         services.stats.connections.send_modify(|open| *open += 1);
         // Created outside the task, so that the count is restored even if the task is dropped before it runs.
         let guard = scopeguard::guard(Arc::clone(&services), |services| {
             services.stats.connections.send_modify(|open| *open -= 1);
         });
+
         let runtime = Arc::clone(services.runtime());
         let receiving = Arc::clone(&self.receiving);
         let setup = ConnectionSetup { services, protocol: self.protocol.clone(), peer, receiving, drain };
@@ -271,6 +281,7 @@ impl ConnectionSetup {
         let ConnectionSetup { services, protocol, peer, receiving, drain } = self;
         let all = Arc::clone(&services);
         let enter = |protocol, client| all.connected.register(peer, protocol, is_tls, client);
+
         match protocol {
             Protocol::Text => {
                 let mut session = TextSession::new(services);
@@ -301,6 +312,7 @@ async fn accept_tls(
     let (number, aborted) = tls.start_handshake();
     let _in_progress = scopeguard::guard(number, |number| drop(tls.handshakes.lock().remove(&number)));
     let runtime = Arc::clone(services.runtime());
+
     let accept = async {
         let mut first = [0; PEEKED_BYTES];
         // Peek, because the TLS acceptor must read these bytes too.
@@ -309,6 +321,7 @@ async fn accept_tls(
             reject_plaintext(stream, &first[..n], peer, services, &tls).await?;
             return Ok(None);
         }
+
         let acceptor = tls.acceptor.read().clone();
         let accepted = acceptor.accept(stream).await;
         // Other kinds of errors are those of the socket.
@@ -321,6 +334,7 @@ async fn accept_tls(
         }
         accepted.map(Some)
     };
+
     let result = timeout(&*runtime, HANDSHAKE_TIMEOUT, boxed(accept));
     let stream = tokio::select! {
         biased;

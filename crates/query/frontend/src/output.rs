@@ -122,6 +122,7 @@ impl OutputBuffer {
             segments.finish(chunk);
             self.unsent = self.unsent + chunk.len() - unfinished;
         }
+
         let before = self.unsent;
         while self.unsent > 0
             && let Some(chunk) = self.chunks.front_mut()
@@ -130,6 +131,7 @@ impl OutputBuffer {
             if bytes == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
+
             self.sent += bytes;
             self.unsent -= bytes;
             self.needs_flush = true;
@@ -144,6 +146,8 @@ impl OutputBuffer {
             }
         }
         debug_assert_eq!(self.sent + self.unsent, self.chunks.iter().map(Vec::len).sum::<usize>());
+
+        // A TLS stream may still buffer what it has accepted.
         if self.unsent == 0 && self.needs_flush {
             self.needs_flush = Pin::new(stream).poll_flush(context)?.is_pending();
         }

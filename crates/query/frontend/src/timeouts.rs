@@ -91,6 +91,7 @@ impl ConnectionTimeouts {
         let after = |since: &mut Option<MonoTime>, timeout| {
             since.get_or_insert_with(|| services.runtime().mono()).after(timeout)
         };
+
         match action {
             PeerAction::Read => {
                 Some((after(&mut self.unread_since, settings.stall_timeout), ExpiredTimeout::SendStall))

@@ -146,6 +146,7 @@ fn class_name(ty: &ColumnType, omits_frozen: bool, is_within_frozen: bool) -> St
 
 /// Appends a type as an `[option]`.
 fn put_type(out: &mut Vec<u8>, ty: &ColumnType, version: ProtocolVersion) {
+    // A type that the client's version lacks is sent as a custom type, by its class name.
     let has_id_since = match ty {
         ColumnType::Date | ColumnType::Time | ColumnType::Smallint | ColumnType::Tinyint => {
             ProtocolVersion::V4
@@ -155,6 +156,7 @@ fn put_type(out: &mut Vec<u8>, ty: &ColumnType, version: ProtocolVersion) {
     };
     let id = if version < has_id_since { CUSTOM } else { ty.id_and_class().0 };
     put_short(out, id);
+
     match ty {
         _ if id == CUSTOM => put_string(out, &class_name(ty, false, false)),
         ColumnType::User(def) => {

@@ -154,6 +154,7 @@ pub fn take(
     if first & RESPONSE_BIT != 0 {
         return Err(NativeFrameError::NotRequest);
     }
+
     let Some(version) = ProtocolVersion::from_number(first) else {
         let stream = match input[..] {
             [0..=2, ..] => 0,
@@ -169,6 +170,7 @@ pub fn take(
     if *format.negotiated.get_or_insert(version) != version {
         return Err(NativeFrameError::VersionChanged);
     }
+
     let Some(&[_, flags, high, low, opcode, length @ ..]) = input.first_chunk::<HEADER_BYTES>() else {
         return Ok(None);
     };
@@ -177,6 +179,7 @@ pub fn take(
     if length > bytes_max {
         return Err(NativeFrameError::TooLong { length, max: bytes_max, stream });
     }
+
     if input.len() < HEADER_BYTES + length {
         return Ok(None);
     }
@@ -196,6 +199,7 @@ pub fn put(
     // Reserve the header now and fill it in once the body length is known.
     out.resize(start + HEADER_BYTES, 0);
     write(out);
+
     let body = start + HEADER_BYTES;
     let compression =
         format.compression.filter(|_| format.compresses_frames() && out.len() - body >= COMPRESSED_BYTES_MIN);
@@ -204,6 +208,7 @@ pub fn put(
         out.extend_from_slice(&compressed);
         flags |= flags::COMPRESSED;
     }
+
     let length = out.len() - body;
     let [high, low] = stream.to_be_bytes();
     let version = format.version().number() | RESPONSE_BIT;

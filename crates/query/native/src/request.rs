@@ -192,10 +192,12 @@ impl RequestDecoder {
         if is_prepared && self.version >= ProtocolVersion::V5 {
             self.parameters.result_id = Some(self.body.short_bytes("result metadata id")?);
         }
+
         let level = self.body.short("consistency")?;
         let flags = self.flags()?;
         let has = |bit: i32| flags & bit != 0;
         self.parameters.skips_metadata = has(query::SKIP_METADATA);
+
         let mut values = Vec::new();
         if has(query::VALUES) {
             for _ in 0..self.body.short("values")? {
@@ -205,6 +207,7 @@ impl RequestDecoder {
                 values.push(self.value()?);
             }
         }
+
         if has(query::PAGE_SIZE) {
             // Drivers also disable paging with a page size of zero or less.
             self.parameters.page_size =
@@ -213,6 +216,7 @@ impl RequestDecoder {
         if has(query::PAGE) {
             self.parameters.page = self.body.bytes("paging state")?;
         }
+
         let statement = RequestStatement { query, values };
         Ok(NativeRequest::Query { statement, parameters: self.finish(level, flags)? })
     }
@@ -224,6 +228,7 @@ impl RequestDecoder {
             2 => BatchKind::Counter,
             _ => return Err(Malformed("batch type").into()),
         };
+
         let mut statements = Vec::new();
         let mut all_values = 0;
         for _ in 0..self.body.short("statements")? {
@@ -231,15 +236,18 @@ impl RequestDecoder {
                 is_prepared @ (0 | 1) => self.query_or_id(is_prepared == 1)?,
                 _ => return Err(Malformed("statement kind").into()),
             };
+
             let count = self.body.short("values")?;
             all_values += usize::from(count);
             if all_values > BATCH_VALUES_MAX {
                 let message = format!("too many values in batch: the maximum is {BATCH_VALUES_MAX}");
                 return Err(NativeError::invalid(message));
             }
+
             let values = (0..count).map(|_| self.value()).collect::<Result<_, _>>()?;
             statements.push(RequestStatement { query, values });
         }
+
         let level = self.body.short("consistency")?;
         let flags = self.flags()?;
         Ok(NativeRequest::Batch { statements, kind, parameters: self.finish(level, flags)? })

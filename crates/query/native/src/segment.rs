@@ -62,12 +62,14 @@ impl SegmentFormat {
             // It may share the allocation of `input`, which could then not be reused for the next read.
             *frames = BytesMut::new();
         }
+
         let Some(mut head) = input.get(..self.payload_offset()) else { return Ok(false) };
         let expected = crc24(&head[..self.header_bytes()]);
         let header = head.get_uint_le(self.header_bytes());
         if head.get_uint_le(CRC24_BYTES) != u64::from(expected) {
             return Err(NativeFrameError::CorruptSegment("its header has the wrong checksum"));
         }
+
         let length_at = |shift: usize| (header >> shift) as usize & PAYLOAD_BYTES_MAX;
         if input.len() < self.payload_offset() + length_at(0) + CRC32_BYTES {
             return Ok(false);
@@ -77,11 +79,14 @@ impl SegmentFormat {
         if input.get_u32_le() != crc32(&payload) {
             return Err(NativeFrameError::CorruptSegment("its payload has the wrong checksum"));
         }
+
+        // An uncompressed length of zero means that the sender did not compress this payload.
         let plain_bytes = if self == SegmentFormat::Lz4 { length_at(LENGTH_BITS) } else { 0 };
         if plain_bytes == 0 {
             frames.unsplit(payload);
             return Ok(true);
         }
+
         let start = frames.len();
         frames.resize(start + plain_bytes, 0);
         match lz4_flex::block::decompress_into(&payload, &mut frames[start..]) {

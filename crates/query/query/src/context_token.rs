@@ -79,11 +79,13 @@ impl ContextTokens {
         if text.len() > TOKEN_TEXT_BYTES_MAX {
             return Err(BadToken::Corrupt);
         }
+
         let bytes =
             bytes::Bytes::from(BASE64URL_NOPAD.decode(text.as_bytes()).map_err(|_| BadToken::Corrupt)?);
         if bytes.len() <= 1 + TAG_BYTES || bytes[0] != VERSION {
             return Err(BadToken::Corrupt);
         }
+
         let body = bytes.slice(1 + TAG_BYTES..);
         let expected = self.tag(table, key, &body);
         // Compare in constant time, so that the tag cannot be guessed byte by byte.
@@ -91,10 +93,12 @@ impl ContextTokens {
         if differs != 0 {
             return Err(BadToken::OtherKey);
         }
+
         let mut reader = ByteReader::new(&body);
         let truncations = reader.varint("truncations").map_err(|_| BadToken::Corrupt)?;
         let context = Context::decode(&mut reader).map_err(|_| BadToken::Corrupt)?;
         reader.finish("context token").map_err(|_| BadToken::Corrupt)?;
+
         match truncations.cmp(&table.truncations) {
             Ordering::Less => Err(BadToken::Truncated),
             Ordering::Equal => Ok(context),

@@ -40,17 +40,20 @@ pub async fn run(
     let mut diagnostics = StatementDiagnostics::new(started, tracing);
     diagnostics.trace(services, || format!("parsed and planned as {name}"));
     let traced = diagnostics::begin(services, &prepared.operation, (name, consistency), started, tracing);
+
     let outcome = {
         let interruption = prepared.tracked.running.interruption();
         let work = std::pin::pin!(dispatch(services, prepared, &mut diagnostics));
         let work = std::pin::pin!(interruptible(interruption, &**services.runtime(), work));
         within(traced.as_ref().map(|traced| &traced.trace), work).await
     };
+
     let code = outcome.as_ref().err().map(|error| error.code);
     if let Some(traced) = traced {
         traced.end(services, code, diagnostics.lines.as_mut());
     }
     diagnostics.trace(services, || "response ready".to_owned());
+
     access.tombstones = prepared.budget.tombstones();
     let took = services.runtime().mono().since(started);
     services.backend.observe(name, consistency, took, code, &access);
@@ -100,10 +103,12 @@ async fn dispatch(
     if let Some(result) = static_result(&prepared.operation) {
         return Ok(result);
     }
+
     // The statement was planned under a schema that may have changed, and the node may be draining.
     services.runtime().preemption_point("statement_planned");
     services.check_serving()?;
     check_role(services, prepared).await?;
+
     let (operation, login) = (&mut prepared.operation, prepared.login.as_deref());
     let wait = timeout_of(services, operation).map_or(prepared.wait, |timeout| prepared.wait.min(*timeout));
     let permit = services.admission.acquire(prepared.session, wait).await;
@@ -116,6 +121,7 @@ async fn dispatch(
     {
         *timeout = timeout.saturating_sub(permit.waited);
     }
+
     let metering = Metering::new(services, &prepared.client, &prepared.budget);
     let outcome = match operation {
         // The latency of Paxos is not recorded: it includes the wait for other statements on the partition, which a
@@ -154,6 +160,7 @@ async fn dispatch(
             return boxed(execute_other(services, operation, login, diagnostics)).await;
         }
     };
+
     // A timed-out statement indicates load just as a slow one does.
     let code = outcome.as_ref().err().map(|error| error.code);
     if matches!(code, None | Some(ErrorCode::WriteTimeout | ErrorCode::ReadTimeout)) {

@@ -87,17 +87,20 @@ impl ListEditor<'_> {
         let column = of_list[0].column;
         self.entries.clear();
         self.timestamp = change.timestamp;
+
         if let Some((row, now)) = stored {
             let added: usize = of_list.iter().map(|list| list.values().len()).sum();
             count_searched(self.searched, (row.cells().len() + added) * of_list.len())?;
             self.load(row, column, now);
         }
+
         of_list.iter().try_for_each(|list| self.apply(&list.operation)).map_err(|index| {
             let name = Quoted(table.column_by_id(column).map_or("", |column| &column.name));
             let message =
                 format!("index {index} is out of range for list {name} of length {}", self.entries.len());
             QueryError::not_applied(ErrorCode::Invalid, message)
         })?;
+
         if let ChangeKind::Write { elements, .. } = &mut change.kind {
             elements.extend(self.operations.drain(..).map(|operation| ElementChange { column, operation }));
         }
@@ -124,6 +127,7 @@ impl ListEditor<'_> {
         let length = self.entries.len();
         let timestamp = self.timestamp;
         let checked = |index: i32| usize::try_from(index).ok().filter(|at| *at < length).ok_or(index);
+
         match operation {
             ListOperation::Append(values) => values.iter().for_each(|value| self.add(value, 1)),
             ListOperation::Prepend(values) => {

@@ -114,10 +114,12 @@ impl ClientServices {
     ) -> Result<Arc<AuthenticatedUser>, QueryError> {
         // A node that is not serving may have stale role definitions.
         self.check_serving()?;
+
         let runtime = &**self.runtime();
         let address = client.peer.get().map_or(Ipv4Addr::UNSPECIFIED.into(), SocketAddr::ip);
         let admitted = self.throttle.admit_attempt(runtime, address, &name, &password).await;
         let attempt = admitted.inspect_err(|error| self.backend.record_rejection(error.code))?;
+
         let started = runtime.mono();
         let schema = Arc::clone(&self.view().schema);
         let superuser = self.superuser.get().filter(|_| name == SUPERUSER);
@@ -132,10 +134,12 @@ impl ClientServices {
                     .and_then(|role| Some(Credential::Role { id: role.id, password: role.password.clone()? }))
             }
         };
+
         if let Some(credential) = credential {
             self.throttle.record_success(attempt);
             return Ok(Arc::new(AuthenticatedUser { name, credential }));
         }
+
         self.backend.record_rejection(ErrorCode::Unauthenticated);
         runtime.sleep(FAILED_LOGIN_DELAY.saturating_sub(runtime.mono().since(started))).await;
         Err(QueryError::not_applied(
@@ -169,6 +173,7 @@ impl ClientServices {
                 (Some(role), role.password.as_ref() == Some(password))
             }
         };
+
         if !is_current {
             let message =
                 format!("the password of {} has changed since this login: log in again", login.name);

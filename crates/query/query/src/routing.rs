@@ -57,8 +57,10 @@ pub(crate) fn explain(
     let Some((found, layout)) = view.table(table.id).zip(view.read_layout()) else {
         return Err(QueryError { applied: None, ..QueryError::no_cluster() });
     };
+
     let mut rows = Vec::new();
     let mut row = |item: &str, value: String, note: String| rows.push([item.to_owned(), value, note]);
+
     let token = layout.token(table, key);
     let (vnode, vnodes) = (layout.vnode_of(token), layout.vnodes.get());
     let range = layout.range_of(vnode);
@@ -69,6 +71,7 @@ pub(crate) fn explain(
     row("token", token.0.to_string(), how.to_owned());
     row("vnode", vnode.to_string(), format!("of {vnodes}; tokens {} to {}", range.first.0, range.last.0));
     row("coordinator", view.name_of(view.me), "the node that received this statement".to_owned());
+
     for placed in &found.keyspace.placements {
         let version = placed.layout.version;
         let reads =
@@ -80,6 +83,7 @@ pub(crate) fn explain(
             row("replica", view.name_of(owner.host), note);
         }
     }
+
     let replicas = view.replicas(found, token);
     let required: u32 = view
         .needs(found, &replicas, CountedLayouts::Read, consistency, None)
@@ -89,5 +93,6 @@ pub(crate) fn explain(
     let alive = (replicas.read_mask() & replicas.alive).count();
     let verdict = if alive >= required { "can be served" } else { ErrorCode::Unavailable.name() };
     row("consistency", consistency.to_string(), format!("needs {required}, {alive} are up: {verdict}"));
+
     Ok(QueryRows::of_texts(["item", "value", "note"], rows))
 }

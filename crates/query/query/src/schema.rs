@@ -63,6 +63,7 @@ fn expand_replication(change: &mut SchemaChange, layout: &Layout) -> Result<(), 
     };
     let Replication::NetworkTopology(factors) = &mut def.replication else { return Ok(()) };
     let Some(default) = factors.remove("replication_factor") else { return Ok(()) };
+
     for center in layout.members.iter().map(|member| &member.data_center) {
         let present = match before {
             Some(Replication::NetworkTopology(before)) => before.get(center).copied(),
@@ -71,6 +72,7 @@ fn expand_replication(change: &mut SchemaChange, layout: &Layout) -> Result<(), 
         factors.entry(center.clone()).or_insert(present.unwrap_or(default));
     }
     factors.retain(|_, count| *count > 0);
+
     match factors.values().sum() {
         1..=REPLICATION_FACTORS_SUM_MAX => Ok(()),
         _ => {
@@ -95,10 +97,12 @@ pub(crate) async fn change_schema(
              configuration";
         return Err(QueryError::not_applied(ErrorCode::Invalid, message));
     }
+
     if let Some(layout) = services.view().newest_layout() {
         expand_replication(&mut change, layout)?;
     }
     let change = with_author(login, change);
+
     let advice = match change.inner() {
         SchemaChange::CreateKeyspace(def) | SchemaChange::AlterKeyspace { to: def, .. } => {
             let view = services.coordinator.core().views.load();
@@ -114,6 +118,7 @@ pub(crate) async fn change_schema(
         }
         _ => Vec::new(),
     };
+
     let warnings = services.backend.change_schema(change, if_needed, SCHEMA_TIMEOUT).await?;
     diagnostics.warnings.extend(advice.into_iter().chain(warnings));
     Ok(QueryResult::Done)

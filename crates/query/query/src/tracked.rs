@@ -50,6 +50,7 @@ impl TrackedStatement {
     ) -> TrackedStatement {
         let (first, now) = (texts.clone().next().unwrap_or_default(), services.runtime().mono());
         let running = client.running.enlist(client.statements(), first, operation, (received, now));
+
         let data = |category| services.audit.records(category).then(|| (category, join(texts.map(redact))));
         let event = match operation {
             Some(Operation::Write(_) | Operation::Batch(_)) => data(AuditCategory::Write),
@@ -63,6 +64,7 @@ impl TrackedStatement {
                 AuditCategory::of(&statement).map(|category| (category, statement))
             }
         };
+
         let record = event.map(|(category, statement)| record_of(client, category, statement, operation));
         let audit = record.filter(|record| is_selected(services, client, record)).map(|record| {
             let mut pending = services.audit.begin(record);
@@ -105,6 +107,7 @@ impl TrackedStatement {
             };
             record_of(client, category.unwrap_or(AuditCategory::Rejected), statement, operation)
         };
+
         let threshold = services.settings.slow_query.get();
         // A `WATCH` waits on purpose.
         if took >= threshold && !threshold.is_zero() && !matches!(operation, Some(Operation::Watch(_))) {
@@ -115,6 +118,7 @@ impl TrackedStatement {
             };
             services.audit.push(AuditStream::Slow, &slow);
         }
+
         if let Some(pending) = self.audit.take() {
             pending.finish(error);
         } else if error.is_some_and(|error| records_rejection(services, error)) {

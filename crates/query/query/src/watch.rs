@@ -76,6 +76,7 @@ async fn poll_once(
             "too many WATCH statements on this node (limits.watch_polls); use another node, or retry later";
         QueryError::overloaded(message, Duration::from_secs(1))
     })?;
+
     let select = &request.select;
     let is_current = || {
         if client.is_draining() {
@@ -85,6 +86,7 @@ async fn poll_once(
         services.authorize(login, || vec![select_permission(&select.table)])?;
         is_unchanged(services, &select.table)
     };
+
     // Only a poll with a token waits, so it can be abandoned at any time without losing its position.
     let token = if let Some(Since::Token(token)) = &request.since { Some(token) } else { None };
     let outcome = tokio::select! {
@@ -93,6 +95,7 @@ async fn poll_once(
         _ = services.coordinator.core().views.wait_until(|_| is_current() != Ok(true)) => None,
         () = client.closed(&**services.runtime()), if token.is_some() && !request.wait.is_zero() => None,
     };
+
     // Under an outdated definition, a page could advance the token past the values of a new column.
     let page = match (is_current()?, outcome, token) {
         (true, Some(outcome), _) => outcome?,
@@ -165,10 +168,12 @@ async fn result_of_page(
         reduces: select.siblings == SiblingRows::Latest,
     };
     let mut result = ChangeRows { metering, select, decoder, rows: Vec::new(), bytes: 0 };
+
     let size =
         |event: &WatchEvent| if let WatchEvent::Row { record, .. } = event { record.length() } else { 0 };
     let fetched: usize = events.iter().map(size).sum();
     metering.count_examined(events.len() as u64);
+
     for event in &events {
         metering.pace_keeping(fetched).await?;
         match event {
@@ -177,9 +182,11 @@ async fn result_of_page(
             WatchEvent::Clear { partition, bounds } => result.add_range_deletion(partition, bounds)?,
         }
     }
+
     let page = request.is_paged.then(|| token.clone());
     let last = if is_caught_up { WatchChange::CaughtUp } else { WatchChange::More };
     result.add_without_key(last, ReplyCell::text(token));
+
     let selected = select.projection.columns().iter().map(|column| column.name.as_str());
     let headings = [CHANGE_COLUMN].into_iter().chain(selected).chain([TOKEN_COLUMN]);
     Ok(QueryRows { page, ..QueryRows::new(headings.map(str::to_owned).collect(), result.rows) })
@@ -275,12 +282,14 @@ impl ChangeRows<'_> {
             statics: if suffix == [STATICS] { row } else { &no_statics },
             has_absent_contexts: false,
         };
+
         // As in `SELECT`, a single row is returned whatever its size.
         let max = self.metering.services.settings.unpaged_bytes;
         if self.bytes > max {
             let message = format!("result too large: the values exceed {max} bytes; use a lower LIMIT");
             return Err(QueryError::not_applied(ErrorCode::TooLarge, message));
         }
+
         let metering = self.metering;
         metering.step(|meter| {
             for cells in if row.versions.is_empty() { &no_cells[..] } else { &row.versions[..] } {

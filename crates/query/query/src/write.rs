@@ -119,11 +119,13 @@ fn to_request(services: &ClientServices, write: &mut WriteOperation) -> Result<P
             };
         }
     }
+
     // Lists name their changes by index, so with them the empty changes are removed later.
     if write.lists.is_empty() && !write.contexts.is_empty() {
         changes.retain(|change| !change.kind.is_empty());
     }
     let changes = if write.lists.is_empty() { std::mem::take(changes) } else { changes.clone() };
+
     Ok(PutRequest {
         table: Arc::clone(&write.table),
         mutation: Mutation { partition: partition.clone(), changes },
@@ -172,10 +174,13 @@ async fn to_requests(
     let pacer = Pacer::default();
     let mut requests = Vec::with_capacity(batch.writes.len());
     let failed = |index: usize, error| batch_error(error, batch.origins[index].position, 0, false);
+
     for (index, write) in batch.writes.iter_mut().enumerate() {
         pacer.start_key(&**services.runtime()).await;
         requests.push(to_request(services, write).map_err(|error| failed(index, error))?);
     }
+
+    // List operations may have to read their rows first, so several are resolved at once.
     let searched = &AtomicUsize::new(0);
     let mut running = Vec::new();
     for (index, (request, write)) in requests.iter_mut().zip(&batch.writes).enumerate() {
@@ -200,6 +205,7 @@ async fn logged_batch(
     let started = services.runtime().mono();
     let mut requests = to_requests(services, &mut batch).await?;
     let has_siblings = requests.iter().any(|request| request.table.conflicts == ConflictMode::Siblings);
+
     let mut is_partly_applied = false;
     let (index, is_logged, mut error) = loop {
         let outcome = services.coordinator.put_logged(&requests).await;
@@ -207,11 +213,13 @@ async fn logged_batch(
             let applied = batch.origins.iter().map(|origin| origin.statements).sum();
             return Ok(QueryResult::Batch { applied });
         };
+
         let error = write_error(services, &requests[index.unwrap_or(0)], *error);
         // In any other case the batch may be in a log, and be replayed.
         if !is_rest_applied && (is_logged || index.is_none()) {
             break (index, is_logged, error);
         }
+
         is_partly_applied |= is_rest_applied;
         match replan_batch(services, &mut requests, &batch.writes, started, is_rest_applied).await {
             Ok(true) => {}
@@ -219,6 +227,7 @@ async fn logged_batch(
             Err(error) => break (None, false, error),
         }
     };
+
     if is_partly_applied {
         error.applied = Some(WriteApplied::Maybe);
     }
@@ -228,6 +237,7 @@ async fn logged_batch(
         false if has_siblings && error.may_have_applied() => BatchLogState::Unlogged,
         false => BatchLogState::SafeToRetry,
     };
+
     let failed = batch.origins[index.unwrap_or(0)].position;
     let error = if index.is_some() { error.in_batch(failed) } else { error };
     Err(QueryError { batch: Some(BatchProgress { applied: 0, failed, log }), ..error })
@@ -246,6 +256,7 @@ async fn replan_batch(
 ) -> Result<bool, QueryError> {
     let (mut is_truncated, searched) = (false, AtomicUsize::new(0));
     let pacer = Pacer::default();
+
     for (request, write) in
         requests.iter_mut().zip(writes).filter(|(request, _)| !request.mutation.changes.is_empty())
     {
@@ -305,6 +316,7 @@ async fn write_each<W, F: Future<Output = Result<(), QueryError>>>(
     };
     let mut waiting = writes.into_iter().zip(origins);
     let mut running: FuturesUnordered<_> = waiting.by_ref().take(KEYS_IN_PARALLEL).map(run).collect();
+
     let mut applied = 0u64;
     let mut unknown = false;
     let mut first_error: Option<(usize, QueryError)> = None;
@@ -323,6 +335,7 @@ async fn write_each<W, F: Future<Output = Result<(), QueryError>>>(
             running.extend(waiting.next().map(run));
         }
     }
+
     match first_error {
         None => Ok(QueryResult::Batch { applied }),
         Some((position, error)) => Err(batch_error(error, position, applied, unknown)),
@@ -372,6 +385,7 @@ async fn edit_lists(
     let runtime = services.runtime();
     let mut editor = ListEditor::new(write_id(request, lists).unwrap_or_else(|| runtime.random()), searched);
     let deadline = runtime.mono().after(request.timeout);
+
     let mut read = None::<(Bytes, Row)>;
     for of_list in by_list(lists) {
         let change = of_list[0].change;
@@ -386,9 +400,11 @@ async fn edit_lists(
             read = Some((suffix.clone(), row));
             request.timeout = deadline.since(runtime.mono());
         }
+
         let stored = read.as_ref().filter(|_| needs_read).map(|(_, row)| (row, runtime.wall()));
         editor.edit(&request.table, of_list, stored, &mut request.mutation.changes[change])?;
     }
+
     request.mutation.changes.retain(|change| !change.kind.is_empty());
     Ok(())
 }

@@ -111,8 +111,10 @@ impl WatchProgress {
         is_since_now: bool,
         now: Micros,
     ) -> WatchProgress {
+        // The sum changes when a column is dropped or a user type gains a field.
         let fields = table.columns().iter().flat_map(|def| def.ty.user_types()).flat_map(|ty| &ty.fields);
         let version = table.dropped_columns.last().map_or(0, |(_, at)| at.0) + fields.count() as u64;
+
         WatchProgress {
             table: table.id,
             columns_version: (version > 0).then_some(Micros(version)),
@@ -167,9 +169,11 @@ impl WatchProgress {
         if self.replicas.keys().filter(is_removed).count() >= quorum {
             return Err(WatchResetReason::DataLoss);
         }
+
         let is_recent = |at: Micros| Duration::from_micros(now.0.abs_diff(at.0)) <= margin / 2;
         let were_all_read = self.follows_all_owners
             && self.replicas.values().all(|replica| is_recent(replica.complete_at) && !replica.is_needed);
+
         let layouts = (base.version, view.fence.newest.version);
         if std::mem::replace(&mut self.layouts, layouts) != layouts && !self.replicas.is_empty() {
             self.owners_changed_at = now;
@@ -182,12 +186,14 @@ impl WatchProgress {
                     ReplicaProgress { was_restarted: true, is_needed, complete_at, ..Default::default() };
             }
         }
+
         let stamp = LayoutStamp::of(base);
         let old = *self.base.get_or_insert(stamp);
         // This coordinator may be behind the previous one.
         if stamp.version <= old.version {
             return Ok(());
         }
+
         // Nothing else is known about the losses that were accepted in the layouts in between.
         let is_child = base.parent.starts_with(&old.digest.to_be_bytes());
         let reason = if is_child { WatchResetReason::Outdated } else { WatchResetReason::DataLoss };
@@ -199,6 +205,7 @@ impl WatchProgress {
             }
             (replica.is_needed, replica.was_restarted) = (is_needed, false);
         }
+
         self.base = Some(stamp);
         Ok(())
     }

@@ -52,6 +52,7 @@ impl WatchReplica {
         {
             return Err(ReplicaRejection::Malformed);
         }
+
         let range = action.range();
         let check = || {
             let Some((table, tokens)) = range else { return Ok(Vec::new()) };
@@ -66,13 +67,17 @@ impl WatchReplica {
             WatchAction::Lookup { keys, .. } => keys.iter().map(|(token, _)| *token).collect(),
             _ => Vec::new(),
         };
+
         core.runtime.preemption_point("watch_read");
         let reply = runtime::timeout(&*core.runtime, timeout, self.execute(sender.0, action)).await;
         let mut reply = reply.unwrap_or(Err(StoreError::Overloaded))?;
+
+        // Checked again, because the layouts or the state of a range may have changed during the read.
         let withheld: TokenRanges = before.into_iter().chain(check()?).collect();
         if !withheld.is_empty() {
             withhold(&mut reply, &tokens, &withheld);
         }
+
         if let (WatchReply::Changes { page, .. }, Some((table, _))) = (&reply, range)
             && (!is_ready || core.views.is_behind())
         {
@@ -82,6 +87,7 @@ impl WatchReplica {
             let tokens = page.entries.iter().map(|entry| entry.token);
             let unowned = tokens.filter(|token| !view.owns(table, *token, to));
             let unowned: TokenRanges = unowned.map(TokenRange::single).collect();
+
             // A node that joins or leaves is not ready for as long as the change waits. It is only a witness.
             let is_read_from = view.read_layout().is_none_or(|layout| layout.contains(to));
             if !unowned.is_empty() {
@@ -127,11 +133,13 @@ impl WatchReplica {
                 ended.into_iter().for_each(|poll| self.subscriptions.unsubscribe((from, poll)));
                 (request.rows, request.bytes) =
                     (request.rows.min(PAGE_ROWS_MAX), request.bytes.min(PAGE_BYTES));
+
                 let page = store.changes(request.clone()).await?;
                 if !page.entries.is_empty() {
                     let event = page.scan_until.map_or("watch_index_read", |_| "watch_table_scanned");
                     core.runtime.event(event, request.table.0, page.next.position);
                 }
+
                 let is_subscribed = wait_ms > 0 && page.entries.is_empty() && !page.more && {
                     // Invariant W6: the call returns at once, and a task of its own reports the change.
                     let changed = store.wait_for_changes(request.table, &request.scope, page.next.position);
@@ -171,6 +179,7 @@ impl WatchReplica {
         let Some(removed) = self.subscriptions.subscribe(subscriber) else { return false };
         let weak = Arc::downgrade(self);
         let expired = self.core.runtime.sleep(wait);
+
         let task = async move {
             let report = async {
                 changed.await;
@@ -184,6 +193,7 @@ impl WatchReplica {
             }
             weak.upgrade().inspect(|replica| replica.subscriptions.remove_finished(subscriber));
         };
+
         drop(self.core.runtime.spawn("watch_subscription", Box::pin(task)));
         true
     }

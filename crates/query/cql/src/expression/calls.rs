@@ -124,6 +124,7 @@ impl Typer<'_> {
             }
             _ => {}
         }
+
         if let Some(function) = AggregateFunction::from_name(name) {
             return self.aggregate(name, function, arguments);
         }
@@ -137,6 +138,8 @@ impl Typer<'_> {
             let parameters = [Exactly(from)];
             return self.native_call(name, &unary(Function::Reinterpret, &parameters, to), arguments, None);
         }
+
+        // Cassandra also accepts the older names without underscores, such as `totimestamp`.
         let is_named =
             |known: &str| known == name || known.bytes().filter(|byte| *byte != b'_').eq(name.bytes());
         let (_, signature) =
@@ -161,6 +164,7 @@ impl Typer<'_> {
                 terms.len()
             )));
         }
+
         let receiver_type = expected.filter(|_| self.selection.is_none());
         let result_type = |arguments: &[Typed]| match (result, arguments) {
             (Fixed(ty), _) => Ok(ty.clone()),
@@ -172,6 +176,7 @@ impl Typer<'_> {
                 .cloned()
                 .ok_or_else(|| invalid(format!("{name}() can only supply the value of a column"))),
         };
+
         let preferred = self.operand_type(expected).filter(|_| matches!(result, LikeFirstArgument));
         let mut arguments = Vec::with_capacity(terms.len());
         for (at, (term, parameter)) in terms.iter().zip(*parameters).enumerate() {
@@ -186,10 +191,12 @@ impl Typer<'_> {
                 }
             });
         }
+
         // Each level can double the size of a value, by escaping the escapes.
         if *function == Function::ToJson && arguments.iter().any(|(node, _)| json_depth(node) > 1) {
             return Err(invalid("calls of to_json() must not be nested more than two levels deep"));
         }
+
         let result = result_type(&arguments)?;
         Ok(apply(*function, arguments, result))
     }
@@ -203,6 +210,7 @@ impl Typer<'_> {
         preferred: Option<&Type>,
     ) -> PlanResult<Typed> {
         let mut expected = preferred.filter(|ty| types.contains(ty));
+        // A literal that several of the types accept is ambiguous.
         if let (Term::Literal(literal), None) = (term, expected)
             && !default_type(literal).is_some_and(|ty| types.contains(&ty))
         {
@@ -212,6 +220,7 @@ impl Typer<'_> {
                 return Err(unknown_type(term));
             }
         }
+
         let (node, found) = self.infer(term, receiver, expected)?;
         let exact = types.iter().find(|ty| **ty == found);
         let Some(ty) = exact.or_else(|| types.iter().find(|ty| !is_number(ty) && is_assignable(&found, ty)))
@@ -230,6 +239,7 @@ impl Typer<'_> {
     ) -> PlanResult<Typed> {
         let [term] = arguments else { return Err(invalid(format!("{name}() takes one argument"))) };
         let (node, ty) = self.infer(term, &argument_name(0, name), None)?;
+
         let result = match (function, &ty) {
             (Keys, Type::Map(entry)) => Ok(Type::set(entry.0.clone())),
             (Values, Type::Map(entry)) => Ok(Type::list(entry.1.clone())),
@@ -243,6 +253,7 @@ impl Typer<'_> {
             }
             (Aggregate(_), _) => Err("a list or set of numbers"),
         };
+
         let result =
             result.map_err(|wanted| invalid(format!("{name}() takes {wanted}, not a value of type {ty}")))?;
         Ok(apply(Function::Collection(function), vec![(node, ty)], result))

@@ -71,6 +71,7 @@ impl Typer<'_> {
             }
             _ => return Err(wrong_kind(term, receiver, ty)),
         };
+
         self.constructor(elements, receiver, ty)
     }
 
@@ -148,10 +149,12 @@ impl Typer<'_> {
         let omits_fields = field_count(ty).is_some_and(|count| count > elements.len() / 2);
         let is_constant =
             !omits_fields && elements.iter().all(|node| matches!(node, ExpressionNode::Constant(_)));
+
         let call = ExpressionNode::Call(
             Box::new(Overload { function, parameters: Vec::new(), result: ty.clone() }),
             elements,
         );
+
         if !is_constant {
             return Ok(call);
         }

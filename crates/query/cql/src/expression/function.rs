@@ -119,6 +119,7 @@ impl Overload {
             Function::Build | Function::BuildFields | Function::Reinterpret => cost::ELEMENTS_PER_BYTE,
             Function::ToJson | Function::FromJson(_) => cost::JSON_PER_BYTE,
         };
+
         cost::CALL + per_byte * bytes as u64
     }
 

@@ -37,6 +37,7 @@ pub(crate) fn json_row<'a>(
             true => invalid("INSERT JSON takes a JSON object with the names of columns as keys"),
             false => invalid(format!("invalid JSON: {error}")),
         })?;
+
     let mut row = BTreeMap::new();
     let omitted = OmittedFields::default();
     for (key, value) in object {
@@ -48,6 +49,7 @@ pub(crate) fn json_row<'a>(
         let value = canonical_value(&column.ty, value.get(), mapped, &omitted).map_err(|error| {
             invalid(format!("invalid JSON value for column {} of type {}: {error}", Quoted(&name), column.ty))
         })?;
+
         // As in Cassandra, a key that is spelled like the column yields to any other spelling of it.
         if key != name || !row.contains_key(&column.id) {
             row.insert(column.id, (column, value));
@@ -136,6 +138,7 @@ fn element_texts<'a>(
 ) -> Result<Vec<Cow<'a, str>>, TypeError> {
     let expected = |what| TypeError(format!("expected a JSON {what}, found {}", shorten(json)));
     let object = || serde_json::from_str::<BTreeMap<String, &RawValue>>(json).map_err(|_| expected("object"));
+
     match ty {
         ColumnType::Map(_) => Ok(object()?
             .into_iter()
@@ -189,6 +192,7 @@ fn scalar(ty: &ColumnType, json: &str) -> Result<Option<Bytes>, TypeError> {
         }
         _ => return Err(TypeError(format!("{} is not a valid {ty}", shorten(json)))),
     };
+
     value_bytes(ty, literal).map(Some)
 }
 

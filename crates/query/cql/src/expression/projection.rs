@@ -52,12 +52,15 @@ impl Typer<'_> {
     pub fn projection(&mut self, selectors: &[Selector], json: bool) -> Result<Projection, PlanError> {
         self.selection = Some(Default::default());
         let items = self.select_items(selectors);
+        // Taken before an error is returned, so that the typer does not stay within the selection.
         let inputs = self.selection.take().unwrap_or_default();
         let (items, specs) = items?;
+
         let any = |test: fn(&ExpressionNode) -> bool| {
             let arguments = inputs.aggregates.iter().flat_map(|call| &call.argument);
             items.iter().chain(arguments).any(|item| item.contains(&test))
         };
+
         let clause = SelectClause {
             shows_context: any(
                 |node| matches!(node, ExpressionNode::Row(input) if matches!(**input, RowInput::Context(_))),
@@ -250,6 +253,7 @@ impl Projection {
         if json.is_some() {
             return self.json_row(items, &evaluation);
         }
+
         let mut cells = Vec::with_capacity(items.len());
         let mut computed_bytes = 0;
         for (item, spec) in items.iter().zip(specs) {
@@ -273,6 +277,7 @@ impl Projection {
             };
             cells.push(cell.unwrap_or_default());
         }
+
         hold_row(cells, meter)
     }
 
@@ -347,6 +352,8 @@ impl Aggregation<'_> {
         let clause = &self.projection.clause;
         let evaluation =
             Evaluation { environment: &self.projection.environment(meter), row: Some(row), aggregates: &[] };
+
+        // Whatever is selected beside the aggregates takes its value from the first row.
         if self.items.is_empty() {
             self.cells = self.projection.row(row, meter)?;
             let mut held_bytes = 0;
@@ -357,6 +364,7 @@ impl Aggregation<'_> {
                 .collect::<PlanResult<_>>()?;
             self.first_bytes = size_of_row(&self.cells) + held_bytes;
         }
+
         meter.charge(cost::NODE * self.accumulators.len() as u64)?;
         let mut bytes = 0;
         for (accumulator, call) in self.accumulators.iter_mut().zip(&clause.aggregates) {

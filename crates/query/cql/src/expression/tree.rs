@@ -142,6 +142,7 @@ impl ExpressionNode {
     pub fn evaluate(&self, evaluation: &Evaluation<'_>) -> PlanResult<Option<Bytes>> {
         let meter = evaluation.environment.meter;
         meter.charge(cost::NODE)?;
+
         Ok(match self {
             ExpressionNode::Constant(value) => value.clone(),
             ExpressionNode::Marker(index, spec) => match evaluation.environment.values.get(*index) {

@@ -229,18 +229,21 @@ impl<'a> Typer<'a> {
             Operator::Divide => "_divide",
             Operator::Remainder => "_modulo",
         };
+
         let expected = self.operand_type(expected);
         // Operands of several numeric types give the same result type, so it does not determine a marker's.
         // Only two `tinyint` operands give a `tinyint`.
         let is_ambiguous = |ty: &ColumnType| is_number(ty) && *ty != ColumnType::Tinyint;
         let for_operand =
             |term: &Term| expected.filter(|ty| !(is_ambiguous(ty) && matches!(term, Term::Marker(_))));
+
         let left = self.infer(left, &argument_name(0, function), for_operand(left))?;
         let expected = match left.1 {
             ColumnType::Timestamp | ColumnType::Date => Some(&ColumnType::Duration),
             _ => for_operand(right),
         };
         let right = self.infer(right, &argument_name(1, function), expected)?;
+
         let result = arithmetic_type(&left.1, operator, &right.1).ok_or_else(|| {
             invalid(format!("the operator {operator} does not apply to the types {} and {}", left.1, right.1))
         })?;

@@ -69,6 +69,7 @@ impl InMemoryQuery {
             }
         }
         self.sort(&mut rows);
+
         let is_grouped = !self.group_by.is_empty();
         let mut counts = BTreeMap::new();
         let groups =
@@ -76,6 +77,7 @@ impl InMemoryQuery {
                 *counts.entry(group[0].0.first()).and_modify(|count| *count += 1).or_insert(1)
                     <= self.per_partition_limit
             });
+
         match (self.projection.is_aggregate(), is_grouped) {
             (false, _) => {
                 groups.take(self.limit).map(|group| self.projection.row(&group[0], meter)).collect()

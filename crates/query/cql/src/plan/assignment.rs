@@ -58,6 +58,7 @@ impl Assignment {
     ) -> PlanResult<Assignment> {
         use ColumnType::{Counter, List, Map, Set};
         check_writable(column, matches!(update, ColumnUpdate::Set(_)))?;
+
         let (kind, term) = match (update, &column.ty) {
             (ColumnUpdate::Add(term), Counter) => (AssignmentKind::Sum, term),
             (ColumnUpdate::Subtract(term), Counter) => (AssignmentKind::Decrement, term),
@@ -98,6 +99,7 @@ impl Assignment {
             }
             _ => return Err(rejected(column, "+ and - need a collection or a counter")),
         };
+
         let ty = if let AssignmentKind::Subtract(ty) = &kind { ty } else { &column.ty };
         Ok(Assignment { column: column.clone(), value: typer.value(term, &column.name, ty)?, kind })
     }
@@ -125,6 +127,7 @@ impl Assignment {
     ) -> PlanResult<Assignment> {
         let name = &column.name;
         let is_delete = value.is_none();
+
         let (kind, receiver, ty) = match (part, &column.ty) {
             (ColumnPart::Field(field), ColumnType::User(user)) => {
                 let at = field_position(user, field)?;
@@ -141,11 +144,13 @@ impl Assignment {
                     }
                     _ => return Err(rejected(column, "only a collection has elements")),
                 };
+
                 let key = typer.value(key, &format!("{role}({name})"), key_type)?;
                 let allows_unset_key = is_delete && !matches!(ty, ColumnType::Map(_));
                 (AssignmentKind::Element { key, allows_unset_key }, format!("value({name})"), value_type)
             }
         };
+
         let value = typer.value(value.unwrap_or(&Literal::Null.into()), &receiver, ty)?;
         Ok(Assignment { column: column.clone(), kind, value })
     }
@@ -200,6 +205,7 @@ impl Assignment {
         if !matches!(self.kind, AssignmentKind::Element { .. }) {
             hold_elements(column, value.as_ref(), environment.meter)?;
         }
+
         match (&self.kind, value) {
             (AssignmentKind::Element { key, allows_unset_key }, value) => match key.evaluate(environment)? {
                 BoundValue::Value(key) => row.set_element(column, &key, value, is_unset)?,

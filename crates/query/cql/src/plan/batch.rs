@@ -31,14 +31,17 @@ impl Planner<'_> {
             return Err(invalid("a batch cannot have a TTL: specify it on the individual statements"));
         }
         using.check_for_write()?;
+
         let mut typer = Typer::for_columns(&[]);
         using.prepare(&mut typer)?;
         markers.extend(typer.into_markers());
+
         let mut prepare = |statement| inherit(self.write(statement, markers)?, using);
         let writes: Vec<_> = (1..)
             .zip(statements)
             .map(|(at, statement)| prepare(statement).map_err(|error| in_batch(error, at)))
             .collect::<PlanResult<_>>()?;
+
         if using.context.is_some()
             || (using.request.is_some() && !writes.iter().any(PreparedWrite::uses_paxos))
         {
@@ -50,6 +53,7 @@ impl Planner<'_> {
         if using.request.is_some() && writes.iter().any(|write| write.using.request.is_some()) {
             return Err(invalid("REQUEST can be given for the batch or for its statements, not for both"));
         }
+
         let has_counters = writes.first().is_some_and(|first| first.table.has_counters());
         for (at, write) in (1..).zip(&writes) {
             using::check_counters_in_batch(&write.table, kind, has_counters)
@@ -215,16 +219,20 @@ fn combine(write: &mut WriteOperation, next: WriteOperation) -> PlanResult<()> {
              or none a REQUEST",
         ));
     }
+
     // Only a repetition of all the statements is a retry of the combined write.
     let mix = |(a, b): (Uuid, Uuid)| {
         Uuid::from_u128(a.as_u128().wrapping_mul(REQUEST_MULTIPLIER).wrapping_add(b.as_u128()))
     };
     write.request = write.request.zip(next.request).map(mix);
+
     write.has_generated_key |= next.has_generated_key;
     write.timeout = write.timeout.max(next.timeout);
     if next.durability == Durability::Synced {
         write.durability = Durability::Synced;
     }
+
+    // Contexts, lists and additions name their changes by index, so those of `next` are shifted.
     let offset = write.mutation.changes.len();
     write.contexts.extend(next.contexts.into_iter().map(|(index, token)| (offset + index, token)));
     write

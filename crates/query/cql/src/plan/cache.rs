@@ -49,15 +49,18 @@ impl<'a> StatementShape<'a> {
         if !["SELECT", "INSERT", "UPDATE", "DELETE"].iter().any(|word| word.eq_ignore_ascii_case(first)) {
             return None;
         }
+
         let mut key = String::with_capacity(256);
         key.extend([session.keyspace.as_str(), " "]);
         let mut literals = SmallVec::<[Literal; 4]>::new();
         let (mut copied, mut follows_request) = (0, false);
+
         while key.len() <= SHAPE_BYTES_MAX {
             let token = lexer.next_token().ok()?;
             let is_request =
                 matches!(token.kind, TokenKind::Word(word) if word.eq_ignore_ascii_case("REQUEST"));
             let is_request_id = std::mem::replace(&mut follows_request, is_request);
+
             let (marker, literal) = match token.kind {
                 // Only this option accepts a UUID in quotes.
                 TokenKind::Text(id) if is_request_id && id.len() == 36 => {
@@ -75,10 +78,12 @@ impl<'a> StatementShape<'a> {
                 }
                 _ => continue,
             };
+
             key.extend([&text[copied..token.start], marker]);
             literals.push(literal);
             copied = token.end;
         }
+
         (key.len() <= SHAPE_BYTES_MAX).then_some(StatementShape { text, session, key, literals })
     }
 

@@ -46,6 +46,7 @@ impl PreparedWrite {
             changes: SmallVec::new(),
         };
         let keys = self.build(&mut builder, environment)?;
+
         let cas = self.uses_paxos().then(|| self.bind_cas(planner, &mut builder, environment)).transpose()?;
         let request = using.bind_request(values)?;
         // A null or unset context is the empty one. Taken as absent, it would supersede the writes of others.
@@ -55,6 +56,7 @@ impl PreparedWrite {
             let is_durable = planner.schema.keyspace(&table.keyspace).is_none_or(|def| def.durable_writes);
             if is_durable { Durability::Synced } else { Durability::Buffered }
         });
+
         for ((changes, lists, cas), partition) in
             repeat_n((builder.changes, builder.lists, cas), keys.len()).zip(keys)
         {
@@ -71,6 +73,7 @@ impl PreparedWrite {
                 timeout: using.timeout,
                 durability,
             };
+
             if let Some(token) = context.take() {
                 write.set_context(token)?;
             }
@@ -91,12 +94,14 @@ impl PreparedWrite {
             true => SerialConsistency::Serial,
             false => self.using.serial.unwrap_or(planner.session.serial),
         };
+
         let mut cas = Box::new(CasOperation {
             additions: std::mem::take(&mut builder.additions),
             serial,
             generated: self.generated_columns().collect(),
             ..CasOperation::default()
         });
+
         if let Some(condition) = &self.condition {
             cas.writes_statics = self.writes_statics();
             cas.reduces_siblings = planner.session.protocol == ClientProtocol::Native
@@ -132,6 +137,7 @@ impl PreparedWrite {
     ) -> PlanResult<PartitionKeys> {
         let PreparedWrite { table, restrictions, effect, .. } = self;
         let names_rows = restrictions.prefix_length() == table.clustering().len();
+
         match effect {
             WriteEffect::InsertJson { document, default_unset } => {
                 let document = text(Some(document), "JSON", environment.values)?
@@ -161,6 +167,7 @@ impl PreparedWrite {
             }
             WriteEffect::Delete => builder.push(ChangeKind::DeleteRange(KeyRange::partition())),
         }
+
         restrictions.partition_keys(table, environment)
     }
 }
@@ -193,6 +200,7 @@ impl ChangeBuilder<'_> {
     fn write(&mut self, rows: &[KeyValues]) -> PlanResult<()> {
         check_written_vectors(self.table, &self.statics.cells)?;
         check_written_vectors(self.table, &self.regulars.cells)?;
+
         if !self.statics.is_empty() && !rows.is_empty() {
             let statics = std::mem::take(&mut self.statics);
             // As in Cassandra, a static counter is incremented once for each row.
@@ -202,10 +210,12 @@ impl ChangeBuilder<'_> {
                 self.push_write(Bytes::from_static(&[STATICS]), statics);
             }
         }
+
         if self.regulars.is_empty() {
             return Ok(());
         }
         check_expansion(rows.len(), rows.len().saturating_sub(1) * self.regulars.size())?;
+
         for (mut row, values) in repeat_n(std::mem::take(&mut self.regulars), rows.len()).zip(rows) {
             for (column, value) in self.table.clustering().iter().zip(values) {
                 if needs_cell(column) && row.has_value() && !value.is_empty() {
@@ -223,12 +233,15 @@ impl ChangeBuilder<'_> {
     fn insert_json(&mut self, document: &str, default_unset: bool, meter: &Meter<'_>) -> PlanResult<Key> {
         meter.hold(parsing_bytes(document.as_bytes()))?;
         let table = self.table;
+
+        // The omitted columns come first, so that the document's values replace their nulls.
         let omitted = table.columns().iter().filter(|_| !default_unset).map(|column| (column, None));
         let mut row = BTreeMap::new();
         for (column, value) in omitted.chain(json_row(table, document.as_bytes(), self.mapped)?) {
             hold_elements(column, value.as_ref(), meter)?;
             row.insert(column.id, (column, value));
         }
+
         let mut take = |key: &[ColumnDef]| -> PlanResult<KeyValues> {
             let value = |column: &ColumnDef| {
                 row.remove(&column.id).and_then(|(_, value)| value).ok_or_else(|| missing_value(column))
@@ -236,6 +249,7 @@ impl ChangeBuilder<'_> {
             key.iter().map(value).collect()
         };
         let (partition, clustering) = (take(table.partition_key())?, take(table.clustering())?);
+
         self.mark_row();
         for (column, value) in row.into_values() {
             let changes = self.row_of(column);

@@ -115,9 +115,11 @@ impl PreparedCondition {
         if column.kind.is_key() {
             return Err(rejected(column, "it is part of the primary key, so restrict it in WHERE"));
         }
+
         let (part, name, ty) = PreparedPart::new(typer, column, condition.part.as_ref())?;
         let mut one =
             |term: &Term, name: &str, ty: &ColumnType| typer.value(term, name, ty).map(|one| vec![one]);
+
         let (operator, operands) = match (&condition.predicate, ty) {
             (IfPredicate::NotEqual(term), _) => (IfOperator::NotEqual, one(term, &name, ty)),
             (IfPredicate::Value(Predicate::Compare(Comparison::Equal, term)), _) => {
@@ -153,6 +155,7 @@ impl PreparedCondition {
             }
             (IfPredicate::ContainsKey(_), _) => return Err(rejected(column, "CONTAINS KEY requires a map")),
         };
+
         Ok(PreparedCondition { column: column.clone(), part, ty: ty.clone(), operator, operands: operands? })
     }
 
@@ -208,9 +211,11 @@ impl PreparedCondition {
                 (BoundValue::Unset, _) => return Err(rejected(&self.column, "the bound value is unset")),
             }
         }
+
         if values.len() > KEYS_PER_STATEMENT_MAX {
             return Err(rejected(&self.column, &format!("IN has more than {KEYS_PER_STATEMENT_MAX} values")));
         }
+
         if self.column.is_multi_cell
             && matches!(self.part, PreparedPart::Whole)
             && !matches!(self.ty, ColumnType::User(_))

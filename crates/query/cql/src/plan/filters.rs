@@ -52,6 +52,7 @@ impl PreparedFilter {
         use PartPredicate::{Contains, ContainsKey, Entry, Like};
         let mut typed = |term, part, ty| typer.value(term, &format!("{part}({})", column.name), ty);
         let needs = |what| Err(invalid(format!("{what}, which column {} is not", Quoted(&column.name))));
+
         let part = match (predicate, &column.ty) {
             (Contains(value), ColumnType::List(ty) | ColumnType::Set(ty)) => {
                 Contains(typed(value, "value", &**ty)?)

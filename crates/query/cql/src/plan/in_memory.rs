@@ -44,23 +44,27 @@ impl InMemorySelect {
         if select.using.after.is_some() || select.using.page.is_some() {
             return Err(invalid("AFTER and PAGE are not supported on system tables"));
         }
+
         let def: &'static TableDef = system_table(keyspace, &select.table.table, ErrorWording::Data)?;
         let column = |(id, column): (_, &ColumnDef)| ColumnDef {
             id,
             ..(column.name.as_str(), column.ty.clone(), ColumnKind::Regular).into()
         };
         let table: Vec<ColumnDef> = (0..).zip(system_tables::columns(def)).map(column).collect();
+
         let mut typer = Typer::for_columns(&table);
         let projection = typer.projection(&select.items, select.json)?;
         if select.distinct && (select.per_partition_limit.is_some() || projection.selected() != &table[..1]) {
             return Err(invalid("DISTINCT must select only the partition key, without PER PARTITION LIMIT"));
         }
+
         let named = |name: &String| {
             let found = table.iter().find(|column| column.name == *name).cloned();
             found.ok_or_else(|| {
                 invalid(format!("Undefined column name {} in table {}", Quoted(name), select.table))
             })
         };
+
         let filter = |relation: &Relation| {
             let (names, is_tuple, predicate) = match relation {
                 Relation::Column(name, predicate) => (std::slice::from_ref(name), false, predicate),
@@ -76,6 +80,7 @@ impl InMemorySelect {
             PreparedFilter::on_values(&columns, Constraint::new(&mut typer, &columns, is_tuple, predicate)?)
         };
         let filters = select.relations.iter().map(filter).collect::<PlanResult<_>>()?;
+
         let grouped = |term: &Term| match term {
             Term::Column(name) => named(name),
             _ => Err(invalid("system tables can be grouped only by columns")),
@@ -83,6 +88,7 @@ impl InMemorySelect {
         let mut group_by = select.group_by.iter().map(grouped).collect::<PlanResult<Vec<_>>>()?;
         group_by.sort_by_key(|column| column.id);
         group_by.dedup_by_key(|column| column.id);
+
         if select.order.len() > table.len() {
             return Err(invalid("ORDER BY lists more columns than the table has"));
         }
@@ -91,10 +97,12 @@ impl InMemorySelect {
             Some(_) => Err(invalid("system tables do not support ANN OF")),
         });
         let order = order.collect::<PlanResult<_>>()?;
+
         let per_partition_limit =
             if select.distinct { Some(Bindable::Given(1)) } else { select.per_partition_limit.clone() };
         declare(&mut typer, per_partition_limit.as_ref(), "[per_partition_limit]", &ColumnType::Int)?;
         declare(&mut typer, select.limit.as_ref(), "[limit]", &ColumnType::Int)?;
+
         let markers = in_order(typer.into_markers());
         let limit = select.limit.clone();
         Ok(InMemorySelect {
@@ -142,6 +150,7 @@ impl InMemorySelect {
             let rows = limit(option.as_ref(), name, values)?;
             Ok(rows.and_then(|rows| usize::try_from(rows).ok()).unwrap_or(usize::MAX))
         };
+
         Ok(InMemoryQuery {
             table: self.table,
             projection: self.projection.bind(environment)?,

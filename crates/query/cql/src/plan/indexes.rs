@@ -131,6 +131,7 @@ pub(super) fn check_access(
             reason = Some(relation.unsupported_reason());
         }
     }
+
     match reason {
         Some(reason) if !clauses.allow_filtering => Err(invalid(format!(
             "{reason}; the query may read far more rows than it returns: to run it anyway, use ALLOW FILTERING"
@@ -149,6 +150,7 @@ fn column_relations<'a>(
         columns.iter().map(move |column| ColumnRelation { table, column, target, constraint })
     };
     let of_key = |columns, constraint| each(columns, IndexTarget::Full, Some(constraint));
+
     let mut filtered: Vec<_> = filters
         .iter()
         .flat_map(|filter| each(&filter.columns, filter.target(), filter.constraint()))
@@ -158,12 +160,14 @@ fn column_relations<'a>(
         .chain(bounds)
         .flat_map(|one| of_key(&table.clustering()[one.columns.clone()], &one.constraint))
         .collect();
+
     // A slice of rows is served in named partitions and, unless it is indexed, in an explicit token range.
     let serves_slice =
         !partition.is_empty() || !tokens.is_empty() && !served.iter().any(ColumnRelation::is_supported);
     if !serves_slice || restrictions.filters_on(ColumnKind::is_key) {
         filtered.append(&mut served);
     }
+
     served.extend(
         partition.iter().flat_map(|one| of_key(&table.partition_key()[one.columns.clone()], &one.constraint)),
     );
@@ -265,6 +269,7 @@ pub(super) fn apply_text_options(table: &TableDef, filters: &mut [ColumnFilter])
                 | (ValueTest::ContainsKey(text), IndexTarget::Keys) => (TextPosition::Whole, text),
                 _ => continue,
             };
+
             // For several parts, Cassandra returns the rows that have any of them, in partitions that have all.
             let parts: Vec<_> = delimited_parts(options, text).take(2).collect();
             let [part] = parts[..] else {
@@ -273,6 +278,7 @@ pub(super) fn apply_text_options(table: &TableDef, filters: &mut [ColumnFilter])
                     Quoted(&index.name)
                 )));
             };
+
             let text = Bytes::from(transform(options, part).into_owned());
             filter.test = ValueTest::Text { target, options, position, text };
         }
@@ -292,6 +298,7 @@ pub(super) fn index_predicates(
     for index in table.indexes.iter().filter(|index| index.similarity().is_none()) {
         let Some(column) = table.column_by_id(index.column) else { continue };
         let own = filters.iter().chain(&on_clustering).filter(|filter| filter.column == column.id);
+
         // Two conditions may hold for different elements of a collection, or different parts of a text.
         let count = if index.target == IndexTarget::Full && index.text.delimiter.is_none() { 2 } else { 1 };
         let can_look_up = |test: &&ValueTest| {
@@ -303,6 +310,7 @@ pub(super) fn index_predicates(
             ranked.push((rank(column, &tests), IndexPredicate { index: index.id, column: column.id, tests }));
         }
     }
+
     ranked.sort_by_key(|(rank, _)| *rank);
     Ok(ranked.into_iter().map(|(_, predicate)| predicate).collect())
 }
@@ -364,6 +372,7 @@ impl PreparedVectorSearch {
         else {
             return Ok(None);
         };
+
         let clauses = [
             ("another ordering", statement.order.len() > 1),
             ("DESC", item.direction == SortOrder::Descending),
@@ -377,6 +386,7 @@ impl PreparedVectorSearch {
         if let Some((clause, _)) = clauses.into_iter().find(|(_, is_given)| *is_given) {
             return Err(invalid(format!("ANN OF cannot be combined with {clause}")));
         }
+
         let column = column(table, &item.column)?;
         let name = Quoted(&item.column);
         let similarity = table.indexes_on(column.id).find_map(IndexDef::similarity).ok_or_else(|| {
@@ -385,6 +395,7 @@ impl PreparedVectorSearch {
                 Quoted(&table.name)
             ))
         })?;
+
         let vector = typer.value(vector, &column.name, &column.ty)?;
         Ok(Some(Box::new(PreparedVectorSearch { column: column.clone(), similarity, vector })))
     }

@@ -55,6 +55,7 @@ impl Restrictions {
         if !self.restricts_rows() {
             return Ok(smallvec![KeyRange::rows()]);
         }
+
         let columns = &table.clustering()[self.prefix_length()..];
         let mut bounds = SmallVec::<[(Comparison, KeyValues); 2]>::new();
         let mut excluded = Vec::new();
@@ -68,6 +69,7 @@ impl Restrictions {
             }
             check_expansion(excluded.len(), 0)?;
         }
+
         let mut all = KeyRanges::new();
         let mut bytes = 0;
         for values in &self.prefixes(table, environment)? {
@@ -76,6 +78,7 @@ impl Restrictions {
                 all.push(KeyRange::single(&prefix));
                 continue;
             }
+
             let mut ranges: KeyRanges = smallvec![KeyRange::with_prefix(prefix.clone())];
             for (comparison, bound) in &bounds {
                 let satisfying = satisfying(prefix.clone(), columns, *comparison, bound)?;
@@ -85,9 +88,11 @@ impl Restrictions {
             if !excluded.is_empty() {
                 ranges = intersection(&ranges, &excluding(prefix, columns, &excluded, &mut bytes)?);
             }
+
             all.append(&mut ranges);
             check_expansion(all.len(), bytes)?;
         }
+
         all.sort_unstable();
         // Different values can have one encoding, such as the decimals 1.5 and 1.50.
         all.dedup();
@@ -125,9 +130,12 @@ fn combinations(
         }
         return Ok(Combinations::from_buf([values]));
     }
+
     let size =
         |all: &[KeyValues]| all.iter().flatten().map(|value| size_of::<Bytes>() + value.len()).sum::<usize>();
     let mut product: Combinations = smallvec![KeyValues::new()];
+
+    // The size of each product is checked before it is built.
     for Restriction { columns, constraint } in restrictions {
         let columns = &key[columns.clone()];
         let mut alternatives = constraint.alternatives(columns, environment)?;
@@ -185,6 +193,7 @@ fn satisfying(
     if comparison.accepts(Ordering::Equal) {
         ranges.push(outer);
     }
+
     ranges.retain(|range| !range.is_empty());
     ranges.sort_unstable();
     ranges.dedup_by(|next, previous| {

@@ -109,6 +109,7 @@ impl Constraint {
         let Constraint::InBound(expression, list_type, tuple_type) = self else {
             return self.operands().iter().map(|operand| operand.values(columns, environment)).collect();
         };
+
         let list = required(expression, &columns[0], environment)?;
         if list
             .first_chunk()
@@ -118,6 +119,7 @@ impl Constraint {
         }
         let list =
             elements(list_type, &list).ok_or_else(|| invalid("the value bound to IN is not a valid list"))?;
+
         let alternative = |element: Option<Bytes>| {
             let element = element.ok_or_else(|| missing_value(&columns[0]))?;
             match tuple_type {

@@ -136,6 +136,7 @@ impl PreparedStatement {
         if let PreparedKind::Write(write) = &self.kind {
             write.check_consistency(planner)?;
         }
+
         match &self.kind {
             PreparedKind::Select(select) => select.bind(environment, session).map(Operation::Select),
             PreparedKind::Watch(watch) => {

@@ -75,6 +75,7 @@ impl Restrictions {
                 }
             }
         }
+
         restrictions.arrange(table)?;
         Ok(restrictions)
     }
@@ -114,11 +115,15 @@ impl Restrictions {
     pub fn arrange(&mut self, table: &TableDef) -> PlanResult<()> {
         self.partition.sort_unstable_by_key(|restriction| restriction.columns.start);
         self.prefix.sort_unstable_by_key(|restriction| restriction.columns.start);
+
+        // Only a complete partition key has a token.
         if !self.partition.iter().map(|one| one.columns.start).eq(0..table.partition_key().len()) {
             for Restriction { columns, constraint } in self.partition.drain(..) {
                 self.filters.push(PreparedFilter::on_values(&table.partition_key()[columns], constraint)?);
             }
         }
+
+        // Rows are found by the clustering columns up to the first gap, and by bounds on the column after them.
         let (mut served, mut next) = (0, 0);
         while let Some(one) = self.prefix.get(served).filter(|one| one.columns.start == next) {
             (served, next) = (served + 1, one.columns.end);
@@ -127,6 +132,7 @@ impl Restrictions {
         for Restriction { columns, constraint } in self.prefix.drain(served..).chain(later_bounds) {
             self.filters.push(PreparedFilter::on_values(&table.clustering()[columns], constraint)?);
         }
+
         // The other restrictions are on different columns by now.
         if !self.filters.is_empty() || self.bounds.len() > 1 {
             self.check_combinations(table)?;
@@ -173,6 +179,7 @@ impl Restrictions {
                     };
                     return Err(invalid(format!("column {} {problem}", Quoted(&column.name))));
                 }
+
                 // Whatever conflicts with a further `NOT IN` also conflicts with the first relation.
                 if earlier.is_empty() || constraint.and_then(Constraint::order).is_some() {
                     earlier.push((first, constraint));
@@ -193,6 +200,7 @@ impl Restrictions {
             }
             None => return None,
         };
+
         let name = Quoted(&column.name);
         Some(match (column.kind, is_equality) {
             (ColumnKind::Static | ColumnKind::Regular, _) => {
@@ -325,6 +333,7 @@ impl TokenRestriction {
             let key = column_names(table.partition_key());
             return Err(invalid(format!("TOKEN takes the partition key columns in order: TOKEN({key})")));
         }
+
         let value = match (typer.token_arguments(term)?, protocol, term) {
             (Some(arguments), ..) => TokenValue::OfKey(Operand::Tuple(arguments)),
             (None, ClientProtocol::Native, _) => {
@@ -363,6 +372,7 @@ pub(super) fn token_bounds(
                 0
             }
         };
+
         // The ring wraps at the minimum token: as in Cassandra, a range that ends there runs to the ring's end.
         if !is_scan || token != 0 || !matches!(comparison, Comparison::Less | Comparison::LessOrEqual) {
             bounds.range = bounds.range.and_then(|range| narrow(range, *comparison, token));

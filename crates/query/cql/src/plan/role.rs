@@ -115,6 +115,7 @@ fn check_role_name(name: &str) -> PlanResult<()> {
 fn set_role(name: String, is_new: bool, options: Vec<WithOption>, if_needed: bool) -> PlanResult<Operation> {
     check_role_name(&name)?;
     check_options(&options, &ROLE_OPTIONS)?;
+
     let mut role = SetRole { name, is_new, ..SetRole::default() };
     let mut password = None;
     for WithOption { name, value } in options {
@@ -137,6 +138,7 @@ fn set_role(name: String, is_new: bool, options: Vec<WithOption>, if_needed: boo
             _ => return Err(invalid(format!("{name} must be true or false"))),
         }
     }
+
     if password.is_some() && role.password.is_some() {
         return Err(syntax("give either PASSWORD or HASHED PASSWORD, not both".to_owned()));
     }

@@ -56,6 +56,7 @@ impl Planner<'_> {
         if if_needed && self.lacks_object(&statement) {
             return Ok(Operation::Nothing);
         }
+
         let planned = match statement {
             SchemaStatement::CreateKeyspace(name, options) => {
                 self.create_keyspace(name, options, if_needed)?
@@ -155,8 +156,10 @@ impl Planner<'_> {
                  'SimpleStrategy', 'replication_factor': 3}",
             ));
         }
+
         let mut def = new_keyspace(name, 1);
         set_keyspace_options(&mut def, options)?;
+
         // With `IF NOT EXISTS`, submit the change even if the keyspace exists: its definition may differ, or may not
         // have reached every node yet.
         if !if_not_exists && self.schema.keyspace(&def.name).is_some() {
@@ -255,6 +258,7 @@ fn alter_table(
             (ColumnChange::Rename(columns), if_exists)
         }
     };
+
     compact::check_change(&table, &change)?;
     Ok(SchemaChange::AlterColumns { table, change, if_needed })
 }
@@ -306,6 +310,7 @@ fn replication(mut options: SubOptions, previous: &Replication) -> PlanResult<Re
         let count = if let Replication::Simple(count) = previous { *count } else { 1 };
         options.insert("replication_factor".to_owned(), count.to_string());
     }
+
     match (class.as_str(), options.get("replication_factor")) {
         ("SimpleStrategy", Some(count)) if options.len() == 1 => {
             factor("replication_factor", count, 1).map(Replication::Simple)

@@ -44,22 +44,26 @@ impl Planner<'_> {
         statement.using.check_for_read()?;
         let table = self.table(&statement.table)?;
         statement.using.check_conflict_mode(table)?;
+
         let mut typer = Typer::new(self.schema, table, self.session.protocol.mapped_address());
         let projection = typer.projection(&statement.items, statement.json)?;
         let restrictions = Restrictions::new(table, &mut typer, &statement.relations, self.session.protocol)?;
         let vector_search =
             PreparedVectorSearch::new(table, &mut typer, &statement, projection.is_aggregate())?;
+
         let SelectStatement { distinct, order, limit, per_partition_limit, using, allow_filtering, .. } =
             statement;
         let is_vector_search = vector_search.is_some();
         let order = if is_vector_search { Vec::new() } else { without_repetitions(order) };
         let clauses = SelectClauses { allow_filtering, is_ordered: !order.is_empty(), is_vector_search };
         check_access(table, &restrictions, clauses)?;
+
         let grouping = grouping(table, &mut typer, &restrictions, &statement.group_by)?;
         declare(&mut typer, per_partition_limit.as_ref(), "[per_partition_limit]", &ColumnType::Int)?;
         declare(&mut typer, limit.as_ref(), "[limit]", &ColumnType::Int)?;
         using.prepare(&mut typer)?;
         markers.extend(typer.into_markers());
+
         let is_ordered = |column: &ColumnDef| order.last().is_some_and(|(name, _)| *name == column.name);
         let select = PreparedSelect {
             table: Arc::clone(table),
@@ -121,6 +125,7 @@ impl PreparedSelect {
         if self.projection.shows_context() && self.combines_rows() {
             return Err(invalid("CONTEXT cannot be combined with aggregates or GROUP BY"));
         }
+
         let selected = self.projection.selected();
         let of_row = selected
             .iter()
@@ -132,9 +137,11 @@ impl PreparedSelect {
                 "clustering columns cannot be restricted with DISTINCT, or when only static columns are selected",
             ));
         }
+
         if !self.distinct {
             return Ok(());
         }
+
         // Cassandra stores the columns of such a table as static ones.
         let is_static = self.table.is_compact && !self.table.is_clustered();
         if self.restricts_rows() && !is_static
@@ -144,6 +151,7 @@ impl PreparedSelect {
                 "DISTINCT cannot be combined with filters on regular columns, or GROUP BY clustering columns",
             ));
         }
+
         if self.sorts_partitions {
             return Err(invalid("DISTINCT cannot be combined with ORDER BY on several partitions"));
         }
@@ -153,6 +161,7 @@ impl PreparedSelect {
                 "DISTINCT accepts only partition key and static columns, not {name}"
             )));
         }
+
         let key = self.table.partition_key();
         if self.restrictions.partition.is_empty() && !key.iter().all(|column| selected.contains(column)) {
             return Err(invalid(format!(
@@ -192,6 +201,7 @@ impl PreparedSelect {
     ) -> PlanResult<SelectOperation> {
         let PreparedSelect { table, restrictions, using, .. } = self;
         let values = environment.values;
+
         let is_scan = restrictions.partition.is_empty();
         let bounds = || token_bounds(table, &restrictions.tokens, is_scan, environment);
         let partitions = match is_scan {
@@ -203,12 +213,14 @@ impl PreparedSelect {
         } else {
             KeyRanges::new()
         };
+
         let mut filters = Vec::new();
         restrictions.filters.iter().try_for_each(|filter| filter.bind(environment, &mut filters))?;
         let is_single_row = partitions.keys().len() == 1
             && filters.is_empty()
             && restrictions.prefix_length() == table.clustering().len()
             && rows.len() == usize::from(table.is_clustered());
+
         let is_native = session.protocol == ClientProtocol::Native;
         let sorts_partitions = self.sorts_partitions
             && (self.combines_rows() || !partitions.keys().is_empty() && !rows.is_empty());
@@ -222,9 +234,11 @@ impl PreparedSelect {
                 "AFTER requires a single-key read: restrict every primary key column with =",
             ));
         }
+
         // Clients of the text protocol expect a single reply to a list of complete keys.
         let is_paged = !sorts_partitions && (is_native || table.is_clustered() || is_scan);
         let filters_tokens = !is_scan && !restrictions.tokens.is_empty();
+
         Ok(SelectOperation {
             table: Arc::clone(table),
             partitions,
@@ -275,6 +289,7 @@ fn is_reversed(
     if !order.is_empty() && restrictions.partition.is_empty() {
         return Err(invalid("ORDER BY requires the partition key to be restricted with = or IN"));
     }
+
     let mut remaining = table.clustering().iter();
     let mut reversed = None;
     for (name, direction) in order {
@@ -289,6 +304,7 @@ fn is_reversed(
                 column_names(table.clustering())
             )));
         }
+
         let differs = wanted.kind != ColumnKind::Clustering(*direction);
         if *reversed.get_or_insert(differs) != differs {
             return Err(invalid("ORDER BY must be the table's clustering order or its exact reverse"));
@@ -323,6 +339,7 @@ fn grouping(
     terms: &[Term],
 ) -> PlanResult<Option<Box<Grouping>>> {
     let Some(last) = terms.last() else { return Ok(None) };
+
     let mut remaining = table.primary_key().iter();
     for (at, term) in terms.iter().enumerate() {
         let is_allowed = at + 1 == terms.len() || matches!(term, Term::Column(_));
@@ -338,6 +355,7 @@ fn grouping(
             )));
         }
     }
+
     let columns = table.clustering().len().checked_sub(remaining.len()).ok_or_else(|| {
         invalid(format!(
             "GROUP BY must cover the whole partition key ({})",
@@ -347,6 +365,7 @@ fn grouping(
     if matches!(last, Term::Column(_)) {
         return Ok(Some(Box::new(Grouping { columns, function: None })));
     }
+
     let columns = columns.checked_sub(1).ok_or_else(|| invalid_term(last))?;
     let function = typer.projection(&[Selector { term: last.clone(), alias: None }], false)?;
     Ok(Some(Box::new(Grouping { columns, function: Some(function) })))

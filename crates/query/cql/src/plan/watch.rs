@@ -37,14 +37,17 @@ impl Planner<'_> {
         }
         let (since, wait) = (statement.using.since.take(), statement.using.wait.take());
         check_clauses(&statement)?;
+
         let table = self.table(&statement.table)?;
         let mut typer = Typer::new(self.schema, table, self.session.protocol.mapped_address());
         declare(&mut typer, since.as_ref(), "[since]", &ColumnType::Text)?;
         declare(&mut typer, wait.as_ref(), "[wait]", &ColumnType::Duration)?;
         markers.extend(typer.into_markers());
+
         let items = with_primary_key(table, statement.items)?;
         // Filters are rejected below, by an error that does not recommend `ALLOW FILTERING`.
         let select = self.select(SelectStatement { items, allow_filtering: true, ..statement }, markers)?;
+
         if let Some(reason) = select.restrictions.filtering_reason(table, false) {
             return Err(invalid(format!("WATCH does not support filters: {reason}; filter in the client")));
         }
@@ -59,6 +62,7 @@ impl Planner<'_> {
         if select.projection.is_aggregate() {
             return Err(invalid("WATCH does not support aggregates: it returns each changed row"));
         }
+
         let text = |name: &str| [ColumnSpec { name: name.to_owned(), ty: ColumnType::Text }];
         let columns =
             [&text(CHANGE_COLUMN)[..], select.projection.columns(), &text(TOKEN_COLUMN)[..]].concat();

@@ -53,12 +53,14 @@ impl Planner<'_> {
         if table.has_counters() {
             using::check_counter_write(&statement)?;
         }
+
         let WriteStatement { action, condition, using, .. } = statement;
         // A `DELETE` of a prefix means every row that starts with it, even if the prefix is itself a row.
         let row_length = match action {
             WriteAction::Delete { .. } => table.clustering().len(),
             _ => table.clustering_length_min(),
         };
+
         let mut typer = Typer::new(self.schema, table, protocol.mapped_address());
         let (effect, restrictions) = match action {
             WriteAction::Insert { columns, values } => insert(table, &mut typer, &columns, values)?,
@@ -82,12 +84,14 @@ impl Planner<'_> {
                 (effect, Restrictions::new(table, &mut typer, &relations, protocol)?)
             }
         };
+
         if let Some(reason) = restrictions.filtering_reason(table, true) {
             return Err(match restrictions.unrestricted_partition_column(table) {
                 Some(missing) => missing_key(missing, &reason),
                 None => invalid(reason),
             });
         }
+
         let condition = condition.map(|clause| PreparedIf::new(table, &mut typer, &clause)).transpose()?;
         using.check_for_write()?;
         if condition.is_some() {
@@ -96,6 +100,7 @@ impl Planner<'_> {
         using.check_conflict_mode(table)?;
         using.prepare(&mut typer)?;
         markers.extend(typer.into_markers());
+
         let has_generated_key = !restrictions.is_deterministic();
         let table = Arc::clone(table);
         let write = PreparedWrite { table, restrictions, has_generated_key, effect, condition, using };
@@ -118,6 +123,7 @@ fn insert(
             format_count(values.len() as u64, "value")
         )));
     }
+
     let mut restrictions = Restrictions::default();
     let mut assignments = Vec::new();
     for (name, value) in names.iter().zip(values) {
@@ -129,6 +135,7 @@ fn insert(
             _ => restrictions.add(table, typer, column, &Predicate::Compare(Comparison::Equal, value))?,
         }
     }
+
     let names_row = restrictions.restricts_rows() || !only_statics(&assignments);
     let clustering = &table.clustering()[..table.clustering_length_min()];
     let mut key = table.partition_key().iter().chain(clustering.iter().filter(|_| names_row));
@@ -140,10 +147,12 @@ fn insert(
             "INSERT must include a value column: with COMPACT STORAGE, a key alone is no row",
         ));
     }
+
     let assignments = sorted(assignments);
     if let Some(pair) = assignments.windows(2).find(|pair| pair[0].column.id == pair[1].column.id) {
         return Err(invalid(format!("column {} is specified more than once", Quoted(&pair[0].column.name))));
     }
+
     restrictions.arrange(table)?;
     Ok((WriteEffect::Insert(assignments), restrictions))
 }
@@ -235,6 +244,7 @@ impl PreparedWrite {
                 "UPDATE and DELETE must restrict the partition key with = or IN, not with TOKEN()",
             ));
         }
+
         let unrestricted = table.clustering().get(restrictions.prefix_length());
         if let WriteEffect::Update(assignments) = effect {
             if using.request.is_some()
@@ -246,6 +256,7 @@ impl PreparedWrite {
                      there: remove by value, or use a map",
                 ));
             }
+
             let names_row = !only_statics(assignments)
                 || condition.as_ref().is_some_and(PreparedIf::tests_regular_column);
             if !names_row && restrictions.restricts_rows() {
@@ -261,6 +272,7 @@ impl PreparedWrite {
                 ));
             }
         }
+
         let deletes_range = matches!(effect, WriteEffect::Delete) && unrestricted.is_some();
         if using.context.is_some() && (restrictions.has_in() || deletes_range) {
             return Err(invalid("CONTEXT applies to a single row: restrict every primary key column with ="));

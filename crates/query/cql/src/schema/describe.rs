@@ -157,15 +157,18 @@ pub fn cassandra_table(def: &TableDef, internals: bool) -> String {
             Some(_) => {}
         }
     }
+
     let mut values: Vec<_> = def.statics().iter().chain(def.regulars()).collect();
     values.retain(|column| !dropped.contains(column));
     values.sort_by_key(|column| (column.kind == ColumnKind::Regular, column.is_multi_cell));
+
     let id = internals.then(|| format!("ID = {}", table_uuid(def)));
     // Cassandra's options select last-write-wins by themselves.
     let conflicts = (def.conflicts == ConflictMode::Siblings).then(|| conflicts_option(def));
     let options =
         cassandra_options(def).into_iter().map(|(name, value)| option(name, &in_whole_minutes(value)));
     let options = fixed_options(def).chain(conflicts).chain(options);
+
     format!(
         "CREATE TABLE {name} (\n    {}\n) WITH {};{}",
         column_list(def, def.primary_key().iter().chain(values).chain(&dropped)).join(",\n    "),

@@ -25,6 +25,7 @@ pub(super) fn create(
         let error = invalid(format!("Index '{}' already exists", present.name));
         return context.already_exists(error, label(table, present), Vec::from_iter(differs));
     }
+
     if let Some(present) = table.indexes.iter().find(|present| present.is_duplicate_of(&index)) {
         let differs = (!index.name.is_empty()).then(|| format!("{} was not created", index.name));
         let name = if index.name.is_empty() { "without a name" } else { &index.name };
@@ -35,6 +36,7 @@ pub(super) fn create(
         let what = format!("the equal {}", label(table, present));
         return context.already_exists(error, what, Vec::from_iter(differs));
     }
+
     check_fits(table, &index)
         .map_err(|error| error.prefixed(format!("cannot index table {}.{}: ", table.keyspace, table.name)))?;
     Ok(context.with_table(with_index(context.schema, table.clone(), index)))

@@ -46,6 +46,7 @@ pub(super) fn apply(context: ChangeContext<'_>, change: RoleChange) -> PlanResul
             let present = existing_role(schema, &role)?;
             check_resource(schema, &on)?;
             let next = with_permissions(present.clone(), is_grant, &permissions, &on);
+
             if next == *present {
                 let warning = format!(
                     "role {role} was not granted any of these permissions directly on {on}: LIST ALL \
@@ -56,6 +57,7 @@ pub(super) fn apply(context: ChangeContext<'_>, change: RoleChange) -> PlanResul
             next
         }
     };
+
     check_size(&next)?;
     Ok(context.changed(|schema| schema.set_role(&next.name.clone(), stamp, Some(next))))
 }
@@ -83,6 +85,7 @@ pub(super) fn check_author(
     requested: &SchemaChange,
 ) -> PlanResult<()> {
     let SchemaChange::Role(change) = requested else { return Ok(()) };
+
     let is_logged_in = |by: &&RoleDef| by.login && (password.is_none() || by.password.as_ref() == password);
     let Some(by) = schema.role(author).filter(is_logged_in) else {
         let message = format!("the login of {author} is no longer valid: log in again");
@@ -90,6 +93,7 @@ pub(super) fn check_author(
     };
     check_requirements(schema, by, &schema_change_requirements(requested))
         .map_err(|message| PlanError { code: ErrorCode::Unauthorized, message })?;
+
     let unauthorized =
         |message: &str| Err(PlanError { code: ErrorCode::Unauthorized, message: message.to_owned() });
     match change {

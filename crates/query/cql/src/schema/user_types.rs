@@ -24,6 +24,7 @@ pub(super) fn apply(context: ChangeContext<'_>, change: &TypeChange) -> PlanResu
     let ChangeContext { schema, stamp, .. } = context;
     let UserType { keyspace, name, .. } = change.planned();
     let what = format!("type {keyspace}.{name}");
+
     let (verb, next) = match (change, schema.user_type(keyspace, name)) {
         (TypeChange::Create(def), Some(present)) => {
             let error =
@@ -54,6 +55,7 @@ pub(super) fn apply(context: ChangeContext<'_>, change: &TypeChange) -> PlanResu
         }
         (TypeChange::Drop(_), Some(present)) => ("drop", remove(schema, present, stamp)),
     };
+
     debug_assert!(
         next.as_ref().ok().is_none_or(|next| has_current_copies(next) || !has_current_copies(schema)),
         "invariant L7: a change to a type rewrites its users"

@@ -94,10 +94,12 @@ impl<'a> Lexer<'a> {
         let Some(first) = rest.as_bytes().first().copied() else {
             return Ok(LexToken { kind: TokenKind::End, start, end: start });
         };
+
         let iso_duration = match rest.as_bytes() {
             [b'P', ..] | [b'-', b'P', ..] => duration::literal_length(rest).unwrap_or(0),
             _ => 0,
         };
+
         let (kind, length) = match first {
             b'\'' => self.quoted('\'', "string", TokenKind::Text)?,
             b'"' => self.quoted('"', "name", TokenKind::QuotedName)?,
@@ -125,6 +127,7 @@ impl<'a> Lexer<'a> {
                 },
             },
         };
+
         self.at += length;
         Ok(LexToken { kind, start, end: self.at })
     }
@@ -191,6 +194,7 @@ impl<'a> Lexer<'a> {
             doubled = true;
             end += 2;
         }
+
         let content = &inner[..end];
         let content = if doubled {
             let quote = quote.to_string();
@@ -213,6 +217,7 @@ impl<'a> Lexer<'a> {
     fn number(&self, rest: &'a str) -> Result<(TokenKind<'a>, usize), SyntaxError> {
         let bytes = rest.as_bytes();
         let digits = |from: usize| bytes[from..].iter().take_while(|b| b.is_ascii_digit()).count();
+
         if rest.starts_with("0x") || rest.starts_with("0X") {
             let length = identifier_length(rest);
             if length % 2 == 1 && bytes[2..length].iter().all(u8::is_ascii_hexdigit) {
@@ -223,6 +228,7 @@ impl<'a> Lexer<'a> {
                 .map_err(|_| self.error("invalid blob: expected two hex digits per byte after 0x"))?;
             return Ok((TokenKind::Blob(blob), length));
         }
+
         let sign = usize::from(bytes[0] == b'-');
         let mut end = sign + digits(sign);
         // Exactly two dots are the operator of a slice: `1..2`.
@@ -237,6 +243,7 @@ impl<'a> Lexer<'a> {
                 end += 1 + signed + exponent;
             }
         }
+
         let unit = &rest[end..end + identifier_length(&rest[end..])];
         if unit.is_empty() && !rest[end..].starts_with('µ') {
             let text = &rest[..end];
@@ -244,6 +251,7 @@ impl<'a> Lexer<'a> {
             // digits.
             return Ok((text.parse().map_or(TokenKind::Number(text), TokenKind::Integer), end));
         }
+
         let length = duration::literal_length(rest).ok_or_else(|| {
             let found = shorten(&rest[..end + unit.len()]);
             self.error(format!("expected a number or a duration such as 1h30m, found {found}"))

@@ -315,6 +315,7 @@ impl<'a> StatementParser<'a> {
             TokenKind::QuotedName(name) => name.to_string(),
             _ => return self.fail(expected),
         };
+
         self.advance()?;
         Ok(name)
     }
@@ -375,6 +376,7 @@ impl<'a> StatementParser<'a> {
             }
             _ => return self.fail(ExpectedSyntax::Constant),
         };
+
         self.advance()?;
         Ok(literal)
     }
@@ -448,12 +450,14 @@ fn for_unexpected_token(
     if before.len() == found.start && before.ends_with("\\'") {
         return backslash_hint(before).to_owned();
     }
+
     let follows_digit = before.len() == found.start && before.ends_with(|c: char| c.is_ascii_digit());
     if follows_digit
         && matches!(found.kind, TokenKind::Integer(_) | TokenKind::Number(_) | TokenKind::Symbol("." | ":"))
     {
         return "; dates, times and IP addresses need single quotes: '2026-12-24'".to_owned();
     }
+
     if wants(&[ExpectedSyntax::Constant, ExpectedSyntax::Text, ExpectedSyntax::Uuid]) {
         return match &found.kind {
             TokenKind::QuotedName(name) => {
@@ -468,6 +472,7 @@ fn for_unexpected_token(
             _ => String::new(),
         };
     }
+
     if wants(&[
         ExpectedSyntax::Keyspace,
         ExpectedSyntax::Table,
@@ -480,6 +485,7 @@ fn for_unexpected_token(
             _ => String::new(),
         };
     }
+
     match found.kind {
         TokenKind::Word(word)
             if wants(&[ExpectedSyntax::Keyword("UNLOGGED")]) && word.eq_ignore_ascii_case("LOGGED") =>

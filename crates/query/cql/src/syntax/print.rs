@@ -265,6 +265,7 @@ fn where_clause(relations: &[Relation]) -> impl Display {
 fn write_schema(statement: &SchemaStatement, if_needed: bool, f: &mut Formatter<'_>) -> Result {
     let (if_not_exists, if_exists) = (not_exists(if_needed), exists(if_needed));
     let user_type = |name: &TableName| TypeName::User(name.clone());
+
     match statement {
         SchemaStatement::CreateKeyspace(name, options) => {
             write!(f, "CREATE KEYSPACE {if_not_exists}{}{}", Quoted(name), with(options))

@@ -32,6 +32,7 @@ pub fn redact(text: &str) -> String {
     let mut shown = String::with_capacity(text.len().min(REDACTED_BYTES_MAX));
     let (mut previous, mut end, mut is_secret) = ("", 0, false);
     let (mut follows_password, mut is_limit) = (false, false);
+
     // An error is a string or comment that the end of the text interrupts.
     while let Ok(token) = lexer.next_token() {
         let source = &text[token.start..token.end];
@@ -66,8 +67,10 @@ pub fn redact(text: &str) -> String {
             }
             _ => source,
         };
+
         // The value of a limit ends with its entry in the map.
         is_limit = is_limit && !matches!(source, "," | "}");
+
         let (part, rest) = part.split_at(part.floor_char_boundary(TOKEN_BYTES_MAX));
         if shown.len() + part.len() > REDACTED_BYTES_MAX {
             break;
@@ -78,6 +81,7 @@ pub fn redact(text: &str) -> String {
         shown.extend([part, if rest.is_empty() { "" } else { "..." }]);
         (previous, end) = (source, token.end);
     }
+
     shown + " ..."
 }
 

@@ -230,6 +230,7 @@ impl Splitter {
                     .iter()
                     .position(|b| matches!(b, b'\'' | b'"' | b'$' | b'-' | b'/' | b';' | b'b' | b'B'))
                     .unwrap_or(bytes.len());
+
                 // Remember whether the skip ended inside an identifier, so that `xbegin` is not read as
                 // `BEGIN`.
                 if let Some(last) = bytes[..stop].last() {
@@ -300,6 +301,7 @@ impl Splitter {
             self.keyword.push(byte);
             return false;
         }
+
         self.on_token(true);
         if is_whitespace(byte) {
             return false;
@@ -307,6 +309,7 @@ impl Splitter {
         if byte == b';' {
             return self.on_semicolon();
         }
+
         self.start_token();
         match byte {
             // These four count as tokens only once the next byte is known: a comment or byte order mark
@@ -369,6 +372,7 @@ impl Splitter {
         if token.is(b"begin") {
             self.begin = self.keyword_at;
         }
+
         self.phase = match self.phase {
             BatchPhase::Help | BatchPhase::Applied => self.phase,
             BatchPhase::Start if token.is(b"help") => BatchPhase::Help,

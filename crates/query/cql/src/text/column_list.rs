@@ -61,6 +61,7 @@ impl ColumnListParser<'_> {
     fn column_type(&mut self, depth: usize) -> Option<ColumnType> {
         let name = self.name().filter(|_| depth <= TYPE_DEPTH_MAX)?;
         let inner = |parser: &mut Self| parser.column_type(depth + 1);
+
         if self.symbol(".").is_some() {
             let keyspace = name;
             let name = self.name()?;
@@ -70,6 +71,7 @@ impl ColumnListParser<'_> {
             })?;
             return Some(ColumnType::User(Arc::new(UserType { keyspace, name, fields })));
         }
+
         if self.symbol("<").is_none() {
             return ColumnType::from_name(&name);
         }
@@ -80,6 +82,7 @@ impl ColumnListParser<'_> {
             self.symbol(">")?;
             return Some(ColumnType::vector(element, dimension.try_into().ok()?));
         }
+
         match (name.as_str(), &self.separated(&TokenKind::Symbol(">"), inner)?[..]) {
             ("list", [element]) => Some(ColumnType::list(element.clone())),
             ("set", [element]) => Some(ColumnType::set(element.clone())),

@@ -223,6 +223,7 @@ impl CqlReply {
                 out.push(b'\n');
             }
         }
+
         for warning in &self.warnings {
             out.extend_from_slice(b"WARNING");
             put_field(out, warning.as_bytes());
@@ -235,6 +236,7 @@ impl CqlReply {
             put_field(out, line.text.as_bytes());
             out.push(b'\n');
         }
+
         match &self.body {
             Body::Ok(fields) => {
                 out.extend_from_slice(b"OK");

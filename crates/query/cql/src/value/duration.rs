@@ -71,6 +71,7 @@ fn quantities(text: &str) -> Option<Vec<Quantity<'_>>> {
             split_units(time, &mut found, |symbol| {
                 unit_index(symbol).filter(|_| matches!(symbol, "H" | "M" | "S"))
             })?;
+
             // ISO 8601 does not mix weeks with other units.
             if date.contains('W') && found.len() > 1 {
                 return None;
@@ -78,6 +79,7 @@ fn quantities(text: &str) -> Option<Vec<Quantity<'_>>> {
         }
         None => split_units(text, &mut found, unit_index)?,
     }
+
     (!found.is_empty()).then_some(found)
 }
 

@@ -129,6 +129,7 @@ impl TermEncoder {
             }
             _ => return None,
         }
+
         shorten(&mut term);
         Some((term.clone(), term))
     }

@@ -105,12 +105,15 @@ pub fn assemble_block(ty: &ColumnType, block: RawValue<'_>, now: Micros) -> Opti
             live(block, now).filter_map(|(_, cell)| cell.data?.try_into().ok().map(i64::from_be_bytes));
         return totals.reduce(i64::wrapping_add).map(|sum| Bytes::copy_from_slice(&sum.to_be_bytes()));
     }
+
     let size = block.data?.len();
     let mut out = Vec::with_capacity(4 + size + size.min(4096));
     let mut count = 0u32;
+    // Room for the count, which is known only at the end.
     if !matches!(ty, ColumnType::User(_)) {
         out.extend([0; 4]);
     }
+
     if let ColumnType::Set(_) | ColumnType::Map(_) = ty {
         let key_type = ty.children().next()?;
         let is_key_in_data = keeps_key_in_data(key_type);
@@ -138,6 +141,7 @@ pub fn assemble_block(ty: &ColumnType, block: RawValue<'_>, now: Micros) -> Opti
             count += u32::from(cell.is_some());
         }
     }
+
     if !matches!(ty, ColumnType::User(_)) {
         *out.first_chunk_mut()? = count.to_be_bytes();
     }

@@ -26,6 +26,7 @@ pub(super) fn from_literal(value_type: &ColumnType, literal: &Literal) -> Result
             _ => Err(mismatch(value_type, literal)),
         };
     }
+
     match (value_type, literal) {
         (ColumnType::Double, Literal::Integer(n)) => Ok(double_bytes(*n as f64)),
         (ColumnType::Float, Literal::Integer(n)) => Ok(float_bytes(*n as f32)),

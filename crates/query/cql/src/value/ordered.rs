@@ -163,8 +163,10 @@ pub fn encode_ordered(ty: &ColumnType, value: &[u8], out: &mut Vec<u8>) {
         KeyEncoding::Nested => return encode_nested(ty, value, out),
         _ => {}
     }
+
     let Some((&first, rest)) = value.split_first() else { return out.push(EMPTY) };
     out.push(PRESENT);
+
     let is_negative = first & SIGN_BIT != 0;
     match encoding {
         KeyEncoding::Escaped | KeyEncoding::Nested | KeyEncoding::Unsigned(_) => out.extend_from_slice(value),

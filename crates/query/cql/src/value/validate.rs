@@ -42,10 +42,12 @@ fn validate_nested(ty: &Type, value: &Bytes, omitted: &OmittedFields) -> Result<
             value.len()
         ))
     };
+
     check_size(value.len())?;
     if is_canonical_float_vector(ty, value) {
         return Ok(value.clone());
     }
+
     check_count(ty, read_count(ty, &mut &value[..]).ok_or_else(malformed)?)?;
     let mut elements = elements(ty, value).ok_or_else(malformed)?;
     if let Some(fields) = field_count(ty) {
@@ -54,6 +56,7 @@ fn validate_nested(ty: &Type, value: &Bytes, omitted: &OmittedFields) -> Result<
         }
         omitted.add(fields - elements.len())?;
     }
+
     for (at, element) in elements.iter_mut().enumerate() {
         let Some((inner, element)) = element_type(ty, at).zip(element.as_mut()) else { continue };
         *element = validate_counting(inner, element, omitted).map_err(|error| error.in_element(ty, at))?;
@@ -109,6 +112,7 @@ fn canonical(ty: &Type, value: &Bytes) -> Option<Bytes> {
         (Type::Duration, _) => return Some(CqlDuration::from_bytes(bytes)?.to_bytes()),
         _ => false,
     };
+
     is_valid.then(|| value.clone())
 }
 

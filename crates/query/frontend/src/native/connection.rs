@@ -125,6 +125,7 @@ impl Codec for NativeCodec {
             self.dispatch(state, stream, outcome);
             progress = Poll::Ready(());
         }
+
         // Queued requests wait while the client is not reading, because their responses would only pile up.
         if state.has_output_capacity() && self.in_flight.can_advance() {
             self.in_flight.advance(state.services.runtime().mono());
@@ -139,12 +140,14 @@ impl Codec for NativeCodec {
                 break;
             }
         }
+
         while let Some(events) = &mut self.events
             && let Poll::Ready(Some(event)) = events.poll_recv(context)
         {
             self.put_event(state, event);
             progress = Poll::Ready(());
         }
+
         // Use the absence of requests rather than silence as the criterion, because heartbeats continue on
         // idle connections.
         while self.in_flight.is_empty() && self.shrink_timer.poll_unpin(context).is_ready() {

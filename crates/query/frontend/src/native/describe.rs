@@ -60,6 +60,7 @@ fn rows_with(view: &View, what: &Describe, internals: bool) -> RowsResult {
         Describe::Table(def) => (&DESCRIBED, table(def, internals)),
         Describe::Index(table, def) => (&DESCRIBED, vec![index(table, def)]),
     };
+
     let columns =
         ColumnSpecs::new("system", "describe", columns.iter().map(|name| (*name, ColumnType::Text)));
     let count = rows.len();

@@ -138,6 +138,7 @@ fn schema_changes(before: &Schema, now: &Schema) -> Vec<SchemaChangeNotice> {
             target,
         }));
     };
+
     for def in now.keyspaces() {
         note(change_of(before.keyspace(&def.name), def), &def.name, Keyspace);
     }
@@ -153,6 +154,8 @@ fn schema_changes(before: &Schema, now: &Schema) -> Vec<SchemaChangeNotice> {
             .map(|old| TableDef { has_paxos_table: true, ..old.clone() });
         note(change_of(gained.as_ref().or(old), def), &def.keyspace, Table(def.name.clone()));
     }
+
+    // Drops come in the opposite order: tables, then types, then keyspaces.
     let dropped = Some(SchemaChangeType::Dropped);
     for def in before.tables().filter(|def| now.table(&def.keyspace, &def.name).is_none()) {
         note(dropped, &def.keyspace, Table(def.name.clone()));

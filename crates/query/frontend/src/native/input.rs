@@ -129,6 +129,7 @@ impl NativeInput {
         let skipped = self.skipping.min(self.buffer.len());
         self.buffer.advance(skipped);
         self.skipping -= skipped;
+
         if let Some(frame) = frame::take(&mut self.buffer, format, bytes_max)? {
             if self.share.take().is_some() {
                 // Copy the remaining bytes, so that they do not keep the large frame's allocation alive.
@@ -136,6 +137,7 @@ impl NativeInput {
             }
             return Ok(Some(NativeInputItem::Frame(frame)));
         }
+
         let held = self.buffer.len();
         let Some(&[_, _, high, low, _, length @ ..]) = self.buffer.first_chunk::<HEADER_BYTES>() else {
             return Ok(None);
@@ -143,6 +145,7 @@ impl NativeInput {
         if held <= FREE_BYTES || self.share.get_or_insert_with(|| self.receiving.share()).grow(held) {
             return Ok(None);
         }
+
         debug_assert_eq!(self.skipping, 0, "a header is read only after the rejected frame has been skipped");
         // The header gives the frame's length, so the rest can be skipped and the connection stays usable.
         self.skipping = HEADER_BYTES + u32::from_be_bytes(length) as usize - held;

@@ -111,6 +111,7 @@ impl PlanningJob {
             }
             JobStatements::Batch { statements, kind } => self.plan_batch(statements, *kind, schema, meter)?,
         };
+
         if let NativePlan::Run(operation, shape) = &mut work {
             if let Some(level) = self.parameters.serial
                 && level.serial().is_none()
@@ -120,6 +121,7 @@ impl PlanningJob {
                     "the serial consistency level must be SERIAL or LOCAL_SERIAL, not {level}"
                 )));
             }
+
             if let Some(micros) = self.parameters.timestamp {
                 plan::apply_timestamp(operation, micros);
             }
@@ -210,6 +212,8 @@ fn in_marker_order<'a>(
                 .ok_or_else(|| invalid(format!("no value supplied for bind marker {name}")))
         };
         let ordered = markers.iter().map(value).collect::<Result<Vec<_>, _>>()?;
+
+        // One value is bound to every marker of its name, so a small request could otherwise become a huge statement.
         if total_bytes(&ordered) > total_bytes(values) + REPEATED_BYTES_MAX {
             let message =
                 format!("bind markers with the same name repeat more than {REPEATED_BYTES_MAX} bytes");
@@ -217,6 +221,7 @@ fn in_marker_order<'a>(
         }
         return Ok(Cow::Owned(ordered));
     }
+
     if values.len() != markers.len() {
         // gocql sends no values with a kind of statement that it does not know, such as `WATCH`.
         let hint =

@@ -62,6 +62,7 @@ impl AccessedKeys {
             Operation::Batch(batch) => &batch.writes,
             _ => return None,
         };
+
         // A write that reads a list first depends on the earlier writes, whatever its timestamp.
         let reads = writes.iter().flat_map(|write| &write.lists).any(ListChange::needs_read);
         let timestamped = !reads
@@ -69,6 +70,7 @@ impl AccessedKeys {
                 .iter()
                 .flat_map(|write| &write.mutation.changes)
                 .all(|change| change.timestamp.is_some());
+
         let mut keys = AccessKeys::new();
         for write in writes {
             let partition = key_hash(&write.table, &write.mutation.partition);
@@ -80,6 +82,7 @@ impl AccessedKeys {
                 ));
                 continue;
             }
+
             let mut mode = if timestamped { AccessMode::TimestampedWrite } else { AccessMode::PartialWrite };
             for change in write.mutation.changes.iter().filter(|_| !timestamped) {
                 match (row_hash(partition, change), independent_elements(write, change)) {
@@ -210,6 +213,8 @@ impl<T> KeyOrder<T> {
             if queue.holders > 0 {
                 continue;
             }
+
+            // The first waiter takes the key, and shares it with those directly behind it that commute with it.
             while let Some(&(number, mode)) = queue.waiting.front()
                 && (queue.holders == 0 || queue.mode.commutes_with(mode))
             {
@@ -226,6 +231,7 @@ impl<T> KeyOrder<T> {
                 entry.remove();
             }
         }
+
         debug_assert!(
             !self.keys.is_empty() || self.blocked.is_empty(),
             "a blocked statement waits for a key"

@@ -168,6 +168,8 @@ fn stamp_write(write: &mut WriteOperation, micros: i64, index: u32) {
             }
         }
         ConflictMode::Siblings if write.request.is_none() => {
+            // A driver's retry has the same timestamp and content. It thus gets the same request id, and adds no
+            // sibling.
             let mut hasher = blake3::Hasher::new();
             hasher.update(&micros.to_le_bytes());
             hasher.update(&index.to_le_bytes());
@@ -178,6 +180,7 @@ fn stamp_write(write: &mut WriteOperation, micros: i64, index: u32) {
                 hash_change(&mut hasher, &change.kind);
             }
             write.lists.iter().for_each(|list| list.hash_with(|bytes| _ = hasher.update(bytes)));
+
             let hash = hasher.finalize();
             let id = hash.as_bytes()[..16].try_into().expect("a BLAKE3 hash has 32 bytes");
             write.request = Some(uuid::Builder::from_custom_bytes(id).into_uuid());
@@ -211,6 +214,7 @@ fn schema_change_notice(change: &SchemaChange) -> Option<response::SchemaChangeN
     let keyspace = |name: &String| (name.clone(), SchemaChangeTarget::Keyspace);
     let table = |def: &TableDef| (def.keyspace.clone(), SchemaChangeTarget::Table(def.name.clone()));
     let user_type = |def: &UserType| (def.keyspace.clone(), SchemaChangeTarget::Type(def.name.clone()));
+
     let (change_type, (keyspace, target)) = match change.inner() {
         SchemaChange::CreateKeyspace(def) => (Created, keyspace(&def.name)),
         SchemaChange::AlterKeyspace { to, .. } => (Updated, keyspace(&to.name)),

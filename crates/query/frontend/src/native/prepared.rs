@@ -74,6 +74,7 @@ impl CompiledStatement {
             let columns = Some(Arc::new(specs(keyspace, &select.table.name, select.columns())));
             return Ok(CompiledStatement { kind: CompiledKind::System(select), columns });
         }
+
         if !matches!(
             statement,
             Statement::Select(_) | Statement::Watch(_) | Statement::Write(_) | Statement::Batch { .. }
@@ -81,6 +82,7 @@ impl CompiledStatement {
             let kind = CompiledKind::Other(statement, state.keyspace.clone());
             return Ok(CompiledStatement { kind, columns: None });
         }
+
         let prepared = PreparedStatement::new(statement, schema, state)?;
         check_metadata_size(prepared.markers(), prepared.columns().unwrap_or_default())?;
         let columns = match prepared.tables().next().zip(prepared.columns()) {

@@ -123,6 +123,7 @@ impl ResponseFormat {
             .filter(|_| self.context_in_payload)
             .map(|context| (CONTEXT_KEY, context.to_owned().into()));
         let mut is_write = self.writes;
+
         let message = match outcome {
             Ok(QueryResult::Rows(rows)) => self.rows(rows),
             Ok(QueryResult::Conditional(result)) => {
@@ -138,6 +139,7 @@ impl ResponseFormat {
             Ok(_) => self.done(context),
             Err(error) => NativeResponse::Error(self.failure(error, reasons)),
         };
+
         let extras = ResponseExtras { payload: payload.into_iter().collect(), ..ResponseExtras::default() };
         ResponseEnvelope { message, extras, is_write }
     }
@@ -181,10 +183,12 @@ impl ResponseFormat {
     fn failure(&self, error: QueryError, reasons: FailureReasons) -> NativeError {
         let not_applied = !error.may_have_applied();
         let counts = error.replicas().and_then(|replicas| replicas.counts).unwrap_or_default();
+
         // A failed Paxos round reports its serial level, except for counters, whose clients have not chosen one.
         let level = error.replicas().and_then(|replicas| replicas.consistency);
         let serial = level.filter(|level| level.serial().is_some() && self.write_type != WriteType::Counter);
         let consistency = serial.unwrap_or(self.consistency);
+
         let write_type = match error.batch.map(|batch| batch.log) {
             Some(BatchLogState::Logged) => WriteType::Batch,
             Some(BatchLogState::SafeToRetry) => WriteType::BatchLog,
@@ -192,6 +196,7 @@ impl ResponseFormat {
         };
         let replies =
             ReplicaCounts { consistency, received: counts.received, required: counts.required, write_type };
+
         let kind = match error.code {
             ErrorCode::Syntax => NativeErrorKind::Syntax,
             ErrorCode::Config => NativeErrorKind::Config,

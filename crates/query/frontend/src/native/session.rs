@@ -185,6 +185,7 @@ impl NativeSession {
     fn handle_request(&mut self, frame: NativeFrame) -> Result<RequestOutcome, NativeError> {
         let DecodedRequest { request, tracing, bytes } =
             DecodedRequest::read(frame, self.format, self.max_request_bytes())?;
+
         let is_handshake = matches!(request, NativeRequest::Startup(_) | NativeRequest::Options);
         if !is_handshake && !self.is_started {
             return Err(NativeError::protocol("unexpected request: the connection must begin with STARTUP"));
@@ -193,6 +194,7 @@ impl NativeSession {
             let authorized = self.services.authorize(self.user(), || vec![AuthRequirement::Login]);
             authorized.map_err(|error| self.rejection(texts_of(&request), error))?;
         }
+
         match request {
             NativeRequest::Options => Ok(supported().into()),
             NativeRequest::Startup(options) => Ok(self.startup(&options)?.into()),
@@ -219,11 +221,13 @@ impl NativeSession {
         if self.segment_format().is_some() {
             return Err(NativeError::protocol("unexpected STARTUP: the connection is already initialised"));
         }
+
         let option = |name: &str| options.iter().find(|o| o.0 == name).map(|(_, value)| value.as_str());
         self.client.set_driver(
             option("DRIVER_NAME").unwrap_or_default(),
             option("DRIVER_VERSION").unwrap_or_default(),
         );
+
         if let Some(name) = option("COMPRESSION").filter(|name| !name.is_empty()) {
             let unsupported =
                 || NativeError::protocol(format!("unsupported compression {name}: use lz4 or snappy"));
@@ -237,6 +241,7 @@ impl NativeSession {
             }
             self.format.compression = Some(algorithm);
         }
+
         let requires_login = self.services.requires_login();
         if let Some(login) = self.certificate.take()
             && requires_login
@@ -244,10 +249,12 @@ impl NativeSession {
         {
             self.user.get_or_init(|| login);
         }
+
         self.awaits_credentials = !self.is_started && requires_login && self.user().is_none();
         self.is_anonymous |= !self.is_started && !requires_login;
         self.is_started = true;
         self.client.details.lock().protocol_version = Some(self.format.version().number());
+
         Ok(if self.awaits_credentials {
             NativeResponse::Authenticate(AUTHENTICATOR)
         } else {
@@ -346,13 +353,17 @@ impl NativeSession {
             let message = "statement too large to prepare: use bind markers (?) for its values";
             return Err(NativeError::invalid(message));
         }
+
         let state = self.state(&Parameters { keyspace, ..Parameters::default() });
         let schema = Arc::clone(&self.services.coordinator.core().views.peek().schema);
+
         if bytes < LONG_BYTES {
             let prepared = Metering::new(&self.services, &self.client, &RequestBudget::default())
                 .plan(bytes, |meter| plan::prepare(&text, &state, &schema, meter));
             return Ok(self.finish_prepare(&text, prepared).into());
         }
+
+        // A large statement is planned on another thread, so that it does not delay the worker's other connections.
         let mut budget = RequestBudget::of_large(&self.services, bytes).map_err(native_error)?;
         let (session, services) = (self.clone(), Arc::clone(&self.services));
         let work = move || {
@@ -402,6 +413,7 @@ impl NativeSession {
         let started = services.runtime().mono();
         services.stats.statements.fetch_add(1, Ordering::Relaxed);
         self.client.count_statement();
+
         // A prepared statement's id is short, but binding it takes time in proportion to its text.
         let prepared = statements.all().iter().filter_map(JobStatement::prepared);
         let bytes = bytes + prepared.map(|statement| statement.text.len()).sum::<usize>();
@@ -411,8 +423,10 @@ impl NativeSession {
                 "request too large: {bytes} bytes including the text of its prepared statements, the maximum is {max}"
             )));
         }
+
         let state = self.state(&parameters);
         let job = PlanningJob { statements, parameters, state, started, tracing, bytes };
+
         if bytes < LONG_BYTES {
             let budget = RequestBudget::default();
             let planned = Metering::new(services, &self.client, &budget)
@@ -424,6 +438,8 @@ impl NativeSession {
             }
             return self.execute_plan(planned, budget, &job);
         }
+
+        // A large request is planned on another thread, so that it does not delay the worker's other connections.
         let mut budget = RequestBudget::of_large(services, bytes).map_err(native_error)?;
         let session = self.clone();
         Ok(RequestOutcome::Planning(Box::pin(async move {
@@ -491,6 +507,7 @@ impl NativeSession {
         let mut tracked = TrackedStatement::begin(&services, &client, statements.texts(), None, started);
         let text = statements.texts().next().unwrap_or_default();
         let traced = tracing.then(|| (self.user().map(|user| user.name.clone()), text.to_owned()));
+
         Box::pin(async move {
             let line = |text: &str| {
                 let view = services.view();
@@ -499,13 +516,16 @@ impl NativeSession {
                 TraceLine { micros, node: view.name_of(view.me), text: text.to_owned() }
             };
             let planned = tracing.then(|| line("parsed and planned as a read of this node's state"));
+
             let outcome = match tracked.running.admit(services.runtime().mono()) {
                 Ok(()) => work.await.map_err(|error| services.planning_error(error)),
                 Err(cancelled) => Err(cancelled),
             };
             drop(budget);
+
             let took = services.runtime().mono().since(started);
             tracked.finish(&services, &client, None, took, outcome.as_ref().err());
+
             let mut response = outcome.unwrap_or_else(|error| {
                 services.backend.record_rejection(error.code);
                 error_response(error)
@@ -558,6 +578,7 @@ impl NativeSession {
             login: self.user.get().cloned(),
         };
         let text = statements.texts().next().filter(|_| tracing).unwrap_or_default().to_owned();
+
         async move {
             let QueryResponse { outcome, warnings, trace } =
                 execute::run(&services, &mut prepared, tracing).await;

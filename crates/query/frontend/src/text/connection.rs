@@ -105,12 +105,14 @@ impl Codec for TextCodec {
             None => self.take_statement(state).await,
         };
         let Some(prepared) = prepared else { return ControlFlow::Continue(()) };
+
         // Earlier replies are flushed before a statement runs inline, because it may take a long time.
         let alone = self.pipeline.is_empty() && state.output.is_flushed();
         // A long read never runs inline, where the driver could not notice a disconnect.
         let at_once = alone && self.input.is_empty() && !prepared.is_unbounded();
         self.is_exclusive &= !self.pipeline.is_empty();
         let touched = if at_once { None } else { prepared.touched() };
+
         match prepared.is_concurrent() {
             // Invariant E5: the common case runs in this task, without a future on the heap.
             true if at_once => {
@@ -215,6 +217,7 @@ impl TextCodec {
             }
             return None;
         };
+
         state.timeouts.end_request();
         match frame {
             InputFrame::Statement(length) => {

@@ -147,17 +147,20 @@ impl TextInput {
                 SniffResult::Foreign(foreign) => return Some(InputFrame::Foreign(foreign)),
             }
         }
+
         if let Some(share) = &self.share {
             share.mark_active();
         }
         if self.skipping.is_some() {
             return self.take_skipped();
         }
+
         debug_assert!(self.scanned <= self.buffer.len(), "removing bytes from the buffer resets `scanned`");
         // Only before a statement starts: after that, removing bytes would invalidate `scanned`.
         if self.scanned == 0 {
             self.skip_blanks();
         }
+
         match self.splitter.feed(&self.buffer[self.scanned..]) {
             Some(end) => {
                 let length = self.scanned + end;

@@ -95,10 +95,12 @@ fn error_body(error: QueryError) -> Body {
     let mut fields = Vec::new();
     let mut field =
         |name: &str, value: Option<String>| fields.extend(value.map(|value| (name.to_owned(), value)));
+
     let replicas = error.replicas();
     let applied = |applied: WriteApplied| applied.name().to_owned();
     // `applied=maybe` describes a batch as a whole, so it follows the fields of the statement that failed.
     let is_partial_batch = error.batch.is_some() && error.may_have_applied();
+
     field("consistency", replicas.and_then(|replicas| replicas.consistency).map(|level| level.to_string()));
     if let Some(QuorumCounts { required, received, alive }) = replicas.and_then(|replicas| replicas.counts) {
         field("required", Some(required.to_string()));
@@ -109,6 +111,7 @@ fn error_body(error: QueryError) -> Body {
     field("replicas", replicas.and_then(|replicas| replicas.outcomes_text()));
     field("request", replicas.and_then(|replicas| replicas.request).map(|id| id.to_string()));
     field("retry_after_ms", error.retry_after.map(|delay| delay.as_millis().to_string()));
+
     match error.detail.map(|detail| *detail) {
         Some(ErrorDetail::Position { line, column }) => {
             field("line", Some(line.to_string()));
@@ -117,11 +120,13 @@ fn error_body(error: QueryError) -> Body {
         Some(ErrorDetail::Replicas(replicas)) => field("context", replicas.context),
         Some(ErrorDetail::Object { .. }) | None => {}
     }
+
     field("applied", error.applied.filter(|_| is_partial_batch).map(applied));
     if let Some(BatchProgress { applied, failed, .. }) = error.batch {
         field("batch_applied", Some(applied.to_string()));
         field("batch_failed", Some(failed.to_string()));
     }
+
     Body::Error { code: error.code, message: error.message, fields }
 }
 

@@ -101,6 +101,7 @@ impl TextSession {
         if let Some(rejection) = self.reject_unauthenticated(text) {
             return Err(self.audited(text, rejection));
         }
+
         let planned = if text.len() < LONG_BYTES {
             let view = self.services.coordinator.core().views.peek();
             self.plan_cached(text, &view.schema).map_or_else(|| self.plan_small(text, &view.schema), Ok)
@@ -109,6 +110,7 @@ impl TextSession {
         };
         let (operation, budget) =
             planned.map_err(|error| self.audited(text, self.services.planning_error(error)))?;
+
         let wait = self.services.settings.admission.wait;
         let login = self.login.clone();
         Ok(PlannedStatement {

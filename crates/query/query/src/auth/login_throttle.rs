@@ -138,9 +138,12 @@ impl ThrottleState {
         if self.successes.remove(&(name, network)) == Some(password) {
             return Some(AttemptCharge::Nothing);
         }
+
         if !self.addresses.has_room(network, FAILURES, now) {
             return None;
         }
+
+        // Anyone can exhaust the limit of a name. The exceptions keep that from locking its owner out.
         let charge = if self.names.has_room(name, FAILURES, now) {
             self.names.add_failure(name, FAILURES, now);
             AttemptCharge::AddressAndName

@@ -83,6 +83,7 @@ impl Passwords {
             // Hash anyway, so that timing does not reveal whether the role exists.
             return self.work(runtime, move || drop(hash(&password, &[0; 16]))).await.map(|()| false);
         };
+
         // Include the stored hash, so that changing the password invalidates the cache entry.
         let mut hasher = blake3::Hasher::new_keyed(&self.key);
         let fingerprint =
@@ -91,6 +92,7 @@ impl Passwords {
         if is_cached() {
             return Ok(true);
         }
+
         let permit = self.acquire_permit(runtime).await?;
         // Check again: after a restart, many waiting connections present the same password.
         if is_cached() {
@@ -98,6 +100,7 @@ impl Passwords {
         }
         let verify = move || matches_hash(&password, stored);
         let is_valid = compute(runtime, permit, verify).await?;
+
         // Only successes are cached, so that every wrong guess costs a full Argon2 computation.
         if is_valid {
             let mut known = self.verified.lock();

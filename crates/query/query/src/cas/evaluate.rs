@@ -74,16 +74,19 @@ fn changes(
     let CasStatement { changes, lists, additions, .. } = statement;
     let mut changes: SmallVec<[Change; 1]> =
         changes.into_iter().map(|(kind, ttl_s)| Change { ttl_s, ..kind.into() }).collect();
+
     if stored.table.has_counters() {
         increment_counters(stored, input.scope, &additions, &mut changes)?;
         changes.retain(|change| !change.kind.is_empty());
         return Ok(changes);
     }
+
     let mut rows = CombinedRows::default();
     for addition in &additions {
         let change = &mut changes[addition.change].kind;
         add(stored, rows.get(stored, change)?, addition, change)?;
     }
+
     if !lists.is_empty() {
         let searched = AtomicUsize::new(0);
         let mut editor = ListEditor::new(list_write_id(input), &searched);
@@ -94,6 +97,7 @@ fn changes(
             editor.edit(stored.table, of_list, row, change)?;
         }
     }
+
     changes.retain(|change| !change.kind.is_empty());
     // The deletion of a range or of the partition precedes the other changes of a batch.
     changes.sort_by_key(|change| !change.kind.deletes_range_or_partition());
@@ -172,7 +176,10 @@ fn increment_counters(
             increments.push(Increment { row: row.clone(), column, change, delta: number(value)? });
         }
     }
+
+    // Sorted, so that each row is decoded once and each counter gets one new total.
     increments.sort_by(|a, b| (&a.row, a.column).cmp(&(&b.row, b.column)));
+
     let shard = shard_path(scope);
     for of_row in increments.chunk_by(|a, b| a.row == b.row) {
         let row = stored.combined(&of_row[0].row)?;

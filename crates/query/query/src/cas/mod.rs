@@ -37,6 +37,7 @@ pub(crate) async fn execute(
     let reads = statement.reads(&write.table);
     let shard_deletions = if write.table.has_counters() { statement.encode_deletions() } else { None };
     let (encoded, fingerprint) = statement.encode(&cas.generated);
+
     let partition = &write.mutation.partition;
     let timeout = write.timeout.unwrap_or(services.settings.write_timeout.get());
     let mut elapsed = Duration::ZERO;
@@ -57,8 +58,10 @@ pub(crate) async fn execute(
         if outcome.is_ok() || !follow_truncation(services, &mut write.table) {
             break outcome;
         }
+        // All attempts share one timeout.
         elapsed = services.runtime().mono().since(started);
     };
+
     let table = &write.table;
     let result = match outcome
         .map_err(|error| services.key_error(*error, table, partition).with_request(write.request))?

@@ -26,10 +26,12 @@ const END_OF_ROW: u64 = 0;
 /// Encodes every live row that has a condition. If there is none, encodes the static row if the statement uses it.
 pub(super) fn encode(stored: &StoredRows<'_>, statement: &CasStatement) -> Result<Bytes, QueryError> {
     let conditions = statement.conditions.iter().map(|(_, condition)| condition.columns());
+    // A condition without columns, such as `IF NOT EXISTS`, shows the whole row.
     let shows_all = conditions.clone().any(<[_]>::is_empty);
     let tested: BTreeSet<ColumnId> = conditions.flatten().map(|condition| condition.column).collect();
     let is_shown = |column: &&ColumnDef| shows_all || column.kind.is_key() || tested.contains(&column.id);
     let columns: Vec<_> = stored.table.columns().iter().filter(is_shown).collect();
+
     let statics = stored.versions(&[STATICS])?;
     let nulls = [LiveCells::default()];
     let mut encoder = ResultEncoder {
@@ -38,10 +40,12 @@ pub(super) fn encode(stored: &StoredRows<'_>, statement: &CasStatement) -> Resul
         statics: if statics.is_empty() { &nulls } else { &statics },
         out: Vec::new(),
     };
+
     let rows = statement.conditions.iter().map(|(suffix, _)| suffix).filter(|suffix| suffix[..] != [STATICS]);
     for suffix in rows.chain(first_row(stored, statement)?) {
         encoder.put_row(suffix, &stored.versions(suffix)?)?;
     }
+
     let is_used =
         |cells: &LiveCells| statement.writes_statics || tested.iter().any(|id| cells.get(*id).is_some());
     if encoder.out.is_empty() && statics.iter().any(is_used) {
@@ -128,8 +132,10 @@ pub(super) fn decode(
     if encoded.is_empty() {
         return Ok(result);
     }
+
     result.columns.extend(columns.iter().map(|column| (column.name.clone(), column.ty.clone())));
     result.rows.clear();
+
     let mut reader = ByteReader::new(encoded);
     let partition = partition_values(table, partition.bytes())?;
     while reader.remaining() > 0 {
@@ -141,6 +147,7 @@ pub(super) fn decode(
             // A cell has the written form of a clustering value, if the key loses it.
             values.entry(column.id.into()).or_insert_with(|| value.clone());
         }
+
         let cell = |column: &&ColumnDef| {
             values
                 .remove(&u64::from(column.id))

@@ -132,6 +132,7 @@ impl Admission {
                 state.in_flight += 1;
                 return Ok(AdmissionPermit { admission: Some(Arc::clone(self)), waited: Duration::ZERO });
             }
+
             let expected = state.expected_wait();
             if expected > wait || !state.can_queue() {
                 state.rejected += 1;
@@ -144,6 +145,7 @@ impl Admission {
             }
             state.push(connection)
         };
+
         let queued_at = self.runtime.mono();
         tokio::select! {
             biased;

@@ -18,11 +18,13 @@ pub(crate) fn warn_of_batch(batch: &BatchOperation, warnings: &mut Vec<String>) 
     {
         return;
     }
+
     let tables = || {
         let tables: BTreeSet<_> =
             batch.writes.iter().map(|write| (&write.table.keyspace, &write.table.name)).collect();
         tables.iter().map(|(keyspace, name)| format!("{keyspace}.{name}")).collect::<Vec<_>>()
     };
+
     if batch.data_bytes > BATCH_WARNING_BYTES {
         warnings.push(format!(
             "Batch for [{}] is of size {}, exceeding specified threshold of {BATCH_WARNING_BYTES} by {}.",
@@ -31,6 +33,7 @@ pub(crate) fn warn_of_batch(batch: &BatchOperation, warnings: &mut Vec<String>) 
             batch.data_bytes - BATCH_WARNING_BYTES
         ));
     }
+
     if !batch.logged && batch.writes.len() > UNLOGGED_WARNING_PARTITIONS {
         let tables = tables();
         warnings.push(format!(

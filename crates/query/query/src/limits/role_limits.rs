@@ -123,6 +123,7 @@ impl RoleLimiters {
             );
             QueryError::overloaded(message, retry_after)
         };
+
         let now = runtime.mono();
         let delay =
             limiter.reserve(now, cost.requests).map_err(|excess| reject(RoleLimits::REQUESTS, excess))?;
@@ -131,12 +132,14 @@ impl RoleLimiters {
             client.pause_until(now.after(delay));
             runtime.sleep(delay).await;
         }
+
         let mut scan = None;
         if let Some(scans) = limiter.scans.clone().filter(|_| cost.is_scan) {
             self.delayed.fetch_add(u64::from(scans.available_permits() == 0), Ordering::Relaxed);
             let permit = timeout(runtime, WAIT_MAX, scans.acquire_owned()).await.and_then(Result::ok);
             scan = Some(permit.ok_or_else(|| reject(RoleLimits::SCANS, WAIT_MAX))?);
         }
+
         Ok(RoleUsage { limiter, started: now.after(delay), rows: AtomicU64::new(0), _scan: scan })
     }
 }

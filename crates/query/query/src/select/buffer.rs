@@ -73,6 +73,7 @@ impl<'a> ResultBuffer<'a> {
                 rows
             }
         };
+
         let before = meter.row_bytes();
         for sibling in siblings {
             rows.push(sibling?);
@@ -87,6 +88,7 @@ impl<'a> ResultBuffer<'a> {
         let first = self.settled.0;
         // Filtered or grouped rows may be all that is left of a larger or earlier buffer.
         let is_sparse = slice_bytes > 4 * (self.bytes - self.settled.1) || self.request.is_unbounded();
+
         let length = match &mut self.rows {
             BufferedRows::InReadOrder(rows) => {
                 if is_sparse {
@@ -96,6 +98,7 @@ impl<'a> ResultBuffer<'a> {
             }
             BufferedRows::Unsorted(entries) => {
                 entries[first..].iter_mut().for_each(|entry| copy_values(&mut entry.rows));
+
                 // The limit of a search is small, and a higher threshold saves transfers.
                 let is_search = self.request.is_vector_search();
                 let count = entries.len() as u64;
@@ -111,6 +114,7 @@ impl<'a> ResultBuffer<'a> {
                 entries.len()
             }
         };
+
         self.settled = (length, self.bytes);
     }
 

@@ -18,6 +18,7 @@ impl PartitionReader<'_> {
         if let Some(serial) = page.request.serial() {
             return boxed(self.fill_serial(page, serial)).await;
         }
+
         let mut rows: u64 = 0;
         while !self.is_done() {
             // Most partitions end with their first slice, which is cheaper to read through the caches.
@@ -25,6 +26,7 @@ impl PartitionReader<'_> {
             if self.is_partly_read() && is_filtered && boxed(self.fill_filtered(page)).await? {
                 break;
             }
+
             // A yield that is due costs no memory before the slice is read.
             page.metering.pace().await?;
             let Some(timeout) = page.next_timeout()? else { break };
@@ -32,6 +34,7 @@ impl PartitionReader<'_> {
                 // The local replica may respond without waiting.
                 page.services.runtime().yield_now().await;
             }
+
             // Dead and non-matching rows count against a slice's limit, so it grows quickly when there are many.
             rows = page.wanted().min(self.wanted()).max(rows.saturating_mul(8));
             let fetched = self.fetch(page.services, rows, timeout).await;
@@ -90,16 +93,20 @@ impl PartitionReader<'_> {
                     format!("too many rows for one read at {serial}: restrict the clustering columns");
                 return Err(QueryError::not_applied(ErrorCode::TooLarge, message));
             }
+
             let may_skip_rows = page.is_contended || page.request.is_unbounded() || !slices.is_empty();
             let rows = if may_skip_rows { u64::MAX } else { page.wanted().min(self.wanted()) };
             let get = self.get_request(services, rows, timeout)?;
             let read = services.proposer.get_serial(&get, serial).await?;
+
             page.decoder.now = read.now;
             self.add(page, read.record.as_ref()).await?;
             slices.push((get, digest(read.record.as_ref())));
+            // Only the digest is kept, so that the slice's memory is free during the yield.
             drop(read);
             services.runtime().yield_now().await;
         }
+
         slices.pop();
         for (get, expected) in slices {
             let get = GetRequest { timeout: page.clock.remaining(services), ..get };

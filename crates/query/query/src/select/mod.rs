@@ -50,6 +50,7 @@ pub(crate) async fn select(
     let services = metering.services;
     let (mut attempts, mut is_contended) = (1, false);
     let mut has_waited_for_time = false;
+
     loop {
         let outcome = read_page(metering, request, started, is_contended, diagnostics).await;
         match outcome {
@@ -87,11 +88,13 @@ async fn read_page(
 ) -> Result<QueryRows, QueryError> {
     let open = |text: &String| PageCursor::open(request.table.lineage, text).ok_or_else(invalid_page_token);
     let (mut search, mut used) = (0, Vec::new());
+
     loop {
         let cursor = request.page.as_ref().map(open).transpose()?;
         let mut page =
             ResultPage::new(metering, request, cursor.as_ref().and_then(|cursor| cursor.left), started);
         (page.is_contended, page.nearest.number, page.indexes.used) = (is_contended, search, used);
+
         // The rarer cases are boxed to keep the future of a single-partition read small.
         let next = match (&request.partitions, cursor.map(|cursor| cursor.position)) {
             (Partitions::Keys(keys), None) if keys.len() == 1 && request.token_filter.is_none() => {
@@ -102,6 +105,7 @@ async fn read_page(
             (Partitions::Keys(keys), from) => boxed(scan::read_keys(&mut page, keys, from)).await?,
             (Partitions::Tokens(bounds), from) => boxed(scan::read_tokens(&mut page, bounds, from)).await?,
         };
+
         match page.nearest.next(page.rows.threshold).filter(|_| next.is_none()) {
             Some(number) => (search, used) = (number, page.indexes.used),
             None => return page.finish(next, diagnostics),

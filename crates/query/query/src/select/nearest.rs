@@ -44,10 +44,12 @@ impl NearestAttempt {
         let index =
             request.table.indexes_on(*column).find(|index| index.kind == IndexKind::Vector(*similarity))?;
         let candidates = CANDIDATES_PER_ROW.get(usize::from(self.number))? * request.limit?;
+
         // Once there is a floor, exact steps would read rows that cannot be used.
         if has_other_index && self.floor.is_none() && self.remaining_rows(source) <= EXACT_ROWS_MAX {
             return None;
         }
+
         let threshold = threshold.into_iter().chain(self.floor.map(f64::next_down)).reduce(f64::max);
         let test = ValueTest::Similar {
             similarity: *similarity,

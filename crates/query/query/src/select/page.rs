@@ -97,6 +97,7 @@ impl<'a> ResultPage<'a> {
         let SelectOperation { projection, siblings, timeout, .. } = request;
         let services = metering.services;
         let rows = ResultBuffer::new(request);
+
         // An aggregate or a sort needs all rows, whatever the page size and the `LIMIT`.
         let (page_rows, limit) = match rows.in_read_order().filter(|_| !request.is_total()) {
             Some(_) => (request.page_rows.map(u64::from), left.into_iter().chain(request.limit).min()),
@@ -106,6 +107,7 @@ impl<'a> ResultPage<'a> {
             Partitions::Keys(_) => services.settings.read_timeout.get(),
             Partitions::Tokens(_) => services.settings.scan_timeout,
         };
+
         ResultPage {
             services,
             metering,
@@ -283,6 +285,7 @@ impl<'a> ResultPage<'a> {
         let request = self.request;
         let mut versions = partition.versions(suffix, clustering, row);
         versions.clone().for_each(|row| meter.allow(row.bytes(), ROW_UNITS_PER_BYTE));
+
         let bytes_before = self.rows.bytes;
         match (&mut self.group, &request.grouping) {
             (None, None) => {
@@ -302,8 +305,10 @@ impl<'a> ResultPage<'a> {
             }
         }
         .map_err(selector_failed)?;
+
         let counted = u64::from(request.grouping.is_none());
         self.live += counted;
+
         let grouped = self.group.as_ref().map_or(0, |group| group.aggregation.held_bytes());
         self.metering.set_held(self.rows.bytes + grouped)?;
         self.must_end |= self.is_out_of_memory(self.rows.bytes - bytes_before);
@@ -353,12 +358,16 @@ impl<'a> ResultPage<'a> {
             self.limit.is_none_or(|limit| self.live <= limit),
             "invariant F1: no more rows are returned than the LIMIT allows"
         );
+
         let request = self.request;
         let left = self.limit.map(|limit| limit - self.live);
+
         self.indexes.report(self.services, request, diagnostics);
         let event = || format!("read at {}: {}", request.consistency, format_count(self.live, "row"));
         diagnostics.trace(self.services, event);
         self.warn(&mut diagnostics.warnings);
+
+        // Once the `LIMIT` is reached there is no next page, even if rows remain.
         let page = next
             .filter(|_| left != Some(0))
             .map(|position| PageCursor { position, left }.seal(request.table.lineage));
@@ -369,6 +378,7 @@ impl<'a> ResultPage<'a> {
             }
             Some(_) => {}
         }
+
         let rows = self.rows.finish();
         let headings = if request.has_headings { request.projection.columns() } else { &[] };
         let columns = headings.iter().map(|column| column.name.clone()).collect();
@@ -426,6 +436,7 @@ impl<'a> ResultPage<'a> {
                 request.consistency.without_paxos()
             ));
         }
+
         if keys > 0 {
             let keys = match keys {
                 1 if request.is_single_row => "this key".to_owned(),
@@ -437,6 +448,7 @@ impl<'a> ResultPage<'a> {
                  returns them all, and USING CONTEXT replaces them"
             ));
         }
+
         if let Some(rows) = self.rows.in_read_order()
             && rows.len() > 1
             && self.is_newest_first()
@@ -447,6 +459,7 @@ impl<'a> ResultPage<'a> {
                 rows.len()
             ));
         }
+
         if request.table.is_clustered()
             && !self.request.is_unbounded()
             && self.dead >= DEAD_ROWS_WARNING * self.live.max(1)
@@ -457,6 +470,7 @@ impl<'a> ResultPage<'a> {
                 self.dead, self.live
             ));
         }
+
         warnings.extend(aggregate_warning(request).map(str::to_owned));
     }
 

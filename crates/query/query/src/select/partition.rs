@@ -189,6 +189,7 @@ impl<'a> PartitionReader<'a> {
         let empty = Bytes::new();
         let table = &*self.request.table;
         let buffer = record.map_or(&empty, RecordBytes::bytes);
+
         let (only_row, bundle);
         let (rows, static_record, cut): (&[(&[u8], &[u8])], _, Option<Cut>) = match record {
             None => (&[], None, None),
@@ -201,8 +202,10 @@ impl<'a> PartitionReader<'a> {
                 (&only_row, None, None)
             }
         };
+
         page.metering.count_examined(rows.len() as u64);
         page.metering.pace_keeping(buffer.len()).await?;
+
         let mut left = usize::MAX;
         loop {
             let row = |(suffix, record)| EncodedRow { suffix, key_buffer: buffer, record, buffer };
@@ -228,6 +231,7 @@ impl<'a> PartitionReader<'a> {
             // The static row may have been left out too, so it must not be taken for absent.
             return self.skip_to(page, cut);
         }
+
         let request = page.request;
         let table = &*page.request.table;
         let statics = Some(encoded(table, &records[0])).filter(|row| row.suffix == [STATICS]);
@@ -237,6 +241,7 @@ impl<'a> PartitionReader<'a> {
         if request.reversed {
             rows.reverse();
         }
+
         page.metering.pace_keeping(step_bytes).await?;
         let mut left = usize::MAX;
         loop {
@@ -267,12 +272,14 @@ impl<'a> PartitionReader<'a> {
                 |row| decoder.decode(row.buffer, row.record, |_| true),
             )
         };
+
         // After a yield, the static row is the one that was already counted and tested.
         let is_resumed = *left != usize::MAX;
         if let Some(row) = static_record.filter(|_| !is_resumed) {
             metering.spend_on_record(row.record);
         }
         let statics = decode_statics(RowDecoder { reduces: true, ..page.decoder })?;
+
         let values = self.key_values(page)?;
         let source = PartitionSource {
             services: page.services,
@@ -284,22 +291,26 @@ impl<'a> PartitionReader<'a> {
             has_absent_contexts: true,
         };
         let has_statics = !statics.versions.is_empty() && !request.restricts_rows;
+
         page.has_advanced = true;
         if !is_resumed && !request.filters.is_empty() && !partition_matches(page, &source)? {
             // A static cell may have changed since the partition's previous slice.
             return self.skip_to(page, None);
         }
+
         // The context of the static row covers all its siblings, so they are all shown with it.
         let all_statics =
             request.projection.shows_static_context().then(|| decode_statics(page.decoder)).transpose()?;
         let statics = all_statics.as_ref().unwrap_or(&statics);
         let source = PartitionSource { statics, ..source };
+
         let (mut added, cut) = match request.distinct && has_statics {
             true => (0, None),
             false => self.add_rows(page, &source, rows, left).map(|(added, stop)| (added, stop.or(cut)))?,
         };
         let cut = cut.filter(|cut| !cut.remaining(&request.rows).is_empty());
         added += u64::from(cut.is_none() && page.end_group(None)?);
+
         if self.returned == 0 && added == 0 && cut.is_none() && has_statics {
             // On their own, static cells are a row like any other, with all its siblings, unless they were filtered.
             let is_filtered =
@@ -312,6 +323,7 @@ impl<'a> PartitionReader<'a> {
         } else if added > 0 && statics.reduced > 0 && self.selects(|kind| kind == ColumnKind::Static) {
             page.count_conflict(statics);
         }
+
         self.returned += added;
         self.progress = cut.map_or(PartitionProgress::Done, PartitionProgress::UpTo);
         Ok(())
@@ -343,21 +355,26 @@ impl<'a> PartitionReader<'a> {
             || self.selects(is_clustering)
             || page.filters.reads(is_clustering)
             || request.grouping.as_ref().is_some_and(|by| by.columns > 0 || by.function.is_some());
+
         *left = rows.len().min(*left);
         if rows.len() == 0 {
             self.report_context(page, source, &DecodedRow::default());
         }
+
         while let Some(encoded) = if request.reversed { rows.next_back() } else { rows.next() } {
+            // These rows were added before the last yield.
             if rows.len() >= *left {
                 continue;
             }
             *left = rows.len();
+
             metering.spend_on_record(encoded.record);
             if !metering
                 .step(|meter| self.add_row(page, source, encoded, needs_clustering, &mut added, meter))?
             {
                 return Ok((added, Some(Cut::before_row(encoded.suffix, request.reversed))));
             }
+
             if page.always_yields {
                 metering.force_yield();
             }
@@ -385,6 +402,8 @@ impl<'a> PartitionReader<'a> {
             true => clustering_values(source.table, &key_buffer.slice_ref(suffix)).map_err(corrupt_record)?,
             false => KeyValues::new(),
         };
+
+        // The decoder's callback can only accept or reject a version, so anything else is passed out through cells.
         let (failure, is_live) = (Cell::new(None), Cell::new(false));
         let matches = |cells: &LiveCells| {
             is_live.set(true);
@@ -402,11 +421,13 @@ impl<'a> PartitionReader<'a> {
                 false
             })
         };
+
         let mut row = page.decoder.decode(buffer, record, matches)?;
         // An exhausted meter must not look like a row that does not match.
         if let Some(error) = failure.into_inner() {
             return Err(selector_failed(error));
         }
+
         self.report_context(page, source, &row);
         if row.versions.is_empty() {
             page.dead += 1;
@@ -415,6 +436,7 @@ impl<'a> PartitionReader<'a> {
             }
             return Ok(true);
         }
+
         // `DISTINCT` can select the regular columns of a compact table, in which the siblings differ.
         if request.distinct && !self.selects(|kind| kind == ColumnKind::Regular) {
             row.versions.truncate(1);
@@ -422,6 +444,7 @@ impl<'a> PartitionReader<'a> {
         } else if page.is_newest_first() {
             row.versions.sort_by_key(|cells| Reverse(cells.written_max()));
         }
+
         let next = VersionSource {
             partition: source,
             suffix,
@@ -436,6 +459,7 @@ impl<'a> PartitionReader<'a> {
                 return Ok(false);
             }
         }
+
         *added += page.add(source, suffix, clustering, &row, meter)?;
         *added += u64::from(request.distinct && page.end_group(None)?);
         Ok(true)

@@ -131,10 +131,13 @@ impl RowDecoder<'_> {
         let Record::Siblings(set) = Record::decode(record)? else {
             return Err(DecodeError { what: "record kind", offset: 0 });
         };
+
         let mut row = DecodedRow::default();
         let mut siblings = sibling_rows(&set, self.now);
         row.last_column = siblings.iter().flat_map(Row::cells).fold(0, |last, cell| last.max(cell.column));
         let collections = self.combine_elements(&siblings)?;
+
+        // A context covers all siblings, so with one the filter keeps all of them or none.
         siblings.retain(|sibling| {
             let cells = self.cells_of_row(sibling, &collections);
             let Some(cells) = cells.filter(|cells| self.needs_context || matches(cells)) else {
@@ -148,11 +151,13 @@ impl RowDecoder<'_> {
         if self.needs_context && !row.versions.iter().any(matches) {
             row.versions.clear();
         }
+
         if self.reduces && row.versions.len() > 1 {
             row.reduced = row.versions.len();
             row.versions =
                 self.cells_of_row(&Row::combine(siblings, self.now), &collections).into_iter().collect();
         }
+
         row.context = self.needs_context.then(|| Box::new(set.seen().clone()));
         Ok(row)
     }
@@ -182,6 +187,7 @@ impl RowDecoder<'_> {
         if !view.is_live(self.now) {
             return Ok(None);
         }
+
         let owned = |RawValue { written, expires, data, .. }| RecordValue {
             written,
             expires,
@@ -193,6 +199,7 @@ impl RowDecoder<'_> {
             cells.0.push((only.column, owned(only.value)));
             return Ok(Some(cells));
         }
+
         let mut exists = false;
         let mut row = RawRow::open(view)?;
         while let Some((column, entry)) = row.next_column()? {

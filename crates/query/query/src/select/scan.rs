@@ -34,16 +34,19 @@ pub(super) async fn read_keys(
     let (services, metering, request, clock) = (page.services, page.metering, page.request, page.clock);
     let filtered = filter_by_token(page, keys)?;
     let mut keys = filtered.as_deref().unwrap_or(keys);
+
     let mut last = None;
     if let Some(from) = from {
         let is_resumed = |key| request.table.storage_key(key, &[]).is_ok_and(|key| key == from.key);
         keys = &keys[keys.iter().position(is_resumed).ok_or_else(invalid_page_token)? + 1..];
         last.insert(PartitionReader::resume(request, from)).fill(page).await?;
     }
+
     let rows = page.wanted();
     let pacer = &Pacer::default();
     let (buffered, buffered_max) = (&AtomicUsize::new(0), services.settings.unpaged_bytes / 2);
     let is_buffer_full = move || buffered.load(Ordering::Relaxed) > buffered_max;
+
     // A partition that comes without its first slice is read in its turn.
     let prefetch = |index: usize| async move {
         pacer.start_key(&**services.runtime()).await;
@@ -51,7 +54,10 @@ pub(super) async fn read_keys(
         if request.serial().is_some() || is_buffer_full() {
             return Ok((reader, None));
         }
+
         let record = reader.fetch(services, rows.min(reader.wanted()), clock.remaining(services)).await?;
+
+        // A slice for which there is no memory is dropped, and read again in its turn.
         let bytes = length_of(record.as_ref());
         let is_large = buffered.load(Ordering::Relaxed) + bytes > FREE_BYTES;
         let reservation = if is_large { metering.reserve_spare(bytes) } else { None };
@@ -61,16 +67,19 @@ pub(super) async fn read_keys(
         buffered.fetch_add(bytes, Ordering::Relaxed);
         Ok((reader, Some((record, reservation))))
     };
+
     let mut waiting = 0..keys.len();
     let mut running = FuturesOrdered::new();
     let mut ready = VecDeque::new();
     let mut unread = keys.len();
+
     while unread > 0 && last.as_ref().is_none_or(PartitionReader::is_done) && page.next_timeout()?.is_some() {
         let free = KEYS_IN_PARALLEL - running.len() - ready.len();
         running.extend(waiting.by_ref().take(free).map(prefetch));
         let fetched = if ready.is_empty() { running.next().await } else { ready.pop_front() };
         let Some((reader, record)) = page.unless_timed_out(fetched.transpose())?.flatten() else { break };
         unread -= 1;
+
         let reader = last.insert(reader);
         let read = async {
             if let Some((record, reservation)) = record {
@@ -82,6 +91,7 @@ pub(super) async fn read_keys(
             }
             reader.fill(page).await
         };
+
         // The running prefetches must be polled meanwhile, or they might time out.
         let collect = async {
             while let Some(fetched) = running.next().await {
@@ -91,6 +101,7 @@ pub(super) async fn read_keys(
         };
         select(pin!(read), pin!(collect)).await.factor_first().0?;
     }
+
     Ok(last.filter(|last| unread > 0 || !last.is_done()).map(|last| last.position()))
 }
 
@@ -120,6 +131,7 @@ pub(super) async fn read_tokens(
     let table = &page.request.table;
     let layout = services.view().read_layout().cloned().ok_or_else(QueryError::no_cluster)?;
     let Some(range) = bounds.tokens(|key| token_of(&layout, table, key)) else { return Ok(None) };
+
     // A page token is bound only to the table, so it may come from another statement.
     let belongs = |from: &ReadPosition| {
         range.contains(from.token)
@@ -129,6 +141,7 @@ pub(super) async fn read_tokens(
     if !from.as_ref().is_none_or(belongs) {
         return Err(invalid_page_token());
     }
+
     let mut last = from.map(|from| PartitionReader::resume(request, from));
     let mut steps = ScanSteps::new(page);
     loop {
@@ -138,10 +151,12 @@ pub(super) async fn read_tokens(
                 break;
             }
         }
+
         let Some(timeout) = page.next_timeout()? else { break };
         let after = last.as_ref().map(|last| end_of(table, last.position())).transpose()?;
         let step = steps.read(page, ScanSource::Tokens { range, after }, timeout).await;
         let Some(step) = page.unless_timed_out(step)?.flatten() else { break };
+
         page.has_advanced = true;
         page.add_count(step.counted.into());
         let fits = add_batch(page, &step, &mut last, &mut steps).await?;
@@ -152,6 +167,7 @@ pub(super) async fn read_tokens(
         if !step.more {
             return Ok(None);
         }
+
         drop(step);
         page.yield_unless_full().await;
     }
@@ -173,10 +189,13 @@ async fn add_batch<'a>(
 ) -> Result<bool, QueryError> {
     let request = page.request;
     let table = &*page.request.table;
+
+    // The step may have ended within its last partition, which is then added only up to that point.
     let end = batch.last.as_ref().filter(|_| batch.more);
     let is_complete = |key: &Key| end.is_none_or(|(_, end)| split(table, end).0 != split(table, key).0);
     let (complete, unfinished) =
         batch.entries.split_at(batch.entries.partition_point(|entry| is_complete(&entry.key)));
+
     let (bytes, mut is_first) = (batch.bytes(), true);
     for records in complete.chunk_by(|a, b| split(table, &a.key).0 == split(table, &b.key).0) {
         // The page can end only after a partition, which gives its position.
@@ -184,6 +203,7 @@ async fn add_batch<'a>(
             return Ok(false);
         }
         is_first = false;
+
         let reader =
             last.insert(PartitionReader::new(request, records[0].token, prefix_of(table, &records[0].key)?));
         reader.add_scanned(page, records, None, bytes).await?;
@@ -191,6 +211,7 @@ async fn add_batch<'a>(
             return Ok(false);
         }
     }
+
     if let Some((token, key)) = end.filter(|_| page.wanted() > 0) {
         let reader = last.insert(PartitionReader::new(request, *token, prefix_of(table, key)?));
         let suffix = split(table, key).1;
@@ -200,6 +221,7 @@ async fn add_batch<'a>(
             let cut = may_continue.then(|| Cut::after_row(suffix, false));
             reader.add_scanned(page, unfinished, cut, bytes).await?;
         }
+
         if !batch.ends_partition {
             steps.shrink(!reader.is_done() || unfinished.len() <= batch.examined as usize / 2);
         }

@@ -59,6 +59,7 @@ impl ScanSteps {
     ) -> Result<Option<ScanBatch>, QueryError> {
         let coordinator = &page.services.coordinator;
         let request = page.request;
+
         // Other reads keep their admission permit for seconds, so the role's next statement waits instead.
         if request.is_unbounded() {
             page.metering.throttle().await;
@@ -67,9 +68,12 @@ impl ScanSteps {
             page.metering.pace().await?;
             page.metering.spend(CONDITION_UNITS * request.filters.len().min(CONDITIONS_PER_YIELD) as u64);
         }
+
+        // The filter has the lowest score that can still enter the result, and that rises from step to step.
         if request.is_vector_search() {
             self.filter = replica_filter(page);
         }
+
         let table = Arc::clone(&request.table);
         let consistency = request.consistency.without_paxos();
         // Reading ahead by a small step costs little, and the rows that are needed may follow dead ones.
@@ -78,9 +82,11 @@ impl ScanSteps {
             self.size = self.size.min(needed(page.wanted()));
         }
         let limit = u32::try_from(self.size).unwrap_or(u32::MAX);
+
         let leading = page.indexes.leading(request, matches!(source, ScanSource::Partition { .. }));
         let nearest = page.nearest.leading(request, &source, leading.is_some(), page.rows.threshold);
         let lookup = nearest.or_else(|| leading.map(|predicate| (predicate.clone(), limit)));
+
         let step = match (source, self.filter.clone(), lookup) {
             (source, Some(filter), Some((predicate, limit))) => {
                 let step = IndexScanRequest { table, source, predicate, filter, limit, consistency, timeout };
@@ -99,6 +105,7 @@ impl ScanSteps {
             }
             (_, None, _) => Ok(None),
         };
+
         Ok(step?.inspect(|batch| {
             page.metering.count_examined(batch.examined.into());
             let left = page.wanted().checked_sub(batch.entries.len() as u64).filter(|left| *left > 0);

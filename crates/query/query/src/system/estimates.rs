@@ -61,6 +61,7 @@ pub(super) fn rows(source: &SystemSource<'_>, has_types: bool) -> Result<SystemR
     let view = &source.view;
     let mut of_keyspace = BTreeMap::new();
     let mut rows = Vec::new();
+
     for def in source.requested(view.schema.tables()) {
         let keyspace = view.keyspace(&def.keyspace);
         let Some(placed) = keyspace.and_then(|keyspace| keyspace.placements.get(keyspace.read)) else {
@@ -68,12 +69,14 @@ pub(super) fn rows(source: &SystemSource<'_>, has_types: bool) -> Result<SystemR
         };
         let ranges =
             of_keyspace.entry(&def.keyspace).or_insert_with(|| ReportedRanges::new(view, placed, has_types));
+
         if rows.len() + ranges.keys.len() > ROWS_MAX {
             let message = format!(
                 "more than {ROWS_MAX} size estimates: restrict keyspace_name and table_name with = or IN"
             );
             return Err(QueryError::new(ErrorCode::TooLarge, message));
         }
+
         let (partitions, bytes) = source.services.backend.table_size(def.id);
         let names = [text(&def.keyspace), text(&def.name)];
         let mean = bigint(bytes.checked_div(partitions).unwrap_or(0));

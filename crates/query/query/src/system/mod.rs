@@ -68,7 +68,9 @@ pub async fn read<T: Send + 'static>(
         Err(_) => user.map(|user| user.name.clone()),
     };
     let shows_hashes = services.is_authenticated(user);
+
     let traces = traces::fetch_traces(services, &query).await;
+
     let work = move |services: &ClientServices| -> Result<T, QueryError> {
         let (view, role) = (services.view(), role.as_deref());
         let rows =
@@ -78,6 +80,7 @@ pub async fn read<T: Send + 'static>(
             "a row of {} does not have one cell for each column",
             query.table.name
         );
+
         let bytes: usize =
             rows.iter().flatten().map(|cell| size_of::<Bytes>() + cell.as_ref().map_or(0, Bytes::len)).sum();
         let rows = Metering::off_worker(services, &RequestBudget::default()).step(|meter| {
@@ -86,6 +89,7 @@ pub async fn read<T: Send + 'static>(
         })?;
         Ok(finish(QueryRows::new(query.headings(), rows)))
     };
+
     read_catalog(services, work).await
 }
 

@@ -116,6 +116,7 @@ pub(crate) fn list_permissions(
     let view = services.view();
     let applies =
         |granted: &Resource| on.as_ref().is_none_or(|on| granted == on || is_recursive && granted.covers(on));
+
     let mut rows = Vec::new();
     for RoleDef { name, grants, .. } in listed(services, &view.schema, of, true)? {
         let mut grants: Vec<_> = grants.into_iter().filter(|(resource, _)| applies(resource)).collect();
@@ -128,6 +129,7 @@ pub(crate) fn list_permissions(
             ));
         }
     }
+
     if rows.is_empty() {
         return Ok(QueryResult::Done);
     }

@@ -148,6 +148,7 @@ fn columns_of(def: &TableDef) -> SystemRows {
             std::iter::once(first.to_owned()).chain((1..=def.columns().len()).map(|n| format!("{stem}{n}")));
         row(&names.find(|name| def.column(name).is_none()).unwrap_or_default(), kind, position, ty)
     };
+
     let is_static = def.is_compact && !def.is_clustered();
     let keys = def.partition_key().iter().zip(0..).chain(def.clustering().iter().zip(0..));
     let declared = keys.chain(def.value_columns().map(|column| (column, -1))).map(|(column, position)| {
@@ -155,6 +156,7 @@ fn columns_of(def: &TableDef) -> SystemRows {
         row(&column.name, kind, position, &TypeName::of(&column.ty, column.is_multi_cell).to_string())
     });
     let mut rows: Vec<_> = declared.collect();
+
     if is_static {
         rows.push(hidden("column1", "column", ColumnKind::Clustering(SortOrder::Ascending), 0, "text"));
         rows.push(hidden(

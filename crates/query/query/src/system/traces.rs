@@ -25,10 +25,12 @@ pub fn store_trace(
 ) -> TraceId {
     let core = services.coordinator.core();
     let runtime = services.runtime();
+
     let duration_us = u64::try_from(runtime.mono().since(started).as_micros()).unwrap_or(0);
     let started = Micros(runtime.wall().0.saturating_sub(duration_us));
     let [low, high, ..] = runtime.random().to_le_bytes();
     let id = time_uuid(started, u16::from_le_bytes([low, high]), core.me());
+
     let event = |TraceLine { micros, node, text }| TraceSessionEvent { micros, node, text };
     core.traces.insert(TraceSession {
         id,

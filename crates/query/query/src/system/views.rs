@@ -18,6 +18,7 @@ pub(super) fn clients(source: &SystemSource<'_>) -> SystemRows {
                 _ if requires_login && details.user.is_empty() => "authenticating",
                 _ => "ready",
             };
+
             vec![
                 inet(peer.ip()),
                 int(peer.port().into()),

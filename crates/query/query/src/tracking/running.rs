@@ -109,6 +109,7 @@ impl RunningStatements {
             operation,
             Some(Operation::Session(_) | Operation::Use(_) | Operation::Help(_) | Operation::ShowVersion)
         );
+
         let slot = self.0.lock().insert(RunningEntry {
             sequence,
             text: SmallVec::from_slice(&text.as_bytes()[..text.floor_char_boundary(TEXT_BYTES_MAX)]),

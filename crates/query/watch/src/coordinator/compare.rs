@@ -98,6 +98,7 @@ impl WatchRound<'_> {
         let mut by_key = BTreeMap::new();
         let mut turns: Vec<_> = pages.iter().zip(&mut indexes).collect();
         turns.rotate_left(first % pages.len().max(1));
+
         for at in 0..pages.values().map(|page| page.entries.len()).max().unwrap_or(0) {
             for ((host, page), indexes) in &mut turns {
                 let Some(ChangedRecord { token, key, record, changed, .. }) = page.entries.get(at) else {
@@ -108,6 +109,7 @@ impl WatchRound<'_> {
                     indexes.push(None);
                     continue;
                 }
+
                 let identity =
                     (*token, key, Record::is_range_tombstones(record.as_slice()).then(|| record.as_slice()));
                 let index = *by_key.entry(identity).or_insert(changes.len());
@@ -135,6 +137,7 @@ impl WatchRound<'_> {
             WatchReply::Lookup(found) if !found.records.is_empty() => Some(found),
             _ => None,
         });
+
         let mut missing: BTreeMap<HostId, Vec<usize>> =
             pages.keys().map(|host| (*host, Vec::new())).collect();
         for (index, change) in changes.iter().enumerate() {
@@ -144,6 +147,7 @@ impl WatchRound<'_> {
                 }
             }
         }
+
         let table = self.table.def.id;
         let bytes = owners.share(PAGE_BYTES);
         for (host, indexes) in &missing {
@@ -156,12 +160,14 @@ impl WatchRound<'_> {
                 calls.send(*host, WatchAction::Lookup { table, range, keys, bytes });
             }
         }
+
         // An old tombstone is copied to replicas that have purged it unless all of them respond.
         let purgeable = self.purgeable_before();
         let is_old = |index: &usize| is_purgeable(changes[*index].record.as_slice(), purgeable);
         let wanted = missing.iter().filter(|(_, indexes)| indexes.iter().any(is_old));
         let wanted = Vec::from_iter(wanted.map(|(host, _)| *host));
         calls.gather(&wanted).await?;
+
         let mut complete = changes.len();
         for (host, RecordPositions { epoch, records }) in calls.replies {
             // After a restart, the positions may belong to another history than the cursor.
@@ -172,6 +178,7 @@ impl WatchRound<'_> {
                 changes[*index].add(host, found)?;
             }
         }
+
         debug_assert!(complete > 0, "a round that compares no change would be repeated forever");
         changes.truncate(complete);
         Ok(())

@@ -72,18 +72,23 @@ impl WatchRound<'_> {
         let placed: Vec<_> = layouts
             .map(|layout| (layout, Placement::new(layout, layout.replication_of(&keyspace.def))))
             .collect();
+
         let is_followed =
             |member: &Member| !self.level.is_local() || member.data_center == self.view.data_center;
         let mut hosts = BTreeSet::new();
+
         for vnode in (base.vnode_of(range.first).0..=base.vnode_of(range.last).0).map(Vnode) {
             let owns = |at: usize, host: HostId| {
                 let (layout, placement) = &placed[at];
                 placement.replicas(vnode).contains(&host) && layout.member(host).is_some_and(is_followed)
             };
+
             let mut owners = placed[0].1.replicas(vnode).to_vec();
             owners.retain(|host| owns(0, *host));
             let count = owners.len();
             owners.retain(|host| (1..placed.len()).all(|at| owns(at, *host)));
+
+            // The owners that have left could have been a quorum by themselves.
             if count - owners.len() >= majority(count) {
                 return None;
             }

@@ -71,6 +71,7 @@ impl<'a> WatchPageBuilder<'a> {
             pages.values().all(|page| page.gap.is_none()),
             "invariant W5: a gap resets the watcher"
         );
+
         let JoinedPages { mut changes, indexes } = self.round.join(pages, self.progress.round.into())?;
         self.progress.round = self.progress.round.wrapping_add(1);
         self.handled = vec![false; changes.len()];
@@ -84,6 +85,7 @@ impl<'a> WatchPageBuilder<'a> {
             !self.handled[changes.len()..].contains(&true),
             "invariant W1: no cursor passes a change that was not compared"
         );
+
         let mut complete = BTreeSet::new();
         for ((host, page), indexes) in pages.iter().zip(indexes) {
             debug_assert!(
@@ -91,12 +93,15 @@ impl<'a> WatchPageBuilder<'a> {
                 "invariant W1: every entry is handled or stops the cursor"
             );
             let replica = self.progress.replicas.entry(*host).or_default();
+
+            // A cursor passes only a prefix of its page, so that whatever was not handled is reported again.
             let passed =
                 indexes.iter().take_while(|index| index.is_none_or(|index| self.handled[index])).count();
             let unowned = page.entries.iter().zip(&indexes[..passed]).filter(|(_, index)| index.is_none());
             let ignored = unowned.map(|(entry, _)| entry.changed).max();
             replica.ignored = replica.ignored.max(ignored);
             replica.has_passed_unowned |= ignored.is_some();
+
             if let Some(cursor) = page.cursor_after(passed) {
                 replica.cursor = cursor;
             }
@@ -106,10 +111,12 @@ impl<'a> WatchPageBuilder<'a> {
                 complete.insert(*host);
             }
         }
+
         if owners.is_quorum(|host| complete.contains(&host)) {
             self.progress.complete_at = started;
             self.progress.replicas.values_mut().for_each(|replica| replica.has_passed_unowned = false);
         }
+
         let is_caught_up =
             complete.len() == pages.len() && self.progress.pending.is_none() && !self.has_covered_row;
         Ok(RoundResult { events: self.page.events, progress: self.progress, is_caught_up })
@@ -145,9 +152,11 @@ impl<'a> WatchPageBuilder<'a> {
         let round = self.round;
         let selected = self.select(changes);
         let mut deletions = Vec::new();
+
         let differing = selected.iter().filter(|(_, is_agreed)| !is_agreed);
         let repairs: Vec<_> = differing.map(|(index, _)| boxed(repair(round, &changes[*index]))).collect();
         let mut repairs = stream::iter(repairs).buffered(REPAIRS_MAX);
+
         for (index, is_agreed) in selected {
             let change = &changes[index];
             // Invariant W2: a row is delivered only once a quorum stores it.
@@ -155,6 +164,7 @@ impl<'a> WatchPageBuilder<'a> {
                 true => Some(change.record.clone()),
                 false => repairs.next().await.expect("there is a repair for each change that differs")?,
             };
+
             self.handled[index] = !change.is_range_deletion();
             match record {
                 _ if change.is_range_deletion() => deletions.push(index),
@@ -181,6 +191,7 @@ impl<'a> WatchPageBuilder<'a> {
                 .or_default()
                 .push(index);
         }
+
         let mut partitions = Vec::new();
         for ((token, partition), indexes) in by_partition {
             let parts =
@@ -190,16 +201,19 @@ impl<'a> WatchPageBuilder<'a> {
             partitions.push((indexes, DeletedRanges { token, partition, ranges }));
         }
         partitions.sort_by_key(|(indexes, _)| indexes[0]);
+
         let round = self.round;
         let request = self.request;
         let reads: Vec<_> =
             partitions.iter().map(|(_, ranges)| boxed(round.read_survivors(ranges, request))).collect();
         let mut reads = stream::iter(reads).buffered(SLICES_MAX);
+
         for (indexes, deleted) in &partitions {
             debug_assert!(
                 self.progress.pending.is_none(),
                 "invariant W4: the rest of a range deletion is never dropped"
             );
+
             let rows = reads.next().await.expect("there is a read for each partition")?;
             self.progress.pending = self.page.clear(deleted, rows)?;
             indexes.iter().for_each(|index| self.handled[*index] = true);
@@ -242,11 +256,14 @@ async fn repair(
     let core = &round.watch.core;
     count(&round.watch.stats.quorum_reads);
     core.runtime.event("watch_quorum_read", change.token.0, 0);
+
     let mut records: Vec<_> =
         change.stored.iter().map(|(host, found)| (*host, found.clone().unzip().0)).collect();
     if !round.table.def.is_clustered() {
         return round.reconcile(change.token, &change.key, records).await;
     }
+
+    // The records of a clustered table are reconciled as bundles, under the key of their partition.
     let (partition, suffix) = split(&change.key)?;
     for record in records.iter_mut().flat_map(|(_, record)| record) {
         let mut bundle = BundleWriter::new(false);
@@ -254,6 +271,7 @@ async fn repair(
         *record = RecordBytes::new(bundle.finish(None));
     }
     round.reconcile(change.token, &partition, records).await?;
+
     if change.is_range_deletion() || !change.record.is_last_write_wins() {
         return Ok(Some(change.record.clone()));
     }
@@ -304,6 +322,7 @@ impl PageEvents {
         let bundle =
             rows.as_ref().map(|rows| RawBundle::parse(rows.as_slice())).transpose().map_err(corrupt)?;
         let members = bundle.unwrap_or_default().members;
+
         for range in &deleted.ranges {
             if self.ranges_left == 0 || self.bytes_left == 0 {
                 end = end.min(range.start.clone());
@@ -311,6 +330,7 @@ impl PageEvents {
             if range.start >= end {
                 break;
             }
+
             let first = self.events.len();
             let later = &members[members.partition_point(|(suffix, _)| **suffix < range.start[..])..];
             for (suffix, record) in later.iter().take_while(|(suffix, _)| range.contains(suffix)) {
@@ -324,6 +344,7 @@ impl PageEvents {
                     self.push_row(key, record);
                 }
             }
+
             if let Some(bounds) = range.intersection(&KeyRange { start: Bytes::new(), end: end.clone() }) {
                 let bytes = deleted.partition.as_bytes().len() + bounds.start.len() + bounds.end.len();
                 (self.ranges_left, self.bytes_left) =
@@ -332,6 +353,7 @@ impl PageEvents {
                 self.events.insert(first, WatchEvent::Clear { partition: deleted.partition.clone(), bounds });
             }
         }
+
         let rest = KeyRange { start: end, ..KeyRange::partition() };
         let ranges: Vec<_> = deleted.ranges.iter().filter_map(|range| range.intersection(&rest)).collect();
         let token = deleted.token;
@@ -360,10 +382,12 @@ impl WatchRound<'_> {
         let ranges = ranges.filter_map(|range| range.intersection(&KeyRange::rows())).collect();
         let mut slice = Slice { rows: request.limit.min(Slice::ROWS_MAX), ..Slice::new(ranges) };
         let start = slice.ranges.first().map(|range| range.start.clone()).unwrap_or_default();
+
         loop {
             let rows = self.read_slice(deleted.token, &deleted.partition, slice.clone()).await?;
             let bundle = rows.as_ref().map(|rows| RawBundle::parse(rows.as_slice())).transpose();
             let bundle = bundle.map_err(corrupt)?.unwrap_or_default();
+
             let mut end = KeyRange::partition().end;
             if let Some(cut @ Cut::Before(at)) = &bundle.cut {
                 // Many range tombstones cut a slice anywhere. If that leaves no progress, there was no row either.
@@ -372,6 +396,7 @@ impl WatchRound<'_> {
                 slice.ranges = cut.remaining(&slice.ranges);
             }
             drop(bundle);
+
             if end > start {
                 return Ok(Survivors { rows, end });
             }

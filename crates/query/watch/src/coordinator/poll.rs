@@ -82,20 +82,24 @@ impl WatchCoordinator {
         let is_local = request.consistency.is_local();
         request.consistency = if is_local { Consistency::LocalQuorum } else { Consistency::Quorum };
         (request.limit, request.wait) = (request.limit.clamp(1, PAGE_ROWS_MAX), request.wait.min(WAIT_MAX));
+
         let core = &self.core;
         let table = &*request.table;
         let view = self.core.views.load();
         self.coordinator.table_view(&view, table)?;
+
         // Invariant T1: a wrong time would reset the watcher, or hide the age of its token.
         let now = match core.runtime.confirmed(CLOCK_ERROR_MAX) {
             Some(now) => now,
             None => boxed(wait_for_time(core, "a watch", request.consistency, request.timeout)).await?,
         };
+
         let layout = view.newest_layout().expect("`table_view` fails without a layout");
         let tokens = WatchTokens::new(layout, table, &request.scope);
         let data_center = is_local.then_some(view.data_center.as_str());
         let new = WatchProgress::new(table, data_center, request.since == WatchStart::Now, now);
         let resumed = if let WatchStart::Token(text) = &request.since { tokens.open(text)? } else { None };
+
         let poll = async {
             resumed.iter().try_for_each(|progress| progress.check_resumable(&new, table))?;
             WatchPoll::new(self, &request, resumed.is_none(), resumed.unwrap_or(new)).run().await
@@ -108,6 +112,7 @@ impl WatchCoordinator {
                     !result.events.iter().skip(1).any(|event| *event == WatchEvent::Reset),
                     "invariant W5: only the first event can be a reset"
                 );
+
                 result.progress.issued_at = core.runtime.wall();
                 let token = tokens.seal(Some(&result.progress));
                 debug_assert!(
@@ -158,12 +163,14 @@ impl<'a> WatchPoll<'a> {
         let watch = self.watch;
         let request = self.request;
         let core = &*self.watch.core;
+
         // A failed round must not undo earlier ones that have worked through a backlog of duplicates.
         let mut unfinished = None;
         loop {
             let deadline = core.runtime.mono().after(request.timeout);
             let mut view = core.views.load();
             let mut retry = LayoutRetry::new(core, deadline);
+
             let mut result = loop {
                 let table = watch.coordinator.table_view(&view, &request.table)?;
                 let started = watch.core.runtime.mono();
@@ -176,12 +183,14 @@ impl<'a> WatchPoll<'a> {
                     result => break result?,
                 }
             };
+
             if self.is_first && !result.progress.is_since_now {
                 result.events.insert(0, WatchEvent::Reset);
             }
             if !result.events.is_empty() || core.remaining(self.wait_until).is_zero() {
                 return Ok(result);
             }
+
             self.progress = result.progress.clone();
             unfinished = (unfinished.is_some() || !result.is_caught_up).then_some(result);
             core.runtime.yield_now().await;
@@ -195,10 +204,12 @@ impl<'a> WatchPoll<'a> {
             let page = WatchPageBuilder::new(round, self.request, self.progress.clone());
             return in_current_layouts(round, boxed(page.resume(deleted)).await?);
         }
+
         let owners = round.owners(self.request.scope.tokens())?;
         let started = self.watch.core.runtime.wall();
         let margin = self.watch.core.config.repair.purge_margin;
         let tokens = self.request.scope.tokens();
+
         let unread = self.progress.unread_owners();
         let kept = |since: LayoutStamp| {
             let kept = round.kept_owners(tokens, since)?;
@@ -210,6 +221,7 @@ impl<'a> WatchPoll<'a> {
         };
         self.progress.adopt_layouts(&round.view, owners.quorum_min(), kept, margin, started)?;
         self.progress.follow_owners(&owners.hosts, owners.are_all());
+
         let mut calls = self.request_changes(round, &owners);
         let wanted: Vec<_> = owners
             .hosts
@@ -221,6 +233,8 @@ impl<'a> WatchPoll<'a> {
         if calls.awaits_any(&wanted) {
             self.progress.long_wait_failed_at = started;
         }
+
+        // An idle poll gives up its permit while it waits, so that it does not delay polls that have changes.
         while calls.replies.values().all(|reply| is_idle(&reply.page)) {
             let result = boxed(self.build(round, &owners, calls.replies.clone(), started)).await?;
             drop(permit);
@@ -251,14 +265,17 @@ impl<'a> WatchPoll<'a> {
             }
             _ => None,
         });
+
         // This round finds the changes that have been reported so far.
         self.registered.changed.notified().now_or_never();
         self.registered.replicas = owners.hosts.iter().copied().collect();
+
         let wait_ms = u32::try_from(core.remaining(self.wait_until).as_millis()).unwrap_or(u32::MAX);
         let rows = match core.runtime.buggify("watch_short_page") {
             true => 2,
             false => owners.share(self.request.limit).max(REPLICA_ROWS_MIN),
         };
+
         for host in &owners.hosts {
             // Invariant W3: an owner without a cursor is read from its first record.
             let cursor = self.progress.replicas.get(host).map(|replica| replica.cursor.clone());
@@ -285,12 +302,14 @@ impl<'a> WatchPoll<'a> {
     ) -> Result<RoundResult, PollFailure> {
         let mut progress = self.progress.clone();
         let purgeable = round.purgeable_before();
+
         for (host, ReplicaChanges { page, withheld, .. }) in &replies {
             match page.gap {
                 Some(ChangeGap::Purged) => return Err(WatchResetReason::Purged.into()),
                 Some(ChangeGap::Lost) => return Err(WatchResetReason::DataLoss.into()),
                 None => {}
             }
+
             let replica = progress.follow(*host, purgeable, started);
             if !self.is_first && replica.cursor == ChangeCursor::default() {
                 self.watch.core.runtime.event("watch_new_owner", round.view.fence.newest.version, 0);
@@ -299,13 +318,16 @@ impl<'a> WatchPoll<'a> {
                 replica.start = Some(page.scan_until.unwrap_or(page.next.position));
                 replica.ignored = replica.start.filter(|_| self.progress.is_since_now);
             }
+
             // Invariant W1: these changes are not delivered, so the replica is read again after the layout change.
             replica.ignored = replica.ignored.max(*withheld);
             replica.has_passed_withheld |= withheld.is_some();
         }
+
         if !self.is_first {
             progress.check_continuity(purgeable)?;
         }
+
         let pages: ReplicaPages = replies.into_iter().map(|(host, reply)| (host, reply.page)).collect();
         let page = WatchPageBuilder::new(round, self.request, progress);
         in_current_layouts(round, page.build(owners, &pages, started).await?)
@@ -322,9 +344,11 @@ impl<'a> WatchPoll<'a> {
         if !calls.replies.values().all(|reply| reply.is_subscribed) {
             wait = wait.min(UNSUBSCRIBED_INTERVAL);
         }
+
         let waiting = &self.watch.stats.polls_waiting;
         waiting.fetch_add(1, Ordering::Relaxed);
         scopeguard::defer! { waiting.fetch_sub(1, Ordering::Relaxed); }
+
         // A replica that has restarted has lost its subscriptions.
         let old = &*round.view;
         let differs = |view: &View| {
@@ -333,6 +357,7 @@ impl<'a> WatchPoll<'a> {
         let straggler = async {
             calls.receive().await.is_some() && core.remaining(round.deadline) > self.request.timeout / 2
         };
+
         tokio::select! {
             biased;
             () = self.registered.changed.notified() => false,

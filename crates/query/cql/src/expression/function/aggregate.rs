@@ -73,6 +73,7 @@ impl Accumulator {
     pub fn add(&mut self, value: Option<&Bytes>, meter: &Meter<'_>) -> PlanResult<()> {
         let Some(value) = value else { return Ok(()) };
         meter.charge(cost::NODE + cost::of_value(&self.ty, value.len()))?;
+
         match &mut self.state {
             AccumulatorState::Count => {}
             AccumulatorState::Extreme(best, better) => {
@@ -96,6 +97,7 @@ impl Accumulator {
                 _ => {}
             },
         }
+
         self.count += 1;
         Ok(())
     }

@@ -30,6 +30,7 @@ impl Accessor {
             return Err(invalid("the key of a selected element or slice cannot be null"));
         }
         let Some((value, key_type)) = value.zip(element_type(ty, 0)) else { return Ok(None) };
+
         let elements = checked_split(ty, value)?;
         let entries: Vec<_> = elements.chunks_exact(entry_width(ty)).collect();
         let search = |key: &Bytes| {
@@ -37,6 +38,7 @@ impl Accessor {
         };
         let mut found = keys.iter().flatten().map(search);
         let value_at = |at: usize| entries.get(at)?.last()?.map(Bytes::copy_from_slice);
+
         Ok(match self {
             Accessor::Element => found.next().and_then(Result::ok).and_then(value_at),
             Accessor::Field(at) => value_at(at),

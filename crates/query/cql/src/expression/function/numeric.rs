@@ -52,6 +52,7 @@ impl Number {
             ColumnType::Int => 4,
             _ => 8,
         };
+
         let n = match self {
             Number::Integer(n) => n,
             Number::Exact(_) => low_bits(&self.into_varint()?.to_signed_bytes_be()),

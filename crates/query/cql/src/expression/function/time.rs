@@ -132,6 +132,7 @@ pub(super) fn floor(
     if step.is_negative() {
         return Err(invalid("the duration of floor() must not be negative"));
     }
+
     if *ty == ColumnType::Time {
         if start.is_some() {
             return Err(invalid("floor() of a time takes no start"));
@@ -141,16 +142,19 @@ pub(super) fn floor(
             &(nanos - nanos.checked_rem(step.nanos).unwrap_or(0)).to_be_bytes(),
         ));
     }
+
     let at = millis(ty, value)?;
     let start = start.map_or(Ok(0), |start| millis(result, start))?;
     if at < start {
         return Err(invalid("the start of floor(), which defaults to 1970, must not be after the value"));
     }
+
     let elapsed = at.checked_sub(start).ok_or_else(|| out_of_range(result))?;
     let steps = |month_days: i64| {
         elapsed.checked_div(i64::from(step.months) * month_days * DAY_MS + fixed_millis(step))
     };
     let (Some(mut low), Some(mut high)) = (steps(31), steps(28)) else { return encode(result, at) };
+
     // Months differ in length, so the number of steps is found by bisection.
     while low < high {
         let middle = high - (high - low) / 2;

@@ -16,6 +16,7 @@ pub(super) fn of_new_table(create: &CreateTable, schema: &Schema, keyspace: &str
         [] => return Err(invalid(format!("No PRIMARY KEY: {}", ColumnError::NoPartitionKey))),
         _ => return Err(invalid("a table has one PRIMARY KEY: for several columns, use PRIMARY KEY (a, b)")),
     };
+
     let partition = key.partition.iter().map(|name| (name, ColumnKind::PartitionKey));
     let orders = sort_orders(key, &create.clustering_order)?.map(ColumnKind::Clustering);
     let mut keys: Vec<ColumnDef> = Vec::new();
@@ -36,11 +37,13 @@ pub(super) fn of_new_table(create: &CreateTable, schema: &Schema, keyspace: &str
         };
         return Err(invalid(format!("primary key column {} {problem}", Quoted(name))));
     }
+
     if values.iter().any(|column| column.ty == ColumnType::Counter)
         && values.iter().any(|column| column.ty != ColumnType::Counter)
     {
         return Err(invalid(ColumnError::MixedCounters.to_string()));
     }
+
     Columns::new(keys.into_iter().chain(values)).map_err(|error| match error {
         ColumnError::Duplicate(name) => {
             invalid(format!("Duplicate column '{name}': it is specified more than once"))

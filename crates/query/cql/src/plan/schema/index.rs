@@ -44,24 +44,29 @@ pub(super) fn define(table: &TableDef, create: &CreateIndex, options: SubOptions
     let rejected = |reason| invalid(format!("cannot index column {}: {reason}", Quoted(&column.name)));
     check_column(table, column).map_err(rejected)?;
     let target = target_of(column, declared.target).map_err(rejected)?;
+
     let name = create.name.as_deref().unwrap_or_default();
     check_name(name)?;
     let legacy = IndexDef::new(IndexId(0), name, column.id, target);
     if options.is_empty() {
         return Ok(legacy);
     }
+
     if options.get(IndexDef::CLASS_OPTION).is_some_and(|class| class == sasi::CLASS) {
         let (kind, text) = sasi::translate(column, &options)?;
         return Ok(IndexDef { kind, text, options, ..legacy });
     }
+
     check_storage_attached(&options)?;
     let types = indexed_types(&column.ty, target);
     check_storage_attached_types(&types).map_err(rejected)?;
+
     let similarity = similarity(&options, &column.ty)?;
     let is_exact = choice(&options, "exact", &BOOLEANS)? == Some(true)
         || column.kind != ColumnKind::Regular
         || matches!(&column.ty, ColumnType::Vector(vector) if vector.dimension > CODED_DIMENSIONS_MAX);
     let vector_kind = if is_exact { IndexKind::ExactVector } else { IndexKind::Vector };
+
     Ok(IndexDef {
         kind: similarity.map_or(IndexKind::StorageAttached, vector_kind),
         text: text_options(&options, column.kind, &types)?,

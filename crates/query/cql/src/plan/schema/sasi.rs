@@ -41,6 +41,7 @@ fn analyzer(options: &SubOptions) -> PlanResult<TextOptions> {
     if !flag(options, "analyzed").unwrap_or(class.is_some()) {
         return Ok(TextOptions::default());
     }
+
     match class.and_then(|class| class.strip_prefix(ANALYZER_PACKAGE)) {
         Some("NoOpAnalyzer") => Ok(TextOptions::default()),
         Some("NonTokenizingAnalyzer") => {
@@ -52,6 +53,7 @@ fn analyzer(options: &SubOptions) -> PlanResult<TextOptions> {
                     "the index option case_sensitive excludes normalize_lowercase and normalize_uppercase",
                 ));
             }
+
             Ok(TextOptions {
                 ignore_case: is_sensitive == Some(false) || lower == Some(true),
                 upper_case: upper == Some(true),

@@ -114,6 +114,8 @@ pub(super) fn set_table_options(
 ) -> PlanResult<()> {
     let known: Vec<&str> = implied_options(def).into_keys().chain(OTHER_OPTIONS).collect();
     check_options(&options, &known)?;
+
+    // A spelling is kept only if the table's settings do not already imply it.
     for WithOption { name, value } in options {
         match set_option(def, &name, value, is_new)? {
             Some(kept) if implied_options(def).get(name.as_str()) != Some(&kept) => {
@@ -122,6 +124,7 @@ pub(super) fn set_table_options(
             _ => def.kept_options.remove(&name),
         };
     }
+
     if def.has_counters() && def.default_time_to_live_s > 0 {
         return Err(invalid("counters cannot expire, so default_time_to_live must be 0"));
     }
@@ -130,6 +133,7 @@ pub(super) fn set_table_options(
             "counters have no siblings, because concurrent increments add up: omit conflicts",
         ));
     }
+
     let all = cassandra_options(def);
     let interval = |name| match all.get(name) {
         Some(KeptOption::Scalar(text)) => text.parse::<i32>().ok(),
@@ -150,6 +154,7 @@ fn set_option(
 ) -> PlanResult<Option<KeptOption>> {
     let fixed = || invalid(format!("the {name} option cannot be changed after a table is created"));
     let is_map = matches!(value, OptionValue::Map(_));
+
     match name {
         "conflicts" if !is_new && parse_conflicts(&value)? != def.conflicts => return Err(fixed()),
         // A new definition already has the mode that its statement gives.

@@ -39,9 +39,11 @@ impl StatementParser<'_> {
             true => Vec::new(),
             false => self.separated(SELECT_ITEMS_MAX, "items", Self::selector)?,
         };
+
         self.expect_keyword("FROM")?;
         let mut select =
             SelectStatement { json, distinct, items, table: self.table()?, ..Default::default() };
+
         if self.accept_keyword("WHERE")? {
             select.relations = self.relations()?;
         }
@@ -57,6 +59,7 @@ impl StatementParser<'_> {
         if self.accept_keyword("LIMIT")? {
             select.limit = Some(self.bindable(Self::integer)?);
         }
+
         select.allow_filtering = self.accept_keywords("ALLOW", &["FILTERING"])?;
         self.reject_cassandra_6("WITH", "index hints (SELECT ... WITH)")?;
         select.using = self.using()?;
@@ -160,6 +163,7 @@ impl StatementParser<'_> {
     fn assigned_value(&mut self, column: &str) -> ParseResult<ColumnUpdate> {
         let operators = [Operator::Add, Operator::Subtract];
         let position = TermPosition { allows_columns: false, depth: 0 };
+
         if self.is_column(column) {
             self.advance()?;
             // As in Cassandra, `n = n -1` adds a negative number.
@@ -174,6 +178,7 @@ impl StatementParser<'_> {
                 None => self.fail(ExpectedSyntax::Symbol("+")),
             };
         }
+
         let mut sum = self.arithmetic(1, position)?;
         while let Some(operator) = self.arithmetic_operator(&operators)? {
             if operator == Operator::Add && self.is_column(column) {
@@ -245,10 +250,12 @@ impl StatementParser<'_> {
         } else {
             BatchKind::Logged
         };
+
         self.expect_keyword("BATCH")?;
         let using = self.using()?;
         // Tolerate one `;` after the batch header, for users who type line by line.
         self.accept_symbol(";")?;
+
         let mut writes = Vec::new();
         while !self.accept_keyword("APPLY")? {
             if writes.len() == KEYS_PER_STATEMENT_MAX {
@@ -260,6 +267,7 @@ impl StatementParser<'_> {
                 return self.fail(ExpectedSyntax::Symbol(";"));
             }
         }
+
         self.expect_keyword("BATCH")?;
         Ok(Statement::Batch { kind, using, writes })
     }
@@ -312,6 +320,7 @@ impl StatementParser<'_> {
         while self.accept_unlisted_symbol("(")? {
             open += 1;
         }
+
         if self.accept_unlisted_keyword("TOKEN")? {
             self.expect_symbol("(")?;
             let columns = self.column_list()?;
@@ -332,6 +341,7 @@ impl StatementParser<'_> {
             let (first, second) = self.column_relation()?;
             relations.extend(std::iter::once(first).chain(second));
         }
+
         (0..open).try_for_each(|_| self.expect_symbol(")"))
     }
 
@@ -339,6 +349,7 @@ impl StatementParser<'_> {
         if self.is_unlisted_keyword("EXPR") && self.peek() == TokenKind::Symbol("(") {
             return Err(self.unsupported("custom index expressions"));
         }
+
         let name = self.name(ExpectedSyntax::Column)?;
         let predicate = if self.accept_unlisted_symbol("[")? {
             let key = self.term()?;

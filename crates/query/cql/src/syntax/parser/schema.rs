@@ -267,21 +267,25 @@ impl StatementParser<'_> {
                 columns: self.one_or_list(Self::column_definition)?,
             });
         }
+
         if self.accept_keyword("DROP")? {
             if self.is_unlisted_keyword("COMPACT")
                 && matches!(self.peek(), TokenKind::Word(word) if word.eq_ignore_ascii_case("STORAGE"))
             {
                 return Err(self.unsupported("conversions with DROP COMPACT STORAGE"));
             }
+
             let if_exists = self.if_exists()?;
             let columns = self.one_or_list(|parser| parser.name(ExpectedSyntax::Column))?;
             let has_timestamp = self.accept_keywords("USING", &["TIMESTAMP"])?;
             let timestamp_us = if has_timestamp { Some(self.integer()?) } else { None };
             return Ok(TableAlteration::Drop { if_exists, columns, timestamp_us });
         }
+
         if self.accept_keyword("RENAME")? {
             return Ok(TableAlteration::Rename { if_exists: self.if_exists()?, columns: self.renames()? });
         }
+
         self.reject_keyword("ALTER", "changes to the type, mask or constraints of a column")?;
         self.with_options().map(TableAlteration::Options)
     }

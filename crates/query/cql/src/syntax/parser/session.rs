@@ -144,10 +144,12 @@ impl StatementParser<'_> {
             }
             DescribeStatement::Named(self.table()?)
         };
+
         if !self.accept_unlisted_keyword("WITH")? {
             return Ok(Statement::Describe(what));
         }
         self.expect_keyword("INTERNALS")?;
+
         // Only tables have internals.
         Ok(Statement::Describe(match what {
             DescribeStatement::Schema
@@ -183,6 +185,7 @@ impl StatementParser<'_> {
         if self.accept_symbol("(")? {
             self.column_list()?;
         }
+
         let stream = if self.accept_keyword("FROM")? {
             "STDIN"
         } else {
@@ -192,6 +195,7 @@ impl StatementParser<'_> {
         if !self.accept_keyword(stream)? {
             self.file()?;
         }
+
         if !self.accept_keyword("WITH")? {
             return Ok(());
         }

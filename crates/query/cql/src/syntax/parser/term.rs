@@ -124,6 +124,7 @@ impl StatementParser<'_> {
         if let Some(marker) = self.bind_marker()? {
             return Ok(Term::Marker(marker));
         }
+
         match self.current.kind {
             TokenKind::Symbol("(") => self.parenthesized(position),
             TokenKind::Symbol("[") => self.bracketed(position),
@@ -242,6 +243,7 @@ impl StatementParser<'_> {
                 });
             }
         };
+
         self.expect_symbol(")")?;
         Ok(term)
     }

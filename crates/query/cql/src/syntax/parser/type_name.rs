@@ -40,6 +40,7 @@ impl StatementParser<'_> {
         let inner = |parser: &mut Self| parser.nested_type(depth + 1);
         self.advance()?;
         self.expect_symbol("<")?;
+
         let ty = match name {
             "list" => TypeName::List(inner(self)?.into()),
             "set" => TypeName::Set(inner(self)?.into()),

@@ -16,6 +16,7 @@ impl Display for WriteStatement {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         let WriteStatement { table, action, condition, using } = self;
         let condition = optional("", condition.as_ref());
+
         match action {
             WriteAction::Insert { columns, values } => {
                 write!(

@@ -143,9 +143,11 @@ fn next_segment<'a>(whole: &'a str, at: &mut ScriptPosition) -> Option<ScriptSeg
     if rest.is_empty() {
         return None;
     }
+
     let mut splitter = Splitter::new();
     let end = splitter.scan(rest.as_bytes());
     *at = start.after(whole, end.unwrap_or(rest.len()));
+
     let open = if end.is_some() { None } else { splitter.open_construct() };
     let text = match (end, open.map(|open| open.part)) {
         (Some(length), _) => &rest[..length],
@@ -154,6 +156,7 @@ fn next_segment<'a>(whole: &'a str, at: &mut ScriptPosition) -> Option<ScriptSeg
     };
     let first = splitter.first_token();
     let body = first.map_or("", |first| &text[first..text.len() - usize::from(end.is_some())]);
+
     Some(ScriptSegment {
         text,
         start,
@@ -171,6 +174,7 @@ pub fn without_comments(text: &str) -> Cow<'_, str> {
     // Offset of the first byte that has been neither copied nor skipped as a comment.
     let mut kept = 0;
     let mut in_comment = false;
+
     for (at, byte) in text.bytes().enumerate() {
         let in_line = splitter.mode == LexState::LineComment;
         let ended = splitter.step(byte);
@@ -178,6 +182,7 @@ pub fn without_comments(text: &str) -> Cow<'_, str> {
         if ended {
             splitter = Splitter { offset: splitter.offset, ..Splitter::new() };
         }
+
         let now = matches!(
             splitter.mode,
             LexState::LineComment | LexState::BlockComment | LexState::BlockCommentStar
@@ -191,6 +196,7 @@ pub fn without_comments(text: &str) -> Cow<'_, str> {
         }
         in_comment = now;
     }
+
     if out.is_empty() && !in_comment {
         return Cow::Borrowed(text);
     }

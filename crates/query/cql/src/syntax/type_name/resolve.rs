@@ -40,6 +40,7 @@ impl TypeName {
             }
             ty => Ok(ty),
         };
+
         Ok(match self {
             TypeName::Scalar(ty) => ty.clone(),
             TypeName::List(name) => ColumnType::list(element(name)?),

@@ -95,12 +95,15 @@ impl ReplyReader {
                 }
                 return Ok(None);
             };
+
             let end = self.searched + found;
             self.searched = 0;
             self.reply_bytes += end + 1;
             if self.reply_bytes > self.reply_bytes_max {
                 return Err(ReplyError::TooLong(self.reply_bytes_max));
             }
+
+            // The cells of a long line share its buffer instead of being copied.
             let body = if end < SHARED_BYTES_MIN {
                 let body = self.pending.parse_line(&self.buffer[..end], None)?;
                 self.buffer.advance(end + 1);
@@ -110,6 +113,7 @@ impl ReplyReader {
                 self.buffer.advance(1);
                 self.pending.parse_line(&line, Some(&line))?
             };
+
             if let Some(body) = body {
                 self.reply_bytes = 0;
                 let PartialReply { warnings, trace, .. } = std::mem::take(&mut self.pending);
@@ -127,6 +131,7 @@ impl PartialReply {
         let text = std::str::from_utf8(line).map_err(|_| bad())?;
         let (tag, rest) = text.split_once('\t').map_or((text, None), |(tag, rest)| (tag, Some(rest)));
         let mut fields = rest.into_iter().flat_map(|rest| rest.split('\t'));
+
         match tag {
             "COLUMNS" if self.rows.is_none() => {
                 let columns = fields.map(|f| unescape(f).ok_or_else(bad)).collect::<Result<Vec<_>, _>>()?;
