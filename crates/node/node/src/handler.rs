@@ -145,6 +145,7 @@ impl Handler for NodeHandler {
             Lane::Bulk => &self.stats.bulk,
         };
         counter.fetch_add(1, Ordering::Relaxed);
+
         let Some(parts) = self.targets.load_full() else {
             return Box::pin(std::future::ready(match incoming.lane {
                 Lane::Gossip => shutdown_response(),
@@ -153,10 +154,12 @@ impl Handler for NodeHandler {
                 }
             }));
         };
+
         // Gossip bypasses the limit, so that an overloaded node is not marked down.
         if incoming.lane == Lane::Gossip {
             return Box::pin(async move { parts.membership.handle(&incoming).await });
         }
+
         boxed_in_place(|| async move {
             let Some(_permit) = self.try_admit() else {
                 self.stats.overloaded.fetch_add(1, Ordering::Relaxed);
@@ -165,6 +168,7 @@ impl Handler for NodeHandler {
                 })
                 .encode();
             };
+
             // Invariant R1: no record is exchanged before both nodes have checked for a rollback.
             if !parts.membership.gate().is_sender_verified(&incoming.peer_name)
                 && !boxed(parts.membership.gate().verify_sender(&incoming)).await
@@ -172,11 +176,13 @@ impl Handler for NodeHandler {
                 return ReplicaResponse::Rejected(ReplicaRejection::NotServing(NotReadyReason::Starting))
                     .encode();
             }
+
             let lane = incoming.lane;
             let started = self.runtime.mono();
             let is_load = AtomicBool::new(false);
             let (dispatcher, call, is_load) = (&parts.dispatcher, &incoming, &is_load);
             let response = dispatcher.replica.respond(call, move || dispatcher.serve(call, is_load)).await;
+
             let now = self.runtime.mono();
             self.metrics.replica_request(lane, now.since(started));
             if is_load.load(Ordering::Relaxed) {
@@ -237,6 +243,7 @@ impl Dispatcher {
     fn start(&self, envelope: Envelope, timeout: Duration) -> StartedRequest<'_> {
         let Dispatcher { core, replica, proposer, watch, repair, repairer, store } = self;
         let sender = (envelope.from, envelope.fence);
+
         StartedRequest::Other(match envelope.request {
             ReplicaRequest::Paxos(request) => boxed(async move {
                 replica.check_voting(sender.1, request.at.table, request.at.token)?;

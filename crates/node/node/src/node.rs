@@ -163,23 +163,28 @@ impl Node {
             name = self.config.node.name, host = %self.identity.host(), generation = self.identity.generation().0,
             incarnation = self.identity.actor().generation.0, version = VERSION, "node starting"
         );
+
         let cleanup = Cleanup::new(self.maintenance());
         let following = cleanup.clone();
         // Invariant R3: registered first, because it marks the gained ranges that no request may read.
         self.membership.observe_views(move |view| following.follow(view));
+
         debug_assert!(
             core.dots.load(Ordering::Relaxed) == 0,
             "invariant V1: an incarnation writes nothing before it has started"
         );
         self.workers.iter().for_each(|worker| worker.transport.listen(worker.handler.clone()));
         self.membership.start(self.repairer.clone());
+
         self.spawn_background("hints", delivery::run(core.clone(), self.hints.clone()));
         let routing = worker_ports::run(self.routes.clone(), self.membership.clone(), self.runtime.clone());
         self.spawn_background("worker-ports", routing);
+
         self.spawn_background("repair", self.repairer.clone().run());
         self.spawn_background("verify-trees", self.repairer.clone().verify_trees());
         let checkpoints = save_trees_loop(self.store.clone(), self.runtime.clone());
         self.spawn_background("save-trees", checkpoints);
+
         let other_workers = self.workers.iter().skip(1).map(|worker| worker.runtime.clone()).collect();
         self.spawn_background("purge", self.purge.clone().run(self.membership.clone(), other_workers));
         self.spawn_background("fold", fold_loop(self.coordinator().clone()));
@@ -187,10 +192,12 @@ impl Node {
             dunlin_cas::recovery::run(self.main().clients.proposer.clone(), self.readiness.clone());
         self.spawn_background("paxos-recovery", recovery);
         self.spawn_background("cleanup", cleanup.run());
+
         let (views, config) = (Arc::clone(&self.coordinator().core().views), self.config.clone());
         let describe = Box::new(move |table| snapshot_metadata::of_table(&views.load(), &config, table));
         self.spawn_background("resync", lost::run(self.maintenance(), self.membership.clone(), describe));
         self.spawn_background("save-ranges", self.maintenance().save_ranges(self.fs.clone()));
+
         let reporter = StatusReporter {
             membership: self.membership.clone(),
             store: self.store.clone(),
@@ -312,6 +319,7 @@ impl Node {
         let coordinator = self.coordinator().clone();
         let fs = self.fs.clone();
         let identity = self.identity.clone();
+
         move || {
             if let Some(Err(error)) = archiver.map(|archiver| archiver.write_chunk(None)) {
                 tracing::warn!(%error, "failed to archive the last writes; they will be archived at the next start");
@@ -326,6 +334,7 @@ impl Node {
             if let Err(error) = startup::save_request_ids(&*fs, &coordinator) {
                 tracing::warn!(%error, "failed to save request ids: a write retried after the restart may be applied twice");
             }
+
             // The clean flag is written last. After a loss or a cleanup, the next start counts as a crash recovery.
             match ranges.read(RangeStates::is_intact).then(|| identity.record_clean_shutdown()) {
                 None | Some(Ok(())) => tracing::info!("node stopped"),
@@ -399,9 +408,11 @@ impl StatusReporter {
         let mut logged: BTreeMap<TableId, usize> = BTreeMap::new();
         let mut was_behind = false;
         let core = &self.cores[0];
+
         loop {
             self.metrics.checkpoint(core.runtime.mono());
             self.cores.iter().for_each(|other| other.foreground.sampler.rotate(core.runtime.mono()));
+
             // Inspecting all tables and deleting expired snapshots can block, so it runs off the node's
             // thread.
             let snapshots = self.snapshot_bytes.clone();
@@ -411,11 +422,13 @@ impl StatusReporter {
             let now = core.runtime.steady_for(keep).unwrap_or_default();
             let is_full =
                 matches!(self.store.check_client_write(ClientWrite::Value), Err(StoreError::DiskFull(_)));
+
             let behind = self.store.backlog().warnings(self.store.engine(), &view, core.runtime.mono());
             // Warn only when the backlog first appears, not on every iteration.
             if !std::mem::replace(&mut was_behind, !behind.is_empty()) {
                 behind.iter().for_each(|line| tracing::warn!("{line}"));
             }
+
             let job = move |engine: &Engine| {
                 let found = (load_bytes(engine), find_corruption(engine, &view));
                 let mut all = engine.snapshots().unwrap_or_default();
@@ -425,6 +438,7 @@ impl StatusReporter {
                 found
             };
             let (load, corruption) = run_job(&self.store, job).await.ok().unzip();
+
             if let Some(load) = load {
                 self.membership.gossiper().announce_load(load, self.hints.count(), behind.len());
             }

@@ -61,6 +61,7 @@ impl SchemaSink for EngineTables {
         let runtime = self.runtime.clone();
         let (ranges, lineages) = (self.ranges.clone(), self.lineages.clone());
         let metadata = self.auto_snapshot.then(|| members_only(view));
+
         Box::pin(async move {
             // Invariant T1: a snapshot that is dated too early would expire too early.
             let now = match metadata {
@@ -77,6 +78,7 @@ impl SchemaSink for EngineTables {
                     metadata.ranges = snapshot_ranges(&ranges, &[table]);
                     serde_json::to_vec(&metadata).expect("snapshot metadata always serialises to JSON")
                 });
+
                 let job =
                     move |engine: &Engine| auto_snapshot::drop_table(engine, table, now, metadata.as_deref());
                 store.run(Box::new(job)).await?;

@@ -19,6 +19,7 @@ pub(crate) async fn run(routes: Arc<WorkerRoutes>, membership: Arc<Membership>, 
     loop {
         let peers = membership.gossiper().worker_ports();
         routes.set_peers(&peers, membership.me().short());
+
         let blocked = routes.blocked();
         for peer in
             peers.iter().filter(|peer| logged.contains(&peer.name) != blocked.contains_key(&peer.name))
@@ -35,6 +36,7 @@ pub(crate) async fn run(routes: Arc<WorkerRoutes>, membership: Arc<Membership>, 
                 tracing::info!(peer = peer.name, "worker ports are no longer blocked");
             }
         }
+
         logged = blocked.into_keys().collect();
         runtime.sleep(UPDATE_INTERVAL).await;
     }

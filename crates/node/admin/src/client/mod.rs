@@ -192,6 +192,7 @@ impl AdminClient {
         let work = self.exchange(endpoint, request, Bytes::new());
         let gone = wait_until_unresponsive(&at, tls.as_ref());
         tokio::pin!(work, gone);
+
         let what = endpoint::name(E::PATH);
         loop {
             tokio::select! {
@@ -239,6 +240,7 @@ impl AdminClient {
         if let Ok(response) = timeout_at(limit, self.exchange(endpoint, request, body)).await {
             return response;
         }
+
         let at = &self.address;
         let waited = began.elapsed().as_secs_f64();
         let more = "use --timeout SECONDS to wait longer";

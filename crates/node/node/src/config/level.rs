@@ -50,6 +50,7 @@ pub fn parse_log_levels(text: &str) -> Result<Targets, ConfigError> {
     if all.contains('=') {
         return Err(invalid(format!("the default level must come first, as in \"info,{all}\"")));
     }
+
     let mut targets = Targets::new().with_default(level(all)?);
     for directive in directives {
         let Some((part, wanted)) = directive.split_once('=') else {
@@ -57,6 +58,7 @@ pub fn parse_log_levels(text: &str) -> Result<Targets, ConfigError> {
                 "{directive:?} is not of the form TARGET=LEVEL, as in \"info,dunlin_gossip=debug\""
             )));
         };
+
         if !LOG_TARGETS.contains(&part) {
             let hint =
                 nearest(part, LOG_TARGETS.iter().copied()).map(|near| format!("did you mean {near}? "));

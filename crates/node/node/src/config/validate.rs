@@ -74,6 +74,7 @@ impl Config {
         if !self.node.data_center.is_empty() {
             found.check_text("node.data_center", &self.node.data_center, 256);
         }
+
         self.cluster.seeds.iter().for_each(|seed| found.check_address("cluster.seeds", seed));
         found.check_address("internode.address", &self.internode.address);
         found.check_address("client.address", &self.client.address);
@@ -87,6 +88,7 @@ impl Config {
         for (key, address) in optional.into_iter().filter(|(_, address)| !address.is_empty()) {
             found.check_address(key, address);
         }
+
         found.0.extend(parse_log_levels(&self.log.level).err());
         check_numbers(self, &mut found);
         check_workers(self, &mut found);
@@ -132,22 +134,28 @@ fn check_numbers(config: &Config, found: &mut InvalidValues) {
     let vnodes = config.cluster.vnodes;
     let message = format!("must be a power of two up to {}, not {vnodes}", limits::VNODES_MAX);
     found.require("cluster.vnodes", vnodes.is_power_of_two() && vnodes <= limits::VNODES_MAX, message);
+
     let factor = config.cluster.default_replication_factor;
     let factor_max = u64::from(limits::REPLICATION_FACTOR_MAX);
     found.check_count("cluster.default_replication_factor", u64::from(factor), factor_max);
+
     let message = "must be 1 or more: a node with weight 0 would store no data";
     found.require("node.weight", config.node.weight > 0, message);
+
     let gossip = &config.gossip;
     let message = "must be 10 to 10000: detecting that a node is down takes about ten intervals";
     found.require("gossip.interval_ms", (10..=10_000).contains(&gossip.interval_ms), message);
     let message = "must be 1 to 64; 8 is usual";
     found.require("gossip.phi_threshold", (1.0..=64.0).contains(&gossip.phi_threshold), message);
+
     found.require("audit.file_size", config.audit.file_size.0 >= 64 << 10, "must be 64 KiB or more");
     found.require("audit.files", (2..=1000).contains(&config.audit.files), "must be 2 to 1000");
     found.require("tracing.probability", (0.0..=1.0).contains(&config.tracing.probability), "must be 0 to 1");
+
     let rate = config.repair.stream_rate.0;
     let message = "must be at least 1 MiB, or 0 for no limit: requests for data would time out";
     found.require("repair.stream_rate", rate == 0 || rate >= MIB, message);
+
     let bounds = &config.limits;
     for (key, value, max) in [
         ("replication.read_timeout_ms", config.replication.read_timeout_ms, 120_000),
@@ -190,6 +198,7 @@ fn check_storage(storage: &StorageSection, found: &mut InvalidValues) {
     const KIB: u64 = 1 << 10;
     const GIB: u64 = 1 << 30;
     const TIB: u64 = 1 << 40;
+
     for (key, size, min, max) in [
         ("storage.memtable_size", storage.memtable_size, 64 * KIB, 4 * GIB),
         ("storage.memtables_size_max", storage.memtables_size_max, 256 * KIB, TIB),
@@ -201,6 +210,7 @@ fn check_storage(storage: &StorageSection, found: &mut InvalidValues) {
         let message = format!("must be {} to {}, not {size}", Size(min), Size(max));
         found.require(key, (min..=max).contains(&size.0), message);
     }
+
     let twice = [
         (
             ("storage.memtables_size_max", storage.memtables_size_max),
@@ -216,8 +226,10 @@ fn check_storage(storage: &StorageSection, found: &mut InvalidValues) {
     for ((key, all), (part, one), why) in twice {
         found.require(key, all.0 / 2 >= one.0, format!("must be at least twice {part} ({one}): {why}"));
     }
+
     found.check_count("storage.read_threads", storage.read_threads as u64, 256);
     found.check_count("storage.compaction_threads", storage.compaction_threads as u64, 64);
+
     let rate = storage.compaction_bytes_per_second.0;
     let message =
         "must be at least 1 MiB, or 0 for no limit: SSTables would accumulate until writes are rejected";

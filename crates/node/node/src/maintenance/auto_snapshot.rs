@@ -32,6 +32,7 @@ pub fn drop_table(
         Some(metadata) => snapshot_table(engine, table, &name, now, metadata)?,
         None => None,
     };
+
     // Reached only if the snapshot did not fail, because dropping the table deletes its files.
     engine.drop_table(table)?;
     match snapshot_name {
@@ -80,6 +81,7 @@ pub fn expire(
     is_full: bool,
 ) {
     let mut expired = Vec::new();
+    // Placeholders are counted apart, so that they do not displace snapshots that have data.
     for is_placeholder in [false, true] {
         let automatic =
             all.iter().filter(|s| s.name.starts_with(PREFIX) && s.is_placeholder() == is_placeholder);
@@ -91,6 +93,7 @@ pub fn expire(
             |(n, (created, _)): &(usize, (Micros, String))| *n < too_many || *created < now.before(retention);
         expired.extend(automatic.into_iter().enumerate().filter(is_over).map(|(_, (_, name))| name));
     }
+
     for name in expired {
         match engine.clear_snapshot(&name) {
             Ok(()) => tracing::info!(snapshot = name, is_full, "deleted an automatic snapshot"),

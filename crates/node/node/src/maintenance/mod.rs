@@ -129,12 +129,14 @@ impl Archiver {
                     && archived_view.as_ref().is_none_or(|archived_view| !Arc::ptr_eq(archived_view, view))
             };
             let new_view = Some(self.views.load()).filter(is_new);
+
             let archiver = self.clone();
             let cut = move || {
                 let is_written = archiver.write_chunk(new_view.as_deref());
                 is_written.map(|is_written| new_view.filter(|_| is_written))
             };
             let Some(done) = blocking(&*self.runtime, cut).await else { return };
+
             let now = self.runtime.mono();
             let stats = self.engine.archive_stats().unwrap_or_default();
             if (done.is_err() || stats.gaps > gaps) && log_limiter.record(now).is_some() {
@@ -146,6 +148,7 @@ impl Archiver {
                     }
                 }
             }
+
             // A view counts as archived only after a successful write, so a failure retries it.
             archived_view = done.ok().flatten().or(archived_view);
             self.runtime.sleep(ARCHIVE_INTERVAL).await;

@@ -26,6 +26,7 @@ pub fn scrub_table(
     if corruption.is_empty() {
         return Ok(None);
     }
+
     let what = format!("record the lost ranges of {name}");
     let not_recorded = move |reason: String| EngineError::Io { what: what.clone(), reason };
     let stopped = not_recorded("the node is shutting down".to_owned());
@@ -35,7 +36,9 @@ pub fn scrub_table(
         let node = node.upgrade().ok_or_else(|| stopped.clone())?;
         node.mark_lost(table, ranges).map_err(|error| not_recorded(error.to_string()))
     };
+
     mark_lost(&corruption.iter().map(|found| found.range.unwrap_or(TokenRange::ALL)).collect())?;
+
     // Invariant R7: a resynchronisation that overlaps the scrub clears nothing.
     states.apply(table, RangeEvent::ScrubStarted);
     // The scrub may find more than the verification did.

@@ -30,6 +30,7 @@ pub fn metadata_by_member(view: &View, config: &Config) -> Vec<(HostId, Snapshot
         };
         (format!("{}.{}", def.keyspace, def.name), table)
     };
+
     let (changed_at, changed_by) = view.schema.version();
     let types = view.schema.keyspaces().flat_map(|def| describe::types_of_keyspace(&view.schema, &def.name));
     let mut metadata = SnapshotMetadata {
@@ -45,16 +46,19 @@ pub fn metadata_by_member(view: &View, config: &Config) -> Vec<(HostId, Snapshot
         tables: view.schema.tables().map(table).collect(),
         ..SnapshotMetadata::default()
     };
+
     let members = data_holders(view);
     let Some(completed) = view.layouts.first().filter(|_| members.contains_key(&view.me)) else {
         return vec![(view.me, metadata)];
     };
+
     metadata.cluster_id = Some(completed.cluster.to_string());
     metadata.layout_version = completed.version;
     metadata.ownership = Some(completed.ownership_digest());
     metadata.in_transition = view.layouts.len() > 1;
     metadata.vnodes = completed.vnodes.get();
     metadata.members = members.values().copied().map(member).collect();
+
     let of = |member: &Member| {
         let node = member.name.clone();
         let host_id = member.host.to_string();

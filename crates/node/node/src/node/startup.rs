@@ -58,20 +58,24 @@ impl LocalData {
         let NodeParts { config, fs, .. } = parts;
         let runtime = &parts.workers[0].runtime;
         let dir = &config.node.data_dir;
+
         let trees = Arc::new(TreeCache::default());
         let mut options = settings::engine(config, parts.store_mode);
         options.observer = Some(trees.clone());
+
         let readiness = Arc::new(Readiness::default());
         // Opened first: on a full disk it releases the reserved space, which the steps below may need.
         let disk = Disk::open(fs.clone(), readiness.clone(), options.log_segment_bytes);
         let identity = Arc::new(Identity::open(fs.clone(), dir, &config.cluster.name, &**runtime)?);
         identity::check_writable(&**fs, dir)?;
+
         let files = ClusterFiles::load(fs, config.cluster.vnodes, config.cluster.partitioner)?;
         if let Some(key) = files.partitioner_key() {
             trees.seed_labels(&RecordHasher::new(key));
         }
         options.filter_secret =
             (u128::from(runtime.random()) << 64 | u128::from(runtime.random())).to_le_bytes();
+
         let started = runtime.mono();
         let mut engine = tables::open_engine(fs, options, files.schema(), identity.was_rolled_back())
             .map_err(|error| store_error(config, error))?;
@@ -80,6 +84,7 @@ impl LocalData {
             drop((engine, identity, disk));
             return LocalData::open(parts, now);
         }
+
         create_dirs(&**fs, "system").map_err(file_error(config, ACCESS_RANGES))?;
         let replaced_files = find_replaced_files(&**fs, &[TIME_FILE, REQUEST_IDS.path()])
             .map_err(file_error(config, CHECK_DIGESTS))?;
@@ -87,6 +92,7 @@ impl LocalData {
         let runs = RunLog::open(&**fs, run, engine.recovered_end(), identity.was_rolled_back())
             .map_err(file_error(config, ACCESS_RUNS))?;
         engine.set_history(runs.log_history());
+
         let last_run = match identity.clean_predecessor() {
             Some(_) => LastRun::Clean,
             None if identity.was_rolled_back() => LastRun::RolledBack,
@@ -100,6 +106,7 @@ impl LocalData {
         states.set_start_time(now);
         let ranges = Arc::new(Ranges::new(states));
         lose_replaced_tables(parts, &engine, &ranges, now)?;
+
         let store = match parts.store_mode {
             StoreMode::Threads => {
                 StoreHandle::start_threaded(engine, ranges.clone(), disk, runtime, settings::threads(config))
@@ -110,6 +117,7 @@ impl LocalData {
         };
         let hints = HintStore::open(fs.clone(), runtime.clone(), settings::hints(config))
             .map_err(|error| anyhow!("cannot open the hint store: {error}"))?;
+
         Ok((
             LocalData { readiness, identity, started, ranges, store, hints, replaced_files, trees },
             runs,
@@ -130,6 +138,7 @@ impl LocalData {
         let NodeParts { config, fs, certificates, names, entry, .. } = parts;
         let WorkerParts { runtime, transport } = &parts.workers[0];
         let LocalData { readiness, identity, ranges, store, .. } = self;
+
         let membership_parts = MembershipParts {
             runtime: runtime.clone(),
             transport: transport.clone(),
@@ -158,6 +167,7 @@ impl LocalData {
             ranges: ranges.clone(),
         };
         let membership = Membership::new(membership_parts, files)?;
+
         for (table, directory) in tables::orphaned(store.engine(), &membership.views().load().schema) {
             tracing::warn!(
                 %table, directory,
@@ -168,9 +178,11 @@ impl LocalData {
                 ranges.apply(stored, RangeEvent::Dropped);
             }
         }
+
         let stored = store.engine().tables();
         ranges.update(|states| states.open_tables(&stored));
         ranges.save(&**fs).map_err(file_error(config, ACCESS_RANGES))?;
+
         if identity.was_rolled_back() {
             tracing::warn!(
                 "this node's data was restored from a snapshot or a copy: it serves no reads until it has been \
@@ -191,6 +203,7 @@ impl LocalData {
         let NodeParts { config, fs, .. } = parts;
         let WorkerParts { runtime, transport } = &parts.workers[0];
         let LocalData { identity, ranges, store, hints, .. } = self;
+
         let core = ReplicationCore::new(CoreParts {
             runtime: runtime.clone(),
             views: membership.views().clone(),
@@ -202,11 +215,13 @@ impl LocalData {
             dots: Arc::default(),
             config: settings::replication(config, parts.store_mode),
         });
+
         let repairer = Repairer::new(core.clone(), self.trees.clone(), hints.clone());
         // A checkpoint may have restored Merkle trees from before a range was lost.
         for (table, ranges) in core.ranges.untrusted() {
             repairer.invalidate(table, &ranges);
         }
+
         let coordinator = Coordinator::new(core, hints.clone());
         if identity.clean_predecessor().is_some() {
             load_request_ids(&**fs, &coordinator);

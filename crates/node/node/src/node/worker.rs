@@ -55,6 +55,7 @@ impl Worker {
         let replica = Replica::new(main.clone(), local.readiness.clone());
         let repair = Arc::new(Responder::of(repairer));
         let quota = Quota::new(config.limits.internode_requests, count);
+
         let mut workers: Vec<Worker> = Vec::with_capacity(count);
         for (index, WorkerParts { runtime, transport }) in parts.workers.iter().cloned().enumerate() {
             let metrics = Arc::<RequestMetrics>::default();
@@ -64,6 +65,7 @@ impl Worker {
                 membership: membership.clone(),
                 metrics: metrics.clone(),
             });
+
             let clients = match workers.first() {
                 None => ClientServices::new(main.clone(), backend, settings::clients(config, count)),
                 Some(first) => {
@@ -73,6 +75,7 @@ impl Worker {
                     first.clients.for_worker(index, main.for_worker(core), backend)
                 }
             };
+
             let coordinator = clients.coordinator.clone();
             debug_assert!(
                 Arc::ptr_eq(&coordinator.core().dots, &main.core().dots),
@@ -82,6 +85,7 @@ impl Worker {
                 coordinator.core().actor == local.identity.actor(),
                 "invariant V1: all workers write as the current incarnation"
             );
+
             let dispatcher = Dispatcher {
                 core: coordinator.core().clone(),
                 replica: replica.for_worker(coordinator.clone()),

@@ -53,12 +53,14 @@ pub(super) fn apply<'a>(table: &mut DeTable<'a>, variable: &str, value: &'a str)
         let place = format!("environment variable {variable}");
         return Err(keys::unknown_key(&place, &format!("{section}.{key}"), hint));
     };
+
     let value =
         parse_as(value, default).map_err(|what| ConfigError::at(variable, format!("{value:?} is {what}")))?;
     // Deserialise the override on its own first, so that an error names the variable rather than the file.
     let alone = DeTable::from_iter([(spanned_key(key), spanned(value.clone()))]);
     let alone = DeTable::from_iter([(spanned_key(section), spanned(DeValue::Table(alone)))]);
     deserialize(alone).map_err(|error| ConfigError::at(variable, error.message()))?;
+
     let section =
         table.entry(spanned_key(section)).or_insert_with(|| spanned(DeValue::Table(DeTable::new())));
     if let DeValue::Table(keys) = section.get_mut() {

@@ -40,6 +40,7 @@ fn parse_with_errors(
     if !errors.is_empty() {
         return Err(errors);
     }
+
     let malformed = |error: toml::de::Error| ConfigError::at(file, error.to_string().trim_end());
     let mut config: Config = toml::from_str(text).map_err(|error| vec![malformed(error)])?;
     if !overrides.is_empty() {
@@ -51,6 +52,7 @@ fn parse_with_errors(
             Err(error) => errors.push(malformed(error)),
         }
     }
+
     errors.extend(config.errors());
     if errors.is_empty() { Ok(config) } else { Err(errors) }
 }

@@ -97,9 +97,11 @@ impl AuditWriter {
         for (stream, state) in AuditStream::ALL.into_iter().zip(self.streams.lock().iter_mut()) {
             let (name, queued) = (stream.name(), self.log.take(stream));
             self.copy_to_server_log(stream, &queued.lines, state);
+
             let crash = state.follows_crash.then(|| self.gap("unclean_stop", None));
             let failed = (state.unwritten > 0).then(|| self.gap("write_failed", Some(state.unwritten)));
             let full = (queued.dropped > 0).then(|| self.gap("queue_full", Some(queued.dropped)));
+
             let mut rest = queued.lines.as_slice();
             let mut write = || -> io::Result<()> {
                 self.append(name, &mut crash.as_deref().unwrap_or_default())?;
@@ -110,6 +112,7 @@ impl AuditWriter {
                 self.append(name, &mut full.as_deref().unwrap_or_default())
             };
             let Err(error) = write() else { continue };
+
             let lost = rest.split_inclusive(|byte| *byte == b'\n').count() as u64;
             if state.unwritten == 0 && lost > 0 {
                 tracing::error!(stream = name, %error, "cannot write the audit log; records are being lost");

@@ -205,6 +205,7 @@ fn write_all(items: &Receiver<LogItem>, shared: &LogQueueState, mut sink: LogSin
                 }
             }
         }
+
         match item {
             LogItem::Flush(done) => drop(done.send(())),
             LogItem::Line(line) => {
@@ -213,6 +214,7 @@ fn write_all(items: &Receiver<LogItem>, shared: &LogQueueState, mut sink: LogSin
                     shared.lost.fetch_add(1, Ordering::Relaxed);
                     continue;
                 }
+
                 let lost = shared.lost.load(Ordering::Relaxed);
                 if lost > reported {
                     tracing::warn!(

@@ -20,6 +20,7 @@ pub(crate) fn samples() -> Vec<MetricSample> {
     let mut samples = Vec::new();
     let mut out = SampleWriter::new(&mut samples);
     out.counter("process_cpu_seconds", "CPU time used by this process, in seconds", cpu.as_secs_f64());
+
     if let Some((threads, start_ticks)) = stat() {
         static BOOT: OnceLock<Option<f64>> = OnceLock::new();
         if let Some(boot) = BOOT.get_or_init(boot_time) {
@@ -28,6 +29,7 @@ pub(crate) fn samples() -> Vec<MetricSample> {
         }
         out.gauge("process_threads", "Number of threads in this process", threads);
     }
+
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     for (field, name, help) in [
         ("VmRSS:", "process_resident_memory_bytes", "Resident memory size of this process"),
@@ -38,6 +40,7 @@ pub(crate) fn samples() -> Vec<MetricSample> {
             out.gauge(name, help, kib << 10);
         }
     }
+
     if let Some(open) = open_files() {
         out.gauge("process_open_fds", "File descriptors in use", open);
         let max = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;

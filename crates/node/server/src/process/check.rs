@@ -44,8 +44,10 @@ pub fn check(file: &Path, text_only: bool) -> ConfigReport {
             return report;
         }
     };
+
     report.notes.extend(config.warnings());
     report.warnings.extend(risks::of_settings(&config).into_iter().map(str::to_owned));
+
     if !text_only {
         report.warnings.extend(risks::of_files(file, &config));
         report.notes.extend(relative_paths(&config));
@@ -54,6 +56,7 @@ pub fn check(file: &Path, text_only: bool) -> ConfigReport {
         let runs = data_dir(&config, &mut report);
         let secrets = [AdminGuard::new(&config).err(), super::superuser(&config).err()];
         report.problems.extend(secrets.into_iter().flatten().map(|error| format!("{error:#}")));
+
         let seeds = seeds(&config, &mut report);
         addresses(&config, runs, &mut report);
         workers(&config, runs, &mut report);
@@ -114,6 +117,7 @@ fn data_dir(config: &Config, report: &mut ConfigReport) -> bool {
         report.problem("node.data_dir", format!("{} is not a directory", present.display()));
         return false;
     }
+
     let access = rustix::fs::Access::WRITE_OK | rustix::fs::Access::EXEC_OK;
     if let Err(error) = rustix::fs::access(present, access) {
         report.problem("node.data_dir", identity::data_dir_error(present, error.into()));
@@ -122,6 +126,7 @@ fn data_dir(config: &Config, report: &mut ConfigReport) -> bool {
     if present != dir {
         return false;
     }
+
     let examined = OsFs::new(dir)
         .map_err(|error| identity::data_dir_error(dir, error))
         .and_then(|fs| Ok((identity::check_data_dir(&fs, dir, &config.cluster.name)?, fs)));
@@ -165,6 +170,7 @@ fn addresses(config: &Config, runs: bool, report: &mut ConfigReport) {
     let _admin = bind("admin.address", &config.admin.address, runs, report, TcpListener::bind);
     let metrics = Some(&config.metrics.address).filter(|address| !address.is_empty());
     let _metrics = metrics.map(|address| bind("metrics.address", address, runs, report, TcpListener::bind));
+
     if let (false, Ok(client)) = (runs, resolve(&config.client.address))
         && let Some(addr) = settings::cql(config, client)
         && let Err(error) = TcpListener::bind(addr)
@@ -177,6 +183,7 @@ fn addresses(config: &Config, runs: bool, report: &mut ConfigReport) {
             report.problem("client.cql_port", format!("cannot listen on {addr}: {error}"));
         }
     }
+
     bind("internode.address", &config.internode.address, runs, report, UdpSocket::bind);
     for (key, address) in
         [("internode.advertise", &config.internode.advertise), ("client.advertise", &config.client.advertise)]

@@ -96,18 +96,22 @@ async fn run(file: &Path, mut config: Config, until_input_ends: bool, entry: Joi
     // Installed before the slow steps of startup: without a handler, these signals kill the process.
     let mut stop = ShutdownSignal::new(until_input_ends)?;
     let hangup = SighupHandler::new(file, &config)?;
+
     descriptors::cap_client_connections(&mut config.limits.connections);
     // Collect the host names now, before the addresses are resolved to IP literals.
     config.admin.names = admin::host_names(&config);
     let Some(config) = stop.unless_stopped(resolve::addresses(config)).await else { return Ok(()) };
+
     let server = Server::start(config?, entry)?;
     // Checked after the start, which creates the data directory.
     let config = &server.node.config;
     risks::of_settings(config).iter().for_each(|warning| tracing::warn!("{warning}"));
     risks::of_files(file, config).iter().for_each(|warning| tracing::warn!("{warning}"));
+
     let hangup = tokio::spawn(hangup.serve(server.node.clone(), server.guard.clone()));
     // The ports are open. The node may not be serving yet, since that can depend on other nodes.
     notify("READY=1");
+
     let stop_requested = async {
         stop.wait().await;
         notify("STOPPING=1");
@@ -159,12 +163,14 @@ impl Server {
         let guard = Arc::new(AdminGuard::new(&config)?);
         let superuser = superuser(&config)?;
         let client = settings::literal("client.address", &config.client.address)?;
+
         let workers = WorkerThreads::start(&config, internode, advertise, credentials.identity)?;
         let admin = HttpListener::bind("admin.address", &config.admin.address, admin_tls)?;
         let metrics = match config.metrics.address.as_str() {
             "" => None,
             address => Some(HttpListener::bind("metrics.address", address, None)?),
         };
+
         let certificates =
             tls::reloadable(&config, credentials.loaded, credentials.ports, &workers.transports[0]);
         let node = Node::start(NodeParts {
@@ -176,15 +182,18 @@ impl Server {
             names: Arc::new(resolve::SystemResolver),
             entry,
         })?;
+
         node.spawn_background("certificates", node.certificates.clone().watch(workers.runtimes[0].clone()));
         let weak = Arc::downgrade(&node);
         let values = move || weak.upgrade().as_deref().map(effective_values).unwrap_or_default();
         node.main().clients.configuration.get_or_init(|| Box::new(values));
         dunlin_node::logins::configure(&node, superuser);
+
         let listener =
             ClientListener::bind(client, client_services(&node), Protocol::Text, client_tls.clone())
                 .with_context(|| format!("cannot listen on client.address {client}"))?;
         let cql = listen_cql(&node, client, client_tls)?;
+
         let (client_addr, admin_addr) = (listener.local_addr(), admin.address);
         let metrics_addr = metrics.as_ref().map(|metrics| metrics.address);
         let cql_addr = cql.as_ref().map(ClientListener::local_addr);
@@ -193,6 +202,7 @@ impl Server {
             client = %client_addr, cql = ?cql_addr, admin = %admin_addr, metrics = ?metrics_addr,
             internode = %internode, workers = node.workers.len(), worker_ports, "ports are open"
         );
+
         otlp::start(&node);
         let audit = start_audit(&node)?;
         let listeners = std::iter::once(listener).chain(cql).collect();
@@ -226,14 +236,17 @@ impl Server {
             let routes = admin::metrics_routes(admin_api.clone(), requests_max);
             http.push(tokio::spawn(metrics.serve(routes, observer)));
         }
+
         let (drain, draining) = watch::channel(false);
         let serve = |listener: ClientListener| tokio::spawn(listener.serve(draining.clone(), DRAIN_TIMEOUT));
         let clients: Vec<_> = listeners.into_iter().map(serve).collect();
+
         tokio::select! {
             biased;
             () = stop => {}
             () = admin_api.stop_requested() => tracing::info!("shutdown requested by an operator"),
         }
+
         tracing::info!("stopping");
         // Sending fails only if the listeners have already exited.
         let _ = drain.send(true);
@@ -242,10 +255,12 @@ impl Server {
             node.drain();
             closed.await;
         }
+
         // The listeners have finished first, because their in-flight statements need the store and the peers.
         node.stop().await;
         workers.stop().await;
         audit.close().await;
+
         // The HTTP ports stay open until the end, so that health probes and nodetool work during the drain.
         for port in http {
             port.abort();
@@ -292,6 +307,7 @@ fn listen_cql(
             return Err(error).context(what);
         }
     };
+
     node.membership.gossiper().announce_cql_port(listener.local_addr().port());
     node.spawn_background("cql-events", native.publish_events(node.main().clients.clone()));
     Ok(Some(listener))

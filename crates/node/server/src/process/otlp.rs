@@ -48,6 +48,7 @@ async fn export(clients: Arc<ClientServices>, address: String, cluster: String) 
             let cluster = cluster.clone();
             let encode = move || request(&batch, &view, &cluster).to_string();
             let Some(body) = blocking(&**clients.runtime(), encode).await else { return };
+
             let sent = tokio::time::timeout(EXPORT_TIMEOUT, post(&address, body))
                 .await
                 .context("the request timed out")
@@ -60,6 +61,7 @@ async fn export(clients: Arc<ClientServices>, address: String, cluster: String) 
             }
             has_failed = sent.is_err();
         }
+
         if count < BATCH_MAX || has_failed {
             tokio::time::sleep(EXPORT_INTERVAL).await;
         }
@@ -102,6 +104,7 @@ fn span(traced: &TracedStatement, at: u64, span: &Span, view: &View) -> Value {
     // Span ids must be unique within a trace and non-zero.
     let id = |at: u64| format!("{:016x}", (traced.id as u64) << 16 | (at + 1));
     let nanos = |us: u64| format!("{}000", traced.began.0 + us);
+
     let mut attributes = Vec::new();
     if at == 0 {
         attributes
@@ -117,6 +120,7 @@ fn span(traced: &TracedStatement, at: u64, span: &Span, view: &View) -> Value {
     if span.end_us.is_none() {
         attributes.push(attribute("dunlin.outcome", "not waited for"));
     }
+
     let kind = match span.kind {
         SpanKind::Internal => 1,
         SpanKind::Server => 2,
@@ -125,6 +129,7 @@ fn span(traced: &TracedStatement, at: u64, span: &Span, view: &View) -> Value {
             3
         }
     };
+
     json!({
         "traceId": format!("{:032x}", traced.id),
         "spanId": id(at),

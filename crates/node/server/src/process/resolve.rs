@@ -89,6 +89,7 @@ pub(super) fn check_advertised(
          reach this node"
     );
     ensure!(address.port() != 0, "{key} is {text}: other nodes need a fixed port; specify one, such as 7000");
+
     if !address.ip().is_loopback() {
         return Ok(());
     }

@@ -11,6 +11,7 @@ pub(super) fn of_settings(config: &Config) -> Vec<&'static str> {
     let Config { client, admin, .. } = config;
     let (has_logins, has_token) = (client.has_superuser(), is_set(&admin.token_file));
     let (is_client_exposed, is_admin_exposed) = (!is_loopback(&client.address), !is_loopback(&admin.address));
+
     let risks = [
         (
             is_client_exposed && !has_logins && !client.require_certificate,
@@ -51,11 +52,13 @@ pub(super) fn of_files(file: &Path, config: &Config) -> Vec<String> {
         [("client.superuser_file", &client.superuser_file), ("admin.token_file", &admin.token_file)];
     let mut warnings: Vec<String> =
         secrets.into_iter().filter_map(|(key, path)| readable_by_others(key, path)).collect();
+
     let allows = |path: &Path, bits: u32| std::fs::metadata(path).is_ok_and(|found| found.mode() & bits != 0);
     let trusted = [("the configuration", file), ("internode.ca", &*internode.ca), ("client.ca", &*client.ca)];
     for (what, path) in trusted.into_iter().filter(|(_, path)| path.is_file() && allows(path, 0o002)) {
         warnings.push(format!("{what} {} is writable by all users: run chmod o-w on it", path.display()));
     }
+
     let private = [
         ("node.data_dir", &node.data_dir, "rows and password hashes"),
         ("audit.dir", &audit.dir, "statements and role names"),
@@ -69,6 +72,7 @@ pub(super) fn of_files(file: &Path, config: &Config) -> Vec<String> {
             path.display()
         ));
     }
+
     let ca_key = internode.ca.with_extension("key");
     if !is_loopback(&internode.address) && ca_key.exists() {
         let key = ca_key.display();

@@ -46,6 +46,7 @@ impl Credentials {
         let paths = &config.internode;
         let mut errors = Vec::new();
         let mut loaded = LoadedCertificates::default();
+
         let identity = match TlsIdentity::from_files(&paths.ca, &paths.certificate, &paths.key) {
             Ok(identity) => {
                 errors.extend(name_mismatch(config, &identity.name));
@@ -56,6 +57,7 @@ impl Credentials {
                          other"
                     ));
                 }
+
                 let [own, ca] = identity.validity.clone();
                 for (holder, validity) in [(CertificateRole::Node, own), (CertificateRole::Authority, ca)] {
                     loaded.certificates.push(Certificate { holder, validity });
@@ -71,6 +73,7 @@ impl Credentials {
                 None
             }
         };
+
         let mut ports = PortAcceptors::default();
         if config.client.tls || config.admin.tls {
             let pick = |own: &PathBuf, shared: &PathBuf| {
@@ -78,6 +81,7 @@ impl Credentials {
             };
             let certificate = pick(&config.client.certificate, &paths.certificate);
             let key = pick(&config.client.key, &paths.key);
+
             let read = load_client_certificate(&certificate, &key)
                 .and_then(|(certified, validity)| Ok((acceptors(config, &Arc::new(certified))?, validity)));
             match read {
@@ -93,6 +97,7 @@ impl Credentials {
                 Err(error) => errors.push(format!("[client] {error}")),
             }
         }
+
         match identity {
             Some(identity) if errors.is_empty() => Ok(Credentials { identity, ports, loaded }),
             _ => Err(errors),
@@ -173,6 +178,7 @@ pub(super) fn reloadable(
 ) -> Certificates {
     let config = config.clone();
     let transport = transport.clone();
+
     let reload = move |before: &LoadedCertificates| {
         let Credentials { identity, ports, loaded } =
             Credentials::read(&config).map_err(|errors| errors.join("; "))?;
@@ -184,6 +190,7 @@ pub(super) fn reloadable(
         if !rejections.is_empty() {
             return Err(rejections.join("; "));
         }
+
         transport.reload(identity).map_err(|error| error.to_string())?;
         for (port, new) in [(&open.clients, ports.clients), (&open.admin, ports.admin)] {
             if let (Some(port), Some(new)) = (port, new) {
@@ -192,5 +199,6 @@ pub(super) fn reloadable(
         }
         Ok(loaded)
     };
+
     Certificates::new(loaded, Box::new(reload))
 }

@@ -207,16 +207,19 @@ impl TableRestore {
         let from = self.parts.all[0].stored.table;
         let mut readers = self.readers(into.id);
         let mut check = self.purge_check.clone();
+
         // A row must not rely on a range tombstone that only another part has: that may be purged before it arrives.
         let mut filter = RangeFilter::default();
         let (mut batch, mut bytes, mut written) = (Vec::new(), 0, 0);
         let runtime = &self.calls.coordinator.core().runtime;
         let (now, into) = (runtime.wall(), &Arc::new(into.clone()));
         let records_max = if runtime.buggify("restore_short_batch") { 3 } else { LOAD_BATCH_RECORDS };
+
         while let Some(ScannedRecord { token, key, record }) = self.calls.next_merged(&mut readers).await? {
             let left = filter.apply(key.as_bytes(), record.as_slice()).map_err(|error| error.to_string())?;
             let Some(left) = left else { continue };
             let record = Record::decode_slice(left).map_err(|error| error.to_string())?;
+
             if let Some(check) = &mut check {
                 check.add_owners(&self.calls.coordinator.core().views.load(), into.id, token);
             }
@@ -224,6 +227,7 @@ impl TableRestore {
             written += u64::from(!record.visible(now).is_empty());
             check_record_kind(into, &record)?;
             batch.push((key, record));
+
             if batch.len().is_multiple_of(RECORDS_PER_YIELD) {
                 runtime.yield_now().await;
             }
@@ -234,6 +238,7 @@ impl TableRestore {
             }
         }
         self.calls.write_batch(into, from, batch, &mut check).await?;
+
         // With a short purge margin, a member may have purged between a check and the next write. Its horizon shows that.
         if let Some(check) = &mut check
             && self.calls.has_purged(check).await?
@@ -288,16 +293,19 @@ impl RestoreCalls {
         let view = self.coordinator.core().views.load();
         let cluster =
             view.newest_layout().ok_or("this node is not part of a cluster yet")?.cluster.to_string();
+
         let request = RestoreRequest::Parts { name: name.to_owned(), table: table.to_owned() };
         let hosts: Vec<HostId> = view.peers.keys().copied().collect();
         let calls: Vec<_> = hosts.iter().map(|host| self.call(*host, request.clone())).collect();
         let replies = join_all(calls).await;
+
         let mut found = FoundRestoreParts::default();
         for (host, reply) in hosts.into_iter().zip(replies) {
             let node = view.name_of(host);
             found.silent.extend(reply.as_ref().err().map(|reason| (host, reason.clone())));
             let Ok(RestoreReply::Parts { parts, horizon }) = reply else { continue };
             found.horizon = found.horizon.max(horizon);
+
             for stored in parts {
                 let about: SnapshotMetadata = serde_json::from_slice(&stored.metadata).map_err(|error| {
                     format!("cannot parse the metadata of snapshot {name} on {node}: {error}")
@@ -476,6 +484,7 @@ impl RestoreCalls {
             let Some((current, layout)) = view.table(table.id).zip(view.newest_layout()) else {
                 return Err(replaced_error(&format!("{}.{}", table.keyspace, table.name)));
             };
+
             // With fewer nodes than replicas, a quorum may never be up.
             let lacks_nodes = !too_few_nodes(&current.keyspace.def.replication, layout).is_empty();
             let levels = [Consistency::All, Consistency::Quorum, Consistency::One];
@@ -489,8 +498,10 @@ impl RestoreCalls {
                     Err(RestoreWriteError::Incompatible(error)) => return Err(error),
                 }
             }
+
             core.runtime.sleep(RETRY_DELAY).await;
         }
+
         Err(format!("cannot write the restored rows ({reason}): repeat the restore when all nodes are up"))
     }
 }

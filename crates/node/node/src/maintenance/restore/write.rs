@@ -121,6 +121,7 @@ pub(super) async fn stored_keys(
     let core = coordinator.core();
     let layout =
         core.views.load().newest_layout().cloned().ok_or("this node is not part of a cluster yet")?;
+
     let (def, examined_max) = (Arc::clone(table), records.len() * EXAMINED_PER_RECORD_MAX);
     let span = move || {
         let tokens: Vec<Token> = records.iter().map(|(key, _)| layout.token(&def, key)).collect();
@@ -129,6 +130,7 @@ pub(super) async fn stored_keys(
     let Some(range) = blocking(&*core.runtime, span).await.ok_or(STOPPING)? else {
         return Ok(BTreeSet::new());
     };
+
     let (mut keys, mut after, mut examined) = (BTreeSet::new(), None, 0);
     while examined <= examined_max {
         let step = ScanRequest {
@@ -142,11 +144,13 @@ pub(super) async fn stored_keys(
         };
         let page = coordinator.scan(step).await.map_err(|error| error.message)?;
         keys.extend(page.entries.iter().filter(|entry| is_wanted(entry)).map(|entry| entry.key.detached()));
+
         if !page.more {
             return Ok(keys);
         }
         (after, examined) = (page.last, examined + page.examined.max(1) as usize);
     }
+
     Err("the table has collections, and many more rows than the input".to_owned())
 }
 
@@ -198,12 +202,14 @@ pub async fn write_records(
                 coordinator.restore_foreign_record(table, key.clone(), record, level, STEP_TIMEOUT).await
             }
         };
+
         match written {
             Ok(true) => Ok(()),
             Ok(false) => Err(RestoreWriteError::Incompatible(folded_error(table, &key))),
             Err(error) => Err(RestoreWriteError::Unacknowledged(error.message)),
         }
     };
+
     while !records.is_empty() {
         let (group, rest) = split_group(records);
         let writes = stream::iter(group.to_vec()).map(write).buffer_unordered(WRITES_IN_PARALLEL);

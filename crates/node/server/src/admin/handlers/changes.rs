@@ -71,6 +71,7 @@ pub(super) fn pending(chain: &LayoutChain, view: &View) -> Vec<TopologyChange> {
         .to_owned(),
         blocked: missing_majority(chain, host, change, view),
     });
+
     // A change back to the current replication is an aborted change, so it is not listed.
     let is_unchanged = |name: &str, to: &ReplicationOverride| {
         let def = view.schema.keyspace(name);
@@ -81,6 +82,7 @@ pub(super) fn pending(chain: &LayoutChain, view: &View) -> Vec<TopologyChange> {
             let change = describe::replication(&to.replication);
             TopologyChange { name: name.to_owned(), change, ..TopologyChange::default() }
         });
+
     hosts.chain(keyspaces).collect()
 }
 
@@ -141,6 +143,7 @@ pub(super) fn warnings(node: &Node) -> Vec<String> {
     let (topology, view) = (node.membership.status().topology(), node.view());
     let Transition { changes, waits_for, copying } = transition_in(&topology, &view).unwrap_or_default();
     let is_active = topology.chain.as_ref().is_some_and(|chain| is_moving(chain, &view));
+
     let mut lines: Vec<String> = changes
         .iter()
         .map(|change| {
@@ -157,6 +160,7 @@ pub(super) fn warnings(node: &Node) -> Vec<String> {
             }
         })
         .collect();
+
     if !waits_for.is_empty() {
         let names = waits_for.join(", ");
         lines.push(match changes.is_empty() {
@@ -175,6 +179,7 @@ pub(super) fn warnings(node: &Node) -> Vec<String> {
             ),
         });
     }
+
     lines.extend(
         copying.iter().filter(|progress| progress.ranges_done < progress.ranges).map(describe_progress),
     );

@@ -126,10 +126,13 @@ fn plan_definition(schema: &Schema, definition: &str) -> Result<SchemaChange, Ad
         .map_err(|e| AdminError::BadRequest(format!("{definition}: {e}")))?;
     let mut schema = schema.clone();
     let mut session = SessionState::default();
+
     let first = statements.remove(0);
     if let Statement::Schema { statement: SchemaStatement::CreateTable(create), .. } = &first {
         session.keyspace = create.table.keyspace.clone().unwrap_or(session.keyspace);
     }
+
+    // The types come first, because the table's columns refer to them.
     let mut indexes = Vec::new();
     for statement in statements {
         if let Statement::Schema { statement: SchemaStatement::CreateIndex(create), .. } = statement {
@@ -142,11 +145,14 @@ fn plan_definition(schema: &Schema, definition: &str) -> Result<SchemaChange, Ad
         };
         schema.set_user_type(&def.keyspace, &def.name, next_stamp(&schema), Some(def.clone()));
     }
+
     let mut table = match plan_create(first, &schema, &session)? {
         Some(SchemaChange::CreateTable(table)) if indexes.len() <= INDEXES_MAX => table,
         Some(change) if indexes.is_empty() => return Ok(change),
         _ => return Err(not_a_definition(definition)),
     };
+
+    // The indexes are planned against a copy of the schema that has the table.
     schema.set_table(&table.keyspace, &table.name, next_stamp(&schema), Some(table.clone()));
     for mut create in indexes {
         create.table = TableName { keyspace: None, table: table.name.clone() };
@@ -214,12 +220,14 @@ async fn keyspace(
             lacking.join("; ")
         )));
     }
+
     let create = SchemaChange::CreateKeyspace(requested);
     check_data_centers(&view.schema, &create, &view.layouts).map_err(|message| {
         AdminError::Conflict(format!(
             "{message}. To restore into other data centers, create the keyspace first"
         ))
     })?;
+
     let warning = change(node, create).await?;
     Ok(DefineResponse { warning, ..DefineResponse::default() })
 }
@@ -236,17 +244,20 @@ async fn create_table(
         check_types(schema, &requested).and_then(|()| check_names(schema, &requested, &known))
     };
     check(&node.view().schema)?;
+
     let mut warnings = Vec::new();
     for def in describe::types_of_table(&requested) {
         warnings.extend(change(node, SchemaChange::Type(TypeChange::Create(Arc::new(def.clone())))).await?);
     }
     warnings.extend(change(node, SchemaChange::CreateTable(requested.clone())).await?);
+
     let view = node.view();
     // Another client may have created the table or one of the types meanwhile.
     check(&view.schema)?;
     let present = view.schema.shared_table(&requested.keyspace, &requested.name);
     let present =
         present.ok_or_else(|| AdminError::conflict("the table was dropped right after it was created"))?;
+
     if !can_hold(present, &requested) {
         let mut differs = describe::table_differences(present, &requested).join("; ");
         if differs.is_empty() {
@@ -258,6 +269,7 @@ async fn create_table(
             requested.keyspace, requested.name
         )));
     }
+
     Ok((present.clone(), (!warnings.is_empty()).then(|| warnings.join("; "))))
 }
 
@@ -299,6 +311,7 @@ fn stored_definitions(engine: &Engine, ids: &[TableId]) -> Result<Vec<String>, E
 fn check_names(schema: &Schema, source: &TableDef, known: &[TableDef]) -> Result<(), AdminError> {
     let definitions = || std::iter::once(source).chain(known);
     let key = |def: &TableDef| def.primary_key().iter().map(|column| column.name.clone()).collect::<Vec<_>>();
+
     if let Some(present) = schema.shared_table(&source.keyspace, &source.name)
         && can_hold(present, source)
         && !definitions().any(|def| key(def) == key(present))
@@ -313,6 +326,7 @@ fn check_names(schema: &Schema, source: &TableDef, known: &[TableDef]) -> Result
             key(source).join(", ")
         )));
     }
+
     for def in describe::types_of_table(source) {
         let Some(present) = schema.user_type(&def.keyspace, &def.name) else { continue };
         let fields = |ty: &UserType| {
@@ -323,6 +337,7 @@ fn check_names(schema: &Schema, source: &TableDef, known: &[TableDef]) -> Result
             let columns = table.columns().iter().filter(|column| column.ty.uses_type(&def.name));
             columns.map(|column| column.id).collect::<BTreeSet<_>>()
         };
+
         let has_kept = |table: &&TableDef| !users(table).is_disjoint(&users(source));
         let mut types = definitions().filter(has_kept).flat_map(describe::types_of_table);
         if !types.any(|ty| ty.name == def.name && fields(ty) == fields(present)) {
@@ -396,6 +411,7 @@ pub(super) async fn holds_rows(node: &Node, table: Arc<TableDef>) -> Result<bool
             timeout: SCAN_TIMEOUT,
         };
         let page = node.coordinator().scan(step).await.map_err(|e| AdminError::Conflict(e.message))?;
+
         let now = node.runtime.wall();
         for entry in &page.entries {
             let record = entry.record.decode().map_err(|e| AdminError::Failed(e.to_string()))?;
@@ -403,6 +419,7 @@ pub(super) async fn holds_rows(node: &Node, table: Arc<TableDef>) -> Result<bool
                 return Ok(true);
             }
         }
+
         match page.last.filter(|_| page.more) {
             Some(last) => after = Some(last),
             None => return Ok(false),

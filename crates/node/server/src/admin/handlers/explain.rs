@@ -25,8 +25,10 @@ pub(super) async fn explain(node: &Node, params: &KeyParams) -> Result<ExplainRe
     let view = node.view();
     let unavailable = || AdminError::conflict("the table is not yet available on this node");
     let (table, layout) = view.table(def.id).zip(view.read_layout()).ok_or_else(unavailable)?;
+
     let vnode = layout.vnode_of(token);
     let range = layout.range_of(vnode);
+
     let mut replicas: Vec<KeyReplica> = Vec::new();
     let mut hosts: Vec<HostId> = Vec::new();
     // List the replicas of the read layout first.
@@ -42,6 +44,7 @@ pub(super) async fn explain(node: &Node, params: &KeyParams) -> Result<ExplainRe
             }
         }
     }
+
     let at = KeyAddress { table: def.id, token, key };
     let copies = node.coordinator().read_each_replica(&view, &at, slice.as_ref(), &hosts, READ_TIMEOUT).await;
     let merged = copies.iter().flatten().flatten().cloned().reduce(|mut all, copy| {
@@ -54,12 +57,14 @@ pub(super) async fn explain(node: &Node, params: &KeyParams) -> Result<ExplainRe
         Record::Bundle(bundle) => Record::Bundle(Bundle::new(bundle.into_members(), cut.cloned())),
         record => record,
     };
+
     let reports = super::reachability::failure_detector(node).nodes;
     for (replica, copy) in replicas.iter_mut().zip(copies) {
         let is_down = |link: &PeerReachability| link.host_id == replica.host_id && link.through == "down";
         replica.down_to =
             reports.iter().filter(|by| by.hears.iter().any(is_down)).map(|by| by.name.clone()).collect();
         replica.down_to.sort_unstable();
+
         match copy.map(|copy| copy.map(comparable)) {
             Ok(copy) => {
                 replica.is_behind = copy != merged;
@@ -68,6 +73,7 @@ pub(super) async fn explain(node: &Node, params: &KeyParams) -> Result<ExplainRe
             Err(error) => replica.error = Some(error),
         }
     }
+
     Ok(ExplainResponse {
         table: format!("{}.{}", def.keyspace, def.name),
         key: literals,

@@ -29,6 +29,7 @@ fn target(node: &Node, h: &HintStats) -> HintTarget {
         (_, _, None, true) => "target is up",
         (_, _, None, false) => "target is down",
     };
+
     HintTarget {
         target: h.target.name(&view),
         host_id: h.target.to_string(),
@@ -93,6 +94,7 @@ pub(super) fn samples(node: &Node, out: &mut SampleWriter<'_>) {
     let peers = view.peers.keys().copied().filter(|host| *host != node.host());
     let targets: BTreeSet<QueueTarget> =
         peers.map(QueueTarget::Node).chain(stats.iter().map(|h| h.target)).collect();
+
     for target in targets {
         let h = stats.iter().find(|h| h.target == target);
         let of = |value: fn(&HintStats) -> u64| h.map_or(0, value);
@@ -105,12 +107,14 @@ pub(super) fn samples(node: &Node, out: &mut SampleWriter<'_>) {
         let help = "Hints reassigned to another node when their target left";
         out.counter("hints_moved", help, of(|h| h.moved));
     }
+
     for (index, (rule, _)) in HintsDropped::default().by_rule().into_iter().enumerate() {
         let help = "Hints not stored or not delivered, over all targets, by the rule that dropped them";
         let count: u64 = stats.iter().map(|h| h.dropped.by_rule()[index].1).sum();
         out.with("rule", rule).counter("hints_dropped", help, count);
     }
     lag_samples(node, out);
+
     let log = &node.hints.batches;
     out.gauge("batchlog_batches", "Logged batches that may not have reached their replicas", log.count());
     out.gauge("batchlog_bytes", "Size of the logged batches", log.bytes());

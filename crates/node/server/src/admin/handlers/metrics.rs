@@ -71,6 +71,7 @@ fn cluster(node: &Node, out: &mut SampleWriter<'_>) {
     out.gauge("layouts_active", "Number of active layouts, all of which receive writes", view.layouts.len());
     let help = "Number of members in the layout used for reads";
     out.gauge("members", help, view.read_layout().map_or(0, |l| l.members.len()));
+
     for peer in view.peers.values().filter(|peer| peer.host != node.host()) {
         let help = "Smoothed response time of a replica, as measured by this node";
         // Each worker has its own estimate; those that have not called the peer have none.
@@ -79,6 +80,7 @@ fn cluster(node: &Node, out: &mut SampleWriter<'_>) {
         let seconds = known.iter().sum::<u64>() as f64 / known.len().max(1) as f64 / 1e9;
         out.with("peer", &peer.name).gauge("peer_latency_seconds", help, seconds);
     }
+
     for n in node.membership.status().nodes() {
         let mut out = out.with("peer", &n.name);
         if let Some(ahead_us) = n.clock_ahead_us {
@@ -99,11 +101,13 @@ fn cluster(node: &Node, out: &mut SampleWriter<'_>) {
 fn internode(node: &Node, transports: &[Arc<QuicTransport>], out: &mut SampleWriter<'_>) {
     let help = "Pairs of a worker and a live peer whose requests take the main port because a worker port is blocked";
     out.gauge("worker_routes_blocked", help, node.routes.blocked().values().map(Vec::len).sum::<usize>());
+
     let HandledRequests { gossip, requests, bulk, overloaded } = stats::handled(node);
     for (lane, value) in [("gossip", gossip), ("request", requests), ("bulk", bulk)] {
         out.with("lane", lane).counter("replica_requests", "Requests received from other nodes", value);
     }
     out.counter("replica_requests_refused", "Requests from other nodes rejected as overloaded", overloaded);
+
     let Some(stats) = stats::transport_counts(transports) else { return };
     out.counter("internode_calls", "Requests sent to other nodes", stats.calls);
     out.counter("internode_timeouts", "Requests to other nodes that timed out", stats.timeouts);
@@ -116,6 +120,7 @@ fn internode(node: &Node, transports: &[Arc<QuicTransport>], out: &mut SampleWri
     out.counter("internode_connect_failures", help, stats.connect_failures);
     let help = "Peer connections rejected because of a certificate or a limit";
     out.counter("internode_refused", help, stats.refused);
+
     let view = node.view();
     for peer in view.peers.values().filter(|peer| peer.host != node.host()) {
         let traffic: Vec<_> = transports.iter().map(|transport| transport.traffic(&peer.name)).collect();
@@ -133,6 +138,7 @@ fn internode(node: &Node, transports: &[Arc<QuicTransport>], out: &mut SampleWri
 fn coordinator(node: &Node, out: &mut SampleWriter<'_>) {
     let total =
         |counter: fn(&RequestStats) -> &AtomicU64| node.total(|w| counter(&w.coordinator.core().stats));
+
     out.counter("coordinated_reads", "Reads coordinated by this node", total(|s| &s.reads));
     out.counter("coordinated_writes", "Writes coordinated by this node", total(|s| &s.writes));
     out.counter("forwarded_writes", "Writes forwarded to a replica", total(|s| &s.forwarded_writes));
@@ -140,11 +146,13 @@ fn coordinator(node: &Node, out: &mut SampleWriter<'_>) {
     out.counter("relayed_writes", help, total(|s| &s.relayed_writes));
     let help = "Relayed writes whose relay failed or did not respond in time";
     out.counter("relay_failures", help, total(|s| &s.relay_failures));
+
     let help = "Extra replica reads sent because another replica was slow";
     out.counter("speculative_reads", help, total(|s| &s.speculative_reads));
     out.counter("read_repairs", "Reads whose replicas returned different data", total(|s| &s.read_repairs));
     let help = "Rows whose deleted and expired collection elements were folded";
     out.counter("rows_folded", help, total(|s| &s.rows_folded));
+
     let help = "Parts of scans whose replicas differed";
     out.counter("scan_digest_mismatches", help, total(|s| &s.scan_digest_mismatches));
     out.counter("index_steps", "Steps of queries that used an index", total(|s| &s.index_steps));
@@ -153,6 +161,7 @@ fn coordinator(node: &Node, out: &mut SampleWriter<'_>) {
     out.counter("scan_records_examined", "Records that scans examined", total(|s| &s.scan_records_examined));
     let help = "Scanned records left after filtering";
     out.counter("scan_records_returned", help, total(|s| &s.scan_records_returned));
+
     out.counter("stale_layouts", "Requests rejected because of a stale layout", total(|s| &s.stale_layouts));
     out.counter("unavailable", "Requests with too few live replicas", total(|s| &s.unavailable));
     out.counter("timeouts", "Requests that timed out", total(|s| &s.timeouts));
@@ -208,6 +217,7 @@ fn workers(node: &Node, runtimes: &[Arc<TokioRuntime>], out: &mut SampleWriter<'
 fn engine(node: &Node, out: &mut SampleWriter<'_>) {
     let stats = node.store.engine().stats();
     let sum = |of: fn(&dunlin_storage::TableStats) -> u64| stats.tables.iter().map(of).sum::<u64>();
+
     out.gauge("commitlog_bytes", "Size of the commit log", stats.log.bytes);
     out.counter("commitlog_syncs", "Commit log fsyncs", stats.log.syncs);
     out.counter("commitlog_frames", "Frames written to the commit log", stats.log.frames);
@@ -215,10 +225,12 @@ fn engine(node: &Node, out: &mut SampleWriter<'_>) {
     let help = "Mean time for which a write holds the lock of the commit log's buffer";
     out.gauge("commitlog_lock_seconds", help, stats.log.append_lock_ns as f64 / 1e9);
     out.gauge("store_failed", "Whether the commit log has failed", u64::from(stats.failure.is_some()));
+
     out.gauge("memtable_bytes", "Bytes in memtables", stats.memtable_bytes);
     out.counter("flushes", "Memtables flushed to SSTables", stats.flushes);
     out.gauge("flushes_pending", "Memtables waiting to be flushed", sum(|t| t.flushes_pending));
     out.counter("flush_written_bytes", "Bytes written by flushes", stats.bytes_flushed);
+
     out.counter("compactions", "Compactions completed", stats.compactions);
     out.gauge("compactions_running", "Flushes and compactions in progress", stats.running.len());
     let help = "Compactions postponed for lack of free disk space";
@@ -228,37 +240,44 @@ fn engine(node: &Node, out: &mut SampleWriter<'_>) {
     out.gauge("compaction_pending_bytes", help, sum(|t| t.bytes_pending));
     let help = "Failed attempts to save Merkle trees";
     out.counter("merkle_checkpoints_failed", help, stats.checkpoints_failed);
+
     out.gauge("sstables", "Number of SSTables, over all tables", sum(|t| t.sstables));
     out.gauge("sstable_bytes", "Bytes in SSTables", sum(|t| t.sstable_bytes));
     out.gauge("sstables_level0", "Level 0 SSTables, over all tables", sum(|t| t.sstables_level0));
     let help = "SSTables with a block that failed its integrity check";
     out.gauge("sstables_corrupt", help, sum(|t| t.sstables_corrupt));
     out.counter("corrupt_blocks", "Blocks that failed their integrity check", stats.corrupt_blocks);
+
     let help = "SSTable lookups ruled out by the filter or the token range";
     out.counter("filter_negatives", help, stats.filtered);
     let help = "SSTable lookups that passed the filter and read a block";
     out.counter("filter_positives", help, stats.unfiltered);
+
     out.gauge("block_cache_bytes", "Bytes in the block cache", stats.cache_bytes);
     out.counter("block_cache_hits", "Block reads served from the cache", stats.cache_hits);
     out.counter("block_cache_misses", "Blocks read from a file into the cache", stats.cache_misses);
+
     super::table_metrics::samples(node, &stats.tables, out);
 }
 
 fn store(node: &Node, out: &mut SampleWriter<'_>) {
     let engine = node.store.engine();
     let view = node.view();
+
     out.gauge("store_waiting", "Writes and reads waiting for a commit log fsync", node.store.waiting());
     out.gauge("snapshot_bytes", "Bytes of SSTables in snapshots", &*node.snapshot_bytes);
     if let Ok(space) = engine.space() {
         out.gauge("disk_bytes", "Size of the data directory's file system", space.total_bytes);
         out.gauge("disk_free_bytes", "Free space on the data directory's file system", space.free_bytes);
     }
+
     let orphaned = dunlin_node::tables::orphaned(engine, &view.schema);
     out.gauge("tables_without_schema", "Tables on disk that are not in the schema", orphaned.len());
     let corruption = dunlin_local_replica::warnings::find_corruption(engine, &view);
     let alone: usize = corruption.iter().filter(|found| found.is_only_replica).map(|d| d.files.len()).sum();
     let help = "Corrupt SSTables whose data has no replica on another node";
     out.gauge("sstables_corrupt_only_copy", help, alone);
+
     let help = "Time of the last backup that this node's part completed; 0 if there is none";
     out.gauge("backup_complete_timestamp_seconds", help, node.last_backup.taken_s());
     let archive = engine.archive_stats().unwrap_or_default();
@@ -267,6 +286,7 @@ fn store(node: &Node, out: &mut SampleWriter<'_>) {
     let help = "Size of the archived commit log waiting to be fetched";
     out.gauge("archive_waiting_bytes", help, archive.bytes);
     out.counter("archive_gaps", "Times that part of the commit log was lost from the archive", archive.gaps);
+
     for index in stats::indexes(node) {
         let mut out = out.with("table", format!("{}.{}", index.keyspace, index.table));
         let mut out = out.with("index", &index.name);
@@ -274,6 +294,7 @@ fn store(node: &Node, out: &mut SampleWriter<'_>) {
         out.gauge("index_built_ratio", "Share of a table's data that an index covers", built);
         out.gauge("index_disk_bytes", "Size of an index in the SSTables", index.disk_bytes);
     }
+
     for pool in stats::read_pool(node) {
         let mut out = out.with("priority", pool.task.trim_end_matches("-reads"));
         out.gauge("read_pool_active", "Reads running on the read pool", pool.running);

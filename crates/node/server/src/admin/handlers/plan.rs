@@ -26,11 +26,13 @@ pub(super) fn plan(node: &Node, params: &PlanParams) -> Result<PlanResponse, Adm
     let view = node.view();
     let mut chain = node.membership.chain().ok_or_else(AdminError::no_cluster)?;
     let staged = changes::pending(&chain, &view).iter().map(TopologyChange::describe).collect();
+
     let mut obstacles = Vec::new();
     let change = match &params.change {
         Some(change) => stage(node, &mut chain, change, params, &mut obstacles)?,
         None => String::new(),
     };
+
     let LayoutPreview { mut before, mut after, blocked } =
         chain.forecast(&keyspaces_with_tables(&view.schema));
     if change.is_empty() {
@@ -39,6 +41,7 @@ pub(super) fn plan(node: &Node, params: &PlanParams) -> Result<PlanResponse, Adm
         // Show what would happen if the data loss were accepted.
         LayoutPreview { before, after, .. } = chain.forecast(&[]);
     }
+
     obstacles.extend(blocked.iter().map(|blocked| BlockedChangeReport::new(&chain, blocked).reason));
     let fewer = new_shortfalls(&view, &before, &after).into_iter();
     obstacles.extend(fewer.map(|short| match before.members.len() > after.members.len() {
@@ -48,6 +51,7 @@ pub(super) fn plan(node: &Node, params: &PlanParams) -> Result<PlanResponse, Adm
     obstacles.extend(changes::waits_for(&chain, &view).into_iter().map(|name| {
         format!("{name} is down: the change waits until it is up or removed (nodetool removenode {name})")
     }));
+
     let (nodes, keyspaces) = moved(node, &view, &before, &after);
     Ok(PlanResponse { change, staged, obstacles, nodes, keyspaces })
 }
@@ -105,6 +109,7 @@ fn stage(
     let named_host = || work::host(node, required(params.host.as_deref(), "host")?);
     let host = || if params.host.is_some() { named_host() } else { Ok(me) };
     let rejected = |error: StageError| AdminError::Conflict(error.to_string());
+
     match change {
         PlannedChange::Join => {
             let new = new_members(chain, me, params)?;
@@ -235,20 +240,24 @@ fn moved(node: &Node, view: &View, before: &Layout, after: &Layout) -> (Vec<Plan
         ..PlanNode::default()
     };
     let mut nodes: BTreeMap<HostId, PlanNode> = members.map(|m| (m.host, row(m))).collect();
+
     let mut keyspaces = Vec::new();
     for keyspace in view.schema.keyspaces() {
         let tables = view.schema.tables().filter(|table| table.keyspace == keyspace.name).count() as u64;
         if tables == 0 {
             continue;
         }
+
         let placed = |layout: &Layout| Placement::new(layout, layout.replication_of(keyspace));
         let (old, new) = (placed(before), placed(after));
         let size = vnode_bytes(node, view, keyspace);
         let mut gained = moves_between(before, &old, &new);
         let lost = moves_between(after, &new, &old);
+        // Nothing is streamed for a range whose sources have all been removed.
         gained.retain(|found| found.from.iter().any(|source| !after.removed.contains(source)));
         let losses =
             data_loss(before, &ChangeTarget::of(after), std::slice::from_ref(keyspace), |_, _, _| false);
+
         let add = |bytes: &mut Option<u64>| *bytes = bytes.zip(size).map(|(bytes, size)| bytes + size);
         for found in &gained {
             let Some(node) = nodes.get_mut(&found.to) else { continue };
@@ -260,6 +269,7 @@ fn moved(node: &Node, view: &View, before: &Layout, after: &Layout) -> (Vec<Plan
             node.ranges_lost += tables;
             add(&mut node.bytes_lost);
         }
+
         let place = |(center, found): (String, dunlin_ring::RackDistribution)| {
             let (replicas, racks) = (found.replicas_min, found.racks_min);
             (center, PlanDataCenter { replicas, racks, vnodes_by_rack: found.racks })
@@ -273,6 +283,7 @@ fn moved(node: &Node, view: &View, before: &Layout, after: &Layout) -> (Vec<Plan
             data_centers: rack_distribution(after, &new).into_iter().map(place).collect(),
         });
     }
+
     (nodes.into_values().collect(), keyspaces)
 }
 

@@ -34,6 +34,7 @@ pub(super) fn failure_detector(node: &Node) -> FailureDetectorResponse {
             false => Vec::new(),
         },
     };
+
     let mut lines = warnings(node);
     if !is_reported {
         lines.push(format!(
@@ -82,10 +83,12 @@ pub(super) fn warnings(node: &Node) -> Vec<String> {
 /// Describes the broken links. `unreachable` maps each node that is up to the other live nodes from which it
 /// receives nothing directly.
 fn broken_links(unreachable: &BTreeMap<&str, BTreeSet<&str>>) -> Vec<String> {
+    // Nodes that miss the same peers share one line.
     let mut alike: BTreeMap<&BTreeSet<&str>, BTreeSet<&str>> = BTreeMap::new();
     for (name, unheard) in unreachable.iter().filter(|(_, unheard)| !unheard.is_empty()) {
         alike.entry(unheard).or_default().insert(name);
     }
+
     let misses = |name: &str, to: &str| unreachable.get(name).is_some_and(|unheard| unheard.contains(to));
     let mut lines = Vec::new();
     for (unheard, by) in &alike {
@@ -95,6 +98,7 @@ fn broken_links(unreachable: &BTreeMap<&str, BTreeSet<&str>>) -> Vec<String> {
             both_ways &= is_broken;
             one_way &= !is_broken;
         }
+
         let (receivers, silent) = (listed(by), listed(unheard));
         if both_ways {
             // Report a symmetric cut only once.

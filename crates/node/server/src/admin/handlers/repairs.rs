@@ -33,6 +33,7 @@ fn selected_peers(node: &Node, params: &RepairParams) -> Result<Option<Vec<HostI
     let view = node.view();
     let invalid = |message: String| Err(AdminError::BadRequest(message));
     let mut peers = Vec::new();
+
     match (&params.peer, &params.data_center) {
         (None, None) => return Ok(None),
         (Some(_), Some(_)) => return invalid("specify either nodes or data centres".to_owned()),
@@ -155,6 +156,7 @@ impl Repairs {
             primary: params.primary,
             preview: params.preview,
         };
+
         let mut states = self.states.lock();
         if !make_room(&mut *states, |job| job.status.running) {
             return Err(AdminError::conflict("too many repairs are running; wait for one to finish"));
@@ -164,6 +166,7 @@ impl Repairs {
         let status = RepairStatus { id, running: true, preview, total: 1, ..RepairStatus::default() };
         states.insert(id, RepairJob { status: status.clone(), started, ..RepairJob::default() });
         drop(states);
+
         let repairs = Arc::clone(self);
         let repairer = node.repairer.clone();
         let view = node.view();
@@ -176,6 +179,7 @@ impl Repairs {
             }
             repairs.with(id, |state| state.finish(state.error()));
         };
+
         let task = node.runtime.spawn("repair-manual", Box::pin(task));
         self.with(id, |state| state.task = Some(task));
         Ok(status)

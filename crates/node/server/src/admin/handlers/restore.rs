@@ -88,13 +88,17 @@ pub(super) async fn load(
     let collections = collections.as_deref().map(column_ids).transpose()?.unwrap_or_default();
     let source =
         of.map_or(LoadSource::File { collections: &collections, was_empty: *was_empty }, LoadSource::Table);
+
+    // A table that was truncated or created again since the load began has another id.
     let into = define::table_id("into", into)?;
     let table = find_table(&node.view(), name)?;
     if table.id != into {
         return Err(AdminError::BadRequest(replaced_error(name)));
     }
+
     let def = Arc::clone(&table);
     let records = off_worker(node, move |_| decode_records(&def, &body)).await?;
+
     let (coordinator, count) = (node.coordinator().clone(), records.len());
     match load_records(coordinator, node.store.clone(), &table, source, records, started_us.map(Micros)).await
     {

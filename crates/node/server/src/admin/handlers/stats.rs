@@ -115,6 +115,7 @@ pub(super) fn compactions(node: &Node, tasks: &OperatorTasks) -> CompactionRepor
         done_bytes: job.bytes_done,
         total_bytes: job.bytes_total,
     });
+
     CompactionReport {
         flushes: stats.flushes,
         bytes_flushed: stats.bytes_flushed,
@@ -187,11 +188,13 @@ pub(super) fn tables(node: &Node, wanted: &[TableId]) -> TableReport {
     let view = node.view();
     let stats = node.store.engine().stats();
     let requests = node.metrics.table_requests();
+
     let tables = stats.tables.iter().filter(|t| wanted.contains(&t.table)).map(|t| {
         let def = view.table(t.table).map(|table| &*table.def);
         let user_table = def.filter(|def| !view.is_paxos_table(def.id));
         let clustered = user_table.filter(|def| def.is_clustered());
         let served = user_table.and_then(|def| requests.get(&def.lineage)).copied().unwrap_or_default();
+
         TableSizes {
             table: view.name_of_table(t.table),
             compaction: def.map(|def| def.compaction.name().to_owned()),
@@ -216,6 +219,7 @@ pub(super) fn tables(node: &Node, wanted: &[TableId]) -> TableReport {
             largest_partitions: clustered.map(|def| largest_partitions(node, def)),
         }
     });
+
     let EngineStats {
         cache_bytes: bytes, cache_hits: hits, cache_misses: misses, filtered, unfiltered, ..
     } = stats;

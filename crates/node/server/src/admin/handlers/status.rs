@@ -52,6 +52,7 @@ fn status_with(node: &Node, replicas: &[Vec<HostId>]) -> StatusResponse {
     let share =
         |host| replicas.iter().filter(|hosts| hosts.contains(&host)).count() as f64 / replicas.len() as f64;
     let own_load = load_bytes(node.store.engine());
+
     let member_of = |n: &ObservedNode| view.layouts.iter().rev().find_map(|l| l.member(n.host));
     let internode = |n: &ObservedNode| {
         let gossiped = || -> Option<SocketAddr> { n.value(key::INTERNODE)?.parse().ok() };
@@ -60,6 +61,7 @@ fn status_with(node: &Node, replicas: &[Vec<HostId>]) -> StatusResponse {
     // Show the port for nodes that share an IP address.
     let ips: Vec<IpAddr> = seen.iter().filter_map(|n| Some(internode(n)?.ip())).collect();
     let shared = |ip: IpAddr| ips.iter().filter(|other| **other == ip).count() > 1;
+
     let mut nodes = Vec::new();
     for n in seen.iter().filter(|n| n.state != "left" || n.up) {
         let member = member_of(n);
@@ -85,10 +87,12 @@ fn status_with(node: &Node, replicas: &[Vec<HostId>]) -> StatusResponse {
             version: value(key::VERSION),
         });
     }
+
     let version = view.newest_layout().map_or(0, |l| l.version);
     let transition = super::changes::transition_in(&topology, &view);
     // Without a transition, further layouts only wait for every node to learn that a change was aborted.
     let active = if transition.is_some() { view.layouts.len() } else { view.layouts.len().min(1) };
+
     StatusResponse {
         nodes,
         attention: super::warnings::lines(node),
@@ -104,6 +108,7 @@ pub(super) fn info(node: &Node) -> InfoResponse {
     let layout = view.newest_layout();
     let stats = node.store.engine().stats();
     let obstacles = node.readiness.summary();
+
     InfoResponse {
         name: node.config.node.name.clone(),
         host_id: node.host().to_string(),
@@ -226,6 +231,7 @@ pub(super) fn gossip_info(node: &Node) -> GossipInfo {
 pub(super) fn layout(node: &Node) -> LayoutResponse {
     let Some(chain) = node.membership.chain() else { return LayoutResponse::default() };
     let view = node.view();
+
     let layouts = chain.write_layouts().iter().map(|layout| LayoutEntry {
         version: layout.version,
         digest: HEXLOWER.encode(&layout.digest()[..8]),
@@ -240,12 +246,14 @@ pub(super) fn layout(node: &Node) -> LayoutResponse {
         keyspace: name.to_owned(),
         replication: describe::replication(&to.replication),
     });
+
     let hosts: BTreeSet<HostId> =
         chain.write_layouts().iter().flat_map(|l| l.members.iter().map(|m| m.host)).collect();
     let watermarks = hosts.into_iter().map(|host| {
         let Watermarks { ack, sync, sync_ack, commit, .. } = chain.watermarks(host);
         NodeWatermarks { node: view.name_of(host), ack, sync, sync_ack, commit }
     });
+
     let copying = node.membership.streamer().sync_progress().map(|(started, transfer)| LocalStreaming {
         version: transfer.version,
         ranges: transfer.ranges,
@@ -257,6 +265,7 @@ pub(super) fn layout(node: &Node) -> LayoutResponse {
         waiting_for: transfer.waiting_for.iter().map(|host| view.name_of(*host)).collect(),
         last_error: transfer.last_error,
     });
+
     LayoutResponse {
         layouts: layouts.collect(),
         staged: staged.collect(),

@@ -129,6 +129,7 @@ pub(super) async fn scrub(
     scope: &TableScope,
 ) -> Result<TaskStatus, AdminError> {
     let tables = task_tables(node, scope).await?;
+
     // The reference is weak, so that a queued scrub does not keep a stopped node alive.
     let weak = Arc::downgrade(node);
     let work: TaskBody<_> = Box::new(move |engine, tables, report| {
@@ -147,6 +148,7 @@ pub(super) async fn scrub(
         }
         Ok(ScrubResult { tables_checked: tables.len(), scrubbed: done })
     });
+
     tasks.start(node, api::Scrub, tables, work)
 }
 
@@ -163,12 +165,14 @@ pub(super) async fn cleanup(
             "a topology change is in progress: run cleanup when `nodetool layout` shows in_transition false";
         return Err(AdminError::conflict(message));
     }
+
     let view = node.view();
     let mut removals = Vec::new();
     for TaskTable { id, name, .. } in &tables {
         let removal = CleanupPlan::prepare(&node.maintenance(), &view, *id).await;
         removals.extend(removal.map(|removal| (*id, name.clone(), removal)));
     }
+
     let weak = Arc::downgrade(node);
     let work: TaskBody<_> = Box::new(move |engine, _, report| {
         let mut cleaned = 0;
@@ -181,12 +185,14 @@ pub(super) async fn cleanup(
                 node.repairer.invalidate(*table, &[TokenRange::ALL]);
             }
         }
+
         let unconfirmed: usize = removals.iter().map(|(_, _, removal)| removal.unconfirmed).sum();
         Ok(CleanupResult {
             tables_cleaned: cleaned,
             ranges_kept_unconfirmed: (unconfirmed > 0).then_some(unconfirmed),
         })
     });
+
     tasks.start(node, api::Cleanup, tables, work)
 }
 
@@ -228,6 +234,7 @@ pub(super) async fn take_snapshot(
     let (core, view) = (node.coordinator().core(), node.view());
     let live = view.alive.iter().filter(|host| is_selected(**host));
     futures::future::join_all(live.map(|host| sync_schema_with(core, *host, Duration::MAX))).await;
+
     let now = snapshot_time(node).await?;
     let name = params.name.unwrap_or_else(|| (now.0 / 1_000_000).to_string());
     if name.starts_with(auto_snapshot::PREFIX) {
@@ -238,6 +245,7 @@ pub(super) async fn take_snapshot(
         );
         return Err(AdminError::BadRequest(message));
     }
+
     let mut members = snapshot_metadata::metadata_by_member(&node.view(), &node.config);
     members.retain(|(host, _)| is_selected(*host));
     let is_partial = params.scope.keyspace.is_some() || params.scope.table.is_some();
@@ -251,6 +259,7 @@ pub(super) async fn take_snapshot(
         let about = serde_json::to_vec_pretty(&origin).map_err(|e| AdminError::Failed(e.to_string()))?;
         requests.push((host, SnapshotRequest { name: name.clone(), created: now, metadata: about.into() }));
     }
+
     let done = snapshot_cluster(core, requests).await;
     let results =
         done.into_iter().map(|(host, done)| NodeSnapshot { node: view.name_of(host), error: done.err() });

@@ -99,6 +99,7 @@ impl OperatorTasks {
     ) -> Result<TaskStatus, AdminError> {
         let first = self.add(E::PATH)?;
         let id = first.id;
+
         let tasks = Arc::clone(self);
         let store = Arc::downgrade(&node.store);
         let runtime = node.runtime.clone();
@@ -107,6 +108,7 @@ impl OperatorTasks {
             if tasks.is_cancelled(id) {
                 return Err(EngineError::Interrupted);
             }
+
             let mut report = |table: &str, step: EngineProgress| {
                 tasks.with(id, |state| {
                     state.share = share(&tables, table, &step);
@@ -120,10 +122,12 @@ impl OperatorTasks {
                     false => ControlFlow::Continue(()),
                 }
             };
+
             let result = work(engine, &tables, &mut report)?;
             tasks.set_result(id, json!(result));
             Ok(())
         });
+
         let tasks = Arc::clone(self);
         let store = Arc::downgrade(&node.store);
         let runtime = node.runtime.clone();
@@ -136,6 +140,7 @@ impl OperatorTasks {
             let error = async { queued.ok_or(StoreError::Stopping)?.await }.await.err().map(work::reason);
             tasks.finish(id, error);
         };
+
         drop(node.runtime.spawn("operator", Box::pin(task)));
         Ok(first)
     }
@@ -152,12 +157,14 @@ impl OperatorTasks {
         let first = self.add(E::PATH)?;
         let (id, began) = (first.id, node.runtime.mono());
         self.with(id, |state| state.table = table);
+
         let (tasks, runtime) = (Arc::clone(self), node.runtime.clone());
         let work = work(Box::new(move |share| {
             let eta_s = eta_s(runtime.mono().since(began), share);
             tasks.with(id, |state| (state.share, state.eta_s) = (share, eta_s));
         }));
         let mut work = work.map_ok(|result| json!(result));
+
         let (tasks, runtime, store) = (Arc::clone(self), node.runtime.clone(), Arc::downgrade(&node.store));
         let task = async move {
             let outcome = loop {
@@ -170,6 +177,7 @@ impl OperatorTasks {
             };
             tasks.finish(id, outcome.map(|result| tasks.set_result(id, result)).err());
         };
+
         drop(node.runtime.spawn("operator", Box::pin(task)));
         Ok(first)
     }

@@ -68,6 +68,7 @@ pub(super) fn tombstones(node: &Node, scope: &TableScope) -> Result<TombstoneRep
     let wanted = work::tables(node, scope)?;
     let stats = node.store.engine().stats();
     let margin_s = node.config.repair.purge_margin_s;
+
     let mut tables = Vec::new();
     for table in view.tables().filter(|t| wanted.contains(&t.def.id)) {
         let def = &table.def;
@@ -75,6 +76,7 @@ pub(super) fn tombstones(node: &Node, scope: &TableScope) -> Result<TombstoneRep
         let found = stats.tables.iter().find(|t| t.table == def.id);
         let oldest = found.and_then(|t| t.tombstone_oldest);
         let kept_s = u64::from(def.gc_grace_s) + margin_s;
+
         let mut kept_by = Vec::new();
         if oldest.is_some_and(|at| age_s(node, at) < kept_s) {
             kept_by
@@ -109,6 +111,7 @@ pub(super) fn tombstones(node: &Node, scope: &TableScope) -> Result<TombstoneRep
         if node.repairer.interval().is_zero() {
             kept_by.push("repair.interval_s is 0: repair runs only through `nodetool repair`".to_owned());
         }
+
         let repaired_s = state.repaired_at.filter(|at| *at < Micros(u64::MAX)).map(|at| age_s(node, at));
         let has_horizon = state.allowed > Micros(0) && state.allowed < Micros(u64::MAX);
         tables.push(TableTombstones {
@@ -124,6 +127,7 @@ pub(super) fn tombstones(node: &Node, scope: &TableScope) -> Result<TombstoneRep
             kept_by,
         });
     }
+
     let note = "counts are summed over SSTables: a key counts once for each SSTable that contains it";
     Ok(TombstoneReport { tables, note: note.to_owned() })
 }
@@ -145,6 +149,7 @@ pub(super) fn samples(node: &Node, out: &mut SampleWriter<'_>) {
         let help = "Time since a table was last repaired against a peer";
         out.gauge("repair_compared_age_seconds", help, age_s(node, last.at));
     }
+
     // Use the purge task's cached result: a ring may have many vnodes, and client requests share this thread.
     for (table, proved) in node.purge.coverage().iter().filter(|(table, _)| view.table(**table).is_some()) {
         let mut out = out.with("table", view.name_of_table(*table));
@@ -154,6 +159,7 @@ pub(super) fn samples(node: &Node, out: &mut SampleWriter<'_>) {
             out.gauge("repaired_age_seconds", help, age_s(node, at));
         }
     }
+
     let stats = &node.repairer.stats;
     out.counter("repair_comparisons", "Repair exchanges of one table with one peer", &stats.comparisons);
     out.counter("repair_failures", "Repair exchanges that failed", &stats.failures);
@@ -165,6 +171,7 @@ pub(super) fn samples(node: &Node, out: &mut SampleWriter<'_>) {
     out.counter("repair_records_read", "Records that repair read to hash or list them", &*stats.records_read);
     let help = "Bytes of all messages in the repair exchanges that this node started";
     out.counter("repair_message_bytes", help, &stats.message_bytes);
+
     out.gauge("merkle_leaves", "Merkle tree leaves in memory", node.repairer.trees().leaves());
     let help = "Merkle tree leaves read by rolling verification";
     out.counter("merkle_leaves_verified", help, &stats.leaves_verified);

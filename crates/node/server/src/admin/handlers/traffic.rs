@@ -56,6 +56,7 @@ pub(super) fn clients(node: &Node) -> ClientStatsResponse {
         group.connections += 1;
         group.requests += client.statements();
     }
+
     let clients: Vec<ClientGroup> = groups.into_values().collect();
     ClientStatsResponse {
         connections: clients.iter().map(|kind| kind.connections).sum(),
@@ -143,12 +144,14 @@ pub(super) async fn table_histograms(
         RowSample::of(node.store.engine(), table).map_err(|e| AdminError::Failed(e.to_string()))
     });
     let RowSample { sstables, bytes, cells } = sample.await?;
+
     let samplers = samplers(node);
     let times = |access| {
         let mut all = LatencyBuckets::default();
         samplers.iter().for_each(|sampler| all.join(&sampler.latencies(def.id, access, node.runtime.mono())));
         percentiles(&all)
     };
+
     Ok(TableHistograms {
         table: format!("{}.{}", def.keyspace, def.name),
         read_us: times(KeyAccess::Read),
@@ -194,6 +197,7 @@ impl RowSample {
                     }
                 },
             )?;
+
             for token in tokens {
                 rows.sstables.push(engine.sstables_to_read(table, token)? as u64);
             }

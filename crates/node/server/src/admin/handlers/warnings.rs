@@ -166,6 +166,7 @@ fn corrupt_or_lost_data(node: &Node) -> Vec<String> {
     let mut lost = node.ranges.untrusted();
     // One warning covers a table and its Paxos table.
     lost.clone().keys().for_each(|table| drop(lost.remove(&table.paxos())));
+
     let lost = lost.into_iter().map(|(id, ranges)| {
         let (keyspace, table) = name_of(&view, id);
         if let Some(oldest) = node.repairer.outdated_snapshots.lock().get(&id).map(|host| view.name_of(*host)) {
@@ -189,6 +190,7 @@ fn corrupt_or_lost_data(node: &Node) -> Vec<String> {
              being fetched from the other replicas, all of which must be up; until then they serve its reads"
         )
     });
+
     let peers = node.membership.status().nodes().into_iter().filter(|peer| peer.host != node.host());
     let peers = peers.filter(|peer| peer.value(key::RESYNCING).is_some_and(|value| !value.is_empty())).map(|peer| {
         format!(
@@ -197,6 +199,7 @@ fn corrupt_or_lost_data(node: &Node) -> Vec<String> {
             peer.name
         )
     });
+
     find_corruption(node.store.engine(), &view)
         .iter()
         .map(ToString::to_string)

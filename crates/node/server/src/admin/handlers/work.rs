@@ -80,12 +80,14 @@ pub(super) fn check_keyspace(schema: &Schema, name: &str) -> Result<(), AdminErr
 pub(super) fn tables(node: &Node, scope: &TableScope) -> Result<Vec<TableId>, AdminError> {
     let view = node.view();
     let fits = |given: Option<&str>, name: &str| given.is_none_or(|g| g == name);
+
     let mut all = Vec::new();
     for keyspace in items(scope.keyspace.as_deref()) {
         for table in items(scope.table.as_deref()) {
             let qualified = keyspace.filter(|_| table.is_none()).and_then(|name| name.split_once('.'));
             let (keyspace, table) = if qualified.is_some() { qualified.unzip() } else { (keyspace, table) };
             keyspace.map_or(Ok(()), |name| check_keyspace(&view.schema, name))?;
+
             let found = view.schema.tables().filter(|t| fits(keyspace, &t.keyspace) && fits(table, &t.name));
             let found: Vec<_> = found.collect();
             if found.is_empty() && table.is_some() {
@@ -99,6 +101,7 @@ pub(super) fn tables(node: &Node, scope: &TableScope) -> Result<Vec<TableId>, Ad
             }
         }
     }
+
     match &scope.keyspace {
         Some(names) if all.is_empty() => {
             Err(AdminError::BadRequest(format!("there are no tables in {names}")))

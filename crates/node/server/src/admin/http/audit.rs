@@ -33,6 +33,7 @@ pub(super) async fn record(
         on: Vec::new(),
         outcome: AuditRecord::UNKNOWN,
     };
+
     let is_selected = request.method() == Method::POST && log.records(AuditCategory::Admin);
     let mut pending = is_selected.then(|| log.begin(record.clone()));
     // A bulk load has any number of batches.
@@ -41,12 +42,14 @@ pub(super) async fn record(
     {
         pending.stream = AuditStream::Data;
     }
+
     let response = next.run(request).await;
     let error = error_of(response.status());
     let is_denied = error.as_ref().is_some_and(|error| error.code == ErrorCode::Unauthenticated);
     if pending.is_none() && is_denied && log.records(AuditCategory::Rejected) {
         pending = Some(log.begin(record));
     }
+
     if let Some(mut pending) = pending {
         // The parameters of a request that the node did not accept may be anything, such as the token.
         if error.as_ref().is_some_and(|error| !error.may_have_applied())

@@ -74,6 +74,8 @@ impl AdminGuard {
     ) -> Result<(), AccessDenied> {
         let reject = |status, why: String| Err(AccessDenied { status, reason: why });
         let text = |name| headers.get_all(name).iter().map(|value| value.to_str().unwrap_or("?"));
+
+        // A web page could otherwise reach this port by pointing its own name at it (DNS rebinding).
         // Check every value, so that a repeated header cannot slip through.
         for host in text(header::HOST) {
             let authority: Option<Authority> = host.parse().ok();
@@ -85,6 +87,8 @@ impl AdminGuard {
                 return reject(StatusCode::MISDIRECTED_REQUEST, why);
             }
         }
+
+        // A browser sends the origin of the page, which must be this port's own.
         for origin in text(header::ORIGIN) {
             let site = origin.split_once("://").map_or("", |(_, site)| site);
             if !text(header::HOST).any(|host| host.eq_ignore_ascii_case(site)) {
@@ -92,6 +96,7 @@ impl AdminGuard {
                 return reject(StatusCode::FORBIDDEN, why);
             }
         }
+
         if access == Access::Public {
             return Ok(());
         }
@@ -100,6 +105,7 @@ impl AdminGuard {
                  set admin.allow_open = true to allow any client";
             return reject(StatusCode::FORBIDDEN, why.to_owned());
         }
+
         if let Some(token) = &self.token {
             let presented =
                 text(header::AUTHORIZATION).next().and_then(|value| presented_token(access, value));

@@ -53,6 +53,7 @@ impl HttpListener {
         let connections_max = dunlin_frontend::descriptors::admin_connections_max();
         let mut connections = JoinSet::new();
         let mut is_full = false;
+
         loop {
             let accepted = self.socket.accept().await;
             // Reap finished connections so that they do not count against the limit.
@@ -62,6 +63,7 @@ impl HttpListener {
                 sleep(Duration::from_millis(100)).await;
                 continue;
             };
+
             if connections.len() >= connections_max {
                 // Warn once per episode, not for every closed connection.
                 if !std::mem::replace(&mut is_full, true) {
@@ -71,6 +73,7 @@ impl HttpListener {
                 continue;
             }
             is_full = false;
+
             let own = stream.local_addr().map(|own| own.ip());
             let caller =
                 AdminCaller { is_local: peer.ip().is_loopback() || own.is_ok_and(|own| own == peer.ip()) };
