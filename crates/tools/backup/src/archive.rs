@@ -73,6 +73,7 @@ pub async fn archive(store: &BackupStore, dir: &Path, interval: Option<Duration>
     let fs = OsFs::new(dir).with_context(|| format!("cannot open data directory {}", dir.display()))?;
     // Uploaded chunks are deleted from the node, so first check that the store can read back what is written.
     probe::run(store)?;
+
     let mut sent = BTreeSet::new();
     let unreadable = upload_pending(store, &fs, &mut sent).with_context(|| dir.display().to_string())?;
     if interval.is_none() && unreadable > 0 {
@@ -85,6 +86,7 @@ pub async fn archive(store: &BackupStore, dir: &Path, interval: Option<Duration>
         None => outln!("the node has not archived any commit log yet")?,
         Some(sent_us) => outln!("{} has the commit log up to {}", store.location, format_time(sent_us))?,
     }
+
     let Some(interval) = interval else { return Ok(()) };
     loop {
         tokio::time::sleep(interval).await;
@@ -105,8 +107,10 @@ pub fn upload_pending(store: &BackupStore, fs: &dyn Fs, sent: &mut BTreeSet<u64>
         .get("host_id")
         .and_then(toml::Value::as_str)
         .context("the node's identity file node.toml has no host_id")?;
+
     let chunks = list_chunks(fs).context(DIR)?;
     let unsent: Vec<_> = chunks.iter().filter(|(until, ..)| !sent.contains(&until.0)).collect();
+
     let mut send = |times: Vec<u64>, bundle: Vec<u8>| {
         if let (Some(first), Some(last)) = (times.first(), times.last()) {
             // Zero padding makes the order of names the order of times, which `bundles` relies on.
@@ -116,6 +120,7 @@ pub fn upload_pending(store: &BackupStore, fs: &dyn Fs, sent: &mut BTreeSet<u64>
         sent.extend(times);
         remove_sent(fs, sent)
     };
+
     let mut times = Vec::new();
     let mut bundle = Vec::new();
     let mut unreadable = 0;
@@ -135,6 +140,7 @@ pub fn upload_pending(store: &BackupStore, fs: &dyn Fs, sent: &mut BTreeSet<u64>
                 continue;
             }
         };
+
         // Keep each bundle contiguous, so that a chunk that becomes readable or listed later sorts between
         // two bundles.
         let since =
@@ -142,6 +148,7 @@ pub fn upload_pending(store: &BackupStore, fs: &dyn Fs, sent: &mut BTreeSet<u64>
         if times.last().is_some_and(|last| since != Some(*last)) {
             send(take(&mut times), take(&mut bundle))?;
         }
+
         times.push(until.0);
         bundle.extend(file);
         // End the bundle after an undecodable chunk: a corrupt length would hide the chunks that follow it.
@@ -149,6 +156,7 @@ pub fn upload_pending(store: &BackupStore, fs: &dyn Fs, sent: &mut BTreeSet<u64>
             send(take(&mut times), take(&mut bundle))?;
         }
     }
+
     send(times, bundle)?;
     Ok(unreadable)
 }

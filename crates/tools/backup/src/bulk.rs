@@ -89,6 +89,7 @@ impl<'a> BulkLoader<'a> {
             load_target(&mut client, table).await?;
         let (partitioner, secret, keyspace, table) = codec::decode(&Bytes::from(target))
             .context("cannot decode the table's definition: use the `dunlin` of the nodes' version")?;
+
         Ok(BulkLoader {
             keyspace,
             table,
@@ -139,10 +140,12 @@ impl<'a> BulkLoader<'a> {
         // Only now, because a node closes a connection that is idle for long.
         let clients = self.connect(&request.table, bytes >= PARALLEL_FROM_BYTES).await?;
         let (in_flight, idle) = (clients.len(), &RefCell::new(clients));
+
         let (batches, mut ready) = mpsc::channel(1);
         let (fs, from) = (Arc::clone(&self.space.fs), Token(position.token));
         let reader = std::thread::Builder::new().name("load".to_owned());
         let reader = reader.spawn(move || read_batches(&*fs, records, from, &batches))?;
+
         let send = |batch: RecordBatch| async move {
             let mut client = idle.borrow_mut().pop_front().expect("each batch in flight has a client");
             let sent = self.send_batch(&mut client, request, batch.body.into()).await;
@@ -151,6 +154,7 @@ impl<'a> BulkLoader<'a> {
         };
         // The results keep the order of the batches, so the position passes none that is missing.
         let mut results = stream::poll_fn(|context| ready.poll_recv(context)).map(send).buffered(in_flight);
+
         let (mut saved, mut progress) = (Instant::now(), ProgressReporter::start());
         while let Some(result) = results.next().await {
             let (count, token) = result.inspect_err(|_| _ = save(position))?;
@@ -163,6 +167,7 @@ impl<'a> BulkLoader<'a> {
                 saved = Instant::now();
             }
         }
+
         // The channel also closes when the reader fails.
         reader.join().map_err(|_| anyhow::anyhow!("the reader thread panicked"))??;
         let next = position.to.map(|from| LoadPosition {
@@ -222,6 +227,7 @@ impl<'a> BulkLoader<'a> {
         {
             *connection = own;
         }
+
         let mut until = None;
         let LoadResponse { fallback, .. } = loop {
             // Resending is safe even if the batch was applied, because records keep their versions.
@@ -229,6 +235,7 @@ impl<'a> BulkLoader<'a> {
                 Ok(reply) => break reply.read()?,
                 Err(error) => error,
             };
+
             let until = *until.get_or_insert_with(|| Instant::now() + RETRY_TIMEOUT);
             if error.is::<InvalidAdminRequest>() {
                 return Err(error);
@@ -237,11 +244,13 @@ impl<'a> BulkLoader<'a> {
                 // The reason why there is no new connection says more than the failure of the old one.
                 return Err(self.node.connect().await.err().unwrap_or(error));
             }
+
             tokio::time::sleep(RETRY_DELAY).await;
             if let Ok(connected) = self.node.connect().await {
                 (connection.client, connection.is_diverted) = (connected, true);
             }
         };
+
         if let Some(reason) = fallback
             && !self.has_fallen_back.replace(true)
         {
@@ -275,6 +284,7 @@ fn read_batches(
     let mut batch = RecordBatch::default();
     // A closed channel means that sending has failed, which reports its own error.
     let gone = |_| EngineError::Interrupted;
+
     let read = records.visit(fs, from, &mut |token, key, record| {
         // SSTables that share a token overlap, so a partition is cut only if it would double the batch.
         let factor: usize = if token.0 == batch.token { 2 } else { 1 };
@@ -283,6 +293,7 @@ fn read_batches(
         {
             batches.blocking_send(std::mem::take(&mut batch)).map_err(gone)?;
         }
+
         if batch.body.is_empty() {
             // Includes room for the record that ends the batch, because growing would copy it all.
             batch.body.reserve(LOAD_BATCH_BYTES + LOAD_BATCH_BYTES / 16);
@@ -293,6 +304,7 @@ fn read_batches(
         Ok(())
     });
     read.context("cannot read the temporary files")?;
+
     if batch.count > 0 {
         batches.blocking_send(batch).map_err(gone)?;
     }

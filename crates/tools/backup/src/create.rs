@@ -63,6 +63,7 @@ async fn add_from_node(
             info.name
         );
     }
+
     let present = admin.call(api::Snapshots, &()).await?.read()?;
     let snapshot_exists = |name: &str| present.snapshots.iter().any(|snapshot| snapshot.name == name);
     let temporary_name = format!("backup-{name}");
@@ -78,9 +79,11 @@ async fn add_from_node(
              clearsnapshot {name}`"
         );
     }
+
     if snapshot_exists(name) {
         return add_existing(store, name, &dir, Some(&info));
     }
+
     let take = SnapshotParams { name: Some(temporary_name.clone()), ..SnapshotParams::default() };
     let clear = ClearSnapshotParams { name: take.name.clone(), all: false };
     let before = assess(store, name)?;
@@ -96,6 +99,7 @@ async fn add_from_node(
         }
         admin.call_and_wait(api::Snapshot, &take, &mut ProgressReporter::start()).await?;
     }
+
     // If the upload fails, the temporary snapshot is kept so that a later run can resume from it.
     let (fs, part) = open_snapshot(&dir, &temporary_name, Some(&info))?;
     let admitted = admit(name, &before, &part);
@@ -105,6 +109,7 @@ async fn add_from_node(
     // A snapshot that was not admitted is cleared too: no later run could resume from it.
     admin.call_and_wait(api::ClearSnapshot, &clear, &mut ProgressReporter::silent()).await?;
     admitted?;
+
     let backup = assess(store, name)?;
     report(name, &backup, &part)?;
     Ok(backup)
@@ -148,12 +153,14 @@ fn open_snapshot(
     if !dir.join(&directory).is_dir() {
         bail!("{shown} does not exist: take a snapshot with `nodetool snapshot --tag {snapshot}`");
     }
+
     let fs = OsFs::new(dir).with_context(|| format!("cannot open data directory {}", dir.display()))?;
     let taken =
         snapshot::read(&fs, &directory)?.with_context(|| format!("snapshot {shown} is incomplete"))?;
     if taken.name.starts_with(snapshot::AUTO_SNAPSHOT_PREFIX) {
         bail!("{shown} is the automatic snapshot of one table and cannot be backed up: take a new snapshot");
     }
+
     let metadata = read_file(&fs, &format!("{directory}/{}", snapshot::METADATA));
     let metadata = metadata
         .with_context(|| format!("cannot read the node metadata of snapshot {shown}: take a new snapshot"))?;
@@ -166,6 +173,7 @@ fn open_snapshot(
             info.name
         );
     }
+
     Ok((fs, BackupPart::from_snapshot(&taken, &directory, of)?))
 }
 
@@ -180,6 +188,7 @@ fn admit(name: &str, backup: &Assessment, part: &BackupPart) -> anyhow::Result<(
     if part.of.is_partial {
         bail!("snapshot {name} has only some tables and cannot be backed up: take one of all tables");
     }
+
     let (own, mut others): (Vec<BackupPart>, Vec<BackupPart>) =
         backup.parts.iter().cloned().partition(|other| other.of.host_id == *host);
     // Repeating the command with the same snapshot is allowed, even if the backup is complete.
@@ -192,6 +201,7 @@ fn admit(name: &str, backup: &Assessment, part: &BackupPart) -> anyhow::Result<(
             format_time(taken_us)
         );
     }
+
     let is_solved =
         |problem: &Problem| problem.kind.needs_new_snapshot() && problem.host.as_ref() == Some(host);
     if let Some(own) = own.first().filter(|_| !backup.problems.iter().any(is_solved)) {
@@ -200,6 +210,7 @@ fn admit(name: &str, backup: &Assessment, part: &BackupPart) -> anyhow::Result<(
             format_time(own.created_us)
         );
     }
+
     others.push(part.clone());
     match Assessment::from_parts(others).problems.iter().find(|problem| problem.kind.is_conflict()) {
         Some(conflict) => bail!("{node} was not added to backup {name}, because {}", conflict.with_remedy()),

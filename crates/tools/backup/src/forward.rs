@@ -108,6 +108,7 @@ impl RollForward {
                 format_time(completed_us + 999_999)
             );
         }
+
         let log = |node: &str, after_us, covered_us| LogCoverage {
             node: node.to_owned(),
             after_us,
@@ -121,6 +122,7 @@ impl RollForward {
             (part.of.host_id.clone(), LogCoverage { ahead_us, ..log(&part.of.node, after_us, after_us) })
         };
         let mut unread: BTreeMap<String, LogCoverage> = parts.iter().map(of_part).collect();
+
         let mut forward = RollForward { until_us, ..RollForward::default() };
         forward.record_metadata(schema, 0);
         while let Some((host, mut found)) = unread.pop_first() {
@@ -141,6 +143,7 @@ impl RollForward {
                         log(&member.name, needed_after(parts, &member.host_id), chunk.wall.0)
                     });
                 }
+
                 if reported.cluster_id == schema.cluster_id {
                     forward.record_metadata(&reported, chunk.until.0);
                 }
@@ -169,6 +172,7 @@ impl RollForward {
         for (host, log) in &self.logs {
             let LogCoverage { node, gaps, pause, read_errors, .. } = log;
             let (covered_us, reached_us) = (log.covered_wall_us(), log.reached_wall_us());
+
             let gap = |(from, to): &(u64, u64)| {
                 format!(
                     "the commit log of {node} has a gap from {} to {}",
@@ -184,6 +188,7 @@ impl RollForward {
                      made at its end"
                 )
             }));
+
             if covered_us >= self.until_us {
                 continue;
             }
@@ -256,6 +261,7 @@ impl LogCoverage {
             if bundle.last_us <= self.reached_us {
                 continue;
             }
+
             progress.show(&format!("commit log of {}: {}", self.node, format_time(bundle.first_us)), None);
             let file = match read_file(&*store.fs, &bundle.path) {
                 Ok(file) => file,
@@ -264,6 +270,7 @@ impl LogCoverage {
                     continue;
                 }
             };
+
             for chunk in ArchiveChunk::decode_all(&bundle.path, &file) {
                 let chunk = match chunk {
                     // Bundles may overlap, so skip chunks that were already visited.
@@ -277,12 +284,14 @@ impl LogCoverage {
                 if self.last_us.is_some_and(|last_us| chunk.until.0 > last_us) {
                     return Ok(());
                 }
+
                 if chunk.since.0 > self.covered_us && self.covered_wall_us() < until_us {
                     self.gaps.push((self.covered_us, chunk.since.0));
                 }
                 let from_us = self.covered_us.max(chunk.since.0).saturating_sub(self.ahead_us);
                 self.covered_us = self.covered_us.max(chunk.until.0);
                 self.ahead_us = chunk.until.0.saturating_sub(chunk.wall.0);
+
                 if chunk.wall.0 > until_us {
                     // Record the pause even if this chunk is empty: after the clock ran ahead, the writes are
                     // in later chunks.
@@ -291,6 +300,7 @@ impl LogCoverage {
                     }
                     return Ok(());
                 }
+
                 self.reached_us = chunk.until.0;
                 self.fingerprint = self.fingerprint.wrapping_add(chunk.until.0);
                 visit(&chunk)?;

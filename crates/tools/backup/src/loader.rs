@@ -94,6 +94,7 @@ impl RestoreRun<'_> {
             let loader = BulkLoader::new(&self.options.node, &table.name, self.space).await?;
             checkpoint.begin(loader.time, loader.holds_rows);
             self.save_checkpoint(table, &checkpoint)?;
+
             let request = LoadParams {
                 table: table.name.clone(),
                 of: Some(table.source.id.clone()),
@@ -102,6 +103,7 @@ impl RestoreRun<'_> {
                 into: checkpoint.id.clone(),
                 started_us: (!self.options.merge).then_some(checkpoint.started_us),
             };
+
             let mut next = Some(checkpoint.position);
             let mut save = |position: LoadPosition| {
                 checkpoint.position = position;
@@ -114,6 +116,7 @@ impl RestoreRun<'_> {
             }
             count = loader.keys_sent();
         }
+
         checkpoint.done = true;
         self.save_checkpoint(table, &checkpoint)?;
         Ok(count)
@@ -166,6 +169,7 @@ fn read_chunks(
 ) -> anyhow::Result<()> {
     let (mut chunk, mut bytes) = (MergedChunk::default(), 0);
     let send = |chunk: MergedChunk| chunks.send(chunk).map_err(|_| EngineError::Interrupted);
+
     let read = snapshot::visit(fs, files, from, lost, &mut |token, key, record| {
         let malformed = |_| EngineError::Malformed { what: "a key in the backup", offset: 0 };
         let place = chunk.records.len()..chunk.records.len() + record.len();
@@ -178,6 +182,7 @@ fn read_chunks(
         }
         Ok(())
     });
+
     read.context(
         "cannot read the whole backup: `dunlin backup verify` lists all problems, and --partial restores the \
          readable data",

@@ -48,6 +48,7 @@ pub fn list(store: &BackupStore) -> anyhow::Result<()> {
 pub fn verify(store: &BackupStore, name: &str) -> anyhow::Result<()> {
     let backup = completeness::check(&catalog::find(store, name)?, &mut Inventory::new(store))?;
     let mut problems: Vec<String> = backup.problems.iter().map(Problem::with_remedy).collect();
+
     let total: u64 = backup.parts.iter().map(BackupPart::bytes).sum();
     let mut progress = ProgressReporter::start();
     let before = problems.len();
@@ -60,11 +61,13 @@ pub fn verify(store: &BackupStore, name: &str) -> anyhow::Result<()> {
         show_progress(&mut progress, done, total, "read");
     }
     drop(progress);
+
     if problems.len() > before {
         let remedy = "remove them, and the next `dunlin backup create` uploads them again";
         problems.push(format!("later backups share these files, which are corrupt or unreadable: {remedy}"));
     }
     verify_logs(store, &backup, &mut problems)?;
+
     if problems.is_empty() {
         let nodes = format_count(backup.parts.len() as u64, "node");
         outln!("backup {name} is valid: {nodes}, {}", format_size(total))?;
@@ -118,6 +121,7 @@ pub fn prune(store: &BackupStore, keep: usize) -> anyhow::Result<()> {
     let mut inventory = Inventory::new(store);
     for (name, backup) in backups {
         let found = completeness::check(&backup, &mut inventory)?;
+
         // An abandoned upload under the name of a complete backup must not make that backup look newer.
         let parts = if found.is_complete() { &found.parts } else { &backup.parts };
         let last = parts.iter().max_by_key(|part| part.created_us);
@@ -128,15 +132,18 @@ pub fn prune(store: &BackupStore, keep: usize) -> anyhow::Result<()> {
             PruneCandidate { name, is_complete: found.is_complete(), last_us, upload_number, backup };
         clusters.entry(cluster).or_default().push(candidate);
     }
+
     for mut all in clusters.into_values() {
         all.sort_by_key(|candidate| (candidate.upload_number, candidate.last_us));
         let old_by_upload = count_superseded(&all, keep);
         let uploaded_last: BTreeSet<String> = all[old_by_upload..].iter().map(|c| c.name.clone()).collect();
+
         all.sort_by_key(|candidate| candidate.last_us);
         let old_by_time = count_superseded(&all, keep);
         all[..old_by_time].sort_by_key(|candidate| uploaded_last.contains(&candidate.name));
         let oldest_kept =
             all[..old_by_time].partition_point(|candidate| !uploaded_last.contains(&candidate.name));
+
         for PruneCandidate { name, .. } in &all[oldest_kept..old_by_time] {
             errln!(
                 "keeping {name}: it was uploaded after a backup with a later time, so the clocks may have been wrong"
@@ -148,6 +155,7 @@ pub fn prune(store: &BackupStore, keep: usize) -> anyhow::Result<()> {
         }
         prune_logs(store, &all, &all[oldest_kept..])?;
     }
+
     // Sweep last: an interruption then leaves unreferenced SSTables, never a backup with missing ones.
     let (files, bytes) = sstables::sweep(store)?;
     let note =

@@ -50,9 +50,11 @@ pub async fn restore(store: &BackupStore, options: &RestoreOptions, space: &Sort
     let schema = schema_to_restore(options, &backup)?;
     let forward = roll_forward(store, options, parts, schema)?;
     let schema = forward.as_ref().map_or(schema, |forward| &forward.schema.origin);
+
     let mut admin = options.node.connect().await?;
     let info = admin.call(api::Info, &()).await?.read()?;
     let cluster = info.cluster_id.with_context(|| format!("{} has not joined a cluster yet", info.name))?;
+
     // Restores to different target times have separate checkpoints.
     let until = options.until.map(|until| format!("@{until}")).unwrap_or_default();
     let checkpoint_prefix = format!("restoring/{cluster}-{}{until}", options.name);
@@ -61,22 +63,26 @@ pub async fn restore(store: &BackupStore, options: &RestoreOptions, space: &Sort
     let mut tables = tables(options, schema, &backup, &checkpoint_prefix)?;
     let locks = tables.iter().map(|table| store.lock_checkpoint(&table.checkpoint_path));
     let _locks = locks.collect::<anyhow::Result<Vec<_>>>()?;
+
     let mut snapshot_times: SnapshotTimes =
         parts.iter().map(|part| (part.of.host_id.clone(), part.created_us)).collect();
     let roles = roles_to_restore(options, schema);
     let mut run = RestoreRun { store, options, space, admin, has_checkpoints: false };
+
     let load = async {
         if let Some(forward) = &forward {
             sort_logs(store, forward, &sorted, &mut tables)?;
             snapshot_times
                 .extend(forward.logs.iter().map(|(host, log)| (format!("log of {host}"), log.reached_us)));
         }
+
         run.define_keyspaces(schema, &tables).await?;
         // Create all tables first, so that a rejected table is detected before any row is written.
         let mut checkpoints = Vec::new();
         for table in &tables {
             checkpoints.push(run.prepare(table, &snapshot_times).await?);
         }
+
         // Restore roles before rows, so that the rows are never readable without the logins that protected them.
         run.restore_roles(roles).await?;
         if schema.requires_logins && !run.admin.call(api::Info, &()).await?.read()?.requires_logins {
@@ -87,6 +93,7 @@ pub async fn restore(store: &BackupStore, options: &RestoreOptions, space: &Sort
         }
         run.load_tables(&tables, checkpoints).await
     };
+
     let loaded = load.await;
     // Also after a failure, because every attempt sorts the logs again.
     if forward.is_some()
@@ -95,6 +102,7 @@ pub async fn restore(store: &BackupStore, options: &RestoreOptions, space: &Sort
         errln!("cannot remove {sorted}: {error}");
     }
     loaded?;
+
     if !run.has_checkpoints {
         return Ok(());
     }
@@ -156,6 +164,7 @@ impl RestoreRun<'_> {
     ) -> anyhow::Result<RestoreCheckpoint> {
         let name = &table.name;
         let saved: Option<RestoreCheckpoint> = self.store.read(&table.checkpoint_path)?;
+
         let (_, columns) = table
             .source
             .definition
@@ -167,6 +176,7 @@ impl RestoreRun<'_> {
         let quoted = TableName { keyspace: Some(keyspace.to_owned()), table: plain.to_owned() };
         let statement = format!("CREATE TABLE {quoted} ({columns}");
         let defined = self.define(&statement, true, Some(&table.source)).await?;
+
         // A different id means that the table was recreated, so the checkpointed rows are gone.
         if let Some(mut checkpoint) = saved.filter(|checkpoint| checkpoint.id == defined.id) {
             // Start over if a part was added or replaced since the checkpoint: it also has rows before the
@@ -178,6 +188,7 @@ impl RestoreRun<'_> {
             checkpoint.parts.clone_from(snapshot_times);
             return Ok(checkpoint);
         }
+
         if defined.holds_rows && !self.options.merge {
             bail!(
                 "{name} already holds rows, so nothing was restored: use --merge to merge the backup into it \
@@ -223,12 +234,14 @@ impl RestoreRun<'_> {
             );
         }
         self.has_checkpoints = saved.is_ok();
+
         for (table, checkpoint) in tables.iter().zip(checkpoints) {
             let name = &table.name;
             if checkpoint.done {
                 outln!("{name}: already restored")?;
                 continue;
             }
+
             let noun = if checkpoint.position == LoadPosition::default() { "key" } else { "more key" };
             let count = self.load_table(table, checkpoint).await.with_context(|| {
                 format!(
@@ -323,11 +336,13 @@ fn schema_to_restore<'b>(
             mixed.text
         );
     }
+
     let only = options.table.as_ref().and_then(|table| schema.tables.get(table)).map(|table| &table.id);
     let matters =
         |problem: &&Problem| only.zip(problem.table.as_ref()).is_none_or(|(only, table)| only == table);
     let problems: Vec<&Problem> = backup.problems.iter().filter(matters).collect();
     problems.iter().for_each(|problem| errln!("backup {name}: {}", problem.text));
+
     match (problems.is_empty(), options.partial) {
         (true, _) => {}
         (false, true) => {
@@ -359,11 +374,13 @@ fn tables(
                 files.push(SstFile { ranges: held.clone(), ..file.file()? });
             }
         }
+
         let name = options.into.as_ref().unwrap_or(name).clone();
         let stem = format!("{checkpoint_prefix}-{name}");
         let checkpoint_path = if stem.len() > STEM_BYTES_MAX { short_path(&stem) } else { stem } + ".json";
         tables.push(RestoreTable { name, source: source.clone(), files, checkpoint_path });
     }
+
     if let (Some(table), true) = (&options.table, tables.is_empty()) {
         let names: Vec<&str> = schema.tables.keys().map(String::as_str).collect();
         bail!("backup {} has no table {table}; it has {}", options.name, names.join(", "));

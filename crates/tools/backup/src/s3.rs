@@ -220,6 +220,7 @@ impl FsFile for Upload {
         let state = self.state.clone();
         let name = self.name.clone();
         let bytes = bytes.to_vec();
+
         self.fs.wait(|store| async move {
             let mut state = state.lock().await;
             match &mut *state {

@@ -134,6 +134,7 @@ pub fn upload(store: &BackupStore, name: &str, from: &dyn Fs, local: &BackupPart
     let mut inventory = Inventory::new(store);
     let stored = stored.inspect(|part| inventory.add_recorded_sizes(part));
     let upload_number = stored.map(|part| part.upload_number).max().unwrap_or(0).saturating_add(1);
+
     let mut part = BackupPart { upload_number, ..local.clone() };
     for file in &mut part.files {
         let mark = file.file()?.fingerprint(from).with_context(|| format!("cannot read {}", file.path))?;
@@ -142,11 +143,13 @@ pub fn upload(store: &BackupStore, name: &str, from: &dyn Fs, local: &BackupPart
         let sequence = file.sequence;
         file.path = format!("{SSTABLES}/{host}/{table}-{sequence:016x}-{mark:016x}.sst");
     }
+
     // Safety depends on this order: write the part, read the deletion lists, then list the copies.
     let stem = catalog::begin(store, name, &part)?;
     let lists = deletion_lists(store)?;
     // A corrupt deletion list could name any copy, so it makes all existing copies unsafe to reuse.
     let is_safe = |copy: &String| lists.values().all(|list| list.as_ref().is_some_and(|l| !l.contains(copy)));
+
     let mut uploads = Vec::new();
     for (file, source) in part.files.iter_mut().zip(&local.files) {
         match inventory.copies(file)?.into_iter().find(is_safe) {
@@ -157,6 +160,7 @@ pub fn upload(store: &BackupStore, name: &str, from: &dyn Fs, local: &BackupPart
             }
         }
     }
+
     let total: u64 = uploads.iter().map(|(source, _)| source.bytes).sum();
     let mut progress = ProgressReporter::start();
     let mut done = 0;
@@ -166,6 +170,7 @@ pub fn upload(store: &BackupStore, name: &str, from: &dyn Fs, local: &BackupPart
             show_progress(&mut progress, done, total, "sent");
         })?;
     }
+
     if store.key_id.is_some() {
         inventory.listed.clear();
         for file in &mut part.files {
@@ -174,6 +179,7 @@ pub fn upload(store: &BackupStore, name: &str, from: &dyn Fs, local: &BackupPart
             }
         }
     }
+
     catalog::finish(store, name, &stem, &part)?;
     Ok(total)
 }
@@ -217,6 +223,7 @@ pub fn sweep(store: &BackupStore) -> anyhow::Result<(usize, u64)> {
         let files = store.entries(&dir)?.into_iter().filter(|entry| !entry.is_dir);
         present.extend(files.map(|entry| (format!("{dir}/{}", entry.name), entry.bytes)));
     }
+
     let mut garbage = present.clone();
     retain_unneeded(store, &mut garbage)?;
     if !garbage.is_empty() {
@@ -228,6 +235,7 @@ pub fn sweep(store: &BackupStore) -> anyhow::Result<(usize, u64)> {
         garbage.keys().try_for_each(|path| store.remove(path))?;
         store.remove(&own_list)?;
     }
+
     // The sweep that wrote a list may just be slow, so keep the list until none of its files remain.
     let is_gone = |path: &String| !present.contains_key(path) || garbage.contains_key(path);
     for (path, list) in &earlier_lists {

@@ -169,6 +169,7 @@ impl BackupStore {
             let mut at = 0;
             // Copy under a temporary name, so that an interrupted copy is never taken for a complete file.
             let output = self.fs.open(&format!("{path}.tmp"), OpenMode::Truncate)?;
+
             let mut buffer = vec![0; COPY_BUFFER_BYTES];
             loop {
                 let read = input.read_at(at, &mut buffer)?;
@@ -179,9 +180,11 @@ impl BackupStore {
                 at += read as u64;
                 on_progress(read as u64);
             }
+
             output.sync()?;
             install_temporary(&*self.fs, path)
         };
+
         match copy() {
             // Objects appear atomically: if this one exists, only the response to the completion request was
             // lost.

@@ -98,6 +98,7 @@ impl LoadCheckpoint {
     ) -> anyhow::Result<LoadCheckpoint> {
         let (name, table) = (path.display(), loader.table.id.to_string());
         let target = format!("{}.{}", loader.table.keyspace, loader.table.name);
+
         // Without its checkpoint, that load could only be repeated at a later time, over what clients wrote since.
         if let Some(other) = saved.as_ref().map(|saved| &saved.target).filter(|other| **other != target) {
             bail!("{name} belongs to an unfinished load into {other}: delete it, or use --checkpoint");
@@ -107,6 +108,8 @@ impl LoadCheckpoint {
             saved.as_ref().is_none_or(|saved| saved.cluster == cluster),
             "{name} belongs to an unfinished load into another cluster: check --host, delete it, or use --checkpoint"
         );
+
+        // A resumed load keeps its first time, so that it does not replace what clients have written since.
         if let Some(saved) = saved.filter(|saved| saved.table == table) {
             ensure!(
                 saved.input == input,
@@ -116,6 +119,7 @@ impl LoadCheckpoint {
             errln!("resuming the load in {name}");
             return Ok(LoadCheckpoint { merge: merge || saved.merge, ..saved });
         }
+
         ensure!(
             merge || !loader.holds_rows,
             "{target} already holds rows, so nothing was loaded: use --merge, or COPY in `dunlin shell`"
@@ -221,6 +225,7 @@ async fn send_lines(
         // The next chunk is encoded while this one is sorted.
         encoding = start_encoding(lines, encoder).await?;
         let (results, chunk) = current.await?;
+
         for (FileRecord { line, raw, .. }, encoded) in chunk.iter().zip(results) {
             if let Err(reason) = &encoded {
                 rejects.reject(*line, &reason.to_string(), raw)?;
@@ -233,6 +238,7 @@ async fn send_lines(
             }
         }
     }
+
     loader.send(pass, request, save).await.map(drop)
 }
 

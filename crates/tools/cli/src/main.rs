@@ -42,11 +42,13 @@ fn main() -> ExitCode {
     if arguments.first().is_some_and(|name| Path::new(name).ends_with("nodetool")) {
         return dunlin_nodetool::main(arguments);
     }
+
     let cli: DunlinCli = match dunlin_terminal::parse(&arguments, |error| advice(error, &arguments)) {
         Ok(cli) => cli,
         Err(status) => return status,
     };
     let format = cli.command.format();
+
     let done = match cli.command {
         DunlinCommand::Server(args) => Ok(server::run(&args)),
         DunlinCommand::CheckConfig(args) => server::check(&args),

@@ -53,6 +53,7 @@ pub async fn get(args: GetArgs) -> anyhow::Result<ExitCode> {
     let read = table.client.get(&args.target.table, &key).timeout(table.remaining()).all_columns();
     let found = read.await.map_err(|error| table.explain_error(error, false))?;
     let context = found.context.as_ref().map(Context::as_str);
+
     match args.format {
         Format::Json => {
             let columns = table.schema.value_columns();
@@ -76,6 +77,7 @@ pub async fn get(args: GetArgs) -> anyhow::Result<ExitCode> {
             }
         }
     }
+
     Ok(if found.is_absent() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
@@ -120,6 +122,7 @@ pub async fn put(args: PutArgs) -> anyhow::Result<ExitCode> {
             None => None,
         },
     };
+
     let table = TableClient::open(&args.target).await?;
     let key = table.parse_key(&args.key)?;
     let ty = &table.schema.only_value_column()?.ty;
@@ -128,6 +131,7 @@ pub async fn put(args: PutArgs) -> anyhow::Result<ExitCode> {
         (Some(bytes), ColumnType::Text | ColumnType::Ascii | ColumnType::Blob) => bytes.into(),
         (Some(bytes), _) => CqlValue::from_text(ty, String::from_utf8_lossy(&bytes).trim())?,
     };
+
     let mut write = table.client.put(&args.target.table, &key, value);
     if let Some(context) = &args.context {
         write = write.context(Context::new(context));
@@ -179,6 +183,7 @@ pub async fn scan(args: ScanArgs) -> anyhow::Result<ExitCode> {
     if let Some(limit) = args.limit {
         scan = scan.limit(limit);
     }
+
     let mut rows = scan.all_columns();
     let mut text = String::new();
     while let Some(row) = rows.next().await {
@@ -194,6 +199,7 @@ pub async fn scan(args: ScanArgs) -> anyhow::Result<ExitCode> {
             write_or_stop(std::mem::take(&mut text).as_bytes())?;
         }
     }
+
     write_or_stop(text.as_bytes())?;
     Ok(ExitCode::SUCCESS)
 }

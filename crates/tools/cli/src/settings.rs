@@ -51,9 +51,11 @@ impl Settings {
             },
             given => given.to_vec(),
         };
+
         let chosen_timeout = file.pick(options.timeout, "DUNLIN_TIMEOUT", "timeout")?.map(|s| s.0);
         let consistency = file.pick(consistency, "DUNLIN_CONSISTENCY", "consistency")?;
         let timeout = chosen_timeout.unwrap_or(timeout);
+
         let mut connector =
             Connector::new(timeout).with_long_query_timeout(chosen_timeout.unwrap_or(LONG_QUERY_TIMEOUT));
         if let Some(tls) = tls(options, &file)? {
@@ -62,6 +64,7 @@ impl Settings {
         if let Some((user, password)) = login(options, &file)? {
             connector = connector.login(user, password);
         }
+
         let hosts = nodes.iter().map(ToString::to_string).collect();
         Ok(Settings { hosts, timeout, consistency: consistency.unwrap_or(Consistency::Quorum), connector })
     }
@@ -95,6 +98,7 @@ fn tls(options: &ConnectArgs, file: &ClientConfigFile) -> anyhow::Result<Option<
     let key = file.pick_path(&options.tls_key, "DUNLIN_TLS_KEY", "tls.key")?;
     let name: Option<String> =
         file.pick(options.tls_server_name.clone(), "DUNLIN_TLS_SERVER_NAME", "tls.server_name")?;
+
     let ca = match ca {
         None if options.ssl => variable("SSL_CERTFILE")?,
         given => given,
@@ -107,6 +111,7 @@ fn tls(options: &ConnectArgs, file: &ClientConfigFile) -> anyhow::Result<Option<
         }
         return Ok(None);
     };
+
     let mut tls = ClientTls::from_ca_file(ca)?;
     tls = match (certificate, key) {
         (None, None) => tls,
@@ -129,6 +134,7 @@ fn login(options: &ConnectArgs, file: &ClientConfigFile) -> anyhow::Result<Optio
         }
         return Ok(None);
     };
+
     // Use the highest-precedence source that sets a password in either form (file or literal).
     let password = match &options.password_file {
         Some(path) => Some(first_line(path)?),

@@ -70,14 +70,18 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
         args.header,
     )?;
     ensure!(copy.rejects.is_none(), "verify writes no rejects file");
+
     let file = tokio::fs::File::open(&args.file).await.with_context(|| format!("cannot read {name}"))?;
     let bytes = file.metadata().await?.len();
+
     let mut connection = args.target.settings()?.connect(0).await?;
     let table = &args.target.table;
     let schema = connection.schema(table).await?.with_context(|| format!("table {table} does not exist"))?;
+
     let mut records = RecordReader::new(file, &copy.format);
     let mapping = read_mapping(&copy, &schema, &mut records, &CopyProgress::default()).await;
     let mapping = mapping.with_context(|| name.clone())?;
+
     let results = VerifyResults::default();
     let mut run = ReadPipeline { mapping, connection, waiting: VecDeque::new(), bytes: 0, results };
     let mut progress = ProgressReporter::start();
@@ -95,10 +99,12 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
                 continue;
             }
         };
+
         if let Some(values) = statics.as_ref().filter(|_| statics != last_statics) {
             run.queue_read(ExpectedValues::new(&run.mapping, record.line, values)).await?;
         }
         last_statics = statics;
+
         let Some(row) = row.map(|row| ExpectedValues::new(&run.mapping, record.line, &row)) else { continue };
         match &mut open {
             Some(open) if !row.context.is_empty() && open.key == row.key && open.context == row.context => {
@@ -110,9 +116,11 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
                 }
             }
         }
+
         let share = (bytes > 0).then(|| records.file_position() as f64 / bytes as f64);
         progress.show(&format!("{} keys checked", run.results.checked), share);
     }
+
     if let Some(last) = open {
         run.queue_read(last).await?;
     }
@@ -189,10 +197,12 @@ impl ReadPipeline {
         };
         let mut reply = self.connection.receive().await?.with_context(|| format!("cannot read key {key}"))?;
         reply.rows.retain(|row| !is_short || row.last() == Some(&None));
+
         self.bytes -= values.iter().map(String::len).sum::<usize>();
         values.sort_unstable();
         values.dedup();
         let mismatch = self.find_mismatch(&reply, is_static, &values);
+
         let results = &mut self.results;
         results.checked += 1;
         match mismatch {
@@ -253,10 +263,12 @@ fn report(results: &VerifyResults) -> anyhow::Result<ExitCode> {
         };
         lines.push((*line, format!("line {line}: {} {description}", shorten(key))));
     }
+
     lines.sort_unstable();
     for (_, line) in lines.iter().take(SHOWN_MAX as usize) {
         outln!("{}", printable(line))?;
     }
+
     let mismatches = results.mismatches.len() as u64 + results.untracked;
     outln!(
         "checked: {}, mismatches: {mismatches} (missing {missing}, different {different}, with siblings {siblings}), unreadable rows: {}",

@@ -74,6 +74,7 @@ fn apply(mirror: &mut Connection, batch: &ChangeBatch) -> rusqlite::Result<()> {
             }
         };
     }
+
     transaction.execute("REPLACE INTO checkpoint VALUES (1, ?)", [batch.token.as_str()])?;
     transaction.commit()
 }

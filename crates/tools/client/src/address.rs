@@ -42,6 +42,7 @@ impl NodeAddress {
         } else {
             whole.split_once(':').map_or((whole, None), |(host, port)| (host, Some(port)))
         };
+
         if host.is_empty() || host.contains(|c: char| c.is_whitespace() || "/@,'\"[]".contains(c)) {
             return Err(bad("expected HOST or HOST:PORT"));
         }

@@ -178,6 +178,7 @@ impl Connection {
                 Ok(None) => {}
                 Err(error) => return Err(self.protocol(error.to_string())),
             }
+
             // A server of another protocol might wait forever for more input, so probe it after a short time.
             let wait = if self.peer_protocol == PeerProtocol::Unknown {
                 remaining.min(HANDSHAKE_MAX)

@@ -97,6 +97,7 @@ impl Dispatch {
             }
             _ => (None, false),
         };
+
         let mut data_center = None;
         let mut tried: Vec<Arc<PooledNode>> = Vec::new();
         let mut earlier: Option<ClientError> = None;
@@ -106,6 +107,7 @@ impl Dispatch {
             let attempts_max = (self.cluster.len() + 1).max(ATTEMPTS_MIN);
             let is_last = tried.len() + 1 >= attempts_max;
             let attempt = self.plan_attempt(text.clone(), idempotence, deadline, is_last);
+
             let outcome = async {
                 if is_local {
                     Box::pin(self.check_data_center(&node, data_center.as_ref(), &attempt)).await?;
@@ -116,6 +118,7 @@ impl Dispatch {
                 Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };
+
             if error.maybe_applied() && data_center.is_none() {
                 data_center = node.data_center.get().cloned();
             }
@@ -123,6 +126,7 @@ impl Dispatch {
             let failed = u32::try_from(tried.len()).unwrap_or(u32::MAX);
             let pause = retry_delay(idempotence, &error, failed, self.cluster.has_untried(&tried));
             let error = error_to_report(earlier, error);
+
             match pause {
                 // A pause that reaches the deadline leaves no time for an attempt, so report the error now.
                 Some(pause) if !is_last && Instant::now() + pause < deadline.at => sleep(pause).await,
@@ -212,6 +216,7 @@ impl Dispatch {
             Some(cached) => cached.clone(),
             None => self.fetch_schema(table, deadline).await?,
         };
+
         let outcome = match statement(&schema).map(text) {
             Ok(text) => self.run(text, idempotence(&schema), deadline).await,
             Err(error) => Err(error),
@@ -220,6 +225,7 @@ impl Dispatch {
             Ok(decoded) => return Ok(decoded),
             Err(error) => error,
         };
+
         let may_be_stale = match &error {
             ClientError::Failed(failure) => failure.is_invalid(),
             ClientError::NoColumn { .. }
@@ -232,6 +238,7 @@ impl Dispatch {
         if cached.is_none() || !may_be_stale {
             return Err(error);
         }
+
         let fresh = self.fetch_schema(table, deadline).await?;
         if fresh == schema {
             return Err(error);

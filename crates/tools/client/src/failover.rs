@@ -183,12 +183,14 @@ impl FailoverConnection {
         loop {
             attempts_left -= 1;
             self.was_sent = false;
+
             // The connection is put back only after a reply: a late reply would be mistaken for the next
             // statement's.
             let mut connection = self.take_connection(deadline, &mut on_event).await?;
             if matches!(on_lost_reply, OnLostReply::ResendWithin(limit) if started.elapsed() >= limit) {
                 return Err(FailoverError::TimedOut);
             }
+
             // Set before sending, because the future may be dropped once the statement is already on its way.
             self.was_sent = true;
             let outcome = match self.long_timeout(statement) {
@@ -203,6 +205,7 @@ impl FailoverConnection {
             let Ok(outcome) = outcome else {
                 return Err(FailoverError::TimedOut);
             };
+
             match outcome {
                 Ok(reply) => {
                     self.connection = Some(connection);
@@ -265,12 +268,14 @@ impl FailoverConnection {
             self.is_lost = true;
             on_event(FailoverEvent::Closed { node: self.node() });
         }
+
         let mut failure = FailoverError::TimedOut;
         for offset in 0..self.nodes.len() {
             let index = self.index_after(offset);
             let is_last = offset + 1 == self.nodes.len();
             // An unresponsive node must not use up the time that is needed to try the others.
             let limit = if is_last { deadline } else { deadline.min(Instant::now() + CONNECT_MAX) };
+
             let mut rejected = Vec::new();
             let on_rejected = |name, error| {
                 on_event(FailoverEvent::SettingRejected { name, error: &error });
@@ -285,6 +290,7 @@ impl FailoverConnection {
                     // Otherwise a rejected setting would be replayed and reported again on every reconnect.
                     self.settings.retain(|(name, _)| rejected.iter().all(|(other, _)| other != name));
                     (self.current, self.is_lost) = (index, false);
+
                     // The pending statement must not run in another keyspace, or at another consistency level.
                     let Some((_, error)) = rejected.pop() else { return Ok(connection) };
                     self.connection = Some(connection);

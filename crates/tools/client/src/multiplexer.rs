@@ -115,6 +115,7 @@ async fn send(
             // Only statements that are already queued are added, so coalescing never waits for more.
             next = if coalesced.len() < COALESCE_BYTES { queued.try_recv().ok() } else { None };
         }
+
         write_both(&mut stream, &mut coalesced, &[]).await?;
     }
 }

@@ -154,6 +154,7 @@ impl PooledNode {
         let slot = self.choose();
         slot.in_flight.fetch_add(1, Ordering::Relaxed);
         scopeguard::defer! { slot.in_flight.fetch_sub(1, Ordering::Relaxed); }
+
         let busy = || ClientError::Busy { addr: self.addr.clone() };
         // If the connection closes between the check and the send, replace it once.
         for _ in 0..2 {
@@ -161,6 +162,7 @@ impl PooledNode {
             let permit = permit.await.map_err(|_| busy())?.map_err(|_| busy())?;
             let opened = timeout_at(attempt.connect.min(attempt.response), slot.pipe(self, &on_peers));
             let pipe = opened.await.map_err(|_| self.connect_error(timed_out()))??;
+
             let (response, receiver) = oneshot::channel();
             pipe.send(SubmittedStatement {
                 text: attempt.text.clone(),
@@ -176,6 +178,7 @@ impl PooledNode {
                 Err(_) => return Err(self.no_response_error(timed_out(), attempt)),
             }
         }
+
         let source = std::io::Error::new(
             std::io::ErrorKind::ConnectionReset,
             "the node closed each new connection before the statement could be sent",
@@ -221,12 +224,14 @@ impl PooledNode {
             other => other,
         };
         let mut connection = self.settings.connector.connect(&self.addr).await.map_err(not_broken)?;
+
         let level = self.settings.consistency;
         if let Some(level) = level {
             connection.queue(&format!("CONSISTENCY {level}"));
         }
         connection.queue(PEERS_QUERY);
         connection.flush().await.map_err(not_broken)?;
+
         if level.is_some() {
             connection.receive().await.map_err(not_broken)??;
         }

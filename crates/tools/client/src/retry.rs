@@ -60,6 +60,7 @@ pub(crate) fn retry_delay(
         ClientError::Failed(failure) => failure,
         _ => return None,
     };
+
     match (idempotence, failure.kind()?) {
         // This arm must come first: the next ones retry regardless of idempotence.
         (Idempotence::NotIdempotent, _) if failure.maybe_applied() => None,

@@ -62,11 +62,13 @@ pub(crate) fn append(out: &mut Vec<u8>, text: &str) -> Result<(), StatementTextE
             () if closes(b"\n;") => b"\n;",
             () => return Err(StatementTextError::Unfinished),
         };
+
         out.extend_from_slice(text.as_bytes());
         out.extend_from_slice(end);
         out.push(b'\n');
         return Ok(());
     };
+
     let (statement, rest) = text.split_at(end);
     let mut after = Splitter::new();
     if after.feed(rest.as_bytes()).is_some() || !after.is_at_start() {
@@ -76,6 +78,7 @@ pub(crate) fn append(out: &mut Vec<u8>, text: &str) -> Result<(), StatementTextE
     if !begins && statements(statement).all(|piece| piece.is_blank()) {
         return Err(StatementTextError::Empty);
     }
+
     out.extend_from_slice(statement.as_bytes());
     out.push(b'\n');
     Ok(())

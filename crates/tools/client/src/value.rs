@@ -249,6 +249,7 @@ impl CqlValue {
         let all = |values: Vec<CqlValue>, ty| -> Result<Vec<Term>, TypeError> {
             values.into_iter().map(|value| element(value, ty)).collect()
         };
+
         match (value_type, self) {
             (ColumnType::List(ty), CqlValue::List(values)) => all(values, ty).map(Term::List),
             (ColumnType::Set(ty), CqlValue::Set(values) | CqlValue::List(values)) => {
@@ -291,6 +292,7 @@ impl CqlValue {
                 own.name()
             )));
         }
+
         let literal = match (value_type, self) {
             (ColumnType::Text | ColumnType::Ascii, CqlValue::Blob(bytes)) => {
                 match SharedText::try_from(bytes) {
@@ -308,6 +310,7 @@ impl CqlValue {
                 _ => return Err(value.mismatch(value_type)),
             },
         };
+
         value_bytes(value_type, literal.clone())?;
         Ok(literal)
     }
@@ -316,6 +319,7 @@ impl CqlValue {
     fn term(&self) -> Term {
         let all = |values: &[CqlValue]| -> Vec<Term> { values.iter().map(CqlValue::term).collect() };
         let stored = |ty, bytes: &[u8]| Literal::Text(value_text(ty, &Bytes::copy_from_slice(bytes)).into());
+
         Term::Literal(match self {
             CqlValue::Text(text) => Literal::Text(text.to_string()),
             CqlValue::Number(text) => Literal::Number(text.to_string()),

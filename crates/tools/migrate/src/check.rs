@@ -23,6 +23,7 @@ pub(crate) async fn run(args: MigrateCheckArgs) -> Result<bool> {
         DriverSession::connect(from, (&args.source).into(), scan.from_consistency, data_center).await?;
     let catalog = SchemaCatalog::read(&source).await?.select(&args.scope)?;
     let mut is_copyable = report_schema(&catalog)?;
+
     let scanner = RingScanner::new(scan);
     let mut rejected = 0;
     for part in catalog.tables().flat_map(|table| TablePart::of(table, !scan.without_element_times)) {
@@ -39,6 +40,7 @@ pub(crate) async fn run(args: MigrateCheckArgs) -> Result<bool> {
             rejected += result.with_context(|| format!("cannot check {part}"))?;
         }
     }
+
     if rejected > 0 {
         outln_or_stop!(
             "{} WILL BE REJECTED. Change such rows in the source; \

@@ -110,6 +110,7 @@ impl DriverSession {
                 .with_context(|| format!("cannot read the password file {}", path.display()))?;
             builder = builder.user(user, text.lines().next().unwrap_or_default());
         }
+
         let side = access.side;
         let session =
             open_session(builder, host, data_center).await.map_err(|error| match error.downcast_ref() {
@@ -124,10 +125,12 @@ impl DriverSession {
             is_dunlin: false,
             last_warning: Cell::new(None),
         };
+
         if let Some(name) = data_center {
             let known = cluster.data_centers();
             ensure!(known.contains(name), "the {side} has no data centre {name:?}, only {known:?}");
         }
+
         let mut local = cluster
             .query::<(String, String)>("SELECT release_version, partitioner FROM system.local")
             .await?;
@@ -138,6 +141,7 @@ impl DriverSession {
             "the {side} uses {partitioner}, but only Murmur3Partitioner can be scanned"
         );
         cluster.version = version;
+
         // Dunlin reports a release of Cassandra, but only it has this table.
         let own = "SELECT table_name FROM system_schema.tables WHERE keyspace_name = 'system' AND table_name = 'tables'";
         cluster.is_dunlin = !cluster.query::<(String,)>(own).await?.is_empty();
@@ -192,6 +196,7 @@ impl DriverSession {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
+
             let message = match server_error(&error) {
                 Some((DbError::Invalid | DbError::SyntaxError | DbError::ConfigError, message)) => {
                     return Err(
@@ -205,6 +210,7 @@ impl DriverSession {
                 None => error.to_string(),
             };
             ensure!(started.elapsed() < RETRY_PERIOD, "requests to the {side} keep failing: {message}");
+
             if self.last_warning.get().is_none_or(|last| last.elapsed() >= WARNING_INTERVAL) {
                 self.last_warning.set(Some(Instant::now()));
                 errln!("retrying a request to the {side}: {message}");

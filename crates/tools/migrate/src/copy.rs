@@ -35,21 +35,26 @@ pub(crate) async fn run(args: MigrateCopyArgs) -> Result<bool> {
         errln!("The schema is ready.");
         return Ok(report_roles(has_all_roles));
     }
+
     let mut sources = Vec::new();
     for part in &clusters.parts {
         sources.push(PartReader::prepare(&clusters.source, part).await?);
     }
+
     let checkpoint = RefCell::new(CopyCheckpoint::open(&args.checkpoint)?);
     clusters.create_schema().await?;
     let has_all_roles = copy_roles(&args, &clusters).await?;
+
     let scanner = RingScanner::new(&args.clusters.scan);
     let mut rows = 0;
     let mut failed = 0;
     for source @ PartReader { part, .. } in &sources {
         let result = copy_part(&clusters, source, &scanner, &checkpoint).await;
+        // Saved before an error is returned, so that the next run resumes here.
         checkpoint.borrow_mut().save()?;
         let done =
             result.with_context(|| format!("the copy stopped in {part} (the same command resumes it)"))?;
+
         let copied = done.position.rows.saturating_sub(done.failed);
         errln!("copied {part}: {}", count_rows(copied));
         if done.failed > 0 {
@@ -64,6 +69,7 @@ pub(crate) async fn run(args: MigrateCopyArgs) -> Result<bool> {
         }
         (rows, failed) = (rows + copied, failed + done.failed);
     }
+
     checkpoint.into_inner().finish(clusters.parts.iter().map(ToString::to_string))?;
     match failed {
         0 => errln!("Copied {}. Compare the clusters with `dunlin migrate verify`.", count_rows(rows)),
@@ -105,6 +111,7 @@ async fn copy_part(
     let name = source.part.to_string();
     let target = PartReader::prepare(&clusters.target, part).await?;
     let writer = PartWriter::prepare(&target).await?;
+
     let (from, to) =
         (clusters.source.table_id(&part.table).await?, clusters.target.table_id(&part.table).await?);
     let start = resume(checkpoint.borrow_mut().part(&name), part, format!("{from} {to} {}", part.select()));
@@ -112,6 +119,7 @@ async fn copy_part(
     if start.rows > 0 {
         collisions.resume();
     }
+
     let process = async |rows: Vec<TimedRow>| {
         wait_for_list_writes(part, &rows).await?;
         concurrently(rows.iter().map(|row| copy_row(part, &writer, &collisions, row))).await
@@ -134,6 +142,7 @@ async fn copy_part(
         }
         checkpoint.save_if_due()
     };
+
     scanner.scan("copying", source, start, process, advanced).await?;
     Ok(checkpoint.borrow_mut().part(&name).clone())
 }

@@ -102,11 +102,13 @@ impl<'a> KeyCollisions<'a> {
         if canonical[..length] == key[..length] {
             return Ok(false);
         }
+
         // The source compares clustering values by value, so their bytes can stay.
         canonical[length..].clone_from_slice(&key[length..]);
         if self.source.get_if_valid(&canonical).await?.is_some() {
             return Ok(true);
         }
+
         let Some(identity) = KeyIdentity::of(part, key) else { return Ok(false) };
         // The values are copied, because they would keep their whole page allocated.
         let partition: Vec<Vec<u8>> = key[..length].iter().map(|value| value.to_vec()).collect();

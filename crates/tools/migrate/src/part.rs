@@ -112,6 +112,7 @@ impl PartColumn {
         if !self.has_times {
             return Ok(cells);
         }
+
         let list = ColumnType::list(ColumnType::Blob);
         let (times, ttls) =
             (self.split(&list, results.next().flatten())?, self.split(&list, results.next().flatten())?);
@@ -119,6 +120,7 @@ impl PartColumn {
             cells.is_empty() || times.len() == cells.len() && [0, cells.len()].contains(&ttls.len()),
             "its write times and TTLs do not match its values"
         );
+
         for (cell, time) in cells.iter_mut().zip(times) {
             cell.written = i64::from_be_bytes(time.context("a value has no write time")?[..].try_into()?);
         }

@@ -46,13 +46,16 @@ impl<'a> PartReader<'a> {
             result => result,
         };
         let by_key = by_key.with_context(|| format!("cannot read {part}"))?;
+
         let mut by_short_key = BTreeMap::new();
         for length in part.key_length_min()..part.key().len() {
             let text = format!("{select} {} LIMIT 1", where_equal(&part.key()[..length]));
             by_short_key.insert(length, cluster.prepare(&text).await?);
         }
+
         let token = format!("token({})", quoted_names(part.table.partition_key()).join(", "));
         let by_tokens = cluster.prepare(&format!("{select} WHERE {token} >= ? AND {token} <= ?")).await?;
+
         Ok(PartReader {
             cluster,
             part,
@@ -97,11 +100,13 @@ impl<'a> PartReader<'a> {
         };
         let (result, next) = self.cluster.retry(request).await?;
         let result = result.into_rows_result()?;
+
         match result.rows_bytes_size().checked_div(result.rows_num()) {
             Some(row_bytes) => self.page_rows.update(|rows| rows.min(PAGE_BYTES / row_bytes.max(1))),
             // An empty page says nothing about the size of rows.
             None => self.page_rows.update(|rows| rows / 2),
         }
+
         let next = next.into_paging_control_flow().continue_value();
         let paging_state = next.and_then(|state| Some(state.as_bytes_slice()?.to_vec()));
         Ok(PartPage { rows: self.decode(&result)?, scanned: result.rows_num(), paging_state })

@@ -55,6 +55,7 @@ impl<'a> RowChecker<'a> {
                         (elements.is_empty() && lists.is_empty()) || stored < ROW_BYTES_MAX,
                         "the row reaches {ROW_BYTES_MAX} bytes before all its elements are written"
                     );
+
                     // Each statement has a single change, to which its lists belong.
                     let added = lists.iter().flat_map(ListChange::values);
                     let sizes = cells.iter().flat_map(|cell| &cell.1).chain(added).map(Bytes::len);
@@ -67,6 +68,7 @@ impl<'a> RowChecker<'a> {
                     values += size;
                 }
             }
+
             ensure!(
                 keys + values <= MUTATION_BYTES_MAX,
                 "the row needs a batch of more than {MUTATION_BYTES_MAX} bytes"

@@ -46,6 +46,7 @@ pub(crate) async fn copy(
             Err(error) => Err(error.context(format!("cannot copy {}", printable(&what)))),
         }
     };
+
     let restricted = restricted_roles(source).await?;
     for role in roles.values_mut().filter(|role| !existing.contains_key(&role.name)) {
         let notes = withhold_access(role, restricted.contains(&role.name));
@@ -54,6 +55,8 @@ pub(crate) async fn copy(
             notes.iter().for_each(|note| errln!("  note: {note}"));
         }
     }
+
+    // Read again, because the target may have rejected some of the roles.
     let present = read(target).await?;
     let is_wanted = |on: &Resource| match on {
         Resource::Role(name) => present.contains_key(name),
@@ -75,6 +78,7 @@ pub(crate) async fn copy(
             }
         }
     }
+
     if !roles.is_empty() && roles.values().all(|role| role.grants.is_empty()) {
         errln!("note: the source has no permissions; if it allows everything, GRANT them on the target");
     }
@@ -114,6 +118,7 @@ async fn read(cluster: &DriverSession) -> Result<Roles> {
         let side = cluster.side;
         format!("cannot read system_auth on the {side}: log in there as a superuser, or give --without-roles")
     };
+
     let query = "SELECT role, can_login, is_superuser, member_of, salted_hash FROM system_auth.roles";
     let rows: Vec<RoleRow> = cluster.query(query).await.with_context(context)?;
     let mut roles = Roles::new();
@@ -131,6 +136,7 @@ async fn read(cluster: &DriverSession) -> Result<Roles> {
             roles.insert(name, role);
         }
     }
+
     let query = "SELECT role, resource, permissions FROM system_auth.role_permissions";
     let rows: Vec<(String, String, Option<Vec<String>>)> =
         cluster.query(query).await.with_context(context)?;
@@ -189,6 +195,7 @@ fn missing_grants(
         let grant = RoleGrant { is_grant: true, role: of.clone(), member: role.name.clone() };
         (format!("the membership in {of}"), RoleStatement::Membership(grant))
     });
+
     let grants = role.grants.iter().filter(|(on, _)| is_wanted(on)).filter_map(|(on, granted)| {
         // Older releases accept any permission on system tables, but Dunlin's are read-only.
         let is_system = on.keyspace().is_some_and(dunlin_cql::system::is_keyspace);
@@ -204,6 +211,7 @@ fn missing_grants(
             (format!("the permissions on {on}"), RoleStatement::Grant(grant))
         })
     });
+
     memberships.chain(grants).collect()
 }
 

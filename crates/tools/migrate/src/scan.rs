@@ -56,6 +56,7 @@ impl RingScanner {
         // All jobs together read at most a quarter of a second's rows at once.
         let burst = self.rate.map_or(usize::MAX, |rate| rate.get() as usize / 4);
         let page_rows = (burst / self.jobs).clamp(1, PAGE_ROWS_MAX);
+
         let scan_range = async |range: u8| -> Result<()> {
             while !position.borrow().finished.contains(&range) {
                 let paging_state = position.borrow().started.get(&range).cloned();
@@ -63,6 +64,7 @@ impl RingScanner {
                 let rows = page.rows.len() as u64;
                 let pause_until = self.charge(page.scanned);
                 let result = process(page.rows).await?;
+
                 {
                     let mut position = position.borrow_mut();
                     position.advance(range, rows, page.paging_state);
@@ -80,6 +82,7 @@ impl RingScanner {
             }
             Ok(())
         };
+
         stream::iter(0..RANGES).map(&scan_range).buffer_unordered(self.jobs).try_collect::<()>().await?;
         Ok(position.into_inner().rows)
     }

@@ -36,6 +36,7 @@ pub(crate) fn convert_table(table: &mut Value) -> Vec<String> {
             *class = json!(equivalent);
         }
     }
+
     let mut notes = Vec::new();
     for (name, value) in table["extensions"].as_object().cloned().unwrap_or_default() {
         let settings = value.as_str().and_then(extension_settings);

@@ -61,6 +61,7 @@ impl SystemSchemaRows {
                 all.0.insert(table.to_owned(), rows);
             }
         }
+
         if cluster.is_dunlin {
             let query = "SELECT keyspace_name, table_name, conflicts FROM system.tables";
             let modes: Vec<(String, String, String)> = cluster.query(query).await?;
@@ -95,8 +96,10 @@ impl SystemSchemaRows {
             ["replication", "durable_writes"].map(|name| format!("{name} = {}", literal(&row[name])));
         let statement = format!("CREATE KEYSPACE {} WITH {}", Quoted(keyspace), options.join(" AND "));
         let mut objects = vec![object("keyspace", row, "keyspace_name", Ok(statement))];
+
         let types = in_dependency_order(self.of("types", keyspace).collect());
         objects.extend(types.into_iter().map(|row| object("type", row, "type_name", Ok(create_type(row)))));
+
         let [columns, indexes, masks] =
             ["columns", "indexes", "column_masks"].map(|table| by_table(self.of(table, keyspace)));
         for table in self.of("tables", keyspace) {
@@ -106,6 +109,7 @@ impl SystemSchemaRows {
             if scylla_schema::is_internal_table(name, columns) {
                 continue;
             }
+
             let mut table = table.clone();
             let notes = scylla_schema::convert_table(&mut table);
             let statement = match masks.contains_key(name) {
@@ -113,6 +117,7 @@ impl SystemSchemaRows {
                 false => create_table(&table, columns),
             };
             objects.push(CatalogObject { notes, ..object("table", &table, "table_name", statement) });
+
             // A local and a global index of one column become the same index.
             let mut seen = BTreeSet::new();
             for index in indexes {
@@ -122,6 +127,7 @@ impl SystemSchemaRows {
                 }
             }
         }
+
         for (table, kind, name) in UNSUPPORTED {
             let is_index = |row: &&Value| {
                 indexes.values().flatten().any(|index| scylla_schema::is_index_view(row, index))
@@ -212,6 +218,7 @@ fn create_type(row: &Value) -> String {
 fn create_table(table: &Value, columns: &[&Value]) -> Result<String> {
     let has_flag = |flag: &str| strings(&table["flags"]).any(|own| own == flag);
     ensure!(!has_flag("super"), "super columns are not supported");
+
     // A compact table without clustering columns is stored with static values, beside a hidden clustering column and
     // value. One without values has a hidden value of the type `empty`.
     let is_static_compact = !has_flag("compound") && !has_flag("dense");
@@ -221,6 +228,7 @@ fn create_table(table: &Value, columns: &[&Value]) -> Result<String> {
     };
     let mut columns: Vec<_> = columns.iter().copied().filter(|column| !is_hidden(column)).collect();
     columns.sort_by_key(|column| column["position"].as_i64());
+
     let name = |column: &Value| Quoted(string(&column["column_name"])).to_string();
     let of_kind = |kind: &'static str| columns.iter().copied().filter(move |column| column["kind"] == kind);
     let declarations = columns.iter().map(|column| {
@@ -233,12 +241,14 @@ fn create_table(table: &Value, columns: &[&Value]) -> Result<String> {
         of_kind("clustering")
             .map(|column| format!("{} {}", name(column), string(&column["clustering_order"]))),
     );
+
     let mut options =
         Vec::from_iter((is_static_compact || has_flag("dense")).then(|| "COMPACT STORAGE".to_owned()));
     options.extend((!order.is_empty()).then(|| format!("CLUSTERING ORDER BY ({order})")));
     let given = table.as_object().into_iter().flatten();
     let given = given.filter(|(name, value)| !value.is_null() && !NOT_OPTIONS.contains(&name.as_str()));
     options.extend(given.map(|(name, value)| format!("{} = {}", Quoted(name), literal(value))));
+
     let (table, declarations, options) =
         (qualified(table, "table_name"), listed(declarations), options.join(" AND "));
     Ok(format!("CREATE TABLE {table} ({declarations}, PRIMARY KEY ({key})) WITH {options}"))

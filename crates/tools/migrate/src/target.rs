@@ -43,6 +43,7 @@ impl ClusterPair {
             "the target {to} is not Dunlin (its version is {}): check the order of --from and --to",
             target.version
         );
+
         let selected = SchemaCatalog::read(&source).await?.select(&args.scope)?;
         let existing = SchemaCatalog::read(&target).await?;
         for object in selected.objects.iter().filter(|object| object.kind == "table") {
@@ -62,6 +63,7 @@ impl ClusterPair {
                 })?;
             }
         }
+
         let parts: Vec<_> =
             selected.tables().flat_map(|table| TablePart::of(table, !scan.without_element_times)).collect();
         ensure!(!parts.is_empty(), "no table of the source is selected");

@@ -38,8 +38,10 @@ const SUSPECTS_MAX: usize = 1_000_000;
 pub(crate) async fn run(args: MigrateVerifyArgs) -> Result<bool> {
     let may_be_stale = matches!(args.clusters.scan.from_consistency, MigrationConsistency::One);
     ensure!(!(args.repair && may_be_stale), "--repair at ONE could write stale rows: use a quorum");
+
     let clusters = ClusterPair::connect(&args.clusters).await?;
     clusters.require_tables()?;
+
     let scanner = RingScanner::new(&args.clusters.scan);
     let mut total = 0;
     for part in &clusters.parts {
@@ -54,6 +56,7 @@ pub(crate) async fn run(args: MigrateVerifyArgs) -> Result<bool> {
             keys: KeyBuckets::new(),
             differences: Cell::new(0),
         };
+
         let rows = verifier.run(&scanner).await.with_context(|| format!("cannot verify {part}"))?;
         outln_or_stop!(
             "{part}: {} in the source, {} different",
@@ -62,6 +65,7 @@ pub(crate) async fn run(args: MigrateVerifyArgs) -> Result<bool> {
         )?;
         total += verifier.differences.get();
     }
+
     if args.clusters.scan.without_element_times {
         outln_or_stop!("The TTLs and write times of collections and user types were not compared.")?;
     }
@@ -134,6 +138,7 @@ impl PartVerifier<'_> {
                 self.report(&row.key, KEY_COLLISION)?;
                 return Ok(None);
             }
+
             self.keys.update(part, &row.key, u64::wrapping_add);
             let target = self.target.get_if_valid(&row.key).await?;
             // Otherwise the row would later count as only on the target.
@@ -148,6 +153,8 @@ impl PartVerifier<'_> {
             Ok(Some(RowPair { target, source: Some(row) }))
         });
         let rows = rows.await?;
+
+        // The target's keys cancel those of the source. Extra rows are searched for only if something remains.
         let hashing = self.pass(scanner, "reading the target's keys of", self.target, async |row| {
             self.keys.update(part, &row.key, u64::wrapping_sub);
             Ok(None)

@@ -47,6 +47,7 @@ impl<'a, S> PartStatements<'a, S> {
         let (table, key) = (part.table_name(), part.where_key());
         let update = |using: &str, set: String| prepare(format!("UPDATE {table} {using} SET {set} {key}"));
         let delete = |using: &str, what: &str| prepare(format!("DELETE {what} FROM {table} {using} {key}"));
+
         let mut assignments = Vec::new();
         for (at, PartColumn { selector: name, layout, .. }) in part.columns.iter().enumerate() {
             let add = format!("{name} = {name} + ?");
@@ -66,6 +67,7 @@ impl<'a, S> PartStatements<'a, S> {
                 }
             }
         }
+
         let mut statements = PartStatements { part, insert: None, update: None, delete: None, by_column };
         if part.table.has_counters() {
             return Ok(statements);
@@ -76,6 +78,7 @@ impl<'a, S> PartStatements<'a, S> {
         if !assignments.is_empty() {
             statements.update = Some(update(USING_TIMES, assignments.join(", ")).await?);
         }
+
         let deleted = match (part.is_static, part.table.is_compact) {
             (true, _) => part.table.statics(),
             // Only a deletion of cells can name a row with a short key.
@@ -159,6 +162,7 @@ impl<'a, S> PartStatements<'a, S> {
                 groups.entry(times(cell)).or_default().entry(at).or_default().push(cell);
             }
         }
+
         let value = |column: &PartColumn, cells: Option<Vec<&TimedCell>>| {
             cells.map_or(RawParameter::Unset, |cells| RawParameter::Value(column.join(cells.into_iter())))
         };
@@ -173,6 +177,7 @@ impl<'a, S> PartStatements<'a, S> {
             values.extend(using(marker));
             writes.push((insert, values));
         }
+
         for (times, mut group) in groups.into_iter().filter(|(_, group)| !group.is_empty()) {
             let values = using(times).chain(columns().map(|(at, column)| value(column, group.remove(&at))));
             writes.extend(self.update.as_ref().map(|update| self.bind(update, values, &row.key)));
@@ -255,6 +260,7 @@ impl<'a> PartWriter<'a> {
         let count = |cells: &[TimedCell]| {
             cells.first().map(|cell| cell.value[..].try_into().map(i64::from_be_bytes)).transpose()
         };
+
         let write = match (count(wanted)?, count(present)?) {
             (wanted, present) if wanted == present => return Ok(()),
             (None, _) => self.statements.bind(delete, [], key),

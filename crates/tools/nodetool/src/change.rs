@@ -25,6 +25,7 @@ pub async fn run(node: &mut NodeSession, command: &NodetoolCommand) -> anyhow::R
         accept_data_loss: Some(args.keyspaces.join(",")),
     };
     let admin = &mut node.admin;
+
     match command {
         NodetoolCommand::Join(args) => {
             let staged = admin.call(api::Join, &request(None, false, args)).await?;
@@ -137,6 +138,7 @@ async fn wait(node: &mut NodeSession, host: Option<&str>, abort: &str) -> anyhow
         if !waits {
             return Ok(status);
         }
+
         let (text, share) = describe_progress(&status.transition);
         let advice = format!("`nodetool wait` resumes waiting, `{abort}` cancels it");
         tokio::select! {
@@ -144,6 +146,7 @@ async fn wait(node: &mut NodeSession, host: Option<&str>, abort: &str) -> anyhow
             _ = &mut interrupted => bail!("interrupted; the change continues in the background: {advice}"),
             () = node.pause(&text, share) => {}
         }
+
         let pending =
             format!("the change did not complete within --timeout and continues in the background: {advice}");
         status = node.poll_again(api::Status, &(), &pending).await?.read()?;

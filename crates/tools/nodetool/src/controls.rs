@@ -30,6 +30,7 @@ pub async fn run(node: &mut NodeSession, command: &Control) -> anyhow::Result<Re
     let stream_unit = |unit: &StreamUnitArgs| if unit.mib { MIB } else { MEGABIT };
     let switch = |scope: &ScopeArgs, disable| SwitchParams { scope: scope.selection(), disable };
     let everyone = || HintTargetArgs { target: None };
+
     Ok(match command {
         Control::Statusbinary => Report::new(admin.call(api::Binary, &()).await?, binary),
         Control::Disablebinary { .. } => {

@@ -64,6 +64,7 @@ async fn run(cli: &NodetoolCli) -> anyhow::Result<()> {
     if cli.all && !clears_all && !matches!(cli.subcommand, Version { .. } | Indexes { .. }) {
         return run_on_all_nodes(cli).await;
     }
+
     let report = match &cli.subcommand {
         Restore { name, data_dir: Some(dir), .. } => CommandReport::of_fields(&offline::restore(dir, name)?),
         Scrub { data_dir: Some(dir), .. } => CommandReport::of_fields(&offline::scrub(dir)?),
@@ -80,6 +81,7 @@ async fn run(cli: &NodetoolCli) -> anyhow::Result<()> {
             commands::execute(cli, NodeSession::connect(cli, waits_for_node, progress).await?).await?
         }
     };
+
     let CommandReport { json, text, failure } = report;
     match cli.format {
         Format::Text => write_output(text?.as_bytes())?,
@@ -102,10 +104,12 @@ async fn run_on_all_nodes(cli: &NodetoolCli) -> anyhow::Result<()> {
     if !commands::supports_all(&cli.subcommand) {
         bail!("{} does not support --all: run it on one node at a time with --host", cli.subcommand.name());
     }
+
     let members = Members::fetch(cli, cli.timeout).await?;
     let execute = async |admin, _| {
         commands::execute(cli, NodeSession { admin, progress: ProgressReporter::silent() }).await
     };
+
     let mut texts = Vec::new();
     let mut nodes = Vec::new();
     for (node, report) in members.each(cli, cli.timeout, execute).await {
@@ -118,6 +122,7 @@ async fn run_on_all_nodes(cli: &NodetoolCli) -> anyhow::Result<()> {
         texts.push(text.map(|text| format!("== {} ==\n{text}", printable(&node.name))));
         nodes.push(NodeOutput { answer, error, host_id: &node.host_id, name: &node.name });
     }
+
     let failed: Vec<_> = nodes.iter().filter(|node| node.error.is_some()).map(|node| node.name).collect();
     let output = match cli.format {
         Format::Text => texts.into_iter().collect::<anyhow::Result<Vec<_>>>()?.join("\n"),

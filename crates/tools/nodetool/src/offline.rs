@@ -63,6 +63,7 @@ pub fn restore(dir: &Path, name: &str) -> anyhow::Result<OfflineRestore> {
         );
     }
     check_snapshot_owner(&fs, dir, name)?;
+
     let restored =
         snapshot::restore(&fs, name, wall_time()).with_context(|| format!("in {}", dir.display()))?;
     let tables = restored.tables.iter();
@@ -102,6 +103,7 @@ fn check_snapshot_owner(fs: &OsFs, dir: &Path, name: &str) -> anyhow::Result<()>
              `nodetool restore {name} --table KEYSPACE.TABLE`"
         );
     }
+
     let node = node_file(fs)?;
     let here = |key: &str| node.get(key).and_then(toml::Value::as_str);
     let whose = match (
@@ -112,6 +114,7 @@ fn check_snapshot_owner(fs: &OsFs, dir: &Path, name: &str) -> anyhow::Result<()>
         (true, false) => "of this cluster",
         (false, _) => "of another cluster",
     };
+
     bail!(
         "snapshot {name} was taken on node {} {whose}, but {} belongs to a different node: nothing was \
          changed. To restore the rows of lost nodes into a running cluster, put all their snapshots under \

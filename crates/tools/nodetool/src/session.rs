@@ -131,6 +131,7 @@ impl Members {
             );
             request(admin, info).await
         };
+
         let responses: Vec<_> =
             stream::iter(&self.status.nodes).map(&one).buffered(CONCURRENCY).collect().await;
         self.status.nodes.iter().zip(responses).collect()

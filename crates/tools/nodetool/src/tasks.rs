@@ -52,10 +52,12 @@ pub async fn repair(node: &mut NodeSession, args: &RepairArgs) -> anyhow::Result
         ensure!(reply.read()?.cancelled > 0, "no repair is running on this node");
         return Ok(CommandReport::new(reply, cancelled));
     }
+
     let mut request = repair_params(args);
     if args.in_local_dc {
         request.data_center = Some(node.admin.call(api::Info, &()).await?.read()?.data_center);
     }
+
     // Use one signal listener for the whole loop, so that a signal arriving during a request is not lost.
     let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
     let mut reply = node.admin.call(api::StartRepair, &request).await?;
@@ -67,6 +69,7 @@ pub async fn repair(node: &mut NodeSession, args: &RepairArgs) -> anyhow::Result
         if !running {
             return Ok(CommandReport::checked(reply, repaired, |repair| check_compared(repair, &request)));
         }
+
         let text = format!("repair: {done} of {total} exchanges, {} keys differed", all.records_differing);
         tokio::select! {
             biased;
@@ -76,6 +79,7 @@ pub async fn repair(node: &mut NodeSession, args: &RepairArgs) -> anyhow::Result
             }
             () = node.pause(&text, Some(done as f64 / total.max(1) as f64)) => {}
         }
+
         let pending = "the repair did not finish within --timeout and is still running; `nodetool repair --cancel` \
                        cancels it";
         reply = node.poll_again(api::Repair, &TaskParams { id }, pending).await?;
@@ -114,6 +118,7 @@ fn repaired(repair: &RepairStatus) -> String {
     if !repair.peers.is_empty() {
         let _ = writeln!(out, "{}\n", table(&repair.peers, ""));
     }
+
     let RepairCounts { ranges, ranges_differing, ranges_stale: stale, records_differing: differing, .. } =
         repair.all;
     let (compared, keys) = (format_count(ranges, "range") + " compared", format_count(differing, "key"));
@@ -132,6 +137,7 @@ fn repaired(repair: &RepairStatus) -> String {
             size(repair.all.bytes)
         ),
     };
+
     if stale > 0 {
         out += &format_count(stale, "range");
         out += " skipped, in which one of the two replicas lost data and must resynchronise first\n";

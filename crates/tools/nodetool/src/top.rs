@@ -40,6 +40,7 @@ pub async fn run(cli: &NodetoolCli, every: Duration) -> anyhow::Result<()> {
             Format::Text => outln!("{}", screen::text(&sample)),
         }?);
     }
+
     let mut samples = std::pin::pin!(stream::unfold(watcher, async |mut watcher| {
         sleep(every).await;
         Some((watcher.sample().await, watcher))
@@ -47,11 +48,13 @@ pub async fn run(cli: &NodetoolCli, every: Duration) -> anyhow::Result<()> {
     let (mut terminated, mut interrupted) =
         (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let mut resized = signal(SignalKind::window_change())?;
+
     let mut terminal =
         Terminal::new(TermionBackend::new(io::stdout().into_raw_mode()?.into_alternate_screen()?))?;
     let mut keys = keys()?;
     let mut screen = Screen::default();
     screen.update(first);
+
     loop {
         terminal.draw(|frame| screen.draw(frame))?;
         tokio::select! {

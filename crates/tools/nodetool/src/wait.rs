@@ -87,11 +87,13 @@ pub fn describe_progress(transition: &Transition) -> (String, Option<f64>) {
     if !waits_for.is_empty() {
         text += &format!("; waiting for {}, which must be started or removed", waits_for.join(", "));
     }
+
     let sum = |of: fn(&StreamingStatus) -> u64| copying.iter().map(of).sum::<u64>();
     let (ranges, copied, done) = (sum(|c| c.ranges), sum(|c| c.ranges_copied), sum(|c| c.ranges_done));
     if ranges == 0 {
         return (text, None);
     }
+
     let (bytes, rate) = (size(sum(|c| c.bytes)), size(sum(|c| c.rate_bytes)));
     text += &format!(": {copied} of {ranges} ranges, {bytes} at {rate}/s");
     if let Some(eta_s) = copying.iter().filter_map(|c| c.eta_s).max().filter(|eta_s| *eta_s > 0) {

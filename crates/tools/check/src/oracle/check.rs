@@ -58,6 +58,7 @@ fn check_keys(
     for read in &history.reads {
         keys.entry(read.key).or_default().1.push(read.clone());
     }
+
     if let Some(end) = end {
         for key in end.keys() {
             keys.entry(*key).or_default();
@@ -66,6 +67,7 @@ fn check_keys(
             reads.push(last_read(*key, end.get(key).cloned().unwrap_or_default()));
         }
     }
+
     let mut violations = Vec::new();
     let mut checked = 0;
     for (key, (ids, reads)) in keys {
@@ -117,6 +119,7 @@ impl<'a> Sweep<'a> {
 
     fn run(&self, mut reads: Vec<HistoryRead>, violations: &mut Vec<Violation>, checked: &mut u64) {
         reads.sort_by_key(|read| read.invoked);
+
         let mut completions: Vec<(Nanos, CompletedOperation)> = Vec::new();
         for (number, write) in self.pasts.writes.iter().enumerate() {
             if let WriteOutcome::Acknowledged(at) = write.outcome
@@ -134,8 +137,11 @@ impl<'a> Sweep<'a> {
         }
         completions.sort_by_key(|(at, _)| *at);
         let mut completions = completions.into_iter().peekable();
+
         let asked = reads.iter().map(|read| self.reach_of(read));
         let mut obligations = Obligations::new(self.terms.copies, asked);
+
+        // A read is bound only by the operations that had completed before it was invoked.
         for (index, read) in reads.iter().enumerate() {
             while let Some((_, operation)) = completions.next_if(|(at, _)| *at < read.invoked) {
                 match operation {
@@ -240,6 +246,7 @@ impl<'a> Sweep<'a> {
                 self.report(violations, Rule::FALSE_SIBLINGS, read, &detail);
             }
         }
+
         // A read includes the writes it returned or filtered out, those they may have superseded, and those that
         // deletes may have superseded.
         let mut included = self.pasts.deleted_by(read.completed, self.pasts.writes.len());
@@ -247,6 +254,7 @@ impl<'a> Sweep<'a> {
             included.insert(x);
             included.union_with(&self.pasts.may[x]);
         }
+
         let [written, seen] = obligations.for_reach(self.reach_of(read));
         if let Some(missed) = written.difference(&included).next() {
             self.report(
@@ -263,6 +271,7 @@ impl<'a> Sweep<'a> {
             );
             self.report(violations, Rule::MONOTONIC_READS, read, &detail);
         }
+
         self.check_resurrection(read, shown, &[written, seen], violations);
         for id in read.after.iter().flat_map(|seen| &seen.shown) {
             let number = self.ids.binary_search(id).ok();

@@ -77,6 +77,7 @@ impl<'a> Pasts<'a> {
                 may.union_with(&self.deleted_by(seen.at, number));
             }
         }
+
         may.remove(number);
         must.remove(number);
         (must, may)

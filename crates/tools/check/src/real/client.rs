@@ -104,6 +104,7 @@ impl WorkloadClient<'_> {
         let level = self.rng.pick(self.levels);
         let timeout = self.timeout();
         let may_be_double = self.rng.chance(0.25);
+
         let id = {
             let mut history = self.check_run.history.lock();
             history.invoke(HistoryWrite {
@@ -120,6 +121,7 @@ impl WorkloadClient<'_> {
                 outcome: WriteOutcome::Unknown,
             })
         };
+
         let client = if may_be_double { &nodes.retrying } else { &nodes.at_most_once };
         let mut write = match is_delete {
             true => client.delete(table, key_text(key)),
@@ -129,6 +131,7 @@ impl WorkloadClient<'_> {
         if let Some(token) = &token {
             write = write.context(Context::new(&token.text));
         }
+
         let written = write.await;
         let at = nodes.now();
         let outcome = match &written {
@@ -137,6 +140,7 @@ impl WorkloadClient<'_> {
             Err(_) => WriteOutcome::NotApplied,
         };
         self.check_run.history.lock().complete(id, 0, outcome);
+
         if let Some(context) = written?.context {
             // The returned context covers the one that was sent, this write, and what those have superseded.
             let mut seen = token.map_or(ObservedContext { shown: Vec::new(), at }, |token| token.seen);

@@ -72,6 +72,7 @@ impl fmt::Display for CheckReport {
         for (failure, times) in &self.failures {
             writeln!(f, "{times:>8} times {failure}")?;
         }
+
         let seconds = |time: Nanos| time as f64 / SECOND as f64;
         writeln!(
             f,
@@ -82,6 +83,7 @@ impl fmt::Display for CheckReport {
                 .map(|time| time.map_or_else(|| "-".to_owned(), |time| format!("{:.3} s", seconds(time))));
             writeln!(f, "{:>6.1} s {reads:>10} {writes:>10}  after {}", seconds(silence.at), silence.after)?;
         }
+
         writeln!(
             f,
             "writes: {} acknowledged, {} rejected, {} unknown; reads: {} succeeded, {} failed; {} reads \
@@ -96,6 +98,7 @@ impl fmt::Display for CheckReport {
         if let Some(totals) = &self.other_totals {
             writeln!(f, "{totals}")?;
         }
+
         for violation in self.violations.iter().take(SHOWN_MAX) {
             writeln!(f, "  {violation}")?;
         }

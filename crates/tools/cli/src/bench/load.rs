@@ -24,9 +24,11 @@ pub async fn measure(plan: &Arc<BenchPlan>, mix: Mix) -> anyhow::Result<MixResul
     for client in 0..usize::try_from(plan.args.clients)? {
         connections.push(plan.settings.connect(client).await?);
     }
+
     let stats = Arc::new(Mutex::new(StatsRecorder::new(mix, plan.args.timeline.as_deref())?));
     let started = Instant::now();
     let until = started + plan.args.seconds;
+
     #[allow(clippy::disallowed_types, reason = "the clients run in real time, and stop when it is dropped")]
     let mut tasks = tokio::task::JoinSet::new();
     for (client, connection) in connections.into_iter().enumerate() {
@@ -43,6 +45,7 @@ pub async fn measure(plan: &Arc<BenchPlan>, mix: Mix) -> anyhow::Result<MixResul
         });
         tasks.spawn(worker.run(schedule));
     }
+
     let all_finished = async {
         let second = Duration::from_secs(1);
         let mut seconds = tokio::time::interval_at((started + second).into(), second);
@@ -55,6 +58,7 @@ pub async fn measure(plan: &Arc<BenchPlan>, mix: Mix) -> anyhow::Result<MixResul
         }
         anyhow::Ok(())
     };
+
     let text = || {
         let fraction = started.elapsed().as_secs_f64() / plan.args.seconds.as_secs_f64();
         (format!("measuring {} for {:.0} s", mix.name(), plan.args.seconds.as_secs_f64()), Some(fraction))

@@ -33,6 +33,7 @@ pub async fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
     if args.check {
         return check(&args).await;
     }
+
     let mut stop = Signals::new(STOP_SIGNALS)?;
     let plan = Arc::new(BenchPlan::new(args)?);
     let measured = tokio::select! {
@@ -40,6 +41,7 @@ pub async fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
         () = stop.next() => None,
         measured = measure_all(&plan) => Some(measured),
     };
+
     if measured.is_none() {
         errln!("interrupted; cleaning up (interrupt again to skip the cleanup)");
     }
@@ -51,6 +53,7 @@ pub async fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
     if let Err(error) = &cleaned {
         errln!("{}: {}", table::describe_remaining(&plan), dunlin_terminal::explain(error));
     }
+
     Ok(match measured.transpose()? {
         Some(true) if cleaned.is_ok() => ExitCode::SUCCESS,
         _ => ExitCode::FAILURE,

@@ -146,6 +146,7 @@ pub fn print_text(plan: &BenchPlan, outcome: &MixResult) -> Result<(), StdoutErr
         plan.args.durability,
         outcome.seconds
     )?;
+
     let served = plan.args.rate.map(|_| ("all, measured from send time", &outcome.served));
     for (label, histogram) in
         [("reads", &outcome.reads), ("writes", &outcome.writes)].into_iter().chain(served)
@@ -158,6 +159,7 @@ pub fn print_text(plan: &BenchPlan, outcome: &MixResult) -> Result<(), StdoutErr
             outln!("  {label}: {}, max {:.0} us", figures.join(", "), micros(histogram.max()))?;
         }
     }
+
     for (error, count) in &outcome.errors {
         outln!("  errors: {count} x {}", printable(error))?;
     }

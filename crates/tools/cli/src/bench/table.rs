@@ -41,6 +41,7 @@ pub async fn prepare(plan: &BenchPlan) -> anyhow::Result<()> {
         let columns = "(key text PRIMARY KEY, value text)";
         connection.execute(&format!("CREATE TABLE {table} {columns} WITH conflicts = '{conflicts}'")).await?;
     }
+
     let schema = connection.schema(table).await?.with_context(|| format!("table {table} does not exist"))?;
     let ([key], [value]) = (schema.primary_key(), schema.value_columns()) else {
         anyhow::bail!("the benchmark needs one key column and one value column, unlike {table}");
@@ -51,6 +52,7 @@ pub async fn prepare(plan: &BenchPlan) -> anyhow::Result<()> {
         key.ty,
         value.ty
     );
+
     let known = async {
         for host in 1..plan.settings.hosts.len() {
             let mut connection = plan.settings.connect(host).await?;
@@ -62,6 +64,7 @@ pub async fn prepare(plan: &BenchPlan) -> anyhow::Result<()> {
     };
     let known = timeout(SCHEMA_TIMEOUT, known).await;
     known.with_context(|| format!("timed out waiting for table {table} to reach every node"))??;
+
     plan.set_columns(key, value);
     plan.needs_cleanup.store(true, Ordering::Relaxed);
     Ok(())
@@ -195,6 +198,7 @@ async fn run_loader(
         if window.is_empty() {
             return Ok(());
         }
+
         window.iter().for_each(|n| connection.queue(&statement(plan, *n)));
         connection.flush().await?;
         for n in std::mem::take(&mut window) {
@@ -211,6 +215,7 @@ async fn run_loader(
                 Err(failure) => return Err(failure.into()),
             }
         }
+
         if !window.is_empty() {
             tokio::time::sleep(PAUSE).await;
         }

@@ -84,6 +84,7 @@ impl<R: AsyncRead + Unpin> DecodedInput<R> {
                 }
             }
         }
+
         Ok(out.len() - before)
     }
 }

@@ -71,6 +71,7 @@ pub fn json_value(format: &FileFormat, ty: &ColumnType, json: &str) -> anyhow::R
         (Some(b'{' | b'['), _) => bail!("{} is not a valid {ty}", shorten(json)),
         _ => return Ok(Some(format.parse(ty, json)?)),
     };
+
     let element = |(at, text): (usize, Option<&str>)| {
         let element = element_type(ty, at).with_context(|| format!("too many elements for a {ty}"))?;
         json_value(format, element, text.unwrap_or("null"))

@@ -43,6 +43,7 @@ pub async fn load<R: AsyncRead + Unpin>(
     let name = copy.file.as_ref().map_or_else(|| "STDIN".to_owned(), |path| path.display().to_string());
     let mapping = read_mapping(copy, &schema, records, copy_progress).await.with_context(|| name.clone())?;
     let rows = RowBuilder::new(mapping, copy_progress.keeps_rows());
+
     let mut queues = Vec::new();
     let mut senders = Vec::new();
     for number in 0..SENDERS {
@@ -50,12 +51,14 @@ pub async fn load<R: AsyncRead + Unpin>(
         queues.push(queue);
         senders.push(RowSender::new(number, cluster.fork(number), receiver, copy_progress).run());
     }
+
     let position = Cell::new(0);
     let work = async {
         let reading = read(records, rows, queues, copy_progress, &position);
         let reading = async { reading.await.with_context(|| name.clone()) };
         futures::try_join!(reading, try_join_all(senders)).map(|_| ())
     };
+
     let metadata = copy.file.as_ref().and_then(|path| path.metadata().ok());
     let bytes = metadata.filter(|file| file.is_file() && file.len() > 0).map(|file| file.len());
     let started = Instant::now();
@@ -108,6 +111,7 @@ async fn read<R: AsyncRead + Unpin>(
         // A closed queue means that the sender failed; it reports its own error.
         let _ = queues[row.key_hash as usize % SENDERS].send(row);
     };
+
     while let Some(FileRecord { line, raw, cells }) = records.next().await? {
         position.set(records.file_position());
         match cells.and_then(|cells| rows.push(line, &raw, &cells)) {
@@ -125,6 +129,7 @@ async fn read<R: AsyncRead + Unpin>(
             Err(reason) => copy_progress.reject(line, &reason.to_string(), &raw)?,
         }
     }
+
     if let Some(row) = rows.finish() {
         dispatch(row).await;
     }

@@ -102,6 +102,7 @@ impl Mapping {
         let column = column.ok_or_else(|| unknown(&field.to_string(), &self.schema))?;
         let group = if column.kind == ColumnKind::Static { &mut self.statics } else { &mut self.regulars };
         let index = self.fields.len();
+
         match field {
             _ if self.fields.contains(&field) => bail!("{field} is listed twice"),
             CopyColumn::Column(_) if column.kind.is_key() => {}
@@ -119,6 +120,7 @@ impl Mapping {
             CopyColumn::Ttl(_) if !column.kind.is_key() && group.ttl.is_none() => group.ttl = Some(index),
             CopyColumn::Ttl(_) => bail!("{field}: list the TTL of at most one regular and one static column"),
         }
+
         self.fields.push(field);
         Ok(())
     }

@@ -139,6 +139,7 @@ impl<R: AsyncRead + Unpin> RecordReader<R> {
         if self.bytes_read == 0 && !self.ended {
             self.skip_bom().await?;
         }
+
         while !self.ended {
             let blank = match self.buffer[..] {
                 [b'\n', ..] => 1,
@@ -159,6 +160,7 @@ impl<R: AsyncRead + Unpin> RecordReader<R> {
             self.buffer.advance(blank);
             self.line += 1;
         }
+
         self.ended = true;
         Ok(None)
     }
@@ -240,6 +242,7 @@ impl<R: AsyncRead + Unpin> RecordReader<R> {
             let end = memchr(b'\n', &self.buffer[seen..]).map(|at| seen + at);
             seen = end.unwrap_or(self.buffer.len());
             let is_last = end.is_some() || self.input_ended;
+
             if is_last || seen > RECORD_BYTES_MAX {
                 let piece = self.buffer.split_to(seen).freeze();
                 // If the line exceeds the record size limit, keep only its beginning.
@@ -252,6 +255,7 @@ impl<R: AsyncRead + Unpin> RecordReader<R> {
             }
             self.fill().await?;
         }
+
         if raw.ends_with(b"\r") {
             raw.truncate(raw.len() - 1);
         }
@@ -275,6 +279,7 @@ impl RecordScanner {
                 }
                 return self.end_at_input_end();
             };
+
             match self.state {
                 CellState::CellStart if byte == quote => {
                     self.at += 1;

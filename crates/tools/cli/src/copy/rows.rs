@@ -156,12 +156,14 @@ impl RowBuilder {
     ) -> anyhow::Result<[Option<PendingRow>; 2]> {
         let ParsedRecord { statics, row } = ParsedRecord::new(&self.mapping, cells)?;
         let raw = if self.keeps_raw { raw.clone() } else { Bytes::new() };
+
         if self.mapping.schema.columns.last().is_some_and(|column| column.ty == ColumnType::Counter) {
             let (statement, hash) = self.increments(statics, row.as_ref())?;
             let row = PendingRow::new(line, hash, ImportedRow::Single(statement), raw);
             // In a batch, a retry could have another request id.
             return Ok([Some(PendingRow { skip_batching: true, ..row }), None]);
         }
+
         let mut ready = [None, None];
         if let Some(values) = statics.as_ref().filter(|_| row.is_none() || statics != self.last_statics) {
             let statement = self.statement(self.static_insert.clone(), values)?;
@@ -172,6 +174,7 @@ impl RowBuilder {
             let statement = self.statement(self.row_inserts[values.key.len()].clone(), &values)?;
             ready[0] = self.push_row(values, ImportedSibling { line, statement, raw })?;
         }
+
         self.last_statics = statics;
         Ok(ready)
     }
@@ -206,6 +209,7 @@ impl RowBuilder {
     ) -> anyhow::Result<(String, u64)> {
         let mapping = &self.mapping;
         let new_statics = statics.as_ref().filter(|_| row.is_none() || statics != self.last_statics);
+
         let (mut assignments, mut condition) = (Vec::new(), String::new());
         for (values, group) in [(new_statics, &mapping.statics), (row, &mapping.regulars)] {
             let Some(values) = values else { continue };
@@ -219,6 +223,7 @@ impl RowBuilder {
         if assignments.is_empty() {
             bail!("the row has no value to add to a counter");
         }
+
         self.last_statics = statics;
         self.request_id = self.request_id.wrapping_add(1);
         let table = &mapping.schema.name;

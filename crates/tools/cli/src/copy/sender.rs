@@ -122,17 +122,20 @@ impl<'t> RowSender<'t> {
         if let Err(error) = self.failover.connect().await {
             return self.handle_connection_error(error).map(Some);
         }
+
         if self.sent.is_empty()
             && self.waiting.front().is_some_and(|row| matches!(row.write, ImportedRow::Siblings(_)))
         {
             return self.send_siblings().await;
         }
+
         if !self.should_wait_for_batch(0)
             && self.fill()
             && let Err(error) = connection_of(&mut self.failover).flush().await
         {
             return self.handle_connection_error(error).map(Some);
         }
+
         let mut failure_to_retry = None;
         // After a failure, drain all responses first so that retries cannot be reordered with statements in
         // flight.
@@ -165,6 +168,7 @@ impl<'t> RowSender<'t> {
         let mut deferred_keys = BTreeSet::new();
         let mut batch = RowBatch::default();
         let before = sent.len();
+
         while busy.len() < WINDOW
             && let Some(mut row) = waiting.pop_front()
         {
@@ -191,6 +195,7 @@ impl<'t> RowSender<'t> {
             }
         }
         sent.extend(batch.queue(connection));
+
         while let Some(row) = later.pop_back() {
             waiting.push_front(row);
         }
@@ -226,6 +231,7 @@ impl<'t> RowSender<'t> {
         for row in &rows {
             self.busy.remove(&row.key_hash);
         }
+
         match outcome {
             Ok(_) => {
                 self.reset_backoff();
@@ -287,6 +293,7 @@ impl<'t> RowSender<'t> {
                 return self.handle_connection_error(error).map(Some);
             }
         };
+
         for (i, sibling) in siblings.writes.iter().enumerate() {
             match &failure {
                 Some(reason) if i >= siblings.done => {

@@ -143,6 +143,7 @@ impl CopyParser<'_> {
             table = TableName { keyspace: Some(table.table), table: self.name("a table")? };
         }
         let columns = if self.accept("(")? { self.columns()? } else { Vec::new() };
+
         let (direction, stream) = if self.accept("FROM")? {
             (CopyDirection::From, "STDIN")
         } else if self.accept("TO")? {
@@ -156,6 +157,7 @@ impl CopyParser<'_> {
             _ => return Err(self.expected(&format!("'file' in single quotes, or {stream}"))),
         };
         self.advance()?;
+
         let format = file.as_deref().map(FileFormat::of).unwrap_or_default();
         let mut copy =
             CopyStatement { table, columns, direction, file, header: false, format, rejects: None };
@@ -189,6 +191,7 @@ impl CopyParser<'_> {
             let (keyword, start) = (keyword.to_ascii_lowercase(), self.token.start);
             self.advance()?;
             self.expect("=")?;
+
             if given.contains(&keyword) {
                 return Err(SyntaxError::at(self.text, start, format!("{keyword} is given twice")));
             }
@@ -196,6 +199,7 @@ impl CopyParser<'_> {
             self.advance()?;
             given.push(keyword);
         }
+
         if copy.format.dialect.is_from_cqlsh && !given.iter().any(|option| option == "escape") {
             copy.format.dialect.escape = b'\\';
         }

@@ -34,14 +34,17 @@ pub async fn unload(
     let mapping = Mapping::new(&schema, &copy.columns)?;
     let mut out = CopyOutput::open(copy.file.as_deref())?;
     let mut bytes = Vec::new();
+
     let columns = exported_columns(&mapping);
     if copy.header {
         copy.format.dialect.write_row(&mut bytes, columns.iter().map(|(name, _)| Some(name.as_str())), "");
     }
+
     let select = format!("SELECT {} FROM {}", listed(&mapping.fields), schema.name);
     // Siblings that differ in none of the exported columns are harmless duplicates.
     let context_needed =
         schema.context_column().filter(|_| mapping.context.is_none() && !mapping.regulars.columns.is_empty());
+
     let mut last_key: Vec<SharedText> = Vec::new();
     let mut page: Option<String> = None;
     let started = Instant::now();
@@ -51,6 +54,7 @@ pub async fn unload(
         let reply =
             execute_with_retry(&mut failover, &format!("{select}{using}"), copy_progress, &mut progress)
                 .await?;
+
         for row in &reply.rows {
             if let Some(column) = context_needed {
                 let key: Vec<_> =
@@ -67,14 +71,17 @@ pub async fn unload(
                 bytes.clear();
             }
         }
+
         out.write(&bytes)?;
         bytes.clear();
         copy_progress.rows.set(copy_progress.rows.get() + reply.rows.len() as u64);
+
         let next = reply.field("page").map(str::to_owned);
         if next.is_some() && next == page {
             bail!("paging does not advance: the node returned the same page token again");
         }
         page = next;
+
         let rows = copy_progress.rows.get();
         let rate = rows as f64 / started.elapsed().as_secs_f64().max(0.001);
         progress.show(&format!("{rows} rows written, {rate:.0}/s"), None);
@@ -139,6 +146,7 @@ async fn execute_with_retry(
             }
             Err(error) => error,
         };
+
         let again = match &failed {
             ClientError::Failed(failure) => failure.is_temporary(),
             ClientError::Connect { .. } | ClientError::Broken { .. } | ClientError::Handshake { .. } => true,
@@ -150,6 +158,7 @@ async fn execute_with_retry(
         if !matches!(failed, ClientError::Failed(_)) {
             failover.fail_over();
         }
+
         progress.show(
             &format!("{} rows written{}", copy_progress.rows.get(), copy_progress.stall_summary()),
             None,

@@ -139,6 +139,7 @@ async fn wait_until_ready(
                 );
             }
         }
+
         match check_ready(plan).await {
             Ok(()) => return Ok(()),
             Err(reason) => missing = format!("{reason:#}"),
@@ -146,6 +147,7 @@ async fn wait_until_ready(
         progress.show(&format!("starting {} nodes: {missing}", nodes.len()), None);
         tokio::time::sleep(Duration::from_millis(15)).await;
     }
+
     bail!(
         "the cluster is not ready after {} s: {missing}; logs are under {}",
         READY_TIMEOUT.as_secs(),
@@ -207,6 +209,7 @@ fn table(plan: &LocalClusterPlan, nodes: &[NodeProcess], took: Duration) -> Stri
             node.dir.display().to_string(),
         ]);
     }
+
     let lines: Vec<String> = table.to_string().lines().map(|line| line.trim_end().to_owned()).collect();
     let own = own_name();
     let first = &plan.nodes[0];

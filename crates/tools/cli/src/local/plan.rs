@@ -126,6 +126,7 @@ impl LocalClusterPlan {
             .dir
             .canonicalize()
             .with_context(|| format!("cannot open directory {} {other}", args.dir.display()))?;
+
         if dir.join("node.toml").exists() || dir.join("commitlog").exists() {
             bail!(
                 "{} is the data directory of one node, not the directory of a local cluster {other}",
@@ -140,6 +141,7 @@ impl LocalClusterPlan {
                 dir.display()
             );
         }
+
         let nodes = (0..args.nodes).map(|index| NodePlan::new(&dir, index, addressing)).collect();
         Ok(LocalClusterPlan { dir, nodes, is_new: existing == 0 })
     }
@@ -187,6 +189,7 @@ impl LocalClusterPlan {
                 "this machine does not have the address {ip}: add it (on macOS, `sudo ifconfig lo0 alias {ip}`), \
                  or use --base-port N"
             );
+
             for (service, addr, free) in [
                 ("client", node.client, TcpListener::bind(node.client).map(drop)),
                 ("cql", node.cql, TcpListener::bind(node.cql).map(drop)),

@@ -34,6 +34,7 @@ impl NodeProcess {
             .append(true)
             .open(&log_file)
             .with_context(|| format!("cannot open {}", log_file.display()))?;
+
         let program =
             std::env::current_exe().context("cannot determine the path of the dunlin executable")?;
         let mut child = Command::new(program)
@@ -49,6 +50,7 @@ impl NodeProcess {
             .process_group(0)
             .spawn()
             .with_context(|| format!("cannot start {}", node.name))?;
+
         let stdin_pipe = child.stdin.take();
         Ok(NodeProcess { child, stdin_pipe, reported: false })
     }

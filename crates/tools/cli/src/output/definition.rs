@@ -8,6 +8,7 @@ pub fn on_several_lines(text: &str) -> String {
     if !["CREATE TABLE ", "ALTER TABLE ", "CREATE TYPE "].iter().any(|start| text.starts_with(start)) {
         return text.to_owned();
     }
+
     let mut lexer = Lexer::new(text);
     let mut out = String::new();
     let (mut end, mut depth, mut has_options, mut starts_item) = (0, 0, false, false);
@@ -18,6 +19,7 @@ pub fn on_several_lines(text: &str) -> String {
             TokenKind::Word("WITH") => has_options = true,
             _ => {}
         }
+
         out += match token.kind {
             _ if starts_item => "\n    ",
             TokenKind::Word("AND") => "\n    ",
@@ -25,6 +27,7 @@ pub fn on_several_lines(text: &str) -> String {
             _ => &text[end..token.start],
         };
         out += &text[token.start..token.end];
+
         starts_item = depth == 1 && !has_options && matches!(token.kind, TokenKind::Symbol("(" | ","));
         end = token.end;
     }

@@ -62,6 +62,7 @@ impl ClientConfigFile {
         let table = DeTable::parse(text)
             .map_err(|error| anyhow::anyhow!("{}: {}", path.display(), error.to_string().trim_end()))?;
         let line = |at: usize| text[..at].matches('\n').count() + 1;
+
         let mut entries = BTreeMap::new();
         for (section, value) in table.get_ref() {
             let name = section.get_ref().as_ref();
@@ -72,6 +73,7 @@ impl ClientConfigFile {
                     .collect(),
                 _ => vec![(name.to_owned(), section, value)],
             };
+
             for (full, key, value) in inner {
                 let line = line(key.span().start);
                 let location = format!("{}:{line}", path.display());

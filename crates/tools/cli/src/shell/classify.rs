@@ -31,6 +31,7 @@ impl StatementClass {
         let Some(statement) = statement else {
             return StatementClass { changes: true, ..StatementClass::default() };
         };
+
         let setting = match statement {
             Statement::Use { .. } => Some("USE"),
             Statement::Session(SessionStatement::Consistency(Some(_))) => Some("CONSISTENCY"),
@@ -40,11 +41,13 @@ impl StatementClass {
             Statement::Session(SessionStatement::Login { .. }) => Some("LOGIN"),
             _ => None,
         };
+
         let changes_schema = matches!(statement, Statement::Schema { .. });
         let changes = match &statement {
             Statement::Role(role) => !matches!(role, RoleStatement::List(_)),
             other => changes_schema || matches!(other, Statement::Write(_) | Statement::Batch { .. }),
         };
+
         let is_text = match &statement {
             Statement::Help(_) => true,
             Statement::Describe(target) => !matches!(
@@ -57,6 +60,7 @@ impl StatementClass {
             ),
             _ => false,
         };
+
         let conditional_table = statement
             .writes()
             .iter()
@@ -68,6 +72,7 @@ impl StatementClass {
             }
             _ => None,
         };
+
         StatementClass {
             changes,
             exactly_once: ExactlyOnceStatement::of(statement),

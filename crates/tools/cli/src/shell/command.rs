@@ -78,6 +78,7 @@ pub fn parse(body: &str) -> anyhow::Result<Option<ShellCommand>> {
         ensure!(rest().is_empty(), "{first} takes no arguments, found {}", rest());
         Ok(Some(command))
     };
+
     Ok(Some(match first.as_str() {
         "QUIT" | "EXIT" => return alone(ShellCommand::Quit),
         "MORE" => return alone(ShellCommand::More),

@@ -37,6 +37,7 @@ impl ShellState {
                 return Ok(ctx.report_error(&ShellError { position, ..ShellError::new(error.message) }));
             }
         };
+
         let copy_progress = CopyProgress::start(&copy)?;
         let started = Instant::now();
         let work = run(&mut self.session, ctx, &copy, &copy_progress);
@@ -48,6 +49,7 @@ impl ShellState {
                 done => Some(done),
             },
         };
+
         report(ctx, &copy, &copy_progress, started.elapsed(), end)
     }
 }
@@ -65,13 +67,16 @@ async fn run(
     };
     let schema = schema(session, &copy.table, copy_progress).await?;
     let cluster = session.fork_for_copy();
+
     if copy.direction == CopyDirection::To {
         return copy::unload(cluster, schema, copy, copy_progress).await;
     }
+
     if let Some(file) = file {
         let mut records = RecordReader::new(file, &copy.format);
         return copy::load(cluster, schema, copy, &mut records, copy_progress).await;
     }
+
     if let Some(statements) = ctx.origin.statements.filter(|statements| statements.is_standard_input()) {
         // The data follows the statement, up to a line `\.`.
         let (input, read) = statements.take_input().await.context("STDIN")?;
@@ -82,6 +87,7 @@ async fn run(
         statements.restore_input(input, rest, lines);
         return done;
     }
+
     if std::io::stdin().is_terminal() {
         errln!("enter the rows to load; finish with a line containing \\. or with Ctrl-D:");
         let mut records = RecordReader::until_mark(Terminal::default(), bytes::BytesMut::new(), &copy.format);
@@ -151,6 +157,7 @@ fn report(
     for line in rejects.unwrap_or_else(|error| vec![explain(&error)]) {
         errln!("{}", printable(&line));
     }
+
     let rows = copy_progress.rows.get();
     let rejected = copy_progress.rejected();
     let is_load = copy.direction == CopyDirection::From;
@@ -161,6 +168,7 @@ fn report(
     if is_load {
         summary += &format!(", {rejected} rejected");
     }
+
     let rest = match copy_progress.pending() {
         _ if !is_load && is_atomic_output(copy) => "; no file was written".to_owned(),
         _ if !is_load => "; the output is incomplete".to_owned(),
@@ -170,6 +178,7 @@ fn report(
             copy_progress.done_before()
         ),
     };
+
     match end {
         Some(Ok(())) => {}
         None => {
@@ -185,6 +194,7 @@ fn report(
             return Ok(ExecutionStatus::Failed);
         }
     }
+
     let writes_stdout = copy.direction == CopyDirection::To && copy.file.is_none();
     match ctx.format {
         // Standard output carries the rows, so print the summary to standard error.

@@ -44,9 +44,11 @@ impl ShellState {
             let ctx = StatementContext { text: piece.text, start, body_start: start, origin, format };
             return Ok(ctx.fail(Unterminated { position: start, ..open }.to_string()));
         }
+
         let Some(text) = piece.to_send() else { return Ok(ExecutionStatus::Done) };
         let (start, body_start) = (origin.start.locate(piece.start), origin.start.locate(piece.body_start));
         let ctx = StatementContext { text: &text, start, body_start, origin, format };
+
         let done = match command::parse(piece.body) {
             Ok(None) => self.send_captured(&ctx).await,
             Ok(Some(command)) => self.run_command(command, &ctx.at_body(), piece.body).await,
@@ -131,6 +133,7 @@ impl ShellState {
             Ok(Statement::Watch(watch)) => return self.watch(&ctx.at_body(), watch).await,
             other => StatementClass::of(other.ok()),
         };
+
         let schema = match &class.conditional_table {
             Some(table) => self.schema_for_json(table).await,
             None => Ok(None),
@@ -139,20 +142,24 @@ impl ShellState {
             Ok(schema) => schema,
             Err(failure) => return Ok(self.report_failure(failure, &StatementClass::default(), ctx)),
         };
+
         let started = Instant::now();
         let reply = match self.exchange(ctx.text, &mut class).await {
             Ok(reply) => reply,
             Err(failure) => return Ok(self.report_failure(failure, &class, ctx)),
         };
+
         if let Some(name) = class.setting {
             self.session.record_setting(name, ctx.text);
         }
         self.names_changed |= class.changes_schema || class.setting == Some("USE");
+
         let mut printer = ResponsePrinter::new(self.style, &class);
         printer.types = schema.map(|schema| conditional_types(&schema, &reply)).unwrap_or_default();
         printer.show(&reply)?;
         printer.finish(&reply, false)?;
         self.print_elapsed(ctx.origin, started);
+
         // The default mode depends on the definition, and cannot be changed later. If an existing table has another
         // definition, a warning has said so.
         if let Some((create, if_not_exists)) = class.created_table
@@ -226,6 +233,7 @@ pub async fn run_script(
                 return Ok(ExecutionStatus::Failed);
             }
         };
+
         let origin = StatementOrigin::of(&statements, chunk.start);
         for piece in splitter::statements(&chunk.text) {
             let status = shell.run(&piece, &origin).await?;

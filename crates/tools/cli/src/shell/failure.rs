@@ -126,6 +126,7 @@ impl StatementContext<'_> {
             errln!("{}", error.as_json(origin, line, column));
             return ExecutionStatus::Failed;
         }
+
         let location = match (origin.name, error.position) {
             (Some(name), Some(_)) => format!("{name}:{line}:{column}: "),
             (Some(name), None) => format!("{name}:{line}: "),
@@ -133,6 +134,7 @@ impl StatementContext<'_> {
         };
         let code = if error.code.is_empty() { String::new() } else { format!("{}: ", error.code) };
         errln!("{}", printable(&format!("{location}{code}{}", error.message)));
+
         if let Some((line, column)) = error.position
             && let Some(text) = text.lines().nth(line.saturating_sub(1) as usize)
         {

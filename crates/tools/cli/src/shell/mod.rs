@@ -72,6 +72,7 @@ async fn run_as(mut args: ShellArgs, format: RowFormat) -> anyhow::Result<ExitCo
     }
     args.connect.password = args.password;
     let settings = Settings::resolve(&args.connect, None, TIMEOUT)?;
+
     let statements = match (&args.execute, &args.file) {
         (Some(text), _) => Some(ScriptReader::from_argument(text)),
         (None, Some(file)) if file == Path::new("-") => Some(ScriptReader::from_stdin()),
@@ -80,6 +81,7 @@ async fn run_as(mut args: ShellArgs, format: RowFormat) -> anyhow::Result<ExitCo
         (None, None) if std::io::stdin().is_terminal() && std::io::stdout().is_terminal() => None,
         (None, None) => Some(ScriptReader::from_stdin()),
     };
+
     let mut interrupts = Signals::new([SignalKind::interrupt()])?;
     let mut session = tokio::select! {
         biased;
@@ -91,6 +93,7 @@ async fn run_as(mut args: ShellArgs, format: RowFormat) -> anyhow::Result<ExitCo
         session.query(&statement).await.with_context(|| format!("cannot use keyspace {keyspace}"))?;
         session.record_setting("USE", &statement);
     }
+
     let mut shell = ShellState {
         session,
         style: Style { format, expanded: false },
@@ -103,6 +106,7 @@ async fn run_as(mut args: ShellArgs, format: RowFormat) -> anyhow::Result<ExitCo
         names_changed: false,
         depth: 0,
     };
+
     let Some(statements) = statements else { return repl::run(&mut shell).await };
     Ok(match execute::run_script(&mut shell, statements).await? {
         ExecutionStatus::Done => ExitCode::SUCCESS,

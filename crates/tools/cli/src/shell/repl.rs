@@ -32,11 +32,13 @@ pub async fn run(shell: &mut ShellState) -> anyhow::Result<ExitCode> {
     outln_or_stop!(
         "Connected to {host}. End statements with a semicolon. Type HELP; for help or press Ctrl-D to exit."
     )?;
+
     let config = Config::builder().max_history_size(HISTORY_ENTRIES_MAX)?.auto_add_history(false).build();
     let mut editor: Editor<CompletionHelper, FileHistory> = Editor::with_config(config)?;
     let known = names(shell).await.unwrap_or_default();
     editor.set_helper(Some(CompletionHelper { names: known, ..CompletionHelper::default() }));
     let mut history = HistoryFile::open(&mut editor);
+
     while !shell.ended {
         let Some(text) = read(&mut editor)? else { break };
         // Earlier interrupts were meant for the prompt.
@@ -47,9 +49,11 @@ pub async fn run(shell: &mut ShellState) -> anyhow::Result<ExitCode> {
             }
             continue;
         }
+
         shell.history = editor.history().iter().cloned().collect();
         history.add(&mut editor, &text);
         run_all(shell, &expand_shortcut(&text).unwrap_or(text)).await?;
+
         if std::mem::take(&mut shell.names_changed)
             && let Some(names) = names(shell).await
             && let Some(input) = editor.helper_mut()
@@ -67,6 +71,7 @@ fn read(editor: &mut Editor<CompletionHelper, FileHistory>) -> anyhow::Result<Op
         if let Some(input) = editor.helper_mut() {
             input.before.clone_from(&text);
         }
+
         match editor.readline(if text.is_empty() { PROMPT } else { CONTINUATION }) {
             Ok(line) if text.is_empty() && (line.trim().is_empty() || expand_shortcut(&line).is_some()) => {
                 return Ok(Some(line));

@@ -94,11 +94,13 @@ impl ResponsePrinter {
             self.print_diagnostics(reply);
             return Ok(());
         }
+
         // Omit the row count, which is printed separately, and the page token when the shell does the paging
         // itself.
         fields.retain(|(name, _)| *name != "rows" && !(*name == "page" && has_more));
         let count = format_count(self.rows, "row");
         let more_hint = format!("{count} so far, there are more: press Enter or type MORE; to continue");
+
         match self.style.format {
             RowFormat::Table if self.is_text => {}
             RowFormat::Table => {

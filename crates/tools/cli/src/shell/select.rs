@@ -29,6 +29,7 @@ impl ShellState {
             Ok(types) => types,
             Err(failure) => return Ok(self.report_failure(failure, &class, ctx)),
         };
+
         let mut text = ctx.text.to_owned();
         let started = Instant::now();
         loop {
@@ -47,6 +48,7 @@ impl ShellState {
                 }
             };
             printer.show(&reply)?;
+
             let next = reply.field("page").filter(|_| !has_page_token).map(str::to_owned);
             let has_more = next.is_some();
             let previous = std::mem::replace(&mut select.using.page, next.map(Bindable::Given));
@@ -56,6 +58,7 @@ impl ShellState {
                 self.print_elapsed(ctx.origin, started);
                 return Ok(ExecutionStatus::Done);
             }
+
             if select.using.page == previous {
                 return Ok(ctx.fail("paging does not advance: the node returned the same page token again"));
             }

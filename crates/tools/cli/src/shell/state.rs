@@ -80,6 +80,7 @@ impl ShellState {
                 (ShellError::new(format!("cancelled{}", may_be_applied(sent))), ExecutionStatus::Interrupted)
             }
         };
+
         if let Some(once) = class.exactly_once.as_ref().filter(|_| is_unknown) {
             let seconds = RETRY_WINDOW.as_secs();
             let id = once.request;

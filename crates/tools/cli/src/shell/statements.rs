@@ -103,6 +103,7 @@ impl ScriptReader {
             (self.position.line, self.position.column) = (self.position.line.saturating_add(lines), 1);
             source.lines = 0;
         }
+
         loop {
             let source = self.source.get_mut();
             let unseen = &source.buffer[self.seen..];
@@ -112,6 +113,7 @@ impl ScriptReader {
                 return self.take_chunk(length).map(Some);
             }
             self.seen += line.len();
+
             if line.ends_with(b"\n") && self.seen <= BYTES_MAX {
                 let open =
                     self.splitter.open_construct().filter(|open| open.part == ConstructKind::Statement);
@@ -121,6 +123,7 @@ impl ScriptReader {
                 }
                 continue;
             }
+
             if self.seen > BYTES_MAX {
                 bail!(
                     "{}:{}: the statement starting here is unterminated and longer than {} MiB, which \
@@ -134,6 +137,7 @@ impl ScriptReader {
                 let length = self.seen;
                 return if length == 0 { Ok(None) } else { self.take_chunk(length).map(Some) };
             }
+
             source.buffer.reserve(READ_BYTES);
             let read = source.bytes.read_buf(&mut source.buffer).await;
             self.ended = read.with_context(|| format!("cannot read {}", self.name))? == 0;

@@ -53,6 +53,7 @@ impl ShellState {
             if !has_caught_up && !is_excessive {
                 poll.using.wait = NO_WAIT;
             }
+
             let text = format!("{};", Statement::Watch(poll));
             let polled = async {
                 let reply = self.read(&text).await?;
@@ -64,6 +65,7 @@ impl ShellState {
                 }
                 Ok(reply)
             };
+
             let mut reply = match polled.await {
                 Ok(reply) => reply,
                 Err(failure) => {
@@ -75,6 +77,7 @@ impl ShellState {
                     continue;
                 }
             };
+
             let Some((token, is_caught_up)) = take_token(&mut reply) else {
                 return Ok(ctx.fail("the response to WATCH has no token"));
             };
@@ -82,6 +85,7 @@ impl ShellState {
                 printer.show(&reply)?;
             }
             (watch.using.since, retries) = (Some(Bindable::Given(Since::Token(token))), 0);
+
             if is_caught_up && watch.using.wait == NO_WAIT {
                 return Ok(ExecutionStatus::Done);
             }

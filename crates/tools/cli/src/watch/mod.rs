@@ -63,6 +63,7 @@ pub async fn run(args: WatchArgs) -> anyhow::Result<ExitCode> {
         connect: args.connect.clone(),
     };
     let table = TableClient::open_with_discovery(&target).await?;
+
     let name = &table.schema.name;
     let watch = table.client.watch(name);
     let (watch, scope) = match (&args.partition, args.part) {
@@ -70,6 +71,7 @@ pub async fn run(args: WatchArgs) -> anyhow::Result<ExitCode> {
         (None, Some(part)) => (watch.tokens(part.tokens()), format!("{name} --part {part}")),
         (None, None) => (watch, name.to_string()),
     };
+
     let checkpoint = args.checkpoint.as_deref().map(|path| WatchCheckpoint::open(path, scope)).transpose()?;
     let watch = match (checkpoint.as_ref().and_then(|saved| saved.token.as_ref()), &args.since) {
         (Some(token), _) => watch.since(token),
@@ -77,6 +79,7 @@ pub async fn run(args: WatchArgs) -> anyhow::Result<ExitCode> {
         (None, Some(token)) => watch.since(ResumeToken::new(token)),
         (None, None) => watch,
     };
+
     tokio::select! {
         biased;
         () = sink::closed() => {}
@@ -104,7 +107,10 @@ async fn follow(
         if std::mem::take(&mut is_retrying) {
             errln!("the watch has resumed");
         }
+
         write_or_stop(sink::format_batch(&batch, args.print_tokens).as_bytes())?;
+
+        // The output is synced before the token is saved, so that a crash may repeat changes but skips none.
         if let Some(WatchCheckpoint { file, scope, token }) = &mut checkpoint {
             output_file.iter().try_for_each(File::sync_data).context("cannot sync standard output")?;
             file.save(&SavedWatch { watch: scope.clone(), token: batch.token.to_string() })?;

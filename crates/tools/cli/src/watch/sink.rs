@@ -61,6 +61,7 @@ pub fn format_batch(batch: &ChangeBatch, with_token: bool) -> String {
 
 fn format_change(change: &TableChange, schema: &TableSchema) -> String {
     let key_object = |key: &CqlKey| members(schema.primary_key(), key.iter().map(Some)).collect::<Value>();
+
     match change {
         TableChange::Reset => line("reset", []),
         TableChange::Delete { key } => line("delete", [("key", key_object(key))]),

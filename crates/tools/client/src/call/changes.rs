@@ -118,6 +118,7 @@ pub(super) fn decode_batch(
     if !expected.eq(reply.columns.iter().flatten().map(String::as_str)) {
         return Err(malformed("other columns than the table"));
     }
+
     let lines = reply.rows.iter().map(|row| ChangeLine::split(row, schema.primary_key().len()));
     let mut lines =
         lines.collect::<Option<Vec<_>>>().ok_or_else(|| malformed("an unknown kind of change"))?;
@@ -126,6 +127,7 @@ pub(super) fn decode_batch(
         Some((WatchChange::CaughtUp, Some(token))) => (token, true),
         _ => return Err(malformed("no token")),
     };
+
     let groups = lines.chunk_by(|first, second| match (first.change, second.change) {
         (WatchChange::Row, WatchChange::Row) => first.key == second.key,
         (
@@ -134,6 +136,7 @@ pub(super) fn decode_batch(
         ) => true,
         _ => false,
     });
+
     let decode = |group: &[ChangeLine<'_>]| {
         let key = group[0].decode_key(schema)?;
         Ok(match (group[0].change, group) {
@@ -152,6 +155,7 @@ pub(super) fn decode_batch(
             (other, _) => return Err(malformed(&format!("a misplaced {}", other.name()))),
         })
     };
+
     let changes = groups.map(decode).collect::<Result<_, _>>()?;
     Ok(ChangeBatch { changes, token: ResumeToken::new(token), is_caught_up, schema: schema.clone() })
 }

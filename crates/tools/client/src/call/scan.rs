@@ -260,6 +260,7 @@ impl<T: Unpin + 'static> Stream for RowStream<T> {
             if rows.ended {
                 return Poll::Ready(None);
             }
+
             let fetching = rows.fetching.get_or_insert_with(|| (rows.fetch)(rows.page.clone()));
             let fetched = ready!(fetching.as_mut().poll(context));
             rows.fetching = None;

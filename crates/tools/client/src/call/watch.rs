@@ -265,6 +265,7 @@ impl WatchPoller {
             Some(schema) => schema.clone(),
             None => self.fetch_schema(&mut connection).await?,
         };
+
         let wait = if self.is_caught_up { call.wait } else { Duration::ZERO };
         let timeout = call.dispatch.timeout.saturating_add(wait);
         loop {
@@ -273,6 +274,7 @@ impl WatchPoller {
                 Ok(batch) => return Ok((batch, connection)),
                 Err(error) => error,
             };
+
             let fresh = self.fetch_schema(&mut connection).await?;
             if fresh == schema {
                 return Err(ClientError::Protocol { addr: node.addr.clone(), what: error.to_string() });

@@ -159,11 +159,13 @@ impl<'a> WriteKeyCall<'a> {
         if dispatch.idempotent_writes && !matches!(self.change, KeyChange::DeleteRange(_)) {
             self.using.request.get_or_insert_with(|| Bindable::Given(Uuid::new_v4()));
         }
+
         let idempotence = match self.using.request {
             Some(_) => Idempotence::Deduplicated,
             None => Idempotence::NotIdempotent,
         };
         self.using.timeout = server_timeout(self.timeout, idempotence);
+
         // Paxos decides every write to a counter table, including deletions.
         let idempotence = |schema: &TableSchema| match self.using.request {
             Some(_) if schema.columns.iter().any(|column| column.ty == ColumnType::Counter) => {
@@ -173,6 +175,7 @@ impl<'a> WriteKeyCall<'a> {
             }
             _ => idempotence,
         };
+
         let statement = |schema: &TableSchema| self.statement(schema, &WriteCondition::Always);
         dispatch
             .with_schema(self.table, idempotence, deadline, statement, |reply, _| {
@@ -197,6 +200,7 @@ impl<'a> WriteKeyCall<'a> {
             });
             self.update(schema, &values.collect::<Result<Vec<_>, ClientError>>()?, &clause)
         };
+
         match &self.change {
             KeyChange::Value(value) => write(&[(schema.only_value_column()?, Some(value))]),
             KeyChange::Row(row) => {

@@ -104,6 +104,7 @@ pub fn token_ranges(ring: &RingResponse) -> String {
         let socket = address.as_deref().and_then(|address| address.parse::<std::net::SocketAddr>().ok());
         socket.map_or_else(|| or_dash(address), |socket| socket.ip().to_string())
     };
+
     let mut out = "TokenRange:\n".to_owned();
     for vnode in &ring.vnodes {
         let list = |show: &dyn Fn(&NodeStatusEntry) -> String| {

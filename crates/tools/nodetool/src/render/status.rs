@@ -85,6 +85,7 @@ pub fn reachability(response: &FailureDetectorResponse) -> String {
     let names = response.nodes.iter().map(|node| printable(&node.name));
     let mut table = plain_table(["observer".to_owned()].into_iter().chain(names).chain(["phi".to_owned()]));
     let mut broken_links = String::new();
+
     for node in &response.nodes {
         let mut row = vec![printable(&node.name)];
         for other in &response.nodes {
@@ -108,6 +109,7 @@ pub fn reachability(response: &FailureDetectorResponse) -> String {
         row.push(node.phi.map_or("-".to_owned(), rounded));
         table.add_row(row);
     }
+
     let mut out = lines(&mut table);
     if !broken_links.is_empty() {
         let _ = write!(out, "\n{broken_links}");

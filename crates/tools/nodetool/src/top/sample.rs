@@ -86,12 +86,14 @@ impl ClusterSampler<'_> {
                 ]
             }
         }
+
         let status = &self.members.status;
         let mut sample = ClusterSample {
             cluster_name: status.cluster_name.clone(),
             attention: status.attention.clone(),
             ..ClusterSample::default()
         };
+
         let before = std::mem::take(&mut self.before);
         for (node, response) in self.members.each(self.cli, limit, fetch_stats).await {
             let name = &node.name;
@@ -110,6 +112,7 @@ impl ClusterSampler<'_> {
                     (row.connections, row.hints) = (Some(info.client_connections), Some(info.hints));
                     (row.latencies, row.compaction_pending_bytes) =
                         (latencies, Some(compactions.pending_bytes));
+
                     let tasks = tasks.iter().filter(|task| task.running).map(tasks::line);
                     sample.under_way.extend(
                         tasks

@@ -80,12 +80,14 @@ impl Screen {
         let rows = (nodes.len() + 2).min(usize::from(frame.area().height) / 2) as u16;
         let [title, table, charts, remarks, help] =
             Layout::vertical([Length(2), Length(rows), Length(5), Min(2), Length(1)]).areas(frame.area());
+
         let up = nodes.iter().filter(|node| node.state == "up").count();
         frame.render_widget(
             format!("{}: {up} of {} nodes up", printable(cluster_name), nodes.len()).bold(),
             title,
         );
         frame.render_widget(self.table(table), table);
+
         let halves: [Rect; 2] = Layout::horizontal([Fill(1); 2]).spacing(2).areas(charts);
         for (at, (name, colour)) in
             [("reads", Color::Cyan), ("writes", Color::Magenta)].into_iter().enumerate()
@@ -100,6 +102,7 @@ impl Screen {
                 halves[at],
             );
         }
+
         let mut messages: Vec<Line<'_>> =
             attention.iter().map(|line| format!("! {}", printable(line)).yellow().into()).collect();
         messages.extend(under_way.iter().map(|line| printable(line).into()));
@@ -112,6 +115,7 @@ impl Screen {
                 .block(heading("warnings and running tasks ".to_owned())),
             remarks,
         );
+
         frame.render_widget("q quit   up/down scroll   latencies cover the last minute or two".dim(), help);
     }
 
@@ -119,6 +123,7 @@ impl Screen {
         let head = COLUMNS.map(|(name, _)| name.to_owned());
         let nodes = self.sample.nodes.iter().skip(self.skipped);
         let rows: Vec<_> = nodes.clone().map(cells).collect();
+
         let mut widths = Vec::new();
         let mut taken = 0;
         for at in 0..COLUMNS.len() {
@@ -129,6 +134,7 @@ impl Screen {
             taken += width + 2;
             widths.push(width as u16);
         }
+
         let shown = widths.len();
         let row = |cells: [String; COLUMNS.len()]| {
             let lines = cells.into_iter().take(shown).map(Line::from).enumerate();
