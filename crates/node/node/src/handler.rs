@@ -180,7 +180,9 @@ impl Handler for NodeHandler {
             let lane = incoming.lane;
             let started = self.runtime.mono();
             let is_load = AtomicBool::new(false);
-            let (dispatcher, call, is_load) = (&parts.dispatcher, &incoming, &is_load);
+            let dispatcher = &parts.dispatcher;
+            let call = &incoming;
+            let is_load = &is_load;
             let response = dispatcher.replica.respond(call, move || dispatcher.serve(call, is_load)).await;
 
             let now = self.runtime.mono();

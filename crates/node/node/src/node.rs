@@ -193,7 +193,8 @@ impl Node {
         self.spawn_background("paxos-recovery", recovery);
         self.spawn_background("cleanup", cleanup.run());
 
-        let (views, config) = (Arc::clone(&self.coordinator().core().views), self.config.clone());
+        let views = Arc::clone(&self.coordinator().core().views);
+        let config = self.config.clone();
         let describe = Box::new(move |table| snapshot_metadata::of_table(&views.load(), &config, table));
         self.spawn_background("resync", lost::run(self.maintenance(), self.membership.clone(), describe));
         self.spawn_background("save-ranges", self.maintenance().save_ranges(self.fs.clone()));

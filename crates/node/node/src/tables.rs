@@ -59,7 +59,8 @@ impl SchemaSink for EngineTables {
     ) -> BoxFuture<'static, Result<(), MetadataError>> {
         let store = self.store.clone();
         let runtime = self.runtime.clone();
-        let (ranges, lineages) = (self.ranges.clone(), self.lineages.clone());
+        let ranges = self.ranges.clone();
+        let lineages = self.lineages.clone();
         let metadata = self.auto_snapshot.then(|| members_only(view));
 
         Box::pin(async move {

@@ -44,7 +44,8 @@ pub(crate) async fn run(routes: Arc<WorkerRoutes>, membership: Arc<Membership>, 
 
 /// Returns a warning for each peer to which routes are blocked, naming the ports to open.
 pub fn warnings(routes: &WorkerRoutes, membership: &Membership) -> Vec<String> {
-    let (blocked, own) = (routes.blocked(), routes.ports());
+    let blocked = routes.blocked();
+    let own = routes.ports();
     let peers = membership.gossiper().worker_ports().into_iter();
     peers
         .filter_map(|peer| {

@@ -118,7 +118,8 @@ impl SegmentEncoder {
     /// or `is_separate` asks for segments that are not self-contained, and therefore hold nothing else.
     pub fn put(&mut self, out: &mut Vec<u8>, is_separate: bool, write: impl FnOnce(&mut Vec<u8>)) {
         let start = self.begin(out);
-        let (payload, end) = (start + self.format.payload_offset(), out.len());
+        let payload = start + self.format.payload_offset();
+        let end = out.len();
         write(out);
         if !is_separate && out.len() - payload <= PAYLOAD_BYTES_MAX {
             return;
@@ -153,7 +154,8 @@ impl SegmentEncoder {
 
     fn seal(&mut self, out: &mut Vec<u8>, is_self_contained: bool) {
         let Some(start) = self.open.take() else { return };
-        let (header_bytes, payload) = (self.format.header_bytes(), start + self.format.payload_offset());
+        let header_bytes = self.format.header_bytes();
+        let payload = start + self.format.payload_offset();
         let mut header = if is_self_contained { self.format.self_contained_flag() } else { 0 };
         let plain_bytes = out.len() - payload;
         if self.format == SegmentFormat::Lz4 && plain_bytes >= COMPRESSED_BYTES_MIN {

@@ -35,7 +35,8 @@ pub async fn run(
     prepared: &mut PlannedStatement,
     tracing: bool,
 ) -> QueryResponse {
-    let ((name, consistency), started) = (name_of(&prepared.operation), prepared.started);
+    let (name, consistency) = name_of(&prepared.operation);
+    let started = prepared.started;
     let mut access = TableAccess::of(&prepared.operation);
     let mut diagnostics = StatementDiagnostics::new(started, tracing);
     diagnostics.trace(services, || format!("parsed and planned as {name}"));
@@ -109,7 +110,8 @@ async fn dispatch(
     services.check_serving()?;
     check_role(services, prepared).await?;
 
-    let (operation, login) = (&mut prepared.operation, prepared.login.as_deref());
+    let operation = &mut prepared.operation;
+    let login = prepared.login.as_deref();
     let wait = timeout_of(services, operation).map_or(prepared.wait, |timeout| prepared.wait.min(*timeout));
     let permit = services.admission.acquire(prepared.session, wait).await;
     // Taken after admission: if queueing counted as latency, a lower limit would lower itself further.
@@ -175,7 +177,8 @@ async fn dispatch(
 async fn check_role(services: &ClientServices, prepared: &mut PlannedStatement) -> Result<(), QueryError> {
     let login = prepared.login.as_deref();
     services.authorize(login, || requirements(&prepared.operation))?;
-    let (limiters, views) = (&services.role_limiters, &services.coordinator.core().views);
+    let limiters = &services.role_limiters;
+    let views = &services.coordinator.core().views;
     let limiter = login.and_then(|login| limiters.limiter(&login.name, &views.peek().schema));
     if let Some(limiter) = limiter {
         let cost = StatementCost::of(&prepared.operation);

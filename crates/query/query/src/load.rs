@@ -33,7 +33,8 @@ impl RowEncoder {
         insert: &str,
         time: Micros,
     ) -> Result<RowEncoder, String> {
-        let (mut schema, stamp) = (Schema::default(), (time, HostId([0; 16])));
+        let mut schema = Schema::default();
+        let stamp = (time, HostId([0; 16]));
         schema.set_keyspace(&keyspace.name, stamp, Some(keyspace.clone()));
         schema.set_table(&keyspace.name, &table.name, stamp, Some(table.clone()));
         let session = SessionState { keyspace: keyspace.name.clone(), ..SessionState::default() };

@@ -119,7 +119,8 @@ impl RequestBudget {
     }
 
     fn resize(&self, services: &ClientServices, held: usize) -> Result<(), PlanError> {
-        let (kept, max) = (self.tree_bytes + held, services.settings.work_bytes);
+        let kept = self.tree_bytes + held;
+        let max = services.settings.work_bytes;
         let bytes = match self.text_bytes + kept {
             _ if kept <= FREE_BYTES => self.text_bytes,
             total if total <= max => total.next_multiple_of(FREE_BYTES).min(max),

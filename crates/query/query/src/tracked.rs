@@ -48,7 +48,8 @@ impl TrackedStatement {
         operation: Option<&Operation>,
         received: MonoTime,
     ) -> TrackedStatement {
-        let (first, now) = (texts.clone().next().unwrap_or_default(), services.runtime().mono());
+        let first = texts.clone().next().unwrap_or_default();
+        let now = services.runtime().mono();
         let running = client.running.enlist(client.statements(), first, operation, (received, now));
 
         let data = |category| services.audit.records(category).then(|| (category, join(texts.map(redact))));
@@ -134,7 +135,8 @@ pub fn audit_unplanned<'t>(
     texts: impl IntoIterator<Item = &'t str>,
     error: &QueryError,
 ) {
-    let (audit, is_rejected) = (&services.audit, records_rejection(services, error));
+    let audit = &services.audit;
+    let is_rejected = records_rejection(services, error);
     // A statement that is shed under load is not parsed, unless reads or writes are recorded.
     if error.code == ErrorCode::Overloaded
         && !audit.records(AuditCategory::Read)
@@ -185,7 +187,8 @@ fn record_of(
         _ => None,
     };
     let on: BTreeSet<String> = operation.into_iter().flat_map(requirements).filter_map(name).collect();
-    let (role, address) = (client.role(), client.peer.get().copied());
+    let role = client.role();
+    let address = client.peer.get().copied();
     AuditRecord { category, role, address, statement, on: Vec::from_iter(on), outcome: AuditRecord::UNKNOWN }
 }
 

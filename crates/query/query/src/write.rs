@@ -254,7 +254,8 @@ async fn replan_batch(
     started: MonoTime,
     is_rest_applied: bool,
 ) -> Result<bool, QueryError> {
-    let (mut is_truncated, searched) = (false, AtomicUsize::new(0));
+    let mut is_truncated = false;
+    let searched = AtomicUsize::new(0);
     let pacer = Pacer::default();
 
     for (request, write) in

@@ -181,7 +181,8 @@ impl WatchProgress {
             for replica in
                 self.replicas.values_mut().filter(|r| r.has_passed_unowned || r.has_passed_withheld)
             {
-                let (is_needed, complete_at) = (replica.is_needed, self.started_at);
+                let is_needed = replica.is_needed;
+                let complete_at = self.started_at;
                 *replica =
                     ReplicaProgress { was_restarted: true, is_needed, complete_at, ..Default::default() };
             }

@@ -139,10 +139,12 @@ impl<'a> BulkLoader<'a> {
         let (records, mut position, bytes) = pass.finish();
         // Only now, because a node closes a connection that is idle for long.
         let clients = self.connect(&request.table, bytes >= PARALLEL_FROM_BYTES).await?;
-        let (in_flight, idle) = (clients.len(), &RefCell::new(clients));
+        let in_flight = clients.len();
+        let idle = &RefCell::new(clients);
 
         let (batches, mut ready) = mpsc::channel(1);
-        let (fs, from) = (Arc::clone(&self.space.fs), Token(position.token));
+        let fs = Arc::clone(&self.space.fs);
+        let from = Token(position.token);
         let reader = std::thread::Builder::new().name("load".to_owned());
         let reader = reader.spawn(move || read_batches(&*fs, records, from, &batches))?;
 
@@ -155,7 +157,8 @@ impl<'a> BulkLoader<'a> {
         // The results keep the order of the batches, so the position passes none that is missing.
         let mut results = stream::poll_fn(|context| ready.poll_recv(context)).map(send).buffered(in_flight);
 
-        let (mut saved, mut progress) = (Instant::now(), ProgressReporter::start());
+        let mut saved = Instant::now();
+        let mut progress = ProgressReporter::start();
         while let Some(result) = results.next().await {
             let (count, token) = result.inspect_err(|_| _ = save(position))?;
             position.token = token;
@@ -182,7 +185,8 @@ impl<'a> BulkLoader<'a> {
     /// Connects to the named node and, with `in_parallel`, to the others that accept batches.
     async fn connect(&self, table: &str, in_parallel: bool) -> anyhow::Result<VecDeque<BatchConnection>> {
         let to_named = |client: AdminClient| BatchConnection { client, peer: None, is_diverted: false };
-        let (first, info) = (to_named(self.node.connect().await?), &self.info);
+        let first = to_named(self.node.connect().await?);
+        let info = &self.info;
         if !in_parallel {
             return Ok([first].into());
         }

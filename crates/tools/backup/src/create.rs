@@ -180,7 +180,8 @@ fn open_snapshot(
 /// Checks that a node's snapshot (`part`) may be added to a backup. It must not change a complete backup,
 /// supersede a valid snapshot of the same node, or conflict with those of other nodes.
 fn admit(name: &str, backup: &Assessment, part: &BackupPart) -> anyhow::Result<()> {
-    let (node, host) = (&part.of.node, &part.of.host_id);
+    let node = &part.of.node;
+    let host = &part.of.host_id;
     if part.of.cluster_id.is_none() {
         bail!("{node} was not a member of a cluster when its snapshot was taken, so nothing was uploaded");
     }

@@ -126,7 +126,9 @@ impl RestoreRun<'_> {
     /// tombstones of a partition are applied to all its rows.
     fn read_pass(&self, table: &RestoreTable, from: Token, pass: &mut SortPass<'_>) -> anyhow::Result<()> {
         let lost = self.options.partial.then(UnreadableSstRanges::default);
-        let (fs, files, unreadable) = (&*self.store.fs, &table.files, lost.as_ref());
+        let fs = &*self.store.fs;
+        let files = &table.files;
+        let unreadable = lost.as_ref();
         std::thread::scope(|scope| {
             let (chunks, ready) = sync_channel(CHUNKS_WAITING_MAX);
             let reader = scope.spawn(move || read_chunks(fs, files, from, unreadable, &chunks));
@@ -167,7 +169,8 @@ fn read_chunks(
     lost: Option<&UnreadableSstRanges>,
     chunks: &SyncSender<MergedChunk>,
 ) -> anyhow::Result<()> {
-    let (mut chunk, mut bytes) = (MergedChunk::default(), 0);
+    let mut chunk = MergedChunk::default();
+    let mut bytes = 0;
     let send = |chunk: MergedChunk| chunks.send(chunk).map_err(|_| EngineError::Interrupted);
 
     let read = snapshot::visit(fs, files, from, lost, &mut |token, key, record| {

@@ -261,7 +261,8 @@ impl RestoreRun<'_> {
         of: Option<&SnapshotTableDef>,
     ) -> anyhow::Result<DefineResponse> {
         // The statement is the body, because a URL has at most 64 KiB.
-        let (of, lineage) = (of.map(|of| of.id.clone()), of.and_then(|of| of.lineage.clone()));
+        let lineage = of.and_then(|of| of.lineage.clone());
+        let of = of.map(|of| of.id.clone());
         let request = DefineParams { statement: None, for_rows: has_rows, of, lineage };
         let reply = self.admin.upload(api::Define, &request, statement.to_owned().into()).await?;
         read_definition(&reply)

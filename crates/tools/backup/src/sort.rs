@@ -91,8 +91,8 @@ impl<'a> SortPass<'a> {
         position: LoadPosition,
     ) -> anyhow::Result<SortPass<'a>> {
         remove_tree(&*space.fs, PASS_DIR).map_err(|error| space.explain(error))?;
-        let (sorter, progress) =
-            (RecordSorter::new(&*space.fs, PASS_DIR, SORT_MEMORY_BYTES), ProgressReporter::start());
+        let sorter = RecordSorter::new(&*space.fs, PASS_DIR, SORT_MEMORY_BYTES);
+        let progress = ProgressReporter::start();
         Ok(SortPass { space, table, partitioner, sorter, position, last: 0, records: 0, bytes: 0, progress })
     }
 
@@ -119,7 +119,8 @@ impl<'a> SortPass<'a> {
         if at < self.position.from {
             return Ok(true);
         }
-        let (TableDef { id, keyspace, name, .. }, (partitioner, secret)) = (self.table, self.partitioner);
+        let TableDef { id, keyspace, name, .. } = self.table;
+        let (partitioner, secret) = self.partitioner;
         let address = KeyRef::new(*id, partitioner.token(&secret, self.table, key), key);
         let pushed =
             wrap_record(record, self.records).with_bytes(|wrapped| self.sorter.push(address, wrapped));

@@ -57,7 +57,8 @@ impl<'a> Inventory<'a> {
 
     /// Returns the paths of all copies of an SSTable that have the expected length.
     fn copies(&mut self, file: &StoredSstable) -> anyhow::Result<Vec<String>> {
-        let (dir, wanted) = (parent(&file.path), identity(&file.path));
+        let dir = parent(&file.path);
+        let wanted = identity(&file.path);
         if self.listed.insert(dir.to_owned()) {
             let entries = self.store.entries(dir)?.into_iter();
             self.files.extend(entries.map(|entry| (format!("{dir}/{}", entry.name), entry.bytes)));

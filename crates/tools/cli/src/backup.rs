@@ -47,7 +47,8 @@ pub async fn run(args: BackupArgs) -> anyhow::Result<ExitCode> {
         BackupCommand::Restore { options, sort } => {
             // All SSTables of a table are open at the same time.
             dunlin_server::process::raise_descriptors();
-            let (store, directory) = (open(&options.from)?, SortDirectory::create(&sort)?);
+            let store = open(&options.from)?;
+            let directory = SortDirectory::create(&sort)?;
             dunlin_backup::restore(&store, &options, &directory.space).await?
         }
         BackupCommand::Prune { keep, from } => dunlin_backup::prune(&open(&from)?, keep as usize)?,

@@ -96,7 +96,8 @@ impl LoadCheckpoint {
         input: String,
         merge: bool,
     ) -> anyhow::Result<LoadCheckpoint> {
-        let (name, table) = (path.display(), loader.table.id.to_string());
+        let name = path.display();
+        let table = loader.table.id.to_string();
         let target = format!("{}.{}", loader.table.keyspace, loader.table.name);
 
         // Without its checkpoint, that load could only be repeated at a later time, over what clients wrote since.
@@ -143,7 +144,8 @@ impl LoadCheckpoint {
 /// Fails if the file does not fit the table or changes, a file cannot be read or written, another load has the
 /// checkpoint, or the cluster keeps rejecting rows.
 pub async fn run(args: LoadArgs) -> anyhow::Result<ExitCode> {
-    let (statement, name) = (args.statement()?, args.file.display().to_string());
+    let statement = args.statement()?;
+    let name = args.file.display().to_string();
     let cannot_read = || format!("cannot read {name}");
     let is_regular = std::fs::metadata(&args.file).with_context(cannot_read)?.is_file();
     ensure!(
@@ -162,7 +164,8 @@ pub async fn run(args: LoadArgs) -> anyhow::Result<ExitCode> {
         format!("{}.{}", statement.table.keyspace.as_deref().unwrap_or("dunlin"), statement.table.table);
     let loader = BulkLoader::new(&args.node, &table, &directory.space).await?;
 
-    let (mut lines, rejects) = (RecordReader::new(file, &statement.format), CopyProgress::start(&statement)?);
+    let mut lines = RecordReader::new(file, &statement.format);
+    let rejects = CopyProgress::start(&statement)?;
     let mapping = copy::read_mapping(&statement, &schema_of(&loader.table), &mut lines, &rejects).await;
     let mapping = mapping.with_context(|| name.clone())?;
     let version = (metadata.len(), metadata.modified()?);
@@ -201,7 +204,8 @@ pub async fn run(args: LoadArgs) -> anyhow::Result<ExitCode> {
         path.display()
     );
     std::fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display()))?;
-    let (keys, rejected) = (loader.keys_sent(), rejects.rejected());
+    let keys = loader.keys_sent();
+    let rejected = rejects.rejected();
     let summary = format!("{table}: {}", format_count(keys, "key"));
     if rejected == 0 {
         outln!("{summary}")?;
@@ -250,7 +254,8 @@ async fn start_encoding(
     lines: &mut RecordReader<File>,
     encoder: &Arc<LineEncoder>,
 ) -> anyhow::Result<Option<JoinHandle<EncodedChunk>>> {
-    let (mut chunk, end) = (Vec::new(), lines.position() + CHUNK_BYTES);
+    let mut chunk = Vec::new();
+    let end = lines.position() + CHUNK_BYTES;
     while chunk.len() < CHUNK_LINES
         && lines.position() < end
         && let Some(line) = lines.next().await?

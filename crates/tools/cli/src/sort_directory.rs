@@ -43,7 +43,8 @@ impl SortDirectory {
         let variable = std::env::var_os("TMPDIR").filter(|value| !value.is_empty()).map(PathBuf::from);
         let parent = args.sort_dir.clone().or(variable).unwrap_or_else(|| "/var/tmp".into());
         let name = format!("{PREFIX}{}", Uuid::new_v4().simple());
-        let (unlocked, path) = (parent.join(format!(".{name}")), parent.join(name));
+        let unlocked = parent.join(format!(".{name}"));
+        let path = parent.join(name);
         let create = || -> io::Result<File> {
             remove_abandoned(&parent)?;
             DirBuilder::new().mode(0o700).create(&unlocked)?;

@@ -139,7 +139,8 @@ impl ExpectedValues {
         let selected =
             listed(compared_columns(mapping, is_static).chain(mapping.schema.partition_key()).chain(omitted));
         let distinct = if is_static { "DISTINCT " } else { "" };
-        let (table, condition) = (&mapping.schema.name, record.condition(mapping));
+        let table = &mapping.schema.name;
+        let condition = record.condition(mapping);
         ExpectedValues {
             line,
             key: listed(&record.key),

@@ -27,7 +27,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         println!("{:?}", found?.value());
     }
 
-    let (mut rows, mut visits) = (client.scan(&table).rows(), 0);
+    let mut rows = client.scan(&table).rows();
+    let mut visits = 0;
     while let Some(row) = rows.next().await {
         visits += row?.value.as_i64().unwrap_or(0);
     }

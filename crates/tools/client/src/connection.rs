@@ -265,7 +265,8 @@ impl Connection {
 
     /// Returns the error for input that is no valid reply. The first bytes of a peer may show that it is the wrong port.
     fn protocol(&self, what: String) -> ClientError {
-        let (addr, is_first) = (self.addr.clone(), self.peer_protocol != PeerProtocol::Node);
+        let addr = self.addr.clone();
+        let is_first = self.peer_protocol != PeerProtocol::Node;
         let wrong_port = match self.reader.unread() {
             bytes if is_first && bytes.starts_with(b"HTTP/") => {
                 "the port is served by a web server: if this is the node's admin port, use its client port"

@@ -189,7 +189,8 @@ impl Dispatch {
         deadline: CallDeadline,
         is_last: bool,
     ) -> StatementAttempt {
-        let (now, changes) = (Instant::now(), idempotence != Idempotence::ReadOnly);
+        let now = Instant::now();
+        let changes = idempotence != Idempotence::ReadOnly;
         let CallDeadline { at, stall_timeout, is_long_query } = deadline;
         let can_retry = !is_last && self.cluster.len() > 1;
         let half = now + at.saturating_duration_since(now) / 2;
@@ -288,7 +289,8 @@ async fn refresh(dispatch: Weak<Dispatch>) {
     loop {
         sleep(REFRESH_INTERVAL).await;
         let Some(dispatch) = dispatch.upgrade() else { return };
-        let (node, query) = (dispatch.cluster.pick(&[]), text(PEERS_QUERY.to_owned()));
+        let node = dispatch.cluster.pick(&[]);
+        let query = text(PEERS_QUERY.to_owned());
         let attempt = dispatch.plan_attempt(query, Idempotence::ReadOnly, dispatch.deadline(None), true);
         // On failure, keep the current list until the next refresh.
         if let Ok(peers) = dispatch.attempt(&node, &attempt).await {

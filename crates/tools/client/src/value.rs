@@ -145,8 +145,8 @@ impl CqlValue {
     pub fn as_system_time(&self) -> Option<SystemTime> {
         let CqlValue::Timestamp(millis) = self else { return None };
         let distance = Duration::from_millis(millis.unsigned_abs());
-        let (after, before) =
-            (SystemTime::UNIX_EPOCH.checked_add(distance), SystemTime::UNIX_EPOCH.checked_sub(distance));
+        let after = SystemTime::UNIX_EPOCH.checked_add(distance);
+        let before = SystemTime::UNIX_EPOCH.checked_sub(distance);
         if *millis < 0 { before } else { after }
     }
 

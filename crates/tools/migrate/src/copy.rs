@@ -112,8 +112,8 @@ async fn copy_part(
     let target = PartReader::prepare(&clusters.target, part).await?;
     let writer = PartWriter::prepare(&target).await?;
 
-    let (from, to) =
-        (clusters.source.table_id(&part.table).await?, clusters.target.table_id(&part.table).await?);
+    let from = clusters.source.table_id(&part.table).await?;
+    let to = clusters.target.table_id(&part.table).await?;
     let start = resume(checkpoint.borrow_mut().part(&name), part, format!("{from} {to} {}", part.select()));
     let collisions = KeyCollisions::new(source);
     if start.rows > 0 {

@@ -114,8 +114,8 @@ impl PartColumn {
         }
 
         let list = ColumnType::list(ColumnType::Blob);
-        let (times, ttls) =
-            (self.split(&list, results.next().flatten())?, self.split(&list, results.next().flatten())?);
+        let times = self.split(&list, results.next().flatten())?;
+        let ttls = self.split(&list, results.next().flatten())?;
         ensure!(
             cells.is_empty() || times.len() == cells.len() && [0, cells.len()].contains(&ttls.len()),
             "its write times and TTLs do not match its values"

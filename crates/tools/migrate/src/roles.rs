@@ -33,7 +33,8 @@ pub(crate) async fn copy(
     merges: bool,
     is_selected: impl Fn(&Resource) -> bool,
 ) -> Result<u64> {
-    let (mut roles, existing) = (read(source).await?, read(target).await?);
+    let mut roles = read(source).await?;
+    let existing = read(target).await?;
     let (mut rejected, mut withheld) = (0, 0);
     let mut send = async |what: String, statement: String| -> Result<bool> {
         match target.retry(|| target.session.query_unpaged(statement.as_str(), ())).await {
@@ -181,7 +182,8 @@ fn withhold_access(role: &mut RoleDef, is_restricted: bool) -> Vec<&'static str>
 fn create_role(RoleDef { name, login, superuser, password, .. }: &RoleDef) -> String {
     let hash =
         password.as_ref().map(|hash| format!(" AND HASHED PASSWORD = {}", Literal::Text(hash.0.clone())));
-    let (name, hash) = (Quoted(name), hash.unwrap_or_default());
+    let name = Quoted(name);
+    let hash = hash.unwrap_or_default();
     format!("CREATE ROLE IF NOT EXISTS {name} WITH LOGIN = {login} AND SUPERUSER = {superuser}{hash}")
 }
 

@@ -249,8 +249,9 @@ fn create_table(table: &Value, columns: &[&Value]) -> Result<String> {
     let given = given.filter(|(name, value)| !value.is_null() && !NOT_OPTIONS.contains(&name.as_str()));
     options.extend(given.map(|(name, value)| format!("{} = {}", Quoted(name), literal(value))));
 
-    let (table, declarations, options) =
-        (qualified(table, "table_name"), listed(declarations), options.join(" AND "));
+    let table = qualified(table, "table_name");
+    let declarations = listed(declarations);
+    let options = options.join(" AND ");
     Ok(format!("CREATE TABLE {table} ({declarations}, PRIMARY KEY ({key})) WITH {options}"))
 }
 
@@ -295,7 +296,8 @@ fn view_replacement(view: &Value, columns: &BTreeMap<&str, Vec<&Value>>) -> Vec<
     let (Some(own), Some(base_columns)) = (columns_of("view_name"), columns_of("base_table_name")) else {
         return Vec::new();
     };
-    let (base, filter) = (qualified(view, "base_table_name"), string(&view["where_clause"]));
+    let base = qualified(view, "base_table_name");
+    let filter = string(&view["where_clause"]);
     let is_filtered =
         filter.to_uppercase().split(" AND ").any(|part| !part.trim_end().ends_with("IS NOT NULL"));
 

@@ -44,7 +44,8 @@ pub(crate) struct PartStatements<'a, S> {
 impl<'a, S> PartStatements<'a, S> {
     pub async fn prepare(part: &'a TablePart, prepare: impl AsyncFn(String) -> Result<S>) -> Result<Self> {
         let mut by_column = BTreeMap::new();
-        let (table, key) = (part.table_name(), part.where_key());
+        let table = part.table_name();
+        let key = part.where_key();
         let update = |using: &str, set: String| prepare(format!("UPDATE {table} {using} SET {set} {key}"));
         let delete = |using: &str, what: &str| prepare(format!("DELETE {what} FROM {table} {using} {key}"));
 

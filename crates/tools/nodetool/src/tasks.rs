@@ -121,7 +121,8 @@ fn repaired(repair: &RepairStatus) -> String {
 
     let RepairCounts { ranges, ranges_differing, ranges_stale: stale, records_differing: differing, .. } =
         repair.all;
-    let (compared, keys) = (format_count(ranges, "range") + " compared", format_count(differing, "key"));
+    let compared = format_count(ranges, "range") + " compared";
+    let keys = format_count(differing, "key");
     let _ = match (ranges, differing, repair.preview) {
         (0, ..) => writeln!(out, "nothing to compare: no other node has a replica of this data"),
         (_, 0, _) => writeln!(out, "{compared}, all equal"),

@@ -45,8 +45,8 @@ pub async fn run(cli: &NodetoolCli, every: Duration) -> anyhow::Result<()> {
         sleep(every).await;
         Some((watcher.sample().await, watcher))
     }));
-    let (mut terminated, mut interrupted) =
-        (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut terminated = signal(SignalKind::terminate())?;
+    let mut interrupted = signal(SignalKind::interrupt())?;
     let mut resized = signal(SignalKind::window_change())?;
 
     let mut terminal =

@@ -188,7 +188,8 @@ impl AdminClient {
         progress: &mut ProgressReporter,
     ) -> AdminResult<E::Response> {
         let at = self.address.clone();
-        let (tls, until) = (self.tls.clone(), self.deadline);
+        let tls = self.tls.clone();
+        let until = self.deadline;
         let work = self.exchange(endpoint, request, Bytes::new());
         let gone = wait_until_unresponsive(&at, tls.as_ref());
         tokio::pin!(work, gone);
@@ -215,7 +216,8 @@ impl AdminClient {
     ///
     /// Fails on a timeout or a connection error.
     pub async fn not_ready_reason(&mut self) -> anyhow::Result<Option<String>> {
-        let (at, until) = (self.address.to_string(), soonest(RESPONSE_TIMEOUT, self.deadline));
+        let at = self.address.to_string();
+        let until = soonest(RESPONSE_TIMEOUT, self.deadline);
         let response = timeout_at(until, self.connection.get(&at, "/health/ready")).await;
         let (status, body) =
             response.with_context(|| format!("{at} did not respond to a health probe"))??;

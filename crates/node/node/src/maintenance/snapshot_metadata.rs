@@ -163,7 +163,8 @@ pub fn import_role(role: SnapshotRole) -> Result<RoleDef, String> {
     };
     let grants = grants.into_iter().filter(|(_, names)| !names.is_empty()).map(grant);
     let grants = grants.collect::<Result<_, _>>().map_err(|error| format!("role {name}: {error}"))?;
-    let (password, member_of) = (password_hash.map(Secret), member_of.into_iter().collect());
+    let password = password_hash.map(Secret);
+    let member_of = member_of.into_iter().collect();
     RoleLimits::from_options(&options).map_err(|error| format!("role {name}: {error}"))?;
     Ok(RoleDef { name, id: 0, password, login, superuser, grants, member_of, options })
 }

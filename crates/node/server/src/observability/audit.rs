@@ -58,7 +58,8 @@ impl AuditWriter {
         section: &AuditSection,
     ) -> Arc<AuditWriter> {
         let prefix = if section.dir.as_os_str().is_empty() { "audit/" } else { "" };
-        let (file_bytes, files) = (section.file_size.0, section.files);
+        let file_bytes = section.file_size.0;
+        let files = section.files;
         let writer = AuditWriter { log, runtime, fs, prefix, file_bytes, files, streams: Mutex::default() };
         let has_crashed = writer.fs.open(&format!("{prefix}{MARKER}"), OpenMode::Read).is_ok();
         for (stream, state) in AuditStream::ALL.into_iter().zip(writer.streams.lock().iter_mut()) {
@@ -95,7 +96,8 @@ impl AuditWriter {
     fn write_queued(&self) -> bool {
         let mut is_complete = true;
         for (stream, state) in AuditStream::ALL.into_iter().zip(self.streams.lock().iter_mut()) {
-            let (name, queued) = (stream.name(), self.log.take(stream));
+            let name = stream.name();
+            let queued = self.log.take(stream);
             self.copy_to_server_log(stream, &queued.lines, state);
 
             let crash = state.follows_crash.then(|| self.gap("unclean_stop", None));
@@ -130,7 +132,8 @@ impl AuditWriter {
 
     /// Copies all but reads and writes to the server's log, which operators usually collect already.
     fn copy_to_server_log(&self, stream: AuditStream, lines: &[u8], state: &mut AuditStreamState) {
-        let (name, now) = (stream.name(), self.runtime.mono());
+        let name = stream.name();
+        let now = self.runtime.mono();
         if now.since(state.period.0) >= COPY_PERIOD {
             state.period = (now, 0);
         }

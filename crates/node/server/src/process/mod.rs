@@ -194,7 +194,8 @@ impl Server {
                 .with_context(|| format!("cannot listen on client.address {client}"))?;
         let cql = listen_cql(&node, client, client_tls)?;
 
-        let (client_addr, admin_addr) = (listener.local_addr(), admin.address);
+        let client_addr = listener.local_addr();
+        let admin_addr = admin.address;
         let metrics_addr = metrics.as_ref().map(|metrics| metrics.address);
         let cql_addr = cql.as_ref().map(ClientListener::local_addr);
         let worker_ports = dunlin_node::worker_ports::ranges(&node.routes.ports());

@@ -9,8 +9,10 @@ use std::path::Path;
 /// Returns warnings about unsafe combinations of settings.
 pub(super) fn of_settings(config: &Config) -> Vec<&'static str> {
     let Config { client, admin, .. } = config;
-    let (has_logins, has_token) = (client.has_superuser(), is_set(&admin.token_file));
-    let (is_client_exposed, is_admin_exposed) = (!is_loopback(&client.address), !is_loopback(&admin.address));
+    let has_logins = client.has_superuser();
+    let has_token = is_set(&admin.token_file);
+    let is_client_exposed = !is_loopback(&client.address);
+    let is_admin_exposed = !is_loopback(&admin.address);
 
     let risks = [
         (

@@ -174,7 +174,8 @@ pub fn matches(ty: &ColumnType, test: &ValueTest, value: Option<&[u8]>) -> bool 
 /// Returns a test for equality with `wanted`. Comparing decimals encodes both, which is slow for a long one, so
 /// `wanted` is encoded only once.
 fn equal_to<'a>(ty: &'a ColumnType, wanted: &'a [u8]) -> impl FnMut(&[u8]) -> bool + 'a {
-    let (mut encoded, mut other) = (Vec::new(), Vec::new());
+    let mut encoded = Vec::new();
+    let mut other = Vec::new();
     if is_lossy(ty) {
         encode_ordered(ty, wanted, &mut encoded);
     }

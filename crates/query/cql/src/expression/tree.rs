@@ -248,7 +248,8 @@ fn evaluate_slice(
     arguments: &[ExpressionNode],
     evaluation: &Evaluation<'_>,
 ) -> PlanResult<Option<Bytes>> {
-    let (mut overload, (collection, bounds)) = (overload.clone(), arguments.split_at(1));
+    let mut overload = overload.clone();
+    let (collection, bounds) = arguments.split_at(1);
     let is_set = |bound: &&ExpressionNode| !bound.is_unset(evaluation.environment);
     if let NativeFunction::Access(Accessor::Slice { has_first, .. }) = &mut overload.function {
         *has_first &= bounds.first().as_ref().is_some_and(is_set);

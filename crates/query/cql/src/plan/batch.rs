@@ -139,7 +139,8 @@ impl BatchBuilder {
     }
 
     fn add(&mut self, position: usize, write: WriteOperation) -> PlanResult<()> {
-        let (partition, changes) = (&write.mutation.partition, &write.mutation.changes);
+        let partition = &write.mutation.partition;
+        let changes = &write.mutation.changes;
         let is_static =
             |change: &Change| matches!(&change.kind, ChangeKind::Write { row, .. } if row[..] == [STATICS]);
         self.rows += changes.iter().filter(|change| !is_static(change)).count().max(1);

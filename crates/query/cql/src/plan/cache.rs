@@ -53,7 +53,8 @@ impl<'a> StatementShape<'a> {
         let mut key = String::with_capacity(256);
         key.extend([session.keyspace.as_str(), " "]);
         let mut literals = SmallVec::<[Literal; 4]>::new();
-        let (mut copied, mut follows_request) = (0, false);
+        let mut copied = 0;
+        let mut follows_request = false;
 
         while key.len() <= SHAPE_BYTES_MAX {
             let token = lexer.next_token().ok()?;

@@ -259,7 +259,8 @@ pub(super) fn check_patterns(table: &TableDef, filters: &[ColumnFilter]) -> Plan
 /// Gives `=`, `CONTAINS`, `CONTAINS KEY` and `LIKE` the meaning that the text options of an index define.
 pub(super) fn apply_text_options(table: &TableDef, filters: &mut [ColumnFilter]) -> PlanResult<()> {
     for index in table.indexes.iter().filter(|index| index.text != TextOptions::default()) {
-        let (target, options) = (index.target, index.text);
+        let target = index.target;
+        let options = index.text;
         for filter in filters.iter_mut().filter(|filter| filter.column == index.column) {
             let (position, text) = match (&filter.test, target) {
                 (ValueTest::Text { position, text, .. }, IndexTarget::Full) => (*position, text),

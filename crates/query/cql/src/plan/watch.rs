@@ -35,7 +35,8 @@ impl Planner<'_> {
         if system::is_keyspace(self.keyspace_of(&statement.table)) {
             return Err(invalid("WATCH does not support system tables: use SELECT"));
         }
-        let (since, wait) = (statement.using.since.take(), statement.using.wait.take());
+        let since = statement.using.since.take();
+        let wait = statement.using.wait.take();
         check_clauses(&statement)?;
 
         let table = self.table(&statement.table)?;

@@ -141,7 +141,8 @@ pub fn stored_table(def: &TableDef) -> String {
 /// With `internals` it also has the table's id and its dropped columns, and is followed by the statements that drop them.
 pub fn cassandra_table(def: &TableDef, internals: bool) -> String {
     let name = name_of(def);
-    let (mut dropped, mut alterations) = (Vec::new(), Vec::new());
+    let mut dropped = Vec::new();
+    let mut alterations = Vec::new();
     for (old, time) in def.dropped_columns.iter().filter(|_| internals) {
         let drop = format!("\nALTER TABLE {name} DROP {} USING TIMESTAMP {};", Quoted(&old.name), time.0);
         match def.column(&old.name) {

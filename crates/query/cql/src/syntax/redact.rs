@@ -30,8 +30,11 @@ const KINDS: [&str; 3] = ["ROLE", "USER", "TYPE"];
 pub fn redact(text: &str) -> String {
     let mut lexer = Lexer::new(text);
     let mut shown = String::with_capacity(text.len().min(REDACTED_BYTES_MAX));
-    let (mut previous, mut end, mut is_secret) = ("", 0, false);
-    let (mut follows_password, mut is_limit) = (false, false);
+    let mut previous = "";
+    let mut end = 0;
+    let mut is_secret = false;
+    let mut follows_password = false;
+    let mut is_limit = false;
 
     // An error is a string or comment that the end of the text interrupts.
     while let Ok(token) = lexer.next_token() {

@@ -188,7 +188,8 @@ pub fn split_key(text: &str, columns: usize) -> Vec<String> {
     if columns <= 1 {
         return vec![text.to_owned()];
     }
-    let (mut values, mut value) = (Vec::new(), String::new());
+    let mut values = Vec::new();
+    let mut value = String::new();
     let mut characters = text.chars().peekable();
     while let Some(character) = characters.next() {
         match character {

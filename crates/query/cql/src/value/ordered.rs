@@ -329,7 +329,8 @@ impl OrderedReader<'_> {
     }
 
     fn decimal(&mut self) -> Option<Decimal> {
-        let ([sign], outer_mask) = (self.array()?, self.mask);
+        let [sign] = self.array()?;
+        let outer_mask = self.mask;
         match sign {
             ZERO => return Some(Decimal::default()),
             NEGATIVE => self.mask = !self.mask,

@@ -171,8 +171,9 @@ pub fn frames_in_segments<'a>(
     reads: impl Iterator<Item = &'a [u8]>,
     bytes_max: usize,
 ) -> (Vec<NativeFrame>, Option<NativeFrameError>) {
-    let (mut input, mut format, mut frames) =
-        (NativeInput::new(receiving), FrameFormat::default(), Vec::new());
+    let mut input = NativeInput::new(receiving);
+    let mut format = FrameFormat::default();
+    let mut frames = Vec::new();
     input.use_segments(segments);
     for bytes in reads {
         input.read_buffer().extend_from_slice(bytes);

@@ -365,7 +365,8 @@ impl NativeSession {
 
         // A large statement is planned on another thread, so that it does not delay the worker's other connections.
         let mut budget = RequestBudget::of_large(&self.services, bytes).map_err(native_error)?;
-        let (session, services) = (self.clone(), Arc::clone(&self.services));
+        let session = self.clone();
+        let services = Arc::clone(&self.services);
         let work = move || {
             let prepare = |meter: &Meter<'_>| plan::prepare(&text, &state, &schema, meter);
             (budget.plan_large(&services, [text.as_str()], prepare), text)
@@ -386,7 +387,8 @@ impl NativeSession {
         let markers = statement.compiled.marker_specs();
         let keys = statement.compiled.key_markers();
         let id = id_of(&statement, &markers);
-        let (result, result_id) = (statement.compiled.columns.clone(), statement.result_id);
+        let result = statement.compiled.columns.clone();
+        let result_id = statement.result_id;
         let keyspace = statement.keyspace.clone();
         self.native.statements.add(self.services.worker, id.clone(), statement);
         let id = self.aliases.on_prepared(&id, |earlier| accepts_values_of(earlier, &keyspace, &markers));
@@ -503,7 +505,8 @@ impl NativeSession {
         budget: RequestBudget,
         work: impl Future<Output = Result<ResponseEnvelope, QueryError>> + Send + 'static,
     ) -> BoxFuture<'static, ResponseEnvelope> {
-        let (services, client) = (Arc::clone(&self.services), Arc::clone(&self.client));
+        let services = Arc::clone(&self.services);
+        let client = Arc::clone(&self.client);
         let mut tracked = TrackedStatement::begin(&services, &client, statements.texts(), None, started);
         let text = statements.texts().next().unwrap_or_default();
         let traced = tracing.then(|| (self.user().map(|user| user.name.clone()), text.to_owned()));

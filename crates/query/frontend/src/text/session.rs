@@ -152,7 +152,9 @@ impl TextSession {
 
     async fn plan_large(&self, text: &str) -> Result<(Operation, RequestBudget), QueryError> {
         let mut budget = RequestBudget::of_large(&self.services, text.len())?;
-        let (text, state, services) = (text.to_owned(), self.state.clone(), Arc::clone(&self.services));
+        let text = text.to_owned();
+        let state = self.state.clone();
+        let services = Arc::clone(&self.services);
         let schema = Arc::clone(&services.view().schema);
         let work = move || -> Result<(Operation, RequestBudget), QueryError> {
             let operation = budget.plan_large(&services, [text.as_str()], |meter| {

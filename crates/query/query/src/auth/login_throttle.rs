@@ -70,7 +70,9 @@ impl LoginThrottle {
     ) -> Result<LoginAttempt, QueryError> {
         let key = self.key.get_or_init(|| std::array::from_fn(|_| runtime.random().to_le_bytes()[0]));
         let hash = |text: &str| *blake3::keyed_hash(key, text.as_bytes()).as_bytes();
-        let (network, name, password) = (network_of(address), hash(name), hash(&password.0));
+        let network = network_of(address);
+        let name = hash(name);
+        let password = hash(&password.0);
         let deadline = runtime.mono().after(WAIT);
         loop {
             let now = runtime.mono();

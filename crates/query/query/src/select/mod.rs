@@ -48,7 +48,8 @@ pub(crate) async fn select(
     diagnostics: &mut StatementDiagnostics,
 ) -> Result<QueryRows, QueryError> {
     let services = metering.services;
-    let (mut attempts, mut is_contended) = (1, false);
+    let mut attempts = 1;
+    let mut is_contended = false;
     let mut has_waited_for_time = false;
 
     loop {
@@ -87,7 +88,8 @@ async fn read_page(
     diagnostics: &mut StatementDiagnostics,
 ) -> Result<QueryRows, QueryError> {
     let open = |text: &String| PageCursor::open(request.table.lineage, text).ok_or_else(invalid_page_token);
-    let (mut search, mut used) = (0, Vec::new());
+    let mut search = 0;
+    let mut used = Vec::new();
 
     loop {
         let cursor = request.page.as_ref().map(open).transpose()?;

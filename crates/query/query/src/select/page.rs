@@ -334,7 +334,8 @@ impl<'a> ResultPage<'a> {
     fn add_group(&mut self) -> Result<(), QueryError> {
         let Some(group) = self.group.take() else { return Ok(()) };
         let RowGroup { aggregation, clustering, .. } = *group;
-        let (metering, rows) = (self.metering, &mut self.rows);
+        let metering = self.metering;
+        let rows = &mut self.rows;
         metering.step(|meter| {
             meter.allow(aggregation.held_bytes(), ROW_UNITS_PER_BYTE);
             let row = std::iter::once_with(|| aggregation.finish(meter));
@@ -429,7 +430,8 @@ impl<'a> ResultPage<'a> {
     }
 
     fn warn(&self, warnings: &mut Vec<String>) {
-        let (request, (keys, values)) = (self.request, self.conflicts);
+        let request = self.request;
+        let (keys, values) = self.conflicts;
         if request.consistency.serial().is_some() && request.serial().is_none() {
             warnings.push(format!(
                 "a scan is not linearizable, and was read at {}: name the partitions with = or IN",

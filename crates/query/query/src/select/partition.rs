@@ -264,7 +264,8 @@ impl<'a> PartitionReader<'a> {
         cut: Option<Cut>,
         left: &mut usize,
     ) -> Result<(), QueryError> {
-        let (request, metering) = (self.request, page.metering);
+        let request = self.request;
+        let metering = page.metering;
         let table = &*self.request.table;
         let decode_statics = |decoder: RowDecoder<'_>| {
             static_record.map_or_else(
@@ -347,7 +348,8 @@ impl<'a> PartitionReader<'a> {
         mut rows: impl DoubleEndedIterator<Item = EncodedRow<'b>> + ExactSizeIterator,
         left: &mut usize,
     ) -> Result<(u64, Option<Cut>), QueryError> {
-        let (request, metering) = (self.request, page.metering);
+        let request = self.request;
+        let metering = page.metering;
         let wanted = self.wanted();
         let mut added = 0;
         let is_clustering = |kind| matches!(kind, ColumnKind::Clustering(_));
@@ -404,7 +406,8 @@ impl<'a> PartitionReader<'a> {
         };
 
         // The decoder's callback can only accept or reject a version, so anything else is passed out through cells.
-        let (failure, is_live) = (Cell::new(None), Cell::new(false));
+        let failure = Cell::new(None);
+        let is_live = Cell::new(false);
         let matches = |cells: &LiveCells| {
             is_live.set(true);
             let version = VersionSource {

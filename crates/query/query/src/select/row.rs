@@ -248,7 +248,8 @@ impl RowDecoder<'_> {
 
 /// Returns a clustering value as it was last written, which is the path of the latest tombstone in its block.
 fn written_key_value(block: RawValue<'_>) -> Result<Option<RawValue<'_>>, DecodeError> {
-    let (mut elements, mut latest) = (RawElements::new(block), None::<RawValue<'_>>);
+    let mut elements = RawElements::new(block);
+    let mut latest = None::<RawValue<'_>>;
     while let Some((path, tombstone)) = elements.next_element()? {
         if latest.is_none_or(|latest| latest.written <= tombstone.written) {
             latest = Some(RawValue { data: Some(path), ..tombstone });

@@ -31,7 +31,10 @@ pub(super) async fn read_keys(
     keys: &[Key],
     from: Option<ReadPosition>,
 ) -> Result<Option<ReadPosition>, QueryError> {
-    let (services, metering, request, clock) = (page.services, page.metering, page.request, page.clock);
+    let services = page.services;
+    let metering = page.metering;
+    let request = page.request;
+    let clock = page.clock;
     let filtered = filter_by_token(page, keys)?;
     let mut keys = filtered.as_deref().unwrap_or(keys);
 
@@ -44,7 +47,8 @@ pub(super) async fn read_keys(
 
     let rows = page.wanted();
     let pacer = &Pacer::default();
-    let (buffered, buffered_max) = (&AtomicUsize::new(0), services.settings.unpaged_bytes / 2);
+    let buffered = &AtomicUsize::new(0);
+    let buffered_max = services.settings.unpaged_bytes / 2;
     let is_buffer_full = move || buffered.load(Ordering::Relaxed) > buffered_max;
 
     // A partition that comes without its first slice is read in its turn.
@@ -196,7 +200,8 @@ async fn add_batch<'a>(
     let (complete, unfinished) =
         batch.entries.split_at(batch.entries.partition_point(|entry| is_complete(&entry.key)));
 
-    let (bytes, mut is_first) = (batch.bytes(), true);
+    let bytes = batch.bytes();
+    let mut is_first = true;
     for records in complete.chunk_by(|a, b| split(table, &a.key).0 == split(table, &b.key).0) {
         // The page can end only after a partition, which gives its position.
         if page.wanted() == 0 || !is_first && !page.takes_more()? {

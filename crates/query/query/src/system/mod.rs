@@ -72,7 +72,8 @@ pub async fn read<T: Send + 'static>(
     let traces = traces::fetch_traces(services, &query).await;
 
     let work = move |services: &ClientServices| -> Result<T, QueryError> {
-        let (view, role) = (services.view(), role.as_deref());
+        let view = services.view();
+        let role = role.as_deref();
         let rows =
             generate(&SystemSource { services, query: &query, traces: &traces, view, role, shows_hashes })?;
         debug_assert!(

@@ -43,7 +43,8 @@ pub(super) fn queries(source: &SystemSource<'_>) -> SystemRows {
     let now = source.services.runtime().mono();
     let running = source.services.connected.running().into_iter();
     sorted(running.map(|(id, client, entry)| {
-        let (peer, times) = (client.peer.get().map(ToString::to_string), entry.times(now));
+        let peer = client.peer.get().map(ToString::to_string);
+        let times = entry.times(now);
         vec![
             text(format!("{}/{id}", peer.unwrap_or_default())),
             bigint(times.planning_us + times.queued_us),

@@ -89,7 +89,8 @@ impl ConnectedClient {
     pub(crate) async fn closed(&self, runtime: &dyn Runtime) {
         loop {
             let closing = self.closing.notified();
-            let (now, gone_at) = (runtime.mono(), *self.gone_at.lock());
+            let now = runtime.mono();
+            let gone_at = *self.gone_at.lock();
             match gone_at {
                 _ if self.is_draining() || self.is_gone(now) => return,
                 Some(at) => _ = timeout(runtime, at.since(now), closing).await,

@@ -64,7 +64,8 @@ pub struct PausedCommand {
 impl PausedCommand {
     /// Starts a backup command and pauses it before its first request to the store.
     pub fn start(disk: &MemFs, command: StoreCommand) -> PausedCommand {
-        let ((turn, turns), (report, waiting)) = (channel(), channel());
+        let (turn, turns) = channel();
+        let (report, waiting) = channel();
         let store =
             store_on(GatedFs { disk: disk.clone(), waiting: report.clone(), turn: Mutex::new(turns) });
         std::thread::Builder::new().spawn(move || report.send(Some(command(&store)))).unwrap();

@@ -80,7 +80,8 @@ fn check_keys(
 
 /// Models a key's final values, after all faults have ended, as a read of all replicas at the end of time.
 fn last_read(key: KeyId, values: Vec<String>) -> HistoryRead {
-    let (level, time) = (Consistency::All, Nanos::MAX);
+    let level = Consistency::All;
+    let time = Nanos::MAX;
     HistoryRead { key, level, invoked: time, completed: time, values, ..HistoryRead::default() }
 }
 

@@ -34,7 +34,8 @@ pub async fn measure(plan: &Arc<BenchPlan>, mix: Mix) -> anyhow::Result<MixResul
     for (client, connection) in connections.into_iter().enumerate() {
         let random =
             StdRng::seed_from_u64(plan.args.seed ^ (client as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        let (in_flight, contexts) = (VecDeque::new(), VecDeque::new());
+        let in_flight = VecDeque::new();
+        let contexts = VecDeque::new();
         let stats = stats.clone();
         let worker =
             LoadWorker { plan: plan.clone(), mix, connection, random, until, in_flight, contexts, stats };

@@ -30,7 +30,8 @@ impl RecordCells {
     /// Returns whether cell `i` is null in a column of any type. Quotes make the spelling of null an ordinary text,
     /// except in the files of cqlsh.
     pub fn is_null(&self, i: usize) -> bool {
-        let (FileFormat { is_json, dialect, null, .. }, span) = (&*self.format, &self.spans[i]);
+        let FileFormat { is_json, dialect, null, .. } = &*self.format;
+        let span = &self.spans[i];
         if *is_json || null.is_empty() {
             return span.is_empty() && (*is_json || self.raw.get(span.end) != Some(&dialect.quote));
         }
@@ -48,7 +49,8 @@ impl RecordCells {
             let at = error.valid_up_to();
             anyhow!("column {} is not UTF-8: byte 0x{:02x} at position {}", i + 1, bytes[at], at + 1)
         };
-        let (cell, dialect) = (&self.raw[self.spans[i].clone()], self.format.dialect);
+        let cell = &self.raw[self.spans[i].clone()];
+        let dialect = self.format.dialect;
         let bytes = match self.format.is_json {
             true if cell.starts_with(b"\"") => return Ok(serde_json::from_slice::<String>(cell)?.into()),
             true => Cow::Borrowed(cell),
@@ -80,7 +82,8 @@ impl RecordCells {
     ///
     /// Fails if the cell is invalid for the column's type, or is null in a key column.
     pub fn value(&self, i: usize, column: &ColumnSchema) -> anyhow::Result<Option<Bytes>> {
-        let (format, ty) = (&*self.format, &column.ty);
+        let format = &*self.format;
+        let ty = &column.ty;
         let value = if self.is_null(i) {
             Ok(None)
         } else if format.is_json {

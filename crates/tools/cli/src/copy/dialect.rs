@@ -76,7 +76,8 @@ impl CsvDialect {
         if !inner.contains(&self.escape) {
             return Cow::Borrowed(inner);
         }
-        let (mut out, mut bytes) = (Vec::with_capacity(inner.len()), inner.iter().copied());
+        let mut out = Vec::with_capacity(inner.len());
+        let mut bytes = inner.iter().copied();
         while let Some(byte) = bytes.next() {
             out.push(if byte == self.escape { bytes.next().unwrap_or(byte) } else { byte });
         }

@@ -94,7 +94,8 @@ fn nested(
     ty: &ColumnType,
     elements: impl Iterator<Item = anyhow::Result<Option<Bytes>>>,
 ) -> anyhow::Result<Option<Bytes>> {
-    let (mut all, mut size) = (Vec::new(), 0);
+    let mut all = Vec::new();
+    let mut size = 0;
     for element in elements {
         let element = element?;
         size += 1 + element.as_ref().map_or(0, Bytes::len);

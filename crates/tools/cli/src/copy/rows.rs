@@ -210,7 +210,8 @@ impl RowBuilder {
         let mapping = &self.mapping;
         let new_statics = statics.as_ref().filter(|_| row.is_none() || statics != self.last_statics);
 
-        let (mut assignments, mut condition) = (Vec::new(), String::new());
+        let mut assignments = Vec::new();
+        let mut condition = String::new();
         for (values, group) in [(new_statics, &mapping.statics), (row, &mapping.regulars)] {
             let Some(values) = values else { continue };
             let before = assignments.len();

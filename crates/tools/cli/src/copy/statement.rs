@@ -188,7 +188,8 @@ impl CopyParser<'_> {
         while self.token.kind != TokenKind::End && !self.is_at(";") {
             self.expect(if given.is_empty() { "WITH" } else { "AND" })?;
             let TokenKind::Word(keyword) = self.token.kind else { return Err(self.expected("an option")) };
-            let (keyword, start) = (keyword.to_ascii_lowercase(), self.token.start);
+            let keyword = keyword.to_ascii_lowercase();
+            let start = self.token.start;
             self.advance()?;
             self.expect("=")?;
 

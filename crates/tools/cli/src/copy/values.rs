@@ -56,7 +56,8 @@ impl ParsedRecord {
     ///
     /// Fails with the reason if the record has the wrong number of cells, or one is invalid for its column.
     pub fn new(mapping: &Mapping, cells: &RecordCells) -> anyhow::Result<ParsedRecord> {
-        let (has_row, has_statics) = (has_row(mapping, cells)?, !mapping.statics.columns.is_empty());
+        let has_row = has_row(mapping, cells)?;
+        let has_statics = !mapping.statics.columns.is_empty();
         let partition = &mapping.key[..mapping.schema.partition_key().len()];
         let statics = || RecordValues::new(mapping, cells, partition, &mapping.statics, None);
         let row =

@@ -105,7 +105,8 @@ fn print_line(text: &str) {
 async fn wait_for_previous_run(plan: &LocalClusterPlan) -> anyhow::Result<()> {
     let until = Instant::now() + PREVIOUS_RUN_TIMEOUT;
     loop {
-        let (held, ports) = (plan.locked_node(), plan.check_ports());
+        let held = plan.locked_node();
+        let ports = plan.check_ports();
         match (held, ports) {
             (None, ports) => return ports,
             (Some(node), _) if Instant::now() >= until => bail!(

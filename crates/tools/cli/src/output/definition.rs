@@ -11,7 +11,10 @@ pub fn on_several_lines(text: &str) -> String {
 
     let mut lexer = Lexer::new(text);
     let mut out = String::new();
-    let (mut end, mut depth, mut has_options, mut starts_item) = (0, 0, false, false);
+    let mut end = 0;
+    let mut depth = 0;
+    let mut has_options = false;
+    let mut starts_item = false;
     while let Some(token) = lexer.next_token().ok().filter(|token| token.kind != TokenKind::End) {
         match token.kind {
             TokenKind::Symbol("(" | "<" | "{") => depth += 1,

@@ -46,7 +46,8 @@ impl ShellState {
         }
 
         let Some(text) = piece.to_send() else { return Ok(ExecutionStatus::Done) };
-        let (start, body_start) = (origin.start.locate(piece.start), origin.start.locate(piece.body_start));
+        let start = origin.start.locate(piece.start);
+        let body_start = origin.start.locate(piece.body_start);
         let ctx = StatementContext { text: &text, start, body_start, origin, format };
 
         let done = match command::parse(piece.body) {
@@ -121,7 +122,8 @@ impl ShellState {
     /// Like [`Self::send`], but the output goes to the file of CAPTURE if there is one.
     async fn send_captured(&mut self, ctx: &StatementContext<'_>) -> anyhow::Result<ExecutionStatus> {
         let Some(capture) = &self.capture else { return self.send(ctx).await };
-        let (path, _redirected) = (capture.path.clone(), capture.redirect()?);
+        let path = capture.path.clone();
+        let _redirected = capture.redirect()?;
         Ok(self.send(ctx).await.unwrap_or_else(|error| ctx.fail(format!("CAPTURE '{path}': {error:#}"))))
     }
 

@@ -34,7 +34,8 @@ pub struct ResponsePrinter {
 impl ResponsePrinter {
     /// Creates the printer for a statement of this class.
     pub fn new(style: Style, class: &StatementClass) -> ResponsePrinter {
-        let (is_text, changes) = (class.is_text, class.changes);
+        let is_text = class.is_text;
+        let changes = class.changes;
         ResponsePrinter { style, is_text, changes, warned: Vec::new(), types: Vec::new(), rows: 0 }
     }
 

@@ -40,7 +40,8 @@ impl ShellState {
             let reply = match fetched {
                 Ok(reply) => reply,
                 Err(failure) => {
-                    let (status, rows) = (self.report_failure(failure, &class, ctx), printer.rows);
+                    let status = self.report_failure(failure, &class, ctx);
+                    let rows = printer.rows;
                     if rows > shown {
                         errln!("the result is incomplete: only {rows} rows were shown, and there are more");
                     }

@@ -44,7 +44,9 @@ impl ShellState {
         watch: &mut SelectStatement,
     ) -> anyhow::Result<ExecutionStatus> {
         let mut printer = ResponsePrinter::new(self.style, &StatementClass::default());
-        let (mut columns, mut has_caught_up, mut retries) = (None, false, 0);
+        let mut columns = None;
+        let mut has_caught_up = false;
+        let mut retries = 0;
         loop {
             let mut poll = watch.clone();
             // An excessive WAIT is sent unchanged, so that the node rejects it before any row is printed.

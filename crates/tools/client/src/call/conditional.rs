@@ -154,7 +154,8 @@ impl<'a> ConditionalCall<'a> {
         let idempotence = Idempotence::ExactlyOnce { is_local };
         first.using.request.get_or_insert_with(|| Bindable::Given(Uuid::now_v7()));
         first.using.timeout = server_timeout(first.timeout, idempotence);
-        let (dispatch, table) = (first.dispatch, first.table);
+        let dispatch = first.dispatch;
+        let table = first.table;
         let batch = (self.writes.len() > 1).then(|| self.take_batch_options());
         let statement = |schema: &TableSchema| {
             let writes = self.writes.iter().map(|(write, condition)| write.statement(schema, condition));

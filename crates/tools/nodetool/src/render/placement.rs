@@ -204,8 +204,8 @@ fn keyspace_line(
         ranges => format!("{} to stream, {}", format_count(*ranges, "range"), estimated_size(*bytes)),
     };
     let places = data_centers.iter().map(|(center, PlanDataCenter { replicas, racks, vnodes_by_rack })| {
-        let (replicas, of) =
-            (format_count(*replicas as u64, "replica"), format_count(vnodes_by_rack.len() as u64, "rack"));
+        let replicas = format_count(*replicas as u64, "replica");
+        let of = format_count(vnodes_by_rack.len() as u64, "rack");
         format!("in {center} every key has at least {replicas} on {racks} of {of}")
     });
     let lost = match ranges_without_copy {

@@ -55,8 +55,9 @@ pub fn verified(
     }
     let mut out = String::new();
     for location in corruption {
-        let (table, file, what) =
-            (printable(&location.table), printable(&location.file), printable(&location.what));
+        let table = printable(&location.table);
+        let file = printable(&location.file);
+        let what = printable(&location.what);
         let _ = write!(out, "{table}: {file} at byte {}: {what}", location.offset);
         if let (Some(first), Some(last)) = (&location.first_token, &location.last_token) {
             let _ = write!(out, " (tokens {} to {})", printable(first), printable(last));

@@ -210,9 +210,12 @@ impl TableRestore {
 
         // A row must not rely on a range tombstone that only another part has: that may be purged before it arrives.
         let mut filter = RangeFilter::default();
-        let (mut batch, mut bytes, mut written) = (Vec::new(), 0, 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        let mut written = 0;
         let runtime = &self.calls.coordinator.core().runtime;
-        let (now, into) = (runtime.wall(), &Arc::new(into.clone()));
+        let now = runtime.wall();
+        let into = &Arc::new(into.clone());
         let records_max = if runtime.buggify("restore_short_batch") { 3 } else { LOAD_BATCH_RECORDS };
 
         while let Some(ScannedRecord { token, key, record }) = self.calls.next_merged(&mut readers).await? {
@@ -255,7 +258,8 @@ impl TableRestore {
     fn readers(&self, into: TableId) -> Vec<RestorePartReader> {
         let bytes = PAGES_BYTES_MAX / u32::try_from(self.parts.all.len()).unwrap_or(u32::MAX);
         let reader = |part: &RestorePart| {
-            let (snapshot, table) = (part.stored.snapshot.clone(), part.stored.table);
+            let snapshot = part.stored.snapshot.clone();
+            let table = part.stored.table;
             let ranges = part.trusted.to_vec();
             let next = Some(RestorePageRequest { snapshot, table, into, ranges, after: None, bytes });
             RestorePartReader { server: part.server, entries: VecDeque::new(), next }
@@ -346,7 +350,8 @@ impl RestoreCalls {
 
     async fn read_page(&self, reader: &mut RestorePartReader) -> Result<(), String> {
         let Some(request) = reader.next.take() else { return Ok(()) };
-        let (core, mut reason) = (self.coordinator.core(), String::new());
+        let core = self.coordinator.core();
+        let mut reason = String::new();
         for _ in 0..ATTEMPTS_MAX {
             match self.call(reader.server, RestoreRequest::Page(request.clone())).await {
                 Ok(RestoreReply::Page(page)) => {
@@ -478,7 +483,8 @@ impl RestoreCalls {
         records: &[(Key, Record)],
         check: &mut Option<RestorePurgeCheck>,
     ) -> Result<(), String> {
-        let (core, mut reason) = (self.coordinator.core(), String::new());
+        let core = self.coordinator.core();
+        let mut reason = String::new();
         for _ in 0..ATTEMPTS_MAX {
             let view = core.views.load();
             let Some((current, layout)) = view.table(table.id).zip(view.newest_layout()) else {

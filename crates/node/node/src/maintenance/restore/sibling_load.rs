@@ -55,7 +55,8 @@ impl<'a> SiblingLoad<'a> {
     /// the size of a batch.
     pub async fn next_records(&mut self) -> Result<Option<Vec<(Key, Record)>>, RestoreWriteError> {
         let pacer = Pacer::default();
-        let (mut ready, mut added_bytes) = (Vec::new(), 0);
+        let mut ready = Vec::new();
+        let mut added_bytes = 0;
         while self.records.len() > 0 && added_bytes < LOAD_BATCH_BYTES {
             let start = ready.len();
             ready.extend(self.records.by_ref().take(READS_IN_PARALLEL));

@@ -51,7 +51,8 @@ pub async fn ingest_records(
     from: Option<TableId>,
     mut records: Arc<Vec<(Key, Record)>>,
 ) -> Result<(), String> {
-    let (runtime, count) = (&coordinator.core().runtime, records.len() as u64);
+    let runtime = &coordinator.core().runtime;
+    let count = records.len() as u64;
     let may_lose_elements = from != Some(table.id)
         && table.conflicts == ConflictMode::LastWriteWins
         && table.has_multi_cell_columns();
@@ -122,7 +123,8 @@ pub(super) async fn stored_keys(
     let layout =
         core.views.load().newest_layout().cloned().ok_or("this node is not part of a cluster yet")?;
 
-    let (def, examined_max) = (Arc::clone(table), records.len() * EXAMINED_PER_RECORD_MAX);
+    let def = Arc::clone(table);
+    let examined_max = records.len() * EXAMINED_PER_RECORD_MAX;
     let span = move || {
         let tokens: Vec<Token> = records.iter().map(|(key, _)| layout.token(&def, key)).collect();
         Some(TokenRange { first: *tokens.iter().min()?, last: *tokens.iter().max()? })
@@ -131,7 +133,9 @@ pub(super) async fn stored_keys(
         return Ok(BTreeSet::new());
     };
 
-    let (mut keys, mut after, mut examined) = (BTreeSet::new(), None, 0);
+    let mut keys = BTreeSet::new();
+    let mut after = None;
+    let mut examined = 0;
     while examined <= examined_max {
         let step = ScanRequest {
             table: Arc::clone(table),

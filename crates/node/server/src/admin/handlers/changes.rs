@@ -140,7 +140,8 @@ fn streaming_status(node: String, progress: StreamProgress) -> StreamingStatus {
 /// Formats the pending topology changes and their progress as warning lines for `nodetool status` and the
 /// status page.
 pub(super) fn warnings(node: &Node) -> Vec<String> {
-    let (topology, view) = (node.membership.status().topology(), node.view());
+    let topology = node.membership.status().topology();
+    let view = node.view();
     let Transition { changes, waits_for, copying } = transition_in(&topology, &view).unwrap_or_default();
     let is_active = topology.chain.as_ref().is_some_and(|chain| is_moving(chain, &view));
 

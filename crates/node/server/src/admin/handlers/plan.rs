@@ -105,7 +105,8 @@ fn stage(
     params: &PlanParams,
     obstacles: &mut Vec<String>,
 ) -> Result<String, AdminError> {
-    let (me, view) = (node.host(), node.view());
+    let me = node.host();
+    let view = node.view();
     let named_host = || work::host(node, required(params.host.as_deref(), "host")?);
     let host = || if params.host.is_some() { named_host() } else { Ok(me) };
     let rejected = |error: StageError| AdminError::Conflict(error.to_string());
@@ -271,7 +272,8 @@ fn moved(node: &Node, view: &View, before: &Layout, after: &Layout) -> (Vec<Plan
         }
 
         let place = |(center, found): (String, dunlin_ring::RackDistribution)| {
-            let (replicas, racks) = (found.replicas_min, found.racks_min);
+            let replicas = found.replicas_min;
+            let racks = found.racks_min;
             (center, PlanDataCenter { replicas, racks, vnodes_by_rack: found.racks })
         };
         keyspaces.push(PlanKeyspace {

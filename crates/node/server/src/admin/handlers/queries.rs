@@ -11,7 +11,8 @@ const LISTED_MAX: usize = 1000;
 /// Handles `queries`: the statements in progress, the oldest first.
 pub(super) fn list(node: &Node) -> QueryList {
     let mut running = node.main().clients.connected.running();
-    let (total, now) = (running.len() as u64, node.runtime.mono());
+    let total = running.len() as u64;
+    let now = node.runtime.mono();
     running.sort_by_key(|(_, _, entry)| {
         let times = entry.times(now);
         Reverse(times.planning_us + times.queued_us + times.executing_us)

@@ -162,7 +162,9 @@ impl Repairs {
             return Err(AdminError::conflict("too many repairs are running; wait for one to finish"));
         }
         // Repairs and maintenance tasks share one id space, so that `tasks` and `cancel` cover both.
-        let (id, preview, started) = (others.next_id(), params.preview, node.runtime.mono());
+        let id = others.next_id();
+        let preview = params.preview;
+        let started = node.runtime.mono();
         let status = RepairStatus { id, running: true, preview, total: 1, ..RepairStatus::default() };
         states.insert(id, RepairJob { status: status.clone(), started, ..RepairJob::default() });
         drop(states);

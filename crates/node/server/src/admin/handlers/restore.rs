@@ -30,7 +30,8 @@ pub(super) fn start(
     tasks: &Arc<OperatorTasks>,
     params: RestoreParams,
 ) -> Result<TaskStatus, AdminError> {
-    let (table, owned) = (params.table.clone(), Arc::clone(node));
+    let table = params.table.clone();
+    let owned = Arc::clone(node);
     tasks.start_on_worker(node, api::Restore, table, move |report| {
         Box::pin(restore_table(owned, params, report))
     })
@@ -62,7 +63,8 @@ pub(super) async fn load_target(
     params: &LoadTargetParams,
 ) -> Result<LoadTargetResponse, AdminError> {
     let view = node.view();
-    let (table, layout) = (find_table(&view, &params.table)?, view.newest_layout());
+    let table = find_table(&view, &params.table)?;
+    let layout = view.newest_layout();
     let (layout, keyspace) = layout.zip(view.keyspace(&table.keyspace)).ok_or_else(AdminError::no_cluster)?;
     let target =
         codec::encode(&(layout.partitioner, layout.partitioner_key, &keyspace.def, &*table)).to_vec();
@@ -99,7 +101,8 @@ pub(super) async fn load(
     let def = Arc::clone(&table);
     let records = off_worker(node, move |_| decode_records(&def, &body)).await?;
 
-    let (coordinator, count) = (node.coordinator().clone(), records.len());
+    let coordinator = node.coordinator().clone();
+    let count = records.len();
     match load_records(coordinator, node.store.clone(), &table, source, records, started_us.map(Micros)).await
     {
         Ok(fallback) => Ok(LoadResponse { records: count, fallback }),
@@ -117,7 +120,8 @@ fn column_ids(list: &str) -> Result<Vec<ColumnId>, AdminError> {
 
 /// Decodes the body of `load` into records of `table`.
 fn decode_records(table: &TableDef, body: &Bytes) -> Result<Vec<(Key, Record)>, AdminError> {
-    let (mut reader, mut records) = (ByteReader::new(body), Vec::new());
+    let mut reader = ByteReader::new(body);
+    let mut records = Vec::new();
     let malformed = |e: DecodeError| AdminError::BadRequest(format!("malformed request body: {e}"));
     while reader.remaining() > 0 {
         let key = reader.bytes("key").map_err(malformed)?;

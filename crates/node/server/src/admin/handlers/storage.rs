@@ -231,7 +231,8 @@ pub(super) async fn take_snapshot(
     is_selected: impl Fn(HostId) -> bool,
 ) -> Result<ClusterSnapshot, AdminError> {
     // Invariant D10: every member records this node's table definitions.
-    let (core, view) = (node.coordinator().core(), node.view());
+    let core = node.coordinator().core();
+    let view = node.view();
     let live = view.alive.iter().filter(|host| is_selected(**host));
     futures::future::join_all(live.map(|host| sync_schema_with(core, *host, Duration::MAX))).await;
 

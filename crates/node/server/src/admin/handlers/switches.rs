@@ -30,7 +30,8 @@ pub(super) fn set_binary(
 
 /// Returns which of the selected tables are compacted automatically. May wait for the disk.
 pub(super) fn auto_compaction(node: &Node, scope: &TableScope) -> Result<AutoCompactionStatus, AdminError> {
-    let (view, all_disabled) = (node.view(), node.store.engine().auto_compaction_disabled());
+    let view = node.view();
+    let all_disabled = node.store.engine().auto_compaction_disabled();
     let tables = work::tables(node, scope)?.into_iter().filter(|id| !view.is_paxos_table(*id));
     let (disabled, enabled): (Vec<_>, Vec<_>) = tables.partition(|id| all_disabled.contains(id));
     let names = |ids: Vec<TableId>| ids.into_iter().map(|id| view.name_of_table(id)).collect();

@@ -19,7 +19,8 @@ struct TableUsage<'a> {
 
 /// Writes the samples of the tables in the schema, given the engine's statistics.
 pub(super) fn samples(node: &Node, stored: &[TableStats], out: &mut SampleWriter<'_>) {
-    let (view, requests) = (node.view(), node.metrics.table_requests());
+    let view = node.view();
+    let requests = node.metrics.table_requests();
     let stored: BTreeMap<_, _> = stored.iter().map(|stats| (stats.table, stats)).collect();
     let tables = view.schema.tables().map(|def| TableUsage {
         name: format!("{}.{}", def.keyspace, def.name),

@@ -155,17 +155,21 @@ impl OperatorTasks {
         work: impl FnOnce(Box<dyn Fn(f64) + Send + Sync>) -> BoxFuture<'static, Result<E::Result, String>>,
     ) -> Result<TaskStatus, AdminError> {
         let first = self.add(E::PATH)?;
-        let (id, began) = (first.id, node.runtime.mono());
+        let id = first.id;
+        let began = node.runtime.mono();
         self.with(id, |state| state.table = table);
 
-        let (tasks, runtime) = (Arc::clone(self), node.runtime.clone());
+        let tasks = Arc::clone(self);
+        let runtime = node.runtime.clone();
         let work = work(Box::new(move |share| {
             let eta_s = eta_s(runtime.mono().since(began), share);
             tasks.with(id, |state| (state.share, state.eta_s) = (share, eta_s));
         }));
         let mut work = work.map_ok(|result| json!(result));
 
-        let (tasks, runtime, store) = (Arc::clone(self), node.runtime.clone(), Arc::downgrade(&node.store));
+        let tasks = Arc::clone(self);
+        let runtime = node.runtime.clone();
+        let store = Arc::downgrade(&node.store);
         let task = async move {
             let outcome = loop {
                 if let Some(outcome) = timeout(&*runtime, CANCEL_CHECK_INTERVAL, &mut work).await {

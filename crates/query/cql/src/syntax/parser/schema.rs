@@ -48,7 +48,8 @@ impl StatementParser<'_> {
             let statement = SchemaStatement::CreateIndex(self.create_index(is_custom)?);
             return Ok(Statement::Schema { statement, if_needed });
         }
-        let (kind, if_needed) = (self.object_kind()?, self.if_not_exists()?);
+        let kind = self.object_kind()?;
+        let if_needed = self.if_not_exists()?;
         let statement = match kind {
             ObjectKind::Role => return self.set_role(true, if_needed),
             ObjectKind::User => return self.set_user(true, if_needed),
@@ -60,7 +61,8 @@ impl StatementParser<'_> {
     }
 
     pub(super) fn alter(&mut self) -> ParseResult<Statement> {
-        let (kind, if_needed) = (self.object_kind()?, self.if_exists()?);
+        let kind = self.object_kind()?;
+        let if_needed = self.if_exists()?;
         let statement = match kind {
             ObjectKind::Role => return self.set_role(false, if_needed),
             ObjectKind::User => return self.set_user(false, if_needed),
@@ -73,14 +75,16 @@ impl StatementParser<'_> {
 
     pub(super) fn drop(&mut self) -> ParseResult<Statement> {
         if self.accept_keyword("INDEX")? {
-            let (if_needed, name) = (self.if_exists()?, self.qualified_name(ExpectedSyntax::Index)?);
+            let if_needed = self.if_exists()?;
+            let name = self.qualified_name(ExpectedSyntax::Index)?;
             return Ok(Statement::Schema { statement: SchemaStatement::DropIndex(name), if_needed });
         }
         let starts_here = |kind: &&str| kind.split(' ').take(1).any(|first| self.is_unlisted_keyword(first));
         if let Some(kind) = DROPPABLE_OBJECTS.into_iter().find(starts_here) {
             return self.drop_unsupported(kind);
         }
-        let (kind, if_exists) = (self.object_kind()?, self.if_exists()?);
+        let kind = self.object_kind()?;
+        let if_exists = self.if_exists()?;
         let drop_role = |name| Statement::Role(RoleStatement::Drop { if_exists, name });
         let statement = match kind {
             ObjectKind::Role => return self.role().map(drop_role),

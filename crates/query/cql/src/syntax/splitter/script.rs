@@ -170,7 +170,8 @@ fn next_segment<'a>(whole: &'a str, at: &mut ScriptPosition) -> Option<ScriptSeg
 
 /// Replaces every comment with a space, for callers that inspect a statement without the lexer.
 pub fn without_comments(text: &str) -> Cow<'_, str> {
-    let (mut splitter, mut out) = (Splitter::new(), String::new());
+    let mut splitter = Splitter::new();
+    let mut out = String::new();
     // Offset of the first byte that has been neither copied nor skipped as a comment.
     let mut kept = 0;
     let mut in_comment = false;

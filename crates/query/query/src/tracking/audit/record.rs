@@ -28,7 +28,8 @@ impl AuditCategory {
     /// Returns the category of a redacted statement, which has no comments, from its first two words.
     pub(crate) fn of(statement: &str) -> Option<AuditCategory> {
         let mut words = statement.split(|c: char| !c.is_ascii_alphabetic()).map(str::to_ascii_uppercase);
-        let (first, second) = (words.next()?, words.next().unwrap_or_default());
+        let first = words.next()?;
+        let second = words.next().unwrap_or_default();
         Some(match (first.as_str(), second.as_str()) {
             ("GRANT" | "REVOKE", _) | ("CREATE" | "ALTER" | "DROP" | "ADD", "ROLE" | "USER" | "IDENTITY") => {
                 AuditCategory::Role
