@@ -164,8 +164,12 @@ impl Certificates {
     /// urgent.
     pub async fn watch(self: Arc<Self>, runtime: SharedRuntime) {
         let known = self.loaded();
-        known.problems.iter().for_each(|problem| tracing::error!("{problem}"));
-        known.notes.iter().for_each(|note| tracing::warn!("{note}"));
+        for problem in known.problems.iter() {
+            tracing::error!("{problem}");
+        }
+        for note in known.notes.iter() {
+            tracing::warn!("{note}");
+        }
         let mut logged_stages: BTreeMap<PathBuf, ExpiryStage> = BTreeMap::new();
         loop {
             let now = runtime.wall();
@@ -175,9 +179,10 @@ impl Certificates {
                     .insert(certificate.validity.file.clone(), stage)
                     .unwrap_or(ExpiryStage::Good);
                 if let Some(warning) = certificate.warning(now).filter(|_| stage > before) {
-                    match certificate.is_rejected(now) {
-                        true => tracing::error!("{warning}"),
-                        false => tracing::warn!("{warning}"),
+                    if certificate.is_rejected(now) {
+                        tracing::error!("{warning}");
+                    } else {
+                        tracing::warn!("{warning}");
                     }
                 }
             }

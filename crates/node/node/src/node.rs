@@ -173,7 +173,9 @@ impl Node {
             core.dots.load(Ordering::Relaxed) == 0,
             "invariant V1: an incarnation writes nothing before it has started"
         );
-        self.workers.iter().for_each(|worker| worker.transport.listen(worker.handler.clone()));
+        for worker in self.workers.iter() {
+            worker.transport.listen(worker.handler.clone());
+        }
         self.membership.start(self.repairer.clone());
 
         self.spawn_background("hints", delivery::run(core.clone(), self.hints.clone()));
@@ -301,15 +303,21 @@ impl Node {
             Ok(()) => blocking(&*self.runtime, self.final_save()).await.unwrap_or_default(),
             Err(error) => tracing::error!(%error, "failed to make the last writes durable"),
         }
-        self.workers.iter().for_each(|worker| worker.transport.close());
+        for worker in self.workers.iter() {
+            worker.transport.close();
+        }
         // Released last, so that no other process opens the data directory while this one still writes to it.
         self.identity.release();
     }
 
     /// Aborts the background tasks, and rejects further requests from other nodes.
     fn stop_tasks(&self) {
-        self.tasks.lock().drain(..).for_each(|task| task.abort());
-        self.workers.iter().for_each(|worker| worker.handler.stop());
+        for task in self.tasks.lock().drain(..) {
+            task.abort();
+        }
+        for worker in self.workers.iter() {
+            worker.handler.stop();
+        }
     }
 
     /// Returns the work that saves the node's state and records a clean shutdown, blocking on disk I/O. The
@@ -412,7 +420,9 @@ impl StatusReporter {
 
         loop {
             self.metrics.checkpoint(core.runtime.mono());
-            self.cores.iter().for_each(|other| other.foreground.sampler.rotate(core.runtime.mono()));
+            for other in self.cores.iter() {
+                other.foreground.sampler.rotate(core.runtime.mono());
+            }
 
             // Inspecting all tables and deleting expired snapshots can block, so it runs off the node's
             // thread.
@@ -427,7 +437,9 @@ impl StatusReporter {
             let behind = self.store.backlog().warnings(self.store.engine(), &view, core.runtime.mono());
             // Warn only when the backlog first appears, not on every iteration.
             if !std::mem::replace(&mut was_behind, !behind.is_empty()) {
-                behind.iter().for_each(|line| tracing::warn!("{line}"));
+                for line in behind.iter() {
+                    tracing::warn!("{line}");
+                }
             }
 
             let job = move |engine: &Engine| {

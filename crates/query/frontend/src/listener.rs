@@ -195,9 +195,10 @@ impl ClientListener {
         if open >= services.settings.connections || few_descriptors {
             services.stats.rejected.fetch_add(1, Ordering::Relaxed);
             if let Some(times) = occurrences_to_log(&self.rejection_log, services.runtime().mono()) {
-                let reason = match few_descriptors {
-                    true => "no file descriptors are left for clients: raise the hard limit",
-                    false => "limits.connections has been reached",
+                let reason = if few_descriptors {
+                    "no file descriptors are left for clients: raise the hard limit"
+                } else {
+                    "limits.connections has been reached"
                 };
                 warn!(%peer, open, times, reason, "rejecting client connections");
             }

@@ -86,7 +86,9 @@ impl ColumnSpecs {
         self.put_count(out);
         if version >= ProtocolVersion::V4 {
             put_int(out, i32::try_from(keys.len()).expect("the partition key's column count fits in an i32"));
-            keys.iter().for_each(|key| put_short(out, *key));
+            for key in keys.iter() {
+                put_short(out, *key);
+            }
         }
         self.put_specs(out, version);
     }
@@ -170,9 +172,15 @@ fn put_type(out: &mut Vec<u8>, ty: &ColumnType, version: ProtocolVersion) {
         }
         ColumnType::Tuple(fields) => {
             put_short_count(out, fields.len());
-            fields.iter().for_each(|field| put_type(out, field, version));
+            for field in fields.iter() {
+                put_type(out, field, version);
+            }
         }
-        _ => ty.children().for_each(|child| put_type(out, child, version)),
+        _ => {
+            for child in ty.children() {
+                put_type(out, child, version);
+            }
+        }
     }
 }
 

@@ -254,9 +254,10 @@ impl RequestDecoder {
     }
 
     fn query_or_id(&mut self, is_prepared: bool) -> Result<QueryOrId, Malformed> {
-        match is_prepared {
-            true => self.body.short_bytes("id").map(QueryOrId::Prepared),
-            false => self.body.long_string("statement").map(QueryOrId::Text),
+        if is_prepared {
+            self.body.short_bytes("id").map(QueryOrId::Prepared)
+        } else {
+            self.body.long_string("statement").map(QueryOrId::Text)
         }
     }
 

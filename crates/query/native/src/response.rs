@@ -259,7 +259,9 @@ impl NativeResponse {
                 rows.columns.put(out, rows.metadata, rows.page.as_deref(), version);
                 put_int(out, i32::try_from(rows.count).expect("the row count of a page fits in an i32"));
                 out.reserve(rows.cell_bytes);
-                rows.cells.iter().for_each(|cell| put_bytes(out, cell.as_deref()));
+                for cell in rows.cells.iter() {
+                    put_bytes(out, cell.as_deref());
+                }
             }
             NativeResponse::Prepared(prepared) => {
                 put_int(out, result::PREPARED);

@@ -229,7 +229,9 @@ mod tests {
             let segment = [header, FRAME, CHECKSUM].concat();
             assert_eq!(encode(format, &[(FRAME.to_vec(), false)]), segment);
             assert_eq!(decode(format, &segment), Ok(vec![(FRAME.into(), true)]));
-            (0..segment.len()).for_each(|end| assert_eq!(decode(format, &segment[..end]), Ok(Vec::new())));
+            for end in 0..segment.len() {
+                assert_eq!(decode(format, &segment[..end]), Ok(Vec::new()));
+            }
         }
     }
 

@@ -201,7 +201,9 @@ pub fn put_string(out: &mut Vec<u8>, text: &str) {
 pub fn put_string_list(out: &mut Vec<u8>, texts: &[String]) {
     let count = u16::try_from(texts.len()).unwrap_or(u16::MAX);
     put_short(out, count);
-    texts.iter().take(count.into()).for_each(|text| put_string(out, text));
+    for text in texts.iter().take(count.into()) {
+        put_string(out, text);
+    }
 }
 
 /// Appends a `[short bytes]` field.

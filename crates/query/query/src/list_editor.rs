@@ -129,9 +129,15 @@ impl ListEditor<'_> {
         let checked = |index: i32| usize::try_from(index).ok().filter(|at| *at < length).ok_or(index);
 
         match operation {
-            ListOperation::Append(values) => values.iter().for_each(|value| self.add(value, 1)),
+            ListOperation::Append(values) => {
+                for value in values.iter() {
+                    self.add(value, 1);
+                }
+            }
             ListOperation::Prepend(values) => {
-                values.iter().rev().for_each(|value| self.add(value, -1));
+                for value in values.iter().rev() {
+                    self.add(value, -1);
+                }
                 self.entries[length..].reverse();
                 self.entries.rotate_left(length);
             }

@@ -28,9 +28,12 @@ pub fn replicas_with_reasons(placed: &LayoutPlacement, token: Token) -> Vec<(&Me
     let owner = layout.owner(layout.vnode_of(token));
     let members: Vec<&Member> =
         placed.replicas(token).iter().filter_map(|host| layout.member(*host)).collect();
-    let reason = |at: usize| match members[at].host == owner {
-        true => "owner of the vnode",
-        false => placement_reason(&members[..at], members[at]),
+    let reason = |at: usize| {
+        if members[at].host == owner {
+            "owner of the vnode"
+        } else {
+            placement_reason(&members[..at], members[at])
+        }
     };
     (0..members.len()).map(|at| (members[at], reason(at))).collect()
 }

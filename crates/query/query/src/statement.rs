@@ -69,7 +69,9 @@ impl PlannedStatement {
             let [random @ .., _, _, _, _, _, _] =
                 Uuid::from_u64_pair(runtime.random(), runtime.random()).into_bytes();
             let id = uuid::Builder::from_unix_timestamp_millis(runtime.wall().0 / 1000, &random).into_uuid();
-            writes.iter_mut().for_each(|write| write.request = Some(id));
+            for write in writes.iter_mut() {
+                write.request = Some(id);
+            }
         }
     }
 

@@ -231,11 +231,13 @@ async fn logged_batch(
     if is_partly_applied {
         error.applied = Some(WriteApplied::Maybe);
     }
-    let log = match is_logged {
-        true => BatchLogState::Logged,
+    let log = if is_logged {
+        BatchLogState::Logged
+    } else if has_siblings && error.may_have_applied() {
         // A replay and a retry would have different versions.
-        false if has_siblings && error.may_have_applied() => BatchLogState::Unlogged,
-        false => BatchLogState::SafeToRetry,
+        BatchLogState::Unlogged
+    } else {
+        BatchLogState::SafeToRetry
     };
 
     let failed = batch.origins[index.unwrap_or(0)].position;

@@ -243,9 +243,10 @@ impl WatchProgress {
     /// Checks that no deletion can have been purged unnoticed. Cursors cannot tell what a former owner has purged,
     /// nor a new one before it was followed.
     pub fn check_continuity(&self, purgeable: Micros) -> Result<(), WatchResetReason> {
-        match self.complete_at < self.owners_changed_at.min(purgeable) {
-            true => Err(WatchResetReason::Outdated),
-            false => Ok(()),
+        if self.complete_at < self.owners_changed_at.min(purgeable) {
+            Err(WatchResetReason::Outdated)
+        } else {
+            Ok(())
         }
     }
 

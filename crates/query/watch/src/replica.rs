@@ -130,7 +130,9 @@ impl WatchReplica {
         let store = &core.local.store;
         match action {
             WatchAction::Changes { mut request, poll, wait_ms, ended } => {
-                ended.into_iter().for_each(|poll| self.subscriptions.unsubscribe((from, poll)));
+                for poll in ended {
+                    self.subscriptions.unsubscribe((from, poll));
+                }
                 (request.rows, request.bytes) =
                     (request.rows.min(PAGE_ROWS_MAX), request.bytes.min(PAGE_BYTES));
 

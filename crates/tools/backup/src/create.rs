@@ -248,7 +248,9 @@ fn report(name: &str, backup: &Assessment, part: &BackupPart) -> anyhow::Result<
         outln!("backup {name} is {}", backup.summary())?;
         return Ok(());
     }
-    fatal.iter().for_each(|problem| errln!("{}", problem.with_remedy()));
+    for problem in fatal.iter() {
+        errln!("{}", problem.with_remedy());
+    }
     bail!("the snapshot of {} is stored, but backup {name} is incomplete", part.of.node)
 }
 

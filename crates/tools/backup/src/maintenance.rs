@@ -73,7 +73,9 @@ pub fn verify(store: &BackupStore, name: &str) -> anyhow::Result<()> {
         outln!("backup {name} is valid: {nodes}, {}", format_size(total))?;
         return Ok(());
     }
-    problems.iter().for_each(|problem| errln!("{problem}"));
+    for problem in problems.iter() {
+        errln!("{problem}");
+    }
     bail!("backup {name} failed verification")
 }
 
@@ -85,11 +87,9 @@ fn verify_logs(store: &BackupStore, backup: &Assessment, problems: &mut Vec<Stri
     forward.log_ends().try_for_each(|line| outln!("{line}"))?;
     problems.extend(forward.logs.values().flat_map(|log| log.read_errors.iter().cloned()));
     // A gap only limits how far the backup can be rolled forward; the backup itself is still valid.
-    forward
-        .problems()
-        .iter()
-        .filter(|problem| !problems.contains(problem))
-        .for_each(|problem| errln!("{problem}"));
+    for problem in forward.problems().iter().filter(|problem| !problems.contains(problem)) {
+        errln!("{problem}");
+    }
     Ok(())
 }
 

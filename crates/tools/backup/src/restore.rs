@@ -288,7 +288,9 @@ fn roll_forward(
     let Some(until_us) = options.until else { return Ok(None) };
     let forward = RollForward::find(store, parts, schema, until_us)?;
     let problems = forward.problems();
-    problems.iter().for_each(|problem| errln!("{problem}"));
+    for problem in problems.iter() {
+        errln!("{problem}");
+    }
     if !problems.is_empty() && !options.partial {
         bail!(
             "commit logs are incomplete, so nothing was restored: run `dunlin backup archive --once` on \
@@ -342,7 +344,9 @@ fn schema_to_restore<'b>(
     let matters =
         |problem: &&Problem| only.zip(problem.table.as_ref()).is_none_or(|(only, table)| only == table);
     let problems: Vec<&Problem> = backup.problems.iter().filter(matters).collect();
-    problems.iter().for_each(|problem| errln!("backup {name}: {}", problem.text));
+    for problem in problems.iter() {
+        errln!("backup {name}: {}", problem.text);
+    }
 
     match (problems.is_empty(), options.partial) {
         (true, _) => {}

@@ -303,7 +303,9 @@ mod tests {
         // Pieces before and after the switch to a multipart upload.
         let (file, pieces) =
             (fs.open("a/large", OpenMode::Truncate).unwrap(), [1, 2, 3, 4].map(|n| vec![n; 3 << 20]));
-        pieces.iter().for_each(|piece| file.write_at(0, piece).unwrap());
+        for piece in pieces.iter() {
+            file.write_at(0, piece).unwrap();
+        }
         file.sync().unwrap();
         assert!(file.write_at(0, b"late").is_err());
         assert!(read_file(&fs, "a/large").unwrap() == pieces.concat());

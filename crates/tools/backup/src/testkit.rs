@@ -65,8 +65,12 @@ pub fn part(node: &str, members: &[&str], second: u64, sequences: &[u64]) -> Bac
 pub fn truncated(mut part: BackupPart) -> BackupPart {
     let id = "0000000000000008";
     part.of.schema_version = Some("2".to_owned());
-    part.of.tables.values_mut().for_each(|table| id.clone_into(&mut table.id));
-    part.files.iter_mut().for_each(|file| id.clone_into(&mut file.table));
+    for table in part.of.tables.values_mut() {
+        id.clone_into(&mut table.id);
+    }
+    for file in part.files.iter_mut() {
+        id.clone_into(&mut file.table);
+    }
     part
 }
 

@@ -43,7 +43,9 @@ pub fn check(args: &CheckConfigArgs) -> anyhow::Result<ExitCode> {
     }
     for problem in &problems {
         // Parser errors span several lines, since they quote the surrounding text.
-        problem.lines().for_each(|line| errln!("{line}"));
+        for line in problem.lines() {
+            errln!("{line}");
+        }
     }
     Ok(if problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -148,10 +148,11 @@ impl Dispatch {
     ) -> Result<StatementReply, ClientError> {
         let began = Instant::now();
         let on_peers = |peers: &StatementReply| self.discover(peers, node);
-        let outcome = match attempt.is_long_query {
+        let outcome = if attempt.is_long_query {
             // Boxed to keep the future of every other call small.
-            true => Box::pin(node.attempt_long_query(attempt)).await,
-            false => node.attempt(attempt, on_peers).await,
+            Box::pin(node.attempt_long_query(attempt)).await
+        } else {
+            node.attempt(attempt, on_peers).await
         };
         node.record_outcome(outcome.as_ref(), began.elapsed());
         outcome

@@ -51,7 +51,9 @@ impl SchemaCatalog {
 
     fn of(rows: &SystemSchemaRows) -> SchemaCatalog {
         let mut catalog = SchemaCatalog::default();
-        rows.objects().into_iter().for_each(|object| catalog.add_object(object));
+        for object in rows.objects() {
+            catalog.add_object(object);
+        }
         catalog
     }
 

@@ -208,7 +208,9 @@ impl TablePart {
         let expiries = known.iter().flat_map(|(_, cells)| cells.iter()).map(|cell| cell.expiry);
         let last =
             expiries.max_by_key(|expiry| (expiry.is_none(), *expiry)).unwrap_or(self.default_expiry(now));
-        unknown.into_iter().flat_map(|(_, cells)| cells).for_each(|cell| cell.expiry = last);
+        for cell in unknown.into_iter().flat_map(|(_, cells)| cells) {
+            cell.expiry = last;
+        }
     }
 
     /// Returns when a write at `now` expires by the table's default TTL.

@@ -53,7 +53,9 @@ pub(crate) async fn copy(
         let notes = withhold_access(role, restricted.contains(&role.name));
         if send(format!("role {}", role.name), create_role(role)).await? {
             errln!("created role {}", printable(&role.name));
-            notes.iter().for_each(|note| errln!("  note: {note}"));
+            for note in notes.iter() {
+                errln!("  note: {note}");
+            }
         }
     }
 
@@ -105,9 +107,9 @@ fn unrelated_role<'g>(grant: &'g RoleStatement, source: &Roles, existing: &Roles
 /// exists, and in this order none does.
 fn members_first(roles: &Roles) -> Vec<&RoleDef> {
     let mut schema = Schema::default();
-    roles
-        .iter()
-        .for_each(|(name, role)| schema.set_role(name, (Micros(1), HostId::NONE), Some(role.clone())));
+    for (name, role) in roles.iter() {
+        schema.set_role(name, (Micros(1), HostId::NONE), Some(role.clone()));
+    }
     let mut sorted: Vec<_> = roles.values().collect();
     sorted.sort_by_cached_key(|role| Reverse(schema.with_inherited(role).count()));
     sorted

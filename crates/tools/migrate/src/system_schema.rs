@@ -112,9 +112,10 @@ impl SystemSchemaRows {
 
             let mut table = table.clone();
             let notes = scylla_schema::convert_table(&mut table);
-            let statement = match masks.contains_key(name) {
-                true => Err(anyhow!("masked columns are not supported")),
-                false => create_table(&table, columns),
+            let statement = if masks.contains_key(name) {
+                Err(anyhow!("masked columns are not supported"))
+            } else {
+                create_table(&table, columns)
             };
             objects.push(CatalogObject { notes, ..object("table", &table, "table_name", statement) });
 
@@ -155,7 +156,9 @@ fn object(kind: &str, row: &Value, name: &str, definition: Result<String>) -> Ca
 
 fn by_table<'a>(rows: impl Iterator<Item = &'a Value>) -> BTreeMap<&'a str, Vec<&'a Value>> {
     let mut groups = BTreeMap::<_, Vec<_>>::new();
-    rows.for_each(|row| groups.entry(string(&row["table_name"])).or_default().push(row));
+    for row in rows {
+        groups.entry(string(&row["table_name"])).or_default().push(row);
+    }
     groups
 }
 

@@ -102,8 +102,12 @@ impl ClusterPair {
             let result = self.target.retry(|| self.target.session.query_unpaged(text.as_str(), ())).await;
             let result = result.with_context(|| format!("cannot create {label}"))?;
             errln!("created {label}");
-            object.notes.iter().for_each(|note| errln!("  {note}"));
-            result.warnings().for_each(|warning| errln!("  warning: {warning}"));
+            for note in object.notes.iter() {
+                errln!("  {note}");
+            }
+            for warning in result.warnings() {
+                errln!("  warning: {warning}");
+            }
         }
         Ok(())
     }

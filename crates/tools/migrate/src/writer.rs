@@ -140,7 +140,9 @@ impl<'a, S> PartStatements<'a, S> {
             Vec::from_iter(self.delete.as_ref().map(|delete| self.bind(delete, [time.into()], key)));
         let Some(mut row) = row else { return vec![deletion] };
         let written = time.saturating_add(1);
-        row.columns.iter_mut().flatten().for_each(|cell| cell.written = written);
+        for cell in row.columns.iter_mut().flatten() {
+            cell.written = written;
+        }
         let mut groups = vec![self.cell_writes(&row, written)];
         groups.extend(self.by_column.keys().map(|at| self.list_writes(&row, *at, &[])));
         groups.push(deletion);

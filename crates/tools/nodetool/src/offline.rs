@@ -161,14 +161,15 @@ pub fn scrub(dir: &Path) -> anyhow::Result<OfflineScrub> {
         what: what.to_owned(),
     };
     let corruption: Vec<_> = files.into_iter().map(whole).chain(log.corruption).collect();
-    let next = match corruption.is_empty() {
-        true => "no files are missing and the commit log is intact, so nothing was changed; to check the \
-             contents of SSTables, start the node and run `nodetool scrub`"
-            .to_owned(),
-        false => format!(
+    let next = if corruption.is_empty() {
+        "no files are missing and the commit log is intact, so nothing was changed; to check the \
+         contents of SSTables, start the node and run `nodetool scrub`"
+            .to_owned()
+    } else {
+        format!(
             "{NEXT_STEPS}. If no other replica exists, the data of the lost files survives only in \
              snapshots and backups, and values that it had overwritten or deleted can reappear"
-        ),
+        )
     };
     Ok(OfflineScrub { segments: log.segments, records_kept: log.records, corruption, set_aside, next })
 }

@@ -148,9 +148,10 @@ fn repaired(repair: &RepairStatus) -> String {
 
 /// Renders one line for each task.
 pub fn list(TaskList { tasks }: &TaskList) -> String {
-    match tasks.is_empty() {
-        true => "no tasks have been started since this node started\n".to_owned(),
-        false => tasks.iter().map(|task| line(task) + "\n").collect(),
+    if tasks.is_empty() {
+        "no tasks have been started since this node started\n".to_owned()
+    } else {
+        tasks.iter().map(|task| line(task) + "\n").collect()
     }
 }
 

@@ -32,12 +32,11 @@ fn read<T: FromStr<Err: Display>>(name: &str, value: Option<OsString>) -> anyhow
     let Some(value) = value.filter(|value| !value.is_empty()) else { return Ok(None) };
     let wrong = |reason: String| {
         let value = value.to_string_lossy();
-        let cause = match value.contains("://") {
-            true => {
-                " (Kubernetes sets such variables for a Service of that name: set `enableServiceLinks: false` in \
-                 the pod to prevent this)"
-            }
-            false => "",
+        let cause = if value.contains("://") {
+            " (Kubernetes sets such variables for a Service of that name: set `enableServiceLinks: false` in \
+             the pod to prevent this)"
+        } else {
+            ""
         };
         let advice = "unset it, or give the option on the command line";
         anyhow!("invalid environment variable {name}={value}: {reason}{cause}; {advice}")

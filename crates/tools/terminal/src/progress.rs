@@ -27,9 +27,10 @@ enum ProgressDisplay {
 impl ProgressReporter {
     /// Creates a reporter that draws a bar if standard error is a terminal, and prints lines otherwise.
     pub fn start() -> ProgressReporter {
-        ProgressReporter(match std::io::stderr().is_terminal() {
-            true => ProgressDisplay::Bar { bar: bar(), known: false },
-            false => ProgressDisplay::Lines { since: Instant::now(), next_line_after: FIRST_LINE_DELAY },
+        ProgressReporter(if std::io::stderr().is_terminal() {
+            ProgressDisplay::Bar { bar: bar(), known: false }
+        } else {
+            ProgressDisplay::Lines { since: Instant::now(), next_line_after: FIRST_LINE_DELAY }
         })
     }
 

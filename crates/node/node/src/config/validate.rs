@@ -75,7 +75,9 @@ impl Config {
             found.check_text("node.data_center", &self.node.data_center, 256);
         }
 
-        self.cluster.seeds.iter().for_each(|seed| found.check_address("cluster.seeds", seed));
+        for seed in self.cluster.seeds.iter() {
+            found.check_address("cluster.seeds", seed);
+        }
         found.check_address("internode.address", &self.internode.address);
         found.check_address("client.address", &self.client.address);
         found.check_address("admin.address", &self.admin.address);

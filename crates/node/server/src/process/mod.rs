@@ -105,8 +105,12 @@ async fn run(file: &Path, mut config: Config, until_input_ends: bool, entry: Joi
     let server = Server::start(config?, entry)?;
     // Checked after the start, which creates the data directory.
     let config = &server.node.config;
-    risks::of_settings(config).iter().for_each(|warning| tracing::warn!("{warning}"));
-    risks::of_files(file, config).iter().for_each(|warning| tracing::warn!("{warning}"));
+    for warning in risks::of_settings(config).iter() {
+        tracing::warn!("{warning}");
+    }
+    for warning in risks::of_files(file, config).iter() {
+        tracing::warn!("{warning}");
+    }
 
     let hangup = tokio::spawn(hangup.serve(server.node.clone(), server.guard.clone()));
     // The ports are open. The node may not be serving yet, since that can depend on other nodes.

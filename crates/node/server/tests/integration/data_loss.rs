@@ -164,7 +164,9 @@ fn lost_ranges_block_a_removal_only_if_they_are_owned_in_the_completed_layout() 
             let seen = nodes[0].membership.status().nodes();
             seen.iter().filter(|node| node.value("resyncing") == Some(value)).count() == nodes.len()
         };
-        nodes.iter().for_each(|node| node.mark_lost(table, &[TokenRange::ALL]).unwrap());
+        for node in nodes.iter() {
+            node.mark_lost(table, &[TokenRange::ALL]).unwrap();
+        }
         until("every node announces stale replicas", || all_announce("true")).await;
         let error = act(&nodes[0], "removenode", &[("host", "n4")]).await.unwrap_err();
         assert!(error.contains("still resynchronising"), "{error}");

@@ -135,7 +135,9 @@ impl Hub {
         let simulated = SimRuntime::start(&world);
         let (machine, process) = simulated.process();
         let replaced = self.machines.lock().insert(address, machine);
-        replaced.into_iter().for_each(|replaced| self.network.host_down(replaced));
+        if let Some(replaced) = replaced {
+            self.network.host_down(replaced);
+        }
         let main = SimTransport::bind(&world, &self.network, machine, process, name, address);
         let (main, real) = (main.expect("the address was released"), Arc::new(TokioRuntime::new()));
         let worker = |number| WorkerParts {
@@ -209,10 +211,11 @@ impl HubFaults {
 }
 
 fn set<T: Ord>(members: &mut BTreeSet<T>, member: T, is_member: bool) {
-    match is_member {
-        true => members.insert(member),
-        false => members.remove(&member),
-    };
+    if is_member {
+        members.insert(member);
+    } else {
+        members.remove(&member);
+    }
 }
 
 struct BulkCounter(Arc<dyn Handler>, Arc<HubFaults>);

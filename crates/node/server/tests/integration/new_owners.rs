@@ -188,7 +188,11 @@ async fn join_without_the_schema(restarts: bool) {
         disks[2].set_hook(None);
         joining = start(&hub, &disks[2], config(3, 1), 3);
     } else {
-        let block = |is| (1..=2).for_each(|from| hub.block_one_way(address(from), address(3), is));
+        let block = |is| {
+            for from in 1..=2 {
+                hub.block_one_way(address(from), address(3), is);
+            }
+        };
         block(true);
         until("isolation", || nodes.iter().all(|node| !joining.view().is_alive(node.host()))).await;
         sleep(Duration::from_millis(100)).await;

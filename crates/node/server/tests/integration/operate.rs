@@ -230,7 +230,9 @@ fn change_that_waits_for_a_down_node_does_not_affect_requests() {
 fn removal_that_loses_its_majority_is_reported_as_blocked() {
     run(async {
         let (hub, nodes) = cluster(3).await;
-        [2, 3].into_iter().for_each(|i| hub.cut(address(i), true));
+        for i in [2, 3] {
+            hub.cut(address(i), true);
+        }
         until("n2 and n3 are down", || nodes[0].view().alive.len() == 1).await;
         let remove = async |name| act(&nodes[0], "removenode", &[("host", name), ("force", "true")]).await;
         let blocked = || -> Vec<String> {
@@ -321,7 +323,9 @@ fn explain_reports_each_replica_of_a_key() {
         assert_eq!((of("n3").up, of("n3").error.as_deref()), (false, Some("down")));
 
         // Pause hint delivery, so that n3 stays behind and only the explain read can reveal that.
-        nodes.iter().for_each(|node| node.hints.set_paused(None, true));
+        for node in nodes.iter() {
+            node.hints.set_paused(None, true);
+        }
         hub.cut(address(3), false);
         until("n3 is back", || is_converged(&nodes, 3)).await;
         for node in &nodes {

@@ -46,7 +46,9 @@ async fn restore_all(nodes: Vec<Arc<Node>>, disks: &[MemFs]) {
     for node in nodes {
         stop(node).await;
     }
-    disks.iter().for_each(|disk| drop(snapshot::restore(disk, "s", now).expect("the restore succeeds")));
+    for disk in disks.iter() {
+        snapshot::restore(disk, "s", now).expect("the restore succeeds");
+    }
 }
 
 fn start_all(hub: &Arc<Hub>, disks: &[MemFs]) -> Vec<Arc<Node>> {
@@ -69,7 +71,9 @@ fn hints_do_not_undo_a_rollback_of_all_nodes() {
             let mut nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
             ok(&nodes[0], "INSERT INTO dunlin.kv (key, value) VALUES ('k', 'good') USING CONSISTENCY ALL")
                 .await;
-            nodes.iter().for_each(|node| take_snapshot(node, node.runtime.wall()));
+            for node in nodes.iter() {
+                take_snapshot(node, node.runtime.wall());
+            }
             stop(nodes.pop().expect("the third")).await;
             until("the third is down", || nodes.iter().all(|node| node.view().alive.len() == 2)).await;
             ok(&nodes[0], "INSERT INTO dunlin.kv (key, value) VALUES ('k', 'bad')").await;
@@ -98,7 +102,9 @@ fn restore_of_all_owners_is_inherited() {
         let (hub, disks) = (Arc::new(Hub::default()), three_disks());
         let nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
         let table = nodes[0].view().schema.table("dunlin", "kv").expect("the default table").id;
-        nodes.iter().for_each(|node| take_snapshot(node, node.runtime.wall()));
+        for node in nodes.iter() {
+            take_snapshot(node, node.runtime.wall());
+        }
         restore_all(nodes, &disks).await;
         let mut nodes = start_all(&hub, &disks);
         wait_until_resynced(&nodes).await;
@@ -118,7 +124,9 @@ fn hints_that_a_restore_of_all_owners_discards_are_reported() {
         let (hub, disks) = (Arc::new(Hub::default()), three_disks());
         let nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
         let table = nodes[0].view().schema.table("dunlin", "kv").expect("the default table").id;
-        nodes.iter().for_each(|node| take_snapshot(node, node.runtime.wall()));
+        for node in nodes.iter() {
+            take_snapshot(node, node.runtime.wall());
+        }
         restore_all(nodes, &disks).await;
         let nodes = start_all(&hub, &disks);
         wait_until_resynced(&nodes).await;
@@ -178,7 +186,9 @@ fn snapshots_far_apart_are_merged_only_on_request() {
         let (hub, disks) = (Arc::new(Hub::default()), three_disks());
         let nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
         take_snapshot(&nodes[2], Micros(1));
-        nodes[..2].iter().for_each(|node| take_snapshot(node, node.runtime.wall()));
+        for node in nodes[..2].iter() {
+            take_snapshot(node, node.runtime.wall());
+        }
         restore_all(nodes, &disks).await;
         // The first node only knows that it has lost data, as after a scrub.
         replace_file(&disks[0], snapshot::RESTORED, b"").expect("the marker is written");
@@ -205,7 +215,9 @@ fn receipts_survive_a_resynchronisation_of_all_nodes() {
         for node in nodes {
             stop(node).await;
         }
-        disks.iter().for_each(|disk| disk.remove("system/repaired").expect("a clean stop writes it"));
+        for disk in disks.iter() {
+            disk.remove("system/repaired").expect("a clean stop writes it");
+        }
         let nodes = start_all(&hub, &disks);
         assert!(nodes.iter().all(|node| !node.ranges.is_all_trusted()));
         let discards_hints = |disk: &MemFs| matches!(snapshot::restore_times(disk), Ok((None, Some(_))));

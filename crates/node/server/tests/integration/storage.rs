@@ -31,10 +31,9 @@ fn status(node: &Arc<Node>) -> String {
 }
 
 fn remove_files(fs: &MemFs, unwanted: impl Fn(&str) -> bool) {
-    fs.files()
-        .iter()
-        .filter(|(path, _)| unwanted(path))
-        .for_each(|(path, _)| fs.remove(path).expect("remove"));
+    for (path, _) in fs.files().iter().filter(|(path, _)| unwanted(path)) {
+        fs.remove(path).expect("remove");
+    }
 }
 
 #[test]

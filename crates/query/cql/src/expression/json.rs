@@ -31,11 +31,13 @@ pub(crate) fn json_row<'a>(
     mapped: MappedAddress,
 ) -> Result<Vec<(&'a ColumnDef, Option<Bytes>)>, PlanError> {
     // Raw values keep all digits of a `decimal` or `varint`.
-    let object: BTreeMap<String, &RawValue> = first_value(json)
-        .and_then(|object| serde_json::from_str(object.get()))
-        .map_err(|error| match error.is_data() {
-            true => invalid("INSERT JSON takes a JSON object with the names of columns as keys"),
-            false => invalid(format!("invalid JSON: {error}")),
+    let object: BTreeMap<String, &RawValue> =
+        first_value(json).and_then(|object| serde_json::from_str(object.get())).map_err(|error| {
+            if error.is_data() {
+                invalid("INSERT JSON takes a JSON object with the names of columns as keys")
+            } else {
+                invalid(format!("invalid JSON: {error}"))
+            }
         })?;
 
     let mut row = BTreeMap::new();

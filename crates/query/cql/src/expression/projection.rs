@@ -385,7 +385,9 @@ impl Aggregation<'_> {
 
     /// Adds rows without their values. Requires [`Projection::counts_only`].
     pub fn add_count(&mut self, rows: u64) {
-        self.accumulators.iter_mut().for_each(|accumulator| accumulator.add_count(rows));
+        for accumulator in self.accumulators.iter_mut() {
+            accumulator.add_count(rows);
+        }
     }
 
     /// Returns the result row.

@@ -135,7 +135,9 @@ impl BatchBuilder {
 
     /// Gives all writes the request id of the batch.
     pub(super) fn set_request(&mut self, id: Uuid) {
-        self.writes.iter_mut().for_each(|write| write.request = Some(id));
+        for write in self.writes.iter_mut() {
+            write.request = Some(id);
+        }
     }
 
     fn add(&mut self, position: usize, write: WriteOperation) -> PlanResult<()> {

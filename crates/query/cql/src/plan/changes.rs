@@ -89,10 +89,12 @@ impl PreparedWrite {
         builder: &mut ChangeBuilder<'_>,
         environment: &Environment<'_>,
     ) -> PlanResult<Box<CasOperation>> {
-        let serial = match self.table.has_counters() {
-            true if self.consistency(planner).is_local() => SerialConsistency::LocalSerial,
-            true => SerialConsistency::Serial,
-            false => self.using.serial.unwrap_or(planner.session.serial),
+        let serial = if !self.table.has_counters() {
+            self.using.serial.unwrap_or(planner.session.serial)
+        } else if self.consistency(planner).is_local() {
+            SerialConsistency::LocalSerial
+        } else {
+            SerialConsistency::Serial
         };
 
         let mut cas = Box::new(CasOperation {

@@ -159,7 +159,9 @@ pub(super) fn extend_key(prefix: &[u8], columns: &[ColumnDef], values: &[Bytes])
     let mut key =
         Vec::with_capacity(prefix.len() + values.iter().map(|value| value.len() + 3).sum::<usize>());
     key.extend_from_slice(prefix);
-    columns.iter().zip(values).for_each(|(column, value)| encode_clustering(column, value, &mut key));
+    for (column, value) in columns.iter().zip(values) {
+        encode_clustering(column, value, &mut key);
+    }
     if key.len() > KEY_BYTES_MAX {
         return Err(too_large(format!(
             "clustering key too long: {} bytes, the maximum is {KEY_BYTES_MAX}",
@@ -184,9 +186,10 @@ fn satisfying(
     for (at, column) in columns.iter().enumerate().take(bound.len()) {
         let equal = KeyRange::with_prefix(extend_key(&outer.start, &columns[at..], &bound[at..=at])?);
         let is_ascending = column.kind == ColumnKind::Clustering(SortOrder::Ascending);
-        ranges.push(match comparison.accepts(Ordering::Greater) == is_ascending {
-            true => KeyRange { start: equal.end.clone(), end: outer.end },
-            false => KeyRange { start: outer.start, end: equal.start.clone() },
+        ranges.push(if comparison.accepts(Ordering::Greater) == is_ascending {
+            KeyRange { start: equal.end.clone(), end: outer.end }
+        } else {
+            KeyRange { start: outer.start, end: equal.start.clone() }
         });
         outer = equal;
     }

@@ -105,9 +105,10 @@ impl Restrictions {
     }
 
     fn add_clustering(&mut self, restriction: Restriction) {
-        match restriction.constraint.is_equality() {
-            true => self.prefix.push(restriction),
-            false => self.bounds.push(restriction),
+        if restriction.constraint.is_equality() {
+            self.prefix.push(restriction);
+        } else {
+            self.bounds.push(restriction);
         }
     }
 

@@ -204,9 +204,10 @@ impl PreparedSelect {
 
         let is_scan = restrictions.partition.is_empty();
         let bounds = || token_bounds(table, &restrictions.tokens, is_scan, environment);
-        let partitions = match is_scan {
-            true => Partitions::Tokens(bounds()?),
-            false => Partitions::Keys(restrictions.partition_keys(table, environment)?),
+        let partitions = if is_scan {
+            Partitions::Tokens(bounds()?)
+        } else {
+            Partitions::Keys(restrictions.partition_keys(table, environment)?)
         };
         let rows = if table.is_clustered() {
             restrictions.row_ranges(table, environment)?

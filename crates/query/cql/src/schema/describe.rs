@@ -31,11 +31,12 @@ pub fn cassandra_keyspace(def: &KeyspaceDef) -> String {
 
 /// Returns the definition of a system keyspace as Cassandra prints it.
 pub fn system_keyspace(name: &str) -> String {
-    match system::is_virtual(name) {
-        true => virtual_definition("Keyspace", name, ""),
-        false => format!(
+    if system::is_virtual(name) {
+        virtual_definition("Keyspace", name, "")
+    } else {
+        format!(
             "CREATE KEYSPACE {name} WITH replication = {{'class': 'LocalStrategy'}}  AND durable_writes = true;"
-        ),
+        )
     }
 }
 
@@ -462,14 +463,18 @@ pub fn type_difference(existing: &UserType, requested: &UserType) -> Option<Stri
 /// Returns the user types of a keyspace in an order in which they can be created.
 pub fn types_of_keyspace<'a>(schema: &'a Schema, keyspace: &str) -> Vec<&'a UserType> {
     let mut order = DependencyOrder::default();
-    schema.user_types().filter(|def| def.keyspace == keyspace).for_each(|def| order.add(def));
+    for def in schema.user_types().filter(|def| def.keyspace == keyspace) {
+        order.add(def);
+    }
     order.sorted
 }
 
 /// Returns the user types in the columns of a table in an order in which they can be created.
 pub fn types_of_table(table: &TableDef) -> Vec<&UserType> {
     let mut order = DependencyOrder::default();
-    table.columns().iter().for_each(|column| order.visit(&column.ty));
+    for column in table.columns().iter() {
+        order.visit(&column.ty);
+    }
     order.sorted
 }
 
@@ -499,7 +504,9 @@ struct DependencyOrder<'a> {
 impl<'a> DependencyOrder<'a> {
     fn add(&mut self, def: &'a UserType) {
         if self.seen.insert(&def.name) {
-            def.fields.iter().for_each(|field| self.visit(&field.ty));
+            for field in def.fields.iter() {
+                self.visit(&field.ty);
+            }
             self.sorted.push(def);
         }
     }
@@ -507,7 +514,11 @@ impl<'a> DependencyOrder<'a> {
     fn visit(&mut self, ty: &'a ColumnType) {
         match ty {
             ColumnType::User(def) => self.add(def),
-            _ => ty.children().for_each(|child| self.visit(child)),
+            _ => {
+                for child in ty.children() {
+                    self.visit(child);
+                }
+            }
         }
     }
 }

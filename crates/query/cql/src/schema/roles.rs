@@ -147,9 +147,10 @@ fn updated_role(present: RoleDef, set: SetRole) -> RoleDef {
 
 fn with_permissions(mut role: RoleDef, is_grant: bool, permissions: &[Permission], on: &Resource) -> RoleDef {
     let held = role.grants.entry(on.clone()).or_default();
-    match is_grant {
-        true => held.extend(permissions),
-        false => held.retain(|permission| !permissions.contains(permission)),
+    if is_grant {
+        held.extend(permissions);
+    } else {
+        held.retain(|permission| !permissions.contains(permission));
     }
     role.grants.retain(|_, held| !held.is_empty());
     role

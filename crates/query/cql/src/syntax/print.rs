@@ -221,9 +221,10 @@ fn of_role(of: Option<&str>, is_recursive: bool) -> String {
 }
 
 fn permission_names(permissions: &[Permission]) -> String {
-    match permissions == Permission::ALL {
-        true => "ALL".to_owned(),
-        false => list(permissions.iter().map(|permission| permission.name())).to_string(),
+    if permissions == Permission::ALL {
+        "ALL".to_owned()
+    } else {
+        list(permissions.iter().map(|permission| permission.name())).to_string()
     }
 }
 

@@ -210,7 +210,9 @@ impl CqlReply {
     pub fn encode(&self, out: &mut Vec<u8>) {
         if let Body::Rows { columns, rows, .. } = &self.body {
             out.extend_from_slice(b"COLUMNS");
-            columns.iter().for_each(|column| put_field(out, column.as_bytes()));
+            for column in columns.iter() {
+                put_field(out, column.as_bytes());
+            }
             out.push(b'\n');
             for row in rows {
                 out.extend_from_slice(b"ROW");

@@ -205,10 +205,10 @@ pub fn round_position(table: &TableDef, position: &Bytes, is_upward: bool) -> By
         let padded = Bytes::from([&at[..], &[0; ROUNDED_BYTES_MAX]].concat());
         decode_prefix(columns, &padded, at.len()).map(|(_, encoded)| Bytes::from(encoded))
     };
-    let shortened = (1..position.len()).rev().take(ROUNDED_BYTES_MAX).map(|length| match is_upward {
-        true => prefix_end(&position[..length]),
-        false => position.slice(..length),
-    });
+    let shortened = (1..position.len())
+        .rev()
+        .take(ROUNDED_BYTES_MAX)
+        .map(|length| if is_upward { prefix_end(&position[..length]) } else { position.slice(..length) });
     let KeyRange { start, end } = KeyRange::rows();
     let mut candidates = std::iter::once(position.clone()).chain(shortened);
     candidates.find_map(equivalent).unwrap_or(if is_upward { end } else { start })

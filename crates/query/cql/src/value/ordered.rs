@@ -152,7 +152,9 @@ impl KeyEncoding {
 }
 
 pub(crate) fn xor(bytes: &mut [u8], mask: u8) {
-    bytes.iter_mut().for_each(|byte| *byte ^= mask);
+    for byte in bytes.iter_mut() {
+        *byte ^= mask;
+    }
 }
 
 /// Appends the encoding of a validated value to `out`. It is never empty.

@@ -87,9 +87,10 @@ impl InFlightRequests {
     fn start(&mut self, request: InFlightRequest) {
         debug_assert!(self.reads_left > 0 || !access_of(&request).is_read(), "too many reads are running");
         self.reads_left -= usize::from(access_of(&request).is_read());
-        match self.first.is_none() && self.others.is_empty() {
-            true => self.first = Some(request),
-            false => self.others.push(request),
+        if self.first.is_none() && self.others.is_empty() {
+            self.first = Some(request);
+        } else {
+            self.others.push(request);
         }
     }
 
@@ -105,9 +106,10 @@ impl InFlightRequests {
     }
 
     fn unblock(&mut self, waiting: QueuedRequest) {
-        match access_of(&waiting.request).is_read() {
-            true => self.reads.push_back(waiting),
-            false => self.writes.push(waiting),
+        if access_of(&waiting.request).is_read() {
+            self.reads.push_back(waiting);
+        } else {
+            self.writes.push(waiting);
         }
     }
 

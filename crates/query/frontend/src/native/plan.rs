@@ -151,10 +151,9 @@ pub(super) fn apply_timestamp(operation: &mut Operation, micros: i64) {
         _ => return,
     };
     // Paxos orders its own writes. Two clients can send one statement with one timestamp, so it is no id for them.
-    (0..)
-        .zip(writes)
-        .filter(|(_, write)| write.cas.is_none())
-        .for_each(|(index, write)| stamp_write(write, micros, index));
+    for (index, write) in (0..).zip(writes).filter(|(_, write)| write.cas.is_none()) {
+        stamp_write(write, micros, index);
+    }
 }
 
 /// Applies the client's timestamp to one write. `index` is its position in the batch.
@@ -179,7 +178,9 @@ fn stamp_write(write: &mut WriteOperation, micros: i64, index: u32) {
             for change in &write.mutation.changes {
                 hash_change(&mut hasher, &change.kind);
             }
-            write.lists.iter().for_each(|list| list.hash_with(|bytes| _ = hasher.update(bytes)));
+            for list in write.lists.iter() {
+                list.hash_with(|bytes| _ = hasher.update(bytes));
+            }
 
             let hash = hasher.finalize();
             let id = hash.as_bytes()[..16].try_into().expect("a BLAKE3 hash has 32 bytes");

@@ -86,7 +86,10 @@ impl<'a> MarkerSignature<'a> {
 
     fn add_fields(&mut self, ty: &'a ColumnType, field_counts: &[[u8; 2]]) {
         let ColumnType::User(def) = ty else {
-            return ty.children().for_each(|child| self.add_fields(child, field_counts));
+            for child in ty.children() {
+                self.add_fields(child, field_counts);
+            }
+            return;
         };
         if !self.seen.insert((&def.keyspace, &def.name)) {
             return;
@@ -229,7 +232,9 @@ mod tests {
     #[test]
     fn unknown_ids_take_bounded_memory() {
         let aliases = StatementAliases::default();
-        (0..2 * ALIASES_MAX as u128).for_each(|n| assert!(aliases.note_unknown(&n.to_be_bytes())));
+        for n in 0..2 * ALIASES_MAX as u128 {
+            assert!(aliases.note_unknown(&n.to_be_bytes()));
+        }
         assert_eq!(aliases.0.lock().len(), ALIASES_MAX);
     }
 }

@@ -113,35 +113,30 @@ impl Codec for TextCodec {
         self.is_exclusive &= !self.pipeline.is_empty();
         let touched = if at_once { None } else { prepared.touched() };
 
-        match prepared.is_concurrent() {
+        let is_concurrent = prepared.is_concurrent();
+        if is_concurrent && at_once {
             // Invariant E5: the common case runs in this task, without a future on the heap.
-            true if at_once => {
-                let reply = self.session.start(prepared).await;
-                admit_and_put(state, reply);
+            let reply = self.session.start(prepared).await;
+            admit_and_put(state, reply);
+        } else if is_concurrent && !self.is_exclusive && !self.pipeline.conflicts(touched) {
+            let reply = boxed_in_place(
+                #[inline(always)]
+                || self.session.start(prepared),
+            );
+            self.pipeline.push_running(touched, reply);
+        } else if !is_concurrent && alone && prepared.is_unbounded() {
+            self.is_exclusive = true;
+            self.pipeline.push_running(None, Box::pin(self.session.start(prepared)));
+        } else if !is_concurrent && alone {
+            let reply = boxed(self.session.run(prepared)).await;
+            admit_and_put(state, reply);
+            if self.session.is_ended() {
+                (state.closing, state.linger) = (true, state.reading);
             }
-            true if !self.is_exclusive && !self.pipeline.conflicts(touched) => {
-                let reply = boxed_in_place(
-                    #[inline(always)]
-                    || self.session.start(prepared),
-                );
-                self.pipeline.push_running(touched, reply);
-            }
-            false if alone && prepared.is_unbounded() => {
-                self.is_exclusive = true;
-                self.pipeline.push_running(None, Box::pin(self.session.start(prepared)));
-            }
-            false if alone => {
-                let reply = boxed(self.session.run(prepared)).await;
-                admit_and_put(state, reply);
-                if self.session.is_ended() {
-                    (state.closing, state.linger) = (true, state.reading);
-                }
-            }
+        } else {
             // Invariant V14: no later statement is taken from the input until this one has started.
-            _ => {
-                self.blocked = Some(prepared);
-                return ControlFlow::Break(());
-            }
+            self.blocked = Some(prepared);
+            return ControlFlow::Break(());
         }
         ControlFlow::Continue(())
     }

@@ -205,7 +205,9 @@ mod tests {
     #[test]
     fn flood_of_keys_is_bounded_and_does_not_reset_a_full_bucket() {
         let (mut counts, now) = (FailureCounts::default(), MonoTime::default());
-        (0..FAILURES.burst).for_each(|_| counts.add_failure(0, FAILURES, now));
+        for _ in 0..FAILURES.burst {
+            counts.add_failure(0, FAILURES, now);
+        }
         for key in 1..3 * ENTRIES_MAX {
             counts.add_failure(key, FAILURES, now);
             assert!(counts.0.len() <= ENTRIES_MAX);

@@ -164,9 +164,12 @@ pub(crate) fn supported_hash(hash: Secret) -> Result<Secret, QueryError> {
 
 /// Returns whether `stored` is a hash of `password`. Its cost is checked again, because it may be from a backup.
 fn matches_hash(password: &Secret, stored: Secret) -> bool {
-    supported_hash(stored).is_ok_and(|Secret(stored)| match stored.starts_with(ARGON2_PREFIX) {
-        true => Argon2::default().verify_password(password.0.as_bytes(), stored.as_str()).is_ok(),
-        false => bcrypt::verify(&password.0, &stored).unwrap_or(false),
+    supported_hash(stored).is_ok_and(|Secret(stored)| {
+        if stored.starts_with(ARGON2_PREFIX) {
+            Argon2::default().verify_password(password.0.as_bytes(), stored.as_str()).is_ok()
+        } else {
+            bcrypt::verify(&password.0, &stored).unwrap_or(false)
+        }
     })
 }
 

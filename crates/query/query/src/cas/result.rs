@@ -102,7 +102,9 @@ impl ResultEncoder<'_> {
                 distinct.insert(row);
             }
         }
-        distinct.iter().for_each(|row| self.out.extend_from_slice(row));
+        for row in distinct.iter() {
+            self.out.extend_from_slice(row);
+        }
         Ok(())
     }
 }

@@ -50,10 +50,12 @@ impl Quota {
     /// needs its whole share.
     pub fn release(&mut self, used: usize) {
         let needed = used.saturating_sub(self.share);
-        let kept = match used < self.share {
-            true => 0,
-            false if self.borrowed > needed + 2 * BORROW => needed + BORROW,
-            false => self.borrowed,
+        let kept = if used < self.share {
+            0
+        } else if self.borrowed > needed + 2 * BORROW {
+            needed + BORROW
+        } else {
+            self.borrowed
         };
         debug_assert!(
             kept >= needed.min(self.borrowed),

@@ -97,7 +97,9 @@ impl<'a> ResultBuffer<'a> {
                 rows.len()
             }
             BufferedRows::Unsorted(entries) => {
-                entries[first..].iter_mut().for_each(|entry| copy_values(&mut entry.rows));
+                for entry in entries[first..].iter_mut() {
+                    copy_values(&mut entry.rows);
+                }
 
                 // The limit of a search is small, and a higher threshold saves transfers.
                 let is_search = self.request.is_vector_search();

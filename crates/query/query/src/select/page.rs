@@ -284,7 +284,9 @@ impl<'a> ResultPage<'a> {
         self.count_conflict(row);
         let request = self.request;
         let mut versions = partition.versions(suffix, clustering, row);
-        versions.clone().for_each(|row| meter.allow(row.bytes(), ROW_UNITS_PER_BYTE));
+        for row in versions.clone() {
+            meter.allow(row.bytes(), ROW_UNITS_PER_BYTE);
+        }
 
         let bytes_before = self.rows.bytes;
         match (&mut self.group, &request.grouping) {

@@ -305,9 +305,10 @@ impl<'a> PartitionReader<'a> {
         let statics = all_statics.as_ref().unwrap_or(&statics);
         let source = PartitionSource { statics, ..source };
 
-        let (mut added, cut) = match request.distinct && has_statics {
-            true => (0, None),
-            false => self.add_rows(page, &source, rows, left).map(|(added, stop)| (added, stop.or(cut)))?,
+        let (mut added, cut) = if request.distinct && has_statics {
+            (0, None)
+        } else {
+            self.add_rows(page, &source, rows, left).map(|(added, stop)| (added, stop.or(cut)))?
         };
         let cut = cut.filter(|cut| !cut.remaining(&request.rows).is_empty());
         added += u64::from(cut.is_none() && page.end_group(None)?);
@@ -400,9 +401,10 @@ impl<'a> PartitionReader<'a> {
     ) -> Result<bool, QueryError> {
         let request = self.request;
         let EncodedRow { suffix, key_buffer, record, buffer } = encoded;
-        let clustering = &match needs_clustering {
-            true => clustering_values(source.table, &key_buffer.slice_ref(suffix)).map_err(corrupt_record)?,
-            false => KeyValues::new(),
+        let clustering = &if needs_clustering {
+            clustering_values(source.table, &key_buffer.slice_ref(suffix)).map_err(corrupt_record)?
+        } else {
+            KeyValues::new()
         };
 
         // The decoder's callback can only accept or reject a version, so anything else is passed out through cells.

@@ -40,9 +40,10 @@ impl LiveCells {
 /// Returns the value of a column, given its entry in [`LiveCells`].
 #[inline]
 pub(crate) fn cell_value(column: &ColumnDef, cell: &RecordValue, now: Micros) -> Option<Bytes> {
-    match column.is_multi_cell {
-        true => assemble_block(&column.ty, RawValue::new(Origin::Client, cell), now),
-        false => cell.data.clone(),
+    if column.is_multi_cell {
+        assemble_block(&column.ty, RawValue::new(Origin::Client, cell), now)
+    } else {
+        cell.data.clone()
     }
 }
 

@@ -82,14 +82,13 @@ fn tokens(layout: &Layout, host: HostId) -> SystemCell {
     };
     let tokens: Vec<String> =
         owned.take(max_tokens).map(|vnode| layout.range_of(vnode).last.signed().to_string()).collect();
-    match tokens.is_empty() {
+    if tokens.is_empty() {
         // Drivers skip nodes without tokens, but a member that owns no range can still coordinate requests,
         // so report a token derived from its host id.
-        true => {
-            let [a, b, c, d, e, f, g, h, ..] = host.0;
-            texts(&[i64::from_be_bytes([a, b, c, d, e, f, g, h]).to_string()])
-        }
-        false => texts(&tokens),
+        let [a, b, c, d, e, f, g, h, ..] = host.0;
+        texts(&[i64::from_be_bytes([a, b, c, d, e, f, g, h]).to_string()])
+    } else {
+        texts(&tokens)
     }
 }
 
@@ -98,9 +97,10 @@ pub(super) fn nodes(SystemSource { services, view, .. }: &SystemSource<'_>) -> S
     let Some(layout) = view.newest_layout() else { return Vec::new() };
     sorted(layout.members.iter().map(|member| {
         let is_local = member.host == view.me;
-        let reason = match is_local {
-            true => services.backend.readiness().not_ready_reason(),
-            false => view.not_serving.get(&member.host).copied(),
+        let reason = if is_local {
+            services.backend.readiness().not_ready_reason()
+        } else {
+            view.not_serving.get(&member.host).copied()
         };
         vec![
             text(&member.name),

@@ -132,7 +132,9 @@ impl RunningStatements {
         let mut entries = self.0.lock();
         let (_, entry) = entries.iter_mut().find(|(_, entry)| entry.sequence == sequence)?;
         entry.is_cancelled |= entry.is_cancellable();
-        entry.waker.iter().for_each(Waker::wake_by_ref);
+        if let Some(waker) = &entry.waker {
+            waker.wake_by_ref();
+        }
         Some(entry.is_cancelled)
     }
 }

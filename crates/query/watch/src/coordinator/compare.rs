@@ -45,9 +45,10 @@ impl ReportedChange {
         if let Some((record, changed)) = found.as_ref().filter(|(record, _)| *record != self.record) {
             let mut merged = self.record.clone();
             merged.join(record).map_err(corrupt)?;
-            match self.is_range_deletion() {
-                true => found = (merged == *record).then(|| (self.record.clone(), *changed)),
-                false => self.record = merged,
+            if self.is_range_deletion() {
+                found = (merged == *record).then(|| (self.record.clone(), *changed));
+            } else {
+                self.record = merged;
             }
         }
         if !self.knows(host) {

@@ -115,7 +115,9 @@ impl WatchRound<'_> {
             _ => None,
         });
         let at = KeyAddress { table: self.table.def.id, token, key: partition.clone() };
-        owners.hosts.iter().for_each(|host| calls.send(*host, WatchAction::Rows(at.clone(), slice.clone())));
+        for host in owners.hosts.iter() {
+            calls.send(*host, WatchAction::Rows(at.clone(), slice.clone()));
+        }
         calls.gather(&[]).await?;
         self.reconcile(token, partition, calls.replies.into_iter().collect()).await
     }

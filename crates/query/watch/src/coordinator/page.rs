@@ -114,7 +114,9 @@ impl<'a> WatchPageBuilder<'a> {
 
         if owners.is_quorum(|host| complete.contains(&host)) {
             self.progress.complete_at = started;
-            self.progress.replicas.values_mut().for_each(|replica| replica.has_passed_unowned = false);
+            for replica in self.progress.replicas.values_mut() {
+                replica.has_passed_unowned = false;
+            }
         }
 
         let is_caught_up =
@@ -160,9 +162,10 @@ impl<'a> WatchPageBuilder<'a> {
         for (index, is_agreed) in selected {
             let change = &changes[index];
             // Invariant W2: a row is delivered only once a quorum stores it.
-            let record = match is_agreed {
-                true => Some(change.record.clone()),
-                false => repairs.next().await.expect("there is a repair for each change that differs")?,
+            let record = if is_agreed {
+                Some(change.record.clone())
+            } else {
+                repairs.next().await.expect("there is a repair for each change that differs")?
             };
 
             self.handled[index] = !change.is_range_deletion();
@@ -216,7 +219,9 @@ impl<'a> WatchPageBuilder<'a> {
 
             let rows = reads.next().await.expect("there is a read for each partition")?;
             self.progress.pending = self.page.clear(deleted, rows)?;
-            indexes.iter().for_each(|index| self.handled[*index] = true);
+            for index in indexes.iter() {
+                self.handled[*index] = true;
+            }
             if self.progress.pending.is_some() || self.is_late() {
                 break;
             }

@@ -271,9 +271,10 @@ impl<'a> WatchPoll<'a> {
         self.registered.replicas = owners.hosts.iter().copied().collect();
 
         let wait_ms = u32::try_from(core.remaining(self.wait_until).as_millis()).unwrap_or(u32::MAX);
-        let rows = match core.runtime.buggify("watch_short_page") {
-            true => 2,
-            false => owners.share(self.request.limit).max(REPLICA_ROWS_MIN),
+        let rows = if core.runtime.buggify("watch_short_page") {
+            2
+        } else {
+            owners.share(self.request.limit).max(REPLICA_ROWS_MIN)
         };
 
         for host in &owners.hosts {
@@ -384,9 +385,10 @@ fn is_idle(page: &ChangesPage) -> bool {
 
 /// Fails, so that the round is repeated, if this node has learned of other layouts than the round has used.
 fn in_current_layouts(round: &WatchRound<'_>, result: RoundResult) -> Result<RoundResult, PollFailure> {
-    match round.watch.core.views.peek().supersedes(&round.view) {
-        true => Err(round.timed_out().into()),
-        false => Ok(result),
+    if round.watch.core.views.peek().supersedes(&round.view) {
+        Err(round.timed_out().into())
+    } else {
+        Ok(result)
     }
 }
 

@@ -189,9 +189,13 @@ fn new_owner_is_read_from_its_first_record() {
     let mut watcher = TestWatcher::new(&cluster, 10);
     cluster.sim.run(async {
         watcher.catch_up(&cluster).await;
-        (0..2).for_each(|node| cluster.set_layouts(node, &[&cluster.layout, &next], 2));
+        for node in 0..2 {
+            cluster.set_layouts(node, &[&cluster.layout, &next], 2);
+        }
         cluster.fill(0..20).await;
-        (0..2).for_each(|node| cluster.set_layouts(node, &[&next], 3));
+        for node in 0..2 {
+            cluster.set_layouts(node, &[&next], 3);
+        }
         assert_eq!(watcher.catch_up(&cluster).await.len(), 20);
         assert_eq!((watcher.deliveries, watcher.resets), (20, 1));
     });
@@ -204,14 +208,18 @@ fn new_owner_with_old_data_reports_nothing_until_it_is_read_from() {
     let mut watcher = TestWatcher::new(&cluster, 10);
     cluster.sim.run(async {
         cluster.put_alone(3, cluster.mutate("p", [set(0, 1, "withheld")])).await;
-        (0..4).for_each(|node| cluster.set_layouts(node, &[&cluster.layout, &next], 2));
+        for node in 0..4 {
+            cluster.set_layouts(node, &[&cluster.layout, &next], 2);
+        }
         cluster.nodes[3].store.needs_resync.store(true, Ordering::Relaxed);
         cluster.link(2, LinkState::Unreachable);
         watcher.catch_up(&cluster).await;
         cluster.fill(0..2).await;
         assert_eq!(watcher.catch_up(&cluster).await, ["0", "1"]);
         cluster.nodes[3].store.needs_resync.store(false, Ordering::Relaxed);
-        (0..4).for_each(|node| cluster.set_layouts(node, &[&next], 3));
+        for node in 0..4 {
+            cluster.set_layouts(node, &[&next], 3);
+        }
         assert_eq!(watcher.catch_up(&cluster).await, ["0", "1", "withheld"]);
     });
 }
@@ -225,7 +233,9 @@ fn joining_node_with_data_of_other_ranges_counts_while_an_owner_is_down() {
         for partition in 0..20 {
             cluster.put_alone(4, cluster.mutate(&format!("p{partition}"), [set(0, 1, "v")])).await;
         }
-        (0..5).for_each(|node| cluster.set_layouts(node, &[&cluster.layout, &next], 2));
+        for node in 0..5 {
+            cluster.set_layouts(node, &[&cluster.layout, &next], 2);
+        }
         cluster.nodes[4].readiness.set_not_ready(NotReadyReason::Joining, "");
         cluster.link(2, LinkState::Unreachable);
         assert!(watcher.catch_up(&cluster).await.len() < 20, "rows of unowned ranges were delivered");

@@ -42,7 +42,9 @@ fn purge_resets_only_watchers_that_have_not_read_the_deletion() {
         present.catch_up(&cluster).await;
         cluster.put(0, cluster.mutate("0", [delete(0..1)])).await.unwrap();
         present.catch_up(&cluster).await;
-        cluster.nodes.iter().for_each(|node| node.store.purge(cluster.rows.id));
+        for node in cluster.nodes.iter() {
+            node.store.purge(cluster.rows.id);
+        }
         assert_eq!((present.catch_up(&cluster).await.len(), present.resets), (1, 1));
     });
     assert_eq!(assert_reset(&cluster, &mut absent, WatchResetReason::Purged), ["1"]);
@@ -55,7 +57,9 @@ fn outdated_token_resets_without_spreading_purged_tombstones() {
         cluster.put(0, cluster.mutate("0", [delete(0..1)])).await.unwrap();
         cluster.pause(400_000).await;
     });
-    cluster.nodes[..2].iter().for_each(|node| node.store.purge(cluster.rows.id));
+    for node in cluster.nodes[..2].iter() {
+        node.store.purge(cluster.rows.id);
+    }
     assert_eq!(assert_reset(&cluster, &mut watcher, WatchResetReason::Outdated), ["1"]);
     assert_eq!(cluster.nodes[0].store.contents(cluster.rows.id).len(), 1);
 }
@@ -71,7 +75,9 @@ fn restored_replica_resets() {
 fn removal_of_a_quorum_resets() {
     let (cluster, mut watcher) = watched(RequestTestCluster::with_joiners(3, 5, 3));
     let next = Arc::new(cluster.layout.next(3, [0, 3, 4].map(member).into(), vec![host(1), host(2)]));
-    (0..5).for_each(|node| cluster.set_layouts(node, &[&next], 3));
+    for node in 0..5 {
+        cluster.set_layouts(node, &[&next], 3);
+    }
     assert_reset(&cluster, &mut watcher, WatchResetReason::DataLoss);
 }
 
@@ -90,7 +96,9 @@ fn new_owners_reset_a_watcher_that_has_not_read_the_old_ones_recently() {
     let next = Arc::new(cluster.layout.next(3, vec![member(1)], Vec::new()));
     // Meanwhile, late deletions of both rows may have arrived, and been left out of the transfer.
     cluster.sim.run(async { cluster.pause(130_000).await });
-    (0..2).for_each(|node| cluster.set_layouts(node, &[&next], 3));
+    for node in 0..2 {
+        cluster.set_layouts(node, &[&next], 3);
+    }
     watcher.node = 1;
     assert!(assert_reset(&cluster, &mut watcher, WatchResetReason::Outdated).is_empty());
 }
@@ -101,7 +109,9 @@ fn absent_during(changes: &[[usize; 3]]) -> (WatchCluster, TestWatcher) {
     let mut layout = cluster.layout.clone();
     for members in changes {
         layout = Arc::new(layout.next(layout.version + 1, members.map(member).into(), Vec::new()));
-        (0..5).for_each(|node| cluster.set_layouts(node, &[&layout], layout.version));
+        for node in 0..5 {
+            cluster.set_layouts(node, &[&layout], layout.version);
+        }
     }
     cluster.sim.run(async { cluster.pause(130_000).await });
     (cluster, watcher)
@@ -132,7 +142,9 @@ fn owner_that_stays_proves_nothing_if_it_was_never_read() {
         watcher.catch_up(&cluster).await;
         cluster.pause(130_000).await;
     });
-    (0..4).for_each(|node| cluster.set_layouts(node, &[&next], 3));
+    for node in 0..4 {
+        cluster.set_layouts(node, &[&next], 3);
+    }
     assert_reset(&cluster, &mut watcher, WatchResetReason::Outdated);
 }
 

@@ -85,7 +85,9 @@ fn random_interleavings_and_kills_leave_backups_intact_and_no_garbage() {
         }
         assert!(made.iter().all(|name| is_intact(&store, name)), "seed {seed}");
         assert!(FIRST(&store) && SWEEP(&store) && is_intact(&store, "first"), "seed {seed}");
-        catalog::created(&store).unwrap().keys().for_each(|name| remove(&store, name));
+        for name in catalog::created(&store).unwrap().keys() {
+            remove(&store, name);
+        }
         assert!(SWEEP(&store));
         let mut left = disk.files();
         left.retain(|(path, _)| path.starts_with(SSTABLES) || !path.ends_with(".tmp"));

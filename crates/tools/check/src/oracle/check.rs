@@ -168,9 +168,10 @@ impl<'a> Sweep<'a> {
 
     /// Returns how many replicas a read is guaranteed to contact, given its consistency level.
     fn reach_of(&self, read: &HistoryRead) -> ReplicaReach {
-        match is_last(read) {
-            true => ReplicaReach::any(self.terms.copies.iter().sum::<usize>() + 1),
-            false => ReplicaReach::of(read.level, read.center, self.terms.copies),
+        if is_last(read) {
+            ReplicaReach::any(self.terms.copies.iter().sum::<usize>() + 1)
+        } else {
+            ReplicaReach::of(read.level, read.center, self.terms.copies)
         }
     }
 

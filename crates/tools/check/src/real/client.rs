@@ -59,9 +59,10 @@ impl WorkloadClient<'_> {
         }
         let key = first + self.rng.below(u64::from(keys)) as KeyId;
         let contextual = self.check_run.options.mode == TableMode::Siblings;
-        match self.rng.chance(0.4) || (contextual && self.tokens.newest(key).is_none()) {
-            true => self.read(key).await,
-            false => self.write(key).await,
+        if self.rng.chance(0.4) || (contextual && self.tokens.newest(key).is_none()) {
+            self.read(key).await
+        } else {
+            self.write(key).await
         }
     }
 
@@ -123,9 +124,10 @@ impl WorkloadClient<'_> {
         };
 
         let client = if may_be_double { &nodes.retrying } else { &nodes.at_most_once };
-        let mut write = match is_delete {
-            true => client.delete(table, key_text(key)),
-            false => client.put(table, key_text(key), value_of(id)),
+        let mut write = if is_delete {
+            client.delete(table, key_text(key))
+        } else {
+            client.put(table, key_text(key), value_of(id))
         };
         write = write.consistency(level).timeout(timeout);
         if let Some(token) = &token {

@@ -199,7 +199,9 @@ async fn run_loader(
             return Ok(());
         }
 
-        window.iter().for_each(|n| connection.queue(&statement(plan, *n)));
+        for n in window.iter() {
+            connection.queue(&statement(plan, *n));
+        }
         connection.flush().await?;
         for n in std::mem::take(&mut window) {
             match connection.receive().await? {

@@ -51,10 +51,12 @@ impl RecordCells {
         };
         let cell = &self.raw[self.spans[i].clone()];
         let dialect = self.format.dialect;
-        let bytes = match self.format.is_json {
-            true if cell.starts_with(b"\"") => return Ok(serde_json::from_slice::<String>(cell)?.into()),
-            true => Cow::Borrowed(cell),
-            false => dialect.unescape(cell),
+        let bytes = if !self.format.is_json {
+            dialect.unescape(cell)
+        } else if cell.starts_with(b"\"") {
+            return Ok(serde_json::from_slice::<String>(cell)?.into());
+        } else {
+            Cow::Borrowed(cell)
         };
         let text = match bytes {
             Cow::Borrowed(bytes) => {

@@ -27,9 +27,12 @@ pub fn member_spans(line: &[u8], names: &[String]) -> anyhow::Result<Vec<Range<u
 
 /// Parses an object. Raw values keep all digits of a number.
 fn object(json: &[u8]) -> anyhow::Result<BTreeMap<String, &RawValue>> {
-    serde_json::from_slice(json).map_err(|error| match error.is_data() {
-        true => anyhow!("expected a JSON object"),
-        false => anyhow!("invalid JSON at position {}", error.column()),
+    serde_json::from_slice(json).map_err(|error| {
+        if error.is_data() {
+            anyhow!("expected a JSON object")
+        } else {
+            anyhow!("invalid JSON at position {}", error.column())
+        }
     })
 }
 

@@ -188,7 +188,9 @@ impl RowBuilder {
             return Some(self.single(line, &first.key, statement, raw));
         };
         // Every write to a siblings table already has a USING clause.
-        writes.iter_mut().for_each(|write| write.statement.push_str(" AND CONTEXT "));
+        for write in writes.iter_mut() {
+            write.statement.push_str(" AND CONTEXT ");
+        }
         let Mapping { fields, schema, .. } = &self.mapping;
         let read = format!(
             "SELECT {} FROM {} WHERE {}",

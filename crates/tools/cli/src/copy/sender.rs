@@ -235,11 +235,15 @@ impl<'t> RowSender<'t> {
         match outcome {
             Ok(_) => {
                 self.reset_backoff();
-                rows.into_iter().for_each(|row| self.done(row));
+                for row in rows {
+                    self.done(row);
+                }
             }
             Err(failure) if is_transient(&failure) => {
                 // Requeue at the front, ahead of later rows with the same keys.
-                rows.into_iter().rev().for_each(|row| self.waiting.push_front(row));
+                for row in rows.into_iter().rev() {
+                    self.waiting.push_front(row);
+                }
                 return Ok(Some(transient_failure(&failure)));
             }
             // Retry each row in its own statement to find out which one caused the batch to fail.

@@ -49,11 +49,12 @@ impl Addressing {
             (Some(base), _) => Ok(Addressing::Ports(base)),
             (None, Some(first)) => {
                 let last = nth_address(first, nodes - 1);
-                match first.is_loopback() && last.is_loopback() {
-                    true => Ok(Addressing::Addresses(first)),
-                    false => bail!(
+                if first.is_loopback() && last.is_loopback() {
+                    Ok(Addressing::Addresses(first))
+                } else {
+                    bail!(
                         "--first-ip {first}: the {nodes} addresses starting there are not all in 127.0.0.0/8"
-                    ),
+                    )
                 }
             }
             (None, None)

@@ -77,7 +77,9 @@ fn read(editor: &mut Editor<CompletionHelper, FileHistory>) -> anyhow::Result<Op
                 return Ok(Some(line));
             }
             Ok(line) => {
-                line.split_inclusive('\n').for_each(|line| append_line(&mut text, line));
+                for line in line.split_inclusive('\n') {
+                    append_line(&mut text, line);
+                }
                 if splitter::statements(&text).last().is_none_or(|last| !is_open(&last)) {
                     return Ok(Some(text));
                 }
@@ -283,9 +285,9 @@ mod tests {
     #[test]
     fn pasted_commands_get_their_semicolon() {
         let mut text = String::new();
-        "tracing on\nshow host;\nSELECT\ndesc\nFROM t;"
-            .split_inclusive('\n')
-            .for_each(|line| append_line(&mut text, line));
+        for line in "tracing on\nshow host;\nSELECT\ndesc\nFROM t;".split_inclusive('\n') {
+            append_line(&mut text, line);
+        }
         assert_eq!(text, "tracing on;\nshow host;\nSELECT\ndesc\nFROM t;");
     }
 

@@ -111,7 +111,11 @@ impl ResponsePrinter {
             }
             _ if has_more => errln!("{more_hint}"),
             // Use standard error: on standard output these fields would be mistaken for rows.
-            RowFormat::Tsv => fields.iter().for_each(|(name, value)| errln!("{name}={}", printable(value))),
+            RowFormat::Tsv => {
+                for (name, value) in fields.iter() {
+                    errln!("{name}={}", printable(value));
+                }
+            }
             RowFormat::Json if fields.is_empty() => {}
             RowFormat::Json => {
                 let rows = self.rows.to_string();

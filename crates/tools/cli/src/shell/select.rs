@@ -33,9 +33,10 @@ impl ShellState {
         let mut text = ctx.text.to_owned();
         let started = Instant::now();
         loop {
-            let fetched = match has_page_token {
-                true => self.read(&text).await,
-                false => self.next_rows(&text, &mut select).await,
+            let fetched = if has_page_token {
+                self.read(&text).await
+            } else {
+                self.next_rows(&text, &mut select).await
             };
             let reply = match fetched {
                 Ok(reply) => reply,

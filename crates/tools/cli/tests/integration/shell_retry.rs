@@ -16,9 +16,10 @@ fn lose_first_reply(setting: &str, reply: &'static str) -> (i32, String, String,
     let host = node(move |statement| {
         internal_query_response(statement).or_else(|| {
             sender.send(statement.to_owned()).unwrap();
-            match statement.starts_with("UPDATE") {
-                true => was_lost.swap(true, Ordering::Relaxed).then(|| reply.to_owned()),
-                false => Some("OK\n".to_owned()),
+            if statement.starts_with("UPDATE") {
+                was_lost.swap(true, Ordering::Relaxed).then(|| reply.to_owned())
+            } else {
+                Some("OK\n".to_owned())
             }
         })
     });

@@ -72,10 +72,7 @@ async fn run_sequentially(
     let mut outcomes = Vec::with_capacity(writes.len());
     let mut failed = false;
     for (index, write) in writes {
-        let outcome = match failed {
-            true => Err(ClientError::NotSent),
-            false => write.run_until(deadline).await,
-        };
+        let outcome = if failed { Err(ClientError::NotSent) } else { write.run_until(deadline).await };
         failed |= outcome.is_err();
         outcomes.push((index, outcome));
     }

@@ -36,9 +36,10 @@ impl<'a> ExecuteCall<'a> {
             let timeout = self.timeout.unwrap_or(self.dispatch.timeout);
             return self.dispatch.long_query_deadline(Some(timeout.saturating_add(wait)));
         }
-        match statement::is_long_query(self.statement) {
-            true => self.dispatch.long_query_deadline(self.timeout),
-            false => self.dispatch.deadline(self.timeout),
+        if statement::is_long_query(self.statement) {
+            self.dispatch.long_query_deadline(self.timeout)
+        } else {
+            self.dispatch.deadline(self.timeout)
         }
     }
 
@@ -80,9 +81,10 @@ impl<'a> IntoFuture for ExecuteCall<'a> {
         Box::pin(async move {
             let mut text = Vec::new();
             statement::append_shared(&mut text, self.statement)?;
-            let outcome = match statement::is_read_only(self.statement) {
-                true => dispatch.run(text.into(), Idempotence::ReadOnly, deadline).await,
-                false => self.modify(text, deadline).await,
+            let outcome = if statement::is_read_only(self.statement) {
+                dispatch.run(text.into(), Idempotence::ReadOnly, deadline).await
+            } else {
+                self.modify(text, deadline).await
             };
             if statement::starts_with_keyword(self.statement, &["ALTER", "DROP"]) {
                 dispatch.schemas.clear();

@@ -253,9 +253,10 @@ async fn scan_options_are_sent() {
 #[tokio::test]
 async fn failed_scan_reports_resume_token() {
     let (addr, _) = node(|statement| {
-        let reply = match statement.contains("PAGE") {
-            false => "COLUMNS\tkey\tvalue\nROW\tk\tv\nEND\trows=1\tpage=p1\n",
-            true => "ERROR\tINVALID\tno\n",
+        let reply = if statement.contains("PAGE") {
+            "ERROR\tINVALID\tno\n"
+        } else {
+            "COLUMNS\tkey\tvalue\nROW\tk\tv\nEND\trows=1\tpage=p1\n"
         };
         Box::pin(std::future::ready(Some(reply.to_owned())))
     })
@@ -272,10 +273,8 @@ async fn failed_scan_reports_resume_token() {
 #[tokio::test]
 async fn invalid_statement_is_not_resent_if_columns_are_unchanged() {
     let (addr, seen) = node(|statement| {
-        let reply = match statement.contains("(key, value)") {
-            true => "OK\n",
-            false => "ERROR\tINVALID\tno such column\n",
-        };
+        let reply =
+            if statement.contains("(key, value)") { "OK\n" } else { "ERROR\tINVALID\tno such column\n" };
         Box::pin(std::future::ready(Some(reply.to_owned())))
     })
     .await;

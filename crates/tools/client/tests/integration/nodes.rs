@@ -58,7 +58,9 @@ async fn busy_node_gets_fewer_calls() {
         client.get(&t(), "k").await.unwrap();
     }
     assert!(seen_by_slow.count() <= before + 1, "{} more", seen_by_slow.count() - before);
-    waiting.into_iter().for_each(|call| call.abort());
+    for call in waiting {
+        call.abort();
+    }
 }
 
 #[tokio::test]

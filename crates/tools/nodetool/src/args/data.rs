@@ -21,9 +21,10 @@ impl ScopeArgs {
     /// Returns the parameters that select the tables.
     pub fn selection(&self) -> TableScope {
         let names: Vec<String> = self.keyspace.iter().chain(&self.tables).cloned().collect();
-        match names.iter().any(|name| name.contains('.')) {
-            true => TableScope { keyspace: joined(&names), table: None },
-            false => TableScope { keyspace: self.keyspace.clone(), table: joined(&self.tables) },
+        if names.iter().any(|name| name.contains('.')) {
+            TableScope { keyspace: joined(&names), table: None }
+        } else {
+            TableScope { keyspace: self.keyspace.clone(), table: joined(&self.tables) }
         }
     }
 }

@@ -212,9 +212,10 @@ fn keyspace_line(
         0 => String::new(),
         ranges => format!("{ranges} ranges LOSE THEIR DATA; "),
     };
-    let places = match data_centers.is_empty() {
-        true => "no key has a replica".to_owned(),
-        false => places.collect::<Vec<_>>().join(", "),
+    let places = if data_centers.is_empty() {
+        "no key has a replica".to_owned()
+    } else {
+        places.collect::<Vec<_>>().join(", ")
     };
     format!("{keyspace}: {lost}{copied}; {places}\n")
 }

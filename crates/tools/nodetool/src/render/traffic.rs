@@ -68,7 +68,9 @@ fn histograms(columns: &[(&str, &str, &Percentiles)]) -> String {
         let cell = |p: &Percentiles| values(p)[at].map_or("-".to_owned(), |value| value.to_string());
         table.add_row([name.to_owned()].into_iter().chain(columns.iter().map(|(.., p)| cell(p))));
     }
-    table.column_iter_mut().skip(1).for_each(|column| column.set_cell_alignment(CellAlignment::Right));
+    for column in table.column_iter_mut().skip(1) {
+        column.set_cell_alignment(CellAlignment::Right);
+    }
     lines(&mut table)
 }
 

@@ -197,14 +197,10 @@ pub async fn write_records(
     let write = |(key, record): (Key, Record)| async move {
         pacer.start_key(&*coordinator.core().runtime).await;
         // Within one table, an element that a folded range covers was removed.
-        let written = match from == Some(table.id) {
-            true => coordinator
-                .restore_record(table, key.clone(), record, level, STEP_TIMEOUT)
-                .await
-                .map(|()| true),
-            false => {
-                coordinator.restore_foreign_record(table, key.clone(), record, level, STEP_TIMEOUT).await
-            }
+        let written = if from == Some(table.id) {
+            coordinator.restore_record(table, key.clone(), record, level, STEP_TIMEOUT).await.map(|()| true)
+        } else {
+            coordinator.restore_foreign_record(table, key.clone(), record, level, STEP_TIMEOUT).await
         };
 
         match written {

@@ -102,7 +102,9 @@ impl Metrics {
 
     /// Frees the metrics of dropped tables, given the lineages of all others. Call it every few seconds.
     pub fn retain_tables(&self, lineages: &BTreeSet<TableId>) {
-        self.workers.iter().for_each(|worker| worker.retain_tables(lineages));
+        for worker in self.workers.iter() {
+            worker.retain_tables(lineages);
+        }
     }
 }
 

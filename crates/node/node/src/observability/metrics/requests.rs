@@ -96,9 +96,10 @@ impl TableRequests {
     }
 
     fn record(&mut self, access: &TableAccess, took: Duration, has_failed: bool) {
-        let (latencies, errors) = match access.is_write {
-            true => (&mut self.writes, &mut self.write_errors),
-            false => (&mut self.reads, &mut self.read_errors),
+        let (latencies, errors) = if access.is_write {
+            (&mut self.writes, &mut self.write_errors)
+        } else {
+            (&mut self.reads, &mut self.read_errors)
         };
         latencies.observe(took);
         *errors += u64::from(has_failed);
@@ -169,7 +170,9 @@ impl Recorded {
         let mut all = ByOperation::new();
         for (operation, levels) in OPERATIONS.iter().zip(self.statements.iter()) {
             let sum = all.entry((*operation).to_owned()).or_default();
-            levels.iter().for_each(|level| sum.join(&level.buckets));
+            for level in levels.iter() {
+                sum.join(&level.buckets);
+            }
         }
         all
     }

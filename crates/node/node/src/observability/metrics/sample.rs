@@ -132,9 +132,10 @@ impl Collector for SampleCollector {
             let unit = stem.map(|_| Unit::Seconds);
             let mut encoder = encoder.encode_descriptor(stem.unwrap_or(name), help, unit.as_ref(), kind)?;
             for sample in samples {
-                match sample.labels.is_empty() {
-                    true => sample.encode(&mut encoder)?,
-                    false => sample.encode(&mut encoder.encode_family(&sample.labels)?)?,
+                if sample.labels.is_empty() {
+                    sample.encode(&mut encoder)?;
+                } else {
+                    sample.encode(&mut encoder.encode_family(&sample.labels)?)?;
                 }
             }
         }

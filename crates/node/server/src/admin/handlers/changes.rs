@@ -164,20 +164,22 @@ pub(super) fn warnings(node: &Node) -> Vec<String> {
 
     if !waits_for.is_empty() {
         let names = waits_for.join(", ");
-        lines.push(match changes.is_empty() {
-            false if !is_active => format!(
+        lines.push(if changes.is_empty() {
+            format!(
+                "a change was aborted after its data had been fully streamed, so it can only finish once \
+                 {names} is up: start the node again, or remove it (nodetool removenode)"
+            )
+        } else if is_active {
+            format!(
+                "the change is waiting for {names}: start the node again, or remove it (nodetool \
+                 removenode)"
+            )
+        } else {
+            format!(
                 "the change was withdrawn or has not started, so requests use only the current owners. It \
                  is waiting for {names}, and then starts by itself: start the node again, cancel the change \
                  (nodetool abort), or remove a member that will not return (nodetool removenode)"
-            ),
-            false => format!(
-                "the change is waiting for {names}: start the node again, or remove it (nodetool \
-                 removenode)"
-            ),
-            true => format!(
-                "a change was aborted after its data had been fully streamed, so it can only finish once \
-                 {names} is up: start the node again, or remove it (nodetool removenode)"
-            ),
+            )
         });
     }
 

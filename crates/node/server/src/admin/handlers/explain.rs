@@ -68,7 +68,9 @@ pub(super) async fn explain(node: &Node, params: &KeyParams) -> Result<ExplainRe
         match copy.map(|copy| copy.map(comparable)) {
             Ok(copy) => {
                 replica.is_behind = copy != merged;
-                copy.iter().for_each(|copy| describe(replica, copy, node.runtime.wall()));
+                if let Some(copy) = &copy {
+                    describe(replica, copy, node.runtime.wall());
+                }
             }
             Err(error) => replica.error = Some(error),
         }
@@ -122,11 +124,19 @@ fn describe(replica: &mut KeyReplica, copy: &Record, now: Micros) {
         (Some(_), Some(_)) => replica.values += 1,
     };
     match copy {
-        Record::Siblings(set) => set.values().iter().for_each(|(_, value)| count(value)),
+        Record::Siblings(set) => {
+            for (_, value) in set.values().iter() {
+                count(value);
+            }
+        }
         Record::Latest(latest) => count(&latest.value),
         Record::Paxos(_) => {}
-        Record::RangeTombstones(ranges) => ranges.intervals().iter().for_each(|_| replica.tombstones += 1),
-        Record::Bundle(bundle) => bundle.records().for_each(|member| describe(replica, member, now)),
+        Record::RangeTombstones(ranges) => replica.tombstones += ranges.intervals().len(),
+        Record::Bundle(bundle) => {
+            for member in bundle.records() {
+                describe(replica, member, now);
+            }
+        }
     }
     replica.bytes = copy.to_bytes().len();
     replica.written = ReplyCell::WriteTime(copy.written_max()).to_text().map(|text| text.to_string());

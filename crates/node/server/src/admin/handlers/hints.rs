@@ -67,9 +67,10 @@ fn target_named(node: &Node, name: &str) -> Result<QueueTarget, AdminError> {
     let host = work::host(node, name)?;
     let target = QueueTarget::Node(host);
     let is_known = node.membership.status().nodes().iter().any(|seen| seen.host == host);
-    match is_known || node.hints.stats().iter().any(|h| h.target == target) {
-        true => Ok(target),
-        false => Err(AdminError::BadRequest(format!("no node has the host id {name}"))),
+    if is_known || node.hints.stats().iter().any(|h| h.target == target) {
+        Ok(target)
+    } else {
+        Err(AdminError::BadRequest(format!("no node has the host id {name}")))
     }
 }
 

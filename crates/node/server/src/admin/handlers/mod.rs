@@ -155,11 +155,12 @@ impl AdminApi {
 
     /// Cancels a task or a repair.
     fn cancel(&self, TaskParams { id }: TaskParams) -> Result<CancelResponse, AdminError> {
-        match self.tasks.cancel(id) || self.repairs.cancel(Some(id)).cancelled > 0 {
-            true => Ok(CancelResponse { cancelled: 1 }),
-            false => Err(AdminError::Conflict(format!(
+        if self.tasks.cancel(id) || self.repairs.cancel(Some(id)).cancelled > 0 {
+            Ok(CancelResponse { cancelled: 1 })
+        } else {
+            Err(AdminError::Conflict(format!(
                 "no task {id} is running on this node: `nodetool tasks` lists the running tasks"
-            ))),
+            )))
         }
     }
 }
@@ -293,7 +294,9 @@ impl AdminRoutes {
             })
             .run(api::ResetTpStats, |a, (), _| async move {
                 let before = stats::tasks(&a.node, &a.runtimes);
-                a.runtimes.iter().for_each(|runtime| runtime.reset_step_stats());
+                for runtime in a.runtimes.iter() {
+                    runtime.reset_step_stats();
+                }
                 Ok(before)
             })
             .run(api::Flush, |a, scope, _| async move { storage::flush(&a.node, &scope).await })

@@ -44,9 +44,12 @@ pub(super) fn plan(node: &Node, params: &PlanParams) -> Result<PlanResponse, Adm
 
     obstacles.extend(blocked.iter().map(|blocked| BlockedChangeReport::new(&chain, blocked).reason));
     let fewer = new_shortfalls(&view, &before, &after).into_iter();
-    obstacles.extend(fewer.map(|short| match before.members.len() > after.members.len() {
-        true => format!("{short}: the change is rejected without --force"),
-        false => short,
+    obstacles.extend(fewer.map(|short| {
+        if before.members.len() > after.members.len() {
+            format!("{short}: the change is rejected without --force")
+        } else {
+            short
+        }
     }));
     obstacles.extend(changes::waits_for(&chain, &view).into_iter().map(|name| {
         format!("{name} is down: the change waits until it is up or removed (nodetool removenode {name})")

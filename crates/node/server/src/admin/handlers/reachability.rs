@@ -25,13 +25,13 @@ pub(super) fn failure_detector(node: &Node) -> FailureDetectorResponse {
         host_id: n.host.to_string(),
         up: n.up,
         phi: n.phi,
-        hears: match n.up && is_reported {
-            true => seen
-                .iter()
+        hears: if n.up && is_reported {
+            seen.iter()
                 .filter(|other| other.host != n.host)
                 .map(|other| peer_reachability(n, other))
-                .collect(),
-            false => Vec::new(),
+                .collect()
+        } else {
+            Vec::new()
         },
     };
 

@@ -117,9 +117,10 @@ impl OperatorTasks {
                     (state.file, state.bytes_done, state.bytes_total) =
                         (step.file, step.bytes_done, step.bytes_total);
                 });
-                match tasks.is_cancelled(id) || store.upgrade().is_none_or(|store| store.stopping()) {
-                    true => ControlFlow::Break(()),
-                    false => ControlFlow::Continue(()),
+                if tasks.is_cancelled(id) || store.upgrade().is_none_or(|store| store.stopping()) {
+                    ControlFlow::Break(())
+                } else {
+                    ControlFlow::Continue(())
                 }
             };
 

@@ -109,7 +109,9 @@ pub(super) fn proxy_histograms(node: &Node) -> ProxyHistograms {
     let (recent, over) = node.metrics.recent_latencies(node.runtime.mono());
     let all = |operations: &[&str]| {
         let mut all = LatencyBuckets::default();
-        operations.iter().filter_map(|name| recent.get(*name)).for_each(|found| all.join(found));
+        for found in operations.iter().filter_map(|name| recent.get(*name)) {
+            all.join(found);
+        }
         percentiles(&all)
     };
     let ever = node.metrics.latencies();
@@ -148,7 +150,9 @@ pub(super) async fn table_histograms(
     let samplers = samplers(node);
     let times = |access| {
         let mut all = LatencyBuckets::default();
-        samplers.iter().for_each(|sampler| all.join(&sampler.latencies(def.id, access, node.runtime.mono())));
+        for sampler in samplers.iter() {
+            all.join(&sampler.latencies(def.id, access, node.runtime.mono()));
+        }
         percentiles(&all)
     };
 
@@ -191,9 +195,10 @@ impl RowSample {
                     rows.bytes.push(bytes);
                     rows.cells.push(cells(record));
                     seen += bytes;
-                    match tokens.len() >= SEGMENT_ROWS_MAX || seen >= SEGMENT_BYTES_MAX {
-                        true => ControlFlow::Break(()),
-                        false => ControlFlow::Continue(()),
+                    if tokens.len() >= SEGMENT_ROWS_MAX || seen >= SEGMENT_BYTES_MAX {
+                        ControlFlow::Break(())
+                    } else {
+                        ControlFlow::Continue(())
                     }
                 },
             )?;

@@ -129,11 +129,13 @@ fn split_clusters(node: &Node) -> Vec<String> {
 
 fn serving(node: &Node) -> Vec<String> {
     let dir = node.config.node.data_dir.display();
-    let own =
-        node.readiness.reasons().into_iter().map(|(obstacle, why)| match obstacle.affects_only_writes() {
-            true => format!("this node takes no writes: {why} (data in {dir})"),
-            false => format!("this node is not serving: {why}"),
-        });
+    let own = node.readiness.reasons().into_iter().map(|(obstacle, why)| {
+        if obstacle.affects_only_writes() {
+            format!("this node takes no writes: {why} (data in {dir})")
+        } else {
+            format!("this node is not serving: {why}")
+        }
+    });
     let seen = node.membership.status().nodes().into_iter().filter(|n| n.up && n.host != node.host());
     // Joining nodes are skipped here; the topology change warnings give more detail.
     let chain = node.membership.chain();
@@ -165,7 +167,9 @@ fn corrupt_or_lost_data(node: &Node) -> Vec<String> {
     let view = node.view();
     let mut lost = node.ranges.untrusted();
     // One warning covers a table and its Paxos table.
-    lost.clone().keys().for_each(|table| drop(lost.remove(&table.paxos())));
+    for table in lost.clone().keys() {
+        lost.remove(&table.paxos());
+    }
 
     let lost = lost.into_iter().map(|(id, ranges)| {
         let (keyspace, table) = name_of(&view, id);

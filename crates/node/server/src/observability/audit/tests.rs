@@ -41,7 +41,9 @@ fn flood_of_logins_rotates_only_its_own_files() {
     let fs = Arc::new(MemFs::new());
     let writer = open(&fs, 1000);
     push(&writer, AuditCategory::Schema, "DROP TABLE t");
-    (0..100).for_each(|number| push(&writer, AuditCategory::Login, &number.to_string()));
+    for number in 0..100 {
+        push(&writer, AuditCategory::Login, &number.to_string());
+    }
     assert!(writer.write_queued());
     assert_eq!(read(&fs, "changes"), ["DROP TABLE t"]);
     let logins = read(&fs, "unauthenticated");

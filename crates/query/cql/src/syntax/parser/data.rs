@@ -35,9 +35,10 @@ impl StatementParser<'_> {
     pub(super) fn select(&mut self) -> ParseResult<SelectStatement> {
         let json = self.accept_modifier("JSON")?;
         let distinct = self.accept_modifier("DISTINCT")?;
-        let items = match self.accept_symbol("*")? {
-            true => Vec::new(),
-            false => self.separated(SELECT_ITEMS_MAX, "items", Self::selector)?,
+        let items = if self.accept_symbol("*")? {
+            Vec::new()
+        } else {
+            self.separated(SELECT_ITEMS_MAX, "items", Self::selector)?
         };
 
         self.expect_keyword("FROM")?;
@@ -214,9 +215,10 @@ impl StatementParser<'_> {
     }
 
     fn delete(&mut self) -> ParseResult<WriteStatement> {
-        let columns = match self.is_column_to_delete() {
-            true => self.separated(COLUMNS_MAX, "columns", Self::column_with_part)?,
-            false => Vec::new(),
+        let columns = if self.is_column_to_delete() {
+            self.separated(COLUMNS_MAX, "columns", Self::column_with_part)?
+        } else {
+            Vec::new()
         };
         self.expect_keyword("FROM")?;
         let table = self.table()?;

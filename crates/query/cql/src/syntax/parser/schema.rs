@@ -308,9 +308,10 @@ impl StatementParser<'_> {
         self.expect_keyword("ON")?;
         let table = self.table()?;
         self.expect_symbol("(")?;
-        let columns = match self.accept_symbol(")")? {
-            true => Vec::new(),
-            false => self.list(COLUMNS_MAX, "columns", Self::index_column)?,
+        let columns = if self.accept_symbol(")")? {
+            Vec::new()
+        } else {
+            self.list(COLUMNS_MAX, "columns", Self::index_column)?
         };
         let class = if self.accept_keyword("USING")? { Some(self.text()?) } else { None };
         let mut options = Vec::new();

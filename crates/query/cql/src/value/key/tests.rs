@@ -26,11 +26,9 @@ fn table(partition_key: &[ColumnType], clustering: &[(ColumnType, SortOrder)]) -
 
 fn suffix(table: &TableDef, values: &[Bytes]) -> Bytes {
     let mut out = vec![ROW];
-    table
-        .clustering()
-        .iter()
-        .zip(values)
-        .for_each(|(column, value)| encode_clustering(column, value, &mut out));
+    for (column, value) in table.clustering().iter().zip(values) {
+        encode_clustering(column, value, &mut out);
+    }
     out.into()
 }
 

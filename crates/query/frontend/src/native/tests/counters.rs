@@ -57,9 +57,10 @@ fn batch_type_and_serial_level_must_fit_the_statements() {
             // No values, QUORUM, and ONE as the serial level.
             body.extend([0, 0, 0, 4, 0x10, 0, 1]);
             let response = client.request(BATCH, body).await;
-            match is_valid {
-                true => assert_eq!(response.message, NativeResponse::Void, "{text}"),
-                false => assert_eq!(failure(response).0, NativeErrorKind::Invalid, "{text}"),
+            if is_valid {
+                assert_eq!(response.message, NativeResponse::Void, "{text}");
+            } else {
+                assert_eq!(failure(response).0, NativeErrorKind::Invalid, "{text}");
             }
         }
     });

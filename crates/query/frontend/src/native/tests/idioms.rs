@@ -107,7 +107,9 @@ fn unset_value_keeps_cell_and_null_clears_it() {
         let mut body = Vec::new();
         put_bytes(&mut body, Some(b"INSERT INTO t (k, a, b) VALUES ('k', ?, ?)"));
         body.extend([0, 4, 1, 0, 2]);
-        [-2, -1].into_iter().for_each(|length| put_int(&mut body, length));
+        for length in [-2, -1] {
+            put_int(&mut body, length);
+        }
         assert_eq!(client.request(QUERY, body).await.message, NativeResponse::Void);
         assert_eq!(
             cells(&client.rows("SELECT a, b FROM t", TestParameters::default()).await),

@@ -66,11 +66,19 @@ impl TestParameters<'_> {
         );
         if !self.values.is_empty() {
             put_short(out, self.values.len() as u16);
-            self.values.iter().for_each(|value| put_bytes(out, *value));
+            for value in self.values.iter() {
+                put_bytes(out, *value);
+            }
         }
-        self.page_size.iter().for_each(|size| put_int(out, *size));
-        self.page.iter().for_each(|page| put_bytes(out, Some(page)));
-        self.timestamp.iter().for_each(|at| out.extend_from_slice(&at.to_be_bytes()));
+        if let Some(size) = &self.page_size {
+            put_int(out, *size);
+        }
+        if let Some(page) = &self.page {
+            put_bytes(out, Some(page));
+        }
+        if let Some(at) = &self.timestamp {
+            out.extend_from_slice(&at.to_be_bytes());
+        }
     }
 }
 

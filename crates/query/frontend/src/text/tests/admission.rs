@@ -129,7 +129,9 @@ fn cancelled_waiters_leak_no_state() {
             .collect();
         run_pending_tasks().await;
         assert_eq!(admission.stats().waiting, 5);
-        waiting[..4].iter().for_each(|task| task.abort());
+        for task in waiting[..4].iter() {
+            task.abort();
+        }
         run_pending_tasks().await;
         drop(permit);
         run_pending_tasks().await;

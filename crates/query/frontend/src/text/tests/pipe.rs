@@ -58,10 +58,7 @@ impl AsyncWrite for TestPipe {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<std::io::Result<()>> {
-        match self.stalls_flush {
-            true => Poll::Pending,
-            false => Pin::new(&mut self.stream).poll_flush(context),
-        }
+        if self.stalls_flush { Poll::Pending } else { Pin::new(&mut self.stream).poll_flush(context) }
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<std::io::Result<()>> {

@@ -76,9 +76,10 @@ fn values_come_from_the_command_line_from_files_and_from_standard_input() {
 #[test]
 fn keys_may_begin_with_a_dash() {
     let (host, received) = serving(TEXT_TABLE, |statement| {
-        Some(match statement.starts_with("DELETE") {
-            true => "OK\n".to_owned(),
-            false => "COLUMNS\tvalue\tcontext\nROW\tv\tAQ\nEND\trows=1\n".to_owned(),
+        Some(if statement.starts_with("DELETE") {
+            "OK\n".to_owned()
+        } else {
+            "COLUMNS\tvalue\tcontext\nROW\tv\tAQ\nEND\trows=1\n".to_owned()
         })
     });
     check(&["get", "-5", "--host", &host], 0, "v\n", "");
@@ -143,9 +144,10 @@ fn json_output_reports_results_and_errors() {
 fn a_last_write_wins_table_has_no_context() {
     let (host, _) =
         serving("shop\tm\tid bigint partition_key, x double regular\tlast_write_wins", |statement| {
-            Some(match statement.starts_with("SELECT x FROM") {
-                true => "COLUMNS\tx\nROW\t1.5\nEND\trows=1\n".to_owned(),
-                false => "OK\n".to_owned(),
+            Some(if statement.starts_with("SELECT x FROM") {
+                "COLUMNS\tx\nROW\t1.5\nEND\trows=1\n".to_owned()
+            } else {
+                "OK\n".to_owned()
             })
         });
     let json = ["--table", "shop.m", "--format", "json", "--host", &host];
@@ -157,12 +159,12 @@ fn a_last_write_wins_table_has_no_context() {
 #[test]
 fn a_scan_prints_the_rows_of_all_pages() {
     let (host, _) = serving(TEXT_TABLE, |statement| {
-        Some(match statement.contains("PAGE 'p1'") {
-            _ if statement.contains("LIMIT 1") => {
-                "COLUMNS\tkey\tvalue\nROW\ta\t1\nROW\ta\t2\nEND\trows=2\n".to_owned()
-            }
-            false => "COLUMNS\tkey\tvalue\nROW\ta\t1\nROW\tb\tx\\ty\nEND\trows=2\tpage=p1\n".to_owned(),
-            true => "COLUMNS\tkey\tvalue\nROW\tc\t3\nEND\trows=1\n".to_owned(),
+        Some(if statement.contains("LIMIT 1") {
+            "COLUMNS\tkey\tvalue\nROW\ta\t1\nROW\ta\t2\nEND\trows=2\n".to_owned()
+        } else if statement.contains("PAGE 'p1'") {
+            "COLUMNS\tkey\tvalue\nROW\tc\t3\nEND\trows=1\n".to_owned()
+        } else {
+            "COLUMNS\tkey\tvalue\nROW\ta\t1\nROW\tb\tx\\ty\nEND\trows=2\tpage=p1\n".to_owned()
         })
     });
     let run = |arguments: &[&str]| outcome(&dunlin(&[&["scan", "--host", &host], arguments].concat()));
