@@ -4,10 +4,13 @@ use super::{NativeTestClient, TestParameters, cells, failure, text};
 use crate::text::TextSession;
 use crate::text::tests::{TestNode, run};
 use dunlin_cql::Body;
+use dunlin_cql::limits::TIMEOUT_MAX;
 use dunlin_native::NativeResponse;
 use dunlin_native::response::NativeErrorKind;
 use dunlin_query::ClientSettings;
 use dunlin_types::runtime::reschedule;
+use futures::FutureExt;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -140,6 +143,31 @@ fn a_slow_read_goes_on_as_a_long_read_or_times_out() {
 
         node.services.long_reads.forget_permits(usize::MAX);
         assert_eq!(failure(client.query(select, with).await).0, NativeErrorKind::Overloaded);
+    });
+}
+
+#[test]
+fn filling_a_page_ends_at_the_maximum_timeout() {
+    run(async {
+        // No single request to the replica times out.
+        let read_timeout = (2 * TIMEOUT_MAX).into();
+        let node = TestNode::with(ClientSettings { read_timeout, ..ClientSettings::default() }).await;
+        let client = &mut client_with_rows(&node).await;
+        let mut read_taking = async |time: Duration| {
+            let with = TestParameters { page_size: Some(1), ..TestParameters::default() };
+            let mut read = pin!(client.query("SELECT c FROM t WHERE k = 0", with));
+            assert!(read.as_mut().now_or_never().is_none(), "the read yields among the tombstones");
+            node.skip_time(time);
+            read.await
+        };
+
+        let response = read_taking(TIMEOUT_MAX / 2).await;
+        assert!(matches!(&response.message, NativeResponse::Rows(rows) if rows.count == 1), "{response:?}");
+
+        let (kind, message) = failure(read_taking(TIMEOUT_MAX + Duration::from_millis(1)).await);
+        assert!(matches!(kind, NativeErrorKind::ReadTimeout { .. }), "{kind:?}");
+        assert!(message.contains("after 120000 ms: found 0 live rows"), "{message}");
+        assert!(message.contains("lower the page size"), "{message}");
     });
 }
 

@@ -67,6 +67,8 @@ pub fn run<T>(future: impl Future<Output = T>) -> T {
 pub struct TestRuntime {
     start: Instant,
     random: AtomicU64,
+    /// Added to the monotonic clock.
+    skipped_ns: AtomicU64,
     /// Added to the wall clock.
     pub ahead_us: AtomicU64,
     /// Simulates process exit: blocking work is no longer started.
@@ -82,6 +84,7 @@ impl TestRuntime {
         TestRuntime {
             start: Instant::now(),
             random: AtomicU64::new(1),
+            skipped_ns: AtomicU64::new(0),
             ahead_us: AtomicU64::new(0),
             ending: AtomicBool::new(false),
             always_yields: AtomicBool::new(false),
@@ -92,7 +95,7 @@ impl TestRuntime {
 
 impl Clock for TestRuntime {
     fn mono(&self) -> MonoTime {
-        MonoTime(self.start.elapsed().as_nanos() as u64)
+        MonoTime(self.skipped_ns.load(Ordering::Relaxed) + self.start.elapsed().as_nanos() as u64)
     }
     fn wall(&self) -> Micros {
         Micros(EPOCH_US + self.ahead_us.load(Ordering::Relaxed) + self.start.elapsed().as_micros() as u64)
@@ -260,6 +263,11 @@ pub struct TestNode {
 impl TestNode {
     pub async fn start() -> TestNode {
         TestNode::with(ClientSettings::default()).await
+    }
+
+    /// Advances the monotonic clock at once. No timer fires earlier.
+    pub fn skip_time(&self, time: Duration) {
+        self.runtime.skipped_ns.fetch_add(time.as_nanos() as u64, Ordering::Relaxed);
     }
 
     pub async fn with(settings: ClientSettings) -> TestNode {
