@@ -5,6 +5,7 @@ use dunlin_tests::binaries::binaries;
 use dunlin_tests::cluster::{LocalCluster, RawTextConnection};
 use std::fs::File;
 use std::io::Write as _;
+use std::path::Path;
 use std::process::Command;
 use std::time::UNIX_EPOCH;
 
@@ -116,6 +117,41 @@ fn load_replaces_a_restored_load_and_keeps_other_columns_when_it_resumes() {
     let (_, output) = dunlin(&common);
     assert!(output.contains("resuming the load"), "{output}");
     assert_eq!(rows(&mut connection, "dunlin.t"), "ROW\t1\twed\ttue\nROW\t2\tclient\tmon\nROW\t2\twed\t\\N");
+}
+
+#[test]
+fn resumed_load_does_not_undo_a_later_load() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let cluster = LocalCluster::start(&dir.path().join("cluster"), 1);
+    let admin = format!("127.0.0.1:{}", cluster.admin_port(1));
+    let mut connection = RawTextConnection::open(cluster.client(1)).expect("node 1 accepts");
+
+    for (table, mode, later_lines, outcome, row) in [
+        ("dunlin.latest", "last_write_wins", "k,a\n1,new\n", "1 key, 1 rejected", "ROW\t1\tnew\told"),
+        ("dunlin.partly", "siblings", "k,a\n1,new\n", "1 key, 1 rejected", "ROW\t1\tnew\told"),
+        ("dunlin.wholly", "siblings", "k,a,b\n1,new,new\n", "loads that began later", "ROW\t1\tnew\tnew"),
+    ] {
+        let columns = "k int PRIMARY KEY, a text, b text";
+        run(&mut connection, &format!("CREATE TABLE {table} ({columns}) WITH conflicts = '{mode}'"));
+        let [first, later] = ["first", "later"].map(|name| dir.path().join(format!("{table}-{name}.csv")));
+        std::fs::write(&first, "k,a,b\n1,old,old\nx,rejected,rejected\n").expect("a file");
+        std::fs::write(&later, later_lines).expect("a file");
+        let load = |path: &Path, more: &[&str]| {
+            let file = path.to_str().expect("UTF-8");
+            let common = ["load", file, "--table", table, "--header", "--merge", "--host", &admin];
+            dunlin(&[&common[..], more].concat())
+        };
+
+        // This fails after its last batch, and so leaves its checkpoint.
+        load(&first, &["--with", "rejects = '/dev/full'"]);
+        assert_eq!(rows(&mut connection, table), "ROW\t1\told\told");
+        let (status, output) = load(&later, &[]);
+        assert_eq!(status, Some(0), "{output}");
+
+        let (_, output) = load(&first, &[]);
+        assert!(output.contains("resuming the load") && output.contains(outcome), "{output}");
+        assert_eq!(rows(&mut connection, table), row, "{table}");
+    }
 }
 
 #[test]
