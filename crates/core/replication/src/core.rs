@@ -139,6 +139,7 @@ impl ReplicationCore {
         parts.store.observe(observer.clone());
         let local = LocalReplica::new(parts.store, parts.runtime.clone(), parts.clock.clone());
         let transport = TracingTransport { inner: parts.transport, views: parts.views.clone() };
+
         Arc::new(ReplicationCore {
             runtime: parts.runtime,
             views: parts.views,

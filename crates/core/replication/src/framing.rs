@@ -24,7 +24,8 @@ pub fn put_frame(out: &mut Vec<u8>, value: &impl Serialize) {
 /// Removes the first frame from `frames` and returns its value. Removes nothing if that frame is torn or corrupt.
 pub(crate) fn take_frame<T: DeserializeOwned>(frames: &mut Bytes) -> Option<T> {
     let mut rest = &frames[..];
-    let (length, sum) = (rest.try_get_u32_le().ok()? as usize, rest.try_get_u32_le().ok()?);
+    let length = rest.try_get_u32_le().ok()? as usize;
+    let sum = rest.try_get_u32_le().ok()?;
     let body = frames.slice_ref(rest.get(..length).filter(|body| crc32fast::hash(body) == sum)?);
     let value = with_shared_input(&body, || stable::decode(&body, "frame")).ok()?;
     frames.advance(PREFIX_BYTES + length);

@@ -82,7 +82,8 @@ impl UnfinishedRegisters {
     /// Lists the register at `at` if `record`, which was merged into it or read from it, is a state with changes.
     pub fn note_record(&self, at: KeyRef<'_>, record: &RecordBytes) {
         let Some(oldest) = paxos_state(record).and_then(|state| state.oldest_change()) else { return };
-        let (mut shard, at) = (self.shard(at.token).lock(), address(at));
+        let mut shard = self.shard(at.token).lock();
+        let at = address(at);
         let oldest = shard.registers.get(&at).map_or(oldest, |entry| entry.oldest_change.min(oldest));
         shard.insert(at, oldest);
     }
@@ -168,7 +169,8 @@ impl UnfinishedRegisters {
         let Some(entry) = registers.get_mut(at).filter(|entry| entry.idle_rounds > 0) else { return };
         match found {
             Some(found) => {
-                (entry.oldest_change, entry.stalled) = (found.oldest_change, Some(Box::new(found)))
+                entry.oldest_change = found.oldest_change;
+                entry.stalled = Some(Box::new(found));
             }
             None => drop(registers.remove(at)),
         }
@@ -214,7 +216,9 @@ mod tests {
         assert_eq!(index.begin_round(|_| true), []);
         let due = index.begin_round(|_| true);
         index.note(at(2), Some(Micros(30)));
-        due.iter().for_each(|at| index.confirm(at, None));
+        for at in &due {
+            index.confirm(at, None);
+        }
         assert_eq!(index.finished_before(TABLE, TokenRange::ALL), Micros(30));
         index.begin_round(|_| false);
         assert_eq!(index.count(), 0);
@@ -224,7 +228,9 @@ mod tests {
     fn full_index_stops_purging_until_the_table_is_scanned_again() {
         let index = scanned();
         assert!(!index.begin_scan(TABLE));
-        (0..=SHARD_REGISTERS_MAX as u64).for_each(|n| index.note(at(n << 8), Some(Micros(10))));
+        for n in 0..=SHARD_REGISTERS_MAX as u64 {
+            index.note(at(n << 8), Some(Micros(10)));
+        }
         assert_eq!(
             (index.count(), index.finished_before(TABLE, TokenRange::ALL)),
             (SHARD_REGISTERS_MAX, Micros(0))

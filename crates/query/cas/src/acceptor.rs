@@ -106,6 +106,7 @@ pub(crate) async fn begin_step<'a>(
     let vote = Ok(PaxosVote::default());
     let mut step =
         AcceptorStep { core, request, sender, deadline, admitted, is_withheld, vote, durable: None };
+
     let promise;
     let (record, durability) = match &request.action {
         PaxosAction::Read => return Ok(step),
@@ -117,6 +118,8 @@ pub(crate) async fn begin_step<'a>(
             (proposal, admit_proposal(core, proposal, *is_recovery)?)
         }
     };
+
+    // The vote cannot wait for the disk under the token's mutex, so a register that is not in memory is pinned first.
     let key = request.register.state();
     let at = KeyRef::new(request.at.table.paxos(), request.at.token, &key);
     let mut _pin = None;
@@ -131,6 +134,7 @@ pub(crate) async fn begin_step<'a>(
             Err(StoreError::NotInMemory) => {}
             Err(error) => return Err(error.into()),
         }
+
         _pin = Some(before_deadline(core, deadline, core.local.pin(at)).await?);
         // Invariant P8: purging relies on no write being applied long after it was sent.
         if core.remaining(deadline).is_zero() {
@@ -164,10 +168,9 @@ fn must_withhold(
 ) -> Result<bool, ReplicaRejection> {
     let Err(error) = check_may_vote(core, at.table, at.token) else { return Ok(false) };
     let view = core.views.peek();
-    match sender.read < view.fence.newest.version && is_witness(&view, sender, at.table, at.token) {
-        true => Ok(true),
-        false => Err(error.into()),
-    }
+    let is_new_witness =
+        sender.read < view.fence.newest.version && is_witness(&view, sender, at.table, at.token);
+    if is_new_witness { Ok(true) } else { Err(error.into()) }
 }
 
 /// Checks and observes a proposal's changes, and returns the durability of the vote.
@@ -183,6 +186,7 @@ fn admit_proposal(
             return Err(ReplicaRejection::Malformed);
         }
     }
+
     for changes in [proposal.committed, proposal.pending] {
         let Ok(rows) = RecordView::parse(changes.rows) else { continue };
         // Rows without a receipt are read repairs.
@@ -207,6 +211,7 @@ impl AcceptorStep<'_> {
         // Invariant P7: read after the state, because the floor is raised before a state is purged.
         let floor = ballot_floor(self.core, self.request.at.table, at.token);
         let mut state = stored.summary();
+
         if let PaxosAction::Prepare(ballot) = self.request.action {
             let promised = prepare(&mut state, ballot, floor);
             debug_assert!(
@@ -216,6 +221,7 @@ impl AcceptorStep<'_> {
             self.vote = promised.map(|()| PaxosVote { state: stored, ..PaxosVote::default() });
             return if promised.is_ok() { records.merge(at.table, at.key, record.bytes()) } else { Ok(()) };
         }
+
         let proposal = record.summary().accepted;
         // Invariant P1: only committed changes are applied, never pending ones.
         self.apply(records, proposal.committed)?;
@@ -223,6 +229,7 @@ impl AcceptorStep<'_> {
         let is_highest = rank >= state.accepted.rank();
         let must_store = is_stored(&proposal);
         self.vote = accept(&mut state, proposal, floor).map(|()| PaxosVote::default());
+
         if self.vote.is_ok() && must_store {
             debug_assert!(
                 state.promised.round > floor.0,
@@ -278,6 +285,7 @@ impl AcceptorStep<'_> {
         self.complete_vote().await?;
         // Invariant P2: the layouts and lost ranges must still allow the vote.
         self.admit_again()?;
+
         if self.is_withheld
             && let Ok(vote) = &mut self.vote
         {
@@ -293,12 +301,14 @@ impl AcceptorStep<'_> {
             self.durable.is_none() == (self.request.action == PaxosAction::Read),
             "invariant P2: every vote waits for the commit log"
         );
+
         let Some(durable) = self.durable.take() else {
             if !self.is_withheld {
                 self.vote = reader.snapshot().await?;
             }
             return Ok(());
         };
+
         durable.await?;
         match &mut self.vote {
             Ok(vote) if !self.is_withheld => reader.fill(vote).await,

@@ -55,6 +55,7 @@ async fn index_table(core: &ReplicationCore, table: TableId) -> Result<(), Store
     if !core.unfinished.begin_scan(table) {
         return Ok(());
     }
+
     let config = &core.config.repair;
     let mut after = None;
     loop {
@@ -89,6 +90,7 @@ async fn recover(proposer: &Arc<Proposer>, at: RegisterAddress) {
     let Some(table @ &TableView { base: Some(base), .. }) = view.table(at.table) else { return };
     let key = KeyRef { table: at.table, token: at.token, key: &at.key[..] };
     let Ok(record) = core.local.store.read(key, None).await else { return };
+
     let changes =
         record.as_ref().and_then(paxos_state).and_then(|state| state.register().zip(state.oldest_change()));
     let Some(((partition, scope), oldest_change)) = changes else {
@@ -96,6 +98,7 @@ async fn recover(proposer: &Arc<Proposer>, at: RegisterAddress) {
     };
     core.unfinished
         .confirm(&at, Some(StalledRegister { table: base, partition: partition.clone(), oldest_change }));
+
     if !is_responsible(&view, table, at.token, &scope) {
         return;
     }

@@ -129,8 +129,16 @@ impl BatchLog {
             let bytes = batch.size();
             state.insert(Arc::new(batch), bytes, Some(runtime.mono()));
         }
-        let (stats, file, syncing, added) = Default::default();
-        Ok(Arc::new(BatchLog { stats, fs, runtime, state: Mutex::new(state), file, syncing, added }))
+
+        Ok(Arc::new(BatchLog {
+            stats: BatchLogStats::default(),
+            fs,
+            runtime,
+            state: Mutex::new(state),
+            file: Mutex::default(),
+            syncing: tokio::sync::Mutex::default(),
+            added: Notify::new(),
+        }))
     }
 
     /// Returns the number of logged batches.
@@ -164,7 +172,9 @@ impl BatchLog {
         let only_deletes = batch.writes.iter().all(|write| write.record.is_tombstone());
         let kind = if only_deletes { ClientWrite::Deletion } else { ClientWrite::Value };
         core.local.store.check_client_write(kind).map_err(|_| ReplicaRejection::DiskFull)?;
-        let (bytes, mut state) = (batch.size(), self.state.lock());
+
+        let bytes = batch.size();
+        let mut state = self.state.lock();
         if state.bytes >= BYTES_MAX {
             return Err(ReplicaRejection::Overloaded { retry_after_ms: RETRY_AFTER_MS });
         }
@@ -177,13 +187,15 @@ impl BatchLog {
     /// Waits until an added batch is durable or removed. Returns `false` if it could not be written.
     pub(crate) async fn sync(self: &Arc<Self>, core: &ReplicationCore, id: BatchId) -> bool {
         let _turn = self.syncing.lock().await;
-        let (is_unsynced, log) = (self.state.lock().unsynced.contains(&id), Arc::clone(self));
+        let is_unsynced = self.state.lock().unsynced.contains(&id);
+        let log = Arc::clone(self);
         !is_unsynced || blocking(&*core.runtime, move || log.write(&mut log.file.lock())).await == Some(true)
     }
 
     /// Makes all entries durable, and returns whether that succeeded. Blocks on disk I/O.
     fn write(&self, file: &mut Option<BatchFile>) -> bool {
-        let (open, state) = (file.take().filter(|open| !open.is_full()), self.state.lock());
+        let open = file.take().filter(|open| !open.is_full());
+        let state = self.state.lock();
         if state.is_closed {
             return false;
         }
@@ -191,12 +203,15 @@ impl BatchLog {
             state.unsynced.iter().all(|id| state.entries.contains_key(id)),
             "invariant V5: every batch that waits to become durable is written"
         );
+
+        // A new file replaces the old one, so it must also have the batches that were durable there.
         let batch_of = |entry: &LogEntry| Arc::clone(&entry.batch);
         let batches: Vec<_> = match open {
             Some(_) => state.unsynced.iter().filter_map(|id| state.entries.get(id)).map(batch_of).collect(),
             None => state.entries.values().map(batch_of).collect(),
         };
         drop(state);
+
         match open.map_or_else(|| BatchFile::create(&*self.fs, &batches), |open| open.append(&batches)) {
             Ok(open) => {
                 *file = Some(open);
@@ -287,6 +302,7 @@ impl BatchLog {
             self.added.notified().await;
         }
         self.runtime.sleep(REPLAY_BACKOFF.initial).await;
+
         let now = self.runtime.mono();
         let is_leaving = is_leaving();
         let mut due = Vec::new();
@@ -342,7 +358,9 @@ impl BatchFile {
 }
 
 fn encode(mut out: Vec<u8>, batches: &[Arc<LoggedBatch>]) -> Vec<u8> {
-    batches.iter().for_each(|batch| put_frame(&mut out, &**batch));
+    for batch in batches {
+        put_frame(&mut out, &**batch);
+    }
     out
 }
 
@@ -356,6 +374,7 @@ fn read_batches(fs: &dyn Fs) -> io::Result<Vec<LoggedBatch>> {
         tracing::warn!(path = PATH, "the batch log has an invalid header; its batches will not be replayed");
         return Ok(Vec::new());
     }
+
     let mut frames = Bytes::from(bytes).slice(MAGIC.len()..);
     let batches = std::iter::from_fn(|| take_frame(&mut frames)).collect();
     if !frames.is_empty() {

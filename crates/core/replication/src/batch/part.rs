@@ -75,6 +75,7 @@ impl Coordinator {
         }
         let key = request.key()?;
         let target = self.target(self.core.views.load(), &request.table, &key, request.consistency)?;
+
         let mut siblings = None;
         let mut latest = None;
         let mut members = Vec::new();
@@ -89,16 +90,19 @@ impl Coordinator {
             if rows.is_empty() {
                 return Ok(None);
             }
-            (latest, members) = (rows.iter().map(PriorRow::written_max).max(), write.members());
+            latest = rows.iter().map(PriorRow::written_max).max();
+            members = write.members();
             siblings = Some((write, rows));
         } else if request.needs_timestamp() {
             latest = self.written_locally_since(&target, &key, batch.time.written, deadline).await?;
         }
+
         if siblings.is_none() && request.adds_element_before(self.core.backdated_before(batch.time.wall)) {
             // Invariant R12: a fold that raises the floor after this check must wait for the batch.
             batch.open.prevent_fold(target.table_id(), target.token);
             self.check_floors(batch, request, &key).await?;
         }
+
         let known = match request.request_id {
             Some(id) => self.find_duplicate(&target, &key, &members, id, deadline).await?,
             None => None,
@@ -122,6 +126,7 @@ impl Coordinator {
                     if added.suffix.is_empty() { key.clone() } else { request.key_of(&added.suffix)? };
                 reads.push(async move { self.read_for(request, &request.read_of(&key, None)).await });
             }
+
             let stored = try_join_all(reads).await?;
             if let Some(floor) =
                 some.iter().zip(&stored).find_map(|(added, row)| added.rejecting_floor(row.as_ref()))
@@ -163,6 +168,9 @@ impl Coordinator {
         row: &RowWrite,
     ) -> Result<PriorRow<'static>, Box<ClusterError>> {
         let mut found = PriorRow::from(reader.read_siblings(row).await?);
+
+        // Only a read of all replicas lets the intervals be replaced. That merely shortens the context, so the read
+        // gets a part of the time, and may fail.
         let actor = batch.open.id.actor.in_table(request.table.id);
         let own = found.set.seen().intervals().iter().filter(|interval| interval.actor == actor);
         let intervals = own.filter(|interval| interval.last <= batch.open.finished).count();
@@ -176,6 +184,7 @@ impl Coordinator {
                 found.is_from_all = true;
             }
         }
+
         batch.reserve(request, size_of::<RowWrite>() + row.key.as_bytes().len() + found.set.data_bytes())?;
         Ok(found)
     }

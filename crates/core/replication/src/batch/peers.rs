@@ -36,6 +36,7 @@ impl BatchPeers {
         let first = id.counter.checked_rem(peers.len() as u64).unwrap_or(0);
         peers.rotate_left(first as usize);
         peers.retain(|peer| peer.host != view.me && view.is_alive(peer.host));
+
         let rack = view.peers.get(&view.me).map(|me| &me.rack);
         peers.sort_by_key(|peer| {
             (

@@ -71,11 +71,14 @@ impl Coordinator {
         let has_only_siblings =
             requests.iter().all(|request| request.table.conflicts == ConflictMode::Siblings);
         let written = if has_only_siblings { core.local.sibling_time(wall) } else { core.clock.tick(wall) };
+
+        // All parts are read first, because their common timestamp must be later than all that they supersede.
         let mut batch = begin(WriteTime { wall, written });
         let mut parts = self.prepare_parts(&batch, requests, end).await?;
         if let Some(latest) = parts.iter().filter_map(|part| part.latest).max() {
             batch.time.written = core.clock.tick_after(latest, batch.time.wall);
         }
+
         let mut time = batch.time;
         let mut dropped = None;
         let later = self.log_and_send(batch, &parts, end, &mut dropped).await?;
@@ -104,6 +107,7 @@ impl Coordinator {
             batch.reserve(request, request.validate(batch.time.wall)?)?;
             boxed(self.prepare_part(batch, (index, request), self.step_deadline(request, end))).await
         };
+
         for first in (0..requests.len()).step_by(PARTS_IN_PARALLEL) {
             let indexes = (first..requests.len()).take(PARTS_IN_PARALLEL);
             parts.extend(
@@ -127,7 +131,8 @@ impl Coordinator {
         dropped: &mut Option<BatchError>,
     ) -> Result<Option<Hlc>, BatchError> {
         let Some(first) = parts.first() else { return Ok(None) };
-        let (mut writes, mut logged) = (Vec::new(), LoggedBatch { id: batch.open.id, writes: Vec::new() });
+        let mut writes = Vec::new();
+        let mut logged = LoggedBatch { id: batch.open.id, writes: Vec::new() };
         let epoch = self.hints.epoch_of(batch.time.wall);
         for part in parts {
             let mut write = self.version_part(&batch, part).map_err(BatchError::at(Some(part.index)))?;
@@ -136,6 +141,7 @@ impl Coordinator {
                 let at = (table, &mutation.partition);
                 write.record = self.split_nested_ranges(at, write.record, *consistency, end).await;
             }
+
             logged.writes.push(Hint {
                 created: batch.time.wall,
                 epoch,
@@ -147,8 +153,10 @@ impl Coordinator {
                 self.core.runtime.yield_now().await;
             }
         }
+
         // Invariant V5: the batch has its final versions, and is logged, before any replica sees a part of it.
         let peers = self.log(Arc::new(logged), first.request, end).await.map_err(BatchError::at(None))?;
+
         let mut superseded_by = None;
         let mut copied = Vec::with_capacity(parts.len());
         for writes in writes.chunks(PARTS_IN_PARALLEL) {
@@ -166,6 +174,7 @@ impl Coordinator {
                 }
             }
         }
+
         self.remove_when_copied(batch.open, peers, copied);
         Ok(superseded_by)
     }
@@ -184,15 +193,18 @@ impl Coordinator {
         if left.is_zero() {
             return Err(not_started_error(level));
         }
+
         log.add(core, Arc::clone(&batch), None).map_err(|rejection| {
             let message =
                 "this node has no space for another logged batch: check `nodetool status`".to_owned();
             Box::new(ClusterError { message, ..*rejection_error(&rejection, level) })
         })?;
         count(&log.stats.coordinated);
+
         let peers = BatchPeers::choose(&core.views.load(), batch.id);
         let local = timeout(&*core.runtime, left, log.sync(core, batch.id));
         let (local, is_copied) = join(local, peers.store(core, &batch, left)).await;
+
         let (code, message) = match local {
             Some(true) if is_copied || peers.is_empty() => return Ok(peers),
             Some(true) => {

@@ -222,6 +222,7 @@ async fn snapshot_member(
     if host == core.me() {
         return core.local.snapshot(request).await;
     }
+
     let view = core.views.load();
     let peer = view.peers.get(&host).filter(|_| view.is_alive(host)).ok_or("the node is down")?;
     let body = view.encode(ReplicaRequest::Snapshot(request));

@@ -32,10 +32,13 @@ impl HintStore {
         if core.views.peek().layouts.is_empty() || core.ranges.is_everything_lost() {
             return;
         }
-        let (view, log) = (core.views.load(), &self.batches);
+
+        let view = core.views.load();
+        let log = &self.batches;
         let of_tables = writes.iter().filter(|write| view.table(write.at.table).is_some()).cloned();
         let (expired, writes): (Vec<_>, _) = of_tables.partition(|write| is_too_old(core, &view, write));
         let batch = LoggedBatch { id: *id, writes };
+
         if !batch.writes.is_empty() {
             // This may be the only copy, and this node too may fail after it has applied a part.
             let peers = BatchPeers::choose(&view, *id);
@@ -47,6 +50,7 @@ impl HintStore {
                 }
                 return;
             };
+
             for (host, index) in missed {
                 self.add(host, batch.writes[index].clone());
             }
@@ -54,6 +58,7 @@ impl HintStore {
             core.runtime.event("batch_replayed", id.actor.host.short(), id.counter);
             peers.remove(core, *id).await;
         }
+
         if !expired.is_empty() {
             count(&log.stats.expired);
         }
@@ -73,8 +78,10 @@ impl HintSender<'_> {
             missed.extend(hosts.iter().map(|host| (*host, index)));
             live.push(hosts.into_iter().filter(|host| view.is_alive(*host)).collect());
         }
+
         let (delivered, _) = self.deliver_to_all(writes, &live).await;
         missed.retain(|copy| !delivered.contains(copy));
+
         for (index, Hint { at, .. }) in writes.iter().enumerate() {
             for placed in &view.table(at.table)?.keyspace.placements {
                 let alive = placed.replicas(at.token).iter().filter(|host| view.is_alive(**host));

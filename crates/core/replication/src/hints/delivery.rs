@@ -42,6 +42,7 @@ async fn deliver_hints(core: &Arc<ReplicationCore>, hints: &Arc<HintStore>) {
     // For each target whose last delivery failed: the end of its backoff and the number of retries so far.
     let mut backoffs: BTreeMap<QueueTarget, (MonoTime, u32)> = BTreeMap::new();
     let mut busy: Vec<QueueTarget> = Vec::new();
+
     loop {
         hints.off_worker(|hints| hints.flush(Durability::Buffered)).await;
         let now = core.runtime.mono();
@@ -54,6 +55,7 @@ async fn deliver_hints(core: &Arc<ReplicationCore>, hints: &Arc<HintStore>) {
                 active.push(hints.deliver(core, target));
             }
         }
+
         // With nothing to do, wait for a new hint instead of ticking.
         let idle = active.is_empty() && hints.is_idle();
         let tick = core.runtime.sleep(hints.config.tick);
@@ -170,6 +172,26 @@ struct SentHintBatch {
     rate_bytes: Option<u64>,
 }
 
+/// Moves the progress of a segment past a batch that was sent, and counts what became of its hints.
+fn advance(progress: &mut HintDeliveryProgress, batch: &mut [(HintKey, MergedHints)], sent: &SentHintBatch) {
+    for &index in &sent.obsolete {
+        let merged = &mut batch[index].1;
+        merged.gc_grace = merged.count - merged.table;
+    }
+
+    for (index, (_, merged)) in batch.iter().enumerate() {
+        progress.gc_grace += merged.gc_grace;
+        progress.table += merged.table;
+        let done = merged.count - merged.gc_grace - merged.table;
+        if sent.moved.contains(&index) {
+            progress.moved += done;
+        } else {
+            progress.delivered += done;
+        }
+    }
+    progress.done = batch.last().map(|(address, _)| address.clone());
+}
+
 /// Returns whether this node is leaving the cluster or has left it.
 pub(super) fn is_leaving(view: &View) -> bool {
     view.newest_layout().is_some_and(|newest| !newest.contains(view.me))
@@ -194,6 +216,7 @@ impl HintStore {
                     return (target, false);
                 }
             };
+
             let mut merged = merge_by_key(core, read, progress.done.take());
             while !merged.is_empty() {
                 if self.is_paused_for(target) {
@@ -205,6 +228,7 @@ impl HintStore {
                     batch.first().is_some_and(|(first, _)| progress.done.as_ref() < Some(first)),
                     "progress is one position, so batches must be in the order of their keys"
                 );
+
                 let started = core.runtime.mono();
                 let view = core.views.load();
                 let sender = HintSender { core, view: &view, config: &self.config };
@@ -213,23 +237,12 @@ impl HintStore {
                     QueueTarget::Node(host) => sender.send(host, &batch).await,
                 };
                 let Some(sent) = sent else { return (target, false) };
-                for index in sent.obsolete {
-                    let merged = &mut batch[index].1;
-                    merged.gc_grace = merged.count - merged.table;
-                }
-                for (index, (_, merged)) in batch.iter().enumerate() {
-                    progress.gc_grace += merged.gc_grace;
-                    progress.table += merged.table;
-                    let done = merged.count - merged.gc_grace - merged.table;
-                    match sent.moved.contains(&index) {
-                        true => progress.moved += done,
-                        false => progress.delivered += done,
-                    }
-                }
-                progress.done = batch.last().map(|(address, _)| address.clone());
+
+                advance(&mut progress, &mut batch, &sent);
                 // Saved after every batch, so that a retry after a failure does not resend the whole segment.
                 self.with_queue(target, |queue| queue.set_progress(number, &progress));
                 core.runtime.event("hints_delivered", target.host().short(), batch.len() as u64);
+
                 let rate_bytes = sent.rate_bytes.map(|granted| granted / self.sharing_queues(&view, target));
                 self.with_queue(target, |queue| queue.rate_bytes = rate_bytes);
                 // Sleep long enough to stay within the rate that the receiver granted.
@@ -238,6 +251,7 @@ impl HintStore {
                     core.runtime.sleep(whole.saturating_sub(core.runtime.mono().since(started))).await;
                 }
             }
+
             let remove =
                 move |queue: &mut queue::HintQueue| Vec::from_iter(queue.remove_first(number, &progress));
             self.off_worker(move |hints| hints.remove_segments(target, remove)).await;
@@ -254,7 +268,8 @@ impl HintStore {
         batch: &[(HintKey, MergedHints)],
     ) -> Option<SentHintBatch> {
         let view = sender.view;
-        let (mut hints, mut owners) = (Vec::new(), Vec::new());
+        let mut hints = Vec::new();
+        let mut owners = Vec::new();
         let mut live: Vec<LiveOwners> = Vec::new();
         for (_, merged) in batch {
             let Some(hint) = &merged.hint else { continue };
@@ -274,6 +289,7 @@ impl HintStore {
             hints.push(hint.clone());
             owners.push(hosts);
         }
+
         // Checked first, because each retry of such a batch would send and store its other hints again.
         let mut unreachable = live.iter().zip(&owners).filter(|(called, _)| called.is_empty());
         if !is_leaving(view) && unreachable.any(|(_, all)| !all.is_empty() && !self.has_room_for_any(all)) {
@@ -285,6 +301,7 @@ impl HintStore {
                 return None;
             }
         }
+
         let mut missed: BTreeMap<HostId, Vec<usize>> = BTreeMap::new();
         for (index, hosts) in owners.iter().enumerate() {
             for host in hosts.iter().filter(|host| !delivered.contains(&(**host, index))) {
@@ -304,6 +321,7 @@ impl HintStore {
         if is_safe.contains(&false) {
             return None;
         }
+
         let bytes = hints.iter().map(weight).sum();
         Some(SentHintBatch { bytes, rate_bytes, ..SentHintBatch::default() })
     }
@@ -382,7 +400,8 @@ impl HintSender<'_> {
         let view = self.view;
         let mut sent = SentHintBatch::default();
         let is_up = QueueTarget::Node(host).is_up(view);
-        let (mut direct, mut to_move) = (Vec::new(), Vec::new());
+        let mut direct = Vec::new();
+        let mut to_move = Vec::new();
         for (index, (_, merged)) in batch.iter().enumerate() {
             let Some(hint) = &merged.hint else { continue };
             let Some(table) = view.table(hint.at.table) else { continue };
@@ -395,6 +414,7 @@ impl HintSender<'_> {
                 }
             }
         }
+
         if !direct.is_empty() {
             let (positions, hints): (Vec<usize>, Vec<Hint>) = direct.into_iter().unzip();
             sent.bytes += hints.iter().map(weight).sum::<u64>();
@@ -409,6 +429,7 @@ impl HintSender<'_> {
             );
             sent.rate_bytes = Some(response.rate_bytes);
         }
+
         if !to_move.is_empty() {
             // The target is down. Its hints stay here unless this node is leaving.
             if !is_leaving(view) {
@@ -470,8 +491,10 @@ impl HintSender<'_> {
                 by_group.entry(group).or_default().push(index);
             }
         }
+
         let send = |(group, positions): (LiveOwners, Vec<usize>)| async move {
-            let (mut delivered, mut rates) = (Vec::new(), Vec::new());
+            let mut delivered = Vec::new();
+            let mut rates = Vec::new();
             for positions in positions.chunks(HINTS_MAX) {
                 let batch = positions.iter().map(|index| hints[*index].clone()).collect();
                 let responses = self.call_group(&group, batch).await;
@@ -487,6 +510,7 @@ impl HintSender<'_> {
             }
             (delivered, rates)
         };
+
         let results = join_all(by_group.into_iter().map(send)).await;
         let rate_bytes = results.iter().flat_map(|(_, rates)| rates).min().copied();
         (results.into_iter().flat_map(|(delivered, _)| delivered).collect(), rate_bytes)

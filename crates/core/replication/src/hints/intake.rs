@@ -34,6 +34,7 @@ impl HintStore {
             // Hints count as client writes. The sender retains them until there is free space.
             return Err(ReplicaRejection::DiskFull);
         }
+
         let outcomes = match request.purpose {
             HintsPurpose::Deliver => apply_locally(core, sender, request.hints).await?,
             HintsPurpose::Fallback(target) => {

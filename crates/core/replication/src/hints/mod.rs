@@ -127,6 +127,7 @@ impl HintStore {
                 targets.insert(target, HintQueue::load(&*fs, target)?);
             }
         }
+
         let tenth = fs.space()?.total_bytes / 10;
         let total_bytes_max =
             if tenth == 0 { config.total_bytes_max } else { config.total_bytes_max.min(tenth) };
@@ -195,6 +196,7 @@ impl HintStore {
             queue.push(hint);
             queue.pending.bytes >= self.config.segment_bytes / 4
         };
+
         if buffer_full {
             self.buffer_full.notify_one();
         }
@@ -215,6 +217,7 @@ impl HintStore {
         if self.is_space_check_due() {
             self.off_worker(HintStore::check_disk_space).await;
         }
+
         let failed_count = || self.with_queue(target, |queue| queue.failed_writes).unwrap_or(0);
         let failed_before = failed_count();
         let accepted: Vec<bool> = hints.into_iter().map(|hint| self.push(target, hint, origin)).collect();
@@ -231,6 +234,7 @@ impl HintStore {
         } else {
             false
         };
+
         let outcome_of = |accepted| match (accepted, written) {
             (false, _) => HintOutcome::Rejected,
             (true, false) => HintOutcome::Failed,
@@ -291,7 +295,8 @@ impl HintStore {
 
     /// Returns `true` at most once per tick.
     fn is_space_check_due(&self) -> bool {
-        let (now, mut checked) = (self.runtime.mono(), self.space_checked.lock());
+        let now = self.runtime.mono();
+        let mut checked = self.space_checked.lock();
         let is_due = checked.is_none_or(|at| now.since(at) >= self.config.tick);
         if is_due {
             *checked = Some(now);
@@ -335,10 +340,12 @@ impl HintStore {
     /// Writes a target's pending hints to its segment, fsyncing if requested. On an I/O error, drops them and
     /// returns `false`.
     fn write_target(&self, target: QueueTarget, durability: Durability) -> bool {
-        let (is_open, sync) = (self.is_open.lock(), durability == Durability::Synced);
+        let is_open = self.is_open.lock();
+        let sync = durability == Durability::Synced;
         if !*is_open {
             return false;
         }
+
         let taken = self.with_queue(target, |queue| {
             let closed = if sync { queue.take_unsynced() } else { Vec::new() };
             (queue.take_pending(), closed, queue.added)
@@ -348,6 +355,7 @@ impl HintStore {
         let encoded = pending.encode();
         let synced = closed.into_iter().try_for_each(|mut segment| segment.sync());
         let written = synced.and_then(|()| queue::append(&*self.fs, target, &mut open, &encoded, durability));
+
         let mut targets = self.targets.lock();
         let Some(queue) = targets.get_mut(&target) else { return written.is_ok() };
         match written {
@@ -419,7 +427,9 @@ impl HintStore {
             Some(target) => self.targets.lock().entry(target).or_default().paused = paused,
             None => {
                 self.paused.store(paused, Ordering::Relaxed);
-                self.targets.lock().values_mut().for_each(|queue| queue.paused = false);
+                for queue in self.targets.lock().values_mut() {
+                    queue.paused = false;
+                }
             }
         }
         self.wake.notify_one();
@@ -438,7 +448,9 @@ impl HintStore {
     pub fn truncate(&self, only: Option<QueueTarget>) {
         let selected: Vec<QueueTarget> =
             only.map_or_else(|| self.targets.lock().keys().copied().collect(), |target| vec![target]);
-        selected.into_iter().for_each(|target| self.remove_segments(target, HintQueue::truncate));
+        for target in selected {
+            self.remove_segments(target, HintQueue::truncate);
+        }
     }
 
     /// Deletes the files of the segments that `remove` takes out of a queue, and whose numbers it returns. Blocks on

@@ -59,7 +59,9 @@ impl PendingHints {
     /// Encodes the hints in segment format.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(usize::try_from(self.bytes).unwrap_or(0));
-        self.hints.values().for_each(|hint| put_frame(&mut bytes, hint));
+        for hint in self.hints.values() {
+            put_frame(&mut bytes, hint);
+        }
         bytes
     }
 }

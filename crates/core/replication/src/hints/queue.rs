@@ -100,11 +100,13 @@ impl HintQueue {
             };
             // Segments are created with `CreateNew`, so new numbers must be above all existing ones.
             queue.next_number = queue.next_number.max(number + 1);
+
             let hints = read(fs, target, number)?;
             let Some(oldest) = hints.iter().map(|h| h.created).min() else {
                 fs.remove(&path(target, number))?;
                 continue;
             };
+
             let count = hints.len() as u64;
             let segment = HintSegment { number, count, bytes: entry.bytes, oldest, ..HintSegment::default() };
             queue.count += segment.count;
@@ -159,7 +161,8 @@ impl HintQueue {
         if let Some(oldest) = pending.oldest {
             // Replace the size estimate with the actual encoded size.
             self.bytes = (self.bytes + bytes).saturating_sub(pending.bytes);
-            let (number, count) = (open.number, pending.count());
+            let number = open.number;
+            let count = pending.count();
             match self.segments.back_mut().filter(|s| s.number == number) {
                 Some(segment) => {
                     segment.count += count;
@@ -175,6 +178,7 @@ impl HintQueue {
                 }),
             }
         }
+
         if open.length < segment_bytes && open.file.is_some() {
             self.open = Some(open);
         } else {
@@ -267,6 +271,7 @@ pub(super) fn append(
     if encoded.is_empty() && open.file.is_none() {
         return Ok(());
     }
+
     let file = match &open.file {
         Some(file) => Arc::clone(file),
         None => {
@@ -281,6 +286,7 @@ pub(super) fn append(
             file
         }
     };
+
     file.write_at(open.length, encoded)?;
     open.length += encoded.len() as u64;
     open.dirty |= !encoded.is_empty();

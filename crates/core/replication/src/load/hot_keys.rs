@@ -157,7 +157,8 @@ impl RequestSampler {
         access: KeyAccess,
         now: MonoTime,
     ) -> (Vec<(SampledKey, Frequency)>, Duration) {
-        let (mut keys, mut period) = (BTreeMap::<SampledKey, Frequency>::new(), Duration::ZERO);
+        let mut keys = BTreeMap::<SampledKey, Frequency>::new();
+        let mut period = Duration::ZERO;
         for sampler in samplers {
             let windows = sampler.windows(now);
             period = period.max(windows.since(now));
@@ -169,6 +170,7 @@ impl RequestSampler {
                 all.variance += found.variance;
             }
         }
+
         let mut keys: Vec<_> = keys.into_iter().collect();
         keys.sort_by_key(|(_, found)| std::cmp::Reverse(found.count));
         for (_, found) in &mut keys {
@@ -183,7 +185,9 @@ impl RequestSampler {
         let windows = self.windows(now);
         let mut all = LatencyBuckets::default();
         let both = [&windows.previous, &windows.current];
-        both.iter().filter_map(|w| w.latencies.get(&(table, access))).for_each(|found| all.join(found));
+        for found in both.iter().filter_map(|window| window.latencies.get(&(table, access))) {
+            all.join(found);
+        }
         all
     }
 }
@@ -225,6 +229,7 @@ impl FrequentKeys {
         };
         found.count += times;
         found.variance += times * (times - 1);
+
         // Evict every key at or below the median count.
         if self.keys.len() >= KEYS_MAX {
             let mut counts: Vec<u64> = self.keys.values().map(|found| found.count).collect();
@@ -262,7 +267,9 @@ mod tests {
     #[test]
     fn idle_node_counts_every_request_until_the_windows_expire() {
         let sampler = RequestSampler::default();
-        (0..9).for_each(|n| read_key(&sampler, n % 2, 100 + n));
+        for n in 0..9 {
+            read_key(&sampler, n % 2, 100 + n);
+        }
         let exact = |count| Frequency { count, ..Frequency::default() };
         let both = [("0".to_owned(), exact(5)), ("1".to_owned(), exact(4))];
         assert_eq!(top(&sampler, 110), both);

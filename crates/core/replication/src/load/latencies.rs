@@ -28,12 +28,16 @@ impl LatencyBuckets {
 
     /// Adds the counts of another histogram.
     pub fn join(&mut self, other: &LatencyBuckets) {
-        self.0.iter_mut().zip(other.0).for_each(|(mine, theirs)| *mine += theirs);
+        for (mine, theirs) in self.0.iter_mut().zip(other.0) {
+            *mine += theirs;
+        }
     }
 
     /// Returns the counts added since `earlier`, a previous state of this histogram.
     pub fn since(mut self, earlier: &LatencyBuckets) -> LatencyBuckets {
-        self.0.iter_mut().zip(earlier.0).for_each(|(now, then)| *now = now.saturating_sub(then));
+        for (now, then) in self.0.iter_mut().zip(earlier.0) {
+            *now = now.saturating_sub(then);
+        }
         self
     }
 

@@ -110,9 +110,12 @@ impl BackgroundThrottle {
         let tail = self.tail.estimate();
         // No background work ran recently, so this window gives the baseline latency.
         if self.paused_until.is_none_or(|at| now.since(at) >= BASELINE_AFTER) {
-            (self.baseline, self.baseline_confirmed, self.rate) = (tail, now, RATE_INITIAL);
+            self.baseline = tail;
+            self.baseline_confirmed = now;
+            self.rate = RATE_INITIAL;
             return;
         }
+
         self.baseline = self.baseline.min(tail);
         let slow_share = f64::from(window.slow) / f64::from(window.requests);
         let factor = (1.0 + GAIN * (SLOW_SHARE - slow_share)).max(0.5);
@@ -121,6 +124,7 @@ impl BackgroundThrottle {
             let rate_min = if self.baseline.is_some() { RATE_MIN } else { RATE_INITIAL };
             self.rate = ((self.rate as f64 * factor) as u64).clamp(rate_min, RATE_MAX);
         }
+
         let (low_rate, stale_after) = match self.baseline {
             Some(_) => (2 * RATE_MIN, BASELINE_STALE_AFTER),
             None => (RATE_INITIAL, FIRST_BASELINE_AFTER),
@@ -128,7 +132,8 @@ impl BackgroundThrottle {
         if self.rate > low_rate {
             self.baseline_confirmed = now;
         } else if now.since(self.baseline_confirmed) >= stale_after {
-            (self.baseline, self.baseline_confirmed) = (tail, now);
+            self.baseline = tail;
+            self.baseline_confirmed = now;
         }
     }
 

@@ -138,9 +138,11 @@ fn into_one_buffer<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Sca
         #[serde(borrow)]
         record: Cow<'a, [u8]>,
     }
+
     let borrowed = Vec::<BorrowedRecord<'de>>::deserialize(deserializer)?;
     let slices: Vec<&[u8]> = borrowed.iter().flat_map(|entry| [&*entry.key, &*entry.record]).collect();
     let mut buffer = Bytes::from(slices.concat());
+
     let mut entries = Vec::with_capacity(borrowed.len());
     for BorrowedRecord { token, key, record } in borrowed {
         let key = Key::new(buffer.split_to(key.len())).map_err(<D::Error as serde::de::Error>::custom)?;
@@ -225,9 +227,10 @@ impl ScanBatch {
 
     /// Appends the result for the records that follow.
     pub(crate) fn append(&mut self, next: ScanBatch) {
-        match self.entries.is_empty() {
-            true => self.entries = next.entries,
-            false => self.entries.extend(next.entries),
+        if self.entries.is_empty() {
+            self.entries = next.entries;
+        } else {
+            self.entries.extend(next.entries);
         }
         self.counted = self.counted.saturating_add(next.counted);
         self.examined = self.examined.saturating_add(next.examined);

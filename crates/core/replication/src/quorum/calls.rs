@@ -268,7 +268,9 @@ mod tests {
     fn each_response_is_returned_once_in_arrival_order() {
         let (senders, receivers): (Vec<_>, Vec<_>) = (0..4).map(|_| oneshot::channel::<u32>()).unzip();
         let mut calls = ReplicaCalls::default();
-        receivers.into_iter().for_each(|receiver| calls.push(receiver));
+        for receiver in receivers {
+            calls.push(receiver);
+        }
         let mut senders: Vec<_> = senders.into_iter().map(Some).collect();
         assert_eq!(calls.next().now_or_never(), None);
         for at in [2, 0, 3, 1] {

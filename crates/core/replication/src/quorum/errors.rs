@@ -101,6 +101,7 @@ pub fn rejection_error(rejection: &ReplicaRejection, level: Consistency) -> Box<
         | ReplicaRejection::ReadOnly(_)
         | ReplicaRejection::Corrupt(_) => ErrorCode::WriteFailure,
     };
+
     let retry_after_ms = match rejection {
         ReplicaRejection::Overloaded { retry_after_ms } => Some(*retry_after_ms),
         _ => (code == ErrorCode::NotReady).then_some(RETRY_AFTER_MS),

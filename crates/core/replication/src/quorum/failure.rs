@@ -82,9 +82,10 @@ impl RetryReasons {
             ReplicaRejection::StaleLayout(stamp) | ReplicaRejection::NotOwner(stamp) => {
                 // The replica may lack this node's newest layout, or know that it was dropped. With the same
                 // layout, the nodes must differ in their schema.
-                match view.is_ahead_of(*stamp) || *stamp == view.fence.newest {
-                    true => self.behind = true,
-                    false => self.newer = Some((host, *stamp)),
+                if view.is_ahead_of(*stamp) || *stamp == view.fence.newest {
+                    self.behind = true;
+                } else {
+                    self.newer = Some((host, *stamp));
                 }
             }
             ReplicaRejection::Behind(_) => self.behind = true,
@@ -108,8 +109,11 @@ impl RetryReasons {
 
 impl From<Box<ClusterError>> for Box<Failure> {
     fn from(error: Box<ClusterError>) -> Box<Failure> {
-        let (replicas, retry) = Default::default();
-        Box::new(Failure { cause: FailureCause::Other(error), replicas, retry })
+        Box::new(Failure {
+            cause: FailureCause::Other(error),
+            replicas: ReplicaReport::default(),
+            retry: RetryReasons::default(),
+        })
     }
 }
 
@@ -168,6 +172,7 @@ impl Failure {
             ErrorCode::ReadFailure => failed(ErrorCode::WriteFailure),
             code => (code, read.message.clone()),
         };
+
         Box::new(ClusterError {
             code,
             message,
@@ -185,6 +190,7 @@ impl Failure {
             retry_after_ms: Some(RETRY_AFTER_MS),
             ..ClusterError::new(ErrorCode::Overloaded, message)
         };
+
         let error = match cause {
             FailureCause::Unavailable => ClusterError::new(ErrorCode::Unavailable, replicas.too_few_up()),
             FailureCause::TooManyCalls => overloaded(&replicas.too_few_up()),
@@ -211,6 +217,7 @@ impl Failure {
             FailureCause::Other(error) if replicas.level.is_none() => return *error,
             FailureCause::Other(error) => *error,
         };
+
         let ReplicaReport { level, required, alive, outcomes, .. } = replicas;
         ClusterError { consistency: level, required, received, alive, replicas: outcomes, ..error }
     }
@@ -218,7 +225,8 @@ impl Failure {
 
 impl ReplicaReport {
     fn too_few_up(&self) -> String {
-        let (needs, verb) = (self.needs("live replica"), if self.available == 1 { "is" } else { "are" });
+        let needs = self.needs("live replica");
+        let verb = if self.available == 1 { "is" } else { "are" };
         format!("{needs}, but only {} {verb} available{}", self.available, self.topology_note())
     }
 
@@ -243,9 +251,10 @@ impl ReplicaReport {
 
     /// The counts in an error are those of one set of owners, which is confusing if there are several.
     fn topology_note(&self) -> &'static str {
-        match self.is_topology_changing {
-            true => "; during a topology change, both the old and the new owners must meet the level",
-            false => "",
+        if self.is_topology_changing {
+            "; during a topology change, both the old and the new owners must meet the level"
+        } else {
+            ""
         }
     }
 }

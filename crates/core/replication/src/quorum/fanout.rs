@@ -70,9 +70,11 @@ impl<'a, C: Call> Fanout<'a, C> {
             !replicas.intersects(self.responses.awaited()),
             "a replica counts once, so it gets one call at a time"
         );
+
         let called = replicas & set.alive;
         let own_index = set.index_of(self.core.me()).filter(|&own| called.contains(own));
         let mut others = own_index.map_or(called, |own| called.without(own));
+
         // The request is encoded once, and only if a replica is remote. The last one gets it without a clone.
         if !others.is_empty() {
             let body = call.encode(view);
@@ -86,6 +88,7 @@ impl<'a, C: Call> Fanout<'a, C> {
                 self.start(index, remote, now);
             }
         }
+
         // This node is last, so that the other calls are in flight while it works.
         if let Some(index) = own_index
             && let Some(local) = call.local(self.core)
@@ -104,6 +107,7 @@ impl<'a, C: Call> Fanout<'a, C> {
             let is_awaited =
                 group.intersects(target.counted()) && (is_strong(target.level) || !target.is_met_by(is_near));
             let kind = if is_awaited { RelayKind::Awaited } else { RelayKind::Background };
+
             let hosts: SmallVec<[HostId; 3]> = target.hosts(group).collect();
             let calls = call_through_relay(self.core, view, &hosts, (body.clone(), kind), self.deadline);
             for (index, call) in group.indexes().zip(calls) {
@@ -146,7 +150,9 @@ impl<'a, C: Call> Fanout<'a, C> {
     /// Records that the replicas which have not responded after `waited` are slow.
     pub fn record_slow(&self, waited: Duration) {
         let target = self.responses.target;
-        target.peers(self.responses.awaited()).for_each(|peer| peer.health.record_slow(waited));
+        for peer in target.peers(self.responses.awaited()) {
+            peer.health.record_slow(waited);
+        }
     }
 
     /// Returns the failure of the request in its present state.
@@ -194,8 +200,15 @@ impl<'a, C: Call> RangeFanout<'a, C> {
             "invariant L2: replicas check the layouts by which they were chosen"
         );
         let responses = targets.iter().map(Responses::new).collect();
-        let (retry, calls, sent) = Default::default();
-        RangeFanout { core, view, deadline, responses, retry, calls, sent }
+        RangeFanout {
+            core,
+            view,
+            deadline,
+            responses,
+            retry: RetryReasons::default(),
+            calls: ReplicaCalls::default(),
+            sent: Vec::new(),
+        }
     }
 
     /// Returns the outcomes so far, for each target.
@@ -214,6 +227,7 @@ impl<'a, C: Call> RangeFanout<'a, C> {
         if !self.view.is_alive(host) {
             return;
         }
+
         let now = self.core.runtime.mono();
         let execution = if host == self.core.me() {
             let Some(local) = call.local(self.core) else { return };
@@ -221,6 +235,7 @@ impl<'a, C: Call> RangeFanout<'a, C> {
         } else {
             Execution::remote(self.core, self.view, host, call.encode(self.view), self.deadline.since(now))
         };
+
         self.calls.push(OutstandingCall::new(self.sent.len(), now, execution));
         self.update(host, &targets, Responses::record_call);
         self.sent.push(Some((host, targets)));

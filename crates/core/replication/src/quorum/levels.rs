@@ -95,6 +95,7 @@ impl CandidateReplicas<'_> {
                 }
             }
         }
+
         // An empty list would be met trivially, so require at least one replica.
         if needs.len() == before {
             needs.push(QuorumRequirement { members, required: 1 });

@@ -30,8 +30,11 @@ pub(crate) async fn order_by_liveness(
     mut order: SmallVec<[usize; 6]>,
 ) -> SmallVec<[usize; 6]> {
     if order.first().is_some_and(|first| replicas.hosts[*first] != core.me()) {
-        order.iter().for_each(|index| probe_in_background(core, view, replicas.hosts[*index]));
+        for index in &order {
+            probe_in_background(core, view, replicas.hosts[*index]);
+        }
     }
+
     for _ in 1..order.len() {
         if is_up(core, view, replicas.hosts[order[0]]).await {
             break;

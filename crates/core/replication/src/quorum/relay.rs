@@ -66,7 +66,10 @@ pub(crate) fn call_through_relay(
     (body, kind): (Bytes, RelayKind),
     deadline: MonoTime,
 ) -> SmallVec<[BoxFuture<'static, EncodedResponse>; 3]> {
-    hosts.iter().for_each(|host| probe_in_background(core, view, *host));
+    for host in hosts {
+        probe_in_background(core, view, *host);
+    }
+
     let peers = hosts.iter().map(|host| &view.peers[host]);
     // A coordinator keeps to one relay, so that its batches are large and compress well. Others choose another.
     let relay = peers.clone().min_by_key(|peer| {
@@ -75,11 +78,14 @@ pub(crate) fn call_through_relay(
     });
     let relay = Arc::clone(relay.expect("a far group has two replicas"));
     let others: Vec<HostId> = hosts.iter().copied().filter(|host| *host != relay.host).collect();
-    let (sent, has_failed) = (core.runtime.mono(), AtomicBool::new(false));
+
+    let sent = core.runtime.mono();
+    let has_failed = AtomicBool::new(false);
     let call =
         Arc::new(RelayedCall { core: Arc::clone(core), relay, body, kind, sent, deadline, has_failed });
     let result = Arc::clone(&call).send(view, others.clone()).shared();
     let failover = Arc::clone(&call).failover().shared();
+
     let call_of = |peer: &Arc<PeerNode>| {
         let slot = others.iter().position(|other| *other == peer.host).map_or(0, |at| at + 1);
         boxed(Arc::clone(&call).response_of(Arc::clone(peer), slot, result.clone(), failover.clone()))
@@ -102,10 +108,12 @@ impl RelayedCall {
             RelayKind::Hints => timeout / 4,
         };
         let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
+
         let replicas = 1 + others.len();
         let sent = self.core.runtime.wall();
         let request = RelayRequest { others, wait_ms, sent, request: self.body.clone() };
         let body = view.encode(ReplicaRequest::Relay(Box::new(request)));
+
         let response = self.core.transport.call(self.relay.address, self.lane(), body, timeout);
         count(&self.core.stats.relayed_writes);
         self.core.runtime.event("write_relayed", self.relay.host.short(), replicas as u64);
@@ -142,6 +150,7 @@ impl RelayedCall {
             RelayKind::Awaited => usual.max(FAILOVER_DELAY_MIN),
             RelayKind::Background | RelayKind::Hints => Duration::MAX,
         };
+
         let timer = self.core.runtime.sleep(delay.min(self.deadline.since(self.sent) / 2));
         boxed(async move {
             timer.await;
@@ -171,6 +180,8 @@ impl RelayedCall {
         failover: Shared<BoxFuture<'static, ()>>,
     ) -> EncodedResponse {
         use TransportError::{Broken, Overloaded, Timeout, TooLarge, Unreachable};
+
+        // The relay itself has no other route. For the others, a direct call races with a relay that is late.
         let result = match slot {
             0 => result.await,
             _ => match select(result, failover).await {
@@ -185,6 +196,7 @@ impl RelayedCall {
                 }
             },
         };
+
         match result {
             Ok(responses) => match responses[slot].clone() {
                 Some(response) => Ok(response),
@@ -202,7 +214,9 @@ impl RelayedCall {
     }
 
     fn call_directly(&self, peer: Arc<PeerNode>) -> BoxFuture<'static, EncodedResponse> {
-        let (core, lane, body) = (Arc::clone(&self.core), self.lane(), self.body.clone());
+        let core = Arc::clone(&self.core);
+        let lane = self.lane();
+        let body = self.body.clone();
         let timeout = core.remaining(self.deadline);
         boxed(async move {
             // The purge margin relies on no request being sent after its deadline.

@@ -90,12 +90,14 @@ impl<'a> Responses<'a> {
             _ if self.outcomes.contains(&Some(ReplicaOutcome::Corrupt)) => false,
             _ => self.outcomes.iter().any(|outcome| matches!(outcome, None | Some(ReplicaOutcome::Timeout))),
         };
+
         let outcome = |index: usize| match self.outcomes[index] {
             Some(outcome) => outcome,
             None if !replicas.alive.contains(index) => ReplicaOutcome::Down,
             None if is_timeout => ReplicaOutcome::Timeout,
             None => ReplicaOutcome::NotAsked,
         };
+
         let counted = if cause.is_unsent() { replicas.alive } else { self.tally.done() };
         let (required, available) = self.tally.shortfall(counted);
         let hosts = replicas.hosts.iter().enumerate();

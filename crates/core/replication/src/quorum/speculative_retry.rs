@@ -34,6 +34,7 @@ impl SpeculativeRetry {
         if let Some(ms) = text.strip_suffix("ms").and_then(|n| n.trim().parse().ok()) {
             return SpeculativeRetry::Fixed(Duration::from_millis(ms));
         }
+
         let percent = text.strip_suffix('p').and_then(|n| n.trim().parse::<f64>().ok());
         let Some(share) = percent.map(|p| p / 100.0).filter(|share| *share > 0.0 && *share < 1.0) else {
             return SpeculativeRetry::Default;
@@ -150,9 +151,13 @@ mod tests {
     #[test]
     fn percentile_is_capped_by_the_node_setting_and_survives_a_view_change() {
         let policy = SpeculativeRetry::parse("99p", None);
-        (0..1000).for_each(|_| policy.observe(Duration::from_secs(1)));
+        for _ in 0..1000 {
+            policy.observe(Duration::from_secs(1));
+        }
         assert_eq!(policy.delay(FALLBACK), FALLBACK);
-        (0..20_000).for_each(|_| policy.observe(Duration::from_millis(1)));
+        for _ in 0..20_000 {
+            policy.observe(Duration::from_millis(1));
+        }
         let later = SpeculativeRetry::parse("99p", Some(&policy));
         assert!(later.delay(FALLBACK) < Duration::from_millis(5));
         assert_eq!(SpeculativeRetry::parse("90p", Some(&policy)).delay(FALLBACK), FALLBACK);

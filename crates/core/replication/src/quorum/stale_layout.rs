@@ -54,12 +54,14 @@ impl<'a> LayoutRetry<'a> {
     pub(crate) async fn next(&mut self, old: &View, reasons: &RetryReasons) -> Option<Arc<View>> {
         let views = &self.core.views;
         let left = self.core.remaining(self.deadline);
+
         // Exchange schemas only once per request, so that a persistent mismatch cannot cause endless retries.
         if let Some(peer) = reasons.unknown.filter(|_| !self.schema_synced) {
             self.schema_synced = true;
             sync_schema_with(self.core, peer, left).await;
             return Some(views.load());
         }
+
         let now = views.load();
         let has_newer_view = now.supersedes(old);
         let is_mismatch = has_newer_view || reasons.behind || reasons.newer.is_some();
@@ -74,6 +76,7 @@ impl<'a> LayoutRetry<'a> {
                 u64::from(reasons.behind),
             );
         }
+
         if has_newer_view {
             return Some(now);
         }
@@ -82,6 +85,7 @@ impl<'a> LayoutRetry<'a> {
             self.core.runtime.sleep(left.min(CATCH_UP_DELAY)).await;
             return Some(views.load());
         };
+
         // Reporting the stamp makes the server fetch the peer's layouts, which produces the awaited view.
         views.report(peer, stamp);
         // If the peer turns out to have dropped that layout, no such view comes.
@@ -117,6 +121,7 @@ impl UnknownTables {
         if unresolved.is_empty() {
             return;
         }
+
         let exchange = async {
             let _guard = self.exchanging.lock().await;
             // Re-check: the exchange that held the lock may have resolved these tables.
@@ -124,6 +129,7 @@ impl UnknownTables {
             if unresolved.is_empty() || !core.views.peer_sync().compare_schema(peer).await {
                 return;
             }
+
             let view = core.views.peek();
             let mut dropped = self.dropped.lock();
             dropped.extend(unresolved.into_iter().filter(|table| view.table(*table).is_none()));

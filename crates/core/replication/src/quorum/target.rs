@@ -181,6 +181,7 @@ impl RequestTarget {
             let (is_far, latency) = view.distance(host);
             (!replicas.read_mask().contains(index), is_silent, is_far && host != me, cost(host, latency))
         });
+
         if view.has_far_peers {
             let readable = self.readable();
             order.retain(|index| readable.contains(*index));
@@ -210,6 +211,7 @@ fn choose_fallbacks(
     let Some(layout) = view.newest_layout().filter(|_| is_sloppy) else {
         return chosen;
     };
+
     let mut down: SmallVec<[usize; 2]> = (replicas.all() & !replicas.alive).indexes().collect();
     let center = |host: &HostId| view.peers.get(host).map(|peer| peer.data_center.as_str());
     let mut walk =

@@ -159,11 +159,13 @@ impl ReadTracker {
             tally.done(),
             "invariant L1: exactly the replicas whose replies are merged count towards the level"
         );
+
         match tally.progress() {
             QuorumProgress::Pending => return ReadStep::Wait,
             QuorumProgress::Impossible => return ReadStep::Impossible,
             QuorumProgress::Enough => {}
         }
+
         let same = self.all_same();
         let mut fetch = self.digest_only();
         let has_record = self.replies.iter().any(|r| matches!(r.1, ReadReply::Record(_)));
@@ -182,6 +184,7 @@ impl ReadTracker {
         if rest.is_empty() {
             return true;
         }
+
         // Full records are compared directly, which avoids hashing them.
         if let ReadReply::Record(first) = first
             && rest.iter().all(|(_, reply)| matches!(reply, ReadReply::Record(_)))

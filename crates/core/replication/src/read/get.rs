@@ -63,6 +63,7 @@ impl Coordinator {
         let mut started = in_flight.started;
         let deadline = started.after(request.timeout);
         count(&core.stats.reads);
+
         let mut layout_retry = LayoutRetry::new(core, deadline);
         let mut view = core.views.load();
         loop {
@@ -217,6 +218,7 @@ impl<'a> ReadExecutor<'a> {
             }
             boxed(self.restart_with_memory()).await?;
         };
+
         if let Some(Ok(view)) = record.as_ref().map(RecordBytes::view) {
             // This node's next version is then later than the siblings that it returned.
             self.core.local.observe(&view);
@@ -226,7 +228,8 @@ impl<'a> ReadExecutor<'a> {
 
     /// Invariant E7: drops all replies and calls, and waits for the memory that they needed.
     async fn restart_with_memory(&mut self) -> Result<(), Box<Failure>> {
-        let (coordinator, deadline) = (self.coordinator, self.fanout.deadline);
+        let coordinator = self.coordinator;
+        let deadline = self.fanout.deadline;
         self.fanout = Fanout::new(&coordinator.core, self.target, deadline);
         self.tracker = ReadTracker::default();
         self.core.wait_for_read_memory(&mut self.kept, deadline).await?;
@@ -237,9 +240,10 @@ impl<'a> ReadExecutor<'a> {
     /// Reserves memory for the replies so far, before they are kept waiting.
     #[inline]
     fn keep_replies(&mut self) -> Result<(), Box<Failure>> {
-        match self.core.read_memory.try_reserve(&mut self.kept) {
-            true => Ok(()),
-            false => Err(self.failure(FailureCause::TooFewReplies)),
+        if self.core.read_memory.try_reserve(&mut self.kept) {
+            Ok(())
+        } else {
+            Err(self.failure(FailureCause::TooFewReplies))
         }
     }
 
@@ -255,6 +259,7 @@ impl<'a> ReadExecutor<'a> {
             self.tracker.add_reply(index, ReadReply::Record(None));
             self.fanout.responses.record(index, ReplicaOutcome::Ok);
         }
+
         let chosen = self.fanout.responses.tally().choose(self.order.iter().copied());
         let mut wanted = self.full_read_kind();
         for at in 0..self.order.len() {
@@ -265,6 +270,7 @@ impl<'a> ReadExecutor<'a> {
                 }
             }
         }
+
         // A read before a write queries one extra replica, unless all chosen replicas are responding as usual.
         let hedges = self.purpose != ReadPurpose::Client
             && self.target.peers(chosen).any(|peer| peer.health.is_overdue(self.started));
@@ -281,6 +287,7 @@ impl<'a> ReadExecutor<'a> {
         let mut timer = self.core.runtime.sleep(delay);
         // The first, early retry is subject to the speculation budget; later retries are always sent.
         let mut is_early = delay == speculative_delay;
+
         loop {
             match self.step() {
                 step @ (ReadStep::Agreed | ReadStep::Differ) => match self.tracker.merged() {
@@ -297,6 +304,7 @@ impl<'a> ReadExecutor<'a> {
                 ReadStep::Impossible => break,
                 ReadStep::Wait => {}
             }
+
             self.keep_replies()?;
             match or_timer(self.fanout.next_response(), &mut timer).await {
                 Event::Response(response) => self.handle_response(response),
@@ -351,22 +359,10 @@ impl<'a> ReadExecutor<'a> {
     ) -> Result<Option<RecordBytes>, Box<Failure>> {
         let mut after = after.clone();
         let hinted = after.take_hinted();
-        let row =
-            self.slice.and_then(|slice| slice.ranges.first()?.as_single()).map_or(&[STATICS][..], |row| row);
-        let covers = |record: &Option<RecordBytes>| {
-            let has_seen = |record: &RecordBytes| match record.decode() {
-                // The token belongs to the one row of the slice, or else to the static row.
-                Ok(Record::Bundle(bundle)) => {
-                    bundle.get(row).is_some_and(|row| row.context().covers_all(&after))
-                }
-                record => record.is_ok_and(|record| record.context().covers_all(&after)),
-            };
-            // A `last_write_wins` record has no causal context, so waiting could never make it cover one.
-            record.as_ref().is_some_and(|record| record.is_last_write_wins() || has_seen(record))
-        };
-        if covers(&record) {
+        if self.covers(record.as_ref(), &after) {
             return Ok(record);
         }
+
         // A digest does not show which versions a replica has, so fetch the full records.
         self.query_full(
             (self.fanout.responses.uncalled() & self.target.readable()) | self.tracker.digest_only(),
@@ -376,10 +372,11 @@ impl<'a> ReadExecutor<'a> {
         let left = self.core.remaining(self.fanout.deadline);
         let delay = if far.is_empty() { left } else { self.core.config.speculative_after.min(left / 2) };
         let mut timer = self.core.runtime.sleep(delay);
+
         loop {
             match self.tracker.merged() {
                 Ok(merged)
-                    if (covers(&merged) || self.has_all_that_remains(hinted))
+                    if (self.covers(merged.as_ref(), &after) || self.has_all_that_remains(hinted))
                         && self.tracker.digest_only().is_empty() =>
                 {
                     return if is_strong(self.target.level) { self.repair(merged).await } else { Ok(merged) };
@@ -390,6 +387,7 @@ impl<'a> ReadExecutor<'a> {
                     continue;
                 }
             }
+
             self.keep_replies()?;
             match or_timer(self.fanout.next_response(), &mut timer).await {
                 Event::Response(response) => self.handle_response(response),
@@ -399,6 +397,27 @@ impl<'a> ReadExecutor<'a> {
                     timer = self.core.runtime.sleep(self.core.remaining(self.fanout.deadline));
                 }
             }
+        }
+    }
+
+    /// Returns whether the result of the read has seen every version in `after`.
+    fn covers(&self, record: Option<&RecordBytes>, after: &Seen) -> bool {
+        let Some(record) = record else { return false };
+        // A `last_write_wins` record has no causal context, so waiting could never make it cover one.
+        if record.is_last_write_wins() {
+            return true;
+        }
+
+        match record.decode() {
+            // The context belongs to the one row of the slice, or else to the static row.
+            Ok(Record::Bundle(bundle)) => {
+                let row = self
+                    .slice
+                    .and_then(|slice| slice.ranges.first()?.as_single())
+                    .map_or(&[STATICS][..], |row| row);
+                bundle.get(row).is_some_and(|row| row.context().covers_all(after))
+            }
+            record => record.is_ok_and(|record| record.context().covers_all(after)),
         }
     }
 
@@ -423,7 +442,9 @@ impl<'a> ReadExecutor<'a> {
 
     /// Requests the full record from replicas, in place of any digest that they have sent.
     fn query_full(&mut self, replicas: Mask) {
-        replicas.indexes().for_each(|index| self.tracker.discard(index));
+        for index in replicas.indexes() {
+            self.tracker.discard(index);
+        }
         self.query(replicas, self.full_read_kind(), self.core.runtime.mono());
     }
 
@@ -447,6 +468,7 @@ impl<'a> ReadExecutor<'a> {
             self.kept.bytes += record.length();
         }
         self.tracker.add_reply(index, reply);
+
         // Without samples of local reads, the percentile would learn only from the speculative reads that win, and
         // fall until every read of the local disk is duplicated. A read that still waits for a peer gives none,
         // because it would pull the percentile below that peer's latency.

@@ -47,6 +47,7 @@ impl Coordinator {
         let mut view = core.views.load();
         let mut layout_retry = LayoutRetry::new(core, deadline);
         count(&core.stats.index_steps);
+
         let replies = loop {
             match self.read_candidates(&view, request, deadline).await {
                 Ok(Some(replies)) => break replies,
@@ -56,6 +57,7 @@ impl Coordinator {
                 }
             }
         };
+
         let floor =
             replies.iter().filter_map(|replica| replica.reply.floor).map(f64::from_bits).reduce(f64::max);
         let batch = CandidateMerge { coordinator: self, request, deadline }.run(&replies, floor).await?;
@@ -81,6 +83,7 @@ impl Coordinator {
         let targets = Vec::from_iter(groups.iter().map(|group| {
             RequestTarget::of_read(Arc::clone(view), table.clone(), group[0].first, request.consistency)
         }));
+
         let max = if core.runtime.buggify("scan_short_step") { 2 } else { IndexStepRequest::CANDIDATES_MAX };
         let limit = request.limit.clamp(1, max);
         let bytes = core.config.scan_page_bytes.min(ScanStepRequest::BYTES_MAX);
@@ -89,6 +92,7 @@ impl Coordinator {
         let extra = if is_ranked { limit } else { EXTRA_CANDIDATES };
         let tokens_of =
             |targets: &[usize]| targets.iter().flat_map(|at| groups[*at].iter().copied()).collect();
+
         let call = |assignment: &ScanAssignment| {
             let tokens: TokenRanges = tokens_of(&assignment.targets);
             let request = IndexStepRequest {
@@ -103,6 +107,7 @@ impl Coordinator {
             };
             StepCall { table: Arc::clone(&table.def), request }
         };
+
         let replies = gather(core, &targets, deadline, 1, call).await?.into_iter();
         let replies =
             replies.map(|(_, targets, reply)| ReplicaCandidates { tokens: tokens_of(&targets), reply });
@@ -152,8 +157,11 @@ impl CandidateMerge<'_> {
         // Below the highest floor, replicas list different rows even if they are equal.
         listed.retain(|row| row.score.zip(floor).is_none_or(|(score, floor)| f64::from_bits(score) >= floor));
         listed.sort_by(|a, b| a.position().cmp(&b.position()));
-        let (mut partitions, mut reads) = (Vec::new(), Vec::new());
+
+        let mut partitions = Vec::new();
+        let mut reads = Vec::new();
         for rows in listed.chunk_by(|a, b| self.split(&a.key).0 == self.split(&b.key).0) {
+            // A static row has no score, and is needed only beside a row that has one.
             if floor.is_some() && rows.iter().all(|row| row.score.is_none()) {
                 continue;
             }
@@ -163,6 +171,7 @@ impl CandidateMerge<'_> {
                 reads.push(rows);
             }
         }
+
         let read = |at: usize| Box::pin(self.read_by_key(reads[at], end));
         let mut reads = stream::iter(0..reads.len()).map(read).buffered(READS_MAX);
         let core = self.coordinator.core();
@@ -182,6 +191,7 @@ impl CandidateMerge<'_> {
                 }
             }
         }
+
         batch.last = batch.last.filter(|_| batch.more).into_iter().chain(end.cloned()).min();
         batch.more = batch.last.is_some();
         batch.ends_partition = batch.last.as_ref().is_some_and(|(_, key)| self.split(key).1 == [END]);
@@ -200,12 +210,14 @@ impl CandidateMerge<'_> {
         let prefix = self.split(&rows[0].key).0;
         count(&core.stats.index_mismatches);
         core.runtime.event("index_mismatch", token.0, 0);
+
         let key_of = |suffix: &[u8]| Key::new([prefix, suffix].concat()).map_err(corrupt);
         let last = end.and_then(|(_, key)| key.as_bytes().strip_prefix(prefix)).unwrap_or(&[END]);
         let get = GetRequest {
             slice: table.is_clustered().then(|| Slice::new(self.ranges_to_read(rows, last))),
             ..GetRequest::new(table, key_of(&[])?, self.request.consistency, core.remaining(self.deadline))
         };
+
         let whole = key_of(if table.is_clustered() { &[END] } else { &[] })?;
         let mut batch = ScanBatch { last: Some((token, whole)), ..ScanBatch::default() };
         match self.coordinator.read_key(&get).await? {
@@ -218,7 +230,8 @@ impl CandidateMerge<'_> {
                     }
                 }
                 if let Some(cut) = cut {
-                    (batch.last, batch.more) = (Some((token, key_of(last_row(&cut))?)), true);
+                    batch.last = Some((token, key_of(last_row(&cut))?));
+                    batch.more = true;
                 }
             }
             found => batch.entries.extend(found.map(|record| ScannedRecord {

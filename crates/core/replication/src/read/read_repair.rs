@@ -59,6 +59,7 @@ impl<'a> ReadRepair<'a> {
                 read.record(index, ReplicaOutcome::Ok);
             }
         }
+
         let merged = tracker.merged().map_err(|_| corrupt("the replicas' records cannot be merged"))?;
         if tracker.all_same() {
             return Ok(merged);
@@ -77,9 +78,10 @@ impl<'a> ReadRepair<'a> {
     ) -> Result<Option<RecordBytes>, Box<Failure>> {
         debug_assert!(replies.digest_only().is_empty(), "a digest does not show what its replica lacks");
         let core = &self.coordinator.core;
-        let before = match self.includes_obsolete_tombstones {
-            true => Micros(0),
-            false => self.coordinator.purgeable_before(&self.target.table.def),
+        let before = if self.includes_obsolete_tombstones {
+            Micros(0)
+        } else {
+            self.coordinator.purgeable_before(&self.target.table.def)
         };
         let needed = merged.as_ref().and_then(|all| without_obsolete(all, replies.records(), before));
         let Some(needed) = needed else { return Ok(merged) };
@@ -88,6 +90,7 @@ impl<'a> ReadRepair<'a> {
         if missing.is_empty() {
             return Ok(merged);
         }
+
         count(&core.stats.read_repairs);
         core.runtime.event("read_repair", self.target.token.0, read.tally().done().count().into());
         let mut fanout = Fanout::new(core, self.target, self.deadline);
@@ -103,6 +106,7 @@ impl<'a> ReadRepair<'a> {
             let replicas = alike.iter().map(|(index, _)| *index).collect();
             self.send(&mut fanout, replicas, alike[0].1.clone());
         }
+
         let is_stored = !is_strong(self.target.level) || self.await_quorum(&mut fanout, &needed, read).await;
         *retry = fanout.retry;
         self.coordinator.background_calls.finish(&mut fanout, |_, _, _| {});
@@ -125,6 +129,7 @@ impl<'a> ReadRepair<'a> {
         // Repairs are writes, so the table's read latency percentile does not apply.
         let mut timer = core.runtime.sleep(core.config.speculative_after.min(core.remaining(self.deadline)));
         let mut is_first_wait = true;
+
         while fanout.responses.progress() == QuorumProgress::Pending {
             match or_timer(fanout.next_response(), &mut timer).await {
                 Event::Response(response) => match response.result {
@@ -137,6 +142,7 @@ impl<'a> ReadRepair<'a> {
                 }
                 Event::Timer | Event::Idle => return false,
             }
+
             // After a failure or a delay, send the record to all remaining live replicas: any of them can
             // complete the quorum.
             let others = fanout.responses.uncalled() & self.target.replicas.alive & self.target.readable();
@@ -186,6 +192,7 @@ pub fn without_obsolete<'a>(
     let Ok(bundle) = RawBundle::parse(merged.as_slice()) else {
         return copies.any(|copy| !is_purgeable(copy.as_slice(), before)).then(|| merged.clone());
     };
+
     let copies: Vec<_> = copies.filter_map(|copy| RawBundle::parse(copy.as_slice()).ok()).collect();
     let stale = stale_writes(&copies, &bundle, before);
     let deletes_rows = |record: &[u8]| {
@@ -194,6 +201,7 @@ pub fn without_obsolete<'a>(
                 stale.iter().any(|(suffix, written)| ranges.deleted_at(suffix) >= Some(*written))
             })
     };
+
     let mut needed = BundleWriter::new(false);
     for (suffix, record) in bundle.members {
         let mut versions = copies.iter().filter_map(|copy| copy.get(suffix));

@@ -36,6 +36,7 @@ impl Coordinator {
             rest.first = rest.first.max(*token).min(rest.last);
         }
         let source = &ScanSource::Tokens { range: rest, after };
+
         let mut batch = ScanBatch::default();
         let mut view = core.views.load();
         let mut density = TableDensity::estimate(core, &view, &self.table_view(&view, &table)?);
@@ -48,12 +49,14 @@ impl Coordinator {
                 &Vec::from_iter(window.tokens.iter().map(|token| {
                     RequestTarget::of_read(Arc::clone(&view), table.clone(), *token, consistency)
                 }));
-            let (parts, filter) = (&window.parts, filter.as_ref());
+            let parts = &window.parts;
+            let filter = filter.as_ref();
             // The tokens that cannot be read may not be needed.
             if parts.len() > 1 && !targets.iter().all(RequestTarget::has_enough_replicas) {
                 density.narrow();
                 continue;
             }
+
             let step = StepExecutor { coordinator: self, targets, parts, source, filter, records, deadline };
             let result = step.read().await;
             // Invariant L2: results count only under the layouts that are still in effect.
@@ -61,6 +64,7 @@ impl Coordinator {
                 view = core.views.load();
                 continue;
             }
+
             let (found, next) = match result {
                 Ok(read) => read,
                 Err(failure) => {
@@ -79,12 +83,15 @@ impl Coordinator {
                     continue;
                 }
             };
+
+            // A window that was nearly empty is followed by a wider one at once, instead of returning a short page.
             batch.append(found);
             let Some(next) = next.filter(|next| !batch.more && *next <= rest.last) else { break };
             let is_sparse =
                 density.widen_if_sparse(&window, next.0.saturating_sub(rest.first.0), batch.examined);
             if !is_sparse || batch.bytes() > page_bytes as usize {
-                (batch.more, batch.ends_partition) = (true, true);
+                batch.more = true;
+                batch.ends_partition = true;
                 break;
             }
             rest.first = next;
@@ -113,10 +120,14 @@ impl Coordinator {
         let deadline = self.core.runtime.mono().after(timeout);
         let table = self.table_view(&view, table)?;
         let target = &RequestTarget::of_read(view, table, source.tokens().first, consistency);
+
         let records = limit.clamp(1, ScanStepRequest::RECORDS_MAX);
         let parts = &[(ScanPart { range: source.tokens(), records, with_data: false }, 0)];
-        let (targets, source, filter) = (std::slice::from_ref(target), &source, Some(filter));
+        let targets = std::slice::from_ref(target);
+        let source = &source;
+        let filter = Some(filter);
         let step = StepExecutor { coordinator: self, targets, parts, source, filter, records, deadline };
+
         match step.compare().await {
             Ok(mut compared) if !target.is_read_stale(&self.core) => {
                 let batch =

@@ -9,6 +9,7 @@ use crate::message::{ReplicaRequest, ReplicaResponse, ScanReplicaRequest};
 use crate::quorum::calls::{Call, CallResult, Measures};
 use crate::quorum::failure::Failure;
 use crate::quorum::fanout::{Event, RangeFanout, RangeResponse, TargetPositions, or_timer};
+use crate::quorum::responses::Responses;
 use crate::quorum::target::RequestTarget;
 use crate::quorum::tracker::QuorumProgress;
 use crate::replica::store::all_decodable;
@@ -46,6 +47,22 @@ impl UnsentCalls {
         all
     }
 
+    /// Chooses one more replica for each of `targets` that has not met the level yet.
+    fn add_spares(
+        &mut self,
+        targets: TargetPositions,
+        responses: &[Responses<'_>],
+        orders: &[SmallVec<[usize; 6]>],
+    ) {
+        for at in targets {
+            if responses[at].progress() == QuorumProgress::Pending
+                && let Some(spare) = responses[at].next_spare(&orders[at])
+            {
+                self.add((at, responses[at].target), spare, true);
+            }
+        }
+    }
+
     fn add(&mut self, (at, target): (usize, &RequestTarget), replica: usize, needs_data: bool) {
         let host = target.replicas.hosts[replica];
         let assignment = self.0.entry((host, target.is_read_from(host))).or_default();
@@ -57,7 +74,8 @@ impl UnsentCalls {
 /// Returns for each target the order in which its replicas are called, such that the nodes should finish at about the
 /// same time: each gets a number of targets that is inversely proportional to its latency.
 fn balanced_orders(core: &ReplicationCore, targets: &[RequestTarget]) -> Vec<SmallVec<[usize; 6]>> {
-    let (me, now) = (core.me(), core.runtime.mono());
+    let me = core.me();
+    let now = core.runtime.mono();
     let mut assigned = BTreeMap::<HostId, u64>::new();
     let order_of = |target: &RequestTarget| {
         // This node has no measured latency, and is taken to be as fast as the fastest peer.
@@ -94,6 +112,7 @@ pub(super) async fn gather<C: Call>(
         }
         core.wait_for_read_memory(&mut kept, deadline).await?;
     };
+
     let has_replied =
         |at, host| replies.iter().any(|(from, targets, _)| *from == host && targets.contains(&at));
     debug_assert!(
@@ -114,16 +133,20 @@ async fn gather_once<C: Call>(
 ) -> Result<Vec<(HostId, TargetPositions, C::Reply)>, Box<Failure>> {
     let Some(RequestTarget { view, table, .. }) = targets.first() else { return Ok(Vec::new()) };
     targets.iter().try_for_each(|target| target.check_reachable(core))?;
-    let orders = match size > 1 {
-        true => balanced_orders(core, targets),
-        false => targets.iter().map(|target| target.read_order(core, core.runtime.mono())).collect(),
+
+    let orders = if size > 1 {
+        balanced_orders(core, targets)
+    } else {
+        targets.iter().map(|target| target.read_order(core, core.runtime.mono())).collect()
     };
     let mut unsent = UnsentCalls::first(targets, &orders);
     let first: SmallVec<[HostId; 6]> = unsent.0.keys().map(|(host, _)| *host).collect();
+
     let mut fanout = RangeFanout::new(core, view, targets, deadline);
     let mut replies = Vec::new();
     let delay = table.speculative_retry.scan_delay(core.config.speculative_after).saturating_mul(size);
     let mut timer = core.runtime.sleep(delay.min(core.remaining(deadline)));
+
     loop {
         let all = fanout.responses();
         let find = |progress| all.iter().position(|responses| responses.progress() == progress);
@@ -137,10 +160,12 @@ async fn gather_once<C: Call>(
         if failed.is_some() || is_exhausted || is_late || !core.read_memory.try_reserve(kept) {
             return Err(fanout.failure(&all[unmet]));
         }
+
         while let Some(((host, _), assignment)) = unsent.0.pop_first() {
             let call = request(&assignment);
             fanout.send(host, assignment.targets, &call);
         }
+
         let short_of_replicas = match or_timer(fanout.next_response(), &mut timer).await {
             Event::Response(RangeResponse { host, targets, reply: Some(reply) }) => {
                 kept.bytes += C::record_bytes(&reply);
@@ -162,14 +187,8 @@ async fn gather_once<C: Call>(
                 (0..targets.len()).collect()
             }
         };
-        for at in short_of_replicas {
-            let responses = &fanout.responses()[at];
-            if responses.progress() == QuorumProgress::Pending
-                && let Some(spare) = responses.next_spare(&orders[at])
-            {
-                unsent.add((at, &targets[at]), spare, true);
-            }
-        }
+
+        unsent.add_spares(short_of_replicas, fanout.responses(), &orders);
     }
     Ok(replies)
 }

@@ -39,25 +39,31 @@ impl<'a> PartMerge<'a> {
         let targets = std::slice::from_ref(self.target);
         let pages = gather(&self.coordinator.core, targets, self.deadline, 1, |_| request.clone()).await?;
         let pages: Vec<_> = pages.into_iter().map(|(host, _, page)| (host, page)).collect();
+
         let (last, more) = common_end(&pages);
         let end = last.as_ref().map(|(token, key)| (*token, key));
         let mut rest = PartitionCopies::new();
         for (host, RecordPage { entries, .. }) in &pages {
             rest.push((*host, &entries[..entries.partition_point(|e| Some((e.token, &e.key)) <= end)]));
         }
-        let (mut entries, mut repairs) = (Vec::new(), Vec::new());
+
+        let mut entries = Vec::new();
+        let mut repairs = Vec::new();
         while let Some((token, prefix, copies)) = self.next_partition(&mut rest) {
-            match copies.windows(2).all(|pair| pair[0].1 == pair[1].1) {
-                true => entries.extend_from_slice(copies[0].1),
-                false => repairs.push(Box::pin(self.reconcile(token, prefix, copies))),
+            if copies.windows(2).all(|pair| pair[0].1 == pair[1].1) {
+                entries.extend_from_slice(copies[0].1);
+            } else {
+                repairs.push(Box::pin(self.reconcile(token, prefix, copies)));
             }
         }
         let mut repairs = stream::iter(repairs).buffered(REPAIRS_MAX);
         while let Some(merged) = repairs.next().await {
             entries.extend(merged?);
         }
+
         let examined = u32::try_from(entries.len()).unwrap_or(u32::MAX);
         entries.retain(|entry| !Record::is_range_tombstones(entry.record.as_slice()));
+        // The repaired partitions were appended after those on which the replicas agree.
         entries.sort_by(|a, b| (a.token, &a.key).cmp(&(b.token, &b.key)));
         Ok(ScanBatch { entries, counted: 0, examined, last, more, ends_partition: false, is_merged: true })
     }
@@ -92,6 +98,7 @@ impl<'a> PartMerge<'a> {
         let key = Key::new(prefix.to_vec()).map_err(corrupt)?;
         let is_clustered = table.def.is_clustered();
         let target = RequestTarget::of_read(Arc::clone(view), table.clone(), token, *level);
+
         let mut records = Vec::with_capacity(copies.len());
         for (host, copy) in copies {
             target.replicas.index_of(host).ok_or_else(|| corrupt("token outside the range"))?;
@@ -100,6 +107,7 @@ impl<'a> PartMerge<'a> {
             };
             records.push((host, copy.first().map(whole)));
         }
+
         match ReadRepair::new(self.coordinator, &target, &key, self.started..self.deadline)
             .reconcile(records)
             .await?

@@ -48,7 +48,9 @@ impl StepExecutor<'_> {
             found.iter().filter(|(_, agreed)| agreed.is_none()).map(|(at, _)| *at).take(MERGES_MAX).collect();
         let merges: Vec<_> = differing.iter().map(|at| self.merge(*at, differing.len())).collect();
         let mut merged = join_all(merges).await.into_iter();
-        let (mut batch, mut bytes) = (ScanBatch::default(), 0);
+
+        let mut batch = ScanBatch::default();
+        let mut bytes = 0;
         for (at, agreed) in found {
             let range = self.parts[at].0.range;
             let Some(result) = agreed.map(Ok).or_else(|| merged.next()).transpose()? else {
@@ -73,18 +75,26 @@ impl StepExecutor<'_> {
                 next: end,
             });
         }
+
         let records_max = if core.runtime.buggify("scan_short_step") { 3 } else { u32::MAX };
         let is_compared = !self.targets.iter().all(needs_any_one_replica);
         let call = |assignment: &ScanAssignment| self.call(assignment, records_max, is_compared);
         let size = self.records.div_ceil(ScanStepRequest::RECORDS_MAX);
         let replies = gather(core, self.targets, self.deadline, size, call).await?;
         let next = replies.iter().filter_map(|(_, _, reply)| reply.unread).chain(end).min();
+
+        // A replica does not list a part without records, so its silence shows only in the number that were asked.
         let mut asked = vec![0; self.targets.len()];
         let mut listed = BTreeMap::<Token, Vec<ScanPartReply>>::new();
         for (_, targets, reply) in replies {
-            targets.into_iter().for_each(|target| asked[target] += 1);
-            reply.parts.into_iter().for_each(|part| listed.entry(part.first).or_default().push(part));
+            for target in targets {
+                asked[target] += 1;
+            }
+            for part in reply.parts {
+                listed.entry(part.first).or_default().push(part);
+            }
         }
+
         let mut found = Vec::with_capacity(listed.len());
         for (at, (ScanPart { range, .. }, target)) in self.parts.iter().enumerate() {
             let is_read = next.is_none_or(|next| range.first < next);
@@ -108,11 +118,16 @@ impl StepExecutor<'_> {
         is_compared: bool,
     ) -> StepCall<ScanStepRequest> {
         let mut with_data = vec![None; self.targets.len()];
-        assignment.targets.iter().for_each(|target| with_data[*target] = Some(false));
-        assignment.with_data.iter().for_each(|target| with_data[*target] = Some(true));
+        for target in &assignment.targets {
+            with_data[*target] = Some(false);
+        }
+        for target in &assignment.with_data {
+            with_data[*target] = Some(true);
+        }
         let parts = self.parts.iter().filter_map(|&(ScanPart { range, records, .. }, target)| {
             Some(ScanPart { range, records: records.min(records_max), with_data: with_data[target]? })
         });
+
         let table = Arc::clone(&self.targets[0].table.def);
         let request = ScanStepRequest {
             table: table.id,

@@ -45,9 +45,11 @@ impl TableDensity {
         };
         let served = view.owned(table).iter().map(|vnode| vnode.range).filter(is_served);
         let tokens: u64 = served.map(|range| range.last.0 - range.first.0).sum();
-        let spacing = match core.runtime.buggify("scan_wrong_density") {
-            true => u64::MAX >> core.runtime.below(16),
-            false => tokens / records.max(1),
+
+        let spacing = if core.runtime.buggify("scan_wrong_density") {
+            u64::MAX >> core.runtime.below(16)
+        } else {
+            tokens / records.max(1)
         };
         TableDensity { spacing, record_bytes: bytes / records.max(1) }
     }
@@ -70,17 +72,21 @@ impl TableDensity {
         let after =
             |first: Token, records| Token(first.0.saturating_add(self.spacing.saturating_mul(records)));
         let end = after(rest.first, expected.max(WINDOW_RECORDS_MIN)).min(rest.last);
+
         let part = |first: Token, last| {
             let before = (first.0 - rest.first.0).checked_div(self.spacing).unwrap_or(0);
             let left = records.saturating_sub(u32::try_from(before).unwrap_or(u32::MAX)).max(records / 8);
             let records = left.clamp(1, ScanStepRequest::RECORDS_MAX);
             ScanPart { range: TokenRange { first, last }, records, with_data: false }
         };
+
         let mut window = ScanWindow { expected, ..ScanWindow::default() };
         for group in groups {
-            let (position, count) = (window.tokens.len(), window.parts.len());
+            let position = window.tokens.len();
+            let count = window.parts.len();
             for range in group.iter().filter(|range| range.overlaps(TokenRange { last: end, ..rest })) {
-                let (mut first, last) = (range.first.max(rest.first), range.last.min(rest.last));
+                let mut first = range.first.max(rest.first);
+                let last = range.last.min(rest.last);
                 while let Some(cut) =
                     Some(after(first, part_records.max(1))).filter(|cut| *cut < last.min(end))
                 {

@@ -25,7 +25,9 @@ pub(crate) fn note_hint(core: &ReplicationCore, hint: &Hint, record: &RecordByte
 
 #[cold]
 fn note_untrusted(core: &ReplicationCore, write: &MergeRequest) {
-    let (at, record, before) = (write.at.borrowed(), &write.record, core.backdated_before(write.made));
+    let at = write.at.borrowed();
+    let record = &write.record;
+    let before = core.backdated_before(write.made);
     let note = |key: &[u8], row: &Record| {
         let mut times = write_times(row);
         times.dedup();
@@ -33,13 +35,16 @@ fn note_untrusted(core: &ReplicationCore, write: &MergeRequest) {
             core.ranges.apply(at.table, RangeEvent::Backdated(BackdatedWrite::new(at.token, key, written)));
         }
     };
+
     // Siblings have no client timestamps. Their old values are copies of what other replicas have, unless restored.
     if !record.is_last_write_wins() && write.reason != MergeReason::Restore {
         return;
     }
     match record.decode() {
         Ok(Record::Bundle(bundle)) => {
-            bundle.members().iter().for_each(|(suffix, row)| note(&[at.key, &suffix[..]].concat(), row));
+            for (suffix, row) in bundle.members() {
+                note(&[at.key, &suffix[..]].concat(), row);
+            }
         }
         Ok(row) => note(at.key, &row),
         // The store rejects it.

@@ -20,10 +20,8 @@ pub fn check_write(
 ) -> Result<(), ReplicaRejection> {
     let table = view.table(table).ok_or(ReplicaRejection::UnknownTable)?;
     core.views.check(view, (from, fence), Fence::check_write)?;
-    match fence.newest.version > view.fence.newest.version || view.owns(table, token, core.me()) {
-        true => Ok(()),
-        false => Err(ReplicaRejection::NotOwner(view.fence.newest)),
-    }
+    let may_own = fence.newest.version > view.fence.newest.version || view.owns(table, token, core.me());
+    if may_own { Ok(()) } else { Err(ReplicaRejection::NotOwner(view.fence.newest)) }
 }
 
 /// Admits a record from any coordinator, including this node's, and returns its parsed times. Rejects one that may have
@@ -61,13 +59,16 @@ pub fn check_read(
     let mine = view.fence.newest;
     core.views.check(view, (from, fence), Fence::check_read)?;
     let table = view.table(table).ok_or(ReplicaRejection::UnknownTable)?;
+
     // Check ownership in layouts that the sender knows, so that a replacement node does not respond for
     // the dead node whose address it took over.
-    match tokens.iter().all(|token| view.owns_for(fence.newest, table, *token, core.me())) {
-        true => Ok(()),
+    if tokens.iter().all(|token| view.owns_for(fence.newest, table, *token, core.me())) {
+        Ok(())
+    } else if fence.newest.version > mine.version {
         // This node may own the tokens in a layout that it has not received yet.
-        false if fence.newest.version > mine.version => Err(ReplicaRejection::Behind(mine)),
-        false => Err(ReplicaRejection::NotOwner(mine)),
+        Err(ReplicaRejection::Behind(mine))
+    } else {
+        Err(ReplicaRejection::NotOwner(mine))
     }
 }
 

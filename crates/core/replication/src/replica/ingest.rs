@@ -43,6 +43,7 @@ impl BatchConditions {
         if view.layouts.len() != 1 || view.fence.newest != self.layout {
             return Err(ReplicaRejection::Failed("the topology is changing".to_owned()));
         }
+
         for range in &self.ranges {
             if view.layouts[0].vnode_of(range.first) != view.layouts[0].vnode_of(range.last) {
                 return Err(ReplicaRejection::Malformed);
@@ -83,6 +84,7 @@ impl OpenIngestions {
         if store.is_archiving() {
             return Err(ReplicaRejection::Failed("storage.archive is enabled".to_owned()));
         }
+
         let mut file = self.take((from, table, id, part))?;
         let mut conditions = BatchConditions {
             views: Arc::clone(&core.views),
@@ -95,6 +97,7 @@ impl OpenIngestions {
         };
         conditions.check()?;
         store.check_client_write(ClientWrite::Value)?;
+
         for (_, page) in pages {
             file = Some(store.append_blocks(table, file, page).await?);
         }
@@ -103,6 +106,7 @@ impl OpenIngestions {
             self.keep(core, (from, table, id, part + 1), file);
             return Ok(());
         }
+
         // The declared ranges only save writing a file in vain. The tokens in the file decide.
         conditions.ranges = file.ranges().to_vec();
         conditions.check()?;
@@ -130,7 +134,8 @@ impl OpenIngestions {
     fn keep(self: &Arc<Self>, core: &ReplicationCore, key: AwaitedPart, parts: Ingestion) {
         let (timer, taken) = oneshot::channel();
         self.0.lock().insert(key, (parts, timer));
-        let (all, runtime) = (Arc::downgrade(self), Arc::clone(&core.runtime));
+        let all = Arc::downgrade(self);
+        let runtime = Arc::clone(&core.runtime);
         let expire = async move {
             if timeout(&*runtime, INGEST_TIMEOUT, taken).await.is_none()
                 && let Some(all) = all.upgrade()

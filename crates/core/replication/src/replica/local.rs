@@ -68,6 +68,7 @@ impl LocalReplica {
         if let Err(error) = self.store.check_readable(table, range) {
             return MaybeReady::ready(Err(error));
         }
+
         self.runtime.preemption_point("local_read");
         let read = || self.store.read(at, slice);
         // Invariants R2 and S3: checked again after the read, because a range is marked as lost before any of
@@ -178,7 +179,10 @@ impl LocalReplica {
         earliest: Hlc,
         backdated_before: Hlc,
     ) -> DurabilityFuture {
-        let (at, record) = (request.at.borrowed(), &request.record);
+        let at = request.at.borrowed();
+        let record = &request.record;
+
+        // Checks that pass at once are not kept, so that the usual write is merged without waiting.
         let mut checks = Vec::new();
         let mut check = |key: &[u8], limit| match self.store.check_row_size(KeyRef { key, ..at }, limit) {
             MaybeReady::Ready(result) if result.clone().into_inner().is_ok() => {}
@@ -189,14 +193,19 @@ impl LocalReplica {
         } else if let Ok(bundle) = RawBundle::parse(record.as_slice()) {
             let rows =
                 bundle.members.iter().filter_map(|(suffix, member)| Some((suffix, size_limit(member)?)));
-            rows.for_each(|(suffix, limit)| check(&[at.key, suffix].concat(), limit));
+            for (suffix, limit) in rows {
+                check(&[at.key, suffix].concat(), limit);
+            }
         }
+
         let reads_floors = self.may_have_floor(at, earliest)
             || (earliest < backdated_before && self.may_have_lost_floor(at));
         if checks.is_empty() && !reads_floors {
             return self.merge_above_floors(request, earliest);
         }
-        let (local, request) = (self.clone(), request.clone());
+
+        let local = self.clone();
+        let request = request.clone();
         Box::pin(async move {
             try_join_all(checks).await?;
             if reads_floors {
@@ -238,7 +247,9 @@ impl LocalReplica {
         if !self.may_have_floor(request.at.borrowed(), earliest) {
             return merged;
         }
-        let (local, request) = (self.clone(), request.clone());
+
+        let local = self.clone();
+        let request = request.clone();
         Box::pin(async move {
             merged.await?;
             // Any other error would tell the sender that nothing was applied.

@@ -164,6 +164,7 @@ impl Replica {
             if response.len() <= UNIT_BYTES || call.lane != Lane::Request || !is_read(&call.body) {
                 return response;
             }
+
             let core = &*self.core;
             kept.bytes = response.len();
             if core.response_memory.try_reserve(&mut kept) {
@@ -287,13 +288,16 @@ impl Replica {
             check_write(&self.core, &view, sender, table, token)?;
             view.fence.newest
         };
+
         let times = admit_merge(&self.core, &request)?;
         // Begun before the merge: afterwards the write would find its own timestamp. The earliest time counts,
         // because a batch may mix the coordinator's timestamp with later ones of the client.
-        let superseded_by = match *reason == MergeReason::Write && record.is_last_write_wins() {
-            true => local.store.written_since(at.borrowed(), times.written_min),
-            false => MaybeReady::ready(Ok(None)),
+        let superseded_by = if *reason == MergeReason::Write && record.is_last_write_wins() {
+            local.store.written_since(at.borrowed(), times.written_min)
+        } else {
+            MaybeReady::ready(Ok(None))
         };
+
         let merged = local.merge_request(&request, &times, self.core.floor_needed_before(&request, &times));
         let idempotent = request.idempotent.map(|write| Box::new((write, request.at.key)));
         let pending = PendingMerge { merged, sender, table, token, checked, superseded_by, idempotent };
@@ -312,12 +316,14 @@ impl Replica {
         let superseded_by = superseded_by.map_err(|error| {
             ReplicaRejection::Failed(format!("cannot check the write against the stored timestamp: {error}"))
         })?;
+
         // Invariant S3: a newer layout may have arrived during the merge, and its new owners may already have streamed from
         // this replica. Acknowledging now would count a write that they lack (see `transfer`).
         let now = self.core.views.peek();
         if now.fence.newest != checked {
             check_write(&self.core, &now, sender, table, token)?;
         }
+
         if let Some((write, key)) = merging.idempotent.as_deref() {
             self.coordinator.requests.record_with_conflict(*write, table, key, superseded_by);
         }
@@ -335,6 +341,7 @@ impl Replica {
             return Err(ReplicaRejection::Malformed);
         }
         check_read(&self.core, &self.core.views.peek(), sender, at.table, &[at.token])?;
+
         let record = match self.core.local.read(at.borrowed(), slice.as_ref()) {
             // Dropped when the sender stops waiting, so that an overloaded disk does not serve abandoned reads.
             MaybeReady::Pending(read) => {
@@ -388,6 +395,7 @@ impl Replica {
         // vnodes by owners.
         let ends: Vec<_> = ranges.iter().flat_map(|range| [range.first, range.last]).collect();
         check_read(&self.core, &view, sender, table, &ends)?;
+
         let page = read(Arc::clone(&view.table(table).ok_or(ReplicaRejection::UnknownTable)?.def));
         // The store reads ranges one at a time, so a scan whose sender has timed out must leave the queue.
         let page = runtime::timeout(&*self.core.runtime, timeout, page).await;

@@ -37,6 +37,7 @@ impl Replica {
             ReplicaRequest::Hints(hints) if hints.purpose == HintsPurpose::Deliver => Lane::Bulk,
             _ => return Err(ReplicaRejection::Malformed),
         };
+
         let core = &*self.core;
         let deadline = core.runtime.mono().after(timeout);
         let mut responses: Vec<Option<Bytes>> = vec![None; 1 + others.len()];
@@ -59,6 +60,7 @@ impl Replica {
             }
             own
         };
+
         responses[0] = Some(own.encode());
         let bounded = |response: Option<Bytes>| response.filter(|bytes| bytes.len() <= RESPONSE_BYTES_MAX);
         Ok(ReplicaResponse::Relayed(responses.into_iter().map(bounded).collect()))
@@ -80,7 +82,9 @@ async fn pass_on(
     if sent < now.before(age_max) || sent > now.after(age_max) {
         return;
     }
-    let (view, timeout) = (core.views.load(), core.remaining(deadline));
+
+    let view = core.views.load();
+    let timeout = core.remaining(deadline);
     let mut calls = Vec::new();
     for (host, response) in others.iter().zip(responses) {
         if let Some(peer) = view.peers.get(host)

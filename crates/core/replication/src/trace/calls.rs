@@ -52,6 +52,7 @@ impl TracingTransport {
         let span = current().and_then(|trace| Some((self.open(&trace, to, &mut body)?, trace)));
         let call = self.inner.call(to, lane, body, timeout);
         let Some((span, trace)) = span else { return call };
+
         Box::pin(async move {
             let response =
                 call.await.inspect_err(|error| trace.close(span, Some(error.to_string()), Vec::new()))?;

@@ -117,7 +117,8 @@ impl RequestTrace {
 
     fn close(&self, span: usize, error: Option<String>, remote: Vec<Span>) {
         let mut spans = self.spans.lock();
-        (spans[span].end_us, spans[span].error) = (Some(self.elapsed_us()), error);
+        spans[span].end_us = Some(self.elapsed_us());
+        spans[span].error = error;
         attach_remote_spans(&mut spans, span, remote);
     }
 }
@@ -132,6 +133,7 @@ fn attach_remote_spans(spans: &mut Vec<Span>, call: usize, remote: Vec<Span>) {
     // Assume equal network delay in both directions.
     let arrived_us = start_us + (end_us - start_us).saturating_sub(remote_us) / 2;
     let to_local_us = |us: u64| arrived_us.saturating_add(us).min(end_us);
+
     for (at, span) in remote.into_iter().enumerate().take(SPANS_MAX - first) {
         // A parent must precede its child; the remote root and invalid parents attach to the call.
         let parent = if (span.parent as usize) < at { first + span.parent as usize } else { call };

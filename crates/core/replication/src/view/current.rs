@@ -102,6 +102,7 @@ impl Views {
         if last.original.as_ref().is_some_and(|original| Arc::ptr_eq(original, &current)) {
             return last;
         }
+
         let renewed = Arc::new(View::copy(&current, Some(&last)));
         copy.store(Arc::clone(&renewed));
         Guard::from_inner(renewed)
@@ -133,6 +134,7 @@ impl Views {
                 return Err(ReplicaRejection::StaleLayout(mine));
             }
         }
+
         rule(view.fence, fence).map_err(|why| match why {
             FenceMismatch::SenderStale => ReplicaRejection::StaleLayout(mine),
             FenceMismatch::ReplicaBehind => ReplicaRejection::Behind(mine),
@@ -145,7 +147,8 @@ impl Views {
             let Reports { count, by_peer } = &mut *self.node.reports.lock();
             *count += 1;
             let (version, number) = by_peer.entry(peer).or_default();
-            (*version, *number) = (stamp.version.max(*version), *count);
+            *version = stamp.version.max(*version);
+            *number = *count;
         }
         self.node.peer_sync.on_newer_layout(peer, stamp);
     }

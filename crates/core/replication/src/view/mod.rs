@@ -157,23 +157,12 @@ impl View {
             newest: layouts.last().map(|l| LayoutStamp::of(l)).unwrap_or_default(),
             read: layouts.get(read).map_or(0, |l| l.version),
         };
-        let mut peers = BTreeMap::new();
-        // Layouts are visited oldest first, so a member's entry in the newest layout wins.
-        for member in layouts.iter().flat_map(|l| l.members.iter()) {
-            let old = previous.and_then(|p| p.peers.get(&member.host));
-            let peer = PeerNode {
-                host: member.host,
-                name: member.name.clone(),
-                address: addresses.get(&member.host).copied().unwrap_or(member.internode),
-                data_center: member.data_center.clone(),
-                rack: member.rack.clone(),
-                health: old.map(|old| Arc::clone(&old.health)).unwrap_or_default(),
-            };
-            peers.insert(member.host, Arc::new(peer));
-        }
+
+        let peers = peer_nodes(&layouts, &addresses, previous);
         // A changed setting takes effect with the layout that has it.
         let data_center = peers.get(&me).map_or(data_center, |peer| peer.data_center.clone());
         let has_far_peers = peers.values().any(|peer| peer.data_center != data_center);
+
         let mut keyspaces = BTreeMap::new();
         for def in schema.keyspaces() {
             let old = previous
@@ -182,6 +171,7 @@ impl View {
             keyspaces.insert(def.name.clone(), Arc::new(KeyspaceView::build(def, &layouts, read, old)));
         }
         let tables = table_views(&schema, &keyspaces, previous);
+
         View {
             me,
             data_center,
@@ -211,6 +201,7 @@ impl View {
             Some((original, copy)) if Arc::ptr_eq(original, &self.schema) => Arc::clone(copy),
             _ => Arc::new(self.schema.unshared_copy(old_schema.map(|(_, copy)| &**copy))),
         };
+
         let peer = |peer: &Arc<PeerNode>| {
             let old = previous.and_then(|p| p.peers.get(&peer.host));
             let health = old.map(|old| Arc::clone(&old.health)).unwrap_or_default();
@@ -218,6 +209,7 @@ impl View {
         };
         let keyspaces: BTreeMap<String, Arc<KeyspaceView>> =
             self.keyspaces.iter().map(|(name, k)| (name.clone(), Arc::new(KeyspaceView::clone(k)))).collect();
+
         View {
             peers: self.peers.values().map(peer).collect(),
             tables: table_views(&schema, &keyspaces, previous),
@@ -394,10 +386,13 @@ impl View {
         let layout = |at: usize| {
             (replicas.layouts.get(at).copied().unwrap_or_default(), replication_under(placed.get(at), def))
         };
+
+        // Most levels ignore data centres, and save looking them up for each replica.
         if !level.is_local() && level != Consistency::EachQuorum {
             let layouts: SmallVec<[_; 2]> = counted.map(layout).collect();
             return CandidateReplicas { layouts: &layouts, data_centers: &[], local: "" }.needs(level);
         }
+
         let mut needs = QuorumRequirements::new();
         for at in counted {
             let center_of = |host: HostId| placed.get(at)?.layout.data_center_of(host);
@@ -419,6 +414,7 @@ impl KeyspaceView {
         read: usize,
         old: Option<&Arc<KeyspaceView>>,
     ) -> KeyspaceView {
+        // A placement takes a walk of the ring for each vnode, and most new views have the same layouts.
         let mut placed = Vec::with_capacity(layouts.len());
         for layout in layouts {
             let reused = old.and_then(|k| {
@@ -430,6 +426,7 @@ impl KeyspaceView {
             let placement = reused.map_or_else(new, |reused| Arc::clone(&reused.placement));
             placed.push(LayoutPlacement { layout: Arc::clone(layout), placement });
         }
+
         let same = |old: &&Arc<KeyspaceView>| {
             let placements = |placed: &[LayoutPlacement]| -> Vec<_> {
                 placed.iter().map(|p| Arc::as_ptr(&p.placement)).collect()
@@ -438,6 +435,7 @@ impl KeyspaceView {
         };
         let (owned, groups) =
             old.filter(same).map(|old| (old.owned.clone(), old.groups.clone())).unwrap_or_default();
+
         let mut known: Vec<&Arc<Layout>> = Vec::new();
         if let Some(old) = old {
             known.extend(old.retired.iter().chain(old.placements.iter().map(|placed| &placed.layout)));
@@ -491,6 +489,29 @@ impl KeyspaceView {
     }
 }
 
+/// Builds the members of `layouts`, which keep their health from `previous`.
+fn peer_nodes(
+    layouts: &[Arc<Layout>],
+    addresses: &BTreeMap<HostId, SocketAddr>,
+    previous: Option<&View>,
+) -> BTreeMap<HostId, Arc<PeerNode>> {
+    let mut peers = BTreeMap::new();
+    // Layouts are visited oldest first, so a member's entry in the newest layout wins.
+    for member in layouts.iter().flat_map(|layout| layout.members.iter()) {
+        let old = previous.and_then(|view| view.peers.get(&member.host));
+        let peer = PeerNode {
+            host: member.host,
+            name: member.name.clone(),
+            address: addresses.get(&member.host).copied().unwrap_or(member.internode),
+            data_center: member.data_center.clone(),
+            rack: member.rack.clone(),
+            health: old.map(|old| Arc::clone(&old.health)).unwrap_or_default(),
+        };
+        peers.insert(member.host, Arc::new(peer));
+    }
+    peers
+}
+
 /// Builds the views of a schema's tables and their Paxos tables, reusing the latency estimates of `previous`.
 fn table_views(
     schema: &Schema,
@@ -514,6 +535,7 @@ fn table_views(
             TableView { def: Arc::clone(def), keyspace: keyspace.clone()?, speculative_retry, base: None },
         ))
     });
+
     let with_paxos_table = |(id, table): (TableId, TableView)| {
         let known = previous.and_then(|p| p.table(id.paxos())).map(|known| Arc::clone(&known.def));
         let def = known.or_else(|| table.def.paxos_table().map(Arc::new));

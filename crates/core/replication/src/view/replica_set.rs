@@ -38,6 +38,7 @@ impl ReplicaSet {
             }
             set.layouts.push(mask.unwrap_or_default());
         }
+
         let alive = set.hosts.iter().enumerate().filter(|(_, host)| is_alive(**host));
         set.alive = alive.map(|(index, _)| index).collect();
         debug_assert_eq!(set.all().count() as usize, set.hosts.len(), "every replica counts in some layout");

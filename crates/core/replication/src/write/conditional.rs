@@ -31,6 +31,7 @@ impl Coordinator {
         if request.mutation.changes.is_empty() {
             return Ok(None);
         }
+
         let record = if request.table.conflicts == ConflictMode::Siblings {
             in_bundle(&request, self.superseding_siblings(&request, current, time, dot)?)
         } else {
@@ -79,6 +80,7 @@ impl Coordinator {
             let deletions = reader.deletions_in(rows)?;
             write = reader.finish(deletions);
         }
+
         let priors = write.split(current.cloned()).into_iter().map(PriorRow::from).collect();
         let versioner = Versioner::new(&self.core, &request.table);
         versioner

@@ -45,12 +45,14 @@ impl Coordinator {
             // The shorter wait leaves the sender time for another replica.
             boxed(confirmed_time(core, request.consistency, core.remaining(deadline) / 2)).await?;
         }
+
         let view = core.views.load();
         core.views.check(&view, sender, Fence::check_forwarded_write)?;
         let table = view.table(request.table).ok_or(ReplicaRejection::UnknownTable)?.clone();
         if !request.is_valid(&table.def) {
             return Err(ReplicaRejection::Malformed.into());
         }
+
         let layout = view.newest_layout().ok_or(ReplicaRejection::NotServing(NotReadyReason::Joining))?;
         let token = layout.token(&table.def, request.key());
         let target = Arc::new(RequestTarget::of_write(view, table, token, request.consistency));
@@ -87,6 +89,7 @@ impl Coordinator {
             let value = request.rows.last().and_then(|row| row.value.as_deref());
             return Ok(as_hinted(context_with(request.last_context(), write.mark, value, &target.table.def)));
         }
+
         let now = WriteTime::of_sibling(core);
         let nothing = request.rows.iter().map(|_| PriorRow::default()).collect();
         let (record, dot) =
@@ -94,6 +97,7 @@ impl Coordinator {
         let last = request.rows.last().and_then(|row| SiblingWrite::siblings_in(&record, row));
         let context = last.map(SiblingSet::seen).cloned().unwrap_or_default();
         let mark = WriteMark::Dot(dot);
+
         let key = request.key();
         if level == Consistency::Any {
             let others: SmallVec<[HostId; 6]> =
@@ -111,6 +115,7 @@ impl Coordinator {
             let kind = WriteKind::SloppySiblings { request, mark };
             WriteFanout::new(self, Arc::clone(target), (key, &record), kind, deadline).run().await?;
         }
+
         // Cache the request id only after success: a cache hit above is reported as an acknowledged write.
         if let Some(id) = request.request_id {
             self.requests.record(IdempotentWrite { id, mark }, request.table, key);
@@ -126,6 +131,7 @@ impl<'a> CoordinatedWrite<'a> {
         let CoordinatedWrite { coordinator, request, deadline, .. } = self;
         self.admit()?;
         count(&coordinator.core.stats.writes);
+
         let known = match request.request_id {
             Some(id) => {
                 let rows = request.members();
@@ -138,6 +144,7 @@ impl<'a> CoordinatedWrite<'a> {
             Some(known) => Observed::Duplicate(Box::new(known)),
             None => Observed::Rows(self.prior_reader().read_rows(request).await?),
         };
+
         let (updated, version) = self.update_locally(&observed).await?;
         let (mut fanout, client_context) = self.into_fanout(updated, version);
         fanout.run().await?;
@@ -232,6 +239,7 @@ fn detached_for_hints(
     let old = record.written_max().0.saturating_sub(u64::from(table.gc_grace_s) * 1_000_000 / 2);
     let sets = write.rows.iter().filter_map(|row| SiblingWrite::siblings_in(record, row));
     sets.flat_map(SiblingSet::values).find(|(other, value)| *other != dot && value.written.0 <= old)?;
+
     let detached = |row| {
         let set = SiblingWrite::siblings_in(record, row)?;
         let (_, value) = set.values().iter().find(|(other, _)| *other == dot)?;

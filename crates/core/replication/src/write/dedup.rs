@@ -94,6 +94,7 @@ impl Coordinator {
                 (None, _) => {}
             }
         }
+
         let is_elsewhere = lookup.found.is_none();
         if !lookup.is_conclusive() {
             self.query_peers(target, &request, &mut lookup, deadline).await;
@@ -103,6 +104,7 @@ impl Coordinator {
                            with the same request id";
             return Err(overloaded(message, target.level, retry_after_ms));
         }
+
         // If the write was superseded on some replica and cannot have met its level on the rest, it must be
         // applied again.
         let may_have_met_level = target.tally().possible_with(target.replicas.all() & !lookup.not_applied);
@@ -123,6 +125,7 @@ impl Coordinator {
             let superseded_by = self.requests.superseded_by(*id, at.table, &at.key);
             return Ok(superseded_by.map_or(Lookup::Unknown, |_| Lookup::Superseded));
         };
+
         // A cached id counts only if the stored record covers the write. The read gets half of the time: without
         // a response, the caller would take this node for unreachable and apply the write again.
         let read = self.read_covering(at.borrowed(), rows, write.mark);
@@ -142,11 +145,14 @@ impl Coordinator {
     ) -> Result<Option<Record>, StoreError> {
         let store = &self.core.local.store;
         let bundle = |members| Record::Bundle(Bundle::new(members, None));
+
         let is_clustered =
             self.core.views.peek().table(at.table).is_some_and(|table| table.def.is_clustered());
+        // A range tombstone may have replaced the row, so only the time is checked. The caller rebuilds the write.
         if let Some(written) = mark.time().filter(|_| is_clustered) {
             return Ok(store.written_since(at, written).await?.map(|_| bundle(Vec::new())));
         }
+
         let mut members = Vec::new();
         for suffix in rows {
             let found = store.get(KeyRef { key: &[at.key, suffix].concat(), ..at }).await?;
@@ -166,12 +172,14 @@ impl Coordinator {
         let core = &self.core;
         let now = core.runtime.mono();
         let wait = (deadline.since(now) / 4).min(WAIT_MAX);
+
         // Skip peers that were unresponsive a moment ago.
         let is_responsive =
             |index: &usize| target.peers(Mask::single(*index)).any(|peer| !peer.health.should_avoid(now));
         let mut silent: Mask = target.replicas.alive.indexes().filter(is_responsive).collect();
         let mut fanout = Fanout::new(core, target, now.after(wait));
         fanout.send(silent, request, now);
+
         let mut timer = core.runtime.sleep(wait);
         while let Event::Response(Response { index, result, .. }) =
             or_timer(fanout.next_response(), &mut timer).await
@@ -187,7 +195,11 @@ impl Coordinator {
                 return;
             }
         }
-        target.peers(silent).for_each(|peer| peer.health.record_timeout(core.runtime.mono()));
+
+        // Later lookups then do not wait for the same peers.
+        for peer in target.peers(silent) {
+            peer.health.record_timeout(core.runtime.mono());
+        }
     }
 }
 

@@ -46,6 +46,7 @@ impl Coordinator {
             return Some(after);
         }
         self.check_foldable(table, range)?;
+
         let rule = FoldRule { table, before, elements_min: core.config.fold_elements_min, retention_us };
         let mut position = None;
         let mut next = now;
@@ -58,16 +59,19 @@ impl Coordinator {
                 .await
                 .ok()?;
             position = page.last_position();
+
             let candidates = page.entries.into_iter().filter(|entry| rule.is_candidate(&entry.record));
             let mut due = Vec::new();
             for ScannedRecord { token, key, record } in candidates {
                 let Ok(record) = record.decode() else { continue };
+                // A row that is due, or will be once the horizon has advanced, makes the next search come earlier.
                 if (FoldRule { before: now, ..rule }).is_due(&record) {
                     next = Micros(before.0 + retention_us / SEARCHES_PER_GRACE_MAX);
                     due.extend(rule.is_due(&record).then_some(KeyAddress { table: table.id, token, key }));
                 }
             }
             let took = core.runtime.mono().since(started);
+
             for at in due {
                 // A row that always fails, such as one with a corrupt copy, must not block those after it.
                 if self.fold_row(rule, at).await.is_none() {
@@ -102,11 +106,13 @@ impl Coordinator {
         else {
             return self.restore_record(table, key, record, level, timeout).await.map(|()| true);
         };
+
         let target = self.target(self.core.views.load(), table, &key, level)?;
         // Invariant R12: any replica may be the only one with an element that the folded ranges would hide. With fewer
         // nodes than replicas ALL is never met, but a lower level may need every node.
         let needs_all = target.needs.iter().any(|need| need.required as usize >= target.replicas.hosts.len());
         let level = if has_floor && !needs_all { Consistency::All } else { level };
+
         let def = Arc::clone(&target.table.def);
         let read = GetRequest::new(&def, key.clone(), level, timeout);
         let stored = self.read_stored_row(&read).await?;
@@ -116,6 +122,7 @@ impl Coordinator {
         if conflicts_with(&stored) {
             return Ok(false);
         }
+
         // As in a fold, the floors precede the ranges, and a second read finds the elements that were acknowledged
         // before them (invariant R12). The cells go with the floors, so that a fold up to those keeps them.
         if let Some(announcement) = cells_and_floors(table, &row) {
@@ -128,6 +135,7 @@ impl Coordinator {
         if stored.cells().is_empty() {
             return Ok(true);
         }
+
         let after = self.read_stored_row(&read).await?;
         // Not an error, because a retry could find the elements just before the fold hides them.
         let is_at_risk = |cell: &RowCell| {
@@ -168,6 +176,7 @@ impl Coordinator {
         let has_siblings = rule.table.conflicts == ConflictMode::Siblings;
         let write =
             |record| self.restore_record(rule.table, at.key.clone(), record, Consistency::All, TIMEOUT);
+
         // In a siblings table, the first round gives every replica the tombstones. The second finds the versions
         // that a replica created while it lacked them. Otherwise the first gives every replica the floor, and the
         // second finds the elements that a replica acknowledged before it had that (invariant R12), and those of
@@ -176,18 +185,23 @@ impl Coordinator {
         for is_last in [false, true] {
             let mut copies = self.read_all_copies(&at).await?;
             let Some(mut merged) = copies.iter().flatten().next().cloned() else { return Some(()) };
-            copies.iter().flatten().skip(1).for_each(|copy| merged.merge(copy));
+            for copy in copies.iter().flatten().skip(1) {
+                merged.merge(copy);
+            }
             let mut is_missing = copies.iter().any(|copy| copy.as_ref() != Some(&merged));
+
             // A floor that has risen since the batches were checked postpones the fold.
             copies.extend(checked.take().map(Some));
             if let Some(announcement) = rule.announcement(&merged, &copies) {
-                (merged, is_missing) = (announcement, true);
+                merged = announcement;
+                is_missing = true;
             } else if is_last && let Some(folded) = rule.fold(&merged) {
                 write(folded).await.ok()?;
                 count(&core.stats.rows_folded);
                 core.runtime.event("row_folded", at.token.0, rule.before.0);
                 break;
             }
+
             if is_missing {
                 write(merged.clone()).await.ok()?;
             }
@@ -197,6 +211,7 @@ impl Coordinator {
             }
             checked = Some(merged);
         }
+
         if has_siblings {
             core.folded_rows.insert(at.table, &at.key, rule.before);
         }

@@ -140,7 +140,9 @@ impl IdempotencyCache {
     /// Fails without loading anything if the bytes are malformed.
     pub fn decode(&self, bytes: &[u8]) -> Result<(), DecodeError> {
         let entries: Vec<(RequestId, IdempotencyEntry)> = stable::decode(bytes, "request ids")?;
-        entries.into_iter().for_each(|(id, entry)| self.stripe(id).insert(id, entry, self.max));
+        for (id, entry) in entries {
+            self.stripe(id).insert(id, entry, self.max);
+        }
         Ok(())
     }
 }

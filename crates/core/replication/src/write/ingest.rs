@@ -41,14 +41,18 @@ impl Coordinator {
     /// resynchronised or does not acknowledge in time. Some owners may have the records.
     pub async fn ingest(&self, table: &TableDef, records: Arc<Vec<(Key, Record)>>) -> Result<(), String> {
         let core = &*self.core;
-        let (view, made) = (core.views.load(), core.runtime.wall());
+        let view = core.views.load();
+        let made = core.runtime.wall();
         // A resynchronisation waits that long for old records that are in flight.
         let deadline = core.runtime.mono().after(INGEST_TIMEOUT.min(core.config.repair.flight_time_max()));
         core.ranges.note_backdated(made);
+
         let table = view.table(table.id).ok_or("the table was dropped")?;
         let [layout] = &view.layouts[..] else { return Err(CHANGING.to_owned()) };
-        let (layout, def) = (Arc::clone(layout), Arc::clone(&table.def));
+        let layout = Arc::clone(layout);
+        let def = Arc::clone(&table.def);
         let pages = blocking(&*core.runtime, move || encode_pages(&layout, &def, &records)).await;
+
         let mut shares = BTreeMap::<HostId, Vec<_>>::new();
         for (range, page) in pages.ok_or("the node is shutting down")? {
             let owners = view.replicas(table, range.first).hosts;
@@ -62,14 +66,17 @@ impl Coordinator {
         if let Some(down) = shares.keys().find(|host| !view.is_alive(**host)) {
             return Err(format!("{} is down", view.name_of(*down)));
         }
-        let (table, file) = (table.def.id, core.runtime.random());
+
+        let table = table.def.id;
+        let file = core.runtime.random();
         let mut calls = Vec::new();
         for (host, pages) in shares {
             let whole = IngestRequest { table, made, file, part: 0, is_last: true, pages };
             calls.push(send_share(core, &view, host, whole, deadline));
         }
         join_all(calls).await.into_iter().collect::<Result<(), String>>()?;
-        // Invariant L2.
+
+        // Invariant L2: the new owners in a later layout may have streamed before the records arrived.
         if core.views.peek().fence.newest == view.fence.newest { Ok(()) } else { Err(CHANGING.to_owned()) }
     }
 }
@@ -83,6 +90,7 @@ fn encode_pages(
     let mut sorted: Vec<_> =
         records.iter().map(|(key, record)| (layout.token(table, key), key, record)).collect();
     sorted.sort_by_key(|(token, key, _)| (*token, *key));
+
     let mut pages = Vec::new();
     for of_vnode in sorted.chunk_by(|a, b| layout.vnode_of(a.0) == layout.vnode_of(b.0)) {
         let mut keys = of_vnode.chunk_by(|a, b| a.1 == b.1).peekable();
@@ -93,7 +101,9 @@ fn encode_pages(
                 && let Some([(token, key, record), others @ ..]) = keys.next()
             {
                 let mut merged = Cow::Borrowed(*record);
-                others.iter().for_each(|other| merged.to_mut().merge(other.2));
+                for (_, _, other) in others {
+                    merged.to_mut().merge(other);
+                }
                 merged.with_bytes(|bytes| page.push(*token, key.as_bytes(), bytes));
                 range.last = *token;
             }
@@ -115,12 +125,14 @@ async fn send_share(
     let bytes_max = if core.runtime.buggify("ingest_short_request") { 1 } else { REQUEST_BYTES };
     let parts = if peer.is_some() { split_request(&whole, bytes_max) } else { vec![whole] };
     let failed = |reason: &str| format!("{} did not ingest them ({reason})", view.name_of(host));
+
     let mut next = 0;
     while let Some(request) = parts.get(next).cloned() {
         let left = core.remaining(deadline);
         if left.is_zero() {
             return Err(failed("timeout"));
         }
+
         let response = match peer {
             // Not `core.call`, whose latency estimates are for reads.
             Some(peer) => {
@@ -135,12 +147,14 @@ async fn send_share(
                 Ok(received.map_or_else(ReplicaResponse::Rejected, |()| ReplicaResponse::Ingested))
             }
         };
+
         match response {
             Ok(ReplicaResponse::Ingested) => {
                 next += 1;
                 continue;
             }
             Err(CallError::NotSent(ReplicaOutcome::Overloaded)) => {}
+            // A rejection has made the owner abandon the earlier parts.
             Ok(ReplicaResponse::Rejected(ReplicaRejection::Overloaded { .. })) => next = 0,
             Ok(ReplicaResponse::Rejected(rejection)) => return Err(failed(&rejection.to_string())),
             Ok(_) => return Err(failed("unexpected response")),
@@ -153,7 +167,9 @@ async fn send_share(
 
 /// Splits a request into parts that end with the page that reaches `bytes_max`.
 fn split_request(whole: &IngestRequest, bytes_max: usize) -> Vec<IngestRequest> {
-    let (mut parts, mut pages, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut parts = Vec::new();
+    let mut pages = Vec::new();
+    let mut bytes = 0;
     for (number, page) in (1..).zip(&whole.pages) {
         bytes += page.1.blocks.len();
         pages.push(page.clone());

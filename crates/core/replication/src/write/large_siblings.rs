@@ -61,6 +61,7 @@ impl LargeSiblingSets {
         if !is_large && self.count.load(Ordering::Relaxed) == 0 {
             return;
         }
+
         let mut keys = self.keys.lock();
         let table_key = (table, key.clone());
         if !is_large {

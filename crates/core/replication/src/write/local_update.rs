@@ -91,6 +91,7 @@ impl AssignmentAttempt<'_> {
         let now = WriteTime::of_sibling(core);
         let detach_threshold_bytes =
             if core.runtime.buggify("write_alone") { 0 } else { DETACH_THRESHOLD_BYTES };
+
         let priors = match self.observed {
             Observed::Rows(priors) => priors,
             Observed::Duplicate(known) => {
@@ -99,6 +100,7 @@ impl AssignmentAttempt<'_> {
                 return Ok((record, Version::Duplicate(known.mark)));
             }
         };
+
         // A concurrent attempt of the same write may have been applied since the lookup.
         if let Some(known) =
             request.request_id.and_then(|id| coordinator.requests.get(id, request.table, request.key()))
@@ -106,6 +108,7 @@ impl AssignmentAttempt<'_> {
         {
             return Ok((old.clone(), Version::Duplicate(known.mark)));
         }
+
         let sets = request.split(old);
         let priors = priors.iter().zip(sets).map(|(prior, set)| prior.with(set)).collect();
         let range = &LocalRange { core, table: target.table_id(), token: target.token };
@@ -151,6 +154,7 @@ impl CoordinatedWrite<'_> {
         if core.remaining(self.deadline).is_zero() {
             return Err(not_started_error(self.request.consistency).into());
         }
+
         // Time may have been spent on another replica or on a read, and the layout may have changed meanwhile.
         if target.is_layout_stale(core) {
             let view = core.views.load();
@@ -162,6 +166,7 @@ impl CoordinatedWrite<'_> {
         if target.replicas.index_of(core.me()).is_none() {
             return Err(ReplicaRejection::NotOwner(target.view.fence.newest).into());
         }
+
         // Check availability before writing locally, so that UNAVAILABLE can report `applied=no`.
         target.check_reachable(core).map_err(|failure| failure.into_write_error(WriteApplied::No))?;
         let has_value = self.request.rows.iter().any(|row| row.value.is_some());
@@ -199,6 +204,7 @@ impl CoordinatedWrite<'_> {
             return Err(self.update_error(StoreError::Overloaded));
         };
         core.runtime.event("update_queued", self.target.token.0, number);
+
         let attempts = async {
             place.reach_front().await;
             let mut pinned_rows = 0;
@@ -214,6 +220,7 @@ impl CoordinatedWrite<'_> {
                     }
                     place.keep(Box::new(pins));
                 }
+
                 // Invariant V10: the deadline, the layout and ownership may have changed during the wait.
                 self.admit()?;
                 if let Some(applied) = self.try_update(observed, number)? {
@@ -222,6 +229,7 @@ impl CoordinatedWrite<'_> {
                 has_missed = true;
             }
         };
+
         timeout(&*core.runtime, core.remaining(deadline), attempts).await.unwrap_or_else(|| {
             count(&core.stats.timeouts);
             let message = "the write timed out while the key's siblings were read from disk";
@@ -241,6 +249,7 @@ impl CoordinatedWrite<'_> {
         let mut attempt =
             AssignmentAttempt { write: self, observed, members: request.members(), version: None };
         let at = self.target.address(request.key().as_bytes());
+
         // The ring layout may change from here on. The version is assigned by the one that holds under the mutex.
         core.runtime.preemption_point("local_update");
         let error = match (core.local.store.update(at, &mut attempt, request.durability), attempt.version) {

@@ -32,9 +32,11 @@ impl MissedReplicas {
 
     /// Calls `store` for each target that is to get a hint now. `hosts` are the write's replicas under `view`.
     #[inline]
-    pub fn store_due(&mut self, view: &View, hosts: &[HostId], store: impl FnMut(QueueTarget)) {
+    pub fn store_due(&mut self, view: &View, hosts: &[HostId], mut store: impl FnMut(QueueTarget)) {
         if !self.failed.is_empty() {
-            self.take_due(view, hosts).into_iter().for_each(store);
+            for target in self.take_due(view, hosts) {
+                store(target);
+            }
         }
     }
 
@@ -51,6 +53,7 @@ impl MissedReplicas {
                 due &= !group;
             }
         }
+
         let nodes = due.indexes().map(|index| hosts[index]).filter(|host| *host != view.me);
         targets.extend(nodes.map(QueueTarget::Node));
         targets

@@ -91,11 +91,13 @@ impl PutRequest {
         let changes = &self.mutation.changes;
         let mut bytes = 0;
         self.check_size("the write to one partition", changes.len(), MUTATION_CHANGES_MAX, "rows")?;
+
         let prefix = self.mutation.partition.as_bytes().len() + 2 * usize::from(self.table.is_clustered());
         for change in changes {
             if let Some(reason) = self.invalid_reason(change, wall) {
                 return Err(not_applied(ErrorCode::Invalid, reason, self.consistency));
             }
+
             let (suffix, value) = match &change.kind {
                 ChangeKind::Write { row, cells, elements } => {
                     let values = cells.iter().flat_map(|cell| &cell.1).map(Bytes::len);
@@ -110,6 +112,7 @@ impl PutRequest {
             self.check_size("the value", value, VALUE_BYTES_MAX, "bytes")?;
             bytes += prefix + suffix + value;
         }
+
         self.check_size("the write to one partition", bytes, MUTATION_BYTES_MAX, "bytes").map(|()| bytes)
     }
 
@@ -121,6 +124,7 @@ impl PutRequest {
                 "timestamp {at} is more than 60 s ahead of this node's clock: check the client's clock"
             ));
         }
+
         let reason = match &change.kind {
             ChangeKind::DeleteRange(_) if !self.table.is_clustered() => "a range needs clustering columns",
             ChangeKind::DeleteRange(_) if change.context.is_some() => "a context belongs to a single row",

@@ -36,6 +36,7 @@ impl Coordinator {
         let intervals_max = if core.runtime.buggify("ranges_split_early") { 0 } else { INTERVALS_MAX };
         let level = if level.is_local() { Consistency::LocalOne } else { Consistency::One };
         let end = core.runtime.mono().after(core.remaining(deadline) / 4);
+
         let mut done = Vec::new();
         let mut open = bundle.into_members();
         for _ in 0..DEPTH_MAX {
@@ -47,6 +48,7 @@ impl Coordinator {
                     reads.push(self.stored_ranges((table, partition), suffix, level, end));
                 }
                 let stored = join_all(reads).await;
+
                 for ((suffix, member), stored) in some.iter().zip(stored) {
                     let Some(own) = member.range_tombstones() else { continue };
                     let mut kept = member.clone();
@@ -60,11 +62,13 @@ impl Coordinator {
                     core.runtime.yield_now().await;
                 }
             }
+
             open.clear();
             for (suffix, parts) in deeper {
                 open.push((suffix, Record::RangeTombstones(RangeTombstones::union(&parts))));
             }
         }
+
         done.append(&mut open);
         done.retain(|(_, member)| !member.range_tombstones().is_some_and(RangeTombstones::is_empty));
         Record::Bundle(Bundle::new(done, None))
@@ -121,9 +125,10 @@ fn split(
             {
                 let at = KeyRange::single(&bound[..length]).tombstones_suffix(partition_bytes, period, 0);
                 deeper.entry(at).or_default().push(deleted.within([&part]));
-                match part.start == rest.start {
-                    true => rest.start = part.end,
-                    false => rest.end = part.start,
+                if part.start == rest.start {
+                    rest.start = part.end;
+                } else {
+                    rest.end = part.start;
                 }
             }
         }

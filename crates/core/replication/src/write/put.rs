@@ -65,6 +65,7 @@ impl Coordinator {
         let partition = &request.mutation.partition;
         let in_flight = core.foreground.enter(&*core.runtime, KeyAccess::Write, request.table.id, partition);
         let deadline = in_flight.started.after(request.timeout);
+
         let wall = match time.map(|time| time.wall).or_else(|| core.runtime.confirmed(CLOCK_ERROR_MAX)) {
             Some(wall) => wall,
             None => boxed(self.write_time(std::slice::from_ref(request))).await?.wall,
@@ -73,11 +74,13 @@ impl Coordinator {
         if request.mutation.changes.is_empty() {
             return Ok(PutOutcome::default());
         }
+
         if request.table.conflicts == ConflictMode::LastWriteWins {
             let tick = || if request.needs_timestamp() { core.clock.tick(wall) } else { wall };
             let time = time.unwrap_or_else(|| WriteTime { wall, written: tick() });
             return self.put_latest(request, time, deadline).await.map(|()| PutOutcome::default());
         }
+
         let write = request.sibling_write(wall)?;
         debug_assert!(
             write.rows.is_empty() || write.is_valid(&request.table),
@@ -116,6 +119,7 @@ impl Coordinator {
                 .failure(FailureCause::Unavailable)
                 .into_write_error(WriteApplied::No));
         }
+
         let deadline = core.runtime.mono().after(timeout);
         WriteFanout::new(self, target, (&key, &record), WriteKind::Restore, deadline).run().await.map(drop)
     }

@@ -33,6 +33,7 @@ impl Coordinator {
         }
         let target = self.target(core.views.load(), &request.table, key, level)?;
         count(&core.stats.writes);
+
         let mut known = match request.request_id {
             // At level ANY the write may exist only as a hint, so the cached request id is trusted without
             // checking a record. A replica must check, because it also caches the ids of failed writes.
@@ -46,6 +47,7 @@ impl Coordinator {
             Some(id) => boxed(self.find_duplicate(&target, key, &[], id, deadline)).await?,
             None => None,
         };
+
         // Invariant V12: only a server's timestamp is compared with the stored ones.
         let adjusts = request.needs_timestamp() && known.is_none();
         if adjusts
@@ -53,8 +55,10 @@ impl Coordinator {
         {
             time.written = core.clock.tick_after(later, time.wall);
         }
+
         let is_retry = known.is_some();
         for is_repeated in [false, true] {
+            // The block drops the decoded record before the write waits for its replicas.
             let mut fanout = {
                 let mut write = match known.take() {
                     Some(known) => Versioner::new(core, &request.table).repeat(request, known, time.wall),
@@ -70,6 +74,7 @@ impl Coordinator {
             };
             let result = fanout.run().await;
             fanout.cache_request_id(&target, result.is_ok());
+
             let Some(later) = result?.filter(|later| adjusts && !is_repeated && *later >= time.written)
             else {
                 break;

@@ -45,6 +45,7 @@ impl Coordinator {
         let level = request.consistency;
         let mut layout_retry = LayoutRetry::new(&self.core, deadline);
         let mut view = self.core.views.load();
+
         loop {
             let target = self.target(view, def, request.key(), level)?;
             let (rejection, reasons) = match self.attempt(&target, request, &layout_retry, deadline).await {
@@ -55,6 +56,7 @@ impl Coordinator {
                 }
                 Attempt::Rejected(rejection, reasons) => (rejection, reasons),
             };
+
             let Some(next) = boxed(layout_retry.next(&target.view, &reasons)).await else {
                 return Err(rejection_error(&rejection, level));
             };
@@ -62,6 +64,7 @@ impl Coordinator {
         }
     }
 
+    /// Offers a write to each live replica of `target` in turn, until one coordinates it.
     async fn attempt(
         &self,
         target: &Arc<RequestTarget>,
@@ -74,6 +77,7 @@ impl Coordinator {
         let mut reasons = RetryReasons::default();
         let mut last: Option<ReplicaRejection> = None;
         let mut unavailable: Option<Box<ClusterError>> = None;
+
         for index in self.coordinators(target).await {
             let host = replicas.hosts[index];
             let result = if host == self.core.me() {
@@ -97,6 +101,7 @@ impl Coordinator {
                     }
                 }
             };
+
             match result {
                 Ok(context) => return Attempt::Done(Ok(context)),
                 // The replica sees fewer live nodes than this node does and applied nothing, so try the next
@@ -117,6 +122,7 @@ impl Coordinator {
                 }
             }
         }
+
         match last {
             // Every live replica is still behind this node's newest layout.
             Some(rejection)
@@ -148,15 +154,17 @@ impl Coordinator {
             }
             (None, None) => {
                 count(&self.core.stats.unavailable);
-                match responses.outcomes.contains(&Some(ReplicaOutcome::Overloaded)) {
-                    true => FailureCause::TooManyCalls,
-                    false => FailureCause::Unavailable,
+                if responses.outcomes.contains(&Some(ReplicaOutcome::Overloaded)) {
+                    FailureCause::TooManyCalls
+                } else {
+                    FailureCause::Unavailable
                 }
             }
         };
         responses.failure(cause).into_write_error(WriteApplied::No)
     }
 
+    /// Has another replica coordinate a write. The outer error means that it did not respond.
     async fn forward(
         &self,
         RequestTarget { view, .. }: &RequestTarget,
@@ -170,6 +178,7 @@ impl Coordinator {
         count(&self.core.stats.forwarded_writes);
         self.core.runtime.event("write_forwarded", host.short(), 0);
         let body = RequestRef::Coordinate(request).encode(self.core.me(), view.fence);
+
         let error = match self.core.call(peer, Lane::Request, body, self.core.remaining(deadline)).await? {
             ReplicaResponse::Coordinated(Ok(context)) => return Ok(Ok(context)),
             ReplicaResponse::Coordinated(Err(error)) => error,
@@ -177,6 +186,7 @@ impl Coordinator {
             // The request was sent, so an unexpected response does not prove that nothing was applied.
             _ => return Err(CallError::Unknown(ReplicaOutcome::Failed)),
         };
+
         // The replica may know of a `TRUNCATE` that the caller must see in order to repeat the write.
         if error.code == ErrorCode::Invalid {
             boxed(sync_schema_with(&self.core, host, self.core.remaining(deadline))).await;
@@ -202,6 +212,7 @@ impl Coordinator {
             let latency = is_strong(*level).then_some(latency);
             (!in_read_layout, not_serving, (host != me) != prefer_remote, is_far, latency)
         });
+
         if level.is_local() {
             // A replica that is moving here would count another data centre in the old layout.
             let center_of = |host: HostId| view.layouts.first()?.data_center_of(host);

@@ -52,6 +52,7 @@ impl<'a> RangeReader<'a> {
             let message = "the deletion of the range timed out: repeat it, or delete smaller ranges";
             return Err(not_applied(ErrorCode::WriteTimeout, message, request.consistency));
         }
+
         let slice =
             Slice::new(ranges.iter().filter_map(|range| range.intersection(&KeyRange::rows())).collect());
         let read = GetRequest { timeout, ..request.read_of(self.named.key(), Some(slice)) };
@@ -59,6 +60,7 @@ impl<'a> RangeReader<'a> {
             self.remaining.clear();
             return Ok(PerRow::new());
         };
+
         let deletions = self.deletions_in(&page)?;
         coordinator.core.runtime.yield_now().await;
         Ok(deletions)
@@ -70,6 +72,7 @@ impl<'a> RangeReader<'a> {
         let ranges = std::mem::take(&mut self.remaining);
         let mut deletions = PerRow::new();
         self.remaining.extend(page.cut().into_iter().flat_map(|cut| cut.remaining(&ranges)));
+
         for (suffix, record) in page.members().iter().filter(|(_, record)| !record.is_tombstone()) {
             let key = request.key_of(suffix)?;
             let is_named = self.named.rows.binary_search_by(|row| row.key.cmp(&key)).is_ok();
@@ -113,12 +116,14 @@ impl Coordinator {
     ) -> Result<(), Box<ClusterError>> {
         let mut reader = RangeReader::new(request, named);
         let mut has_applied = false;
+
         let pages = async {
             loop {
                 let rows = reader.next_page(self, deadline).await?;
-                let write = match reader.is_done() {
-                    true => reader.finish(rows),
-                    false => SiblingWrite { rows, prefix: named.prefix.clone(), request_id: None, ..*named },
+                let write = if reader.is_done() {
+                    reader.finish(rows)
+                } else {
+                    SiblingWrite { rows, prefix: named.prefix.clone(), request_id: None, ..*named }
                 };
                 if !write.rows.is_empty() {
                     self.put_siblings(&write, &request.table, deadline).await?;
@@ -129,6 +134,8 @@ impl Coordinator {
                 }
             }
         };
+
+        // The pages that were written stay deleted, whatever a later one reports.
         pages
             .await
             .map_err(|error| if has_applied { with_applied(error, WriteApplied::Maybe) } else { error })

@@ -125,6 +125,8 @@ impl PriorReader<'_> {
         if let [row] = &write.rows[..] {
             return Ok([read_row(row).await?].into());
         }
+
+        // The size is checked after each group, so that oversized rows fail before all are in memory.
         let mut priors = PerRow::new();
         for rows in write.rows.chunks(ROWS_IN_PARALLEL) {
             priors.extend(try_join_all(rows.iter().map(read_row)).await?);
@@ -141,6 +143,7 @@ impl PriorReader<'_> {
         if target.replicas.alive.is_empty() && (row.context.is_none() || !row.inherits(&target.table.def)) {
             return Ok(SiblingSet::default());
         }
+
         let level = if target.level == Consistency::Any { Consistency::One } else { target.level };
         let covering = row.context.clone().filter(|_| row.inherits(&target.table.def)).unwrap_or_default();
         let read = PriorRead { level, needs_rows: true, covering: Some(&covering) };
@@ -161,6 +164,7 @@ impl PriorReader<'_> {
         let write_error = |failure: Box<Failure>| failure.into_read_before_write_error(level);
         let mut layout_retry = LayoutRetry::new(core, deadline);
         let mut view = Arc::clone(&target.view);
+
         loop {
             let table = coordinator
                 .table_view(&view, &target.table.def)
@@ -169,6 +173,7 @@ impl PriorReader<'_> {
             let purpose = ReadPurpose::BeforeWrite(read.wanted());
             let mut executor =
                 ReadExecutor::new(coordinator, &target, &write.key, purpose, core.runtime.mono()..deadline);
+
             let failure = match executor.run(read.covering).await {
                 Ok(found) if !target.is_layout_stale(core) => match observed(found, read) {
                     // The write seemed complete only because this node has not heard of an added column.
@@ -200,6 +205,7 @@ impl Coordinator {
         });
         let found = self.read_for(write, &write.read_of(&write.key_of(&[])?, slice)).await?;
         let now = confirmed_time(&self.core, write.consistency, write.timeout).await?;
+
         let record =
             if let Some(Record::Bundle(bundle)) = &found { bundle.get(suffix) } else { found.as_ref() };
         record

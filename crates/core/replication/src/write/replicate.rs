@@ -104,10 +104,12 @@ impl<'a> WriteFanout<'a> {
         let mut now = core.runtime.mono();
         // One timer serves all rounds, so that a layout change does not extend the client's timeout.
         let mut timer = core.runtime.sleep(self.deadline.since(now));
+
         // The layouts may have changed during the local write; the current ones apply.
         if self.target.is_layout_stale(core) {
             self.retarget(core.views.load())?;
         }
+
         loop {
             let durable = self.options.durable.take();
             // A later round signals nothing: it carries over acknowledgements of fallback replicas, which are no copies.
@@ -117,6 +119,7 @@ impl<'a> WriteFanout<'a> {
             superseded_by = superseded_by.max(round.superseded_by);
             // The record is not read again, so a replica that finds it stale would do so in every round.
             round.fanout.retry.stale_copy = false;
+
             // Invariant L2: a write is not acknowledged under a layout known to be superseded, or for a table that
             // may have been dropped.
             let retry = &round.fanout.retry;
@@ -126,16 +129,13 @@ impl<'a> WriteFanout<'a> {
                 && !self.target.is_layout_stale(core)
             {
                 debug_assert!(
-                    self.target.needs.iter().all(|need| {
-                        let stored =
-                            need.members.indexes().filter_map(|at| round.fanout.responses.outcomes[at]);
-                        stored.filter(|outcome| is_success(*outcome)).count() >= need.required as usize
-                    }),
+                    round.meets_level(),
                     "invariant L1: an acknowledged write has met its level in every active layout"
                 );
                 self.finish(&mut round.fanout, copied);
                 return Ok(superseded_by);
             }
+
             let Some(view) = boxed(layout_retry.next(&self.target.view, retry)).await else {
                 // The write fails even if enough replicas acknowledged it.
                 return self.give_up(round).await.map(|()| superseded_by);
@@ -175,6 +175,7 @@ impl<'a> WriteFanout<'a> {
         for index in acked.iter().filter_map(|host| replicas.index_of(*host)) {
             fanout.responses.record(index, ReplicaOutcome::Ok);
         }
+
         for &(index, fallback) in fallbacks {
             let host = replicas.hosts[index];
             if self.options.hints == HintPolicy::Counted
@@ -189,15 +190,18 @@ impl<'a> WriteFanout<'a> {
                 );
             }
         }
+
         let unsent = fanout.responses.uncalled();
         fanout.responses.record_missing(unsent & !replicas.alive, ReplicaOutcome::Down);
         let own = replicas.index_of(view.me).filter(|&own| unsent.contains(own));
         fanout.send(own.map_or(unsent, |own| unsent.without(own)), &self.write, now);
+
         // Write locally last, so that the remote calls are in flight during the local fsync.
         if let Some(own) = own {
             let merge = || PendingWrite::merge(&self.coordinator.core, &self.write);
             fanout.add(own, durable.map_or_else(merge, PendingWrite::Local), now);
         }
+
         debug_assert!(
             fanout.responses.uncalled().is_empty(),
             "invariant L2: a write goes to every live replica"
@@ -222,14 +226,19 @@ impl<'a> WriteFanout<'a> {
         if self.options.hints == HintPolicy::Never {
             return background_calls.finish(fanout, |_, _, _| {});
         }
+
         let RequestTarget { view, replicas, .. } = &*self.target;
         let mut missed = MissedReplicas::new(&fanout.responses);
         missed.store_due(view, &replicas.hosts, |target| self.hint_source().store(hints, target));
+
         let mut copies = CopyCounter { stored: 0, alive: replicas.alive.count(), signal };
-        fanout.responses.outcomes.iter().flatten().for_each(|outcome| copies.add(*outcome));
+        for outcome in fanout.responses.outcomes.iter().flatten() {
+            copies.add(*outcome);
+        }
         if fanout.calls.is_empty() {
             return;
         }
+
         let source = self.hint_source();
         background_calls.finish(fanout, move |worker, index, outcome| {
             copies.add(outcome);
@@ -246,6 +255,7 @@ impl<'a> WriteFanout<'a> {
         if round.declined > 0 || self.options.hints != HintPolicy::Counted || *level != Consistency::Any {
             return boxed(std::future::ready(Err(self.fail(round))));
         }
+
         let error = round.fanout.failure(FailureCause::TooFewReplies).into_write_error(WriteApplied::Maybe);
         let missing: Vec<_> =
             self.target.hosts(replicas.all() & !round.fanout.responses.tally().done()).collect();
@@ -276,6 +286,7 @@ impl<'a> WriteFanout<'a> {
             let applied = if is_declined { WriteApplied::No } else { WriteApplied::Maybe };
             return with_applied(row_too_large(&table.def, *level), applied);
         }
+
         let outcomes = &fanout.responses.outcomes;
         let is_declined =
             |outcome| matches!(outcome, Some(ReplicaOutcome::Overloaded | ReplicaOutcome::Down));
@@ -287,6 +298,7 @@ impl<'a> WriteFanout<'a> {
             // No hints: they would apply the write later.
             return fanout.failure(FailureCause::Overloaded).into_write_error(WriteApplied::No);
         }
+
         let failure = fanout.failure(FailureCause::TooFewReplies);
         if failure.is_timeout() {
             count(&self.coordinator.core.stats.timeouts);
@@ -298,6 +310,15 @@ impl<'a> WriteFanout<'a> {
 }
 
 impl WriteRound<'_> {
+    /// Returns whether the outcomes meet the consistency level. It counts them anew, as a check of the tally.
+    fn meets_level(&self) -> bool {
+        let responses = &self.fanout.responses;
+        responses.target.needs.iter().all(|need| {
+            let stored = need.members.indexes().filter(|at| responses.outcomes[*at].is_some_and(is_success));
+            stored.count() >= need.required as usize
+        })
+    }
+
     /// Waits for acknowledgements, and returns whether they meet the consistency level. Even if they no longer
     /// can, outstanding calls may reveal a newer layout or improve the error.
     async fn wait(&mut self, timer: &mut BoxFuture<'static, ()>) -> bool {
@@ -306,6 +327,7 @@ impl WriteRound<'_> {
             if self.fanout.retry.has_newer_layout() {
                 return false;
             }
+
             let Event::Response(response) = or_timer(self.fanout.next_response(), timer).await else {
                 return false;
             };

@@ -34,6 +34,7 @@ impl PutRequest {
                 rows
             }
         };
+
         let PutRequest { request_id, consistency, durability, .. } = *self;
         let is_bundle = !matches!(&rows[..], [row] if row.key == key);
         let prefix = is_bundle.then_some(key);
@@ -47,6 +48,7 @@ impl PutRequest {
             changes.iter().filter_map(row_of).map(|row| (row, Vec::new())).collect();
         let what = "the write to one partition of a table with siblings";
         self.check_size(what, by_row.len() + self.ranges().count(), MUTATION_SIBLING_ROWS_MAX, "rows")?;
+
         for change in changes {
             match &change.kind {
                 ChangeKind::Write { row, .. } | ChangeKind::DeleteRow { row } => {
@@ -69,6 +71,8 @@ impl PutRequest {
             all.join(change.context.as_ref()?);
             Some(all)
         });
+
+        // The write time is zero until the version is assigned.
         let RecordValue { data: value, expires, .. } = match changes {
             [only @ Change { kind: ChangeKind::Write { cells, elements, .. }, .. }]
                 if elements.is_empty() =>
@@ -80,6 +84,7 @@ impl PutRequest {
             }
             _ => RecordValue::tombstone(Micros(0)),
         };
+
         // Invariant V15: the client may have read a column that this node has not heard of.
         let is_partial =
             context.as_ref().is_some_and(|read| read.last_column() > self.table.columns.last_id());
@@ -96,6 +101,8 @@ fn combine(table: &TableDef, suffix: &[u8], changes: &[&Change], wall: Micros) -
         ChangeKind::Write { cells, elements, .. } => Some((&cells[..], &elements[..], expiry(change, wall))),
         _ => None,
     });
+
+    // If a deletion precedes those writes, the columns that they do not set must not be inherited.
     let mut deleted = Vec::new();
     if writes.clone().count() < changes.len() {
         let columns = if suffix == [key::STATICS] { table.statics() } else { table.regulars() };
@@ -121,6 +128,7 @@ impl SiblingWrite {
             return self.rows.len() == 1
                 && (!table.is_clustered() || prefix_of(self.key().as_bytes()).is_some());
         };
+
         table.is_clustered()
             && (1..=MUTATION_CHANGES_MAX).contains(&self.rows.len())
             && self.rows.is_sorted_by(|a, b| a.key < b.key)

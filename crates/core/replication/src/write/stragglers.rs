@@ -53,6 +53,7 @@ impl BackgroundCalls {
         if fanout.calls.is_empty() {
             return;
         }
+
         let mut calls = std::mem::take(&mut fanout.calls);
         let worker = Arc::clone(self);
         self.add(Box::pin(async move {
@@ -73,6 +74,7 @@ impl BackgroundCalls {
         let was_running = std::mem::replace(&mut state.is_running, true);
         let waker = state.waker.take();
         drop(state);
+
         if !was_running {
             let this = Arc::clone(self);
             let mut running = FuturesUnordered::new();
@@ -92,6 +94,7 @@ impl BackgroundCalls {
     ) -> Poll<()> {
         running.extend(self.state.lock().added.drain(..));
         while let Poll::Ready(Some(())) = running.poll_next_unpin(context) {}
+
         let mut state = self.state.lock();
         debug_assert!(state.is_running, "invariant E5: one task completes the calls of a worker");
         // Futures may have been added while the lock was released for polling.
@@ -100,7 +103,8 @@ impl BackgroundCalls {
         } else if running.is_empty() {
             // Cleared under the lock, so that a concurrent `add` spawns a new task instead of waking this
             // one.
-            (state.is_running, state.waker) = (false, None);
+            state.is_running = false;
+            state.waker = None;
             return Poll::Ready(());
         } else {
             state.waker = Some(context.waker().clone());

@@ -66,6 +66,7 @@ impl UpdateQueue {
         if queues.waiting >= WAITING_MAX {
             return None;
         }
+
         queues.waiting += 1;
         let partition = Bytes::copy_from_slice(partition);
         let earlier = queues.by_partition.entry(partition.clone()).or_default().waiters.insert(number, None);
@@ -121,12 +122,17 @@ impl Drop for QueuePlace<'_> {
         queue.waiters.remove(&self.number);
         let wakers: SmallVec<[Waker; 2]> =
             queue.waiters.values_mut().take(to_wake).filter_map(Option::take).collect();
+
         let ended = if queue.waiters.is_empty() { queues.by_partition.remove(&self.partition) } else { None };
         queues.waiting -= 1;
         self.queue.has_waiters.store(queues.waiting > 0, Ordering::Relaxed);
+
+        // Dropping the queue's pin takes the token's mutex, which must not happen under this lock.
         drop(queues);
         drop(ended);
-        wakers.into_iter().for_each(Waker::wake);
+        for waker in wakers {
+            waker.wake();
+        }
     }
 }
 

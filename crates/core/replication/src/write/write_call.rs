@@ -121,6 +121,7 @@ pub(crate) fn store_on_fallback(
             if stored == [HintOutcome::Accepted] { Ok(()) } else { Err(ReplicaOutcome::Failed) }
         }));
     }
+
     let core = Arc::clone(&coordinator.core);
     let request = HintsRequest { purpose: HintsPurpose::Fallback(target), hints: vec![hint] };
     let body = view.encode(ReplicaRequest::Hints(request));

@@ -32,11 +32,14 @@ fn write_with_a_context_keeps_an_added_cell_that_its_coordinator_has_missed() {
         cluster.sim.run(async {
             cluster.mark_down(1, &[0]);
             let added = cluster.put(1, cluster.mutate("k", [set_in(Bytes::new(), 3, "x")])).await.unwrap();
-            (1..3).for_each(|node| cluster.link(node, link));
+            for node in 1..3 {
+                cluster.link(node, link);
+            }
             let write = cluster.write(&key("k"), "b", level).with_context(added.context);
-            let is_applied = match is_logged {
-                true => cluster.nodes[0].coordinator.put_logged(&[write]).await.is_ok(),
-                false => cluster.put(0, write).await.is_ok(),
+            let is_applied = if is_logged {
+                cluster.nodes[0].coordinator.put_logged(&[write]).await.is_ok()
+            } else {
+                cluster.put(0, write).await.is_ok()
             };
             let stored = cluster.stored_texts(0).join(",");
             assert_eq!(

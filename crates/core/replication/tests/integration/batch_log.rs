@@ -135,7 +135,9 @@ fn replay_crosses_to_another_data_center_once() {
             cluster.pause(REPLAY_MS).await;
         });
         assert_eq!(relays(&cluster).len(), 1);
-        (0..6).for_each(|node| assert_eq!(cluster.stored_texts(node), ["a", "a"]));
+        for node in 0..6 {
+            assert_eq!(cluster.stored_texts(node), ["a", "a"]);
+        }
     }
 }
 
@@ -169,7 +171,9 @@ fn logged_batch_survives_a_restart() {
 fn leaving_node_passes_on_a_batch_that_it_cannot_replay() {
     let cluster = RequestTestCluster::new(3, 1).with_wide_table(LastWriteWins);
     cluster.sim.run(async {
-        (1..3).for_each(|node| cluster.link(node, LinkState::Unreachable));
+        for node in 1..3 {
+            cluster.link(node, LinkState::Unreachable);
+        }
         let failure = put_logged(&cluster, pair(&cluster, "a")).await.unwrap_err();
         assert_eq!((failure.index, failure.error.applied), (None, Some(WriteApplied::Maybe)));
         assert!(cluster.stored_texts(0).is_empty());
@@ -182,7 +186,9 @@ fn leaving_node_passes_on_a_batch_that_it_cannot_replay() {
         }
         cluster.pause(2000).await;
         assert_eq!(logged(&cluster), [0, 1, 1]);
-        cluster.nodes.iter().for_each(|node| node.store.read_only.store(false, Ordering::SeqCst));
+        for node in &cluster.nodes {
+            node.store.read_only.store(false, Ordering::SeqCst);
+        }
         cluster.pause(REPLAY_MS).await;
         assert_eq!([cluster.stored_texts(1), cluster.stored_texts(2)].concat(), ["a", "a"]);
     });
@@ -202,7 +208,9 @@ fn rest_of_a_batch_is_applied_if_one_table_is_dropped_meanwhile() {
             let runtime = &*cluster.nodes[0].core.runtime;
             assert!(timeout(runtime, Duration::from_micros(100), &mut batch).await.is_none());
         }
-        (0..3).for_each(|node| cluster.drop_table(node, &cluster.siblings));
+        for node in 0..3 {
+            cluster.drop_table(node, &cluster.siblings);
+        }
         let failure = batch.await.unwrap_err();
         assert!(failure.is_rest_applied && failure.index == Some(0), "{failure:?}");
         cluster.pause(100).await;
@@ -229,7 +237,9 @@ fn nothing_is_logged_or_applied_if_one_write_is_unavailable() {
 #[test]
 fn batch_acknowledged_by_one_replica_stays_logged() {
     let cluster = RequestTestCluster::wide(LastWriteWins);
-    cluster.nodes[1..].iter().for_each(|node| node.store.read_only.store(true, Ordering::SeqCst));
+    for node in &cluster.nodes[1..] {
+        node.store.read_only.store(true, Ordering::SeqCst);
+    }
     cluster.sim.run(async {
         put_logged(
             &cluster,

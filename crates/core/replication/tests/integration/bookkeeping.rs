@@ -55,7 +55,9 @@ fn expired_values_count_towards_neither_limit() {
 fn logged_batches_leave_one_entry_for_each_coordinator_while_a_replica_is_down() {
     for level in [Any, One, Quorum] {
         let cluster = RequestTestCluster::new(3, 3);
-        (0..2).for_each(|node| cluster.mark_down(node, &[2]));
+        for node in 0..2 {
+            cluster.mark_down(node, &[2]);
+        }
         cluster.sim.run(async {
             for n in 0..60 {
                 let keys = [format!("row {}", n % 3), format!("entry {n}")];

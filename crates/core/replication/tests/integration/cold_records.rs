@@ -91,9 +91,10 @@ fn retry_is_rejected_while_the_only_replica_that_knows_it_cannot_read_the_record
     for (is_pool_full, is_latest) in [(true, true), (true, false), (false, true), (false, false)] {
         let cluster = RequestTestCluster::new(2, 2);
         let stores = [0, 1].map(|node| &cluster.nodes[node].store);
-        let write = match is_latest {
-            true => latest_write(&cluster, None),
-            false => cluster.blind_write(&key("k"), "v", Consistency::One),
+        let write = if is_latest {
+            latest_write(&cluster, None)
+        } else {
+            cluster.blind_write(&key("k"), "v", Consistency::One)
         };
         let write = PutRequest { request_id: Some([1; 16]), consistency: Consistency::One, ..write };
         stores[0].overloaded.store(true, Ordering::SeqCst);
@@ -123,7 +124,9 @@ fn replica_that_loses_the_range_while_waiting_does_not_apply_the_write() {
     let key = (0..1000).map(|i| key(&format!("k{i}"))).find(|key| owners(key).contains(&host(1))).unwrap();
     let change = async {
         cluster.pause(5).await;
-        (0..2).for_each(|node| cluster.set_layouts(node, &[&next], next.version));
+        for node in 0..2 {
+            cluster.set_layouts(node, &[&next], next.version);
+        }
     };
     let (put, ()) = cluster.sim.run(join(cluster.put(0, cluster.write(&key, "v", Consistency::One)), change));
     put.unwrap();

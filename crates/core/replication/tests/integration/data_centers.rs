@@ -31,7 +31,9 @@ fn members(nodes: impl Iterator<Item = usize>) -> Vec<Member> {
 #[test]
 fn local_read_does_not_speculate_in_another_data_center() {
     let cluster = two_centers();
-    (1..3).for_each(|node| cluster.link(node, LinkState::RequestLost));
+    for node in 1..3 {
+        cluster.link(node, LinkState::RequestLost);
+    }
     cluster.sim.run(cluster.get(0, cluster.read(&key("k"), Consistency::LocalQuorum))).unwrap_err();
     assert_eq!(cluster.net.calls.lock().unwrap().len(), 2);
 }
@@ -43,13 +45,17 @@ fn slow_local_read_repair_and_scan_stay_in_their_data_center() {
         cluster.mark_down(0, &[1, 2, 3, 4, 5]);
         cluster.put(0, cluster.blind_write(&key("k"), "v", Consistency::One)).await.unwrap();
         cluster.mark_down(0, &[]);
-        (1..3).for_each(|node| cluster.link(node, LinkState::Slow(150)));
+        for node in 1..3 {
+            cluster.link(node, LinkState::Slow(150));
+        }
         let read = GetRequest {
             timeout: Duration::from_secs(2),
             ..cluster.read(&key("k"), Consistency::LocalQuorum)
         };
         assert_eq!(visible_values(cluster.get(0, read).await.unwrap()), ["v"]);
-        (1..3).for_each(|node| cluster.link(node, LinkState::RequestLost));
+        for node in 1..3 {
+            cluster.link(node, LinkState::RequestLost);
+        }
         assert!(scan(&cluster, 0, Consistency::LocalQuorum, None, 10).await.is_err());
     });
     let calls = cluster.net.calls.lock().unwrap();
@@ -192,7 +198,9 @@ fn coordinator_learns_of_a_newer_layout_behind_the_relay() {
 fn write_that_was_sent_twice_may_have_been_applied() {
     for (link, applied) in [(LinkState::Up, WriteApplied::No), (LinkState::Slow(30), WriteApplied::Maybe)] {
         let cluster = two_centers();
-        cluster.nodes.iter().for_each(|node| node.store.overloaded.store(true, Ordering::SeqCst));
+        for node in &cluster.nodes {
+            node.store.overloaded.store(true, Ordering::SeqCst);
+        }
         cluster.link(5, link);
         let mut write = cluster.write(&key("k"), "v", Consistency::All);
         write.table = Arc::clone(&cluster.latest);
@@ -240,10 +248,14 @@ fn relay_executes_a_late_request_but_does_not_pass_it_on() {
 
 /// Writes `k` while the other data centre is unreachable. Returns the replica after which the only hint is named.
 async fn write_while_cut(cluster: &RequestTestCluster) -> HostId {
-    (3..6).for_each(|node| cluster.link(node, LinkState::Unreachable));
+    for node in 3..6 {
+        cluster.link(node, LinkState::Unreachable);
+    }
     cluster.put(0, cluster.write(&key("k"), "v", Consistency::LocalQuorum)).await.unwrap();
     cluster.pause(10).await;
-    (3..6).for_each(|node| cluster.link(node, LinkState::Up));
+    for node in 3..6 {
+        cluster.link(node, LinkState::Up);
+    }
     let targets = hinted(cluster);
     assert_eq!((targets.len(), targets[0].1), (1, 1));
     let Center { center, first } = targets[0].0 else { panic!("{targets:?}") };
@@ -290,7 +302,9 @@ fn replica_that_misses_the_hint_of_its_data_center_gets_its_own() {
 fn remove_member(cluster: &RequestTestCluster, gone: HostId, down: &[usize]) -> Vec<usize> {
     let staying: Vec<usize> = (0..6).filter(|node| host(*node) != gone).collect();
     let next = Arc::new(cluster.layout.next(3, members(staying.iter().copied()), Vec::new()));
-    (1..6).for_each(|node| cluster.set_layouts(node, &[&next], 3));
+    for node in 1..6 {
+        cluster.set_layouts(node, &[&next], 3);
+    }
     let parts = ViewParts { layouts: vec![next], read_version: 3, ..cluster.parts(0, down) };
     cluster.nodes[0].views.set(View::build(parts, None));
     staying
@@ -328,7 +342,9 @@ fn shared_hint_stays_until_a_copy_is_stored_for_an_owner() {
     let hints = &cluster.nodes[0].hints;
     cluster.sim.run(async {
         write_while_cut(&cluster).await;
-        (3..6).for_each(|node| hints.set_paused(Some(Node(host(node))), true));
+        for node in 3..6 {
+            hints.set_paused(Some(Node(host(node))), true);
+        }
         hints.config.target_bytes_max.set(0);
         start_delivery(&cluster, 0);
         cluster.pause(1000).await;
@@ -358,7 +374,9 @@ fn leaving_node_without_room_moves_the_copies_of_a_shared_hint() {
 fn queues_with_a_common_receiver_share_its_rate() {
     const RATE: u64 = 120 << 10;
     let cluster = two_centers();
-    cluster.nodes.iter().for_each(|node| node.hints.config.rate_bytes.set(RATE));
+    for node in &cluster.nodes {
+        node.hints.config.rate_bytes.set(RATE);
+    }
     cluster.sim.run(async {
         // At that rate, each queue waits for more than half a second after it has sent this value.
         cluster.put(0, cluster.write(&key("k"), &"v".repeat(90_000), Consistency::All)).await.unwrap();
@@ -383,13 +401,17 @@ fn leaving_node_hands_over_the_hint_of_a_data_center_that_is_down() {
     cluster.sim.run(async {
         write_while_cut(&cluster).await;
         let next = Arc::new(cluster.layout.next(3, members(1..6), Vec::new()));
-        (1..6).for_each(|node| cluster.set_layouts(node, &[&next], 3));
+        for node in 1..6 {
+            cluster.set_layouts(node, &[&next], 3);
+        }
         let parts = ViewParts { layouts: vec![next], read_version: 3, ..cluster.parts(0, &[3, 4, 5]) };
         cluster.nodes[0].views.set(View::build(parts, None));
         start_delivery(&cluster, 0);
         cluster.pause(2000).await;
         assert_eq!((cluster.nodes[0].hints.count(), holders(&cluster)), (0, vec![0, 1, 2]));
-        (1..3).for_each(|node| start_delivery(&cluster, node));
+        for node in 1..3 {
+            start_delivery(&cluster, node);
+        }
         cluster.pause(1000).await;
     });
     assert_eq!(holders(&cluster).len(), 6);

@@ -147,8 +147,11 @@ fn retry_supersedes_writes_acknowledged_before_the_first_attempt() {
         let token = cluster.layout.token(&text_table(), &key);
         let mut write = cluster.write(&key, "next", Consistency::Quorum);
         (write.table, write.request_id) = (Arc::clone(&cluster.latest), Some(ID));
-        let sync_ms =
-            |ms| holders.iter().for_each(|at| cluster.nodes[*at].store.sync_ms.store(ms, Ordering::SeqCst));
+        let sync_ms = |ms| {
+            for at in holders.iter() {
+                cluster.nodes[*at].store.sync_ms.store(ms, Ordering::SeqCst);
+            }
+        };
         cluster.sim.run(async {
             let written = Micros(cluster.wall().0 + 3_600_000_000);
             let value = RecordValue { written, expires: None, data: Some("ahead".into()) };

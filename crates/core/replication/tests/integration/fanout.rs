@@ -62,7 +62,9 @@ fn mask_of(target: &RequestTarget, node: usize) -> Mask {
 fn joining() -> (RequestTestCluster, Key, Key) {
     let cluster = RequestTestCluster::with_joiners(3, 4, 3);
     let next = Arc::new(cluster.layout.next(3, (0..4).map(member).collect(), Vec::new()));
-    (0..4).for_each(|node| cluster.set_layouts(node, &[&cluster.layout, &next], 2));
+    for node in 0..4 {
+        cluster.set_layouts(node, &[&cluster.layout, &next], 2);
+    }
     let (moving, staying) = (cluster.key_at(&next, 3, &[3]), cluster.key_at(&next, 3, &[0, 1, 2]));
     (cluster, moving, staying)
 }

@@ -245,7 +245,9 @@ fn dead_replica_with_the_lowest_latency_is_soon_deprioritized() {
         cluster.link(1, LinkState::RequestLost);
         let mut slowest = 0;
         for _ in 0..100 {
-            (0..20).for_each(|_| latency(2).observe(std::time::Duration::from_millis(80)));
+            for _ in 0..20 {
+                latency(2).observe(std::time::Duration::from_millis(80));
+            }
             let began = cluster.sim.now_ms();
             cluster.values(0, &key("k"), Consistency::Quorum).await;
             slowest = slowest.max(cluster.sim.now_ms() - began);

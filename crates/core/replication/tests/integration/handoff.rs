@@ -52,7 +52,9 @@ fn one_key_is_sent_once_and_many_keys_in_one_message() {
         cluster.mark_down(0, &[]);
         assert!(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(10)).await);
         assert_eq!(sent(&cluster), (1, 50));
-        (0..50).for_each(|name| assert_eq!(cluster.stored_values(2, &key(&format!("k{name}"))), ["v19"]));
+        for name in 0..50 {
+            assert_eq!(cluster.stored_values(2, &key(&format!("k{name}"))), ["v19"]);
+        }
         let stats = &cluster.nodes[0].hints.stats()[0];
         assert_eq!((stats.delivered, stats.dropped.total(), stats.rate_bytes), (kept, 0, None));
     });
@@ -248,12 +250,18 @@ fn a_hint_for_a_node_that_loses_the_key_goes_to_the_new_owners_too() {
         let at = KeyAddress { table: cluster.siblings.id, token, key: key.clone() };
         hints.add(host(loser), Hint { created: cluster.wall(), epoch: 0, at, record: record.clone() });
         // Only the joining owner can replace the losing node in the next layout.
-        (0..4).for_each(|node| cluster.set_layouts(node, &[&cluster.layout, &next], 2));
+        for node in 0..4 {
+            cluster.set_layouts(node, &[&cluster.layout, &next], 2);
+        }
         cluster.link(3, LinkState::RequestLost);
-        (1..3).filter(|n| *n != loser).for_each(|n| cluster.link(n, LinkState::RequestLost));
+        for n in (1..3).filter(|n| *n != loser) {
+            cluster.link(n, LinkState::RequestLost);
+        }
         start_delivery(&cluster, 0);
         cluster.pause(5_000).await;
-        (1..4).for_each(|node| cluster.link(node, LinkState::Up));
+        for node in 1..4 {
+            cluster.link(node, LinkState::Up);
+        }
         assert!(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(60)).await);
         assert_eq!(
             (cluster.stored_values(loser, &key), cluster.stored_values(3, &key)),
@@ -323,7 +331,9 @@ fn leaving_node_delivers_its_hints_or_moves_them_to_another_node() {
     cluster.sim.run(async {
         cluster.mark_down(0, &[1, 2]);
         cluster.put(0, cluster.write(&key, "v", Consistency::One)).await.unwrap();
-        (0..4).for_each(|node| leaving(node, &[2]));
+        for node in 0..4 {
+            leaving(node, &[2]);
+        }
         start_delivery(&cluster, 0);
         assert!(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(10)).await);
         assert_eq!(cluster.stored_values(1, &key), ["v"]);
@@ -335,7 +345,9 @@ fn leaving_node_delivers_its_hints_or_moves_them_to_another_node() {
             .find(|node| cluster.nodes[*node].hints.count() == 1)
             .expect("another node stores the hint");
         start_delivery(&cluster, holder);
-        (1..4).for_each(|node| leaving(node, &[]));
+        for node in 1..4 {
+            leaving(node, &[]);
+        }
         assert!(wait_delivered(&cluster.nodes[holder], None, Duration::from_secs(10)).await);
         assert_eq!(cluster.stored_values(2, &key), ["v"]);
     });

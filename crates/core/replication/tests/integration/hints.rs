@@ -76,7 +76,9 @@ fn a_down_replica_gets_what_it_missed() {
         assert!(cluster.stored_values(2, &key("k0")).is_empty());
         cluster.mark_down(0, &[]);
         assert!(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(10)).await);
-        (0..100).for_each(|i| assert_eq!(cluster.stored_values(2, &key(&format!("k{i}"))), ["v"]));
+        for i in 0..100 {
+            assert_eq!(cluster.stored_values(2, &key(&format!("k{i}"))), ["v"]);
+        }
         let stats = cluster.nodes[0].hints.stats();
         assert_eq!(
             (stats[0].target, stats[0].count, stats[0].bytes, stats[0].delivered),

@@ -122,10 +122,14 @@ fn level_is_met_in_every_active_layout_and_a_stale_coordinator_retries() {
     let next = Arc::new(cluster.layout.next(3, (0..4).map(member).collect(), Vec::new()));
     cluster.sim.run(async {
         let keys = fill(&cluster).await;
-        (0..4).for_each(|node| cluster.set_layouts(node, &[&cluster.layout, &next], 2));
+        for node in 0..4 {
+            cluster.set_layouts(node, &[&cluster.layout, &next], 2);
+        }
         assert_eq!(lookup(&cluster, Consistency::All, 10).await.unwrap(), keys);
         assert!(keys.iter().any(|key| cluster.stored_values(3, key) == ["v"]));
-        (1..4).for_each(|node| cluster.set_layouts(node, &[&next], 3));
+        for node in 1..4 {
+            cluster.set_layouts(node, &[&next], 3);
+        }
         assert!(lookup(&cluster, Consistency::Quorum, 10).await.is_err());
         let learn = async {
             cluster.pause(100).await;

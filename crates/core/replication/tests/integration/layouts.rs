@@ -22,7 +22,9 @@ fn joining() -> (RequestTestCluster, Arc<Layout>, Key) {
 }
 
 fn activate_both(cluster: &RequestTestCluster, next: &Arc<Layout>, nodes: &[usize]) {
-    nodes.iter().for_each(|node| cluster.set_layouts(*node, &[&cluster.layout, next], 2));
+    for node in nodes {
+        cluster.set_layouts(*node, &[&cluster.layout, next], 2);
+    }
 }
 
 #[test]
@@ -114,7 +116,9 @@ fn read_under_a_retired_layout_is_rejected() {
     let (cluster, next, key) = joining();
     cluster.sim.run(async {
         cluster.put(0, cluster.write(&key, "v", Consistency::All)).await.unwrap();
-        [1, 2, 3].iter().for_each(|node| cluster.set_layouts(*node, &[&next], 3));
+        for node in [1, 2, 3] {
+            cluster.set_layouts(node, &[&next], 3);
+        }
         let error = cluster.get(0, cluster.read(&key, Consistency::Quorum)).await.unwrap_err();
         assert!(matches!(error.code, ErrorCode::ReadTimeout | ErrorCode::ReadFailure), "{error}");
         // A coordinator that is ahead of its replicas waits for them to catch up.
@@ -149,7 +153,9 @@ fn coordinator_using_a_retired_layout_catches_up_and_retries() {
     let key =
         (0..1000).map(|i| dunlin_testcluster::key(&format!("k{i}"))).find(lost).expect("some key moved");
     cluster.set_layouts(0, &[&cluster.layout, &next], 3);
-    [1, 2, 3].iter().for_each(|node| cluster.set_layouts(*node, &[&next], 3));
+    for node in [1, 2, 3] {
+        cluster.set_layouts(node, &[&next], 3);
+    }
     cluster.sim.run(async {
         let learn = async {
             cluster.pause(50).await;
@@ -186,14 +192,18 @@ fn write_is_retried_when_the_replicas_have_dropped_their_newer_layout() {
     let (cluster, next, key) = joining();
     let abort = aborting(&cluster);
     activate_both(&cluster, &next, &[0]);
-    (1..4).for_each(|node| cluster.set_layouts(node, &[&cluster.layout, &next, &abort], 2));
+    for node in 1..4 {
+        cluster.set_layouts(node, &[&cluster.layout, &next, &abort], 2);
+    }
     cluster.sim.run(async {
         let learn = async {
             cluster.pause(100).await;
             activate_both(&cluster, &next, &[1, 2, 3]);
             let views = &cluster.nodes[0].views;
             assert!(views.is_behind());
-            (1..4).for_each(|node| views.lower_report(host(node), 3, views.report_count()));
+            for node in 1..4 {
+                views.lower_report(host(node), 3, views.report_count());
+            }
         };
         let (outcome, ()) = futures::join!(cluster.put(0, cluster.write(&key, "v", Consistency::All)), learn);
         outcome.unwrap();
@@ -221,7 +231,9 @@ fn read_under_a_dropped_layout_is_retried() {
 fn write_under_a_dropped_candidate_on_a_retired_layout_is_rejected() {
     let (cluster, next, key) = joining();
     cluster.set_layouts(0, &[&cluster.layout, &next, &aborting(&cluster)], 2);
-    (1..4).for_each(|node| cluster.set_layouts(node, &[&next], 3));
+    for node in 1..4 {
+        cluster.set_layouts(node, &[&next], 3);
+    }
     cluster.sim.run(async {
         cluster.put(0, cluster.write(&key, "v", Consistency::Quorum)).await.unwrap_err();
         assert!((1..4).all(|node| cluster.stored_values(node, &key).is_empty()));
@@ -247,11 +259,15 @@ fn write_waits_for_a_replica_that_has_only_one_of_two_proposals() {
         let (cluster, [lower, higher]) = proposed_twice();
         let all = [&cluster.layout, &lower, &higher];
         cluster.set_layouts(0, &all, 2);
-        [1, 2, 3, 4].iter().for_each(|node| cluster.set_layouts(*node, &[&cluster.layout, &lower], 2));
+        for node in [1, 2, 3, 4] {
+            cluster.set_layouts(node, &[&cluster.layout, &lower], 2);
+        }
         cluster.sim.run(async {
             let learn = async {
                 cluster.pause(100).await;
-                (1..5).for_each(|node| cluster.set_layouts(node, &all, 2));
+                for node in 1..5 {
+                    cluster.set_layouts(node, &all, 2);
+                }
             };
             let mut write = cluster.write(&dunlin_testcluster::key("k"), "v", Consistency::Quorum);
             if table == 1 {
@@ -267,7 +283,9 @@ fn write_waits_for_a_replica_that_has_only_one_of_two_proposals() {
 fn replica_with_only_one_of_two_proposals_does_not_invalidate_a_quorum() {
     let (cluster, [lower, higher]) = proposed_twice();
     let all = [&cluster.layout, &lower, &higher];
-    (0..5).for_each(|node| cluster.set_layouts(node, &all, 2));
+    for node in 0..5 {
+        cluster.set_layouts(node, &all, 2);
+    }
     let key = cluster.key_at(&higher, 3, &[0, 1, 2]);
     cluster.set_layouts(1, &[&cluster.layout, &lower], 2);
     cluster.link(2, LinkState::Slow(20));
@@ -285,7 +303,9 @@ fn a_scan_ahead_of_its_replicas_waits_for_them() {
         cluster.set_layouts(0, &[&next], 3);
         let learn = async {
             cluster.pause(200).await;
-            [1, 2, 3].iter().for_each(|node| cluster.set_layouts(*node, &[&next], 3));
+            for node in [1, 2, 3] {
+                cluster.set_layouts(node, &[&next], 3);
+            }
         };
         let scan = crate::scan::scan_all(&cluster, 0, Consistency::Two, 10);
         let (found, ()) = futures::join!(scan, learn);

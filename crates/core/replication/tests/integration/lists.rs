@@ -22,9 +22,10 @@ fn appends_are_applied_once_and_in_order_despite_clock_skew_and_retries() {
             let coordinator = &cluster.nodes[0].coordinator;
             cluster.put_ahead_of_first(append(3, "a")).await;
             for request in [append(2, "b"), append(1, "c"), append(2, "b")] {
-                match is_logged {
-                    true => coordinator.put_logged(&[request]).await.unwrap(),
-                    false => drop(cluster.put(0, request).await.unwrap()),
+                if is_logged {
+                    coordinator.put_logged(&[request]).await.unwrap()
+                } else {
+                    drop(cluster.put(0, request).await.unwrap())
                 }
             }
             let row = coordinator.read_row_for(&append(0, ""), &suffix(1)).await.unwrap();

@@ -182,9 +182,12 @@ fn range_deletions_have_no_limit_and_are_spread_over_records() {
 #[test]
 fn nested_range_deletions_are_split_and_keep_their_times() {
     let row = |n: u16| Bytes::from([&suffix(n)[..], &[7]].concat());
-    let range = |n: u16, is_rising: bool| match is_rising {
-        true => KeyRange { start: row(5 * n), ..KeyRange::rows() },
-        false => KeyRange { end: row(u16::MAX - 5 * n), ..KeyRange::rows() },
+    let range = |n: u16, is_rising: bool| {
+        if is_rising {
+            KeyRange { start: row(5 * n), ..KeyRange::rows() }
+        } else {
+            KeyRange { end: row(u16::MAX - 5 * n), ..KeyRange::rows() }
+        }
     };
     for (is_rising, batch) in [(true, 25), (false, 25), (true, 1000)] {
         let cluster = RequestTestCluster::new(1, 1).with_wide_table(LastWriteWins);

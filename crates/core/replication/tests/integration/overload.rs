@@ -9,7 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 fn overload(cluster: &RequestTestCluster, nodes: &[usize]) {
-    nodes.iter().for_each(|node| cluster.nodes[*node].store.overloaded.store(true, Ordering::SeqCst));
+    for node in nodes {
+        cluster.nodes[*node].store.overloaded.store(true, Ordering::SeqCst);
+    }
 }
 
 async fn fail(cluster: &RequestTestCluster, node: usize, table: &Arc<TableDef>) -> Box<ClusterError> {
@@ -23,7 +25,9 @@ fn a_write_that_every_live_replica_rejects_is_applied_nowhere() {
         let cluster = RequestTestCluster::new(nodes, factor);
         let up: Vec<usize> = (0..nodes).filter(|node| Some(*node) != down).collect();
         overload(&cluster, &up);
-        up.iter().for_each(|node| cluster.mark_down(*node, down.as_slice()));
+        for node in &up {
+            cluster.mark_down(*node, down.as_slice());
+        }
         cluster.sim.run(async {
             for (node, table) in
                 up.iter().flat_map(|node| [(*node, &cluster.latest), (*node, &cluster.siblings)])

@@ -51,7 +51,9 @@ impl Join {
     async fn write_to_new_owners(&self) {
         let cluster = &self.cluster;
         let others = (0..4).filter(|node| *node != self.loser);
-        others.for_each(|node| cluster.set_layouts(node, &[&self.next], 3));
+        for node in others {
+            cluster.set_layouts(node, &[&self.next], 3);
+        }
         cluster.put(3, cluster.write(&self.key, "v", Consistency::All)).await.unwrap();
     }
 
@@ -114,7 +116,9 @@ fn a_coordinator_sends_a_write_that_it_applied_late_to_the_new_owners() {
 fn a_write_under_a_layout_that_arrives_later_is_not_cleaned_up() {
     let join = Join::new();
     let (cluster, unowned) = (&join.cluster, &join.cluster.nodes[3].core.observer);
-    (0..3).for_each(|node| cluster.set_layouts(node, &[&cluster.layout, &join.next], 2));
+    for node in 0..3 {
+        cluster.set_layouts(node, &[&cluster.layout, &join.next], 2);
+    }
     cluster.sim.run(cluster.put(0, cluster.blind_write(&join.key, "v", Consistency::All))).unwrap();
     assert!(cluster.nodes[3].core.views.is_behind(), "cleanup waits for the layout");
     cluster.set_layouts(3, &[&cluster.layout, &join.next], 2);
@@ -125,7 +129,9 @@ fn a_write_under_a_layout_that_arrives_later_is_not_cleaned_up() {
 fn a_hint_that_reached_only_a_former_owner_is_kept() {
     let join = Join::new();
     let (cluster, hints) = (&join.cluster, &join.cluster.nodes[join.loser].hints);
-    (0..4).for_each(|node| cluster.link(node, LinkState::RequestLost));
+    for node in 0..4 {
+        cluster.link(node, LinkState::RequestLost);
+    }
     // The target is no member, so the hint goes to the owners, of which only this node is reachable.
     assert!(
         hints.add(
@@ -213,7 +219,9 @@ fn a_coordinator_that_becomes_an_owner_rejects_its_own_write_if_that_was_delayed
             cluster.pause(100).await;
             if is_purged {
                 let purged = RangeEvent::HorizonInherited(TokenRange::ALL, cluster.wall());
-                cluster.nodes.iter().for_each(|node| node.core.ranges.apply(table.id, purged));
+                for node in &cluster.nodes {
+                    node.core.ranges.apply(table.id, purged);
+                }
             }
             adopt_layout(3);
         };
@@ -265,7 +273,9 @@ fn a_read_whose_repair_arrives_after_a_purge_is_repeated() {
         cluster.put(1, cluster.write(&key("k"), "v", Consistency::Quorum)).await.unwrap();
         cluster.pause(1000).await;
         // The exchange ends while the read waits for the other replicas.
-        (1..3).for_each(|node| cluster.link(node, LinkState::Slow(5)));
+        for node in 1..3 {
+            cluster.link(node, LinkState::Slow(5));
+        }
         let now = cluster.wall();
         purge(&cluster, 0, cluster.siblings.id, now, Micros(now.0 + 2000));
         assert_eq!(cluster.values(0, &key("k"), Consistency::All).await, ["v"]);

@@ -103,7 +103,9 @@ fn a_write_that_too_few_acknowledge_may_be_applied() {
 fn a_forwarded_write_is_never_sent_twice() {
     let cluster = RequestTestCluster::new(4, 3);
     let key = cluster.key_at(&cluster.layout, 3, &[1, 2, 3]);
-    (1..4).for_each(|node| cluster.link(node, LinkState::ResponseLost));
+    for node in 1..4 {
+        cluster.link(node, LinkState::ResponseLost);
+    }
     cluster.sim.run(async {
         let error = cluster.put(0, cluster.write(&key, "v", Consistency::One)).await.unwrap_err();
         assert_eq!((error.code, error.applied), (ErrorCode::WriteTimeout, Some(WriteApplied::Maybe)));

@@ -138,7 +138,9 @@ fn joining_coordinator_does_not_take_a_table_for_small() {
     let next = Arc::new(cluster.layout.next(3, (0..4).map(member).collect(), Vec::new()));
     cluster.sim.run(async {
         let keys = fill(&cluster, 200).await;
-        (0..4).for_each(|node| cluster.set_layouts(node, &[&cluster.layout, &next], 2));
+        for node in 0..4 {
+            cluster.set_layouts(node, &[&cluster.layout, &next], 2);
+        }
         let batch = scan(&cluster, 3, Consistency::One, None, 1).await.unwrap();
         assert_eq!(batch.entries[0].key, keys[0]);
     });

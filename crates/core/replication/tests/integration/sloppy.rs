@@ -80,8 +80,12 @@ fn fallback_replicas_meet_the_level_and_deliver_their_hints() {
             read.table = write(&cluster, mode, &key, "", Consistency::One).table;
             assert_eq!(cluster.get(4, read).await.unwrap_err().code, ErrorCode::Unavailable);
             hand_off(&cluster).await;
-            (0..3).for_each(|node| assert_eq!(cluster.stored_values(node, &key), ["v"]));
-            (3..6).for_each(|node| assert!(cluster.stored_values(node, &key).is_empty()));
+            for node in 0..3 {
+                assert_eq!(cluster.stored_values(node, &key), ["v"]);
+            }
+            for node in 3..6 {
+                assert!(cluster.stored_values(node, &key).is_empty());
+            }
         });
     }
 }
@@ -100,7 +104,9 @@ fn fallback_replicas_store_the_write_when_all_owners_are_down() {
             // The writes are concurrent: a siblings table keeps both, and a last_write_wins table keeps the
             // later.
             let expected: &[&str] = if mode == ConflictMode::Siblings { &["a", "b"] } else { &["b"] };
-            (0..3).for_each(|node| assert_eq!(cluster.stored_values(node, &key), expected));
+            for node in 0..3 {
+                assert_eq!(cluster.stored_values(node, &key), expected);
+            }
         });
     }
 }
@@ -116,7 +122,9 @@ fn a_write_with_no_owner_up_returns_a_context_that_supersedes_it() {
         second.change().context = first.context;
         cluster.put(5, second).await.unwrap();
         hand_off(&cluster).await;
-        (0..3).for_each(|node| assert_eq!(cluster.stored_values(node, &key), ["b"]));
+        for node in 0..3 {
+            assert_eq!(cluster.stored_values(node, &key), ["b"]);
+        }
     });
 }
 

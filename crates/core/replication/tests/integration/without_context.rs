@@ -121,7 +121,9 @@ fn concurrent_writes_at_different_replicas_become_siblings() {
 #[test]
 fn a_write_whose_read_fails_is_not_applied() {
     let cluster = RequestTestCluster::new(3, 3);
-    [1, 2].into_iter().for_each(|node| cluster.link(node, LinkState::ResponseLost));
+    for node in [1, 2] {
+        cluster.link(node, LinkState::ResponseLost);
+    }
     cluster.sim.run(async {
         let error = cluster.put(0, cluster.write(&key("k"), "v", Quorum)).await.unwrap_err();
         assert_eq!((error.code, error.applied), (ErrorCode::WriteTimeout, Some(WriteApplied::No)));
@@ -164,7 +166,9 @@ fn a_partial_update_with_a_context_needs_the_row_that_it_supersedes() {
     cluster.sim.run(async {
         let seen = put_behind_stale(&cluster, set_cells(&cluster, &[(1, Some("kept"))], Quorum)).await;
         let update = set_cells(&cluster, &[(2, Some("new"))], One).with_context(Some(seen));
-        [0, 1].into_iter().for_each(|node| cluster.link(node, LinkState::Unreachable));
+        for node in [0, 1] {
+            cluster.link(node, LinkState::Unreachable);
+        }
         let error = cluster.put(STALE, update.clone()).await.unwrap_err();
         assert_eq!((error.code, error.applied), (ErrorCode::Stale, Some(WriteApplied::No)));
         cluster.link(1, LinkState::Up);

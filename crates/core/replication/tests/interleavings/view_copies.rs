@@ -65,7 +65,9 @@ fn copy_is_never_older_than_a_view_that_another_worker_has_seen() {
         let threads = [spawn(move || publishing.set(View::new(3))), spawn(move || drop(renewing.load()))];
         let seen = main.peek().fence.read;
         assert!(worker.peek().fence.read >= seen);
-        threads.into_iter().for_each(|thread| thread.join().unwrap());
+        for thread in threads {
+            thread.join().unwrap();
+        }
         assert_eq!(worker.peek().fence.read, 3);
     });
 }

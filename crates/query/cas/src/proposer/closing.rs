@@ -46,6 +46,7 @@ impl ClosingQueues {
         if self.background.core.runtime.mono() < *self.unbatched_until.lock() {
             return self.send(replica, vec![request]);
         }
+
         let (batch, is_first) = match self.queues.lock().entry(replica) {
             Entry::Vacant(entry) => {
                 entry.insert(Vec::new());
@@ -60,6 +61,7 @@ impl ClosingQueues {
                 (std::mem::take(queue), false)
             }
         };
+
         self.send(replica, batch);
         if is_first {
             self.background.add(Box::pin(Arc::clone(self).flush_periodically(replica)));

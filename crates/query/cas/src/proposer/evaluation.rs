@@ -58,8 +58,8 @@ impl<'a> BatchEvaluation<'a> {
         mut state: QuorumReads,
         now: Micros,
     ) -> Result<BatchEvaluation<'a>, DecodeError> {
-        let (committed, pending) = (proposal.committed(), proposal.pending());
-        state.rows.merge_encoded(committed.rows.as_ref())?;
+        let pending = proposal.pending();
+        state.rows.merge_encoded(proposal.committed().rows.as_ref())?;
         state.rows.merge_encoded(pending.rows.as_ref())?;
         let receipts: usize = pending.receipts.iter().map(|receipt| receipt_size(&receipt.outcome)).sum();
         let bytes = receipts + pending.rows.as_ref().map_or(0, RecordBytes::length);
@@ -119,17 +119,21 @@ impl<'a> BatchEvaluation<'a> {
             request_id: write.id.to_request_id(),
             scope,
         };
+
         let receipts =
             [&self.state.receipts, &self.proposal.committed().receipts, &self.proposal.pending().receipts];
         if let Some(receipt) = receipts.into_iter().flatten().find(|receipt| receipt.id == write.id) {
             // Invariant P4: if this attempt fails, it must not deny what an earlier one has done.
             submission.mark_proposed();
             let mut outcome = self.repeat(receipt, write, evaluator, input);
-            if let (ProposeOutcome::Applied { written, rows }, true) = (&mut outcome, write.returns_rows) {
+            if write.returns_rows
+                && let ProposeOutcome::Applied { written, rows } = &mut outcome
+            {
                 self.repeat_deletions(write, *written, scope).add_to(rows).map_err(corrupt)?;
             }
             return Ok(outcome);
         }
+
         let seen = input.current.map(Record::written_max).unwrap_or_default().max(self.state.written);
         let version = self.proposal.next_version(core.clock.tick_after(seen, self.now));
         debug_assert!(
@@ -138,31 +142,49 @@ impl<'a> BatchEvaluation<'a> {
         );
         let decision =
             if self.state.covers(write) { evaluator.evaluate(input) } else { Err(too_many_rows()) };
-        let (mut outcome, mut record) = self.execute(decision, input.current, version, scope);
+        let (outcome, mut record) = self.execute(decision, input.current, version, scope);
         if let Some(whole) = record.take_if(|_| !write.deleted.is_empty()) {
-            let (coordinator, at) = (&self.proposer.coordinator, (voters.table(), &voters.partition));
+            let coordinator = &self.proposer.coordinator;
+            let at = (voters.table(), &voters.partition);
             let split = coordinator.split_nested_ranges(at, whole, voters.target.level, submission.deadline);
             record = Some(Box::pin(split).await);
         }
+
+        // These are the last checks that may fail: once it is marked, the statement can no longer be withdrawn.
         record.iter().try_for_each(|record| self.check_space(record))?;
         if core.remaining(submission.deadline).is_zero() || !submission.mark_proposed() {
             return Err(
                 voters.timed_out("the statement timed out while it waited for the partition's proposer")
             );
         }
+        Ok(self.propose(write, version, outcome, record))
+    }
+
+    /// Adds an evaluated write to the proposal, and to the state on which the next one is evaluated.
+    fn propose(
+        &mut self,
+        write: &ProposedWrite,
+        version: ChangeVersion,
+        mut outcome: ProposeOutcome,
+        record: Option<Record>,
+    ) -> ProposeOutcome {
         if matches!(outcome, ProposeOutcome::Applied { .. }) {
             self.proposal.use_version(version);
         }
+
         if let Some(record) = record {
-            if let (ProposeOutcome::Applied { rows, .. }, true) = (&mut outcome, write.returns_rows) {
+            if write.returns_rows
+                && let ProposeOutcome::Applied { rows, .. } = &mut outcome
+            {
                 *rows = Some(RecordBytes::from_record(&record));
             }
             self.bytes += record.approximate_size();
             self.state.rows.merge(record.clone());
             self.added.merge(record);
         }
+
         self.add_receipt(write, version.written, &outcome);
-        Ok(outcome)
+        outcome
     }
 
     /// Returns the outcome of a decision, and the record that it writes.
@@ -178,6 +200,7 @@ impl<'a> BatchEvaluation<'a> {
             Ok(CasDecision::Reject(result)) => return (ProposeOutcome::NotApplied(result), None),
             Err(error) => return (failed(error), None),
         };
+
         let request = PutRequest {
             table: self.voters.table().clone(),
             mutation: Mutation { partition: self.voters.partition.clone(), changes },
@@ -214,6 +237,7 @@ impl<'a> BatchEvaluation<'a> {
         if let ReceiptOutcome::NotApplied(result) = &mut outcome {
             result.take_if(|result| result.len() > RECEIPT_RESULT_BYTES_MAX);
         }
+
         let expires = Micros(self.now.max(written).0.saturating_add(RECEIPT_LIFETIME_US));
         let receipt = Receipt { id: write.id, written, expires, fingerprint: write.fingerprint, outcome };
         self.proposal.pending_mut().receipts.push(receipt);
@@ -231,6 +255,7 @@ impl<'a> BatchEvaluation<'a> {
         if receipt.fingerprint != write.fingerprint {
             return failed(invalid("the request id was already used for another statement: use a new id"));
         }
+
         count(&self.proposer.stats.duplicates);
         self.proposer.core.runtime.event("paxos_duplicate", self.voters.target.token.0, 0);
         match &receipt.outcome {
@@ -257,7 +282,9 @@ impl<'a> BatchEvaluation<'a> {
         for range in &write.deleted {
             let deletion = CasDecision::Apply([Change::from(ChangeKind::DeleteRange(range.clone()))].into());
             let (_, record) = self.execute(Ok(deletion), None, version, scope);
-            record.into_iter().for_each(|record| all.merge(record));
+            if let Some(record) = record {
+                all.merge(record);
+            }
         }
         all
     }
@@ -269,6 +296,7 @@ impl<'a> BatchEvaluation<'a> {
             "invariant P5: every change is proposed with its receipt"
         );
         self.state.repairs.add_to(&mut self.proposal.committed_mut().rows)?;
+
         // Invariant P6: a cell that was seen expired stays so for a proposer with an earlier time. These tombstones
         // are not committed yet, because the rows include undecided changes.
         let expired = self.state.rows.expired(self.now, self.voters.table().gc_grace_s);

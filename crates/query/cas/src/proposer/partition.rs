@@ -93,6 +93,7 @@ impl PartitionProposer {
                 }
                 continue;
             }
+
             debug_assert!(
                 self.operations().next().is_none(),
                 "invariant P4: an idle proposer owes no result"
@@ -113,6 +114,7 @@ impl PartitionProposer {
             count(&self.proposer.stats.recoveries);
             self.proposer.core.runtime.event("paxos_recovered", self.voters.target.token.0, 0);
         }
+
         loop {
             // Invariant P3: the schema and the liveness of replicas may change within a ballot, but not the quorums.
             if self.renew_voters(scope)? || self.proposer.core.runtime.buggify("paxos_ballot_abandoned") {
@@ -121,6 +123,7 @@ impl PartitionProposer {
             if !self.reading.is_empty() {
                 self.evaluate(request.reads, votes, &mut next).await?;
             }
+
             let reads = self.next_batch();
             let proposal = next.finish(!self.reading.is_empty());
             debug_assert!(
@@ -131,15 +134,18 @@ impl PartitionProposer {
                 self.committing.is_empty() || proposal.committed.rows.is_some(),
                 "invariant P1: decided rows stay in the proposal until a quorum has applied them"
             );
+
             let action = PaxosAction::Accept {
                 proposal: PaxosRecord::accepted(&self.voters.partition, scope, &proposal),
                 // Recovered changes are pending in the first step at most, and committed in the second.
                 is_recovery: is_recovery && proposal.step < 2,
             };
             request = self.request(action, reads);
+            // No result depends on this step, so its votes are not awaited.
             if proposal.closed && self.operations().next().is_none() {
                 return self.close(&request, false).await;
             }
+
             votes = self.round(&request, proposal.committed.rows.as_ref()).await?;
             // Invariant P4: results are returned only here, after a quorum has accepted the proposal.
             self.complete(proposal.pending.rows.is_some());
@@ -157,6 +163,7 @@ impl PartitionProposer {
         let reads = self.next_batch();
         self.highest = next_ballot(me, self.highest, wall.0);
         let mut request = self.request(PaxosAction::Prepare(self.highest), reads);
+
         let votes = match self.round(&request, None).await {
             // The register is ahead of this node's clock, which says nothing about contention.
             Err(BallotError::Outdated(promised)) => {
@@ -166,6 +173,7 @@ impl PartitionProposer {
             }
             votes => votes?,
         };
+
         // Invariant P1: a decided change that has not reached the rows is in the highest of these proposals.
         let accepted: Result<Vec<_>, _> = votes.iter().map(|vote| vote.state.proposal()).collect();
         Ok((request, votes, NextProposal::recover(self.highest, accepted.map_err(corrupt)?)))
@@ -199,7 +207,8 @@ impl PartitionProposer {
     /// Returns the table's purge floor if the writes of `reads` may be dated before it. A replica that has not compacted
     /// yet may then have a tombstone from the future, which all others have purged.
     fn floor_ahead(&self, reads: &PaxosReads) -> Option<Micros> {
-        let (core, register) = (&*self.proposer.core, self.voters.register);
+        let core = &*self.proposer.core;
+        let register = self.voters.register;
         let floor = self.is_dated_by_rows(reads).then(|| purge_floor(core, register.table, register.token));
         floor.filter(|floor| *floor > core.runtime.wall())
     }
@@ -234,6 +243,7 @@ impl PartitionProposer {
             votes.is_err() || self.voters.own_index(self.voters.proposers()).is_some(),
             "invariant P3: only an owner in the layout that serves reads proposes"
         );
+
         if matches!(votes, Ok(_) | Err(BallotError::Preempted(_))) {
             let took = runtime.mono().since(started);
             self.round_times = Some((self.round_times.map_or(took, |(_, last)| last.min(took)), took));
@@ -252,17 +262,20 @@ impl PartitionProposer {
             self.deciding.is_empty(),
             "invariant P4: a batch is evaluated only after the previous one was decided"
         );
+
         let purgeable_before = self.proposer.coordinator.purgeable_before(self.voters.table());
         // Invariant P6: the first change must also supersede what a replica that has not voted may still have.
         let is_known = next.has_version() || votes.len() == self.voters.target.replicas.hosts.len();
         let unheard = self.floor_ahead(&reads).filter(|_| !is_known).unwrap_or_default();
         let mut state = QuorumReads::new(reads, votes, purgeable_before).map_err(corrupt)?;
         state.written = state.written.max(unheard);
+
         // Any later quorum will do: it has every change that has left the register.
         while let Some(page) = state.next_page() {
             let request = self.voters.request(PaxosAction::Read, page);
             state.add_page(&boxed(self.round(&request, None)).await?).map_err(corrupt)?;
         }
+
         let mut batch =
             BatchEvaluation::new(&self.proposer, &self.voters, next, state, self.confirmed_time()?)
                 .map_err(corrupt)?;
@@ -278,14 +291,20 @@ impl PartitionProposer {
             }
             evaluated += 1;
         }
-        self.reading.drain(..).skip(evaluated).rev().for_each(|later| self.waiting.push_front(later));
+
+        for later in self.reading.drain(..).skip(evaluated).rev() {
+            self.waiting.push_front(later);
+        }
         Ok(batch.finish().map_err(corrupt)?)
     }
 
     /// Completes the operations that an accepted proposal has committed or decided.
     fn complete(&mut self, has_pending_rows: bool) {
         self.preemptions = 0;
-        self.committing.drain(..).for_each(|(submission, outcome)| submission.complete(Ok(outcome)));
+        for (submission, outcome) in self.committing.drain(..) {
+            submission.complete(Ok(outcome));
+        }
+
         for (submission, outcome) in self.deciding.drain(..) {
             // A later read at QUORUM must see what a write has written and what a serial read has returned.
             if has_pending_rows
@@ -302,25 +321,31 @@ impl PartitionProposer {
     async fn abandon_ballot(&mut self, error: BallotError, scope: &PaxosScope) {
         let evaluated =
             self.committing.drain(..).chain(self.deciding.drain(..)).map(|(submission, _)| submission);
-        evaluated.chain(self.reading.drain(..)).rev().for_each(|earlier| self.waiting.push_front(earlier));
+        for earlier in evaluated.chain(self.reading.drain(..)).rev() {
+            self.waiting.push_front(earlier);
+        }
+
         let core = &*self.proposer.core;
         match error {
             BallotError::LayoutChanged => {}
             BallotError::Failed(error) => {
-                let failed = self.waiting.iter().filter(|submission| submission.request.scope == *scope);
-                failed.for_each(|submission| submission.complete(Err(error.clone())));
+                for submission in self.waiting.iter().filter(|submission| submission.request.scope == *scope)
+                {
+                    submission.complete(Err(error.clone()));
+                }
                 core.runtime.yield_now().await;
             }
             BallotError::Outdated(ballot) | BallotError::Preempted(ballot) => {
                 count(&self.proposer.stats.preemptions);
                 core.runtime.event("paxos_preempted", self.voters.target.token.0, self.preemptions.into());
+
                 // Capped, because a round may have included a pause of the process.
                 let write_time =
                     (self.round_times.unwrap_or_default().0 * ROUNDS_PER_WRITE).min(WRITE_TIME_MAX);
                 let range = PREEMPTION_BACKOFF.delay(self.preemptions) + write_time;
                 let jitter_us = core.runtime.below(u64::try_from(range.as_micros()).unwrap_or(u64::MAX)) + 1;
-                (self.highest, self.preemptions) =
-                    (self.highest.max(ballot), self.preemptions.saturating_add(1));
+                self.highest = self.highest.max(ballot);
+                self.preemptions = self.preemptions.saturating_add(1);
                 core.runtime.sleep(write_time + Duration::from_micros(jitter_us)).await;
             }
         }
@@ -342,6 +367,7 @@ impl PartitionProposer {
             self.reading.is_empty(),
             "invariant P4: an operation is evaluated only on rows that were read for it"
         );
+
         let mut plan = ReadPlan::default();
         let is_clustered = self.voters.table().is_clustered();
         let limit = if std::mem::take(&mut self.reads_alone) { 1 } else { BATCH_OPERATIONS_MAX };

@@ -54,6 +54,7 @@ impl ReadPlan {
                 is_clustered.then(first_rows)
             }
         };
+
         if !self.reads.rows.contains(&slice) {
             self.reads.rows.push(slice);
         }
@@ -108,6 +109,7 @@ impl QuorumReads {
             votes.iter().all(|vote| vote.rows.len() == reads.rows.len()),
             "a round counts only complete votes"
         );
+
         let mut all = QuorumReads { purgeable_before, ..QuorumReads::default() };
         let of_writes = reads.rows.len().checked_sub(1).filter(|_| !reads.receipts.is_empty());
         for (index, slice) in reads.rows.into_iter().enumerate() {
@@ -118,6 +120,7 @@ impl QuorumReads {
                 all.cuts.push((slice, cut));
             }
         }
+
         for vote in votes {
             all.written = all.written.max(vote.written);
             all.receipts.extend(vote.receipts);
@@ -130,11 +133,13 @@ impl QuorumReads {
         let Some(first) = records().flatten().next() else { return Ok(None) };
         let mut merged = first.clone();
         records().flatten().filter(|other| *other != first).try_for_each(|other| merged.join(other))?;
+
         if records().any(|own| own != Some(&merged))
             && let Some(needed) = without_obsolete(&merged, records().flatten(), self.purgeable_before)
         {
             records().try_for_each(|own| self.repairs.merge_encoded(needed.missing_from(own).as_ref()))?;
         }
+
         let record = merged.decode()?;
         let cut = if let Record::Bundle(bundle) = &record { bundle.cut().cloned() } else { None };
         self.rows.merge(record);
@@ -255,6 +260,7 @@ fn union_of<'a>(ranges: impl IntoIterator<Item = &'a KeyRange>) -> KeyRanges {
     let mut all: KeyRanges =
         ranges.into_iter().filter_map(|range| range.intersection(&KeyRange::rows())).collect();
     all.sort_unstable();
+
     all.dedup_by(|next, kept| {
         let overlaps = next.start < kept.end;
         if overlaps && next.end > kept.end {

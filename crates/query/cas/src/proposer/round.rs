@@ -86,11 +86,13 @@ impl<'a> PaxosRound<'a> {
             let message = "the ring is changing, and the proposer does not own the partition: retry later";
             return Err(not_applied(ErrorCode::NotReady, message, target.level).into());
         };
+
         let mut fanout = Fanout::new(&proposer.core, target, deadline);
         fanout.responses.record_missing(!target.replicas.alive, ReplicaOutcome::Down);
         if fanout.responses.progress() == QuorumProgress::Impossible {
             return Err(fanout.failure(FailureCause::Unavailable).into_write_error(WriteApplied::No).into());
         }
+
         count(&proposer.stats.rounds);
         Ok(PaxosRound {
             proposer,
@@ -114,12 +116,14 @@ impl<'a> PaxosRound<'a> {
         let core = &*self.proposer.core;
         let voters = self.voters;
         let resyncs = core.ranges.resyncs();
+
         let own_vote = self.vote_locally().await?;
         self.collect_votes(own_vote, if hears_all { Mask::EMPTY } else { self.spare_voters() }).await;
         if hears_all && self.phase.has_succeeded(voters) {
             self.collect_remaining_votes().await;
         }
         self.finish_in_background(committed);
+
         if let Err(error) = check_may_vote(core, voters.register.table, voters.register.token) {
             return Err(self.own_rejection(error.into()));
         }
@@ -130,6 +134,7 @@ impl<'a> PaxosRound<'a> {
         if self.is_layout_stale() || !self.phase.has_succeeded(voters) {
             return Err(self.error());
         }
+
         debug_assert!(
             self.fanout.responses.progress() == QuorumProgress::Enough
                 && self.fanout.responses.tally().done().contains(self.own),
@@ -174,6 +179,7 @@ impl<'a> PaxosRound<'a> {
         if concerns_all {
             return Mask::EMPTY;
         }
+
         let quorum = self.voters.fastest_quorum();
         let is_thrifty = self.proposer.queues.running() >= BUSY_PROPOSERS
             || self.has_just_voted(quorum)
@@ -188,12 +194,14 @@ impl<'a> PaxosRound<'a> {
     /// Returns whether the other replicas in `quorum` are expected to vote before the spare voters are asked. That is
     /// never assumed with several data centres, between which a round trip can take longer.
     fn has_just_voted(&self, quorum: Mask) -> bool {
-        let (target, now) = (&self.voters.target, self.proposer.core.runtime.mono());
+        let target = &self.voters.target;
+        let now = self.proposer.core.runtime.mono();
         let is_recent = |vote: MonoTime| vote != MonoTime::default() && now.since(vote) < EARLY_VOTE_LIFETIME;
         !target.view.has_far_peers
             && target.peers(quorum).all(|peer| is_recent(peer.health.last_early_vote()))
     }
 
+    /// Waits until the round has succeeded or failed. The `spare` voters are asked once another has failed or is slow.
     async fn collect_votes(&mut self, own_vote: AcceptorStep<'_>, mut spare: Mask) {
         let core = &*self.proposer.core;
         let mut own_vote = std::pin::pin!(own_vote.finish().fuse());
@@ -203,6 +211,7 @@ impl<'a> PaxosRound<'a> {
         } else {
             SPARE_VOTERS_DELAY
         });
+
         // One preemption ends the round: the remaining voters may be down.
         while !self.phase.has_succeeded(self.voters)
             && self.phase.preempted_by().is_none()
@@ -231,6 +240,7 @@ impl<'a> PaxosRound<'a> {
                 }
                 () = &mut timer => if spare.is_empty() { return } else { true },
             };
+
             if needs_spare && !spare.is_empty() {
                 self.send_to(std::mem::take(&mut spare));
                 timer = core.runtime.sleep(core.remaining(self.fanout.deadline));
@@ -254,7 +264,9 @@ impl<'a> PaxosRound<'a> {
         let tally = self.fanout.responses.tally();
         if !tally.possible_with(tally.done().without(index).with(self.own)) {
             let now = self.proposer.core.runtime.mono();
-            self.voters.target.peers(Mask::single(index)).for_each(|peer| peer.health.record_early_vote(now));
+            for peer in self.voters.target.peers(Mask::single(index)) {
+                peer.health.record_early_vote(now);
+            }
         }
     }
 
@@ -288,10 +300,12 @@ impl<'a> PaxosRound<'a> {
         }
     }
 
+    /// Lets the outstanding calls finish, and sees to it that every replica gets the `committed` rows or a hint.
     fn finish_in_background(&mut self, committed: Option<&RecordBytes>) {
         let worker = &self.proposer.coordinator.background_calls;
         let target = &self.voters.target;
         let Some(rows) = committed else { return worker.finish(&mut self.fanout, |_, _, _| {}) };
+
         let commit = CommittedRows {
             at: self.request.at.clone(),
             rows: rows.clone(),
@@ -299,6 +313,7 @@ impl<'a> PaxosRound<'a> {
             view: Arc::clone(&target.view),
             hosts: target.replicas.hosts.clone(),
         };
+
         let non_voters = target.replicas.alive & !self.voters.members;
         if !non_voters.is_empty() {
             let mut writes = Fanout::new(&self.proposer.core, target, self.fanout.deadline);
@@ -309,6 +324,7 @@ impl<'a> PaxosRound<'a> {
                 self.share_receipts(non_voters);
             }
         }
+
         commit.finish(worker, &mut self.fanout);
     }
 

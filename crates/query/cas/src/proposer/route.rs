@@ -73,6 +73,8 @@ impl Proposer {
             is_unknown: false,
         };
         let result = attempts.run(voters).await;
+
+        // An attempt that is still running may yet be decided, whatever the last error says.
         let error = match result {
             Ok(outcome) => return Ok(outcome),
             Err(error) if attempts.is_unknown || !attempts.running.is_empty() => outcome_unknown(*error),
@@ -110,6 +112,7 @@ impl Proposer {
         if self.core.runtime.buggify("paxos_last_proposer") {
             order.reverse();
         }
+
         let proposers = order.into_iter().filter(|index| voters.proposers().contains(*index));
         proposers.map(|index| replicas.hosts[index]).find(|host| !is_excluded(host))
     }
@@ -127,6 +130,7 @@ impl Proposer {
         if response.is_ok() {
             peer.health.record_response(core.runtime.mono());
         }
+
         let (what, applied) = match decode_response(response) {
             Ok(ReplicaResponse::Proposed(result)) => {
                 // The proposer may know of a `TRUNCATE` that the caller must see in order to repeat the statement.
@@ -145,6 +149,7 @@ impl Proposer {
             Err(CallError::Unknown(outcome)) => (outcome.name(), WriteApplied::Maybe),
             Ok(_) => ("unexpected response", WriteApplied::Maybe),
         };
+
         let message = format!("no response from {}, the partition's proposer: {what}", peer.name);
         Err(with_applied(ClusterError::new(ErrorCode::WriteTimeout, message).into(), applied))
     }
@@ -161,6 +166,7 @@ impl Proposer {
         deadline: MonoTime,
     ) -> Result<ProposeResult, ReplicaRejection> {
         let core = &self.core;
+        // The statement was planned with the sender's schema, and may name columns that this node lacks.
         let is_behind = || core.views.peek().schema.version() < request.schema;
         if is_behind() {
             boxed(sync_schema_with(core, sender.0, core.remaining(deadline))).await;
@@ -168,6 +174,7 @@ impl Proposer {
                 return Err(ReplicaRejection::Failed("its schema is outdated".into()));
             }
         }
+
         core.views.check(&core.views.peek(), sender, Fence::check_forwarded_write)?;
         Ok(self.submit(request, deadline).await)
     }
@@ -177,6 +184,7 @@ impl Proposer {
         let core = &*self.core;
         let (submission, result) = Submission::new(request, deadline, trace::current());
         self.enqueue(&submission)?;
+
         let error = match timeout(&*core.runtime, core.remaining(deadline), result).await {
             Some(Ok(Ok(outcome))) => return Ok(outcome),
             Some(Ok(Err(error))) => error,
@@ -188,6 +196,7 @@ impl Proposer {
                 Box::new(ClusterError::new(ErrorCode::WriteTimeout, message))
             }
         };
+
         core.runtime.preemption_point("paxos_withdraw");
         // Invariant P4: after the withdrawal, no new proposal can contain the operation.
         Err(with_applied(error, if submission.withdraw() { WriteApplied::Maybe } else { WriteApplied::No }))
@@ -195,8 +204,8 @@ impl Proposer {
 
     /// Queues an operation, and starts its register's proposer unless that is running on some worker.
     fn enqueue(self: &Arc<Self>, submission: &Arc<Submission>) -> Result<(), Box<ClusterError>> {
-        let (core, ProposeRequest { table, partition, scope, operation, .. }) =
-            (&self.core, &*submission.request);
+        let core = &self.core;
+        let ProposeRequest { table, partition, scope, operation, .. } = &*submission.request;
         let voters = PartitionVoters::new(core.views.load(), *table, partition.clone(), scope.clone())?;
         let level = voters.target.level;
         let is_clustered = voters.table().is_clustered();
@@ -205,6 +214,7 @@ impl Proposer {
         {
             return Err(not_applied(ErrorCode::Internal, "the serial read has an invalid slice", level));
         }
+
         match self.queues.push(voters.register, Arc::clone(submission)) {
             Enqueued::First => {
                 let proposer = PartitionProposer::new(Arc::clone(self), voters);
@@ -225,6 +235,7 @@ impl Proposer {
 }
 
 impl ProposalAttempts<'_> {
+    /// Starts a further attempt whenever one fails or is slow, until one succeeds or no other can.
     async fn run(&mut self, first: &PartitionVoters) -> ProposeResult {
         let proposer = self.proposer;
         let core = &self.proposer.core;
@@ -233,6 +244,7 @@ impl ProposalAttempts<'_> {
         if core.runtime.buggify("paxos_early_failover") {
             delay = Duration::from_millis(2);
         }
+
         loop {
             let voters = renewed.as_deref().unwrap_or(first);
             let is_late = self.is_late();
@@ -246,6 +258,7 @@ impl ProposalAttempts<'_> {
                 }
                 None => self.failed.clear(),
             }
+
             let pause = if is_late { RETRY_PAUSE } else { RETRY_PAUSE.min(core.remaining(self.deadline)) };
             tokio::select! {
                 biased;
@@ -260,6 +273,8 @@ impl ProposalAttempts<'_> {
                     delay = delay.saturating_mul(2);
                 },
             }
+
+            // The layouts and the live nodes may have changed during the wait.
             renewed = Some(Box::new(first.renewed(core.views.load(), &first.scope)?));
         }
     }
@@ -274,6 +289,7 @@ impl ProposalAttempts<'_> {
             count(&proposer.stats.failovers);
             core.runtime.event("paxos_failover", voters.target.token.0, host.short());
         }
+
         let peer = voters.target.view.peers.get(&host).filter(|_| host != core.me()).cloned();
         self.running.push(host);
         self.calls.push(boxed(async move {
@@ -298,6 +314,7 @@ impl ProposalAttempts<'_> {
         if error.code == ErrorCode::Overloaded && !self.is_unknown && self.running.is_empty() {
             return Err(error);
         }
+
         // An error that says what the replicas did is more useful than a later one that does not.
         if !error.replicas.is_empty() || self.last_error.as_ref().is_none_or(|last| last.replicas.is_empty())
         {

@@ -51,6 +51,7 @@ impl Proposer {
             Some(_) => boxed(self.decide_in_every_shard(request, deadline)).await,
             None => self.decide(request, None, deadline).await,
         };
+
         match result.as_mut().map_err(|error| *error.applied.get_or_insert(WriteApplied::No)) {
             Ok(CasOutcome::Applied { .. }) => count(&self.stats.applied),
             Ok(CasOutcome::NotApplied { .. }) => count(&self.stats.not_applied),
@@ -75,8 +76,10 @@ impl Proposer {
         }
         let steps = scopes.len();
         if steps > 0 && request.consistency != Consistency::All {
-            (request.serial, request.consistency) = (SerialConsistency::Serial, Consistency::EachQuorum);
+            request.serial = SerialConsistency::Serial;
+            request.consistency = Consistency::EachQuorum;
         }
+
         let failed_after = |done: usize, mut error: Box<ClusterError>| {
             if steps > 0 && error.code == ErrorCode::Unavailable {
                 error.message.push_str(
@@ -86,6 +89,7 @@ impl Proposer {
             }
             if done > 0 { outcome_unknown(*error) } else { error }
         };
+
         for (step, scope) in scopes.into_iter().enumerate() {
             // The shards share their receipts, so each needs an id of its own.
             let request_id = request.request_id.map(|id| scope.part_id(id));
@@ -103,8 +107,11 @@ impl Proposer {
         deadline: MonoTime,
     ) -> Result<CasOutcome, Box<ClusterError>> {
         let CasRequest { table, partition, reads, statement, fingerprint, consistency, .. } = request;
-        let (core, CasReads { rows, any_row, deleted }) = (&self.core, reads);
+        let CasReads { rows, any_row, deleted } = reads;
+        let core = &self.core;
         let voters = self.live_voters(table.id, partition, request.serial, scope, deadline).await?;
+
+        // A level that too few replicas are up for must fail now, while nothing is applied.
         let returns_rows = !voters.majority_meets(consistency);
         if returns_rows {
             self.coordinator.target(core.views.load(), &table, &voters.key, consistency)?;
@@ -112,6 +119,7 @@ impl Proposer {
         if request.request_id.is_some() && self.is_new_shard(&voters) {
             boxed(self.finish_global_shard(&voters, deadline)).await?;
         }
+
         let generated = || ReceiptId::Server { issued: core.runtime.wall(), nonce: core.runtime.random() };
         let id = request.request_id.map_or_else(generated, ReceiptId::Client);
         let write = ProposedWrite { id, fingerprint, statement, rows, any_row, deleted, returns_rows };
@@ -140,7 +148,9 @@ impl Proposer {
         if *scope == PaxosScope::Global || !table.def.has_counters() || !table.keyspace.is_gaining_shards() {
             return false;
         }
-        let (layout, now) = (target.view.fence.newest, self.core.runtime.mono());
+
+        let layout = target.view.fence.newest;
+        let now = self.core.runtime.mono();
         let mut first_use = self.new_shards.lock();
         // Versions cannot be compared: the last layout may have been dropped, and its version used again.
         if first_use.0 != layout {
@@ -155,7 +165,8 @@ impl Proposer {
         voters: &PartitionVoters,
         deadline: MonoTime,
     ) -> Result<(), Box<ClusterError>> {
-        let (table, partition) = (voters.table().id, voters.partition.clone());
+        let table = voters.table().id;
+        let partition = voters.partition.clone();
         let timeout = self.core.remaining(deadline);
         self.finish_register(table, partition, PaxosScope::Global, timeout).await.map_err(|mut error| {
             error
@@ -193,6 +204,7 @@ impl Proposer {
         let partition = Key::new(key.bytes().slice_ref(table.partition_of(key.as_bytes())))
             .map_err(|error| ClusterError::new(ErrorCode::Invalid, error.to_string()))?;
         let voters = self.live_voters(table.id, partition, serial, None, deadline).await?;
+
         if let Some(read) = self.quick_read(&voters, slice.clone(), deadline).await {
             return Ok(read);
         }
@@ -216,6 +228,7 @@ impl Proposer {
         let core = &*self.core;
         let within = self.failover_delay(&voters.scope, deadline).min(core.remaining(deadline));
         let votes = timeout(&*core.runtime, within, self.read_voters(voters, slice, deadline)).await??;
+
         let states: SmallVec<[_; 3]> = votes.iter().map(|vote| vote.state.summary()).collect();
         let record = votes.first()?.rows.first()?;
         if core.views.peek().supersedes(&voters.target.view)
@@ -228,6 +241,7 @@ impl Proposer {
             record.decode().ok().filter(|record| !record.has_ttl())?;
             core.local.observe(&record.view().ok()?);
         }
+
         count(&self.stats.quick_reads);
         core.runtime.event("paxos_quick_read", voters.target.token.0, 0);
         Some(SerialRead { record: record.clone(), now: core.runtime.wall() })
@@ -246,6 +260,7 @@ impl Proposer {
             voters.request(PaxosAction::Read, PaxosReads { rows: [slice].into(), ..PaxosReads::default() });
         let mut fanout = Fanout::new(&self.core, target, deadline);
         fanout.send(voters.members, &request, core.runtime.mono());
+
         let local = async {
             let own = voters.own_index(voters.members)?;
             Some((own, acceptor::serve(core, (core.me(), target.view.fence), &request, deadline).await.ok()?))
@@ -253,6 +268,7 @@ impl Proposer {
         let mut local = std::pin::pin!(local);
         let mut is_local_done = false;
         let mut votes = Vec::new();
+
         while fanout.responses.progress() != QuorumProgress::Enough {
             let response = tokio::select! {
                 biased;
@@ -328,6 +344,7 @@ async fn ensure_paxos_table(
     if is_done(&core.views.peek()) {
         return Ok(());
     }
+
     // The schema change also waits for slow nodes, which fetch the schema when they need it.
     let created = async {
         tokio::select! {
@@ -341,6 +358,7 @@ async fn ensure_paxos_table(
         Some(Err(error)) if error.code != ErrorCode::WriteTimeout => *error,
         _ => ClusterError::new(ErrorCode::Unavailable, "too few nodes voted in time"),
     };
+
     let name = core.views.peek().name_of_table(base);
     let message = format!(
         "the first use of IF or SERIAL on {name} must add a Paxos table to the schema: {}",
@@ -352,7 +370,8 @@ async fn ensure_paxos_table(
 fn request_for(voters: &PartitionVoters, operation: ProposedOperation) -> Arc<ProposeRequest> {
     let table = voters.table().id;
     let schema = voters.target.view.schema.version();
-    let (partition, scope) = (voters.partition.clone(), voters.scope.clone());
+    let partition = voters.partition.clone();
+    let scope = voters.scope.clone();
     Arc::new(ProposeRequest { table, schema, partition, scope, operation })
 }
 

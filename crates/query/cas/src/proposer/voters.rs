@@ -55,6 +55,7 @@ impl PartitionVoters {
         if serial == SerialConsistency::Serial {
             return PartitionVoters::of_scope(view, table, partition, PaxosScope::Global);
         }
+
         let has_own_shard =
             |table: &TableView| table.keyspace.local_shards().any(|name| name == view.data_center);
         // With one data centre, all levels share the global shard of a counter, unless there are too few nodes for
@@ -84,6 +85,7 @@ impl PartitionVoters {
             return Err(not_applied(ErrorCode::Invalid, message, level));
         };
         let key = table.def.storage_key(&partition, &[]).map_err(|_| key_too_large(level))?;
+
         // Each shard of a counter has its own register. Elsewhere the scopes share one, so that SERIAL and
         // LOCAL_SERIAL can be mixed within one data centre.
         let receipts = register_key(partition.as_bytes(), &PaxosScope::Global);
@@ -91,6 +93,7 @@ impl PartitionVoters {
         let shard = if is_local_shard { register_key(partition.as_bytes(), &scope) } else { receipts };
         let token = layout.token(&table.def, &key);
         let register = RegisterId { token, table: id, key: shard };
+
         let mut target = RequestTarget::of_read(view, table, token, level);
         if level.is_local() {
             target.needs = needs_of(&target, &scope);

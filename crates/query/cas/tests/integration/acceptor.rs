@@ -205,7 +205,9 @@ fn layout_that_arrives_during_a_disk_read_or_an_fsync_rejects_the_step() {
         let cluster = cluster();
         let store = &cluster.nodes[0].store;
         store.cold.store(is_cold, SeqCst);
-        [&store.read_ms, &store.sync_ms].iter().for_each(|ms| ms.store(10, SeqCst));
+        for ms in [&store.read_ms, &store.sync_ms] {
+            ms.store(10, SeqCst);
+        }
         let next = Arc::new(cluster.layout.next(3, (0..3).map(member).collect(), Vec::new()));
         let change_layout = async { cluster.set_layouts(0, &[&cluster.layout, &next], 2) };
         let result = interrupted(&cluster, accept(5, 0), change_layout);

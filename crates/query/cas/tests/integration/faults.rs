@@ -35,11 +35,15 @@ pub async fn interrupted(cluster: &CasCluster, request: CasRequest, after_ms: u6
     let [first, others @ ..] = cluster.proposer_order::<3>();
     let cut = async {
         cluster.pause(after_ms).await;
-        others.iter().for_each(|node| cluster.link(*node, LinkState::RequestLost));
+        for node in others.iter() {
+            cluster.link(*node, LinkState::RequestLost);
+        }
     };
     let (result, ()) = futures::join!(cluster.cas(first, request), cut);
     cluster.pause(10).await;
-    others.iter().for_each(|node| cluster.link(*node, LinkState::Up));
+    for node in others.iter() {
+        cluster.link(*node, LinkState::Up);
+    }
     result.unwrap_err()
 }
 
@@ -160,7 +164,9 @@ fn competing_proposers_all_finish() {
 #[test]
 fn statement_that_was_never_proposed_is_not_applied() {
     with_replicas(async |cluster, [first, second, third]| {
-        [second, third].iter().for_each(|node| cluster.link(*node, LinkState::Slow(30)));
+        for node in [second, third] {
+            cluster.link(node, LinkState::Slow(30));
+        }
         let request = CasRequest { timeout: Duration::from_millis(40), ..cluster.conditional(Insert(0)) };
         let error = cluster.cas(first, request.clone()).await.unwrap_err();
         assert_eq!((error.code, error.applied), (ErrorCode::WriteTimeout, Some(WriteApplied::No)));
@@ -239,7 +245,9 @@ fn local_serial_does_not_wait_for_the_other_data_centre() {
     let cluster =
         CasCluster::new(RequestTestCluster::in_centers(&["a", "a", "b", "b"], 2), ConflictMode::Siblings);
     cluster.sim.run(async {
-        (2..4).for_each(|node| cluster.link(node, LinkState::Slow(100)));
+        for node in 2..4 {
+            cluster.link(node, LinkState::Slow(100));
+        }
         let (serial, consistency) = (SerialConsistency::LocalSerial, Consistency::LocalQuorum);
         cluster.cas(0, CasRequest { serial, consistency, ..cluster.conditional(Insert(0)) }).await.unwrap();
         assert!(cluster.sim.now_ms() < 100);
@@ -255,7 +263,9 @@ fn proposals_with_changes_cross_to_another_data_centre_through_a_relay() {
     cluster.sim.run(async {
         cluster.cas(0, cluster.conditional(Insert(0))).await.unwrap();
         cluster.pause(100).await;
-        (0..4).for_each(|node| assert_eq!(cluster.stored_texts(node), ["1"]));
+        for node in 0..4 {
+            assert_eq!(cluster.stored_texts(node), ["1"]);
+        }
     });
     let calls = cluster.net.calls.lock().unwrap();
     assert!(calls.iter().any(|(_, sent)| matches!(sent.request, ReplicaRequest::Relay(_))));
@@ -270,10 +280,14 @@ fn ballot_starts_again_under_a_new_layout() {
             let [proposer] = cluster.proposer_order();
             let change = async {
                 cluster.pause(after_ms).await;
-                (0..4).for_each(|node| cluster.set_layouts(node, &[&cluster.layout, &next], 2));
+                for node in 0..4 {
+                    cluster.set_layouts(node, &[&cluster.layout, &next], 2);
+                }
             };
             futures::join!(cluster.decide(proposer, Increment(0)), change);
-            (0..4).for_each(|node| assert_eq!(cluster.stored_texts(node), ["1"], "{after_ms} ms"));
+            for node in 0..4 {
+                assert_eq!(cluster.stored_texts(node), ["1"], "{after_ms} ms");
+            }
         });
     }
 }
@@ -320,7 +334,9 @@ fn majority_of_one_layout_decides_nothing() {
     let cluster = CasCluster::new(RequestTestCluster::with_joiners(2, 4, 2), ConflictMode::LastWriteWins);
     cluster.sim.run(async {
         let next = Arc::new(cluster.layout.next(3, (2..4).map(member).collect(), Vec::new()));
-        (0..4).for_each(|node| cluster.set_layouts(node, &[&cluster.layout, &next], 2));
+        for node in 0..4 {
+            cluster.set_layouts(node, &[&cluster.layout, &next], 2);
+        }
         cluster.link(3, LinkState::RequestLost);
         let error = cluster.cas(0, cluster.conditional(Insert(0))).await.unwrap_err();
         assert_eq!((error.code, error.applied), (ErrorCode::WriteTimeout, Some(WriteApplied::No)));
@@ -337,7 +353,9 @@ fn joining_owner_votes_without_its_old_data_while_another_owner_is_down() {
             if has_old_data {
                 cluster.put_alone(3, cluster.mutate("p", [set(1, 1, "deleted")])).await;
             }
-            (0..4).for_each(|node| cluster.set_layouts(node, &[&cluster.layout, &next], 2));
+            for node in 0..4 {
+                cluster.set_layouts(node, &[&cluster.layout, &next], 2);
+            }
             cluster.nodes[3].readiness.set_not_ready(NotReadyReason::Joining, "");
             cluster.nodes[3].store.needs_resync.store(has_old_data, Ordering::SeqCst);
             cluster.link(2, LinkState::Unreachable);
@@ -380,7 +398,9 @@ fn owner_that_moves_to_another_data_centre_counts_in_each_layout_by_its_name_the
     let cluster = RequestTestCluster::build(members(["a", "b", "b", "b"]), 4, Replication::Simple(4), false);
     let cluster = CasCluster::new(cluster, ConflictMode::LastWriteWins);
     let next = Arc::new(cluster.layout.next(3, members(["b"; 4]), Vec::new()));
-    (0..4).for_each(|node| cluster.set_layouts(node, &[&cluster.layout, &next], 2));
+    for node in 0..4 {
+        cluster.set_layouts(node, &[&cluster.layout, &next], 2);
+    }
     let view = cluster.nodes[0].views.load();
     assert_eq!(losses(&view, view.fence.newest)[0].copies, 3);
     assert_eq!(gains(&view, view.fence.newest)[0].local_owners.len(), 3);

@@ -104,7 +104,9 @@ fn round_is_repeated_if_the_layout_changes_after_the_proposers_own_vote() {
 fn busy_proposer_takes_no_spare_voter_from_another_data_centre() {
     let centers = RequestTestCluster::in_centers(&["a", "a", "a", "b", "b", "b"], 3);
     let cluster = CasCluster::new(centers, ConflictMode::LastWriteWins);
-    cluster.nodes.iter().for_each(|node| node.store.sync_ms.store(40, SeqCst));
+    for node in &cluster.nodes {
+        node.store.sync_ms.store(40, SeqCst);
+    }
     let insert = |number: u32| {
         let (serial, consistency) = (SerialConsistency::LocalSerial, Consistency::LocalQuorum);
         let partition = key(&number.to_string());

@@ -66,7 +66,9 @@ fn retry_finishes_an_attempt_from_before_a_second_data_centre_was_added() {
         let request = CasRequest { request_id: Some([1; 16]), ..local(&cluster, Increment(0)) };
         interrupted(&cluster, request.clone(), 3).await;
         cluster.link(first, LinkState::Unreachable);
-        (0..4).for_each(|node| cluster.set_layouts(node, &[&cluster.layout, &next], 2));
+        for node in 0..4 {
+            cluster.set_layouts(node, &[&cluster.layout, &next], 2);
+        }
         cluster.cas(second, request).await.unwrap();
         assert_eq!(cluster.paxos_total(|stats| &stats.duplicates), 1);
     });

@@ -126,9 +126,11 @@ impl Versioner<'_> {
                 Author::Batch { .. } if !prior.is_from_all => None,
                 _ => self.folded_rows.get(self.table, &row.key),
             };
+
             let mut supersedes =
                 row.context.as_ref().map_or_else(|| Cow::Owned(prior.set.seen().clone()), Cow::Borrowed);
             let survivors = self.survivors(&prior.set, &supersedes);
+
             let mut value = self.complete_row(
                 row,
                 &prior.set,
@@ -219,6 +221,7 @@ impl Versioner<'_> {
             return own;
         }
         let Ok(mut row) = Row::decode(dot.actor.host, &own) else { return own };
+
         // If the siblings that the writer has read were replaced since, it inherits from all current ones.
         let is_read = set.values().iter().any(|(dot, _)| supersedes.covers(*dot));
         let siblings = set.values().iter().zip(sibling_rows(set, wall));
@@ -227,11 +230,13 @@ impl Versioner<'_> {
         let mut earlier = Row::combine(sources.map(|(_, row)| row), wall);
         // A column that this node does not know is kept: it was added more recently.
         earlier.retain(|cell| !table.columns.is_dropped(cell.column));
+
         if write.is_rewrite {
             let columns = earlier.cells().chunk_by(|a, b| a.column == b.column);
             let deleted: Vec<_> = columns.map(|cells| (cells[0].column, None)).collect();
             row.fill_from(Row::from_cells(dot.actor.host.into(), written, None, &deleted));
         }
+
         let is_multi_cell = |id| table.column_by_id(id).is_some_and(|column| column.is_multi_cell);
         row.inherit(earlier, dot.actor.host, is_read, is_multi_cell);
         if let Some(before) = folded {
@@ -274,6 +279,7 @@ impl Versioner<'_> {
                     // A detached write cannot close earlier incarnations, because it omits their surviving siblings.
                     return SiblingSet::detached(&supersedes, dot, value);
                 }
+
                 if dot.actor == self.actor {
                     set.write(&supersedes, dot.actor, dot.counter, value);
                     debug_assert_eq!(
@@ -284,27 +290,14 @@ impl Versioner<'_> {
                 } else {
                     set.merge(&SiblingSet::detached(&supersedes, dot, value));
                 }
+
                 for actor in [self.actor, self.actor.non_replica_actor(), self.actor.batch_actor()] {
                     close_ended_incarnations(&mut set, actor, range);
                 }
                 set
             }
             Author::Batch { finished } if prior.is_from_all => {
-                debug_assert!(
-                    finished < dot.counter,
-                    "invariant V5: a batch gets its versions before it finishes"
-                );
-                // Invariant V5: every finished batch that wrote this row was read. So a vector entry that ends
-                // before the first surviving one covers no version that is still needed.
-                let survivors = prior
-                    .set
-                    .values()
-                    .iter()
-                    .map(|(other, _)| *other)
-                    .filter(|other| !supersedes.covers(*other));
-                let own = survivors.filter(|other| other.actor == dot.actor);
-                let last = own.map(|other| other.counter.saturating_sub(1)).fold(finished, u64::min);
-                supersedes.to_mut().advance(dot.actor, last);
+                cover_finished_batches(supersedes.to_mut(), &prior.set, dot, finished);
                 debug_assert_eq!(
                     prior.set.values().iter().filter(|(other, _)| !supersedes.covers(*other)).count(),
                     surviving.siblings,
@@ -320,6 +313,19 @@ impl Versioner<'_> {
             }
         }
     }
+}
+
+/// Adds a version vector entry for this node's batches, up to the counter `finished`, to the context of the batch `dot`.
+///
+/// Invariant V5: `set` was read from all replicas, and so has every finished batch that wrote the row. An entry that ends
+/// before the first surviving one therefore covers no version that is still needed.
+fn cover_finished_batches(supersedes: &mut Context, set: &SiblingSet, dot: Dot, finished: u64) {
+    debug_assert!(finished < dot.counter, "invariant V5: a batch gets its versions before it finishes");
+
+    let dots = set.values().iter().map(|(other, _)| *other);
+    let survivors = dots.filter(|other| other.actor == dot.actor && !supersedes.covers(*other));
+    let last = survivors.map(|other| other.counter.saturating_sub(1)).fold(finished, u64::min);
+    supersedes.advance(dot.actor, last);
 }
 
 /// Returns the write time of a new version. It must be later than every sibling: it distinguishes a row's own cells
@@ -359,6 +365,7 @@ fn close_ended_incarnations(set: &mut SiblingSet, actor: Actor, local: &dyn Loca
         .map(|(other, _)| *other)
         .chain(seen.intervals().iter().map(|interval| interval.actor));
     let own = known.filter(|other| other.host == actor.host && other.generation < actor.generation);
+
     let proved =
         |later: &Actor| seen.is_open_before(*later) && local.earlier_incarnations_ended(later.generation);
     if let Some(later) = own.chain([actor]).filter(proved).max() {

@@ -19,7 +19,7 @@ use dunlin_types::record::row::Row;
 use dunlin_types::schema::ColumnId;
 use dunlin_types::{
     Actor, ClusterError, ConflictMode, Consistency, Context, Dot, Durability, Generation, HostId, Key,
-    Micros, Record, TableDef,
+    Micros, Record, RecordValue, TableDef,
 };
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -42,10 +42,12 @@ pub fn loaded_record(
     line: u64,
 ) -> Result<(Key, Record), Box<ClusterError>> {
     request.validate(time)?;
-    let (key, table) = (request.key()?, &*request.table);
+    let key = request.key()?;
+    let table = &*request.table;
     let host = HostId::from_words(u64::from_be_bytes(LOAD_HOST), table.id.0);
     let actor = Actor { host, generation: Generation(time.0) };
     let at = WriteTime { wall: time, written: time };
+
     if table.conflicts == ConflictMode::LastWriteWins {
         return Ok((key, with_versioner(table, actor, |versioner| versioner.timestamp(request, at).record)));
     }
@@ -59,6 +61,7 @@ pub fn loaded_record(
         }
         row.context = Some(earlier);
     }
+
     let priors = write.rows.iter().map(|_| PriorRow::default()).collect();
     let author = Author::Load { dot: Dot { actor, counter: line } };
     let (record, _) =
@@ -107,14 +110,7 @@ pub fn supersede_loads(
         return Ok(Record::Siblings(stored.clone()));
     }
 
-    // A sibling does not show which collections it has overwritten. A write does, with a tombstone for each.
-    let is_static = table.split_key(key.as_bytes()).1 == [key::STATICS];
-    let columns = if is_static { table.statics() } else { table.regulars() };
-    let of_row = collections.iter().filter(|id| columns.iter().any(|column| column.id == **id));
-    let tombstones: Vec<_> = of_row.map(|id| (*id, None)).collect();
-    let mut cells = Row::decode(dot.actor.host, value).map_err(|error| error.to_string())?;
-    cells.fill_from(Row::from_cells(dot.actor.host.into(), value.written, None, &tombstones));
-    let own = cells.to_value(value.written, dot.actor.host);
+    let own = as_insertion(table, collections, key, (*dot, value))?;
 
     let mut context = context_of_loads(stored.seen(), dot.actor);
     let mut prior = SiblingSet::default();
@@ -139,11 +135,30 @@ pub fn supersede_loads(
         consistency: Consistency::All,
         durability: Durability::Synced,
     };
+
     let at = WriteTime { wall: value.written, written: value.written };
     let added = with_versioner(table, dot.actor, |versioner| {
         versioner.add_sibling(&write, [prior.into()].into(), Author::Load { dot: *dot }, at)
     });
     added.map(|(record, _)| record).map_err(|error| error.message)
+}
+
+/// Returns a loaded sibling as the value of a write. A sibling does not show which collections it has overwritten. A
+/// write does, with a tombstone for each.
+fn as_insertion(
+    table: &TableDef,
+    collections: &[ColumnId],
+    key: &Key,
+    (dot, value): (Dot, &RecordValue),
+) -> Result<RecordValue, String> {
+    let is_static = table.split_key(key.as_bytes()).1 == [key::STATICS];
+    let columns = if is_static { table.statics() } else { table.regulars() };
+    let of_row = collections.iter().filter(|id| columns.iter().any(|column| column.id == **id));
+    let tombstones: Vec<_> = of_row.map(|id| (*id, None)).collect();
+
+    let mut cells = Row::decode(dot.actor.host, value).map_err(|error| error.to_string())?;
+    cells.fill_from(Row::from_cells(dot.actor.host.into(), value.written, None, &tombstones));
+    Ok(cells.to_value(value.written, dot.actor.host))
 }
 
 /// Returns the part of `seen` that covers loads, with room for the entry of `own` within [`OPEN_LOADS_MAX`].

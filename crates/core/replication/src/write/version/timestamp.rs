@@ -16,9 +16,10 @@ impl Versioner<'_> {
     /// Returns the write of a request to a `last_write_wins` table at `time`.
     pub fn timestamp(&self, request: &PutRequest, time: WriteTime) -> VersionedWrite {
         let record = self.latest_record(request, time);
-        let (written, reason) = match request.needs_timestamp() {
-            true => (time.written, MergeReason::Write),
-            false => (record.written_max(), MergeReason::TimestampedWrite),
+        let (written, reason) = if request.needs_timestamp() {
+            (time.written, MergeReason::Write)
+        } else {
+            (record.written_max(), MergeReason::TimestampedWrite)
         };
         VersionedWrite { record, mark: WriteMark::Time(written), reason }
     }
@@ -34,6 +35,7 @@ impl Versioner<'_> {
         {
             record = self.latest_record(request, WriteTime { written, wall });
         }
+
         // The first attempt may have met a floor, which a repair is not checked against.
         let is_checked = matches!(mark, WriteMark::Time(_)) && request.adds_element_before(Micros(u64::MAX));
         let reason = if is_checked { MergeReason::TimestampedWrite } else { MergeReason::Repair };
@@ -43,9 +45,11 @@ impl Versioner<'_> {
     /// Merges the changes of a request into the record of their only row, or into a bundle.
     fn latest_record(&self, request: &PutRequest, time: WriteTime) -> Record {
         let changes = &request.mutation.changes;
+        // Most writes change one row once, and need no sorting or merging.
         if let ([change], Some(_)) = (&changes[..], request.only_row()) {
             return Record::Latest(self.latest_row(change, time));
         }
+
         let mut rows: Vec<_> = changes
             .iter()
             .filter_map(|change| Some((row_of(change)?, self.latest_row(change, time))))
@@ -57,9 +61,20 @@ impl Versioner<'_> {
             debug_assert!(members.is_empty(), "invariant V2: the rows of one write are one record");
             return record;
         }
+
+        members.extend(self.range_tombstones(request, time));
+        Record::Bundle(Bundle::new(members, None))
+    }
+
+    /// Returns the records of the ranges that a request deletes, each with its key suffix.
+    fn range_tombstones(
+        &self,
+        request: &PutRequest,
+        time: WriteTime,
+    ) -> impl Iterator<Item = (Bytes, Record)> {
         let partition_bytes = request.mutation.partition.as_bytes().len();
         let mut by_suffix = BTreeMap::<_, Vec<_>>::new();
-        for change in changes {
+        for change in &request.mutation.changes {
             if let ChangeKind::DeleteRange(range) = &change.kind
                 && !range.is_empty()
             {
@@ -71,10 +86,10 @@ impl Versioner<'_> {
                 by_suffix.entry(suffix).or_default().push(deleted);
             }
         }
-        for (suffix, ranges) in by_suffix {
-            members.push((suffix, Record::RangeTombstones(RangeTombstones::union(&ranges))));
-        }
-        Record::Bundle(Bundle::new(members, None))
+
+        by_suffix
+            .into_iter()
+            .map(|(suffix, ranges)| (suffix, Record::RangeTombstones(RangeTombstones::union(&ranges))))
     }
 
     fn latest_row(&self, change: &Change, time: WriteTime) -> LwwRecord {
@@ -86,9 +101,11 @@ impl Versioner<'_> {
             let origin = backdated.map_or(origin, Origin::Backdated);
             return LwwRecord { origin, value: RecordValue::tombstone(written) };
         };
+
         if elements.is_empty() && backdated.is_none() {
             return LwwRecord { origin, value: encode_cells(written, expires, cells) };
         }
+
         let mut row = Row::from_cells(origin, written, expires, cells);
         row.add_elements(origin, written, expires, elements);
         if let Some(time) = backdated {
