@@ -211,10 +211,12 @@ impl AcceptorStep<'_> {
         // Invariant P7: read after the state, because the floor is raised before a state is purged.
         let floor = ballot_floor(self.core, self.request.at.table, at.token);
         let mut state = stored.summary();
+        let earlier_promise = state.promised;
 
         if let PaxosAction::Prepare(ballot) = self.request.action {
             let promised = prepare(&mut state, ballot, floor);
-            debug_assert!(
+            assert!(promised.is_err() || ballot > earlier_promise, "no ballot is promised twice");
+            assert!(
                 promised.is_err() || ballot.round > floor.0,
                 "invariant P7: no ballot up to the floor is promised"
             );
@@ -231,11 +233,9 @@ impl AcceptorStep<'_> {
         self.vote = accept(&mut state, proposal, floor).map(|()| PaxosVote::default());
 
         if self.vote.is_ok() && must_store {
-            debug_assert!(
-                state.promised.round > floor.0,
-                "invariant P7: no proposal up to the floor is accepted"
-            );
-            debug_assert!(
+            assert!(state.promised >= earlier_promise, "no proposal below a promise is accepted");
+            assert!(state.promised.round > floor.0, "invariant P7: no proposal up to the floor is accepted");
+            assert!(
                 is_highest == (state.accepted.rank() == rank),
                 "invariant P7: a superseded proposal does not replace its successor"
             );
@@ -297,8 +297,8 @@ impl AcceptorStep<'_> {
 
     async fn complete_vote(&mut self) -> Result<(), StoreError> {
         let reader = AcceptorReader { core: self.core, request: self.request, deadline: self.deadline };
-        debug_assert!(
-            self.durable.is_none() == (self.request.action == PaxosAction::Read),
+        assert!(
+            self.durable.is_none() == matches!(self.request.action, PaxosAction::Read),
             "invariant P2: every vote waits for the commit log"
         );
 

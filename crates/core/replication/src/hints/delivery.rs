@@ -224,7 +224,7 @@ impl HintStore {
                 }
                 let mut batch = take_batch(&mut merged);
                 drop_old(core, &mut batch);
-                debug_assert!(
+                assert!(
                     batch.first().is_some_and(|(first, _)| progress.done.as_ref() < Some(first)),
                     "progress is one position, so batches must be in the order of their keys"
                 );

@@ -150,7 +150,7 @@ impl Failure {
 
     /// Returns the client's error for a write.
     pub fn into_write_error(self, applied: WriteApplied) -> Box<ClusterError> {
-        debug_assert!(
+        assert!(
             applied == WriteApplied::Maybe || !matches!(self.cause, FailureCause::ForwardingFailed(_)),
             "invariant V13: a write whose coordinator did not respond may have been applied"
         );

@@ -35,10 +35,7 @@ impl RequestTarget {
     pub fn of_write(view: Arc<View>, table: TableView, token: Token, level: Consistency) -> RequestTarget {
         let replicas = view.replicas(&table, token);
         let needs = view.needs(&table, &replicas, CountedLayouts::All, level, None);
-        debug_assert!(
-            needs.len() >= replicas.layouts.len(),
-            "invariant L1: a write counts in every active layout"
-        );
+        assert!(needs.len() >= replicas.layouts.len(), "invariant L1: a write counts in every active layout");
         let fallbacks = choose_fallbacks(&view, &table, &replicas, token);
         RequestTarget { view, table, token, level, replicas, needs, fallbacks }
     }

@@ -124,7 +124,7 @@ impl RecordUpdate for AssignmentAttempt<'_> {
     }
 
     fn change(&mut self, present: Option<Record>) -> Result<Record, StoreError> {
-        debug_assert!(self.version.is_none(), "invariant V1: an update assigns at most one version");
+        assert!(self.version.is_none(), "invariant V1: an update assigns at most one version");
         let (record, version) = self.assign(present)?;
         self.version = Some(version);
         Ok(record)
@@ -134,10 +134,7 @@ impl RecordUpdate for AssignmentAttempt<'_> {
     /// write that fails: the next write of the key would cover its dot, and a retry would be acknowledged as a
     /// duplicate.
     fn applied(&mut self) {
-        debug_assert!(
-            self.version.is_some(),
-            "invariant V9: the version is assigned and applied in one step"
-        );
+        assert!(self.version.is_some(), "invariant V9: the version is assigned and applied in one step");
         let CoordinatedWrite { coordinator, request, .. } = *self.write;
         if let (Some(id), Some(version)) = (request.request_id, self.version) {
             let write = IdempotentWrite { id, mark: version.mark() };

@@ -128,7 +128,7 @@ impl<'a> WriteFanout<'a> {
                 && !layout_retry.needs_schema_sync(retry)
                 && !self.target.is_layout_stale(core)
             {
-                debug_assert!(
+                assert!(
                     round.meets_level(),
                     "invariant L1: an acknowledged write has met its level in every active layout"
                 );
@@ -202,10 +202,7 @@ impl<'a> WriteFanout<'a> {
             fanout.add(own, durable.map_or_else(merge, PendingWrite::Local), now);
         }
 
-        debug_assert!(
-            fanout.responses.uncalled().is_empty(),
-            "invariant L2: a write goes to every live replica"
-        );
+        assert!(fanout.responses.uncalled().is_empty(), "invariant L2: a write goes to every live replica");
         WriteRound { fanout, superseded_by: None, declined: 0, floor: Micros(0) }
     }
 
@@ -294,7 +291,7 @@ impl<'a> WriteFanout<'a> {
             && outcomes.contains(&Some(ReplicaOutcome::Overloaded))
             && outcomes.iter().copied().all(is_declined)
         {
-            debug_assert!(fanout.calls.is_empty(), "a write reported as not applied is in flight nowhere");
+            assert!(fanout.calls.is_empty(), "a write reported as not applied is in flight nowhere");
             // No hints: they would apply the write later.
             return fanout.failure(FailureCause::Overloaded).into_write_error(WriteApplied::No);
         }

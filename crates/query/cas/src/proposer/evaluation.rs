@@ -291,7 +291,7 @@ impl<'a> BatchEvaluation<'a> {
 
     /// Adds the rows of the batch to the proposal's pending changes, and the read repairs to its committed ones.
     pub fn finish(self) -> Result<(), DecodeError> {
-        debug_assert!(
+        assert!(
             self.added.is_empty() || !self.proposal.pending().receipts.is_empty(),
             "invariant P5: every change is proposed with its receipt"
         );

@@ -94,10 +94,7 @@ impl PartitionProposer {
                 continue;
             }
 
-            debug_assert!(
-                self.operations().next().is_none(),
-                "invariant P4: an idle proposer owes no result"
-            );
+            assert!(self.operations().next().is_none(), "invariant P4: an idle proposer owes no result");
             self.proposer.core.runtime.preemption_point("paxos_proposer_idle");
             if self.proposer.queues.remove_if_empty(self.voters.register) {
                 return;
@@ -106,7 +103,7 @@ impl PartitionProposer {
     }
 
     async fn run_ballot(&mut self, scope: &PaxosScope) -> Result<(), BallotError> {
-        debug_assert!(self.operations().next().is_none(), "invariant P4: no outcome outlives its ballot");
+        assert!(self.operations().next().is_none(), "invariant P4: no outcome outlives its ballot");
         self.renew_voters(scope)?;
         let (mut request, mut votes, mut next) = self.prepare().await?;
         let is_recovery = !next.committed().is_empty() || !next.pending().is_empty();
@@ -126,11 +123,11 @@ impl PartitionProposer {
 
             let reads = self.next_batch();
             let proposal = next.finish(!self.reading.is_empty());
-            debug_assert!(
+            assert!(
                 proposal.ballot == self.highest,
                 "invariant P1: a proposal has the ballot that was promised"
             );
-            debug_assert!(
+            assert!(
                 self.committing.is_empty() || proposal.committed.rows.is_some(),
                 "invariant P1: decided rows stay in the proposal until a quorum has applied them"
             );
@@ -215,7 +212,7 @@ impl PartitionProposer {
 
     /// Sends the ballot's last proposal to the replicas that need it, without waiting for them.
     async fn close(&mut self, request: &PaxosRequest, have_voters_accepted: bool) -> Result<(), BallotError> {
-        debug_assert!(
+        assert!(
             self.operations().next().is_none(),
             "invariant P4: no result depends on votes that are not awaited"
         );
@@ -258,7 +255,7 @@ impl PartitionProposer {
         votes: Vec<PaxosVote>,
         next: &mut NextProposal<PartitionChanges>,
     ) -> Result<(), BallotError> {
-        debug_assert!(
+        assert!(
             self.deciding.is_empty(),
             "invariant P4: a batch is evaluated only after the previous one was decided"
         );
@@ -363,7 +360,7 @@ impl PartitionProposer {
     /// so in turn the ballot.
     fn next_batch(&mut self) -> PaxosReads {
         self.take_queued();
-        debug_assert!(
+        assert!(
             self.reading.is_empty(),
             "invariant P4: an operation is evaluated only on rows that were read for it"
         );

@@ -78,7 +78,7 @@ impl Submission {
     pub fn complete(&self, result: ProposeResult) {
         let mut state = self.state.lock();
         let responder = state.responder.take();
-        debug_assert!(
+        assert!(
             state.is_proposed
                 || responder.is_none()
                 || result.is_err()

@@ -135,7 +135,7 @@ impl<'a> PaxosRound<'a> {
             return Err(self.error());
         }
 
-        debug_assert!(
+        assert!(
             self.fanout.responses.progress() == QuorumProgress::Enough
                 && self.fanout.responses.tally().done().contains(self.own),
             "invariant P3: a round needs this node's vote and a majority in every active layout"

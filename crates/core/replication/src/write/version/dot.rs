@@ -320,7 +320,7 @@ impl Versioner<'_> {
 /// Invariant V5: `set` was read from all replicas, and so has every finished batch that wrote the row. An entry that ends
 /// before the first surviving one therefore covers no version that is still needed.
 fn cover_finished_batches(supersedes: &mut Context, set: &SiblingSet, dot: Dot, finished: u64) {
-    debug_assert!(finished < dot.counter, "invariant V5: a batch gets its versions before it finishes");
+    assert!(finished < dot.counter, "invariant V5: a batch gets its versions before it finishes");
 
     let dots = set.values().iter().map(|(other, _)| *other);
     let survivors = dots.filter(|other| other.actor == dot.actor && !supersedes.covers(*other));
@@ -370,7 +370,7 @@ fn close_ended_incarnations(set: &mut SiblingSet, actor: Actor, local: &dyn Loca
         |later: &Actor| seen.is_open_before(*later) && local.earlier_incarnations_ended(later.generation);
     if let Some(later) = own.chain([actor]).filter(proved).max() {
         let last = Actor { generation: Generation(later.generation.0 - 1), ..actor };
-        debug_assert!(last.generation < actor.generation, "invariant V7: only ended incarnations are closed");
+        assert!(last.generation < actor.generation, "invariant V7: only ended incarnations are closed");
         set.close(last);
     }
 }
