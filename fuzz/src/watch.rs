@@ -211,7 +211,9 @@ pub fn schedule(data: &[u8]) {
             }
             cluster.mark_down(node, &[]);
         }
-        (0..3).for_each(|node| cluster.link(node, LinkState::Up));
+        for node in 0..3 {
+            cluster.link(node, LinkState::Up);
+        }
         cluster.pause(1000).await;
         // These reads bring every write to a quorum.
         let mut expected = Vec::new();

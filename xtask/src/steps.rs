@@ -33,7 +33,9 @@ impl StepFilter {
         }
         let selected = steps.iter().filter(|(name, _)| self.selects(name));
         if self.list {
-            selected.for_each(|(name, _)| println!("{name}"));
+            for (name, _) in selected {
+                println!("{name}");
+            }
             return Ok(());
         }
         let (mut summary, mut failed) = (Vec::new(), Vec::new());

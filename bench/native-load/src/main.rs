@@ -274,7 +274,9 @@ impl StatementLoad {
             ColumnType::Native(NativeType::Text) => CqlValue::Text(format!("key-{value}")),
             ColumnType::Native(NativeType::Blob) => {
                 let mut blob = vec![0; self.args.blob_bytes];
-                blob[..self.args.blob_bytes / 2].iter_mut().zip(random).for_each(|(byte, new)| *byte = new);
+                for (byte, new) in blob[..self.args.blob_bytes / 2].iter_mut().zip(random) {
+                    *byte = new;
+                }
                 CqlValue::Blob(blob)
             }
             ColumnType::Vector { dimensions, .. } => {
@@ -336,7 +338,9 @@ impl StatementLoad {
     async fn execute_batch(&self, numbers: Range<u64>) -> Result<()> {
         let mut batch = Batch::new(BatchType::Unlogged);
         batch.set_consistency(Consistency::Quorum);
-        numbers.clone().for_each(|_| batch.append_statement(self.statement.clone()));
+        for _ in numbers.clone() {
+            batch.append_statement(self.statement.clone());
+        }
         let values: Vec<_> = numbers.map(|number| self.bound(number)).collect();
         let mut retries = 0;
         while let Err(error) = self.session.batch(&batch, &values).await {

@@ -89,7 +89,9 @@ fn decoders_survive_their_corpora_and_mutations() {
     for target in TARGETS {
         let mut inputs = inputs(target);
         inputs.push(Vec::new());
-        inputs.iter().for_each(|input| (target.run)(input));
+        for input in &inputs {
+            (target.run)(input);
+        }
         let mut mutator = Mutator(0xd0);
         let slow = SLOW_ROUNDS.iter().find(|(name, _)| *name == target.name);
         for round in 0..slow.map_or(ROUNDS, |(_, rounds)| *rounds) {

@@ -81,7 +81,9 @@ fn check_text_order(connection: &mut RawTextConnection, table: &str, key: &str) 
 
 fn check_native_order(connection: &mut RawNativeConnection, table: &str, key: &str) {
     let statements = (0..ROUNDS).flat_map(|round| write_and_read(table, key, round));
-    statements.zip(0..).for_each(|(text, stream)| connection.query(stream, &text));
+    for (text, stream) in statements.zip(0..) {
+        connection.query(stream, &text);
+    }
     for _ in 0..2 * ROUNDS {
         let (stream, body) = connection.receive(RESULT);
         let value = format!("round-{}", stream / 2);
@@ -116,7 +118,9 @@ fn eight_workers_serve_both_protocols_in_order_from_tmpfs() {
     }
     let create = "CREATE TABLE lww (key text PRIMARY KEY, value text) WITH conflicts = 'last_write_wins'";
     assert!(statement(cluster.client(1), create).expect("a reply").starts_with("OK"));
-    native.iter_mut().for_each(|connection| drop(connection.receive(EVENT)));
+    for connection in &mut native {
+        connection.receive(EVENT);
+    }
 
     let open = |_| RawTextConnection::open(cluster.client(1)).expect("node 1 accepts");
     let mut text: Vec<_> = (0..WORKERS).map(open).collect();

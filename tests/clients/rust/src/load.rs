@@ -93,9 +93,10 @@ impl<T: LoadTable> LoadState<T> {
             key.check(&seen)?;
             let value = key.next;
             key.next += 1;
-            let written = match key.by_context {
-                true => self.table.write(&key.name, value, context).await,
-                false => self.table.upsert(&key.name, value).await,
+            let written = if key.by_context {
+                self.table.write(&key.name, value, context).await
+            } else {
+                self.table.upsert(&key.name, value).await
             };
             if written.is_err() {
                 key.open.insert(value);

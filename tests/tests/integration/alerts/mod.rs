@@ -81,7 +81,9 @@ fn data_problems_raise_alerts() {
     let Some((dir, mut cluster)) = start(1) else { return };
     let first = put(&cluster, "k", "v", "");
     let stale = format!("USING CONTEXT '{}'", first.split_once("context=").expect("a context").1.trim());
-    (0..30).for_each(|n| drop(put(&cluster, "k", &n.to_string(), &stale)));
+    for n in 0..30 {
+        put(&cluster, "k", &n.to_string(), &stale);
+    }
     raises(&cluster, 20, &["DunlinManySiblings"], || {});
 
     cluster.nodetool_json(1, &["flush"]);
@@ -132,7 +134,9 @@ fn overload_raises_alerts() {
     raises(&cluster, 20, &["DunlinStoreBehind"], || drop(put(&cluster, "large", &"v".repeat(100_000), "")));
 
     let mut idle: Vec<RawTextConnection> = (0..200).map(|_| connect()).collect();
-    idle.iter_mut().for_each(|connection| drop(connection.statement("SHOW VERSION")));
+    for connection in &mut idle {
+        connection.statement("SHOW VERSION");
+    }
     let open = std::fs::read_dir(format!("/proc/{}/fd", cluster.pid(1))).expect("a process").count();
     let limited = Command::new("prlimit")
         .args([format!("--pid={}", cluster.pid(1)), format!("--nofile={}", open + 16)])

@@ -58,9 +58,10 @@ fn extrapolate(scrapes: &[Scrape], minutes: u32) -> Vec<Value> {
     let interval = step_minutes(minutes);
     let series = |(name, value): (&String, &f64)| {
         let grown = before.1.get(name).map_or(0.0, |before| (value - before).max(0.0));
-        let per_second = match name.contains("_total{") {
-            true => grown / (last.0 - before.0).as_secs_f64(),
-            false => f64::from(grown > 0.0 && AGES.iter().any(|age| name.contains(age))),
+        let per_second = if name.contains("_total{") {
+            grown / (last.0 - before.0).as_secs_f64()
+        } else {
+            f64::from(grown > 0.0 && AGES.iter().any(|age| name.contains(age)))
         };
         let seen: Vec<String> =
             scrapes.iter().map(|scrape| scrape.1.get(name).unwrap_or(value).to_string()).collect();

@@ -97,9 +97,10 @@ fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).expect("a directory");
     for entry in std::fs::read_dir(from).expect("a directory").flatten() {
         let (from, to) = (entry.path(), to.join(entry.file_name()));
-        match from.is_dir() {
-            true => copy(&from, &to),
-            false => drop(std::fs::copy(&from, &to).expect("a copy")),
+        if from.is_dir() {
+            copy(&from, &to);
+        } else {
+            std::fs::copy(&from, &to).expect("a copy");
         }
     }
 }
@@ -150,6 +151,7 @@ fn time_of_a_complete_backup_is_a_metric_that_survives_a_restart() {
 }
 
 #[test]
+#[allow(clippy::too_many_lines, reason = "one scenario, whose steps share their state")]
 fn lost_cluster_is_restored_onto_a_different_number_of_nodes() {
     let dir = tempfile::tempdir().expect("a directory");
     let (store, copies) = (dir.path().join("store"), dir.path().join("copies"));
@@ -324,7 +326,9 @@ fn stale_replica_in_a_backup_does_not_resurrect_deleted_rows() {
     cluster.nodetool_json(2, &["snapshot", "--name", "old"]);
     run(&mut connection, "DELETE FROM kv WHERE key = 'gone'");
     // Roll n2 back to before the delete, with no live peer to learn the tombstone from.
-    (1..=3).for_each(|node| cluster.kill(node));
+    for node in 1..=3 {
+        cluster.kill(node);
+    }
     let data = cluster.dir.join("n2/data");
     let back = ["restore", "old", "--data-dir", data.to_str().expect("UTF-8")];
     wait_until("the killed node's lock is free", || cluster.nodetool(2, &back).status.success());

@@ -119,8 +119,12 @@ fn data_survives_the_loss_of_every_process_at_once() {
         cluster.kill(node);
     }
     // Restart all before waiting: a node does not serve until it has contacted a peer.
-    (1..=3).for_each(|node| cluster.restart_under(node, ""));
-    (1..=3).for_each(|node| cluster.await_node(node));
+    for node in 1..=3 {
+        cluster.restart_under(node, "");
+    }
+    for node in 1..=3 {
+        cluster.await_node(node);
+    }
     wait_until("all nodes see all nodes", || (1..=3).all(|i| cluster.up(i) == 3));
     let mut connection = RawTextConnection::open(cluster.client(1)).expect("node 1 accepts");
     for key in 0..KEYS {

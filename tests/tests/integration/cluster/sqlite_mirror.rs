@@ -76,7 +76,9 @@ impl MessageWriter {
 
     /// Writes before and during `action`, and for one cycle after it.
     fn write_during<T>(&mut self, action: impl FnOnce() -> T) -> T {
-        (0..WRITES_PER_ROOM).for_each(|_| self.write_next());
+        for _ in 0..WRITES_PER_ROOM {
+            self.write_next();
+        }
         let result = std::thread::scope(|scope| {
             let (_running, ended) = mpsc::channel::<()>();
             let writer = &mut *self;
@@ -87,7 +89,9 @@ impl MessageWriter {
             });
             action()
         });
-        (0..CYCLE).for_each(|_| self.write_next());
+        for _ in 0..CYCLE {
+            self.write_next();
+        }
         result
     }
 }
@@ -171,8 +175,12 @@ fn mirror_follows_the_table_without_a_reset() {
         cluster.nodetool_json(node, &["flush"]);
         cluster.kill(node);
     }
-    (1..=3).for_each(|node| cluster.restart_under(node, ""));
-    (1..=3).for_each(|node| cluster.await_node(node));
+    for node in 1..=3 {
+        cluster.restart_under(node, "");
+    }
+    for node in 1..=3 {
+        cluster.await_node(node);
+    }
     wait_for_members(&cluster, &[1, 2, 3]);
     let example = writer.write_during(|| MirrorProcess::start(&cluster, 3));
     assert_converges(&cluster, &sqlite, "ALL");

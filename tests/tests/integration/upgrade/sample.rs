@@ -95,9 +95,12 @@ pub fn watch(cluster: &LocalCluster) -> String {
 /// Returns all files under a directory, with their contents.
 pub fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let paths = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    let read = |path: PathBuf| match path.is_dir() {
-        true => files(&path),
-        false => std::fs::read(&path).map(|bytes| (path, bytes)).into_iter().collect(),
+    let read = |path: PathBuf| {
+        if path.is_dir() {
+            files(&path)
+        } else {
+            std::fs::read(&path).map(|bytes| (path, bytes)).into_iter().collect()
+        }
     };
     paths.flat_map(read).collect()
 }

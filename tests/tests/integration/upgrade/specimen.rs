@@ -59,9 +59,10 @@ impl<'a> SpecimenDeserializer<'a> {
     }
 
     fn text(&self) -> String {
-        match self.path.ends_with(".delta") {
-            true => include_str!("../../../golden/schema.json").split_whitespace().collect(),
-            false => format!("{:x}", self.number() as u16),
+        if self.path.ends_with(".delta") {
+            include_str!("../../../golden/schema.json").split_whitespace().collect()
+        } else {
+            format!("{:x}", self.number() as u16)
         }
     }
 

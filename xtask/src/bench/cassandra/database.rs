@@ -171,7 +171,9 @@ fn evict(directory: &Path) {
 /// Opens each file below `path`. Ignores errors, since compactions delete files.
 fn for_each_file(path: &Path, action: &dyn Fn(&Path, fs::File)) {
     if let Ok(entries) = fs::read_dir(path) {
-        entries.flatten().for_each(|entry| for_each_file(&entry.path(), action));
+        for entry in entries.flatten() {
+            for_each_file(&entry.path(), action);
+        }
     } else if let Ok(file) = fs::File::open(path) {
         action(path, file);
     }

@@ -284,9 +284,10 @@ fn vectors(rows: u64) -> Vec<BenchWorkload> {
         }
     };
     let search = |(name, count, is_clustered): (&'static str, u64, bool)| {
-        let (kind, binding) = match is_clustered {
-            true => ("clustered", format!("--clusters {}", count.div_ceil(CLUSTER_VECTORS))),
-            false => ("random", String::new()),
+        let (kind, binding) = if is_clustered {
+            ("clustered", format!("--clusters {}", count.div_ceil(CLUSTER_VECTORS)))
+        } else {
+            ("random", String::new())
         };
         let label = format!("search of {} {kind} vectors", thousands(count as f64));
         // Cassandra does not search at higher consistency levels. No searched vector is in the table.

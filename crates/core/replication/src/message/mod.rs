@@ -430,6 +430,7 @@ mod tests {
     }
 
     #[test]
+    #[allow(clippy::too_many_lines, reason = "a list of cases")]
     fn requests_and_responses_round_trip() {
         let key = Key::new("k").unwrap();
         let mut context = Context::new();

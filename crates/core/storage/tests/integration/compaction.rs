@@ -418,6 +418,7 @@ fn cleanup_keeps_only_the_given_ranges() {
 /// Runs many maintenance threads in both lanes concurrently with manual operations, table drops and
 /// interrupts.
 #[test]
+#[allow(clippy::too_many_lines, reason = "one scenario, whose steps share their state")]
 fn concurrent_maintenance_and_manual_operations() {
     let mut driver = EngineDriver::new(12, tiny());
     driver.keys = 500;

@@ -75,6 +75,7 @@ async fn json(addr: SocketAddr, path: &str) -> serde_json::Value {
 }
 
 #[test]
+#[allow(clippy::too_many_lines, reason = "one scenario, whose steps share their state")]
 fn three_nodes_over_quic_serve_clients_and_operators() {
     run_in_real_time(async {
         let dir = tempfile::tempdir().expect("a temporary directory");

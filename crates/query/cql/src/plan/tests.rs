@@ -197,6 +197,7 @@ fn token_conditions_become_token_ranges() {
 }
 
 #[test]
+#[allow(clippy::too_many_lines, reason = "a list of cases")]
 fn invalid_statements_get_descriptive_errors() {
     check_invalid("SELECT * FROM vk", "table vk does not exist in keyspace dunlin; did you mean kv?");
     check_invalid("SELECT * FROM other", "table other does not exist in keyspace dunlin; available: kv, lww");

@@ -71,6 +71,7 @@ fn every_invocation_handles_every_kind_of_unwritable_output() {
     check_streams(StreamCases::All);
 }
 
+#[allow(clippy::too_many_lines, reason = "one scenario, whose steps share their state")]
 fn check_streams(cases: StreamCases) {
     let host = large();
     let dir = tempfile::tempdir().unwrap();

@@ -519,6 +519,7 @@ fn every_type_round_trips_as_bound_value() {
 }
 
 #[test]
+#[allow(clippy::too_many_lines, reason = "one scenario, whose steps share their state")]
 fn driver_logs_in_and_is_limited_to_role_permissions() {
     run(async {
         let (node, native) = (TestNode::start().await, Arc::<NativeServices>::default());

@@ -139,7 +139,9 @@ async fn batch(session: &Session) -> Result<String> {
     let insert = session.prepare("INSERT INTO scylla.plain (k, v) VALUES (?, ?)").await?;
     let mut batch = Batch::new(BatchType::Unlogged);
     let all: Vec<(String, String)> = (0..20).map(|n| (format!("batch {n}"), format!("value {n}"))).collect();
-    all.iter().for_each(|_| batch.append_statement(insert.clone()));
+    for _ in &all {
+        batch.append_statement(insert.clone());
+    }
     session.batch(&batch, &all).await?;
     let select = session.prepare("SELECT v FROM scylla.plain WHERE k = ?").await?;
     for (key, value) in &all {

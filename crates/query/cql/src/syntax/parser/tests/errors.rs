@@ -13,6 +13,7 @@ fn check_error(text: &str, line: u32, column: u32, message: &str) {
 }
 
 #[test]
+#[allow(clippy::too_many_lines, reason = "a list of cases")]
 fn errors_report_expected_syntax_and_position() {
     check_error("SELEC 1;", 1, 1, "expected a statement, found SELEC");
     check_error("", 1, 1, "expected a statement, found the end");
