@@ -3,6 +3,9 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// Maximum time between the snapshots that are restored together (one day), regardless of table settings.
+pub const SNAPSHOT_SKEW_S_MAX: u64 = 86_400;
+
 /// Snapshot metadata, stored as `cluster.json` in the snapshot directory. Together with the rows, it is
 /// enough to rebuild a lost cluster.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -100,6 +103,77 @@ impl SnapshotMetadata {
             members: members.join(", "),
         })
     }
+}
+
+/// Reason why one node's snapshot must not be restored together with another's. Both are named by their positions in
+/// the input of [`find_conflicts`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SnapshotConflict<'a> {
+    /// The snapshot that differs, or is too old.
+    pub part: usize,
+    /// The one with which it was compared.
+    pub other: usize,
+    /// The way in which they conflict.
+    pub kind: SnapshotConflictKind<'a>,
+}
+
+/// Kind of a [`SnapshotConflict`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SnapshotConflictKind<'a> {
+    /// They are from different clusters.
+    OtherCluster,
+    /// Ranges changed owners between them, so the data that moved may be in neither.
+    OtherRing,
+    /// The older one may have deleted rows whose tombstones the other has purged.
+    TooOld {
+        /// Id of the affected table; `None` for all tables.
+        table: Option<&'a str>,
+        /// The time between them that was exceeded, in seconds.
+        limit_s: u64,
+    },
+}
+
+/// Returns the conflicts among the snapshots of distinct nodes, in the order of [`SnapshotConflictKind`]. Each of `parts`
+/// has its creation time, in microseconds since 1970. Backups and restores both decide that here (invariant D5).
+pub fn find_conflicts<'a>(parts: &[(&'a SnapshotMetadata, u64)]) -> Vec<SnapshotConflict<'a>> {
+    let mut conflicts = Vec::new();
+    let Some((first, _)) = parts.first() else { return conflicts };
+
+    if let Some(part) = parts.iter().position(|(about, _)| about.cluster_id != first.cluster_id) {
+        conflicts.push(SnapshotConflict { part, other: 0, kind: SnapshotConflictKind::OtherCluster });
+    }
+    if let Some(part) = parts.iter().position(|(about, _)| about.ownership != first.ownership) {
+        conflicts.push(SnapshotConflict { part, other: 0, kind: SnapshotConflictKind::OtherRing });
+    }
+
+    // The shortest lifetime of a table's tombstones counts, because it may have been altered between the snapshots.
+    let mut limits_s = BTreeMap::from([(None, SNAPSHOT_SKEW_S_MAX)]);
+    for table in parts.iter().flat_map(|&(about, _)| about.tables.values()) {
+        let Some(life_s) = table.tombstone_life_s else { continue };
+        let limit_s = limits_s.entry(Some(table.id.as_str())).or_insert(life_s);
+        *limit_s = life_s.min(*limit_s);
+    }
+
+    // An automatic snapshot has no time of completion, and may be any time late: its table took no writes in between,
+    // and purged only the tombstones that the late node had.
+    let completed_us = |at: &usize| match parts[*at] {
+        (about, _) if about.completed_us == 0 && about.schema_version.is_none() => 0,
+        (about, created_us) => about.completed_us.max(created_us),
+    };
+    for (part, (_, created_us)) in parts.iter().enumerate() {
+        let Some(other) = (0..parts.len()).filter(|at| *at != part).max_by_key(completed_us) else { break };
+        let apart_us = completed_us(&other).saturating_sub(*created_us);
+        for (&table, &limit_s) in &limits_s {
+            if apart_us > limit_s.saturating_mul(1_000_000) {
+                conflicts.push(SnapshotConflict {
+                    part,
+                    other,
+                    kind: SnapshotConflictKind::TooOld { table, limit_s },
+                });
+            }
+        }
+    }
+    conflicts
 }
 
 /// The ring has changed since a snapshot was taken. The message names the command that restores every row.

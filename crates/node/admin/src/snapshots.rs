@@ -6,9 +6,6 @@ pub use dunlin_types::snapshot::{
     RingChanged, SnapshotMember, SnapshotMetadata, SnapshotRanges, SnapshotRole, SnapshotTableDef,
 };
 
-/// Maximum time between the snapshots that are restored together (one day), regardless of table settings.
-pub const SNAPSHOT_SKEW_S_MAX: u64 = 86_400;
-
 /// Response to `listsnapshots`.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

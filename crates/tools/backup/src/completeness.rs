@@ -7,12 +7,13 @@
 use crate::catalog::{Backup, BackupPart};
 use crate::output::format_time;
 use crate::sstables::Inventory;
-use dunlin_admin::{SNAPSHOT_SKEW_S_MAX, SnapshotMetadata, SnapshotTableDef};
+use dunlin_types::snapshot::{
+    SnapshotConflict, SnapshotConflictKind, SnapshotMetadata, SnapshotTableDef, find_conflicts,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of problems listed in a one-line backup summary.
 const SUMMARY_MAX: usize = 3;
-const SECOND_US: u64 = 1_000_000;
 
 /// Category of a problem that makes a backup incomplete.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -151,10 +152,15 @@ impl Assessment {
                 problems.push(Problem::new(BackupProblemKind::MissingNodes, "lacks every member".to_owned()))
             }
             Some(schema) => {
-                problems.extend(conflict(&parts, schema));
+                let conflicts =
+                    find_conflicts(&Vec::from_iter(parts.iter().map(|part| (&part.of, part.created_us))));
+                problems
+                    .extend(conflicts.iter().find_map(|conflict| conflict_in_all_tables(&parts, conflict)));
                 problems.extend(missing_nodes(&parts));
                 for (name, table) in &schema.tables {
-                    problems.extend(too_old(&parts, name, table));
+                    problems.extend(
+                        conflicts.iter().filter_map(|conflict| too_old(&parts, conflict, name, table)),
+                    );
                     problems.extend(lacking_table(&parts, name, table));
                     problems.extend(parts.iter().flat_map(|part| replica_problems(part, name, table)));
                 }
@@ -212,44 +218,48 @@ fn newest_schema(parts: &[BackupPart]) -> Option<&SnapshotMetadata> {
     parts.iter().max_by_key(|part| (&part.of.schema_version, part.created_us)).map(|part| &part.of)
 }
 
-/// Finds a conflict between a backup's node snapshots that affects all tables: different clusters or
-/// rings, or snapshots too far apart.
-fn conflict(parts: &[BackupPart], schema: &SnapshotMetadata) -> Option<Problem> {
-    let origins = || parts.iter().map(|part| &part.of);
-    let node = &schema.node;
-    if let Some(other) = origins().find(|other| other.cluster_id != schema.cluster_id) {
-        let text = format!("the snapshots of {} and {node} are from different clusters", other.node);
-        return Some(Problem::new(BackupProblemKind::MixedClusters, text));
+/// Describes a conflict between a backup's node snapshots, unless it concerns only one table.
+fn conflict_in_all_tables(parts: &[BackupPart], conflict: &SnapshotConflict<'_>) -> Option<Problem> {
+    let one = &parts[conflict.part].of;
+    let other = &parts[conflict.other].of;
+
+    match conflict.kind {
+        SnapshotConflictKind::OtherCluster => {
+            let text =
+                format!("the snapshots of {} and {} are from different clusters", one.node, other.node);
+            Some(Problem::new(BackupProblemKind::MixedClusters, text))
+        }
+        SnapshotConflictKind::OtherRing => {
+            let text = format!(
+                "the cluster layout changed between the snapshots of {} (layout {}) and {} (layout {}), so \
+                 data that moved may be missing from the backup",
+                one.node, one.layout_version, other.node, other.layout_version
+            );
+            Some(Problem::new(BackupProblemKind::MixedLayouts, text))
+        }
+        SnapshotConflictKind::TooOld { table: None, limit_s } => {
+            let text = describe_skew(parts, conflict, limit_s, "the limit for any backup");
+            Some(Problem::new(BackupProblemKind::TooFarApart, text))
+        }
+        SnapshotConflictKind::TooOld { .. } => None,
     }
-    if let Some(other) = origins().find(|other| other.ownership != schema.ownership) {
-        let text = format!(
-            "the cluster layout changed between the snapshots of {} (layout {}) and {node} (layout {}), so \
-             data that moved may be missing from the backup",
-            other.node, other.layout_version, schema.layout_version
-        );
-        return Some(Problem::new(BackupProblemKind::MixedLayouts, text));
-    }
-    let first = parts.iter().min_by_key(|part| part.created_us)?;
-    let reason = "the limit for any backup";
-    describe_skew(first, parts, SNAPSHOT_SKEW_S_MAX, reason)
-        .map(|text| Problem::new(BackupProblemKind::TooFarApart, text))
 }
 
-/// Returns a problem description if the snapshot of `part` is more than `limit_s` seconds older than the
-/// latest snapshot of another node.
-fn describe_skew(part: &BackupPart, parts: &[BackupPart], limit_s: u64, reason: &str) -> Option<String> {
-    let others = parts.iter().filter(|other| other.of.host_id != part.of.host_id);
-    let last = others.max_by_key(|other| other.completed_us())?;
-    let apart_us = last.completed_us().saturating_sub(part.created_us);
-    (apart_us > limit_s.saturating_mul(SECOND_US)).then(|| {
-        format!(
-            "the snapshots of {} ({}) and {} ({}) are more than {limit_s} s apart, {reason}",
-            part.of.node,
-            format_time(part.created_us),
-            last.of.node,
-            format_time(last.completed_us())
-        )
-    })
+fn describe_skew(
+    parts: &[BackupPart],
+    conflict: &SnapshotConflict<'_>,
+    limit_s: u64,
+    reason: &str,
+) -> String {
+    let older = &parts[conflict.part];
+    let later = &parts[conflict.other];
+    format!(
+        "the snapshots of {} ({}) and {} ({}) are more than {limit_s} s apart, {reason}",
+        older.of.node,
+        format_time(older.created_us),
+        later.of.node,
+        format_time(later.completed_us())
+    )
 }
 
 /// Finds cluster members that have no snapshot in the backup, using the member lists recorded in the other
@@ -276,21 +286,22 @@ fn definition<'p>(
     part.of.tables.get(name).filter(|own| own.id == table.id)
 }
 
-/// Finds replicas of a table so much older than the last snapshot that rows could have been deleted, and
-/// their tombstones purged, in between.
-fn too_old(parts: &[BackupPart], name: &str, table: &SnapshotTableDef) -> Vec<Problem> {
-    let lives = parts.iter().filter_map(|part| definition(part, name, table)?.tombstone_life_s);
-    let Some(life_s) = lives.min() else { return Vec::new() };
+/// Describes a conflict if it makes a replica of `table` too old. An empty one cannot bring deleted rows back.
+fn too_old(
+    parts: &[BackupPart],
+    conflict: &SnapshotConflict<'_>,
+    name: &str,
+    table: &SnapshotTableDef,
+) -> Option<Problem> {
+    let SnapshotConflictKind::TooOld { table: Some(id), limit_s } = conflict.kind else { return None };
+    let part = &parts[conflict.part];
+    if id != table.id || !has_files(part, table) {
+        return None;
+    }
+
     let reason = format!("after which tombstones of {name} may be purged, so deleted rows could reappear");
-    let problem = |part| {
-        Some(Problem::for_table(
-            BackupProblemKind::TooFarApart,
-            part,
-            &table.id,
-            describe_skew(part, parts, life_s, &reason)?,
-        ))
-    };
-    parts.iter().filter(|part| has_files(part, table)).filter_map(problem).collect()
+    let text = describe_skew(parts, conflict, limit_s, &reason);
+    Some(Problem::for_table(BackupProblemKind::TooFarApart, part, id, text))
 }
 
 /// Finds node snapshots that lack a non-empty table because it was created or truncated between the

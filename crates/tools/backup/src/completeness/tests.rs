@@ -3,6 +3,7 @@
 use super::*;
 use crate::testkit::{TABLE, TABLE_ID, add, assess, part, store_on, truncated};
 use dunlin_testkit::fs::MemFs;
+use dunlin_types::snapshot::SNAPSHOT_SKEW_S_MAX;
 
 const ALL: [&str; 3] = ["n1", "n2", "n3"];
 

@@ -1,11 +1,13 @@
 //! The parts of a restore, each one node's snapshot of the table, and whether they are complete.
 //!
-//! The rules are those of a backup, for one table and by token range: parts are from one cluster and one ring, a stale
-//! replica is not used, and at most half of the replicas of any token may be lacking. The others then have every write
-//! and every deletion that was acknowledged at QUORUM.
+//! As in a backup, the parts must have no [conflicts](find_conflicts), and a stale replica is not used. A backup needs
+//! every member, but here up to half of the replicas of any token may be lacking. The others then have every write and
+//! every deletion that was acknowledged at QUORUM.
 
-use dunlin_admin::{SNAPSHOT_SKEW_S_MAX, SnapshotMember, SnapshotMetadata, SnapshotTableDef};
 use dunlin_replication::message::restore::StoredSnapshotPart;
+use dunlin_types::snapshot::{
+    SnapshotConflictKind, SnapshotMember, SnapshotMetadata, SnapshotTableDef, find_conflicts,
+};
 use dunlin_types::{HostId, Micros, Token, TokenRange, TokenRanges};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,6 +59,8 @@ pub(super) struct RestoreParts {
     pub taken: Micros,
     /// Members at that time that have no part.
     missing: Vec<SnapshotMember>,
+    /// Whether the parts are from different rings.
+    has_mixed_layouts: bool,
 }
 
 impl RestoreParts {
@@ -74,20 +78,25 @@ impl RestoreParts {
         let earliest = all.iter().min_by_key(|part| part.stored.created)?;
         let (taken, mut missing) = (earliest.stored.created, earliest.about.members.clone());
         missing.retain(|member| !hosts.contains(&member.host_id));
-        // Only named snapshots have these times. An automatic one may be any time late: the table took no writes in
-        // between, and purged only the tombstones that the late node had.
-        let completed = all.iter().map(|part| (part.about.completed_us, part.about.host_id.clone()));
-        let (completed_us, last) = completed.max()?;
-        let life_s = all
-            .iter()
-            .filter_map(|part| part.recorded()?.tombstone_life_s)
-            .fold(SNAPSHOT_SKEW_S_MAX, u64::min);
-        for part in all.iter_mut().filter(|part| part.about.host_id != last) {
-            if completed_us.saturating_sub(part.stored.created.0) > life_s.saturating_mul(1_000_000) {
-                part.trusted = TokenRanges::default();
+
+        let id = table.to_string();
+        let mut has_mixed_layouts = false;
+        let mut too_old = Vec::new();
+        for conflict in
+            find_conflicts(&Vec::from_iter(all.iter().map(|part| (&part.about, part.stored.created.0))))
+        {
+            match conflict.kind {
+                SnapshotConflictKind::OtherCluster | SnapshotConflictKind::OtherRing => {
+                    has_mixed_layouts = true
+                }
+                SnapshotConflictKind::TooOld { table: Some(other), .. } if other != id => {}
+                SnapshotConflictKind::TooOld { .. } => too_old.push(conflict.part),
             }
         }
-        Some(RestoreParts { all, taken, missing })
+        for at in too_old {
+            all[at].trusted = TokenRanges::default();
+        }
+        Some(RestoreParts { all, taken, missing, has_mixed_layouts })
     }
 
     /// Describes the nodes whose data is not restored; `None` if all of it is. `absence` says, by host id, why a
@@ -106,7 +115,7 @@ impl RestoreParts {
             format!("that of {name} is stale (resynchronising, rolled back, or much older than the others)")
         });
         let mixed =
-            self.has_mixed_layouts().then(|| "the ring changed between the nodes' snapshots".to_owned());
+            self.has_mixed_layouts.then(|| "the ring changed between the nodes' snapshots".to_owned());
         missing.chain(stale).chain(mixed).reduce(|all, next| format!("{all}; {next}"))
     }
 
@@ -118,16 +127,12 @@ impl RestoreParts {
         }
     }
 
-    fn has_mixed_layouts(&self) -> bool {
-        self.all.windows(2).any(|pair| pair[0].about.ownership != pair[1].about.ownership)
-    }
-
     /// Returns whether every token has a trusted part, and lacks no more replicas than it has in any data centre. A
     /// missing member counts as a replica of every token, because its ranges are not known.
     pub fn is_complete(&self) -> bool {
         // A new owner's part may be unfinished, so it cannot stand in for another.
         let in_transition = self.all.iter().any(|part| part.about.in_transition);
-        if self.has_mixed_layouts() || in_transition && self.lacking("", |_| None).is_some() {
+        if self.has_mixed_layouts || in_transition && self.lacking("", |_| None).is_some() {
             return false;
         }
         let mut lacking: BTreeMap<&str, i64> = BTreeMap::new();
