@@ -101,6 +101,7 @@ fn merge_by_key(
         if after.as_ref().is_some_and(|after| address <= *after) {
             continue;
         }
+
         let merged = all.entry(address).or_default();
         merged.count += 1;
         if view.table(hint.at.table).is_none() {
@@ -302,15 +303,34 @@ impl HintStore {
             }
         }
 
+        if !self.store_missed(sender, &hints, &owners, &delivered).await {
+            return None;
+        }
+        let bytes = hints.iter().map(weight).sum();
+        Some(SentHintBatch { bytes, rate_bytes, ..SentHintBatch::default() })
+    }
+
+    /// Stores each shared hint again for those of its `owners` to which it was not `delivered`. Returns whether the
+    /// shared hints may be deleted: each was delivered, has a durable copy, or has no owner.
+    async fn store_missed(
+        self: &Arc<Self>,
+        sender: HintSender<'_>,
+        hints: &[Hint],
+        owners: &[SmallVec<[HostId; 6]>],
+        delivered: &BTreeSet<(HostId, usize)>,
+    ) -> bool {
+        let mut is_safe: Vec<bool> = owners.iter().map(|hosts| hosts.is_empty()).collect();
         let mut missed: BTreeMap<HostId, Vec<usize>> = BTreeMap::new();
         for (index, hosts) in owners.iter().enumerate() {
-            for host in hosts.iter().filter(|host| !delivered.contains(&(**host, index))) {
-                missed.entry(*host).or_default().push(index);
+            for &host in hosts {
+                if delivered.contains(&(host, index)) {
+                    is_safe[index] = true;
+                } else {
+                    missed.entry(host).or_default().push(index);
+                }
             }
         }
-        // The copies must be durable before the shared hint is deleted. One that was delivered is safe already.
-        let mut is_safe: Vec<bool> =
-            live.iter().zip(&owners).map(|(called, all)| !called.is_empty() || all.is_empty()).collect();
+
         for (host, positions) in missed {
             let copies: Vec<Hint> = positions.iter().map(|index| hints[*index].clone()).collect();
             let stored = self.store_copies(sender, host, &copies).await;
@@ -318,12 +338,7 @@ impl HintStore {
                 is_safe[index] |= is_stored;
             }
         }
-        if is_safe.contains(&false) {
-            return None;
-        }
-
-        let bytes = hints.iter().map(weight).sum();
-        Some(SentHintBatch { bytes, rate_bytes, ..SentHintBatch::default() })
+        !is_safe.contains(&false)
     }
 
     /// Stores copies of shared hints for `host`, and returns for each whether it is durable. A leaving node moves those

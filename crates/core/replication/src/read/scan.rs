@@ -9,7 +9,7 @@ use super::scan_step::StepExecutor;
 use super::scan_window::TableDensity;
 use crate::coordinator::{Coordinator, ScanRequest, check_read_level};
 use crate::message::scan::{ScanBatch, ScanFilter, ScanPart, ScanSource, ScanStepRequest};
-use crate::quorum::failure::FailureCause;
+use crate::quorum::failure::{Failure, FailureCause};
 use crate::quorum::stale_layout::LayoutRetry;
 use crate::quorum::target::RequestTarget;
 use dunlin_types::{ClusterError, Consistency, TableDef};
@@ -70,14 +70,7 @@ impl Coordinator {
                 Err(failure) => {
                     match layout_retry.after(&view, failure).await {
                         Ok(newer) => view = newer,
-                        // A replica that has lost some of its ranges can still serve the others.
-                        Err(last)
-                            if parts.len() > 1
-                                && !last.is_timeout()
-                                && !core.remaining(deadline).is_zero() =>
-                        {
-                            density.narrow();
-                        }
+                        Err(last) if may_succeed_in_parts(step, &last) => density.narrow(),
                         Err(last) => return Err(last.into_read_error()),
                     }
                     continue;
@@ -150,4 +143,10 @@ impl Coordinator {
         stats.scan_records_examined.fetch_add(batch.examined.into(), Ordering::Relaxed);
         stats.scan_records_returned.fetch_add(batch.entries.len() as u64, Ordering::Relaxed);
     }
+}
+
+/// Returns whether a failed step should be repeated for its first part alone. A replica that has lost some of its ranges
+/// can still serve the others.
+fn may_succeed_in_parts(step: StepExecutor<'_>, failure: &Failure) -> bool {
+    step.parts.len() > 1 && !failure.is_timeout() && !step.coordinator.core.remaining(step.deadline).is_zero()
 }

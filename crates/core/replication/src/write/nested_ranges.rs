@@ -132,6 +132,7 @@ fn split(
                 }
             }
         }
+
         kept.extend((!rest.is_empty()).then_some(rest));
     }
     deleted.within(&kept)
