@@ -135,7 +135,7 @@ fn overload_raises_alerts() {
 
     let mut idle: Vec<RawTextConnection> = (0..200).map(|_| connect()).collect();
     for connection in &mut idle {
-        connection.statement("SHOW VERSION");
+        drop(connection.statement("SHOW VERSION"));
     }
     let open = std::fs::read_dir(format!("/proc/{}/fd", cluster.pid(1))).expect("a process").count();
     let limited = Command::new("prlimit")
