@@ -27,7 +27,7 @@ const LAYERS: &[&[&str]] = &[
     &["dunlin-server"],
     &["dunlin-check", "dunlin-backup", "dunlin-migrate"],
     &["dunlin-nodetool"],
-    &["dunlin-cli", "dunlin-sim"],
+    &["dunlin-cli", "dunlin-sim", "dunlin-features"],
     &["dunlin-tests"],
 ];
 
