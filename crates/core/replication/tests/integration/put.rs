@@ -2,6 +2,8 @@
 
 use crate::hints::is_accounted_for;
 use crate::incarnations::{BEYOND_MARGIN_MS, mark_repaired};
+use dunlin_ranges::RangeEvent;
+use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_replication::hints::{HintConfig, HintStore};
 use dunlin_replication::message::ReplicaRequest;
 use dunlin_replication::replica::store::ReplicaStore;

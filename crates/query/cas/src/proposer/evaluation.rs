@@ -150,7 +150,7 @@ impl<'a> BatchEvaluation<'a> {
             record = Some(Box::pin(split).await);
         }
 
-        // These are the last checks that may fail: once it is marked, the statement can no longer be withdrawn.
+        // These checks come first: once the statement is marked, no error can say that it was not applied.
         record.iter().try_for_each(|record| self.check_space(record))?;
         if core.remaining(submission.deadline).is_zero() || !submission.mark_proposed() {
             return Err(
