@@ -164,10 +164,10 @@ impl Certificates {
     /// urgent.
     pub async fn watch(self: Arc<Self>, runtime: SharedRuntime) {
         let known = self.loaded();
-        for problem in known.problems.iter() {
+        for problem in &known.problems {
             tracing::error!("{problem}");
         }
-        for note in known.notes.iter() {
+        for note in &known.notes {
             tracing::warn!("{note}");
         }
         let mut logged_stages: BTreeMap<PathBuf, ExpiryStage> = BTreeMap::new();

@@ -173,7 +173,7 @@ impl Node {
             core.dots.load(Ordering::Relaxed) == 0,
             "invariant V1: an incarnation writes nothing before it has started"
         );
-        for worker in self.workers.iter() {
+        for worker in &self.workers {
             worker.transport.listen(worker.handler.clone());
         }
         self.membership.start(self.repairer.clone());
@@ -303,7 +303,7 @@ impl Node {
             Ok(()) => blocking(&*self.runtime, self.final_save()).await.unwrap_or_default(),
             Err(error) => tracing::error!(%error, "failed to make the last writes durable"),
         }
-        for worker in self.workers.iter() {
+        for worker in &self.workers {
             worker.transport.close();
         }
         // Released last, so that no other process opens the data directory while this one still writes to it.
@@ -315,7 +315,7 @@ impl Node {
         for task in self.tasks.lock().drain(..) {
             task.abort();
         }
-        for worker in self.workers.iter() {
+        for worker in &self.workers {
             worker.handler.stop();
         }
     }
@@ -420,7 +420,7 @@ impl StatusReporter {
 
         loop {
             self.metrics.checkpoint(core.runtime.mono());
-            for other in self.cores.iter() {
+            for other in &self.cores {
                 other.foreground.sampler.rotate(core.runtime.mono());
             }
 
@@ -437,7 +437,7 @@ impl StatusReporter {
             let behind = self.store.backlog().warnings(self.store.engine(), &view, core.runtime.mono());
             // Warn only when the backlog first appears, not on every iteration.
             if !std::mem::replace(&mut was_behind, !behind.is_empty()) {
-                for line in behind.iter() {
+                for line in &behind {
                     tracing::warn!("{line}");
                 }
             }

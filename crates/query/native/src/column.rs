@@ -86,7 +86,7 @@ impl ColumnSpecs {
         self.put_count(out);
         if version >= ProtocolVersion::V4 {
             put_int(out, i32::try_from(keys.len()).expect("the partition key's column count fits in an i32"));
-            for key in keys.iter() {
+            for key in keys {
                 put_short(out, *key);
             }
         }

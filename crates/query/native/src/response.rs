@@ -259,7 +259,7 @@ impl NativeResponse {
                 rows.columns.put(out, rows.metadata, rows.page.as_deref(), version);
                 put_int(out, i32::try_from(rows.count).expect("the row count of a page fits in an i32"));
                 out.reserve(rows.cell_bytes);
-                for cell in rows.cells.iter() {
+                for cell in &rows.cells {
                     put_bytes(out, cell.as_deref());
                 }
             }

@@ -130,7 +130,7 @@ impl ListEditor<'_> {
 
         match operation {
             ListOperation::Append(values) => {
-                for value in values.iter() {
+                for value in values {
                     self.add(value, 1);
                 }
             }

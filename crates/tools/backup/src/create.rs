@@ -248,7 +248,7 @@ fn report(name: &str, backup: &Assessment, part: &BackupPart) -> anyhow::Result<
         outln!("backup {name} is {}", backup.summary())?;
         return Ok(());
     }
-    for problem in fatal.iter() {
+    for problem in &fatal {
         errln!("{}", problem.with_remedy());
     }
     bail!("the snapshot of {} is stored, but backup {name} is incomplete", part.of.node)

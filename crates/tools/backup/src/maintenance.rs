@@ -73,7 +73,7 @@ pub fn verify(store: &BackupStore, name: &str) -> anyhow::Result<()> {
         outln!("backup {name} is valid: {nodes}, {}", format_size(total))?;
         return Ok(());
     }
-    for problem in problems.iter() {
+    for problem in &problems {
         errln!("{problem}");
     }
     bail!("backup {name} failed verification")

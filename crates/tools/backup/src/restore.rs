@@ -288,7 +288,7 @@ fn roll_forward(
     let Some(until_us) = options.until else { return Ok(None) };
     let forward = RollForward::find(store, parts, schema, until_us)?;
     let problems = forward.problems();
-    for problem in problems.iter() {
+    for problem in &problems {
         errln!("{problem}");
     }
     if !problems.is_empty() && !options.partial {
@@ -344,7 +344,7 @@ fn schema_to_restore<'b>(
     let matters =
         |problem: &&Problem| only.zip(problem.table.as_ref()).is_none_or(|(only, table)| only == table);
     let problems: Vec<&Problem> = backup.problems.iter().filter(matters).collect();
-    for problem in problems.iter() {
+    for problem in &problems {
         errln!("backup {name}: {}", problem.text);
     }
 

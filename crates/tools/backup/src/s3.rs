@@ -303,7 +303,7 @@ mod tests {
         // Pieces before and after the switch to a multipart upload.
         let (file, pieces) =
             (fs.open("a/large", OpenMode::Truncate).unwrap(), [1, 2, 3, 4].map(|n| vec![n; 3 << 20]));
-        for piece in pieces.iter() {
+        for piece in &pieces {
             file.write_at(0, piece).unwrap();
         }
         file.sync().unwrap();

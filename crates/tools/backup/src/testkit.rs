@@ -68,7 +68,7 @@ pub fn truncated(mut part: BackupPart) -> BackupPart {
     for table in part.of.tables.values_mut() {
         id.clone_into(&mut table.id);
     }
-    for file in part.files.iter_mut() {
+    for file in &mut part.files {
         id.clone_into(&mut file.table);
     }
     part

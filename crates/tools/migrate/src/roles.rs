@@ -53,7 +53,7 @@ pub(crate) async fn copy(
         let notes = withhold_access(role, restricted.contains(&role.name));
         if send(format!("role {}", role.name), create_role(role)).await? {
             errln!("created role {}", printable(&role.name));
-            for note in notes.iter() {
+            for note in &notes {
                 errln!("  note: {note}");
             }
         }
@@ -107,7 +107,7 @@ fn unrelated_role<'g>(grant: &'g RoleStatement, source: &Roles, existing: &Roles
 /// exists, and in this order none does.
 fn members_first(roles: &Roles) -> Vec<&RoleDef> {
     let mut schema = Schema::default();
-    for (name, role) in roles.iter() {
+    for (name, role) in roles {
         schema.set_role(name, (Micros(1), HostId::NONE), Some(role.clone()));
     }
     let mut sorted: Vec<_> = roles.values().collect();

@@ -102,7 +102,7 @@ impl ClusterPair {
             let result = self.target.retry(|| self.target.session.query_unpaged(text.as_str(), ())).await;
             let result = result.with_context(|| format!("cannot create {label}"))?;
             errln!("created {label}");
-            for note in object.notes.iter() {
+            for note in &object.notes {
                 errln!("  {note}");
             }
             for warning in result.warnings() {

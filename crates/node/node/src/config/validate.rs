@@ -75,7 +75,7 @@ impl Config {
             found.check_text("node.data_center", &self.node.data_center, 256);
         }
 
-        for seed in self.cluster.seeds.iter() {
+        for seed in &self.cluster.seeds {
             found.check_address("cluster.seeds", seed);
         }
         found.check_address("internode.address", &self.internode.address);

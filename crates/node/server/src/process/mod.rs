@@ -105,10 +105,10 @@ async fn run(file: &Path, mut config: Config, until_input_ends: bool, entry: Joi
     let server = Server::start(config?, entry)?;
     // Checked after the start, which creates the data directory.
     let config = &server.node.config;
-    for warning in risks::of_settings(config).iter() {
+    for warning in risks::of_settings(config) {
         tracing::warn!("{warning}");
     }
-    for warning in risks::of_files(file, config).iter() {
+    for warning in risks::of_files(file, config) {
         tracing::warn!("{warning}");
     }
 

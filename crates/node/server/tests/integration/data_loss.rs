@@ -164,7 +164,7 @@ fn lost_ranges_block_a_removal_only_if_they_are_owned_in_the_completed_layout() 
             let seen = nodes[0].membership.status().nodes();
             seen.iter().filter(|node| node.value("resyncing") == Some(value)).count() == nodes.len()
         };
-        for node in nodes.iter() {
+        for node in &nodes {
             node.mark_lost(table, &[TokenRange::ALL]).unwrap();
         }
         until("every node announces stale replicas", || all_announce("true")).await;

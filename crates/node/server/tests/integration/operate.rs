@@ -323,7 +323,7 @@ fn explain_reports_each_replica_of_a_key() {
         assert_eq!((of("n3").up, of("n3").error.as_deref()), (false, Some("down")));
 
         // Pause hint delivery, so that n3 stays behind and only the explain read can reveal that.
-        for node in nodes.iter() {
+        for node in &nodes {
             node.hints.set_paused(None, true);
         }
         hub.cut(address(3), false);

@@ -91,7 +91,7 @@ fn replica_that_was_down_does_not_resurrect_deleted_data() {
         until("the third is down", || nodes[..2].iter().all(|n| n.view().alive.len() == 2)).await;
         write(&nodes[1], |i| format!("DELETE FROM dunlin.t WHERE k = '{i}'")).await;
         // Drop the hints, so that they cannot deliver the tombstones.
-        for node in nodes[..2].iter() {
+        for node in &nodes[..2] {
             node.hints.truncate(Some(nodes[2].host().into()));
         }
         for node in &nodes[..2] {
@@ -144,7 +144,7 @@ fn repair_can_be_previewed_scoped_and_cancelled() {
         hub.cut(address(3), true);
         until("the third is down", || nodes[..2].iter().all(|n| n.view().alive.len() == 2)).await;
         write(&nodes[0], |i| format!("INSERT INTO dunlin.t (k, v) VALUES ('{i}', 'v')")).await;
-        for node in nodes[..2].iter() {
+        for node in &nodes[..2] {
             node.hints.truncate(Some(nodes[2].host().into()));
         }
         hub.cut(address(3), false);

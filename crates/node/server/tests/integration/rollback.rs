@@ -46,7 +46,7 @@ async fn restore_all(nodes: Vec<Arc<Node>>, disks: &[MemFs]) {
     for node in nodes {
         stop(node).await;
     }
-    for disk in disks.iter() {
+    for disk in disks {
         snapshot::restore(disk, "s", now).expect("the restore succeeds");
     }
 }
@@ -71,7 +71,7 @@ fn hints_do_not_undo_a_rollback_of_all_nodes() {
             let mut nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
             ok(&nodes[0], "INSERT INTO dunlin.kv (key, value) VALUES ('k', 'good') USING CONSISTENCY ALL")
                 .await;
-            for node in nodes.iter() {
+            for node in &nodes {
                 take_snapshot(node, node.runtime.wall());
             }
             stop(nodes.pop().expect("the third")).await;
@@ -102,7 +102,7 @@ fn restore_of_all_owners_is_inherited() {
         let (hub, disks) = (Arc::new(Hub::default()), three_disks());
         let nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
         let table = nodes[0].view().schema.table("dunlin", "kv").expect("the default table").id;
-        for node in nodes.iter() {
+        for node in &nodes {
             take_snapshot(node, node.runtime.wall());
         }
         restore_all(nodes, &disks).await;
@@ -124,7 +124,7 @@ fn hints_that_a_restore_of_all_owners_discards_are_reported() {
         let (hub, disks) = (Arc::new(Hub::default()), three_disks());
         let nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
         let table = nodes[0].view().schema.table("dunlin", "kv").expect("the default table").id;
-        for node in nodes.iter() {
+        for node in &nodes {
             take_snapshot(node, node.runtime.wall());
         }
         restore_all(nodes, &disks).await;
@@ -186,7 +186,7 @@ fn snapshots_far_apart_are_merged_only_on_request() {
         let (hub, disks) = (Arc::new(Hub::default()), three_disks());
         let nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
         take_snapshot(&nodes[2], Micros(1));
-        for node in nodes[..2].iter() {
+        for node in &nodes[..2] {
             take_snapshot(node, node.runtime.wall());
         }
         restore_all(nodes, &disks).await;
@@ -215,7 +215,7 @@ fn receipts_survive_a_resynchronisation_of_all_nodes() {
         for node in nodes {
             stop(node).await;
         }
-        for disk in disks.iter() {
+        for disk in &disks {
             disk.remove("system/repaired").expect("a clean stop writes it");
         }
         let nodes = start_all(&hub, &disks);

@@ -385,7 +385,7 @@ impl Aggregation<'_> {
 
     /// Adds rows without their values. Requires [`Projection::counts_only`].
     pub fn add_count(&mut self, rows: u64) {
-        for accumulator in self.accumulators.iter_mut() {
+        for accumulator in &mut self.accumulators {
             accumulator.add_count(rows);
         }
     }

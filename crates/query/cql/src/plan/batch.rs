@@ -135,7 +135,7 @@ impl BatchBuilder {
 
     /// Gives all writes the request id of the batch.
     pub(super) fn set_request(&mut self, id: Uuid) {
-        for write in self.writes.iter_mut() {
+        for write in &mut self.writes {
             write.request = Some(id);
         }
     }

@@ -472,7 +472,7 @@ pub fn types_of_keyspace<'a>(schema: &'a Schema, keyspace: &str) -> Vec<&'a User
 /// Returns the user types in the columns of a table in an order in which they can be created.
 pub fn types_of_table(table: &TableDef) -> Vec<&UserType> {
     let mut order = DependencyOrder::default();
-    for column in table.columns().iter() {
+    for column in table.columns() {
         order.visit(&column.ty);
     }
     order.sorted
@@ -504,7 +504,7 @@ struct DependencyOrder<'a> {
 impl<'a> DependencyOrder<'a> {
     fn add(&mut self, def: &'a UserType) {
         if self.seen.insert(&def.name) {
-            for field in def.fields.iter() {
+            for field in &def.fields {
                 self.visit(&field.ty);
             }
             self.sorted.push(def);

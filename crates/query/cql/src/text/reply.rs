@@ -210,7 +210,7 @@ impl CqlReply {
     pub fn encode(&self, out: &mut Vec<u8>) {
         if let Body::Rows { columns, rows, .. } = &self.body {
             out.extend_from_slice(b"COLUMNS");
-            for column in columns.iter() {
+            for column in columns {
                 put_field(out, column.as_bytes());
             }
             out.push(b'\n');

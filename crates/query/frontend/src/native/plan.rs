@@ -178,7 +178,7 @@ fn stamp_write(write: &mut WriteOperation, micros: i64, index: u32) {
             for change in &write.mutation.changes {
                 hash_change(&mut hasher, &change.kind);
             }
-            for list in write.lists.iter() {
+            for list in &write.lists {
                 list.hash_with(|bytes| _ = hasher.update(bytes));
             }
 

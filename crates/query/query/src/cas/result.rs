@@ -102,7 +102,7 @@ impl ResultEncoder<'_> {
                 distinct.insert(row);
             }
         }
-        for row in distinct.iter() {
+        for row in &distinct {
             self.out.extend_from_slice(row);
         }
         Ok(())

@@ -97,7 +97,7 @@ impl<'a> ResultBuffer<'a> {
                 rows.len()
             }
             BufferedRows::Unsorted(entries) => {
-                for entry in entries[first..].iter_mut() {
+                for entry in &mut entries[first..] {
                     copy_values(&mut entry.rows);
                 }
 

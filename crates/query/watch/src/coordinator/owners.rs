@@ -115,7 +115,7 @@ impl WatchRound<'_> {
             _ => None,
         });
         let at = KeyAddress { table: self.table.def.id, token, key: partition.clone() };
-        for host in owners.hosts.iter() {
+        for host in &owners.hosts {
             calls.send(*host, WatchAction::Rows(at.clone(), slice.clone()));
         }
         calls.gather(&[]).await?;

@@ -219,7 +219,7 @@ impl<'a> WatchPageBuilder<'a> {
 
             let rows = reads.next().await.expect("there is a read for each partition")?;
             self.progress.pending = self.page.clear(deleted, rows)?;
-            for index in indexes.iter() {
+            for index in indexes {
                 self.handled[*index] = true;
             }
             if self.progress.pending.is_some() || self.is_late() {

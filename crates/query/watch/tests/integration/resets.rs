@@ -42,7 +42,7 @@ fn purge_resets_only_watchers_that_have_not_read_the_deletion() {
         present.catch_up(&cluster).await;
         cluster.put(0, cluster.mutate("0", [delete(0..1)])).await.unwrap();
         present.catch_up(&cluster).await;
-        for node in cluster.nodes.iter() {
+        for node in &cluster.nodes {
             node.store.purge(cluster.rows.id);
         }
         assert_eq!((present.catch_up(&cluster).await.len(), present.resets), (1, 1));
@@ -57,7 +57,7 @@ fn outdated_token_resets_without_spreading_purged_tombstones() {
         cluster.put(0, cluster.mutate("0", [delete(0..1)])).await.unwrap();
         cluster.pause(400_000).await;
     });
-    for node in cluster.nodes[..2].iter() {
+    for node in &cluster.nodes[..2] {
         node.store.purge(cluster.rows.id);
     }
     assert_eq!(assert_reset(&cluster, &mut watcher, WatchResetReason::Outdated), ["1"]);

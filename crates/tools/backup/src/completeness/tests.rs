@@ -17,7 +17,9 @@ fn kinds(parts: &[BackupPart]) -> Vec<BackupProblemKind> {
 }
 
 fn with_replicas(mut parts: Vec<BackupPart>, replicas: u32) -> Vec<BackupPart> {
-    parts.iter_mut().flat_map(|part| part.of.tables.values_mut()).for_each(|table| table.replicas = replicas);
+    for table in parts.iter_mut().flat_map(|part| part.of.tables.values_mut()) {
+        table.replicas = replicas;
+    }
     parts
 }
 
@@ -68,7 +70,9 @@ fn a_table_that_a_quorum_of_parts_lacks_is_incomplete_if_it_has_data() {
             *part = truncated(part.clone());
         }
         assert_eq!(kinds(&parts), vec![BackupProblemKind::SchemaChanged; problems], "{replicas} replicas");
-        parts[before_truncation..].iter_mut().for_each(|part| part.files.clear());
+        for part in &mut parts[before_truncation..] {
+            part.files.clear();
+        }
         assert_eq!(kinds(&parts), []);
     }
 }
@@ -91,14 +95,18 @@ fn part_older_than_tombstone_lifetime_is_stale() {
     // The shortest tombstone lifetime in any part applies: `gc_grace_seconds` may have been raised between
     // snapshots.
     let mut altered = three([1, 100, 100]);
-    altered[0].of.tables.values_mut().for_each(|table| table.tombstone_life_s = Some(10));
+    for table in altered[0].of.tables.values_mut() {
+        table.tombstone_life_s = Some(10);
+    }
     assert_eq!(kinds(&altered), [BackupProblemKind::TooFarApart]);
 }
 
 #[test]
 fn parts_more_than_a_day_apart_always_conflict() {
     let mut parts = three([1, 2, SNAPSHOT_SKEW_S_MAX + 2]);
-    parts.iter_mut().for_each(|part| part.files.clear());
+    for part in parts.iter_mut() {
+        part.files.clear();
+    }
     assert_eq!(kinds(&parts), [BackupProblemKind::TooFarApart]);
 }
 

@@ -199,7 +199,7 @@ async fn run_loader(
             return Ok(());
         }
 
-        for n in window.iter() {
+        for n in &window {
             connection.queue(&statement(plan, *n));
         }
         connection.flush().await?;

@@ -188,7 +188,7 @@ impl RowBuilder {
             return Some(self.single(line, &first.key, statement, raw));
         };
         // Every write to a siblings table already has a USING clause.
-        for write in writes.iter_mut() {
+        for write in &mut writes {
             write.statement.push_str(" AND CONTEXT ");
         }
         let Mapping { fields, schema, .. } = &self.mapping;

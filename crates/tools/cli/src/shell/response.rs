@@ -112,7 +112,7 @@ impl ResponsePrinter {
             _ if has_more => errln!("{more_hint}"),
             // Use standard error: on standard output these fields would be mistaken for rows.
             RowFormat::Tsv => {
-                for (name, value) in fields.iter() {
+                for (name, value) in &fields {
                     errln!("{name}={}", printable(value));
                 }
             }

@@ -29,9 +29,10 @@ impl RestorePart {
         let id = stored.table.to_string();
         let ranges = about.ranges_of(&id);
         let held = TokenRanges::from_bounds(&ranges.held);
-        let trusted = match stored.is_stale || about.tables_stale.contains(&id) {
-            true => TokenRanges::default(),
-            false => held.without(&TokenRanges::from_bounds(&ranges.untrusted)),
+        let trusted = if stored.is_stale || about.tables_stale.contains(&id) {
+            TokenRanges::default()
+        } else {
+            held.without(&TokenRanges::from_bounds(&ranges.untrusted))
         };
         RestorePart { server, stored, about, held, trusted }
     }

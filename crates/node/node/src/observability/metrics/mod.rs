@@ -102,7 +102,7 @@ impl Metrics {
 
     /// Frees the metrics of dropped tables, given the lineages of all others. Call it every few seconds.
     pub fn retain_tables(&self, lineages: &BTreeSet<TableId>) {
-        for worker in self.workers.iter() {
+        for worker in &self.workers {
             worker.retain_tables(lineages);
         }
     }

@@ -170,7 +170,7 @@ impl Recorded {
         let mut all = ByOperation::new();
         for (operation, levels) in OPERATIONS.iter().zip(self.statements.iter()) {
             let sum = all.entry((*operation).to_owned()).or_default();
-            for level in levels.iter() {
+            for level in levels {
                 sum.join(&level.buckets);
             }
         }

@@ -125,7 +125,7 @@ fn describe(replica: &mut KeyReplica, copy: &Record, now: Micros) {
     };
     match copy {
         Record::Siblings(set) => {
-            for (_, value) in set.values().iter() {
+            for (_, value) in set.values() {
                 count(value);
             }
         }

@@ -294,7 +294,7 @@ impl AdminRoutes {
             })
             .run(api::ResetTpStats, |a, (), _| async move {
                 let before = stats::tasks(&a.node, &a.runtimes);
-                for runtime in a.runtimes.iter() {
+                for runtime in &a.runtimes {
                     runtime.reset_step_stats();
                 }
                 Ok(before)

@@ -150,7 +150,7 @@ pub(super) async fn table_histograms(
     let samplers = samplers(node);
     let times = |access| {
         let mut all = LatencyBuckets::default();
-        for sampler in samplers.iter() {
+        for sampler in &samplers {
             all.join(&sampler.latencies(def.id, access, node.runtime.mono()));
         }
         percentiles(&all)

@@ -215,13 +215,17 @@ proptest! {
         let cut: Vec<_> = crate::syntax::splitter::statements(&text).map(|piece| piece.text).collect();
         prop_assert_eq!(&cut, &statements);
         for mut schema in [Schema::default(), bootstrap_schema()] {
-            cut.iter().for_each(|statement| define(&mut schema, statement));
+            for statement in &cut {
+                define(&mut schema, statement);
+            }
             prop_assert_eq!(definitions(&schema), definitions(&described));
             prop_assert_eq!(&describe::schema(&schema), &statements);
         }
         for def in described.keyspaces() {
             let mut schema = bootstrap_schema();
-            describe::keyspace_and_tables(&described, &def.name).iter().for_each(|s| define(&mut schema, s));
+            for s in &describe::keyspace_and_tables(&described, &def.name) {
+                define(&mut schema, s);
+            }
             prop_assert_eq!(schema.keyspace(&def.name), Some(def));
         }
     }

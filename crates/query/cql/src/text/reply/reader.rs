@@ -334,7 +334,9 @@ mod tests {
                 .map(|body| CqlReply { warnings: warnings.clone(), trace: trace.clone(), body })
                 .collect();
             let mut bytes = Vec::new();
-            sent.iter().for_each(|reply| reply.encode(&mut bytes));
+            for reply in &sent {
+                reply.encode(&mut bytes);
+            }
             let mut reader = ReplyReader::new(64 << 20);
             let mut got = Vec::new();
             for piece in bytes.chunks(piece) {

@@ -66,7 +66,7 @@ impl TestParameters<'_> {
         );
         if !self.values.is_empty() {
             put_short(out, self.values.len() as u16);
-            for value in self.values.iter() {
+            for value in self.values {
                 put_bytes(out, *value);
             }
         }

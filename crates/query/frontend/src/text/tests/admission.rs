@@ -129,7 +129,7 @@ fn cancelled_waiters_leak_no_state() {
             .collect();
         run_pending_tasks().await;
         assert_eq!(admission.stats().waiting, 5);
-        for task in waiting[..4].iter() {
+        for task in &waiting[..4] {
             task.abort();
         }
         run_pending_tasks().await;

@@ -60,7 +60,9 @@ proptest! {
     ) {
         let values: Vec<_> = pool.iter().flat_map(|bytes| values_from(&ty, bytes)).collect();
         for value in &values {
-            values.iter().for_each(|bound| check_comparisons(&ty, value, bound, true));
+            for bound in &values {
+                check_comparisons(&ty, value, bound, true);
+            }
         }
     }
 
