@@ -137,7 +137,7 @@ impl Identity {
             // Seconds since 1970 as a lower bound keep generations increasing even after a rollback.
             false => (previous + 1).max(now_s) + skipped,
         };
-        debug_assert!(generation > previous, "invariant V1: every start opens a new incarnation");
+        assert!(generation > previous, "invariant V1: every start opens a new incarnation");
         let mut file = old.unwrap_or_else(|| NodeFile {
             host_id: HostId::from_words(runtime.random(), runtime.random()).to_string(),
             cluster_name: cluster_name.to_owned(),

@@ -427,10 +427,7 @@ impl TokenRecords for LockedRecords<'_> {
     fn merge(&mut self, table: TableId, key: &[u8], record: &[u8]) -> Result<(), StoreError> {
         let at = KeyRef { table, token: self.token, key };
         let position = self.core.merge_locked(&mut self.locked, at, record, self.durability)?;
-        debug_assert!(
-            position > self.position,
-            "invariant P2: a crash keeps a write only with all before it"
-        );
+        assert!(position > self.position, "invariant P2: a crash keeps a write only with all before it");
         self.position = position;
         self.core.row_sizes.note_write(at, record.len());
         Ok(())

@@ -49,7 +49,7 @@ impl Promise {
 pub fn prepare<C>(state: &mut AcceptorState<C>, ballot: Ballot, floor: Micros) -> Result<(), Preempted> {
     Promise(state.promised).check_prepare(ballot)?;
     check_floor(ballot, floor)?;
-    state.promised = ballot;
+    raise_promise(state, ballot, floor);
     Ok(())
 }
 
@@ -89,11 +89,19 @@ pub fn accept<C: ChangeSet>(
     if !is_stored(&proposal) {
         return Ok(());
     }
-    state.promised = proposal.ballot;
+
+    raise_promise(state, proposal.ballot, floor);
     if proposal.rank() > state.accepted.rank() {
         state.accepted = proposal;
     }
     Ok(())
+}
+
+/// Records the promise that a vote for `ballot` implies.
+fn raise_promise<C>(state: &mut AcceptorState<C>, ballot: Ballot, floor: Micros) {
+    assert!(ballot >= state.promised, "invariant P2: a promise is never lowered");
+    assert!(ballot.round > floor.0, "invariant P7: no vote is cast at or below the floor");
+    state.promised = ballot;
 }
 
 /// Invariant P7: a purged promise was not above the floor, so it cannot be broken.

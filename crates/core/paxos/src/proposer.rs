@@ -151,7 +151,12 @@ impl<C: ChangeSet> NextProposal<C> {
 
     /// Records that a change has the version that [`Self::next_version`] has just returned.
     pub fn use_version(&mut self, version: ChangeVersion) {
-        (self.0.written, self.0.counter) = (version.written, version.counter);
+        assert!(
+            version.written >= self.0.written && version.counter >= self.0.counter,
+            "invariant P6: the versions of a register never go back"
+        );
+        self.0.written = version.written;
+        self.0.counter = version.counter;
     }
 
     /// Returns the proposal to send. It closes the ballot if it has no changes and no statement is waiting to

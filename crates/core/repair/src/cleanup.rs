@@ -340,7 +340,7 @@ impl CleanupPlan {
         let stored = blocking(&*node.core().runtime, find_stored).await?;
         let unconfirmed = node.repairer.unconfirmed_ranges(view, table, &stored).await;
         let ranges = unowned.without(&unconfirmed.iter().copied().collect());
-        debug_assert!(
+        assert!(
             !unconfirmed.iter().chain(owned.iter()).any(|range| ranges.overlaps(*range)),
             "invariant L5: cleanup must keep the owned and the unconfirmed ranges"
         );

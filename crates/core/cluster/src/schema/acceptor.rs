@@ -281,13 +281,16 @@ impl SchemaAcceptor {
                 return Ok(Vote::Preempted(promised));
             }
             self.write(AcceptorEntry::Promise(ballot))?;
-            debug_assert!(
-                self.promised() >= ballot.max(promise.0),
-                "invariant L6: a promise is never lowered"
-            );
+            assert!(self.written.is_some(), "invariant D4: a promise is durable before it is sent");
             let (latest, schema) = self.votes.latest();
             return Ok(Vote::Promised { latest, version: schema.version(), delta: schema.since(base) });
         };
+
+        // `next` replaces the promise, so it must not be lower.
+        if proposal.next < ballot {
+            let reason = "the next ballot of a schema proposal is lower than its own";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
+        }
         if let Err(Preempted(promised)) = promise.check_accept(ballot) {
             return Ok(Vote::Preempted(promised));
         }
@@ -297,7 +300,7 @@ impl SchemaAcceptor {
             return Ok(Vote::Behind(version));
         }
         self.write(AcceptorEntry::Accept { ballot, next: proposal.next, news: proposal.delta.clone() })?;
-        debug_assert!(
+        assert!(
             self.written.is_some() && self.votes.accepted == ballot,
             "invariant D4: a vote is durable before it is sent"
         );
@@ -313,6 +316,7 @@ impl SchemaAcceptor {
         // Change a copy, so that a failed write leaves no vote in memory that is not on disk.
         let mut votes = self.votes.clone();
         votes.apply(&step);
+        assert!(votes.promised >= self.votes.promised, "invariant L6: a promise is never lowered");
         // Take `written` so that it stays `None` on failure: the end of the file is then unknown.
         let written =
             self.written.take().filter(|(end, first)| *end < first + REWRITE_THRESHOLD_BYTES.max(*first));

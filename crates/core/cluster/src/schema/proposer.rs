@@ -355,7 +355,7 @@ impl SchemaProposer {
             }
             if phase.has_succeeded(electorate) {
                 let granted = phase.into_granted();
-                debug_assert!(
+                assert!(
                     electorate.has_quorum(|host| granted.iter().any(|(voter, _)| voter == host)),
                     "invariant L6: a majority of every active layout has voted"
                 );

@@ -270,7 +270,7 @@ impl Exchange<'_> {
 
     /// Fetches one batch. Returns the number of keys that the peer looked up, and the records it found.
     async fn fetch_some(&self, wanted: &[Position]) -> Result<(usize, Vec<ScannedRecord>), RepairError> {
-        debug_assert!(self.purpose.pulls(), "a handover or preview must not change the local replica");
+        assert!(self.purpose.pulls(), "a handover or preview must not change the local replica");
         let request =
             RepairRequest::Fetch { table: self.table, purpose: self.purpose, wanted: wanted.to_vec() };
         let (requested_at, read_at) = (self.reader.runtime.mono(), self.reader.runtime.wall());
@@ -344,10 +344,7 @@ impl Exchange<'_> {
         read_at: MonoTime,
         ranges: &mut RangeDiffBatch,
     ) -> Result<(), RepairError> {
-        debug_assert!(
-            self.purpose.pushes(),
-            "invariant R2: a replica that resynchronises or joins sends nothing"
-        );
+        assert!(self.purpose.pushes(), "invariant R2: a replica that resynchronises or joins sends nothing");
         self.reader.throttle(&entries).await;
         // This process may have been paused since the read.
         let age = self.reader.runtime.mono().since(read_at);

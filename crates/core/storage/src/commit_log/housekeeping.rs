@@ -42,6 +42,11 @@ impl CommitLog {
             let kept = writer.segments.get(free.len()).map_or(0, |s| s.base);
             writer.low = writer.low.max(low.0).max(kept);
             self.write_buffer(writer, EmptyFrame::Written, Durability::Synced)?;
+            assert!(!writer.file.unsynced, "the low watermark is durable before a segment is removed");
+            assert!(
+                free.iter().all(|s| s.end <= writer.low),
+                "only segments below the low watermark are removed"
+            );
             free
         };
         for segment in free {
@@ -54,9 +59,10 @@ impl CommitLog {
             })?;
             let mut writer = self.writer.lock();
             let released = writer.segments.pop_front();
-            debug_assert!(
-                released.is_some_and(|oldest| oldest.id == segment.id && oldest.end <= writer.low),
-                "segments are released oldest first, and only below the low watermark"
+            assert_eq!(
+                released.map(|oldest| oldest.id),
+                Some(segment.id),
+                "segments are released oldest first"
             );
             if recycle {
                 writer.spares.push(segment.id);

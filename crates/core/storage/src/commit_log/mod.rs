@@ -161,7 +161,7 @@ impl CommitLog {
         }
         let mut appender = self.appender.lock();
         appender.check()?;
-        debug_assert!(!self.is_closed(), "invariant D2: nothing is appended to a closed log");
+        assert!(!self.is_closed(), "invariant D2: nothing is appended to a closed log");
         // Bounds the size of a frame: the buffer never exceeds its limit by more than one record.
         if appender.buffer.len() >= BUFFER_BYTES_MAX {
             return Err(EngineError::Overloaded { bytes: appender.buffer.len() as u64 });
@@ -229,7 +229,7 @@ impl CommitLog {
             // The log was closed briefly and has resumed since, so retry.
             return self.commit();
         }
-        debug_assert!(last_record <= self.durable().0, "invariant D1: a commit covers every earlier append");
+        assert!(last_record <= self.durable().0, "invariant D1: a commit covers every earlier append");
         Ok(self.durable())
     }
 

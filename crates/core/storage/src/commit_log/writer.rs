@@ -68,7 +68,7 @@ impl CommitLog {
         }
         let payload = appender.buffer.len() - FRAME_HEADER_BYTES;
         let taken = PendingLogFrame { start: appender.start, payload, records: appender.records };
-        debug_assert!(writer.unwritten.is_none(), "invariant D2: a frame that failed keeps the log closed");
+        assert!(writer.unwritten.is_none(), "invariant D2: a frame that failed keeps the log closed");
         std::mem::swap(&mut appender.buffer, &mut writer.buffer);
         appender.buffer.clear();
         // Release the memory of an unusually large frame.
@@ -107,7 +107,7 @@ impl CommitLog {
         let chain = frame::seal(&mut writer.buffer, frame.payload, &header);
         let bytes = frame::frame_bytes(frame.payload, self.options.block_bytes);
         let offset = frame.start - segment.base;
-        debug_assert!(offset.is_multiple_of(self.options.block_bytes), "no block may belong to two frames");
+        assert!(offset.is_multiple_of(self.options.block_bytes), "no block may belong to two frames");
         // Zeros follow the frame: padding and, if the file has to grow, preallocated space for the next
         // frames.
         let grown = (offset + bytes).next_multiple_of(self.options.growth_bytes());
@@ -155,10 +155,7 @@ impl CommitLog {
         // The new header declares the previous segment valid up to its end, so that must be durable first.
         self.sync(writer)?;
         let (id, previous_end) = writer.segments.back().map_or((1, 0), |s| (s.id + 1, s.end));
-        debug_assert!(
-            previous_end <= self.durable().0,
-            "a segment must be durable before its successor exists"
-        );
+        assert!(previous_end <= self.durable().0, "a segment must be durable before its successor exists");
         let block_bytes = self.options.block_bytes;
         // The records already have positions, so the header goes just before them, even if that overlaps the
         // last block of the previous segment. `previous_end` records where that segment's frames end.
@@ -276,8 +273,8 @@ impl CommitLog {
 
     /// Tells readers and writers that everything written so far is durable.
     fn advance_durable(&self, writer: &LogWriter) {
-        debug_assert!(!writer.file.unsynced, "invariant D1: only fsynced writes count as durable");
-        debug_assert!(self.durable() <= self.written(), "the durable position never moves back");
+        assert!(!writer.file.unsynced, "invariant D1: only fsynced writes count as durable");
+        assert!(self.durable() <= self.written(), "the durable position never moves back");
         self.durable.store(self.written().0, Ordering::Release);
     }
 

@@ -65,10 +65,24 @@ impl BackgroundJob {
     /// Decides whether this flush or compaction keeps, shortens or drops an entry of its inputs.
     pub(super) fn filter_entry(&self, entry: EntryRef<'_>) -> Result<FilterDecision, EngineError> {
         let decision = self.purge_entry(entry)?;
+        if decision == FilterDecision::Purged {
+            self.assert_purgeable(entry.token, &view(entry.record)?);
+        }
+
         if self.dropped_columns.is_empty() {
             return Ok(decision);
         }
         remove_dropped(&self.table.state(), |s| self.has_input(s), &self.dropped_columns, entry, decision)
+    }
+
+    /// Asserts what every purged record must satisfy, whichever kind of compaction has chosen it.
+    fn assert_purgeable(&self, token: Token, record: &RecordView) {
+        let rule = self.purge.as_deref().expect("only a job with a purge rule purges");
+        assert!(record.dead_at.is_some_and(|at| at <= rule.now), "a live value is never purged");
+        assert!(
+            rule.horizon(token).is_some_and(|horizon| record.written_max < horizon),
+            "invariant R8: only what was written before the horizon is purged"
+        );
     }
 
     fn purge_entry(&self, entry: EntryRef<'_>) -> Result<FilterDecision, EngineError> {

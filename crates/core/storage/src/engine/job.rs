@@ -210,7 +210,7 @@ impl BackgroundJob {
     pub(crate) fn finish(&self, context: &JobContext<'_>) -> Result<u64, EngineError> {
         let (outputs, error) = {
             let mut results = self.results.lock();
-            debug_assert_eq!(results.parts_left, 0, "a job is published only after all its parts");
+            assert_eq!(results.parts_left, 0, "a job is published only after all its parts");
             (std::mem::take(&mut results.outputs), results.error.clone())
         };
         let prepared = error.map_or_else(|| self.prepare(context, &outputs), Err);
@@ -264,7 +264,7 @@ impl BackgroundJob {
         if self.trivial_move {
             opened.extend(self.inputs.iter().map(|s| (self.output_level, s.clone())));
         }
-        debug_assert!(
+        assert!(
             self.on_loss.is_some() || self.lost.lock().is_empty(),
             "invariant R7: unreadable ranges are marked before the outputs are published"
         );

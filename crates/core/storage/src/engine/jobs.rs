@@ -66,15 +66,15 @@ impl BackgroundJobs {
     pub(crate) fn add(&mut self, mut job: BackgroundJob) -> Arc<BackgroundJob> {
         let others = || self.running.iter().filter(|other| Arc::ptr_eq(&other.table, &job.table));
         let collects = |job: &BackgroundJob| job.has_reason(CompactionReason::GarbageCollection);
-        debug_assert!(
+        assert!(
             !job.is_flush() || !others().any(|other| other.is_flush()),
             "a table has one flush at a time"
         );
-        debug_assert!(
+        assert!(
             !collects(&job) || !others().any(|other| collects(other)),
             "two garbage collections could each drop an entry because the other's input has it"
         );
-        debug_assert!(
+        assert!(
             !others().any(|other| job.inputs.iter().any(|input| other.has_input(input.sequence))),
             "an SSTable is the input of one job at a time"
         );

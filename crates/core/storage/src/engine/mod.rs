@@ -333,6 +333,10 @@ impl Engine {
         // Prevents a table from being created in the same directory concurrently.
         let _catalog = self.catalog.lock();
         let _sstables_guard = table.lock_sstables();
+        assert!(
+            self.tables.load().get(&table.id).is_none_or(|live| !std::ptr::eq(&**live, table)),
+            "a table is dropped before its files are removed"
+        );
         file_digests::remove(&*self.fs, &manifest::manifest_path(&table.dir, table.id))?;
         // A table that was never flushed has no files.
         let Some(entries) = if_found(self.fs.list(&table.dir))? else { return Ok(()) };

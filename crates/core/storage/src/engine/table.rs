@@ -391,7 +391,7 @@ impl LsmTable {
         let end = log.end();
         // The log is released up to `end` once the memtable is flushed.
         assert!(memtable.start() <= Some(end), "a memtable's end position must not precede its first write");
-        debug_assert!(state.frozen.iter().all(|older| older.end <= end), "memtables are frozen in log order");
+        assert!(state.frozen.iter().all(|older| older.end <= end), "memtables are frozen in log order");
         state.frozen.push(FrozenMemtable { memtable, end });
         self.state.store(Arc::new(state));
         true
@@ -415,7 +415,7 @@ impl LsmTable {
     /// the inputs. After an error the manifest may list either set, and readers see no change.
     pub(crate) fn publish(&self, context: &JobContext<'_>, edit: VersionEdit<'_>) -> Result<(), EngineError> {
         let mut flushed = self.flushed.lock();
-        edit.debug_assert_valid(&self.state.load(), context.log);
+        edit.assert_valid(&self.state.load(), context.log);
         let note =
             if edit.removed.is_empty() { self.ingestions.note.lock().to_vec() } else { edit.note.to_vec() };
         let VersionEdit { outputs, inputs, .. } = edit;
@@ -465,7 +465,6 @@ impl LsmTable {
             let keep = |f: &FrozenMemtable| {
                 edit.flushed.is_none_or(|done| !Arc::ptr_eq(&f.memtable, &done.memtable))
             };
-            assert!(state.frozen.iter().skip(1).all(keep), "memtables must be flushed in commit log order");
             state.frozen.retain(keep);
             self.state.store(Arc::new(state));
         }

@@ -28,34 +28,45 @@ pub(crate) struct VersionEdit<'a> {
 }
 
 impl VersionEdit<'_> {
-    /// Checks, in debug builds, that the edit may be applied to `present`.
-    pub(super) fn debug_assert_valid(&self, present: &LsmState, log: &CommitLog) {
+    /// Asserts that the edit may be applied to `present`.
+    pub(super) fn assert_valid(&self, present: &LsmState, log: &CommitLog) {
         let is_input = |sstable: &Arc<SsTable>| self.inputs.iter().any(|input| Arc::ptr_eq(input, sstable));
-        let kept = || present.sstables.iter().filter(|(_, sstable)| !is_input(sstable));
-        debug_assert_eq!(
-            kept().count() + self.inputs.len(),
+        let mut listed: Vec<_> = present.sstables.iter().filter(|(_, sstable)| !is_input(sstable)).collect();
+        assert_eq!(
+            listed.len() + self.inputs.len(),
             present.sstables.len(),
             "compacting an SSTable that has left the table would bring back what was removed from it"
         );
-        for (number, (level, output)) in self.outputs.iter().enumerate() {
-            let others = || kept().chain(self.outputs[..number].iter().map(|(level, other)| (*level, other)));
-            debug_assert!(
-                others().all(|(_, other)| other.sequence != output.sequence),
-                "a manifest lists each sequence number once"
-            );
-            debug_assert!(
-                *level == 0
-                    || !others().any(|(at, other)| at == *level && other.tokens().overlaps(output.tokens())),
-                "the SSTables of level {level} must be disjoint"
-            );
-            debug_assert!(
-                self.flushed.is_none() || output.statistics.changed_max <= log.durable(),
-                "invariant D1: reads of SSTables do not wait, so a flushed write must be durable in the log"
-            );
-        }
-        debug_assert!(
+        assert!(
             self.removals.losses == 0 || !self.removed.is_empty(),
             "invariant R9: an edit that loses records evicts their Merkle trees"
         );
+
+        for (level, output) in &self.outputs {
+            assert!(
+                listed.iter().all(|(_, other)| other.sequence != output.sequence),
+                "a manifest lists each sequence number once"
+            );
+            // The bounds come from the files. A release moves an SSTable that overlaps to level 0 instead.
+            debug_assert!(
+                *level == 0
+                    || !listed
+                        .iter()
+                        .any(|(at, other)| at == level && other.tokens().overlaps(output.tokens())),
+                "the SSTables of level {level} must be disjoint"
+            );
+            listed.push((*level, output));
+        }
+
+        if let Some(flushed) = self.flushed {
+            assert!(
+                present.frozen.first().is_some_and(|oldest| Arc::ptr_eq(&oldest.memtable, &flushed.memtable)),
+                "memtables must be flushed in commit log order"
+            );
+            assert!(
+                self.outputs.iter().all(|(_, output)| output.statistics.changed_max <= log.durable()),
+                "invariant D1: reads of SSTables do not wait, so a flushed write must be durable in the log"
+            );
+        }
     }
 }

@@ -382,3 +382,13 @@ fn records_that_fill_blocks_are_found_among_small_ones_of_their_token() {
         assert!(verified(&table).is_empty());
     }
 }
+
+#[test]
+fn entry_out_of_token_order_is_an_error() {
+    let fs = MemFs::new();
+    let mut writer = SstWriter::create(&fs, PATH.to_owned(), TableId(5), 6, Compression::None, 1024).unwrap();
+    let mut push = |token| writer.push(Token(token), b"key", &record(1, None, None), LogPosition(0));
+
+    push(2).unwrap();
+    assert!(matches!(push(1), Err(EngineError::Corrupt { .. })));
+}

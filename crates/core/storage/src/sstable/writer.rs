@@ -119,7 +119,7 @@ impl SstWriter {
     }
 
     /// Appends an entry, which must sort after the previous one, and returns its approximate size. Fails if
-    /// the record is malformed or the file cannot be written.
+    /// its token is out of order, the record is malformed or the file cannot be written.
     pub(crate) fn push(
         &mut self,
         token: Token,
@@ -127,9 +127,11 @@ impl SstWriter {
         record: &[u8],
         changed: LogPosition,
     ) -> Result<u64, EngineError> {
-        // Readers search by token, and `verify` checks the same order.
+        // Readers search by token, and a compaction passes on the order that it finds on disk.
         let last = (self.entries() > 0).then_some(self.statistics.last);
-        assert!(last <= Some(token), "{}: entries must be written in token order", self.path);
+        if last > Some(token) {
+            return Err(EngineError::corrupt(&self.path, 0, "the entries to write are not in token order"));
+        }
         debug_assert!(last < Some(token) || self.block.last_key() < key, "{}: keys must ascend", self.path);
         if self.block.is_full(self.block_bytes, token, key) {
             self.finish_block(&[])?;

@@ -244,3 +244,22 @@ fn file_is_rewritten_after_failed_fsync_in_previous_process() {
         assert_eq!(open(&fs).ballot(), step(before + 4).0);
     }
 }
+
+#[test]
+fn proposal_that_would_lower_the_promise_is_an_error() {
+    let ballot = Ballot { round: 5, host: host(0) };
+    let request = |proposal| VoteRequest {
+        from: host(0),
+        cluster: None,
+        newest: LayoutStamp::default(),
+        ballot,
+        base: Schema::default().version(),
+        proposal,
+    };
+    let mut acceptor = open(&MemFs::new());
+    acceptor.vote(&request(None)).unwrap();
+
+    let proposal = SchemaProposal { delta: Schema::default(), next: Ballot { round: 4, ..ballot } };
+    assert_eq!(acceptor.vote(&request(Some(proposal))).unwrap_err().kind(), io::ErrorKind::InvalidInput);
+    assert_eq!(acceptor.promised(), ballot);
+}
