@@ -118,7 +118,8 @@ impl LogLimiter {
             self.suppressed += 1;
             return None;
         }
-        (self.logged_at, self.repeats) = (Some(now), repeats);
+        self.logged_at = Some(now);
+        self.repeats = repeats;
         Some(std::mem::take(&mut self.suppressed))
     }
 }

@@ -181,7 +181,8 @@ impl Schema {
 
     /// Returns `role`, and then each role of which it is a member, directly or through others, once.
     pub fn with_inherited<'s>(&'s self, role: &'s RoleDef) -> impl Iterator<Item = &'s RoleDef> {
-        let (mut pending, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut pending = Vec::new();
+        let mut seen = BTreeSet::new();
         std::iter::successors(Some(role), move |&last: &&'s RoleDef| {
             let unseen = last.member_of.iter().filter(|name| seen.insert(*name));
             pending.extend(unseen.filter_map(|name| self.role(name)));

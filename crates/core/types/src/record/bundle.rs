@@ -142,6 +142,7 @@ impl<'a> RawBundle<'a> {
             }
             bundle.members.push((suffix, record));
         }
+
         let cut = match reader.u8("cut")? {
             0 => return Ok(bundle),
             1 => Cut::Before(reader.bytes("cut")?),
@@ -212,6 +213,7 @@ impl BundleWriter {
                 rows.truncate(offset - first);
             }
         }
+
         // An empty suffix ends the members.
         out.push(0);
         match cut {

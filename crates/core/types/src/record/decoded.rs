@@ -236,6 +236,7 @@ impl Record {
             Record::PAXOS => return reader.into_input().try_into().map(Record::Paxos),
             _ => return Err(bad),
         };
+
         reader.finish("end of record")?;
         Ok(record)
     }

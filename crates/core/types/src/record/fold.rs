@@ -68,7 +68,9 @@ impl FoldRule<'_> {
             .map(|(column, dead, _)| (column, row.fold_time(column, &dead)))
             .filter(|(column, floor)| copies.iter().any(|copy| copy.floor(*column) < Some(*floor)))
             .collect();
-        floors.iter().for_each(|(column, floor)| row.raise_floor(*column, *floor));
+        for (column, floor) in floors.iter() {
+            row.raise_floor(*column, *floor);
+        }
         (!floors.is_empty()).then(|| Record::Latest(LwwRecord::from_row(&row)))
     }
 
@@ -111,7 +113,9 @@ impl FoldRule<'_> {
         let stored = Record::Siblings(set.clone()).to_bytes();
         let mut row = stored_rows(&set).next()?;
         row.retain(|cell| cell.path.is_empty() || !self.is_garbage(cell));
-        set.values_mut().for_each(|(dot, value)| *value = row.to_value(value.written, dot.actor.host));
+        for (dot, value) in set.values_mut() {
+            *value = row.to_value(value.written, dot.actor.host);
+        }
         // The smaller copy of a sibling wins a merge. That must be this one, however far the other is trimmed.
         let trimmed = trim_expired(&stored, Micros(u64::MAX)).ok()?.record.unwrap_or(stored);
         Some(Record::Siblings(set)).filter(|folded| folded.with_bytes(<[u8]>::len) < trimmed.len())

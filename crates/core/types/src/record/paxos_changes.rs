@@ -153,8 +153,10 @@ fn encode_receipts(receipts: &[Receipt]) -> Bytes {
     // Ids sort as their key suffixes do.
     sorted.sort_by_key(|receipt| receipt.id);
     sorted.dedup_by_key(|receipt| receipt.id);
+
     let mut bundle = BundleWriter::new(false);
-    let (mut record, mut payload) = (Vec::with_capacity(64), Vec::with_capacity(32));
+    let mut record = Vec::with_capacity(64);
+    let mut payload = Vec::with_capacity(32);
     for receipt in sorted {
         receipt.encode(&mut record, &mut payload);
         debug_assert!(

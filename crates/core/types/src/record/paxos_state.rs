@@ -52,6 +52,7 @@ impl<'a> PaxosView<'a> {
     pub fn parse(bytes: &'a [u8]) -> Result<PaxosView<'a>, DecodeError> {
         let mut reader = ByteReader::from_slice(bytes);
         reader.expect_u8(PAXOS_KIND, "record kind")?;
+
         let mut view = PaxosView::default();
         view.state.promised = read_ballot(&mut reader)?;
         if reader.remaining() > 0 {
@@ -60,6 +61,7 @@ impl<'a> PaxosView<'a> {
         if view.state.accepted.ballot > view.state.promised {
             return Err(reader.error("proposal: above the promise"));
         }
+
         if view.state.has_changes() {
             let partition = reader.slice("partition key")?;
             if !(1..=KEY_BYTES_MAX).contains(&partition.len()) {
@@ -143,7 +145,9 @@ impl PaxosRecord {
         put_varint(&mut out, written.0);
         put_varint(&mut out, counter);
         out.push(closed.into());
-        strings.iter().for_each(|string| put_bytes(&mut out, string));
+        for string in strings.iter() {
+            put_bytes(&mut out, string);
+        }
         PaxosRecord(out.into())
     }
 

@@ -103,12 +103,14 @@ impl RangeTombstones {
             if let Some(written) = heads.filter(|(range, _)| range.start <= start).map(|head| head.1).max() {
                 self.push(start, end, written);
             }
+
             sides = sides.map(|side| match side {
                 [(range, _), rest @ ..] if range.end == end => rest,
                 _ => side,
             });
             start = end;
         }
+
         debug_assert!(
             self.intervals.is_sorted_by(|last, (range, written)| is_followed_by(last, range, *written)),
             "invariant V6: merged range tombstones are disjoint, ascending and coalesced"
@@ -187,6 +189,7 @@ impl RangeTombstones {
             }
             intervals.push((range, written));
         }
+
         let local_deletion_time = match reader.remaining() {
             0 => Micros(0),
             _ => match reader.varint("local deletion time")? {

@@ -70,6 +70,7 @@ impl RecordView {
         let mut reader = ByteReader::from_slice(bytes);
         let bad = reader.error("record kind");
         let mut view = RecordView::EMPTY;
+
         match reader.u8("record kind")? {
             Record::SIBLINGS => {
                 view.has_siblings = true;
@@ -103,6 +104,7 @@ impl RecordView {
             }
             _ => return Err(bad),
         }
+
         reader.finish("end of record")?;
         // A record without values still has the initial `u64::MAX` here; clamp it to zero.
         view.written_min = view.written_min.min(view.written_max);
@@ -402,11 +404,14 @@ pub fn join(first: &[u8], second: &[u8], out: &mut Vec<u8>) -> Result<JoinResult
     if first == second {
         return Ok(JoinResult::First);
     }
+
     if let ([Record::SIBLINGS, ..], [Record::SIBLINGS, ..]) = (first, second) {
         return with_versions(first.len() + second.len(), |versions| {
             join_siblings([first, second], versions, out)
         });
     }
+
+    // Decoding copies the values, so the common kinds are merged in their encoded form.
     match latest_value(first)?.zip(latest_value(second)?) {
         Some((a, b)) if overwrites(a, b) => return Ok(JoinResult::First),
         Some((a, b)) if overwrites(b, a) => return Ok(JoinResult::Second),
@@ -421,6 +426,7 @@ pub fn join(first: &[u8], second: &[u8], out: &mut Vec<u8>) -> Result<JoinResult
         }
         None => {}
     }
+
     let mut merged = Record::decode_slice(first)?;
     merged.merge(&Record::decode_slice(second)?);
     Ok(encode_merged(&merged, first, second, out))
@@ -433,7 +439,9 @@ fn join_paxos(first: &[u8], second: &[u8], out: &mut Vec<u8>) -> Result<JoinResu
         merged if merged == parts(first) => JoinResult::First,
         merged if merged == parts(second) => JoinResult::Second,
         merged => {
-            merged.iter().for_each(|part| out.extend_from_slice(part));
+            for part in merged.iter() {
+                out.extend_from_slice(part);
+            }
             JoinResult::New
         }
     })
@@ -447,6 +455,7 @@ fn join_siblings(
     let [first, second] = records;
     read_siblings(first, 0, one)?;
     read_siblings(second, 1, other)?;
+
     // Common case: the second record was written after reading the first.
     if other.includes(one) {
         return Ok(JoinResult::Second);
@@ -454,6 +463,7 @@ fn join_siblings(
     if one.includes(other) {
         return Ok(JoinResult::First);
     }
+
     one.merge(other);
     out.reserve(first.len() + second.len());
     one.encode(out, |(which, range), out| out.extend_from_slice(&records[*which][range.clone()]));

@@ -107,10 +107,9 @@ impl SiblingSet {
     /// Removes the data of the siblings other than `kept`, leaving versions and write times. The result must
     /// never be stored: its values look like tombstones.
     pub fn strip_data(&mut self, kept: &[Dot]) {
-        self.values
-            .iter_mut()
-            .filter(|(dot, _)| !kept.contains(dot))
-            .for_each(|(_, value)| value.data = None);
+        for (_, value) in self.values.iter_mut().filter(|(dot, _)| !kept.contains(dot)) {
+            value.data = None;
+        }
     }
 
     /// Returns the latest write time of any sibling; zero if there is none.
@@ -156,6 +155,7 @@ impl<V: SiblingValue> SiblingSet<V> {
                 _ => values.push((*dot, value.clone())),
             }
         }
+
         for (dot, value) in &other.values {
             // A dot that this side covers was either kept above or has been superseded here.
             if !self.seen.covers(*dot) {
@@ -164,6 +164,7 @@ impl<V: SiblingValue> SiblingSet<V> {
         }
         values.sort_by_key(|v| v.0);
         self.values = values;
+
         // Joined last: the loop above must test against what this side had seen before the merge.
         self.seen.join(&other.seen);
         debug_assert!(self.is_canonical(), "invariant V6: merged siblings are distinct and covered");

@@ -44,11 +44,13 @@ pub fn trim_expired(bytes: &[u8], before: Micros) -> Result<Trimmed, DecodeError
     if latest_value(bytes)?.and_then(|value| value.data).is_some_and(is_single_cell) {
         return Ok(trimmed);
     }
+
     // Avoid the full decode, which copies the values, if nothing has expired.
     let next_expiry = earliest_expiry(bytes)?;
     if next_expiry.is_none_or(|at| at >= before) {
         return Ok(Trimmed { next_expiry, ..trimmed });
     }
+
     let mut record = Record::decode_slice(bytes)?;
     match &mut record {
         Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => {}
@@ -67,6 +69,7 @@ pub fn trim_expired(bytes: &[u8], before: Micros) -> Result<Trimmed, DecodeError
             }
         }
     }
+
     trimmed.record = trimmed.last_expiry.map(|_| record.to_bytes());
     Ok(trimmed)
 }
@@ -81,6 +84,7 @@ pub fn trim_dropped(bytes: &[u8], dropped: &[ColumnId]) -> Option<Bytes> {
     if dropped.is_empty() || !may_have_dropped(bytes, is_dropped) {
         return None;
     }
+
     let mut record = Record::decode_slice(bytes).ok()?;
     match &mut record {
         Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => {}
@@ -99,6 +103,7 @@ pub fn trim_dropped(bytes: &[u8], dropped: &[ColumnId]) -> Option<Bytes> {
             }
         }
     }
+
     Some(record.to_bytes()).filter(|trimmed| trimmed[..] != *bytes)
 }
 
@@ -138,7 +143,8 @@ pub fn expiry_as_deletion(record: &Record, now: Micros, gc_grace_s: u32) -> Opti
         if !path.is_empty() {
             deleted = deleted.min(Micros(value.written.0.saturating_add(u64::from(gc_grace_s) * 1_000_000)));
         }
-        let (path, value) = (Bytes::copy_from_slice(path), RecordValue::tombstone(value.written));
+        let path = Bytes::copy_from_slice(path);
+        let value = RecordValue::tombstone(value.written);
         Some(RowCell { column, path, origin: Origin::Backdated(deleted), value })
     });
     let row: Row = tombstones.collect();
@@ -165,7 +171,8 @@ impl Trimmed {
             return false;
         }
         self.last_expiry = self.last_expiry.max(Some(expires));
-        (value.expires, value.data) = (keeps_expiry.then_some(expires), None);
+        value.expires = keeps_expiry.then_some(expires);
+        value.data = None;
         true
     }
 
@@ -218,7 +225,9 @@ mod tests {
     fn siblings(values: impl Iterator<Item = RecordValue>) -> Record {
         let (mut set, actor) =
             (SiblingSet::default(), Actor { host: HostId([1; 16]), generation: Generation(1) });
-        (1..).zip(values).for_each(|(counter, value)| set.write(&Context::new(), actor, counter, value));
+        for (counter, value) in (1..).zip(values) {
+            set.write(&Context::new(), actor, counter, value);
+        }
         Record::Siblings(set)
     }
 
@@ -332,7 +341,9 @@ mod tests {
         fn expiry_as_deletion_hides_the_same_cells_at_any_earlier_time(a in writes(), b in writes(), now in 5u64..13) {
             for record in records(&a, &b) {
                 let (now, mut merged) = (Micros(now), record.clone());
-                expiry_as_deletion(&record, now, 0).iter().for_each(|deletion| merged.merge(deletion));
+                for deletion in expiry_as_deletion(&record, now, 0).iter() {
+                    merged.merge(deletion);
+                }
                 prop_assert_eq!(read(&merged, Micros(1)), read(&record, now));
                 prop_assert_eq!(expiry_as_deletion(&merged, now, 0), None);
             }

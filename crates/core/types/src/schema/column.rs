@@ -198,10 +198,12 @@ impl TryFrom<ColumnList> for Columns {
             return Err(NestingError::TooLarge.into());
         }
         live.iter().try_for_each(|column| column.ty.check_limits())?;
+
         let mut names = std::collections::BTreeSet::new();
         if let Some(repeated) = live.iter().find(|column| !names.insert(&column.name)) {
             return Err(ColumnError::Duplicate(repeated.name.clone()));
         }
+
         live.sort_by(|a, b| sort_key(a).cmp(&sort_key(b)));
         let starts = [0, 1, 2, 3].map(|rank| live.partition_point(|column| column.kind.rank() < rank));
         let mut by_id: Vec<_> = live.iter().map(|column| column.id).zip(0..).collect();
@@ -209,6 +211,7 @@ impl TryFrom<ColumnList> for Columns {
         if !by_id.is_sorted_by(|a, b| a.0 < b.0) || by_id.iter().any(|(id, _)| !(1..=last_id).contains(id)) {
             return Err(ColumnError::InvalidIds);
         }
+
         let columns = Columns { live, last_id, starts, by_id };
         match (columns.partition_key(), columns.clustering(), columns.statics()) {
             ([], ..) => Err(ColumnError::NoPartitionKey),
@@ -317,7 +320,9 @@ impl Columns {
     /// Fails if the new types exceed a limit or fail [`ColumnDef::check_type`].
     pub fn with_types(&self, map: impl Fn(&ColumnType) -> ColumnType) -> Result<Columns, ColumnError> {
         let mut list = self.list();
-        list.live.iter_mut().for_each(|column| column.ty = map(&column.ty));
+        for column in list.live.iter_mut() {
+            column.ty = map(&column.ty);
+        }
         let columns = Columns::try_from(list)?;
         columns.live.iter().try_for_each(ColumnDef::check_type)?;
         Ok(columns)

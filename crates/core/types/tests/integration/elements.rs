@@ -47,12 +47,15 @@ fn record() -> impl Strategy<Value = LwwRecord> {
     let element = (1u16..3, prop_oneof![1 => Just(CLEAR), 5 => element])
         .prop_map(|(column, change)| ElementChange { column, ..change });
     let one = (1u8..5, 0u64..7, prop::option::of(8u64..12), prop::collection::vec(element, 0..6));
-    let one = one.prop_map(|(host, at, expires, elements)| match elements.is_empty() {
-        true => LwwRecord::row(
-            HostId([host; 16]),
-            &RecordValue { written: Micros(at), expires: None, data: None },
-        ),
-        false => write(host, at, expires, &elements),
+    let one = one.prop_map(|(host, at, expires, elements)| {
+        if elements.is_empty() {
+            LwwRecord::row(
+                HostId([host; 16]),
+                &RecordValue { written: Micros(at), expires: None, data: None },
+            )
+        } else {
+            write(host, at, expires, &elements)
+        }
     });
     prop::collection::vec(one, 1..5)
         .prop_map(|writes| LwwRecord::merge_all(writes.iter().map(LwwRecord::as_raw)).unwrap())

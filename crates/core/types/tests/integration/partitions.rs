@@ -187,7 +187,9 @@ proptest! {
 fn merged_bundle_ends_at_the_nearer_cut() {
     let read = |rows: &[u8], reversed| {
         let mut writer = BundleWriter::new(reversed);
-        rows.iter().for_each(|row| writer.push(&suffix(*row), &single(1, None, Some(*row)).to_bytes()));
+        for row in rows.iter() {
+            writer.push(&suffix(*row), &single(1, None, Some(*row)).to_bytes());
+        }
         let cut = Cut::after_row(&suffix(*rows.last().unwrap()), reversed);
         Record::decode(&writer.finish(Some(&cut))).unwrap()
     };

@@ -16,7 +16,9 @@ fn value() -> RecordValue {
 fn siblings(count: u64) -> Record {
     let (mut set, actor) =
         (SiblingSet::default(), Actor { host: HostId([1; 16]), generation: Generation(1) });
-    (1..=count).for_each(|counter| set.write(&Context::new(), actor, counter, value()));
+    for counter in 1..=count {
+        set.write(&Context::new(), actor, counter, value());
+    }
     Record::Siblings(set)
 }
 
@@ -30,7 +32,9 @@ fn ranges() -> Record {
 
 fn writer(members: &[(&[u8], Record)]) -> BundleWriter {
     let mut writer = BundleWriter::new(false);
-    members.iter().for_each(|(suffix, record)| writer.push(suffix, &record.to_bytes()));
+    for (suffix, record) in members.iter() {
+        writer.push(suffix, &record.to_bytes());
+    }
     writer
 }
 

@@ -227,9 +227,13 @@ proptest! {
         }
         // Every merge order yields the same bytes.
         let mut forward = world.replicas[0].set.clone();
-        world.replicas.iter().for_each(|copy| forward.merge(&copy.set));
+        for copy in world.replicas.iter() {
+            forward.merge(&copy.set);
+        }
         let mut backward = world.replicas[REPLICAS - 1].set.clone();
-        world.replicas.iter().rev().for_each(|copy| backward.merge(&copy.set));
+        for copy in world.replicas.iter().rev() {
+            backward.merge(&copy.set);
+        }
         prop_assert_eq!(Record::Siblings(forward).to_bytes(), Record::Siblings(backward).to_bytes());
     }
 }

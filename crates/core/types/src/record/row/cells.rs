@@ -292,7 +292,9 @@ mod tests {
 
     fn merged(rows: &[&Row]) -> Row {
         let mut all = Row::default();
-        rows.iter().for_each(|row| all.merge((*row).clone()));
+        for row in rows.iter() {
+            all.merge((*row).clone());
+        }
         all
     }
 

@@ -123,6 +123,7 @@ pub(super) fn encode_value(
     {
         return short;
     }
+
     let mut out = Vec::with_capacity(32 + estimate_size(cells));
     match deleted {
         None => out.push(header::NO_TOMBSTONE),
@@ -131,6 +132,7 @@ pub(super) fn encode_value(
             out.extend_from_slice(&origin.to_bytes());
         }
     }
+
     let entries =
         || cells.chunk_by(|a, b| !a.as_raw().path.is_empty() && a.as_raw().column == b.as_raw().column);
     put_varint(&mut out, entries().count() as u64);
@@ -142,6 +144,7 @@ pub(super) fn encode_value(
             put_bytes(&mut out, &encode_block(entry, record));
             continue;
         }
+
         let is_own = (value.written, value.origin) != (written, origin);
         out.push(content_flags(value, record) | flag(is_own, flags::OWN_WRITE));
         if is_own {
@@ -150,6 +153,7 @@ pub(super) fn encode_value(
         }
         put_content(&mut out, value, record);
     }
+
     if !folded.0.is_empty() {
         folded.0.encode(&mut out);
     }
@@ -170,14 +174,16 @@ fn encode_block(elements: &[impl AsRawCell], record: RawValue<'_>) -> Vec<u8> {
                 | flag(is_new_origin, flags::NEW_ORIGIN),
         );
         put_bytes(&mut out, path);
+
         if delta != 0 {
             // Zigzag encoding keeps small negative differences short.
             put_varint(&mut out, (delta << 1) ^ (delta >> 63).wrapping_neg());
         }
         if is_new_origin {
-            let reference = match value.origin == record.origin {
-                true => ORIGIN_OF_RECORD,
-                false => origin_offsets.get(&value.origin).copied().unwrap_or(ORIGIN_FOLLOWS),
+            let reference = if value.origin == record.origin {
+                ORIGIN_OF_RECORD
+            } else {
+                origin_offsets.get(&value.origin).copied().unwrap_or(ORIGIN_FOLLOWS)
             };
             put_varint(&mut out, reference as u64);
             if reference == ORIGIN_FOLLOWS {
@@ -185,6 +191,7 @@ fn encode_block(elements: &[impl AsRawCell], record: RawValue<'_>) -> Vec<u8> {
                 out.extend_from_slice(&value.origin.to_bytes());
             }
         }
+
         put_content(&mut out, value, record);
         previous = value;
     }

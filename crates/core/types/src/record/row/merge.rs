@@ -33,6 +33,7 @@ pub fn merge_encoded<'a>(
         }
         folded.merge_encoded(row.unread())?;
     }
+
     reconcile(&mut cells, deleted);
     apply_folded(&mut cells, deleted, &mut folded);
     let (origin, value) = encode_record(&cells, deleted, &folded);

@@ -126,6 +126,7 @@ impl<'a> RawElements<'a> {
             return Err(self.reader.error("element: out of order or with unknown flags"));
         }
         self.path = path;
+
         if bits & flags::NEW_TIME != 0 {
             let zigzag = self.reader.varint("write time")?;
             self.written.0 = self.written.0.wrapping_add((zigzag >> 1) ^ (zigzag & 1).wrapping_neg());
@@ -133,6 +134,7 @@ impl<'a> RawElements<'a> {
         if bits & flags::NEW_ORIGIN != 0 {
             self.origin = self.read_origin()?;
         }
+
         let write = RawValue { origin: self.origin, written: self.written, ..self.block };
         Ok(Some((path, read_content(&mut self.reader, bits, write)?)))
     }
@@ -214,6 +216,7 @@ impl<'a> RawRow<'a> {
             previous: None,
             elements: None,
         };
+
         match record.data {
             None => row.deleted = Some((record.written, record.origin)),
             Some([] | [header::SINGLE_CELL, ..]) => {
@@ -252,6 +255,7 @@ impl<'a> RawRow<'a> {
         if self.is_short {
             return Ok(Some(self.next_of_short_form()));
         }
+
         let reader = &mut self.reader;
         let bad = reader.error("cell: out of order or with unknown flags");
         let column = u16::try_from(reader.varint("column")?).ok();
@@ -262,6 +266,7 @@ impl<'a> RawRow<'a> {
             column.filter(|column| is_known && self.previous < Some((*column, is_block))).ok_or(bad)?;
         self.previous = Some((column, is_block));
         self.remaining -= 1;
+
         let mut write = self.record;
         if is_block {
             write.data = Some(reader.slice("elements")?);
@@ -335,6 +340,7 @@ impl<'a> RawRow<'a> {
         let mut dead_min = self.deleted.map(|(_, origin)| origin.local_deletion_time());
         let mut local_deletion = dead_min.unwrap_or_default();
         let mut earliest = self.deleted.map_or(self.record.written, |(at, _)| at);
+
         while let Some(RawCell { value: cell, .. }) = self.next_cell()? {
             earliest = earliest.min(cell.written);
             let mut dead_at = cell.expires;
@@ -346,6 +352,7 @@ impl<'a> RawRow<'a> {
                 dead_min = Some(dead_min.map_or(at, |min| min.min(at)));
             }
         }
+
         let has_floor = !self.unread().is_empty();
         if has_floor {
             earliest = earliest.min(RangeTombstones::written_min_of(self.unread())?);

@@ -54,6 +54,7 @@ impl Row {
         is_multi_cell: impl Fn(u16) -> bool,
     ) {
         self.place_list_elements(Origin::Node(host));
+
         let mut cleared = BTreeMap::new();
         for own @ RowCell { column, path, value, .. } in &self.cells {
             // This node's schema may lack a column that was just added.
@@ -67,6 +68,7 @@ impl Row {
                 cleared.insert(*column, (of_each, whole.or_else(|| excess_tombstone(cells))));
             }
         }
+
         if !cleared.is_empty() {
             self.cells.retain(|cell| !cell.path.is_empty() || !cleared.contains_key(&cell.column));
             earlier.cells.retain_mut(|cell| match cleared.get(&cell.column) {
@@ -83,6 +85,7 @@ impl Row {
             });
             earlier.cells.extend(cleared.into_values().filter_map(|(_, excess)| excess));
         }
+
         self.fill_from(earlier);
     }
 
@@ -146,9 +149,9 @@ pub fn sibling_rows(set: &SiblingSet, now: Micros) -> Vec<Row> {
             Row { deleted: row.deleted, cells: cells.cloned().collect(), ..Row::default() }
         };
         let dead = Row::combine(rows.iter().map(dead_cells), now);
-        rows.iter_mut()
-            .zip(set.values())
-            .for_each(|(row, (_, value))| row.drop_inherited(value.written, &dead));
+        for (row, (_, value)) in rows.iter_mut().zip(set.values()) {
+            row.drop_inherited(value.written, &dead);
+        }
     }
     rows
 }

@@ -80,6 +80,7 @@ impl Row {
             cells
                 .extend(kept.map(|change| RowCell::from_element(change, Origin::Client, Micros(0), expires)));
             sort_unique(&mut cells, |new, old| new.rank() > old.rank());
+
             if writes.peek().is_some() {
                 cleared.extend(cells.iter().filter(|cell| cell.path.is_empty()).map(|cell| cell.column));
             } else if all.is_empty() {
@@ -87,6 +88,8 @@ impl Row {
             }
             all.append(&mut cells);
         }
+
+        // Among the cells of one column and path the first stays, which is that of the last write.
         sort_unique(&mut all, |_, _| false);
         Row { cells: all, ..Row::default() }
     }
