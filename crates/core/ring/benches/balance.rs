@@ -49,7 +49,9 @@ fn walk(owners: &[usize], from: usize) -> Vec<usize> {
 fn balance(nodes: usize, partitions: impl Iterator<Item = (f64, Vec<usize>)>) -> f64 {
     let mut loads = vec![0.0; nodes];
     for (width, replicas) in partitions {
-        replicas.into_iter().for_each(|node| loads[node] += width);
+        for node in replicas {
+            loads[node] += width;
+        }
     }
     loads.iter().sum::<f64>() / nodes as f64 / loads.iter().copied().fold(0.0, f64::max)
 }
@@ -91,7 +93,9 @@ fn by_equal_shares(ring: u64, nodes: usize) -> f64 {
     let mut partitions: Vec<usize> = (0..PARTITIONS).collect();
     partitions.sort_unstable_by_key(|partition| random(ring, nodes, *partition));
     let mut owners = vec![0; PARTITIONS];
-    partitions.into_iter().enumerate().for_each(|(turn, partition)| owners[partition] = turn % nodes);
+    for (turn, partition) in partitions.into_iter().enumerate() {
+        owners[partition] = turn % nodes;
+    }
     balance(nodes, (0..PARTITIONS).map(|at| (1.0, walk(&owners, at))))
 }
 

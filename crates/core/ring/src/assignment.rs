@@ -21,6 +21,7 @@ pub fn assign(previous: &[HostId], members: &[Member], vnodes: VnodeCount) -> Ve
     let q = vnodes.get() as usize;
     let (before, held) = remaining_owners(previous, members, q);
     let targets = targets(members, &held, q);
+
     // If one node owned everything (or the ring is new), no existing arrangement is worth preserving.
     let single_previous_owner = previous.windows(2).all(|pair| pair[0] == pair[1]);
     let owners = if single_previous_owner {
@@ -37,6 +38,7 @@ pub fn assign(previous: &[HostId], members: &[Member], vnodes: VnodeCount) -> Ve
             .all(|(at, target)| owners.iter().filter(|owner| **owner == at).count() == *target),
         "each member owns the share of the vnodes that its weight gives it"
     );
+
     owners
         .into_iter()
         .map(|owner| u16::try_from(owner).expect("a layout has at most 65535 members"))
@@ -88,6 +90,7 @@ fn assign_round_robin(members: &[Member], targets: &[usize], q: usize) -> Vec<us
     for (at, member) in members.iter().enumerate() {
         centers.entry(&member.data_center).or_default().entry(&member.rack).or_default().push(at);
     }
+
     let sum = |nodes: &[usize]| nodes.iter().map(|&at| targets[at]).sum::<usize>();
     let mut center_turns = WeightedRoundRobin::new(
         &centers.values().map(|racks| racks.values().map(|nodes| sum(nodes)).sum()).collect::<Vec<_>>(),
@@ -101,6 +104,7 @@ fn assign_round_robin(members: &[Member], targets: &[usize], q: usize) -> Vec<us
         };
         node_turns.push(racks.values().map(|nodes| (turns(nodes), nodes)).collect());
     }
+
     (0..q)
         .map(|_| {
             let center = center_turns.next();

@@ -335,12 +335,12 @@ impl LayoutChain {
         if other.base.cluster != self.base.cluster {
             return false;
         }
+
         // Staged changes outlive a base, so they are merged even from a peer whose base is older.
         let mut changed =
             self.staging != other.staging && Arc::make_mut(&mut self.staging).merge(&other.staging);
-        // The digest breaks ties, so that all nodes pick the same base whatever the order of merges.
-        let order = |layout: &Layout| (layout.version, layout.digest());
-        match order(&other.base).cmp(&order(&self.base)) {
+
+        match rank(&other.base).cmp(&rank(&self.base)) {
             std::cmp::Ordering::Less => {}
             std::cmp::Ordering::Greater => {
                 // Candidates and watermarks are relative to their base, so a newer base replaces them all.
@@ -350,30 +350,35 @@ impl LayoutChain {
                 self.watermarks.clone_from(&other.watermarks);
                 changed = true;
             }
-            std::cmp::Ordering::Equal => {
-                // Merge the abandoned set first, so that a peer's outdated copy cannot bring a candidate
-                // back.
-                changed |= self.abandon(other.abandoned.iter().copied());
-                for theirs in other.candidates.iter().filter(|c| !self.abandoned.contains(&c.digest())) {
-                    if let Err(at) = self.candidates.binary_search_by_key(&order(theirs), |c| order(c)) {
-                        self.candidates.insert(at, Arc::clone(theirs));
-                        changed = true;
-                    }
-                }
-                for (host, theirs) in &other.watermarks {
-                    if self.watermarks.get(host).is_none_or(|mine| mine < theirs) {
-                        self.watermarks.insert(*host, *theirs);
-                        changed = true;
-                    }
-                }
-            }
+            std::cmp::Ordering::Equal => changed |= self.merge_progress(other),
         }
+
         debug_assert!(
             self.base.version >= other.base.version,
             "invariant L1: a retired layout never returns"
         );
         if changed {
             self.refresh();
+        }
+        changed
+    }
+
+    /// Merges the candidates and watermarks of a chain with the same base, and returns whether anything changed.
+    fn merge_progress(&mut self, other: &LayoutChain) -> bool {
+        // Merge the abandoned set first, so that a peer's outdated copy cannot bring a candidate back.
+        let mut changed = self.abandon(other.abandoned.iter().copied());
+        for theirs in other.candidates.iter().filter(|c| !self.abandoned.contains(&c.digest())) {
+            if let Err(at) = self.candidates.binary_search_by_key(&rank(theirs), |c| rank(c)) {
+                self.candidates.insert(at, Arc::clone(theirs));
+                changed = true;
+            }
+        }
+
+        for (host, theirs) in &other.watermarks {
+            if self.watermarks.get(host).is_none_or(|mine| mine < theirs) {
+                self.watermarks.insert(*host, *theirs);
+                changed = true;
+            }
         }
         changed
     }
@@ -392,6 +397,7 @@ impl LayoutChain {
         if top.is_some_and(|top| !self.is_superseded(top, keyspaces)) {
             return false;
         }
+
         let (changed, _) = self.staging.apply_safe_changes(&self.base, self.next_version(), live, keyspaces);
         // A superseded candidate needs a successor, even one that changes nothing.
         let unchanged = || self.base.next(self.next_version(), self.base.members.clone(), Vec::new());
@@ -402,6 +408,7 @@ impl LayoutChain {
         if is_proposed || self.is_blocked(&next) {
             return false;
         }
+
         debug_assert!(
             self.unaccepted_loss(&next, keyspaces).is_empty(),
             "invariant L4: a proposed layout loses no data that an operator has not accepted"
@@ -431,15 +438,19 @@ impl LayoutChain {
         };
         let mut joined = candidate.members.iter().filter(|m| !self.base.contains(m.host));
         let aborted_join = joined.any(|m| !is_to_join(m.host));
+
         let mut departing = self.base.members.iter().filter(|m| !candidate.contains(m.host));
         let aborted_leave =
             departing.any(|m| !self.staging.change(m.host).is_some_and(StagedChange::ends_membership));
+
         let removed = self
             .required(candidate)
             .any(|host| self.staging.is_declared_dead(host) && self.base.contains(host));
+
         let mut altered =
             candidate.altered.iter().filter(|(name, now)| self.base.altered.get(*name) != Some(now));
         let replication_changed = altered.any(|(name, now)| self.staging.keyspace(name) != Some(now));
+
         aborted_join
             || aborted_leave
             || removed
@@ -471,6 +482,7 @@ impl LayoutChain {
         if marks.commitment().is_some() {
             return false;
         }
+
         let needs_me = |layout: &&Arc<Layout>| self.required(layout).any(|host| host == me);
         let newest = self.newest().digest();
         let has_capacity = self.abandoned.len() < ABANDONED_MAX;
@@ -481,18 +493,21 @@ impl LayoutChain {
         let (obsolete, open): (Vec<Arc<Layout>>, Vec<Arc<Layout>>) =
             self.active.iter().skip(1).filter(needs_me).cloned().partition(can_abandon);
         let changed = self.abandon(obsolete.iter().map(|layout| layout.digest()));
+
         let Some(best) = open.last().filter(|best| !marks.acked(&best.digest())) else {
             if changed {
                 self.refresh();
             }
             return changed;
         };
+
         let base_version = self.base.version;
         self.update_watermarks(me, |marks| {
             marks.ack = best.version;
             marks.ack_digest = best.digest();
             // Progress made for a previously acknowledged candidate does not carry over.
-            (marks.sync, marks.sync_ack) = (base_version, base_version);
+            marks.sync = base_version;
+            marks.sync_ack = base_version;
         });
         true
     }
@@ -540,6 +555,7 @@ impl LayoutChain {
                 });
                 changed = true;
             }
+
             let all_sync_acked = self.all_required(&candidate, |marks| marks.sync_acked(&digest));
             if all_sync_acked && !self.watermarks(me).committed(&digest) {
                 self.update_watermarks(me, |marks| marks.commit = marks.ack);
@@ -550,6 +566,7 @@ impl LayoutChain {
                 "invariant L1: a member reads from the layout that it has committed to"
             );
         }
+
         // Not limited to the acknowledged candidate: a node that the change does not require has acknowledged
         // none.
         let complete = self.candidates.iter().find(|candidate| self.is_complete(candidate));
@@ -567,4 +584,9 @@ impl LayoutChain {
         }
         changed
     }
+}
+
+/// Returns the key that orders layouts. The digest breaks ties, so that all nodes agree whatever the order of merges.
+fn rank(layout: &Layout) -> (u64, LayoutDigest) {
+    (layout.version, layout.digest())
 }

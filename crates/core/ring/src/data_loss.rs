@@ -97,6 +97,7 @@ pub fn data_loss(
         if has_owner && after.removed.is_empty() {
             continue;
         }
+
         let sources = placements.entry(old).or_insert_with(|| Placement::new(before, old));
         let mut by_cause: BTreeMap<LossCause, (u32, BTreeSet<HostId>)> = BTreeMap::new();
         for vnode in before.vnodes.iter() {
@@ -108,6 +109,7 @@ pub fn data_loss(
                 hosts.extend(holders);
             }
         }
+
         losses.extend(by_cause.into_iter().map(|(cause, (vnodes, hosts))| DataLoss {
             keyspace: def.name.clone(),
             cause,
@@ -139,6 +141,7 @@ impl fmt::Display for DataLoss {
         let DataLoss { keyspace, vnodes, vnodes_total, .. } = self;
         let percent = (vnodes * 100).div_ceil(*vnodes_total);
         write!(f, "keyspace {keyspace} would lose {percent}% of its ranges ({vnodes} of {vnodes_total}): ")?;
+
         let holders = self.holders.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
         match self.cause {
             LossCause::NoOwner => write!(

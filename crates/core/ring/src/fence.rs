@@ -72,9 +72,10 @@ impl Fence {
     pub fn check_write(self, sender: Fence) -> Result<(), FenceMismatch> {
         // Invariant L2: the sender must have written to the replicas that this node may read from.
         // Layouts with equal versions but different digests compete, and may have different owners.
-        match sender.newest.version > self.newest.version || sender.newest == self.newest {
-            true => Ok(()),
-            false => Err(FenceMismatch::SenderStale),
+        if sender.newest.version > self.newest.version || sender.newest == self.newest {
+            Ok(())
+        } else {
+            Err(FenceMismatch::SenderStale)
         }
     }
 
@@ -86,9 +87,10 @@ impl Fence {
     /// Returns [`FenceMismatch::ReplicaBehind`] if the sender's newest layout is newer, and
     /// [`FenceMismatch::SenderStale`] if it differs otherwise.
     pub fn check_forwarded_write(self, sender: Fence) -> Result<(), FenceMismatch> {
-        match sender.newest.version > self.newest.version {
-            true => Err(FenceMismatch::ReplicaBehind),
-            false => self.check_write(sender),
+        if sender.newest.version > self.newest.version {
+            Err(FenceMismatch::ReplicaBehind)
+        } else {
+            self.check_write(sender)
         }
     }
 

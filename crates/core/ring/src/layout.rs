@@ -285,12 +285,14 @@ impl Layout {
         if reader.u8("layout: format")? != FORMAT {
             return Err(LayoutError::Inconsistent("unknown format"));
         }
+
         let (version, parent, cluster, cluster_name, partitioner, partitioner_key) =
             reader.value("layout")?;
         let (members, removed) = reader.value("layout: members")?;
         let owners: Vec<u16> = reader.value("layout: owners")?;
         let altered = reader.value("layout: altered keyspaces")?;
         reader.finish("layout: end")?;
+
         let vnodes = VnodeCount::try_from(u32::try_from(owners.len()).unwrap_or(u32::MAX))?;
         let layout = Layout {
             version,
@@ -359,7 +361,8 @@ pub(crate) struct LayoutSpec {
 
 impl LayoutSpec {
     pub(crate) fn unchanged(layout: &Layout) -> LayoutSpec {
-        let (members, altered) = (layout.members.clone(), layout.altered.clone());
+        let members = layout.members.clone();
+        let altered = layout.altered.clone();
         LayoutSpec { members, removed: Vec::new(), altered, replaced: BTreeMap::new() }
     }
 }

@@ -78,6 +78,7 @@ fn murmur3(bytes: &[u8]) -> u64 {
     const C2: u64 = 0x4cf5_ad43_2745_937f;
     let mix_low = |word: u64| word.wrapping_mul(C1).rotate_left(31).wrapping_mul(C2);
     let mix_high = |word: u64| word.wrapping_mul(C2).rotate_left(33).wrapping_mul(C1);
+
     let (blocks, tail) = bytes.as_chunks::<16>();
     let (mut low, mut high) = (0u64, 0u64);
     for block in blocks {
@@ -87,10 +88,12 @@ fn murmur3(bytes: &[u8]) -> u64 {
         high ^= mix_high((block >> 64) as u64);
         high = high.rotate_left(31).wrapping_add(low).wrapping_mul(5).wrapping_add(0x3849_5ab5);
     }
+
     let mut words = [0; 2];
     for (at, byte) in tail.iter().enumerate() {
         words[at / 8] ^= i64::from(byte.cast_signed()).cast_unsigned() << (at % 8 * 8);
     }
+
     low ^= mix_low(words[0]) ^ bytes.len() as u64;
     high ^= mix_high(words[1]) ^ bytes.len() as u64;
     low = low.wrapping_add(high);

@@ -348,6 +348,7 @@ impl Staging {
         if keyspaces.is_empty() || losses_without(&BTreeSet::new()).is_empty() {
             return Vec::new();
         }
+
         let mut excluded = self.subjects(before);
         loop {
             let mut blocked = Vec::new();
@@ -392,9 +393,11 @@ impl Staging {
         let removals: Vec<HostId> =
             pending().filter(|(host, change)| is_due(*host, change)).map(|(host, _)| host).collect();
         let majority = leaves_majority(layout, &removals);
+
         let mut members: BTreeMap<HostId, Member> =
             layout.members.iter().map(|m| (m.host, m.clone())).collect();
-        let (mut removed, mut replaced) = (Vec::new(), BTreeMap::new());
+        let mut removed = Vec::new();
+        let mut replaced = BTreeMap::new();
         let all_live = layout.members.iter().all(|m| live.contains(&m.host));
         for (host, change) in pending() {
             let has_no_conflict = |newcomer: &Member| {
@@ -406,6 +409,7 @@ impl Staging {
                     shared => shared.is_none(),
                 })
             };
+
             match change {
                 StagedChange::Join(member) if live.contains(&host) => {
                     let joins = match layout.member(host) {
@@ -434,6 +438,7 @@ impl Staging {
                 _ => {}
             }
         }
+
         let members: Vec<Member> = members.into_values().collect();
         let mut altered = layout.altered.clone();
         for (name, wanted) in self.pending_keyspaces(layout) {
@@ -441,6 +446,7 @@ impl Staging {
                 altered.insert(name.to_owned(), wanted.clone());
             }
         }
+
         let differs = members != layout.members || altered != layout.altered;
         (differs && !members.is_empty()).then_some(LayoutSpec { members, removed, altered, replaced })
     }

@@ -31,6 +31,7 @@ impl<'a> Walker<'a> {
         for &owner in owners {
             owns[usize::from(owner)] = true;
         }
+
         let mut racks: BTreeMap<(&str, &str), usize> = BTreeMap::new();
         let mut groups: BTreeMap<&str, usize> = BTreeMap::new();
         let mut wanted: Vec<usize> = Vec::new();
@@ -43,6 +44,7 @@ impl<'a> Walker<'a> {
                 }
             }
         }
+
         let mut rack_members = vec![BTreeMap::new(); wanted.len()];
         let mut locations = Vec::with_capacity(members.len());
         for (index, member) in members.iter().enumerate() {
@@ -60,6 +62,8 @@ impl<'a> Walker<'a> {
                 *rack_members[group].entry(rack).or_insert(0) += 1;
             }
         }
+
+        // The walk ends only when it has all wanted replicas, so it must not want more than there are nodes.
         for (wanted, racks) in wanted.iter_mut().zip(&rack_members) {
             *wanted = (*wanted).min(racks.values().sum());
         }
@@ -80,6 +84,7 @@ impl<'a> Walker<'a> {
             let racks_left = |group: usize| self.rack_members[group].values().filter(|&&n| n >= pass).count();
             let mut open: Vec<usize> =
                 (0..left.len()).map(|group| racks_left(group).min(left[group])).collect();
+
             for step in 0..owners.len() {
                 if open.iter().all(|&n| n == 0) {
                     break;
@@ -89,6 +94,7 @@ impl<'a> Walker<'a> {
                 if open[group] == 0 || found.contains(&owner) {
                     continue;
                 }
+
                 let used = found
                     .iter()
                     .filter(|&&o| self.locations[usize::from(o)].is_some_and(|p| p.1 == rack))

@@ -57,6 +57,7 @@ pub(super) fn arrange(
     let mut surplus: Vec<usize> = held.iter().zip(targets).map(|(&h, &t)| h.saturating_sub(t)).collect();
     let wants: Vec<usize> = held.iter().zip(targets).map(|(&h, &t)| t.saturating_sub(h)).collect();
     let total: usize = wants.iter().sum();
+
     let mut turns = WeightedRoundRobin::new(&wants);
     let mut taken = vec![0; members.len()];
     for _ in 0..total {
@@ -68,6 +69,7 @@ pub(super) fn arrange(
         ring.give_one(receiver, ideal, &mut surplus);
     }
     ring.swap_clashes();
+
     // Allow extra moves only when members join or leave: a weight change must not move vnodes between other
     // nodes.
     let is_joining = |(held, target): (&usize, &usize)| *held == 0 && *target > 0;
@@ -75,6 +77,7 @@ pub(super) fn arrange(
         ring.spare = before.len().min(total) / EXTRA_MOVES_DIVISOR;
         ring.swap_clashes();
     }
+
     ring.owners
         .into_iter()
         .map(|owner| owner.expect("every vnode has an owner: demand equals the number of available vnodes"))
@@ -85,13 +88,15 @@ impl<'a> Arrangement<'a> {
     fn new(before: &'a [Option<usize>], members: &[Member], targets: &[usize]) -> Arrangement<'a> {
         let mut centers: BTreeMap<&str, usize> = BTreeMap::new();
         let mut racks: BTreeMap<(&str, &str), usize> = BTreeMap::new();
-        let (mut center, mut rack) = (Vec::new(), Vec::new());
+        let mut center = Vec::new();
+        let mut rack = Vec::new();
         for member in members {
             let next = centers.len();
             center.push(*centers.entry(&member.data_center).or_insert(next));
             let next = racks.len();
             rack.push(*racks.entry((&member.data_center, &member.rack)).or_insert(next));
         }
+
         let reach = (0..centers.len())
             .map(|at| {
                 let owning = |m: &usize| center[*m] == at && targets[*m] > 0;
@@ -115,6 +120,7 @@ impl<'a> Arrangement<'a> {
         let rack = self.rack[owner];
         let (nodes, racks) = self.reach[center];
         let q = self.owners.len();
+
         let mut cost = 0;
         for forward in [true, false] {
             let mut position = at;
@@ -127,6 +133,7 @@ impl<'a> Arrangement<'a> {
                 if distance >= nodes.max(racks) || position == at {
                     break;
                 }
+
                 let Some(other) = self.owners[position] else { continue };
                 // `NetworkTopologyStrategy` walks each data centre separately, skipping the others.
                 if self.center[other] != center {
@@ -166,6 +173,7 @@ impl<'a> Arrangement<'a> {
                 continue;
             }
             seen += 1;
+
             // The offset keeps the cost unsigned when the current owner's clashes are subtracted.
             let mut cost = 10_000 + self.clashes(at, receiver);
             match owner {
@@ -177,6 +185,7 @@ impl<'a> Arrangement<'a> {
                 }
                 None => cost += self.proximity_cost(at, self.center[receiver]) / 4,
             }
+
             // Strictly less, so that among equal costs the vnode nearest to the ideal position wins.
             if best.is_none_or(|(least, _)| cost < least) {
                 best = Some((cost, at));
@@ -185,6 +194,7 @@ impl<'a> Arrangement<'a> {
                 break;
             }
         }
+
         let (_, at) = best.expect("a vnode is available: demand equals the number of available vnodes");
         if let Some(owner) = self.owners[at] {
             surplus[owner] -= 1;
@@ -230,6 +240,7 @@ impl<'a> Arrangement<'a> {
                 if self.clashes(a, owner) == 0 {
                     continue;
                 }
+
                 let mut best: Option<(u64, usize)> = None;
                 for step in 1..q {
                     let b = (a + step) % q;
@@ -240,6 +251,7 @@ impl<'a> Arrangement<'a> {
                         best = Some((saved, b));
                     }
                 }
+
                 if let Some((_, b)) = best {
                     let moved = self.moved_by(a, b);
                     self.owners.swap(a, b);

@@ -40,6 +40,7 @@ impl LayoutChain {
         if reader.u8("chain: format")? != FORMAT {
             return Err(LayoutError::Chain("unknown format"));
         }
+
         let (base, candidates): (&[u8], Vec<&[u8]>) = reader.value("chain: layouts")?;
         let layout = |bytes: &[u8]| Layout::decode(bytes).map(Arc::new);
         let mut chain = LayoutChain {
@@ -52,11 +53,13 @@ impl LayoutChain {
             encoded: OnceLock::new(),
         };
         reader.finish("chain: end")?;
+
         chain.check()?;
         // Maps and sets accept their keys in any order and repeatedly, and numbers in a longer form.
         if chain.encode_parts()[..] != *bytes {
             return Err(LayoutError::Chain("entries are out of order, repeated or overlong"));
         }
+
         chain.refresh();
         Ok(chain)
     }
@@ -70,6 +73,7 @@ impl LayoutChain {
             |layout: &Layout| (layout.cluster, layout.vnodes, layout.partitioner, layout.partitioner_key);
         let follows =
             |c: &Layout| c.parent == base.digest() && c.version > base.version && ring(c) == ring(base);
+
         if !candidates.iter().all(|candidate| follows(candidate)) {
             return wrong("a proposed ring does not follow the current one");
         }
@@ -80,6 +84,7 @@ impl LayoutChain {
         if candidates.iter().any(|candidate| abandoned.contains(&candidate.digest())) {
             return wrong("an abandoned ring proposal is still listed");
         }
+
         if !staging.is_valid() {
             return wrong("a staged change has an invalid timestamp or host");
         }

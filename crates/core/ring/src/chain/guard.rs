@@ -55,10 +55,12 @@ impl LayoutChain {
             let blocked = chain.blocked_changes(keyspaces);
             blocked.into_iter().filter(is_new).flat_map(|blocked| blocked.losses).collect()
         };
+
         // Work on a copy, so that a rejected change leaves the chain untouched.
         let mut next = self.clone();
         let staged = stage(&mut next)?;
         let mut losses = caused(&next);
+
         if let ChangeSubject::Host(host) = subject
             && !losses.is_empty()
         {
@@ -69,6 +71,7 @@ impl LayoutChain {
             }
             losses = caused(&next);
         }
+
         if !losses.is_empty() {
             return Err(StageError::DataLoss(losses));
         }
@@ -117,7 +120,9 @@ impl LayoutChain {
         let mut losses = data_loss(&self.base, &after, keyspaces, |def, _, holders| {
             !holders.contains(&host) || !self.has_stale_source(def, holders, resyncing)
         });
-        losses.iter_mut().for_each(|loss| loss.cause = LossCause::StaleSource);
+        for loss in losses.iter_mut() {
+            loss.cause = LossCause::StaleSource;
+        }
         if losses.is_empty() { Ok(()) } else { Err(StageError::DataLoss(losses)) }
     }
 

@@ -28,6 +28,7 @@ impl LayoutChain {
         if is_node_request && self.staging.pending(&self.base).any(|(h, c)| h == host && *c == change) {
             return Ok(false);
         }
+
         match &change {
             StagedChange::Join(member) => {
                 if !self.in_transition() && self.base.member(host) == Some(member) {
@@ -47,23 +48,30 @@ impl LayoutChain {
                     self.staging_mut().set(by, host, change);
                     return Ok(true);
                 }
-                let departing: BTreeSet<HostId> = self
-                    .staging
-                    .pending(&self.base)
-                    .filter(|(_, c)| c.ends_membership())
-                    .map(|(h, _)| h)
-                    .chain([host])
-                    .collect();
-                if self.base.members.iter().all(|m| departing.contains(&m.host)) {
-                    return Err(StageError::LastMember(host));
-                }
+                self.check_member_remains_without(host)?;
             }
         }
+
         if change == StagedChange::Remove {
             self.check_majority_without(host)?;
         }
         self.staging_mut().set(by, host, change);
         Ok(true)
+    }
+
+    /// Checks that a member remains once `host`, and those that are already staged to depart, have gone.
+    fn check_member_remains_without(&self, host: HostId) -> Result<(), StageError> {
+        let departing: BTreeSet<HostId> = self
+            .staging
+            .pending(&self.base)
+            .filter(|(_, c)| c.ends_membership())
+            .map(|(h, _)| h)
+            .chain([host])
+            .collect();
+        if self.base.members.iter().all(|m| departing.contains(&m.host)) {
+            return Err(StageError::LastMember(host));
+        }
+        Ok(())
     }
 
     /// Stages a new replication setting for a keyspace on behalf of node `by`. Requesting the current setting
@@ -119,9 +127,10 @@ impl LayoutChain {
         let pending_removals =
             self.staging.pending(&self.base).filter(|(h, c)| c.declares_dead() && *h != host);
         let removed: Vec<HostId> = pending_removals.map(|(h, _)| h).chain([host]).collect();
-        match leaves_majority(&self.base, &removed) {
-            true => Ok(()),
-            false => Err(StageError::NoMajority { removed: removed.len(), members: self.base.members.len() }),
+        if leaves_majority(&self.base, &removed) {
+            Ok(())
+        } else {
+            Err(StageError::NoMajority { removed: removed.len(), members: self.base.members.len() })
         }
     }
 

@@ -43,6 +43,8 @@ impl LayoutChain {
         if is_binding || after.members.iter().all(|member| live.contains(&member.host)) {
             return false;
         }
+
+        // Placements are costly, so keyspaces with the same replication are checked once.
         let settings: BTreeSet<_> =
             keyspaces.iter().map(|def| (before.replication_of(def), after.replication_of(def))).collect();
         settings.into_iter().any(|(old, new)| {

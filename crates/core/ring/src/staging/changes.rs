@@ -80,6 +80,7 @@ impl<K: Ord + Clone, C: Ranked + Ord + Clone> Changes<K, C> {
             changed |= changes.len() != before;
             !changes.is_empty()
         });
+
         for (subject, theirs) in &other.staged {
             for (stamp, change) in theirs {
                 if !has_observed(&self.observed, stamp) {
@@ -93,6 +94,7 @@ impl<K: Ord + Clone, C: Ranked + Ord + Clone> Changes<K, C> {
                 }
             }
         }
+
         // Update `observed` last: the loop above needs the old values to tell new changes from cancelled
         // ones.
         for (by, theirs) in &other.observed {

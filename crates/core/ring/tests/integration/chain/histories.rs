@@ -31,7 +31,9 @@ fn chain_action() -> impl Strategy<Value = ChainAction> {
 /// Returns a cluster of five nodes, three of them members, after running `history`.
 fn after(history: &[ChainAction]) -> ChainCluster {
     let mut cluster = ChainCluster::new(5, 3);
-    history.iter().for_each(|action| apply(&mut cluster, action));
+    for action in history.iter() {
+        apply(&mut cluster, action);
+    }
     cluster
 }
 

@@ -13,7 +13,9 @@ use dunlin_types::schema::Replication;
 #[test]
 fn many_nodes_join_in_one_step() {
     let mut cluster = ChainCluster::new(5, 1);
-    (1..5).for_each(|n| cluster.join(n));
+    for n in 1..5 {
+        cluster.join(n);
+    }
     for node in 1..5 {
         cluster.exchange(0, node);
     }

@@ -256,7 +256,9 @@ impl Model {
             next.removals.cancelled |= next.removals.observed[node];
             let next = self.advance(next, node);
             if !next.removals.is_pending() {
-                (1..self.hosts.len()).for_each(|down| self.assert_abort_takes_effect(&next, aborted, down));
+                for down in 1..self.hosts.len() {
+                    self.assert_abort_takes_effect(&next, aborted, down);
+                }
             }
             found.push(next);
         }
