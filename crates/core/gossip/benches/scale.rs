@@ -125,9 +125,10 @@ impl ScaleCluster {
         for i in 0..self.nodes.len() {
             for event in self.nodes[i].take_events() {
                 let GossipEvent::Down(host) = event else { continue };
-                match self.dead == Some(self.by_host[&host]) {
-                    true => self.noticed.push(self.now()),
-                    false => self.false_downs += 1,
+                if self.dead == Some(self.by_host[&host]) {
+                    self.noticed.push(self.now())
+                } else {
+                    self.false_downs += 1
                 }
             }
         }

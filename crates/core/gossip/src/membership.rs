@@ -112,6 +112,7 @@ impl Gossip {
         self.compensate_local_pause(now);
         self.last_tick = now;
         self.own.beat();
+
         let threshold = self.config.phi_threshold;
         let mut suspects = Vec::new();
         for peer in self.peers.values_mut().filter(|peer| peer.up) {
@@ -122,6 +123,7 @@ impl Gossip {
                 suspects.extend(peer.state.address.map(|address| (peer.last_advance, address)));
             }
         }
+
         let contacts = self.peers.values().map(|peer| (peer.host, peer.up, peer.last_direct_contact));
         let GossipConfig { fanout, interval, .. } = self.config;
         let report = self.reachability.update(contacts, fanout, interval, now, self.own.heartbeat);
@@ -131,6 +133,7 @@ impl Gossip {
         }
         let peers = self.peers.iter().map(|(&host, peer)| (host, peer.up.then_some(peer.last_advance)));
         self.selector.refresh(self.own.heartbeat, peers);
+
         let mut chosen = self.choose_peers(rng);
         suspects.retain(|(_, address)| !chosen.contains(address) && *address != self.config.address);
         // The peers that have been silent longest are closest to being marked down, so they are probed first.
@@ -298,6 +301,7 @@ impl Gossip {
         header.check()?;
         digest.map_or(Ok(()), GossipDigest::check)?;
         delta.map_or(Ok(()), Delta::check)?;
+
         if header.cluster_name != self.config.cluster_name {
             return Err(GossipRejection::OtherName {
                 from: header.from,
@@ -315,6 +319,7 @@ impl Gossip {
                 ours,
             });
         }
+
         if header.from == self.me {
             // Either this node reached itself through a seed address, or another process has its host id.
             // Only the latter can be ahead of it.

@@ -155,6 +155,7 @@ impl Delta {
             stale.push((host != first, state.version - after, host, after, state));
         }
         stale.sort_by_key(|&(other, depth, host, ..)| (other, std::cmp::Reverse(depth), host));
+
         let mut delta = Delta::default();
         let mut left = bytes_max;
         for (_, _, host, after, state) in stale {

@@ -90,8 +90,10 @@ pub(crate) fn choose_peers(
     fanout: usize,
     rng: &dyn Rng,
 ) -> Vec<SocketAddr> {
-    let (up, gone) = (live.len() as u64, down.len() as u64);
+    let up = live.len() as u64;
+    let gone = down.len() as u64;
     let distant: Vec<SocketAddr> = seeds.iter().copied().filter(|seed| !live.contains(seed)).collect();
+
     let mut chosen = Vec::new();
     let mut add = |addresses: Vec<SocketAddr>| {
         for address in addresses {
@@ -100,6 +102,7 @@ pub(crate) fn choose_peers(
             }
         }
     };
+
     add(sample(live, fanout, rng));
     if rng.below(up + 1) < gone {
         add(sample(down, 1, rng));

@@ -153,7 +153,9 @@ mod tests {
     fn outage_is_not_recorded_as_a_heartbeat_interval() {
         let convicted = |outage_ms: u64| {
             let mut detector = PhiDetector::new(INTERVAL, at(0));
-            (1..=50).for_each(|beat| detector.record_heartbeat(at(beat * 200)));
+            for beat in 1..=50 {
+                detector.record_heartbeat(at(beat * 200));
+            }
             let back = 10_000 + outage_ms;
             detector.record_recovery(at(back));
             (0..).step_by(10).find(|ms| detector.phi(at(back + ms)) >= 8.0)

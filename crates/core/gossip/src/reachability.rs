@@ -66,8 +66,9 @@ impl ReachabilityTracker {
 
 fn encode<'a>(unreachable: impl Iterator<Item = &'a UnreachablePeer>) -> Bytes {
     let mut bytes = Vec::new();
-    unreachable
-        .for_each(|peer| stable::append(&mut bytes, &(peer.host, peer.down, peer.since.to_be_bytes())));
+    for peer in unreachable {
+        stable::append(&mut bytes, &(peer.host, peer.down, peer.since.to_be_bytes()));
+    }
     Bytes::from(bytes)
 }
 

@@ -113,6 +113,7 @@ impl NodeState {
         let mut newer: Vec<(&String, &Versioned)> =
             self.values.iter().filter(|(_, v)| v.version > after).collect();
         newer.sort_by_key(|(_, v)| v.version);
+
         let mut delta = NodeDelta {
             host,
             generation: self.generation,
@@ -120,6 +121,7 @@ impl NodeState {
             after,
             values: Vec::new(),
         };
+
         let mut bytes = 0;
         for (name, v) in newer {
             bytes += name.len() + v.value.len() + VALUE_OVERHEAD_BYTES;
@@ -140,6 +142,7 @@ impl NodeState {
         if delta.after > self.version {
             return changed;
         }
+
         for (name, version, value) in delta.values {
             if version <= self.version {
                 continue;

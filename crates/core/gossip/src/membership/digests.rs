@@ -15,9 +15,10 @@ impl Gossip {
     pub(super) fn syn_digest(&mut self) -> GossipDigest {
         let max = self.config.digest_nodes_max;
         let complete = self.peers.len() + self.removed.len() <= max;
-        let mut hosts = match complete {
-            true => self.peers.keys().chain(self.removed.keys()).copied().collect(),
-            false => self.selector.select_for_syn(max),
+        let mut hosts = if complete {
+            self.peers.keys().chain(self.removed.keys()).copied().collect()
+        } else {
+            self.selector.select_for_syn(max)
         };
         hosts.insert(self.me);
         GossipDigest { complete, nodes: hosts.into_iter().map(|host| self.digest_entry(host)).collect() }

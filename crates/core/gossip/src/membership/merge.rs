@@ -55,6 +55,7 @@ impl Gossip {
         if known.is_some_and(|g| g > delta.generation) {
             return;
         }
+
         if known != Some(delta.generation) {
             // A new generation can only be adopted from a delta that starts at version 0.
             if delta.after != 0 || (known.is_none() && !self.ensure_capacity()) {
@@ -63,6 +64,7 @@ impl Gossip {
             self.removed.remove(&host);
             self.track_generation(host, delta.generation, header.cluster, now);
         }
+
         let Some(peer) = self.peers.get_mut(&host) else { return };
         let first = known != Some(delta.generation);
         let is_new_heartbeat = delta.heartbeat > peer.state.heartbeat;
@@ -75,6 +77,7 @@ impl Gossip {
             peer.detector = PhiDetector::new(self.config.expected_interval(peer.state.interval()), now);
         }
         self.events.extend(changed.into_iter().map(|name| GossipEvent::Changed(host, name)));
+
         if peer.up && peer.state.is_shut_down {
             peer.mark_down(&mut self.events);
         } else if direct && (first || is_new_heartbeat) {
@@ -108,6 +111,7 @@ impl Gossip {
             host != self.me && self.peers.get(&host).is_none_or(|peer| peer.state.generation < generation),
             "only a later generation replaces the state of a peer"
         );
+
         let peer = GossipPeer {
             host,
             state: NodeState::new(generation),

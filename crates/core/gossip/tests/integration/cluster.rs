@@ -259,7 +259,9 @@ fn peers_cannot_overwrite_a_nodes_own_state() {
         former.set(key::LOAD, load.to_string());
     }
     let mut nodes = former.announce_shutdown().delta.nodes;
-    nodes.iter_mut().for_each(|node| node.heartbeat += 1000);
+    for node in nodes.iter_mut() {
+        node.heartbeat += 1000;
+    }
     let ack = dunlin_gossip::Ack { header: b.header(), delta: dunlin_gossip::Delta { nodes } };
     let before = a.state(host(0)).cloned();
     a.handle_ack(ack, now).unwrap();
@@ -429,7 +431,9 @@ fn node_resumed_from_an_earlier_heartbeat_detects_the_rollback() {
     for (beats, expected) in [(3, vec![]), (2, vec![GossipEvent::Superseded(Generation(9))])] {
         let after = |beats: u32| {
             let mut node = gossip(0, 9, now);
-            (0..beats).for_each(|_| drop(node.announce_shutdown()));
+            for _ in 0..beats {
+                drop(node.announce_shutdown());
+            }
             node
         };
         let (mut original, mut peer) = (after(3), gossip(1, 1, now));

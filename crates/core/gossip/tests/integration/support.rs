@@ -128,7 +128,9 @@ impl GossipCluster {
     /// Advances the clock by `interval` and ticks every running node once.
     pub fn round_after(&mut self, interval: Duration) {
         self.now = self.now.after(interval);
-        (0..self.nodes.len()).for_each(|i| self.tick(i));
+        for i in 0..self.nodes.len() {
+            self.tick(i);
+        }
     }
 
     /// Ticks one node, if it is running, and performs its exchanges.
