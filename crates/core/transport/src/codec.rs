@@ -73,6 +73,8 @@ pub fn encode_with_prefix<T: Serialize + ?Sized>(prefix: &[u8], value: &T) -> By
     out.extend_from_slice(prefix);
     bincode::serde::encode_into_std_write(value, &mut MessageWriter(&mut out), bincode::config::standard())
         .expect("writing to memory cannot fail, and the protocol's types serialise");
+
+    // A large message takes the buffer with it. Small ones are copied, so that many share one allocation.
     if out.len() > SMALL_BYTES {
         return Bytes::from(out);
     }
@@ -143,6 +145,7 @@ pub fn decode_with_prefix<const N: usize, T: DeserializeOwned>(
     }
     let (prefix, body) =
         body.split_first_chunk::<N>().ok_or_else(|| CodecError::Malformed("truncated".into()))?;
+
     let standard = bincode::config::standard();
     // bincode's limit is a const generic, so choose between fixed tiers by input size.
     let decoded = with_shared_input(bytes, || {
@@ -154,6 +157,7 @@ pub fn decode_with_prefix<const N: usize, T: DeserializeOwned>(
             bincode::serde::decode_from_slice(body, standard.with_limit::<HUGE_LIMIT>())
         }
     });
+
     let (value, used): (T, usize) = decoded.map_err(|error| CodecError::Malformed(error.to_string()))?;
     match body.len() - used {
         0 => Ok((*prefix, value)),

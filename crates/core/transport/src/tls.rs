@@ -105,6 +105,7 @@ impl TlsIdentity {
         let own = &self.validity[0];
         let file = own.file.display();
         let now_s = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+
         Some(match alert {
             CERTIFICATE_EXPIRED if own.stage(now_s) >= ExpiryStage::NotYet => {
                 format!("the peer rejected this node's certificate: {}", own.warning(now_s)?)

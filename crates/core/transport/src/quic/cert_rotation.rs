@@ -46,6 +46,7 @@ pub(super) async fn close_when_untrusted(
             close_untrusted(connection, &reason);
             return ConnectionFailure { cause: Cause::TheirCertificate, reason };
         }
+
         // A certificate is still valid during its last second, so wake up one second later.
         sleep_until(Instant::now() + remaining.saturating_add(Duration::from_secs(1)).min(CHECK_INTERVAL))
             .await;

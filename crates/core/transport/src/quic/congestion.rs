@@ -181,7 +181,9 @@ impl FarWindow {
 
     /// Returns the window after the round that ends at `now`.
     fn next_bytes(&self, now: Instant) -> u64 {
-        let (window, round, base) = (self.bytes, &self.round, self.base_rtt());
+        let window = self.bytes;
+        let round = &self.round;
+        let base = self.base_rtt();
         if base < FAR_RTT {
             return INITIAL_BYTES;
         }
@@ -191,11 +193,14 @@ impl FarWindow {
         if round.is_congested(self.packet_bytes) {
             return window * 7 / 10;
         }
+
         // A sender that leaves most of its window unused has neither tested a larger one nor caused the queue.
         if round.acked_bytes * 2 < window {
             return window;
         }
-        let (queue, target) = (round.least_rtt.saturating_sub(base), QUEUE_TARGET_MIN.max(base / 4));
+
+        let queue = round.least_rtt.saturating_sub(base);
+        let target = QUEUE_TARGET_MIN.max(base / 4);
         if queue > target && window > INITIAL_BYTES {
             // A little less than the path delivers in a base round trip. That empties the queue, so the base is
             // measured again.

@@ -48,6 +48,7 @@ impl ConnectionFailure {
         if let Some(reason) = verifier.rejection() {
             return ConnectionFailure { cause: Cause::TheirCertificate, reason };
         }
+
         match error {
             ConnectionError::TransportError(error)
                 if error.code == TransportErrorCode::crypto(NO_CERTIFICATE) =>
@@ -138,6 +139,7 @@ async fn attempt(shared: &TransportShared, to: SocketAddr) -> Result<Dialled, Co
                 ),
                 other => ConnectionFailure::other(other),
             })?;
+
         let failure = |error: ConnectionError| ConnectionFailure::from_handshake(&error, &verifier, &tls);
         let connection = connecting.await.map_err(failure)?;
         match open(&connection).await {
@@ -147,6 +149,7 @@ async fn attempt(shared: &TransportShared, to: SocketAddr) -> Result<Dialled, Co
             None => Err(failure(connection.closed().await)),
         }
     };
+
     timeout_at(Instant::now() + CONNECT_TIMEOUT, attempt)
         .await
         .unwrap_or_else(|_| Err(ConnectionFailure::other(NO_RESPONSE)))

@@ -106,6 +106,7 @@ fn transport_config(keep_alive: Option<Duration>) -> TransportConfig {
         .max_ack_delay(Some(Duration::from_millis(5)));
     let mut discovery = MtuDiscoveryConfig::default();
     discovery.upper_bound(PACKET_BYTES_MAX);
+
     let mut config = TransportConfig::default();
     config
         .max_concurrent_bidi_streams(VarInt::from_u32(STREAMS_MAX))

@@ -148,6 +148,7 @@ impl FrameReader {
             if let Some(frame) = split_frame(&mut self.decompressed, length_max)? {
                 return Ok(Some(frame));
             }
+
             let Some(field) = self.received.first_chunk::<4>() else { return Ok(None) };
             let field = u32::from_le_bytes(*field);
             if field & PIECE == 0 {
@@ -156,6 +157,7 @@ impl FrameReader {
                 }
                 return split_frame(&mut self.received, length_max);
             }
+
             let length = (field & !PIECE) as usize;
             if length > PIECE_COMPRESSED_MAX {
                 return Err(MalformedFrame("compressed piece exceeds the limit"));

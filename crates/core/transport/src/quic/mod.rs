@@ -125,6 +125,7 @@ impl QuicTransport {
         let server_config = endpoint::server_config(&identity)?;
         let endpoint = endpoint::open(listen, worker, &identity, server_config.clone(), &runtime)?;
         let local_addr = endpoint.local_addr().map_err(|source| QuicError::Bind { listen, source })?;
+
         let shared = Arc::new(TransportShared {
             endpoint,
             tls,
@@ -139,6 +140,7 @@ impl QuicTransport {
             in_flight: AtomicUsize::new(0),
             sweep: Notify::new(),
         });
+
         runtime.spawn(serve::accept_loop(shared.clone()));
         runtime.spawn(sweep_loop(shared.clone()));
         Ok(QuicTransport { shared, local_addr })

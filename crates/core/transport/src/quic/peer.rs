@@ -66,10 +66,12 @@ impl OutboundPeer {
         if body.len() > MESSAGE_BYTES_MAX {
             return Err(TransportError::TooLarge { bytes: body.len() });
         }
+
         let now = Instant::now();
         // Also keeps `now + timeout` from overflowing, which would panic.
         let timeout = timeout.min(CALL_TIMEOUT_MAX);
         let index = lane as usize;
+
         if let OutboundLink::Idle { retry_at, last_attempt } = state.link {
             let backed_off = retry_at.is_some_and(|at| now < at);
             let gossip_may_try =
@@ -85,21 +87,26 @@ impl OutboundPeer {
             state.link = OutboundLink::Connecting;
             shared.runtime.spawn(run(shared.clone(), self.clone()));
         }
+
         // A timed-out call frees its slot but leaves its frame queued, so unsent bytes need their own limit.
         if !state.calls.has_capacity(lane) || state.unsent[index].bytes.len() >= UNSENT_BYTES_MAX {
             TransportCounters::add(&shared.counters.overloaded, 1);
             return Err(TransportError::Overloaded);
         }
+
         let (sender, receiver) = oneshot::channel();
         let deadline = now + timeout;
         let id = state.calls.insert(PendingCall { lane, bytes: body.len(), deadline, responder: sender });
         state.last_used = now;
         TransportCounters::add(&shared.counters.calls, 1);
+
+        // A large request gets a stream of its own, so that it does not hold up the others in its lane.
         if body.len() > LANE_BODY_MAX {
             let large = LargeRequest { id, lane, deadline, body };
             match &state.link {
                 OutboundLink::Up(connection) => {
-                    let (connection, traffic) = (connection.clone(), state.traffic.clone());
+                    let connection = connection.clone();
+                    let traffic = state.traffic.clone();
                     let session =
                         OutboundSession { shared: shared.clone(), peer: self.clone(), connection, traffic };
                     shared.runtime.spawn(send_large(session, large));
@@ -109,6 +116,7 @@ impl OutboundPeer {
         } else if state.unsent[index].push(&frame::request_head(id, timeout, body.len()), &body) {
             self.wake[index].notify_one();
         }
+
         drop(state);
         shared.call_started();
         Ok(receiver)
@@ -184,10 +192,13 @@ async fn run_connection(shared: &Arc<TransportShared>, peer: &Arc<OutboundPeer>,
         let waiting = {
             let mut state = peer.state.lock();
             state.link = OutboundLink::Up(connection.clone());
-            (state.name, state.failures, state.last_failure) = (name.clone(), 0, None);
+            state.name = name.clone();
+            state.failures = 0;
+            state.last_failure = None;
             state.traffic = traffic.clone();
             std::mem::take(&mut state.large)
         };
+
         let session = OutboundSession {
             shared: shared.clone(),
             peer: peer.clone(),
@@ -197,8 +208,10 @@ async fn run_connection(shared: &Arc<TransportShared>, peer: &Arc<OutboundPeer>,
         for large in waiting {
             shared.runtime.spawn(send_large(session.clone(), large));
         }
+
         let (signal_replaced, replaced) = watch::channel(false);
-        let (mut writers, mut readers) = (Vec::new(), Vec::new());
+        let mut writers = Vec::new();
+        let mut readers = Vec::new();
         for (lane, (send, receive)) in LANES.into_iter().zip(lanes) {
             writers.push(shared.runtime.spawn(write_loop(session.clone(), lane, send, replaced.clone())));
             readers.push(shared.runtime.spawn(read_loop(session.clone(), receive)));
@@ -215,6 +228,7 @@ async fn run_connection(shared: &Arc<TransportShared>, peer: &Arc<OutboundPeer>,
             join_all(readers).await;
             return;
         };
+
         // Writers stop at a frame boundary; responses to requests already sent still arrive on the old
         // connection.
         let _ = signal_replaced.send(true);
@@ -225,6 +239,7 @@ async fn run_connection(shared: &Arc<TransportShared>, peer: &Arc<OutboundPeer>,
                 Err(_) => writer.abort(),
             }
         }
+
         shared.runtime.spawn(async move {
             let _ = timeout_at(Instant::now() + DRAIN_RESPONSES_TIMEOUT, connection.closed()).await;
             connection.close(VarInt::from_u32(0), b"replaced by a new connection");
@@ -255,6 +270,7 @@ async fn wait_for_end(session: &OutboundSession, tls: &Arc<TlsIdentity>) -> Opti
             }
         }
     });
+
     loop {
         let unused_at = {
             let state = peer.state.lock();
@@ -262,6 +278,7 @@ async fn wait_for_end(session: &OutboundSession, tls: &Arc<TlsIdentity>) -> Opti
             let last_used = if state.calls.len() == 0 { state.last_used } else { Instant::now() };
             last_used + UNUSED_MAX
         };
+
         tokio::select! {
             biased;
             reason = connection.closed() => {
@@ -299,6 +316,7 @@ async fn write_loop(
         if *replaced.borrow() {
             return stream;
         }
+
         // Swapping keeps the lock out of the write and lets both buffers be reused.
         std::mem::swap(&mut peer.state.lock().unsent[index], &mut batch);
         if batch.frames == 0 {
@@ -393,15 +411,18 @@ async fn send_large(session: OutboundSession, large: LargeRequest) {
         let timeout = deadline.saturating_duration_since(Instant::now());
         let _ = send.set_priority(session.traffic.next_priority(lane));
         let head = frame::request_head(id, timeout, body.len());
+
         // A partly sent stream is reset. Simply dropping it would finish it as if it were complete.
         let mut sending = scopeguard::guard(send, |mut send| _ = send.reset(VarInt::from_u32(2)));
         sending.write_all(&[frame::stream_kind(lane, true)]).await.ok()?;
         write_only_frame(&mut sending, &session.traffic, &head, body).await.ok()?;
         // The request is complete, so disarm the guard: a reset now could discard data still in transit.
         let _sent = scopeguard::ScopeGuard::into_inner(sending);
+
         let content = read_dedicated(&mut receive).await?;
         frame::only_frame(content).and_then(frame::parse_response).ok().filter(|response| response.id == id)
     };
+
     match timeout_at(deadline, exchange).await {
         Ok(Some(response)) => session.complete_with(response),
         Ok(None) => session.complete(id, Err(TransportError::Broken)),

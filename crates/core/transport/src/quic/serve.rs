@@ -30,7 +30,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
 /// Maximum number of concurrent handshakes. One costs as much CPU as a thousand requests.
@@ -59,44 +59,54 @@ pub(super) async fn accept_loop(shared: Arc<TransportShared>) {
             incoming.refuse();
             continue;
         };
-        let (shared, log_limiter) = (shared.clone(), log_limiter.clone());
-        shared.clone().runtime.spawn(async move {
-            let from = incoming.remote_address();
-            // Built per handshake, to use the current certificates and to record why this peer's was
-            // rejected.
-            let tls = shared.tls.lock().clone();
-            let (config, verifier) = match tls.server_config() {
-                Ok((crypto, verifier)) => {
-                    let mut config = shared.server_config.clone();
-                    config.crypto = Arc::new(crypto);
-                    (Arc::new(config), verifier)
-                }
-                Err(error) => return tracing::error!(%error, "this node's certificate cannot be used"),
-            };
-            let handshake = async { incoming.accept_with(config)?.await };
-            let result = timeout_at(Instant::now() + HANDSHAKE_TIMEOUT, handshake).await;
-            // The limit is on handshakes, so release the slot before serving the connection.
-            drop(permit);
-            match result {
-                Ok(Ok(connection)) => {
-                    log_limiter.reset(from);
-                    if let Some(failure) = serve(shared.clone(), connection).await {
-                        TransportCounters::add(&shared.counters.rejected, 1);
-                        failure.log(from, &log_limiter);
-                    }
-                }
-                Ok(Err(error)) => {
-                    let failure = ConnectionFailure::from_handshake(&error, &verifier, &tls);
-                    if failure.cause == Cause::Other {
-                        let reason = failure.reason;
-                        return tracing::debug!(peer = %from, reason, "a peer did not complete its handshake");
-                    }
-                    TransportCounters::add(&shared.counters.rejected, 1);
-                    failure.log(from, &log_limiter);
-                }
-                Err(_) => tracing::debug!(peer = %from, "a peer's handshake timed out"),
+
+        shared.runtime.spawn(accept_connection(shared.clone(), incoming, permit, log_limiter.clone()));
+    }
+}
+
+/// Completes a peer's handshake, for which it holds `permit`, and serves the connection until it closes.
+async fn accept_connection(
+    shared: Arc<TransportShared>,
+    incoming: quinn::Incoming,
+    permit: OwnedSemaphorePermit,
+    log_limiter: Arc<PeerLogLimiter>,
+) {
+    let from = incoming.remote_address();
+    // Built per handshake, to use the current certificates and to record why this peer's was
+    // rejected.
+    let tls = shared.tls.lock().clone();
+    let (config, verifier) = match tls.server_config() {
+        Ok((crypto, verifier)) => {
+            let mut config = shared.server_config.clone();
+            config.crypto = Arc::new(crypto);
+            (Arc::new(config), verifier)
+        }
+        Err(error) => return tracing::error!(%error, "this node's certificate cannot be used"),
+    };
+
+    let handshake = async { incoming.accept_with(config)?.await };
+    let result = timeout_at(Instant::now() + HANDSHAKE_TIMEOUT, handshake).await;
+    // The limit is on handshakes, so release the slot before serving the connection.
+    drop(permit);
+
+    match result {
+        Ok(Ok(connection)) => {
+            log_limiter.reset(from);
+            if let Some(failure) = serve(shared.clone(), connection).await {
+                TransportCounters::add(&shared.counters.rejected, 1);
+                failure.log(from, &log_limiter);
             }
-        });
+        }
+        Ok(Err(error)) => {
+            let failure = ConnectionFailure::from_handshake(&error, &verifier, &tls);
+            if failure.cause == Cause::Other {
+                let reason = failure.reason;
+                return tracing::debug!(peer = %from, reason, "a peer did not complete its handshake");
+            }
+            TransportCounters::add(&shared.counters.rejected, 1);
+            failure.log(from, &log_limiter);
+        }
+        Err(_) => tracing::debug!(peer = %from, "a peer's handshake timed out"),
     }
 }
 
@@ -120,6 +130,7 @@ async fn serve(shared: Arc<TransportShared>, connection: Connection) -> Option<C
     let _tracked = traffic.track(&connection);
     let session =
         Arc::new(InboundSession { shared: shared.clone(), connection, peer_name, peer_addr, traffic });
+
     // The transport parameters limit the number of concurrent streams; their tasks exit when the connection
     // closes.
     let streams = async {
@@ -157,6 +168,7 @@ async fn serve_lane(session: Arc<InboundSession>, lane: Lane, send: SendStream, 
         outbox.clone(),
         send,
     ));
+
     let mut reader = FrameReader::default();
     let mut unfinished = FuturesUnordered::new();
     let mut has_frames = false;
@@ -183,6 +195,7 @@ async fn serve_lane(session: Arc<InboundSession>, lane: Lane, send: SendStream, 
                 break;
             }
         }
+
         match session.handle_frames(lane, &outbox, &mut reader, &unfinished) {
             Ok(drained) => has_frames = !drained,
             Err(error) => {
@@ -191,6 +204,7 @@ async fn serve_lane(session: Arc<InboundSession>, lane: Lane, send: SendStream, 
             }
         }
     }
+
     outbox.close();
     writer.abort();
     // Handlers are not cancel-safe, so run the remaining calls to completion without the connection.
@@ -220,6 +234,7 @@ impl InboundSession {
                     break;
                 }
             }
+
             let Some(content) = reader.next_frame(LANE_FRAME_MAX)? else { return Ok(true) };
             let request = frame::parse_request(content)?;
             let id = request.id;
@@ -227,6 +242,8 @@ impl InboundSession {
                 outbox.append(id, ResponseStatus::Rejected, &[]);
                 continue;
             };
+
+            // A call that is ready at once is answered here, without the cost of queueing its future.
             match response.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
                 Poll::Ready(body) => self.respond(lane, outbox, id, body),
                 Poll::Pending => {
@@ -283,6 +300,7 @@ async fn serve_large(session: Arc<InboundSession>, lane: Lane, send: SendStream,
             let traffic = session.traffic.clone();
             // A slow handler must not keep the connection open.
             drop(session);
+
             let (status, body) = match response {
                 None => (ResponseStatus::Rejected, Bytes::new()),
                 Some(response) => match select(response, pin!(send.stopped())).await {

@@ -51,7 +51,9 @@ impl WorkerRoutes {
     /// Sets the peers that have direct routes. New routes start to probe, and unchanged ones keep their state.
     /// `offset` is a hash of this node's host id. Also tells each worker's transport which peers are remote.
     pub fn set_peers(&self, peers: &[PeerPorts], offset: u64) {
-        self.workers.iter().for_each(|worker| worker.set_peers(peers, offset));
+        for worker in self.workers.iter() {
+            worker.set_peers(peers, offset);
+        }
     }
 
     /// Returns, by peer name, the addresses that workers of this node cannot call although the peer answers
@@ -115,13 +117,16 @@ impl WorkerTransport {
 
     /// Replaces the routes that differ from those to `peers`. Only one task may call this.
     fn set_peers(&self, peers: &[PeerPorts], offset: u64) {
-        peers.iter().for_each(|peer| self.own.set_remote(&peer.name, peer.is_remote));
+        for peer in peers.iter() {
+            self.own.set_remote(&peer.name, peer.is_remote);
+        }
         let wanted =
             peers.iter().filter_map(|peer| Some((peer.address, (&*peer.name, self.target(peer, offset)?))));
         let wanted: BTreeMap<SocketAddr, (&str, SocketAddr)> = wanted.collect();
         let is_wanted = |address: &SocketAddr, route: &Route| {
             wanted.get(address).is_some_and(|(name, target)| *name == route.name && *target == route.target)
         };
+
         let mut routes = self.routes.write();
         let obsolete: Vec<_> =
             routes.extract_if(.., |address, old| !is_wanted(address, &old.route)).collect();
@@ -129,6 +134,7 @@ impl WorkerTransport {
         // Tasks are aborted and spawned outside the lock, which every request takes.
         drop(routes);
         drop(obsolete);
+
         for (&address, &(name, target)) in missing {
             let route = Arc::new(Route::new(name.to_owned(), target));
             let probes =

@@ -92,17 +92,20 @@ impl Route {
     ) {
         let event = |kind| runtime.event(kind, own.local_addr().port().into(), self.target.port().into());
         // Failed probes in a row, and the last ones among them after which the main address answered.
-        let (mut failures, mut failures_of_port) = (0_u32, 0_u32);
+        let mut failures = 0_u32;
+        let mut failures_of_port = 0_u32;
         loop {
             let answers = self.probe(&*own).await;
             self.is_in_use.store(answers, Ordering::Relaxed);
             if answers {
                 event("worker_port_up");
-                (failures, failures_of_port) = (0, 0);
+                failures = 0;
+                failures_of_port = 0;
                 self.is_blocked.store(false, Ordering::Relaxed);
                 self.wait_until_probe_is_due(&runtime).await;
                 continue;
             }
+
             event("worker_port_down");
             let is_up = main.call(address, Lane::Gossip, Bytes::new(), PROBE_TIMEOUT).await.is_ok();
             failures_of_port = if is_up { failures_of_port.saturating_add(1) } else { 0 };

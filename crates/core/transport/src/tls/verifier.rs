@@ -72,6 +72,7 @@ impl NodeTrustStore {
             }
             PeerRole::Dialling => self.diallers.verify_client_cert(cert, rest, now).map(drop),
         };
+
         verified.map_err(|error| match error {
             // All Dunlin CAs have the same name, so a certificate from another CA shows up as a bad
             // signature.
@@ -80,6 +81,7 @@ impl NodeTrustStore {
             }
             other => other,
         })?;
+
         match peer_name(std::slice::from_ref(cert)) {
             Some(_) => Ok(()),
             None => Err(CertificateError::NotValidForName.into()),
@@ -92,6 +94,7 @@ impl NodeTrustStore {
         // The name is untrusted: escape it so that it cannot inject terminal controls or fake log lines.
         let subject: String = name.escape_default().take(NAME_CHARS_MAX).collect();
         let seconds = |time: &UnixTime| date(i64::try_from(time.as_secs()).unwrap_or(i64::MAX));
+
         match error {
             Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) => {
                 format!("the certificate of {subject} expired on {}", seconds(not_after))

@@ -300,7 +300,9 @@ fn pending_large_calls_leave_streams_for_others() {
             call(Lane::Request, "quick").await.unwrap();
         }
         assert!(slow.iter().all(|call| !call.is_finished()));
-        slow.iter().for_each(|call| call.abort());
+        for call in slow.iter() {
+            call.abort();
+        }
     });
 }
 
