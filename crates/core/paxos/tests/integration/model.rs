@@ -173,7 +173,9 @@ impl Model {
                 (disk.state, disk.floor) = (AcceptorState::default(), disk.floor.max(floor));
             }
             // A repair counts only when both sides have synced.
-            self.disks.iter_mut().for_each(|disk| disk.synced = disk.state.clone());
+            for disk in self.disks.iter_mut() {
+                disk.synced = disk.state.clone();
+            }
         }
     }
 
