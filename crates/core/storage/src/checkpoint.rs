@@ -68,11 +68,13 @@ pub(crate) fn parse(file: &[u8], table: TableId, fingerprint: u64) -> Option<Par
     let mut chosen = None;
     let mut chain = table.0;
     let mut first_end = None;
+
     while let Some((kind, body)) = next_frame(&mut rest, &mut chain) {
         if kind == PART {
             current.push(body);
             continue;
         }
+
         let (STAMP, Ok(stamp)) = (kind, stable::decode::<CheckpointStamp>(body, "stamp")) else { break };
         parts.push(std::mem::take(&mut current));
         let offset = (file.len() - rest.len()) as u64;
@@ -81,6 +83,8 @@ pub(crate) fn parse(file: &[u8], table: TableId, fingerprint: u64) -> Option<Par
             chosen = Some((parts.len(), stamp, rest.is_empty().then_some(end)));
         }
     }
+
+    // Checkpoints after the chosen one describe SSTables that the table does not have.
     let (count, stamp, end) = chosen?;
     parts.truncate(count);
     Some(ParsedCheckpoints { parts, stamp, end })
@@ -109,6 +113,7 @@ pub(crate) fn write(
     let failed = |e: io::Error| EngineError::io(format!("write {path}"), &e);
     let end = end.filter(|end| end.offset <= 2 * end.first_end + SLACK_BYTES);
     let temporary = format!("{path}.tmp");
+
     let attempt = || {
         let (file, offset, chain, buffer) = match end {
             Some(end) => (fs.open(path, OpenMode::Write), end.offset, end.chain, Vec::new()),
@@ -116,6 +121,7 @@ pub(crate) fn write(
         };
         let file = file.map_err(failed)?;
         let mut writer = CheckpointWriter { file: &*file, offset, chain, buffer };
+
         let mut result = Ok(());
         observer.save(table, end.is_none(), &mut |part| {
             if result.is_ok() {
@@ -123,14 +129,17 @@ pub(crate) fn write(
             }
         });
         result.map_err(failed)?;
+
         writer.push(STAMP, &stable::encode(&stamp()?)).map_err(failed)?;
         writer.write_out().and_then(|()| file.sync()).map_err(failed)?;
         if end.is_none() {
             install_temporary(fs, path).map_err(failed)?;
         }
+
         let CheckpointWriter { offset, chain, .. } = writer;
         Ok(CheckpointFileEnd { offset, chain, first_end: end.map_or(offset, |end| end.first_end) })
     };
+
     attempt().inspect_err(|_| {
         // It takes space that a full disk needs. If this fails too, the next start removes it.
         let _ = fs.remove(&temporary);

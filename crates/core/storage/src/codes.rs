@@ -116,6 +116,7 @@ impl CodeWriter {
     /// Appends the code of a rotated vector to the last block, and returns its size.
     fn encode(&mut self, similarity: Similarity, vector: &[f32], row: u32) -> usize {
         let mut bits = SmallVec::<[u8; 128]>::from_elem(0, vector.len() / 8);
+
         // The products of the residual and of its signs, with the residual and with the centre.
         let [mut squares, mut absolute, mut along_centre, mut signs_along_centre] = [0.0_f64; 4];
         for (at, ((x, centre), sum)) in vector.iter().zip(&self.centre).zip(&mut self.sum).enumerate() {
@@ -129,6 +130,7 @@ impl CodeWriter {
             signs_along_centre += 1.0_f64.copysign(residual) * centre;
         }
         self.count += 1;
+
         let dimension = vector.len() as f64;
         let scale = if absolute == 0.0 { 0.0 } else { squares / absolute };
         let error = DEVIATIONS * ((scale * scale * dimension - squares).max(0.0) / (dimension - 1.0)).sqrt();
@@ -136,6 +138,7 @@ impl CodeWriter {
             Similarity::Euclidean => [2.0 * scale, -squares - 2.0 * scale * signs_along_centre, 2.0 * error],
             _ => [scale, along_centre - scale * signs_along_centre, error],
         };
+
         let block = self.blocks.last_mut().expect("a block was started");
         block.count += 1;
         block.bytes.extend(row.to_le_bytes());
@@ -205,6 +208,7 @@ impl CodeQuery {
         let [base, weight, distance] = self.relative_to(block.centre);
         let tables = self.tables.as_chunks::<8>().0;
         let too_low = f32::MIN..self.cutoff.get();
+
         estimates.clear();
         for code in block.codes {
             let (head, bits) = code.split_first_chunk::<HEAD_BYTES>()?;
@@ -214,6 +218,7 @@ impl CodeQuery {
                 product +=
                     tables.iter().zip(word).map(|(table, byte)| table[usize::from(*byte)]).sum::<f32>();
             }
+
             let factor = |at: usize| f32::from_le_bytes(head[at]);
             let estimate = factor(1) * product + (base + factor(2) * weight + factor(3) * distance);
             if !too_low.contains(&estimate)
@@ -233,15 +238,13 @@ impl CodeQuery {
         let [qq, cc, qc] =
             pairs.clone().fold([0.0; 3], |[qq, cc, qc], (q, c)| [qq + q * q, cc + c * c, qc + q * c]);
         let is_euclidean = self.similarity == Similarity::Euclidean;
-        let weight = match is_euclidean {
-            true => 1.0,
-            false => qc / f64::max(cc, f64::MIN_POSITIVE),
-        };
+        let weight = if is_euclidean { 1.0 } else { qc / f64::max(cc, f64::MIN_POSITIVE) };
         let distance = pairs.map(|(q, c)| (q - weight * c) * (q - weight * c)).sum::<f64>().sqrt();
         let rounding = ROUNDING * (f64::sqrt(qq) + f64::abs(weight) * f64::sqrt(cc));
-        let base = match is_euclidean {
-            true => rounding * (distance + rounding) - distance * distance,
-            false => rounding * f64::sqrt(cc) + qc,
+        let base = if is_euclidean {
+            rounding * (distance + rounding) - distance * distance
+        } else {
+            rounding * f64::sqrt(cc) + qc
         };
         // The factor that multiplies the distance is about a tenth of the residual's length.
         [base + f64::from(f32::MIN_POSITIVE), weight, distance + 10.0 * rounding].map(|x| x as f32)
@@ -259,7 +262,10 @@ fn rotated(similarity: Similarity, encoded: &[u8]) -> Vec<f32> {
         _ => 1.0,
     };
     let mut vector = vec![0.0_f32; floats.len().max(1).next_multiple_of(WORD_BITS)];
-    vector.iter_mut().zip(floats).for_each(|(to, x)| *to = (x * scale) as f32);
+    for (to, x) in vector.iter_mut().zip(floats) {
+        *to = (x * scale) as f32;
+    }
+
     // A transform needs a power of two, so one covers the start of the vector and one its end.
     let width = 1_usize << vector.len().ilog2();
     for (round, start) in [(0, 0), (1, vector.len() - width)] {
@@ -271,6 +277,7 @@ fn rotated(similarity: Similarity, encoded: &[u8]) -> Vec<f32> {
         }
         hadamard(&mut vector[start..start + width]);
     }
+
     vector
 }
 
@@ -279,9 +286,13 @@ fn hadamard(values: &mut [f32]) {
     for half in (0..values.len().ilog2()).map(|stage| 1_usize << stage) {
         for part in values.chunks_exact_mut(2 * half) {
             let (low, high) = part.split_at_mut(half);
-            low.iter_mut().zip(high).for_each(|(a, b)| (*a, *b) = (*a + *b, *a - *b));
+            for (a, b) in low.iter_mut().zip(high) {
+                (*a, *b) = (*a + *b, *a - *b);
+            }
         }
     }
     let scale = (values.len() as f32).sqrt().recip();
-    values.iter_mut().for_each(|x| *x *= scale);
+    for x in values.iter_mut() {
+        *x *= scale;
+    }
 }

@@ -123,6 +123,37 @@ impl<C: Cursor + ?Sized> MergingCursor<C> {
         Ok(())
     }
 
+    /// Marks the heads that have the first key of the token `least`, and returns whether there are several.
+    #[inline]
+    fn select_current_heads(&mut self, least: Token) -> bool {
+        // Keys are compared only where the tokens are equal.
+        let mut first: Option<usize> = None;
+        let mut several = false;
+        for i in 0..self.heads.len() {
+            if self.heads[i].token != least {
+                continue;
+            }
+            let order =
+                first.map(|f| self.direction.compare(self.heads[i].cursor.key(), self.heads[f].cursor.key()));
+            match order {
+                None => first = Some(i),
+                Some(std::cmp::Ordering::Less) => {
+                    for h in self.heads.iter_mut() {
+                        h.at_current = false;
+                    }
+                    first = Some(i);
+                    several = false;
+                }
+                Some(std::cmp::Ordering::Equal) => several = true,
+                Some(std::cmp::Ordering::Greater) => continue,
+            }
+            self.heads[i].at_current = true;
+        }
+
+        self.first = first.unwrap_or_default();
+        several
+    }
+
     fn merge_current(&mut self) -> Result<(), EngineError> {
         let mut merged = std::mem::take(&mut self.spare);
         merged.clear();
@@ -141,6 +172,7 @@ impl<C: Cursor + ?Sized> MergingCursor<C> {
 
 impl<C: Cursor + ?Sized> Cursor for MergingCursor<C> {
     fn advance(&mut self) -> Result<bool, EngineError> {
+        // Fast path: while one input stays below the tokens of all others, nothing is compared or merged.
         if let Some(head) = self.heads.get_mut(self.first).filter(|head| head.token < self.others_from) {
             if head.advance()? {
                 head.at_current = head.token < self.others_from;
@@ -152,34 +184,15 @@ impl<C: Cursor + ?Sized> Cursor for MergingCursor<C> {
                 self.heads.swap_remove(self.first);
             }
         }
+
         self.others_from = Token(0);
         if let Some(buffer) = self.merged.take() {
             self.spare = buffer;
         }
         self.advance_current_heads()?;
         let Some(least) = self.heads.iter().map(|h| h.token).min() else { return Ok(false) };
-        // Keys are compared only where the tokens are equal.
-        let mut first: Option<usize> = None;
-        let mut several = false;
-        for i in 0..self.heads.len() {
-            if self.heads[i].token != least {
-                continue;
-            }
-            let order =
-                first.map(|f| self.direction.compare(self.heads[i].cursor.key(), self.heads[f].cursor.key()));
-            match order {
-                None => first = Some(i),
-                Some(std::cmp::Ordering::Less) => {
-                    self.heads.iter_mut().for_each(|h| h.at_current = false);
-                    first = Some(i);
-                    several = false;
-                }
-                Some(std::cmp::Ordering::Equal) => several = true,
-                Some(std::cmp::Ordering::Greater) => continue,
-            }
-            self.heads[i].at_current = true;
-        }
-        self.first = first.unwrap_or_default();
+        let several = self.select_current_heads(least);
+
         self.position = self.heads[self.first].cursor.position();
         let others = self.heads.iter().enumerate().filter(|(i, _)| *i != self.first);
         self.others_from = others.fold(Token(u64::MAX), |least, (_, head)| least.min(head.token));

@@ -28,11 +28,13 @@ pub fn change<T>(
     content: Option<&[u8]>,
     write: impl FnOnce() -> io::Result<T>,
 ) -> io::Result<T> {
-    let (dir, new) = (directory(path), digest(content));
+    let dir = directory(path);
+    let new = digest(content);
     let mut old = list(fs, &dir)?;
     if old == [new.as_str()] {
         return write();
     }
+
     let add =
         |name: &str| fs.open(&format!("{dir}/{name}"), OpenMode::Truncate).and_then(|_| fs.sync_dir(&dir));
     // The first change must leave a match for the missing file. An earlier attempt may not have made that durable.
@@ -41,6 +43,8 @@ pub fn change<T>(
         add(ABSENT)?;
         old = vec![ABSENT.to_owned()];
     }
+
+    // Both digests exist during the write, so the file matches one of them after any crash.
     add(&new)?;
     let written = write()?;
     old.iter().filter(|name| **name != new).try_for_each(|name| fs.remove(&format!("{dir}/{name}")))?;

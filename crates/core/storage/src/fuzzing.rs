@@ -71,7 +71,9 @@ pub fn reseal_log(fs: &dyn Fs) -> Result<(), Box<dyn std::error::Error>> {
 /// Fuzzes the decoding of a checkpoint file, as it is and with corrected checksums. Returns whether `observer`
 /// restored a checkpoint with the fingerprint 0.
 pub fn checkpoint_file(data: &[u8], table: TableId, observer: &dyn TableObserver) -> bool {
-    let (mut sealed, mut at, mut chain) = (data.to_vec(), checkpoint::HEADER.len(), table.0);
+    let mut sealed = data.to_vec();
+    let mut at = checkpoint::HEADER.len();
+    let mut chain = table.0;
     while let Some(length) = u32_at(&sealed, at + 9)
         && let Some(frame) = sealed[at..].get_mut(..checkpoint::FRAME_HEADER_BYTES + length as usize)
     {

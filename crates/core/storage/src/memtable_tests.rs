@@ -146,7 +146,9 @@ impl TermExtractor for ElementIndex {
     fn terms(&self, _: &[u8], record: &[u8], emit: &mut dyn FnMut(&[u8])) {
         let mut row = RawRow::open(latest_value(record).unwrap().unwrap()).unwrap();
         let cells = std::iter::from_fn(|| row.next_cell().unwrap());
-        cells.filter(|cell| cell.value.data.is_some()).for_each(|cell| emit(cell.path));
+        for cell in cells.filter(|cell| cell.value.data.is_some()) {
+            emit(cell.path);
+        }
     }
 }
 

@@ -67,10 +67,12 @@ pub fn scrub_directory(fs: &dyn Fs, options: &EngineOptions) -> Result<Directory
     if !was_marked {
         replace_file(fs, RESTORED, b"scrub").map_err(failed("write", RESTORED))?;
     }
+
     for dir in [segment::DIR, TABLES] {
         create_dirs(fs, dir).map_err(failed("create", dir))?;
     }
     snapshot::resume(fs)?;
+
     let mut files = Vec::new();
     let catalog = match manifest::read_catalog(fs, "") {
         Ok(Some(catalog)) if is_usable(fs, CATALOG)? => catalog,
@@ -81,6 +83,7 @@ pub fn scrub_directory(fs: &dyn Fs, options: &EngineOptions) -> Result<Directory
         }
         Err(error) => return Err(error),
     };
+
     let mut flushed = BTreeMap::new();
     for (&table, TableCatalogEntry { options, has_files }) in &catalog {
         // After a crash during a table's first flush, its manifest exists before the catalog says so.
@@ -88,6 +91,7 @@ pub fn scrub_directory(fs: &dyn Fs, options: &EngineOptions) -> Result<Directory
             flushed.insert(table, repair_table(fs, table, &options.dir, &mut files)?.flushed.0);
         }
     }
+
     let scrub = DirectoryScrub { files, log: scrub_log(fs, options, flushed)? };
     if !scrub.lost_data() && !was_marked {
         fs.remove(RESTORED).and_then(|()| fs.sync_dir("")).map_err(failed("remove", RESTORED))?;
@@ -153,6 +157,7 @@ fn repair_table(
     let files = list(fs, dir)?;
     let mut present: Vec<u64> = files.iter().filter_map(|file| sequence_of(table, &file.name)).collect();
     present.sort_unstable();
+
     let known = losses.len();
     let mut manifest = match manifest::read_manifest(fs, dir, table) {
         Ok(mut manifest) if is_usable(fs, &manifest::manifest_path(dir, table))? => {
@@ -184,6 +189,7 @@ fn repair_table(
         }
         Err(error) => return Err(error),
     };
+
     if losses.len() > known {
         // The note may describe records that are lost.
         manifest.note.clear();
@@ -206,13 +212,13 @@ fn rebuild_manifest(
     for &sequence in present {
         let path = manifest::sstable_path(dir, table, sequence);
         let sstable = SsTable::open(fs, &path, table, sequence, &shared)?;
-        match sstable.has_known_range() {
-            true => ranges.push((sstable.statistics.last, sstable.statistics.first, sequence)),
-            false => {
-                losses.push(discard(fs, &path, "the SSTable is unfinished or truncated; it was discarded")?)
-            }
+        if sstable.has_known_range() {
+            ranges.push((sstable.statistics.last, sstable.statistics.first, sequence))
+        } else {
+            losses.push(discard(fs, &path, "the SSTable is unfinished or truncated; it was discarded")?)
         }
     }
+
     // Put each SSTable in the deepest level where it overlaps no other: too many in level 0 would stall
     // writes.
     ranges.sort_unstable();
@@ -223,6 +229,7 @@ fn rebuild_manifest(
         ends[usize::from(level)] = Some(last);
         sstables.push((sequence, level));
     }
+
     sstables.sort_unstable();
     let next_sequence = present.last().map_or(1, |last| last.saturating_add(1));
     Ok(Manifest { next_sequence, sstables, ..Manifest::default() })

@@ -83,6 +83,7 @@ impl<'a> RecordSorter<'a> {
 
     fn spill(&mut self) -> Result<(), EngineError> {
         create_dirs(self.fs, self.dir).map_err(|e| EngineError::io(format!("create {}", self.dir), &e))?;
+
         for (table, memtable) in std::mem::take(&mut self.buffered).into_iter().filter(|(_, m)| !m.is_empty())
         {
             let sequence = self.files.len() as u64 + 1;
@@ -90,6 +91,7 @@ impl<'a> RecordSorter<'a> {
             let mut writer =
                 SstWriter::create(self.fs, path.clone(), table, sequence, Compression::Lz4, BLOCK_BYTES)?
                     .with_single_sync();
+
             let from = SeekPosition::start_of(Token(0));
             let mut cursor = MemtableCursor::new(Arc::new(memtable), from, Token(u64::MAX), usize::MAX);
             while cursor.advance()? {
@@ -98,6 +100,7 @@ impl<'a> RecordSorter<'a> {
             writer.finish()?;
             self.files.push(SstFile { path, table, sequence, ranges: dunlin_types::TokenRange::ALL.into() });
         }
+
         self.bytes = 0;
         Ok(())
     }

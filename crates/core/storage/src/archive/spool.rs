@@ -85,7 +85,9 @@ impl ArchiveSpool {
         fs.sync_dir(DIR)?;
         let files = chunk::list_chunks(&*fs)?;
         let mut state = ArchiveSpoolState::default();
-        files.iter().for_each(|(until, _, bytes)| state.add(*until, *bytes));
+        for (until, _, bytes) in files.iter() {
+            state.add(*until, *bytes);
+        }
         if let Some((_, path, _)) = files.last() {
             // An unreadable or corrupt chunk counts as a gap.
             let file = read_file(&*fs, path).unwrap_or_default();
@@ -153,6 +155,7 @@ impl ArchiveSpool {
         if state.position == Some(end) && !metadata_changed && now.0.abs_diff(state.wall.0) < IDLE_US {
             return Ok(());
         }
+
         // `until` names the file, so it must increase even if the clock goes backwards.
         let until = now.max(Micros(last.0 + 1));
         let metadata = if metadata_changed {
@@ -162,6 +165,7 @@ impl ArchiveSpool {
         } else {
             Vec::new()
         };
+
         let mut chunk =
             ArchiveChunk { since: until, until, wall: now, metadata, position: end, records: Vec::new() };
         if let Some(from) = state.position {
@@ -176,6 +180,7 @@ impl ArchiveSpool {
                 Err(error) => return Err(error),
             }
         }
+
         let path = chunk::path(until);
         let bytes = chunk.encode();
         let write = || {
@@ -186,6 +191,8 @@ impl ArchiveSpool {
             self.fs.sync_dir(DIR)
         };
         write().map_err(|error: io::Error| EngineError::io(format!("write {path}"), &error))?;
+
+        // The state advances only once the chunk is durable, so a failed write is repeated from the same position.
         state.add(until, bytes.len() as u64);
         state.position = Some(chunk.position);
         state.wall = now;

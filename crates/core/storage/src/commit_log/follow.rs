@@ -30,15 +30,18 @@ impl CommitLog {
             let what = "the commit log does not contain this position";
             return Err(EngineError::corrupt(segment::DIR, at, what));
         }
+
         for (index, segment) in segments.iter().enumerate() {
             if at >= range.end.0 || segments.get(index + 1).is_some_and(|next| next.base < at) {
                 continue;
             }
+
             let path = segment::path(segment.id);
             let failed = |error: io::Error| EngineError::io(format!("read {path}"), &error);
             let block_bytes = read_header(&*self.fs, segment.id)?.0.block_bytes;
             let file = self.fs.open(&path, OpenMode::Read).map_err(failed)?;
             at = at.max(segment.base + block_bytes);
+
             // Also read past the segment's end: recovery copies only those tail records that are not in an
             // SSTable.
             while at < range.end.0
@@ -54,6 +57,7 @@ impl CommitLog {
                     return Ok(LogPosition(at));
                 }
             }
+
             if at < segment.end.min(range.end.0) {
                 return Err(EngineError::corrupt(&path, at - segment.base, "log frame"));
             }

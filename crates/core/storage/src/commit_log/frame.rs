@@ -79,11 +79,13 @@ impl LogFrame {
         if u32_at(bytes, 8)? != MAGIC || u64_at(bytes, 16)? != segment || u64_at(bytes, 24)? != position {
             return None;
         }
+
         let payload = at + FRAME_HEADER_BYTES;
         let payload = payload..payload.checked_add(u32_at(bytes, 12)? as usize)?;
         if payload.end > file.len() || position > POSITION_MAX {
             return None;
         }
+
         let header = FrameHeader {
             segment,
             position,
@@ -231,6 +233,8 @@ impl<'a> LogRecordReader<'a> {
                 return Some(Err(error));
             }
         };
+
+        // The bytes that a record shares with its predecessor are not stored again.
         let mut record = rest;
         if shared > 0 {
             self.reassembled.clear();
@@ -238,6 +242,7 @@ impl<'a> LogRecordReader<'a> {
             self.reassembled.extend_from_slice(rest);
             record = &self.reassembled;
         }
+
         self.previous.remember(table, record);
         let position = self.end - self.payload.remaining() as u64;
         Some(Ok(LogRecordRef { position, table, token, key, record }))

@@ -61,10 +61,12 @@ impl Group {
                 }
                 return None;
             }
+
             if state.leadership != Leadership::Held {
                 state.leadership = Leadership::Held;
                 return Some(GroupLeaderGuard { group: self, done: None });
             }
+
             state.waiting[parity] += 1;
             state = self.wake[parity].wait(state).unwrap_or_else(PoisonError::into_inner);
             state.waiting[parity] -= 1;
@@ -89,6 +91,7 @@ impl Drop for GroupLeaderGuard<'_> {
         };
         let offered = state.leadership != Leadership::Free;
         drop(state);
+
         // Each notification is a system call, so skip it when there are no waiters.
         if let Some(parity) = self.done {
             if offered {
@@ -98,6 +101,7 @@ impl Drop for GroupLeaderGuard<'_> {
                 self.group.wake[parity].notify_all();
             }
         } else {
+            // The leader has failed, so the waiters of both batches must check the log themselves.
             self.group.wake.iter().for_each(Condvar::notify_all);
         }
     }

@@ -36,6 +36,7 @@ impl CommitLog {
             if free.is_empty() {
                 return Ok(false);
             }
+
             // A synced frame must record the new low watermark before the segments are removed. The watermark
             // is raised to the next segment's base: the gap that a restart leaves between two segments
             // contains no records.
@@ -49,6 +50,7 @@ impl CommitLog {
             );
             free
         };
+
         for segment in free {
             // Done without the writer lock, so that commits continue.
             let spares = self.counters.lock().spares;
@@ -57,6 +59,7 @@ impl CommitLog {
             discard(&*self.fs, segment.id, recycle).map_err(|e| {
                 EngineError::io(format!("release log segment {}", segment::path(segment.id)), &e)
             })?;
+
             let mut writer = self.writer.lock();
             let released = writer.segments.pop_front();
             assert_eq!(
@@ -116,6 +119,7 @@ impl CommitLog {
                 none.insert(PendingSpare { id, file, zeros })
             }
         };
+
         let file = &mut preparing.file;
         let step = (options.file_bytes() - file.length).min(preparing.zeros.len() as u64);
         file.fill(file.length, &preparing.zeros[..step as usize])?;
@@ -123,9 +127,11 @@ impl CommitLog {
         if file.length < options.file_bytes() {
             return Ok(());
         }
+
         // No directory sync is needed: if a crash loses the rename, only the spare is lost.
         file.sync()?;
         self.fs.rename(&segment::temporary_path(preparing.id), &segment::spare_path(preparing.id))?;
+
         let mut writer = self.writer.lock();
         writer.spares.push(preparing.id);
         self.count_segments(&writer);

@@ -101,6 +101,7 @@ impl CommitLog {
         if must_exist && recovered.segments.is_empty() {
             return Err(EngineError::corrupt(segment::DIR, 0, "the commit log is missing"));
         }
+
         let recovered_end = LogPosition(recovered.segments.last().map_or(0, |s| s.end));
         let id = recovered.segments.last().map_or(1, |s| s.id + 1);
         let base = recovered.unused.max(options.start_min).next_multiple_of(block_bytes);
@@ -108,11 +109,13 @@ impl CommitLog {
         if recovered.segments.is_empty() {
             recovered.low = base;
         }
+
         let header =
             SegmentHeader { id, base, previous_end: recovered.synced, low: recovered.low, block_bytes };
         let (blocks, chain) = first_blocks(&header, &recovered);
         let end = base + if recovered.tail_records > 0 { blocks.len() as u64 } else { block_bytes };
         let file = segment::create(&*fs, &header, &blocks, recovered.spares.pop())?;
+
         let counters = LogStatistics { direct: file.is_direct(), ..Default::default() };
         let mut segments = VecDeque::from(recovered.segments);
         segments.push_back(LogSegment { id, base, end, length: file.length });
@@ -159,6 +162,7 @@ impl CommitLog {
         if record.len() > RECORD_BYTES_MAX {
             return Err(EngineError::RecordTooLong { bytes: record.len() as u64 });
         }
+
         let mut appender = self.appender.lock();
         appender.check()?;
         assert!(!self.is_closed(), "invariant D2: nothing is appended to a closed log");
@@ -166,6 +170,7 @@ impl CommitLog {
         if appender.buffer.len() >= BUFFER_BYTES_MAX {
             return Err(EngineError::Overloaded { bytes: appender.buffer.len() as u64 });
         }
+
         let Appender { buffer, payload, records, lock_time, .. } = &mut *appender;
         lock_time.measure(self.options.stopwatch, || {
             let out = buffer.reserve_for_append(RECORD_OVERHEAD_BYTES_MAX + key.len() + record.len());
@@ -216,6 +221,7 @@ impl CommitLog {
             let wanted = if appender.records > 0 { appender.end() } else { appender.start };
             (wanted, appender.batch, appender.last_record)
         };
+
         let done = || self.durable().0 >= wanted || self.is_closed();
         if let Some(lead) = self.group.lead_or_wait(batch, done) {
             let mut writer = self.writer.lock();
@@ -229,6 +235,7 @@ impl CommitLog {
             // The log was closed briefly and has resumed since, so retry.
             return self.commit();
         }
+
         assert!(last_record <= self.durable().0, "invariant D1: a commit covers every earlier append");
         Ok(self.durable())
     }

@@ -119,19 +119,10 @@ impl LogFiles {
 /// Reads all segments in order and passes every needed record to `replay.apply`.
 pub(crate) fn recover(replay: &LogReplay<'_>) -> Result<RecoveredLog, EngineError> {
     let fs = replay.fs;
-    let mut recovered = RecoveredLog::default();
     let files = LogFiles::list(fs)?;
-    let remove = |path: &str| fs.remove(path).map_err(|e| EngineError::io(format!("remove {path}"), &e));
-    // A segment is renamed before any of its records is acknowledged, so these files hold nothing of value.
-    files.temporary.iter().try_for_each(|path| remove(path))?;
-    for &(id, bytes) in &files.spares {
-        // A shorter spare was created under a different segment size setting.
-        if bytes >= replay.options.segment_bytes {
-            recovered.spares.push(id);
-        } else {
-            remove(&segment::spare_path(id))?;
-        }
-    }
+    let spares = remove_unusable_files(fs, &files, replay.options.segment_bytes)?;
+    let mut recovered = RecoveredLog { spares, ..RecoveredLog::default() };
+
     let ids: Vec<u64> = files.segments.iter().map(|(id, _)| *id).collect();
     let Some((&first, &last)) = ids.first().zip(ids.last()) else { return Ok(recovered) };
     if let Some(missing) = (first..=last)
@@ -141,6 +132,7 @@ pub(crate) fn recover(replay: &LogReplay<'_>) -> Result<RecoveredLog, EngineErro
     {
         return Err(corruption_error(segment::path(missing), 0, "commit log segment is missing"));
     }
+
     let total: u64 = files.segments.iter().map(|(_, bytes)| bytes).sum();
     let mut header = read_header(fs, first)?;
     let first_base = header.0.base;
@@ -154,9 +146,11 @@ pub(crate) fn recover(replay: &LogReplay<'_>) -> Result<RecoveredLog, EngineErro
         // completely.
         let needed = valid_end.map_or(bytes, |end| end.saturating_sub(header.0.base).min(bytes));
         read_segment(fs, id, needed, replay.parallel, &mut file)?;
+
         let scan = replay.scan(header, &file, bytes);
         check_end(&scan, valid_end)?;
         replay.replay_segment(&scan, valid_end, &mut recovered)?;
+
         done += bytes;
         tracing::info!(
             segment = id,
@@ -168,6 +162,7 @@ pub(crate) fn recover(replay: &LogReplay<'_>) -> Result<RecoveredLog, EngineErro
         let Some(next) = next else { break };
         header = next;
     }
+
     // Segments may only be missing below the low watermark, where all records are in SSTables.
     if first_base > recovered.low {
         let what = format!(
@@ -177,6 +172,24 @@ pub(crate) fn recover(replay: &LogReplay<'_>) -> Result<RecoveredLog, EngineErro
         return Err(corruption_error(segment::DIR.to_owned(), 0, &what));
     }
     Ok(recovered)
+}
+
+/// Removes the files that cannot become segments, and returns the ids of the spare files that can.
+fn remove_unusable_files(fs: &dyn Fs, files: &LogFiles, segment_bytes: u64) -> Result<Vec<u64>, EngineError> {
+    let remove = |path: &str| fs.remove(path).map_err(|e| EngineError::io(format!("remove {path}"), &e));
+    // A segment is renamed before any of its records is acknowledged, so these files hold nothing of value.
+    files.temporary.iter().try_for_each(|path| remove(path))?;
+
+    let mut spares = Vec::new();
+    for &(id, bytes) in &files.spares {
+        // A shorter spare was created under a different segment size setting.
+        if bytes >= segment_bytes {
+            spares.push(id);
+        } else {
+            remove(&segment::spare_path(id))?;
+        }
+    }
+    Ok(spares)
 }
 
 fn corruption_error(path: String, offset: u64, what: &str) -> EngineError {
@@ -208,12 +221,14 @@ pub(super) fn read_segment(
     let failed = |e: io::Error| EngineError::io(format!("read {path}"), &e);
     let opened = fs.open(&path, OpenMode::Read).map_err(failed)?;
     let length = usize::try_from(length).map_err(io::Error::other).map_err(failed)?;
+
     if file.capacity() < length {
         // A fresh zeroed allocation from the OS is cheaper than zero-filling.
         *file = vec![0; length];
     } else {
         file.resize(length, 0);
     }
+
     let chunks = Mutex::new((0_u64..).step_by(READ_BYTES).zip(file.chunks_mut(READ_BYTES)));
     let results = parallel.run(|_| -> io::Result<()> {
         loop {
@@ -242,6 +257,7 @@ fn check_end(scan: &SegmentScan<'_>, must_reach: Option<u64>) -> Result<(), Engi
             .max()
             .unwrap_or_default()
     });
+
     if *end < synced {
         let what = format!("invalid commit log frame before synced position {synced}");
         return Err(corruption_error(segment::path(id), end - header.base, &what));
@@ -268,11 +284,13 @@ impl LogReplay<'_> {
             chain = frame.checksum;
             frames.push(frame);
         }
+
         let broken = self.parallel.run(|worker| {
             (worker..frames.len()).step_by(self.parallel.workers()).find(|i| !frames[*i].is_intact(file))
         });
         // The lowest index wins, because no frame after a broken one may be replayed.
         frames.truncate(broken.into_iter().flatten().min().unwrap_or(usize::MAX));
+
         at = frames.last().map_or(header.block_bytes, |f| f.at as u64 + f.bytes(header.block_bytes));
         SegmentScan { header, frames, end: header.base + at, file, length }
     }
@@ -288,18 +306,22 @@ impl LogReplay<'_> {
         let count = scan.frames.partition_point(|frame| frame.header.position < end);
         let frames = &scan.frames[..count];
         self.apply_records(scan, frames)?;
+
         recovered.low = recovered.low.max(header.low);
         recovered.synced = header.base + header.block_bytes;
         for frame in frames {
             recovered.low = recovered.low.max(frame.header.low);
             recovered.synced = recovered.synced.max(frame.header.synced);
         }
+
+        // Frames after the last sync mark may be only in the page cache, so they are copied for the new segment.
         for frame in frames {
             recovered.records += u64::from(frame.header.records);
             if valid_end.is_none() && frame.header.position >= recovered.synced {
                 recovered.tail_records += frame.copy_records(file, self.needed, &mut recovered.tail);
             }
         }
+
         recovered.segments.push(LogSegment { id: header.id, base: header.base, end, length: *length });
         // A segment started because the disk was full begins within the previous file's position range.
         recovered.unused = (header.base + length).max(end).max(recovered.unused);

@@ -81,6 +81,7 @@ pub(crate) fn scrub_log(
         flushed,
         file: Vec::new(),
     };
+
     if let Some((&(first, _), &(last, _))) = files.segments.first().zip(files.segments.last()) {
         for id in first..=last {
             let length = files.segments.iter().find_map(|&(present, bytes)| (present == id).then_some(bytes));
@@ -91,6 +92,7 @@ pub(crate) fn scrub_log(
     } else if !scrub.flushed.is_empty() || fs.open(manifest::CATALOG, crate::fs::OpenMode::Read).is_ok() {
         scrub.report_missing(segment::DIR.to_owned(), "the commit log is missing");
     }
+
     if !scrub.report.corruption.is_empty() {
         scrub.rewrite(&files)?;
     }
@@ -131,6 +133,7 @@ impl LogScrubber<'_> {
             self.report_missing(path, "the segment is missing");
             return Ok(());
         };
+
         self.report.segments += 1;
         let corruption_before = self.report.corruption.len();
         read_segment(self.fs, id, length, Threads::default(), &mut self.file)?;
@@ -143,6 +146,7 @@ impl LogScrubber<'_> {
             }
             Err(e) => return Err(e),
         };
+
         let (mut found, gaps) = find_frames(&self.file, id, header.as_ref());
         let marked = found.frames.iter().map(|f| f.header.synced).max().unwrap_or_default();
         // A gap in synced data is corruption, and the frames after it are kept. A gap in unsynced data is a
@@ -160,14 +164,17 @@ impl LogScrubber<'_> {
             let what = "corrupt or incomplete frames";
             self.report_corruption(path.clone(), from, Some(to - from), what, base + to);
         }
+
         found.frames.retain(|frame| frame.header.position < valid_end);
         if let Some(frame) = found.frames.last() {
             found.end =
                 frame.header.position + frame.bytes(header.map_or(BLOCK_BYTES_MIN, |h| h.block_bytes));
         }
+
         let low = found.frames.iter().map(|f| f.header.low).max().unwrap_or_default();
         self.low = self.low.max(low).max(header.map_or(0, |h| h.low));
         self.report.records += found.frames.iter().map(|f| u64::from(f.header.records)).sum::<u64>();
+
         if self.report.corruption.len() > corruption_before {
             self.corrupt.push(id);
         }
@@ -203,7 +210,7 @@ impl LogScrubber<'_> {
     fn rewrite(&mut self, files: &LogFiles) -> Result<(), EngineError> {
         self.report.synced_lost = self.lost_to > self.low;
         let fs = self.fs;
-        let failed = |what: String| move |e: io::Error| EngineError::io(what, &e);
+
         let unused = self.examined.iter().filter_map(|f| Some(f.base? + f.length)).max().unwrap_or_default();
         // New positions must be above every flushed position, or their records would not be replayed.
         let unused = self.flushed.values().copied().max().unwrap_or_default().max(unused);
@@ -217,6 +224,7 @@ impl LogScrubber<'_> {
         };
         let segment_bytes = self.options.segment_bytes;
         let mut new = ReplacementLogWriter { fs, segment_bytes, header, payload: Vec::new(), records: 0 };
+
         let mut file = std::mem::take(&mut self.file);
         for found in &self.examined {
             read_segment(fs, found.id, found.length, Threads::default(), &mut file)?;
@@ -228,15 +236,26 @@ impl LogScrubber<'_> {
                 new.push(&payload, count)?;
             }
         }
+
         // At least one segment is created, even if it is empty, because a missing log counts as corruption.
         if new.records > 0 || new.header.id == header.id {
             new.create()?;
         }
+
+        self.remove_old_files(files)
+    }
+
+    /// Removes the markers and segments of the old log, and quarantines the corrupt segments.
+    fn remove_old_files(&mut self, files: &LogFiles) -> Result<(), EngineError> {
+        let fs = self.fs;
+        let failed = |what: String| move |e: io::Error| EngineError::io(what, &e);
+
         // The new segments may have lower ids than those that were lost.
         for marker in files.markers.iter().map(|id| segment::marker_path(*id)) {
             fs.remove(&marker).map_err(failed(format!("remove {marker}")))?;
         }
         fs.sync_dir(segment::DIR).map_err(failed(format!("sync {}", segment::DIR)))?;
+
         // The new segments now hold everything. Remove the old ones oldest first, so that a crash never
         // leaves a gap in the ids.
         create_dirs(fs, QUARANTINE_DIR).map_err(failed(format!("create {QUARANTINE_DIR}")))?;
@@ -268,8 +287,11 @@ fn find_frames(
     let block_bytes = header.map_or(BLOCK_BYTES_MIN, |h| h.block_bytes);
     let mut base = header.map(|h| h.base);
     let mut chain = crate::checksum::u64_at(file, 0).filter(|_| header.is_some());
-    let (mut frames, mut gaps) = (Vec::new(), Vec::new());
-    let (mut at, mut intact_to) = (block_bytes, block_bytes);
+    let mut frames = Vec::new();
+    let mut gaps = Vec::new();
+    let mut at = block_bytes;
+    let mut intact_to = block_bytes;
+
     while at < file.len() as u64 {
         let found = LogFrame::parse_anywhere(file, at as usize, id)
             .filter(|frame| base.is_none_or(|base| frame.header.position == base + at))
@@ -278,6 +300,7 @@ fn find_frames(
             at += block_bytes;
             continue;
         };
+
         // Detect gaps by the checksum chain, not by distance: without a header the frame padding is unknown.
         if chain.is_some_and(|chain| chain != frame.header.previous) {
             gaps.push((intact_to, at));
@@ -288,6 +311,7 @@ fn find_frames(
         intact_to = at;
         frames.push(frame);
     }
+
     // The rest of the file is only corruption if it was marked as synced, which the caller checks.
     gaps.push((intact_to, file.len() as u64));
     let end = base.unwrap_or_default() + block_bytes;

@@ -71,6 +71,7 @@ impl SegmentHeader {
         let corrupt = |what: &str| EngineError::corrupt(&path, 0, what);
         let bytes = file.get(..HEADER_BYTES).unwrap_or_default();
         FORMAT.verify(bytes, &path, 0, "log segment header")?;
+
         let read_u64 = |at| u64_at(bytes, at).ok_or_else(|| corrupt("log segment header"));
         let header = SegmentHeader {
             id: read_u64(16)?,
@@ -79,6 +80,7 @@ impl SegmentHeader {
             low: read_u64(40)?,
             block_bytes: read_u64(48)?,
         };
+
         if header.id != id {
             return Err(corrupt("header belongs to a different commit log segment"));
         }
@@ -201,6 +203,7 @@ pub(crate) fn create(
         Some(spare) => (spare_path(spare), OpenMode::Write),
         None => (temporary_path(header.id), OpenMode::Truncate),
     };
+
     let attempt = || {
         let mut file = SegmentFile::open(fs, &staging_path, mode, header.block_bytes)?;
         // Synced before the rename, so that a file with a segment's name always has a valid header.

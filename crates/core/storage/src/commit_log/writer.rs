@@ -59,6 +59,7 @@ impl CommitLog {
     ) -> Result<Option<PendingLogFrame>, EngineError> {
         let mut appender = self.appender.lock();
         appender.check()?;
+
         if durability == Durability::Synced {
             writer.batch = appender.batch;
             appender.batch += 1;
@@ -66,6 +67,7 @@ impl CommitLog {
         if appender.records == 0 && empty == EmptyFrame::Skipped {
             return Ok(None);
         }
+
         let payload = appender.buffer.len() - FRAME_HEADER_BYTES;
         let taken = PendingLogFrame { start: appender.start, payload, records: appender.records };
         assert!(writer.unwritten.is_none(), "invariant D2: a frame that failed keeps the log closed");
@@ -75,10 +77,12 @@ impl CommitLog {
         if appender.buffer.capacity() > 2 * WRITE_OUT_BYTES {
             appender.buffer = AlignedBuffer::new();
         }
+
         appender.buffer.resize(FRAME_HEADER_BYTES);
         appender.payload = PayloadWriter::new();
         appender.records = 0;
         appender.start = taken.start + frame::frame_bytes(payload, self.options.block_bytes);
+
         // The segment is full: the next frame starts a new one, after a block for its header.
         if appender.start - appender.base >= self.options.segment_bytes {
             appender.base = appender.start;
@@ -105,6 +109,7 @@ impl CommitLog {
             records,
         };
         let chain = frame::seal(&mut writer.buffer, frame.payload, &header);
+
         let bytes = frame::frame_bytes(frame.payload, self.options.block_bytes);
         let offset = frame.start - segment.base;
         assert!(offset.is_multiple_of(self.options.block_bytes), "no block may belong to two frames");
@@ -116,12 +121,14 @@ impl CommitLog {
             && grown <= self.options.file_bytes();
         let written = if grows { grown - offset } else { bytes };
         writer.buffer.resize(written as usize);
+
         // A synced write covers only its own blocks, so it replaces the fsync only if no earlier write is
         // waiting for one.
         let single_write = durability == Durability::Synced && !writer.file.unsynced;
-        let result = match single_write {
-            true => writer.file.write_synced(offset, &writer.buffer),
-            false => writer.file.write(offset, &writer.buffer),
+        let result = if single_write {
+            writer.file.write_synced(offset, &writer.buffer)
+        } else {
+            writer.file.write(offset, &writer.buffer)
         };
         if let Err(e) = result {
             let error = EngineError::io(format!("write {}", segment::path(segment.id)), &e);
@@ -135,6 +142,7 @@ impl CommitLog {
             tracing::warn!(%error, "commit log write failed; retrying in a new segment");
             return self.begin_segment(writer, frame, durability);
         }
+
         // Only after a successful write: the checksum chain must not include a frame that is not in the file.
         writer.chain = chain;
         self.record_frame(writer, &frame, synced, written, single_write);
@@ -156,6 +164,7 @@ impl CommitLog {
         self.sync(writer)?;
         let (id, previous_end) = writer.segments.back().map_or((1, 0), |s| (s.id + 1, s.end));
         assert!(previous_end <= self.durable().0, "a segment must be durable before its successor exists");
+
         let block_bytes = self.options.block_bytes;
         // The records already have positions, so the header goes just before them, even if that overlaps the
         // last block of the previous segment. `previous_end` records where that segment's frames end.
@@ -167,16 +176,19 @@ impl CommitLog {
         let previous = segment.encode(&mut blocks);
         let payload = &writer.buffer[FRAME_HEADER_BYTES..][..frame.payload];
         let chain = segment.append_first_frame(&mut blocks, previous, (payload, frame.records), synced);
+
         let spare = writer.spares.pop();
         let file = segment::create(&*self.fs, &segment, &blocks, spare).map_err(|error| {
             writer.unwritten = error.is_resource_exhausted().then_some(frame);
             self.close(error)
         })?;
+
         let end = base + blocks.len() as u64;
         writer.segments.push_back(LogSegment { id, base, end, length: file.length });
         writer.file = file;
         writer.chain = chain;
-        (writer.frames_synced, writer.frames_buffered) = (0, 0);
+        writer.frames_synced = 0;
+        writer.frames_buffered = 0;
         self.counters.lock().segments_reused += u64::from(spare.is_some());
         self.record_frame(writer, &frame, synced, blocks.len() as u64, durability == Durability::Synced);
         self.advance_durable(writer);
@@ -197,11 +209,13 @@ impl CommitLog {
             segment.end = end;
             segment.length = writer.file.length;
         }
+
         // Recovery relies on the same invariant for the frames it reads.
         assert!(
             synced <= frame.start && self.written().0 <= frame.start,
             "a frame must start after everything written before it"
         );
+
         writer.marked = synced;
         if frame.records > 0 {
             writer.records_end = end;
@@ -209,6 +223,7 @@ impl CommitLog {
         self.written.store(end, Ordering::Release);
         *(if single_write { &mut writer.frames_synced } else { &mut writer.frames_buffered }) += 1;
         self.count_segments(writer);
+
         let mut counters = self.counters.lock();
         counters.syncs += u64::from(single_write);
         counters.frames += 1;
@@ -226,6 +241,7 @@ impl CommitLog {
         if !is_exhausted(&closed) {
             return Ok(false);
         }
+
         let mut writer = self.writer.lock();
         // Require some headroom: with space for only one frame, the log would close again immediately.
         if let Some(EngineError::DiskFull(_)) = closed
@@ -233,12 +249,15 @@ impl CommitLog {
         {
             return Ok(false);
         }
+
+        // The frame that failed has the lowest positions, so it is written before any later one.
         if let Some(frame) = writer.unwritten.take() {
             match self.begin_segment(&mut writer, frame, Durability::Synced) {
                 Err(error) if error.is_resource_exhausted() => return Ok(false),
                 result => result?,
             }
         }
+
         {
             let mut appender = self.appender.lock();
             // Check again: a permanent failure may have replaced the reason since it was read above.
@@ -249,6 +268,7 @@ impl CommitLog {
             self.is_closed.store(false, Ordering::Release);
         }
         tracing::info!("commit log is accepting writes again");
+
         // Commit the remaining buffered records here: their writers already received an error and will not
         // retry the commit.
         self.write_buffer(&mut writer, EmptyFrame::Skipped, Durability::Synced)?;
@@ -294,6 +314,7 @@ impl CommitLog {
             error if error.is_resource_exhausted() => error,
             error => EngineError::LogClosed(error.to_string()),
         };
+
         let mut appender = self.appender.lock();
         self.is_closed.store(true, Ordering::Release);
         match &appender.closed {

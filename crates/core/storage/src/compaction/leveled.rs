@@ -28,12 +28,15 @@ pub(crate) fn targets(
     let deepest = level_bytes[1..].iter().copied().max().unwrap_or_default();
     let base_bytes = options.level_base_bytes.max(1);
     let factor = options.level_factor.max(2);
+
     let mut levels = 1;
     let mut capacity = base_bytes.saturating_mul(factor);
     while levels < LEVEL_MAX && capacity < deepest {
         levels += 1;
         capacity = capacity.saturating_mul(factor);
     }
+
+    // The same ratio between all levels, so that the targets follow the actual size of the data.
     let ratio = (deepest as f64 / base_bytes as f64).powf(1.0 / f64::from(levels)).max(1.0);
     let mut bytes = [0; LEVEL_MAX as usize + 1];
     let mut target = deepest.max(base_bytes) as f64;
@@ -41,6 +44,7 @@ pub(crate) fn targets(
         bytes[usize::from(level)] = target as u64;
         target /= ratio;
     }
+
     // The bottommost level has no size limit: there is no deeper level to compact into.
     bytes[usize::from(LEVEL_MAX)] = u64::MAX;
     LevelTargets { base: LEVEL_MAX + 1 - levels, bytes }
@@ -68,7 +72,9 @@ struct Level0<'a> {
 impl<'a> LeveledPicker<'a> {
     pub(super) fn new(candidates: &'a [CompactionCandidate], options: &'a CompactionOptions) -> Self {
         let mut sizes = [0; LEVEL_MAX as usize + 1];
-        candidates.iter().for_each(|c| sizes[usize::from(c.level.min(LEVEL_MAX))] += c.bytes);
+        for c in candidates.iter() {
+            sizes[usize::from(c.level.min(LEVEL_MAX))] += c.bytes;
+        }
         LeveledPicker { candidates, options, sizes, targets: targets(&sizes, options) }
     }
 
@@ -79,9 +85,11 @@ impl<'a> LeveledPicker<'a> {
             let plan = CompactionPlan::rewrite([corrupt.sequence], 0, CompactionReason::Corrupt);
             return Some(CompactionPlan { trivial_move: true, ..plan });
         }
+
         if let Some(choice) = self.choose_level0() {
             return Some(choice);
         }
+
         let mut full: Vec<(u64, u8)> = (1..LEVEL_MAX)
             .map(|level| {
                 // The score is in thousandths of the target size. A level that should be empty comes first.
@@ -128,9 +136,10 @@ impl<'a> LeveledPicker<'a> {
     /// read checks each of them, but a compaction that would rewrite much more than they hold is avoided.
     pub(super) fn choose_idle(&self) -> Option<CompactionPlan> {
         let Level0 { available, below, small } = self.level0(2)?;
-        match small {
-            true => self.intra_level0(&available, 2),
-            false => Some(plan(&available, &below?, self.targets.base, CompactionReason::Level0)),
+        if small {
+            self.intra_level0(&available, 2)
+        } else {
+            Some(plan(&available, &below?, self.targets.base, CompactionReason::Level0))
         }
     }
 
@@ -160,8 +169,10 @@ impl<'a> LeveledPicker<'a> {
             Some((bytes.saturating_mul(1_000) / c.bytes.max(1), c.sequence))
         };
         let (_, chosen) = here.iter().filter_map(|c| Some((cost(c)?, *c))).min_by_key(|(cost, _)| *cost)?;
+
         let below = self.overlap(output, chosen.first, chosen.last)?;
         let (first, last) = token_bounds(below.iter().copied().chain([chosen]))?;
+
         let mut inputs = vec![chosen];
         let mut bytes = chosen.bytes;
         for neighbour in here.iter().filter(|c| c.sequence != chosen.sequence) {

@@ -31,7 +31,8 @@ pub(super) fn choose(
     candidates: &[CompactionCandidate],
     options: &CompactionOptions,
 ) -> Option<CompactionPlan> {
-    let (mut expired, mut unsplit) = (Vec::new(), Vec::new());
+    let mut expired = Vec::new();
+    let mut unsplit = Vec::new();
     let mut by_window: BTreeMap<u64, Vec<CompactionCandidate>> = BTreeMap::new();
     for candidate in candidates.iter().copied().filter(CompactionCandidate::is_available) {
         match (candidate.expiry, candidate.level) {
@@ -40,16 +41,19 @@ pub(super) fn choose(
             _ => expired.push(candidate),
         }
     }
+
     // Retained entries are tried again only together with others, which may be the ones that they were kept for.
     if expired.len() > 1 || expired.iter().any(|c| c.expiry == SstExpiry::Expired) {
         expired.sort_by_key(|c| (c.window, c.sequence));
         return Some(plan(&expired, CompactionReason::Expired, options));
     }
+
     let windows: Vec<_> = by_window.into_values().collect();
     if windows.len() > WINDOWS_MAX {
         let pair = windows.windows(2).min_by_key(|pair| bytes(&pair[0]) + bytes(&pair[1]))?;
         return Some(plan(&smallest_first(pair.concat()), CompactionReason::TooManyWindows, options));
     }
+
     // A split has a file open for each window, and adds one to each, so only one runs at a time.
     let is_running = candidates.iter().any(|c| c.busy && c.level > 0);
     let is_splitting = is_running || !unsplit.is_empty();
@@ -57,6 +61,7 @@ pub(super) fn choose(
         let in_past = || past.iter().rev().find_map(|window| choose_in_past(window, is_splitting, options));
         tiered::choose(newest, options).or_else(in_past)
     });
+
     unsplit.sort_by_key(|c| (c.first, c.sequence));
     let starts_split = is_splitting && !is_running;
     merge.or_else(|| starts_split.then(|| plan(&unsplit, CompactionReason::SplitByWindow, options)))

@@ -40,6 +40,7 @@ impl Engine {
                 return Ok(MaintenanceStep::WORKED);
             }
         }
+
         if lane != MaintenanceLane::Compaction && self.log.failure().is_none() {
             self.log.write_out_if_large()?;
             self.log.advance_marker();
@@ -51,6 +52,7 @@ impl Engine {
                 return Ok(MaintenanceStep::WORKED);
             }
         }
+
         if lane != MaintenanceLane::Flush {
             let step = self.compaction_step()?;
             if step.worked {
@@ -60,6 +62,8 @@ impl Engine {
                 return Ok(MaintenanceStep::WORKED);
             }
         }
+
+        // Last, because the next commit records the synced position anyway.
         if lane != MaintenanceLane::Compaction && self.log.failure().is_none() {
             self.log.write_sync_mark()?;
         }
@@ -83,6 +87,7 @@ impl Engine {
             if due() {
                 self.create_table_files(&table)?;
             }
+
             let is_own = |job: &BackgroundJob| job.is_flush() && job.table.id == table.id;
             let mut jobs = self.jobs.lock();
             while due() {
@@ -155,6 +160,7 @@ impl Engine {
             }
             part = jobs.take(BackgroundJob::is_flush);
         }
+
         drop(jobs);
         part.map_or(Ok(MaintenanceStep::IDLE), |part| self.step_part(part))
     }
@@ -169,6 +175,7 @@ impl Engine {
             }
             self.freeze_for_indexes(table);
         }
+
         let total_bytes = self.memtable_bytes.load(Ordering::Relaxed);
         // Start at half the limit, so that a flush can free memory before writes are rejected. While a
         // memtable is frozen, its flush is about to free memory anyway.
@@ -178,6 +185,8 @@ impl Engine {
         {
             largest.freeze(&self.log);
         }
+
+        // A table that is rarely written would otherwise keep every later segment from being released.
         if self.log.statistics().bytes > self.options.log_bytes_max
             && let Some(oldest) =
                 tables.values().filter(|t| t.unflushed().is_some()).min_by_key(|t| t.unflushed())

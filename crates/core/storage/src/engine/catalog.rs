@@ -25,6 +25,7 @@ impl Engine {
         let mut changed = None;
         let mut tables = LsmTableMap::clone(&self.tables.load());
         let mut altered = Vec::new();
+
         for (id, options) in wanted {
             let listed = match (tables.get(&id), catalog.get(&id)) {
                 (Some(table), Some(listed)) => {
@@ -45,16 +46,18 @@ impl Engine {
             };
             changed.get_or_insert_with(|| catalog.clone()).insert(id, listed);
         }
+
         let Some(changed) = changed else { return Ok(()) };
         // The catalog must be durable before a table accepts writes: replay ignores records of unlisted
         // tables.
         self.replace_catalog(&mut catalog, changed)?;
         self.tables.store(Arc::new(tables));
+
         // Setting the options waits for the table's other locks.
         drop(catalog);
-        altered
-            .iter()
-            .for_each(|(table, options)| table.set_options(options, self.options.observer.as_deref()));
+        for (table, options) in altered.iter() {
+            table.set_options(options, self.options.observer.as_deref());
+        }
         Ok(())
     }
 
@@ -68,15 +71,18 @@ impl Engine {
         let mut jobs = self.jobs.lock();
         let mut catalog = self.catalog.lock();
         let Some(table) = self.tables.load().get(&id).cloned() else { return Ok(()) };
+
         let mut changed = catalog.clone();
         changed.remove(&id);
         self.replace_catalog(&mut catalog, changed)?;
         let mut tables = LsmTableMap::clone(&self.tables.load());
         tables.remove(&id);
         self.tables.store(Arc::new(tables));
+
         let cancelled = jobs.cancel(|job| job.table.id == id);
         let freed_bytes = table.mark_dropped();
         self.memtable_bytes.fetch_sub(freed_bytes, Ordering::Relaxed);
+
         // Finishing the cancelled jobs and removing the files take these locks again.
         drop((catalog, jobs));
         tracing::info!(dir = table.dir, "dropped table");

@@ -90,6 +90,7 @@ impl<'a> ChangePageBuilder<'a> {
             };
             reached = until;
             for RecentChange { position, token, key, tombstones } in changes {
+                // A key is looked up in its current state, so once per page is enough.
                 if tombstones.is_none() && !seen.insert((token, key.clone())) {
                     continue;
                 }
@@ -97,6 +98,7 @@ impl<'a> ChangePageBuilder<'a> {
                     reached = position - 1;
                     break 'page;
                 }
+
                 let may_be_purged = position <= self.state.removals.purged.0;
                 let found = match tombstones {
                     Some(record) => (!may_be_purged).then(|| (copied(&record), position)),
@@ -109,6 +111,7 @@ impl<'a> ChangePageBuilder<'a> {
                 self.add(token, &key, found, position)?;
             }
         }
+
         self.stop_at(reached, None);
         Ok(())
     }
@@ -125,6 +128,7 @@ impl<'a> ChangePageBuilder<'a> {
             self.report(ChangeGap::Purged);
             return Ok(());
         }
+
         self.page.scan_until = Some(until);
         let scope = &self.request.scope;
         let is_new = |changed: LogPosition| since == 0 || changed.0 > since;
@@ -132,11 +136,15 @@ impl<'a> ChangePageBuilder<'a> {
         let after = scan.as_ref().map(|ChangeScan { after: (token, key), .. }| (*token, key.as_bytes()));
         let after = after.filter(|after| *after >= (start.token, &start.key[..]));
         let from = after.map_or(start, |(token, key)| SeekPosition::after(token, key));
+
+        // SSTables without a new change are not scanned. They may have other versions of a changed key, which is then
+        // looked up.
         let sources = self.state.with_sstables(|sstable| is_new(sstable.statistics.changed_max));
         let has_all_versions = sources.sstables.len() == self.state.sstables.len();
         let mut resumed = ResumedPartition::new(self.state, after, self.mode);
         let mut filter = RangeFilter::default();
         let mut cursor = MergingCursor::new(cursors(&sources, &from, scope.tokens().last, 256, self.mode))?;
+
         let mut examined = 0;
         while cursor.advance()? {
             let (token, key, changed) = (cursor.token(), cursor.key(), cursor.changed());
@@ -147,17 +155,20 @@ impl<'a> ChangePageBuilder<'a> {
             let is_covered = record.is_none();
             self.has_covered_rows |= is_covered;
             if let Some(record) = record.filter(|_| is_watched && is_new(changed)) {
-                let found = match has_all_versions {
-                    true => Some((copied(record), changed.0)),
-                    false => lookup_with_position(self.state, token, key, self.mode)?,
+                let found = if has_all_versions {
+                    Some((copied(record), changed.0))
+                } else {
+                    lookup_with_position(self.state, token, key, self.mode)?
                 };
                 self.add(token, key, found, since)?;
             }
+
             if self.is_full() || examined >= SCAN_BYTES_MAX {
                 let after = (token, stored_key(Bytes::copy_from_slice(key))?);
                 self.stop_at(since, Some(ChangeScan { until, after }));
                 return Ok(());
             }
+
             if !is_watched {
                 let Some(next) = next_watched(scope, key) else { break };
                 cursor.skip(&next, ANY_TIME);
@@ -165,6 +176,7 @@ impl<'a> ChangePageBuilder<'a> {
                 filter.skip_covered(&mut cursor, Direction::Ascending);
             }
         }
+
         self.stop_at(until, None);
         Ok(())
     }

@@ -77,6 +77,7 @@ impl Engine {
             let reason = format!("an SSTable may have been added to {}; restart the node", table.dir);
             return Err(EngineError::Unconfirmed(reason));
         }
+
         let state = table.state();
         let end = ChangeCursor { epoch: self.epoch(&state), position: applied, scan: None };
         let mut builder = ChangePageBuilder::new(&request, &state, mode, end);
@@ -86,12 +87,14 @@ impl Engine {
             (Some(after), ChangeSource::Index) => builder.read_index(&recent, after.position)?,
             (Some(after), ChangeSource::Scan) => builder.scan(after)?,
         }
+
         let ChangePageBuilder { mut page, has_covered_rows, .. } = builder;
         if has_covered_rows {
             // The range tombstone may be too new for this page, which then lacks the current state of those rows.
             table.wait_for_writers();
             page.more |= recent.latest() > applied;
         }
+
         // The records also reflect the writes since the read began.
         let has_read = has_covered_rows || !page.entries.is_empty();
         let durable_at = if has_read { self.log.last_record() } else { LogPosition(applied) };
@@ -118,6 +121,7 @@ impl Engine {
         let mut size = 0;
         let mut latest = LogPosition::default();
         let mut may_be_covered = false;
+
         for (token, key) in keys.iter().take(KEYS_MAX) {
             let found = lookup_with_position(&state, *token, key.as_bytes(), mode)?;
             if let Some((record, changed)) = &found {
@@ -130,6 +134,8 @@ impl Engine {
                 break;
             }
         }
+
+        // A row also depends on the range tombstones of its partition, whose positions are not in `latest`.
         let durable_at = if may_be_covered { self.log.last_record() } else { latest };
         Ok((RecordPositions { epoch: self.epoch(&state), records }, durable_at))
     }
@@ -147,12 +153,13 @@ impl Engine {
     /// the memory among the others. Cursors stay valid.
     pub fn release_unwatched(&self) {
         let tables = self.tables.load_full();
-        tables.values().for_each(|table| table.unwatch_if_unused());
+        for table in tables.values() {
+            table.unwatch_if_unused();
+        }
         let bytes_max = self.index_bytes(0);
-        tables
-            .values()
-            .filter_map(|table| table.recent_changes())
-            .for_each(|recent| recent.resize(bytes_max));
+        for recent in tables.values().filter_map(|table| table.recent_changes()) {
+            recent.resize(bytes_max);
+        }
     }
 
     /// Returns the size limit of each table's index once `added` more tables are watched.
@@ -193,7 +200,9 @@ mod tests {
         add(1, 7);
         assert_eq!(read(0, 1), Some((1, 1)));
         add(2, 7);
-        (3..=5000).for_each(|position| add(position, 8));
+        for position in 3..=5000 {
+            add(position, 8);
+        }
         assert_eq!(read(1, 5000), Some((1, 5000)));
     }
 }

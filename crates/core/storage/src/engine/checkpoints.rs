@@ -73,6 +73,7 @@ impl<'a> CheckpointRecovery<'a> {
                 None if self.unusable.contains(&table.id) => {}
                 None => continue,
             }
+
             let path = table.checkpoint_path();
             tracing::info!(path, "the saved Merkle trees do not match the table's data and will be rebuilt");
             *table.checkpoint_end.lock() = None;

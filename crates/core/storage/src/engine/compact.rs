@@ -66,6 +66,7 @@ impl Engine {
         let near_stall = |t: &Arc<LsmTable>, jobs: &BackgroundJobs| {
             is_behind(t) && !jobs.any(|j| j.has_reason(CompactionReason::Level0) && j.table.id == t.id)
         };
+
         // Continue running compactions first, unless a table is near a write stall and needs a level 0
         // compaction.
         if !tables.first().is_some_and(|t| near_stall(t, &jobs))
@@ -73,6 +74,7 @@ impl Engine {
         {
             return Ok(NextCompaction::Part(part));
         }
+
         let enabled: Vec<_> =
             tables.iter().filter(|t| !jobs.disabled.contains(&t.id) || is_behind(t)).collect();
         for table in &enabled {
@@ -80,9 +82,11 @@ impl Engine {
                 return Ok(next);
             }
         }
+
         if let Some(part) = jobs.take(is_compaction) {
             return Ok(NextCompaction::Part(part));
         }
+
         for table in tables.iter().filter(|table| table.needs_index_compaction()) {
             if !jobs.any(|job| is_compaction(job) && job.table.id == table.id)
                 && let Some(next) =
@@ -91,6 +95,7 @@ impl Engine {
                 return Ok(next);
             }
         }
+
         for table in enabled.iter().filter(|table| table.is_idle()) {
             if let Some(next) = self.pick_and_start(&mut jobs, table, choose_idle)? {
                 return Ok(next);
@@ -129,6 +134,7 @@ impl Engine {
     ) -> Result<Option<Arc<BackgroundJob>>, EngineError> {
         let job = BackgroundJob::compaction(table, choice, self.options.compaction.file_bytes);
         let bytes = job.bytes_total;
+
         // A trivial move writes no SSTable, so it needs no free space. Expired SSTables are what frees a full disk.
         if !choice.trivial_move
             && (choice.reason != CompactionReason::Expired || jobs.keeping_expired.contains(&table.id))
@@ -143,6 +149,7 @@ impl Engine {
             }
             return Ok(None);
         }
+
         jobs.deferred.retain(|id| *id != table.id);
         jobs.keeping_expired.remove(&table.id);
         Ok(Some(jobs.add(job)))
@@ -153,6 +160,7 @@ impl Engine {
         let rule = table.purge_rule();
         let window = table.strategy().window();
         let delay = window.map(purge_delay).unwrap_or_default();
+
         let candidate = |(level, sstable): (u8, &Arc<SsTable>)| {
             let statistics = &sstable.statistics;
             let range = sstable.tokens();
@@ -177,6 +185,7 @@ impl Engine {
                 busy: false,
             }
         };
+
         let mut candidates: Vec<_> = state.sstables.iter().map(candidate).collect();
         jobs.mark_busy(table.id, &mut candidates);
         candidates

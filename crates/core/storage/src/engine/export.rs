@@ -52,20 +52,26 @@ impl Engine {
         bytes: usize,
         pace: &mut dyn FnMut(usize),
     ) -> Result<(BlockPage, LogPosition), EngineError> {
-        let (source, bytes) = (self.table(table)?, bytes.clamp(1, PAGE_BYTES_MAX));
+        let source = self.table(table)?;
+        let bytes = bytes.clamp(1, PAGE_BYTES_MAX);
         let mut builder = BlockPageBuilder::new(source.compression(), self.options.block_bytes);
         let is_full = |builder: &BlockPageBuilder, merged: usize| {
             builder.bytes() >= bytes || merged >= bytes * MERGED_RATIO_MAX
         };
+
         let after = after.filter(|(token, _)| *token >= range.first);
         let mut reached = after.map(|(token, key)| (token, key.as_bytes().to_vec()));
-        let (mut merged, mut visible_at) = (0, LogPosition::default());
+        let mut merged = 0;
+        let mut visible_at = LogPosition::default();
+
+        // Alternates between merging records up to the next run of blocks, and copying that run as it is stored.
         let resume = loop {
             let previous = reached.clone();
             let after = previous.as_ref().map(|(token, key)| (*token, &key[..]));
             let from = SeekPosition::resume(range.first, after);
             let run = find_run(&source.state(), &from, range.last, (bytes / RUNS_MAX) as u64)?;
             let until = run.as_ref().map(|run| (run.start.token, &run.start.key[..]));
+
             let mut has_more = false;
             let visitor = |token: Token, key: &[u8], record: Option<&[u8]>| {
                 has_more = is_full(&builder, merged) || until.is_some_and(|until| (token, key) >= until);
@@ -86,6 +92,7 @@ impl Engine {
             let position =
                 self.examine(table, range, after, MEMTABLE_ENTRIES, ReadMode::Background, visitor)?;
             visible_at = visible_at.max(position);
+
             match run {
                 Some(BlockRun { sstable, blocks, .. }) if !is_full(&builder, merged) => {
                     let before = builder.bytes();
@@ -96,6 +103,7 @@ impl Engine {
                 _ => break reached,
             }
         };
+
         let resume = resume.map(|(token, key)| stored_key(key.into()).map(|key| (token, key))).transpose()?;
         Ok((BlockPage { resume, ..builder.finish() }, visible_at))
     }

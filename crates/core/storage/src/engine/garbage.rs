@@ -151,6 +151,7 @@ fn is_needed(
         all.iter()
             .any(|entries| entries.get(key).is_some() || Some(*entries.written().start()) <= covers_until)
     });
+
     let mode = ReadMode::Background;
     // The filter is by partition, so it says little about one row of a partition.
     let may_have_key = |s: &SsTable| match split_member(key) {
@@ -186,17 +187,20 @@ pub(super) fn collect(
             };
         return Ok(if purged { FilterDecision::Purged } else { trim(rule, entry) });
     };
+
     let mut merged = others.to_vec();
     merge_into(&mut merged, entry.record, &mut Vec::new(), "a record to be merged")?;
     // Merging this entry changes nothing, so the other SSTables already contain all of it.
     if merged[..] == others[..] {
         return Ok(FilterDecision::Shadowed(remaining_bytes(rule, EntryRef { record: &merged, ..entry })?));
     }
+
     // A concurrent compaction may purge a range tombstone that is older than all of this SSTable, so cells that
     // it could cover must not be copied here.
     if split_member(entry.key).is_some() && view(&merged)?.written_min < view(entry.record)?.written_min {
         return Ok(trim(rule, entry));
     }
+
     let merged = rule.and_then(|rule| rule.trim(entry.token, &merged)).unwrap_or_else(|| merged.into());
     let own = trim(rule, entry);
     Ok(match &own {

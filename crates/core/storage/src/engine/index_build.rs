@@ -113,6 +113,7 @@ impl Engine {
             let inputs = [sstable.sequence];
             return Some(CompactionPlan::rewrite(inputs, output_level, CompactionReason::Reindex));
         }
+
         let due = &table.stale_postings.compaction_due;
         if !due.load(Ordering::Acquire) {
             return None;
@@ -123,6 +124,7 @@ impl Engine {
         if !state.frozen.is_empty() || state.sstables.len() != candidates.len() {
             return None;
         }
+
         due.store(false, Ordering::Relaxed);
         choose_overlapping(candidates, table.strategy(), &self.options.compaction)
     }

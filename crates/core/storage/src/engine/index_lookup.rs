@@ -59,6 +59,7 @@ impl Engine {
         let table = self.table(request.table)?;
         let state = table.state();
         let extractor = state.extractor(request.index);
+
         let mut position = LogPosition::default();
         let mut found = 0;
         let mut stale = 0;
@@ -67,6 +68,7 @@ impl Engine {
             if !request.matches(extractor, key, listed) {
                 return Ok(visitor(token, key, None));
             }
+
             // Invariant R6: a listed key is read from all sources.
             let (merged, visible_at) = lookup(&state, token, key, request.mode)?;
             position = position.max(visible_at);
@@ -80,6 +82,7 @@ impl Engine {
             }
             Ok(visitor(token, key, merged))
         })?;
+
         table.stale_postings.count(stale, found);
         Ok(self.visible_at(position))
     }
@@ -103,6 +106,8 @@ impl IndexLookup<'_> {
         let mut ranges = if self.terms.is_empty() { &[] } else { self.ranges };
         Direction::Ascending
             .skip_while(&mut ranges, |range| self.after.is_some_and(|(token, _)| range.last < token));
+
+        // After many keys in a gap between the ranges, the cursor is opened again at the next range.
         while let Some((first, last)) = ranges.first().zip(ranges.last()) {
             let from = SeekPosition::resume(first.first, self.after);
             let mut cursor = self.open(state, &from, last.last)?;

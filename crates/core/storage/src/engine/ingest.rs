@@ -84,6 +84,7 @@ impl Engine {
             },
         };
         assert_eq!(file.table.id, table, "the pages of a file belong to one table");
+
         let appended = self.append_page(&mut file, page, pace);
         if let Err(error) = self.check_not_dropped(&file.table) {
             // The file may have been created after the others were removed. If it stays, the next start removes it.
@@ -106,7 +107,8 @@ impl Engine {
             self.create_table_files(&file.table)?;
             let sort_bytes = self.options.step_bytes.saturating_mul(2);
             let (writer, sequence, _) = file.table.create_writer(&self.job_context(), sort_bytes)?;
-            (file.writer, file.unlisted) = (Some(writer), Some(sequence));
+            file.writer = Some(writer);
+            file.unlisted = Some(sequence);
         }
         if let Some(writer) = &mut file.writer {
             file.ranges.extend(writer.push_page(page, pace)?);
@@ -150,6 +152,7 @@ impl Engine {
         let Some((writer, sequence)) = file.writer.take().zip(file.unlisted) else {
             return self.check_not_dropped(&file.table).and_then(|()| check());
         };
+
         let table = Arc::clone(&file.table);
         let mut is_unconfirmed = table.ingestions.is_unconfirmed.write();
         let added = self.finish_file(&table, writer, sequence).and_then(|sstable| {
@@ -158,6 +161,7 @@ impl Engine {
             let level = free_level(&self.candidates(&table, &jobs), sstable.tokens());
             jobs.ingesting.push(table.id);
             drop(jobs);
+
             let listed =
                 check().and_then(|()| self.list_file(&mut file, (level, sstable), note, &mut is_unconfirmed));
             if listed.is_ok() {
@@ -165,6 +169,7 @@ impl Engine {
                 self.token_locks.unload(table.id);
                 on_added(table.id, &file.ranges);
             }
+
             self.jobs.lock().ingesting.retain(|id| *id != table.id);
             self.changed.notify_all();
             listed
@@ -182,7 +187,8 @@ impl Engine {
         writer.set_position(table.log_ingestion(&self.log)?);
         self.log.commit()?;
         writer.finish()?;
-        let (entries, dir) = (writer.entries(), &table.dir);
+        let entries = writer.entries();
+        let dir = &table.dir;
         drop(writer);
         self.fs.sync_dir(dir).map_err(|e| EngineError::io(format!("sync {dir}"), &e))?;
         table.open_output(&self.job_context(), sequence, entries).map(Arc::new)
@@ -196,10 +202,14 @@ impl Engine {
         note: &[u8],
         is_unconfirmed: &mut bool,
     ) -> Result<(), EngineError> {
-        let (table, context, sequence) = (Arc::clone(&file.table), self.job_context(), sstable.sequence);
-        let (dir, outputs) = (&table.dir, vec![(level, sstable)]);
+        let table = Arc::clone(&file.table);
+        let context = self.job_context();
+        let sequence = sstable.sequence;
+        let dir = &table.dir;
+        let outputs = vec![(level, sstable)];
         let edit = VersionEdit { outputs, removed: &file.ranges, note, ..VersionEdit::default() };
         if let Err(error) = table.publish(&context, edit) {
+            // The manifest may have been replaced despite the error. An empty edit writes it again without the file.
             let is_unlisted = manifest::read_manifest(&*self.fs, dir, table.id)
                 .is_ok_and(|manifest| !manifest.lists(sequence));
             if is_unlisted
@@ -208,12 +218,15 @@ impl Engine {
             {
                 return Err(error);
             }
+
             // The records may appear at the next start, so no cursor may pass their position until then.
-            (file.unlisted, *is_unconfirmed) = (None, true);
+            file.unlisted = None;
+            *is_unconfirmed = true;
             let reason = format!("cannot add an SSTable to the manifest in {dir}, nor undo that: {error}");
             self.log.close_permanently(reason.clone());
             return Err(EngineError::Unconfirmed(reason));
         }
+
         file.unlisted = None;
         Ok(())
     }

@@ -135,6 +135,7 @@ impl BackgroundJob {
         if plan.trivial_move {
             return job;
         }
+
         job.purge = table.purge_rule();
         let splits = |counts: &WindowCounts| match plan.reason {
             CompactionReason::Manual | CompactionReason::SplitByWindow => true,
@@ -144,6 +145,7 @@ impl BackgroundJob {
         };
         job.window =
             state.windows.filter(splits).filter(|_| plan.output_level == 0).map(|counts| counts.window);
+
         // A level 0 output is not split by token: that would raise the file count that stalls writes.
         let parts_max = if plan.output_level == 0 { 1 } else { PARTS_MAX };
         let wanted = job.bytes_total.div_ceil(file_bytes.max(1)).clamp(1, parts_max);
@@ -213,19 +215,24 @@ impl BackgroundJob {
             assert_eq!(results.parts_left, 0, "a job is published only after all its parts");
             (std::mem::take(&mut results.outputs), results.error.clone())
         };
+
         let prepared = error.map_or_else(|| self.prepare(context, &outputs), Err);
         let is_prepared = prepared.is_ok();
         if let Err(error) = prepared.and_then(|opened| self.publish(context, opened)) {
             // Delete the outputs, unless the manifest may list them despite the error. Then both outputs and
             // inputs are kept.
-            let listed = match is_prepared {
-                true => manifest::read_manifest(context.fs, &self.table.dir, self.table.id).ok(),
-                false => Some(Manifest::default()),
+            let listed = if is_prepared {
+                manifest::read_manifest(context.fs, &self.table.dir, self.table.id).ok()
+            } else {
+                Some(Manifest::default())
             };
             let is_unlisted = |o: &&JobOutputFile| listed.as_ref().is_some_and(|m| !m.lists(o.sequence));
-            outputs.iter().filter(is_unlisted).for_each(|o| discard(context.fs, &o.path));
+            for o in outputs.iter().filter(is_unlisted) {
+                discard(context.fs, &o.path);
+            }
             return Err(self.results.lock().error.insert(error).clone());
         }
+
         Ok(outputs.iter().map(|o| o.bytes).sum())
     }
 
@@ -242,11 +249,13 @@ impl BackgroundJob {
             // durable in it.
             context.log.commit()?;
         }
+
         let BackgroundJob { table, .. } = self;
         if !outputs.is_empty() {
             let dir = &table.dir;
             context.fs.sync_dir(dir).map_err(|e| EngineError::io(format!("sync {dir}"), &e))?;
         }
+
         let mut opened = Vec::with_capacity(outputs.len());
         for JobOutputFile { level, sequence, entries, .. } in outputs {
             // Verify the index, filter and statistics by reading them back before any input is deleted.
@@ -264,6 +273,7 @@ impl BackgroundJob {
         if self.trivial_move {
             opened.extend(self.inputs.iter().map(|s| (self.output_level, s.clone())));
         }
+
         assert!(
             self.on_loss.is_some() || self.lost.lock().is_empty(),
             "invariant R7: unreadable ranges are marked before the outputs are published"

@@ -73,6 +73,7 @@ impl JobPart {
             if self.job.cancelled.load(Ordering::Relaxed) {
                 return Err(EngineError::Interrupted);
             }
+
             let Some((mut cursor, mut filter)) = self.cursor.take() else {
                 let Some(range) = self.plan.ranges.pop_front() else {
                     self.finish_outputs()?;
@@ -107,6 +108,7 @@ impl JobPart {
             if is_scrub {
                 self.job.entries.fetch_add(1, Ordering::Relaxed);
             }
+
             let (token, key, record) = (cursor.token(), cursor.key(), cursor.record());
             self.job.prepare_filter(filter, token, key);
             let Some(record) = filter.apply(key, record)? else {
@@ -114,6 +116,7 @@ impl JobPart {
                 filter.skip_covered(cursor, Direction::Ascending);
                 continue;
             };
+
             let decision = self.job.filter_entry(EntryRef { token, key, record })?;
             let mut changed = cursor.changed();
             let record = match &decision {
@@ -131,6 +134,7 @@ impl JobPart {
                     continue;
                 }
             };
+
             // Split only between tokens, so that the SSTables of a level have disjoint token ranges.
             let full = |w: &SstWriter| w.stored_bytes() >= context.file_bytes && self.last != Some(token);
             if self.plan.level > 0 && self.writers.values().any(|(_, writer)| full(writer)) {
@@ -139,6 +143,7 @@ impl JobPart {
             self.last = Some(token);
             *done += self.writer_for(context, record)?.push(token, key, record, changed)?;
         }
+
         self.count(*done - start);
         Ok(true)
     }
@@ -160,9 +165,10 @@ impl JobPart {
         let cursor =
             |s: &Arc<SsTable>| SstCursor::new(s.clone(), from.clone(), range.last, BlockReadMode::Streamed);
         if let [single] = &self.plan.inputs[..] {
-            return Ok(Box::new(match self.job.has_reason(CompactionReason::Scrub) {
-                true => cursor(single).skip_corruption(&self.job.lost),
-                false => cursor(single),
+            return Ok(Box::new(if self.job.has_reason(CompactionReason::Scrub) {
+                cursor(single).skip_corruption(&self.job.lost)
+            } else {
+                cursor(single)
             }));
         }
         let cursors = self.plan.inputs.iter().map(|s| Box::new(cursor(s)) as Box<dyn Cursor>);
@@ -175,6 +181,8 @@ impl JobPart {
         if let Some(window) = self.job.window {
             number = window.index(RecordView::parse(record).map_err(corrupt_record)?.written_max);
         }
+
+        // The number of open files is limited, so a further window shares the file of a neighbour.
         let open = self.writers.len();
         if open >= WINDOWS_MAX {
             let nearest = self.writers.range(number..).next().or(self.writers.last_key_value());
@@ -184,6 +192,7 @@ impl JobPart {
             Entry::Occupied(occupied) => return Ok(&mut occupied.into_mut().1),
             Entry::Vacant(vacant) => vacant,
         };
+
         // Sorting a segment then takes about as long as a step. Many open files share the memory.
         let sort_bytes = if open < 2 { context.step_bytes.saturating_mul(2) } else { context.step_bytes / 4 };
         let (writer, sequence, path) = self.job.table.create_writer(context, sort_bytes)?;

@@ -141,6 +141,7 @@ impl Engine {
             Ok((bytes, true)) => (bytes, Ok(())),
             Err(error) => (0, Err(error)),
         };
+
         let table = part.job.table.clone();
         self.finish_part(part, result.clone())?;
         match result {
@@ -199,6 +200,7 @@ impl Engine {
             written.fetch_add(*bytes, Ordering::Relaxed);
             written_by_table.fetch_add(*bytes, Ordering::Relaxed);
         }
+
         self.jobs.lock().remove(job);
         self.changed.notify_all();
         if self.check_not_dropped(&job.table).is_err() {
@@ -208,6 +210,7 @@ impl Engine {
             }
             return Ok(());
         }
+
         match result {
             Ok(_) | Err(EngineError::Interrupted) => Ok(()),
             Err(error) => Err(error),

@@ -78,6 +78,7 @@ impl BackgroundJobs {
             !others().any(|other| job.inputs.iter().any(|input| other.has_input(input.sequence))),
             "an SSTable is the input of one job at a time"
         );
+
         self.last_id += 1;
         job.id = self.last_id;
         let parts = std::mem::take(&mut job.parts);
@@ -115,7 +116,9 @@ impl BackgroundJobs {
     /// Cancels the matching jobs and returns their queued parts, which the caller must finish. Parts that
     /// other threads are running stop after their current step.
     pub(crate) fn cancel(&mut self, matches: impl Fn(&BackgroundJob) -> bool) -> Vec<JobPart> {
-        self.running.iter().filter(|j| matches(j)).for_each(|j| j.cancelled.store(true, Ordering::Relaxed));
+        for j in self.running.iter().filter(|j| matches(j)) {
+            j.cancelled.store(true, Ordering::Relaxed);
+        }
         std::iter::from_fn(|| self.take(&matches)).collect()
     }
 
@@ -123,7 +126,9 @@ impl BackgroundJobs {
     /// one's output range.
     pub(crate) fn mark_busy(&self, table: TableId, candidates: &mut Vec<CompactionCandidate>) {
         for job in self.running.iter().filter(|j| j.table.id == table && !j.is_flush()) {
-            candidates.iter_mut().filter(|c| job.has_input(c.sequence)).for_each(|c| c.busy = true);
+            for c in candidates.iter_mut().filter(|c| job.has_input(c.sequence)) {
+                c.busy = true;
+            }
             candidates.extend(job.token_bounds().map(|(first, last)| CompactionCandidate {
                 sequence: u64::MAX,
                 level: job.output_level,

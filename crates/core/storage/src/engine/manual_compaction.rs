@@ -38,6 +38,7 @@ impl Engine {
                 if all.is_empty() || (all.len() == 1 && is_current) {
                     return Ok(None);
                 }
+
                 let plan = CompactionPlan::rewrite(all, level, CompactionReason::Manual);
                 let job = BackgroundJob::compaction(&table, &plan, self.options.compaction.file_bytes);
                 self.check_space(job.bytes_total)?;
@@ -71,6 +72,7 @@ impl Engine {
     ) -> Result<bool, EngineError> {
         let interrupts = self.interrupt_count();
         let mut known = false;
+
         // Flush first, so that log replay cannot restore the deleted data.
         self.flush(Some(table))?;
         let table = self.table(table)?;
@@ -78,6 +80,7 @@ impl Engine {
             let state = table.state();
             let Some(kept) = keep() else { return Ok(None) };
             known = true;
+
             let deleted = kept.complement();
             let overlapping =
                 state.sstables.iter().filter(|(_, s)| deleted.iter().any(|r| s.tokens().overlaps(*r)));
@@ -87,10 +90,13 @@ impl Engine {
             if job.inputs.is_empty() {
                 return Ok(None);
             }
+
             job.removed = deleted.to_vec();
             self.check_space(job.bytes_total)?;
             Ok(Some(job))
         })?;
+
+        // Invariant V10: pinned records may still have the deleted data.
         self.token_locks.unload(table.id);
         Ok(known)
     }
@@ -110,6 +116,7 @@ impl Engine {
         let manual = [CompactionReason::Manual, CompactionReason::RangeDelete, CompactionReason::Scrub];
         let is_manual =
             |job: &BackgroundJob| is_compaction(job) && manual.iter().any(|reason| job.has_reason(*reason));
+
         loop {
             let cancelled = jobs.cancel(|job| is_compaction(job) && !is_manual(job));
             if !cancelled.is_empty() {
@@ -123,16 +130,19 @@ impl Engine {
                 break;
             }
         }
+
         self.check_not_dropped(table)?;
         let Some(job) = start()? else { return Ok(None) };
         let has_no_parts = job.parts.is_empty();
         let job = jobs.add(job);
+
         // A job is normally finished by its last part, so one without parts must be finished here.
         if has_no_parts {
             drop(jobs);
             self.finish_job(&job)?;
             return Ok(Some(job));
         }
+
         while jobs.any(|j| j.id == job.id) {
             let bytes_done = job.bytes_done.load(Ordering::Relaxed).min(job.bytes_total);
             let progress =
@@ -151,6 +161,7 @@ impl Engine {
                 }
             }
         }
+
         drop(jobs);
         job.error().map_or(Ok(Some(job)), Err)
     }

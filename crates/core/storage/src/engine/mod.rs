@@ -154,36 +154,35 @@ impl Engine {
             create_dirs(&*fs, dir).map_err(|e| EngineError::io(format!("create {dir}"), &e))?;
         }
         let lock = manifest::lock(&*fs)?;
+
         let shared = SstShared::new(options.block_cache_bytes, options.block_bytes);
         let EngineOptions { direct_reads, filter_secret, .. } = options;
         let shared = Arc::new(SstShared { direct_reads, filter_secret, ..shared });
         let chunks = Arc::new(ChunkPool::new(options.memtable_bytes));
+
         // Finish an interrupted restore first. It leaves the log empty.
         let restored = snapshot::resume(&*fs)?;
         let catalog = manifest::read_catalog(&*fs, "")?;
         // The catalog must be durable, like a manifest, because replay discards the records of tables it does
         // not list.
         fs.sync_dir("").map_err(|e| EngineError::io("sync the data directory", &e))?;
+
         let mut tables = LsmTableMap::new();
         for (&id, listed) in catalog.iter().flatten() {
             tables.insert(id, Arc::new(LsmTable::open(&*fs, id, listed, &shared, &chunks)?));
         }
         let (log, memtable_bytes) = open_log(&fs, &options, &tables, catalog.is_some() && !restored)?;
+
         if catalog.is_none() {
-            // The catalog is written before the first table is created, so a manifest without one means it
-            // was lost. Continuing would delete every table's files as obsolete.
-            let files = manifest::table_files(&*fs)?;
-            if let Some((dir, file)) = files.iter().find(|(_, file)| file.name.ends_with(".manifest")) {
-                let what = format!("the catalog is missing, but {dir}/{} exists", file.name);
-                return Err(EngineError::corrupt(manifest::CATALOG, 0, what));
-            }
-            manifest::write_live_catalog(&*fs, &Catalog::new())?;
+            create_first_catalog(&*fs)?;
         }
+
         // Only now that the new log exists: without the plan, a startup would report the missing log as
         // corruption. And only after all checks, because this deletes the files that the restore replaced.
         if restored {
             snapshot::finish(&*fs)?;
         }
+
         let catalog = catalog.unwrap_or_default();
         let archive = (options.archive_bytes_max > 0)
             .then(|| ArchiveSpool::open(fs.clone(), options.archive_bytes_max));
@@ -208,6 +207,7 @@ impl Engine {
             counters: EngineCounters::default(),
             _lock: lock,
         };
+
         // Obsolete files only waste space, so a failure to remove them must not prevent startup.
         if let Err(error) = engine.remove_obsolete_files() {
             tracing::warn!(%error, "failed to remove obsolete files");
@@ -337,6 +337,7 @@ impl Engine {
             self.tables.load().get(&table.id).is_none_or(|live| !std::ptr::eq(&**live, table)),
             "a table is dropped before its files are removed"
         );
+
         file_digests::remove(&*self.fs, &manifest::manifest_path(&table.dir, table.id))?;
         // A table that was never flushed has no files.
         let Some(entries) = if_found(self.fs.list(&table.dir))? else { return Ok(()) };
@@ -345,6 +346,7 @@ impl Engine {
                 self.fs.remove(&format!("{}/{}", table.dir, entry.name))?;
             }
         }
+
         // A new table with the same name may use the directory by now.
         let shared = self.tables.load().values().any(|other| other.id != table.id && other.dir == table.dir);
         if !shared && self.fs.list(&table.dir)?.is_empty() {
@@ -367,6 +369,7 @@ impl Engine {
                 remove_tree(&*self.fs, &snapshot::snapshot_dir(&name))?;
             }
         }
+
         let tables = self.tables.load();
         for (dir, entry) in manifest::table_files(&*self.fs).map_err(io::Error::other)? {
             let Some(id) = manifest::table_of(&entry.name).filter(|_| !entry.is_dir) else { continue };
@@ -381,6 +384,7 @@ impl Engine {
                 self.fs.remove(&path)?;
             }
         }
+
         for entry in if_found(self.fs.list(file_digests::DIR))?.unwrap_or_default() {
             if manifest::table_of(&entry.name).is_some_and(|id| !tables.contains_key(&id)) {
                 file_digests::remove(&*self.fs, &entry.name)?;
@@ -401,10 +405,12 @@ fn open_log(
     if must_exist {
         check_catalog(&**fs)?;
     }
+
     // Otherwise restored entries would count as changed after every cursor.
     let LogPosition(start_min) =
         tables.values().filter_map(|t| t.inherited_position()).max().unwrap_or_default();
     let log_options = LogOptions { start_min, ..LogOptions::from_engine(options) };
+
     let replayed_bytes = AtomicU64::new(0);
     let checkpoints =
         options.observer.as_deref().map(|observer| CheckpointRecovery::begin(&**fs, observer, tables));
@@ -415,6 +421,7 @@ fn open_log(
             let what = "the catalog is missing, but the commit log contains records";
             return if must_exist { Ok(()) } else { Err(EngineError::corrupt(manifest::CATALOG, 0, what)) };
         };
+
         // The frame checksum is already verified; this checks that this build can decode the record.
         RecordView::parse(logged.record)
             .map_err(|e| EngineError::corrupt(segment::DIR, logged.position, e.what))?;
@@ -429,21 +436,37 @@ fn open_log(
         }
         Ok(())
     };
+
     // Flushed records must not be replayed: a purge or range delete may have removed them since.
     let flushed: BTreeMap<TableId, u64> = tables.iter().map(|(id, t)| (*id, t.flushed().0)).collect();
     let needed = |table, position| flushed.get(&table).is_none_or(|flushed| position > *flushed);
     let log = CommitLog::open(fs.clone(), log_options, must_exist, options.parallel, &needed, &apply)?;
+
     // New writes would get positions that count as flushed, and the next replay would skip them.
     if let Some(table) = tables.values().find(|t| t.flushed() > log.end()) {
         let path = manifest::manifest_path(&table.dir, table.id);
         let what = "the commit log ends before the position that this manifest records as flushed";
         return Err(EngineError::corrupt(path, 0, what));
     }
+
     check_manifests(&**fs, tables)?;
     if let Some(checkpoints) = checkpoints {
         checkpoints.finish(&**fs, &log, tables)?;
     }
     Ok((log, replayed_bytes.into_inner()))
+}
+
+/// Writes the empty catalog of a new data directory. Fails if the directory already has tables.
+fn create_first_catalog(fs: &dyn Fs) -> Result<(), EngineError> {
+    // The catalog is written before the first table is created, so a manifest without one means it
+    // was lost. Continuing would delete every table's files as obsolete.
+    let files = manifest::table_files(fs)?;
+    if let Some((dir, file)) = files.iter().find(|(_, file)| file.name.ends_with(".manifest")) {
+        let what = format!("the catalog is missing, but {dir}/{} exists", file.name);
+        return Err(EngineError::corrupt(manifest::CATALOG, 0, what));
+    }
+
+    manifest::write_live_catalog(fs, &Catalog::new())
 }
 
 /// Fails if the catalog is not the one that was last written. Recovery would discard the tables that it lacks.

@@ -97,6 +97,7 @@ impl<'a> PartitionHead<'a> {
         let mut is_first = true;
         while cursor.advance()? {
             let Some(suffix) = cursor.key().strip_prefix(self.prefix) else { break };
+            // Range tombstones sort first, then the static row, so the head ends at any other record.
             if cursor.kind() != Some(Record::RANGE_TOMBSTONES) {
                 if let ([key::STATICS], Some(statics)) = (suffix, &mut self.statics) {
                     statics.add(cursor.record(), MERGE_SOURCE)?;
@@ -104,9 +105,11 @@ impl<'a> PartitionHead<'a> {
                 }
                 break;
             }
+
             if std::mem::take(&mut is_first) {
                 self.cut_source(&open)?;
             }
+
             let common = key::common_prefix_in(suffix);
             let next = match next_needed(self.rows, self.cut.as_ref(), &common) {
                 Some(next) if *next == common[..] => {
@@ -150,6 +153,7 @@ impl<'a> PartitionHead<'a> {
         let mut ranges = &slice.ranges[..];
         let Some(first) = direction.first(ranges) else { return Ok(()) };
         let mut cursor = open(&start_of(first), direction);
+
         // Twice the limit, so that the final cut is that of `finish`, which does not depend on what was compacted.
         let mut left = bytes_max.saturating_mul(2);
         while cursor.advance()? && cursor.kind() == Some(Record::RANGE_TOMBSTONES) {
@@ -187,6 +191,7 @@ impl<'a> PartitionHead<'a> {
     /// they are complete, unless that is the end.
     pub(super) fn finish(&mut self) -> Option<Cut> {
         let WantedRows::Slice(slice, mut left) = self.rows else { return None };
+
         let mut sizes = Vec::with_capacity(self.records.len());
         for (suffix, deleted) in &self.records {
             sizes.push((key::common_prefix_in(suffix), suffix.len() + deleted.approximate_size()));
@@ -199,6 +204,7 @@ impl<'a> PartitionHead<'a> {
                 break;
             }
         }
+
         let cut = self.cut.take()?;
         let rows = self.rows;
         self.records.retain(|suffix, _| {

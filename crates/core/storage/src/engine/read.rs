@@ -102,6 +102,7 @@ pub(crate) fn lookup(
         }
         None => None,
     };
+
     let mut found = MergedRecord::default();
     for shard in state.memtables().filter_map(|memtable| memtable.lock(token)) {
         let Some(entries) = shard.entries(token) else { continue };
@@ -113,6 +114,7 @@ pub(crate) fn lookup(
     for sstable in state.sstables.to_search(token, Some(key), mode) {
         found.add_sstable(sstable, token, key, mode)?;
     }
+
     let position = found.position;
     let record = found.into_bytes();
     if let Some((head, stored)) = head.as_ref().zip(record.as_ref()) {

@@ -93,13 +93,16 @@ impl RecentChangesState {
             change.position > self.applied,
             "invariant D3: no cursor has passed a write in progress"
         );
+
         if let Some(last) = self.unchanged_after.get_mut(&change.token) {
             *last = change.position.max(*last);
         }
+
         self.bytes += change.bytes();
         if change.position > self.latest() {
             self.changes.push_back(change);
         } else {
+            // Concurrent writers can arrive here in another order than that of the log.
             let at = self.changes.partition_point(|other| other.position < change.position);
             debug_assert!(
                 self.changes.get(at).is_none_or(|next| next.position > change.position),
@@ -134,7 +137,8 @@ impl RecentChanges {
     /// Adds the changes of the log record whose last byte is at `logged`, and wakes their watchers. They get the
     /// positions of the record's last bytes, so that a reader can stop between the members of a bundle.
     pub(super) fn add(&self, logged: u64, changes: impl ExactSizeIterator<Item = RecentChange>) {
-        let (mut state, mut woken) = (self.0.lock(), Vec::new());
+        let mut state = self.0.lock();
+        let mut woken = Vec::new();
         for (position, change) in (logged + 1 - changes.len() as u64..).zip(changes) {
             state.waiters.take(change.token, |scope| change.may_affect(scope), &mut woken);
             state.insert(RecentChange { position, ..change });
@@ -207,7 +211,9 @@ impl RecentChanges {
     /// Ends all waits.
     pub(super) fn wake_all(&self) {
         let woken = std::mem::take(&mut self.0.lock().waiters.waiting);
-        woken.into_values().for_each(|(_, waker)| waker.wake());
+        for (_, waker) in woken.into_values() {
+            waker.wake();
+        }
     }
 
     /// Changes the size limit, in bytes.

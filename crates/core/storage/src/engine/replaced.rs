@@ -39,6 +39,7 @@ impl Engine {
                 moved.map_err(|e| EngineError::io(what, &e))?;
             }
         }
+
         let edit = VersionEdit {
             removed: &[TokenRange::ALL],
             removals: Removals { losses: random, ..Removals::default() },

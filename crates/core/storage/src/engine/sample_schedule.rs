@@ -44,7 +44,9 @@ impl Sampler {
         if self.rounds <= self.throttle + pause {
             return None;
         }
-        (self.rounds, self.throttle) = (0, 0);
+        self.rounds = 0;
+        self.throttle = 0;
+
         if self.queue.is_empty() {
             let before = std::mem::take(&mut self.sampled);
             for table in tables.values() {
@@ -58,11 +60,13 @@ impl Sampler {
                     dropped_columns: state.dropped_columns.len(),
                 };
                 self.sampled.insert(table.id, version);
+                // Sampling costs reads, so a table that has not changed since the last pass is left out.
                 if before.get(&table.id) != Some(&version) {
                     self.queue.extend(state.sstables.all().map(|s| (table.id, s.sequence)));
                 }
             }
         }
+
         self.queue.pop_front()
     }
 }

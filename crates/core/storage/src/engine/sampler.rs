@@ -53,19 +53,23 @@ impl Engine {
         if self.jobs.lock().any(|job| job.has_reason(CompactionReason::GarbageCollection)) {
             return Ok(false);
         }
+
         let Some((id, sequence)) = sampler.next(&self.tables.load(), &self.log) else { return Ok(false) };
         let Ok(table) = self.table(id) else { return Ok(false) };
         let Some((_, sstable)) = find(&table, sequence).filter(|(_, s)| !s.is_corrupt()) else {
             return Ok(false);
         };
+
         // Corruption found while sampling is logged and reported in the same way as for a read.
         let Ok(estimate) = estimate(&table, &sstable, sampler.samples) else { return Ok(false) };
         sampler.samples += BLOCKS_MAX;
         sampler.throttle = estimate.bytes_read / BYTES_PER_ROUND;
+
         let threshold = self.options.compaction.purge_percent.max(1);
         if estimate.collectable < threshold {
             return Ok(estimate.after_flush >= threshold && table.freeze(&self.log));
         }
+
         // Make the next pass revisit this table, even if the job cannot start or fails.
         sampler.sampled.remove(&id);
         let mut jobs = self.jobs.lock();
@@ -78,6 +82,7 @@ impl Engine {
         else {
             return Ok(false);
         };
+
         let choice = CompactionPlan::rewrite([sequence], output_level, CompactionReason::GarbageCollection);
         Ok(self.start_compaction(&mut jobs, &table, &choice)?.is_some())
     }
@@ -111,6 +116,7 @@ fn estimate(
     let rule = table
         .purge_rule()
         .filter(|rule| state.windows.is_none_or(|counts| !is_left_to_expire(sstable, rule, counts.window)));
+
     let mut sum = GarbageEstimate::default();
     let mut blocks = 0;
     let mut filter = RangeFilter::default();
@@ -118,11 +124,15 @@ fn estimate(
         let (from, last) = sstable.block_at((first_sample + blocks).wrapping_mul(GOLDEN_STEP))?;
         let mut cursor =
             SstCursor::new(sstable.clone(), from, last, BlockReadMode::Cached(ReadMode::Background));
-        let (mut entries, mut bytes, mut kept, mut kept_after_flush) = (0, 0, 0, 0);
+        let mut entries = 0;
+        let mut bytes = 0;
+        let mut kept = 0;
+        let mut kept_after_flush = 0;
         while entries < ENTRIES_MAX && cursor.advance()? {
             let entry = EntryRef { token: cursor.token(), key: cursor.key(), record: cursor.record() };
             let size = entry.key.len() + entry.record.len();
             load_range_tombstones(&state, &mut filter, entry.token, entry.key);
+
             let mut needed =
                 match filter.apply(entry.key, entry.record)?.map(|record| EntryRef { record, ..entry }) {
                     Some(left) => {
@@ -135,22 +145,27 @@ fn estimate(
                     None => 0,
                 };
             kept += needed;
+
+            // The memtables may delete more, but only a flush lets a garbage collection use that.
             if state.with_memtable_entries(entry.token, |all| !all.is_empty()) {
                 needed = needed.min(match lookup(&state, entry.token, entry.key, ReadMode::Background)?.0 {
                     Some(record) => remaining_bytes(rule.as_deref(), EntryRef { record: &record, ..entry })?,
                     None => 0,
                 });
             }
+
             kept_after_flush += needed;
             bytes += size;
             entries += 1;
         }
+
         let percent_freed = |kept: usize| (bytes - kept) as u64 * 100 / (bytes as u64).max(1);
         sum.collectable += percent_freed(kept);
         sum.after_flush += percent_freed(kept_after_flush);
         sum.bytes_read += bytes as u64;
         blocks += 1;
     }
+
     Ok(GarbageEstimate {
         collectable: sum.collectable / blocks,
         after_flush: sum.after_flush / blocks,

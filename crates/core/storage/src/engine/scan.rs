@@ -73,20 +73,25 @@ impl Engine {
         let mut page = Vec::with_capacity((preallocated * ENTRY_BYTES).min(bytes));
         let mut offsets = Vec::with_capacity(preallocated);
         let mut more = false;
+
         let after = after.map(|(token, key)| (token, key.as_bytes()));
         // Read one extra entry to find out whether more follow.
         let expected = limit.saturating_add(1);
-        let (mut hidden, mut resume) = (0, None);
+        let mut hidden = 0;
+        let mut resume = None;
         let dropped = Arc::clone(&self.peek_state(table)?.dropped_columns);
+
         let visible_at = self.examine(table, range, after, expected, mode, |token, key, record| {
             let Some(record) = record else {
                 hidden += 1;
                 if hidden < HIDDEN_ENTRIES_MAX {
                     return ControlFlow::Continue(());
                 }
-                (more, resume) = (true, Some((token, Bytes::copy_from_slice(key))));
+                more = true;
+                resume = Some((token, Bytes::copy_from_slice(key)));
                 return ControlFlow::Break(());
             };
+
             let trimmed = trim_dropped(record, &dropped);
             let record = trimmed.as_deref().unwrap_or(record);
             // The first record is always accepted. Otherwise a scan could never get past an oversized one.
@@ -95,6 +100,7 @@ impl Engine {
                 more = true;
                 return ControlFlow::Break(());
             }
+
             let length = page.len() + key.len() + record.len();
             if length > page.capacity() && offsets.len() < preallocated {
                 // Reserve the extrapolated page size at once: repeated doubling copies data, and fresh memory
@@ -103,20 +109,15 @@ impl Engine {
                     (length / (offsets.len() + 1) * preallocated).min(bytes).max(length) - page.len(),
                 );
             }
+
             page.extend_from_slice(key);
             let key_end = page.len();
             page.extend_from_slice(record);
             offsets.push((token, key_end, page.len()));
             ControlFlow::Continue(())
         })?;
-        let page = Bytes::from(page);
-        let mut start = 0;
-        let mut entries = Vec::with_capacity(offsets.len());
-        for (token, key_end, end) in offsets {
-            let key = stored_key(page.slice(start..key_end))?;
-            entries.push(ScannedRecord { token, key, record: RecordBytes::new(page.slice(key_end..end)) });
-            start = end;
-        }
+
+        let entries = split_page(&Bytes::from(page), offsets)?;
         let resume = resume.map(|(token, key)| stored_key(key).map(|key| (token, key))).transpose()?;
         Ok((RecordPage { entries, more, resume }, visible_at))
     }
@@ -149,12 +150,14 @@ impl Engine {
         let mut filter = RangeFilter::default();
         let mut position = LogPosition::default();
         let mut cursor = MergingCursor::new(cursors(&state, &from, range.last, expected, mode))?;
+
         while cursor.advance()? {
             let key = cursor.key();
             debug_assert!(
                 range.contains(cursor.token()) && after < Some((cursor.token(), key)),
                 "a scan stays within its bounds"
             );
+
             resumed.prepare(&mut filter, key)?;
             let record = filter.apply(key, cursor.record())?;
             if visitor(cursor.token(), key, record).is_break() {
@@ -165,6 +168,7 @@ impl Engine {
                 None => filter.skip_covered(&mut cursor, Direction::Ascending),
             }
         }
+
         Ok(self.visible_at(position.max(resumed.position)))
     }
 
@@ -209,6 +213,7 @@ impl<'a> ResumedPartition<'a> {
         if self.loaded.as_ref().is_some_and(|cut| cut.includes(suffix)) {
             return Ok(());
         }
+
         let mut rows = KeyRange::rows();
         if key::is_row(suffix) {
             rows.start = Bytes::copy_from_slice(suffix);
@@ -219,6 +224,7 @@ impl<'a> ResumedPartition<'a> {
         self.state.with_memtable_entries(token, |all| {
             all.iter().try_for_each(|entries| head.add_memtable(entries))
         })?;
+
         self.loaded = head.finish();
         self.partition = self.partition.filter(|_| self.loaded.is_some());
         self.position = self.position.max(head.position);
@@ -302,4 +308,16 @@ impl TableContents {
 /// Counts an error as an entry, so that unreadable data is never trusted to be absent.
 fn has_entry(mut cursor: impl Cursor) -> bool {
     cursor.advance().unwrap_or(true)
+}
+
+/// Returns the records in `page` without copying them. `offsets` has the token of each, and where its key and it end.
+fn split_page(page: &Bytes, offsets: Vec<(Token, usize, usize)>) -> Result<Vec<ScannedRecord>, EngineError> {
+    let mut start = 0;
+    let mut entries = Vec::with_capacity(offsets.len());
+    for (token, key_end, end) in offsets {
+        let key = stored_key(page.slice(start..key_end))?;
+        entries.push(ScannedRecord { token, key, record: RecordBytes::new(page.slice(key_end..end)) });
+        start = end;
+    }
+    Ok(entries)
 }

@@ -41,6 +41,7 @@ impl Engine {
         let before = self.interrupt_count();
         let state = self.table(table)?.state();
         let bytes_total = state.sstables.all().map(|s| s.file_bytes).sum();
+
         let mut found = Vec::new();
         let mut bytes_done = 0;
         for sstable in state.sstables.all() {
@@ -48,6 +49,7 @@ impl Engine {
             loop {
                 let step = verifier.step(self.options.step_bytes);
                 bytes_done += step;
+
                 let progress = EngineProgress { file: sstable.path.clone(), bytes_done, bytes_total };
                 let aborted = on_progress(progress).is_break();
                 if aborted || self.interrupt_count() != before {
@@ -87,6 +89,7 @@ impl Engine {
         if corrupt.is_empty() {
             return Ok(scrubbed);
         }
+
         let is_corrupt = |s: &SsTable| corrupt.iter().any(|found| found.file == s.path);
         let job = self.run_exclusive(&table, interrupts, on_progress, || {
             let state = table.state();
@@ -98,6 +101,7 @@ impl Engine {
                 return Ok(None);
             }
             self.check_space(job.bytes_total)?;
+
             // Link the originals first: the job deletes its inputs when it finishes.
             for sstable in &job.inputs {
                 let failed = |e| EngineError::io(format!("quarantine {}", sstable.path), &e);
@@ -109,6 +113,8 @@ impl Engine {
                 ..job
             }))
         })?;
+
+        // Pinned records and watchers may still have what the scrub has dropped.
         if let Some(job) = job {
             self.token_locks.unload(table.id);
             if let Some(recent) = table.recent_changes() {

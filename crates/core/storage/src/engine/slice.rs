@@ -61,9 +61,12 @@ fn read(
     let mut head =
         PartitionHead::new(token, prefix, WantedRows::Slice(slice, tombstone_bytes)).with_statics();
     sstables.iter().try_for_each(|sstable| head.add_sstable(sstable, mode))?;
+
+    // Only after the head was read: an SSTable without a wanted row may have a range tombstone that covers one.
     if let Some((first, last)) = slice.ranges.first().zip(slice.ranges.last()) {
         sstables.retain(|sstable| sstable.statistics.may_have_rows(&first.start, &last.end));
     }
+
     let mut out = BundleWriter::new(slice.reversed);
     let (mut rows, copied) = state.with_memtable_entries(token, |memtables| {
         memtables.iter().try_for_each(|entries| head.add_memtable(entries))?;
@@ -76,6 +79,7 @@ fn read(
         let copied = rows.read_memtables(memtables, sstables.is_empty().then_some(&mut out))?;
         Ok::<_, EngineError>((rows, copied))
     })?;
+
     rows.read_sstables(copied, &sstables, mode, &mut out)?;
     let is_empty = out.is_empty() && rows.cut.is_none();
     Ok(((!is_empty).then(|| out.finish(rows.cut.as_ref())), rows.position))
@@ -133,19 +137,24 @@ impl<'a> RowReader<'a> {
     ) -> Result<CopiedRows<'a>, EngineError> {
         let RowReader { token, prefix, slice, direction, .. } = *self;
         let Some(first) = direction.first(&slice.ranges) else { return Ok(CopiedRows::Done) };
+
+        // A single row is looked up, which needs no cursors.
         if let Some(suffix) = first.as_single().filter(|_| slice.ranges.len() == 1) {
             let key = member_key(prefix, suffix);
             let mut row = MergedRecord::default();
             memtables.iter().try_for_each(|entries| row.add_memtable(entries, &key))?;
             return Ok(CopiedRows::One(suffix, row));
         }
+
         let from = SeekPosition { token, key: member_key(prefix, direction.start(first)) };
         let cursors = memtables.iter().map(|entries| Box::new(entries.cursor(&from.key, direction)));
         let cursor = MergingCursor::with_direction(cursors, direction)?;
+
         if let Some(out) = out {
             self.visit(cursor, |key, row| out.push(&key[prefix.len()..], row))?;
             return Ok(CopiedRows::Done);
         }
+
         let mut batch = EntryBatch::default();
         self.visit(cursor, |key, row| batch.push(token, key, row, EntryPositions::default()))?;
         Ok(CopiedRows::Many(from, batch))
@@ -182,9 +191,11 @@ impl<'a> RowReader<'a> {
                         .map(move |s| SstCursor::within_token(s, from.clone(), direction, mode));
                     Box::new(ConcatCursor::new(cursors).within(member_key(prefix, &[ROW])))
                 };
-                let (single, chained) = match sstables.len() <= UNCHAINED_SSTABLES_MAX {
-                    true => (sstables, Vec::new()),
-                    false => (&sstables[..0], chains(sstables, direction)),
+
+                let (single, chained) = if sstables.len() <= UNCHAINED_SSTABLES_MAX {
+                    (sstables, Vec::new())
+                } else {
+                    (&sstables[..0], chains(sstables, direction))
                 };
                 let cursors = single.iter().map(open).chain(chained.into_iter().map(open_chain));
                 let cursors = cursors.chain([Box::new(BatchCursor::over(batch)) as Box<dyn Cursor>]);
@@ -209,12 +220,14 @@ impl<'a> RowReader<'a> {
         let mut hidden = 0;
         // Takes effect only if more may follow, which saves the coordinator a read that finds nothing.
         let mut limit: Option<Cut> = None;
+
         while cursor.advance()? {
             let is_read = |suffix: &&[u8]| self.cut.as_ref().is_none_or(|cut| cut.includes(suffix));
             let Some(suffix) = cursor.key().strip_prefix(prefix).filter(is_read) else { break };
             let is_passed = |range: &KeyRange| !direction.precedes(suffix, direction.end(range));
             direction.skip_while(&mut ranges, is_passed);
             let Some(start) = direction.first(ranges).map(|range| direction.start(range)) else { break };
+
             let is_wanted = !direction.precedes(suffix, start);
             if is_wanted && let Some(row) = self.filter.apply(cursor.key(), cursor.record())? {
                 if limit.is_some() {
@@ -223,22 +236,27 @@ impl<'a> RowReader<'a> {
                 }
                 visitor(cursor.key(), row);
                 self.position = self.position.max(cursor.position());
-                (rows, bytes) = (rows + 1, bytes + suffix.len() + row.len());
+                rows += 1;
+                bytes += suffix.len() + row.len();
                 if rows == slice.rows || bytes >= slice.bytes as usize {
                     limit = Some(Cut::after_row(suffix, slice.reversed));
                 }
                 continue;
             }
+
+            // Entries that are not returned have a limit too, or the work of one read would be unbounded.
             hidden += 1;
             if hidden == HIDDEN_ENTRIES_MAX {
                 self.cut = Some(Cut::after_row(suffix, slice.reversed));
                 break;
             }
-            match is_wanted {
-                true => self.filter.skip_covered(&mut cursor, direction),
-                false => cursor.skip(&member_key(prefix, start), ANY_TIME),
+            if is_wanted {
+                self.filter.skip_covered(&mut cursor, direction)
+            } else {
+                cursor.skip(&member_key(prefix, start), ANY_TIME)
             }
         }
+
         self.cut = self.cut.take().map(|cut| limit.unwrap_or(cut));
         Ok(())
     }

@@ -44,6 +44,7 @@ impl Engine {
         snapshot::check_name(name)?;
         let mut cached = self.snapshots.lock();
         cached.remove(name);
+
         let present = snapshot::list_dirs(&*self.fs)?;
         match present.iter().find(|(present, _)| present == name) {
             Some((_, true)) => {
@@ -55,10 +56,12 @@ impl Engine {
             Some((_, false)) => snapshot::clear(&*self.fs, name)?,
             None => {}
         }
+
         match only {
             Some(tables) => tables.iter().try_for_each(|table| self.flush(Some(*table)))?,
             None => self.flush(None)?,
         }
+
         let taken = self.take_snapshot(name, now, only, metadata).inspect_err(|_| {
             if let Err(error) = snapshot::clear(&*self.fs, name) {
                 tracing::warn!(name, %error, "failed to remove an incomplete snapshot; it will be removed at the next startup");
@@ -159,6 +162,7 @@ impl Engine {
         // A snapshot may have been added or removed externally, for example from a backup.
         let names = snapshot::names(&*self.fs)?;
         let mut known = std::mem::take(&mut *cached);
+
         for name in names {
             let before = known.remove(&name);
             let was_unreadable = before == Some(None);
@@ -177,6 +181,7 @@ impl Engine {
             };
             cached.insert(name, index);
         }
+
         Ok(cached.values().flatten().cloned().collect())
     }
 
@@ -211,6 +216,7 @@ impl Engine {
     ) -> Result<EngineSnapshot, EngineError> {
         let root = snapshot::snapshot_dir(name);
         create_dirs(&*self.fs, &root).map_err(|e| EngineError::io(format!("create {root}"), &e))?;
+
         // The marker is written before `mark_stale` lists the directories, so one of the two sees the other.
         if only.is_some() && document::read(&*self.fs, snapshot::RESTORED)?.is_some() {
             let path = join_path(&root, snapshot::STALE);
@@ -219,9 +225,11 @@ impl Engine {
                 .open(&path, OpenMode::Truncate)
                 .map_err(|e| EngineError::io(format!("create {path}"), &e))?;
         }
+
         // A copy, so that tables can be created and dropped while the files are linked.
         let listed = self.catalog.lock().clone();
-        let (mut catalog, mut tables) = (Catalog::new(), Vec::new());
+        let mut catalog = Catalog::new();
+        let mut tables = Vec::new();
         for (id, TableCatalogEntry { options, .. }) in
             listed.into_iter().filter(|(id, _)| only.is_none_or(|only| only.contains(id)))
         {
@@ -234,6 +242,7 @@ impl Engine {
             }
             catalog.insert(id, TableCatalogEntry { options, has_files: true });
         }
+
         document::write(
             &*self.fs,
             &join_path(&root, manifest::CATALOG),
@@ -243,6 +252,7 @@ impl Engine {
         if !metadata.is_empty() {
             document::write(&*self.fs, &join_path(&root, snapshot::METADATA), &metadata)?;
         }
+
         let snapshot = EngineSnapshot { name: name.to_owned(), created, tables };
         // The index is written last, because it makes the snapshot valid.
         snapshot::write_index(&*self.fs, &snapshot)?;
@@ -253,6 +263,7 @@ impl Engine {
     fn link_table(&self, table: &LsmTable, root: &str) -> Result<SnapshotTable, EngineError> {
         let dir = join_path(root, &table.dir);
         create_dirs(&*self.fs, &dir).map_err(|e| EngineError::io(format!("create {dir}"), &e))?;
+
         // Its flushed position stays zero, because a restore starts with an empty commit log.
         let mut manifest = Manifest::default();
         let mut sstables = Vec::new();
@@ -270,6 +281,7 @@ impl Engine {
                 sstables.push((sstable.sequence, sstable.file_bytes));
             }
         }
+
         manifest.sstables.sort_unstable();
         sstables.sort_unstable();
         // Writing the manifest fsyncs the directory, which also makes the links durable.

@@ -91,7 +91,9 @@ impl LsmState {
     /// Returns the table with only the SSTables that `keep` accepts.
     pub(super) fn with_sstables(&self, keep: impl Fn(&SsTable) -> bool) -> LsmState {
         let mut state = self.clone();
-        state.sstables.levels.iter_mut().for_each(|level| level.retain(|sstable| keep(sstable)));
+        for level in state.sstables.levels.iter_mut() {
+            level.retain(|sstable| keep(sstable));
+        }
         state
     }
 
@@ -134,6 +136,7 @@ impl SstLevels {
             let level = if sstable.has_known_range() { level } else { 0 };
             levels.levels[usize::from(level.min(LEVEL_MAX))].push(sstable);
         }
+
         let (level0, deeper) = levels.levels.split_at_mut(1);
         for level in deeper {
             level.sort_by_key(|s| (s.statistics.first, s.sequence));
@@ -152,6 +155,7 @@ impl SstLevels {
                 disjoint
             });
         }
+
         level0[0].sort_by_key(|s| s.sequence);
         levels
     }
@@ -212,11 +216,13 @@ pub(super) fn sstable_cursors<'a, C: Cursor + 'a>(
     let mut cursors = Vec::with_capacity(8);
     let boxed = |sstable| -> Box<dyn Cursor + 'a> { Box::new(create(sstable)) };
     let TokenRange { first, last } = range;
+
     if first == last {
         // The Bloom filters have every token, so they apply to a scan of one token.
         cursors.extend(sstables.to_search(last, None, mode).map(boxed));
         return cursors;
     }
+
     // Level 0 SSTables may overlap, so each needs its own cursor. Deeper levels need only one each.
     cursors.extend(sstables.level0().iter().filter(|s| s.tokens().overlaps(range)).map(boxed));
     for level in &sstables.levels[1..] {

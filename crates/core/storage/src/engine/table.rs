@@ -134,15 +134,19 @@ impl LsmTable {
         if !has_files && fs.open(&manifest::manifest_path(dir, id), OpenMode::Read).is_err() {
             return Ok(LsmTable::create(id, options, chunks));
         }
+
         let manifest = manifest::read_manifest(fs, dir, id)?;
         // Recovery discards log records based on this manifest, so it must be durable. It may be visible but
         // not yet synced if the process died in between.
         fs.sync_dir(dir).map_err(|e| EngineError::io(format!("sync {dir}"), &e))?;
+
         let mut sstables = Vec::with_capacity(manifest.sstables.len());
         for &(sequence, level) in &manifest.sstables {
             let path = manifest::sstable_path(&options.dir, id, sequence);
             sstables.push((level, Arc::new(SsTable::open(fs, &path, id, sequence, shared)?)));
         }
+
+        // Invariant R15: a file with the right name may still be another copy than the one that was listed.
         let is_replaced = sstables.iter().any(|(_, sstable)| {
             let both = sstable.fingerprint.zip(manifest.fingerprints.get(&sstable.sequence));
             both.is_some_and(|(found, listed)| found != *listed)
@@ -180,6 +184,7 @@ impl LsmTable {
             indexes: None,
             dropped_columns: options.dropped_columns[..].into(),
         };
+
         LsmTable {
             id,
             dir: options.dir.clone(),
@@ -416,6 +421,7 @@ impl LsmTable {
     pub(crate) fn publish(&self, context: &JobContext<'_>, edit: VersionEdit<'_>) -> Result<(), EngineError> {
         let mut flushed = self.flushed.lock();
         edit.assert_valid(&self.state.load(), context.log);
+
         let note =
             if edit.removed.is_empty() { self.ingestions.note.lock().to_vec() } else { edit.note.to_vec() };
         let VersionEdit { outputs, inputs, .. } = edit;
@@ -425,6 +431,7 @@ impl LsmTable {
         let rest = present.sstables.iter().filter(|(_, s)| !is_input(s.sequence));
         let mut sstables: Vec<_> = rest.map(|(level, s)| (level, s.clone())).chain(outputs).collect();
         sstables.sort_by_key(|(_, s)| s.sequence);
+
         let manifest = Manifest {
             next_sequence: self.next_sequence.load(Ordering::Relaxed),
             flushed: edit.flushed.map_or(*flushed, |f| f.end.max(*flushed)),
@@ -433,6 +440,7 @@ impl LsmTable {
             removals: present.removals.followed_by(edit.removals),
             note,
         };
+
         if self.gate.read().dropped {
             return Err(EngineError::UnknownTable(self.id));
         }
@@ -444,41 +452,57 @@ impl LsmTable {
             // The checkpoint stays due, and the caller of `Engine::checkpoint` reports a failure that lasts.
             tracing::debug!(dir = self.dir, %error, "failed to save the Merkle trees; will retry");
         }
+
         if let Err(error) = manifest::write_live_manifest(context.fs, &self.dir, self.id, &manifest) {
             self.checkpoint_due.store(true, Ordering::Relaxed);
             return Err(error);
         }
+
         *flushed = manifest.flushed;
         *self.ingestions.note.lock() = manifest.note.into();
         self.record_applied_horizons(&sstables, &kept, edit.purged);
-        {
-            // The gate serialises this read-modify-write of the state with `freeze`. It is not held during
-            // I/O.
-            let gate = self.gate.write();
-            if gate.dropped {
-                // `drop_table` has already subtracted this table's memtables from the total.
-                return Err(EngineError::UnknownTable(self.id));
-            }
-            let mut state = LsmState::clone(&self.state.load());
-            (state.sstables, state.removals) = (SstLevels::new(sstables), manifest.removals);
-            state.windows = state.windows.map(|counts| WindowCounts::new(counts.window, &state.sstables));
-            let keep = |f: &FrozenMemtable| {
-                edit.flushed.is_none_or(|done| !Arc::ptr_eq(&f.memtable, &done.memtable))
-            };
-            state.frozen.retain(keep);
-            self.state.store(Arc::new(state));
-        }
+        self.install_sstables(sstables, manifest.removals, edit.flushed)?;
+
         // Invariant R9: while holding the lock, so that no checkpoint combines the new SSTables with the old state.
         if let Some(observer) = context.observer.filter(|_| !edit.removed.is_empty()) {
-            edit.removed.iter().for_each(|range| observer.removed(self.id, *range));
+            for range in edit.removed.iter() {
+                observer.removed(self.id, *range);
+            }
             self.checkpoint_due.store(true, Ordering::Relaxed);
         }
+
         // Delete while holding the lock: a snapshot must find every file that the manifest lists.
         for input in inputs.iter().filter(|s| !kept.contains(&s.sequence)) {
             if let Err(error) = context.fs.remove(&input.path) {
                 tracing::warn!(path = input.path, %error, "failed to remove a compacted SSTable; it will be removed at the next startup");
             }
         }
+        Ok(())
+    }
+
+    /// Makes readers see `sstables` in place of the present ones and of the `flushed` memtable. Fails if the table was
+    /// dropped.
+    fn install_sstables(
+        &self,
+        sstables: Vec<(u8, Arc<SsTable>)>,
+        removals: manifest::Removals,
+        flushed: Option<&FrozenMemtable>,
+    ) -> Result<(), EngineError> {
+        // The gate serialises this read-modify-write of the state with `freeze`. It is not held during I/O.
+        let gate = self.gate.write();
+        if gate.dropped {
+            // `drop_table` has already subtracted this table's memtables from the total.
+            return Err(EngineError::UnknownTable(self.id));
+        }
+
+        let mut state = LsmState::clone(&self.state.load());
+        state.sstables = SstLevels::new(sstables);
+        state.removals = removals;
+        state.windows = state.windows.map(|counts| WindowCounts::new(counts.window, &state.sstables));
+        if let Some(flushed) = flushed {
+            state.frozen.retain(|frozen| !Arc::ptr_eq(&frozen.memtable, &flushed.memtable));
+        }
+        self.state.store(Arc::new(state));
         Ok(())
     }
 
@@ -516,11 +540,13 @@ impl LsmTable {
         if sstables.peek().is_none() {
             return Ok(());
         }
+
         // No write is in flight while the gate is held, so the observer knows of every write up to here.
         let observed = {
             let _gate = self.gate.write();
             context.log.end()
         };
+
         let stamp = || {
             // Invariant R9: the state was computed from reads, which also see writes that a crash could undo.
             let durable = context.log.commit()?;
@@ -533,6 +559,7 @@ impl LsmTable {
             let fingerprint = fingerprint(flushed, sstables, &state.dropped_columns);
             Ok(CheckpointStamp { fingerprint, observed: observed.min(needed), needed, segment })
         };
+
         let mut end = self.checkpoint_end.lock();
         let written =
             checkpoint::write(context.fs, &self.checkpoint_path(), (self.id, observer), end.take(), stamp);

@@ -42,7 +42,9 @@ impl TokenLocks {
 
     /// Waits until each mutex that was held at the call has been released.
     pub(crate) fn wait_for_holders(&self) {
-        self.0.iter().for_each(|mutex| drop(mutex.lock()));
+        for mutex in self.0.iter() {
+            drop(mutex.lock());
+        }
     }
 
     /// Starts to collect the writes of a key, until [`TokenLocks::unpin`] has been called as often.
@@ -94,7 +96,8 @@ impl TokenLocks {
     pub(crate) fn unload(&self, table: TableId) {
         for mutex in &self.0 {
             for pinned in mutex.lock().0.iter_mut().filter(|pinned| pinned.at.table == table) {
-                (pinned.record, pinned.is_loaded) = (None, false);
+                pinned.record = None;
+                pinned.is_loaded = false;
                 pinned.unloads += 1;
             }
         }

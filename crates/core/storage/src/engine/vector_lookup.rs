@@ -67,6 +67,7 @@ impl Engine {
         let state = table.state();
         let similarity = state.extractor(request.index).and_then(|extractor| extractor.similarity());
         let Some(similarity) = similarity else { return Ok(None) };
+
         let memtables = state.memtables().map(|memtable| &**memtable as &dyn CodeSource);
         let sstables = state.sstables.all().map(|sstable| &**sstable as &dyn CodeSource);
         let mut search = CodeSearch {
@@ -81,6 +82,7 @@ impl Engine {
             stale: 0,
             found: 0,
         };
+
         let outcome = search.run(request.tokens);
         table.stale_postings.count(search.stale, search.found);
         match outcome {
@@ -130,13 +132,15 @@ impl CodeSearch<'_> {
 
     fn score_pending(&mut self) -> Result<(), EngineError> {
         let mut pending = BinaryHeap::from(std::mem::take(&mut self.pending));
-        let (mut key, mut listed) = (Vec::new(), Vec::new());
+        let mut key = Vec::new();
+        let mut listed = Vec::new();
         while let Some((estimate, source, place)) = pending.pop() {
             let estimate = f64::from(f32::from_bits(sortable(estimate).cast_unsigned()));
             let is_hopeless = estimate < self.ranking.threshold() && self.codes > EXACT_CODES_MAX;
             if is_hopeless || self.bytes > SCORED_BYTES_MAX {
                 break;
             }
+
             let token = self.sources[source as usize].copy_row(self.query, place, &mut key, &mut listed)?;
             self.bytes += listed.len().max(ROW_BYTES_MIN);
             let Some(token) = token else { continue };
@@ -145,6 +149,7 @@ impl CodeSearch<'_> {
                 self.add_merged(token, &key)?;
             }
         }
+
         self.query.cutoff.set(self.ranking.threshold() as f32);
         Ok(())
     }

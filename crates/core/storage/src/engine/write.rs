@@ -190,6 +190,7 @@ impl Engine {
         self.check_backlog(table).inspect_err(|_| {
             table.writes_rejected.fetch_add(1, Ordering::Relaxed);
         })?;
+
         // Checked and decoded first, because nothing may fail after the write.
         let mut for_pins = Vec::new();
         SplitWrite::of(at.key, record)?.visit(|key, record| {
@@ -199,6 +200,7 @@ impl Engine {
             }
             check_key(key, record)
         })?;
+
         let position = self.put(table, at, record, durability)?;
         // Invariant V10: a pinned record includes every write.
         for (key, decoded) in for_pins {
@@ -233,6 +235,7 @@ impl Engine {
                 table.peek_state().frozen.iter().all(|frozen| frozen.end < position),
                 "replay would skip a write at a position that a frozen memtable covers"
             );
+
             let visible = match durability {
                 Durability::Synced => position,
                 Durability::Buffered => LogPosition::default(),
@@ -252,6 +255,7 @@ impl Engine {
                 self.log.close_permanently(reason.clone());
                 EngineError::Unconfirmed(reason)
             })?;
+
             if let Some(recent) = recent {
                 recent.add(logged.0, changes.into_iter());
             }

@@ -176,9 +176,12 @@ impl Arena {
                 self.chunks.len() - 1
             }
         };
+
+        // A dedicated chunk takes no further entries, whose offsets would not fit into an address.
         if length <= CHUNK_BYTES_MAX {
             self.open = Some(number);
         }
+
         let chunk = &mut self.chunks[number];
         let start = chunk.len();
         debug_assert!(start < CHUNK_BYTES_MAX, "the offset must fit into an address");
@@ -189,6 +192,7 @@ impl Arena {
             capacity: record_capacity,
             key_bytes: key.len() as u16,
         };
+
         let mut bytes = [0; HEADER_BYTES];
         header.write(&mut bytes);
         chunk.extend_from_slice(&bytes);
@@ -230,7 +234,8 @@ impl Arena {
     /// Makes `row` the record of the entry with this header, which the caller must then store.
     pub(super) fn attach(&mut self, header: &mut ArenaEntryHeader, row: OperandRow) {
         let index = u32::try_from(self.operand_rows.len()).expect("entries have 32-bit addresses");
-        (header.capacity, header.record_bytes) = (HAS_OPERANDS, index);
+        header.capacity = HAS_OPERANDS;
+        header.record_bytes = index;
         self.operand_rows.push(row);
     }
 
@@ -297,11 +302,13 @@ impl OperandRow {
     /// Adds a record, of which `view` was parsed.
     pub(super) fn push(&mut self, record: &[u8], view: &RecordView) {
         if let Some(merged) = self.merged.take() {
-            (self.base, self.operands) = (merged, Vec::new());
+            self.base = merged;
+            self.operands = Vec::new();
         }
         put_bytes(&mut self.operands, record);
         if self.operands.len() >= self.base.len() * OPERANDS_TO_BASE_MAX {
-            (self.base, self.operands) = (self.merge(), Vec::new());
+            self.base = self.merge();
+            self.operands = Vec::new();
         }
         self.written =
             view.written_min.min(*self.written.start())..=view.written_max.max(*self.written.end());

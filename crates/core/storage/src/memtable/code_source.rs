@@ -21,6 +21,7 @@ impl CodeSource for Memtable {
         visitor: &mut dyn FnMut(&[RowEstimate]) -> Result<(), EngineError>,
     ) -> Result<bool, EngineError> {
         let Some(index) = index_of(self, query) else { return Ok(self.is_empty()) };
+
         let mut estimates = Vec::new();
         let stripes = std::iter::successors(Some(tokens.first), |token| next_stripe(*token));
         for first in stripes.take_while(|first| *first <= tokens.last) {

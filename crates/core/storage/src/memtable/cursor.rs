@@ -49,10 +49,12 @@ impl MemtableScan {
         for index in shard_of(from.token)..=shard_of(self.last) {
             let shard = self.memtable.shards[index].read();
             for entries in shard.range(from.token, self.last) {
-                let (token, (count_before, bytes_before)) = (entries.token, batch.size());
+                let token = entries.token;
+                let (count_before, bytes_before) = batch.size();
                 if count_before >= self.expected.min(BATCH) || bytes_before >= BATCH_BYTES {
                     return Some(SeekPosition::start_of(token));
                 }
+
                 let start = if token == from.token { &from.key[..] } else { &[] };
                 let mut cursor = entries.cursor(start, Direction::Ascending);
                 if let Some((to, written_max)) = self.skipped.take_if(|(to, _)| to.token == token) {

@@ -124,18 +124,21 @@ impl KeyIndex {
         self.written_min = self.written_min.min(record.written_min);
         self.written_max = self.written_max.max(record.written_max);
         self.has_only_rows &= is_row(arena.key(at));
+
         if slot.offset == LEAF_ENTRIES_MAX {
             // An append leaves the full leaf as it is.
             debug_assert_eq!(slot.leaf + 1, self.leaves.len(), "only the last leaf is appended to");
             self.leaves.push(KeyLeaf::new(arena, vec![at], record.written_max));
             return;
         }
+
         let leaf = &mut self.leaves[slot.leaf];
         leaf.written_max = leaf.written_max.max(record.written_max);
         match slot.found {
             Some(_) => leaf.entries[slot.offset] = at,
             None => leaf.insert(arena, slot.offset, at),
         }
+
         if leaf.entries.len() > LEAF_ENTRIES_MAX {
             let halves: [_; 2] = leaf.entries.split_at(LEAF_ENTRIES_MAX / 2).into();
             let halves = halves.map(|half| KeyLeaf::new(arena, half.to_vec(), leaf.written_max));

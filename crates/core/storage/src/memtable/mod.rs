@@ -132,6 +132,7 @@ impl Memtable {
         if let Some(floor) = stored.floor_max() {
             self.floor_max.fetch_max(floor.0, Ordering::AcqRel);
         }
+
         let mut shard = self.shards[shard_of(token)].write();
         let before = shard.bytes();
         let mut index_bytes = 0;
@@ -140,10 +141,12 @@ impl Memtable {
             if self.start.load(Ordering::Relaxed) > logged.0 {
                 self.start.fetch_min(logged.0, Ordering::AcqRel);
             }
+
             let positions = EntryPositions { visible, changed: logged };
-            let effect = match self.indexes.is_empty() {
-                true => shard.merge(&self.pool, token, key, record, positions)?,
-                false => self.merge_indexed(&mut shard, token, key, record, positions, &mut index_bytes)?,
+            let effect = if self.indexes.is_empty() {
+                shard.merge(&self.pool, token, key, record, positions)?
+            } else {
+                self.merge_indexed(&mut shard, token, key, record, positions, &mut index_bytes)?
             };
             if effect != MergeEffect::Unchanged {
                 on_change(key, record);
@@ -155,6 +158,7 @@ impl Memtable {
             }
             Ok(())
         })?;
+
         let grown = shard.bytes() - before + index_bytes;
         drop(shard);
         if grown > 0 {
@@ -207,6 +211,8 @@ impl Memtable {
 
 impl Drop for Memtable {
     fn drop(&mut self) {
-        self.shards.iter_mut().for_each(|shard| self.pool.recycle(&mut shard.get_mut().arena));
+        for shard in self.shards.iter_mut() {
+            self.pool.recycle(&mut shard.get_mut().arena);
+        }
     }
 }

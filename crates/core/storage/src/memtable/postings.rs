@@ -94,10 +94,12 @@ impl MemtableIndex {
         if self.extractor.similarity().is_some() {
             return self.add_codes(token, key, old, record);
         }
+
         let new = &self.terms(key, record);
         if old == new {
             return 0;
         }
+
         let mut stripe = self.stripe(token).write();
         for term in old.without(new) {
             if stripe.postings.remove(&(term, token, key.into())) {
@@ -109,6 +111,8 @@ impl MemtableIndex {
                 stripe.bytes += POSTING_BYTES + key.len();
             }
         }
+
+        // The size of a memtable never falls, so only growth beyond the peak counts.
         let grown = stripe.bytes.saturating_sub(stripe.peak_bytes);
         stripe.peak_bytes += grown;
         grown as u64
@@ -142,12 +146,15 @@ impl MemtableIndex {
             postings.map(|(_, token, key)| (*token, &**key))
         };
         let copy = |(token, key)| SeekPosition::at(token, key);
+
         if terms.start() == terms.end() {
             let term = AbbreviatedTerm::new(terms.start());
             return Some(
                 between((term, from.token, from.key[..].into()), term).take(limit).map(copy).collect(),
             );
         }
+
+        // Postings are ordered by term, so all those of a range must be read to order them by key.
         let first = (AbbreviatedTerm::with_hash(terms.start(), 0), Token(0), Box::default());
         let mut postings = between(first, AbbreviatedTerm::with_hash(terms.end(), u64::MAX));
         let is_unread = |key: &(Token, &[u8])| *key >= (from.token, &from.key[..]);

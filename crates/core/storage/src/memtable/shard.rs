@@ -91,6 +91,7 @@ impl Shard {
                 .map(|at| (at, MergeEffect::Inserted))
                 .ok_or_else(|| full(arena)),
         };
+
         let slot = match tree.find_mut(token) {
             Ok(slot) => slot,
             Err(place) => {
@@ -98,6 +99,7 @@ impl Shard {
                 return Ok(MergeEffect::Inserted);
             }
         };
+
         let number = match *slot {
             TokenSlot::One(at) if arena.key(at) == key => {
                 let (at, effect) = store(arena, Some(at))?;
@@ -105,6 +107,7 @@ impl Shard {
                 return Ok(effect);
             }
             TokenSlot::One(at) => {
+                // A token gets an index only with its second key.
                 let number = u32::try_from(indexes.len()).map_err(|_| full(arena))?;
                 let first = RecordView::parse(arena.record(at, &arena.header(at))).map_err(corrupt)?;
                 indexes.push(KeyIndex::new(arena, at, &first));
@@ -114,6 +117,7 @@ impl Shard {
             }
             TokenSlot::Many(number) => number,
         };
+
         let index = &mut indexes[number as usize];
         let place = index.find(arena, key);
         let view = RecordView::parse(record).map_err(corrupt)?;
@@ -150,6 +154,7 @@ fn merge_entry(
     // Raised even if the stored record wins the merge, and never lowered by a buffered write: readers must
     // wait for every synced write that the entry covers.
     header.positions.visible = header.positions.visible.max(positions.visible);
+
     if arena.operand_row(&header).is_none() && needs_operands(arena.record(at, &header), record) {
         let base = arena.record(at, &header);
         let row = OperandRow::new(base, &RecordView::parse(base).map_err(corrupt)?);
@@ -161,6 +166,7 @@ fn merge_entry(
         arena.set_header(at, &header);
         return Ok((at, MergeEffect::Updated));
     }
+
     let stored = arena.record(at, &header);
     let new: &[u8] = match join(stored, record, scratch).map_err(corrupt)? {
         JoinResult::Second if record != stored => record,
@@ -170,6 +176,7 @@ fn merge_entry(
             return Ok((at, MergeEffect::Unchanged));
         }
     };
+
     header.positions.changed = positions.changed;
     let is_long = new.len() > SCRATCH_BYTES_MAX;
     let moved = if new.len() > header.capacity as usize {
@@ -185,6 +192,8 @@ fn merge_entry(
         arena.set_header(at, &header);
         at
     };
+
+    // A large buffer is kept only for as long as the records need it.
     if scratch.capacity() > SCRATCH_BYTES_MAX && !is_long {
         *scratch = Vec::new();
     }

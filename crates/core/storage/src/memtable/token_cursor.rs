@@ -96,6 +96,7 @@ impl<'a> TokenEntries<'a> {
                 (entries, leaves, current.written_max, index.written_max)
             }
         };
+
         TokenCursor {
             token: self.token,
             arena: self.arena,
@@ -140,7 +141,8 @@ impl TokenCursor<'_> {
         }
         let Some(&at) = self.direction.take(&mut self.entries) else { return false };
         let header = self.arena.header(at);
-        (self.key, self.operand_row) = (self.arena.key(at), self.arena.operand_row(&header));
+        self.key = self.arena.key(at);
+        self.operand_row = self.arena.operand_row(&header);
         if self.operand_row.is_none() {
             self.record = self.arena.record(at, &header);
         }
@@ -151,7 +153,8 @@ impl TokenCursor<'_> {
     fn next_leaf(&mut self) {
         self.entries = &[];
         if let Some(leaf) = self.direction.take(&mut self.leaves) {
-            (self.entries, self.leaf_written_max) = (&leaf.entries, leaf.written_max);
+            self.entries = &leaf.entries;
+            self.leaf_written_max = leaf.written_max;
         }
     }
 

@@ -79,7 +79,8 @@ impl TokenMap {
             self.leaves.insert(leaf + 1, upper);
             // A token between the halves is below the new separator, so it joins the lower one.
             if offset > HALF {
-                (leaf, offset) = (leaf + 1, offset - HALF);
+                leaf += 1;
+                offset -= HALF;
             }
         }
         self.leaves[leaf].insert(offset, (token, slot));
@@ -96,7 +97,8 @@ impl TokenMap {
 /// Returns the same as [`slice::partition_point`], without making each load wait for the one before.
 #[inline]
 fn count_leading<T>(items: &[T], is_leading: impl Fn(&T) -> bool) -> usize {
-    let (mut start, mut length) = (0, items.len());
+    let mut start = 0;
+    let mut length = items.len();
     while length > COUNTED_MAX {
         let half = length / 2;
         start += half * usize::from(is_leading(&items[start + half]));

@@ -130,6 +130,7 @@ pub(crate) fn visit_with(
             (Err(_), Some(lost)) => lost.lock().push((file.path.clone(), TokenRange::ALL)),
         }
     }
+
     let open = |(sstable, ranges): SstSelection| {
         ranges.into_iter().map(move |TokenRange { first, last }| {
             let start = if first == from.token { from.clone() } else { SeekPosition::start_of(first) };
@@ -145,6 +146,7 @@ pub(crate) fn visit_with(
     if let Some(unwritten) = unwritten {
         cursors.push(Box::new(unwritten));
     }
+
     let mut merge = MergingCursor::new(cursors)?;
     // A restore must not write a covered row and rely on its tombstone, which may be purged before the row arrives.
     let mut filter = RangeFilter::default();

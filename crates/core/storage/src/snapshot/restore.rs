@@ -61,6 +61,7 @@ pub fn restore(fs: &dyn Fs, name: &str, now: Micros) -> Result<EngineSnapshot, E
         io::ErrorKind::WouldBlock => EngineError::Locked(format!("{LOCK} is locked: stop the node first")),
         _ => EngineError::io(format!("lock {LOCK}"), &e),
     })?;
+
     if let Some(plan) = SnapshotRestorePlan::read(fs)?
         && plan.name != name
         && plan.phase != SnapshotRestorePhase::Installed
@@ -70,9 +71,11 @@ pub fn restore(fs: &dyn Fs, name: &str, now: Micros) -> Result<EngineSnapshot, E
             "the restore of snapshot {pending} was interrupted: run it again to completion first"
         )));
     }
+
     let snapshot = read_index(fs, name)?
         .ok_or_else(|| EngineError::Rejected(format!("there is no snapshot {name} in {DIR}/")))?;
     check(fs, &snapshot)?;
+
     // The marker precedes the plan, so that a node never starts on restored data without noticing.
     let mark = mark_restored(fs, Some(snapshot.created), now);
     mark.map_err(|e| EngineError::io(format!("write {RESTORED}"), &e))?;
@@ -109,6 +112,7 @@ pub fn restore_times(fs: &dyn Fs) -> io::Result<(Option<Micros>, Option<Micros>)
 pub(crate) fn resume(fs: &dyn Fs) -> Result<bool, EngineError> {
     let Some(mut plan) = SnapshotRestorePlan::read(fs)? else { return Ok(false) };
     let io = |what: &'static str| move |e: io::Error| EngineError::io(what, &e);
+
     if plan.phase == SnapshotRestorePhase::SaveCurrent {
         save_live_files(fs).map_err(io("save the files that the restore replaces"))?;
         // The new phase must be durable before any live file is removed. Otherwise a retry would save a
@@ -116,6 +120,7 @@ pub(crate) fn resume(fs: &dyn Fs) -> Result<bool, EngineError> {
         plan.phase = SnapshotRestorePhase::Install;
         plan.write(fs)?;
     }
+
     if plan.phase == SnapshotRestorePhase::Install {
         let snapshot = read_index(fs, &plan.name)?;
         let snapshot = snapshot.ok_or_else(|| {
@@ -125,6 +130,7 @@ pub(crate) fn resume(fs: &dyn Fs) -> Result<bool, EngineError> {
             );
             EngineError::Rejected(text)
         })?;
+
         // This also removes what an interrupted attempt installed, so the phase can be repeated.
         remove_live_files(fs).map_err(io("remove the files that the restore replaces"))?;
         install(fs, &snapshot)?;
@@ -244,11 +250,13 @@ fn install(fs: &dyn Fs, snapshot: &EngineSnapshot) -> Result<(), EngineError> {
             })
         };
         links().map_err(|e: io::Error| EngineError::io(format!("restore {}", table.dir), &e))?;
+
         // The commit log starts over, so no position in it has been flushed.
         let manifest = manifest::read_manifest(fs, &from, table.table)?;
         let manifest = Manifest { flushed: LogPosition(0), ..manifest };
         manifest::write_live_manifest(fs, &table.dir, table.table, &manifest)?;
     }
+
     let catalog = manifest::read_catalog(fs, &root)?.unwrap_or_default();
     manifest::write_live_catalog(fs, &catalog)?;
     Ok(())

@@ -101,6 +101,7 @@ impl BlockBuilder {
         let (first, last) = self.first().zip(self.last()).map_or((0, 0), |(f, l)| (f.0, l.0));
         let count = self.entries.len();
         let span = last - first;
+
         let mut offsets = Vec::with_capacity(count + 1);
         let mut data_bytes = 0;
         for (suffix_bytes, stored) in self.stored_entries() {
@@ -109,6 +110,7 @@ impl BlockBuilder {
         }
         data_bytes += record.len();
         offsets.push(data_bytes);
+
         let log = data_bytes.checked_ilog2().map_or(1, |log| log + 1);
         // Use narrow slots if the largest token delta and offset fit into 64 bits together; 0 selects wide
         // slots.
@@ -119,12 +121,14 @@ impl BlockBuilder {
         out.extend_from_slice(
             &header.expect("a block must be smaller than 4 GiB and its key prefix shorter than 64 KiB"),
         );
+
         let width = slot_bytes(offset_bits);
         out.resize(HEADER_BYTES + (count + 1) * width, 0);
         let tokens = self.entries.iter().map(|e| e.token - first).chain([span]);
         for (slot, (token, offset)) in out[HEADER_BYTES..].chunks_exact_mut(width).zip(tokens.zip(offsets)) {
             put_slot(slot, offset_bits, token, offset);
         }
+
         out.reserve(self.prefix + data_bytes + count * position_bytes);
         out.extend_from_slice(&self.bytes[..self.prefix]);
         for (suffix_bytes, stored) in self.stored_entries() {
@@ -135,6 +139,7 @@ impl BlockBuilder {
         for entry in &self.entries {
             out.extend_from_slice(&entry.changed.0.to_le_bytes()[..position_bytes]);
         }
+
         self.entries.clear();
         self.bytes.clear();
     }
@@ -231,6 +236,7 @@ impl BlockHeader {
         if count == 0 || offset_bits >= 64 || header[7] > 8 || data > bytes.len() {
             return None;
         }
+
         Some(BlockHeader {
             count,
             first: u64_at(header, 8)?,
@@ -432,9 +438,9 @@ pub(super) mod tests {
 
     pub(crate) fn build(entries: &[(u64, Vec<u8>, Vec<u8>)]) -> Vec<u8> {
         let mut builder = BlockBuilder::default();
-        entries
-            .iter()
-            .for_each(|(token, key, record)| builder.push(Token(*token), key, record, LogPosition(*token)));
+        for (token, key, record) in entries.iter() {
+            builder.push(Token(*token), key, record, LogPosition(*token));
+        }
         let mut raw = b"old".to_vec();
         builder.take(&mut raw);
         assert!(builder.first().is_none());

@@ -23,14 +23,17 @@ impl CodeSource for SsTable {
             return Ok(true);
         }
         let Some(stored) = self.secondary_index(query.index) else { return Ok(false) };
+
         let index = self.index(MODE)?;
         let wanted =
             index.find(tokens.first, &[]).unwrap_or(0)..index.last_of(tokens.last).map_or(0, |last| last + 1);
+
         let mut estimates = Vec::new();
         for segment in &stored.segments {
             if segment.data_blocks.end <= wanted.start || wanted.end <= segment.data_blocks.start {
                 continue;
             }
+
             let loaded = self.load_segment(segment, MODE)?;
             let blocks = &loaded.1.blocks;
             let block_of = |posting: Posting| segment.data_blocks.start.saturating_add(posting.block.into());
@@ -39,6 +42,7 @@ impl CodeSource for SsTable {
                 let block = block_of(posting);
                 wanted.contains(&block).then_some(((block as u64) << u16::BITS) | u64::from(posting.entry))
             };
+
             let before = |end: usize| blocks.partition_point(|block| block_of(block.posting) < end);
             let (first, end) = (before(wanted.start).saturating_sub(1), before(wanted.end));
             for (number, block) in blocks.iter().enumerate().take(end).skip(first) {

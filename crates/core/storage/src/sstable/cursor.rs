@@ -116,6 +116,7 @@ impl SstCursor {
         // A scan that resumes after a key has already used its cache budget.
         let fills = policy.mode() != ReadMode::Background && from.key.is_empty();
         let cache_budget = if fills { CACHE_FILL_BLOCKS_MAX } else { 0 };
+
         SstCursor {
             table,
             from,
@@ -176,7 +177,8 @@ impl SstCursor {
         blocks: std::ops::Range<usize>,
         entry: usize,
     ) -> Result<(), EngineError> {
-        (self.policy, self.blocks) = (BlockReadMode::Cached(self.policy.mode()), Some(blocks));
+        self.policy = BlockReadMode::Cached(self.policy.mode());
+        self.blocks = Some(blocks);
         self.next_block()?;
         self.entries.start = self.entries.start.max(entry);
         Ok(())
@@ -197,6 +199,7 @@ impl SstCursor {
         if self.blocks.is_none() {
             self.blocks = Some(self.first_blocks(&table)?);
         }
+
         while let Some(number) = self.blocks.as_mut().and_then(|blocks| self.direction.next(blocks)) {
             match self.load_block(&table, number) {
                 Ok(()) => {
@@ -204,7 +207,9 @@ impl SstCursor {
                     let block = self.shape.with_bytes(self.bytes());
                     key.clear();
                     key.extend_from_slice(block.prefix());
-                    (self.number, self.prefix, self.key) = (number, key.len(), key);
+                    self.number = number;
+                    self.prefix = key.len();
+                    self.key = key;
                     self.seek_in_block();
                     return Ok(true);
                 }
@@ -255,6 +260,7 @@ impl SstCursor {
         if self.last < statistics.first || self.from.token > statistics.last {
             return Ok(0..0);
         }
+
         match table.index(self.policy.mode()) {
             Ok(index) => {
                 let start = index.find(self.from.token, &self.from.key);
@@ -284,11 +290,13 @@ impl SstCursor {
             self.source = BlockSource::Cached(block);
             return Ok(());
         }
+
         let range = self.read(table, number)?;
         let offset = self.window.offset + range.start as u64;
         let corrupt = || table.corrupt_block(number);
         let stored = self.window.bytes.get(range.clone()).unwrap_or_default();
         let part = SstPart::check(stored, table.salt(), offset).ok_or_else(corrupt)?;
+
         if self.cache_budget > 0 {
             self.cache_budget -= 1;
             let block =
@@ -301,6 +309,7 @@ impl SstCursor {
             part.unpack(&mut self.raw).ok_or_else(corrupt)?;
             self.source = BlockSource::Raw;
         }
+
         self.shape = BlockHeader::parse(self.bytes()).ok_or_else(corrupt)?;
         Ok(())
     }
@@ -312,6 +321,7 @@ impl SstCursor {
         if let Some(range) = self.window.find(offset, length) {
             return Ok(range);
         }
+
         let window = &mut self.window;
         let last = self.blocks.as_ref().map_or(number, |blocks| blocks.end.saturating_sub(1));
         let end = index.read_ahead_end(number, last, window.ahead);
@@ -319,12 +329,17 @@ impl SstCursor {
         if window.bytes.len() < filled {
             window.bytes.resize(filled, 0);
         }
+        // A failed read must not leave the buffer valid for its old offset.
         window.filled = 0;
         table.read_in_mode(offset, &mut window.bytes[..filled], self.policy.mode())?;
-        (window.offset, window.filled) = (offset, filled);
+        window.offset = offset;
+        window.filled = filled;
+
+        // A scrub does not read ahead, so that an unreadable block does not take its neighbours with it.
         if self.lost.is_some() {
             return Ok(0..length);
         }
+
         // Double the read-ahead as the scan continues.
         let is_streamed = self.policy == BlockReadMode::Streamed;
         window.ahead = (filled * 2).min(if is_streamed { READ_AHEAD_BYTES } else { SCAN_READ_BYTES_MAX });
@@ -350,16 +365,20 @@ impl Cursor for SstCursor {
                 }
                 return Ok(false);
             };
+
             let Some(place) = self.shape.with_bytes(self.bytes()).entry(next) else {
                 self.entries = 0..0;
                 self.skip_or_fail(self.number, self.table.corrupt_block(self.number))?;
                 continue;
             };
             if !(self.from.token..=self.last).contains(&place.token) {
-                (self.blocks, self.entries) = (Some(0..0), 0..0);
+                self.blocks = Some(0..0);
+                self.entries = 0..0;
                 return Ok(false);
             }
-            (self.entry, self.current) = (next, place);
+
+            self.entry = next;
+            self.current = place;
             if self.prefix > 0 {
                 let mut key = std::mem::take(&mut self.key);
                 key.truncate(self.prefix);
@@ -374,11 +393,13 @@ impl Cursor for SstCursor {
         let token = self.current.token;
         let number = self.number;
         let Ok(index) = self.table.index(ReadMode::Memory) else { return };
+
         let is_all_older = self.table.statistics.written_max <= written_max;
         let may_be_newer = |block: &usize| index.written_max(*block, token).is_none_or(|at| at > written_max);
         if !is_all_older && may_be_newer(&number) {
             return;
         }
+
         let Some(target) = index.find(token, to) else { return };
         let newer = match self.direction {
             _ if is_all_older => None,
@@ -388,6 +409,7 @@ impl Cursor for SstCursor {
         if let Some(block) = newer {
             return self.continue_at(block);
         }
+
         self.from = SeekPosition::at(token, to);
         if target == number { self.seek_in_block() } else { self.continue_at(target) }
     }

@@ -67,7 +67,9 @@ impl Filter {
         for hash in hashes {
             let at = hash.line(lines.len());
             let line = &mut lines[at].0;
-            hash.bits().for_each(|bit| line[bit / 64] |= 1 << (bit % 64));
+            for bit in hash.bits() {
+                line[bit / 64] |= 1 << (bit % 64);
+            }
         }
         Filter { lines }
     }

@@ -82,6 +82,7 @@ pub fn part(data: &[u8]) {
     if let Some(part) = SstPart::parse(data) {
         unpack(&part);
     }
+
     let mut sealed = Vec::new();
     seal_plain(&mut sealed, data, 1, 2);
     assert_eq!(
@@ -89,6 +90,7 @@ pub fn part(data: &[u8]) {
         Some(data),
         "a sealed part must round-trip"
     );
+
     let _ = BlockPage { blocks: data.to_vec().into(), resume: None }.visit(&mut |_, _, _| Ok(()));
     let _ = pack::unpack(data, &mut vec![0; data.len() * 2]);
 }
@@ -136,7 +138,8 @@ fn reseal_part(bytes: &mut [u8], salt: u64, offset: u64, length: u64) {
 
 /// Returns `data` as a page of blocks, with the checksums of all its parts corrected.
 pub fn resealed_page(data: &[u8]) -> BlockPage {
-    let (mut blocks, mut at) = (data.to_vec(), 0);
+    let mut blocks = data.to_vec();
+    let mut at = 0;
     while let Some(length) = u32_at(data, at) {
         at += size_of::<u32>();
         reseal_part(&mut blocks, PAGE_SALT, at as u64, length.into());
@@ -151,11 +154,13 @@ fn resealed(data: &[u8]) -> Vec<u8> {
     let footer = with_valid_checksum(&data[footer_at..]);
     bytes[footer_at..].copy_from_slice(&footer);
     let Ok(footer) = Footer::decode(&footer, "f", footer_at as u64) else { return bytes };
+
     let mut reseal = |offset: u64, length: u64| reseal_part(&mut bytes, footer.salt, offset, length);
     let raw = |handle: super::BlockHandle| {
         let part = data.get(usize::try_from(handle.offset).ok()?..usize::try_from(handle.end()?).ok()?)?;
         part.get(..part.len().checked_sub(TRAILER_BYTES)?)
     };
+
     reseal(footer.directory.offset, footer.directory.bytes);
     let directory = raw(footer.directory).and_then(|raw| decode_directory(raw, footer.index.offset));
     for segment in directory.iter().flatten().flat_map(|index| &index.segments) {
@@ -166,6 +171,7 @@ fn resealed(data: &[u8]) -> Vec<u8> {
             reseal(block.handle.offset, block.handle.bytes);
         }
     }
+
     reseal(footer.index.offset, footer.index.bytes);
     reseal(footer.filter.offset, footer.filter.bytes);
     if let Some(index) = raw(footer.index).and_then(|raw| Index::decode(raw, footer.index.offset)) {
@@ -187,6 +193,7 @@ fn read(fs: &dyn Fs, data: &[u8]) {
         return;
     };
     let table = Arc::new(table);
+
     let all = |blocks| {
         let from = SeekPosition::start_of(Token(0));
         collect(&mut SstCursor::new(table.clone(), from, Token(u64::MAX), blocks))
@@ -198,6 +205,7 @@ fn read(fs: &dyn Fs, data: &[u8]) {
             let _ = table.get_with(*token, key, ReadMode::Blocking, <[u8]>::to_vec);
         }
     }
+
     for index in table.secondary_indexes() {
         for terms in [vec![1]..=vec![1], vec![0]..=vec![1], vec![0]..=vec![u8::MAX]] {
             let from = SeekPosition::start_of(Token(1));
@@ -211,12 +219,15 @@ fn read(fs: &dyn Fs, data: &[u8]) {
             ));
         }
     }
-    let (from, lost) = (SeekPosition::start_of(Token(0)), UnreadableSstRanges::default());
+
+    let from = SeekPosition::start_of(Token(0));
+    let lost = UnreadableSstRanges::default();
     let mut salvage =
         SstCursor::new(table.clone(), from, Token(u64::MAX), BlockReadMode::Streamed).skip_corruption(&lost);
     let saved = collect(&mut salvage).expect("a salvage cursor must not fail");
     let whole = entries == Ok(saved) && lost.lock().is_empty();
     assert!(entries.is_err() || whole, "salvage must not lose entries of a readable SSTable");
+
     let mut verifier = SstVerifier::new(table.clone());
     while verifier.step(1 << 16) > 0 {}
     assert!(verifier.corruptions.iter().all(|found| found.what == SECONDARY_INDEX) || table.is_corrupt());

@@ -84,6 +84,7 @@ impl Index {
         if count == 0 || lengths.len() != count || !gaps.keys().all(has_block) || !separators.is_valid() {
             return None;
         }
+
         let gap = |block| gaps.get(&block).copied().unwrap_or(0);
         let mut end = 0u64;
         let ends = lengths.iter().enumerate().map(|(block, length)| {
@@ -91,11 +92,13 @@ impl Index {
             Some(end)
         });
         let ends = ends.collect::<Option<Vec<u64>>>()?;
+
         let starts = first.iter().enumerate().map(|(block, token)| (token, separators.key(block)));
         let sorted = starts.is_sorted_by(|a, b| a < b) && ends.is_sorted_by(|a, b| a < b) && ends[0] > 0;
         if !sorted || end.checked_add(gap(count)) != Some(blocks_end) {
             return None;
         }
+
         first.shrink_to_fit();
         separators.keys.shrink_to_fit();
         separators.blocks.shrink_to_fit();
@@ -295,7 +298,8 @@ impl LargestPartitions {
             self.listed.insert(rank, self.current.clone());
             self.listed.truncate(LISTED_MAX);
         }
-        (self.current.records, self.current.bytes) = (0, 0);
+        self.current.records = 0;
+        self.current.bytes = 0;
         &self.listed
     }
 }
@@ -327,11 +331,15 @@ mod tests {
         #[test]
         fn index_lookup_matches_binary_search(mut first in prop::collection::vec(any::<u64>(), 1..400), low in 0u32..64, probe in any::<u64>()) {
             // Some cases cluster the tokens at the low end.
-            first.iter_mut().for_each(|t| *t >>= low);
+            for t in first.iter_mut() {
+                *t >>= low;
+            }
             first.sort_unstable();
             first.dedup();
             let mut builder = IndexBuilder::default();
-            first.iter().for_each(|&t| builder.push(Token(t), 2));
+            for &t in first.iter() {
+                builder.push(Token(t), 2);
+            }
             let end = first.len() as u64 * 2;
             let index = Index::decode(&builder.encode(&[]), end).expect("well-formed");
             prop_assert_eq!(Index::decode(&builder.encode(&[]), end + 1), None);

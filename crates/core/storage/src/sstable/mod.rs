@@ -151,6 +151,7 @@ impl SsTable {
         let file = file.ok_or_else(|| EngineError::corrupt(path, 0, "SSTable is missing"))?;
         // The kernel's readahead would double the cost of point reads. Cursors read ahead by themselves.
         file.advise(Advice::Random);
+
         let file_bytes = file.length().map_err(io)?;
         let footer_at = file_bytes.saturating_sub(FOOTER_BYTES as u64);
         let mut bytes = [0; FOOTER_BYTES];
@@ -165,6 +166,7 @@ impl SsTable {
                 None
             }
         };
+
         // If the direct handle cannot be opened, the buffered one is used instead.
         let direct = shared.direct_reads.then(|| fs.open(path, OpenMode::ReadDirect).ok()).flatten();
         shared.file_bytes.fetch_add(file_bytes, Ordering::Relaxed);
@@ -187,6 +189,7 @@ impl SsTable {
             corrupt: AtomicBool::new(false),
             corruptions: Mutex::default(),
         };
+
         if footer.is_none() {
             opened.report_corruption(footer_at, FOOTER);
         }
@@ -272,7 +275,9 @@ impl SsTable {
         if let Some(parts) = self.parts.get() {
             return Ok(parts);
         }
-        let (mut index, mut filter) = (None, None);
+
+        let mut index = None;
+        let mut filter = None;
         if let Some(footer) = &self.footer {
             index = self.decode_part(footer.index, |raw| Index::decode(raw, footer.index.offset))?;
             if index.is_none() {
@@ -283,6 +288,7 @@ impl SsTable {
                 self.report_corruption(footer.filter.offset, FILTER);
             }
         }
+
         let pins = Arc::new(Pins::new(index.as_ref().map_or(0, Index::blocks)));
         Ok(self.parts.get_or_init(|| IndexAndFilter { index, filter, pins }))
     }

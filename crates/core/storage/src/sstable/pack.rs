@@ -45,8 +45,11 @@ impl PackedColumns {
         let mut differences = [0; FRONT_BYTES_MAX];
         for row in rows {
             let pairs = columns.bytes[..width].iter().zip(&row[..width]);
-            differences.iter_mut().zip(pairs).for_each(|(d, (a, b))| *d |= a ^ b);
+            for (d, (a, b)) in differences.iter_mut().zip(pairs) {
+                *d |= a ^ b;
+            }
         }
+
         for at in (0..width).filter(|&at| differences[at] != 0) {
             match columns.runs[..columns.count].last_mut() {
                 Some((_, end)) if at - usize::from(*end) < SAME_MIN => *end = at as u8 + 1,
@@ -76,6 +79,7 @@ impl PackedColumns {
     fn decode(input: &mut &[u8]) -> Option<PackedColumns> {
         let &[width, count] = input.split_off(..2)? else { return None };
         let (width, count) = (usize::from(width), usize::from(count));
+
         let mut bytes = [0; FRONT_BYTES_MAX];
         let mut runs = [(0, 0); RUNS_MAX];
         let places = input.split_off(..2 * count)?.as_chunks().0;
@@ -89,6 +93,7 @@ impl PackedColumns {
                 return None;
             }
         }
+
         let rest = bytes.get_mut(same..width)?;
         rest.copy_from_slice(input.split_off(..rest.len())?);
         Some(PackedColumns { width, bytes, runs, count })
@@ -131,9 +136,11 @@ pub(crate) fn pack(raw: &[u8], out: &mut Vec<u8>) -> Option<()> {
         before = place.token;
         entries.push((numbers, suffix, record));
     }
+
     let numbers = PackedColumns::compare(NUMBERS_BYTES, entries.iter().map(|e| &e.0[..]));
     let front = entries.iter().map(|e| e.2.len()).min()?.min(FRONT_BYTES_MAX);
     let fronts = PackedColumns::compare(front, entries.iter().map(|e| e.2));
+
     out.clear();
     out.push(block.offset_bits());
     put_varint(out, count as u64);
@@ -142,6 +149,7 @@ pub(crate) fn pack(raw: &[u8], out: &mut Vec<u8>) -> Option<()> {
     numbers.encode(out);
     fronts.encode(out);
     out.extend_from_slice(block.prefix());
+
     for (own, suffix, record) in &entries {
         numbers.pick(own, out);
         out.extend_from_slice(suffix);
@@ -157,24 +165,30 @@ pub(crate) fn pack(raw: &[u8], out: &mut Vec<u8>) -> Option<()> {
 pub(crate) fn unpack(mut packed: &[u8], out: &mut [u8]) -> Option<()> {
     let input = &mut packed;
     let offset_bits = *input.split_off_first()?;
-    let (count, prefix) = (length(input)?, length(input)?);
+    let count = length(input)?;
+    let prefix = length(input)?;
     let first = u64_at(input.split_off(..8)?, 0)?;
-    let (numbers, fronts) = (PackedColumns::decode(input)?, PackedColumns::decode(input)?);
+    let numbers = PackedColumns::decode(input)?;
+    let fronts = PackedColumns::decode(input)?;
     let width = slot_bytes(offset_bits);
     if numbers.width != NUMBERS_BYTES || offset_bits >= 64 {
         return None;
     }
+
     let (head, rest) = out.split_first_chunk_mut::<HEADER_BYTES>()?;
     let (slots, rest) = rest.split_at_mut_checked(count.checked_add(1)?.checked_mul(width)?)?;
     let (shared, data) = rest.split_at_mut_checked(prefix)?;
     shared.copy_from_slice(input.split_off(..prefix)?);
+
     let mut slots = slots.chunks_exact_mut(width);
-    let (mut delta, mut at) = (0u64, 0);
+    let mut delta = 0u64;
+    let mut at = 0;
     for slot in slots.by_ref().take(count) {
         let mut own = [0; NUMBERS_BYTES];
         numbers.fill(&mut own, input)?;
         delta = delta.checked_add(u64_at(&own, 0)?)?;
         put_slot(slot, offset_bits, delta, at);
+
         let suffix = usize::from(u16::from_le_bytes([own[8], own[9]]));
         let record = u32::from_le_bytes([own[10], own[11], own[12], own[13]]) as usize;
         at += write_varint(data.get_mut(at..)?, suffix as u64)?;
@@ -186,6 +200,7 @@ pub(crate) fn unpack(mut packed: &[u8], out: &mut [u8]) -> Option<()> {
         tail.copy_from_slice(input.split_off(..tail.len())?);
         at += suffix + front.len() + tail.len();
     }
+
     put_slot(slots.next()?, offset_bits, delta, at);
     // What remains of the input are the log positions.
     data.get_mut(at..).filter(|positions| positions.len() == input.len())?.copy_from_slice(input);

@@ -149,6 +149,7 @@ impl BlockPageBuilder {
         let end = index.read_ahead_end(blocks.start, blocks.end - 1, bytes);
         let mut stored = vec![0; (end - start) as usize];
         sstable.read_at(start, &mut stored)?;
+
         // Includes room for the lengths, and for the merged blocks that usually end a page.
         self.out.bytes.reserve(stored.len() + stored.len() / 64 + 4 * self.block_bytes);
         let mut last = (Token(0), Vec::new());
@@ -157,6 +158,7 @@ impl BlockPageBuilder {
             let part = SstPart::check(&stored[(offset - start) as usize..][..length], sstable.salt(), offset);
             let part = part.ok_or_else(|| sstable.corrupt_block(number))?;
             self.append_part(|out| out.append_stored(&part));
+
             if offset + length as u64 == end {
                 let visited = visit_block(&part, &mut self.buffer, |token, key, _| {
                     last.0 = token;

@@ -104,6 +104,7 @@ impl BlockCompressor {
             // Readers reject a compressed part that claims more than `RAW_BYTES_MAX`.
             return None;
         }
+
         let (input, flag) = if raw.len() / Block::parse(raw)?.count() >= UNPACKED_ENTRY_BYTES_MIN {
             (raw, UNPACKED)
         } else {
@@ -114,6 +115,7 @@ impl BlockCompressor {
             // A reader's scratch buffer is only as large as the uncompressed block.
             return None;
         }
+
         let bound = get_maximum_output_size(input.len()).max(compress_bound(input.len()));
         self.compressed.resize(bound.max(self.compressed.len()), 0);
         let output = &mut self.compressed[..];
@@ -159,7 +161,8 @@ impl PartBuffer {
 
     /// Appends a verified part from elsewhere as it is stored, with the checksum for its new place.
     pub(super) fn append_stored(&mut self, part: &SstPart<'_>) -> BlockHandle {
-        let (offset, start) = (self.offset(), self.bytes.len());
+        let offset = self.offset();
+        let start = self.bytes.len();
         self.bytes.extend_from_slice(part.stored);
         put_trailer(&mut self.bytes, start, part.codec, part.raw_bytes, seed(self.salt, offset));
         BlockHandle { offset, bytes: self.offset() - offset }

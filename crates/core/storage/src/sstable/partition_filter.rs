@@ -121,7 +121,9 @@ mod tests {
 
     fn build(keys: impl Iterator<Item = Vec<u8>>, kind: u8) -> PartitionFilter {
         let mut builder = PartitionFilterBuilder::new([7; 16]);
-        keys.for_each(|key| builder.add(TOKEN, &key, &[kind]));
+        for key in keys {
+            builder.add(TOKEN, &key, &[kind]);
+        }
         PartitionFilter::decode(&builder.build(u64::MAX).encode()).unwrap()
     }
 

@@ -61,10 +61,12 @@ impl<'a> SstPostingCursor<'a> {
         if unread.is_empty() {
             return Ok(false);
         }
+
         match self.table.search_segment(segment, self.terms, from, unread.len().min(end - start), self.mode) {
             Ok(SegmentSearch::Found(postings, next)) => {
                 self.segments = Some(if next.is_some() { segments } else { &segments[1..] });
-                (self.postings, self.from) = ((postings.into_iter(), start), next.unwrap_or_default());
+                self.postings = (postings.into_iter(), start);
+                self.from = next.unwrap_or_default();
             }
             Ok(SegmentSearch::TooMany) | Err(EngineError::Corrupt { .. }) => {
                 self.data.scan_from(unread, from.entry.into())?;
@@ -83,6 +85,7 @@ impl Cursor for SstPostingCursor<'_> {
                 Some(blocks) => blocks.clone(),
                 None => self.blocks.insert(self.data.first_blocks(self.table)?).clone(),
             };
+
             let (postings, first_block) = &mut self.postings;
             for Posting { block, entry } in postings {
                 let block = *first_block + usize::from(block);
@@ -93,6 +96,7 @@ impl Cursor for SstPostingCursor<'_> {
                     return Ok(true);
                 }
             }
+
             if !self.search(segments, blocks)? {
                 return Ok(false);
             }

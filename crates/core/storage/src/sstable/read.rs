@@ -149,6 +149,7 @@ impl SsTable {
         if length > LARGE_BLOCK_BYTES && !mode.waits() {
             return Err(EngineError::WouldBlock);
         }
+
         if let Some(file) = self.direct_file().filter(|_| mode.waits()) {
             let open = |stored: &[u8]| unpacked(&SstPart::check(stored, self.salt(), offset)?);
             // On any failure, fall through to the buffered read below, which reports corruption if there is
@@ -157,6 +158,7 @@ impl SsTable {
                 return Ok(block);
             }
         }
+
         let mut bytes: Arc<[u8]> = std::iter::repeat_n(0, length).collect();
         if let Some(fresh) = Arc::get_mut(&mut bytes) {
             self.read_in_mode(offset, fresh, mode)?;
@@ -199,9 +201,10 @@ impl SsTable {
         mode: ReadMode,
     ) -> Result<(), EngineError> {
         self.check_file_access(mode)?;
-        match mode.waits() {
-            true => self.read_at(offset, bytes),
-            false => self.file.read_cached_at(offset, bytes).then_some(()).ok_or(EngineError::WouldBlock),
+        if mode.waits() {
+            self.read_at(offset, bytes)
+        } else {
+            self.file.read_cached_at(offset, bytes).then_some(()).ok_or(EngineError::WouldBlock)
         }
     }
 }

@@ -10,6 +10,7 @@ pub(crate) fn lower_bound(guess: usize, count: usize, less: impl Fn(usize) -> bo
     let mut low = 0;
     let mut high = count;
     let mut step = 1;
+
     if guess < count && less(guess) {
         low = guess + 1;
         while low < count {
@@ -33,6 +34,8 @@ pub(crate) fn lower_bound(guess: usize, count: usize, less: impl Fn(usize) -> bo
             step *= 2;
         }
     }
+
+    // The steps have bracketed the result, and a binary search finds it.
     while low < high {
         let middle = low.midpoint(high);
         if less(middle) { low = middle + 1 } else { high = middle }

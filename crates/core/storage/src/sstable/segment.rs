@@ -65,7 +65,9 @@ pub(super) fn for_each_posting(
             break;
         }
         let (postings, []) = record.as_chunks() else { return None };
-        postings.iter().for_each(|posting| visitor(&term, Posting::decode(*posting)));
+        for posting in postings.iter() {
+            visitor(&term, Posting::decode(*posting));
+        }
     }
     Some(())
 }
@@ -170,15 +172,19 @@ pub(super) fn decode_directory(bytes: &[u8], end: u64) -> Option<Vec<StoredIndex
     while reader.remaining() > 0 {
         let (id, listed): (_, Vec<(Range<usize>, u32, u64, BlockHandle)>) = reader.value("index").ok()?;
         let mut segments = Vec::new();
-        let (mut next_block, mut next_offset) = (0, 0);
+        let mut next_block = 0;
+        let mut next_offset = 0;
         for (data_blocks, postings, offset, summary) in listed {
             let is_in_order =
                 next_block <= data_blocks.start && (next_offset..=summary.offset).contains(&offset);
             if !is_in_order || !(1..=SEGMENT_BLOCKS_MAX).contains(&data_blocks.len()) {
                 return None;
             }
-            (next_block, next_offset) = (data_blocks.end, summary.end().filter(|at| *at <= end)?);
-            let (postings, loaded) = (postings.into(), OnceLock::new());
+
+            next_block = data_blocks.end;
+            next_offset = summary.end().filter(|at| *at <= end)?;
+            let postings = postings.into();
+            let loaded = OnceLock::new();
             segments.push(IndexSegment { data_blocks, postings, offset, summary, loaded });
         }
         indexes.push(StoredIndex { id, segments });

@@ -88,16 +88,20 @@ impl SsTable {
         let loaded = self.load_segment(segment, mode)?;
         let first = &terms.start()[..];
         let last = &terms.end()[..];
-        let (SegmentSummary { blocks, filter, .. }, mut postings) = (&loaded.1, Vec::new());
+        let SegmentSummary { blocks, filter, .. } = &loaded.1;
+        let mut postings = Vec::new();
         if first == last && !filter.may_contain(term_hash(first)) {
             return Ok(SegmentSearch::Found(postings, None));
         }
+
         let start = blocks.partition_point(|block| block.start() <= (first, from)).saturating_sub(1);
         let mut numbers = start..blocks.partition_point(|block| *block.term <= *last);
         let mut next = None;
         if first == last && numbers.len() > 1 {
-            (numbers.end, next) = (start + 1, Some(blocks[start + 1].posting));
+            numbers.end = start + 1;
+            next = Some(blocks[start + 1].posting);
         }
+
         if numbers.len() > FEW_TERM_BLOCKS {
             let expected = segment.postings / blocks.len() as u64 * numbers.len() as u64;
             if expected >= data_blocks as u64 * SCAN_FROM_POSTINGS_PER_BLOCK {
@@ -107,11 +111,14 @@ impl SsTable {
                 return Err(EngineError::WouldBlock);
             }
         }
+
         for number in numbers {
             let add = |_: &[u8], posting| postings.extend((posting >= from).then_some(posting));
             for_each_posting(&self.term_block(loaded, number, mode)?, first, Some(last), add)
                 .ok_or_else(|| self.disable_secondary(blocks[number].handle.offset))?;
         }
+
+        // Postings ascend only within one term, and an entry may have several of the terms.
         if first != last {
             postings.sort_unstable();
             postings.dedup();

@@ -92,6 +92,7 @@ impl SegmentWriter {
         if blocks.is_empty() {
             return;
         }
+
         // A lookup probes every segment of a table, so the filter gets the most bits per term.
         let summary = out.append_plain(&SegmentSummary::encode(&blocks, &Filter::build(&hashes, u64::MAX)));
         self.index.segments.push(IndexSegment {
@@ -105,7 +106,8 @@ impl SegmentWriter {
 
     /// Writes the blocks of codes. Returns them, and the number of codes.
     fn write_codes(&mut self, out: &mut PartBuffer) -> (Vec<TermBlock>, usize) {
-        let (mut blocks, mut count) = (Vec::new(), 0);
+        let mut blocks = Vec::new();
+        let mut count = 0;
         self.code_bytes = 0;
         for block in std::mem::take(&mut self.codes.blocks) {
             count += block.count;
@@ -132,6 +134,7 @@ impl SegmentWriter {
         // The sort is stable, so the postings of a term stay in order.
         postings.sort_by(|a, b| a.compare(b, terms));
         postings.dedup_by(|a, b| a.posting == b.posting && a.compare(b, terms).is_eq());
+
         let mut rest = &postings[..];
         let mut builder = BlockBuilder::default();
         let mut blocks = Vec::new();
@@ -150,6 +153,7 @@ impl SegmentWriter {
                     break;
                 }
             }
+
             builder.take(&mut raw);
             let handle = out.append_block(&raw);
             blocks.push(TermBlock { term: first.term(terms).into(), posting: first.posting, handle });

@@ -114,6 +114,7 @@ impl SstStatistics {
         let view = RecordView::parse(record).map_err(|e| {
             EngineError::corrupt("a record being written to an SSTable", e.offset as u64, e.what)
         })?;
+
         if self.entries == 0 {
             self.first = token;
         }
@@ -125,6 +126,7 @@ impl SstStatistics {
         self.record_bytes += record.len() as u64;
         self.written_min = self.written_min.min(view.written_min);
         self.written_max = self.written_max.max(view.written_max);
+
         if view.tombstone {
             self.tombstones += 1;
             let deleted = view.written_max.max(view.dead_at.unwrap_or_default());
@@ -136,15 +138,18 @@ impl SstStatistics {
             self.dead_at_min = self.dead_at_min.min(at);
             self.dead_at_max = self.dead_at_max.max(at);
         }
+
         self.range_tombstones += u64::from(Record::is_range_tombstones(record));
         match split_member(key) {
             Some((_, [STATICS])) => self.static_rows += 1,
             Some((_, suffix @ [ROW, ..])) => {
                 let order = row_order(suffix);
-                (self.row_min, self.row_max) = (self.row_min.min(order), self.row_max.max(order));
+                self.row_min = self.row_min.min(order);
+                self.row_max = self.row_max.max(order);
             }
             _ => {}
         }
+
         self.lww_rows += u64::from(record.first() == Some(&Record::LATEST) && !view.is_single_cell);
         if view.has_elements {
             self.collection_bytes_max = self.collection_bytes_max.max(record.len() as u64);

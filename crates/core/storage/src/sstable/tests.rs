@@ -159,7 +159,7 @@ proptest! {
         prop_assert_eq!(verified(&table), []);
         prop_assert_eq!(salvage(&table), (all, vec![]));
         let mut statistics = SstStatistics::new();
-        rows.iter().for_each(|((token, key), record)| { statistics.add(*token, key, record, position(*token)).unwrap(); });
+        for ((token, key), record) in rows.iter() { statistics.add(*token, key, record, position(*token)).unwrap(); }
         prop_assert_eq!(table.statistics, statistics);
     }
 

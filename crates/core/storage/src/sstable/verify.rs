@@ -91,6 +91,7 @@ impl SstVerifier {
             self.started = true;
             done += self.check_parts();
         }
+
         let blocks = self.index.as_ref().map_or(0, Index::blocks);
         while done < bytes.max(1) && self.next < blocks {
             done += self.check_block(self.next);
@@ -100,6 +101,8 @@ impl SstVerifier {
                 self.add(self.footer_at(), "SSTable statistics", None);
             }
         }
+
+        // Secondary indexes come last, because they are compared with what the data blocks contained.
         while done < bytes.max(1)
             && let Some(index) = self.secondary.last_mut()
         {
@@ -148,6 +151,7 @@ impl SstVerifier {
         if footer.is_none() || footer != table.footer {
             self.add(self.footer_at(), FOOTER, table.footer.is_none().then_some(all));
         }
+
         // Continue with the footer that was read at open, which is still valid.
         let Some(footer) = table.footer else { return FOOTER_BYTES as u64 };
         let decode = |raw: &[u8]| Index::decode(raw, footer.index.offset);
@@ -155,10 +159,12 @@ impl SstVerifier {
         if self.index.is_none() {
             self.add(footer.index.offset, INDEX, Some(all));
         }
+
         self.filter = table.decode_part(footer.filter, PartitionFilter::decode).unwrap_or_default();
         if self.filter.is_none() {
             self.add(footer.filter.offset, FILTER, None);
         }
+
         match table.read_directory() {
             Ok(all) => self
                 .secondary
@@ -193,6 +199,7 @@ impl SstVerifier {
             // The index is ordered, so this also checks the order of entries in different blocks.
             let is_indexed =
                 index.find(token, &key) == Some(number) && (i > 0 || index.first(number) == Some(token));
+
             let written = self.statistics.add(token, &key, record, self.table.position_of(&block, i)).ok()?;
             for index in &mut self.secondary {
                 index.add_entry(&key, record, number, i);
@@ -235,7 +242,9 @@ impl SegmentVerifier {
         if extractor.similarity().is_some() {
             hashes.fill(posting_hash(CODES_TERM, block, entry));
         }
-        hashes.into_iter().for_each(|hash| self.difference += hash);
+        for hash in hashes {
+            self.difference += hash;
+        }
     }
 
     /// Reads a segment from the file. Returns `None` if it is corrupt or unreadable.
@@ -247,6 +256,7 @@ impl SegmentVerifier {
         let hash_of = |term: &[u8], Posting { block, entry }: Posting| {
             posting_hash(term, segment.data_blocks.start.saturating_add(block.into()), entry.into())
         };
+
         for block in &summary.blocks {
             let mut start = Some(block.start());
             let bytes = table.read_term_block(block.handle, ReadMode::Background).ok()?;
@@ -258,6 +268,7 @@ impl SegmentVerifier {
                 }
                 continue;
             }
+
             for_each_posting(&bytes, &[], None, |term, posting| {
                 is_valid &= start.take().is_none_or(|start| start == (term, posting))
                     && (&previous_term[..], previous) < (term, Some(posting))

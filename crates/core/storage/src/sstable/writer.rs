@@ -66,6 +66,7 @@ impl SstWriter {
         let file =
             fs.open(&path, OpenMode::Truncate).map_err(|e| EngineError::io(format!("create {path}"), &e))?;
         let salt = checksum(table.0, &sequence.to_le_bytes());
+
         Ok(SstWriter {
             path,
             file,
@@ -133,12 +134,14 @@ impl SstWriter {
             return Err(EngineError::corrupt(&self.path, 0, "the entries to write are not in token order"));
         }
         debug_assert!(last < Some(token) || self.block.last_key() < key, "{}: keys must ascend", self.path);
+
         if self.block.is_full(self.block_bytes, token, key) {
             self.finish_block(&[])?;
         }
         if last == Some(token) && self.block.count() == 0 {
             self.index.continue_token(separator(&self.last_stored_key, key));
         }
+
         let place = (self.block.first().unwrap_or(token), self.block.count());
         self.note_entry(token, key, record, changed, place)?;
         if fills_block(self.block_bytes, key, record) {
@@ -158,9 +161,12 @@ impl SstWriter {
         pace: &mut dyn FnMut(usize),
     ) -> Result<Option<TokenRange>, EngineError> {
         debug_assert_eq!(self.block.count(), 0, "{}: pages must not follow single entries", self.path);
-        let (mut buffer, mut page_first) = (Vec::new(), None);
+
+        let mut buffer = Vec::new();
+        let mut page_first = None;
         page.for_each_part(|part| {
-            let (mut first, mut entry) = (Token(0), 0);
+            let mut first = Token(0);
+            let mut entry = 0;
             visit_block(part, &mut buffer, |token, key, record| {
                 if entry == 0 {
                     first = token;
@@ -174,6 +180,7 @@ impl SstWriter {
                 entry += 1;
                 Ok(())
             })?;
+
             page_first = page_first.or(Some(first));
             pace(buffer.len());
             let handle = self.out.append_stored(part);
@@ -196,7 +203,8 @@ impl SstWriter {
 
     /// Gives all entries the same change position, whatever their blocks say. No entry may follow.
     pub(crate) fn set_position(&mut self, position: LogPosition) {
-        (self.statistics.changed_max, self.has_one_position) = (position, true);
+        self.statistics.changed_max = position;
+        self.has_one_position = true;
     }
 
     /// Adds an entry of the next block to the filter, the statistics and the indexes. `first` is the first token of
@@ -232,14 +240,19 @@ impl SstWriter {
         self.finish_block(&[])?;
         let blocks = self.stored_bytes();
         self.finish_segments();
+
         let index = self.out.append_plain(&self.index.encode(self.largest.finish()));
         let filter = self.out.append_plain(&self.filter.build(blocks).encode());
         let mut directory = Vec::new();
-        self.secondary.iter().for_each(|writer| writer.index.encode(&mut directory));
-        let directory = match directory.is_empty() {
-            true => BlockHandle { offset: self.stored_bytes(), bytes: 0 },
-            false => self.out.append_plain(&directory),
+        for writer in self.secondary.iter() {
+            writer.index.encode(&mut directory);
+        }
+        let directory = if directory.is_empty() {
+            BlockHandle { offset: self.stored_bytes(), bytes: 0 }
+        } else {
+            self.out.append_plain(&directory)
         };
+
         let SstWriter { table, sequence, statistics, has_one_position, .. } = *self;
         let footer = Footer {
             table,
@@ -251,6 +264,7 @@ impl SstWriter {
             statistics,
             has_one_position,
         };
+
         self.out.bytes.extend_from_slice(&footer.encode());
         self.write_out()?;
         self.sync()?;

@@ -46,7 +46,9 @@ fn gaps(chunks: &[ArchiveChunk]) -> usize {
 fn rows(chunks: &[ArchiveChunk]) -> ModelRows {
     let (fs, mut rows) = (MemFs::new(), ModelRows::new());
     let mut sorter = RecordSorter::new(&fs, "sorted", 8 << 10);
-    chunks.iter().for_each(|chunk| sorter.add(chunk, |_| true).expect("records"));
+    for chunk in chunks.iter() {
+        sorter.add(chunk, |_| true).expect("records");
+    }
     let files = sorter.finish().expect("SSTables");
     for table in TABLES {
         let files: Vec<_> = files.iter().filter(|file| file.table == table).cloned().collect();
@@ -74,7 +76,9 @@ fn paxos_tables_are_not_archived() {
     archive_at(&driver, 2).expect("a chunk");
     let fs = MemFs::new();
     let mut sorter = RecordSorter::new(&fs, "sorted", 8 << 10);
-    chunks(&driver).iter().for_each(|chunk| sorter.add(chunk, |_| true).expect("records"));
+    for chunk in chunks(&driver).iter() {
+        sorter.add(chunk, |_| true).expect("records");
+    }
     assert_eq!(
         sorter.finish().expect("SSTables").iter().map(|file| file.table).collect::<Vec<_>>(),
         [TABLES[0]]
@@ -144,7 +148,9 @@ fn disabled_archiving_and_restore_cause_gaps() {
 #[test]
 fn uncollected_chunks_are_limited_in_size() {
     let driver = started(3, 4 * 4096);
-    (2..=10).for_each(|second| archive_at(&driver, second).expect("a chunk"));
+    for second in 2..=10 {
+        archive_at(&driver, second).expect("a chunk");
+    }
     let stats = driver.engine().archive_stats().expect("an archive");
     assert_eq!((chunks(&driver).len(), stats.gaps, stats.oldest), (4, 6, Some(Micros(7_000_000))));
 }

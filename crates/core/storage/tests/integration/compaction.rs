@@ -65,7 +65,9 @@ fn old_tombstones_are_purged_and_data_does_not_reappear() {
             put(&driver, n, latest(value(&mut driver.rng.clone(), 10)));
         }
         driver.engine().flush(None).expect("flush");
-        (0..30).for_each(|n| put(&driver, n, deleted(20)));
+        for n in 0..30 {
+            put(&driver, n, deleted(20));
+        }
         driver.engine().flush(None).expect("flush");
         driver.counter = 100;
         driver.engine().compact(None).expect("compact");
@@ -101,16 +103,19 @@ fn scrubbed_log_does_not_resurrect_deleted_data() {
         driver.stop(Some(3));
         let logs: Vec<_> = driver.fs.files().into_iter().filter(|(path, _)| path.ends_with(".log")).collect();
         for (path, _) in &logs {
-            match missing {
-                true => driver.fs.remove(path).expect("remove"),
-                false => assert!(driver.fs.flip_bit(path, 520, 1)),
+            if missing {
+                driver.fs.remove(path).expect("remove")
+            } else {
+                assert!(driver.fs.flip_bit(path, 520, 1))
             }
         }
         let scrubbed = scrub_directory(&driver.fs, &driver.options).expect("scrub").log;
         assert!(!scrubbed.corruption.is_empty(), "missing: {missing}");
         driver.start().expect("open");
         assert!(all(driver.engine()).is_empty(), "missing: {missing}");
-        (0..20).for_each(|_| driver.write().expect("write"));
+        for _ in 0..20 {
+            driver.write().expect("write");
+        }
         driver.engine().commit().expect("commit");
         driver.stop(Some(4));
         driver.start().expect("open");
@@ -255,7 +260,9 @@ fn compaction_strategy_can_be_changed() {
             let options = TableOptions { compaction, ..table_options(table) };
             driver.engine().create_table(table, options).expect("change");
         }
-        (0..150).for_each(|_| driver.write().expect("write"));
+        for _ in 0..150 {
+            driver.write().expect("write");
+        }
         driver.maintain();
         driver.check_reads();
     }
@@ -275,7 +282,9 @@ fn writes_stall_while_compaction_falls_behind() {
     assert_eq!(driver.engine().stats().tables.iter().map(|t| t.sstables_level0).max(), Some(5));
     for _ in 0..100 {
         driver.maintain();
-        (0..10).for_each(|_| driver.write().expect("write while compaction keeps up"));
+        for _ in 0..10 {
+            driver.write().expect("write while compaction keeps up");
+        }
     }
     driver.engine().commit().expect("commit");
     driver.sync_model();
@@ -288,7 +297,9 @@ fn compaction_is_deferred_without_space_and_counted_once() {
     driver.start().expect("open");
     let flushes = |driver: &mut EngineDriver| {
         for _ in 0..6 {
-            (0..20).for_each(|_| driver.write().expect("write"));
+            for _ in 0..20 {
+                driver.write().expect("write");
+            }
             driver.engine().flush(None).expect("flush");
         }
     };
@@ -318,7 +329,9 @@ fn failed_compaction_leaves_no_files() {
             let mut driver = EngineDriver::new(8, tiny());
             driver.start().expect("open");
             for _ in 0..5 {
-                (0..20).for_each(|_| driver.write().expect("write"));
+                for _ in 0..20 {
+                    driver.write().expect("write");
+                }
                 driver.engine().flush(None).expect("flush");
             }
             driver.sync_model();
@@ -351,9 +364,13 @@ fn range_delete_is_atomic() {
         let mut driver = EngineDriver::new(10, tiny());
         driver.keys = 60;
         driver.start().expect("open");
-        (0..150).for_each(|_| driver.write().expect("write"));
+        for _ in 0..150 {
+            driver.write().expect("write");
+        }
         driver.maintain();
-        (0..30).for_each(|_| driver.write().expect("write"));
+        for _ in 0..30 {
+            driver.write().expect("write");
+        }
         driver.engine().commit().expect("commit");
         driver.sync_model();
         let mut kept = driver.expected_rows();
@@ -382,7 +399,9 @@ fn range_delete_is_atomic() {
 fn cleanup_keeps_only_the_given_ranges() {
     let mut driver = EngineDriver::new(11, tiny());
     driver.start().expect("open");
-    (0..200).for_each(|_| driver.write().expect("write"));
+    for _ in 0..200 {
+        driver.write().expect("write");
+    }
     let keep = [
         TokenRange { first: Token(0), last: Token(u64::MAX / 4) },
         TokenRange { first: Token(u64::MAX / 2), last: Token(u64::MAX / 4 * 3) },
@@ -526,13 +545,17 @@ fn flushes_do_not_wait_for_compactions() {
     driver.options.step_bytes = 64;
     driver.start().expect("open");
     for _ in 0..5 {
-        (0..30).for_each(|_| driver.write().expect("write"));
+        for _ in 0..30 {
+            driver.write().expect("write");
+        }
         driver.engine().flush(None).expect("flush");
     }
     assert!(driver.engine().maintenance(MaintenanceLane::Compaction).expect("step").worked);
     let running = driver.engine().stats().running;
     assert!(running.len() == 1 && running[0].bytes_total > running[0].bytes_done, "{running:?}");
-    (0..30).for_each(|_| driver.write().expect("write"));
+    for _ in 0..30 {
+        driver.write().expect("write");
+    }
     let flushed = driver.engine().stats().flushes;
     driver.engine().flush(None).expect("flush");
     assert!(driver.engine().stats().flushes > flushed);
@@ -555,7 +578,9 @@ fn compaction_reports_progress_and_callback_can_abort_it() {
     let mut driver = EngineDriver::new(5, tiny());
     driver.start().expect("open");
     for _ in 0..4 {
-        (0..80).for_each(|_| driver.write().expect("write"));
+        for _ in 0..80 {
+            driver.write().expect("write");
+        }
         driver.engine().flush(None).expect("flush");
     }
     let before = driver.fs.files();

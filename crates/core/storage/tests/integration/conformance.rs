@@ -80,7 +80,9 @@ fn unsynced_writes_may_be_partly_lost() {
 /// Returns one sector per element of `parts`, filled with that byte.
 fn sectors(parts: &[u8]) -> AlignedBuffer {
     let mut buffer = AlignedBuffer::new();
-    parts.iter().for_each(|&part| buffer.extend_from_slice(&[part; 512]));
+    for &part in parts.iter() {
+        buffer.extend_from_slice(&[part; 512]);
+    }
     buffer
 }
 
@@ -124,7 +126,9 @@ fn reads_after_failed_direct_write_return_disk_content() {
     let mut all = BTreeSet::new();
     for (seed, kind) in (0..200).flat_map(|seed| [(seed, 1), (seed, 2)]) {
         let fs = MemFs::new();
-        (0..seed).for_each(|_| replace_file(&fs, "other", b"").expect("replace"));
+        for _ in 0..seed {
+            replace_file(&fs, "other", b"").expect("replace");
+        }
         replace_file(&fs, "f", &sectors(&[1, 1])).expect("replace");
         let file = fs.open("f", OpenMode::Direct).expect("open");
         fs.fail_at(fs.operations() + kind, FsFault::Error(ErrorKind::Other));
@@ -276,7 +280,9 @@ fn directory_can_be_listed_during_concurrent_removal() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let fs = OsFs::new(dir.path()).expect("open");
     let names = || (0..2000).map(|number| format!("{number}"));
-    names().for_each(|name| drop(fs.open(&name, OpenMode::CreateNew).expect("a file")));
+    for name in names() {
+        drop(fs.open(&name, OpenMode::CreateNew).expect("a file"));
+    }
     std::thread::scope(|scope| {
         let remover = scope.spawn(|| names().for_each(|name| fs.remove(&name).expect("removed")));
         while !remover.is_finished() {

@@ -106,7 +106,9 @@ fn crash_at_operations(seed: u64, step: u64, power: bool, workload: CrashWorkloa
 }
 
 fn power_failures(step: u64) {
-    (0..5).for_each(|seed| crash_at_operations(seed, step, true, workload));
+    for seed in 0..5 {
+        crash_at_operations(seed, step, true, workload);
+    }
 }
 
 fn process_crashes(step: u64) {
@@ -114,7 +116,9 @@ fn process_crashes(step: u64) {
 }
 
 fn crashes_with_full_disk(step: u64) {
-    (0..3).for_each(|seed| crash_at_operations(seed, step, true, workload_with_full_disk));
+    for seed in 0..3 {
+        crash_at_operations(seed, step, true, workload_with_full_disk);
+    }
     crash_at_operations(3, step, false, workload_with_full_disk);
 }
 

@@ -211,7 +211,9 @@ fn random_writes_survive_garbage_collection_and_power_loss() {
         driver.options.compaction.purge_percent = 1;
         driver.start().expect("open");
         for round in 0..12 {
-            (0..25).for_each(|_| driver.write().expect("write"));
+            for _ in 0..25 {
+                driver.write().expect("write");
+            }
             driver.set_purge(30);
             for _ in 0..60 + driver.rng.below(60) {
                 driver.engine().maintenance(MaintenanceLane::Any).expect("maintenance");

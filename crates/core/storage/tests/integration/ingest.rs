@@ -64,7 +64,9 @@ pub fn check_copy(engine: &Engine, table: TableId, range: TokenRange, bytes: usi
 }
 
 fn write(driver: &mut EngineDriver, writes: u64) {
-    (0..writes).for_each(|_| driver.write().expect("write"));
+    for _ in 0..writes {
+        driver.write().expect("write");
+    }
     driver.engine().commit().expect("commit");
     driver.sync_model();
 }

@@ -10,7 +10,9 @@ use std::io::ErrorKind;
 use std::ops::ControlFlow;
 
 fn write_and_flush(driver: &mut EngineDriver) {
-    (0..12).for_each(|_| driver.write().expect("write"));
+    for _ in 0..12 {
+        driver.write().expect("write");
+    }
     driver.engine().flush(None).expect("flush");
 }
 
@@ -80,7 +82,9 @@ fn scrub_rebuilds_an_older_catalog_and_manifest() {
 fn scrub_replays_no_flushed_record_of_an_older_commit_log() {
     let mut driver = EngineDriver::new(1, tiny());
     driver.start().expect("open");
-    (0..12).for_each(|_| driver.write().expect("write"));
+    for _ in 0..12 {
+        driver.write().expect("write");
+    }
     driver.engine().commit().expect("commit");
     let older = driver.fs.fork();
     for table in TABLES {

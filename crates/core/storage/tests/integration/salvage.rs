@@ -18,7 +18,9 @@ fn recover(fs: &MemFs) -> ModelRows {
     driver.start().expect("open");
     let rows = all(driver.engine());
     (driver.durable_rows, driver.counter) = (rows.clone(), 1 << 20);
-    (0..20).for_each(|_| driver.write().expect("write"));
+    for _ in 0..20 {
+        driver.write().expect("write");
+    }
     driver.engine().commit().expect("commit");
     driver.maintain();
     driver.stop(Some(1));

@@ -15,7 +15,9 @@ fn with_snapshot(seed: u64) -> (EngineDriver, ModelRows, ModelRows) {
     let mut driver = EngineDriver::new(seed, tiny());
     driver.start().expect("open");
     workload(&mut driver).expect("runs");
-    (0..10).for_each(|_| driver.write().expect("write"));
+    for _ in 0..10 {
+        driver.write().expect("write");
+    }
     let taken = driver.engine().snapshot("s", Micros(77), None, &Vec::new).expect("snapshot");
     driver.sync_model();
     let then = driver.expected_rows();
@@ -43,7 +45,9 @@ fn restore_yields_snapshot_content() {
         driver.check_recovered("restored");
         driver.check_reads();
         // Further writes work and go to the new commit log.
-        (0..40).for_each(|_| driver.write().expect("write"));
+        for _ in 0..40 {
+            driver.write().expect("write");
+        }
         driver.engine().commit().expect("commit");
         driver.stop(Some(seed));
         driver.start().expect("open");
@@ -66,7 +70,9 @@ fn restore_yields_snapshot_content() {
 fn snapshots_are_validated_listed_and_cleared_by_name() {
     let mut driver = EngineDriver::new(1, tiny());
     driver.start().expect("open");
-    (0..20).for_each(|_| driver.write().expect("write"));
+    for _ in 0..20 {
+        driver.write().expect("write");
+    }
     let engine = driver.engine();
     assert_eq!(engine.snapshots(), Ok(Vec::new()));
     for name in ["", ".a", "a/b", "..", "a b", &"x".repeat(NAME_BYTES_MAX + 1)] {
@@ -118,7 +124,9 @@ fn table_snapshot_keeps_definition_and_rows_after_drop() {
     assert!(nothing.is_some_and(|nothing| nothing.is_placeholder()));
     engine.clear_snapshot("dropped-nothing").expect("cleared");
     workload(&mut driver).expect("runs");
-    (0..30).for_each(|_| driver.write().expect("write"));
+    for _ in 0..30 {
+        driver.write().expect("write");
+    }
     let engine = driver.engine();
     for table in engine.tables() {
         let name = format!("of-{table}");
@@ -150,7 +158,9 @@ fn snapshot_is_atomic() {
         for at in 1.. {
             let mut driver = EngineDriver::new(at, tiny());
             driver.start().expect("open");
-            (0..60).for_each(|_| driver.write().expect("write"));
+            for _ in 0..60 {
+                driver.write().expect("write");
+            }
             driver.engine().commit().expect("commit");
             driver.sync_model();
             driver.fs.fail_at(driver.fs.operations() + at, fault.map_or(FsFault::Stop, FsFault::Error));

@@ -238,7 +238,9 @@ impl EngineDriver {
     /// Returns the expected current rows, including unsynced writes.
     pub fn expected_rows(&self) -> ModelRows {
         let mut rows = self.durable_rows.clone();
-        self.pending.iter().for_each(|(_, address, record)| merge_row(&mut rows, address, record));
+        for (_, address, record) in self.pending.iter() {
+            merge_row(&mut rows, address, record);
+        }
         rows
     }
 
@@ -305,7 +307,9 @@ impl EngineDriver {
             };
             let places: Vec<_> = self.durable_rows.iter().filter(|(_, r)| self.is_purgeable(r)).collect();
             let gone: Vec<_> = places.into_iter().map(|(p, _)| p.clone()).filter(gone).collect();
-            gone.iter().for_each(|address| drop(self.durable_rows.remove(address)));
+            for address in gone.iter() {
+                drop(self.durable_rows.remove(address));
+            }
         }
     }
 

@@ -158,7 +158,9 @@ fn threads_share_an_engine() {
     let options =
         EngineOptions { log_segment_bytes: 64 << 10, memtable_bytes: 48 << 10, ..EngineOptions::small() };
     let engine = Engine::open(fs.clone(), options.clone()).expect("open");
-    TABLES.iter().for_each(|&t| engine.create_table(t, table_options(t)).expect("create"));
+    for &t in TABLES.iter() {
+        engine.create_table(t, table_options(t)).expect("create");
+    }
     let writing = std::sync::atomic::AtomicUsize::new(4);
     std::thread::scope(|scope| {
         for writer in 0..4u8 {
@@ -230,7 +232,9 @@ fn tables_are_ranked_for_compaction_while_flushes_end() {
     let options = EngineOptions { compaction, ..EngineOptions::small() };
     let engine = Engine::open(Arc::new(MemFs::new()), options).expect("open");
     let tables: Vec<TableId> = (1..=32).map(TableId).collect();
-    tables.iter().for_each(|&t| engine.create_table(t, table_options(t)).expect("create"));
+    for &t in tables.iter() {
+        engine.create_table(t, table_options(t)).expect("create");
+    }
     std::thread::scope(|scope| {
         let flusher = scope.spawn(|| {
             let mut rng = EngineTestRng(1);

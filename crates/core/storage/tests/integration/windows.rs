@@ -70,7 +70,9 @@ fn windows_expire_without_being_rewritten_despite_late_writes_and_mixed_files() 
         let options = TableOptions { compaction: time_windows(WINDOW), ..table_options(TABLE) };
         driver.engine().create_table(TABLE, options).expect("alter");
         for window in 0..20 {
-            (0..10).for_each(|n| write(&driver, record, window * 20 + n, window));
+            for n in 0..10 {
+                write(&driver, record, window * 20 + n, window);
+            }
             write(&driver, record, window * 20 + 10, window / 2);
             driver.engine().flush(None).expect("flush");
             driver.maintain();
@@ -90,7 +92,9 @@ fn windows_expire_without_being_rewritten_despite_late_writes_and_mixed_files() 
 #[test]
 fn expired_sstable_waits_for_all_its_tokens_and_needs_no_free_space() {
     let driver = start(time_windows(WINDOW), u64::MAX);
-    (0..30).for_each(|n| write(&driver, latest, n, 1));
+    for n in 0..30 {
+        write(&driver, latest, n, 1);
+    }
     driver.engine().flush(None).expect("flush");
     purge(&driver, [0, 2 * TTL]);
     assert_eq!((all(driver.engine()).len(), driver.engine().stats().compactions_deferred), (30, 0));
@@ -117,7 +121,9 @@ fn expired_sstables_whose_keys_were_overwritten_wait_for_free_space() {
 fn row_with_a_much_longer_ttl_does_not_keep_its_window() {
     let driver = start(time_windows(WINDOW), 0);
     write(&driver, |value| latest(RecordValue { expires: Some(Micros(100_000 * WINDOW)), ..value }), 30, 1);
-    (0..30).for_each(|n| write(&driver, latest, n, 1));
+    for n in 0..30 {
+        write(&driver, latest, n, 1);
+    }
     driver.engine().flush(None).expect("flush");
     driver.engine().compact(None).expect("compact");
     purge(&driver, [TTL + 2; 2]);

@@ -38,7 +38,9 @@ fn every_change_is_read_or_ends_the_wait() {
         let applied = recent.applied(|| drop(gate.write()));
         assert_eq!(read(&recent, 0, applied), Some((1..=applied).collect()));
         let wait = pin!(recent.wait(&ALL, applied));
-        writers.into_iter().for_each(|writer| writer.join().unwrap());
+        for writer in writers {
+            writer.join().unwrap();
+        }
         assert_eq!(wait.poll(&mut Context::from_waker(Waker::noop())).is_ready(), applied < 2);
     });
 }
@@ -47,7 +49,9 @@ fn every_change_is_read_or_ends_the_wait() {
 fn change_that_arrives_after_its_successors_were_evicted_is_dropped() {
     model(0, || {
         let recent = RecentChanges::new(5, 3 * size_of::<RecentChange>() as u64);
-        [20, 10, 50, 60, 80, 70, 30].into_iter().for_each(|logged| add(&recent, logged));
+        for logged in [20, 10, 50, 60, 80, 70, 30] {
+            add(&recent, logged);
+        }
         assert_eq!((read(&recent, 49, 80), read(&recent, 50, 80)), (None, Some(vec![60, 70, 80])));
         recent.resize(0);
         assert_eq!((read(&recent, 79, 80), recent.latest()), (None, 80));

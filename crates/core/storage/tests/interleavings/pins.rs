@@ -62,7 +62,9 @@ fn check(others: [fn(&LoomEngine); 2], may_unload: bool) {
         });
         engine.locks.pin(AT);
         engine.load();
-        threads.into_iter().for_each(|thread| thread.join().unwrap());
+        for thread in threads {
+            thread.join().unwrap();
+        }
         if may_unload {
             engine.load();
         }

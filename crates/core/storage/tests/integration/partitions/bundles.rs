@@ -72,7 +72,9 @@ fn bundle_updates_its_pinned_members() {
     let engine = open(&MemFs::new());
     let keys = [2, 0, 1].map(|number| [PARTITION.key, &suffix(number)].concat());
     let pins = keys.each_ref().map(|key| engine.pin(KeyRef { key, ..PARTITION }));
-    pins.iter().for_each(|pin| engine.load(pin, ReadMode::Blocking).expect("load"));
+    for pin in pins.iter() {
+        engine.load(pin, ReadMode::Blocking).expect("load");
+    }
     write_sstable(&engine, [row(0, 5), row(2, 6)]);
     let found = keys.map(|key| engine.lock(PARTITION.token).get(TABLE, &key).expect("pinned"));
     assert_eq!(found, [Some(row(2, 6).1), Some(row(0, 5).1), None]);

@@ -123,7 +123,9 @@ fn garbage_collection_that_copies_a_tombstone_keeps_its_position() {
     allow_purge(&engine, 0);
     engine.flush(None).and_then(|()| engine.compact(None)).expect("compact");
     let cursor = now(&engine);
-    (0..40).for_each(|token| put(token, 2, 2, None));
+    for token in 0..40 {
+        put(token, 2, 2, None);
+    }
     engine.flush(None).expect("flush");
     let (newest, _) = fs.files().into_iter().rfind(|(path, _)| path.ends_with(".sst")).expect("an SSTable");
     for _ in 0..1_000 {
@@ -220,7 +222,9 @@ fn wait_ends_with_a_change_in_its_scope_or_the_table_and_retains_the_index() {
     let mut ended = || {
         waits.each_mut().map(|wait| Pin::new(wait).poll(&mut Context::from_waker(Waker::noop())).is_ready())
     };
-    (0..3).for_each(|_| engine.release_unwatched());
+    for _ in 0..3 {
+        engine.release_unwatched();
+    }
     write(&engine, [row(1, 1), row(4, 1), deletion(range(4, 9), 1)]);
     assert_eq!(ended(), [true, false, false]);
     write(&engine, [deletion(range(0, 3), 1)]);
@@ -236,7 +240,9 @@ fn index_is_freed_without_readers_and_scans_proceed_in_steps() {
     let cursor = now(&engine);
     write(&engine, [row(39_999, 2)]);
     for (periods, source) in [(1, ChangeSource::Index), (2, ChangeSource::Scan)] {
-        (0..periods).for_each(|_| engine.release_unwatched());
+        for _ in 0..periods {
+            engine.release_unwatched();
+        }
         assert_eq!(engine.begin_changes(request(Some(&cursor))).expect("the table").source, source);
     }
     let first = page(&engine, request(Some(&cursor)), false);
@@ -248,10 +254,14 @@ fn index_is_freed_without_readers_and_scans_proceed_in_steps() {
 fn ingested_rows_change_once_whatever_positions_their_blocks_have() {
     for (source_writes, own_writes) in [(1, 100), (100, 1)] {
         let (source, fs) = (open(&MemFs::new()), MemFs::new());
-        (1..=source_writes).for_each(|time| write(&source, (1..=3).map(|number| row(number, time))));
+        for time in 1..=source_writes {
+            write(&source, (1..=3).map(|number| row(number, time)));
+        }
         source.flush(None).expect("flush");
         let engine = open(&fs);
-        (1..=own_writes).for_each(|time| write(&engine, [row(9, time)]));
+        for time in 1..=own_writes {
+            write(&engine, [row(9, time)]);
+        }
         let before = now(&engine);
         let mut wait = engine.wait_for_changes(TABLE, &ALL, before.position);
         let mut has_ended = || Pin::new(&mut wait).poll(&mut Context::from_waker(Waker::noop())).is_ready();

@@ -35,7 +35,9 @@ impl TermExtractor for ByteIndex {
         let mut row = RawRow::open(view).expect("a row");
         while let Some(cell) = row.next_cell().expect("a cell") {
             let data = cell.value.data.filter(|_| u64::from(cell.column) == self.0);
-            data.into_iter().flatten().for_each(|byte| emit(&term(*byte)));
+            for byte in data.into_iter().flatten() {
+                emit(&term(*byte));
+            }
         }
     }
 }
@@ -176,7 +178,9 @@ fn run_model(seed: u64) {
                 engine = open(&fs);
             }
             15..23 => {
-                columns.iter().for_each(|column| check_random_lookup(&engine, rng, IndexId(*column), values))
+                for column in columns.iter() {
+                    check_random_lookup(&engine, rng, IndexId(*column), values);
+                }
             }
             _ => {
                 let rows = (first..=first + rng.below(25)).map(|row| {
@@ -247,7 +251,9 @@ fn overwrites_leave_no_postings_in_the_memtable() {
     set_indexes(&engine, &[1]);
     write_round(&engine, 0);
     let bytes = engine.stats().memtable_bytes;
-    (1..10).for_each(|round| write_round(&engine, round));
+    for round in 1..10 {
+        write_round(&engine, round);
+    }
     assert_eq!((count(&engine, 3), engine.stats().memtable_bytes), ((20, 0), bytes));
 }
 
@@ -261,7 +267,9 @@ fn lookups_of_stale_postings_trigger_a_compaction() {
         engine.flush(None).unwrap();
         write_round(&engine, 1);
         for lookups in [1, 820] {
-            (0..lookups).for_each(|_| assert_eq!(count(&engine, 3), (20, 20)));
+            for _ in 0..lookups {
+                assert_eq!(count(&engine, 3), (20, 20));
+            }
             maintain(&engine);
         }
         assert_eq!(count(&engine, 3), (20, 0));

@@ -33,7 +33,9 @@ impl EngineMirror {
         }
         assert!(page.entries.len() <= rows as usize);
         let count = 1 << rng.below(12);
-        page.entries.iter().take(count).for_each(|entry| self.apply(entry));
+        for entry in page.entries.iter().take(count) {
+            self.apply(entry);
+        }
         self.cursor = page.cursor_after(count).expect("at least one entry");
         !page.more && count >= page.entries.len()
     }
@@ -136,5 +138,7 @@ fn mirrors_equal_the_table_and_are_reset_only_after_a_purge() {
 #[test]
 #[ignore = "slow: run by `cargo xtask nightly`"]
 fn mirrors_equal_the_table_in_many_histories() {
-    (6..100).for_each(|seed| assert!(run_history(seed) == 0 || seed % 2 == 1));
+    for seed in 6..100 {
+        assert!(run_history(seed) == 0 || seed % 2 == 1);
+    }
 }
