@@ -92,11 +92,12 @@ impl StoreCore {
 
     /// Invariant R2: fails with [`StoreError::Corrupt`] unless the data in all of `range` may be served.
     pub(crate) fn check_trusted(&self, table: TableId, range: TokenRange) -> Result<(), StoreError> {
-        match self.ranges.may_serve(table, range) {
-            true => Ok(()),
-            false => Err(StoreError::Corrupt(
+        if self.ranges.may_serve(table, range) {
+            Ok(())
+        } else {
+            Err(StoreError::Corrupt(
                 "this replica lost data and has not been resynchronised from the other replicas yet".into(),
-            )),
+            ))
         }
     }
 
@@ -114,7 +115,9 @@ impl StoreCore {
 
     /// Stops accepting writes, and waits until writes already admitted are in the commit log.
     pub(crate) fn stop_writes(&self) {
-        self.queues.load().iter().for_each(|queue| queue.close());
+        for queue in self.queues.load().iter() {
+            queue.close();
+        }
     }
 
     /// Stops accepting writes and makes all accepted writes durable.
@@ -132,9 +135,10 @@ impl StoreCore {
         durability: Durability,
         queue: &CommitQueue,
     ) -> StoreFuture<()> {
-        match self.has_reached(position, durability) {
-            true => Box::pin(ready(Ok(()))),
-            false => self.add_waiter(position, durability, queue),
+        if self.has_reached(position, durability) {
+            Box::pin(ready(Ok(())))
+        } else {
+            self.add_waiter(position, durability, queue)
         }
     }
 
@@ -159,9 +163,10 @@ impl StoreCore {
         };
         // The committer would not complete this waiter after a commit log failure, or if the store's last commit
         // has just ended.
-        match self.engine.accepts_writes() && !self.has_reached(position, durability) {
-            true => queue.request_commit(),
-            false => drop(self.complete(queue)),
+        if self.engine.accepts_writes() && !self.has_reached(position, durability) {
+            queue.request_commit()
+        } else {
+            drop(self.complete(queue))
         }
         Box::pin(async move { waiting.await.unwrap_or(Err(StoreError::Stopping)) })
     }
@@ -221,6 +226,7 @@ impl StoreCore {
             Some(Durability::Buffered) => self.engine.write_out().map(drop),
             None => return false,
         };
+
         // Queues are signalled only for positions that were reached, so a failure is passed on here.
         if done.is_err() {
             self.disk.refresh(&self.engine);
@@ -319,10 +325,14 @@ mod tests {
     #[test]
     fn moving_average_converges_to_recent_samples() {
         let average = Average::default();
-        (0..100).for_each(|_| average.record(Duration::from_millis(8)));
+        for _ in 0..100 {
+            average.record(Duration::from_millis(8));
+        }
         let high = average.get();
         assert!(high > Duration::from_millis(7) && high <= Duration::from_millis(8), "{high:?}");
-        (0..100).for_each(|_| average.record(Duration::ZERO));
+        for _ in 0..100 {
+            average.record(Duration::ZERO);
+        }
         assert!(average.get() < Duration::from_micros(100), "{:?}", average.get());
     }
 }

@@ -41,11 +41,13 @@ impl CommitQueue {
     /// in the commit log.
     pub(super) fn admit_write(&self) -> Result<RwLockReadGuard<'_, bool>, StoreError> {
         let closed = self.closed.read_recursive();
-        match *closed {
-            true => Err(StoreError::Stopping),
+        if *closed {
+            Err(StoreError::Stopping)
+        } else if self.waiters.is_full() {
             // Checked before the write is applied, while it can still be reported as rejected.
-            false if self.waiters.is_full() => Err(StoreError::Overloaded),
-            false => Ok(closed),
+            Err(StoreError::Overloaded)
+        } else {
+            Ok(closed)
         }
     }
 

@@ -58,9 +58,10 @@ impl Disk {
         if let Some(reason) = engine.failure() {
             return Err(reason.into());
         }
-        match write == ClientWrite::Value && self.full.load(Ordering::Relaxed) {
-            true => Err(StoreError::DiskFull(format!("it is {FULL}"))),
-            false => Ok(()),
+        if write == ClientWrite::Value && self.full.load(Ordering::Relaxed) {
+            Err(StoreError::DiskFull(format!("it is {FULL}")))
+        } else {
+            Ok(())
         }
     }
 
@@ -78,7 +79,9 @@ impl Disk {
                 *reserve = self.allocate_reserve(space);
             }
         }
-        let (mut closed, mut full) = (None, None);
+
+        let mut closed = None;
+        let mut full = None;
         match failure {
             Some(reason @ EngineError::DiskFull(_)) => {
                 full = Some(format!("{reason}; free disk space, and writes resume automatically"));
@@ -97,6 +100,7 @@ impl Disk {
             }
             None => {}
         }
+
         for (reason, why) in [(NotReadyReason::LogClosed, closed), (NotReadyReason::DiskFull, full)] {
             match why {
                 Some(why) => self.readiness.set_not_ready(reason, why),
@@ -112,9 +116,10 @@ impl Disk {
         let full = free_bytes < total_bytes / if was_full { 16 } else { 20 };
         if full != was_full {
             self.full.store(full, Ordering::Relaxed);
-            match full {
-                true => tracing::error!(free_bytes, "the disk is {FULL}"),
-                false => tracing::info!(free_bytes, "the disk has enough free space again"),
+            if full {
+                tracing::error!(free_bytes, "the disk is {FULL}")
+            } else {
+                tracing::info!(free_bytes, "the disk has enough free space again")
             }
         }
     }

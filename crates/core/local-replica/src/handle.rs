@@ -50,7 +50,9 @@ struct StoreBackground {
 impl StoreBackground {
     fn abort_tasks(&self) {
         let tasks = std::mem::take(&mut *self.tasks.lock());
-        tasks.iter().for_each(|task| task.abort());
+        for task in tasks.iter() {
+            task.abort();
+        }
     }
 }
 
@@ -145,7 +147,8 @@ impl StoreHandle {
         // Writes stop before the committer does; `finish` commits those that it left behind.
         self.core.stop_writes();
         self.background.driver.stop();
-        let (core, background) = (Arc::clone(&self.core), Arc::clone(&self.background));
+        let core = Arc::clone(&self.core);
+        let background = Arc::clone(&self.background);
         Box::pin(async move {
             Arc::clone(&background.driver).join().await?;
             let runtime = core.runtime.clone();

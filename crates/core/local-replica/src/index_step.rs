@@ -44,9 +44,10 @@ struct ListedRow {
 impl<'a> CandidateList<'a> {
     /// Starts a step. A short one examines so little that it can run on a worker.
     pub fn new(table: &TableDef, request: &'a IndexStepRequest, is_short: bool) -> CandidateList<'a> {
-        let (keys, bytes) = match is_short {
-            true => (SHORT_KEYS_MAX, SHORT_BYTES_MAX),
-            false => (ScanStepRequest::RECORDS_MAX, ScanStepRequest::BYTES_MAX),
+        let (keys, bytes) = if is_short {
+            (SHORT_KEYS_MAX, SHORT_BYTES_MAX)
+        } else {
+            (ScanStepRequest::RECORDS_MAX, ScanStepRequest::BYTES_MAX)
         };
         CandidateList {
             request,
@@ -63,7 +64,8 @@ impl<'a> CandidateList<'a> {
 
     /// Prepares for the rows of a vector search, whose number is already limited.
     pub fn set_floor(&mut self, floor: Option<f64>) {
-        (self.floor, self.add_left.0) = (floor, IndexStepRequest::CANDIDATES_MAX);
+        self.floor = floor;
+        self.add_left.0 = IndexStepRequest::CANDIDATES_MAX;
     }
 
     /// Moves on to the next key, whose record has `bytes` bytes and need not be a candidate. Breaks if the step
@@ -131,6 +133,7 @@ impl<'a> CandidateList<'a> {
             candidates.push(IndexCandidate { token, key, digest, score, output });
             start = end;
         }
+
         let end = if self.is_full { Some((self.last.0, stored_key(self.last.1.into())?)) } else { None };
         Ok(IndexStepReply { candidates, end, is_built, floor: self.floor.map(f64::to_bits) })
     }

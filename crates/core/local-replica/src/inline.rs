@@ -68,10 +68,12 @@ impl InlineDriver {
         loop {
             self.commit.notified().await;
             if self.core.required_durability().is_some() {
-                let base = match runtime.buggify("store_slow_sync") {
-                    true if runtime.buggify("store_stuck_sync") => STUCK_SYNC_US,
-                    true => SLOW_SYNC_US,
-                    false => SYNC_US,
+                let base = if !runtime.buggify("store_slow_sync") {
+                    SYNC_US
+                } else if runtime.buggify("store_stuck_sync") {
+                    STUCK_SYNC_US
+                } else {
+                    SLOW_SYNC_US
                 };
                 runtime.sleep(Duration::from_micros(base + runtime.below(base))).await;
                 self.off_worker(StoreCore::commit).await;
@@ -90,6 +92,7 @@ impl InlineDriver {
                 core.engine.maintenance(MaintenanceLane::Any)
             };
             let Some(step) = self.off_worker(maintain).await else { return };
+
             match step {
                 Ok(step) if step.worked => {
                     runtime.event("store_maintenance", 0, 0);

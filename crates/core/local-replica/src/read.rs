@@ -167,6 +167,7 @@ pub(crate) fn scan_step(
             step.reply.unread = Some(part.range.first);
             break;
         }
+
         let mut filter = filter.as_mut().filter(|_| part.with_data);
         let mut builder = PartBuilder::new(request, *part, |key, record| {
             pace(key.len() + record.len());
@@ -194,6 +195,7 @@ pub(crate) fn scan_step(
                 })?;
             }
         }
+
         builder.finish(&mut step)?;
     }
     Ok((step.reply, visible_at))

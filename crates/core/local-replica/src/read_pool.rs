@@ -95,7 +95,9 @@ fn count_undelivered(pool: &Arc<Pool>, bytes: usize) -> impl Drop + use<> {
         let next = || queues.start_next(ReadPriority::Background, pool.threads_max);
         let started: Vec<_> = std::iter::from_fn(next).collect();
         pool.unlock(queues);
-        started.into_iter().for_each(|(priority, read)| pool.start(priority, read));
+        for (priority, read) in started {
+            pool.start(priority, read);
+        }
     })
 }
 
@@ -130,9 +132,10 @@ impl ReadPool {
 
     /// Returns the mode in which a worker that holds no lock should try a read before it uses the pool.
     pub fn worker_mode(&self) -> ReadMode {
-        match self.0.client_reads.load(Ordering::Relaxed) < PROBE_BELOW {
-            true => ReadMode::PageCache,
-            false => ReadMode::Memory,
+        if self.0.client_reads.load(Ordering::Relaxed) < PROBE_BELOW {
+            ReadMode::PageCache
+        } else {
+            ReadMode::Memory
         }
     }
 
@@ -171,6 +174,7 @@ impl ReadPool {
             ReadPriority::Client => ReadMode::Blocking,
             ReadPriority::Background => ReadMode::Background,
         };
+
         let (sender, receiver) = oneshot::channel();
         let read: Read = Box::new(move |pool: Option<&Arc<Pool>>| {
             let pool = pool.filter(|_| !sender.is_closed());
@@ -187,6 +191,7 @@ impl ReadPool {
                 }
                 None => Err(StoreError::Overloaded),
             };
+
             let bytes = result.as_ref().map_or(0, size);
             let undelivered =
                 pool.filter(|_| bytes > SMALL_RESULT_BYTES).map(|pool| count_undelivered(pool, bytes));
@@ -194,6 +199,7 @@ impl ReadPool {
             let _ = sender.send((result, undelivered));
             pool.is_some()
         });
+
         self.submit(priority, read);
         async move { receiver.await.map_or(Err(StoreError::Stopping), |(result, _)| result) }
     }
@@ -303,9 +309,10 @@ impl ReadQueues {
     /// any load. A single thread alternates.
     fn start_next(&mut self, last: ReadPriority, threads_max: usize) -> Option<(ReadPriority, Read)> {
         let are_clients_served = self.client.stats.running > 0 || last == ReadPriority::Client;
-        let order = match self.background.stats.running == 0 && are_clients_served {
-            true => [ReadPriority::Background, ReadPriority::Client],
-            false => [ReadPriority::Client, ReadPriority::Background],
+        let order = if self.background.stats.running == 0 && are_clients_served {
+            [ReadPriority::Background, ReadPriority::Client]
+        } else {
+            [ReadPriority::Client, ReadPriority::Background]
         };
         order.into_iter().find_map(|priority| {
             if !self.may_start(priority, threads_max) {

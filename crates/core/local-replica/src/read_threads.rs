@@ -92,17 +92,20 @@ impl ReadThreadsShared {
         if state.is_waking || state.queue.is_empty() {
             return;
         }
+
         if let Some(wake) = state.idle.pop() {
             state.is_waking = true;
             drop(state);
             wake.notify_one();
         } else if state.threads < self.threads_max {
-            (state.is_waking, state.threads) = (true, state.threads + 1);
+            state.is_waking = true;
+            state.threads += 1;
             drop(state);
             if let Err(error) = self.spawn() {
                 tracing::debug!(%error, "cannot start another read thread; the others take its work");
                 let mut state = self.state.lock();
-                (state.is_waking, state.threads) = (false, state.threads - 1);
+                state.is_waking = false;
+                state.threads -= 1;
                 // Work that was queued meanwhile has woken no thread.
                 if !state.idle.is_empty() {
                     self.unlock_and_wake(state);
@@ -116,10 +119,12 @@ impl ReadThreadsShared {
         if cfg!(target_os = "linux") {
             let _ = setpriority_process(None, self.nice);
         }
+
         let wake = Arc::new(Condvar::new());
         let mut has_timed_out = false;
         let mut state = self.state.lock();
         state.is_waking = false;
+
         loop {
             // A thread that is being started counts, but may fail to start.
             let has_other_thread = state.threads > 1 && !state.is_waking;

@@ -61,6 +61,8 @@ fn threads_that_a_light_load_does_not_need_exit_and_start_again() {
             count += exits.try_iter().count();
         }
         // Without any load, all but one exit.
-        (count..7).for_each(|_| exits.recv().unwrap());
+        for _ in count..7 {
+            exits.recv().unwrap();
+        }
     }
 }

@@ -75,7 +75,9 @@ impl ReplicaStore for StoreHandle {
     ) -> StoreFuture<Vec<Option<ScannedRecord>>> {
         let read = move |engine: &Engine, mode| read::many(engine, table, wanted, bytes, mode);
         self.when_durable(self.core.reads.run(ReadPriority::Background, read), move |large, found| {
-            found.iter().for_each(|entry| large.note_reads(table, entry.as_slice()));
+            for entry in found.iter() {
+                large.note_reads(table, entry.as_slice());
+            }
         })
     }
 
@@ -114,7 +116,9 @@ impl ReplicaStore for StoreHandle {
             read::scan_step(engine, &table, &request, mode, pace)
         };
         let note = move |large: &LargeRecords, reply: &ScanStepReply| {
-            reply.batches().for_each(|batch| large.note_reads(id, &batch.entries));
+            for batch in reply.batches() {
+                large.note_reads(id, &batch.entries);
+            }
         };
         let size =
             |(reply, _): &(ScanStepReply, LogPosition)| reply.batches().map(ScanBatch::bytes).sum::<usize>();
@@ -129,6 +133,7 @@ impl ReplicaStore for StoreHandle {
         // A vector search is too long for a worker, but needs the block cache.
         let is_ranked = request.predicate.is_ranked();
         let is_short = is_built && !is_ranked && request.candidates <= IndexStepRequest::SHORT_CANDIDATES;
+
         let read = move |engine: &Engine, mode, pace: &mut dyn FnMut(usize)| {
             let mut list = CandidateList::new(&table, &request, is_short);
             let visible_at = find_candidates(engine, &table, &request, mode, &mut list, pace)?;
@@ -141,6 +146,7 @@ impl ReplicaStore for StoreHandle {
                 }
             }
         };
+
         let priority = if is_short || is_ranked { ReadPriority::Client } else { ReadPriority::Background };
         let size = |(reply, _): &(IndexStepReply, LogPosition)| reply.record_bytes();
         self.run_step(is_short, priority, read, size, note)
@@ -198,7 +204,8 @@ impl ReplicaStore for StoreHandle {
         after: Option<Position>,
         bytes: usize,
     ) -> StoreFuture<BlockPage> {
-        let (core, mut pace) = (Arc::clone(&self.core), self.core.reads.pacer());
+        let core = Arc::clone(&self.core);
+        let mut pace = self.core.reads.pacer();
         let read =
             move |engine: &Engine, _: ReadMode| Ok(engine.export(table, range, after, bytes, &mut pace)?);
         let found = self.core.reads.run_sized(ReadPriority::Background, read, |(page, _)| page.blocks.len());
@@ -274,6 +281,7 @@ impl ReplicaStore for StoreHandle {
             }
             Err(error) => MaybeReady::ready(Err(error.into())),
         };
+
         if !runtime.buggify("store_slow_pin") {
             return pinned;
         }
@@ -370,11 +378,13 @@ impl ReplicaStore for StoreHandle {
             let before = ranges.read(|states| states.untrusted());
             let held = snapshot_ranges(&ranges, &engine.tables());
             let archived_us = engine.archive_stats().and_then(|stats| stats.newest).map(|newest| newest.0);
+
             let requested = serde_json::from_slice::<SnapshotMetadata>(&about).ok();
             let only: Option<Vec<TableId>> = requested
                 .as_ref()
                 .filter(|metadata| metadata.is_partial)
                 .map(|metadata| metadata.tables.values().filter_map(|table| table.id.parse().ok()).collect());
+
             let build_metadata = || {
                 let Some(mut metadata) = requested.clone() else {
                     return about.to_vec();
@@ -388,6 +398,7 @@ impl ReplicaStore for StoreHandle {
                 metadata.ranges.clone_from(&held);
                 metadata.archived_us = archived_us;
                 metadata.completed_us = runtime.wall().0;
+
                 // The grace period may have been shorter before.
                 for table in metadata.tables.values_mut() {
                     let Ok(id) = table.id.parse::<TableId>() else { continue };
@@ -397,6 +408,7 @@ impl ReplicaStore for StoreHandle {
                 }
                 serde_json::to_vec_pretty(&metadata).expect("snapshot metadata always serialises to JSON")
             };
+
             engine.snapshot(&name, created, only.as_deref(), &build_metadata).map(drop)
         }))
     }

@@ -94,17 +94,21 @@ impl RowSizes {
     }
 
     fn row_size(&self, reads: &ReadPool, KeyRef { table, token, key }: KeyRef<'_>, limit: usize) -> SizeRead {
-        let (mut measured, now) = (self.measured.lock(), self.runtime.mono());
+        let mut measured = self.measured.lock();
+        let now = self.runtime.mono();
         if measured.expires <= now || measured.rows >= ROWS_MAX {
             *measured = MeasuredRows { expires: now.after(LIFETIME), ..MeasuredRows::default() };
             self.is_in_use.store(true, Ordering::SeqCst);
         }
+
         let MeasuredPartition { written, rows } = measured.partitions.entry((table, token)).or_default();
         if let Some((read, _)) =
             rows.get(key).filter(|(read, before)| is_current(read, *written - before, limit))
         {
             return read.clone();
         }
+
+        // The read is shared, so that concurrent writes to the row wait for the same one.
         let owned = key.to_vec();
         let read = reads.run(ReadPriority::Client, move |engine, mode| {
             let found = engine.read(KeyRef { table, token, key: &owned }, mode)?;

@@ -96,6 +96,7 @@ impl<'a, F: FnMut(&[u8], &[u8]) -> RowVerdict> PartBuilder<'a, F> {
         // Range tombstones are not compared: if replicas show the same rows, none covers a row of another.
         let record = record.filter(|record| !Record::is_range_tombstones(record));
         self.examined_bytes += record.map_or(0, |record| key.len() + record.len());
+
         // Ending a little early, between two partitions, saves the step that would read the rest of one.
         let begins_partition = token != self.last.0;
         let limit = |max: u32| if begins_partition { max - max / 8 } else { max };
@@ -106,6 +107,7 @@ impl<'a, F: FnMut(&[u8], &[u8]) -> RowVerdict> PartBuilder<'a, F> {
             self.batch.ends_partition = begins_partition;
             return ControlFlow::Break(());
         }
+
         self.last.0 = token;
         key.clone_into(&mut self.last.1);
         match record {
@@ -140,6 +142,7 @@ impl<'a, F: FnMut(&[u8], &[u8]) -> RowVerdict> PartBuilder<'a, F> {
             if let Some(statics) = bundle.get(&[STATICS]).filter(|_| number == 0) {
                 self.hash_and_filter(token, &key, statics);
             }
+
             let mut rows = bundle.rows().iter();
             while let Some((suffix, record)) = if reversed { rows.next_back() } else { rows.next() } {
                 key.truncate(prefix.len());
@@ -148,10 +151,12 @@ impl<'a, F: FnMut(&[u8], &[u8]) -> RowVerdict> PartBuilder<'a, F> {
                     return Ok(());
                 }
             }
+
             let Some(cut) = &bundle.cut else { return Ok(()) };
             self.last = (token, [prefix, last_row(cut)].concat());
             slice.ranges = cut.remaining(ranges);
         }
+
         self.batch.more = true;
         Ok(())
     }
@@ -204,7 +209,8 @@ impl<'a, F: FnMut(&[u8], &[u8]) -> RowVerdict> PartBuilder<'a, F> {
         step.is_cut = self.batch.more;
         // The static row of a partition that is read on its own does not count as examined.
         if self.batch.examined > 0 || self.batch.more || self.digest != 0 || !self.ends.is_empty() {
-            let (first, digest) = (self.part.range.first, self.digest.to_le_bytes());
+            let first = self.part.range.first;
+            let digest = self.digest.to_le_bytes();
             let batch = if self.part.with_data { Some(self.into_batch(last)?) } else { None };
             step.reply.parts.push(ScanPartReply { first, digest, batch });
         }

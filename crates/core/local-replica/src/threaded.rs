@@ -89,6 +89,7 @@ impl StoreHandle {
             stopping: AtomicBool::new(false),
             threads: Mutex::default(),
         });
+
         // Created first, so that the threads end if one of them cannot be started.
         let store = StoreHandle::first(&driver.core, driver.clone(), Vec::new());
         driver.spawn("dunlin-commit".into(), ThreadedDriver::commit_loop)?;
@@ -141,6 +142,7 @@ impl ThreadedDriver {
             if self.flush.run_next(&self.core.engine) {
                 continue;
             }
+
             self.core.release_unwatched();
             self.core.disk.refresh(&self.core.engine);
             match self.core.engine.maintenance(MaintenanceLane::Flush) {
@@ -156,6 +158,7 @@ impl ThreadedDriver {
             }
             self.flush.notifier.wait_for(MAINTENANCE_EVERY);
         }
+
         self.flush.reject_all();
     }
 

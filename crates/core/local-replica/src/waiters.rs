@@ -142,6 +142,8 @@ impl Waiters {
                 }
             }
         }
+
+        // Waking a request takes time, so it is done outside the lock.
         let count = done.len();
         self.count.fetch_sub(count, Ordering::Relaxed);
         for waiter in done {

@@ -61,13 +61,14 @@ impl fmt::Display for TableCorruption {
             write!(f, " and {} more", self.files.len() - named)?;
         }
         let scrub = format!("run `nodetool scrub {keyspace} {table}` on this node");
-        match self.is_only_replica {
-            true => write!(
+        if self.is_only_replica {
+            write!(
                 f,
                 "; no other node has a replica: {scrub} to salvage the readable data and move the corrupt files to \
                  `quarantine/`; the rest can only be restored from a backup"
-            ),
-            false => write!(f, "; other replicas serve its data: {scrub}"),
+            )
+        } else {
+            write!(f, "; other replicas serve its data: {scrub}")
         }
     }
 }

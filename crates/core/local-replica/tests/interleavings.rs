@@ -89,7 +89,9 @@ fn check_writers(preemptions: usize) {
             (is_completed, receiver)
         };
         let results = [(); 2].map(write);
-        others.into_iter().for_each(|other| other.join().unwrap());
+        for other in others {
+            other.join().unwrap();
+        }
         for (is_completed, mut receiver) in results {
             assert!(is_completed || receiver.try_recv() == Ok(Ok(())));
         }

@@ -30,6 +30,7 @@ pub(crate) fn find_candidates(
     let conditions = tests.iter().map(|test| ColumnFilter { column: *column, test: test.clone() }).collect();
     let leading = ScanFilter { conditions, rows: filter.rows.clone(), counts: false, ..**filter };
     let leading = ReplicaRowFilter::new(table, &leading);
+
     let mut search = CandidateSearch {
         engine,
         table,
@@ -44,6 +45,7 @@ pub(crate) fn find_candidates(
         visible_at: LogPosition::default(),
         error: None,
     };
+
     let position = search.run()?;
     search.error.map_or(Ok(position.max(search.visible_at)), Err)
 }
@@ -72,6 +74,7 @@ impl CandidateSearch<'_, '_> {
         if let Some(nearest) = find_nearest(self.engine, self.table, self.request, self.pace)? {
             return self.examine_nearest(nearest);
         }
+
         match &self.request.source {
             ScanSource::Tokens { after, .. } => {
                 self.search(after.as_ref().map(|(token, key)| (*token, key.as_bytes())), None)
@@ -82,6 +85,7 @@ impl CandidateSearch<'_, '_> {
                 };
                 let [start, end] =
                     [&first.start, &last.end].map(|suffix| [prefix.as_bytes(), suffix].concat());
+
                 // A range includes its start, and a lookup does not.
                 let found = self.engine.read(KeyRef::new(self.table.id, *token, &start), self.mode)?;
                 self.visible_at = found.visible_at;
@@ -119,15 +123,18 @@ impl CandidateSearch<'_, '_> {
         let CandidateSearch { engine, table, request, mode, .. } = *self;
         let terms = terms_of(table, &request.predicate);
         let finds_partitions = terms.is_some() && self.kind == Some(ColumnKind::Static);
+
         let visit = |token: Token, key: &[u8], record: Option<&[u8]>| {
             if end.is_some_and(|end| key >= end) {
                 return ControlFlow::Break(());
             }
-            match finds_partitions {
-                true => self.examine_partition(token, key, record),
-                false => self.examine(token, key, record, None),
+            if finds_partitions {
+                self.examine_partition(token, key, record)
+            } else {
+                self.examine(token, key, record, None)
             }
         };
+
         match &terms {
             Some(terms) => {
                 let index = request.predicate.index;
@@ -153,6 +160,7 @@ impl CandidateSearch<'_, '_> {
             // A source without the index proposes every row, including those that were just examined.
             return ControlFlow::Continue(());
         }
+
         self.examine(token, key, record, None)?;
         let mut flow = ControlFlow::Continue(());
         if prefix == self.partition {
@@ -185,6 +193,7 @@ impl CandidateSearch<'_, '_> {
         let bytes = record.map_or(0, <[u8]>::len);
         self.list.advance(token, key, bytes)?;
         (self.pace)(key.len() + bytes);
+
         let (prefix, suffix) = self.table.split_key(key);
         let is_on_rows = matches!(self.kind, Some(ColumnKind::Regular | ColumnKind::Clustering(_)));
         let is_candidate = |record: &&[u8]| {
@@ -195,6 +204,7 @@ impl CandidateSearch<'_, '_> {
                 && verdict(&mut self.leading, key, record) != RowVerdict::Skip
         };
         let Some(record) = record.filter(is_candidate) else { return ControlFlow::Continue(()) };
+
         if prefix != self.partition {
             prefix.clone_into(&mut self.partition);
             // The coordinator may know of a static column that this node does not.

@@ -50,12 +50,14 @@ pub(super) fn find_nearest(
     let [ValueTest::Similar { similarity, vector, threshold }] = &request.predicate.tests[..] else {
         return Ok(None);
     };
+
     // Rows come in the order of their estimates, without their static rows.
     let mut filter = ScanFilter::clone(&request.filter);
     filter.conditions.retain(|condition| {
         condition.column != request.predicate.column
             && table.column_by_id(condition.column).is_some_and(|column| column.kind != ColumnKind::Static)
     });
+
     let mut ranking = RowRanking {
         table,
         request,
@@ -67,6 +69,7 @@ pub(super) fn find_nearest(
         rows: Vec::new(),
         matches: 0,
     };
+
     let mut tokens = request.source.tokens();
     if let ScanSource::Tokens { after: Some((token, _)), .. } = request.source {
         tokens.first = token.max(tokens.first).min(tokens.last);
@@ -76,6 +79,7 @@ pub(super) fn find_nearest(
         let (rows, visible_at) = Default::default();
         return Ok(Some(NearestRows { rows, floor: Some(f64::INFINITY), visible_at }));
     };
+
     let floor = ranking.last_if_full().map(|last| last.score);
     let mut rows = ranking.rows;
     rows.sort_by(|a, b| (a.token, &a.key).cmp(&(b.token, &b.key)));

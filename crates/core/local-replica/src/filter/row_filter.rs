@@ -64,6 +64,7 @@ impl<'a> ReplicaRowFilter<'a> {
             conditions.sort_by_key(|condition| condition.column.id);
             conditions
         };
+
         ReplicaRowFilter {
             table,
             filter,
@@ -88,6 +89,7 @@ impl<'a> ReplicaRowFilter<'a> {
         if suffix == [STATICS] && !self.on_statics.is_empty() {
             self.statics_match = self.cells_match(&self.on_statics, record);
         }
+
         if self.key_matches == Some(false) || self.statics_match == Some(false) {
             return RowVerdict::Skip;
         }
@@ -96,6 +98,7 @@ impl<'a> ReplicaRowFilter<'a> {
                 self.filter.rows.is_none() && self.on_clustering.is_empty() && self.on_regulars.is_empty();
             return if may_match_alone { RowVerdict::Return } else { RowVerdict::ReturnWithRows };
         }
+
         match self.key_matches.and(self.statics_match).and_then(|_| self.row_matches(suffix, record)) {
             Some(false) => RowVerdict::Skip,
             Some(true) if std::mem::replace(&mut self.counts, self.filter.counts) => RowVerdict::Count,
@@ -135,10 +138,12 @@ impl<'a> ReplicaRowFilter<'a> {
         if !view.is_live(now) {
             return Some(false);
         }
+
         let mut row = RawRow::open(view).ok()?;
         if conditions.is_empty() {
             return self.exists(row);
         }
+
         while let Some(ResolvedCondition { column, .. }) = conditions.first() {
             let assembled;
             let value = match row.next_column().ok()?.filter(|(id, _)| *id <= column.id) {
@@ -150,6 +155,7 @@ impl<'a> ReplicaRowFilter<'a> {
                 }
                 Some(_) => continue,
             };
+
             let (own, later) =
                 conditions.split_at(conditions.partition_point(|other| other.column.id == column.id));
             if own.len() > CONDITIONS_MAX {

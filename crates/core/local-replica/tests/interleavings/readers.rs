@@ -87,7 +87,9 @@ impl Condvar {
 }
 
 fn expire_timeouts() {
-    CONDVARS.with_borrow(Vec::clone).iter().for_each(|condvar| condvar.notify_one());
+    for condvar in CONDVARS.with_borrow(Vec::clone).iter() {
+        condvar.notify_one();
+    }
 }
 
 /// Starts a pool of up to two threads, in a model that can start `available` threads in all.
