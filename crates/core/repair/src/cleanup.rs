@@ -66,6 +66,7 @@ impl Cleanup {
         // After a process pause, an overdue layout or acknowledgement may arrive before the periodic check.
         self.report_unowned_writes(&mut followed, true);
         self.release_unacknowledged(&mut followed);
+
         // A node that starts does not know for how long it has waited.
         let delay = if followed.view.is_some() { config.repair.layout_delay_max() } else { Duration::ZERO };
         let is_same = |old: &Arc<View>| !view.supersedes(old) && Arc::ptr_eq(&view.schema, &old.schema);
@@ -78,6 +79,7 @@ impl Cleanup {
                 self.update_owned_ranges(view);
             }
         }
+
         let earlier = followed.unacknowledged.take();
         if !view.unacknowledged.is_empty() {
             let due = earlier.map_or_else(|| runtime.mono().after(delay), |(_, due)| due);
@@ -95,6 +97,7 @@ impl Cleanup {
             return;
         };
         *due = now.after(config.repair.layout_delay_max());
+
         let mut has_released = false;
         for table in view.tables() {
             let is_trusted = |range: &TokenRange| ranges.may_serve(table.def.id, *range);
@@ -104,6 +107,7 @@ impl Cleanup {
                 has_released = true;
             }
         }
+
         if has_released {
             self.update_owned_ranges(view);
         }
@@ -147,6 +151,7 @@ impl Cleanup {
             }
             changed.push((id, Arc::clone(owned), self.node.store.engine().contents(id).ok()));
         }
+
         let mut gained = Vec::new();
         // One step for all tables, because each step publishes the untrusted ranges of every table.
         ranges.update(|states| {
@@ -161,6 +166,7 @@ impl Cleanup {
             states.set_held_layouts(view.layouts.iter().map(|layout| layout.digest()).collect());
             RangeEffects { has_trust_changed: !gained.is_empty(), ..RangeEffects::default() }
         });
+
         self.gained.lock().extend(gained);
         self.ownership_changed.notify_one();
     }
@@ -247,6 +253,7 @@ impl Cleanup {
         let ReplicationCore { runtime, views, ranges, .. } = self.node.core();
         ranges.apply(table, RangeEvent::CleanupStarted);
         let Some(plan) = CleanupPlan::prepare(&self.node, view, table).await.map(Arc::new) else { return };
+
         let had_data = Arc::new(OnceLock::new());
         let job = {
             let plan = Arc::clone(&plan);
@@ -267,6 +274,7 @@ impl Cleanup {
         if let Err(error) = self.node.store.run_long(Box::new(job)).await {
             tracing::debug!(%table, %error, "failed to remove data of ranges that this node no longer owns; will retry");
         }
+
         let Some(&had_data) = had_data.get() else { return };
         if had_data {
             self.node.repairer.invalidate(table, &plan.ranges);
@@ -276,6 +284,7 @@ impl Cleanup {
                 "removed data of ranges that this node no longer owns"
             );
         }
+
         // Data written during the cleanup may belong to a newer layout, so the table is clean only if the view is
         // still current.
         let followed = self.followed.lock();
@@ -330,6 +339,7 @@ impl CleanupPlan {
         let layout = Arc::clone(view.newest_layout()?);
         let owned = owned_ranges(view, view.table(table)?);
         let unowned = owned.complement();
+
         let contents = node.store.engine().contents(table).ok()?;
         let runs = unowned.clone();
         let find_stored = move || -> Vec<TokenRange> {
@@ -338,12 +348,14 @@ impl CleanupPlan {
             vnodes.filter(|range| with_data.overlaps(*range) && contents.has_records(*range)).collect()
         };
         let stored = blocking(&*node.core().runtime, find_stored).await?;
+
         let unconfirmed = node.repairer.unconfirmed_ranges(view, table, &stored).await;
         let ranges = unowned.without(&unconfirmed.iter().copied().collect());
         assert!(
             !unconfirmed.iter().chain(owned.iter()).any(|range| ranges.overlaps(*range)),
             "invariant L5: cleanup must keep the owned and the unconfirmed ranges"
         );
+
         if unconfirmed.len() < stored.len() {
             node.repairer.discard(table, &ranges, RangeEvent::Deleting(&ranges));
         }

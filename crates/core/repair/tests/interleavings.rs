@@ -46,7 +46,9 @@ fn leaf_that_is_read_during_a_write_and_a_folding_is_current_or_invalid() {
             0,
             LeafRead { records: records.load(Ordering::Relaxed), ..Default::default() },
         );
-        [writer, opener].into_iter().for_each(|thread| thread.join().unwrap());
+        for thread in [writer, opener] {
+            thread.join().unwrap();
+        }
         assert_ne!(cached_records(&trees, FIRST), Some(0));
     });
 }

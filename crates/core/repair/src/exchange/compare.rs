@@ -64,16 +64,21 @@ impl Repairer {
             side: ExchangeRole::Initiator,
             number: self.core.runtime.random(),
         };
-        let (mut total, mut last) = (PairOutcome::default(), None);
+        let mut total = PairOutcome::default();
+        let mut last = None;
         let usable = self.usable_ranges(params, ranges);
         total.ranges_needing_resync = (ranges.len() - usable.len()) as u64;
-        let (mut rest, mut window) = (&usable[..], ROOTS_MAX);
+
+        let mut rest = &usable[..];
+        let mut window = ROOTS_MAX;
         while !rest.is_empty() {
             let (roots, sizes) = self.read_roots(&hasher, params, exchange, rest, window).await?;
             let RootsComparison { compared, differing, needs_resync, run, .. } =
                 self.compare_roots(params, exchange.number, roots.clone()).await?;
             let (compared, later) = rest.split_at(compared);
-            let (mut ended, mut differ) = (Vec::new(), Vec::new());
+
+            let mut ended = Vec::new();
+            let mut differ = Vec::new();
             for (index, &range) in (0u32..).zip(compared) {
                 let done = RangeRepairResult::new(range, needs_resync.contains(&index));
                 if done.needs_resync && !self.allows_stale_peer(params) {
@@ -87,6 +92,7 @@ impl Repairer {
                     finished(done);
                 }
             }
+
             let mut result = Ok(());
             let mut differ = differ.into_iter();
             while result.is_ok()
@@ -104,6 +110,7 @@ impl Repairer {
                     finished(done);
                 }
             }
+
             let ended = EndedRanges { table: params.table, exchange: exchange.number, run, ranges: ended };
             if result.is_ok() && later.is_empty() {
                 last = Some(ended);
@@ -112,8 +119,10 @@ impl Repairer {
                 self.end(params.host, params.purpose, vec![ended]).await?;
             }
             result?;
-            (rest, window) = (later, 2 * compared.len());
+            rest = later;
+            window = 2 * compared.len();
         }
+
         debug_assert_eq!(
             total.ranges + total.ranges_needing_resync,
             ranges.len() as u64,
@@ -165,6 +174,7 @@ impl Repairer {
             }
             started.push((range, horizon));
         }
+
         let ExchangeParams { table, host, purpose, .. } = params;
         let are_old_owners = |range: TokenRange| self.core.views.shares_reads(table, range.first, host);
         let resets = |range: TokenRange| resets_labels(purpose, || are_old_owners(range));
@@ -187,6 +197,7 @@ impl Repairer {
         if tables.is_empty() {
             return Ok(());
         }
+
         if purpose.pulls() {
             // Invariant S5: this also waits for the writes that were in progress during the exchange.
             self.core.local.store.sync().await?;
@@ -194,6 +205,7 @@ impl Repairer {
         if !purpose.pushes() {
             return Ok(());
         }
+
         if purpose == RepairPurpose::Repair {
             for ended in &tables {
                 self.reader.save_horizons(ended.table).await.map_err(RepairError::Rejected)?;
@@ -206,6 +218,7 @@ impl Repairer {
                 ));
             }
         }
+
         match self.peer(peer).request(RepairRequest::Ended { tables: tables.clone() }).await? {
             RepairResponse::Acknowledged => {
                 record_ended(&self.reader, peer, ExchangeRole::Initiator, tables).await;
@@ -237,6 +250,7 @@ impl Repairer {
                     if !restores.common.is_empty() {
                         self.core.ranges.request_save();
                     }
+
                     return Ok(RootsComparison {
                         compared: compared as usize,
                         differing,
@@ -272,12 +286,14 @@ impl Repairer {
             is_clustered: self.is_clustered(table),
             lacking,
         };
+
         let time = self.reader.time();
         for (first, RangeDiff { theirs, done, .. }) in &batch.0 {
             if purpose == RepairPurpose::Repair && self.core.views.adopts_horizons(table, *first) {
                 self.reader.adopt_horizon(table, done.range, theirs.horizon, time);
             }
         }
+
         for attempt in 1.. {
             // Reset the counters, so that a retry does not count records twice.
             for RangeDiff { theirs, done, .. } in batch.0.values_mut() {
@@ -291,6 +307,7 @@ impl Repairer {
                 Err(error) => self.back_off(attempt, error).await?,
             }
         }
+
         for RangeDiff { done, .. } in batch.0.values() {
             let RepairOutcome { records_sent, records_received, .. } = done.outcome;
             self.core.runtime.event("repair_exchange", table.0, records_sent.max(records_received));

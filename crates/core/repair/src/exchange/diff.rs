@@ -33,13 +33,17 @@ impl RecordListDiff {
                 Some(other) if other.digest == digest || (other.purgeable && purgeable) => continue,
                 Some(other) => self.add_theirs(other),
             }
+
             if let Some(written_min) = old_write {
                 self.my_old_rows.push(OldRow { token, key: key.clone(), written_min });
             }
             self.my_keys_bytes += key.as_bytes().len();
             self.mine.push((token, key, other.map(|other| other.digest)));
         }
-        unmatched.into_values().filter(|other| !other.purgeable).for_each(|other| self.add_theirs(other));
+
+        for other in unmatched.into_values().filter(|other| !other.purgeable) {
+            self.add_theirs(other);
+        }
     }
 
     fn add_theirs(&mut self, other: &KeySummary) {

@@ -190,6 +190,7 @@ impl Exchange<'_> {
         {
             ranges.update(token, |done| done.outcome.records_differing += 1);
         }
+
         if self.is_clustered {
             self.transfer_covering(&mut difference, ranges).await?;
         }
@@ -197,12 +198,16 @@ impl Exchange<'_> {
         if self.purpose.pulls() {
             self.fetch(&difference.theirs, ranges).await?;
         }
-        difference.mine.iter().for_each(|(token, ..)| ranges.update(*token, |done| done.lacking += 1));
+
+        for (token, ..) in difference.mine.iter() {
+            ranges.update(*token, |done| done.lacking += 1);
+        }
         if let Some(handler) = self.lacking {
             handler
                 .handle(difference.mine.iter().map(|(token, key, _)| (*token, key.clone())).collect())
                 .await?;
         }
+
         if self.purpose.pushes() {
             self.send(&difference.mine, ranges).await?;
         }
@@ -218,6 +223,7 @@ impl Exchange<'_> {
     ) -> Result<(), RepairError> {
         let table = self.table;
         let purpose = self.purpose;
+
         if purpose.pulls() && !difference.my_old_rows.is_empty() {
             let mut theirs = BTreeSet::new();
             for rows in difference.my_old_rows.chunks(RECORDS_MAX) {
@@ -233,6 +239,7 @@ impl Exchange<'_> {
             difference.theirs.retain(|position| !theirs.contains(position));
             self.fetch(&Vec::from_iter(theirs), ranges).await?;
         }
+
         if purpose.pushes() && !difference.their_old_rows.is_empty() {
             let mine = covering(self.reader, table, &difference.their_old_rows).await?;
             difference.mine.retain(|(token, key, _)| !mine.contains(&(*token, key.clone())));
@@ -256,6 +263,7 @@ impl Exchange<'_> {
             .await;
             merged?;
             let fetched = fetched?;
+
             for entry in &fetched.1 {
                 ranges.update(entry.token, |done| {
                     done.outcome.records_received += 1;
@@ -271,12 +279,15 @@ impl Exchange<'_> {
     /// Fetches one batch. Returns the number of keys that the peer looked up, and the records it found.
     async fn fetch_some(&self, wanted: &[Position]) -> Result<(usize, Vec<ScannedRecord>), RepairError> {
         assert!(self.purpose.pulls(), "a handover or preview must not change the local replica");
+
         let request =
             RepairRequest::Fetch { table: self.table, purpose: self.purpose, wanted: wanted.to_vec() };
-        let (requested_at, read_at) = (self.reader.runtime.mono(), self.reader.runtime.wall());
+        let requested_at = self.reader.runtime.mono();
+        let read_at = self.reader.runtime.wall();
         let response = self.peer.request(request).await?;
         let age = self.reader.runtime.mono().since(requested_at);
         check_age(age, RESPONSE_AGE_MAX, "the fetched records arrived too late")?;
+
         match response {
             RepairResponse::Records { entries, .. } if !all_decodable(&entries) => {
                 Err(RepairError::Protocol("undecodable record in the response to Fetch"))
@@ -313,11 +324,13 @@ impl Exchange<'_> {
                 })
             };
             check()?;
+
             let read_at = self.reader.runtime.mono();
             let found =
                 self.reader.find_keys(self.table, rest.iter().map(|(token, key, _)| (*token, key.clone())));
             let found = found.await?;
             check()?;
+
             let (read, after) = rest.split_at(found.len());
             rest = after;
             let mut batch: Vec<ScannedRecord> = Vec::new();
@@ -331,6 +344,7 @@ impl Exchange<'_> {
                 });
                 batch.push(entry);
             }
+
             if !batch.is_empty() {
                 self.send_some(batch, read_at, ranges).await?;
             }
@@ -345,10 +359,12 @@ impl Exchange<'_> {
         ranges: &mut RangeDiffBatch,
     ) -> Result<(), RepairError> {
         assert!(self.purpose.pushes(), "invariant R2: a replica that resynchronises or joins sends nothing");
+
         self.reader.throttle(&entries).await;
         // This process may have been paused since the read.
         let age = self.reader.runtime.mono().since(read_at);
         check_age(age, READ_AGE_MAX, "the records to send were read too long ago")?;
+
         let read_at = self.reader.runtime.wall().before(age);
         let tokens: Vec<Token> = entries.iter().map(|entry| entry.token).collect();
         match self.peer.request(RepairRequest::Store { table: self.table, read_at, entries }).await? {

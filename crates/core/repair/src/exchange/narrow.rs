@@ -95,17 +95,21 @@ impl Exchange<'_> {
             .map(|diff| (diff.done.range, diff.theirs.horizon))
             .collect();
         let small = self.reader.small_roots(self.hasher, self.table, &wanted).await;
-        let (mut small, mut nodes) = (small.into_iter(), Vec::new());
+
+        let mut small = small.into_iter();
+        let mut nodes = Vec::new();
         for diff in ranges.0.values() {
             let RangeDiff { theirs, done, .. } = diff;
             if may_be_equal(&diff) && small.next().flatten() == Some(theirs.root) {
                 continue;
             }
-            let (range, horizon) = (done.range, theirs.horizon);
+            let range = done.range;
+            let horizon = theirs.horizon;
             let (mine, _) = self.reader.tree(self.hasher, self.table, range, horizon).await?;
             if mine.root() == theirs.root {
                 continue;
             }
+
             // The two trees may have different depths; they are comparable down to the shallower one.
             let (my_depth, their_depth) = (mine.leaves_log2(), theirs.leaves_log2.min(LEAVES_LOG2_MAX));
             let level = my_depth.min(their_depth);
@@ -149,6 +153,7 @@ impl Exchange<'_> {
                     }
                 }
             }
+
             differing = below;
             level += down;
         }
@@ -171,6 +176,7 @@ impl Exchange<'_> {
         let mut mine = scan.next().await?;
         let mut my_sum = mine.read.sum;
         let mut their_sum = HashSum::default();
+
         loop {
             for ChunkSummary { last, sum } in self.peer_chunks(&mut unlisted).await? {
                 their_sum = their_sum + HashSum::from_digest(sum);
@@ -186,6 +192,8 @@ impl Exchange<'_> {
                 }
                 uncompared.after = last;
             }
+
+            // Listing as the slices accumulate bounds their memory, however wide the partition is.
             if pending.slices.len() >= SLICES_MAX {
                 self.compare_lists(pending, false, ranges).await?;
             }
@@ -221,6 +229,7 @@ impl Exchange<'_> {
         while !pending.slices.is_empty() {
             let (lists, mut cut) = self.peer_lists(&pending.slices).await?;
             let listed: Vec<KeySlice> = pending.slices.drain(..lists.len()).collect();
+
             let mut found = RecordListDiff::default();
             for (count, (mut slice, theirs)) in (1..).zip(listed.into_iter().zip(&lists)) {
                 // The peer stops at its size limit, so only the last list can be truncated.
@@ -238,6 +247,7 @@ impl Exchange<'_> {
                 }
                 self.compare_slice(slice, theirs, &mut found, ranges).await?;
             }
+
             self.reconcile(found, ranges).await?;
         }
         Ok(())
@@ -253,10 +263,13 @@ impl Exchange<'_> {
         let purpose = self.purpose;
         let mut budget = ListBudget::MESSAGE;
         let fits = |slice: &&KeySlice| {
-            slice.after.iter().chain(&slice.upto).for_each(|(_, key)| budget.spend(Some(key)));
+            for (_, key) in slice.after.iter().chain(&slice.upto) {
+                budget.spend(Some(key));
+            }
             !budget.is_spent()
         };
         let asked: Vec<KeySlice> = slices.iter().take(SLICES_MAX).take_while(fits).cloned().collect();
+
         let count = asked.len();
         let request = RepairRequest::List { table, purpose, slices: asked };
         let RepairResponse::Lists { lists, cut } = self.peer.request(request).await? else {
@@ -291,7 +304,8 @@ impl Exchange<'_> {
             if cut.is_none() {
                 return Ok(());
             }
-            (theirs, slice.after) = (rest, cut);
+            theirs = rest;
+            slice.after = cut;
         }
     }
 }

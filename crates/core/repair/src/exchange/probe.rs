@@ -42,6 +42,7 @@ impl Repairer {
         let Some(placed) = view.table(table) else { return vnodes.to_vec() };
         // `view` may be as old as the last change of ownership, or from a start, when all peers count as down.
         let current = self.core.views.load();
+
         let mut unconfirmed = BTreeSet::new();
         let mut by_owner: BTreeMap<HostId, Vec<TokenRange>> = BTreeMap::new();
         for range in vnodes {
@@ -50,8 +51,11 @@ impl Repairer {
                 unconfirmed.insert(range.first);
                 continue;
             }
-            owners.into_iter().for_each(|owner| by_owner.entry(owner).or_default().push(*range));
+            for owner in owners {
+                by_owner.entry(owner).or_default().push(*range);
+            }
         }
+
         for (host, ranges) in by_owner {
             let params = ExchangeParams {
                 table,
@@ -66,6 +70,7 @@ impl Repairer {
             });
             unconfirmed.extend(lacking.iter().map(|range| range.first));
         }
+
         vnodes.iter().copied().filter(|range| unconfirmed.contains(&range.first)).collect()
     }
 
@@ -83,6 +88,7 @@ impl Repairer {
         // A node that has lost data in another way would merge the snapshots of two peers too.
         let may_merge = !view.is_paxos_table(table) && shared.len() + usize::from(own.is_some()) > 1;
         let Some(placed) = view.table(table).filter(|_| may_merge) else { return Ok(None) };
+
         let kept = self.core.config.repair.tombstone_life(placed.def.gc_grace_s);
         let outdated = |all: &Vec<(RestoredTableTimes, HostId)>| {
             let (oldest, host) = all.iter().map(|(times, host)| (times.taken, *host)).min()?;
@@ -92,6 +98,7 @@ impl Repairer {
             };
             all.iter().any(|(times, _)| times.taken > oldest && lacks_tombstones(times)).then_some(host)
         };
+
         let params = |host| ExchangeParams { table, host, layout: 0, purpose: RepairPurpose::Preview };
         let mut restored = Vec::from_iter(own);
         for (&host, ranges) in shared {
@@ -101,7 +108,10 @@ impl Repairer {
         if outdated(&restored).is_none() {
             return Ok(None);
         }
-        let (mut snapshots, mut intact) = (BTreeMap::new(), BTreeSet::new());
+
+        // The snapshots are too far apart, but that matters only in a range without an intact owner.
+        let mut snapshots = BTreeMap::new();
+        let mut intact = BTreeSet::new();
         for (&host, ranges) in shared {
             let lost = self.lost_ranges_of_peer(params(host), ranges).await?;
             let lost: BTreeSet<_> = lost.iter().map(|range| range.first).collect();
@@ -131,12 +141,14 @@ impl Repairer {
         let held = ranges.read(RangeStates::held).remove(&table);
         let Some(held) = held.filter(|_| own > Micros(0)) else { return Ok(()) };
         let mut rest = held.without(&lost.complement());
+
         // Each range takes the time of the first entry that has it.
         let mut owners = vec![(own, TokenRanges::from(TokenRange::ALL))];
         for (&host, theirs) in shared {
             let (_, restored) = self.restore_of_peer(table, host, theirs, known).await?;
             owners.push((restored, TokenRanges::from(theirs.clone())));
         }
+
         owners.sort_by_key(|(at, _)| *at);
         for (at, owned) in owners {
             let later = rest.without(&owned);
@@ -194,6 +206,7 @@ impl Repairer {
         if ranges.is_empty() {
             return Ok(());
         }
+
         while !ranges.is_empty() {
             let found = self.probe(params, ranges).await?;
             if params.purpose == RepairPurpose::Transfer && !found.needs_resync.is_empty() {
@@ -207,6 +220,7 @@ impl Repairer {
             }
             ranges = &ranges[found.compared..];
         }
+
         // State that was equal on both sides was not copied, and may not be durable here yet.
         Ok(self.core.local.store.sync().await?)
     }

@@ -114,6 +114,7 @@ impl Repairer {
                 }
             }
         }
+
         let reader = RepairReader {
             runtime: core.runtime.clone(),
             local: core.local.clone(),
@@ -147,7 +148,9 @@ impl Repairer {
     /// Discards the cached Merkle trees of `ranges`, and then applies `event`, which discards their repair times. An
     /// exchange that starts after the event must not find the old trees.
     pub fn discard(&self, table: TableId, ranges: &[TokenRange], event: RangeEvent<'_>) {
-        ranges.iter().for_each(|range| self.reader.trees.evict(table, *range));
+        for range in ranges.iter() {
+            self.reader.trees.evict(table, *range);
+        }
         self.core.runtime.preemption_point("trees_discarded");
         self.core.ranges.apply(table, event);
     }
@@ -167,6 +170,7 @@ impl Repairer {
                 let at = owned.partition_point(|vnode| vnode.range.last < range.first);
                 owned.get(at).is_some_and(|vnode| vnode.range.first <= range.first)
             };
+
             trees.retain(table, is_owned);
             self.core
                 .ranges
@@ -292,15 +296,18 @@ impl RemoteExchangePeer<'_> {
         let Some(peer) = peer else {
             return Err(RepairError::Unreachable("the peer is down or is not a cluster member".to_owned()));
         };
+
         let body = Envelope { from: view.me, fence: view.fence, request }.encode();
         let timeout = self.core.config.repair.timeout;
         let sent = body.len();
         let response = self.core.transport.call(peer.address, Lane::Bulk, body, timeout).await;
+
         let total = sent + response.as_ref().map_or(0, bytes::Bytes::len);
         self.bytes.fetch_add(total as u64, Ordering::Relaxed);
         if let Some(streams) = self.streams {
             streams.pace_exchange(self.core, total).await;
         }
+
         match decode_response(response) {
             Ok(
                 ReplicaResponse::Repair(RepairResponse::Rejected(rejection))

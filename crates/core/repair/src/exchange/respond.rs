@@ -191,7 +191,8 @@ impl Responder {
     async fn adopt_horizons(&self, table: TableId, roots: &[RangeRoot]) -> Result<(), ReplicaRejection> {
         // The epoch is read first, so that a time from before a step back admits no horizon to the epoch after it.
         let epoch = self.reader.runtime.epoch().number;
-        let (mut has_adopted, time) = (false, self.reader.time());
+        let mut has_adopted = false;
+        let time = self.reader.time();
         for &RangeRoot { range, horizon, .. } in roots {
             if horizon > Micros(0)
                 && self.cluster.is_vnode(range)
@@ -216,10 +217,12 @@ impl Responder {
         let is_lost = |range: TokenRange| self.reader.local.store.check_readable(table, range).is_err();
         let was_lost: Vec<bool> = ranges.iter().map(|theirs| is_lost(theirs.range)).collect();
         self.reader.check_horizon(ranges.iter().map(|theirs| theirs.horizon).max().unwrap_or_default())?;
+
         let time = self.reader.time();
         let now = if purpose == RepairPurpose::Repair { self.reader.local.now() } else { None };
         // Invariant R8: all ranges are started before any is read, because small ones are read together.
-        let (mut started, mut wanted) = (Vec::new(), Vec::new());
+        let mut started = Vec::new();
+        let mut wanted = Vec::new();
         for (index, theirs) in (0u32..).zip(&ranges) {
             if purpose.allows_stale_responder() || !was_lost[index as usize] {
                 let (horizon, purged, is_later) = self.start(table, purpose, exchange, theirs, time, now)?;
@@ -227,6 +230,7 @@ impl Responder {
                 wanted.extend(theirs.root.map(|_| (theirs.range, horizon)));
             }
         }
+
         let mut roots = Vec::new().into_iter();
         if !wanted.is_empty() {
             let (hasher, _permit) = self.begin_hashing()?;
@@ -236,7 +240,9 @@ impl Responder {
             let read = self.reader.roots(&hasher, table, &wanted, &resets).await;
             roots = read.map_err(store_rejection)?.into_iter();
         }
-        let (mut compared, mut differing) = (u32::try_from(ranges.len()).unwrap_or(u32::MAX), Vec::new());
+
+        let mut compared = u32::try_from(ranges.len()).unwrap_or(u32::MAX);
+        let mut differing = Vec::new();
         for (index, horizon, purged, is_later) in started {
             let theirs = ranges[index as usize].root;
             let mine = if theirs.is_some() { roots.next() } else { Some((RepairDigest::default(), 0)) };
@@ -249,6 +255,7 @@ impl Responder {
                 differing.push(DifferingRange { index, horizon, root, leaves_log2, purged });
             }
         }
+
         // A scrub may have dropped records since the first check.
         let needs_resync = (0..compared)
             .filter(|index| was_lost[*index as usize] || is_lost(ranges[*index as usize].range))
@@ -274,6 +281,7 @@ impl Responder {
         let range = theirs.range;
         let purged = self.reader.ranges.purged(table, range, exchange.peer, time);
         let purged = purged.ok_or_else(unconfirmed_time)?;
+
         let repairs_vnode = purpose == RepairPurpose::Repair && self.cluster.is_vnode(range);
         if repairs_vnode
             && self.cluster.owns(table, range.first)
@@ -281,11 +289,13 @@ impl Responder {
         {
             self.reader.ranges.apply(table, RangeEvent::ExchangeStarted(range, exchange, now));
         }
+
         let horizon = theirs.horizon.max(purged.horizon);
         let shares_horizon = repairs_vnode && self.cluster.adopts_horizons(table, range.first);
         if shares_horizon {
             self.reader.adopt_horizon(table, range, horizon, time);
         }
+
         let inherits = matches!(purpose, RepairPurpose::Transfer | RepairPurpose::Resync);
         let is_later =
             (inherits && purged.floor > theirs.horizon) || (shares_horizon && horizon > theirs.horizon);
@@ -424,7 +434,8 @@ pub(super) async fn record_ended(
         if index > 0 {
             reader.runtime.yield_now().await;
         }
-        let (exchange, now) = (ExchangeId { peer, side, number }, reader.runtime.wall());
+        let exchange = ExchangeId { peer, side, number };
+        let now = reader.runtime.wall();
         for range in ranges {
             reader.ranges.apply(table, RangeEvent::ExchangeEnded(range, exchange, now));
         }
@@ -486,11 +497,13 @@ pub(super) async fn covering(
             .extend(rows.iter().map(|row| (row.key.bytes().slice(prefix.len()..), (row.written_min, None))));
         let mut wanted: KeyRanges =
             latest.keys().filter(|row| key::is_row(row)).map(|row| KeyRange::single(row)).collect();
+
         loop {
             let slice = Slice::new(wanted);
             let read = reader.local.store.read(KeyRef { table, token, key: prefix }, Some(&slice)).await?;
             reader.runtime.yield_now().await;
             let Some(read) = read else { break };
+
             let RawBundle { members, cut } = RawBundle::parse(read.as_slice())?;
             for (suffix, record) in
                 members.into_iter().filter(|(_, record)| Record::is_range_tombstones(record))
@@ -503,9 +516,11 @@ pub(super) async fn covering(
                     }
                 }
             }
+
             let Some(cut) = cut else { break };
             wanted = cut.remaining(&slice.ranges);
         }
+
         found.extend(latest.into_values().filter_map(|(_, at)| Some((token, at?))));
     }
     Ok(found)

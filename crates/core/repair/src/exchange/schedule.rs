@@ -123,6 +123,7 @@ impl Repairer {
         requested.sort_by_key(|pair| pair.peer);
         let total = requested.iter().map(|pair| pair.ranges.len() as u64).sum();
         let purpose = if scope.preview { RepairPurpose::Preview } else { RepairPurpose::Repair };
+
         let mut reports = Vec::new();
         let mut done = 0;
         while reports.len() < requested.len() {
@@ -154,6 +155,7 @@ impl Repairer {
             .take_while(|pair| pair.peer == peer)
             .map(|pair| (pair.table, pair.ranges.clone()))
             .collect();
+
         let mut failure = None;
         for attempt in 1..=REACH_TRIES {
             if !self.core.views.peek().is_alive(peer) {
@@ -165,11 +167,13 @@ impl Repairer {
                 advanced(done);
             };
             let results = self.repair_tables(peer, purpose, &tables, &mut finished).await;
+
             let reached =
                 results.iter().take_while(|result| !result.as_ref().is_err_and(is_transient)).count();
             if reached > 0 {
                 return results.into_iter().take(reached).map(Some).collect();
             }
+
             failure = results.into_iter().next();
             if attempt < REACH_TRIES {
                 self.core.runtime.sleep(self.core.config.repair.retry_pause * attempt).await;
@@ -183,6 +187,7 @@ impl Repairer {
         let view = self.core.views.load();
         let takes_part =
             |host: &HostId| *host == view.me || scope.peers.as_ref().is_none_or(|only| only.contains(host));
+
         let mut requested = Vec::new();
         for table in view.tables() {
             if scope.tables.as_ref().is_some_and(|only| !only.contains(&table.base.unwrap_or(table.def.id))) {
@@ -194,6 +199,7 @@ impl Repairer {
                     placed.replicas(range.first).iter().find(|host| takes_part(host)) == Some(&view.me)
                 })
             };
+
             for (peer, mut ranges) in repair_peers(&view, table) {
                 ranges.retain(|range| !scope.primary || first(range));
                 if !ranges.is_empty() && takes_part(&peer) {
@@ -253,11 +259,13 @@ impl Repairer {
             if !view.is_alive(peer) {
                 return;
             }
+
             let mut shared = Vec::new();
             for &table in tables {
                 let ranges = view.table(table).and_then(|t| repair_peers(&view, t).remove(&peer));
                 shared.push((table, ranges.unwrap_or_default()));
             }
+
             let results = self.repair_tables(peer, RepairPurpose::Repair, &shared, &mut |_| {}).await;
             for (table, result) in tables.iter().zip(&results) {
                 if let Err(error) = result {
@@ -280,7 +288,9 @@ impl Repairer {
     ) -> Vec<Result<PairOutcome, RepairError>> {
         let _permit = self.exchanges.acquire().await.expect("the semaphore is never closed");
         let started = self.core.runtime.mono();
-        let (mut results, mut unended) = (Vec::new(), Vec::new());
+
+        let mut results = Vec::new();
+        let mut unended = Vec::new();
         for (table, ranges) in tables {
             let params = ExchangeParams { table: *table, host: peer, layout: 0, purpose };
             let result = self.compare_unended(params, ranges, None, finished).await;
@@ -293,13 +303,16 @@ impl Repairer {
                 break;
             }
         }
+
+        // No exchange counts before it has ended, so a failure here is one of every table.
         if let Err(error) = self.end(peer, purpose, unended).await {
-            results
-                .iter_mut()
-                .filter(|result| result.is_ok())
-                .for_each(|result| *result = Err(error.clone()));
+            for result in results.iter_mut().filter(|result| result.is_ok()) {
+                *result = Err(error.clone());
+            }
         }
-        let (at, view) = (self.core.runtime.wall(), self.core.views.load());
+
+        let at = self.core.runtime.wall();
+        let view = self.core.views.load();
         let mut divergence = self.divergence.lock();
         // Drop entries of dropped tables and removed nodes, so that the map stays bounded.
         divergence.retain(|(table, peer), _| view.table(*table).is_some() && view.peers.contains_key(peer));
@@ -330,8 +343,11 @@ impl Repairer {
                 let all = view.owned(table).iter().flat_map(|vnode| &vnode.peers).copied();
                 all.filter(|peer| initiates(view.me, *peer)).collect()
             });
-            peers.iter().for_each(|peer| by_peer.entry(*peer).or_default().push(table.def.id));
+            for peer in peers.iter() {
+                by_peer.entry(*peer).or_default().push(table.def.id);
+            }
         }
+
         let mut groups = Vec::new();
         for (peer, tables) in by_peer {
             let size = tables.len().div_ceil(GROUPS).min(ENDED_MAX);

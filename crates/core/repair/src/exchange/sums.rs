@@ -33,7 +33,8 @@ impl Exchange<'_> {
         &self,
         mut nodes: &[DifferingNode],
     ) -> Result<Vec<DifferingNode>, RepairError> {
-        let (table, purpose) = (self.table, self.purpose);
+        let table = self.table;
+        let purpose = self.purpose;
         let mut differing = Vec::new();
         while !nodes.is_empty() {
             let (asked, rest) = nodes.split_at(request_length(nodes));
@@ -41,6 +42,7 @@ impl Exchange<'_> {
             let mine =
                 self.reader.node_sums(self.hasher, table, purpose, ExchangeRole::Initiator, &ranges).await?;
             set_sums(&mut ranges, &mine);
+
             let request = RepairRequest::Sums { table, purpose, ranges: ranges.clone() };
             let theirs = match self.peer.request(request).await? {
                 RepairResponse::Sums(sums) if sums.len() == asked.len() => sums,
@@ -48,6 +50,7 @@ impl Exchange<'_> {
             };
             set_sums(&mut ranges, &theirs);
             self.reader.follow_labels(table, &ranges);
+
             for ((node, mine), theirs) in asked.iter().zip(mine).zip(theirs) {
                 if mine.zip(theirs).is_none_or(|(mine, theirs)| mine.sum != theirs.sum) {
                     differing.push(*node);
@@ -85,5 +88,7 @@ fn by_range(nodes: &[DifferingNode]) -> Vec<RangeSums> {
 }
 
 fn set_sums(ranges: &mut [RangeSums], sums: &[Option<NodeSum>]) {
-    ranges.iter_mut().flat_map(|range| &mut range.nodes).zip(sums).for_each(|(node, sum)| node.1 = *sum);
+    for (node, sum) in ranges.iter_mut().flat_map(|range| &mut range.nodes).zip(sums) {
+        node.1 = *sum;
+    }
 }

@@ -253,7 +253,9 @@ fn exchange_all(
         .run(&mut batch)
         .await?;
         let mut total = RepairOutcome::default();
-        batch.0.values().for_each(|differs| total.add(differs.done.outcome));
+        for differs in batch.0.values() {
+            total.add(differs.done.outcome);
+        }
         Ok(total)
     });
     (outcome, peer.asked.into_inner())

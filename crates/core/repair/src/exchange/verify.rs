@@ -35,6 +35,7 @@ impl Repairer {
         if interval.is_zero() {
             return;
         }
+
         // A tenth of the interval is left for the pauses and the reads.
         let period_us = u64::try_from((interval - interval / 10).as_micros()).unwrap_or(u64::MAX).max(1);
         loop {
@@ -87,8 +88,12 @@ impl Repairer {
         let TreeReadPlan { table, range, horizon, leaves_log2, .. } = *plan;
         let mut leaves: Vec<LeafRead> = plan.cached().map(Option::unwrap_or_default).collect();
         let slices = || run.clone().map(|leaf| slice(range, leaves_log2, leaf));
-        slices().for_each(|tokens| self.trees().chunks().evict(table, tokens));
+        // Cached chunks would stand in for the records that are to be read.
+        for tokens in slices() {
+            self.trees().chunks().evict(table, tokens);
+        }
         let scanned = LeafScan::new(&self.reader, hasher, plan).run(run.clone(), &mut leaves).await;
+
         // Sums also change if compactions were allowed to purge more in the meantime.
         let is_comparable = self.core.ranges.horizon(table, range) == horizon;
         let differs = |(index, (cached, read)): (usize, (Option<LeafRead>, &LeafRead))| {
@@ -96,6 +101,7 @@ impl Repairer {
         };
         let mut wrong: Vec<usize> = plan.cached().zip(&leaves).enumerate().filter_map(differs).collect();
         wrong.retain(|index| plan.is_current(*index));
+
         if !wrong.is_empty() {
             // Earlier exchanges may have taken the replicas for equal because of these leaves.
             self.core.ranges.apply(table, RangeEvent::Invalidated(&[range]));
@@ -105,14 +111,19 @@ impl Repairer {
             wrong.retain(|index| plan.is_current(*index) && !before[*index].may_include_purged(floor));
             self.report_wrong(plan, wrong.len() as u64);
         }
+
         let counter = match scanned {
             Ok(_) => {
-                slices().for_each(|tokens| self.trees().reset_labels(table, tokens));
+                for tokens in slices() {
+                    self.trees().reset_labels(table, tokens);
+                }
                 &self.stats.leaves_verified
             }
             // The store reports the corrupt file. Repair must not vouch for records that cannot be read.
             Err(StoreError::Corrupt(_)) => {
-                slices().for_each(|tokens| self.trees().invalidate_leaf(table, tokens.first));
+                for tokens in slices() {
+                    self.trees().invalidate_leaf(table, tokens.first);
+                }
                 &self.stats.leaves_unreadable
             }
             Err(error) => return Err(error),
@@ -167,7 +178,9 @@ mod tests {
             let mut due = vec![0; leaves];
             for from in (5000..6000).step_by(step) {
                 let time = Micros(from)..Micros((from + step as u64).min(6000));
-                due_runs(range, leaves, time, 1000).flatten().for_each(|leaf| due[leaf as usize] += 1);
+                for leaf in due_runs(range, leaves, time, 1000).flatten() {
+                    due[leaf as usize] += 1;
+                }
             }
             assert_eq!(due, vec![1; leaves], "{leaves} leaves, steps of {step}");
         }

@@ -191,6 +191,7 @@ impl PartitionChunks {
             let previous = std::mem::replace(&mut end, last.as_ref().map(|last| last.bytes().clone()));
             let ascends = |previous: &Bytes| *previous <= after && end.as_ref().is_none_or(|end| after < end);
             self.remove(&key::successor(&previous.filter(ascends).ok_or(bad)?), Some(&after));
+
             let zeros = reader.u8("zero bits")?;
             if zeros != UNCHANGED {
                 self.insert(
@@ -199,6 +200,7 @@ impl PartitionChunks {
                 );
             }
         }
+
         if let Some(end) = end {
             self.remove(&key::successor(&end), None);
         }

@@ -92,10 +92,12 @@ impl CachedLeaf {
 
     /// Returns the kind of run in which the leaf is saved.
     fn kind(&self) -> u64 {
-        match self.is_valid() {
-            false => INVALID,
-            true if self.writes == 0 && self.label == self.sum => VALID,
-            true => LABELLED,
+        if !self.is_valid() {
+            INVALID
+        } else if self.writes == 0 && self.label == self.sum {
+            VALID
+        } else {
+            LABELLED
         }
     }
 
@@ -176,7 +178,8 @@ impl CachedTree {
         let mut new = old.with(read);
         if is_same && old.label_at(horizon, floor).is_some() {
             // The label may count a tombstone that was purged during the read.
-            (new.label, new.upto) = (old.label, old.upto.min(read.upto));
+            new.label = old.label;
+            new.upto = old.upto.min(read.upto);
         }
         self.leaves[index] = new;
         self.unsaved[index] = true;
@@ -228,6 +231,7 @@ impl CachedTree {
         out.extend_from_slice(&self.range.last.0.to_le_bytes());
         out.push(self.leaves_log2());
         put_varint(out, self.verified_until.0);
+
         let kind_of =
             |index: usize| if whole || self.unsaved[index] { self.leaves[index].kind() } else { UNCHANGED };
         let mut start = 0;
@@ -243,6 +247,7 @@ impl CachedTree {
             }
             start += length;
         }
+
         self.unsaved.fill(false);
     }
 
@@ -258,6 +263,7 @@ impl CachedTree {
         if range.first > range.last || leaves_log2 > leaves_log2_max(range) {
             return Err(bad);
         }
+
         let previous =
             previous(first).filter(|tree| tree.range == range && tree.leaves_log2() == leaves_log2);
         let mut tree = previous.unwrap_or_else(|| CachedTree {
@@ -265,6 +271,7 @@ impl CachedTree {
             ..CachedTree::new(range, leaves_log2)
         });
         tree.verified_until = Micros(reader.varint("verification time")?);
+
         let mut rest = &mut tree.leaves[..];
         while !rest.is_empty() {
             let bad = reader.error("run of leaves");

@@ -59,6 +59,7 @@ impl<'a> ChunkScan<'a> {
             chunk.read.from <= horizon && horizon <= chunk.read.upto,
             "invariant R10: a chunk must be valid for the horizon of the exchange"
         );
+
         self.rest.after.clone_from(&chunk.last);
         self.chunks += 1;
         if self.chunks.is_multiple_of(CHUNKS_PER_YIELD) {
@@ -97,6 +98,7 @@ impl<'a> ChunkScan<'a> {
                 break scan.gap.upto.clone();
             }
         };
+
         let chunk = Chunk {
             zeros: last.as_ref().map_or(0, |key| self.hasher.boundary_zeros(key)),
             last,
@@ -106,6 +108,7 @@ impl<'a> ChunkScan<'a> {
         if cache.store((self.table, self.rest.token), &scan.gap, &chunk) && chunk.last != scan.gap.upto {
             self.gap = Some(scan);
         }
+
         cache.make_space(&*self.reader.runtime, self.reader.config.chunk_bits).await;
         Ok(chunk)
     }

@@ -31,18 +31,21 @@ impl RepairReader {
         resets: &(dyn Fn(TokenRange) -> bool + Sync),
     ) -> Result<Vec<(RepairDigest, u8)>, StoreError> {
         let small = self.small_roots(hasher, table, ranges).await;
-        let (mut roots, mut records) = (Vec::new(), 0);
+        let mut roots = Vec::new();
+        let mut records = 0;
         for (&(range, horizon), small) in ranges.iter().zip(small) {
             if let Some(root) = small {
                 roots.push((root, 0));
                 continue;
             }
+
             if resets(range) {
                 self.trees.reset_labels(table, range);
             }
             let (tree, read) = self.tree(hasher, table, range, horizon).await?;
             roots.push((tree.root(), tree.leaves_log2()));
             records += read;
+
             if records >= ROOTS_RECORDS_MAX {
                 break;
             }
@@ -74,6 +77,7 @@ impl RepairReader {
             }
             _ => None,
         };
+
         let root = |&(range, horizon): &(TokenRange, Micros)| {
             let page = page.as_ref().filter(|page| !page.more && lacks_tree(range.first))?;
             let mut read = LeafRead::default();
@@ -117,6 +121,7 @@ impl RepairReader {
         let mut plan = self
             .plan_tree(table, range, horizon)
             .unwrap_or_else(|| self.trees.open(table, range, horizon, 0));
+
         let records_max = self.trees.leaf_records() * REBUILD_FACTOR;
         let mut first = None;
         // If all leaves must be read, resizing the tree costs nothing. Its depth may date from when the table was
@@ -129,6 +134,7 @@ impl RepairReader {
                 _ => first = Some(page),
             }
         }
+
         let mut leaves: Vec<LeafRead> =
             plan.counts().map(|(records, _)| LeafRead { records, ..LeafRead::default() }).collect();
         let mut records = 0;
@@ -137,6 +143,7 @@ impl RepairReader {
         for run in runs {
             records += scan.run(run, &mut leaves).await?;
         }
+
         // If most leaves have grown too large, the next call builds a deeper tree. The total does not tell, because
         // no depth divides a wide partition.
         let large = leaves.iter().filter(|leaf| u64::from(leaf.records) > records_max).count();
@@ -144,6 +151,7 @@ impl RepairReader {
         if 2 * large > leaves.len() && deeper > plan.leaves_log2 {
             self.trees.open(table, range, horizon, deeper);
         }
+
         let labels: Vec<HashSum> =
             plan.labels().zip(&leaves).map(|(label, leaf)| label.unwrap_or(leaf.sum)).collect();
         Ok((MerkleTree::fold(range, &labels), records))
@@ -212,7 +220,9 @@ impl<'a> LeafScan<'a> {
             first: tree::slice(range, depth, run.start).first,
             last: tree::slice(range, depth, run.end - 1).last,
         };
-        (self.current, self.records) = ((run.start, LeafRead::default()), 0);
+        self.current = (run.start, LeafRead::default());
+        self.records = 0;
+
         let known = self.reader.trees.chunks().wide_tokens(table, rest);
         loop {
             let next_wide = known.get(known.partition_point(|token| *token < rest.first)).copied();
@@ -227,6 +237,7 @@ impl<'a> LeafScan<'a> {
             }
             rest.first = Token(token.0 + 1);
         }
+
         self.advance_to(run.end, leaves);
         debug_assert_eq!(
             self.current.0, run.end,
@@ -250,6 +261,7 @@ impl<'a> LeafScan<'a> {
             Some(wide) => tokens.last = Token(wide.0 - 1),
             None => {}
         }
+
         let wide_records = self.reader.wide_records();
         let mut pages = self.reader.pages(table, KeySlice::of_range(tokens, horizon)).starting_with(first);
         let mut token = tokens.first;
@@ -266,6 +278,7 @@ impl<'a> LeafScan<'a> {
                 }
             }
         }
+
         self.add(token, read, leaves);
         Ok(next_wide)
     }

@@ -23,7 +23,8 @@ impl RepairReader {
         side: ExchangeRole,
         ranges: &[RangeSums],
     ) -> Result<Vec<Option<NodeSum>>, StoreError> {
-        let (mut sums, mut records) = (Vec::new(), 0);
+        let mut sums = Vec::new();
+        let mut records = 0;
         for asked in ranges {
             if records >= ROOTS_RECORDS_MAX {
                 break;
@@ -33,12 +34,14 @@ impl RepairReader {
             records += read;
         }
         sums.resize(ranges.len(), Vec::new());
+
         let is_leader =
             |leads: bool| purpose == RepairPurpose::Repair && leads == (side == ExchangeRole::Initiator);
         if ranges.iter().any(|asked| is_leader(asked.leads)) {
             // Invariant R9: a read can see a write that has yet to reach its label. This waits for such writes (S5).
             self.local.store.sync().await?;
         }
+
         let mut nodes = Vec::new();
         for (asked, sums) in ranges.iter().zip(sums) {
             let labelled = if is_leader(asked.leads) { self.labelled_sums(table, asked) } else { Vec::new() };
@@ -61,7 +64,8 @@ impl RepairReader {
         asked: &RangeSums,
     ) -> Result<(Vec<HashSum>, u64), StoreError> {
         let RangeSums { range, horizon, level, .. } = *asked;
-        let (mut plan, mut records) = (self.plan_tree(table, range, horizon), 0);
+        let mut plan = self.plan_tree(table, range, horizon);
+        let mut records = 0;
         if plan.is_none() {
             // Without a tree, this replica could not adopt the peer's label, and would differ in every round.
             records = self.tree(hasher, table, range, horizon).await?.1;
@@ -70,6 +74,7 @@ impl RepairReader {
         let Some(plan) = plan.filter(|plan| plan.leaves_log2 >= level) else {
             return Ok((Vec::new(), records));
         };
+
         let down = plan.leaves_log2 - level;
         let is_asked = |leaf: u32| asked.nodes.binary_search_by_key(&(leaf >> down), |node| node.0).is_ok();
         let runs =
@@ -79,6 +84,7 @@ impl RepairReader {
         for run in runs {
             records += scan.run(run, &mut leaves).await?;
         }
+
         let sums = asked.nodes.iter().map(|&(node, _)| {
             below(&leaves, node, down).iter().fold(HashSum::default(), |sum, leaf| sum + leaf.sum)
         });
@@ -92,7 +98,8 @@ impl RepairReader {
         let Some(plan) = plan.filter(|plan| plan.leaves_log2 >= asked.level) else { return Vec::new() };
         let leaves: Vec<_> = plan.cached().zip(plan.labels()).collect();
         let labelled = asked.nodes.iter().map(|&(node, _)| {
-            let (mut sum, mut label) = (HashSum::default(), HashSum::default());
+            let mut sum = HashSum::default();
+            let mut label = HashSum::default();
             for &(read, own) in below(&leaves, node, plan.leaves_log2 - asked.level) {
                 sum = sum + read.filter(|read| !read.may_include_purged(plan.floor))?.sum;
                 label = label + own?;

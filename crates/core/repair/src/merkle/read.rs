@@ -159,6 +159,7 @@ impl RepairReader {
                     return Ok((listed, rest.after.clone()));
                 }
             }
+
             for ScannedRecord { token, key, record } in page {
                 let view = record.view()?;
                 let is_latest = record.as_slice().starts_with(&[Record::LATEST]);

@@ -221,7 +221,8 @@ impl TreeCache {
     pub(crate) fn adopt_labels(&self, table: TableId, theirs: &RangeSums) -> u64 {
         let mut index = self.index.lock();
         let Some(tree) = index.get(table, theirs.range) else { return 0 };
-        let (mut tree, mut adopted) = (tree.lock(), 0);
+        let mut tree = tree.lock();
+        let mut adopted = 0;
         if tree.leaves_log2() == theirs.level {
             for &(leaf, node) in &theirs.nodes {
                 if let Some(NodeSum { sum, label: Some(label) }) = node {
@@ -309,10 +310,9 @@ impl TreeCache {
 
     /// Evicts the trees of a table for which `wanted` returns `false`.
     pub fn retain(&self, table: TableId, wanted: impl Fn(TokenRange) -> bool) {
-        self.ranges(table)
-            .into_iter()
-            .filter(|range| !wanted(*range))
-            .for_each(|range| self.evict(table, range));
+        for range in self.ranges(table).into_iter().filter(|range| !wanted(*range)) {
+            self.evict(table, range);
+        }
     }
 
     /// Returns the number of cached leaves, for metrics.
@@ -333,6 +333,7 @@ impl TreeCache {
         let range = tree.range;
         let count = tree.leaves().len();
         self.remove(index, table, range);
+
         // Make space by lowering the resolution first; evict whole trees only when folding no longer helps.
         while index.leaves + count > self.leaves_max && index.fold() {}
         while index.leaves + count > self.leaves_max
@@ -340,6 +341,7 @@ impl TreeCache {
         {
             self.remove(index, table, range);
         }
+
         let tree = Arc::new(Mutex::new(tree));
         for stripe in self.stripes_of(range) {
             stripe.0.lock().insert((table, range.first), tree.clone());
@@ -429,6 +431,7 @@ impl TableObserver for TreeCache {
                 trees.insert(tree.range.first, tree);
             }
         }
+
         self.chunks.restore(table, checkpoints)?;
         let mut index = self.index.lock();
         // Otherwise trees that were folded would be rebuilt for having too many records per leaf.

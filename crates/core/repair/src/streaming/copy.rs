@@ -66,6 +66,7 @@ impl<'a> RangeCopier<'a> {
             let stored = self.find_stored(&unfinished, &sizes).await;
             self.stored.extend(stored);
             self.sizes.extend(sizes);
+
             let (unfinished, _) = self.divide(view, gains);
             let left = self.report_left(&unfinished);
             if left > 0 {
@@ -73,12 +74,14 @@ impl<'a> RangeCopier<'a> {
                 let space = self.transfer.core.local.store.check_space(left / 2).await;
                 space.or_else(|error| if is_fatal(&error) { Err(error) } else { Ok(()) })?;
             }
+
             // Invariant R3: unless the ranges are saved as held, a restart takes the copied files for old data.
             self.transfer.core.ranges.saved().await;
             let tables = self.plan(view, unfinished);
             self.copy_tables(&tables).await?;
             self.count_failures(tables.values().flatten().map(|vnode| vnode.source));
         }
+
         let (unfinished, finished) = self.divide(view, gains);
         self.report_left(&unfinished);
         Ok(finished)
@@ -91,7 +94,8 @@ impl<'a> RangeCopier<'a> {
         gains: &[GainedRange],
     ) -> (Vec<(GainedRange, TokenRanges)>, Vec<GainedRange>) {
         let Transfer { repairer, core, layout, lost, .. } = *self.transfer;
-        let (mut unfinished, mut finished) = (Vec::new(), Vec::new());
+        let mut unfinished = Vec::new();
+        let mut finished = Vec::new();
         for gains in gains.chunk_by(|a, b| a.table == b.table) {
             let pulled = repairer.streams.pulled(core, layout, gains[0].table);
             for gain in gains {
@@ -100,6 +104,7 @@ impl<'a> RangeCopier<'a> {
                     && !view.is_read_from(gain.table, gain.range.first, view.me)
                     && !self.stored.contains(&(gain.table, gain.range.first))
                     && gain.owners.iter().any(|owner| !lost.contains(owner));
+
                 let missing = pulled.missing(gain.range);
                 if is_copied && !missing.is_empty() {
                     unfinished.push((gain.clone(), missing));
@@ -140,6 +145,7 @@ impl<'a> RangeCopier<'a> {
                 asked.entry((gain.table, owner)).or_default().push(gain.range);
             }
         }
+
         let mut calls = Vec::new();
         for ((table, owner), ranges) in asked {
             for part in ranges.chunks(ROOTS_MAX) {
@@ -147,6 +153,7 @@ impl<'a> RangeCopier<'a> {
                 calls.push(boxed(async move { (table, call.await) }));
             }
         }
+
         let mut calls = futures::stream::iter(calls).buffer_unordered(RUNS_MAX);
         let mut sizes = BTreeMap::new();
         while let Some((table, gathered)) = calls.next().await {
@@ -246,6 +253,7 @@ impl<'a> RangeCopier<'a> {
                 runs.push(boxed(self.table_copy(*table).run(run)));
             }
         }
+
         let mut runs = futures::stream::iter(runs).buffer_unordered(RUNS_MAX);
         while let Some(result) = runs.next().await {
             match result {

@@ -87,7 +87,8 @@ pub(super) fn share(bytes: u64, part: TokenRange, whole: TokenRange) -> u64 {
 
 /// Returns the number of leading vnodes that are compared in one step; at least one.
 fn group_length(vnodes: &[VnodeCopy]) -> usize {
-    let (mut length, mut bytes) = (0, 0u64);
+    let mut length = 0;
+    let mut bytes = 0u64;
     while length < vnodes.len().min(ROOTS_MAX) && bytes < GROUP_BYTES {
         bytes = bytes.saturating_add(vnodes[length].size);
         length += 1;
@@ -133,10 +134,12 @@ impl TableCopy<'_> {
                 with.extend(vnode.with.iter().copied());
             }
         }
+
         let mut calls = Vec::new();
         for (source, (ranges, with)) in sources {
             calls.push(self.gather(source, ranges, Vec::from_iter(with)));
         }
+
         let mut all = GatheredRanges::default();
         // All calls are awaited, so that every source that fails is counted.
         let responses = join_all(calls).await;
@@ -196,6 +199,7 @@ impl TableCopy<'_> {
                 }
             }
         }
+
         while let Some(piece) = calls.next().await {
             let _ = sender.send(piece).await;
         }
@@ -249,6 +253,7 @@ impl TableCopy<'_> {
                 }
                 page = self.fetch(vnode.source, tokens, resume).await?;
             }
+
             file.pulled.add(&gathered.pulled, tokens);
             let estimated = share(vnode.size, tokens, vnode.range);
             self.transfer
@@ -259,6 +264,7 @@ impl TableCopy<'_> {
                     runtime.event("stream_relayed", self.table.0, 1);
                 }
             }
+
             if file.ingestion.as_ref().is_some_and(Ingestion::is_full) || runtime.buggify("stream_short_file")
             {
                 self.commit(file).await?;
@@ -274,13 +280,16 @@ impl TableCopy<'_> {
         page: BlockPage,
         file: &mut PendingFile,
     ) -> Result<(), RepairError> {
-        let (core, bytes) = (self.transfer.core, page.blocks.len());
+        let core = self.transfer.core;
+        let bytes = page.blocks.len();
         if bytes == 0 {
             return Ok(());
         }
         self.transfer.repairer.streams.pace(core, bytes).await;
+
         let mut pending = std::mem::take(file);
         let records_before = pending.ingestion.as_ref().map_or(0, Ingestion::records);
+        // A failure consumes the open file, so only its first page can be tried again.
         let tries = if pending.ingestion.is_none() { TRIES_MAX } else { 1 };
         for attempt in 1.. {
             let appended =
@@ -298,6 +307,7 @@ impl TableCopy<'_> {
             }
             core.runtime.sleep(core.config.repair.retry_pause).await;
         }
+
         self.transfer.repairer.stats.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         let records = file.ingestion.as_ref().map_or(0, Ingestion::records) - records_before;
         self.transfer.report(|progress| {
@@ -322,10 +332,12 @@ impl TableCopy<'_> {
                         .iter()
                         .any(|(first, at)| shared.ranges.is_outdated(table, *first, *at, || now))
             };
-            let (bytes, note) = (ingestion.bytes(), streams.note(core, layout, table, &pulled));
+            let bytes = ingestion.bytes();
+            let note = streams.note(core, layout, table, &pulled);
             core.local.store.ingest(ingestion, note, Box::new(check)).await?;
             core.runtime.event("stream_file_ingested", table.0, bytes);
         }
+
         streams.record(core, layout, table, &pulled);
         Ok(())
     }
@@ -334,6 +346,7 @@ impl TableCopy<'_> {
     async fn call(self, source: HostId, action: StreamAction) -> Result<StreamResponse, RepairError> {
         let Transfer { repairer, core, layout, .. } = *self.transfer;
         let request = Box::new(StreamRequest { layout, table: self.table, action });
+
         let mut attempt = 0;
         while !self.has_failed(source) {
             attempt += 1;

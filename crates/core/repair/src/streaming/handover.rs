@@ -52,6 +52,7 @@ pub fn losses(view: &View, layout: LayoutStamp) -> Vec<LostOwnership> {
                 || matches!(layout.replication_of(&table.keyspace.def), Replication::NetworkTopology(_))
         })
     };
+
     ownership_changes(view, layout)
         .filter(|change| change.before.contains(&view.me) && !change.stays(view.me))
         .map(|OwnershipChange { table, range, before, after: mut new_owners, old, new }| {
@@ -66,6 +67,9 @@ pub fn losses(view: &View, layout: LayoutStamp) -> Vec<LostOwnership> {
             let shrinks = new_owners.len() < before.len()
                 || ((has_local_quorums(table, &old) || has_local_quorums(table, &new))
                     && local(&new_owners, &new) < local(&before, &old));
+
+            // If a majority is all of the old owners, every added owner pulls the range from this node anyway
+            // (invariant L3).
             if majority(before.len()) == before.len() {
                 new_owners.retain(|owner| before.contains(owner));
             }
@@ -101,6 +105,7 @@ impl Handover {
                 work.entry((*owner, loss.table)).or_default().push(loss.range);
             }
         }
+
         for ((owner, table), ranges) in work {
             let mut sent = Vec::new();
             let mut finished = |done: RangeRepairResult| {
@@ -112,6 +117,7 @@ impl Handover {
             let params =
                 ExchangeParams { table, host: owner, layout: version, purpose: RepairPurpose::Handover };
             let result = transfer.repairer.compare(params, &ranges, None, &mut finished).await;
+
             // After an error, the owner may not have fsynced these ranges.
             if result.is_ok() {
                 self.done.extend(sent);

@@ -41,6 +41,7 @@ pub async fn run(
         cleared: BTreeMap::new(),
         snapshots: Arc::default(),
     };
+
     loop {
         if ranges.is_everything_lost() {
             // The layouts and the schema were rolled back too.
@@ -52,6 +53,7 @@ pub async fn run(
             ranges.update(|states| states.catch_up(&tables));
             ranges.saved().await;
         }
+
         // The other replicas are known only once this node is in a layout.
         let view = views.load();
         if view.layouts.iter().any(|layout| layout.contains(view.me)) {
@@ -82,6 +84,7 @@ impl ResyncTask<'_> {
         let lost_since = self.node.core().runtime.mono();
         self.cleared.retain(|table, mark| marks.get(table) == Some(mark));
         self.snapshots.lock().retain(|table, _| marks.contains_key(table));
+
         for (table, mark) in marks {
             // Invariant R3: an old owner that does not know this node could purge the tombstone of a value that is fetched now.
             let awaits_acknowledgement =
@@ -89,12 +92,14 @@ impl ResyncTask<'_> {
             if view.table(table).is_some_and(awaits_acknowledgement) {
                 continue;
             }
+
             if views.load().is_paxos_table(table) && !self.cleared.contains_key(&table) {
                 if !self.delete_proposals(table, &mark).await {
                     continue;
                 }
                 self.cleared.insert(table, mark.clone());
             }
+
             // Invariant R2: if the layouts have changed, the new owners must be consulted too.
             if self.resync_table(table, &mark, lost_since).await && !views.load().supersedes(view) {
                 ranges.apply(table, RangeEvent::Resynced(&mark));
@@ -114,11 +119,13 @@ impl ResyncTask<'_> {
             !mark.ranges.iter().any(|range| self.node.core().ranges.may_serve(table, *range)),
             "invariant P7: Paxos state is deleted only where votes do not use it"
         );
+
         let lost = mark.ranges.clone();
         let job = move |engine: &Engine| {
             let kept = match tokens_with_changes(engine, table, &lost) {
                 Ok(tokens) if tokens.is_empty() => return Ok(()),
                 Ok(tokens) => tokens.complement(),
+                // The registers with changes cannot be told apart, so all of the lost ranges are deleted.
                 Err(EngineError::Corrupt { .. }) => lost.complement(),
                 Err(error) => return Err(error),
             };
@@ -128,6 +135,7 @@ impl ResyncTask<'_> {
             tracing::debug!(%table, %error, "failed to delete outdated Paxos state; will retry");
             return false;
         }
+
         self.node.repairer.invalidate(table, &mark.ranges);
         self.node.core().runtime.event("paxos_proposals_deleted", table.0, 0);
         true
@@ -138,13 +146,17 @@ impl ResyncTask<'_> {
     fn keep_snapshot(&self, table: TableId, mark: &LostMark) -> StoreFuture<()> {
         let state = (mark.clone(), self.node.core().ranges.read(RangeStates::backdated_rotations));
         let last = self.snapshots.lock().get(&table).filter(|last| last.0 == state).cloned();
-        let (node, describe, snapshots) = (self.node.clone(), self.describe.clone(), self.snapshots.clone());
+        let node = self.node.clone();
+        let describe = self.describe.clone();
+        let snapshots = self.snapshots.clone();
+
         Box::pin(async move {
             if let Some((_, name)) = last
                 && run_job(&node.store, move |engine| engine.has_snapshot(&name)).await?
             {
                 return Ok(());
             }
+
             let ReplicationCore { runtime, views, local, .. } = node.core();
             let created = runtime.wall();
             let name = format!("{AUTO_SNAPSHOT_PREFIX}by-resync-{table}-{}", created.0);
@@ -173,10 +185,12 @@ impl ResyncTask<'_> {
         if self.cluster.lacks_resync_source(table, &mark.ranges) {
             return false;
         }
+
         let keep_snapshot = || self.keep_snapshot(table, mark);
         let done = resync(&self.node.repairer, table, &mark.ranges, lost_since, &keep_snapshot).await;
         let is_complete = done.is_ok() && !views.load().supersedes(&view);
         runtime.event("resync", table.0, u64::from(is_complete));
+
         match done {
             Ok(_) if !is_complete => {}
             Ok(done) if done.peers == 0 => tracing::info!(
@@ -212,6 +226,7 @@ fn tokens_with_changes(
                     tokens.push(TokenRange::single(entry.token));
                 }
             }
+
             if !page.more {
                 break;
             }

@@ -62,6 +62,7 @@ fn ownership_changes(view: &View, layout: LayoutStamp) -> impl Iterator<Item = O
         let new = placed.iter().find(|p| LayoutStamp::of(&p.layout) == layout)?;
         Some((table.def.id, placed.get(view.read)?.clone(), new.clone()))
     };
+
     view.tables().filter_map(of_table).flat_map(|(table, old, new)| {
         let ranges: Vec<TokenRange> = new.layout.vnodes.iter().map(|v| new.layout.range_of(v)).collect();
         ranges.into_iter().map(move |range| {

@@ -73,7 +73,8 @@ impl<'a> Transfer<'a> {
     /// Reports a failure of `peer`, or of this node if that is `None`.
     pub(super) fn failed(&self, peer: Option<HostId>, error: &impl Display) {
         let node = peer.map_or_else(|| "this node".to_owned(), |peer| self.core.views.load().name_of(peer));
-        let (error, now) = (format!("{node}: {error}"), self.core.runtime.mono());
+        let error = format!("{node}: {error}");
+        let now = self.core.runtime.mono();
         let is_logged = {
             let mut streak = self.streak.lock();
             let warnings = LogLimiter::every(WARN_INTERVAL);

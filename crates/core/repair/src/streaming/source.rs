@@ -57,12 +57,14 @@ impl StreamSource<'_> {
             return Err(ReplicaRejection::Behind(view.fence.newest));
         };
         let table = view.table(self.table).ok_or(ReplicaRejection::UnknownTable)?;
+
         let is_in_one_vnode = |range: &TokenRange| {
             range.first <= range.last && newest.range_of(newest.vnode_of(range.first)).contains(range.last)
         };
         if table.base.is_some() || ranges.len() > ROOTS_MAX || !ranges.iter().all(is_in_one_vnode) {
             return Err(ReplicaRejection::Malformed);
         }
+
         for range in ranges {
             if !view.owns(table, range.first, view.me) {
                 return Err(ReplicaRejection::NotOwner(view.fence.newest));
@@ -100,22 +102,28 @@ impl StreamSource<'_> {
         with: Vec<HostId>,
     ) -> Result<StreamResponse, ReplicaRejection> {
         self.check(ranges)?;
-        let (view, streams) = (self.core.views.load(), &self.repairer.streams);
+        let view = self.core.views.load();
+        let streams = &self.repairer.streams;
         if with.len() > view.peers.len() {
             return Err(ReplicaRejection::Malformed);
         }
+
         // This node is an old owner of these. It can only relay the others.
         let own = self.owned_by(&view, view.me, ranges);
         if !own.is_empty() && !with.is_empty() {
             self.pull_from_all(&view, &own, with).await?;
         }
+
         let is_streaming = streams.is_running(self.layout);
         let all = streams.pulled(self.core, self.layout, self.table);
         let mut pulled = PulledTokens([(view.me, TokenRanges::from(own))].into());
-        ranges.iter().for_each(|range| pulled.add(&all, *range));
+        for range in ranges.iter() {
+            pulled.add(&all, *range);
+        }
         // Read last, because the receiver fetches nothing of an empty range.
         let stored = self.core.local.store.stored_bytes(self.table, ranges.to_vec()).await?;
         self.check(ranges)?;
+
         let sizes: Vec<Option<u64>> = ranges
             .iter()
             .zip(stored)
@@ -162,7 +170,8 @@ impl StreamSource<'_> {
 
     /// Pulls ranges from one owner. After a failure, returns that owner with the time until which it is avoided.
     async fn pull(&self, host: HostId, ranges: Vec<TokenRange>) -> Option<(HostId, MonoTime)> {
-        let (table, started) = (self.table, self.core.runtime.mono());
+        let table = self.table;
+        let started = self.core.runtime.mono();
         let params =
             ExchangeParams { table, host, layout: self.layout.version, purpose: RepairPurpose::Transfer };
         let mut done = Vec::new();

@@ -155,12 +155,14 @@ impl Transfer<'_> {
         let is_left =
             |host: &HostId| ready.iter().any(|g| g.owners.contains(host) && !pulled.contains(g, *host));
         failures.retain(|host, _| sources.contains(host) && is_left(host));
+
         let mut requested = pulled.clone();
         loop {
             let assignments = assign_sources(ready, &requested, &sources);
             if assignments.is_empty() {
                 return Ok(());
             }
+
             let pulls = assignments.into_iter().map(|(source, gains)| {
                 requested.0.extend(gains.iter().map(|gain| (gain.table, gain.range.first, source)));
                 async move {
@@ -170,6 +172,7 @@ impl Transfer<'_> {
                 }
             });
             let mut pulls: FuturesUnordered<_> = pulls.collect();
+
             while let Some((source, done, result)) = pulls.next().await {
                 // Ranges completed before a failure are kept, so that a retry does not pull them again.
                 pulled.0.extend(done.into_iter().map(|(table, first)| (table, first, source)));
@@ -206,6 +209,7 @@ impl Transfer<'_> {
         if let Some(unknown) = tables.into_iter().find(|t| view.table(*t).is_none()) {
             return Err(RepairError::Store(StoreError::UnknownTable(unknown)));
         }
+
         let mut by_table: BTreeMap<TableId, Vec<TokenRange>> = BTreeMap::new();
         for gain in gains {
             by_table.entry(gain.table).or_default().push(gain.range);
@@ -216,6 +220,7 @@ impl Transfer<'_> {
         for (table, ranges) in by_table {
             pulls.extend(ranges.chunks(ranges.len().div_ceil(parts)).map(|part| pull(table, part.to_vec())));
         }
+
         let mut pulls = futures::stream::iter(pulls).buffer_unordered(TABLE_CONCURRENCY);
         let mut failed = Ok(());
         while let Some((mut ranges, result)) = pulls.next().await {
@@ -246,6 +251,7 @@ impl Transfer<'_> {
             self.report(|progress| progress.outcome.add(range.outcome));
             self.range_copied(table, range.range);
         };
+
         let layout = self.layout.version;
         let params = ExchangeParams { table, host: source, layout, purpose: RepairPurpose::Transfer };
         let result = self.repairer.compare(params, &rest, None, &mut finished).await;
@@ -256,13 +262,17 @@ impl Transfer<'_> {
         {
             return (Vec::new(), Err(error));
         }
+
         if result.is_ok() && !is_paxos {
             // The exchange has fsynced these. Other new owners may be waiting for this node to relay them.
             let added = PulledTokens([(source, done.iter().copied().collect::<TokenRanges>())].into());
             self.repairer.streams.record(core, self.layout, table, &added);
         }
+
         // An earlier run of this node may have copied them.
-        copied.iter().for_each(|range| self.range_copied(table, *range));
+        for range in copied.iter() {
+            self.range_copied(table, *range);
+        }
         (done.iter().chain(&copied).map(|range| (table, range.first)).collect(), result.map(drop))
     }
 }
@@ -293,21 +303,26 @@ pub async fn sync_layout(
     let mut copier = RangeCopier::new(&transfer);
     let report = |error: &TransferError| transfer.failed(None, error);
     let _running = repairer.streams.begin(layout);
+
     loop {
         let view = core.views.load();
         if !is_active(&view, layout) {
             return Err(TransferError::Superseded(version));
         }
+
         let gains = gains(&view, layout);
         transfer.recompute(&gains, &pulled);
         let ready = copier.copy_all(&view, &gains).await.map_err(TransferError::Store).inspect_err(report)?;
         transfer.pull_all(&view, &gains, &ready, &mut pulled, &mut failures).await.inspect_err(report)?;
+
         let losses = losses(&view, layout);
         handover.advance(&transfer, &view, &losses).await;
+
         transfer.end_pass();
         transfer.recompute(&gains, &pulled);
         transfer.report(|progress| progress.waiting_for.extend(handover.waiting_for(&losses)));
         let state = transfer.progress.lock().clone();
+
         // A majority suffices for QUORUM, but a write at a lower level may exist only on a source that
         // failed, so each live source gets a few tries.
         let retries_exhausted = failures.values().all(|count| *count >= SPARE_TRIES_MAX);

@@ -177,7 +177,9 @@ impl RepairTestCluster {
     pub fn set_replication(&mut self, replication: Replication) {
         let keyspace = KeyspaceDef { replication, ..self.schema.keyspaces().next().unwrap().clone() };
         Arc::make_mut(&mut self.schema).set_keyspace("ks", (Micros(2), host(0)), Some(keyspace));
-        (0..self.nodes.len()).for_each(|node| self.refresh_view(node));
+        for node in 0..self.nodes.len() {
+            self.refresh_view(node);
+        }
     }
 
     pub fn refresh_view(&self, i: usize) {
@@ -202,7 +204,9 @@ impl RepairTestCluster {
     }
 
     pub fn set_all_up(&self) {
-        (0..self.nodes.len()).for_each(|i| self.net.set(address(i), LinkState::Up));
+        for i in 0..self.nodes.len() {
+            self.net.set(address(i), LinkState::Up);
+        }
     }
 
     /// Returns the number of calls so far.

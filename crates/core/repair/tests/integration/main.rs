@@ -129,14 +129,18 @@ fn exchange_with_a_peer_that_restarts_records_no_repair_time() {
 fn handover_to_an_owner_that_restarts_does_not_count() {
     let mut cluster = RepairTestCluster::new(4, 3);
     cluster.grow(&[0, 1, 2, 3]);
-    cluster.nodes.iter().for_each(|node| node.restarts.store(true, Ordering::Relaxed));
+    for node in cluster.nodes.iter() {
+        node.restarts.store(true, Ordering::Relaxed);
+    }
     let (node, lost) = (&cluster.nodes[0], BTreeSet::new());
     let layout = LayoutStamp::of(&cluster.layouts[1]);
     let ignore = |_: &TransferProgress| {};
     let sync = transfer::sync_layout(&node.repairer, layout, &lost, &ignore);
     let synced = cluster.sim.run(timeout(&*node.core.runtime, Duration::from_secs(5), sync));
     assert!(synced.is_none());
-    cluster.nodes.iter().for_each(|node| node.restarts.store(false, Ordering::Relaxed));
+    for node in cluster.nodes.iter() {
+        node.restarts.store(false, Ordering::Relaxed);
+    }
     cluster.sync(0).unwrap();
 }
 
@@ -312,9 +316,13 @@ fn resync_skips_an_owner_whose_removal_waits_for_the_current_change() {
 fn replica_that_lost_data_accepts_a_handover() {
     // The first node loses ranges, and all their new owners need resynchronisation.
     let mut cluster = RepairTestCluster::new(4, 3);
-    (0..600).for_each(|k| cluster.put(0, k, 1));
+    for k in 0..600 {
+        cluster.put(0, k, 1);
+    }
     cluster.grow(&[0, 1, 2, 3]);
-    cluster.nodes[1..].iter().for_each(|node| node.store.needs_resync.store(true, Ordering::Relaxed));
+    for node in cluster.nodes[1..].iter() {
+        node.store.needs_resync.store(true, Ordering::Relaxed);
+    }
     let progress = cluster.sync(0).unwrap();
     assert!(progress.waiting_for.is_empty(), "{progress:?}");
 }
@@ -352,7 +360,9 @@ fn a_peer_that_cannot_be_reached_is_reported() {
 #[test]
 fn a_new_owner_inherits_the_purge_horizon_even_of_empty_ranges() {
     let mut cluster = RepairTestCluster::new(4, 3);
-    (0..3).for_each(|node| purged(&cluster, node, 10));
+    for node in 0..3 {
+        purged(&cluster, node, 10);
+    }
     cluster.grow(&[0, 1, 2, 3]);
     let gained = cluster.sync(3).unwrap().ranges;
     let records = cluster.nodes[3]
@@ -454,7 +464,9 @@ fn transfer_syncs_the_requested_one_of_two_layouts_with_the_same_version() {
 fn data_stored_only_on_the_losing_node_is_handed_over() {
     let mut cluster = RepairTestCluster::new(4, 3);
     // Simulates writes at ONE made while the other owners were unreachable.
-    (0..600).for_each(|k| cluster.put(0, k, 1));
+    for k in 0..600 {
+        cluster.put(0, k, 1);
+    }
     cluster.grow(&[0, 1, 2, 3]);
     cluster.set_down(0);
     cluster.sync(3).unwrap();
@@ -502,7 +514,9 @@ fn node_that_is_still_streaming_is_not_repaired() {
 fn only_replica_of_a_range_hands_nothing_over() {
     let mut cluster = RepairTestCluster::new(2, 1);
     cluster.set_replication(Replication::Simple(1));
-    (0..100).for_each(|k| cluster.put(0, k, 1));
+    for k in 0..100 {
+        cluster.put(0, k, 1);
+    }
     cluster.grow(&[0, 1]);
     cluster.sync(0).unwrap();
     assert_eq!(cluster.calls(), 0);
@@ -580,7 +594,9 @@ fn new_owner_gets_expiring_rows_although_the_horizon_was_in_the_future() {
             cluster.nodes[node].store.load(dunlin_types::KeyRef::new(TABLE, token, &key), &record);
         }
     }
-    (0..3).for_each(|node| cluster.nodes[node].repairer.correct_future_horizons());
+    for node in 0..3 {
+        cluster.nodes[node].repairer.correct_future_horizons();
+    }
     cluster.grow(&[0, 1, 2, 3]);
     cluster.sync(3).unwrap();
     cluster.assert_complete(3, 50);
@@ -628,7 +644,9 @@ fn resync_keeps_backdated_writes_that_are_on_their_way_to_the_other_owner() {
     let cluster = RepairTestCluster::new(2, 2);
     purged(&cluster, 1, 10);
     // The first value was deleted. The second arrived just before the loss, and the third after it.
-    (1..=2).for_each(|key| cluster.put(0, key, 5));
+    for key in 1..=2 {
+        cluster.put(0, key, 5);
+    }
     cluster.nodes[1].core.ranges.note_backdated(cluster.nodes[1].core.runtime.wall());
     let node = &cluster.nodes[0];
     node.core.ranges.apply(TABLE, RangeEvent::Corrupted(&[TokenRange::ALL]));

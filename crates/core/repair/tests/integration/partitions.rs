@@ -24,7 +24,9 @@ fn clustered(count: usize) -> RepairTestCluster {
     let name = format!("t{TABLE}");
     let table = TableDef::new(TABLE, "ks", &name, columns.unwrap(), text_table().conflicts);
     Arc::make_mut(&mut cluster.schema).set_table("ks", &name, (Micros(2), host(0)), Some(table));
-    (0..count).for_each(|node| cluster.refresh_view(node));
+    for node in 0..count {
+        cluster.refresh_view(node);
+    }
     cluster
 }
 
@@ -44,7 +46,9 @@ fn put_cells(store: &dyn ReplicaStore, token: Token, rows: Range<u32>, column: u
         host(0),
         &RecordValue { written: Micros(written), expires: None, data },
     ));
-    rows.for_each(|row| merge(store, token, &suffix(row), &record));
+    for row in rows {
+        merge(store, token, &suffix(row), &record);
+    }
 }
 
 fn delete_rows(store: &dyn ReplicaStore, token: Token, rows: Range<u32>, written: u64) {
@@ -76,7 +80,9 @@ fn resync_deletes_the_rows_and_cells_of_a_lost_range_tombstone() {
     put_cells(&*cluster.nodes[0].store, token, 0..1500, 3, 5);
     for node in 1..3 {
         let store = &*cluster.nodes[node].store;
-        [0..100, 200..1500].into_iter().for_each(|rows| put_cells(store, token, rows, 3, 5));
+        for rows in [0..100, 200..1500] {
+            put_cells(store, token, rows, 3, 5);
+        }
         put_cells(store, token, 150..200, 4, 20);
         delete_rows(store, token, 1400..1500, 7);
         purged(&cluster, node, 10);

@@ -86,7 +86,9 @@ fn copy_ms(prepare: impl FnOnce(&RepairTestCluster)) -> u64 {
 fn new_owner_gets_the_merge_of_all_owners_without_hashing() {
     let mut cluster = RepairTestCluster::new(4, 3);
     cluster.write_at_majorities(900);
-    (0..900).for_each(|key| cluster.put(key as usize % 3, key, 2));
+    for key in 0..900 {
+        cluster.put(key as usize % 3, key, 2);
+    }
     let mut expected = cluster.contents(0);
     for (at, record) in cluster.contents(1).into_iter().chain(cluster.contents(2)) {
         expected.entry(at).and_modify(|all| all.merge(&record)).or_insert(record);
@@ -104,14 +106,22 @@ fn new_owner_gets_the_merge_of_all_owners_without_hashing() {
 #[test]
 fn old_owners_do_not_read_the_leaves_that_both_have_written() {
     let mut cluster = RepairTestCluster::new(4, 3);
-    (0..3).for_each(|node| (0..4000).for_each(|key| cluster.put(node, key, 1)));
+    for node in 0..3 {
+        for key in 0..4000 {
+            cluster.put(node, key, 1);
+        }
+    }
     cluster.grow(&[0, 1, 2, 3]);
     let read =
         || -> u64 { cluster.nodes.iter().map(|node| node.repairer.stats.records_read.load(Relaxed)).sum() };
     cluster.sync(3).unwrap();
     let before = read();
     assert!(before > 0, "the copy builds the trees");
-    (0..3).for_each(|node| (0..4000).step_by(4).for_each(|key| cluster.put(node, key, 2)));
+    for node in 0..3 {
+        for key in (0..4000).step_by(4) {
+            cluster.put(node, key, 2);
+        }
+    }
     for node in 0..3 {
         cluster.sync(node).unwrap();
     }
@@ -122,7 +132,9 @@ fn old_owners_do_not_read_the_leaves_that_both_have_written() {
 fn interrupted_copy_resumes_after_a_restart_and_inherits_no_horizon_early() {
     const HALF: u64 = 1 << 63;
     let mut cluster = RepairTestCluster::new(2, 1);
-    (0..500).for_each(|key| cluster.put(0, key, 20));
+    for key in 0..500 {
+        cluster.put(0, key, 20);
+    }
     purged(&cluster, 0, 10);
     cluster.grow(&[0, 1]);
     cluster.nodes[0].source_faults.fails_from.store(HALF, Relaxed);
@@ -143,7 +155,9 @@ fn interrupted_copy_resumes_after_a_restart_and_inherits_no_horizon_early() {
 
     // The note of that layout does not count for another one.
     cluster.layouts[1] = Arc::new(cluster.layouts[0].next(4, vec![member(0), member(1)], vec![]));
-    (0..2).for_each(|node| cluster.refresh_view(node));
+    for node in 0..2 {
+        cluster.refresh_view(node);
+    }
     cluster.sim.run(sync(&cluster, &restarted));
     assert!(exported(&cluster, 0).iter().any(|range| range.first.0 < HALF));
 }
@@ -170,7 +184,9 @@ fn progress_of_a_copy_advances_steadily() {
 fn stalled_copy_reports_the_reason_and_the_node_at_fault() {
     for (is_local, reason) in [(true, "the store is overloaded"), (false, "corrupt page of blocks")] {
         let mut cluster = RepairTestCluster::new(2, 1);
-        (0..50).for_each(|key| cluster.put(0, key, 20));
+        for key in 0..50 {
+            cluster.put(0, key, 20);
+        }
         cluster.grow(&[0, 1]);
         let node = &cluster.nodes[1];
         let fault =
@@ -265,7 +281,9 @@ fn running_copy_follows_a_change_of_the_rate() {
 /// Returns one owner, and three nodes in another data centre that gain all its ranges.
 fn new_data_center() -> RepairTestCluster {
     let mut cluster = RepairTestCluster::new(4, 1);
-    (0..500).for_each(|key| cluster.put(0, key, 1));
+    for key in 0..500 {
+        cluster.put(0, key, 1);
+    }
     let far = (1..4).map(|node| Member { data_center: "dc2".to_owned(), ..member(node) });
     let layout = cluster.layouts[0].next(3, far.chain([member(0)]).collect(), vec![]);
     cluster.layouts.push(Arc::new(layout));
@@ -296,7 +314,9 @@ fn pair_with_replaced_layout() -> RepairTestCluster {
     let mut cluster = pair_with_large_values(Token);
     cluster.sync(1).unwrap();
     cluster.layouts[1] = Arc::new(cluster.layouts[0].next(4, vec![member(0), member(1)], vec![]));
-    (0..2).for_each(|node| cluster.refresh_view(node));
+    for node in 0..2 {
+        cluster.refresh_view(node);
+    }
     cluster.net.calls.lock().unwrap().clear();
     cluster
 }
@@ -363,7 +383,9 @@ fn new_owner_gets_the_siblings_of_all_owners() {
 #[test]
 fn owner_that_the_source_cannot_reach_is_pulled_from_directly() {
     let mut cluster = RepairTestCluster::new(4, 3);
-    (0..600).for_each(|key| cluster.put(key as usize % 3, key, 1));
+    for key in 0..600 {
+        cluster.put(key as usize % 3, key, 1);
+    }
     cluster.grow(&[0, 1, 2, 3]);
     cluster.nodes[0].source_faults.cut_from.set(host(1)).unwrap();
     cluster.nodes[1].source_faults.cut_from.set(host(0)).unwrap();

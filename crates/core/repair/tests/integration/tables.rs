@@ -9,7 +9,11 @@ use std::sync::atomic::Ordering;
 #[test]
 fn small_table_gets_trees_only_where_it_differs() {
     let cluster = RepairTestCluster::new(2, 2);
-    (0..20).for_each(|key| (0..2).for_each(|node| cluster.put(node, key, 50)));
+    for key in 0..20 {
+        for node in 0..2 {
+            cluster.put(node, key, 50);
+        }
+    }
     let repairer = |node: usize| &cluster.nodes[node].repairer;
     let repair = || cluster.sim.run(repairer(0).run_once(&RepairScope::default(), &|_| {})).total();
     let trees = |node: usize| repairer(node).trees().ranges(TABLE).len();
@@ -28,7 +32,9 @@ fn small_table_gets_trees_only_where_it_differs() {
 #[test]
 fn peer_that_compares_one_root_at_a_time_is_not_sent_all_others_each_time() {
     let cluster = RepairTestCluster::new(2, 2);
-    (0..100).for_each(|key| cluster.put(0, key, 50));
+    for key in 0..100 {
+        cluster.put(0, key, 50);
+    }
     let skipped = cluster.nodes[1].source_faults.skipped_roots.get_or_init(Default::default);
     let total = cluster.sim.run(cluster.nodes[0].repairer.run_once(&RepairScope::default(), &|_| {})).total();
     assert!(cluster.contents(0) == cluster.contents(1));
@@ -40,7 +46,9 @@ fn tables_share_the_end_of_their_exchanges_and_fail_with_it() {
     let mut cluster = RepairTestCluster::new(3, 3);
     let tables = [TABLE, TableId(8), TableId(9)];
     cluster.schema = schema(&tables);
-    (0..3).for_each(|node| cluster.refresh_view(node));
+    for node in 0..3 {
+        cluster.refresh_view(node);
+    }
     cluster.nodes[1].restarts.store(true, Ordering::Relaxed);
     let report = cluster.sim.run(cluster.nodes[0].repairer.run_once(&RepairScope::default(), &|_| {}));
     assert_eq!((report.len(), cluster.calls()), (6, 2 * (3 + 1)));

@@ -55,7 +55,9 @@ fn tombstone_older_than_the_horizon_still_deletes_an_older_value() {
 fn no_record_is_held_back_while_an_earlier_batch_is_sent() {
     let (a, b) = (Arc::new(RepairTestNode::new(1000)), RepairTestNode::new(1000));
     let keys = 0..u32::try_from(RECORDS_MAX).unwrap() + 10;
-    keys.clone().for_each(|key| a.put(1, key, 1));
+    for key in keys.clone() {
+        a.put(1, key, 1);
+    }
     let sender = a.clone();
     *b.on_store.lock() = Some(Box::new(move || keys.for_each(|key| sender.delete(1, key, 2))));
     exchange(&a, &b, RANGE, RepairPurpose::Repair).0.unwrap();

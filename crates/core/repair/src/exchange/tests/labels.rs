@@ -21,7 +21,9 @@ use std::sync::atomic::Ordering;
 /// Returns a replica with 200 rows and a tree of the given depth, which must be at least 5.
 fn replica(rank: u8, leaves_log2: u8) -> RepairTestNode {
     let node = RepairTestNode { rank, ..RepairTestNode::new(1000) };
-    (0..200).for_each(|key| put(&node, key, 1));
+    for key in 0..200 {
+        put(&node, key, 1);
+    }
     node.reader.trees.open(TABLE, RANGE, Micros(0), leaves_log2);
     assert_eq!(depth(&node), leaves_log2);
     node
@@ -66,7 +68,9 @@ fn replicas_with_the_same_writes_in_any_order_read_nothing() {
     }
     for (node, writers) in [(&a, [1, 2]), (&b, [2, 1])] {
         node.delete(scattered_token(9), 9, 500);
-        writers.into_iter().for_each(|writer| put_sibling(node, writer));
+        for writer in writers {
+            put_sibling(node, writer);
+        }
     }
     assert_eq!(repair(&a, &b), (RepairOutcome::default(), 1, 0));
     assert_eq!(a.contents(), b.contents());
@@ -78,7 +82,9 @@ fn concurrent_repairs_read_a_range_without_a_tree_once() {
         let (world, mut node) = (SimWorld::scripted(), RepairTestNode::new(50));
         node.store = Arc::new(FaultyStore::new(SimRuntime::start(&world)));
         node.reader.local = LocalReplica::new(node.store.clone(), node.runtime.clone(), Arc::default());
-        (0..500).for_each(|key| put(&node, key, 1));
+        for key in 0..500 {
+            put(&node, key, 1);
+        }
         node.store.scan_ms.store(1, Ordering::Relaxed);
         let hasher = RecordHasher::new(PARTITIONER);
         let build = |_| node.reader.tree(&hasher, TABLE, RANGE, Micros(0));
@@ -93,13 +99,17 @@ fn concurrent_repairs_read_a_range_without_a_tree_once() {
 fn write_that_is_applied_twice_costs_one_read_of_its_leaf() {
     for (rank, leaves_log2) in [(0, 6), (2, 6), (0, 7), (2, 5)] {
         let (a, b) = (replica(rank, leaves_log2), replica(1, 6));
-        [&a, &a, &b].into_iter().for_each(|node| put(node, 7, 2));
+        for node in [&a, &a, &b] {
+            put(node, 7, 2);
+        }
         let (outcome, _, read) = repair(&a, &b);
         assert!(
             outcome == RepairOutcome::default() && (2..40).contains(&read),
             "{outcome:?}, {read} records"
         );
-        [&a, &b].into_iter().for_each(|node| put(node, 7, 3));
+        for node in [&a, &b] {
+            put(node, 7, 3);
+        }
         assert_eq!(repair(&a, &b), (RepairOutcome::default(), 1, 0), "rank {rank}, depth {leaves_log2}");
     }
 }
@@ -108,11 +118,15 @@ fn write_that_is_applied_twice_costs_one_read_of_its_leaf() {
 fn three_replicas_agree_on_the_label_of_a_busy_leaf() {
     let nodes = [replica(2, 5), replica(0, 6), replica(1, 6)];
     for (times, node) in nodes.iter().enumerate() {
-        (0..times).for_each(|_| put(node, 7, 1));
+        for _ in 0..times {
+            put(node, 7, 1);
+        }
     }
     let mut reads = Vec::new();
     for (written, (a, b)) in (2..).zip([(0, 1), (1, 2), (0, 2)].repeat(2)) {
-        nodes.iter().for_each(|node| put(node, 7, written));
+        for node in nodes.iter() {
+            put(node, 7, written);
+        }
         reads.push(repair(&nodes[a], &nodes[b]).2 > 0);
     }
     assert_eq!(reads, [true, true, true, false, false, false]);
@@ -122,7 +136,9 @@ fn three_replicas_agree_on_the_label_of_a_busy_leaf() {
 fn tree_of_an_empty_range_deepens_as_it_is_written_to() {
     let node = RepairTestNode::new(1000);
     assert_eq!(depth(&node), 0);
-    (0..200).for_each(|key| put(&node, key, 1));
+    for key in 0..200 {
+        put(&node, key, 1);
+    }
     assert!(depth(&node) >= 3);
 }
 
@@ -145,7 +161,9 @@ fn same_write_is_repaired_if_only_one_replica_has_purged_its_tombstone() {
         node.purged(20);
     }
     a.store.purge(TABLE);
-    [&a, &b].into_iter().for_each(|node| put(node, 7, 8));
+    for node in [&a, &b] {
+        put(node, 7, 8);
+    }
     assert_ne!(a.contents(), b.contents());
     repair(&a, &b);
     assert_eq!(a.contents(), b.contents());
@@ -154,11 +172,17 @@ fn same_write_is_repaired_if_only_one_replica_has_purged_its_tombstone() {
 #[test]
 fn new_replica_with_the_same_records_needs_one_request() {
     let (new, source) = (RepairTestNode::new(1000), replica(1, 5));
-    (0..200).for_each(|key| put(&source, key, 2));
-    (0..200).for_each(|key| put(&new, key, 2));
+    for key in 0..200 {
+        put(&source, key, 2);
+    }
+    for key in 0..200 {
+        put(&new, key, 2);
+    }
     let (outcome, requests) = exchange(&new, &source, RANGE, RepairPurpose::Transfer);
     assert_eq!((outcome.unwrap(), requests.len()), (RepairOutcome::default(), 1));
-    [&new, &source].into_iter().for_each(|node| put(node, 7, 3));
+    for node in [&new, &source] {
+        put(node, 7, 3);
+    }
     assert_eq!(repair(&new, &source), (RepairOutcome::default(), 1, 0));
 }
 

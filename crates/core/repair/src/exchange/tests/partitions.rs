@@ -53,7 +53,9 @@ fn write(store: &dyn ReplicaStore, partition: u8, (suffix, record): (Bytes, Reco
 /// Returns a replica with `rows` rows in partition 0.
 fn replica(page_records: usize, rows: u32) -> RepairTestNode {
     let node = RepairTestNode { is_clustered: true, ..RepairTestNode::new(page_records) };
-    (0..rows).for_each(|row| write(&*node.store, 0, cell(row, 1, 5)));
+    for row in 0..rows {
+        write(&*node.store, 0, cell(row, 1, 5));
+    }
     node
 }
 
@@ -87,7 +89,9 @@ fn few_differences_in_a_wide_partition_cost_few_reads_and_bytes() {
     read();
     repair(&a, &b);
     assert_eq!(read(), [0, 0]);
-    (0..10).for_each(|n| write(&*[&a, &b][n as usize % 2].store, 0, cell(n * 2001, 1, 6)));
+    for n in 0..10 {
+        write(&*[&a, &b][n as usize % 2].store, 0, cell(n * 2001, 1, 6));
+    }
     let outcome = repair(&a, &b);
     assert_eq!((outcome.records_differing, outcome.records_sent), (10, 5));
     let (read, bytes) = (read(), b.bytes.load(Ordering::Relaxed));
@@ -114,7 +118,9 @@ fn partition_longer_than_a_list_is_transferred_once_in_either_direction() {
     let count = LISTED_MAX as u32 * 2 + 100;
     for (mine, theirs) in [(0, count), (count, 0), (count, 100)] {
         let (a, b) = (replica(300, mine), replica(500, theirs));
-        [&a, &b].iter().for_each(|node| node.store.stops_early.store(true, Ordering::SeqCst));
+        for node in [&a, &b].iter() {
+            node.store.stops_early.store(true, Ordering::SeqCst);
+        }
         write(&*b.store, 2, cell(1, 1, 5));
         let outcome = repair(&a, &b);
         assert_eq!(outcome.records_sent + outcome.records_received, u64::from(mine.abs_diff(theirs)) + 1);
@@ -129,7 +135,9 @@ fn purgeable_range_tombstone_reaches_a_replica_only_if_it_shows_a_covered_cell()
             let nodes = [replica(50, 200), replica(50, 200)];
             nodes[1].purged(20);
             write(&*nodes[holder].store, 0, deletion(deleted, written));
-            (150..160).for_each(|row| write(&*nodes[1 - holder].store, 0, cell(row, 2, 30)));
+            for row in 150..160 {
+                write(&*nodes[1 - holder].store, 0, cell(row, 2, 30));
+            }
             repair(&nodes[0], &nodes[1]);
             assert_eq!(rows(&nodes[0]), rows(&nodes[1]));
             assert_eq!(nodes[0].contents() == nodes[1].contents(), is_sent, "holder {holder} at {written}");

@@ -90,7 +90,9 @@ fn checkpointed() -> (MemFs, Observed) {
         dropped_columns: Vec::new(),
     };
     node.engine.create_table(TABLE, options).unwrap();
-    (0..16).for_each(|token| write(&node.engine, token, 1).unwrap());
+    for token in 0..16 {
+        write(&node.engine, token, 1).unwrap();
+    }
     node.engine.flush(None).unwrap();
     write(&node.engine, 3, 2).unwrap();
     node.compute().unwrap();
@@ -122,10 +124,9 @@ fn replay_invalidates_only_the_leaves_written_after_the_checkpoint() {
         fs.crash(seed);
         let node = Observed::open(&fs).unwrap();
         assert_eq!(node.valid_leaves(), 15, "start {seed}");
-        node.engine
-            .tables_to_checkpoint()
-            .into_iter()
-            .for_each(|table| node.engine.checkpoint(table).unwrap());
+        for table in node.engine.tables_to_checkpoint() {
+            node.engine.checkpoint(table).unwrap();
+        }
     }
 }
 
@@ -223,9 +224,10 @@ fn no_leaf_is_stale_after_a_crash_or_an_error_at_any_file_operation() {
             }
             let has_failed = fs.is_stopped() || fs.operations() >= at;
             fs.clear_faults();
-            match power {
-                true => fs.crash(operation),
-                false => fs.kill(),
+            if power {
+                fs.crash(operation)
+            } else {
+                fs.kill()
             }
             let valid = valid_after_start(&fs);
             if !has_failed {
@@ -339,7 +341,9 @@ fn a_corrupt_file_is_used_only_as_far_as_it_is_intact() {
 #[test]
 fn the_file_stays_small_and_goes_with_its_table() {
     let (fs, node) = checkpointed();
-    (0..1000).for_each(|_| node.engine.checkpoint(TABLE).unwrap());
+    for _ in 0..1000 {
+        node.engine.checkpoint(TABLE).unwrap();
+    }
     assert!(read_file(&fs, &path_ending(&fs, ".trees").unwrap()).unwrap().len() < 70_000);
     assert_eq!(valid_after_start(&fs.fork()), 16);
     node.engine.drop_table(TABLE).unwrap();
