@@ -73,10 +73,13 @@ impl ClusterFiles {
     ) -> Result<bool, MembershipError> {
         // The volume of `system/` may only be unmounted, so nothing is marked or written then.
         match_cluster(identity, self.chain.as_ref().map(LayoutChain::cluster))?;
+
         let paths = || RANGE_FILES.into_iter().chain([LAYOUTS.path(), RUNS_FILE]);
         let mut replaced = Vec::from_iter((!self.acceptor.matches_digest()?).then_some(acceptor::FILE));
         replaced.extend(find_mismatches(fs, paths())?);
-        let (last, is_unmarked) = (RunLog::last_run(fs), !identity.was_rolled_back());
+
+        let last = RunLog::last_run(fs);
+        let is_unmarked = !identity.was_rolled_back();
         // A restore or a scrub shortens the log.
         let is_log_older = is_unmarked && last.is_some_and(|run| run.position > recovered.0);
         replaced.extend(is_log_older.then_some("commitlog/"));
@@ -86,6 +89,7 @@ impl ClusterFiles {
         if replaced.is_empty() {
             return Ok(false);
         }
+
         warn_replaced(
             &replaced.join(", "),
             "all tables are resynchronised from the other replicas before this node serves them",
@@ -100,6 +104,7 @@ impl ClusterFiles {
         if let Some(used) = forgotten {
             identity.skip_generations(Generation(used))?;
         }
+
         create_dirs(fs, state_file::DIR)?;
         paths().try_for_each(|path| file_digests::accept(fs, path))?;
         self.acceptor.accept_digest()?;

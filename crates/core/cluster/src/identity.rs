@@ -127,17 +127,20 @@ impl Identity {
             io::ErrorKind::WouldBlock => IdentityError::InUse(dir.to_owned()),
             _ => io_error(dir, LOCK, error),
         })?;
+
         let old = read(&*fs, dir, cluster_name)?;
         let previous = old.as_ref().map_or(0, |f| f.generation);
         let rolled_back = exists(&*fs, RESTORED).map_err(|e| io_error(dir, RESTORED, e))?;
         let skipped = if rolled_back { RESTORE_SKIPS } else { 0 };
         let now_s = runtime.wall().0 / 1_000_000;
-        let generation = match previous > now_s + CLOCK_ERROR_MAX.as_secs() {
-            true => previous + 1 + runtime.below(GENERATION_CHOICES) + skipped * GENERATION_CHOICES,
+        let generation = if previous > now_s + CLOCK_ERROR_MAX.as_secs() {
+            previous + 1 + runtime.below(GENERATION_CHOICES) + skipped * GENERATION_CHOICES
+        } else {
             // Seconds since 1970 as a lower bound keep generations increasing even after a rollback.
-            false => (previous + 1).max(now_s) + skipped,
+            (previous + 1).max(now_s) + skipped
         };
         assert!(generation > previous, "invariant V1: every start opens a new incarnation");
+
         let mut file = old.unwrap_or_else(|| NodeFile {
             host_id: HostId::from_words(runtime.random(), runtime.random()).to_string(),
             cluster_name: cluster_name.to_owned(),
@@ -153,6 +156,7 @@ impl Identity {
         file.clean = false;
         write(&*fs, dir, &file)?;
         runtime.event("identity_opened", generation, 0);
+
         Ok(Identity {
             fs,
             dir: dir.to_owned(),
@@ -268,6 +272,7 @@ fn read(fs: &dyn Fs, dir: &Path, cluster_name: &str) -> Result<Option<NodeFile>,
         }
         Err(error) => return Err(io_error(dir, FILE, error)),
     };
+
     let text = String::from_utf8(bytes).map_err(|_| corrupt("not UTF-8".into()))?;
     let table: toml::Table = text.parse().map_err(|e: toml::de::Error| corrupt(e.message().to_owned()))?;
     // Check the format before decoding the fields, so that another build's file is not reported as corrupt.
@@ -277,6 +282,7 @@ fn read(fs: &dyn Fs, dir: &Path, cluster_name: &str) -> Result<Option<NodeFile>,
     let found = table.get("format_version").and_then(toml::Value::as_integer);
     format::check(path.display(), found, table.get("written_by").and_then(toml::Value::as_str))?;
     let file: NodeFile = table.try_into().map_err(|e: toml::de::Error| corrupt(e.message().to_owned()))?;
+
     // A node that has not joined a cluster yet may still change its cluster name.
     if file.cluster_id.is_none() {
         return Ok(Some(NodeFile { cluster_name: cluster_name.to_owned(), ..file }));

@@ -81,6 +81,7 @@ impl Bootstrap {
             // Resolve the seed names first, or no seed could be queried before the forced bootstrap.
             let _ = within(&*self.core.runtime, RESOLVE_TIMEOUT, self.core.seeds.resolve()).await;
         }
+
         loop {
             let mut agreed = self.core.seeds.is_empty();
             if !agreed {
@@ -97,6 +98,7 @@ impl Bootstrap {
             if self.core.has_cluster() {
                 return;
             }
+
             let entry = self.core.state.lock().join_request.mode.clone();
             // A node that is to replace a member must not bootstrap: a new cluster has no member to replace.
             if let Some(dead) = entry.replaces().filter(|_| agreed) {
@@ -126,6 +128,7 @@ impl Bootstrap {
             unreachable: self.core.seeds.unresolved(),
             ..DiscoveryRound::default()
         };
+
         let query = |address| async move { (address, self.query_address(address).await) };
         let mut calls: FuturesUnordered<_> = responses.queried.iter().copied().map(query).collect();
         let mut deadline = self.core.runtime.sleep(within);
@@ -139,6 +142,7 @@ impl Bootstrap {
                 },
                 () = &mut deadline => break,
             };
+
             completed.insert(address);
             match response {
                 Ok(candidate) => {
@@ -157,6 +161,7 @@ impl Bootstrap {
                 }
             }
         }
+
         let pending = responses.queried.difference(&completed);
         responses.unreachable.extend(
             pending.map(|address| format!("{} (no response yet)", self.core.seeds.describe(*address))),
@@ -195,6 +200,7 @@ impl Bootstrap {
             && responses.rejected.is_empty()
             && responses.unreachable.is_empty()
             && search.callers.is_subset(&responses.queried);
+
         let previous_nominee = search.nominee.take();
         if complete && let Some((host, (address, _))) = responses.candidates.first_key_value() {
             search.nominee = Some(*host);
@@ -202,6 +208,7 @@ impl Bootstrap {
         }
         let all_nominate_me = responses.candidates.values().all(|(_, nominee)| *nominee == Some(me));
         let agreed = previous_nominee == Some(me) && search.nominee == Some(me) && all_nominate_me;
+
         let is_first =
             self.core.settings.is_new && self.core.seeds.is_first_seed(self.core.transport.local_addr());
         let nominee = search.nominee.filter(|nominee| *nominee != me);
@@ -255,16 +262,20 @@ impl Bootstrap {
         let member = self.core.state.lock().member.clone();
         let layout = Layout::bootstrap(cluster, name, PartitionerKey(partitioner), vnodes, member);
         let chain = LayoutChain::bootstrap(layout.with_partitioner(self.core.settings.partitioner));
+
         let stamp = (self.core.clock.tick(self.core.runtime.wall()), self.core.me());
         let mut first = default_schema(stamp, random() | 1, self.core.settings.default_replication_factor);
         if self.core.settings.requires_logins {
             first.set_requires_logins(stamp, true);
         }
         let first = Arc::new(first);
+
         let core = self.core.clone();
         let distributor = self.distributor.clone();
         let enter = async move {
-            let (saver, saved_chain, schema) = (core.clone(), chain.clone(), first.clone());
+            let saver = core.clone();
+            let saved_chain = chain.clone();
+            let schema = first.clone();
             // A crash between these writes leaves either consistent files or a directory that bootstraps
             // again.
             let save = move |acceptor: &mut SchemaAcceptor| {
@@ -273,6 +284,7 @@ impl Bootstrap {
                 Ok(saver.tables.create_tables(&Vec::from_iter(schema.tables().cloned().map(Arc::new))))
             };
             let opened = distributor.with_acceptor(save).await?;
+
             core.update_state(|state| {
                 // The cluster is on disk, so the node belongs to it even if its tables could not be created.
                 state.gossip.set_cluster(cluster);
@@ -294,6 +306,7 @@ impl DiscoveryRound {
         if !self.rejected.is_empty() {
             return format!("it was rejected from cluster {cluster:?} by {}", self.rejected.join("; "));
         }
+
         if !self.unreachable.is_empty() && is_first {
             return format!(
                 "cluster {cluster:?} is new and this node is its first seed: it will bootstrap the cluster \
@@ -302,6 +315,7 @@ impl DiscoveryRound {
                 self.unreachable.join(", ")
             );
         }
+
         if !self.unreachable.is_empty() {
             return format!(
                 "searching for cluster {cluster:?}, no response from {}: any of these may belong to it. If \
@@ -310,6 +324,7 @@ impl DiscoveryRound {
                 self.unreachable.join(", ")
             );
         }
+
         match nominee.and_then(|nominee| self.candidates.get(&nominee)) {
             Some((address, _)) => {
                 format!("no seed has a cluster; the node at {address} is about to bootstrap one")

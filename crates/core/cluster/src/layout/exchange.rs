@@ -28,6 +28,7 @@ pub(crate) fn chain_message(core: &MembershipCore) -> ChainMessage {
         let state = core.state.lock();
         (state.me(), state.chain.clone(), state.join_request.mode.replaces().map(str::to_owned))
     };
+
     let is_discovering = chain.is_none();
     let discovery = core.discovery.lock();
     ChainMessage {
@@ -58,10 +59,12 @@ pub(crate) async fn merge_chain(
             message.cluster_name, core.settings.cluster_name
         ));
     }
+
     let Some(theirs) = message.chain else { return Ok(()) };
     if !core.has_cluster() {
         core.enter_cluster(adopt_cluster(core.clone(), theirs.clone())).await?;
     }
+
     core.update_state(|state| {
         match state.draft() {
             Some(mine) if mine.cluster() != theirs.cluster() => {

@@ -62,6 +62,7 @@ pub(crate) async fn save_loop(core: Arc<MembershipCore>) {
         let fs = core.fs.clone();
         let chain = draft.clone();
         let ranges = core.state.lock().ranges.clone();
+
         // The draft may have overdue acknowledgements. A start could not tell, so their ranges are given up first.
         core.repeat_view();
         // Invariant R3: the held ranges on disk are at most one chain behind, so a start knows what was given up.

@@ -120,13 +120,38 @@ impl RangeStreamer {
     async fn sync(self: Arc<Self>, layout: Arc<Layout>) {
         let version = layout.version;
         tracing::info!(version, "streaming data for the new ring layout");
-        let lost: BTreeSet<_> = layout.removed.iter().copied().collect();
+
         // Wait for a running schema proposal: a change agreed under the old layouts alone must be applied
         // before they are retired.
         self.proposer.wait_for_proposal().await;
         self.exchange_schemas(&layout).await;
+
+        if !self.stream(&layout).await {
+            return;
+        }
+
+        // The proposer may not have known about a keyspace. Once it does, it replaces the layout, which
+        // cancels this task.
+        while self.loses_data(&layout) {
+            self.core.runtime.sleep(RETRY).await;
+        }
+        if self.core.runtime.buggify("synced_late") {
+            self.core.runtime.sleep(Duration::from_millis(700)).await;
+        }
+        while self.lacks_quorum().await {
+            self.core.runtime.sleep(RETRY).await;
+        }
+
+        self.core.runtime.event("layout_synced", version, self.core.me().short());
+        self.mark_synced(&layout.digest()).await;
+    }
+
+    /// Streams the data for `layout`, and retries until that succeeds. Returns `false` if the node has not started.
+    async fn stream(&self, layout: &Layout) -> bool {
+        let version = layout.version;
+        let lost: BTreeSet<_> = layout.removed.iter().copied().collect();
         loop {
-            let Some(repairer) = self.repairer.get() else { return };
+            let Some(repairer) = self.repairer.get() else { return false };
             let started = self.core.runtime.mono();
             let last_announced = Mutex::new((started, StreamProgress::default()));
             let progress = |p: &TransferProgress| {
@@ -139,7 +164,8 @@ impl RangeStreamer {
                     self.announce_progress(next);
                 }
             };
-            match sync_layout(repairer, LayoutStamp::of(&layout), &lost, &progress).await {
+
+            match sync_layout(repairer, LayoutStamp::of(layout), &lost, &progress).await {
                 Ok(done) => {
                     let took = self.core.runtime.mono().since(started);
                     self.announce_progress(StreamProgress::new(&done, 0, took));
@@ -151,7 +177,7 @@ impl RangeStreamer {
                         bytes = done.outcome.bytes,
                         "finished streaming data for the new ring layout"
                     );
-                    break;
+                    return true;
                 }
                 // The next layout starts its own task.
                 Err(TransferError::Superseded(_)) => {}
@@ -159,19 +185,6 @@ impl RangeStreamer {
             }
             self.core.runtime.sleep(RETRY).await;
         }
-        // The proposer may not have known about a keyspace. Once it does, it replaces the layout, which
-        // cancels this task.
-        while self.loses_data(&layout) {
-            self.core.runtime.sleep(RETRY).await;
-        }
-        if self.core.runtime.buggify("synced_late") {
-            self.core.runtime.sleep(Duration::from_millis(700)).await;
-        }
-        while self.lacks_quorum().await {
-            self.core.runtime.sleep(RETRY).await;
-        }
-        self.core.runtime.event("layout_synced", version, self.core.me().short());
-        self.mark_synced(&layout.digest()).await;
     }
 
     /// Invariant L1: learns of every table that was written to before the members acknowledged `layout`, which would
@@ -223,7 +236,8 @@ impl RangeStreamer {
     /// is up but does not serve could last indefinitely.
     async fn lacks_quorum(&self) -> bool {
         let Some(repairer) = self.repairer.get() else { return false };
-        let (core, view) = (repairer.core(), self.core.views.load());
+        let core = repairer.core();
+        let view = self.core.views.load();
         let mut calls = Vec::new();
         for peer in view.peers.values() {
             if peer.host != view.me && view.is_alive(peer.host) {

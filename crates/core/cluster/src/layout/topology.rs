@@ -128,9 +128,10 @@ impl Topology {
     ///
     /// Fails if no such change is pending, this node has no cluster, or the cancellation cannot be saved.
     pub async fn abort_replication(&self, keyspace: &str) -> Result<(), OperateError> {
-        match store::modify_staging(&self.core, |_, chain| Ok(chain.abort_keyspace(keyspace))).await? {
-            true => Ok(()),
-            false => Err(OperateError::NotAltered(keyspace.to_owned())),
+        if store::modify_staging(&self.core, |_, chain| Ok(chain.abort_keyspace(keyspace))).await? {
+            Ok(())
+        } else {
+            Err(OperateError::NotAltered(keyspace.to_owned()))
         }
     }
 

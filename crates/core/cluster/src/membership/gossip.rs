@@ -96,17 +96,22 @@ impl Gossiper {
                     "this node was paused (process suspended or starved of CPU): peers may have marked it down"
                 );
             }
+
             let seeds = self.core.seeds.addresses();
             let reads_clocks =
                 std::mem::take(&mut has_stepped) || self.core.runtime.confirmed(LEASE_ERROR_MAX).is_none();
             let targets = self.core.update_state(|state| {
+                // Members that gossip has not seen yet count as seeds, so they are found even if the configured seeds
+                // are down.
                 let unseen = state.members().filter(|member| state.gossip.state(member.host).is_none());
                 let seeds: BTreeSet<SocketAddr> =
                     unseen.map(|member| member.internode).chain(seeds).collect();
                 state.gossip.set_seeds(seeds.into_iter().collect());
-                let mut chosen = match due {
-                    true => state.gossip.tick(now, &*self.core.runtime),
-                    false => state.gossip.choose_peers(&*self.core.runtime),
+
+                let mut chosen = if due {
+                    state.gossip.tick(now, &*self.core.runtime)
+                } else {
+                    state.gossip.choose_peers(&*self.core.runtime)
                 };
                 chosen.extend(state.startup_sync_targets());
                 for peer in self.core.views.peers_ahead() {
@@ -119,9 +124,11 @@ impl Gossiper {
                 if reads_clocks {
                     chosen.extend(state.live_members().into_iter().map(|(_, address)| address));
                 }
+
                 // A node without a cluster does not gossip; the `bootstrap` module handles discovery.
                 if state.chain.is_some() { chosen } else { Vec::new() }
             });
+
             if due {
                 next_tick = next_tick.after(interval).max(now);
                 self.status.log_clock_skew(false);
@@ -129,6 +136,7 @@ impl Gossiper {
             for address in targets {
                 self.spawn_exchange(address);
             }
+
             let wait = next_tick.since(self.core.runtime.mono());
             tokio::select! {
                 biased;
@@ -178,6 +186,7 @@ impl Gossiper {
             }
             (differs(key::CHAIN_DIGEST), differs(key::SCHEMA_DIGEST), state.address(peer))
         };
+
         let chain = chain || self.core.views.peers_ahead().contains(&peer);
         if let Some(address) = address
             && (chain || schema)

@@ -5,8 +5,9 @@ use crate::discovery::ADDRESSES_MAX;
 use crate::error::ExchangeError;
 use crate::layout::exchange;
 use crate::message::{ChainMessage, MembershipMessage, MembershipRejection, gossiped_value};
-use dunlin_gossip::{GossipRejection, key};
+use dunlin_gossip::{GossipRejection, Syn, key};
 use dunlin_transport::Incoming;
+use dunlin_types::MonoTime;
 use std::net::SocketAddr;
 
 impl Membership {
@@ -42,28 +43,9 @@ impl Membership {
             self.record_caller(incoming.peer_addr);
             return Ok(MembershipMessage::Done);
         }
+
         match message {
-            MembershipMessage::Syn(syn) => {
-                let (from, theirs) = (syn.header.from, syn.header.cluster);
-                self.core.state.lock().check_name(from, name)?;
-                let admitted = self.core.state.lock().admit(from, name, None);
-                if let Err(reason) = admitted {
-                    // The peer may have a newer layout that no longer contains the conflicting node.
-                    if theirs.is_some() && theirs == self.core.cluster() {
-                        self.gossiper.fetch(incoming.peer_addr, true, false);
-                    }
-                    return Err(reason);
-                }
-                let response = self.core.update_state(|state| state.gossip.handle_syn(syn, now));
-                response
-                    .map(|response| MembershipMessage::SynAck(response, self.core.clocks.sample()))
-                    .map_err(|rejection| {
-                        if let GossipRejection::OtherCluster { theirs, .. } = &rejection {
-                            self.core.contacts.record_foreign_cluster(*theirs, incoming.peer_addr, now);
-                        }
-                        rejection.into()
-                    })
-            }
+            MembershipMessage::Syn(syn) => self.handle_syn(syn, incoming, now),
             MembershipMessage::Ack(ack) => {
                 let from = ack.header.from;
                 self.core.update_state(|state| {
@@ -92,6 +74,37 @@ impl Membership {
                 ExchangeError::conflict("received a response message as a request")
             }
         }
+    }
+
+    /// Responds to the first message of a gossip exchange, if its sender is admitted.
+    fn handle_syn(
+        &self,
+        syn: Syn,
+        incoming: &Incoming,
+        now: MonoTime,
+    ) -> Result<MembershipMessage, ExchangeError> {
+        let name = &incoming.peer_name;
+        let from = syn.header.from;
+        let theirs = syn.header.cluster;
+        self.core.state.lock().check_name(from, name)?;
+        let admitted = self.core.state.lock().admit(from, name, None);
+        if let Err(reason) = admitted {
+            // The peer may have a newer layout that no longer contains the conflicting node.
+            if theirs.is_some() && theirs == self.core.cluster() {
+                self.gossiper.fetch(incoming.peer_addr, true, false);
+            }
+            return Err(reason);
+        }
+
+        let response = self.core.update_state(|state| state.gossip.handle_syn(syn, now));
+        response.map(|response| MembershipMessage::SynAck(response, self.core.clocks.sample())).map_err(
+            |rejection| {
+                if let GossipRejection::OtherCluster { theirs, .. } = &rejection {
+                    self.core.contacts.record_foreign_cluster(*theirs, incoming.peer_addr, now);
+                }
+                rejection.into()
+            },
+        )
     }
 
     /// Serves a request for the chain from the node `name`.

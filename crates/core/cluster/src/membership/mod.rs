@@ -83,6 +83,7 @@ impl Membership {
         let proposer = SchemaProposer::new(&core, &distributor);
         let rollback = RollbackDetector::new(&core);
         let gate = TrafficGate::new(&core, &rollback);
+
         Membership {
             topology: Topology { core: core.clone() },
             schema: SchemaChanges::new(&core, &proposer),
@@ -109,6 +110,7 @@ impl Membership {
         let _ = self.streamer.repairer.set(repairer);
         let mut tasks = self.tasks.lock();
         let mut spawn = |name, task: BoxFuture<'static, ()>| tasks.push(self.core.runtime.spawn(name, task));
+
         spawn("gossip", Box::pin(self.gossiper.clone().gossip_loop()));
         spawn("layouts", Box::pin(exchange::broadcast_loop(self.core.clone())));
         spawn("layouts-disk", Box::pin(store::save_loop(self.core.clone())));
@@ -119,6 +121,7 @@ impl Membership {
         spawn("replicas", Box::pin(self.schema.clone().update_definitions_loop()));
         spawn("time", Box::pin(self.time_keeper.run(self.core.clone())));
         spawn("isolation", Box::pin(self.status.clone().log_isolation_loop()));
+
         if !self.core.has_cluster() {
             let bootstrap = Bootstrap { core: self.core.clone(), distributor: self.distributor.clone() };
             spawn("bootstrap", Box::pin(bootstrap.find_cluster()));
@@ -126,6 +129,8 @@ impl Membership {
             tracing::warn!("--bootstrap is ignored: this node is already part of a cluster");
         }
         drop(tasks);
+
+        // The empty update takes the steps that were already due in the saved state.
         self.core.update_state(|_| ());
     }
 
@@ -139,6 +144,7 @@ impl Membership {
             }
             (state.gossip.announce_shutdown(), state.live_members())
         };
+
         let body = MembershipMessage::Ack(shutdown_ack).encode();
         let lane = Lane::Gossip;
         let timeout = Duration::from_millis(500);

@@ -114,10 +114,12 @@ impl MembershipCore {
         }
         let schema = acceptor.schema().clone();
         parts.clock.observe(schema.stamp_max(), runtime.wall());
+
         let mut config = settings.gossip(transport.local_addr(), &*runtime);
         config.cluster = chain.as_ref().map(LayoutChain::cluster);
         let mut gossip = Gossip::new(config, member.host, identity.generation(), runtime.mono());
         announce(&mut gossip, &member, &settings);
+
         let seeds = Arc::new(Seeds::new(parts.resolver, parts.seeds));
         let contacts = Arc::new(Contacts::default());
         let undecided_vote = acceptor.undecided_vote().is_some();
@@ -144,6 +146,7 @@ impl MembershipCore {
         };
         state.update_readiness(&*runtime);
         parts.clocks.set_voters(state.clock_voters());
+
         Arc::new(MembershipCore {
             started: runtime.mono(),
             runtime,
@@ -192,6 +195,7 @@ impl MembershipCore {
             let result = change(&mut state);
             let previous = self.views.load();
             let mut effects = state.reconcile(&previous, &*self.runtime);
+
             // Invariant S2: publish under the lock, so that views appear in order.
             if let Some(view) = effects.view.take() {
                 self.clocks.set_voters(state.clock_voters());
@@ -204,10 +208,13 @@ impl MembershipCore {
                 state.not_ready.is_some() || self.views.load().newest_layout().is_some(),
                 "invariant S4: a node becomes ready only after its view is published"
             );
+
             state.clear_outdated_reasons();
             self.streamer.follow_chain(&mut state);
             (result, effects)
         };
+
+        // The effects need no lock, so they follow its release.
         for change in effects.liveness_changes {
             change.log(&self.views.load());
         }
@@ -283,6 +290,7 @@ impl MembershipCore {
                 }
             },
         };
+
         self.contacts.record(address, Some(failure));
         None
     }
@@ -294,6 +302,7 @@ impl MembershipCore {
         let MembershipMessage::SynAck(response, sample) = self.send_request(address, &syn).await? else {
             return None;
         };
+
         let peer = response.header.from;
         let now = self.runtime.mono();
         let ack = self.update_state(|state| {
@@ -302,6 +311,7 @@ impl MembershipCore {
             state.admit(peer, &name, at)?;
             Ok(state.gossip.handle_syn_ack(response, now)?)
         });
+
         match ack {
             Ok(ack) => {
                 self.clocks.record_sample(peer, sample, sent_at, now);
@@ -369,11 +379,13 @@ impl MembershipCore {
             let fs = &*self.fs;
             // Once the marker exists, no later start detects the rollback and marks the snapshots.
             let stale = mark_stale(fs);
-            let (own, uptime) = (self.identity.generation(), self.runtime.mono().since(self.started));
+            let own = self.identity.generation();
+            let uptime = self.runtime.mono().since(self.started);
             mark_restored(fs, None, rollback_time(known, own, self.runtime.wall(), uptime))?;
             // Again, for the snapshots that began before the marker was written. Later ones mark themselves.
             Ok(mark_stale(fs).and(stale)?)
         });
+
         if let Err(error) = marked {
             tracing::error!(
                 error = error.to_string(),

@@ -155,7 +155,8 @@ impl ClusterStatus {
     /// as dead, without an operator having accepted the loss. In that case the refetch, and with it the
     /// removal, must wait.
     pub fn lacks_resync_source(&self, table: TableId, lost: &TokenRanges) -> bool {
-        let (view, state) = (self.core.views.load(), self.core.state.lock());
+        let view = self.core.views.load();
+        let state = self.core.state.lock();
         let (Some(table), Some(chain)) = (view.table(table), &state.chain) else { return false };
         let Some(placed) = table.keyspace.placements.first() else { return false };
         let resyncing = [state.resyncing(), vec![view.me]].concat();
@@ -172,19 +173,23 @@ impl ClusterStatus {
         let Some(chain) = &state.chain else { return false };
         let agrees =
             |host| state.agrees_on(host, key::CHAIN_DIGEST) && state.agrees_on(host, key::SCHEMA_DIGEST);
+
         let voters = &chain.completed().members;
         let unsynced =
             || voters.iter().map(|m| m.host).filter(|h| *h == state.me() || !state.has_synced_with(*h));
-        let is_synced = match state.ranges.is_everything_lost() {
+        let is_synced = if state.ranges.is_everything_lost() {
             // A node that was rolled back may have forgotten a table, so every majority needs another member.
-            true => unsynced().count() < majority(voters.len()),
-            false => !state.readiness.reasons().contains_key(&NotReadyReason::Starting),
+            unsynced().count() < majority(voters.len())
+        } else {
+            !state.readiness.reasons().contains_key(&NotReadyReason::Starting)
         };
+
         // The removal of a dead majority waits for this check, and until then no schema vote can be resolved.
         let dead = &chain.excused_members() | &chain.newest().removed.iter().copied().collect();
         let can_vote = voters.iter().filter(|m| !dead.contains(&m.host)).count() >= majority(voters.len());
         let committed = &state.startup_sync.committed_schema;
         let is_exempt = |h| h == state.me() || dead.contains(&h) || (!can_vote && committed.contains(&h));
+
         let mut up = state.members().map(|member| member.host).filter(|host| state.gossip.is_up(*host));
         (is_synced || unsynced().all(is_exempt)) && up.all(agrees)
     }

@@ -43,6 +43,7 @@ impl RollbackDetector {
             state.gossip.state(host)?;
             history_message(&mut state, host)
         };
+
         let MembershipMessage::History(response) = self.core.send_request(address, &request).await? else {
             return None;
         };
@@ -50,6 +51,7 @@ impl RollbackDetector {
             self.core.contacts.log_rejection(address, &reason);
             return None;
         }
+
         // If a different node now has this address, it was not sent all the reports about itself, so it is
         // not verified.
         (response.from == host).then_some(())?;
@@ -78,6 +80,7 @@ impl RollbackDetector {
         if message.cluster.is_none() || message.cluster != state.gossip.cluster() {
             return ExchangeError::conflict("the peer is not in this node's cluster");
         }
+
         let me = state.me();
         let mut missed = None;
         for (host, reports) in message.reports.iter().take(key::NODES_MAX) {
@@ -85,16 +88,20 @@ impl RollbackDetector {
                 let history = state.rollback.history();
                 missed = reports.iter().filter(|report| !history.covers(report)).max();
             } else if state.status(*host) != "left" {
-                reports.iter().for_each(|report| state.rollback.record(*host, *report));
+                for report in reports.iter() {
+                    state.rollback.record(*host, *report);
+                }
             }
         }
         if let Some(current) = message.history.current() {
             state.rollback.record(message.from, current);
         }
+
         let peer = state.name(message.from);
         self.core.verified.clear();
         drop(state);
         self.runs_changed.notify_one();
+
         let Some(missed) = missed else { return Ok(()) };
         tracing::error!(
             peer,

@@ -121,6 +121,7 @@ impl TrafficGate {
             Some(host) => host,
             None => self.core.exchange_gossip(address).await?,
         };
+
         // A node that has left still delivers its hints. Once gossip has removed it, there is nothing to check.
         let is_removed = {
             let state = self.core.state.lock();
@@ -182,6 +183,7 @@ impl Transport for GatedTransport {
         if self.gate.strong_count() > 0 && self.verified.addresses.load().contains(&to) {
             return self.inner.call(to, lane, body, timeout);
         }
+
         let unreachable = |why: &str| Err(TransportError::Unreachable(why.into()));
         let Some(gate) = self.gate.upgrade() else {
             return Box::pin(std::future::ready(unreachable("this node has stopped")));
@@ -189,6 +191,7 @@ impl Transport for GatedTransport {
         if gate.is_address_verified(to) {
             return self.inner.call(to, lane, body, timeout);
         }
+
         let inner = self.inner.clone();
         let runtime = gate.core.runtime.clone();
         let handshake = gate.start_handshake(to);

@@ -107,16 +107,19 @@ impl RunLog {
             }
             other => other?.unwrap_or_default(),
         };
+
         if let Some(previous) = own.runs.last_mut() {
             previous.position = recovered.0;
         }
         if restored {
             own = ProcessHistory { floor: generation.0, runs: Vec::new() };
         }
+
         own.runs.push(RunProgress { generation: generation.0, nonce, position: recovered.0 });
         if own.runs.len() > OWN_RUNS_MAX {
             own.floor = own.floor.max(own.runs.remove(0).generation + 1);
         }
+
         let log = RunLog { own, peers: peers.into_iter().collect() };
         log.save(fs)?;
         Ok(log)
@@ -246,7 +249,9 @@ mod tests {
         let fs = disk();
         let reported = report(&mut start(&fs, 1, 0), 10);
         let newest = OWN_RUNS_MAX as u64 + 5;
-        (2..newest).for_each(|generation| drop(start(&fs, generation, 10)));
+        for generation in 2..newest {
+            drop(start(&fs, generation, 10));
+        }
         let last = start(&fs, newest, 10);
         assert_eq!(last.own.runs.len(), OWN_RUNS_MAX);
         assert!(last.own.covers(&reported));

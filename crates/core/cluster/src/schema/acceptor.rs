@@ -157,9 +157,10 @@ impl SchemaVotes {
 
     /// Returns the last accepted or the committed schema, whichever has the higher ballot.
     fn latest(&self) -> (Ballot, &Arc<Schema>) {
-        match self.accepted > self.chosen {
-            true => (self.accepted, &self.proposal),
-            false => (self.chosen, &self.schema),
+        if self.accepted > self.chosen {
+            (self.accepted, &self.proposal)
+        } else {
+            (self.chosen, &self.schema)
         }
     }
 
@@ -205,6 +206,7 @@ impl SchemaAcceptor {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(acceptor),
             Err(error) => return Err(error),
         };
+
         let steps = bytes.strip_prefix(HEAD.as_bytes()).ok_or_else(|| corrupt(FILE, "unknown format"))?;
         let lines: Vec<&[u8]> = steps.split_inclusive(|b| *b == b'\n').collect();
         for (number, line) in lines.iter().enumerate() {
@@ -223,6 +225,7 @@ impl SchemaAcceptor {
         if lines.is_empty() {
             return Err(corrupt(FILE, "the file is truncated"));
         }
+
         // `written` stays `None`, which forces a rewrite before any append: after a failed fsync in the
         // previous run, the page cache may show data that is not on disk.
         Ok(acceptor)
@@ -294,11 +297,13 @@ impl SchemaAcceptor {
         if let Err(Preempted(promised)) = promise.check_accept(ballot) {
             return Ok(Vote::Preempted(promised));
         }
+
         let version = self.votes.schema.version();
         // Merging a delta onto an older schema would omit the changes in between.
         if version < base {
             return Ok(Vote::Behind(version));
         }
+
         self.write(AcceptorEntry::Accept { ballot, next: proposal.next, news: proposal.delta.clone() })?;
         assert!(
             self.written.is_some() && self.votes.accepted == ballot,
@@ -317,6 +322,7 @@ impl SchemaAcceptor {
         let mut votes = self.votes.clone();
         votes.apply(&step);
         assert!(votes.promised >= self.votes.promised, "invariant L6: a promise is never lowered");
+
         // Take `written` so that it stays `None` on failure: the end of the file is then unknown.
         let written =
             self.written.take().filter(|(end, first)| *end < first + REWRITE_THRESHOLD_BYTES.max(*first));
@@ -334,6 +340,7 @@ impl SchemaAcceptor {
                 Ok((bytes.len() as u64, steps[0].len() as u64))
             }
         };
+
         self.written = Some(file_digests::change(fs, FILE, votes.digested().as_deref(), write)?);
         self.votes = votes;
         Ok(())

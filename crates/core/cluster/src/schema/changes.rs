@@ -124,6 +124,7 @@ impl SchemaChanges {
                 .stage_checked(me, &subject, &keyspaces, &[], stage)
                 .map_err(|error| statement_error(error.into()))?;
         }
+
         let mut warnings = Vec::new();
         // Options other than replication take effect immediately.
         let others = KeyspaceDef { replication: from.replication.clone(), ..to };
@@ -131,6 +132,7 @@ impl SchemaChanges {
             let change = SchemaChange::AlterKeyspace { from, to: others, sets_replication: false };
             warnings = self.proposer.commit_definition(change, false, timeout).await?;
         }
+
         let Some(def) = self.core.committed().schema.keyspace(&name).cloned() else {
             return Err(schema_error(
                 ErrorCode::Invalid,
@@ -149,26 +151,14 @@ impl SchemaChanges {
                 "keyspace replication change staged: data will be streamed first"
             );
         }
+
         let is_applied =
             |view: &View| view.schema.keyspace(&name).is_none_or(|def| def.replication == replication);
         if within(&*self.core.runtime, timeout / TIMEOUT_DIVISOR, self.core.views.wait_until(is_applied))
             .await
             .is_none()
         {
-            let view = self.core.views.load();
-            let members = view.newest_layout().into_iter().flat_map(|layout| &layout.members);
-            let down: Vec<&str> =
-                members.filter(|m| !view.is_alive(m.host)).map(|member| member.name.as_str()).collect();
-            let now = match down.is_empty() {
-                true => "its data is being streamed".to_owned(),
-                false => {
-                    format!("its data will be streamed once every node is up (down: {})", down.join(", "))
-                }
-            };
-            warnings.push(format!(
-                "keyspace {name} still uses its previous replicas: {now}; nodetool status shows the \
-                 progress, and an ALTER KEYSPACE back to the previous replication cancels the change"
-            ));
+            warnings.push(pending_replication_warning(&name, &self.core.views.load()));
         }
         Ok(warnings)
     }
@@ -216,4 +206,21 @@ fn definition_updates(view: &View) -> impl Iterator<Item = SchemaChange> + '_ {
         let change = || SchemaChange::AlterKeyspace { from: from.clone(), to, sets_replication: true };
         (*replication != from.replication).then(change)
     })
+}
+
+/// Returns the client's warning for a replication change of keyspace `name` that has not taken effect yet.
+fn pending_replication_warning(name: &str, view: &View) -> String {
+    let members = view.newest_layout().into_iter().flat_map(|layout| &layout.members);
+    let down: Vec<&str> =
+        members.filter(|m| !view.is_alive(m.host)).map(|member| member.name.as_str()).collect();
+    let now = if down.is_empty() {
+        "its data is being streamed".to_owned()
+    } else {
+        format!("its data will be streamed once every node is up (down: {})", down.join(", "))
+    };
+
+    format!(
+        "keyspace {name} still uses its previous replicas: {now}; nodetool status shows the \
+         progress, and an ALTER KEYSPACE back to the previous replication cancels the change"
+    )
 }

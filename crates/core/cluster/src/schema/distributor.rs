@@ -78,6 +78,7 @@ impl SchemaDistributor {
         if self.core.runtime.buggify("schema_applied_late") {
             self.core.runtime.sleep(Duration::from_secs(2)).await;
         }
+
         // Keeps this node's later timestamps ahead of the change, even if its clock is a little behind.
         self.core.clock.observe(schema.stamp_max(), self.core.runtime.wall());
         let (created, dropped) = diff_tables(&before, &schema, &delta);
@@ -88,6 +89,7 @@ impl SchemaDistributor {
         };
         // Invariant D4: the schema is durable, and its tables exist, before any request or peer sees it.
         self.with_acceptor(save).await?;
+
         let schema = Arc::new(schema);
         self.core.update_state(|state| state.set_schema(schema, ballot));
         self.core.runtime.event("schema_changed", self.core.committed().schema.stamp_max().0, 0);
@@ -153,13 +155,16 @@ impl SchemaDistributor {
             else {
                 return None;
             };
-            let (from, theirs) = (response.from, response.version);
+
+            let from = response.from;
+            let theirs = response.version;
             if theirs > version
                 && let Err(reason) = self.receive_schema(&response).await
             {
                 self.core.contacts.log_rejection(address, &reason);
                 return None;
             }
+
             if theirs >= version {
                 self.core.update_state(|state| {
                     state.startup_sync.committed_schema.insert(from);
@@ -231,6 +236,7 @@ impl SchemaDistributor {
             nodes.retain(|(host, _)| !state.announces(*host, key::SCHEMA_DIGEST, &known));
             nodes
         };
+
         let send = |(host, address)| async move {
             let delivered = within(&*self.core.runtime, timeout, async {
                 while self.send_schema(address, chosen, base).await.is_none() {
@@ -243,6 +249,7 @@ impl SchemaDistributor {
             });
             (host, delivered.await.is_some())
         };
+
         let delivered = futures::future::join_all(nodes.into_iter().map(send)).await;
         delivered
             .into_iter()
@@ -268,7 +275,8 @@ impl SchemaDistributor {
 /// Returns the tables that a schema change created or altered, and the ids of those it replaced or dropped.
 /// `delta` must name every table that differs.
 fn diff_tables(before: &Schema, after: &Schema, delta: &Schema) -> (Vec<Arc<TableDef>>, Vec<TableId>) {
-    let (mut created, mut dropped) = (Vec::new(), Vec::new());
+    let mut created = Vec::new();
+    let mut dropped = Vec::new();
     for (keyspace, name) in delta.table_names() {
         let old = before.shared_table(keyspace, name);
         let new = after.shared_table(keyspace, name);

@@ -44,6 +44,7 @@ impl Electorate {
         if self.has_quorum(up) {
             return Ok(());
         }
+
         let short = self.layouts.iter().find(|l| l.iter().filter(|h| up(h)).count() <= l.len() / 2);
         let voters = short.into_iter().flatten();
         let mut down: Vec<String> = voters.clone().filter(|h| !up(h)).map(|h| view.name_of(*h)).collect();
@@ -53,6 +54,7 @@ impl Electorate {
              permanently lost nodes (nodetool removenode) and wait for the removal to finish",
             down.join(", ")
         );
+
         let mut error = schema_error(ErrorCode::Unavailable, message);
         error.alive = voters.clone().filter(|h| up(h)).count() as u32;
         error.required = voters.clone().count() as u32 / 2 + 1;

@@ -83,10 +83,12 @@ impl SchemaProposer {
             {
                 return Ok((None, (current, warning)));
             }
+
             let mut prepared = self.proposing.lock().await;
             let agreed = self.run_consensus(&mut prepared, Some(change), if_needed, &proposed).await?;
             Ok((Some(prepared), agreed))
         });
+
         let late = || schema_error(ErrorCode::WriteTimeout, "schema change timed out: too few nodes voted");
         let (prepared, (chosen, warning)) =
             agreed.await.unwrap_or_else(|| Err(late())).map_err(|mut error| {
@@ -97,6 +99,7 @@ impl SchemaProposer {
                 }
                 error
             })?;
+
         let here = async {
             let adopted = self.distributor.apply_schema(chosen.ballot, chosen.schema.since(before)).await;
             // Release the proposer lock only now, so that the next change starts from the applied schema.
@@ -110,6 +113,7 @@ impl SchemaProposer {
             error.applied = Some(WriteApplied::Maybe);
             error
         })?;
+
         let mut warnings: Vec<String> = warning.into_iter().collect();
         if !missing.is_empty() {
             tracing::warn!(nodes = ?missing, "schema change has not reached all nodes yet");
@@ -132,6 +136,7 @@ impl SchemaProposer {
                 self.core.runtime.sleep(RETRY).await;
                 continue;
             };
+
             let is_starting = self.core.state.lock().startup_sync.undecided_vote;
             // A vote is normally decided quickly, so intervene only at startup or if it is still open one
             // interval later.
@@ -154,6 +159,7 @@ impl SchemaProposer {
                 self.core.update_state(|state| state.startup_sync.undecided_vote = false);
                 continue;
             }
+
             seen = open;
             self.core.runtime.sleep(if is_starting { RETRY } else { UNDECIDED_VOTE_INTERVAL }).await;
         }
@@ -175,6 +181,7 @@ impl SchemaProposer {
             let view = self.core.views.load();
             let electorate = Electorate::of(&view);
             electorate.check(&view)?;
+
             let current = self.core.committed();
             let version = current.schema.version();
             // A stored promise is usable only if neither the layout nor the schema has changed since.
@@ -185,6 +192,7 @@ impl SchemaProposer {
                 Some(promise) => Some((promise.ballot, promise.schema)),
                 None => self.prepare(&electorate, &current).await,
             };
+
             if let Some((ballot, latest)) = promise {
                 let clock = self.core.clock.tick(self.core.runtime.wall()).0.max(latest.stamp_max().0 + 1);
                 let stamp = (Micros(clock), me);
@@ -192,15 +200,19 @@ impl SchemaProposer {
                     stamp > latest.version() && latest.version() >= version,
                     "invariant L6: each change follows all committed ones"
                 );
+
                 let (next, response, recovered) =
                     self.next_schema(latest, change.as_ref(), if_needed, stamp, &stamps);
                 if next.version() == version && change.is_some() {
                     return response.map(|warning| (current, warning));
                 }
+
+                // A retry recognises the change by its stamp if another proposer has completed it meanwhile.
                 if next.version() == stamp {
                     stamps.push(stamp);
                     proposed.store(true, Ordering::Relaxed);
                 }
+
                 // A value read in the prepare phase may not be committed yet; the accept phase commits it.
                 let round = self.collect_votes(&electorate, ballot, version, Some(&next)).await;
                 // If the layout changed meanwhile, retry: the members of the new layout must accept the
@@ -210,6 +222,7 @@ impl SchemaProposer {
                         tracing::warn!(%table, "the new table matches stored data whose definition was lost: the data is \
                              available again");
                     }
+
                     let chosen = CommittedSchema { ballot, schema: next.clone() };
                     *prepared = Some(PreparedBallot {
                         newest: electorate.newest,
@@ -222,6 +235,7 @@ impl SchemaProposer {
                     return response.map(|warning| (chosen, warning));
                 }
             }
+
             // Randomised backoff keeps competing proposers from preempting each other indefinitely.
             let pause_us = u64::try_from(BACKOFF.delay(retries).as_micros()).unwrap_or(u64::MAX);
             self.core.runtime.sleep(Duration::from_micros(self.core.runtime.below(pause_us))).await;
@@ -306,6 +320,7 @@ impl SchemaProposer {
         let me = self.core.me();
         // Never reuse this ballot, or the following one that is promised along with it.
         self.highest_round.fetch_max(ballot.round + 1, Ordering::Relaxed);
+
         let cluster = self.core.cluster();
         let request = |base: SchemaStamp| VoteRequest {
             from: me,
@@ -316,31 +331,15 @@ impl SchemaProposer {
             proposal: next.map(|next| SchemaProposal { delta: next.since(base), next: ballot.next(me) }),
         };
         let request = &request;
-        let request_vote = |host: HostId, address: Option<SocketAddr>| async move {
-            let mut base = version;
-            // A voter that lacks the base version is asked once more, with a delta from the version it has.
-            for _ in 0..2 {
-                let vote = match address {
-                    None => self.vote(request(base)).await.ok(),
-                    Some(address) => {
-                        match self.core.send_request(address, &MembershipMessage::Vote(request(base))).await {
-                            Some(MembershipMessage::Voted(vote)) => Some(vote),
-                            _ => None,
-                        }
-                    }
-                };
-                match vote {
-                    Some(Vote::Behind(older)) => base = older,
-                    vote => return (host, vote),
-                }
-            }
-            (host, None)
-        };
+        let request_vote =
+            |host, address| async move { (host, self.request_vote(address, version, request).await) };
+
         let others = electorate.live.iter().map(|(host, address)| (*host, Some(*address)));
         let mut calls: FuturesUnordered<_> = std::iter::once((me, None))
             .chain(others)
             .map(|(host, address)| request_vote(host, address))
             .collect();
+
         let mut phase = Phase::new(me);
         while let Some((host, vote)) = calls.next().await {
             match vote {
@@ -353,6 +352,7 @@ impl SchemaProposer {
                 // Lets the next attempt start above the competing ballot.
                 self.highest_round.fetch_max(competing.round, Ordering::Relaxed);
             }
+
             if phase.has_succeeded(electorate) {
                 let granted = phase.into_granted();
                 assert!(
@@ -360,6 +360,32 @@ impl SchemaProposer {
                     "invariant L6: a majority of every active layout has voted"
                 );
                 return Some(granted);
+            }
+        }
+        None
+    }
+
+    /// Asks the voter at `address`, or else this node, for its vote. `request` builds the request for a base version.
+    async fn request_vote(
+        &self,
+        address: Option<SocketAddr>,
+        mut base: SchemaStamp,
+        request: impl Fn(SchemaStamp) -> VoteRequest,
+    ) -> Option<Vote> {
+        // A voter that lacks the base version is asked once more, with a delta from the version it has.
+        for _ in 0..2 {
+            let vote = match address {
+                None => self.vote(request(base)).await.ok(),
+                Some(address) => {
+                    match self.core.send_request(address, &MembershipMessage::Vote(request(base))).await {
+                        Some(MembershipMessage::Voted(vote)) => Some(vote),
+                        _ => None,
+                    }
+                }
+            };
+            match vote {
+                Some(Vote::Behind(older)) => base = older,
+                vote => return vote,
             }
         }
         None

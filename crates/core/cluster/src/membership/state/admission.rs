@@ -48,24 +48,20 @@ impl MembershipState {
             None => None,
         };
         self.check_name(from, name)?;
+
         let is_member = self.members().any(|member| member.host == from);
         // A member already owns its name, so without an address (most messages) there is nothing more to
         // check.
         if from == self.me() || (is_member && address.is_none()) {
             return Ok(());
         }
+
         let replaced = replaced.or_else(|| self.chain.as_ref()?.replacement_target(from));
         let is_replacement = replaced.is_some();
-        let own = self.member.internode.ip().is_loopback();
-        if let Some(address) = address.filter(|address| address.ip().is_loopback() != own) {
-            let (loopback, other) =
-                if own { (self.member.internode, address) } else { (address, self.member.internode) };
-            return ExchangeError::conflict(format!(
-                "{loopback} is a loopback address and is unreachable from {other}: configure {} with an \
-                 address that other nodes can reach (internode.address or internode.advertise)",
-                if own { &self.member.name } else { name }
-            ));
+        if let Some(address) = address {
+            self.check_loopback(name, address)?;
         }
+
         let others = |holder: &IdentityHolder<'_>| holder.host != from && Some(holder.host) != replaced;
         for holder in self.holders().into_iter().filter(others) {
             let IdentityHolder { host, name: held, address: at, up } = holder;
@@ -73,36 +69,55 @@ impl MembershipState {
                 let location = at.map(|at| format!(" at {at}")).unwrap_or_default();
                 // If the new node has the old node's address, the old node cannot still be running there.
                 let up = up && (address.is_none() || address != at);
-                return ExchangeError::conflict(match up {
-                    true => format!(
+                return ExchangeError::conflict(if up {
+                    format!(
                         "node name {name:?} is already used by a live node{location} ({host}): node names \
                          must be unique; give this node its own name and certificate"
-                    ),
-                    false => format!(
+                    )
+                } else {
+                    format!(
                         "the cluster already has a member {name:?}{location} ({host}), which is down: if \
                          this is that node with its data lost, start it with --replace {name} or run \
                          `nodetool replace {name}` on it to replace the member"
-                    ),
+                    )
                 });
             }
+
             // A member or replacement may take the address of a down node, which will announce its new
             // address.
             if address.is_some() && address == at && (up || !(is_member || is_replacement)) {
                 let address = at.map(|at| at.to_string()).unwrap_or_default();
-                return ExchangeError::conflict(match up {
-                    true => format!(
+                return ExchangeError::conflict(if up {
+                    format!(
                         "address {address} is already used by live node {held}: set internode.advertise (or \
                          internode.address) of {name} to its own address"
-                    ),
-                    false => format!(
+                    )
+                } else {
+                    format!(
                         "address {address} belongs to member {held}, which is down: start {name} with \
                          --replace {held} to replace that member, or give it another address \
                          (internode.advertise)"
-                    ),
+                    )
                 });
             }
         }
         Ok(())
+    }
+
+    /// Checks that both or neither of this node and the node `name` at `address` have a loopback address.
+    fn check_loopback(&self, name: &str, address: SocketAddr) -> Result<(), ExchangeError> {
+        let own = self.member.internode.ip().is_loopback();
+        if address.ip().is_loopback() == own {
+            return Ok(());
+        }
+
+        let (loopback, other) =
+            if own { (self.member.internode, address) } else { (address, self.member.internode) };
+        ExchangeError::conflict(format!(
+            "{loopback} is a loopback address and is unreachable from {other}: configure {} with an \
+             address that other nodes can reach (internode.address or internode.advertise)",
+            if own { &self.member.name } else { name }
+        ))
     }
 
     /// Lists the names and addresses in use: those of this node, all members and all other live peers.

@@ -78,6 +78,7 @@ fn describe_live_replicas(view: &View, host: HostId) -> String {
             None => groups.push((&def.replication, vec![&def.name])),
         }
     }
+
     let lines = groups.into_iter().filter_map(|(_, names)| {
         let keyspace = view.keyspace(names[0])?;
         let placed = keyspace.placements.get(keyspace.read)?;
@@ -85,6 +86,7 @@ fn describe_live_replicas(view: &View, host: HostId) -> String {
             placed.placement.vnodes_of(host).map(|vnode| placed.placement.replicas(vnode)).collect();
         let up = |replicas: &&[HostId]| replicas.iter().filter(|host| view.is_alive(**host)).count();
         let (up, all) = replicas.iter().map(|replicas| (up(replicas), replicas.len())).min()?;
+
         let more = names.len().saturating_sub(NAMED_MAX);
         let more = if more == 0 { String::new() } else { format!(" and {more} more") };
         let named = names[..names.len().min(NAMED_MAX)].join(", ");

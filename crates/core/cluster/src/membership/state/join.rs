@@ -58,6 +58,7 @@ impl MembershipState {
         let me = self.me();
         let Some(chain) = &mut self.draft else { return };
         let change = chain.staging().change(me);
+
         if chain.completed().member(me) == Some(&self.member) {
             self.join_request.error = None;
             // The configuration was reverted before the change that it had requested took effect.
@@ -66,6 +67,7 @@ impl MembershipState {
             }
             return;
         }
+
         if change.is_some_and(StagedChange::ends_membership) {
             // A node that left or was removed can rejoin only under a new host id.
             if !chain.newest().contains(me) && !chain.completed().contains(me) && !self.join_request.has_left
@@ -75,6 +77,7 @@ impl MembershipState {
             }
             return;
         }
+
         let staged = member_to_replace(chain, me, &self.join_request.mode).and_then(|replaced| {
             let request = match replaced {
                 Some(_) => StagedChange::Replace(self.member.clone()),
@@ -86,6 +89,7 @@ impl MembershipState {
                 _ => chain.stage(me, host, request).map(|_| host),
             }
         });
+
         // Count the request as staged only after syncing layouts with a peer: an abort from before this
         // startup may not have arrived yet.
         if let Ok(host) = staged
@@ -93,6 +97,8 @@ impl MembershipState {
         {
             self.join_request.staged_for = Some(host);
         }
+
+        // The request is repeated at every change of the state, so only a new reason is logged.
         let error = staged.err();
         if let Some(reason) = &error
             && self.join_request.error != error

@@ -41,6 +41,7 @@ impl BlockedChangeReport {
                 }
             }
         };
+
         let reason = format!("{}. To accept the data loss, {command}", describe_losses(losses));
         BlockedChangeReport { subject: subject.clone(), reason }
     }

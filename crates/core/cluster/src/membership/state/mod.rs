@@ -117,11 +117,12 @@ impl MembershipState {
     /// Returns a node's membership state: `waiting`, `joining`, `normal`, `leaving` or `left`.
     pub(crate) fn status(&self, host: HostId) -> &'static str {
         let Some(chain) = &self.chain else { return "waiting" };
-        match chain.completed().contains(host) {
-            true if chain.staging().is_departing(host) => "leaving",
-            true => "normal",
-            false if chain.staging().change(host).is_some_and(StagedChange::ends_membership) => "left",
-            false => "joining",
+        if chain.completed().contains(host) {
+            if chain.staging().is_departing(host) { "leaving" } else { "normal" }
+        } else if chain.staging().change(host).is_some_and(StagedChange::ends_membership) {
+            "left"
+        } else {
+            "joining"
         }
     }
 
@@ -171,6 +172,7 @@ impl MembershipState {
             // may have its address.
             alive.retain(|host| !chain.newest().removed.contains(host));
         }
+
         let parts = ViewParts {
             me,
             data_center: self.member.data_center.clone(),
@@ -186,6 +188,7 @@ impl MembershipState {
                 .collect(),
             addresses: self.gossip.peers().filter_map(|p| Some((p.host, p.state.address?))).collect(),
         };
+
         let mut view = View::build(parts, previous);
         let announced = view.peers.keys().chain([&me]).map(|host| self.gossip.text(*host, key::REVISION));
         view.revision = common_revision(announced);

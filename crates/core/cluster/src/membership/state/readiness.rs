@@ -67,7 +67,9 @@ impl MembershipState {
     /// published: a worker that finds the node ready must also find the ring and schema that made it so.
     pub(crate) fn clear_outdated_reasons(&self) {
         let outdated = NotReadyReason::ALL.into_iter().filter(|reason| self.is_outdated(*reason));
-        outdated.for_each(|reason| self.readiness.clear(reason));
+        for reason in outdated {
+            self.readiness.clear(reason);
+        }
     }
 
     fn is_outdated(&self, reason: NotReadyReason) -> bool {
@@ -89,6 +91,7 @@ impl MembershipState {
         if self.startup_sync.is_complete {
             return None;
         }
+
         let undecided_vote = || {
             let why = "it is querying a majority of the members for the outcome of the last schema change";
             self.startup_sync.undecided_vote.then(|| why.to_owned())
@@ -103,8 +106,10 @@ impl MembershipState {
                  apply once they are reachable"
             );
             runtime.event("serving_without_majority", me.short(), 0);
-            (why, self.startup_sync.undecided_vote) = (None, false);
+            why = None;
+            self.startup_sync.undecided_vote = false;
         }
+
         let sync = &self.startup_sync;
         debug_assert!(
             why.is_some()
@@ -131,15 +136,18 @@ impl MembershipState {
                 && self.announces(host, key::SCHEMA_DIGEST, &schema_digest(self.schema.version()))
         };
         let synced = || layout.members.iter().filter(|member| member.host != me).filter(is_synced);
+
         let is_serving = |member: &&Member| {
             self.not_ready_reason_of(member.host).is_none_or(NotReadyReason::affects_only_writes)
         };
         let serving = synced().find(is_serving);
+
         let center = &layout.member(me)?.data_center;
         let is_local = |member: &&Member| member.data_center == *center;
         let local = layout.members.iter().filter(is_local).count();
         let is_local_majority =
             local < layout.members.len() && 1 + synced().filter(is_local).count() >= majority(local);
+
         let has_lasted = |since: &mut Option<MonoTime>, holds: bool, wait: Duration| {
             *since = holds.then(|| since.unwrap_or(now));
             since.is_some_and(|since| now.since(since) >= wait)
@@ -155,10 +163,14 @@ impl MembershipState {
     pub(crate) fn clock_voters(&self) -> Vec<ClockVoter> {
         let Some(chain) = &self.chain else { return Vec::new() };
         let has_fallen_back = self.startup_sync.is_complete && self.startup_sync.majority_since.is_none();
-        let voter = |host| match host == self.me() {
-            true => ClockVoter::Own,
-            false if has_fallen_back && !self.gossip.is_up(host) => ClockVoter::Absent(host),
-            false => ClockVoter::Peer(host),
+        let voter = |host| {
+            if host == self.me() {
+                ClockVoter::Own
+            } else if has_fallen_back && !self.gossip.is_up(host) {
+                ClockVoter::Absent(host)
+            } else {
+                ClockVoter::Peer(host)
+            }
         };
         let members = chain.read_layout(self.me()).members.iter().map(|member| member.host);
         members.filter(|host| !chain.newest().removed.contains(host)).map(voter).collect()
@@ -230,6 +242,7 @@ impl MembershipState {
         let names: Vec<String> =
             missing.iter().take(NAMED_MAX).map(|member| self.describe_member(member)).collect();
         let names = names.join(", ");
+
         let needed = majority(members);
         if synced < needed {
             self.startup_sync.majority_since = None;
@@ -239,6 +252,7 @@ impl MembershipState {
                  remove permanently lost nodes (nodetool removenode)"
             ));
         }
+
         let since = *self.startup_sync.majority_since.get_or_insert(runtime.mono());
         // No other replica could serve the lost ranges meanwhile.
         if members == 1
@@ -247,6 +261,7 @@ impl MembershipState {
         {
             return Some("it is recovering from a scrub or a restore".to_owned());
         }
+
         let may_respond = |host| self.gossip.state(host).is_none_or(|node| !node.is_shut_down);
         let waits = runtime.mono().since(since) < STRAGGLER_WAIT
             && missing.iter().any(|member| may_respond(member.host));
@@ -287,10 +302,12 @@ impl MembershipState {
     /// Gossips whether this node is refetching lost data ([`key::RESYNCING`]), and returns whether that value
     /// changed.
     pub(super) fn announce_resync(&mut self, view: &View) -> bool {
-        let value = match self.ranges.is_all_trusted() {
-            true => "",
-            false if self.only_pending_ranges_are_lost(view) => PENDING_ONLY,
-            false => "true",
+        let value = if self.ranges.is_all_trusted() {
+            ""
+        } else if self.only_pending_ranges_are_lost(view) {
+            PENDING_ONLY
+        } else {
+            "true"
         };
         self.gossip.set(key::RESYNCING, value)
     }

@@ -42,6 +42,7 @@ impl MembershipState {
             self.advance_chain(runtime);
             self.remove_departed_nodes();
         }
+
         let digest = self.chain.as_ref().map(LayoutChain::digest);
         if self.draft.as_ref().map(LayoutChain::digest).is_none_or(|draft| Some(draft) == digest) {
             self.draft = None;
@@ -50,6 +51,7 @@ impl MembershipState {
         } else {
             effects.save_chain = true;
         }
+
         // Invariant D4: announce the saved chain, never the draft. Peers rely on this node's progress surviving a
         // crash.
         if let Some(digest) = digest
@@ -66,11 +68,13 @@ impl MembershipState {
             effects.gossip_now = true;
             changed = true;
         }
+
         self.find_blocked_changes();
         if self.update_readiness(runtime) {
             effects.gossip_now = true;
             changed = true;
         }
+
         if changed {
             // While stopping, the status must remain the shutdown announcement.
             if !self.stopping {
@@ -93,12 +97,14 @@ impl MembershipState {
             (self.join_request.error, self.join_request.debouncer) = Default::default();
             return;
         }
+
         let live = self.gossip.live();
         let may_advance = self.may_advance();
         self.draft();
         self.stage_join_request();
         let waits_for_members = self.draft.as_ref().is_some_and(|chain| self.waits_for_members(chain));
         let Some(chain) = &mut self.draft else { return };
+
         let waiting = if chain.in_transition() { 0 } else { chain.pending_changes().count() };
         let load = self.gossip.state(me).and_then(|own| own.text(key::LOAD)?.parse().ok()).unwrap_or(0);
         let debouncing = self.join_request.debouncer.should_wait(waiting, load, runtime.mono());
@@ -115,6 +121,7 @@ impl MembershipState {
             );
             runtime.event("layout_proposed", newest.version, me.short());
         }
+
         if !runtime.buggify("acknowledge_late") && chain.acknowledge(me) {
             let ack = chain.watermarks(me).ack;
             tracing::info!(
@@ -123,6 +130,7 @@ impl MembershipState {
             );
             runtime.event("layout_acknowledged", ack, me.short());
         }
+
         let completed = chain.completed().version;
         // Invariant R3: no layout change completes while this node has a replica that lost data.
         while may_advance && chain.advance(me) {

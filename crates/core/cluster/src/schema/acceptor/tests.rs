@@ -184,7 +184,9 @@ proptest! {
 fn uncontested_proposer_commits_every_round() {
     let mut cluster = PaxosCluster::new();
     for _ in 0..20 {
-        (0..NODES).for_each(|to| cluster.step(0, to));
+        for to in 0..NODES {
+            cluster.step(0, to);
+        }
     }
     assert!(cluster.chosen.len() >= 10, "{} of 20 rounds", cluster.chosen.len());
 }
@@ -231,7 +233,9 @@ fn file_is_rewritten_after_failed_fsync_in_previous_process() {
             let (ballot, news) = step(number);
             acceptor.commit(ballot, &news)
         };
-        (1..=before).for_each(|number| write(&mut acceptor, number).unwrap());
+        for number in 1..=before {
+            write(&mut acceptor, number).unwrap();
+        }
         fs.set_hook(Some(Box::new(|operation| {
             (operation.kind == FsOperationKind::Sync).then_some(FsFault::Error(io::ErrorKind::Other))
         })));
@@ -239,7 +243,9 @@ fn file_is_rewritten_after_failed_fsync_in_previous_process() {
         fs.set_hook(None);
         fs.kill();
         let mut acceptor = open(&fs);
-        (2..5).for_each(|number| write(&mut acceptor, before + number).unwrap());
+        for number in 2..5 {
+            write(&mut acceptor, before + number).unwrap();
+        }
         fs.crash(before);
         assert_eq!(open(&fs).ballot(), step(before + 4).0);
     }
