@@ -572,17 +572,23 @@ impl LayoutChain {
         let complete = self.candidates.iter().find(|candidate| self.is_complete(candidate));
         // Invariant L1: the old layout is retired only when every required member has committed to the next one.
         if let Some(complete) = complete.cloned() {
-            self.base = complete;
-            self.candidates.clear();
-            self.abandoned.clear();
-            self.watermarks.clear();
-            // Accepted data loss applies to one change only and expires when that change completes.
-            let pending: BTreeSet<HostId> = self.pending_changes().map(|(host, _)| host).collect();
-            self.staging_mut().drop_acceptances(|host| !pending.contains(&host));
-            self.refresh();
+            self.retire_base(complete);
             changed = true;
         }
         changed
+    }
+
+    /// Makes the candidate `complete` the base, and discards the state of the change that led to it.
+    fn retire_base(&mut self, complete: Arc<Layout>) {
+        self.base = complete;
+        self.candidates.clear();
+        self.abandoned.clear();
+        self.watermarks.clear();
+
+        // Accepted data loss applies to one change only and expires when that change completes.
+        let pending: BTreeSet<HostId> = self.pending_changes().map(|(host, _)| host).collect();
+        self.staging_mut().drop_acceptances(|host| !pending.contains(&host));
+        self.refresh();
     }
 }
 

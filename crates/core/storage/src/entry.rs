@@ -138,8 +138,8 @@ impl<C: Cursor + ?Sized> MergingCursor<C> {
             match order {
                 None => first = Some(i),
                 Some(std::cmp::Ordering::Less) => {
-                    for h in self.heads.iter_mut() {
-                        h.at_current = false;
+                    for head in self.heads.iter_mut() {
+                        head.at_current = false;
                     }
                     first = Some(i);
                     several = false;

@@ -97,14 +97,10 @@ impl Membership {
         }
 
         let response = self.core.update_state(|state| state.gossip.handle_syn(syn, now));
-        response.map(|response| MembershipMessage::SynAck(response, self.core.clocks.sample())).map_err(
-            |rejection| {
-                if let GossipRejection::OtherCluster { theirs, .. } = &rejection {
-                    self.core.contacts.record_foreign_cluster(*theirs, incoming.peer_addr, now);
-                }
-                rejection.into()
-            },
-        )
+        if let Err(GossipRejection::OtherCluster { theirs, .. }) = &response {
+            self.core.contacts.record_foreign_cluster(*theirs, incoming.peer_addr, now);
+        }
+        Ok(MembershipMessage::SynAck(response?, self.core.clocks.sample()))
     }
 
     /// Serves a request for the chain from the node `name`.

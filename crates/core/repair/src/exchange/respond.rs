@@ -231,15 +231,7 @@ impl Responder {
             }
         }
 
-        let mut roots = Vec::new().into_iter();
-        if !wanted.is_empty() {
-            let (hasher, _permit) = self.begin_hashing()?;
-            let resets = |range: TokenRange| {
-                resets_labels(purpose, || self.cluster.shares_reads(table, range.first, exchange.peer))
-            };
-            let read = self.reader.roots(&hasher, table, &wanted, &resets).await;
-            roots = read.map_err(store_rejection)?.into_iter();
-        }
+        let mut roots = self.read_roots(table, purpose, exchange.peer, &wanted).await?.into_iter();
 
         let mut compared = u32::try_from(ranges.len()).unwrap_or(u32::MAX);
         let mut differing = Vec::new();
@@ -265,6 +257,25 @@ impl Responder {
             .ranges
             .read(|states| (states.restored_table(table), Box::new(states.restores(table))));
         Ok(RepairResponse::Differ { compared, differing, needs_resync, snapshot, restores, run: self.run })
+    }
+
+    /// Returns the root and the depth of the trees of the leading `wanted` ranges, for an exchange with `peer`.
+    async fn read_roots(
+        &self,
+        table: TableId,
+        purpose: RepairPurpose,
+        peer: HostId,
+        wanted: &[(TokenRange, Micros)],
+    ) -> Result<Vec<(RepairDigest, u8)>, ReplicaRejection> {
+        if wanted.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let (hasher, _permit) = self.begin_hashing()?;
+        let resets = |range: TokenRange| {
+            resets_labels(purpose, || self.cluster.shares_reads(table, range.first, peer))
+        };
+        self.reader.roots(&hasher, table, wanted, &resets).await.map_err(store_rejection)
     }
 
     /// Starts the exchange of a range, whose tree must be read afterwards. Returns the horizon of the comparison, what

@@ -227,8 +227,8 @@ impl BackgroundJob {
                 Some(Manifest::default())
             };
             let is_unlisted = |o: &&JobOutputFile| listed.as_ref().is_some_and(|m| !m.lists(o.sequence));
-            for o in outputs.iter().filter(is_unlisted) {
-                discard(context.fs, &o.path);
+            for output in outputs.iter().filter(is_unlisted) {
+                discard(context.fs, &output.path);
             }
             return Err(self.results.lock().error.insert(error).clone());
         }

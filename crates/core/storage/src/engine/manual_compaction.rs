@@ -3,12 +3,14 @@
 use super::Engine;
 use super::job::BackgroundJob;
 use super::job_runner::{EngineProgress, EngineProgressCallback, InterruptCount};
+use super::jobs::BackgroundJobs;
 use super::table::LsmTable;
 use crate::compaction::{CompactionPlan, CompactionReason, LEVEL_MAX};
 use crate::error::EngineError;
 use crate::sstable::SsTable;
 use dunlin_types::schema::Compaction;
 use dunlin_types::{TableId, TokenRanges};
+use parking_lot::MutexGuard;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -110,27 +112,7 @@ impl Engine {
         on_progress: EngineProgressCallback<'_>,
         start: impl FnOnce() -> Result<Option<BackgroundJob>, EngineError>,
     ) -> Result<Option<Arc<BackgroundJob>>, EngineError> {
-        let is_compaction = |job: &BackgroundJob| !job.is_flush() && job.table.id == table.id;
-        let mut jobs = self.jobs.lock();
-        // Another manual job is waited for instead of being cancelled.
-        let manual = [CompactionReason::Manual, CompactionReason::RangeDelete, CompactionReason::Scrub];
-        let is_manual =
-            |job: &BackgroundJob| is_compaction(job) && manual.iter().any(|reason| job.has_reason(*reason));
-
-        loop {
-            let cancelled = jobs.cancel(|job| is_compaction(job) && !is_manual(job));
-            if !cancelled.is_empty() {
-                // Finishing a job takes this lock again.
-                drop(jobs);
-                self.finish_cancelled(cancelled)?;
-                jobs = self.jobs.lock();
-            } else if jobs.any(is_compaction) || jobs.ingesting.contains(&table.id) {
-                jobs = self.step_or_wait(jobs, interrupts, is_manual)?;
-            } else {
-                break;
-            }
-        }
-
+        let mut jobs = self.stop_compactions(table, interrupts)?;
         self.check_not_dropped(table)?;
         let Some(job) = start()? else { return Ok(None) };
         let has_no_parts = job.parts.is_empty();
@@ -164,5 +146,33 @@ impl Engine {
 
         drop(jobs);
         job.error().map_or(Ok(Some(job)), Err)
+    }
+
+    /// Cancels or waits for the table's compactions and ingestion, and returns the lock that keeps new ones from starting.
+    fn stop_compactions(
+        &self,
+        table: &LsmTable,
+        interrupts: InterruptCount,
+    ) -> Result<MutexGuard<'_, BackgroundJobs>, EngineError> {
+        let is_compaction = |job: &BackgroundJob| !job.is_flush() && job.table.id == table.id;
+        let mut jobs = self.jobs.lock();
+        // Another manual job is waited for instead of being cancelled.
+        let manual = [CompactionReason::Manual, CompactionReason::RangeDelete, CompactionReason::Scrub];
+        let is_manual =
+            |job: &BackgroundJob| is_compaction(job) && manual.iter().any(|reason| job.has_reason(*reason));
+
+        loop {
+            let cancelled = jobs.cancel(|job| is_compaction(job) && !is_manual(job));
+            if !cancelled.is_empty() {
+                // Finishing a job takes this lock again.
+                drop(jobs);
+                self.finish_cancelled(cancelled)?;
+                jobs = self.jobs.lock();
+            } else if jobs.any(is_compaction) || jobs.ingesting.contains(&table.id) {
+                jobs = self.step_or_wait(jobs, interrupts, is_manual)?;
+            } else {
+                return Ok(jobs);
+            }
+        }
     }
 }

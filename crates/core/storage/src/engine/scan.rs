@@ -310,7 +310,7 @@ fn has_entry(mut cursor: impl Cursor) -> bool {
     cursor.advance().unwrap_or(true)
 }
 
-/// Returns the records in `page` without copying them. `offsets` has the token of each, and where its key and it end.
+/// Returns the records in `page` without copying them. `offsets` has each one's token, end of key and end of record.
 fn split_page(page: &Bytes, offsets: Vec<(Token, usize, usize)>) -> Result<Vec<ScannedRecord>, EngineError> {
     let mut start = 0;
     let mut entries = Vec::with_capacity(offsets.len());

@@ -11,7 +11,7 @@ use crate::commit_log::CommitLog;
 use crate::compaction::purge::PurgeRule;
 use crate::error::EngineError;
 use crate::fs::{Fs, OpenMode};
-use crate::manifest::{self, Manifest, TableCatalogEntry};
+use crate::manifest::{self, Manifest, Removals, TableCatalogEntry};
 use crate::memtable::{ChunkPool, Memtable};
 use crate::observer::{ObserverState, TableObserver};
 use crate::options::{CompactionOptions, TableOptions};
@@ -485,7 +485,7 @@ impl LsmTable {
     fn install_sstables(
         &self,
         sstables: Vec<(u8, Arc<SsTable>)>,
-        removals: manifest::Removals,
+        removals: Removals,
         flushed: Option<&FrozenMemtable>,
     ) -> Result<(), EngineError> {
         // The gate serialises this read-modify-write of the state with `freeze`. It is not held during I/O.

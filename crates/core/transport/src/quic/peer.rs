@@ -72,21 +72,7 @@ impl OutboundPeer {
         let timeout = timeout.min(CALL_TIMEOUT_MAX);
         let index = lane as usize;
 
-        if let OutboundLink::Idle { retry_at, last_attempt } = state.link {
-            let backed_off = retry_at.is_some_and(|at| now < at);
-            let gossip_may_try =
-                lane == Lane::Gossip && last_attempt.is_none_or(|at| now >= at + GOSSIP_RETRY);
-            if backed_off && !gossip_may_try {
-                let reason = state
-                    .last_failure
-                    .clone()
-                    .unwrap_or_else(|| "waiting to reconnect after a failed attempt".to_owned());
-                return Err(TransportError::Unreachable(reason));
-            }
-            // Set under the lock, so that concurrent callers start only one connection attempt.
-            state.link = OutboundLink::Connecting;
-            shared.runtime.spawn(run(shared.clone(), self.clone()));
-        }
+        self.connect_if_idle(shared, &mut state, lane, now)?;
 
         // A timed-out call frees its slot but leaves its frame queued, so unsent bytes need their own limit.
         if !state.calls.has_capacity(lane) || state.unsent[index].bytes.len() >= UNSENT_BYTES_MAX {
@@ -120,6 +106,32 @@ impl OutboundPeer {
         drop(state);
         shared.call_started();
         Ok(receiver)
+    }
+
+    /// Starts a connection attempt unless the peer is connected or one is running. Fails during reconnect backoff.
+    #[inline]
+    fn connect_if_idle(
+        self: &Arc<Self>,
+        shared: &Arc<TransportShared>,
+        state: &mut OutboundState,
+        lane: Lane,
+        now: Instant,
+    ) -> Result<(), TransportError> {
+        let OutboundLink::Idle { retry_at, last_attempt } = state.link else { return Ok(()) };
+        let backed_off = retry_at.is_some_and(|at| now < at);
+        let gossip_may_try = lane == Lane::Gossip && last_attempt.is_none_or(|at| now >= at + GOSSIP_RETRY);
+        if backed_off && !gossip_may_try {
+            let reason = state
+                .last_failure
+                .clone()
+                .unwrap_or_else(|| "waiting to reconnect after a failed attempt".to_owned());
+            return Err(TransportError::Unreachable(reason));
+        }
+
+        // Set under the lock, so that concurrent callers start only one connection attempt.
+        state.link = OutboundLink::Connecting;
+        shared.runtime.spawn(run(shared.clone(), self.clone()));
+        Ok(())
     }
 }
 

@@ -24,11 +24,11 @@ prop_compose! {
     fn contexts()(vector in prop::collection::vec(dots(), 0..4), single in prop::collection::vec(dots(), 0..4)) -> Context {
         let mut context = Context::new();
         for d in vector.iter() {
-match d.counter {
-            11 => context.close(d.actor),
-            counter => context.advance(d.actor, counter),
+            match d.counter {
+                11 => context.close(d.actor),
+                counter => context.advance(d.actor, counter),
+            }
         }
-}
         for d in single.iter() {
             context.add_dot(*d);
         }
