@@ -164,9 +164,9 @@ impl StoreCore {
         // The committer would not complete this waiter after a commit log failure, or if the store's last commit
         // has just ended.
         if self.engine.accepts_writes() && !self.has_reached(position, durability) {
-            queue.request_commit()
+            queue.request_commit();
         } else {
-            drop(self.complete(queue))
+            self.complete(queue);
         }
         Box::pin(async move { waiting.await.unwrap_or(Err(StoreError::Stopping)) })
     }

@@ -50,7 +50,7 @@ struct StoreBackground {
 impl StoreBackground {
     fn abort_tasks(&self) {
         let tasks = std::mem::take(&mut *self.tasks.lock());
-        for task in tasks.iter() {
+        for task in &tasks {
             task.abort();
         }
     }

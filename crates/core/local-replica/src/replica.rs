@@ -75,7 +75,7 @@ impl ReplicaStore for StoreHandle {
     ) -> StoreFuture<Vec<Option<ScannedRecord>>> {
         let read = move |engine: &Engine, mode| read::many(engine, table, wanted, bytes, mode);
         self.when_durable(self.core.reads.run(ReadPriority::Background, read), move |large, found| {
-            for entry in found.iter() {
+            for entry in found {
                 large.note_reads(table, entry.as_slice());
             }
         })

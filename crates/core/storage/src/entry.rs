@@ -138,7 +138,7 @@ impl<C: Cursor + ?Sized> MergingCursor<C> {
             match order {
                 None => first = Some(i),
                 Some(std::cmp::Ordering::Less) => {
-                    for head in self.heads.iter_mut() {
+                    for head in &mut self.heads {
                         head.at_current = false;
                     }
                     first = Some(i);

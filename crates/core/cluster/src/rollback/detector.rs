@@ -88,7 +88,7 @@ impl RollbackDetector {
                 let history = state.rollback.history();
                 missed = reports.iter().filter(|report| !history.covers(report)).max();
             } else if state.status(*host) != "left" {
-                for report in reports.iter() {
+                for report in reports {
                     state.rollback.record(*host, *report);
                 }
             }

@@ -259,7 +259,7 @@ fn peers_cannot_overwrite_a_nodes_own_state() {
         former.set(key::LOAD, load.to_string());
     }
     let mut nodes = former.announce_shutdown().delta.nodes;
-    for node in nodes.iter_mut() {
+    for node in &mut nodes {
         node.heartbeat += 1000;
     }
     let ack = dunlin_gossip::Ack { header: b.header(), delta: dunlin_gossip::Delta { nodes } };

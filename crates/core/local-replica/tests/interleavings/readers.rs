@@ -87,7 +87,7 @@ impl Condvar {
 }
 
 fn expire_timeouts() {
-    for condvar in CONDVARS.with_borrow(Vec::clone).iter() {
+    for condvar in &CONDVARS.with_borrow(Vec::clone) {
         condvar.notify_one();
     }
 }

@@ -173,7 +173,7 @@ impl Model {
                 (disk.state, disk.floor) = (AcceptorState::default(), disk.floor.max(floor));
             }
             // A repair counts only when both sides have synced.
-            for disk in self.disks.iter_mut() {
+            for disk in &mut self.disks {
                 disk.synced = disk.state.clone();
             }
         }

@@ -199,7 +199,7 @@ impl Exchange<'_> {
             self.fetch(&difference.theirs, ranges).await?;
         }
 
-        for (token, ..) in difference.mine.iter() {
+        for (token, ..) in &difference.mine {
             ranges.update(*token, |done| done.lacking += 1);
         }
         if let Some(handler) = self.lacking {

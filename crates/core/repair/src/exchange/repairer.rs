@@ -148,7 +148,7 @@ impl Repairer {
     /// Discards the cached Merkle trees of `ranges`, and then applies `event`, which discards their repair times. An
     /// exchange that starts after the event must not find the old trees.
     pub fn discard(&self, table: TableId, ranges: &[TokenRange], event: RangeEvent<'_>) {
-        for range in ranges.iter() {
+        for range in ranges {
             self.reader.trees.evict(table, *range);
         }
         self.core.runtime.preemption_point("trees_discarded");

@@ -117,7 +117,7 @@ impl StreamSource<'_> {
         let is_streaming = streams.is_running(self.layout);
         let all = streams.pulled(self.core, self.layout, self.table);
         let mut pulled = PulledTokens([(view.me, TokenRanges::from(own))].into());
-        for range in ranges.iter() {
+        for range in ranges {
             pulled.add(&all, *range);
         }
         // Read last, because the receiver fetches nothing of an empty range.

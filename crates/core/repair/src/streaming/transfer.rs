@@ -270,7 +270,7 @@ impl Transfer<'_> {
         }
 
         // An earlier run of this node may have copied them.
-        for range in copied.iter() {
+        for range in &copied {
             self.range_copied(table, *range);
         }
         (done.iter().chain(&copied).map(|range| (table, range.first)).collect(), result.map(drop))

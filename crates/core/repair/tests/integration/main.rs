@@ -129,7 +129,7 @@ fn exchange_with_a_peer_that_restarts_records_no_repair_time() {
 fn handover_to_an_owner_that_restarts_does_not_count() {
     let mut cluster = RepairTestCluster::new(4, 3);
     cluster.grow(&[0, 1, 2, 3]);
-    for node in cluster.nodes.iter() {
+    for node in &cluster.nodes {
         node.restarts.store(true, Ordering::Relaxed);
     }
     let (node, lost) = (&cluster.nodes[0], BTreeSet::new());
@@ -138,7 +138,7 @@ fn handover_to_an_owner_that_restarts_does_not_count() {
     let sync = transfer::sync_layout(&node.repairer, layout, &lost, &ignore);
     let synced = cluster.sim.run(timeout(&*node.core.runtime, Duration::from_secs(5), sync));
     assert!(synced.is_none());
-    for node in cluster.nodes.iter() {
+    for node in &cluster.nodes {
         node.restarts.store(false, Ordering::Relaxed);
     }
     cluster.sync(0).unwrap();
@@ -320,7 +320,7 @@ fn replica_that_lost_data_accepts_a_handover() {
         cluster.put(0, k, 1);
     }
     cluster.grow(&[0, 1, 2, 3]);
-    for node in cluster.nodes[1..].iter() {
+    for node in &cluster.nodes[1..] {
         node.store.needs_resync.store(true, Ordering::Relaxed);
     }
     let progress = cluster.sync(0).unwrap();

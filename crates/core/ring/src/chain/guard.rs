@@ -120,7 +120,7 @@ impl LayoutChain {
         let mut losses = data_loss(&self.base, &after, keyspaces, |def, _, holders| {
             !holders.contains(&host) || !self.has_stale_source(def, holders, resyncing)
         });
-        for loss in losses.iter_mut() {
+        for loss in &mut losses {
             loss.cause = LossCause::StaleSource;
         }
         if losses.is_empty() { Ok(()) } else { Err(StageError::DataLoss(losses)) }

@@ -85,7 +85,7 @@ impl ArchiveSpool {
         fs.sync_dir(DIR)?;
         let files = chunk::list_chunks(&*fs)?;
         let mut state = ArchiveSpoolState::default();
-        for (until, _, bytes) in files.iter() {
+        for (until, _, bytes) in &files {
             state.add(*until, *bytes);
         }
         if let Some((_, path, _)) = files.last() {

@@ -72,7 +72,7 @@ struct Level0<'a> {
 impl<'a> LeveledPicker<'a> {
     pub(super) fn new(candidates: &'a [CompactionCandidate], options: &'a CompactionOptions) -> Self {
         let mut sizes = [0; LEVEL_MAX as usize + 1];
-        for c in candidates.iter() {
+        for c in candidates {
             sizes[usize::from(c.level.min(LEVEL_MAX))] += c.bytes;
         }
         LeveledPicker { candidates, options, sizes, targets: targets(&sizes, options) }

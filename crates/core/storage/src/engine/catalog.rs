@@ -55,7 +55,7 @@ impl Engine {
 
         // Setting the options waits for the table's other locks.
         drop(catalog);
-        for (table, options) in altered.iter() {
+        for (table, options) in &altered {
             table.set_options(options, self.options.observer.as_deref());
         }
         Ok(())

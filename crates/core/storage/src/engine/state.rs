@@ -91,7 +91,7 @@ impl LsmState {
     /// Returns the table with only the SSTables that `keep` accepts.
     pub(super) fn with_sstables(&self, keep: impl Fn(&SsTable) -> bool) -> LsmState {
         let mut state = self.clone();
-        for level in state.sstables.levels.iter_mut() {
+        for level in &mut state.sstables.levels {
             level.retain(|sstable| keep(sstable));
         }
         state

@@ -465,7 +465,7 @@ impl LsmTable {
 
         // Invariant R9: while holding the lock, so that no checkpoint combines the new SSTables with the old state.
         if let Some(observer) = context.observer.filter(|_| !edit.removed.is_empty()) {
-            for range in edit.removed.iter() {
+            for range in edit.removed {
                 observer.removed(self.id, *range);
             }
             self.checkpoint_due.store(true, Ordering::Relaxed);

@@ -42,7 +42,7 @@ impl TokenLocks {
 
     /// Waits until each mutex that was held at the call has been released.
     pub(crate) fn wait_for_holders(&self) {
-        for mutex in self.0.iter() {
+        for mutex in &self.0 {
             drop(mutex.lock());
         }
     }

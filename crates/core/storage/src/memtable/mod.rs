@@ -211,7 +211,7 @@ impl Memtable {
 
 impl Drop for Memtable {
     fn drop(&mut self) {
-        for shard in self.shards.iter_mut() {
+        for shard in &mut self.shards {
             self.pool.recycle(&mut shard.get_mut().arena);
         }
     }

@@ -438,7 +438,7 @@ pub(super) mod tests {
 
     pub(crate) fn build(entries: &[(u64, Vec<u8>, Vec<u8>)]) -> Vec<u8> {
         let mut builder = BlockBuilder::default();
-        for (token, key, record) in entries.iter() {
+        for (token, key, record) in entries {
             builder.push(Token(*token), key, record, LogPosition(*token));
         }
         let mut raw = b"old".to_vec();

@@ -331,13 +331,13 @@ mod tests {
         #[test]
         fn index_lookup_matches_binary_search(mut first in prop::collection::vec(any::<u64>(), 1..400), low in 0u32..64, probe in any::<u64>()) {
             // Some cases cluster the tokens at the low end.
-            for t in first.iter_mut() {
+            for t in &mut first {
                 *t >>= low;
             }
             first.sort_unstable();
             first.dedup();
             let mut builder = IndexBuilder::default();
-            for &t in first.iter() {
+            for &t in &first {
                 builder.push(Token(t), 2);
             }
             let end = first.len() as u64 * 2;

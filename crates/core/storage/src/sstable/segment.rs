@@ -65,7 +65,7 @@ pub(super) fn for_each_posting(
             break;
         }
         let (postings, []) = record.as_chunks() else { return None };
-        for posting in postings.iter() {
+        for posting in postings {
             visitor(&term, Posting::decode(*posting));
         }
     }

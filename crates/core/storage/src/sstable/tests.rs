@@ -159,7 +159,9 @@ proptest! {
         prop_assert_eq!(verified(&table), []);
         prop_assert_eq!(salvage(&table), (all, vec![]));
         let mut statistics = SstStatistics::new();
-        for ((token, key), record) in rows.iter() { statistics.add(*token, key, record, position(*token)).unwrap(); }
+        for ((token, key), record) in &rows {
+            statistics.add(*token, key, record, position(*token)).unwrap();
+        }
         prop_assert_eq!(table.statistics, statistics);
     }
 

@@ -244,7 +244,7 @@ impl SstWriter {
         let index = self.out.append_plain(&self.index.encode(self.largest.finish()));
         let filter = self.out.append_plain(&self.filter.build(blocks).encode());
         let mut directory = Vec::new();
-        for writer in self.secondary.iter() {
+        for writer in &self.secondary {
             writer.index.encode(&mut directory);
         }
         let directory = if directory.is_empty() {

@@ -46,7 +46,7 @@ fn gaps(chunks: &[ArchiveChunk]) -> usize {
 fn rows(chunks: &[ArchiveChunk]) -> ModelRows {
     let (fs, mut rows) = (MemFs::new(), ModelRows::new());
     let mut sorter = RecordSorter::new(&fs, "sorted", 8 << 10);
-    for chunk in chunks.iter() {
+    for chunk in chunks {
         sorter.add(chunk, |_| true).expect("records");
     }
     let files = sorter.finish().expect("SSTables");
@@ -76,7 +76,7 @@ fn paxos_tables_are_not_archived() {
     archive_at(&driver, 2).expect("a chunk");
     let fs = MemFs::new();
     let mut sorter = RecordSorter::new(&fs, "sorted", 8 << 10);
-    for chunk in chunks(&driver).iter() {
+    for chunk in &chunks(&driver) {
         sorter.add(chunk, |_| true).expect("records");
     }
     assert_eq!(

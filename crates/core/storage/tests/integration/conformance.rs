@@ -80,7 +80,7 @@ fn unsynced_writes_may_be_partly_lost() {
 /// Returns one sector per element of `parts`, filled with that byte.
 fn sectors(parts: &[u8]) -> AlignedBuffer {
     let mut buffer = AlignedBuffer::new();
-    for &part in parts.iter() {
+    for &part in parts {
         buffer.extend_from_slice(&[part; 512]);
     }
     buffer

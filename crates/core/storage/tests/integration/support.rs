@@ -238,7 +238,7 @@ impl EngineDriver {
     /// Returns the expected current rows, including unsynced writes.
     pub fn expected_rows(&self) -> ModelRows {
         let mut rows = self.durable_rows.clone();
-        for (_, address, record) in self.pending.iter() {
+        for (_, address, record) in &self.pending {
             merge_row(&mut rows, address, record);
         }
         rows
@@ -307,7 +307,7 @@ impl EngineDriver {
             };
             let places: Vec<_> = self.durable_rows.iter().filter(|(_, r)| self.is_purgeable(r)).collect();
             let gone: Vec<_> = places.into_iter().map(|(p, _)| p.clone()).filter(gone).collect();
-            for address in gone.iter() {
+            for address in &gone {
                 drop(self.durable_rows.remove(address));
             }
         }

@@ -158,7 +158,7 @@ fn threads_share_an_engine() {
     let options =
         EngineOptions { log_segment_bytes: 64 << 10, memtable_bytes: 48 << 10, ..EngineOptions::small() };
     let engine = Engine::open(fs.clone(), options.clone()).expect("open");
-    for &t in TABLES.iter() {
+    for &t in &TABLES {
         engine.create_table(t, table_options(t)).expect("create");
     }
     let writing = std::sync::atomic::AtomicUsize::new(4);
@@ -232,7 +232,7 @@ fn tables_are_ranked_for_compaction_while_flushes_end() {
     let options = EngineOptions { compaction, ..EngineOptions::small() };
     let engine = Engine::open(Arc::new(MemFs::new()), options).expect("open");
     let tables: Vec<TableId> = (1..=32).map(TableId).collect();
-    for &t in tables.iter() {
+    for &t in &tables {
         engine.create_table(t, table_options(t)).expect("create");
     }
     std::thread::scope(|scope| {

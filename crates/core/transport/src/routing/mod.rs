@@ -51,7 +51,7 @@ impl WorkerRoutes {
     /// Sets the peers that have direct routes. New routes start to probe, and unchanged ones keep their state.
     /// `offset` is a hash of this node's host id. Also tells each worker's transport which peers are remote.
     pub fn set_peers(&self, peers: &[PeerPorts], offset: u64) {
-        for worker in self.workers.iter() {
+        for worker in &self.workers {
             worker.set_peers(peers, offset);
         }
     }
@@ -117,7 +117,7 @@ impl WorkerTransport {
 
     /// Replaces the routes that differ from those to `peers`. Only one task may call this.
     fn set_peers(&self, peers: &[PeerPorts], offset: u64) {
-        for peer in peers.iter() {
+        for peer in peers {
             self.own.set_remote(&peer.name, peer.is_remote);
         }
         let wanted =

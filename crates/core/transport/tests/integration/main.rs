@@ -300,7 +300,7 @@ fn pending_large_calls_leave_streams_for_others() {
             call(Lane::Request, "quick").await.unwrap();
         }
         assert!(slow.iter().all(|call| !call.is_finished()));
-        for call in slow.iter() {
+        for call in &slow {
             call.abort();
         }
     });

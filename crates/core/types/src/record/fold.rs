@@ -68,7 +68,7 @@ impl FoldRule<'_> {
             .map(|(column, dead, _)| (column, row.fold_time(column, &dead)))
             .filter(|(column, floor)| copies.iter().any(|copy| copy.floor(*column) < Some(*floor)))
             .collect();
-        for (column, floor) in floors.iter() {
+        for (column, floor) in &floors {
             row.raise_floor(*column, *floor);
         }
         (!floors.is_empty()).then(|| Record::Latest(LwwRecord::from_row(&row)))

@@ -145,7 +145,7 @@ impl PaxosRecord {
         put_varint(&mut out, written.0);
         put_varint(&mut out, counter);
         out.push(closed.into());
-        for string in strings.iter() {
+        for string in strings {
             put_bytes(&mut out, string);
         }
         PaxosRecord(out.into())

@@ -439,7 +439,7 @@ fn join_paxos(first: &[u8], second: &[u8], out: &mut Vec<u8>) -> Result<JoinResu
         merged if merged == parts(first) => JoinResult::First,
         merged if merged == parts(second) => JoinResult::Second,
         merged => {
-            for part in merged.iter() {
+            for part in &merged {
                 out.extend_from_slice(part);
             }
             JoinResult::New

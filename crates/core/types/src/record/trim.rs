@@ -341,7 +341,7 @@ mod tests {
         fn expiry_as_deletion_hides_the_same_cells_at_any_earlier_time(a in writes(), b in writes(), now in 5u64..13) {
             for record in records(&a, &b) {
                 let (now, mut merged) = (Micros(now), record.clone());
-                for deletion in expiry_as_deletion(&record, now, 0).iter() {
+                if let Some(deletion) = &expiry_as_deletion(&record, now, 0) {
                     merged.merge(deletion);
                 }
                 prop_assert_eq!(read(&merged, Micros(1)), read(&record, now));

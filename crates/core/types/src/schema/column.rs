@@ -320,7 +320,7 @@ impl Columns {
     /// Fails if the new types exceed a limit or fail [`ColumnDef::check_type`].
     pub fn with_types(&self, map: impl Fn(&ColumnType) -> ColumnType) -> Result<Columns, ColumnError> {
         let mut list = self.list();
-        for column in list.live.iter_mut() {
+        for column in &mut list.live {
             column.ty = map(&column.ty);
         }
         let columns = Columns::try_from(list)?;

@@ -187,7 +187,7 @@ proptest! {
 fn merged_bundle_ends_at_the_nearer_cut() {
     let read = |rows: &[u8], reversed| {
         let mut writer = BundleWriter::new(reversed);
-        for row in rows.iter() {
+        for row in rows {
             writer.push(&suffix(*row), &single(1, None, Some(*row)).to_bytes());
         }
         let cut = Cut::after_row(&suffix(*rows.last().unwrap()), reversed);

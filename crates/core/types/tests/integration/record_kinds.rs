@@ -32,7 +32,7 @@ fn ranges() -> Record {
 
 fn writer(members: &[(&[u8], Record)]) -> BundleWriter {
     let mut writer = BundleWriter::new(false);
-    for (suffix, record) in members.iter() {
+    for (suffix, record) in members {
         writer.push(suffix, &record.to_bytes());
     }
     writer

@@ -23,13 +23,13 @@ prop_compose! {
 prop_compose! {
     fn contexts()(vector in prop::collection::vec(dots(), 0..4), single in prop::collection::vec(dots(), 0..4)) -> Context {
         let mut context = Context::new();
-        for d in vector.iter() {
+        for d in &vector {
             match d.counter {
                 11 => context.close(d.actor),
                 counter => context.advance(d.actor, counter),
             }
         }
-        for d in single.iter() {
+        for d in &single {
             context.add_dot(*d);
         }
         context

@@ -227,7 +227,7 @@ proptest! {
         }
         // Every merge order yields the same bytes.
         let mut forward = world.replicas[0].set.clone();
-        for copy in world.replicas.iter() {
+        for copy in &world.replicas {
             forward.merge(&copy.set);
         }
         let mut backward = world.replicas[REPLICAS - 1].set.clone();

@@ -124,7 +124,7 @@ fn three_replicas_agree_on_the_label_of_a_busy_leaf() {
     }
     let mut reads = Vec::new();
     for (written, (a, b)) in (2..).zip([(0, 1), (1, 2), (0, 2)].repeat(2)) {
-        for node in nodes.iter() {
+        for node in &nodes {
             put(node, 7, written);
         }
         reads.push(repair(&nodes[a], &nodes[b]).2 > 0);

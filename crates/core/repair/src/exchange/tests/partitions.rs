@@ -118,7 +118,7 @@ fn partition_longer_than_a_list_is_transferred_once_in_either_direction() {
     let count = LISTED_MAX as u32 * 2 + 100;
     for (mine, theirs) in [(0, count), (count, 0), (count, 100)] {
         let (a, b) = (replica(300, mine), replica(500, theirs));
-        for node in [&a, &b].iter() {
+        for node in &[&a, &b] {
             node.store.stops_early.store(true, Ordering::SeqCst);
         }
         write(&*b.store, 2, cell(1, 1, 5));

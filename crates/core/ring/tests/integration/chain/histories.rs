@@ -31,7 +31,7 @@ fn chain_action() -> impl Strategy<Value = ChainAction> {
 /// Returns a cluster of five nodes, three of them members, after running `history`.
 fn after(history: &[ChainAction]) -> ChainCluster {
     let mut cluster = ChainCluster::new(5, 3);
-    for action in history.iter() {
+    for action in history {
         apply(&mut cluster, action);
     }
     cluster

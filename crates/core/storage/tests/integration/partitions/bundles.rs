@@ -72,7 +72,7 @@ fn bundle_updates_its_pinned_members() {
     let engine = open(&MemFs::new());
     let keys = [2, 0, 1].map(|number| [PARTITION.key, &suffix(number)].concat());
     let pins = keys.each_ref().map(|key| engine.pin(KeyRef { key, ..PARTITION }));
-    for pin in pins.iter() {
+    for pin in &pins {
         engine.load(pin, ReadMode::Blocking).expect("load");
     }
     write_sstable(&engine, [row(0, 5), row(2, 6)]);

@@ -178,7 +178,7 @@ fn run_model(seed: u64) {
                 engine = open(&fs);
             }
             15..23 => {
-                for column in columns.iter() {
+                for column in &columns {
                     check_random_lookup(&engine, rng, IndexId(*column), values);
                 }
             }

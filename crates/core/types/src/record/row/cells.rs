@@ -292,7 +292,7 @@ mod tests {
 
     fn merged(rows: &[&Row]) -> Row {
         let mut all = Row::default();
-        for row in rows.iter() {
+        for row in rows {
             all.merge((*row).clone());
         }
         all
