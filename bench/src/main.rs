@@ -98,7 +98,7 @@ fn main() -> Result<()> {
         EngineBenchCommand::Run(args) => measure(args),
         EngineBenchCommand::Report { json, page } => {
             let text = std::fs::read_to_string(&json)?;
-            let lines: Vec<run::ResultLine> =
+            let lines: Vec<report::ResultLine> =
                 text.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
             let dir = json_dir(&json);
             publish(&lines, &dir, page)
@@ -152,7 +152,7 @@ fn json_dir(json: &Path) -> PathBuf {
     json.parent().map_or_else(PathBuf::new, Path::to_owned)
 }
 
-fn publish(lines: &[run::ResultLine], dir: &Path, page: Option<PathBuf>) -> Result<()> {
+fn publish(lines: &[report::ResultLine], dir: &Path, page: Option<PathBuf>) -> Result<()> {
     let table = format!("{}\n\n{}", machine::describe(dir), report::table(lines));
     println!("{table}");
     match page {

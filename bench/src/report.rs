@@ -1,12 +1,26 @@
 //! Formats benchmark results as progress lines and as a Markdown table.
 
 use crate::plan::{Metric, ROWS, RatioTarget, ResultRow};
-use crate::run::ResultLine;
 use crate::store::Engine;
 use crate::work::WorkloadResult;
 use anyhow::{Context as _, Result};
+use serde::{Deserialize, Serialize};
 use std::fmt::Write;
 use std::path::Path;
+
+/// One measurement, stored as a line of the JSON results file.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ResultLine {
+    pub workload: String,
+    pub value: usize,
+    pub engine: Engine,
+    pub repeat: u32,
+    pub keys: u64,
+    pub threads: usize,
+    /// The error message if the measurement failed.
+    pub error: Option<String>,
+    pub outcome: Option<WorkloadResult>,
+}
 
 const BEGIN: &str = "<!-- engine table: begin -->";
 const END: &str = "<!-- engine table: end -->";

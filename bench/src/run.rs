@@ -1,10 +1,10 @@
 //! The parent process: runs one child process per engine, workload and repeat, interleaving the engines.
 
 use crate::plan::{Base, WORKLOADS, Workload, WorkloadKind};
+use crate::report::{ResultLine, progress};
 use crate::store::{Engine, Settings};
 use crate::work::{Spec, WorkloadResult};
 use anyhow::{Context as _, Result, bail, ensure};
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -32,20 +32,6 @@ pub struct RunPlan {
     pub memory_max: u64,
     /// Directory for `perf record` profiles.
     pub perf: Option<PathBuf>,
-}
-
-/// One measurement, stored as a line of the JSON results file.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ResultLine {
-    pub workload: String,
-    pub value: usize,
-    pub engine: Engine,
-    pub repeat: u32,
-    pub keys: u64,
-    pub threads: usize,
-    /// The error message if the measurement failed.
-    pub error: Option<String>,
-    pub outcome: Option<WorkloadResult>,
 }
 
 /// Time after which a child process is considered hung and is killed.
@@ -141,7 +127,7 @@ impl RunPlan {
             outcome,
         };
         writeln!(json, "{}", serde_json::to_string(&line)?)?;
-        eprintln!("{}", crate::report::progress(&line));
+        eprintln!("{}", progress(&line));
         Ok(line)
     }
 

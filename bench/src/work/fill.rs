@@ -1,6 +1,7 @@
 //! Fill and overwrite workloads.
 
-use super::{SAMPLE, Spec, ThreadStats, WorkloadResult, on_threads};
+use super::spec::{Spec, WorkloadResult};
+use super::threads::{SAMPLE, ThreadStats, on_threads};
 use crate::data::{Key, Order, Values, mix};
 use crate::measure::{Meter, Usage, disk_space, peak_memory};
 use crate::plan::WorkloadKind;
@@ -78,7 +79,7 @@ pub fn fill(store: &dyn Store, values: &Values, spec: &Spec) -> Result<WorkloadR
 ///
 /// Fails if the store or a measurement fails, or the final key count is wrong.
 pub fn overwrite(store: &dyn Store, values: &Values, spec: &Spec) -> Result<WorkloadResult> {
-    super::prefill(store, values, spec.keys)?;
+    prefill(store, values, spec.keys)?;
     let meter = Meter::start()?;
     let (mut stats, mut value) = (ThreadStats::new()?, Vec::new());
     for pass in 1..=PASSES {
@@ -132,4 +133,11 @@ fn count(store: &dyn Store, spec: &Spec) -> Result<()> {
 
 fn gcd(a: u64, b: u64) -> u64 {
     if b == 0 { a } else { gcd(b, a % b) }
+}
+
+/// Writes all keys of the data set in random order, unmeasured, and waits for background work to finish.
+pub fn prefill(store: &dyn Store, values: &Values, keys: u64) -> Result<()> {
+    write(store, values, keys, Order::Random, 0, 1)?;
+    store.flush()?;
+    store.settle()
 }

@@ -1,6 +1,7 @@
 //! Timed workloads: point reads, scans, and mixes of reads and overwrites.
 
-use super::{Deadline, SAMPLE, Spec, ThreadStats, WorkloadResult, on_threads};
+use super::spec::{Spec, WorkloadResult};
+use super::threads::{Deadline, SAMPLE, ThreadStats, on_threads};
 use crate::data::{Key, Order, Random, Values, Zipf};
 use crate::plan::{SCAN, WorkloadKind};
 use crate::store::{BLOCK_BYTES, Store};

@@ -1,11 +1,14 @@
 //! Durable write workloads, and recovery from the log of a killed process.
 
-use super::{Deadline, Spec, ThreadStats, WorkloadResult, on_threads, prefill, signal_ready};
+use super::fill::prefill;
+use super::spec::{Spec, WorkloadResult};
+use super::threads::{Deadline, ThreadStats, on_threads};
 use crate::data::{Key, Order, Random, Values};
 use crate::measure::{Meter, Percentiles};
 use crate::plan::{CLIENTS, LOG_BYTES};
 use crate::store::{self, Store};
 use anyhow::{Context as _, Result, ensure};
+use std::io::Write;
 use std::time::{Duration, Instant};
 
 /// Number of keys read to verify a recovery.
@@ -143,4 +146,11 @@ pub fn recovery(spec: &Spec) -> Result<WorkloadResult> {
     };
     store.close()?;
     Ok(outcome)
+}
+
+/// Signals the parent that it may now kill this process.
+fn signal_ready() -> Result<()> {
+    let mut out = std::io::stdout();
+    writeln!(out, "ready")?;
+    Ok(out.flush()?)
 }
