@@ -4,8 +4,7 @@
 //! Nodes are numbered from 1. Node N listens on the default ports of the loopback address 127.x.y.N.
 
 use crate::build::target_dir;
-use crate::cluster::free_subnet;
-use crate::process::{Background, RunCommand, command, require, wait_until};
+use crate::process::{Background, RunCommand, command, free_subnet, require, wait_until};
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,9 +13,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The version of Cassandra.
-pub(crate) const VERSION: &str = "5.0.9";
+pub const VERSION: &str = "5.0.9";
 /// Earlier versions from which a migration is tested.
-pub(crate) const OLDER_VERSIONS: [&str; 2] = ["4.1.10", "3.11.19"];
+pub const OLDER_VERSIONS: [&str; 2] = ["4.1.10", "3.11.19"];
 
 /// Options of a node's JVM. The last two skip waits that a new cluster on one machine does not need.
 /// Compiler threads never exit, so that their CPU time can be measured; Java 8 does not know that option.
@@ -44,7 +43,7 @@ const OPENED_PACKAGES: [(&str, &str); 5] = [
 
 /// The settings that differ between clusters.
 #[derive(Clone, Copy)]
-pub(crate) struct CassandraSettings {
+pub struct CassandraSettings {
     /// Size of each node's heap.
     pub heap_gib: u32,
     /// Whether the commit log is synced before each acknowledgement, instead of every ten seconds.
@@ -52,7 +51,7 @@ pub(crate) struct CassandraSettings {
 }
 
 /// A running cluster. Dropping it kills all nodes and keeps their files.
-pub(crate) struct CassandraCluster {
+pub struct CassandraCluster {
     /// Directory of the nodes' files.
     pub dir: PathBuf,
     version: &'static str,
@@ -65,21 +64,17 @@ pub(crate) struct CassandraCluster {
 
 impl CassandraCluster {
     /// Starts a new cluster in a subdirectory of `work`, and returns when it is ready.
-    pub(crate) fn start(work: &Path, size: usize) -> Result<CassandraCluster> {
+    pub fn start(work: &Path, size: usize) -> Result<CassandraCluster> {
         CassandraCluster::start_with(work, size, CassandraSettings { heap_gib: 2, is_durable: false })
     }
 
     /// Starts one node of [`VERSION`] or of one of the [`OLDER_VERSIONS`].
-    pub(crate) fn start_version(work: &Path, version: &'static str) -> Result<CassandraCluster> {
+    pub fn start_version(work: &Path, version: &'static str) -> Result<CassandraCluster> {
         CassandraCluster::launch(work, 1, version, CassandraSettings { heap_gib: 2, is_durable: false })
     }
 
     /// Starts a new cluster with these settings. The nodes start one after another.
-    pub(crate) fn start_with(
-        work: &Path,
-        size: usize,
-        settings: CassandraSettings,
-    ) -> Result<CassandraCluster> {
+    pub fn start_with(work: &Path, size: usize, settings: CassandraSettings) -> Result<CassandraCluster> {
         CassandraCluster::launch(work, size, VERSION, settings)
     }
 
@@ -109,29 +104,29 @@ impl CassandraCluster {
     }
 
     /// Returns a node's IP address.
-    pub(crate) fn ip(&self, node: usize) -> String {
+    pub fn ip(&self, node: usize) -> String {
         format!("{}.{node}", self.subnet)
     }
 
     /// Returns the process ids of the running nodes.
-    pub(crate) fn pids(&self) -> Vec<u32> {
+    pub fn pids(&self) -> Vec<u32> {
         self.nodes.values().map(|(process, _)| process.0.id()).collect()
     }
 
     /// Runs Cassandra's `nodetool` on a node, and returns its output.
-    pub(crate) fn nodetool(&self, node: usize, args: &str) -> Result<String> {
+    pub fn nodetool(&self, node: usize, args: &str) -> Result<String> {
         let (_, port) = self.nodes.get(&node).context("the node is not running")?;
         let tool = "-Xmx256m -XX:TieredStopAtLevel=1 org.apache.cassandra.tools.NodeTool";
         self.jvm(node).args(format!("{tool} -p {port} {args}").split_whitespace()).read()
     }
 
     /// Sends SIGTERM to a node and waits until it has exited.
-    pub(crate) fn stop_node(&mut self, node: usize) {
+    pub fn stop_node(&mut self, node: usize) {
         self.nodes.remove(&node);
     }
 
     /// Starts a stopped node, and waits until it accepts clients.
-    pub(crate) fn start_node(&mut self, node: usize) -> Result<()> {
+    pub fn start_node(&mut self, node: usize) -> Result<()> {
         let mut jars = fs::read_dir(libraries(self.version))?.flatten();
         let agent = jars.find(|jar| jar.file_name().to_string_lossy().starts_with("jamm-"));
         let agent = agent
@@ -207,7 +202,7 @@ fn libraries(version: &str) -> PathBuf {
 }
 
 /// Checks the version of Java, and downloads Cassandra into the target directory unless it is there.
-pub(crate) fn install() -> Result<()> {
+pub fn install() -> Result<()> {
     install_version(VERSION)
 }
 

@@ -4,23 +4,17 @@
 
 mod bench;
 mod book;
-mod build;
-mod cassandra;
 mod check;
-mod cluster;
 mod differential;
 mod fuzz;
-mod link;
-mod load;
-mod native_load;
 mod nightly;
 mod package;
-mod process;
 mod release;
 mod steps;
 
 use clap::Parser;
 use std::process::ExitCode;
+use xtask::{build, cassandra, process};
 
 /// Development tasks for Dunlin
 ///
@@ -33,8 +27,7 @@ enum XtaskCommand {
     /// Run the slow tests, such as all drivers, the book, fault injection and many simulations (--list names them)
     Nightly(nightly::NightlyArgs),
     /// Run a benchmark and print its results as Markdown
-    #[command(subcommand)]
-    Bench(bench::Benchmark),
+    Bench(bench::BenchArgs),
     /// Build the documentation as a searchable book in target/book (needs mdbook 0.5 and Python 3)
     Book,
     /// Build binaries or a package for distribution, and print the path
@@ -65,7 +58,7 @@ fn run(command: XtaskCommand) -> anyhow::Result<()> {
     match command {
         XtaskCommand::Check(filter) => check::run(&filter),
         XtaskCommand::Nightly(args) => nightly::run(&args),
-        XtaskCommand::Bench(benchmark) => bench::run(&benchmark),
+        XtaskCommand::Bench(args) => bench::run(&args),
         XtaskCommand::Book => book::build(),
         XtaskCommand::Package(kind) => package::build(&kind).map(|path| println!("{}", path.display())),
         XtaskCommand::Dist(args) => package::dist::build(&args).map(|path| println!("{}", path.display())),

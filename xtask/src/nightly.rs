@@ -1,10 +1,9 @@
 //! The tests that are too slow for every commit. A step fails, and says why, if a tool that it needs is missing.
 
-use crate::bench::hostile::HostileBench;
-use crate::bench::size::SizeBench;
+use crate::bench;
 use crate::build;
 use crate::cassandra::{CassandraCluster, OLDER_VERSIONS, VERSION};
-use crate::process::{RunCommand, absolute, command, in_temp_dir, require, root};
+use crate::process::{RunCommand, absolute, command, require, root};
 use crate::release;
 use crate::steps::StepFilter;
 use anyhow::{Result, ensure};
@@ -55,8 +54,8 @@ pub(crate) fn run(args: &NightlyArgs) -> Result<()> {
         ("helm", &helm),
         ("chaos", &chaos),
         ("chaos-large", &|| chaos_script("run --nodes 30 --far 15")),
-        ("size", &|| in_temp_dir(|work| SizeBench::smallest().measure(&build::with_assertions()?, work))),
-        ("hostile", &|| in_temp_dir(|work| HostileBench { seed: None, seconds: 300 }.run(work))),
+        ("size", &size),
+        ("hostile", &|| bench::command("hostile").run()),
         ("demo", &demo),
         ("slow-tests", &|| build::optimised("test --workspace --locked --tests -- --ignored").run()),
         ("determinism", &determinism),
@@ -205,6 +204,11 @@ fn chaos() -> Result<()> {
     chaos_script("run --nodes 5 --far 2 --clients 4")?;
     // A shared runner is too slow for the default limit, so this checks only that no statement fails.
     chaos_script("failover --clients 24 --limit 60")
+}
+
+/// Runs the size benchmark at its smallest.
+fn size() -> Result<()> {
+    bench::command("size --fraction 0.01").env("DUNLIN_BIN_DIR", build::with_assertions()?).run()
 }
 
 fn demo() -> Result<()> {

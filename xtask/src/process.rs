@@ -3,6 +3,7 @@
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use std::ffi::OsStr;
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -11,17 +12,17 @@ use std::time::{Duration, Instant};
 const WAIT_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// Returns the root directory of the repository.
-pub(crate) fn root() -> &'static Path {
+pub fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask/ is in the repository root")
 }
 
 /// Parses a path argument. The result is absolute, because commands run in the repository root.
-pub(crate) fn absolute(path: &str) -> std::io::Result<PathBuf> {
+pub fn absolute(path: &str) -> std::io::Result<PathBuf> {
     std::path::absolute(path)
 }
 
 /// Creates a command that runs in the repository root. `args` is split at whitespace, so pass paths separately.
-pub(crate) fn command(program: impl AsRef<OsStr>, args: &str) -> Command {
+pub fn command(program: impl AsRef<OsStr>, args: &str) -> Command {
     let mut command = Command::new(program);
     command.args(args.split_whitespace()).current_dir(root());
     // `cargo run` sets these for this crate. Some build scripts track them, so a nested cargo would rebuild.
@@ -77,14 +78,14 @@ pub struct Background(pub Child);
 
 impl Background {
     /// Starts the command with its standard output and error appended to `log`.
-    pub(crate) fn spawn(command: &mut Command, log: &Path) -> Result<Background> {
+    pub fn spawn(command: &mut Command, log: &Path) -> Result<Background> {
         let log = std::fs::File::options().create(true).append(true).open(log)?;
         let child = command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log).spawn();
         Ok(Background(child.with_context(|| format!("cannot run {}", describe(command)))?))
     }
 
     /// Returns whether the process has not exited yet.
-    pub(crate) fn is_running(&mut self) -> bool {
+    pub fn is_running(&mut self) -> bool {
         matches!(self.0.try_wait(), Ok(None))
     }
 }
@@ -100,18 +101,18 @@ impl Drop for Background {
 }
 
 /// Sends a signal to a process.
-pub(crate) fn signal(pid: u32, signal: Signal) -> Result<()> {
+pub fn signal(pid: u32, signal: Signal) -> Result<()> {
     Ok(kill_process(Pid::from_raw(pid.cast_signed()).context("invalid process id")?, signal)?)
 }
 
 /// Returns whether a program is on the `PATH`, or in a system directory that only root has on its `PATH`.
-pub(crate) fn is_installed(program: &str) -> bool {
+pub fn is_installed(program: &str) -> bool {
     let path = std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin";
     std::env::split_paths(&path).any(|directory| directory.join(program).is_file())
 }
 
 /// Checks that programs are installed, and names all that are missing. Each comes with its source.
-pub(crate) fn require(programs: &[(&str, &str)]) -> Result<()> {
+pub fn require(programs: &[(&str, &str)]) -> Result<()> {
     let missing = programs.iter().filter(|(program, _)| !is_installed(program));
     let missing: Vec<_> = missing.map(|(program, source)| format!("{program} ({source})")).collect();
     ensure!(missing.is_empty(), "not installed: {}", missing.join(", "));
@@ -119,7 +120,7 @@ pub(crate) fn require(programs: &[(&str, &str)]) -> Result<()> {
 }
 
 /// Polls `condition` until it is true. Its first error ends the wait.
-pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> Result<bool>) -> Result<()> {
+pub fn wait_until(what: &str, mut condition: impl FnMut() -> Result<bool>) -> Result<()> {
     let start = Instant::now();
     while !condition()? {
         if start.elapsed() > WAIT_TIMEOUT {
@@ -134,28 +135,36 @@ pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> Result<bool>
 }
 
 /// Sleeps for a number of seconds.
-pub(crate) fn sleep(seconds: f64) {
+pub fn sleep(seconds: f64) {
     std::thread::sleep(Duration::from_secs_f64(seconds));
 }
 
 /// Runs `action` and returns its duration in seconds.
-pub(crate) fn timed<T>(action: impl FnOnce() -> Result<T>) -> Result<f64> {
+pub fn timed<T>(action: impl FnOnce() -> Result<T>) -> Result<f64> {
     let start = Instant::now();
     action()?;
     Ok(start.elapsed().as_secs_f64())
 }
 
 /// Runs `task` in a temporary directory, which is kept if the task fails.
-pub(crate) fn in_temp_dir<T>(task: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
+pub fn in_temp_dir<T>(task: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
     in_temp_dir_of(&std::env::temp_dir(), task)
 }
 
 /// Like [`in_temp_dir`], with a new directory in `parent`.
-pub(crate) fn in_temp_dir_of<T>(parent: &Path, task: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
+pub fn in_temp_dir_of<T>(parent: &Path, task: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
     let directory = tempfile::Builder::new().prefix("dunlin-xtask.").tempdir_in(parent)?;
     let result = task(directory.path());
     if result.is_err() && directory.path().read_dir()?.next().is_some() {
         eprintln!("logs and data are kept in {}", directory.keep().display());
     }
     result
+}
+
+/// Returns a /24 loopback subnet that no other cluster uses. The process id separates concurrent runs.
+pub fn free_subnet() -> Result<String> {
+    let mut subnets = (0..=255).map(|third| format!("127.{}.{third}", 1 + std::process::id() % 254));
+    subnets
+        .find(|subnet| TcpListener::bind(format!("{subnet}.1:9042")).is_ok())
+        .context("no free loopback address: 127.0.0.0/8 is needed, and no server may listen on 0.0.0.0:9042")
 }

@@ -1,9 +1,10 @@
 //! The files of a release, with profile-guided optimisation.
 
 use super::static_binary::{self, Profile};
-use super::{chart, deb, licences, training};
+use super::{chart, deb, licences};
+use crate::bench;
 use crate::build::{host_target, target_dir};
-use crate::process::{RunCommand, absolute, command, in_temp_dir, require};
+use crate::process::{RunCommand, absolute, command, require};
 use anyhow::{Context, Result, ensure};
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -71,7 +72,7 @@ fn profile_guided_build(llvm_profdata: &Path) -> Result<PathBuf> {
     eprintln!("step 1 of 3: building with instrumentation");
     let instrumented = static_binary::build(Profile::Generate(&counters))?;
     eprintln!("step 2 of 3: training");
-    in_temp_dir(|work| training::run(&instrumented, work))?;
+    bench::command("train").arg(instrumented).stdout(std::io::stderr()).run()?;
     command(llvm_profdata, "merge -o").args([&profile, &counters]).run()?;
     eprintln!("step 3 of 3: building with the profile");
     static_binary::build(Profile::Use(&profile))

@@ -5,7 +5,6 @@ pub mod deb;
 pub mod dist;
 mod licences;
 mod static_binary;
-mod training;
 
 use crate::build::{prebuilt_or, target_dir};
 use crate::process::absolute;

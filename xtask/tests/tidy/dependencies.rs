@@ -28,7 +28,7 @@ const LAYERS: &[&[&str]] = &[
     &["dunlin-check", "dunlin-backup", "dunlin-migrate"],
     &["dunlin-nodetool"],
     &["dunlin-cli", "dunlin-sim", "dunlin-features"],
-    &["dunlin-tests"],
+    &["dunlin-tests", "xtask-bench"],
 ];
 
 /// Crates that exist only for testing and are never part of a product binary.

@@ -1,0 +1,63 @@
+//! Test data for `COPY FROM`, and the size and copying time of files.
+
+use crate::cluster::BenchCluster;
+use anyhow::Result;
+use std::fs::File;
+use std::io::{BufWriter, Read, Write};
+use std::path::Path;
+use xtask::process::{RunCommand, command, timed};
+
+/// Size of the random text from which values are cut; much larger than LZ4's window, so values do not compress.
+pub(crate) const POOL_BYTES: usize = 4 << 20;
+const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+
+/// Returns random text that needs no quotes in CSV and no escapes in CQL.
+pub(crate) fn random_text(bytes: usize) -> Result<Vec<u8>> {
+    let mut text = vec![0; bytes];
+    File::open("/dev/urandom")?.read_exact(&mut text)?;
+    for byte in &mut text {
+        *byte = ALPHABET[usize::from(*byte) % ALPHABET.len()];
+    }
+    Ok(text)
+}
+
+/// Writes a CSV file with a random value of `value_bytes` bytes for each key number.
+pub(crate) fn write_csv(path: &Path, keys: impl Iterator<Item = usize>, value_bytes: usize) -> Result<()> {
+    let pool = random_text(POOL_BYTES + value_bytes)?;
+    let mut file = BufWriter::new(File::create(path)?);
+    for key in keys {
+        // A prime stride gives every key a different offset.
+        let offset = key * 104_729 % POOL_BYTES;
+        write!(file, "key{key},")?;
+        file.write_all(&pool[offset..offset + value_bytes])?;
+        file.write_all(b"\n")?;
+    }
+    Ok(file.flush()?)
+}
+
+/// Writes a CSV file as [`write_csv`] does, and loads it into `dunlin.kv`.
+pub(crate) fn load_csv(
+    cluster: &BenchCluster,
+    path: &Path,
+    keys: impl Iterator<Item = usize>,
+    value_bytes: usize,
+) -> Result<()> {
+    write_csv(path, keys, value_bytes)?;
+    cluster.execute(&format!("COPY dunlin.kv FROM '{}'", path.display())).map(drop)
+}
+
+/// Returns the size of a file, or of all files in a directory.
+pub(crate) fn megabytes(path: &Path) -> Result<f64> {
+    if path.is_dir() {
+        return path.read_dir()?.map(|entry| megabytes(&entry?.path())).sum();
+    }
+    Ok(path.metadata()?.len() as f64 / 1e6)
+}
+
+/// Returns the time that `cp` and `sync` take for the tables of a node.
+pub(crate) fn copy_seconds(cluster: &BenchCluster, node: usize) -> Result<f64> {
+    let shell = |line: &str| command("sh", "-c").arg(line).current_dir(cluster.node_dir(node)).read();
+    let seconds = timed(|| shell("cp -r data/tables copy && find copy -exec sync {} +"))?;
+    shell("rm -r copy")?;
+    Ok(seconds)
+}

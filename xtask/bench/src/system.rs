@@ -1,0 +1,140 @@
+//! Information about the machine and its processes, from `/proc` and `perf`.
+
+use crate::load::LoadResult;
+use anyhow::{Context, Result};
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use xtask::process::{RunCommand, command, require};
+
+/// Length of the clock tick in which `/proc` reports CPU time.
+const MICROS_PER_TICK: f64 = 10_000.0;
+
+/// Describes the machine and the checked-out commit in one line.
+pub(crate) fn description() -> String {
+    let commit = command("git", "rev-parse --short HEAD").read().unwrap_or_else(|_| "unknown".to_owned());
+    format!("Machine: {}. Commit: {commit}.", machine())
+}
+
+/// Describes the CPU, memory and kernel.
+pub(crate) fn machine() -> String {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let model = field("/proc/cpuinfo", "model name").unwrap_or_else(|_| "unknown model".to_owned());
+    let memory = kibibytes("/proc/meminfo", "MemTotal").unwrap_or(0.0) / f64::from(1 << 20);
+    let kernel = command("uname", "-sr").read().unwrap_or_default();
+    format!(
+        "{cores} cores ({model}), {memory:.0} GiB of memory, {}",
+        kernel.split('-').next().unwrap_or_default()
+    )
+}
+
+/// Returns the value of a `name: value` line.
+fn field(file: &str, name: &str) -> Result<String> {
+    let text = fs::read_to_string(file)?;
+    let value = text.lines().find_map(|line| line.strip_prefix(name)?.split_once(':'));
+    Ok(value.with_context(|| format!("{file} has no {name}"))?.1.trim().to_owned())
+}
+
+fn kibibytes(file: &str, name: &str) -> Result<f64> {
+    Ok(field(file, name)?.trim_end_matches(" kB").parse()?)
+}
+
+/// Returns the resident memory of a process in MiB.
+pub(crate) fn resident_mib(pid: u32) -> Result<f64> {
+    Ok(kibibytes(&format!("/proc/{pid}/status"), "VmRSS")? / 1024.0)
+}
+
+/// Returns the resident memory of a process that no file backs, in MiB.
+pub(crate) fn anonymous_mib(pid: u32) -> Result<f64> {
+    Ok(kibibytes(&format!("/proc/{pid}/status"), "RssAnon")? / 1024.0)
+}
+
+/// Returns the peak of the resident memory of a process in whole MiB.
+pub(crate) fn peak_mib(pid: u32) -> Result<u64> {
+    Ok(kibibytes(&format!("/proc/{pid}/status"), "VmHWM")? as u64 >> 10)
+}
+
+/// Returns the processes' traffic with storage devices. `counter` is `read_bytes` or `write_bytes`.
+pub(crate) fn disk_bytes(pids: &[u32], counter: &str) -> Result<f64> {
+    pids.iter().map(|pid| Ok(field(&format!("/proc/{pid}/io"), counter)?.parse::<f64>()?)).sum()
+}
+
+/// Sums the first `count` of a process's times in ticks: user, system, children's user, children's system.
+fn ticks(pid: u32, count: usize) -> Result<f64> {
+    parse_ticks(&fs::read_to_string(format!("/proc/{pid}/stat"))?, count)
+}
+
+fn parse_ticks(stat: &str, count: usize) -> Result<f64> {
+    let fields = stat.rsplit_once(") ").context("cannot parse /proc/PID/stat")?.1.split(' ');
+    fields.skip(11).take(count).map(|field| Ok(field.parse::<f64>()?)).sum()
+}
+
+/// Returns the CPU time that a process has used, in seconds.
+pub(crate) fn cpu_seconds(pid: u32) -> Result<f64> {
+    Ok(ticks(pid, 2)? * MICROS_PER_TICK / 1e6)
+}
+
+/// Returns the CPU time in microseconds of each thread of a process, by the thread's directory in `/proc`.
+pub(crate) fn thread_cpu_times(pid: u32) -> Result<BTreeMap<PathBuf, f64>> {
+    let threads = fs::read_dir(format!("/proc/{pid}/task"))?.flatten().map(|entry| entry.path());
+    // A thread may exit before its file is read.
+    let stats = threads.filter_map(|thread| Some((fs::read_to_string(thread.join("stat")).ok()?, thread)));
+    stats.map(|(stat, thread)| Ok((thread, parse_ticks(&stat, 2)? * MICROS_PER_TICK))).collect()
+}
+
+/// Runs `action`, and returns its result and the CPU time, in microseconds, that the processes used meanwhile.
+pub(crate) fn cpu_time<T>(pids: &[u32], action: impl FnOnce() -> Result<T>) -> Result<(T, f64)> {
+    let total = || pids.iter().map(|&pid| ticks(pid, 2)).sum::<Result<f64>>();
+    let before = total()?;
+    let result = action()?;
+    Ok((result, (total()? - before) * MICROS_PER_TICK))
+}
+
+/// Runs a load generator, and returns its result and the processes' CPU time per request in microseconds.
+pub(crate) fn cpu_per_request(pids: &[u32], generator: &mut Command) -> Result<(LoadResult, f64)> {
+    let (result, micros) = cpu_time(pids, || LoadResult::measure(generator))?;
+    let per_request = micros / result.requests();
+    Ok((result, per_request))
+}
+
+/// Returns the machine's CPU ticks: those used by unrelated processes or other virtual machines, and the total.
+///
+/// Child processes count as related only after they have exited.
+pub(crate) fn foreign_and_total_ticks() -> Result<(f64, f64)> {
+    let stat = fs::read_to_string("/proc/stat")?;
+    let times: Vec<f64> =
+        stat.split_whitespace().skip(1).take(8).map(str::parse).collect::<Result<_, _>>()?;
+    let (total, idle) = (times.iter().sum::<f64>(), times[3] + times[4]);
+    Ok((total - idle - ticks(std::process::id(), 4)?, total))
+}
+
+/// Checks that `perf` is installed.
+pub(crate) fn require_perf() -> Result<()> {
+    require(&[("perf", "Debian package linux-perf")])
+}
+
+/// Creates a `perf` command that attaches to processes.
+pub(crate) fn perf(args: &str, pids: &[u32]) -> Command {
+    let pids: Vec<String> = pids.iter().map(u32::to_string).collect();
+    command("perf", &format!("{args} -p {}", pids.join(",")))
+}
+
+/// Counts events in processes while `during` runs. Returns the counts by event name and the command's output.
+pub(crate) fn count_events(
+    events: &str,
+    pids: &[u32],
+    during: &Command,
+    work: &Path,
+) -> Result<(BTreeMap<String, f64>, String)> {
+    let file = work.join("perf-counts");
+    let mut stat = perf(&format!("stat -x ; -e {events}"), pids);
+    let output =
+        stat.arg("-o").arg(&file).arg("--").arg(during.get_program()).args(during.get_args()).read()?;
+    let count = |line: &str| {
+        let mut fields = line.split(';');
+        let count = fields.next()?.parse().ok()?;
+        Some((fields.nth(1)?.to_owned(), count))
+    };
+    Ok((fs::read_to_string(file)?.lines().filter_map(count).collect(), output))
+}
