@@ -2,9 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "benchmarks use real processes, files and time")]
 
-mod allocations;
 mod away;
-mod callgrind;
 mod cassandra;
 mod changes;
 mod chart;
@@ -12,31 +10,25 @@ mod cluster;
 mod cold;
 mod collisions;
 mod compare;
+mod cost;
 mod data;
 mod drivers;
 mod engines;
 mod failures;
 mod hostile;
-mod instructions;
-mod larger;
 mod link;
 mod load;
-mod modes;
 mod moving;
-mod native;
 mod native_load;
 mod operations;
 mod overload;
 mod report;
 mod restart;
 mod role_limits;
-mod scaling;
 mod series;
 mod size;
-mod stages;
 mod stats;
 mod steps;
-mod syscalls;
 mod system;
 mod training;
 mod watch;
@@ -55,9 +47,6 @@ enum Benchmark {
     Report(report::ReportBench),
     Cassandra(cassandra::CassandraBench),
     Compare(compare::CompareBench),
-    Larger(larger::LargerBench),
-    Cluster(modes::ClusterBench),
-    Scaling(scaling::ScalingBench),
     Cold(cold::ColdBench),
     Collisions(collisions::CollisionsBench),
     Restart(restart::RestartBench),
@@ -72,15 +61,11 @@ enum Benchmark {
     Series(series::SeriesBench),
     Operations(operations::OperationsBench),
     Size(size::SizeBench),
-    Native(native::NativeBench),
     Drivers(drivers::DriversBench),
     Engines(engines::EnginesBench),
     Steps(steps::StepsBench),
     Hostile(hostile::HostileBench),
-    Stages(stages::StagesBench),
-    Instructions(instructions::InstructionsBench),
-    Allocations(allocations::AllocationsBench),
-    Syscalls(syscalls::SyscallsBench),
+    Cost(cost::CostBench),
     /// Run the training of `cargo xtask dist` on the instrumented binaries in a directory
     #[command(hide = true)]
     Train {
@@ -106,9 +91,6 @@ fn run(benchmark: &Benchmark) -> Result<()> {
         Benchmark::Report(bench) => bench.run(work),
         Benchmark::Cassandra(bench) => bench.run(work),
         Benchmark::Compare(bench) => bench.run(work),
-        Benchmark::Larger(bench) => bench.run(work),
-        Benchmark::Cluster(bench) => bench.run(work),
-        Benchmark::Scaling(bench) => bench.run(work),
         Benchmark::Cold(bench) => bench.run(work),
         Benchmark::Collisions(bench) => bench.run(work),
         Benchmark::Restart(bench) => bench.run(work),
@@ -123,15 +105,11 @@ fn run(benchmark: &Benchmark) -> Result<()> {
         Benchmark::Series(bench) => bench.run(work),
         Benchmark::Operations(bench) => bench.run(work),
         Benchmark::Size(bench) => bench.run(work),
-        Benchmark::Native(bench) => bench.run(work),
         Benchmark::Drivers(bench) => bench.run(work),
         Benchmark::Engines(bench) => bench.run(),
         Benchmark::Steps(bench) => bench.run(work),
         Benchmark::Hostile(bench) => bench.run(work),
-        Benchmark::Stages(bench) => bench.run(work),
-        Benchmark::Instructions(bench) => bench.run(work),
-        Benchmark::Allocations(bench) => bench.run(work),
-        Benchmark::Syscalls(bench) => bench.run(work),
+        Benchmark::Cost(bench) => bench.run(work),
         Benchmark::Train { bin } => training::run(bin, work),
     })
 }

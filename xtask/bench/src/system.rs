@@ -1,12 +1,10 @@
-//! Information about the machine and its processes, from `/proc` and `perf`.
+//! Information about the machine and its processes, from `/proc`.
 
-use crate::load::LoadResult;
 use anyhow::{Context, Result};
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use xtask::process::{RunCommand, command, require};
+use std::path::PathBuf;
+use xtask::process::{RunCommand, command};
 
 /// Length of the clock tick in which `/proc` reports CPU time.
 const MICROS_PER_TICK: f64 = 10_000.0;
@@ -91,13 +89,6 @@ pub(crate) fn cpu_time<T>(pids: &[u32], action: impl FnOnce() -> Result<T>) -> R
     Ok((result, (total()? - before) * MICROS_PER_TICK))
 }
 
-/// Runs a load generator, and returns its result and the processes' CPU time per request in microseconds.
-pub(crate) fn cpu_per_request(pids: &[u32], generator: &mut Command) -> Result<(LoadResult, f64)> {
-    let (result, micros) = cpu_time(pids, || LoadResult::measure(generator))?;
-    let per_request = micros / result.requests();
-    Ok((result, per_request))
-}
-
 /// Returns the machine's CPU ticks: those used by unrelated processes or other virtual machines, and the total.
 ///
 /// Child processes count as related only after they have exited.
@@ -107,34 +98,4 @@ pub(crate) fn foreign_and_total_ticks() -> Result<(f64, f64)> {
         stat.split_whitespace().skip(1).take(8).map(str::parse).collect::<Result<_, _>>()?;
     let (total, idle) = (times.iter().sum::<f64>(), times[3] + times[4]);
     Ok((total - idle - ticks(std::process::id(), 4)?, total))
-}
-
-/// Checks that `perf` is installed.
-pub(crate) fn require_perf() -> Result<()> {
-    require(&[("perf", "Debian package linux-perf")])
-}
-
-/// Creates a `perf` command that attaches to processes.
-pub(crate) fn perf(args: &str, pids: &[u32]) -> Command {
-    let pids: Vec<String> = pids.iter().map(u32::to_string).collect();
-    command("perf", &format!("{args} -p {}", pids.join(",")))
-}
-
-/// Counts events in processes while `during` runs. Returns the counts by event name and the command's output.
-pub(crate) fn count_events(
-    events: &str,
-    pids: &[u32],
-    during: &Command,
-    work: &Path,
-) -> Result<(BTreeMap<String, f64>, String)> {
-    let file = work.join("perf-counts");
-    let mut stat = perf(&format!("stat -x ; -e {events}"), pids);
-    let output =
-        stat.arg("-o").arg(&file).arg("--").arg(during.get_program()).args(during.get_args()).read()?;
-    let count = |line: &str| {
-        let mut fields = line.split(';');
-        let count = fields.next()?.parse().ok()?;
-        Some((fields.nth(1)?.to_owned(), count))
-    };
-    Ok((fs::read_to_string(file)?.lines().filter_map(count).collect(), output))
 }
