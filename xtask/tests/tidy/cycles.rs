@@ -1,6 +1,6 @@
 //! Finds cycles in the import graph.
 
-use super::imports::ImportGraph;
+use crate::imports::ImportGraph;
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -12,7 +12,7 @@ pub fn describe_cycles(graph: &ImportGraph<'_>, root: &Path) -> Vec<Vec<String>>
         let mut lines = Vec::new();
         for from in &component {
             for (to, items) in graph[from].iter().filter(|(to, _)| component.contains(*to)) {
-                let items = Vec::from_iter(items.iter().copied()).join(", ");
+                let items = Vec::from_iter(items.iter().cloned()).join(", ");
                 lines.push(format!("{} -> {}: {items}", relative(from), relative(to)));
             }
         }
@@ -39,7 +39,7 @@ pub fn among_modules<'a>(files: &ImportGraph<'a>) -> ImportGraph<'a> {
     {
         if let (Some(from), Some(to)) = (outermost_without(from, to), outermost_without(to, from)) {
             modules.entry(to).or_default();
-            modules.entry(from).or_default().entry(to).or_default().extend(items);
+            modules.entry(from).or_default().entry(to).or_default().extend(items.iter().cloned());
         }
     }
     modules
@@ -69,6 +69,7 @@ fn reachable<'a>(graph: &ImportGraph<'a>, start: &'a Path) -> BTreeSet<&'a Path>
 mod tests {
     use super::*;
     use crate::imports::import_graph;
+    use crate::modules::parse_crates;
 
     /// Returns the cycles of a small crate, after appending `extra` to the file `to`.
     fn cycles_with(to: &str, extra: &str) -> Vec<Vec<String>> {
@@ -81,7 +82,7 @@ mod tests {
         let source = |(name, text): (&str, &str)| {
             (Path::new("src").join(name), format!("{text} {}", if name == to { extra } else { "" }))
         };
-        describe_cycles(&import_graph(&files.map(source)), Path::new("src"))
+        describe_cycles(&import_graph(&parse_crates(&files.map(source).into())), Path::new("src"))
     }
 
     #[test]
@@ -91,6 +92,7 @@ mod tests {
             "use crate::{store::{Log as Journal}};",
             "use super::store; fn f() { store::Log::open(); }",
             "fn f(_: crate::store::log::Log) {}",
+            "fn f() { select! { biased; log = crate::Log::open() => {} } }",
             "mod inner { use super::super::Log; }",
         ] {
             let expected = ["store/log.rs -> wire.rs: Frame", "wire.rs -> store/log.rs: Log"];
@@ -107,8 +109,8 @@ mod tests {
             ("src/schema/id.rs", "pub struct Id;"),
             ("src/schema/table.rs", "use crate::key::Key;"),
         ];
-        let files = files.map(|(name, text)| (name.into(), text.to_owned()));
-        let graph = import_graph(&files);
+        let files = files.map(|(name, text)| (name.into(), text.to_owned())).into();
+        let graph = import_graph(&parse_crates(&files));
         assert!(describe_cycles(&graph, Path::new("src")).is_empty());
         let expected = ["key -> schema: Id", "schema -> key: Key"];
         assert_eq!(describe_cycles(&among_modules(&graph), Path::new("src")), [expected]);

@@ -1,8 +1,10 @@
 //! Rules for dependencies: crate layers, confined and unused crates, versions, licences and bans.
 
-use crate::{METADATA, fail_if_any, root, sources};
+use crate::fail_if_any;
+use crate::repository::{METADATA, SOURCES};
 use cargo_metadata::DependencyKind;
 use std::collections::{BTreeMap, BTreeSet};
+use xtask::process::root;
 
 /// Crate layers, lowest first. A crate may depend only on lower layers; crates of layer 1 never depend on
 /// each other.
@@ -66,6 +68,14 @@ fn layer(name: &str) -> Option<usize> {
 }
 
 #[test]
+fn listed_crates_exist() {
+    let confined = CONFINED.iter().flat_map(|(_, users)| *users);
+    let listed = LAYERS.iter().copied().flatten().chain(TEST_ONLY).chain(PURE).chain(confined);
+    let missing = listed.filter(|name| !METADATA.packages.iter().any(|package| package.name == **name));
+    fail_if_any("these rules name crates that do not exist", missing.map(ToString::to_string).collect());
+}
+
+#[test]
 fn crates_depend_on_lower_layers_only() {
     let mut found = Vec::new();
     for package in METADATA.workspace_packages() {
@@ -121,14 +131,14 @@ fn confined_dependencies_stay_confined() {
 
 #[test]
 fn dependencies_are_used() {
-    let sources = sources();
     let mut found = Vec::new();
     // Skip dunlin-tests: its dependencies also serve the fuzz targets that it compiles.
     for package in METADATA.workspace_packages().into_iter().filter(|package| package.name != "dunlin-tests")
     {
         let directory = package.manifest_path.parent().expect("a manifest is in a directory");
+        let directory = directory.strip_prefix(&METADATA.workspace_root).expect("members are below the root");
         let own: Vec<&String> =
-            sources.iter().filter(|(path, _)| path.starts_with(directory)).map(|(_, text)| text).collect();
+            SOURCES.iter().filter(|(path, _)| path.starts_with(directory)).map(|(_, text)| text).collect();
         for dependency in &package.dependencies {
             let name = dependency.name.replace('-', "_");
             if !own.iter().any(|text| text.contains(&name)) {

@@ -3,18 +3,35 @@
 //! A golden file does not notice that two fields with equal values have changed places, or two variants that it lacks.
 //! `stored_types.txt` therefore has a line with the file and the declaration of each such type.
 
-use crate::tokens::product_tokens;
-use crate::{fail_if_any, root};
+use crate::fail_if_any;
+use proc_macro2::{Delimiter, TokenStream, TokenTree};
+use xtask::process::root;
 
-/// Returns the tokens of `text` that can affect an encoding, each after a space.
-fn significant(text: &str) -> String {
-    let ignored = ["pub(crate) ", "pub(super) ", "pub ", "#[default]"];
-    let text = ignored.into_iter().fold(text.to_owned(), |text, word| text.replace(word, ""));
-    product_tokens(&text).into_iter().filter(|token| *token != ",").flat_map(|token| [" ", token]).collect()
+/// Returns the tokens that can affect an encoding, each after a space.
+fn significant(tokens: TokenStream) -> String {
+    let mut text = String::new();
+    for token in tokens {
+        match token {
+            TokenTree::Group(group) => {
+                let inner = significant(group.stream());
+                match group.delimiter() {
+                    // Doc comments have become attributes.
+                    Delimiter::Bracket if inner.starts_with(" doc =") || inner == " default" => {}
+                    Delimiter::Parenthesis if inner == " crate" || inner == " super" => {}
+                    delimiter => text += &format!(" {delimiter:?}({inner})"),
+                }
+            }
+            TokenTree::Ident(word) if word == "pub" => {}
+            TokenTree::Punct(sign) if matches!(sign.as_char(), ',' | '#') => {}
+            other => text += &format!(" {other}"),
+        }
+    }
+    text
 }
 
 fn declares(source: &str, declaration: &str) -> bool {
-    significant(source).contains(&significant(declaration))
+    let normalise = |text: &str| significant(text.parse().expect("the text is Rust"));
+    normalise(source).contains(&normalise(declaration))
 }
 
 #[test]

@@ -64,7 +64,7 @@ fn row_order(suffix: &[u8]) -> u64 {
             bytes[..length].copy_from_slice(&values[..length]);
             u64::from_be_bytes(bytes)
         }
-        [] | [..ROW, ..] => 0,
+        [] | [0..ROW, ..] => 0,
         _ => u64::MAX,
     }
 }
