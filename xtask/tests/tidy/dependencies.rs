@@ -43,7 +43,7 @@ const CONFINED: &[(&str, &[&str])] = &[
     ("postcard", &["dunlin-types"]),
     ("quinn", &["dunlin-transport"]),
     ("quinn-proto", &["dunlin-transport"]),
-    ("rustls", &["dunlin-transport"]),
+    ("rustls", &["dunlin-transport", "dunlin-features"]),
     ("rcgen", &["dunlin-transport"]),
     ("axum", &["dunlin-server"]),
     ("object_store", &["dunlin-backup"]),
@@ -132,8 +132,10 @@ fn confined_dependencies_stay_confined() {
 #[test]
 fn dependencies_are_used() {
     let mut found = Vec::new();
-    // Skip dunlin-tests: its dependencies also serve the fuzz targets that it compiles.
-    for package in METADATA.workspace_packages().into_iter().filter(|package| package.name != "dunlin-tests")
+    // The first also compiles the fuzz targets, and the second only selects features.
+    let exempt = ["dunlin-tests", "dunlin-features"];
+    for package in
+        METADATA.workspace_packages().into_iter().filter(|package| !exempt.contains(&package.name.as_str()))
     {
         let directory = package.manifest_path.parent().expect("a manifest is in a directory");
         let directory = directory.strip_prefix(&METADATA.workspace_root).expect("members are below the root");
