@@ -14,6 +14,8 @@
 //!
 //! All of this code also runs in the simulator.
 
+#![cfg_attr(not(test), warn(clippy::cast_possible_truncation))]
+
 pub mod clocks;
 mod data_directory;
 mod discovery;

@@ -14,6 +14,8 @@
 //! large clusters, `membership/digest_selection.rs` chooses which nodes a digest lists. `benches/scale.rs`
 //! measures the resulting behaviour.
 
+#![cfg_attr(not(test), warn(clippy::cast_possible_truncation))]
+
 pub mod config;
 pub mod key;
 pub mod membership;

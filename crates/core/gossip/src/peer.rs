@@ -114,6 +114,7 @@ pub(crate) fn choose_peers(
 }
 
 /// Returns up to `count` distinct elements, chosen at random.
+#[expect(clippy::cast_possible_truncation, reason = "the result is an index")]
 fn sample(mut pool: Vec<SocketAddr>, count: usize, rng: &dyn Rng) -> Vec<SocketAddr> {
     let count = count.min(pool.len());
     for i in 0..count {

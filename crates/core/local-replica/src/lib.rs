@@ -7,6 +7,8 @@
 //!
 //! Start reading at `replica`, then `commit` (group commit).
 
+#![cfg_attr(not(test), warn(clippy::cast_possible_truncation))]
+
 mod commit;
 mod commit_queue;
 mod disk;

@@ -12,6 +12,8 @@
 //! [`horizon`] has the values with which purge horizons are compared. [`Ranges`] shares the machine among the
 //! workers and saves it.
 
+#![cfg_attr(not(test), warn(clippy::cast_possible_truncation))]
+
 mod backdated;
 mod exchanges;
 mod files;

@@ -18,6 +18,8 @@
 //! | [`cleanup`] | deletes the ranges that the node no longer owns |
 //! | [`purge`] | lets compaction drop the tombstones that repair has spread |
 
+#![cfg_attr(not(test), warn(clippy::cast_possible_truncation))]
+
 pub mod cleanup;
 pub mod exchange;
 pub mod maintenance;

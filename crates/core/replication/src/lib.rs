@@ -27,6 +27,8 @@
 //!
 //! `ARCHITECTURE.md` follows each kind of request through the modules.
 
+#![cfg_attr(not(test), warn(clippy::cast_possible_truncation))]
+
 pub mod batch;
 pub mod config;
 pub mod coordinator;

@@ -69,6 +69,7 @@ impl VnodeCount {
     /// # Panics
     ///
     /// Panics if the vnode is out of range.
+    #[expect(clippy::cast_possible_truncation, reason = "a vnode lies within the 64-bit ring")]
     pub fn range_of(self, vnode: Vnode) -> TokenRange {
         assert!(vnode.0 < self.0, "vnode {vnode} is out of range for a ring of {} vnodes", self.0);
         let width = (1u128 << 64) / u128::from(self.0);

@@ -97,6 +97,7 @@ impl CodeWriter {
     }
 
     /// Starts a block for the vector `first` of `first_row`, and returns its size.
+    #[expect(clippy::cast_possible_truncation, reason = "rounds to the nearest float")]
     fn start_block(&mut self, first: &[f32], first_row: u32) -> usize {
         self.centre = match self.count {
             0 => first.to_vec(),
@@ -114,6 +115,7 @@ impl CodeWriter {
     }
 
     /// Appends the code of a rotated vector to the last block, and returns its size.
+    #[expect(clippy::cast_possible_truncation, reason = "rounds to the nearest float")]
     fn encode(&mut self, similarity: Similarity, vector: &[f32], row: u32) -> usize {
         let mut bits = SmallVec::<[u8; 128]>::from_elem(0, vector.len() / 8);
 
@@ -232,6 +234,7 @@ impl CodeQuery {
 
     /// Returns the score of a block's centre, the multiple of the centre that is subtracted from the query, and the
     /// length of what remains. The first and the last allow for rounding.
+    #[expect(clippy::cast_possible_truncation, reason = "rounds to the nearest float")]
     fn relative_to(&self, centre: &[[u8; 4]]) -> [f32; 3] {
         let pairs = self.rotated.iter().zip(centre);
         let pairs = pairs.map(|(q, c)| (f64::from(*q), f64::from(f32::from_le_bytes(*c))));
@@ -253,6 +256,7 @@ impl CodeQuery {
 
 /// Decodes a vector of big-endian floats, scales it to length 1 for the cosine, pads it, and applies a fixed
 /// pseudo-random rotation. That preserves all scores, and makes the errors of estimates independent of the axes.
+#[expect(clippy::cast_possible_truncation, reason = "rounds to the nearest float")]
 fn rotated(similarity: Similarity, encoded: &[u8]) -> Vec<f32> {
     let floats = encoded.as_chunks::<4>().0.iter().map(|bytes| f64::from(f32::from_be_bytes(*bytes)));
     let scale = match similarity {

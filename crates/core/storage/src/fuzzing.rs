@@ -53,6 +53,7 @@ fn read_all(mut records: LogRecordReader<'_>) {
 /// # Errors
 ///
 /// Fails if a segment cannot be read or written, or its header is corrupt.
+#[expect(clippy::cast_possible_truncation, reason = "usize has 64 bits")]
 pub fn reseal_log(fs: &dyn Fs) -> Result<(), Box<dyn std::error::Error>> {
     for (id, _) in LogFiles::list(fs)?.segments {
         let (header, mut previous) = read_header(fs, id)?;

@@ -39,6 +39,8 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
+#![cfg_attr(not(test), warn(clippy::cast_possible_truncation))]
+
 // Lets unit tests compile the source of `dunlin_testkit::fs`.
 #[cfg(test)]
 extern crate self as dunlin_storage;

@@ -9,6 +9,8 @@
 //! This crate knows nothing about rings, records or membership. It checks only that a peer has a certificate
 //! from the cluster's CA; any further authorisation is up to the handler.
 
+#![cfg_attr(not(test), warn(clippy::cast_possible_truncation))]
+
 pub mod certs;
 pub mod codec;
 pub mod interface;

@@ -22,6 +22,7 @@ pub struct DecodeError {
 const VARINT_BYTES_MAX: usize = 10;
 
 /// Appends a LEB128 varint (1 to 10 bytes).
+#[expect(clippy::cast_possible_truncation, reason = "takes the low bits")]
 pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push((value as u8) | 0x80);
@@ -38,6 +39,7 @@ pub fn varint_bytes(value: u64) -> usize {
 
 /// Writes a varint to the start of `out` and returns its length, or `None` if `out` is too short.
 #[inline]
+#[expect(clippy::cast_possible_truncation, reason = "takes the low bits")]
 pub fn write_varint(out: &mut [u8], mut value: u64) -> Option<usize> {
     let mut at = 0;
     while value >= 0x80 {

@@ -12,6 +12,8 @@
 //! | [`record`], [`filter`] | **what a replica stores, and how two replicas merge it**; conditions on columns |
 //! | [`watch`], [`binding`], [`snapshot`] | changes for watchers; bind markers and their values; the metadata of snapshots |
 
+#![cfg_attr(not(test), warn(clippy::cast_possible_truncation))]
+
 pub mod binding;
 pub mod codec;
 pub mod consistency;

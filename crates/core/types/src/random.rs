@@ -43,11 +43,13 @@ impl SeededRng {
 
     /// Returns a value that is usually near `from` and rarely near `to`, using the sixth power of a uniform
     /// draw.
+    #[expect(clippy::cast_possible_truncation, reason = "drops the fraction")]
     pub fn heavy_tail(&mut self, from: u64, to: u64) -> u64 {
         from + (to.saturating_sub(from) as f64 * self.unit().powi(6)) as u64
     }
 
     /// Returns a uniformly chosen element of `items`.
+    #[expect(clippy::cast_possible_truncation, reason = "the result is an index")]
     pub fn pick<T: Copy>(&mut self, items: &[T]) -> T {
         items[self.below(items.len() as u64) as usize]
     }

@@ -5,6 +5,8 @@
 //! Start reading at [`Node`], then [`dunlin_cluster`] (how nodes form a cluster), [`dunlin_local_replica`] (how a write
 //! becomes durable) and [`dunlin_query`] (how a statement becomes a request).
 
+#![cfg_attr(not(test), warn(clippy::cast_possible_truncation))]
+
 pub mod certificates;
 pub mod config;
 pub mod handler;

@@ -215,6 +215,7 @@ impl TaskObserver for TaskCounts {
         STEP.set(Some(step));
     }
 
+    #[expect(clippy::cast_possible_truncation, reason = "the duration fits in 64 bits")]
     fn after_poll(&self) {
         let Some(step) = STEP.get() else { return };
         let now = nanos(ClockId::Monotonic);

@@ -5,6 +5,8 @@
 //! [`dunlin_replication`]: a [`Proposer`] decides statements, the [`acceptor`] votes on the local store, and
 //! [`recovery`] finishes the proposals that a proposer has abandoned.
 
+#![cfg_attr(not(test), warn(clippy::cast_possible_truncation))]
+
 pub mod acceptor;
 mod proposer;
 pub mod recovery;

@@ -5,6 +5,8 @@
 //! it owns the stream, the timeouts and the backpressure. The port's codec ([`text`] or [`native`]) decodes
 //! requests, has [`dunlin_query`] execute them and encodes the responses.
 
+#![cfg_attr(not(test), warn(clippy::cast_possible_truncation))]
+
 mod codec;
 pub mod descriptors;
 mod driver;

@@ -6,6 +6,8 @@
 //!
 //! `auth`, [`limits`] and [`tracking`] have the state that [`ClientServices`] holds, and do not depend on it.
 
+#![cfg_attr(not(test), warn(clippy::cast_possible_truncation))]
+
 mod auth;
 mod cas;
 pub mod context_token;

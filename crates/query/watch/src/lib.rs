@@ -4,6 +4,8 @@
 //! A [`WatchCoordinator`] merges the changes that the [`WatchReplica`] of every owner reports. A watcher's progress
 //! is in its resume [`token`], so it can poll any node.
 
+#![cfg_attr(not(test), warn(clippy::cast_possible_truncation))]
+
 mod coordinator;
 mod progress;
 mod replica;

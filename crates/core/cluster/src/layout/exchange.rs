@@ -107,6 +107,7 @@ pub(crate) fn throttle_delay(core: &MembershipCore) -> Duration {
 }
 
 /// Pushes each change of the chain to live peers immediately, and merges their responses.
+#[expect(clippy::cast_possible_truncation, reason = "the result is an index")]
 pub(crate) async fn broadcast_loop(core: Arc<MembershipCore>) {
     loop {
         core.broadcast_now.notified().await;

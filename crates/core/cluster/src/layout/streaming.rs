@@ -47,6 +47,7 @@ pub struct StreamProgress {
 
 impl StreamProgress {
     /// Returns the progress of a transfer, with its rate in the time `took` since `bytes_before` were received.
+    #[expect(clippy::cast_possible_truncation, reason = "drops the fraction")]
     fn new(progress: &TransferProgress, bytes_before: u64, took: Duration) -> StreamProgress {
         let TransferProgress { ranges, ranges_copied: copied, ranges_done: done, bytes_left: left, .. } =
             *progress;

@@ -36,6 +36,7 @@ impl Electorate {
     }
 
     /// Checks that enough voters are up to form a quorum.
+    #[expect(clippy::cast_possible_truncation, reason = "a number of nodes")]
     pub(crate) fn check(&self, view: &View) -> Result<(), Box<ClusterError>> {
         if self.layouts.is_empty() {
             return Err(schema_error(ErrorCode::NotReady, "this node is not part of a cluster yet"));

@@ -417,6 +417,7 @@ impl Responder {
         RepairResponse::Records { processed, entries }
     }
 
+    #[expect(clippy::cast_possible_truncation, reason = "the records are from one message")]
     async fn store(
         &self,
         table: TableId,

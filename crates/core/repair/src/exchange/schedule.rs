@@ -235,6 +235,7 @@ impl Repairer {
         self.rescheduled.notify_one();
     }
 
+    #[expect(clippy::cast_possible_truncation, reason = "the duration fits in 64 bits")]
     async fn rounds(&self, interval: Duration) {
         loop {
             let groups = self.scheduled();

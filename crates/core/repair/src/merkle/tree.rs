@@ -96,6 +96,7 @@ impl MerkleTree {
     /// # Panics
     ///
     /// Panics if the number of leaves is not a power of two.
+    #[expect(clippy::cast_possible_truncation, reason = "a logarithm is below 256")]
     pub fn fold(range: TokenRange, leaves: &[HashSum]) -> MerkleTree {
         assert!(leaves.len().is_power_of_two(), "the number of Merkle tree leaves must be a power of two");
         let count = leaves.len();
@@ -132,12 +133,14 @@ impl MerkleTree {
 }
 
 /// Returns the tree depth for a range with about `records` records and `leaf_records` records per leaf.
+#[expect(clippy::cast_possible_truncation, reason = "a logarithm is below 256")]
 pub fn leaves_log2_for(range: TokenRange, records: u64, leaf_records: u64) -> u8 {
     let leaves = records.div_ceil(leaf_records).clamp(1, 1 << LEAVES_LOG2_MAX).next_power_of_two();
     (leaves.trailing_zeros() as u8).min(leaves_log2_max(range))
 }
 
 /// Returns the maximum tree depth for a range, such that every leaf covers at least one token.
+#[expect(clippy::cast_possible_truncation, reason = "a logarithm is below 256")]
 pub fn leaves_log2_max(range: TokenRange) -> u8 {
     let bits = (length(range).ilog2()) as u8;
     bits.min(LEAVES_LOG2_MAX)
@@ -158,6 +161,7 @@ pub fn slice(range: TokenRange, level: u8, index: u32) -> TokenRange {
 }
 
 /// Returns the index of the leaf containing `token`, which must be in `range`.
+#[expect(clippy::cast_possible_truncation, reason = "less than the number of leaves")]
 pub fn leaf_of(range: TokenRange, leaves_log2: u8, token: Token) -> u32 {
     let offset = u128::from(token.0 - range.first.0);
     ((offset << leaves_log2) / length(range)) as u32

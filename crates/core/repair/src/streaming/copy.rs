@@ -240,6 +240,7 @@ impl<'a> RangeCopier<'a> {
     }
 
     /// Copies each table in runs of consecutive vnodes, so that the files of different runs do not overlap.
+    #[expect(clippy::cast_possible_truncation, reason = "usize has 64 bits")]
     async fn copy_tables(
         &self,
         tables: &BTreeMap<(bool, TableId), Vec<VnodeCopy>>,

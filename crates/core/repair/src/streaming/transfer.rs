@@ -86,6 +86,7 @@ pub fn gains(view: &View, layout: LayoutStamp) -> Vec<GainedRange> {
 
 /// Returns the one of a data centre's new owners that fetches a range from another data centre. Each does so for a
 /// span of the ring.
+#[expect(clippy::cast_possible_truncation, reason = "the result is an index")]
 fn first_receiver(mut owners: Vec<HostId>, range: TokenRange) -> Option<HostId> {
     owners.sort_unstable();
     let index = (u128::from(range.first.0) * owners.len() as u128) >> 64;

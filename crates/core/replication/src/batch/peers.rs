@@ -27,6 +27,7 @@ pub(crate) struct BatchPeers(Vec<Arc<PeerNode>>);
 impl BatchPeers {
     /// Chooses live members that are not leaving: preferably serving ones, in this data centre, on other racks.
     /// Ties go by the id, so that repeated attempts choose the same nodes.
+    #[expect(clippy::cast_possible_truncation, reason = "the result is an index")]
     pub fn choose(view: &View, id: BatchId) -> BatchPeers {
         let Some(layout) = view.newest_layout() else {
             return BatchPeers(Vec::new());

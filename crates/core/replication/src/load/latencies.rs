@@ -54,6 +54,7 @@ impl LatencyBuckets {
     /// Returns a latency quantile in microseconds, interpolated linearly within its bucket, or `None` if the
     /// histogram is empty. A `share` of 0 gives the lower bound of the first non-empty bucket, and 1 the
     /// upper bound of the last.
+    #[expect(clippy::cast_possible_truncation, reason = "drops the fraction")]
     pub fn quantile_us(&self, share: f64) -> Option<u64> {
         let wanted = self.count() as f64 * share;
         let mut before = 0;

@@ -104,6 +104,7 @@ impl BackgroundThrottle {
         SLOW_MIN.max(self.baseline.unwrap_or_default() * SLOW_FACTOR)
     }
 
+    #[expect(clippy::cast_possible_truncation, reason = "drops the fraction")]
     fn adjust_rate(&mut self, now: MonoTime) {
         let window =
             std::mem::replace(&mut self.window, ThrottleWindow { began: now, ..ThrottleWindow::default() });

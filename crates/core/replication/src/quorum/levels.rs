@@ -34,6 +34,7 @@ impl CandidateReplicas<'_> {
     ///
     /// A requirement may exceed the size of its set, for example in a cluster with fewer nodes than replicas,
     /// or a data centre without replicas. It can then never be met, and the request fails with UNAVAILABLE.
+    #[expect(clippy::cast_possible_truncation, reason = "a number of nodes")]
     pub fn needs(&self, level: Consistency) -> QuorumRequirements {
         let mut needs = QuorumRequirements::new();
         for &(members, replication) in self.layouts {
@@ -63,6 +64,7 @@ impl CandidateReplicas<'_> {
         indexed.filter(|(_, name)| **name == data_center).map(|(index, _)| index).collect()
     }
 
+    #[expect(clippy::cast_possible_truncation, reason = "a number of nodes")]
     fn quorum_within(
         &self,
         members: Mask,

@@ -125,6 +125,7 @@ impl RequestTrace {
 
 /// Attaches a remote node's spans below the span of a finished call. Their times and parents are clamped to
 /// the call, whatever the node reported.
+#[expect(clippy::cast_possible_truncation, reason = "less than SPANS_MAX")]
 fn attach_remote_spans(spans: &mut Vec<Span>, call: usize, remote: Vec<Span>) {
     let first = spans.len();
     let start_us = spans[call].start_us;

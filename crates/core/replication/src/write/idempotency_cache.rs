@@ -71,6 +71,7 @@ impl IdempotencyCache {
     }
 
     /// Locks the stripe of an id. Clients may number their ids in any of the bytes, so all are mixed.
+    #[expect(clippy::cast_possible_truncation, reason = "takes the low bits")]
     fn stripe(&self, id: RequestId) -> MutexGuard<'_, IdempotencyEntries> {
         let mix = |hash: u64, word: u64| (hash.rotate_left(32) ^ word).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         let id = u128::from_le_bytes(id);

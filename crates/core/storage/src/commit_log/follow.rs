@@ -67,6 +67,7 @@ impl CommitLog {
 }
 
 /// Reads the frame at `position` and its bytes. Returns `None` if there is no intact frame.
+#[expect(clippy::cast_possible_truncation, reason = "usize has 64 bits")]
 fn frame_at(
     file: &dyn FsFile,
     segment: &LogSegment,

@@ -180,6 +180,7 @@ impl PayloadWriter {
         PayloadWriter(PreviousLogRecord::NONE)
     }
 
+    #[expect(clippy::cast_possible_truncation, reason = "the prefix is shorter than 255 bytes")]
     pub(crate) fn put(&mut self, out: &mut Vec<u8>, table: TableId, token: Token, key: &[u8], record: &[u8]) {
         // Tag byte: 0 if a table id follows, otherwise the shared prefix length plus one.
         let mut shared = 0;

@@ -105,6 +105,7 @@ impl CommitLog {
             && writer.frames_synced > writer.frames_buffered
     }
 
+    #[expect(clippy::cast_possible_truncation, reason = "usize has 64 bits")]
     fn prepare_step(&self, housekeeping: &mut Housekeeping, step_bytes: u64) -> io::Result<()> {
         let options: &LogOptions = &self.options;
         let preparing = match &mut housekeeping.preparing {

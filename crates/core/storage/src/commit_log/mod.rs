@@ -273,6 +273,7 @@ impl CommitLog {
 }
 
 /// Returns the first blocks of the segment that a start creates, and the checksum that its next frame continues.
+#[expect(clippy::cast_possible_truncation, reason = "usize has 64 bits")]
 fn first_blocks(header: &SegmentHeader, recovered: &RecoveredLog) -> (AlignedBuffer, u64) {
     let mut blocks = AlignedBuffer::new();
     let mut chain = header.encode(&mut blocks);

@@ -243,6 +243,7 @@ pub(super) fn read_segment(
 
 /// Distinguishes a torn tail from corruption: fails if the intact frames end before a position that was
 /// marked as synced.
+#[expect(clippy::cast_possible_truncation, reason = "usize has 64 bits")]
 fn check_end(scan: &SegmentScan<'_>, must_reach: Option<u64>) -> Result<(), EngineError> {
     let SegmentScan { header, end, file, .. } = scan;
     let id = header.id;
@@ -267,6 +268,7 @@ fn check_end(scan: &SegmentScan<'_>, must_reach: Option<u64>) -> Result<(), Engi
 
 impl LogReplay<'_> {
     /// Parses the frames of a segment, up to the first one that is not intact.
+    #[expect(clippy::cast_possible_truncation, reason = "usize has 64 bits")]
     fn scan<'a>(
         &self,
         (header, mut chain): (SegmentHeader, u64),
@@ -366,6 +368,7 @@ impl LogReplay<'_> {
 
 /// Returns the worker for a token. Workers own contiguous token ranges, like the memtable shards, so they
 /// rarely contend.
+#[expect(clippy::cast_possible_truncation, reason = "the result is an index")]
 fn worker_of(token: Token, workers: usize) -> usize {
     ((u128::from(token.0) * workers as u128) >> 64) as usize
 }

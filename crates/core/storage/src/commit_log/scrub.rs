@@ -278,6 +278,7 @@ impl LogScrubber<'_> {
 }
 
 /// Finds all intact frames in a segment file, and the gaps between them as file offsets.
+#[expect(clippy::cast_possible_truncation, reason = "usize has 64 bits")]
 fn find_frames(
     file: &[u8],
     id: u64,

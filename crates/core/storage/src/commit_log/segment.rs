@@ -38,6 +38,7 @@ pub(crate) struct SegmentHeader {
 
 impl SegmentHeader {
     /// Appends the header block to `out`. Returns its checksum, which starts the frame checksum chain.
+    #[expect(clippy::cast_possible_truncation, reason = "usize has 64 bits")]
     pub(crate) fn encode(&self, out: &mut AlignedBuffer) -> u64 {
         let fields = [self.id, self.base, self.previous_end, self.low, self.block_bytes];
         let mut block = FORMAT.with_header(fields.map(u64::to_le_bytes).as_flattened());
@@ -49,6 +50,7 @@ impl SegmentHeader {
 
     /// Appends the segment's first frame to `out`, which holds the header block with the checksum `previous`.
     /// `synced` is the position up to which the log is durable. Returns the frame's checksum.
+    #[expect(clippy::cast_possible_truncation, reason = "usize has 64 bits")]
     pub(super) fn append_first_frame(
         &self,
         out: &mut AlignedBuffer,

@@ -91,6 +91,7 @@ impl CommitLog {
         Ok(Some(taken))
     }
 
+    #[expect(clippy::cast_possible_truncation, reason = "usize has 64 bits")]
     fn write_frame(
         &self,
         writer: &mut LogWriter,

@@ -21,6 +21,7 @@ pub(crate) struct LevelTargets {
 }
 
 /// Computes the target sizes from the current size of each level. The size of level 0 is ignored.
+#[expect(clippy::cast_possible_truncation, reason = "drops the fraction")]
 pub(crate) fn targets(
     level_bytes: &[u64; LEVEL_MAX as usize + 1],
     options: &CompactionOptions,

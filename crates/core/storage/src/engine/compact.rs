@@ -200,6 +200,7 @@ impl Engine {
 /// Estimates how many more of an SSTable's entries can be purged now that the purge cut-off time has advanced
 /// from `tried`, which the last compaction used, to `before`. Assumes that write and expiry times are
 /// uniformly distributed.
+#[expect(clippy::cast_possible_truncation, reason = "a share of a u64")]
 fn purgeable(statistics: &SstStatistics, tried: Option<Micros>, before: Micros) -> u64 {
     let share = |first: Micros, last: Micros, at: Micros| -> u128 {
         let done = at.0.saturating_sub(first.0);

@@ -36,6 +36,7 @@ impl TokenLocks {
     }
 
     /// Blocks all other writes of the token, in any table, until the guard is dropped.
+    #[expect(clippy::cast_possible_truncation, reason = "the result is an index")]
     pub(crate) fn lock(&self, token: Token) -> MutexGuard<'_, PinnedRecords> {
         self.0[token.0 as usize & (self.0.len() - 1)].lock()
     }

@@ -130,6 +130,7 @@ impl CodeSearch<'_> {
         if self.pending.len() >= PENDING_MAX { self.score_pending() } else { Ok(()) }
     }
 
+    #[expect(clippy::cast_possible_truncation, reason = "rounds to the nearest float")]
     fn score_pending(&mut self) -> Result<(), EngineError> {
         let mut pending = BinaryHeap::from(std::mem::take(&mut self.pending));
         let mut key = Vec::new();

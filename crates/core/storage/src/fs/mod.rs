@@ -227,6 +227,7 @@ pub trait FsFile: Send + Sync {
     /// # Errors
     ///
     /// Fails if the disk is full, or on another I/O error.
+    #[expect(clippy::cast_possible_truncation, reason = "usize has 64 bits")]
     fn allocate(&self, bytes: u64) -> io::Result<()> {
         const ZEROS: &[u8] = &[0; 64 << 10];
         let mut length = self.length()?;

@@ -151,6 +151,7 @@ impl Arena {
     /// Appends an entry with `spare` bytes of extra record capacity, which must be 0 unless the entry needs a
     /// dedicated chunk. The key and record must be within the engine's size limits. Returns `None` if the
     /// arena is full.
+    #[expect(clippy::cast_possible_truncation, reason = "keys, records and chunks have size limits")]
     pub(super) fn push(
         &mut self,
         pool: &ChunkPool,

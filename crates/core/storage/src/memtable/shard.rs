@@ -141,6 +141,7 @@ fn needs_operands(stored: &[u8], record: &[u8]) -> bool {
 }
 
 /// Merges a record into an existing entry. Returns the entry's address, which changes if it is relocated.
+#[expect(clippy::cast_possible_truncation, reason = "a record is smaller than 4 GiB")]
 fn merge_entry(
     arena: &mut Arena,
     pool: &ChunkPool,

@@ -96,6 +96,7 @@ impl BlockBuilder {
 
     /// Like [`BlockBuilder::take`], and appends `record` to the last entry. A record that
     /// [fills a block](fills_block) is then copied only once.
+    #[expect(clippy::cast_possible_truncation, reason = "a logarithm is below 256")]
     pub(crate) fn take_with(&mut self, record: &[u8], out: &mut Vec<u8>) {
         out.clear();
         let (first, last) = self.first().zip(self.last()).map_or((0, 0), |(f, l)| (f.0, l.0));
@@ -187,6 +188,7 @@ pub(crate) fn slot_bytes(offset_bits: u8) -> usize {
 
 /// Writes a slot of [`slot_bytes`] bytes: the entry's token delta from the first token, and its offset.
 #[inline]
+#[expect(clippy::cast_possible_truncation, reason = "a block is smaller than 4 GiB")]
 pub(crate) fn put_slot(slot: &mut [u8], offset_bits: u8, delta: u64, offset: usize) {
     if offset_bits == 0 {
         slot[..8].copy_from_slice(&delta.to_le_bytes());
@@ -299,6 +301,7 @@ impl<'a> Block<'a> {
     }
 
     /// Returns the number of offset bits per slot, as stored in the header.
+    #[expect(clippy::cast_possible_truncation, reason = "a logarithm is below 256")]
     pub(crate) fn offset_bits(&self) -> u8 {
         self.shape.offset_bits as u8
     }
@@ -317,6 +320,7 @@ impl<'a> Block<'a> {
     /// Returns the token delta and offset of slot `i`. The last slot is a sentinel that marks the end of the
     /// entries.
     #[inline]
+    #[expect(clippy::cast_possible_truncation, reason = "usize has 64 bits")]
     fn slot(&self, i: usize) -> Option<(u64, usize)> {
         let bits = self.shape.offset_bits;
         if bits == 0 {
@@ -370,6 +374,7 @@ impl<'a> Block<'a> {
 
     /// Returns the index of the first entry whose token is at least `token`.
     #[inline]
+    #[expect(clippy::cast_possible_truncation, reason = "usize has 64 bits")]
     pub(crate) fn first_at(&self, token: Token) -> usize {
         let BlockHeader { count, first, slope, offset_bits, .. } = self.shape;
         let Some(delta) = token.0.checked_sub(first) else { return 0 };

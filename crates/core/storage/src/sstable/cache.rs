@@ -118,6 +118,7 @@ pub(crate) struct BlockCache {
 
 impl BlockCache {
     /// Creates a cache with a capacity of `bytes`, for blocks of about `block_bytes`.
+    #[expect(clippy::cast_possible_truncation, reason = "usize has 64 bits")]
     pub(crate) fn new(bytes: u64, block_bytes: usize) -> BlockCache {
         let options = OptionsBuilder::new()
             .shards(16)

@@ -55,6 +55,7 @@ impl CodeSource for SsTable {
         Ok(true)
     }
 
+    #[expect(clippy::cast_possible_truncation, reason = "usize has 64 bits")]
     fn copy_row(
         &self,
         _: &CodeQuery,

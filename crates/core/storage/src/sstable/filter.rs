@@ -32,6 +32,7 @@ impl FilterHash {
 
     /// Selects the cache line from the top bits of the hash.
     #[inline]
+    #[expect(clippy::cast_possible_truncation, reason = "the result is an index")]
     fn line(self, lines: usize) -> usize {
         ((u128::from(self.0) * lines as u128) >> 64) as usize
     }
@@ -58,6 +59,7 @@ pub(crate) struct Filter {
 impl Filter {
     /// Builds a filter for keys whose data blocks occupy `stored` bytes. A false positive costs a disk read,
     /// so larger entries get more bits per key, where the relative overhead is small.
+    #[expect(clippy::cast_possible_truncation, reason = "usize has 64 bits")]
     pub(crate) fn build(hashes: &[FilterHash], stored: u64) -> Filter {
         let keys = hashes.len() as u64;
         let bits = (stored / DATA_TO_FILTER_RATIO * 8 / keys.max(1))

@@ -127,6 +127,7 @@ fn with_valid_checksum(footer: &[u8]) -> Vec<u8> {
 }
 
 /// Corrects the checksum of the part at `offset`, if `bytes` contain it.
+#[expect(clippy::cast_possible_truncation, reason = "usize has 64 bits")]
 fn reseal_part(bytes: &mut [u8], salt: u64, offset: u64, length: u64) {
     let (start, end) = (offset as usize, (offset + length) as usize);
     if let Some(part) = bytes.get_mut(start..end).filter(|part| part.len() >= TRAILER_BYTES) {
@@ -245,6 +246,7 @@ fn collect(cursor: &mut impl Cursor) -> Result<Entries, EngineError> {
 
 /// Extracts valid inputs for [`block`], [`index`], [`filter`], [`part`] and [`footer`] from a valid,
 /// uncompressed SSTable.
+#[expect(clippy::cast_possible_truncation, reason = "usize has 64 bits")]
 pub fn pieces(file: &[u8]) -> Option<[Vec<u8>; 5]> {
     let footer_at = file.len().checked_sub(FOOTER_BYTES)?;
     let footer = Footer::decode(&file[footer_at..], "f", footer_at as u64).ok()?;

@@ -107,6 +107,7 @@ impl Index {
     }
 
     /// Returns `segments` and `shift` for the blocks' first tokens, which must be sorted and non-empty.
+    #[expect(clippy::cast_possible_truncation, reason = "an SSTable has fewer than 2^32 blocks")]
     fn segment_table(first: &[u64]) -> (Vec<u32>, u32) {
         let low = first[0];
         let span = first[first.len() - 1] - low;
@@ -185,6 +186,7 @@ impl Index {
 
     /// Returns the last block that may contain `token`: the last one whose first token is not greater.
     #[inline]
+    #[expect(clippy::cast_possible_truncation, reason = "usize has 64 bits")]
     pub(crate) fn last_of(&self, token: Token) -> Option<usize> {
         let delta = token.0.checked_sub(self.first[0])?;
         let segment = (delta >> self.shift) as usize;

@@ -38,6 +38,7 @@ struct PackedColumns {
 
 impl PackedColumns {
     /// Finds the positions, among the first `width` bytes, at which the rows differ.
+    #[expect(clippy::cast_possible_truncation, reason = "at most FRONT_BYTES_MAX")]
     fn compare<'a>(width: usize, mut rows: impl Iterator<Item = &'a [u8]>) -> PackedColumns {
         let mut columns =
             PackedColumns { width, bytes: [0; FRONT_BYTES_MAX], runs: [(0, 0); RUNS_MAX], count: 0 };
@@ -63,6 +64,7 @@ impl PackedColumns {
     }
 
     /// Encodes the width, the number of runs, their bounds, and the constant bytes outside them.
+    #[expect(clippy::cast_possible_truncation, reason = "at most FRONT_BYTES_MAX")]
     fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&[self.width as u8, self.count as u8]);
         let mut same = 0;

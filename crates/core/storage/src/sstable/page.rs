@@ -137,6 +137,7 @@ impl BlockPageBuilder {
 
     /// Appends the first of an SSTable's `blocks`, and as many more as fit into `bytes`, as they are stored. Returns
     /// the token and key of the last entry.
+    #[expect(clippy::cast_possible_truncation, reason = "usize has 64 bits")]
     pub(crate) fn copy(
         &mut self,
         sstable: &SsTable,

@@ -22,6 +22,7 @@ fn partition_of(key: &[u8], is_range_tombstones: bool) -> &[u8] {
 }
 
 #[inline]
+#[expect(clippy::cast_possible_truncation, reason = "takes the low bits")]
 fn token_hash(secret: PartitionerKey, token: Token) -> FilterHash {
     FilterHash::new(Token(token.0 ^ u128::from_le_bytes(secret.0) as u64))
 }

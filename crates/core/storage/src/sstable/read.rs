@@ -33,6 +33,7 @@ impl SsTable {
 
     /// Like [`SsTable::get_with`], and also passes the block that contains the record.
     #[inline]
+    #[expect(clippy::cast_possible_truncation, reason = "an SSTable has fewer than 2^32 blocks")]
     pub(crate) fn get_with_block<R>(
         &self,
         token: Token,
@@ -120,6 +121,7 @@ impl SsTable {
 
     /// Returns a block if it is in the block cache.
     #[inline]
+    #[expect(clippy::cast_possible_truncation, reason = "an SSTable has fewer than 2^32 blocks")]
     pub(super) fn cached(&self, number: usize, mode: ReadMode) -> Option<Arc<[u8]>> {
         let pins = &self.parts.get()?.pins;
         let number = number as u32;
@@ -170,6 +172,7 @@ impl SsTable {
 
     /// Returns a block that was read from the file, or `None` if the bytes are not a valid block. Inserts it
     /// into the cache if the mode does so (invariant E3).
+    #[expect(clippy::cast_possible_truncation, reason = "an SSTable has fewer than 2^32 blocks")]
     pub(super) fn accept_block(&self, number: usize, block: Arc<[u8]>, mode: ReadMode) -> Option<Arc<[u8]>> {
         Block::parse(&block)?;
         if mode != ReadMode::Background {
@@ -218,6 +221,7 @@ const BUFFER_BYTES_MAX: usize = 1 << 20;
 /// Through the page cache, a block costs whole pages, which must be read from disk, cached a second time and
 /// later reclaimed. When tables are larger than memory, nearly every read pays that cost and few benefit.
 /// Direct I/O reads in disk sectors, which are an eighth of a page on most disks.
+#[expect(clippy::cast_possible_truncation, reason = "usize has 64 bits")]
 fn read_direct<R>(
     file: &dyn FsFile,
     offset: u64,

@@ -114,6 +114,7 @@ impl<T> CallTable<T> {
     }
 }
 
+#[expect(clippy::cast_possible_truncation, reason = "the result is an index")]
 fn index_of(id: u64) -> usize {
     (id & u64::from(u32::MAX)) as usize
 }

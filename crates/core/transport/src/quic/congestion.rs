@@ -180,6 +180,7 @@ impl FarWindow {
     }
 
     /// Returns the window after the round that ends at `now`.
+    #[expect(clippy::cast_possible_truncation, reason = "drops the fraction")]
     fn next_bytes(&self, now: Instant) -> u64 {
         let window = self.bytes;
         let round = &self.round;

@@ -89,6 +89,7 @@ impl OutboundPeer {
         matches!(state.link, OutboundLink::Idle { .. }) && state.calls.len() == 0
     }
 
+    #[expect(clippy::cast_possible_truncation, reason = "the duration fits in 64 bits")]
     pub fn stats(&self) -> PeerStats {
         let state = self.state.lock();
         let connection = match &state.link {

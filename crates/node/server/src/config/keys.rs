@@ -147,6 +147,7 @@ pub(crate) fn reloadable_keys() -> impl Iterator<Item = &'static str> {
 
 /// Returns `config` with the reloadable keys set to the values currently in effect. They are read back from the
 /// components that use them, so a value is shown only once it has been applied.
+#[expect(clippy::cast_possible_truncation, reason = "the duration fits in 64 bits")]
 pub(crate) fn effective_config(node: &Node, mut config: Config) -> Config {
     config.storage.compaction_bytes_per_second = Size(node.store.compaction_rate());
     config.replication.read_timeout_ms = node.main().clients.settings.read_timeout.get().as_millis() as u64;

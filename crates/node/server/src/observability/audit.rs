@@ -225,6 +225,7 @@ impl AuditWriter {
 }
 
 /// Truncates a file after its last line feed, which a crash may not have left at its end. Returns the length.
+#[expect(clippy::cast_possible_truncation, reason = "usize has 64 bits")]
 fn remove_partial_line(file: &dyn FsFile) -> io::Result<u64> {
     let length = file.length()?;
     let mut end = length;

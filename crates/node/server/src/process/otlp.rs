@@ -100,6 +100,7 @@ fn request(batch: &[TracedStatement], view: &View, cluster: &str) -> Value {
     json!({ "resourceSpans": by_host.into_iter().map(resource).collect::<Vec<_>>() })
 }
 
+#[expect(clippy::cast_possible_truncation, reason = "takes the low bits")]
 fn span(traced: &TracedStatement, at: u64, span: &Span, view: &View) -> Value {
     // Span ids must be unique within a trace and non-zero.
     let id = |at: u64| format!("{:016x}", (traced.id as u64) << 16 | (at + 1));

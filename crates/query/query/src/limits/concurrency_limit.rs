@@ -67,6 +67,7 @@ impl ConcurrencyLimit {
     }
 
     /// Returns the number of statements that may execute concurrently.
+    #[expect(clippy::cast_possible_truncation, reason = "drops the fraction")]
     pub fn current(&self) -> usize {
         self.limit as usize
     }

@@ -132,6 +132,7 @@ impl<'a> ResultBuffer<'a> {
 }
 
 /// The sort is stable, so rows that tie stay in the order of their partitions.
+#[expect(clippy::cast_possible_truncation, reason = "usize has 64 bits")]
 fn sort_and_limit(request: &SelectOperation, entries: &mut Vec<SortEntry>) {
     entries.sort_by(|a, b| {
         b.score

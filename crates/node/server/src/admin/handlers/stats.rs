@@ -280,6 +280,7 @@ pub(super) fn read_pool(node: &Node) -> Vec<ReadQueueStats> {
 }
 
 /// Returns the load of each worker. Without its runtime, a worker's busy time is zero.
+#[expect(clippy::cast_possible_truncation, reason = "the duration fits in 64 bits")]
 pub(super) fn workers(node: &Node, runtimes: &[Arc<TokioRuntime>]) -> Vec<WorkerStats> {
     let row = |(number, worker): (usize, &Worker)| {
         let admission = worker.clients.admission.stats();

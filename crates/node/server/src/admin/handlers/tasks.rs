@@ -71,6 +71,7 @@ pub(super) fn make_room<T>(states: &mut BTreeMap<u64, T>, is_running: fn(&T) -> 
 }
 
 /// Estimates the remaining seconds from the average rate so far.
+#[expect(clippy::cast_possible_truncation, reason = "rounded to whole seconds")]
 pub(super) fn eta_s(elapsed: Duration, share: f64) -> Option<u64> {
     (share > 0.0).then(|| (elapsed.as_secs_f64() * (1.0 - share) / share).ceil() as u64)
 }

@@ -227,6 +227,7 @@ fn cells(record: &[u8]) -> u64 {
     cells as u64
 }
 
+#[expect(clippy::cast_possible_truncation, reason = "the result is an index")]
 fn percentiles_of(mut values: Vec<u64>) -> Percentiles {
     values.sort_unstable();
     let at = |share: f64| (values.len().saturating_sub(1) as f64 * share).round() as usize;

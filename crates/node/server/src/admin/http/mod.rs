@@ -207,6 +207,7 @@ async fn execute(
 
 /// Reads a body, and copies each chunk as it arrives. Joining them at the end would block the worker, and need twice the
 /// memory.
+#[expect(clippy::cast_possible_truncation, reason = "usize has 64 bits")]
 async fn read_upload(body: Body) -> Result<Bytes, (StatusCode, String)> {
     let mut bytes = Vec::with_capacity(body.size_hint().lower().min(RECORDS_BYTES_MAX as u64) as usize);
     let mut chunks = body.into_data_stream();
