@@ -84,22 +84,50 @@ impl Mutator {
     }
 }
 
+/// Runs the named target on its inputs and on mutations of them.
+fn replay(name: &str) {
+    let target = TARGETS.iter().find(|target| target.name == name).expect("the target exists");
+    let mut inputs = inputs(target);
+    inputs.push(Vec::new());
+    for input in &inputs {
+        (target.run)(input);
+    }
+
+    let mut mutator = Mutator(0xd0);
+    let slow = SLOW_ROUNDS.iter().find(|(slow, _)| *slow == name);
+    for round in 0..slow.map_or(ROUNDS, |(_, rounds)| *rounds) {
+        let mut input = inputs[mutator.below(inputs.len())].clone();
+        mutator.mutate(&mut input);
+        let run = std::panic::catch_unwind(|| (target.run)(&input));
+        assert!(run.is_ok(), "{name} round {round}: {}", input.escape_ascii());
+    }
+}
+
+/// Defines a test for each named target, and lists the names in `REPLAYED`.
+macro_rules! replay_tests {
+    ($($name:ident)*) => {
+        const REPLAYED: &[&str] = &[$(stringify!($name)),*];
+        $(
+            #[test]
+            fn $name() {
+                replay(stringify!($name));
+            }
+        )*
+    };
+}
+
+replay_tests! {
+    bound_value catalog cell_text client_reply condition hint_segment ingest_batch ingest_pages json_value
+    language layout_chain log_frame log_segment manifest membership_message native_request native_segment
+    nested_value ordered_key page paxos_schedule paxos_state record replica_message sst_block sst_file
+    sst_filter sst_footer sst_index sst_part transport_frame tree_checkpoint watch_changes watch_reply
+    watch_request watch_schedule watch_token
+}
+
 #[test]
-fn decoders_survive_their_corpora_and_mutations() {
+fn every_target_is_replayed() {
     for target in TARGETS {
-        let mut inputs = inputs(target);
-        inputs.push(Vec::new());
-        for input in &inputs {
-            (target.run)(input);
-        }
-        let mut mutator = Mutator(0xd0);
-        let slow = SLOW_ROUNDS.iter().find(|(name, _)| *name == target.name);
-        for round in 0..slow.map_or(ROUNDS, |(_, rounds)| *rounds) {
-            let mut input = inputs[mutator.below(inputs.len())].clone();
-            mutator.mutate(&mut input);
-            let run = std::panic::catch_unwind(|| (target.run)(&input));
-            assert!(run.is_ok(), "{} round {round}: {}", target.name, input.escape_ascii());
-        }
+        assert!(REPLAYED.contains(&target.name), "add {} to `replay_tests!`", target.name);
     }
 }
 
