@@ -91,7 +91,7 @@ impl LocalCluster {
         }
         // The id of a launcher that has been waited for may belong to another process by now.
         if matches!(self.launcher.try_wait(), Ok(None)) {
-            let _ = Command::new("kill").args(["-TERM", &self.launcher.id().to_string()]).status();
+            send_signal(self.launcher.id(), "TERM");
         }
         let deadline = Instant::now() + Duration::from_secs(15);
         while Instant::now() < deadline {
@@ -128,8 +128,7 @@ impl LocalCluster {
 
     /// Sends a signal to node `i`; `name` omits the `SIG` prefix.
     pub fn signal(&self, i: u16, name: &str) {
-        let sent = Command::new("kill").args(["-s", name, &self.pid(i).to_string()]).status();
-        assert!(sent.expect("kill runs").success());
+        assert!(send_signal(self.pid(i), name), "cannot send SIG{name} to node {i}");
     }
 
     /// Kills node `i` with SIGKILL and waits until it has exited.
@@ -342,11 +341,31 @@ impl RawTextConnection {
     }
 }
 
+/// Sends a signal and returns whether that succeeded. Uses the shell's `kill`, because a minimal system has no other.
+fn send_signal(pid: u32, name: &str) -> bool {
+    let sent = Command::new("sh").args(["-c", &format!("kill -s {name} {pid}")]).status();
+    sent.is_ok_and(|status| status.success())
+}
+
 /// Finds the server process whose command line contains this configuration file.
 fn pid_of(config: &Path) -> Option<u32> {
-    let listed =
-        Command::new("ps").args(["-A", "-ww", "-o", "pid=", "-o", "args="]).output().expect("ps runs");
-    let (processes, config) = (String::from_utf8_lossy(&listed.stdout), format!(" {}", config.display()));
-    let line = processes.lines().find(|line| line.contains(" server ") && line.contains(&config))?;
+    let config = format!(" {}", config.display());
+    let line = processes().into_iter().find(|line| line.contains(" server ") && line.contains(&config))?;
     line.split_whitespace().next()?.parse().ok()
+}
+
+/// Returns a line for each process, with its id and its arguments.
+fn processes() -> Vec<String> {
+    // A minimal Linux has no `ps`, and macOS has no /proc.
+    let Ok(entries) = std::fs::read_dir("/proc") else {
+        let listed =
+            Command::new("ps").args(["-A", "-ww", "-o", "pid=", "-o", "args="]).output().expect("ps runs");
+        return String::from_utf8_lossy(&listed.stdout).lines().map(str::to_owned).collect();
+    };
+
+    let describe = |entry: std::fs::DirEntry| {
+        let arguments = std::fs::read_to_string(entry.path().join("cmdline")).ok()?;
+        Some(format!("{} {}", entry.file_name().display(), arguments.replace('\0', " ")))
+    };
+    entries.flatten().filter_map(describe).collect()
 }
