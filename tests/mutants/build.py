@@ -87,6 +87,7 @@ def cargo(crates):
     command = [
         "cargo",
         "build",
+        "--profile=test",
         "--tests",
         "--keep-going",
         "--message-format=json",

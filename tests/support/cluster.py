@@ -60,7 +60,7 @@ def binaries(profile="release"):
     if "DUNLIN_BIN_DIR" not in os.environ:
         targets = ["--workspace", "--bin=dunlin", "--bin=nodetool", "--bin=dunlin-sim"]
         subprocess.run(["cargo", "build", "--locked", f"--profile={profile}", *targets], cwd=ROOT, check=True)
-        os.environ["DUNLIN_BIN_DIR"] = str(ROOT / "target" / ("debug" if profile == "dev" else profile))
+        os.environ["DUNLIN_BIN_DIR"] = str(ROOT / "target" / ("debug" if profile == "test" else profile))
     return Path(os.environ["DUNLIN_BIN_DIR"]).resolve()
 
 

@@ -61,8 +61,10 @@ pub fn in_profile(profile: &str, args: &str) -> Result<PathBuf> {
 /// Returns the directory of [`optimised`] binaries, which have debug assertions, or `DUNLIN_BIN_DIR`.
 pub fn with_assertions() -> Result<PathBuf> {
     prebuilt_or(|| {
-        optimised(&format!("build --locked {TEST_FEATURES} --bin dunlin --bin nodetool --bin dunlin-sim"))
-            .run()?;
+        optimised(&format!(
+            "build --locked --profile test {TEST_FEATURES} --bin dunlin --bin nodetool --bin dunlin-sim"
+        ))
+        .run()?;
         Ok(target_dir().join("debug"))
     })
 }

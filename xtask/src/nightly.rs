@@ -123,7 +123,7 @@ fn clients() -> Result<()> {
 /// Tests the client's example `sqlite_mirror`, which other builds leave out because it compiles SQLite.
 fn sqlite() -> Result<()> {
     build::cargo(
-        "test --workspace --locked --features dunlin-tests/sqlite --test integration sqlite_mirror::",
+        "test --workspace --locked --features dunlin-tests/sqlite --test dynamo sqlite_mirror::",
     )
     .run()
 }

@@ -31,6 +31,8 @@ pub fn command(program: impl AsRef<OsStr>, args: &str) -> Command {
             command.env_remove(name);
         }
     }
+    // Set for rustc in .cargo/config.toml. It would also change the allocator of Cassandra in benchmarks.
+    command.env_remove("MALLOC_CONF");
     command
 }
 

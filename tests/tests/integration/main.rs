@@ -6,7 +6,6 @@ mod admin_tls;
 mod alerts;
 mod audit;
 mod backup;
-mod cluster;
 mod compare_and_set;
 mod data_centers;
 mod differential;

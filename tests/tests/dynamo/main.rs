@@ -1,6 +1,8 @@
 //! End-to-end tests on real node processes: SIGKILL and catch-up through hints at QUORUM, snapshots and
 //! restore, corruption, descriptor limits and malformed input.
 
+#![allow(clippy::disallowed_methods, clippy::unwrap_used, reason = "tests use real time, files and threads")]
+
 mod cart;
 mod estimates;
 #[cfg(feature = "sqlite")]
