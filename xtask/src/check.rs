@@ -1,6 +1,6 @@
 //! The checks to run before every commit.
 
-use crate::build::{TEST_FEATURES, cargo, optimised, target_dir};
+use crate::build::{TEST_FEATURES, cargo, optimised, prebuilt_or, target_dir};
 use crate::process::{RunCommand, command, is_installed, require};
 use crate::steps::StepFilter;
 use anyhow::Result;
@@ -19,13 +19,19 @@ pub(crate) fn run(filter: &StepFilter) -> Result<()> {
     ])
 }
 
-/// Simulates 40 seeds derived from the commit, with the unoptimised build of the tests.
+/// Simulates 100 seeds derived from the commit, with the build of the tests.
 fn seeds() -> Result<()> {
-    cargo(&format!("build --locked {TEST_FEATURES} --bin dunlin-sim")).run()?;
+    let directory = prebuilt_or(|| {
+        cargo(&format!("build --locked --profile test {TEST_FEATURES} --bin dunlin-sim")).run()?;
+        Ok(target_dir().join("debug"))
+    })?;
+
+    // A seed with all kinds of tables takes six times as long as the others.
+    let sweeps = [(10, ""), (30, "--tables paxos"), (30, "--tables watch"), (30, "--tables indexes")];
     let commit = command("git", "rev-parse HEAD").read()?;
-    for tables in ["", "--tables paxos", "--tables watch", "--tables indexes"] {
-        let sweep = format!("sweep --seeds 10 --from-commit {commit} {tables}");
-        command(target_dir().join("debug/dunlin-sim"), &sweep).run()?;
+    for (seeds, tables) in sweeps {
+        let sweep = format!("sweep --seeds {seeds} --from-commit {commit} {tables}");
+        command(directory.join("dunlin-sim"), &sweep).run()?;
     }
     Ok(())
 }
@@ -42,8 +48,13 @@ fn python() -> Result<()> {
     command("ruff", "check").run()
 }
 
+/// Builds the API documentation, and fails on any warning.
 fn docs() -> Result<()> {
+    let sysroot = command("rustc", "--print sysroot").read()?;
     cargo(&format!("doc {TEST_FEATURES} --lib --no-deps --locked --quiet"))
+        // With the two variables that `cargo clippy` sets in the step `lints`, no crate is checked again.
+        .env("RUSTC_WORKSPACE_WRAPPER", format!("{sysroot}/bin/clippy-driver"))
+        .env("CLIPPY_ARGS", "-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__")
         .env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links")
         .run()
 }
