@@ -122,10 +122,8 @@ fn clients() -> Result<()> {
 
 /// Tests the client's example `sqlite_mirror`, which other builds leave out because it compiles SQLite.
 fn sqlite() -> Result<()> {
-    build::cargo(
-        "test --workspace --locked --features dunlin-tests/sqlite --test dynamo sqlite_mirror::",
-    )
-    .run()
+    build::cargo("test --workspace --locked --features dunlin-tests/sqlite --test dynamo sqlite_mirror::")
+        .run()
 }
 
 fn book() -> Result<()> {

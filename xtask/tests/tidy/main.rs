@@ -4,6 +4,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "the rules read the repository")]
 
+mod builds;
 mod cycles;
 mod dependencies;
 mod imports;
