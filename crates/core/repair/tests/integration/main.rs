@@ -303,6 +303,20 @@ fn resync_fails_if_an_owner_is_unreachable() {
 }
 
 #[test]
+fn resync_skips_an_owner_that_the_next_layout_removes() {
+    let mut cluster = RepairTestCluster::new(3, 3);
+    cluster.set_down(2);
+    let current = &cluster.layouts[0];
+    let remaining = current.members.iter().filter(|member| member.host != host(2)).cloned().collect();
+    let next = current.next(3, remaining, vec![host(2)]);
+    cluster.layouts.push(next.into());
+    for node in 0..2 {
+        cluster.refresh_view(node);
+    }
+    assert_eq!(resync(&cluster, 0).peers, 1);
+}
+
+#[test]
 fn resync_skips_an_owner_whose_removal_waits_for_the_current_change() {
     let cluster = RepairTestCluster::new(3, 3);
     cluster.set_down(2);

@@ -312,6 +312,19 @@ mod tests {
     }
 
     #[test]
+    fn frame_whose_end_position_would_overflow_is_rejected() {
+        for (position, is_valid) in [(POSITION_MAX, true), (u64::MAX - 1, false)] {
+            let mut bytes = vec![0; FRAME_HEADER_BYTES];
+            seal(
+                &mut bytes,
+                0,
+                &FrameHeader { segment: 7, position, previous: 9, synced: 3, low: 1, records: 0 },
+            );
+            assert_eq!(LogFrame::parse(&bytes, 0, 7, position).is_some(), is_valid, "{position}");
+        }
+    }
+
+    #[test]
     fn prefix_shared_with_previous_record_is_omitted() {
         let (mut payload, mut writer) = (Vec::new(), PayloadWriter::new());
         writer.put(&mut payload, TableId(1), Token(2), b"key", b"the same, then 1");

@@ -1,6 +1,8 @@
 //! Tests of whole SSTables: every read path returns what was written, and corruption never produces a wrong
 //! result.
 
+use super::block::HEADER_BYTES;
+use super::part::{TRAILER_BYTES, seal_plain};
 use super::writer::SstWriter;
 use super::{
     BlockReadMode, FOOTER_BYTES, SsTable, SstCursor, SstShared, SstStatistics, UnreadableSstRanges, verify,
@@ -10,7 +12,7 @@ use crate::cursor::{Cursor, SeekPosition};
 use crate::error::EngineError;
 use crate::format::{FIRST_FORMAT, FORMAT};
 use crate::fs::memory::FsOperationKind;
-use crate::fs::{Fs, MemFs, OpenMode, read_file};
+use crate::fs::{Fs, MemFs, OpenMode, read_file, replace_file};
 use crate::options::ReadMode;
 use bytes::Bytes;
 use dunlin_testkit::golden;
@@ -279,6 +281,26 @@ fn absent_keys_touch_no_block() {
     let cache = &table.shared.cache;
     assert!(passed == 0 && cache.misses.get() < 40, "{} blocks were read", cache.misses.get());
     assert!(table.shared.filtered.get() > 900);
+}
+
+#[test]
+fn entry_that_extends_into_the_trailer_of_its_block_is_corrupt() {
+    let rows = SstTestRows::from([((Token(0), b"k".to_vec()), record(1, None, Some(&[7; 150])))]);
+    let fs = write(&rows, Compression::None, 256);
+    let table = open(&fs);
+
+    // The second slot, of 8 bytes, marks the end of the only entry. The checksum stays valid.
+    let mut block = table.block(0, ReadMode::Background).unwrap().to_vec();
+    block.truncate(block.len() - TRAILER_BYTES);
+    block[HEADER_BYTES + 8] += 1;
+    let mut sealed = Vec::new();
+    seal_plain(&mut sealed, &block, table.salt(), 0);
+    let mut file = read_file(&fs, PATH).unwrap();
+    file[..sealed.len()].copy_from_slice(&sealed);
+    replace_file(&fs, PATH, &file).unwrap();
+
+    let scanned = scan(&open(&fs), SeekPosition::start_of(Token(0)), Token(u64::MAX), false);
+    assert!(matches!(scanned, Err(EngineError::Corrupt { offset: 0, .. })), "{scanned:?}");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Integration test that a node automatically removes data it no longer owns.
 
 use crate::hub::{Hub, run};
-use crate::support::{config, is_converged, ok, start, until};
+use crate::support::{config, is_converged, ok, start, start_cluster, stop, stop_all, three_disks, until};
 use dunlin_node::Node;
 use dunlin_node::config::Config;
 use dunlin_replication::replica::store::ReplicaStore;
@@ -94,5 +94,22 @@ fn moved_ranges_are_cleaned_up_and_refilled_when_they_return() {
         for node in nodes {
             node.stop().await;
         }
+    });
+}
+
+#[test]
+fn cleanup_continues_after_a_restart() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let mut nodes = start_cluster(&hub, &disks, config_without_repair).await;
+        let table = nodes[0].view().schema.table("dunlin", "kv").expect("the default table").id;
+        write_unowned_record(&nodes[2], table).await;
+        stop(nodes.remove(2)).await;
+
+        // The owners are down in the node's first view, and neither the layout nor the schema changes afterwards.
+        nodes.push(start(&hub, &disks[2], config_without_repair(3), 3));
+        assert_eq!(keys(&nodes[2], table), (0, 1));
+        until("the record is removed", || keys(&nodes[2], table) == (0, 0)).await;
+        stop_all(&nodes).await;
     });
 }

@@ -141,6 +141,15 @@ fn flipped_bit_loses_only_one_frame() {
 }
 
 #[test]
+fn flipped_bit_in_the_version_of_a_segment_is_corruption() {
+    const VERSION_OFFSET: u64 = 12;
+    let (fs, frames) = intact_log();
+    let path = &frames[0].path;
+    assert!(fs.flip_bit(path, VERSION_OFFSET, 6));
+    check_salvaged(&fs, path, &all_but(&frames, |_| false), "version");
+}
+
+#[test]
 fn scrub_handles_corrupt_headers_and_missing_segments() {
     let (fs, frames) = intact_log();
     let paths: Vec<String> = sorted_paths(&frames);

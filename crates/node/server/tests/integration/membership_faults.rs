@@ -1,0 +1,139 @@
+//! Integration tests of faults while a node joins or leaves the cluster.
+
+use crate::hub::{Hub, run};
+use crate::support::{
+    NoNameResolver, address, config, is_converged, ok, sleep, start, start_cluster, start_to_bootstrap, stop,
+    stop_all, three_disks, until,
+};
+use dunlin_node::config::Config;
+use dunlin_testkit::fs::{FsFault, FsOperationKind, MemFs};
+use dunlin_types::TokenRange;
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+/// Returns a configuration with two seeds and two replicas, in which no repair makes up for a lost write.
+fn without_repair(i: u16) -> Config {
+    let mut config = config(i, 2);
+    config.repair.interval_s = 0;
+    config
+}
+
+#[test]
+fn empty_first_seed_waits_for_an_unreachable_cluster() {
+    run(async {
+        let hub = Arc::new(Hub::default());
+        // Node 1 is left out, because the harness forces it to bootstrap.
+        let with_seeds_2_and_3 = |i| {
+            let mut config = config(i, 3);
+            config.cluster.seeds.remove(0);
+            config
+        };
+        let mut nodes = vec![start_to_bootstrap(&hub, with_seeds_2_and_3(3), 3, Arc::new(NoNameResolver))];
+        until("the cluster exists", || is_converged(&nodes, 1)).await;
+
+        hub.cut(address(3), true);
+        nodes.push(start(&hub, &MemFs::new(), with_seeds_2_and_3(2), 2));
+        sleep(Duration::from_secs(40)).await;
+        assert!(nodes[1].view().layouts.is_empty(), "a second cluster was bootstrapped");
+
+        hub.cut(address(3), false);
+        until("both nodes are in one cluster", || is_converged(&nodes, 2)).await;
+        stop_all(&nodes).await;
+    });
+}
+
+/// Adds a node to a member whose `nth` save of the layouts fails, counting from 0. Returns whether there was such a save.
+async fn join_with_a_failed_save(nth: u32) -> bool {
+    let (hub, disks) = (Arc::new(Hub::default()), [MemFs::new()]);
+    let mut nodes = start_cluster(&hub, &disks, without_repair).await;
+
+    let saves = Arc::new(AtomicU32::new(0));
+    let counter = Arc::clone(&saves);
+    disks[0].set_hook(Some(Box::new(move |operation| {
+        let is_save =
+            operation.kind == FsOperationKind::Create && operation.path.starts_with("system/layouts");
+        let fails = is_save && counter.fetch_add(1, Ordering::Relaxed) == nth;
+        fails.then_some(FsFault::Error(ErrorKind::Other))
+    })));
+
+    nodes.push(start(&hub, &MemFs::new(), without_repair(2), 2));
+    until(&format!("the join completes although save {nth} fails"), || is_converged(&nodes, 2)).await;
+    stop_all(&nodes).await;
+    saves.load(Ordering::Relaxed) > nth
+}
+
+#[test]
+fn join_completes_whichever_save_of_the_layouts_fails() {
+    run(async {
+        let mut failed = 0;
+        while join_with_a_failed_save(failed).await {
+            failed += 1;
+        }
+        assert!(failed >= 3, "a member saves at least its acknowledgement, sync and commit");
+    });
+}
+
+#[test]
+fn joining_node_that_loses_data_resynchronises_and_joins() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let mut nodes = start_cluster(&hub, &disks[..2], without_repair).await;
+        let table = nodes[0].view().schema.table("dunlin", "kv").expect("the default table").id;
+
+        // The join cannot complete without streaming.
+        hub.drop_bulk_calls.store(true, Ordering::SeqCst);
+        let joining = start(&hub, &disks[2], without_repair(3), 3);
+        until("the join begins", || {
+            joining.view().layouts.len() == 2 && joining.view().table(table).is_some()
+        })
+        .await;
+        joining.mark_lost(table, &[TokenRange::ALL]).expect("the disk works");
+        hub.drop_bulk_calls.store(false, Ordering::SeqCst);
+
+        nodes.push(joining);
+        until("the join completes", || is_converged(&nodes, 3)).await;
+        assert!(nodes[2].ranges.untrusted().is_empty());
+        stop_all(&nodes).await;
+    });
+}
+
+#[test]
+fn restarted_node_accepts_the_hints_of_a_node_that_has_left() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let mut nodes = start_cluster(&hub, &disks, without_repair).await;
+        let leaving = nodes.remove(2);
+
+        leaving.hints.set_paused(None, true);
+        hub.cut(address(2), true);
+        until("node 2 is marked down", || leaving.view().alive.len() == 2).await;
+        for key in 0..10 {
+            let insert =
+                format!("INSERT INTO dunlin.kv (key, value) VALUES ('{key}', 'v') USING CONSISTENCY ONE");
+            ok(&leaving, &insert).await;
+        }
+        hub.cut(address(2), false);
+        until("node 2 is up", || leaving.view().alive.len() == 3).await;
+
+        leaving.membership.topology().decommission(&[]).await.expect("the decommission is accepted");
+        until("node 3 has left", || nodes.iter().all(|node| node.view().layouts[0].members.len() == 2)).await;
+
+        // Node 2 first hears of node 3 from node 1, as a node that is down, and so removes it from gossip.
+        stop(nodes.remove(1)).await;
+        hub.cut(address(3), true);
+        nodes.push(start(&hub, &disks[1], without_repair(2), 2));
+        until("node 2 is ready", || nodes[1].readiness.not_ready_reason().is_none()).await;
+        hub.cut(address(3), false);
+
+        // While their target is down, the hints would be moved to node 1 instead.
+        until("node 2 is up again", || leaving.view().is_alive(nodes[1].host())).await;
+        assert!(leaving.hints.count() > 0);
+        leaving.hints.set_paused(None, false);
+        until("no hints remain", || leaving.hints.count() == 0).await;
+        assert!(leaving.hints.stats().iter().any(|queue| queue.delivered > 0));
+        leaving.stop().await;
+        stop_all(&nodes).await;
+    });
+}
