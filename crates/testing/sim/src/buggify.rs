@@ -2,7 +2,7 @@
 
 /// Names of all buggify points (hooks that force rare paths) in the production code, so that a report can
 /// list those that never triggered. A name is hashed with the seed to decide whether its point is active, so
-/// renaming a point changes the runs of the regression seeds.
+/// renaming a point changes the run of a seed.
 pub const BUGGIFY_POINTS: [&str; 38] = [
     // Delays acknowledging a new ring layout.
     "acknowledge_late",

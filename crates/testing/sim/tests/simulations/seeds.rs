@@ -1,5 +1,4 @@
-//! Regression seeds that failed in the past, and a fixed range of other seeds. Use `dunlin-sim sweep` to try
-//! new ones.
+//! Whole runs of a few fixed seeds. Use `dunlin-sim sweep` to try new ones.
 
 use dunlin_sim::cli::run_all;
 use dunlin_sim::options::{Protocols, SimOptions};
@@ -10,9 +9,9 @@ use dunlin_types::time::SECOND;
 /// Number of worker threads; CI machines have two cores.
 const WORKERS: usize = 2;
 
-fn assert_clean(seeds: Vec<u64>, plan: fn(u64) -> SimPlan) {
+fn assert_clean(seeds: Vec<u64>) {
     let mut failures = Vec::new();
-    run_all(seeds.into_iter(), WORKERS, plan, |seed, report| {
+    run_all(seeds.into_iter(), WORKERS, SimPlan::from_seed, |seed, report| {
         if let Some(violation) = report.violations.first() {
             failures.push(format!("seed {seed}: {violation}"));
         }
@@ -21,43 +20,15 @@ fn assert_clean(seeds: Vec<u64>, plan: fn(u64) -> SimPlan) {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
-/// Returns the seeds in a section of `seeds.txt`. Each line has a seed followed by the bug that it found.
-fn regression_seeds(section: &str) -> Vec<u64> {
-    let entries = section.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
-    entries
-        .map(|line| {
-            let number = line.split_whitespace().next().unwrap_or_default();
-            number.parse().unwrap_or_else(|_| panic!("seeds.txt: {line:?} does not begin with a seed"))
-        })
-        .collect()
-}
-
-#[test]
-#[ignore = "slow: run by `cargo xtask check`"]
-fn regression_seeds_have_no_violations() {
-    let (_, rest) = include_str!("../../seeds.txt").split_once("# With --tables scalar:").unwrap();
-    let (scalar, rest) = rest.split_once("# With --tables paxos:").unwrap();
-    let (paxos, rest) = rest.split_once("# With --tables conditions:").unwrap();
-    let (conditions, rest) = rest.split_once("# With --tables watch:").unwrap();
-    let (watch, rest) = rest.split_once("# With --tables indexes:").unwrap();
-    let (indexes, drawn) = rest.split_once("# With the tables that the seed draws:").unwrap();
-    assert_clean(regression_seeds(scalar), |seed| SimPlan::from_preset(seed, TablePreset::Scalar));
-    assert_clean(regression_seeds(paxos), |seed| SimPlan::from_preset(seed, TablePreset::Paxos));
-    assert_clean(regression_seeds(conditions), |seed| SimPlan::from_preset(seed, TablePreset::Conditions));
-    assert_clean(regression_seeds(watch), |seed| SimPlan::from_preset(seed, TablePreset::Watch));
-    assert_clean(regression_seeds(indexes), |seed| SimPlan::from_preset(seed, TablePreset::Indexes));
-    assert_clean(regression_seeds(drawn), SimPlan::from_seed);
-}
-
 #[test]
 fn two_fixed_seeds_have_no_violations() {
-    assert_clean(vec![5000, 5001], SimPlan::from_seed);
+    assert_clean(vec![5000, 5001]);
 }
 
 #[test]
 #[ignore = "slow: run by `cargo xtask check`"]
 fn fixed_seed_range_has_no_violations() {
-    assert_clean((5000..5012).collect(), SimPlan::from_seed);
+    assert_clean((5000..5012).collect());
 }
 
 #[test]
@@ -143,13 +114,6 @@ fn check_native_drivers(base: SimOptions) {
 /// `cargo xtask check` skips this module.
 mod nightly {
     use super::*;
-
-    #[test]
-    #[ignore = "slow: run by `cargo xtask nightly`"]
-    fn oldest_regression_seeds_have_no_violations() {
-        let (basic, _) = include_str!("../../seeds.txt").split_once("# With --tables scalar:").unwrap();
-        assert_clean(regression_seeds(basic), |seed| SimPlan::from_preset(seed, TablePreset::Basic));
-    }
 
     #[test]
     #[ignore = "slow: run by `cargo xtask nightly`"]

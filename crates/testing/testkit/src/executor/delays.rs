@@ -39,7 +39,7 @@ pub enum RandomStream {
 
 impl From<RandomStream> for u64 {
     fn from(stream: RandomStream) -> u64 {
-        // The simulator's regression seeds depend on these numbers, and its own streams use the others.
+        // The simulator's own streams use the other numbers.
         let (kind, number) = match stream {
             RandomStream::Schedule => (2, 0),
             RandomStream::Network => (3, 0),
