@@ -197,7 +197,10 @@ fn hint_seeds() -> Vec<Vec<u8>> {
     let mut segment = header(HostId([1; 16])).to_vec();
     let at = KeyAddress { table: TableId(3), token: Token(9), key: Key::new("key").expect("a short key") };
     for record in records() {
-        put_frame(&mut segment, &Hint { created: Micros(5), epoch: 0, at: at.clone(), record });
+        put_frame(
+            &mut segment,
+            &Hint { created: Micros(5), marks: Default::default(), at: at.clone(), record },
+        );
     }
     vec![segment.clone(), segment[HEADER_BYTES + 8..].to_vec()]
 }

@@ -61,6 +61,7 @@ pub(crate) fn run(args: &NightlyArgs) -> Result<()> {
         ("determinism", &determinism),
         ("planted", &|| simulate(args, "planted", args.planted_seeds)),
         ("simulation", &|| simulate(args, "sweep", args.seeds)),
+        ("simulation-shipped", &|| simulate(args, "sweep --shipped-times", args.seeds / 5)),
         ("simulation-paxos", &|| simulate(args, "sweep --tables paxos", args.seeds / 5)),
         ("simulation-watch", &|| simulate(args, "sweep --tables watch", args.seeds / 5)),
         ("simulation-indexes", &|| simulate(args, "sweep --tables indexes", args.seeds / 5)),
@@ -234,7 +235,8 @@ fn simulate(args: &NightlyArgs, subcommand: &str, seeds: u64) -> Result<()> {
     let jobs = args.jobs.unwrap_or(std::thread::available_parallelism()?.get());
     let date = command("date", "-u +%FT%H%M%S").read()?;
     let commit = command("git", "describe --always --dirty").read()?;
-    let report = output.join(format!("{date}-{}.txt", subcommand.replace(" --tables ", "-")));
+    let report =
+        output.join(format!("{date}-{}.txt", subcommand.replace(" --tables ", "-").replace(" --", "-")));
     println!("the report, with the commands that replay failures, is written to {}", report.display());
     let result =
         command(simulator, &format!("{subcommand} --start {first_seed} --seeds {seeds} --jobs {jobs}"))

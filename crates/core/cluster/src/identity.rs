@@ -6,7 +6,8 @@
 use dunlin_storage::format::{self, FORMAT, UnsupportedFormat};
 use dunlin_storage::fs::{Fs, LockGuard, OpenMode, read_file, replace_file};
 use dunlin_storage::snapshot::RESTORED;
-use dunlin_types::runtime::{CLOCK_ERROR_MAX, Runtime};
+use dunlin_types::cluster_time::TimeBounds;
+use dunlin_types::runtime::Runtime;
 use dunlin_types::{Actor, ClusterId, Generation, HostId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -133,7 +134,7 @@ impl Identity {
         let rolled_back = exists(&*fs, RESTORED).map_err(|e| io_error(dir, RESTORED, e))?;
         let skipped = if rolled_back { RESTORE_SKIPS } else { 0 };
         let now_s = runtime.wall().0 / 1_000_000;
-        let generation = if previous > now_s + CLOCK_ERROR_MAX.as_secs() {
+        let generation = if previous > now_s + TimeBounds::default().clock_error.as_secs() {
             previous + 1 + runtime.below(GENERATION_CHOICES) + skipped * GENERATION_CHOICES
         } else {
             // Seconds since 1970 as a lower bound keep generations increasing even after a rollback.

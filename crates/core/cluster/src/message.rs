@@ -7,7 +7,7 @@ use dunlin_gossip::{Ack, Delta, Syn, SynAck};
 use dunlin_paxos::Ballot;
 use dunlin_ring::LayoutChain;
 use dunlin_transport::codec;
-use dunlin_types::runtime::ClockEpoch;
+use dunlin_types::cluster_time::TimeMarks;
 use dunlin_types::schema::{Schema, SchemaStamp};
 use dunlin_types::{ClusterId, HostId, Micros};
 use serde::{Deserialize, Serialize};
@@ -49,12 +49,10 @@ pub enum MembershipMessage {
 pub struct ClockSample {
     /// Its uncorrected wall clock.
     pub wall: Micros,
-    /// Its confirmed time without any recent forward step; `None` if it has none yet, or holds no step.
+    /// Its confirmed time without any recent forward step; `None` if it has none yet.
     pub lowest: Option<Micros>,
-    /// The latest epoch that it knows.
-    pub epoch: ClockEpoch,
-    /// Its [`highest_steady`](dunlin_types::runtime::Clock::highest_steady) time.
-    pub highest_steady: Micros,
+    /// The marks of the steady time that it knows.
+    pub marks: TimeMarks,
 }
 
 /// Payload of [`MembershipMessage::History`], the handshake that detects a rollback.

@@ -1,6 +1,6 @@
 //! The files in which the state of the ranges is saved (`docs/internals/formats.md`). Every function blocks on disk I/O.
 
-use super::horizon::{CommonRestores, LoweredHorizons};
+use super::horizon::CommonRestores;
 use dunlin_storage::fs::Fs;
 use dunlin_storage::snapshot::{RESTORED, restore_times};
 use dunlin_storage::state_file::StateFile;
@@ -69,10 +69,9 @@ pub struct VnodeRepairRecord {
     pub with: Vec<(HostId, Micros)>,
     /// Purge horizon: tombstones written before it may have been purged.
     pub horizon: Micros,
-    /// Horizons that were lowered because they lay in the future; normally none.
-    pub lowered: LoweredHorizons,
-    /// The epochs of the clocks to which these times belong.
-    pub epochs: VnodeEpochs,
+    /// Highest horizon that a reset has lowered; normally zero.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub before_reset: Micros,
 }
 
 impl VnodeRepairRecord {
@@ -109,16 +108,6 @@ impl VnodeRepairRecord {
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
-}
-
-/// Relation of a vnode's times to the steps back of the clocks, which begin the numbered epochs.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
-pub struct VnodeEpochs {
-    /// Epoch for which the horizon was last corrected.
-    pub current: u64,
-    /// Whether the replica missed the start of an epoch that lowered its horizon, and no repair has followed. It may
-    /// lack all the writes since.
-    pub is_unrepaired: bool,
 }
 
 /// One of the files. They may be written in any order, but only one at a time.

@@ -30,7 +30,7 @@ mod vnode;
 pub use backdated::BackdatedWrite;
 pub use files::{
     FileContent, HORIZONS_FILE, HeldRanges, LastRun, LostRanges, RANGE_FILES, RangeFile, RangesByTable,
-    RepairRecords, RestoreTimes, StoredRanges, VnodeEpochs, VnodeRepairRecord,
+    RepairRecords, RestoreTimes, StoredRanges, VnodeRepairRecord,
 };
 pub use shared::{OnPurgeLimits, Ranges};
 pub use states::{RangeEffects, RangeEvent, RangeStates};

@@ -6,8 +6,9 @@
 //! 2. no unfinished Paxos change is older than T (the same function),
 //! 3. the vnode has been repaired with every other owner since T (the same function, and again `allow`),
 //! 4. the replica has lost no data in the vnode (`allow`, `invalidate`),
-//! 5. a purge horizon of at least T is on disk (`VnodeState::limit`), and
-//! 6. condition 3 has held for the purge margin, so that no earlier copy of a deleted value is in flight (`pass_margin`).
+//! 5. a purge horizon of at least T is on disk (`VnodeState::limit`),
+//! 6. condition 3 has held for the purge margin, so that no earlier copy of a deleted value is in flight (`pass_margin`),
+//! 7. and T is not before the last step back of the clocks ([`Steady::cutoff`]).
 //!
 //! The *repair time* with a peer guarantees: *for every local tombstone written before that time, the peer has the
 //! tombstone too, or has no data for its key*. A completed exchange establishes that for its start time. Pairwise
@@ -23,16 +24,15 @@
 //! ever had. Exchanges ignore records deleted before it, and a replica that lost data uses the horizons of the
 //! others to work out what has been deleted.
 //!
-//! A horizon that was set before the clocks stepped back would cover later writes, so it is lowered to the time of the
-//! step. The *floor* of a vnode is the highest horizon that it has ever had. In a Paxos table it is the ballot floor.
+//! A horizon never falls by itself, whatever the clocks do (`docs/internals/decisions/time.md`). Only an operator resets
+//! it. The *floor* of a vnode is the highest horizon that it has ever had. In a Paxos table it is the ballot floor.
 
 use super::exchanges::RepairTimes;
-use super::files::{RepairRecords, SaveStatus, VnodeEpochs, VnodeRepairRecord};
-use super::horizon::{CopiedRecord, CopyRejection, DeferredWrite, LoweredHorizons, PurgeTime, Purged};
-use dunlin_types::runtime::is_far_ahead;
+use super::files::{RepairRecords, SaveStatus, VnodeRepairRecord};
+use super::horizon::{PurgeTime, Purged};
+use dunlin_types::cluster_time::Steady;
 use dunlin_types::{Hlc, HostId, Micros, TableId, Token, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 
 pub use super::exchanges::{ExchangeId, ExchangeRole};
 pub use super::vnode::{OwnedVnode, VnodeRepairStatus};
@@ -52,39 +52,31 @@ struct VnodeState {
     running: Vec<(ExchangeId, Micros)>,
     /// Repair time with all other owners, as it was one to two margins ago and when the last margin passed.
     settled: [Micros; 2],
-    /// Time that meets conditions 1 to 4 of the rule.
+    /// Time that meets all conditions of the rule but the fifth.
     allowed: Micros,
-    /// Time at which the last exchange ended, or the node started.
-    proved_at: Micros,
-    /// `proved_at` when tombstones were last released for purging, or lost. A peer may have lacked them until then.
-    stale_before: Micros,
     horizon: Micros,
     /// Horizon in the last write of the file that has begun.
     saving: Micros,
     /// Horizon in the last write of the file that has succeeded.
     saved: Micros,
-    /// Horizons that were lowered, here or on a replica from which the data came.
-    lowered: LoweredHorizons,
-    lowered_status: SaveStatus,
-    epochs: VnodeEpochs,
+    /// Highest horizon that a reset has lowered, here or on a replica from which the data came.
+    before_reset: Micros,
+    floor_status: SaveStatus,
 }
 
 impl VnodeState {
-    fn new(range: TokenRange, epoch: u64) -> VnodeState {
+    fn new(range: TokenRange) -> VnodeState {
         VnodeState {
             range,
             repair_times: RepairTimes::default(),
             running: Vec::new(),
             settled: [Micros(0); 2],
             allowed: Micros(0),
-            proved_at: Micros(0),
-            stale_before: Micros(0),
             horizon: Micros(0),
             saving: Micros(0),
             saved: Micros(0),
-            lowered: LoweredHorizons::default(),
-            lowered_status: SaveStatus::Saved,
-            epochs: VnodeEpochs { current: epoch, ..VnodeEpochs::default() },
+            before_reset: Micros(0),
+            floor_status: SaveStatus::Saved,
         }
     }
 
@@ -106,12 +98,12 @@ impl VnodeState {
     }
 
     fn floor(&self) -> Micros {
-        self.horizon.max(self.lowered.highest())
+        self.horizon.max(self.before_reset)
     }
 
-    fn set_lowered(&mut self, lowered: LoweredHorizons) {
-        self.lowered = lowered;
-        self.lowered_status = SaveStatus::Unsaved;
+    fn raise_floor(&mut self, floor: Micros) {
+        self.before_reset = self.before_reset.max(floor);
+        self.floor_status = SaveStatus::Unsaved;
     }
 
     fn invalidate(&mut self) {
@@ -120,44 +112,15 @@ impl VnodeState {
         self.running.clear();
         self.settled = [Micros(0); 2];
         self.allowed = Micros(0);
-        self.mark_copies_stale();
     }
 
-    fn mark_copies_stale(&mut self) {
-        self.stale_before = self.proved_at;
-    }
-
-    /// Corrects the times that a wrong clock has set, and returns whether the horizon has changed.
-    fn see_time(&mut self, time: PurgeTime) -> bool {
-        // Invariant T3: the horizon stays before all writes since the steps, however long this node has been away.
-        let mut is_lowered = false;
-        for (epoch, start) in time.epoch.starts_after(self.epochs.current) {
-            if self.step_back(PurgeTime { now: start, ..time }, epoch) {
-                self.epochs.is_unrepaired |= is_far_ahead(time.now, start);
-                is_lowered = true;
-            }
-        }
-        self.epochs.current = self.epochs.current.max(time.epoch.number);
-        // A small step begins no epoch, so only the next one is known to follow it.
-        let is_lowered_again = self.step_back(time, self.epochs.current.saturating_add(1));
-        is_lowered || is_lowered_again
-    }
-
-    /// Discards or lowers the times that are too late for `time`, and returns whether the horizon was among them.
-    /// `epoch` is the first that follows the step.
-    fn step_back(&mut self, time: PurgeTime, epoch: u64) -> bool {
-        self.repair_times.retain(|_, at| !time.is_future(at));
-        self.running.retain(|(_, at)| !time.is_future(*at));
-        let (is_too_late, settled) = (time.is_too_late(self.horizon_to_save()), time.settled());
-        if is_too_late {
-            self.set_lowered(self.lowered.with(epoch, self.horizon_to_save()));
-            // No lower, because what was written before the clocks went ahead may have been deleted and purged.
-            self.horizon = settled;
-            self.saving = self.saving.min(settled);
-            self.saved = self.saved.min(settled);
-            self.invalidate();
-        }
-        is_too_late
+    /// Lowers the horizon. Nothing more is purged until the vnode has been repaired again.
+    fn reset(&mut self, horizon: Micros) {
+        self.raise_floor(self.horizon_to_save());
+        self.horizon = horizon;
+        self.saving = self.saving.min(horizon);
+        self.saved = self.saved.min(horizon);
+        self.invalidate();
     }
 }
 
@@ -172,10 +135,6 @@ pub(super) struct PurgeState {
     pub(super) latest: Micros,
     /// Upper bound of all horizons.
     pub(super) highest: Micros,
-    /// Highest floor of any vnode.
-    pub(super) highest_floor: Micros,
-    /// Number of the latest epoch of the clocks that is known, in which new vnodes start.
-    epoch: u64,
     pub(super) status: SaveStatus,
 }
 
@@ -184,51 +143,40 @@ impl PurgeState {
         let mut state = PurgeState::default();
         for (table, records) in records {
             let records = records.into_iter().flat_map(VnodeRepairRecord::split);
-            for VnodeRepairRecord { range, with, horizon, lowered, epochs, .. } in records {
-                state.epoch = state.epoch.max(epochs.current);
+            for VnodeRepairRecord { range, with, horizon, before_reset, .. } in records {
                 state.latest = with.iter().map(|(_, time)| *time).fold(state.latest, Micros::max);
                 state.highest = state.highest.max(horizon);
                 let Some(vnode) = state.entry(table, range) else { continue };
-                with.into_iter().for_each(|(peer, time)| vnode.repair_times.raise(peer, time));
+                for (peer, time) in with {
+                    vnode.repair_times.raise(peer, time);
+                }
                 [vnode.horizon, vnode.saving, vnode.saved] = [vnode.horizon.max(horizon); 3];
-                vnode.lowered = lowered;
-                vnode.epochs = epochs;
+                vnode.before_reset = before_reset;
             }
         }
-        state.highest_floor = state.max_of(VnodeState::floor);
         state
     }
 
-    pub(super) fn set_start_time(&mut self, now: Micros) {
-        for vnode in self.tables.values_mut().flat_map(BTreeMap::values_mut) {
-            vnode.proved_at = now;
-            vnode.mark_copies_stale();
-        }
-    }
-
-    /// Raises the time that meets conditions 1 to 4 to `before`, as far as the vnode's repair times still permit.
+    /// Raises a vnode's allowed time to `before`, as far as the vnode's repair times still permit.
     pub(super) fn allow(
         &mut self,
         table: TableId,
         owned: &OwnedVnode,
-        before: Micros,
+        before: Steady,
         is_trusted: bool,
     ) -> bool {
         // Checked again: a late tombstone or a loss may have come since `before` was computed.
         let repaired_at = self.repaired_at(table, owned.range, &owned.peers).ok().filter(|_| is_trusted);
-        let Some(allowed) = repaired_at.map(|repaired_at| repaired_at.min(before)) else { return false };
+        let Some(repaired_at) = repaired_at else { return false };
+        let allowed = before.at_most(repaired_at).cutoff();
+
         self.latest = self.latest.max(allowed);
         self.highest = self.highest.max(allowed);
         let Some(vnode) = self.entry(table, owned.range) else { return false };
-        if allowed > vnode.allowed {
-            vnode.mark_copies_stale();
-        }
         let has_risen = vnode.raise(|vnode| vnode.allowed = vnode.allowed.max(allowed));
-        let floor = vnode.floor();
         if vnode.allowed > vnode.saving {
             self.status = SaveStatus::Unsaved;
         }
-        self.highest_floor = self.highest_floor.max(floor);
         has_risen
     }
 
@@ -260,25 +208,14 @@ impl PurgeState {
         vnode.running.push((exchange, now));
     }
 
-    pub(super) fn end_exchange(
-        &mut self,
-        table: TableId,
-        range: TokenRange,
-        exchange: ExchangeId,
-        now: Micros,
-    ) {
+    pub(super) fn end_exchange(&mut self, table: TableId, range: TokenRange, exchange: ExchangeId) {
         let Some(vnode) = self.overlapping(table, range).find(|vnode| vnode.range == range) else { return };
         let Some(at) = vnode.running.iter().position(|(running, _)| *running == exchange) else { return };
         // The stored start time is used because a late tombstone may have lowered it during the exchange.
         let (_, since) = vnode.running.swap_remove(at);
-        vnode.epochs.is_unrepaired = false;
-        vnode.proved_at = now;
         // Exchanges in the two roles may overlap, and the one that started earlier may end later.
         vnode.repair_times.raise(exchange.peer, since);
-        debug_assert!(
-            since <= self.latest,
-            "invariant R8: a tombstone before a repair time must count as late"
-        );
+        assert!(since <= self.latest, "invariant R8: a tombstone before a repair time must count as late");
     }
 
     /// Invariant R8: lowers all times of the token's vnode to the write time of a late tombstone.
@@ -289,7 +226,10 @@ impl PurgeState {
         // A running exchange may already have read past this key, so it proves nothing for the tombstone.
         let running = vnode.running.iter_mut().map(|(_, since)| since);
         let times = vnode.repair_times.times_mut().chain(running).chain(&mut vnode.settled);
-        times.for_each(|time| *time = written.min(*time));
+        for time in times {
+            *time = written.min(*time);
+        }
+
         let is_lowered = written < vnode.limit();
         vnode.allowed = vnode.allowed.min(written);
         is_lowered
@@ -313,54 +253,41 @@ impl PurgeState {
         {
             vnode.horizon = horizon;
             self.highest = self.highest.max(horizon);
-            self.highest_floor = self.highest_floor.max(horizon);
             self.status = SaveStatus::Unsaved;
         }
     }
 
-    pub(super) fn inherit_floor(&mut self, table: TableId, range: TokenRange, lowered: LoweredHorizons) {
-        let own = self.get(table, range).map(|vnode| vnode.lowered).unwrap_or_default();
-        let all = own.union(lowered);
-        if all != own
+    pub(super) fn inherit_floor(&mut self, table: TableId, range: TokenRange, floor: Micros) {
+        if floor > self.floor(table, range)
             && let Some(vnode) = self.entry(table, range)
         {
-            vnode.set_lowered(all);
-            self.highest_floor = self.highest_floor.max(all.highest());
+            vnode.raise_floor(floor);
             self.status = SaveStatus::Unsaved;
         }
     }
 
-    pub(super) fn see_epoch(&mut self, epoch: u64) {
-        self.epoch = self.epoch.max(epoch);
+    /// Discards the repair times that clocks have set while they were ahead, so that those vnodes are repaired again.
+    pub(super) fn discard_future_repairs(&mut self, table: TableId, time: PurgeTime) {
+        if !time.is_future(self.latest) {
+            return;
+        }
+        for vnode in self.overlapping(table, TokenRange::ALL) {
+            vnode.repair_times.retain(|_, at| !time.is_future(at));
+            vnode.running.retain(|(_, at)| !time.is_future(*at));
+        }
     }
 
-    /// Corrects the horizons and repair times of the vnodes that overlap `range`, if a wrong clock has set them. Does
-    /// nothing while a horizon lies in the future, which needs [`PurgeState::correct`].
-    pub(super) fn see_time(&mut self, table: TableId, range: TokenRange, time: PurgeTime) -> bool {
-        self.see_epoch(time.epoch.number);
-        if time.is_future(self.highest) {
-            return false;
-        }
-        let has_changed =
-            self.overlapping(table, range).map(|vnode| vnode.see_time(time)).max() == Some(true);
-        if has_changed {
-            self.note_changed_horizons();
-        }
-        has_changed
-    }
-
-    /// Lowers all horizons that are too late for `time` or for the start of its epoch.
-    pub(super) fn correct(&mut self, time: PurgeTime) {
+    /// Lowers the horizons that `time` is behind. Invariant T3: nothing else lowers a horizon.
+    pub(super) fn reset(&mut self, time: PurgeTime) {
         for vnode in self.tables.values_mut().flat_map(BTreeMap::values_mut) {
-            vnode.see_time(time);
+            if time.is_behind(vnode.horizon_to_save()) {
+                // No lower, because what was written before the clocks went ahead may have been deleted and purged.
+                vnode.reset(time.horizon_max());
+            }
         }
-        self.see_epoch(time.epoch.number);
-        self.note_changed_horizons();
-    }
 
-    fn note_changed_horizons(&mut self) {
-        self.highest = self.max_of(VnodeState::horizon_to_save);
-        self.highest_floor = self.max_of(VnodeState::floor);
+        let vnodes = self.tables.values().flat_map(BTreeMap::values);
+        self.highest = vnodes.map(VnodeState::horizon_to_save).max().unwrap_or_default();
         self.status = SaveStatus::Unsaved;
     }
 
@@ -372,7 +299,6 @@ impl PurgeState {
         is_member: &dyn Fn(&HostId) -> bool,
     ) -> bool {
         let Some(vnodes) = self.tables.get_mut(&table) else { return false };
-        let count_before = self.vnode_count;
         let mut had_limit = false;
         vnodes.retain(|_, vnode| {
             vnode.repair_times.retain(|peer, _| is_member(peer));
@@ -386,20 +312,16 @@ impl PurgeState {
         if vnodes.is_empty() {
             self.tables.remove(&table);
         }
-        if self.vnode_count < count_before {
-            self.highest_floor = self.max_of(VnodeState::floor);
-        }
         had_limit
     }
 
     /// Returns the horizons to write.
     pub(super) fn begin_save(&mut self) -> RepairRecords {
-        debug_assert_eq!(self.highest_floor, self.max_of(VnodeState::floor));
         self.status.begin();
         for vnode in self.tables.values_mut().flat_map(BTreeMap::values_mut) {
             vnode.saving = vnode.horizon_to_save();
-            vnode.lowered_status.begin();
-            debug_assert!(vnode.saving >= vnode.saved, "invariant R13: the horizon on disk covers the limit");
+            vnode.floor_status.begin();
+            assert!(vnode.saving >= vnode.saved, "invariant R13: the horizon on disk covers the limit");
         }
         // Repair times are left out while the node runs, because a crash would invalidate them.
         self.records(false)
@@ -412,9 +334,8 @@ impl PurgeState {
         for (table, vnodes) in &mut self.tables {
             let mut has_risen = false;
             for vnode in vnodes.values_mut() {
-                vnode.lowered_status.end();
+                vnode.floor_status.end();
                 has_risen |= vnode.raise(|vnode| vnode.saved = vnode.saving);
-                self.highest_floor = self.highest_floor.max(vnode.floor());
             }
             risen.extend(has_risen.then_some(*table));
         }
@@ -428,8 +349,7 @@ impl PurgeState {
             more: 0,
             with: if with_times { vnode.repair_times.to_vec() } else { Vec::new() },
             horizon: vnode.horizon_to_save(),
-            lowered: vnode.lowered,
-            epochs: vnode.epochs,
+            before_reset: vnode.before_reset,
         };
         let of_table = |table: TableId| -> Vec<VnodeRepairRecord> {
             let records = self.vnodes(table).map(record);
@@ -440,7 +360,7 @@ impl PurgeState {
 
     pub(super) fn are_horizons_saved(&self, table: TableId) -> bool {
         self.vnodes(table)
-            .all(|vnode| vnode.horizon <= vnode.saved && vnode.lowered_status == SaveStatus::Saved)
+            .all(|vnode| vnode.horizon <= vnode.saved && vnode.floor_status == SaveStatus::Saved)
     }
 
     pub(super) fn limits(&self, table: TableId) -> PurgeLimits {
@@ -449,10 +369,7 @@ impl PurgeState {
                 vnode.limit() <= vnode.horizon,
                 "invariant R13: a purge limit must not exceed the horizon"
             );
-            debug_assert!(
-                vnode.limit() <= self.latest,
-                "invariant S5: a late tombstone must lower the limit"
-            );
+            assert!(vnode.limit() <= self.latest, "invariant S5: a late tombstone must lower the limit");
             (vnode.range, vnode.limit())
         };
         self.vnodes(table).map(limit).filter(|(_, limit)| *limit > Micros(0)).collect()
@@ -488,56 +405,17 @@ impl PurgeState {
         self.vnodes(table).map(|vnode| vnode.horizon).max().unwrap_or_default()
     }
 
-    pub(super) fn latest_floor_in(&self, table: TableId, period: Range<Micros>) -> Micros {
-        let floors = self.vnodes(table).map(VnodeState::floor);
-        floors.filter(|floor| period.contains(floor)).max().unwrap_or_default()
-    }
-
     pub(super) fn floor(&self, table: TableId, range: TokenRange) -> Micros {
         self.get(table, range).map_or(Micros(0), VnodeState::floor)
     }
 
-    /// Returns whether a tombstone that deletes the write may have been purged, or may be soon.
-    pub(super) fn may_have_purged(&self, table: TableId, write: DeferredWrite, time: PurgeTime) -> bool {
-        let deleted = write.deleted_from(time);
-        self.containing(table, write.token).is_some_and(|vnode| {
-            let is_below_floor = if write.epoch < time.epoch.number {
-                let mut lowered = vnode.lowered.since(write.epoch);
-                lowered.any(|(end, horizon)| write.deleted_before_epoch(end, time) < horizon)
-            } else {
-                // Only its date can show a step that began no epoch, or whose record every node has lost.
-                time.is_future(deleted) && deleted < vnode.lowered.highest()
-            };
-            deleted < vnode.horizon_to_save() || is_below_floor
-        })
+    /// Returns whether a tombstone of this date may have been purged, or may be soon.
+    pub(super) fn is_before_horizon(&self, table: TableId, token: Token, date: Micros) -> bool {
+        self.containing(table, token).is_some_and(|vnode| date < vnode.horizon_to_save())
     }
 
-    pub(super) fn is_outdated(&self, table: TableId, token: Token, made: Micros, now: Micros) -> bool {
-        let horizon = self.containing(table, token).map_or(Micros(0), VnodeState::horizon_to_save);
-        made < horizon && horizon <= now
-    }
-
-    pub(super) fn check_copy(&self, id: TableId, copy: CopiedRecord, now: Micros) -> Option<CopyRejection> {
-        if self.is_outdated(id, copy.token, copy.read_at, now) {
-            return Some(CopyRejection::Outdated);
-        }
-        let vnode = self.containing(id, copy.token)?;
-        let was_read_before = copy.read_at < vnode.stale_before && vnode.stale_before <= now;
-        (was_read_before && copy.written? < vnode.horizon_to_save()).then_some(CopyRejection::Stale)
-    }
-
-    fn max_of(&self, time: fn(&VnodeState) -> Micros) -> Micros {
-        self.tables.values().flat_map(BTreeMap::values).map(time).max().unwrap_or_default()
-    }
-
-    pub(super) fn purged(&self, table: TableId, range: TokenRange, peer: HostId, time: PurgeTime) -> Purged {
-        let Some(vnode) = self.get(table, range) else { return Purged::default() };
-        let (horizon, floor) = (vnode.horizon, vnode.floor());
-        // Below a floor in the future there are new writes too. Only those that a repair has covered must be here.
-        let repaired = vnode.repair_times.get(peer).map_or(Micros(0), |at| at.before(time.margin));
-        let is_passed = floor <= time.settled() && !vnode.epochs.is_unrepaired;
-        let deleted_before = if is_passed { floor } else { horizon.max(repaired).min(floor) };
-        Purged { horizon, deleted_before, floor, lowered: vnode.lowered }
+    pub(super) fn purged(&self, table: TableId, range: TokenRange) -> Purged {
+        Purged { horizon: self.horizon(table, range), floor: self.floor(table, range) }
     }
 
     pub(super) fn tables(&self) -> impl Iterator<Item = TableId> {
@@ -570,7 +448,7 @@ impl PurgeState {
         }
         let vnode = self.tables.entry(table).or_default().entry(range.first).or_insert_with(|| {
             self.vnode_count += 1;
-            VnodeState::new(range, self.epoch)
+            VnodeState::new(range)
         });
         // An entry with the same start but a different end describes another range and must not be reused.
         Some(vnode).filter(|vnode| vnode.range == range)

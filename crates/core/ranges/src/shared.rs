@@ -2,9 +2,7 @@
 
 use super::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use super::files::{FileContent, RangeFile, RangesByTable};
-use super::horizon::{
-    CopiedRecord, CopyRejection, DeferredWrite, PurgeTime, Purged, ReportedDecision, WriteAdmission,
-};
+use super::horizon::{DeferredWrite, PurgeTime, Purged, WriteAdmission};
 use super::purge::PurgeLimits;
 use super::states::{RangeEffects, RangeEvent, RangeStates};
 use super::trust::{IncompleteRanges, UntrustedRanges};
@@ -29,7 +27,6 @@ struct PublishedRanges {
     incomplete: ArcSwap<IncompleteRanges>,
     late_before: AtomicU64,
     highest_horizon: AtomicU64,
-    highest_floor: AtomicU64,
     resyncs: AtomicU64,
 }
 
@@ -40,8 +37,8 @@ pub struct Ranges {
     states: Mutex<RangeStates>,
     receiver: OnceLock<OnPurgeLimits>,
     last_backdated: AtomicU64,
-    /// Number of decisions of each kind in each table since the node started.
-    decisions: Mutex<BTreeMap<(TableId, ReportedDecision), u64>>,
+    /// Number of deferred writes in each table that were [`WriteAdmission::Undone`] since the node started.
+    undone: Mutex<BTreeMap<TableId, u64>>,
     /// Held while a file is written. Lock order: before `states`.
     writing: Mutex<()>,
     /// Number of calls of [`Ranges::save`], and the highest of those numbers whose call has succeeded.
@@ -68,13 +65,12 @@ impl Ranges {
                 incomplete: ArcSwap::from_pointee(states.incomplete().clone()),
                 late_before: AtomicU64::new(states.late_before().0),
                 highest_horizon: AtomicU64::new(states.highest_horizon().0),
-                highest_floor: AtomicU64::new(states.highest_floor().0),
                 resyncs: AtomicU64::new(0),
             },
             states: Mutex::new(states),
             receiver: OnceLock::new(),
             last_backdated: AtomicU64::new(0),
-            decisions: Mutex::new(BTreeMap::new()),
+            undone: Mutex::new(BTreeMap::new()),
             writing: Mutex::new(()),
             saves_begun: AtomicU64::new(0),
             saves_ended: AtomicU64::new(0),
@@ -96,9 +92,10 @@ impl Ranges {
     /// Takes a step of the machine and carries out its effects.
     pub fn update(&self, step: impl FnOnce(&mut RangeStates) -> RangeEffects) {
         let mut states = self.states.lock();
-        let (late_before, highest_horizon) = (states.late_before(), states.highest_horizon());
-        let highest_floor = states.highest_floor();
+        let late_before = states.late_before();
+        let highest_horizon = states.highest_horizon();
         let RangeEffects { limits, has_trust_changed, has_resynced, .. } = step(&mut states);
+
         let published = &self.published;
         if states.late_before() > late_before {
             published.late_before.store(states.late_before().0, Ordering::Relaxed);
@@ -106,12 +103,10 @@ impl Ranges {
         if states.highest_horizon() != highest_horizon {
             published.highest_horizon.store(states.highest_horizon().0, Ordering::Relaxed);
         }
-        if states.highest_floor() != highest_floor {
-            published.highest_floor.store(states.highest_floor().0, Ordering::Relaxed);
-        }
         // Pairs with the fence in `note_tombstone`: either a write sees the new bound, or whatever reads the replica
         // after this call sees the write.
         fence(Ordering::SeqCst);
+
         if has_resynced {
             published.resyncs.fetch_add(1, Ordering::SeqCst);
         }
@@ -121,10 +116,13 @@ impl Ranges {
             *untrusted = states.untrusted();
             published.has_untrusted.store(!untrusted.is_empty(), Ordering::Release);
         }
+
         // Invariant S5: compaction is told under the lock. Otherwise a second late tombstone could find the limit
         // lowered already, and be applied before compaction knows of that.
         if let Some(receiver) = self.receiver.get() {
-            limits.into_iter().for_each(|(table, limits)| receiver(table, limits));
+            for (table, limits) in limits {
+                receiver(table, limits);
+            }
         }
     }
 
@@ -136,44 +134,30 @@ impl Ranges {
         }
     }
 
-    /// Returns [`RangeStates::is_outdated`]. Costs one atomic load unless `made` is before some horizon.
+    /// Returns [`RangeStates::is_before_horizon`]. Costs one atomic load unless `date` is before some horizon.
     #[inline]
-    pub fn is_outdated(
-        &self,
-        table: TableId,
-        token: Token,
-        made: Micros,
-        now: impl FnOnce() -> Micros,
-    ) -> bool {
-        made.0 < self.published.highest_horizon.load(Ordering::Relaxed) && {
-            let now = now();
-            self.states.lock().is_outdated(table, token, made, now)
-        }
+    pub fn is_before_horizon(&self, table: TableId, token: Token, date: Micros) -> bool {
+        date.0 < self.published.highest_horizon.load(Ordering::Relaxed)
+            && self.states.lock().is_before_horizon(table, token, date)
     }
 
-    /// Returns [`RangeStates::check_copy`] for a record. Takes no lock unless it was read, or is live and was written,
-    /// before some horizon.
-    pub fn check_copy(
+    /// Invariant R14: returns whether a record that was read from another replica at `read_at` must be read again.
+    ///
+    /// Its source may have lacked a tombstone then, which can be purged a margin later. So a copy is safe if it was read
+    /// at `fresh_from` or later, or if no purged tombstone can delete it.
+    pub fn is_stale_copy(
         &self,
         table: TableId,
         token: Token,
         record: &RecordBytes,
         read_at: Micros,
-        now: impl FnOnce() -> Micros,
-    ) -> Option<CopyRejection> {
-        let written = record.view().ok().filter(|view| !view.tombstone).map(|view| view.written_min);
-        let earliest = written.map_or(read_at, |written| written.min(read_at));
-        if earliest.0 >= self.published.highest_horizon.load(Ordering::Relaxed) {
-            return None;
+        fresh_from: Micros,
+    ) -> bool {
+        if read_at >= fresh_from {
+            return false;
         }
-        let now = now();
-        self.states.lock().check_copy(table, CopiedRecord { token, written, read_at }, now)
-    }
-
-    /// Returns [`RangeStates::highest_floor`]. Costs one atomic load.
-    #[inline]
-    pub fn highest_purge_floor(&self) -> Micros {
-        Micros(self.published.highest_floor.load(Ordering::Relaxed))
+        let live = record.view().ok().filter(|view| !view.tombstone);
+        self.is_before_horizon(table, token, live.map_or(read_at, |view| view.written_min.min(read_at)))
     }
 
     /// Records that this node is about to send a write with an old timestamp, which a resynchronisation must wait for.
@@ -201,24 +185,9 @@ impl Ranges {
         self.states.lock().floor(table, range)
     }
 
-    /// Returns [`RangeStates::purged`], after lowering a horizon that is a little too late. Without a confirmed time that
-    /// cannot be told, so it returns `None` unless nothing was ever purged. It also does while
-    /// [`RangeStates::awaits_correction`].
-    pub fn purged(
-        &self,
-        table: TableId,
-        range: TokenRange,
-        peer: HostId,
-        time: Option<PurgeTime>,
-    ) -> Option<Purged> {
-        let Some(time) = time else { return (self.floor(table, range) == Micros(0)).then(Purged::default) };
-        let mut purged = None;
-        self.update(|states| {
-            let effects = states.apply(table, RangeEvent::TimeSeen(range, time));
-            purged = (!states.awaits_correction(time)).then(|| states.purged(table, range, peer, time));
-            effects
-        });
-        purged
+    /// Returns [`RangeStates::purged`].
+    pub fn purged(&self, table: TableId, range: TokenRange) -> Purged {
+        self.states.lock().purged(table, range)
     }
 
     /// Takes the step [`RangeStates::admit`].
@@ -229,36 +198,29 @@ impl Ranges {
             (admission, effects) = states.admit(table, write, time);
             effects
         });
-        if matches!(admission, WriteAdmission::Obsolete | WriteAdmission::Undone) && write.may_be_recent(time)
-        {
-            self.count_decision(table, ReportedDecision::WriteDiscarded);
-        }
         admission
     }
 
-    /// Counts a decision for [`Ranges::decisions`], and returns whether it is the table's first of its kind.
-    pub fn count_decision(&self, table: TableId, decision: ReportedDecision) -> bool {
-        let mut decisions = self.decisions.lock();
-        let count = decisions.entry((table, decision)).or_default();
+    /// Counts a write for [`Ranges::undone_writes`], and returns whether it is the table's first.
+    pub fn count_undone_write(&self, table: TableId) -> bool {
+        let mut undone = self.undone.lock();
+        let count = undone.entry(table).or_default();
         *count += 1;
         *count == 1
     }
 
-    /// Returns the number of decisions of each kind in each table since the node started. Undone writes count only in a
-    /// table with a range of which all owners were restored. Elsewhere another replica accepts them.
-    pub fn decisions(&self) -> BTreeMap<(TableId, ReportedDecision), u64> {
-        let mut decisions = self.decisions.lock().clone();
-        decisions.retain(|(table, decision), _| {
-            *decision != ReportedDecision::WriteUndone
-                || self.read(|states| !states.restores(*table).common.is_empty())
-        });
-        decisions
+    /// Returns the number of deferred writes that a restore has undone since the node started, for each table with a range
+    /// of which all owners were restored. Elsewhere another replica accepts them.
+    pub fn undone_writes(&self) -> BTreeMap<TableId, u64> {
+        let mut undone = self.undone.lock().clone();
+        undone.retain(|table, _| self.read(|states| !states.restores(*table).common.is_empty()));
+        undone
     }
 
     /// Records that a vnode's data came from a replica that has purged this much.
     pub fn inherit(&self, table: TableId, range: TokenRange, purged: Purged) {
         self.apply(table, RangeEvent::HorizonInherited(range, purged.horizon));
-        self.apply(table, RangeEvent::FloorInherited(range, purged.lowered));
+        self.apply(table, RangeEvent::FloorInherited(range, purged.floor));
     }
 
     /// Returns [`RangeStates::repaired_at`].

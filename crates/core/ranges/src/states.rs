@@ -6,13 +6,12 @@
 use super::backdated::{BackdatedWrite, BackdatedWrites};
 use super::files::{FileContent, RangeFile, RepairRecords, SaveStatus, StoredRanges};
 use super::horizon::{
-    CommonRestores, CopiedRecord, CopyRejection, DeferredWrite, LoweredHorizons, PurgeTime, Purged,
-    RestoredTableTimes, TableRestores, WriteAdmission,
+    CommonRestores, DeferredWrite, PurgeTime, Purged, RestoredTableTimes, TableRestores, WriteAdmission,
 };
 use super::ownership::{Ownership, UnownedData};
 use super::purge::{ExchangeId, OwnedVnode, PurgeLimits, PurgeState, VnodeRepairStatus};
 use super::trust::{IncompleteRanges, LostMark, Rollback, Trust, UntrustedRanges};
-use dunlin_types::runtime::is_far_ahead;
+use dunlin_types::cluster_time::Steady;
 use dunlin_types::{Hlc, HostId, Micros, TableId, Token, TokenRange, TokenRanges};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -47,7 +46,7 @@ pub enum RangeEvent<'a> {
     Replaced(Micros),
     /// All owners of these ranges were restored, as a resynchronisation has found or a peer has reported. Also
     /// has the confirmed time, if there is one.
-    AllRestored(&'a CommonRestores, Option<PurgeTime>),
+    AllRestored(&'a CommonRestores, Option<&'a PurgeTime>),
     /// A scrub has started to drop data from lost ranges. Scrubs of one table must not overlap.
     ScrubStarted,
     /// The scrub has ended, whether or not it succeeded.
@@ -58,8 +57,8 @@ pub enum RangeEvent<'a> {
     /// A repair exchange for a vnode started at this hybrid clock time, and has not read the replica yet. It replaces
     /// any unfinished exchange with the same peer in the same role.
     ExchangeStarted(TokenRange, ExchangeId, Hlc),
-    /// The exchange succeeded at this time, and its records are durable on both sides. Ignored unless it is running.
-    ExchangeEnded(TokenRange, ExchangeId, Micros),
+    /// The exchange succeeded, and its records are durable on both sides. Ignored unless it is running.
+    ExchangeEnded(TokenRange, ExchangeId),
     /// A record with a tombstone or expiring value that counts from this time is about to be, or was just, applied.
     Tombstone(Token, Hlc),
     /// Earlier repairs of these ranges prove nothing, because records were removed or their Merkle tree was wrong.
@@ -68,15 +67,13 @@ pub enum RangeEvent<'a> {
     MarginPassed(&'a [OwnedVnode]),
     /// The purge limits of these vnodes may rise to their [`VnodeRepairStatus::purge_before`], or to their
     /// [`RangeStates::settled_repair`] if that is earlier.
-    PurgeAllowed(&'a [(&'a OwnedVnode, Micros)]),
+    PurgeAllowed(&'a [(&'a OwnedVnode, Steady)]),
     /// A vnode's data came from a replica with this purge horizon, and so lacks the tombstones before it.
     HorizonInherited(TokenRange, Micros),
-    /// A vnode's data came from a replica that has lowered these horizons, so the floor is at least the highest.
-    FloorInherited(TokenRange, LoweredHorizons),
-    /// A majority confirms this time. Horizons in the range that are a little too late for it are lowered.
-    TimeSeen(TokenRange, PurgeTime),
-    /// This epoch of the clocks has begun. New vnodes start in it, even without a confirmed time.
-    EpochSeen(u64),
+    /// A vnode's data came from a replica with this floor.
+    FloorInherited(TokenRange, Micros),
+    /// A majority confirms this time. Repair times in its future are discarded.
+    TimeSeen(&'a PurgeTime),
     /// Repair times and horizons are needed only for the vnodes and the peers that these functions accept.
     Pruned(&'a dyn Fn(TokenRange) -> bool, &'a dyn Fn(&HostId) -> bool),
 }
@@ -181,16 +178,20 @@ impl RangeStates {
                 self.trust.restores.tables.insert(table, now);
                 return self.apply(table, RangeEvent::Corrupted(&[TokenRange::ALL]));
             }
-            RangeEvent::AllRestored(restores, time) => self.trust.add_common_restores(table, restores, time),
+            RangeEvent::AllRestored(restores, time) => {
+                self.trust.add_common_restores(table, restores, time.copied())
+            }
             RangeEvent::ScrubStarted => self.trust.start_scrub(table),
             RangeEvent::ScrubEnded => self.trust.end_scrub(table),
             RangeEvent::Resynced(mark) => effects.has_resynced = self.trust.resync(table, mark),
             RangeEvent::ExchangeStarted(range, id, now) => self.purge.start_exchange(table, range, id, now),
-            RangeEvent::ExchangeEnded(range, id, now) => self.purge.end_exchange(table, range, id, now),
+            RangeEvent::ExchangeEnded(range, id) => self.purge.end_exchange(table, range, id),
             RangeEvent::Tombstone(token, at) => have_limits_changed = self.purge.lower_to(table, token, at),
             RangeEvent::Invalidated(ranges) => have_limits_changed = self.purge.invalidate(table, ranges),
             RangeEvent::MarginPassed(owned) => {
-                owned.iter().for_each(|vnode| self.purge.pass_margin(table, vnode));
+                for vnode in owned {
+                    self.purge.pass_margin(table, vnode);
+                }
             }
             RangeEvent::PurgeAllowed(vnodes) => {
                 let untrusted = self.trust.untrusted();
@@ -200,25 +201,18 @@ impl RangeStates {
                 }
             }
             RangeEvent::HorizonInherited(range, horizon) => self.purge.inherit(table, range, horizon),
-            RangeEvent::FloorInherited(range, lowered) => self.purge.inherit_floor(table, range, lowered),
-            RangeEvent::TimeSeen(range, time) => {
-                have_limits_changed = self.purge.see_time(table, range, time)
-            }
-            RangeEvent::EpochSeen(epoch) => self.purge.see_epoch(epoch),
+            RangeEvent::FloorInherited(range, floor) => self.purge.inherit_floor(table, range, floor),
+            RangeEvent::TimeSeen(time) => self.purge.discard_future_repairs(table, *time),
             RangeEvent::Pruned(vnodes, peers) => have_limits_changed = self.purge.prune(table, vnodes, peers),
         }
         effects.limits.extend(have_limits_changed.then(|| self.limits(table)));
         effects
     }
 
-    /// Returns whether a horizon lies in the future. It stays there until [`RangeStates::correct_horizons`].
-    pub fn awaits_correction(&self, time: PurgeTime) -> bool {
-        time.is_future(self.purge.highest)
-    }
-
-    /// Lowers the horizons that are too late for `time`, or that are from an earlier epoch and too late for its start.
-    pub fn correct_horizons(&mut self, time: PurgeTime) -> RangeEffects {
-        self.purge.correct(time);
+    /// Lowers the horizons that `time` is behind, for `nodetool resethorizons`. No member may have a hint or a logged
+    /// batch from before the clocks stepped back.
+    pub fn reset_horizons(&mut self, time: PurgeTime) -> RangeEffects {
+        self.purge.reset(time);
         let limits = self.purge.tables().map(|table| self.limits(table)).collect();
         RangeEffects { limits, ..RangeEffects::default() }
     }
@@ -231,21 +225,19 @@ impl RangeStates {
         write: DeferredWrite,
         time: PurgeTime,
     ) -> (WriteAdmission, RangeEffects) {
-        let (token, deleted) = (write.token, write.deleted_from(time));
-        let range = TokenRange::single(token);
-        let mut have_limits_changed = self.purge.see_time(table, range, time);
-        let admission = if self.awaits_correction(time) {
-            WriteAdmission::Later
-        } else if self.precedes_restore(table, write, time) {
+        let deleted = write.deleted_from(time);
+        let admission = if self.precedes_restore(table, write, time) {
             WriteAdmission::Undone
-        } else if self.purge.may_have_purged(table, write, time) {
+        } else if self.purge.is_before_horizon(table, write.token, deleted) {
             WriteAdmission::Obsolete
-        } else if !write.knows_horizon && deleted < time.settled() {
+        } else if !write.knows_horizon && deleted < time.any_horizon_max() {
             WriteAdmission::Later
         } else {
-            have_limits_changed |= self.purge.lower_to(table, token, deleted);
             WriteAdmission::Apply
         };
+
+        let have_limits_changed =
+            admission == WriteAdmission::Apply && self.purge.lower_to(table, write.token, deleted);
         let limits = Vec::from_iter(have_limits_changed.then(|| self.limits(table)));
         (admission, RangeEffects { limits, ..RangeEffects::default() })
     }
@@ -293,11 +285,7 @@ impl RangeStates {
             RangeFile::Held => self.ownership.end_save(),
             RangeFile::Restored => {
                 let rollback = self.trust.rollback.take();
-                debug_assert_eq!(
-                    rollback,
-                    Some(Rollback::TablesLost),
-                    "invariant R2: the marker went too early"
-                );
+                assert_eq!(rollback, Some(Rollback::TablesLost), "invariant R2: the marker went too early");
             }
         }
         effects.has_trust_changed = matches!(file, RangeFile::Lost | RangeFile::Restored);
@@ -349,15 +337,15 @@ impl RangeStates {
     }
 
     /// Invariant T1: corrects the times of the restores, given the time of this start by the node's `own` clock and by
-    /// the `confirmed` time. An earlier restore that is dated in the future is forgotten, because it would discard
+    /// the `confirmed` time. An earlier restore that is dated after `time` is forgotten, because it would discard
     /// later writes once that time has come.
-    pub fn correct_restore_times(&mut self, own: Micros, confirmed: Micros) -> RangeEffects {
+    pub fn correct_restore_times(&mut self, own: Micros, confirmed: Micros, time: PurgeTime) -> RangeEffects {
         let restores = &mut self.trust.restores;
         for at in restores.tables.values_mut().chain([&mut restores.node]) {
             let before = *at;
             if *at == own {
                 *at = confirmed;
-            } else if is_far_ahead(*at, confirmed) {
+            } else if time.is_future(*at) {
                 *at = Micros(0);
             }
             if *at != before {
@@ -433,11 +421,6 @@ impl RangeStates {
         self.purge.latest_horizon(table)
     }
 
-    /// Returns the latest purge floor of a table that is at least `from` and before `until`; zero if there is none.
-    pub fn latest_floor_in(&self, table: TableId, from: Micros, until: Micros) -> Micros {
-        self.purge.latest_floor_in(table, from..until)
-    }
-
     /// Returns the highest purge horizon that a vnode has ever had. It never decreases.
     pub fn floor(&self, table: TableId, range: TokenRange) -> Micros {
         self.purge.floor(table, range)
@@ -448,21 +431,9 @@ impl RangeStates {
         self.purge.are_horizons_saved(table)
     }
 
-    /// Invariant R14: returns whether a record that was read or built at the time `made` may since have been deleted and
-    /// purged. A horizon in the future does not count.
-    pub fn is_outdated(&self, table: TableId, token: Token, made: Micros, now: Micros) -> bool {
-        self.purge.is_outdated(table, token, made, now)
-    }
-
-    /// Invariant R14: returns why a copy must not be merged, if so. Its source must then be read again. Times in the
-    /// future do not count.
-    pub fn check_copy(&self, table: TableId, copy: CopiedRecord, now: Micros) -> Option<CopyRejection> {
-        self.purge.check_copy(table, copy, now)
-    }
-
-    /// Records the time of the node's start, which stands in for the ends of earlier exchanges.
-    pub fn set_start_time(&mut self, now: Micros) {
-        self.purge.set_start_time(now);
+    /// Invariant R14: returns whether a record of this date may have been deleted, and its tombstone purged.
+    pub fn is_before_horizon(&self, table: TableId, token: Token, date: Micros) -> bool {
+        self.purge.is_before_horizon(table, token, date)
     }
 
     /// Returns a time that no purge horizon exceeds.
@@ -480,14 +451,9 @@ impl RangeStates {
         self.backdated.rotations
     }
 
-    /// Returns the highest floor of any vnode. It lies in the future if the clocks were once ahead.
-    pub fn highest_floor(&self) -> Micros {
-        self.purge.highest_floor
-    }
-
-    /// Returns what a vnode reports to `peer` as purged. [`RangeEvent::TimeSeen`] must have been applied for `time`.
-    pub fn purged(&self, table: TableId, range: TokenRange, peer: HostId, time: PurgeTime) -> Purged {
-        self.purge.purged(table, range, peer, time)
+    /// Returns what a vnode reports to its peers as purged.
+    pub fn purged(&self, table: TableId, range: TokenRange) -> Purged {
+        self.purge.purged(table, range)
     }
 
     /// Returns a time such that a [`RangeEvent::Tombstone`] that is not older changes nothing. It never decreases.

@@ -187,7 +187,7 @@ impl Trust {
     pub(super) fn resync(&mut self, table: TableId, mark: &LostMark) -> bool {
         let is_current = |loss: &&mut Loss| loss.mark == *mark && !self.scrubbing.contains(&table);
         let Some(loss) = self.lost.get_mut(&table).filter(is_current) else { return false };
-        debug_assert!(!loss.is_unrecorded(), "invariant R2: a loss is on disk before it is resynchronised");
+        assert!(!loss.is_unrecorded(), "invariant R2: a loss is on disk before it is resynchronised");
         loss.is_resynced = true;
         loss.status = SaveStatus::Unsaved;
         true
@@ -201,10 +201,11 @@ impl Trust {
                 loss.status.begin();
                 continue;
             }
-            match loss.is_resynced {
+            if loss.is_resynced {
                 // An earlier write that left the table out may have failed.
-                true => loss.status = SaveStatus::Unsaved,
-                false => loss.status.begin(),
+                loss.status = SaveStatus::Unsaved;
+            } else {
+                loss.status.begin();
             }
             listed.insert(*table, loss.mark.ranges.clone());
         }

@@ -19,6 +19,7 @@ use dunlin_ranges::{LastRun, RangeEvent, RangeStates, StoredRanges, trust};
 use dunlin_storage::fs::create_dirs;
 use dunlin_testkit::fs::MemFs;
 use dunlin_testkit::loom_sync::{Mutex, RwLock, model, spawn};
+use dunlin_testkit::time::steady;
 use dunlin_types::{HostId, Micros, TableId, Token, TokenRange};
 use loom::sync::atomic::{self, AtomicBool, AtomicU64, Ordering};
 use shared::Ranges;
@@ -55,9 +56,9 @@ fn with_limit() -> (Arc<Ranges>, Arc<AtomicU64>) {
 }
 
 fn end_and_purge(ranges: &Ranges) {
-    ranges.apply(TABLE, RangeEvent::ExchangeEnded(RANGE, EXCHANGE, Micros(0)));
+    ranges.apply(TABLE, RangeEvent::ExchangeEnded(RANGE, EXCHANGE));
     let vnode = OwnedVnode { range: RANGE, peers: [PEER].into() };
-    ranges.apply(TABLE, RangeEvent::PurgeAllowed(&[(&vnode, Micros(100))]));
+    ranges.apply(TABLE, RangeEvent::PurgeAllowed(&[(&vnode, steady(Micros(100)))]));
 }
 
 #[test]
@@ -74,7 +75,9 @@ fn every_late_tombstone_finds_the_purge_limit_lowered() {
                 assert!(limit.load(Ordering::Acquire) <= written);
             })
         });
-        writers.into_iter().for_each(|writer| writer.join().unwrap());
+        for writer in writers {
+            writer.join().unwrap();
+        }
         assert_eq!(limit.load(Ordering::Acquire), 30);
     });
 }
@@ -148,7 +151,9 @@ fn end_of_a_resynchronisation_keeps_a_range_that_it_did_not_cover() {
                 losing.save_file(&their_fs, files::RangeFile::Lost).unwrap();
             });
             let mark = ranges.read(RangeStates::marks).remove(&TABLE);
-            mark.iter().for_each(|mark| ranges.apply(TABLE, RangeEvent::Resynced(mark)));
+            if let Some(mark) = &mark {
+                ranges.apply(TABLE, RangeEvent::Resynced(mark));
+            }
             ranges.save_file(&fs, files::RangeFile::Lost).unwrap();
             thread.join().unwrap();
             assert_eq!(ranges.may_serve(TABLE, RANGE), mark.is_some_and(|mark| mark.ranges.overlaps(RANGE)));

@@ -61,14 +61,14 @@ impl Cleanup {
     /// Invariant S4: gained ranges that may contain old data are unverified on return, before any worker can serve
     /// them.
     pub fn follow(&self, view: &Arc<View>) {
-        let ReplicationCore { runtime, config, .. } = self.node.core();
+        let ReplicationCore { runtime, time, .. } = self.node.core();
         let mut followed = self.followed.lock();
         // After a process pause, an overdue layout or acknowledgement may arrive before the periodic check.
         self.report_unowned_writes(&mut followed, true);
         self.release_unacknowledged(&mut followed);
 
         // A node that starts does not know for how long it has waited.
-        let delay = if followed.view.is_some() { config.repair.layout_delay_max() } else { Duration::ZERO };
+        let delay = if followed.view.is_some() { time.bounds.layout_delay } else { Duration::ZERO };
         let is_same = |old: &Arc<View>| !view.supersedes(old) && Arc::ptr_eq(&view.schema, &old.schema);
         if !followed.view.as_ref().is_some_and(is_same) {
             followed.view = Some(Arc::clone(view));
@@ -91,12 +91,12 @@ impl Cleanup {
     /// Invariant R3: an old owner that does not know the new layout purges without regard to this node. Whenever its
     /// acknowledgement is overdue, its ranges are therefore gained anew, and what they have received counts as old data.
     fn release_unacknowledged(&self, followed: &mut FollowedViews) {
-        let ReplicationCore { runtime, config, ranges, .. } = self.node.core();
+        let ReplicationCore { runtime, time, ranges, .. } = self.node.core();
         let now = runtime.mono();
         let Some((view, due)) = followed.unacknowledged.as_mut().filter(|(_, due)| *due <= now) else {
             return;
         };
-        *due = now.after(config.repair.layout_delay_max());
+        *due = now.after(time.bounds.layout_delay);
 
         let mut has_released = false;
         for table in view.tables() {
@@ -211,9 +211,9 @@ impl Cleanup {
     /// Invariant S3: has a table cleaned up again if a delayed write has reached a range that was given away. If a newer
     /// layout is expected, the writes may be in the right place, and are reported only once it is overdue.
     fn report_unowned_writes(&self, followed: &mut FollowedViews, expects_layout: bool) {
-        let ReplicationCore { runtime, config, ranges, observer, .. } = self.node.core();
+        let ReplicationCore { runtime, time, ranges, observer, .. } = self.node.core();
         if !expects_layout
-            || runtime.mono().since(followed.reported) > POLL_INTERVAL + config.repair.layout_delay_max()
+            || runtime.mono().since(followed.reported) > POLL_INTERVAL + time.bounds.layout_delay
         {
             followed.reported = runtime.mono();
             for table in observer.take_unowned_writes() {

@@ -50,38 +50,12 @@ pub struct RepairConfig {
     pub chunk_bits: u32,
     /// Delay before a failed repair or transfer step is retried.
     pub retry_pause: Duration,
-    /// Safety margin for purging tombstones, in addition to the table's `gc_grace`. Must exceed the maximum
-    /// lifetime of a message plus the maximum clock error.
-    pub purge_margin: Duration,
     /// Time within which every cached Merkle tree leaf is read again. Zero disables this verification.
     pub verify_interval: Duration,
     /// Average size in bytes of the pages of blocks that a new owner requests.
     pub stream_page_bytes: usize,
     /// Maximum number of bytes per second that this node sends and receives as blocks. Zero is no limit.
     pub stream_rate: Reloadable<u64>,
-}
-
-impl RepairConfig {
-    /// Returns the minimum time for which a tombstone is kept in a table with this grace period.
-    pub fn tombstone_life(&self, gc_grace_s: u32) -> Duration {
-        Duration::from_secs(gc_grace_s.into()) + self.purge_margin
-    }
-
-    /// Returns the part of the purge margin that allows for records in flight: one half.
-    pub fn flight_time_max(&self) -> Duration {
-        self.purge_margin / 2
-    }
-
-    /// Returns how long a new owner trusts a record while it waits for its ring layout, and again while it waits for the
-    /// old owners to acknowledge that: an eighth of the purge margin.
-    pub fn layout_delay_max(&self) -> Duration {
-        self.purge_margin / 8
-    }
-
-    /// Returns the age beyond which a client's timestamp is backdated: a quarter of the purge margin.
-    pub(crate) fn backdated_after(&self) -> Duration {
-        self.purge_margin / 4
-    }
 }
 
 impl Default for RepairConfig {
@@ -93,7 +67,6 @@ impl Default for RepairConfig {
             page_bytes: 256 << 10,
             chunk_bits: 8,
             retry_pause: Duration::from_millis(300),
-            purge_margin: Duration::from_secs(240),
             verify_interval: Duration::from_secs(7 * 24 * 3600),
             stream_page_bytes: 256 << 10,
             stream_rate: 0.into(),

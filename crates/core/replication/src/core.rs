@@ -17,6 +17,7 @@ use crate::write::large_siblings::LargeSiblingSets;
 use bytes::Bytes;
 use dunlin_ranges::Ranges;
 use dunlin_transport::{Lane, Transport, TransportError};
+use dunlin_types::cluster_time::ClusterTime;
 use dunlin_types::record::raw::RecordView;
 use dunlin_types::runtime::SharedRuntime;
 use dunlin_types::{
@@ -33,6 +34,8 @@ use std::time::Duration;
 pub struct CoreParts {
     /// Clock, timers, task spawning and randomness.
     pub runtime: SharedRuntime,
+    /// The confirmed and the steady time, and the purge margin.
+    pub time: ClusterTime,
     /// Source of the current cluster view.
     pub views: Arc<Views>,
     /// Transport to other nodes.
@@ -95,6 +98,8 @@ pub struct RequestStats {
 pub struct ReplicationCore {
     /// Clock, timers, task spawning and randomness.
     pub runtime: SharedRuntime,
+    /// The confirmed and the steady time, and the purge margin.
+    pub time: ClusterTime,
     /// Source of the current cluster view.
     pub views: Arc<Views>,
     /// Transport to other nodes.
@@ -142,6 +147,7 @@ impl ReplicationCore {
 
         Arc::new(ReplicationCore {
             runtime: parts.runtime,
+            time: parts.time,
             views: parts.views,
             transport,
             local,
@@ -230,9 +236,14 @@ impl ReplicationCore {
         decode_response(response)
     }
 
+    /// Forgets what was derived from the purge horizons, which a reset has lowered.
+    pub fn forget_horizons(&self) {
+        self.folded_rows.0.write().clear();
+    }
+
     /// Returns the time before which the timestamp of a write that was made at `made` counts as backdated.
     pub(crate) fn backdated_before(&self, made: Micros) -> Micros {
-        made.before(self.config.repair.backdated_after())
+        made.before(self.time.bounds.backdating)
     }
 
     /// Returns the time before which the elements of a write need a replica that has lost no floor. A new owner that

@@ -15,6 +15,7 @@
 #![cfg_attr(not(test), warn(clippy::cast_possible_truncation))]
 
 pub mod binding;
+pub mod cluster_time;
 pub mod codec;
 pub mod consistency;
 pub mod display;

@@ -1,9 +1,9 @@
 //! Ballots, and the state and storage keys of a Paxos register whose value is a set of changes. The rules that change
 //! it are in the `dunlin-paxos` crate, and it is stored as a [`PaxosRecord`](crate::record::PaxosRecord).
 
+use crate::cluster_time::LEASE_ERROR_MAX;
 use crate::ids::HostId;
 use crate::partition::key::{ROW, STATICS};
-use crate::runtime::LEASE_ERROR_MAX;
 use crate::time::Micros;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;

@@ -6,7 +6,6 @@
 
 use crate::time::{Micros, MonoTime};
 use futures::channel::oneshot;
-use serde::{Deserialize, Serialize};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -33,94 +32,13 @@ impl<I: Default + Unpin, T> Future for Tagged<I, T> {
     }
 }
 
-/// Largest error of a time by which data expires or is deleted. It is a quarter of the default purge margin.
-pub const CLOCK_ERROR_MAX: Duration = Duration::from_secs(60);
-
-/// The time of a read on a node that has no [confirmed](Clock::confirmed) one. No value has expired by then, and the read
-/// fails if it meets a value with a TTL.
-pub const UNCONFIRMED_TIME: Micros = Micros(0);
-
-/// Returns whether `time` is more than [`CLOCK_ERROR_MAX`] after `other`, so that no correct clock showed it first.
-#[inline]
-pub fn is_far_ahead(time: Micros, other: Micros) -> bool {
-    time.before(CLOCK_ERROR_MAX) > other
-}
-
-/// Largest error of the time by which a Paxos proposer decides whether a lease has ended.
-pub const LEASE_ERROR_MAX: Duration = Duration::from_secs(2);
-
-/// A period in which the confirmed time of the cluster has not stepped back. Only dates of one epoch tell which event
-/// came first.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct ClockEpoch {
-    /// Number of the steps back before it.
-    pub number: u64,
-    /// Times to which the last four steps went, the latest first; zero where there was no step.
-    pub starts: [Micros; 4],
-}
-
-impl ClockEpoch {
-    /// Returns the epoch that a step back to `start` begins.
-    #[must_use]
-    pub fn followed_at(self, start: Micros) -> ClockEpoch {
-        let [first, second, third, _] = self.starts;
-        ClockEpoch { number: self.number.saturating_add(1), starts: [start, first, second, third] }
-    }
-
-    /// Returns the number and start of each recorded epoch after the one numbered `known`, the earliest first.
-    pub fn starts_after(self, known: u64) -> impl Iterator<Item = (u64, Micros)> {
-        let count = self.number.saturating_sub(known).min(self.starts.len() as u64);
-        (0..count).rev().map(move |age| (self.number - age, self.starts[age as usize]))
-    }
-}
-
 /// Source of monotonic and wall-clock time.
 pub trait Clock: Send + Sync {
     /// Returns this node's monotonic time.
     fn mono(&self) -> MonoTime;
     /// Returns this node's wall-clock time. It may be wrong or jump in either direction, so safety must not
-    /// depend on it.
+    /// depend on it: see [`crate::cluster_time`].
     fn wall(&self) -> Micros;
-
-    /// Returns [`Self::wall`] if the clocks of a majority of the members are within `tolerance` of it. A clock
-    /// that belongs to no cluster confirms itself.
-    fn confirmed(&self, _tolerance: Duration) -> Option<Micros> {
-        Some(self.wall())
-    }
-
-    /// Returns the confirmed time without its recent forward steps. Whatever is deleted by age is checked against this
-    /// time. It may lag, so it never proves that something is still young.
-    fn steady(&self) -> Option<Micros> {
-        self.confirmed(CLOCK_ERROR_MAX)
-    }
-
-    /// Returns [`Self::steady`], also without the forward steps of the last `lifetime` of uptime. Something that this
-    /// node has kept is at least that old if its date is `lifetime` before the result.
-    fn steady_for(&self, _lifetime: Duration) -> Option<Micros> {
-        self.steady()
-    }
-
-    /// Returns the highest steady time that any member is known to have had; zero if none is. Nothing was purged or
-    /// folded up to a later time.
-    fn highest_steady(&self) -> Micros {
-        Micros(0)
-    }
-
-    /// Returns the epoch of the confirmed time.
-    fn epoch(&self) -> ClockEpoch {
-        ClockEpoch::default()
-    }
-
-    /// Returns the number of the epoch of [`Self::wall`], which may have stepped back before a majority confirms it.
-    fn wall_epoch(&self) -> u64 {
-        self.epoch().number
-    }
-
-    /// Returns a time after every start of this node at which its own clock may have been behind; zero if there was
-    /// none, and the maximum time until that is known.
-    fn late_start(&self) -> Micros {
-        Micros(0)
-    }
 }
 
 /// Source of random numbers.
@@ -312,18 +230,6 @@ pub fn reschedule() -> impl Future<Output = ()> + Send {
         context.waker().wake_by_ref();
         Poll::Pending
     })
-}
-
-/// Waits at most `duration` for a time that is [confirmed](Clock::confirmed) to within [`CLOCK_ERROR_MAX`].
-pub async fn wait_confirmed(runtime: &dyn Runtime, duration: Duration) -> Option<Micros> {
-    let started = runtime.mono();
-    loop {
-        let now = runtime.confirmed(CLOCK_ERROR_MAX);
-        if now.is_some() || runtime.mono().since(started) >= duration {
-            return now;
-        }
-        runtime.sleep(Duration::from_millis(20)).await;
-    }
 }
 
 /// Reference-counted handle to a [`Runtime`].

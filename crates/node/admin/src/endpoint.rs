@@ -140,6 +140,7 @@ endpoints! {
     Verify: POST "verify", TableScope => TaskStatus, then VerifyResult;
     Scrub: POST "scrub", TableScope => TaskStatus, then ScrubResult;
     Cleanup: POST "cleanup", TableScope => TaskStatus, then CleanupResult;
+    ResetHorizons: POST "resethorizons", () => TaskStatus, then ResetHorizonsResult;
     Task: GET(Sensitive) "task?id", TaskParams => TaskStatus;
     MaintenanceTasks: GET(Sensitive) "task", () => TaskList;
     Tasks: GET(Sensitive) "tasks", () => TaskList;

@@ -195,3 +195,11 @@ pub struct CleanupResult {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ranges_kept_unconfirmed: Option<usize>,
 }
+
+/// Result of `resethorizons`.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ResetHorizonsResult {
+    /// Number of members that were reset; zero if none refused writes.
+    pub nodes_reset: usize,
+}

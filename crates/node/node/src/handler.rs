@@ -2,7 +2,7 @@
 //! (lane). Requests about records go to the replica, the acceptor, the proposer, `WATCH`, repair, streaming or the
 //! snapshots.
 
-use crate::maintenance::restore;
+use crate::maintenance::{reset, restore};
 use crate::observability::metrics::RequestMetrics;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
@@ -206,6 +206,8 @@ pub struct Dispatcher {
     pub(crate) repair: Arc<Responder>,
     pub(crate) repairer: Arc<Repairer>,
     pub(crate) store: Arc<StoreHandle>,
+    /// This node's part in a reset of the purge horizons.
+    pub reset: reset::ResetMember,
 }
 
 impl Dispatcher {
@@ -243,7 +245,7 @@ impl Dispatcher {
     /// Passes a request to its receiver. Only merges and reads start without a future of their own (invariant E5).
     #[inline]
     fn start(&self, envelope: Envelope, timeout: Duration) -> StartedRequest<'_> {
-        let Dispatcher { core, replica, proposer, watch, repair, repairer, store } = self;
+        let Dispatcher { core, replica, proposer, watch, repair, repairer, store, reset } = self;
         let sender = (envelope.from, envelope.fence);
 
         StartedRequest::Other(match envelope.request {
@@ -274,6 +276,9 @@ impl Dispatcher {
             ReplicaRequest::Restore(request) => boxed(async move {
                 Ok(ReplicaResponse::Restore(restore::serve(core, store, *request).await.map(Box::new)))
             }),
+            ReplicaRequest::Reset(step) => {
+                boxed(async move { Ok(ReplicaResponse::Reset(reset.take(step).await)) })
+            }
             _ => return replica.start(envelope, timeout),
         })
     }

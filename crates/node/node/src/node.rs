@@ -16,7 +16,7 @@ use crate::maintenance::{
 };
 use crate::observability::metrics::Metrics;
 use crate::observability::siblings;
-use crate::settings::VERSION;
+use crate::settings::{self, VERSION};
 use crate::worker_ports;
 use anyhow::Context as _;
 use dunlin_cluster::Membership;
@@ -40,6 +40,7 @@ use dunlin_replication::view::View;
 use dunlin_storage::Engine;
 use dunlin_storage::fs::Fs;
 use dunlin_transport::routing::WorkerRoutes;
+use dunlin_types::cluster_time::ClusterTime;
 use dunlin_types::runtime::{SharedRuntime, TaskHandle, blocking};
 use dunlin_types::{HlcClock, HostId, MonoTime, NotReadyReason, TableId, TokenRange};
 use parking_lot::Mutex;
@@ -60,6 +61,8 @@ pub struct Node {
     /// Runtime that provides the clock (corrected to the time that the cluster agrees on), timers, tasks and
     /// randomness.
     pub runtime: SharedRuntime,
+    /// The confirmed and the steady time.
+    pub time: ClusterTime,
     /// The node's host id, generation (start count) and lock on its data directory.
     pub identity: Arc<Identity>,
     /// Cluster membership: gossip, token ring and schema.
@@ -108,16 +111,16 @@ impl Node {
     /// cannot be used, or the store's threads cannot be started.
     pub fn start(mut parts: NodeParts) -> anyhow::Result<Arc<Node>> {
         let main = parts.workers.first().context("a node needs at least one worker")?;
-        let clocks = ClusterClock::new(main.runtime.clone());
+        let clocks = ClusterClock::new(main.runtime.clone(), settings::clocks(&parts.config));
         for worker in &mut parts.workers {
             worker.runtime = clocks.for_worker(worker.runtime.clone());
         }
         parts.config.validate()?;
         let routes = parts.route_workers();
         let (wall, mono) = (parts.workers[0].runtime.wall(), parts.workers[0].runtime.mono());
-        let (local, runs, files) = LocalData::open(&parts, wall)?;
+        let (local, runs, files) = LocalData::open(&parts, clocks, wall)?;
         let clock = Arc::new(HlcClock::default());
-        let membership = local.open_membership(&parts, clock.clone(), clocks, runs, files)?;
+        let membership = local.open_membership(&parts, clock.clone(), runs, files)?;
         let (coordinator, repairer) = local.open_replication(&parts, &membership, clock);
         let workers = Worker::build_all(&parts, &local, &membership, &coordinator, &repairer);
         let NodeParts { config, fs, certificates, .. } = parts;
@@ -129,6 +132,7 @@ impl Node {
         let node = Arc::new(Node {
             config,
             runtime,
+            time: coordinator.core().time.clone(),
             identity,
             membership,
             store,
@@ -151,7 +155,7 @@ impl Node {
         });
         node.start_tasks();
         if node.ranges.read(RangeStates::has_restore_times) {
-            let task = startup::correct_restore_times(node.runtime.clone(), node.ranges.clone(), wall, mono);
+            let task = startup::correct_restore_times(coordinator.core().clone(), wall, mono);
             node.spawn_background("restore-times", task);
         }
         Ok(node)
@@ -223,6 +227,7 @@ impl Node {
             views: self.membership.views().clone(),
             readiness: self.readiness.clone(),
             runtime: self.runtime.clone(),
+            time: self.time.clone(),
             config: self.config.clone(),
         }))
     }
@@ -430,7 +435,7 @@ impl StatusReporter {
             let view = self.membership.views().load();
             self.metrics.retain_tables(&view.schema.tables().map(|table| table.lineage).collect());
             let keep = self.keep_dropped;
-            let now = core.runtime.steady_for(keep).unwrap_or_default();
+            let now = core.time.steady_for(keep).unwrap_or_default();
             let is_full =
                 matches!(self.store.check_client_write(ClientWrite::Value), Err(StoreError::DiskFull(_)));
 

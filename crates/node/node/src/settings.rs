@@ -4,6 +4,7 @@
 mod small;
 
 use crate::config::{AuditSection, ClientSection, Config, ConfigError};
+use dunlin_cluster::clocks::ClockSettings;
 use dunlin_cluster::{JoinMode, MembershipSettings};
 use dunlin_local_replica::ThreadOptions;
 use dunlin_query::ClientSettings;
@@ -90,12 +91,19 @@ pub fn replication(config: &Config, mode: StoreMode) -> ReplicationConfig {
         speculative_after: Duration::from_millis(config.replication.speculative_after_ms),
         repair: RepairConfig {
             interval: Duration::from_secs(config.repair.interval_s).into(),
-            purge_margin: Duration::from_secs(config.repair.purge_margin_s),
             verify_interval: Duration::from_secs(config.repair.verify_interval_s),
             stream_rate: config.repair.stream_rate.0.into(),
             ..defaults.repair
         },
         ..defaults
+    }
+}
+
+/// Returns the settings of the confirmed and the steady time.
+pub fn clocks(config: &Config) -> ClockSettings {
+    ClockSettings {
+        bounds: config.time_bounds(),
+        step_hold: Duration::from_secs(config.repair.clock_step_hold_s),
     }
 }
 
@@ -155,7 +163,6 @@ pub fn membership(config: &Config, entry: JoinMode, is_new: bool) -> MembershipS
         requires_logins: config.client.has_superuser(),
         gossip_interval: Duration::from_millis(config.gossip.interval_ms),
         phi_threshold: config.gossip.phi_threshold,
-        clock_step_hold: Duration::from_secs(config.repair.clock_step_hold_s),
         version: VERSION,
     }
 }

@@ -9,7 +9,8 @@ use dunlin_ranges::{RangeEvent, RangeStates, Ranges};
 use dunlin_replication::view::View;
 use dunlin_storage::fs::Fs;
 use dunlin_storage::{Engine, EngineError, EngineOptions, TableOptions, rebuild_catalog};
-use dunlin_types::runtime::{BoxFuture, SharedRuntime, wait_confirmed};
+use dunlin_types::cluster_time::{ClusterTime, Confirmed};
+use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use dunlin_types::schema::{PAXOS_TABLE_SUFFIX, Schema};
 use dunlin_types::{TableDef, TableId};
 use parking_lot::Mutex;
@@ -21,8 +22,10 @@ use std::time::Duration;
 pub struct EngineTables {
     /// Local store whose tables are managed.
     pub store: Arc<StoreHandle>,
-    /// Runtime, whose clock timestamps the automatic snapshots.
+    /// Clock and timers.
     pub runtime: SharedRuntime,
+    /// Time that dates the automatic snapshots.
+    pub time: ClusterTime,
     /// Whether a table is snapshotted before it is dropped.
     pub auto_snapshot: bool,
     /// State of the local ranges. That of a dropped table is kept until its snapshot has recorded it.
@@ -59,6 +62,7 @@ impl SchemaSink for EngineTables {
     ) -> BoxFuture<'static, Result<(), MetadataError>> {
         let store = self.store.clone();
         let runtime = self.runtime.clone();
+        let time = self.time.clone();
         let ranges = self.ranges.clone();
         let lineages = self.lineages.clone();
         let metadata = self.auto_snapshot.then(|| members_only(view));
@@ -66,7 +70,11 @@ impl SchemaSink for EngineTables {
         Box::pin(async move {
             // Invariant T1: a snapshot that is dated too early would expire too early.
             let now = match metadata {
-                Some(_) => wait_confirmed(&*runtime, Duration::MAX).await.unwrap_or_default(),
+                Some(_) => time
+                    .wait_confirmed(&*runtime, Duration::MAX)
+                    .await
+                    .map(Confirmed::micros)
+                    .unwrap_or_default(),
                 None => runtime.wall(),
             };
             // The store's thread is shared, so submit one table per job.

@@ -12,5 +12,5 @@ mod proposer;
 pub mod recovery;
 mod request;
 
-pub use proposer::{PaxosStats, Proposer, RECEIPT_LIFETIME_US};
+pub use proposer::{PaxosStats, Proposer};
 pub use request::{CasDecision, CasEvaluator, CasInput, CasOutcome, CasReads, CasRequest, SerialRead};

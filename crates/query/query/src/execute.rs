@@ -210,10 +210,11 @@ fn static_result(operation: &Operation) -> Option<QueryResult> {
 fn timeout_of<'a>(services: &ClientServices, operation: &'a mut Operation) -> Option<&'a mut Duration> {
     let settings = &services.settings;
     match operation {
-        Operation::Write(write) => Some(write.timeout.get_or_insert(settings.write_timeout.get())),
+        Operation::Write(write) => Some(write.timeout.insert(services.write_timeout(write.timeout))),
         Operation::Select(read) => {
             if read.is_single_row {
-                read.timeout.get_or_insert(settings.read_timeout.get());
+                let timeout = read.timeout.unwrap_or(settings.read_timeout.get());
+                read.timeout = Some(timeout.min(services.time().bounds.timeout));
             }
             read.timeout.as_mut()
         }

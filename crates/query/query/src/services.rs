@@ -20,6 +20,7 @@ use dunlin_replication::config::Reloadable;
 use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::readiness::Readiness;
 use dunlin_replication::view::View;
+use dunlin_types::cluster_time::ClusterTime;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use dunlin_types::schema::IndexDef;
 use dunlin_types::{
@@ -329,6 +330,16 @@ impl ClientServices {
     /// Returns the runtime, which provides the clock, timers and tasks.
     pub fn runtime(&self) -> &SharedRuntime {
         &self.coordinator.core().runtime
+    }
+
+    /// Returns the time on which the cluster agrees.
+    pub fn time(&self) -> &ClusterTime {
+        &self.coordinator.core().time
+    }
+
+    /// Returns the timeout of a write: the `given` one or the default, as far as the purge margin allows.
+    pub(crate) fn write_timeout(&self, given: Option<Duration>) -> Duration {
+        given.unwrap_or_else(|| self.settings.write_timeout.get()).min(self.time().bounds.timeout)
     }
 
     /// Returns the node's current snapshot of the cluster state: token ring, schema and peer liveness.

@@ -25,7 +25,6 @@ use dunlin_cql::value::key::{
 };
 use dunlin_types::partition::KeyRange;
 use dunlin_types::partition::key::STATICS;
-use dunlin_types::runtime::{CLOCK_ERROR_MAX, UNCONFIRMED_TIME};
 use dunlin_types::schema::ColumnKind;
 use dunlin_types::watch::WatchScope;
 use dunlin_types::{ErrorCode, Key, TableDef};
@@ -163,7 +162,7 @@ async fn result_of_page(
     let select = &request.select;
     let decoder = RowDecoder {
         table: &select.table,
-        now: metering.services.runtime().confirmed(CLOCK_ERROR_MAX).unwrap_or(UNCONFIRMED_TIME),
+        now: metering.services.time().for_read(),
         needs_context: select.projection.shows_context(),
         reduces: select.siblings == SiblingRows::Latest,
     };

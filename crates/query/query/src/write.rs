@@ -24,7 +24,6 @@ use futures::future::try_join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::time::Duration;
 
 /// Shortest `gc_grace_seconds` that leaves time for several attempts to replay a logged batch.
 const REPLAY_GRACE_MIN_S: u32 = 60;
@@ -85,7 +84,8 @@ fn replan(
     if !follow_truncation(services, &mut request.table) {
         return false;
     }
-    request.timeout = write_timeout(services, write).saturating_sub(services.runtime().mono().since(started));
+    request.timeout =
+        services.write_timeout(write.timeout).saturating_sub(services.runtime().mono().since(started));
     if !write.lists.is_empty() {
         request.mutation.changes.clone_from(&write.mutation.changes);
     }
@@ -94,10 +94,6 @@ fn replan(
         *context = Context::new();
     }
     true
-}
-
-fn write_timeout(services: &ClientServices, write: &WriteOperation) -> Duration {
-    write.timeout.unwrap_or(services.settings.write_timeout.get())
 }
 
 /// Moves the changes of a write into a request, with their decoded contexts. A write to lists keeps a copy, because
@@ -131,7 +127,7 @@ fn to_request(services: &ClientServices, write: &mut WriteOperation) -> Result<P
         mutation: Mutation { partition: partition.clone(), changes },
         request_id: write.request.map(|id| id.into_bytes()),
         consistency: write.consistency,
-        timeout: write_timeout(services, write),
+        timeout: services.write_timeout(write.timeout),
         durability: write.durability,
     })
 }

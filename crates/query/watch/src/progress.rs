@@ -152,7 +152,7 @@ impl WatchProgress {
 
     /// Adopts the layouts of `view` at time `now`. Fails if rows may have gone unnoticed (invariant W5): with a `quorum`
     /// of replicas that was removed as dead, or by a deletion that only former owners had. An owner stores a deletion
-    /// at least the purge `margin` before it can be purged, or left out of a transfer.
+    /// at least twice the time of `flight` before it can be purged, or left out of a transfer.
     ///
     /// `kept` returns the owners that have stayed since a layout, if each of its quorums has one. A delivered row is on a
     /// quorum, so one of them must store its deletion before any replica purges that.
@@ -161,7 +161,7 @@ impl WatchProgress {
         view: &View,
         quorum: usize,
         kept: impl FnOnce(LayoutStamp) -> Option<BTreeSet<HostId>>,
-        margin: Duration,
+        flight: Duration,
         now: Micros,
     ) -> Result<(), WatchResetReason> {
         let Some(base) = view.layouts.first() else { return Ok(()) };
@@ -170,7 +170,7 @@ impl WatchProgress {
             return Err(WatchResetReason::DataLoss);
         }
 
-        let is_recent = |at: Micros| Duration::from_micros(now.0.abs_diff(at.0)) <= margin / 2;
+        let is_recent = |at: Micros| Duration::from_micros(now.0.abs_diff(at.0)) <= flight;
         let were_all_read = self.follows_all_owners
             && self.replicas.values().all(|replica| is_recent(replica.complete_at) && !replica.is_needed);
 

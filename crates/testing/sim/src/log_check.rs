@@ -77,13 +77,6 @@ const EXPLAINED: &[(&str, &[&str])] = &[
     ("corrupt SSTable", &["flip-table"]),
 ];
 
-/// Like [`EXPLAINED`], for messages about a state that outlasts its fault. [`QUIET_AFTER`] does not apply to them.
-const EXPLAINED_AT_ANY_TIME: &[(&str, &[&str])] = &[
-    // A purge floor stays above the horizon for as long as the clocks went back. With a purge margin of a second, even
-    // the correction of a drift can lower a horizon.
-    ("with dates that the clocks have shown twice", CLOCK),
-];
-
 /// Fault kinds that make a wall clock wrong.
 const CLOCK: &[&str] = &["clock-jump", "clock-drift", "clock-all", "clock-at-start", "clock-born-ahead"];
 /// Fault kinds that can make a file operation fail.
@@ -147,9 +140,8 @@ impl WarningCollector {
     pub fn violations(&self, was_injected: impl Fn(&str) -> bool, healed: Option<Nanos>) -> Vec<Violation> {
         let logged = self.0.lock();
         let explained = |message: &str, logged: &WarningOccurrences| {
-            let lasting = EXPLAINED_AT_ANY_TIME.iter().find(|(part, _)| message.contains(part));
-            let rule = lasting.or_else(|| EXPLAINED.iter().find(|(part, _)| message.contains(part)));
-            let in_time = lasting.is_some() || logged.is_in_time(healed);
+            let rule = EXPLAINED.iter().find(|(part, _)| message.contains(part));
+            let in_time = logged.is_in_time(healed);
             rule.is_some_and(|(_, faults)| {
                 faults.is_empty() || (in_time && faults.iter().any(|fault| was_injected(fault)))
             })

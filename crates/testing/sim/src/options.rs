@@ -97,8 +97,11 @@ pub struct SimOptions {
     pub purge_margin_s: u64,
     /// The nodes' `repair.clock_step_hold_s`.
     pub clock_step_hold_s: u64,
-    /// Whether the cluster is formed, and purges, with all clocks ahead. They are corrected before the workload starts.
+    /// Whether the cluster is formed, and purges, with all clocks ahead. They are corrected, and the horizons reset,
+    /// before the workload starts.
     pub is_born_ahead: bool,
+    /// Time without load or faults before the final checks.
+    pub final_wait: Nanos,
     /// Maximum number of internode requests that a node handles concurrently.
     pub internode_requests: usize,
     /// Fraction of reads that scan the whole table.
@@ -225,8 +228,9 @@ impl SimOptions {
             batches: rng.pick(&[0.0, 0.05]),
             gc_grace_s,
             purge_margin_s: rng.pick(&[1, 5]),
-            clock_step_hold_s: if seed.is_multiple_of(4) { 0 } else { CLOCK_STEP_HOLD_S },
+            clock_step_hold_s: CLOCK_STEP_HOLD_S,
             is_born_ahead: false,
+            final_wait: 0,
             internode_requests: if hints_only { 16_384 } else { rng.pick(&[40, 16_384, 16_384]) },
             scans: rng.pick(&[0.0, 0.05]),
             double_reads: rng.pick(&[0.0, 0.3]),
@@ -308,7 +312,6 @@ impl SimOptions {
             SimOptions { extreme_changes: false, checks_availability: false, workers: 1..=1, ..drawn };
         SimOptions {
             table: SimTableOptions::default(),
-            clock_step_hold_s: 0,
             clients: 0,
             faults: 0,
             wants_rows: false,

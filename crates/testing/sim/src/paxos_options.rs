@@ -75,7 +75,6 @@ impl SimOptions {
     /// Paxos tolerates one replica that loses data, and its state is purged only after repair.
     fn adapt_to_paxos(&mut self) {
         self.data_loss_machines = 1;
-        self.clock_step_hold_s = crate::options::CLOCK_STEP_HOLD_S;
         if std::mem::take(&mut self.hints_only) {
             self.repair_interval_s = 5;
         }

@@ -2,6 +2,7 @@
 
 use crate::cluster::{SERVED_ROLLED_BACK, SimCluster, StatementFaultHandler};
 use crate::fault::{PlannedFault, SimFault, plan};
+use crate::fault_kinds::KINDS;
 use crate::final_state::{
     ConvergedTable, HEAL_WITHIN, check_other_tables, check_paxos_tables, finish_watchers,
 };
@@ -16,6 +17,7 @@ use crate::table_options::{SimCollections, TablePreset};
 use crate::values::unpadded;
 use crate::workload::{ALTERED_TABLE, COLLECTIONS_TABLE, KEYSPACE, SimClient, TABLE, Workload};
 use dunlin_check::oracle::{CheckAssumptions, FinalValues, KeyId, Rule, Violation, check, check_around};
+use dunlin_node::config::RepairSection;
 use dunlin_testkit::executor::UPDATE_REORDERED;
 use dunlin_testkit::executor::{PreemptionCounts, SimStopReason, SimWorld};
 use dunlin_testkit::network::NetworkStatistics;
@@ -30,6 +32,10 @@ use std::sync::Arc;
 const FORM_WITHIN: Nanos = 60 * SECOND;
 /// Time limit for in-flight statements to finish after the workload ends.
 const DRAIN_WITHIN: Nanos = 20 * SECOND;
+/// Fault kinds after which a replica resynchronises.
+const PARTIAL_LOSSES: [&str; 5] = ["restore", "rollback", "rollback-part", "flip-log", "flip-table"];
+/// With the shipped time settings, one run in this many waits until tombstones are purged.
+const LONG_RUNS: u64 = 16;
 /// Maximum virtual duration of a run.
 const RUN_MAX: Nanos = 2000 * SECOND;
 
@@ -62,7 +68,31 @@ impl SimPlan {
         // Paxos state is not purged until the clocks have passed the ballot floors.
         plan.options.is_born_ahead = SeededRng::new(seed, RandomPurpose::BornAhead).chance(0.08)
             && !plan.options.conditions.is_some_and(|table| table.waits_for_purge);
+        if plan.options.is_born_ahead {
+            // After a reset, a replica that has lost some of its data may need an operator to replace it.
+            plan.options.fault_kinds.retain(|kind| !PARTIAL_LOSSES.contains(&KINDS[*kind]));
+            return SimPlan::from_options(plan.options);
+        }
         plan
+    }
+
+    /// Gives the nodes the default purge margin and hold of clock steps. Purging then takes over ten minutes, so only
+    /// one run in [`LONG_RUNS`] waits for it before the final checks.
+    #[must_use]
+    pub fn with_shipped_times(mut self) -> SimPlan {
+        let shipped = RepairSection::default();
+        let options = &mut self.options;
+        options.purge_margin_s = shipped.purge_margin_s;
+        options.clock_step_hold_s = shipped.clock_step_hold_s;
+        options.is_born_ahead = false;
+        if let Some(table) = &mut options.conditions {
+            table.waits_for_purge = false;
+        }
+
+        if options.seed.is_multiple_of(LONG_RUNS) && options.purges_tombstones() {
+            options.final_wait = 3 * shipped.purge_margin_s * SECOND;
+        }
+        self
     }
 
     /// Like [`SimPlan::from_seed`], with the features of the data model that `preset` selects.
@@ -334,7 +364,7 @@ impl Scenario {
             .map_err(|message| Violation { rule: Rule::NOT_FORMED, message })?;
         let has_rows_ahead = cluster.options.is_born_ahead && operator().write_rows_ahead().await;
         if cluster.options.is_born_ahead {
-            cluster.correct_clocks_after_purging(KEYSPACE).await;
+            cluster.correct_clocks_after_purging(KEYSPACE).await?;
         }
         let has_rows_ahead = has_rows_ahead && operator().rewrite_rows_ahead().await?;
         world.set_buggify(cluster.options.buggify);
@@ -354,8 +384,9 @@ impl Scenario {
         if let Some(table) = cluster.options.conditions {
             check_paxos_tables(cluster, &workload, table).await?;
         }
-        let healed = world.now();
+        let healed = world.now() + cluster.options.final_wait;
         finish_watchers(cluster, &workload).await?;
+        self.wait_for_purging().await;
         if cluster.options.has_main_table() {
             self.converge(&workload, healed).await?;
         }
@@ -379,6 +410,17 @@ impl Scenario {
             operator().move_data().await?;
         }
         cluster.stop_all().await
+    }
+
+    /// Lets the horizons pass the workload's deletions, and purges those, if the run has a [`SimOptions::final_wait`].
+    async fn wait_for_purging(&self) {
+        let cluster = &self.cluster;
+        if cluster.options.final_wait > 0 {
+            cluster.world.sleep(cluster.options.final_wait).await;
+            for machine in 0..cluster.len() {
+                cluster.compact(machine, None);
+            }
+        }
     }
 
     /// Injects the run's faults, and returns when they are to end.

@@ -14,6 +14,7 @@ use dunlin_replication::view::View;
 use dunlin_replication::view::current::{PeerSync, Views};
 use dunlin_ring::LayoutStamp;
 use dunlin_testkit::fs::MemFs;
+use dunlin_testkit::time::time_of;
 use dunlin_transport::{Handler, Incoming, Transport};
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{Actor, Generation, HlcClock, HostId};
@@ -50,11 +51,13 @@ impl TestClusterNode {
         let (runtime, transport) = net.add_machine(address);
         let host = view.me;
         let store = Arc::new(FaultyStore::new(runtime.clone()));
-        let hints = HintStore::open(fs, runtime.clone(), HintConfig::default()).unwrap();
+        let hints =
+            HintStore::open(fs, runtime.clone(), time_of(runtime.clone()), HintConfig::default()).unwrap();
         let peer_sync = Arc::new(RecordingPeerSync::default());
         let views = Arc::new(Views::with_peer_sync(view, peer_sync.clone()));
         let core = ReplicationCore::new(CoreParts {
             ranges: Arc::default(),
+            time: time_of(runtime.clone()),
             runtime,
             views: Arc::clone(&views),
             transport: transport.clone(),

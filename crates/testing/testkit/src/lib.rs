@@ -20,6 +20,7 @@ pub mod loom_sync;
 pub mod network;
 pub mod partition;
 mod ports;
+pub mod time;
 
 pub use instant_runtime::{InstantRuntime, run};
 pub use ports::{PortReservation, reserve_port_block, reserve_ports};

@@ -195,6 +195,11 @@ pub enum NodetoolCommand {
     },
     /// Remove data that this node no longer owns after other nodes have joined
     Cleanup(SstableTaskArgs),
+    /// Accept writes again after the clocks were set back, by lowering the purge horizons of all nodes
+    ///
+    /// Run it once, on any node, when all clocks are right and all nodes are up. It waits for hints and repairs the
+    /// cluster. It deletes no data, but snapshots and disk copies from before it can no longer roll a node back.
+    Resethorizons,
     /// Take a named snapshot of this node's tables
     Snapshot(SnapshotArgs),
     /// List this node's snapshots with their age, size and tables

@@ -146,6 +146,7 @@ async fn operate(cli: &NodetoolCli, node: &mut NodeSession) -> anyhow::Result<Re
         Command::Compact { task, .. } => {
             Report::fields(tasks::run(node, api::Compact, &task.scope.selection()).await?)
         }
+        Command::Resethorizons => Report::fields(tasks::run(node, api::ResetHorizons, &()).await?),
         Command::Cleanup(task) => cleanup(node, &task.scope.selection()).await?,
         Command::Verify { scope, .. } => Report::checked(
             tasks::run(node, api::Verify, &scope.selection()).await?,

@@ -12,19 +12,20 @@
 pub(crate) mod history;
 pub(crate) mod votes;
 
+pub use history::ClockSettings;
+
 use crate::message::ClockSample;
-use dunlin_types::runtime::{
-    BoxFuture, CLOCK_ERROR_MAX, Clock, ClockEpoch, LEASE_ERROR_MAX, Rng, Runtime, SharedRuntime, TaskHandle,
-    is_far_ahead,
-};
+use crossbeam_utils::atomic::AtomicCell;
+use dunlin_types::cluster_time::{ClusterTime, Confirmed, LEASE_ERROR_MAX, TimeMarks, TimeSource};
+use dunlin_types::runtime::{BoxFuture, Clock, Rng, Runtime, SharedRuntime, TaskHandle};
 use dunlin_types::{HostId, Micros, MonoTime};
-use history::{ClockHistory, offset_of, steady_limit, time_at};
+use history::{ClockHistory, offset_of, time_at};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use votes::{ClockReading, ClockVoter, ClockVotes, distance};
 
 /// Maximum distance from cluster time (the median of the nodes' clocks), in microseconds, before a clock
@@ -37,8 +38,9 @@ const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 const VOTE_ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
 /// Change of this node's clock, in microseconds, from which the votes are counted again.
 const STEP_MIN_US: u64 = 250_000;
-/// Distance from the highest time in the history, in microseconds, within which a time adds nothing to it.
-const RECORDED_WITHIN_US: u64 = 1_000_000;
+/// Reason for which a node with an older copy of its data stops.
+const MISSED_RESET: &str = "this node's data directory is from before `nodetool resethorizons`, and could bring deleted \
+    data back: move it away, and replace the node (docs/operating/topology.md)";
 /// Span of clocks that confirms no time.
 const UNCONFIRMED: (i64, i64) = (i64::MIN, i64::MAX);
 
@@ -54,10 +56,12 @@ struct Readings {
     peers: Mutex<PeerClocks>,
     /// Lock order: before `peers`.
     history: Mutex<ClockHistory>,
-    /// Copies of the epoch's number and the highest times. Call [`ClusterClock::publish`] after each change of `history`.
-    epoch_number: AtomicU64,
-    highest_us: AtomicU64,
-    highest_steady_us: AtomicU64,
+    settings: ClockSettings,
+    /// Copies of the marks and the latest time. Call [`ClusterClock::publish`] after each change of `history`.
+    marks: AtomicCell<TimeMarks>,
+    latest_us: AtomicU64,
+    /// The history as it is on disk.
+    saved: watch::Sender<ClockHistory>,
     /// Lower bound (`latest` is the upper) to which the local wall clock is clamped to get the median of all
     /// nodes' clocks, as an offset from the monotonic clock in microseconds.
     earliest: AtomicI64,
@@ -66,9 +70,10 @@ struct Readings {
     majority: (AtomicI64, AtomicI64),
     /// Offset of this node's clock when `majority` was computed.
     own: AtomicI64,
-    /// Copy of [`ClockHistory::lowest`].
-    lowest: AtomicI64,
-    late_start_us: AtomicU64,
+    /// Copy of [`ClockVotes::has_heard_majority`].
+    has_heard_majority: AtomicBool,
+    started: MonoTime,
+    late_start: OnceLock<Micros>,
     /// Signalled when a clock has stepped, so that the other readings may be outdated too.
     stepped: Notify,
 }
@@ -106,20 +111,22 @@ impl Skew {
 
 impl ClusterClock {
     /// Wraps a runtime so that its wall clock is corrected by the peers' clocks.
-    pub fn new(inner: SharedRuntime) -> Arc<ClusterClock> {
+    pub fn new(inner: SharedRuntime, settings: ClockSettings) -> Arc<ClusterClock> {
         let (earliest, latest) = median_bounds(&[]);
         let shared = Arc::new(Readings {
             peers: Mutex::default(),
             history: Mutex::default(),
-            epoch_number: AtomicU64::new(0),
-            highest_us: AtomicU64::new(0),
-            highest_steady_us: AtomicU64::new(0),
+            settings,
+            marks: AtomicCell::default(),
+            latest_us: AtomicU64::new(0),
+            saved: watch::Sender::default(),
             earliest: earliest.into(),
             latest: latest.into(),
             majority: (UNCONFIRMED.0.into(), UNCONFIRMED.1.into()),
             own: AtomicI64::new(0),
-            lowest: i64::MIN.into(),
-            late_start_us: u64::MAX.into(),
+            has_heard_majority: AtomicBool::new(false),
+            started: inner.mono(),
+            late_start: OnceLock::new(),
             stepped: Notify::new(),
         });
         let clock = ClusterClock { inner, shared };
@@ -133,17 +140,21 @@ impl ClusterClock {
         Arc::new(ClusterClock { inner, shared: self.shared.clone() })
     }
 
+    /// Returns the confirmed and the steady time of this clock.
+    pub fn time(self: &Arc<Self>) -> ClusterTime {
+        ClusterTime::new(self.clone(), self.settings().bounds)
+    }
+
+    pub(crate) fn settings(&self) -> &ClockSettings {
+        &self.shared.settings
+    }
+
     /// Returns the values that are sent to peers.
     pub(crate) fn sample(&self) -> ClockSample {
-        // Under one lock, so that the offset is never from before the epoch.
-        let (history, mono) = (self.history(), micros(self.mono()));
-        let lowest = Some(history.lowest(mono)).filter(|offset| ![i64::MIN, i64::MAX].contains(offset));
-        ClockSample {
-            wall: self.inner.wall(),
-            lowest: lowest.map(|offset| time_at(mono, offset)),
-            epoch: history.epoch,
-            highest_steady: history.highest_steady,
-        }
+        let history = self.history();
+        let mono = micros(self.mono());
+        let lowest = history.steady_offset(self.settings(), mono).map(|offset| time_at(mono, offset));
+        ClockSample { wall: self.inner.wall(), lowest, marks: history.marks }
     }
 
     /// Records a peer's clock, read between `sent` and `received`. Ignores the sample if the round trip
@@ -155,17 +166,32 @@ impl ClusterClock {
         sent: MonoTime,
         received: MonoTime,
     ) {
-        self.change_history(|history| history.adopt(micros(received), sample));
+        let is_member = self.shared.peers.lock().votes.is_member();
+        if is_member && self.shared.history.lock().has_missed_reset(sample.marks) {
+            return self.abort_process(MISSED_RESET);
+        }
+
+        // If this machine was paused with both its clocks, the old readings would confirm what looks like a step back.
+        if self.settings().bounds.is_far_ahead(sample.marks.highest, self.marks().highest.max(self.wall())) {
+            let mut peers = self.shared.peers.lock();
+            peers.votes.readings.clear();
+            self.update_bounds(&peers);
+        }
+        self.change_history(|history| history.adopt(self.settings(), micros(received), sample));
+
         let took = received.since(sent);
         let Ok(wall) = i64::try_from(sample.wall.0) else { return };
         if took > VOTE_ROUND_TRIP_MAX {
             return;
         }
+
         // Assume that the peer read its clock halfway through the round trip.
         let offset = wall.saturating_sub(micros(sent.after(took / 2)));
         let lowest = sample.lowest.map(|time| offset_of(time, micros(received)));
-        let error = (took / 2).as_micros() as i64;
-        let reading = ClockReading { offset, error, own: self.offsets().0, lowest, epoch: sample.epoch };
+        let error = (micros(received) - micros(sent)) / 2;
+        let reading =
+            ClockReading { offset, error, own: self.offsets().0, lowest, resets: sample.marks.resets };
+
         let mut peers = self.shared.peers.lock();
         peers.votes.readings.insert(host, reading);
         if took <= ROUND_TRIP_MAX
@@ -188,20 +214,35 @@ impl ClusterClock {
     pub(crate) fn history(&self) -> MutexGuard<'_, ClockHistory> {
         // The time is read under the lock, so that no reading from before a step is recorded after it.
         let mut history = self.shared.history.lock();
-        if let Some(time) = self.read_confirmed(CLOCK_ERROR_MAX) {
-            history.observe(micros(self.mono()), time);
+        if let Some(time) = self.read_confirmed(self.settings().bounds.clock_error) {
+            let mono = micros(self.mono());
+            history.observe(self.settings(), mono, time);
+            if self.may_advance(history.marks) {
+                history.advance(self.settings(), mono, time);
+            }
         }
         self.publish(&history);
         history
     }
 
-    /// Returns [`Clock::confirmed`] without using the history.
+    /// Returns whether this node may raise the highest steady time. A wrong one would make all members refuse writes.
+    fn may_advance(&self, marks: TimeMarks) -> bool {
+        // A founder is the only member until the others have joined, and purges nothing in its first margin.
+        let is_founding = marks.highest == Micros(0)
+            && self.shared.peers.lock().votes.voters.len() == 1
+            && self.mono().since(self.shared.started) < self.settings().bounds.flight;
+        !is_founding && self.shared.has_heard_majority.load(Ordering::Relaxed)
+    }
+
+    /// Returns [`TimeSource::confirmed`] without using the history.
     fn read_confirmed(&self, tolerance: Duration) -> Option<Micros> {
         let (own, agreed, mono) = self.offsets();
         if self.shared.own.load(Ordering::Acquire).abs_diff(own) > STEP_MIN_US {
             self.update_bounds(&self.shared.peers.lock());
         }
-        let (offset, (low, high)) = (corrected(own, agreed), &self.shared.majority);
+
+        let offset = corrected(own, agreed);
+        let (low, high) = &self.shared.majority;
         let span = (low.load(Ordering::Relaxed), high.load(Ordering::Relaxed));
         (u128::from(distance(span, offset)) <= tolerance.as_micros()).then(|| time_at(mono, offset))
     }
@@ -217,22 +258,38 @@ impl ClusterClock {
         self.publish(&history);
     }
 
-    /// Copies from the locked history what is read without the lock. A reader of the time also sees its epoch.
+    /// Copies from the locked history what is read without the lock.
     fn publish(&self, history: &ClockHistory) {
-        self.shared.highest_steady_us.store(history.highest_steady.0, Ordering::Relaxed);
-        self.shared.lowest.store(history.lowest(micros(self.mono())), Ordering::Relaxed);
-        self.shared.epoch_number.store(history.epoch.number, Ordering::Relaxed);
-        self.shared.highest_us.store(history.highest.0, Ordering::Release);
+        self.shared.marks.store(history.marks);
+        self.shared.latest_us.store(history.latest.unwrap_or_default().0, Ordering::Release);
+    }
+
+    /// Records that this node has lowered its horizons for the reset with this number, and waits until that is durable,
+    /// for however long the disk fails. Cancel-safe.
+    pub async fn prepare_reset(&self, number: u64) {
+        self.change_history(|history| history.prepared_reset = history.prepared_reset.max(number));
+        let _ = self.shared.saved.subscribe().wait_for(|saved| saved.prepared_reset >= number).await;
+    }
+
+    /// Durably starts the steady time again at `now`. All members must have prepared the reset. Gossip takes it to them.
+    pub async fn finish_reset(&self, number: u64, now: Confirmed) {
+        self.change_history(|history| history.reset(number, now.micros()));
+        let _ = self.shared.saved.subscribe().wait_for(|saved| saved.marks.resets >= number).await;
+    }
+
+    /// Records that `history` is on disk.
+    pub(crate) fn note_saved(&self, history: &ClockHistory) {
+        self.shared.saved.send_replace(history.clone());
     }
 
     pub(crate) fn set_late_start(&self, time: Micros) {
-        self.shared.late_start_us.store(time.0, Ordering::Relaxed);
+        self.shared.late_start.get_or_init(|| time);
     }
 
     /// Lets the steady time follow a forward step that has lasted on more than half of the other members.
     pub(crate) fn follow_peers(&self) {
         self.change_history(|history| {
-            let lasting = self.shared.peers.lock().votes.lasting_offset(history.epoch);
+            let lasting = self.shared.peers.lock().votes.lasting_offset(history.marks.resets);
             history.raise(lasting);
         });
     }
@@ -259,6 +316,7 @@ impl ClusterClock {
         self.shared.latest.store(latest, Ordering::Relaxed);
         let (own, agreed, _) = self.offsets();
         let (low, high) = peers.votes.majority_span(own, corrected(own, agreed)).unwrap_or(UNCONFIRMED);
+        self.shared.has_heard_majority.store(peers.votes.has_heard_majority(), Ordering::Relaxed);
         self.shared.majority.0.store(low, Ordering::Relaxed);
         self.shared.majority.1.store(high, Ordering::Relaxed);
         if self.shared.own.swap(own, Ordering::Release).abs_diff(own) > STEP_MIN_US {
@@ -330,51 +388,42 @@ impl Clock for ClusterClock {
         let (own, agreed, mono) = self.offsets();
         time_at(mono, corrected(own, agreed))
     }
+}
 
+impl TimeSource for ClusterClock {
     /// Implements invariant T1: a majority includes a right clock, as long as the wrong ones are a minority.
     fn confirmed(&self, tolerance: Duration) -> Option<Micros> {
         let time = self.read_confirmed(tolerance)?;
-        // Invariant T3: a step back begins an epoch before its time is used, however soon it is corrected.
-        if is_far_ahead(Micros(self.shared.highest_us.load(Ordering::Relaxed)), time) {
+
+        // Invariant T4: a step back is marked before its time is used, however soon it is corrected.
+        let latest = Micros(self.shared.latest_us.load(Ordering::Acquire));
+        if self.settings().bounds.is_far_ahead(latest, time) {
             drop(self.history());
         }
         Some(time)
     }
 
     /// Implements invariant T2: a forward step of the confirmed time deletes nothing until it has lasted.
-    fn steady(&self) -> Option<Micros> {
-        let lowest = Some(self.shared.lowest.load(Ordering::Relaxed)).filter(|offset| *offset > i64::MIN)?;
-        let latest = steady_limit(micros(self.mono()), lowest);
-        Some(self.confirmed(CLOCK_ERROR_MAX)?.min(latest))
+    fn steady(&self, lifetime: Duration) -> Option<Micros> {
+        let settings = self.settings();
+        let confirmed = self.confirmed(settings.bounds.clock_error)?;
+
+        let history = self.shared.history.lock();
+        let mono = micros(self.mono());
+        let offset = history.steady_offset(settings, mono).min(history.lowest_within(mono, lifetime))?;
+        let steady = confirmed.min(settings.steady_limit(mono, offset));
+
+        // A node that serves without a majority does not advance the mark, which must stay after every horizon.
+        let has_majority = self.shared.has_heard_majority.load(Ordering::Relaxed);
+        Some(if has_majority { steady } else { steady.min(history.marks.highest) })
     }
 
-    fn steady_for(&self, lifetime: Duration) -> Option<Micros> {
-        let (steady, mono) = (self.steady()?, micros(self.mono()));
-        let holds_steps = self.shared.lowest.load(Ordering::Relaxed) < i64::MAX;
-        let lowest = self.shared.history.lock().lowest_within(mono, lifetime).filter(|_| holds_steps);
-        Some(lowest.map_or(steady, |at| steady.min(steady_limit(mono, at))))
+    fn marks(&self) -> TimeMarks {
+        self.shared.marks.load()
     }
 
-    fn highest_steady(&self) -> Micros {
-        Micros(self.shared.highest_steady_us.load(Ordering::Relaxed))
-    }
-
-    /// Implements invariant T3.
-    fn epoch(&self) -> ClockEpoch {
-        self.history().epoch
-    }
-
-    /// Takes no lock while the time is close to the highest recorded one, and so has not stepped.
-    fn wall_epoch(&self) -> u64 {
-        if self.wall().0.abs_diff(self.shared.highest_us.load(Ordering::Acquire)) <= RECORDED_WITHIN_US {
-            return self.shared.epoch_number.load(Ordering::Relaxed);
-        }
-        let history = self.history();
-        history.epoch.number.saturating_add(u64::from(history.is_step_back(self.wall())))
-    }
-
-    fn late_start(&self) -> Micros {
-        Micros(self.shared.late_start_us.load(Ordering::Relaxed))
+    fn late_start(&self) -> Option<Micros> {
+        self.shared.late_start.get().copied()
     }
 }
 

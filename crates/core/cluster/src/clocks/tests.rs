@@ -53,7 +53,7 @@ impl Runtime for ManualClockRuntime {
 }
 
 fn sample(wall: Micros, lowest: Option<Micros>) -> ClockSample {
-    ClockSample { wall, lowest, epoch: ClockEpoch::default(), highest_steady: Micros(0) }
+    ClockSample { wall, lowest, marks: TimeMarks::default() }
 }
 
 fn host(n: u64) -> HostId {
@@ -65,7 +65,7 @@ fn host(n: u64) -> HostId {
 fn node(own: i64, others: &[i64]) -> (Arc<ManualClockRuntime>, Arc<ClusterClock>) {
     let runtime = Arc::new(ManualClockRuntime::default());
     runtime.ahead.store(own, Ordering::Relaxed);
-    let clocks = ClusterClock::new(runtime.clone());
+    let clocks = ClusterClock::new(runtime.clone(), history::tests::settings());
     for (n, ahead) in (1..).zip(others) {
         let asked = clocks.mono();
         runtime.mono.fetch_add(20_000, Ordering::Relaxed);
@@ -123,9 +123,9 @@ fn offset_has_lasted_if_most_other_members_report_it() {
             let sample = sample(Micros(NOON), Some(Micros(*lowest)));
             clocks.record_sample(host(n), sample, MonoTime(0), MonoTime(0));
         }
-        let lasting = |epoch| clocks.shared.peers.lock().votes.lasting_offset(epoch);
-        assert_eq!(lasting(ClockEpoch::default()), expected, "{reports:?} of {peers}");
-        assert_eq!(lasting(ClockEpoch::default().followed_at(Micros(1))), None, "they know of no step back");
+        let lasting = |resets| clocks.shared.peers.lock().votes.lasting_offset(resets);
+        assert_eq!(lasting(0), expected, "{reports:?} of {peers}");
+        assert_eq!(lasting(1), None, "they know of no reset");
     }
 }
 
@@ -133,9 +133,9 @@ fn offset_has_lasted_if_most_other_members_report_it() {
 fn readings_from_before_a_suspension_confirm_nothing() {
     let (runtime, clocks) = node(0, &[0, 0]);
     runtime.ahead.store(5_000_000, Ordering::Relaxed);
-    assert!(clocks.confirmed(LEASE_ERROR_MAX).is_none() && clocks.confirmed(CLOCK_ERROR_MAX).is_some());
+    assert!(clocks.confirmed(LEASE_ERROR_MAX).is_none() && clocks.time().confirmed().is_some());
     runtime.ahead.store(HOUR, Ordering::Relaxed);
-    assert_eq!(clocks.confirmed(CLOCK_ERROR_MAX), None);
+    assert_eq!(clocks.time().confirmed(), None);
 }
 
 /// Returns the microseconds by which the node's cluster time is ahead of true time.
@@ -182,15 +182,25 @@ fn local_clock_jump_is_corrected_without_new_samples() {
 }
 
 #[test]
-fn wall_epoch_follows_a_step_back_and_a_peer_at_once() {
+fn step_back_is_marked_before_its_time_is_used() {
     let (runtime, clocks) = node(0, &[]);
-    assert_eq!([clocks.wall_epoch(), clocks.wall_epoch()], [0, 0]);
+    let time = clocks.time();
+    runtime.mono.store(HOUR as u64, Ordering::Relaxed);
+    drop(clocks.history());
+    assert_eq!(time.behind_by(clocks.wall()), None);
+    assert_eq!(time.steady().unwrap().cutoff(), clocks.wall());
+
     runtime.ahead.store(-HOUR, Ordering::Relaxed);
-    assert_eq!([clocks.wall_epoch(), clocks.wall_epoch()], [1, 1]);
-    let epoch = ClockEpoch { number: 5, starts: [clocks.wall(); 4] };
-    let sample = ClockSample { epoch, ..sample(clocks.wall(), None) };
-    clocks.record_sample(host(1), sample, clocks.mono(), clocks.mono());
-    assert_eq!([clocks.wall_epoch(), clocks.wall_epoch()], [5, 5]);
+    assert_eq!(time.steady().unwrap().cutoff(), Micros(0));
+    assert_eq!(time.behind_by(clocks.wall()), Some(Duration::from_secs(3600 - 120)));
+}
+
+#[test]
+#[should_panic(expected = "from before `nodetool resethorizons`")]
+fn node_that_missed_a_reset_stops() {
+    let (_, clocks) = node(0, &[]);
+    let marks = TimeMarks { resets: 1, ..TimeMarks::default() };
+    clocks.record_sample(host(1), ClockSample { marks, ..clocks.sample() }, clocks.mono(), clocks.mono());
 }
 
 #[test]
@@ -219,4 +229,27 @@ fn skew_changes_are_reported_once() {
     clocks.retain(|host| host == self::host(1));
     let (skews, decided) = clocks.skews(me);
     assert!(!decided && skews.iter().any(|skew| skew.is_excessive()), "{skews:?}");
+}
+
+#[test]
+fn wrong_clock_of_a_founder_or_of_a_node_without_a_majority_raises_no_mark() {
+    for (absent, uptime) in [(0, 0), (2, HOUR as u64)] {
+        let (runtime, clocks) = node(HOUR, &[]);
+        runtime.mono.store(uptime, Ordering::Relaxed);
+        clocks.set_voters(voters(absent, ClockVoter::Absent));
+        assert!(clocks.time().confirmed().is_some());
+        assert_eq!(clocks.sample().marks, TimeMarks::default());
+    }
+}
+
+#[test]
+fn pause_of_one_machine_is_not_a_step_back() {
+    let (_, clocks) = node(0, &[0, 0]);
+    let mut later = clocks.sample();
+    later.wall = Micros(NOON + HOUR as u64);
+    later.marks.highest = later.wall;
+    for peer in [1, 2] {
+        clocks.record_sample(host(peer), later, clocks.mono(), clocks.mono());
+        assert_eq!(clocks.sample().marks, later.marks);
+    }
 }

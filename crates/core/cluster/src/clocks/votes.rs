@@ -4,7 +4,6 @@
 
 use dunlin_types::HostId;
 use dunlin_types::consistency::majority;
-use dunlin_types::runtime::ClockEpoch;
 use std::collections::BTreeMap;
 
 /// A member whose clock counts towards the majority that confirms the time.
@@ -29,8 +28,8 @@ pub(super) struct ClockReading {
     pub(super) own: i64,
     /// Lower bound of the peer's lowest offset (see `history`), if it has one.
     pub(super) lowest: Option<i64>,
-    /// The epoch that the peer knew.
-    pub(super) epoch: ClockEpoch,
+    /// Number of the resets that the peer knew.
+    pub(super) resets: u64,
 }
 
 impl ClockReading {
@@ -50,6 +49,20 @@ pub(super) struct ClockVotes {
 }
 
 impl ClockVotes {
+    /// Returns whether this node is a member.
+    pub(super) fn is_member(&self) -> bool {
+        self.voters.iter().any(|voter| matches!(voter, ClockVoter::Own))
+    }
+
+    /// Returns whether a majority of all members has been heard, so that none is excused as absent.
+    pub(super) fn has_heard_majority(&self) -> bool {
+        let is_heard = |voter: &&ClockVoter| match voter {
+            ClockVoter::Own => true,
+            ClockVoter::Peer(host) | ClockVoter::Absent(host) => self.readings.contains_key(host),
+        };
+        self.voters.iter().filter(is_heard).count() >= majority(self.voters.len())
+    }
+
     /// Returns the span of the majority of clocks that is nearest to `time`; `None` if too few have been heard.
     pub(super) fn majority_span(&self, own: i64, time: i64) -> Option<(i64, i64)> {
         let span = |voter: &ClockVoter| match voter {
@@ -68,12 +81,14 @@ impl ClockVotes {
     }
 
     /// Returns the highest offset that has lasted on more than half of the other members. Only those count that
-    /// know of the same steps back.
-    pub(super) fn lasting_offset(&self, epoch: ClockEpoch) -> Option<i64> {
+    /// know of the same resets.
+    pub(super) fn lasting_offset(&self, resets: u64) -> Option<i64> {
         let of_peer = |voter: &ClockVoter| match voter {
             ClockVoter::Own => None,
             ClockVoter::Peer(host) | ClockVoter::Absent(host) => Some(
-                self.readings.get(host).and_then(|reading| reading.lowest.filter(|_| reading.epoch == epoch)),
+                self.readings
+                    .get(host)
+                    .and_then(|reading| reading.lowest.filter(|_| reading.resets == resets)),
             ),
         };
         let mut offsets: Vec<Option<i64>> = self.voters.iter().filter_map(of_peer).collect();

@@ -8,7 +8,7 @@ use crate::schema::distributor::SchemaDistributor;
 use dunlin_gossip::key;
 use dunlin_transport::routing::PeerPorts;
 use dunlin_types::HostId;
-use dunlin_types::runtime::LEASE_ERROR_MAX;
+use dunlin_types::cluster_time::{LEASE_ERROR_MAX, TimeSource};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -99,7 +99,7 @@ impl Gossiper {
 
             let seeds = self.core.seeds.addresses();
             let reads_clocks =
-                std::mem::take(&mut has_stepped) || self.core.runtime.confirmed(LEASE_ERROR_MAX).is_none();
+                std::mem::take(&mut has_stepped) || self.core.clocks.confirmed(LEASE_ERROR_MAX).is_none();
             let targets = self.core.update_state(|state| {
                 // Members that gossip has not seen yet count as seeds, so they are found even if the configured seeds
                 // are down.

@@ -78,8 +78,6 @@ pub struct MembershipSettings {
     pub gossip_interval: Duration,
     /// Phi value at which the failure detector marks a node as down.
     pub phi_threshold: f64,
-    /// Minimum uptime for which a forward step of the cluster's time deletes nothing.
-    pub clock_step_hold: Duration,
     /// Software version, announced through gossip.
     pub version: &'static str,
 }

@@ -109,14 +109,13 @@ fn new_node() -> Arc<MembershipCore> {
         requires_logins: false,
         gossip_interval: Duration::from_secs(1),
         phi_threshold: 8.0,
-        clock_step_hold: Duration::ZERO,
         version: "0",
     };
     let parts = MembershipParts {
         transport: Arc::new(UnusedParts),
         fs: fs.clone(),
         clock: Arc::default(),
-        clocks: ClusterClock::new(runtime.clone()),
+        clocks: ClusterClock::new(runtime.clone(), crate::clocks::history::tests::settings()),
         member: member(identity.host(), 1),
         seeds: Vec::new(),
         resolver: Arc::new(UnusedParts),

@@ -1,13 +1,12 @@
 //! The task that keeps the history of the clocks current, and saves it in `system/time` with the time of the node's last
 //! late start.
 
-use crate::clocks::history::{ClockHistory, offset_of};
+use crate::clocks::history::ClockHistory;
 use crate::clocks::micros;
 use crate::membership::parts::MembershipParts;
 use crate::membership::shared::MembershipCore;
 use dunlin_storage::state_file::StateFile;
-use dunlin_types::runtime::{CLOCK_ERROR_MAX, ClockEpoch, wait_confirmed};
-use dunlin_types::{Micros, MonoTime};
+use dunlin_types::Micros;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,12 +15,8 @@ use std::time::Duration;
 pub const TIME_FILE: &str = "system/time";
 const FILE: StateFile<TimeFile> = StateFile::json(TIME_FILE, 1).with_digest();
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval between two writes of the file. After a restart, the steady time has lost up to this much.
-const SAVE_INTERVAL: Duration = Duration::from_secs(30);
-/// Step that is saved without waiting for the interval, in microseconds.
-const STEP_SAVED_US: u64 = 10_000_000;
 
-/// JSON content of `system/time`. An older copy only delays deletions, and peers know the epoch.
+/// JSON content of `system/time`. An older copy only delays deletions, and peers know the marks.
 #[derive(Serialize, Deserialize)]
 struct TimeFile {
     times: StoredTimes,
@@ -33,7 +28,7 @@ struct TimeFile {
 struct StoredTimes {
     /// Generation of the process that wrote the file.
     generation: u64,
-    /// See [`dunlin_types::runtime::Clock::late_start`].
+    /// See [`dunlin_types::cluster_time::TimeSource::late_start`].
     late_start_us: u64,
 }
 
@@ -54,37 +49,32 @@ impl TimeKeeper {
         });
         let started = micros(parts.runtime.mono());
         let (stored, history) = file.map(|file| (file.times, file.history)).unzip();
-        let mut history = history.unwrap_or_default().rebased(-started);
-        history.hold = parts.settings.clock_step_hold;
+        let history = history.unwrap_or_default().rebased(-started);
         parts.clocks.set_history(history);
         TimeKeeper { stored, started }
     }
 
     /// Maintains the history from the first confirmed time on, until the future is dropped.
     pub(super) async fn run(self, core: Arc<MembershipCore>) {
-        let (runtime, clocks) = (&*core.runtime, &core.clocks);
-        let Some(first) = wait_confirmed(runtime, Duration::MAX).await else { return };
-        let late_start = self.late_start(&core, first, micros(runtime.mono()));
+        let MembershipCore { runtime, clocks, .. } = &*core;
+        let Some(first) = clocks.time().wait_confirmed(&**runtime, Duration::MAX).await else { return };
+        let late_start = self.late_start(&core, first.micros(), micros(runtime.mono()));
         clocks.set_late_start(late_start);
-        let mut saved: Option<(MonoTime, ClockEpoch, [i64; 2])> = None;
+        let times = StoredTimes { generation: core.identity.generation().0, late_start_us: late_start.0 };
+
+        // After a restart, the steady time has lost up to this much, which then counts as part of a forward step.
+        let interval = clocks.settings().bounds.clock_error / 2;
+        let mut saved: Option<ClockHistory> = None;
         loop {
             clocks.follow_peers();
             let history = clocks.history().clone();
-            let now = runtime.mono();
-            let mono = micros(now);
-            let (epoch, offsets) = (history.epoch, [history.lowest(mono), offset_of(history.highest, mono)]);
-            let is_due = saved.is_none_or(|(at, saved_epoch, before)| {
-                let has_stepped =
-                    before.iter().zip(offsets).any(|(old, new)| old.abs_diff(new) > STEP_SAVED_US);
-                now.since(at) >= SAVE_INTERVAL || has_stepped || saved_epoch != epoch
-            });
-            if is_due {
-                let (fs, generation) = (core.fs.clone(), core.identity.generation().0);
-                let times = StoredTimes { generation, late_start_us: late_start.0 };
-                let file = TimeFile { times, history: history.rebased(mono) };
+            if saved.as_ref().is_none_or(|saved| is_outdated(saved, &history, interval)) {
+                let fs = core.fs.clone();
+                let file = TimeFile { times, history: history.clone().rebased(micros(runtime.mono())) };
                 // The store reports a failing disk, and the next check tries again.
                 if let Ok(Ok(())) = core.run_blocking(move || Ok(FILE.save(&*fs, &file))).await {
-                    saved = Some((now, epoch, offsets));
+                    clocks.note_saved(&history);
+                    saved = Some(history);
                 }
             }
             runtime.sleep(CHECK_INTERVAL).await;
@@ -96,8 +86,26 @@ impl TimeKeeper {
         // A generation is at least the start time by the node's own clock. A process that never wrote the file may
         // have had a wrong one too.
         let start_s = first.0.saturating_sub(mono.abs_diff(self.started)) / 1_000_000;
-        let is_late = core.identity.generation().0 + CLOCK_ERROR_MAX.as_secs() < start_s
+        let is_late = core.identity.generation().0 + core.clocks.settings().bounds.clock_error.as_secs()
+            < start_s
             || self.stored.map_or(0, |file| file.generation) != core.identity.previous_generation().0;
         if is_late { first } else { Micros(self.stored.map_or(0, |file| file.late_start_us)) }
     }
+}
+
+/// Returns whether a step back or a reset has followed the `saved` history, or a time has moved by `interval`.
+fn is_outdated(saved: &ClockHistory, current: &ClockHistory, interval: Duration) -> bool {
+    let events = |history: &ClockHistory| {
+        (
+            history.marks.last_step_back,
+            history.marks.stepped_back_us,
+            history.marks.resets,
+            history.prepared_reset,
+        )
+    };
+    let has_moved = |from: Micros, to: Micros| Duration::from_micros(from.0.abs_diff(to.0)) >= interval;
+
+    events(saved) != events(current)
+        || has_moved(saved.marks.highest, current.marks.highest)
+        || has_moved(saved.latest.unwrap_or_default(), current.latest.unwrap_or_default())
 }

@@ -8,12 +8,12 @@ use dunlin_cql::expression::condition::matches;
 use dunlin_cql::value::key::{KeyValues, clustering_values, partition_values};
 use dunlin_cql::value::multi_cell::assemble_block;
 use dunlin_replication::message::scan::ScanFilter;
+use dunlin_types::cluster_time::UNCONFIRMED_TIME;
 use dunlin_types::filter::ValueTest;
 use dunlin_types::partition::KeyRange;
 use dunlin_types::partition::key::STATICS;
 use dunlin_types::record::raw::{latest_value, only_sibling};
 use dunlin_types::record::row::{RawColumn, RawRow};
-use dunlin_types::runtime::UNCONFIRMED_TIME;
 use dunlin_types::schema::ColumnDef;
 use dunlin_types::{Record, TableDef};
 

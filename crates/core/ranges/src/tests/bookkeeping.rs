@@ -93,7 +93,7 @@ fn event_that_changes_nothing_is_neither_saved_nor_told_to_compaction() {
     node.apply(RangeEvent::HorizonInherited(OTHER_RANGE, Micros(60)));
     node.told.lock().clear();
     for event in [
-        RangeEvent::PurgeAllowed(&[(&vnode(RANGE, &[]), Micros(50))]),
+        RangeEvent::PurgeAllowed(&[(&vnode(RANGE, &[]), steady(Micros(50)))]),
         RangeEvent::HorizonInherited(OTHER_RANGE, Micros(60)),
         RangeEvent::Invalidated(&[OTHER_RANGE]),
         RangeEvent::Pruned(&|owned| owned == RANGE, &|_| true),
@@ -105,14 +105,14 @@ fn event_that_changes_nothing_is_neither_saved_nor_told_to_compaction() {
     node.apply(RangeEvent::Corrupted(&[OTHER_RANGE]));
     assert!(node.told.lock().is_empty(), "that range had no limit");
     node.apply(RangeEvent::Pruned(&|_| false, &|_| true));
-    assert_eq!(node.ranges.highest_purge_floor(), Micros(0));
+    assert_eq!(node.ranges.floor(TABLE, RANGE), Micros(0));
 }
 
 #[test]
 fn horizons_count_as_saved_only_with_their_floors() {
     let node = TestNode::new();
-    let lowered = LoweredHorizons::default().with(1, Micros(70));
-    for event in [RangeEvent::HorizonInherited(RANGE, Micros(60)), RangeEvent::FloorInherited(RANGE, lowered)]
+    for event in
+        [RangeEvent::HorizonInherited(RANGE, Micros(60)), RangeEvent::FloorInherited(RANGE, Micros(70))]
     {
         let are_saved = || node.ranges.read(|states| states.are_horizons_saved(TABLE));
         node.ranges.apply(TABLE, event);
@@ -142,8 +142,7 @@ fn longest_run_of_vnodes_is_followed_by_another() {
         more: 0,
         with: Vec::new(),
         horizon: Micros(7),
-        lowered: LoweredHorizons::default(),
-        epochs: VnodeEpochs::default(),
+        before_reset: Micros(0),
     };
     let runs = VnodeRepairRecord::merge((0..u64::from(u16::MAX) + 3).map(record));
     assert_eq!(Vec::from_iter(runs.iter().map(|run| run.more)), [u16::MAX, 1]);
@@ -201,7 +200,7 @@ fn time_of_a_restore_is_saved_again_only_if_it_is_corrected() {
     node.apply(RangeEvent::Replaced(Micros(500)));
     assert!(node.ranges.read(RangeStates::has_restore_times));
     for (confirmed, is_corrected) in [(500, false), (400, true)] {
-        node.ranges.update(|states| states.correct_restore_times(Micros(500), Micros(confirmed)));
+        node.ranges.update(|states| states.correct_restore_times(Micros(500), Micros(confirmed), time(1)));
         assert_eq!(node.ranges.request_save(), is_corrected);
     }
 }

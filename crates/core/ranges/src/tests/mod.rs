@@ -4,13 +4,14 @@ mod bookkeeping;
 mod boundaries;
 mod steps_back;
 
-use super::horizon::{DeferredWrite, LoweredHorizons, PurgeTime, WriteAdmission};
+use super::horizon::{DeferredWrite, PurgeTime, WriteAdmission};
 use super::purge::{ExchangeId, ExchangeRole, OwnedVnode, PurgeLimits, VnodeRepairStatus};
 use super::trust::{LOST_RANGES_MAX, LostMark};
 use super::*;
 use dunlin_storage::fs::create_dirs;
 use dunlin_testkit::fs::MemFs;
-use dunlin_types::runtime::ClockEpoch;
+use dunlin_testkit::time::{fixed_time, steady};
+use dunlin_types::cluster_time::TimeMarks;
 use dunlin_types::{HostId, Micros, TableId, Token, TokenRange, TokenRanges};
 use futures::FutureExt;
 use std::collections::BTreeMap;
@@ -37,9 +38,22 @@ fn vnode(range: TokenRange, peers: &[u64]) -> OwnedVnode {
     OwnedVnode { range, peers: peers.iter().map(|i| host(*i)).collect() }
 }
 
-/// Returns a write whose timestamp is its date.
-fn deferred(token: Token, created: Micros, epoch: u64) -> DeferredWrite {
-    DeferredWrite { token, created, since: created, timestamp: created, epoch, knows_horizon: true }
+/// Returns a write that was made while the clocks were right.
+fn deferred(token: Token, created: Micros) -> DeferredWrite {
+    DeferredWrite { token, created, since: created, marks: Default::default(), knows_horizon: true }
+}
+
+fn at(seconds: u64) -> Micros {
+    Micros(seconds * 1_000_000)
+}
+
+/// Returns a time in seconds, with a margin of 10 s.
+fn time(now: u64) -> PurgeTime {
+    time_with(now, TimeMarks::default())
+}
+
+fn time_with(now: u64, marks: TimeMarks) -> PurgeTime {
+    PurgeTime::read(&fixed_time(at(now), marks, Duration::from_secs(10))).unwrap()
 }
 
 /// The ranges of a node, with its disk and the purge limits that compaction was told.
@@ -76,11 +90,11 @@ impl TestNode {
 
     fn repair(&self, peer: u64, now: u64) {
         self.apply(RangeEvent::ExchangeStarted(RANGE, exchange(peer, now), Micros(now)));
-        self.apply(RangeEvent::ExchangeEnded(RANGE, exchange(peer, now), Micros(0)));
+        self.apply(RangeEvent::ExchangeEnded(RANGE, exchange(peer, now)));
     }
 
     fn allow(&self, peers: &[u64], before: u64) {
-        self.apply(RangeEvent::PurgeAllowed(&[(&vnode(RANGE, peers), Micros(before))]));
+        self.apply(RangeEvent::PurgeAllowed(&[(&vnode(RANGE, peers), steady(Micros(before)))]));
     }
 
     fn status(&self, vnode: OwnedVnode) -> VnodeRepairStatus {
@@ -119,17 +133,16 @@ fn only_the_running_exchange_advances_the_repair_time() {
     let node = TestNode::new();
     node.apply(RangeEvent::ExchangeStarted(RANGE, exchange(1, 1), Micros(100)));
     node.apply(RangeEvent::ExchangeStarted(RANGE, exchange(1, 2), Micros(200)));
-    node.apply(RangeEvent::ExchangeEnded(RANGE, exchange(1, 1), Micros(0)));
+    node.apply(RangeEvent::ExchangeEnded(RANGE, exchange(1, 1)));
     assert!(node.repaired_at(&[1]).is_err(), "the first exchange was replaced by the second");
     node.apply(RangeEvent::ExchangeEnded(
         RANGE,
         ExchangeId { side: ExchangeRole::Responder, ..exchange(1, 2) },
-        Micros(0),
     ));
     assert!(node.repaired_at(&[1]).is_err());
-    node.apply(RangeEvent::ExchangeEnded(RANGE, exchange(1, 2), Micros(0)));
+    node.apply(RangeEvent::ExchangeEnded(RANGE, exchange(1, 2)));
     assert_eq!(node.repaired_at(&[1]), Ok(200));
-    node.apply(RangeEvent::ExchangeEnded(RANGE, exchange(1, 3), Micros(0)));
+    node.apply(RangeEvent::ExchangeEnded(RANGE, exchange(1, 3)));
     assert_eq!(node.repaired_at(&[1]), Ok(200));
 }
 
@@ -144,7 +157,7 @@ fn late_tombstone_lowers_the_repair_time() {
     assert_eq!(node.repaired_at(&[1]), Ok(100));
     node.apply(RangeEvent::ExchangeStarted(RANGE, exchange(2, 7), Micros(200)));
     node.ranges.note_tombstone(TABLE, Token(19), Micros(80));
-    node.apply(RangeEvent::ExchangeEnded(RANGE, exchange(2, 7), Micros(0)));
+    node.apply(RangeEvent::ExchangeEnded(RANGE, exchange(2, 7)));
     assert_eq!([node.repaired_at(&[1]), node.repaired_at(&[2])], [Ok(80), Ok(80)]);
     node.repair(2, 300);
     assert_eq!(node.repaired_at(&[2]), Ok(300));
@@ -197,23 +210,9 @@ fn repair_time_settles_after_a_whole_margin_and_falls_at_once() {
 }
 
 #[test]
-fn highest_floor_follows_the_vnodes() {
-    let node = TestNode::new();
-    node.allow(&[], 50);
-    assert_eq!(node.ranges.highest_purge_floor(), Micros(50));
-    node.apply(RangeEvent::HorizonInherited(range(20, 29), Micros(60)));
-    assert_eq!(node.ranges.highest_purge_floor(), Micros(60));
-    node.apply(RangeEvent::FloorInherited(range(20, 29), LoweredHorizons::default().with(1, Micros(70))));
-    assert_eq!(node.ranges.highest_purge_floor(), Micros(70));
-    assert_eq!(node.reopen(LastRun::Unclean).ranges.highest_purge_floor(), Micros(70));
-    node.apply(RangeEvent::Pruned(&|owned| owned == RANGE, &|_| true));
-    assert_eq!(node.ranges.highest_purge_floor(), Micros(50));
-}
-
-#[test]
 fn purge_limit_and_waiters_wait_for_the_disk() {
     let node = TestNode::new();
-    node.ranges.apply(TABLE, RangeEvent::PurgeAllowed(&[(&vnode(RANGE, &[]), Micros(50))]));
+    node.ranges.apply(TABLE, RangeEvent::PurgeAllowed(&[(&vnode(RANGE, &[]), steady(Micros(50)))]));
     let mut saved = pin!(node.ranges.saved());
     assert!(saved.as_mut().now_or_never().is_none());
     assert!(node.ranges.save_requested().now_or_never().is_some());
@@ -232,14 +231,13 @@ fn former_members_are_discarded_and_the_purge_limit_stays() {
     node.allow(&[1, 2], 40);
     node.apply(RangeEvent::ExchangeStarted(RANGE, exchange(2, 7), Micros(200)));
     node.apply(RangeEvent::Pruned(&|_| true, &|peer| *peer == host(1)));
-    node.apply(RangeEvent::ExchangeEnded(RANGE, exchange(2, 7), Micros(0)));
+    node.apply(RangeEvent::ExchangeEnded(RANGE, exchange(2, 7)));
     let record = VnodeRepairRecord {
         range: RANGE,
         more: 0,
         with: vec![(host(1), Micros(100))],
         horizon: Micros(40),
-        lowered: LoweredHorizons::default(),
-        epochs: VnodeEpochs::default(),
+        before_reset: Micros(0),
     };
     assert_eq!(node.ranges.read(RangeStates::records)[&TABLE], [record]);
     assert_eq!(node.limit(), 40);
@@ -282,8 +280,7 @@ fn a_record_that_cannot_be_restored_does_not_hide_later_ones() {
         more: 0,
         with: Vec::new(),
         horizon: Micros(7),
-        lowered: LoweredHorizons::default(),
-        epochs: VnodeEpochs::default(),
+        before_reset: Micros(0),
     };
     let horizons = [(TABLE, vec![record(0, 4), record(0, 9), record(10, 19)])].into();
     let states = RangeStates::new(StoredRanges { horizons, ..StoredRanges::default() });
@@ -308,8 +305,11 @@ fn statuses_are_those_of_exactly_the_owned_vnodes() {
     let node = TestNode::new();
     for tracked in [range(0, 4), range(5, 9), RANGE, range(20, 24), range(40, 49)] {
         node.apply(RangeEvent::ExchangeStarted(tracked, exchange(1, 1), Micros(100 + tracked.first.0)));
-        node.apply(RangeEvent::ExchangeEnded(tracked, exchange(1, 1), Micros(0)));
-        node.apply(RangeEvent::PurgeAllowed(&[(&vnode(tracked, &[1]), Micros(50 + tracked.first.0))]));
+        node.apply(RangeEvent::ExchangeEnded(tracked, exchange(1, 1)));
+        node.apply(RangeEvent::PurgeAllowed(&[(
+            &vnode(tracked, &[1]),
+            steady(Micros(50 + tracked.first.0)),
+        )]));
     }
     // Tracked, tracked with a different end, untracked, and tracked for one of two peers.
     let owned = [
@@ -417,12 +417,10 @@ fn restore_that_a_wrong_clock_has_dated_discards_no_later_writes() {
     let admission = |replaced: u64, own: u64, created: u64| {
         let mut states = RangeStates::default();
         let _ = states.apply(TableId(1), RangeEvent::Replaced(day(replaced)));
-        let _ = states.correct_restore_times(day(own), day(50));
+        let _ = states.correct_restore_times(day(own), day(50), time(50 * 86_400));
         let created = day(created);
-        let write = deferred(Token(1), created, 0);
-        let time =
-            PurgeTime { now: day(100), epoch: ClockEpoch::default(), margin: Duration::from_secs(240) };
-        states.admit(TableId(1), write, time).0
+        let write = deferred(Token(1), created);
+        states.admit(TableId(1), write, time(100 * 86_400)).0
     };
     for own in [20, 50, 80] {
         assert_eq!(admission(own, own, 49), WriteAdmission::Undone, "{own}");
@@ -437,15 +435,15 @@ fn restore_that_a_wrong_clock_has_dated_discards_no_later_writes() {
 #[test]
 fn inherited_restore_discards_earlier_writes_in_its_ranges() {
     let day = |n: u64| Micros(n * 86_400_000_000);
-    let time = |n| PurgeTime { now: day(n), epoch: ClockEpoch::default(), margin: Duration::from_secs(240) };
+    let time = |n: u64| time(n * 86_400);
     let ranges = TokenRanges::from_bounds(&[(0, 9)]);
     let restores = BTreeMap::from([(day(40), ranges.clone()), (day(70), ranges)]);
     let mut states = RangeStates::default();
-    let _ = states.apply(TableId(1), RangeEvent::AllRestored(&restores, Some(time(50))));
+    let _ = states.apply(TableId(1), RangeEvent::AllRestored(&restores, Some(&time(50))));
     assert!(states.needs_save(RangeFile::Lost));
     let mut admission = |token, created| {
         let (token, created) = (Token(token), day(created));
-        let write = deferred(token, created, 0);
+        let write = deferred(token, created);
         states.admit(TableId(1), write, time(100)).0
     };
     assert_eq!(admission(9, 39), WriteAdmission::Undone);

@@ -5,6 +5,7 @@
 //! [`world`]. Each scenario bounds how often each fault or outside event occurs.
 #![allow(clippy::unwrap_used)] // Test helper functions may unwrap too.
 
+mod clocks;
 mod world;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -92,7 +93,6 @@ fn model_fails_without_any_one_rule() {
         (Rule::LossIsSavedBeforeRangeIsHeld, OWNERSHIP, "R2"),
         (Rule::UnownedWriteRepeatsCleanup, OWNERSHIP, "R2"),
         (Rule::LossIsSavedBeforeMarkerIsRemoved, ROLLBACK, "R2"),
-        (Rule::ExchangeAwaitsCorrection, CLOCKS, "R13"),
         (Rule::HintIsAdmitted, HINTS, "R14"),
         (Rule::HintWaitsForResync, LOST_HINTS, "R14"),
     ] {

@@ -6,7 +6,8 @@ use dunlin_ranges::trust::LostMark;
 use dunlin_ranges::{
     FileContent, HeldRanges, RangeEffects, RangeEvent, RangeFile, RangeStates, StoredRanges,
 };
-use dunlin_types::runtime::ClockEpoch;
+use dunlin_testkit::time::{fixed_time, steady};
+use dunlin_types::cluster_time::{Steady, TimeMarks};
 use dunlin_types::{HostId, Micros, TableId, Token, TokenRange, TokenRanges};
 use std::sync::Arc;
 use std::time::Duration;
@@ -73,7 +74,6 @@ pub enum Rule {
     LossIsSavedBeforeRangeIsHeld,
     UnownedWriteRepeatsCleanup,
     LossIsSavedBeforeMarkerIsRemoved,
-    ExchangeAwaitsCorrection,
     HintIsAdmitted,
     HintWaitsForResync,
 }
@@ -95,8 +95,8 @@ pub enum Step {
     Prune,
     EndRepair,
     AllowPurge,
-    /// The purger corrects the horizons.
-    SeeTime,
+    /// The operator resets the horizons, which needs all old hints to be delivered.
+    Reset,
     // Each of the rest uses up some of the budget.
     FailWrite,
     Crash,
@@ -119,7 +119,7 @@ use Step::*;
 #[rustfmt::skip]
 pub const STEPS: [Step; 30] = [
     BeginWrite(0), BeginWrite(1), BeginWrite(2), BeginWrite(3), Persist, EndWrite, CatchUp, Verify, Scrub, MergeHint,
-    Resync, Cleanup, Prune, EndRepair, AllowPurge, SeeTime, FailWrite, Crash, CleanRestart, RollBack, ChangeLayout,
+    Resync, Cleanup, Prune, EndRepair, AllowPurge, Reset, FailWrite, Crash, CleanRestart, RollBack, ChangeLayout,
     UnownedWrite, FindCorruption, StartRepair, WriteTombstone, ComputePurge, ClockBack, AdmitHint(0), AdmitHint(1),
     AdmitHint(2),
 ];
@@ -140,6 +140,8 @@ struct Process {
     /// The file that is being written, with its content until that is on disk.
     writing: Option<(RangeFile, Option<FileContent>)>,
     has_caught_up: bool,
+    /// Whether the horizons were lowered for a reset, which ends when they are on disk.
+    is_resetting: bool,
     /// For each gain that is not verified yet, whether the range had old data.
     gains: Vec<bool>,
     scrub: Option<Phase>,
@@ -148,7 +150,7 @@ struct Process {
     /// Whether the running exchange has read the tombstone.
     repair: Option<bool>,
     /// The limit that the purger has computed and not applied yet.
-    purge: Option<Micros>,
+    purge: Option<Steady>,
     /// Write time of the hint that was admitted and is not merged yet.
     hint: Option<Micros>,
 }
@@ -167,7 +169,9 @@ pub struct World {
     /// Whether the replica has the tombstone, and the peer does not.
     is_tombstone_needed: bool,
     now: Micros,
+    /// Whether the clocks have been ahead, and no reset has ended since. New writes are then refused.
     was_ahead: bool,
+    are_hints_drained: bool,
     /// The guarantee that a step has broken.
     broken: Option<&'static str>,
     budget: Budget,
@@ -187,6 +191,7 @@ impl World {
             is_tombstone_needed: false,
             now: if budget.clock_corrections > 0 { AHEAD } else { NOW },
             was_ahead: budget.clock_corrections > 0,
+            are_hints_drained: false,
             broken: None,
             budget,
             without,
@@ -211,6 +216,7 @@ impl World {
                 !self.serves() || states.floor(TABLE, RANGE) >= self.purged,
                 "P7: the floor covers what is purged",
             ),
+            (self.was_ahead || states.horizon(TABLE, RANGE) < self.now, "T3: a reset outlasts a crash"),
             (*limit == states.statuses(TABLE, &[vnode()])[0].limit, "S5: compaction knows the purge limit"),
         ];
         guarantees.into_iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, guarantee)| Err(guarantee))
@@ -256,16 +262,19 @@ impl World {
             ChangeLayout => budget.layouts > 0 && (*is_owned || !states.needs_save(RangeFile::Held)),
             UnownedWrite => budget.unowned_writes > 0 && !is_owned,
             FindCorruption => budget.scrubs > 0 && process.scrub.is_none(),
-            StartRepair => {
-                let waits = states.awaits_correction(self.time()) && self.has(Rule::ExchangeAwaitsCorrection);
-                budget.repairs > 0 && self.serves() && !waits
-            }
+            StartRepair => budget.repairs > 0 && self.serves(),
             WriteTombstone => budget.tombstones > 0,
             ComputePurge => budget.purges > 0 && *is_owned && process.purge.is_none(),
-            SeeTime => states.awaits_correction(self.time()),
+            Reset => {
+                self.was_ahead
+                    && self.now == NOW
+                    && !process.is_resetting
+                    && process.hint.is_none()
+                    && process.purge.is_none()
+            }
             ClockBack => budget.clock_corrections > 0,
             AdmitHint(index) => {
-                let exists = [true, self.now == NOW, self.was_ahead][index];
+                let exists = [true, !self.was_ahead, self.was_ahead && !self.are_hints_drained][index];
                 budget.hints > 0 && *is_owned && process.hint.is_none() && exists
             }
         }
@@ -279,6 +288,8 @@ impl World {
             EndWrite => {
                 let (file, _) = self.process.writing.take().unwrap();
                 self.update(|states| states.end_save(file));
+                self.was_ahead &=
+                    !self.process.is_resetting || self.process.states.needs_save(RangeFile::Horizons);
             }
             FailWrite => self.process.writing = None,
             Crash | CleanRestart | RollBack => self.restart(step),
@@ -306,9 +317,11 @@ impl World {
             Resync => self.resync(),
             StartRepair | EndRepair | WriteTombstone | ComputePurge | AllowPurge => self.purge(step),
             ClockBack => self.now = NOW,
-            SeeTime => {
+            Reset => {
                 let time = self.time();
-                self.update(|states| states.correct_horizons(time));
+                self.update(|states| states.reset_horizons(time));
+                self.process.is_resetting = true;
+                self.are_hints_drained = true;
             }
             AdmitHint(index) => self.admit_hint(HINTED_AT[index]),
             MergeHint => {
@@ -326,15 +339,13 @@ impl World {
         let time = self.time();
         match step {
             StartRepair => {
-                self.apply(RangeEvent::TimeSeen(RANGE, time));
-                let horizon = self.process.states.purged(TABLE, RANGE, PEER, time).horizon;
-                self.require(horizon < self.now, "R13: an exchange leaves out no later write");
+                self.apply(RangeEvent::TimeSeen(&time));
                 self.process.repair = Some(self.is_tombstone_needed);
                 self.apply(RangeEvent::ExchangeStarted(RANGE, EXCHANGE, self.now));
             }
             EndRepair => {
                 self.is_tombstone_needed &= !self.process.repair.take().unwrap();
-                self.apply(RangeEvent::ExchangeEnded(RANGE, EXCHANGE, Micros(0)));
+                self.apply(RangeEvent::ExchangeEnded(RANGE, EXCHANGE));
             }
             WriteTombstone => {
                 self.is_tombstone_needed = true;
@@ -344,7 +355,8 @@ impl World {
             }
             ComputePurge => {
                 let status = self.process.states.statuses(TABLE, &[vnode()])[0];
-                self.process.purge = Some(status.purge_before(time.settled(), 0, Micros(u64::MAX)));
+                self.process.purge =
+                    Some(status.purge_before(steady(time.horizon_max()), 0, Micros(u64::MAX)));
             }
             _ => {
                 let before = self.process.purge.take().unwrap();
@@ -355,17 +367,9 @@ impl World {
 
     fn admit_hint(&mut self, created: Micros) {
         let knows_horizon = self.serves() || !self.has(Rule::HintWaitsForResync);
-        let (write, time) = (
-            DeferredWrite {
-                token: TOKEN,
-                created,
-                since: created,
-                timestamp: created,
-                epoch: 0,
-                knows_horizon,
-            },
-            self.time(),
-        );
+        let write =
+            DeferredWrite { token: TOKEN, created, since: created, marks: Default::default(), knows_horizon };
+        let time = self.time();
         let mut admission = WriteAdmission::Apply;
         if self.has(Rule::HintIsAdmitted) {
             self.update(|states| {
@@ -389,7 +393,8 @@ impl World {
     }
 
     fn time(&self) -> PurgeTime {
-        PurgeTime { now: self.now, epoch: ClockEpoch::default(), margin: Duration::from_micros(MARGIN_US) }
+        PurgeTime::read(&fixed_time(self.now, TimeMarks::default(), Duration::from_micros(MARGIN_US)))
+            .unwrap()
     }
 
     fn spend(&mut self, step: Step) {

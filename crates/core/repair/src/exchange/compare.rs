@@ -7,7 +7,6 @@ use super::initiator::{
 };
 use super::repairer::{ExchangeParams, PairOutcome, Repairer};
 use super::respond::{RepairClusterInfo, record_ended, resets_labels};
-use crate::merkle::read::unconfirmed_time;
 use crate::merkle::tree::{LEAF_RECORDS, LEAVES_LOG2_MAX, RecordHasher};
 use dunlin_ranges::RangeEvent;
 use dunlin_ranges::horizon::RestoredTableTimes;
@@ -162,11 +161,9 @@ impl Repairer {
         window: usize,
     ) -> Result<(Vec<RangeRoot>, Vec<u64>), RepairError> {
         let mut started = Vec::new();
-        let time = self.reader.time();
-        let now = if params.purpose == RepairPurpose::Repair { self.core.local.now() } else { None };
+        let now = self.reader.repair_time(params.purpose);
         for &range in ranges.iter().take(window.min(ROOTS_MAX)) {
-            let purged = self.core.ranges.purged(params.table, range, params.host, time);
-            let horizon = purged.ok_or_else(|| RepairError::Rejected(unconfirmed_time()))?.horizon;
+            let horizon = self.core.ranges.horizon(params.table, range);
             // Invariant R8: record the start time before reading the tree, so that the tree includes every tombstone
             // that the repair time will cover. The next request starts the ranges again that do not fit in this one.
             if let Some(now) = now {
@@ -243,10 +240,9 @@ impl Repairer {
                 Ok(RepairResponse::Differ { compared, differing, needs_resync, snapshot, restores, run })
                     if (1..=roots.len()).contains(&(compared as usize)) =>
                 {
-                    let horizon = differing.iter().map(|theirs| theirs.horizon).max().unwrap_or_default();
-                    self.reader.check_horizon(horizon).map_err(RepairError::Rejected)?;
-                    let inherited = RangeEvent::AllRestored(&restores.common, self.reader.time());
-                    self.core.ranges.apply(table, inherited);
+                    self.core
+                        .ranges
+                        .apply(table, RangeEvent::AllRestored(&restores.common, self.reader.now().as_ref()));
                     if !restores.common.is_empty() {
                         self.core.ranges.request_save();
                     }
@@ -287,10 +283,9 @@ impl Repairer {
             lacking,
         };
 
-        let time = self.reader.time();
         for (first, RangeDiff { theirs, done, .. }) in &batch.0 {
             if purpose == RepairPurpose::Repair && self.core.views.adopts_horizons(table, *first) {
-                self.reader.adopt_horizon(table, done.range, theirs.horizon, time);
+                self.reader.adopt_horizon(table, done.range, theirs.horizon);
             }
         }
 

@@ -82,13 +82,6 @@ pub trait ExchangePeer: Send + Sync {
     fn request(&self, request: RepairRequest) -> BoxFuture<'_, Result<RepairResponse, RepairError>>;
 }
 
-/// Maximum time between reading a record and sending it, so that repair cannot resurrect a value that was
-/// deleted and purged meanwhile. Together with the call timeout, it must be below the `purge_margin` setting.
-const READ_AGE_MAX: Duration = Duration::from_secs(30);
-/// Maximum time from request to response for which fetched records are still merged. Older ones may have been
-/// deleted, and their tombstones purged, in the meantime.
-const RESPONSE_AGE_MAX: Duration = Duration::from_secs(130);
-
 /// Fails if records are older than `age_max`. They may since have been deleted, and their tombstones purged.
 fn check_age(age: Duration, age_max: Duration, problem: &str) -> Result<(), RepairError> {
     if age > age_max {
@@ -286,7 +279,8 @@ impl Exchange<'_> {
         let read_at = self.reader.runtime.wall();
         let response = self.peer.request(request).await?;
         let age = self.reader.runtime.mono().since(requested_at);
-        check_age(age, RESPONSE_AGE_MAX, "the fetched records arrived too late")?;
+        let bounds = &self.reader.time.bounds;
+        check_age(age, bounds.timeout + bounds.repair_delay, "the fetched records arrived too late")?;
 
         match response {
             RepairResponse::Records { entries, .. } if !all_decodable(&entries) => {
@@ -363,7 +357,7 @@ impl Exchange<'_> {
         self.reader.throttle(&entries).await;
         // This process may have been paused since the read.
         let age = self.reader.runtime.mono().since(read_at);
-        check_age(age, READ_AGE_MAX, "the records to send were read too long ago")?;
+        check_age(age, self.reader.time.bounds.repair_delay, "the records to send were read too long ago")?;
 
         let read_at = self.reader.runtime.wall().before(age);
         let tokens: Vec<Token> = entries.iter().map(|entry| entry.token).collect();

@@ -89,7 +89,7 @@ impl Repairer {
         let may_merge = !view.is_paxos_table(table) && shared.len() + usize::from(own.is_some()) > 1;
         let Some(placed) = view.table(table).filter(|_| may_merge) else { return Ok(None) };
 
-        let kept = self.core.config.repair.tombstone_life(placed.def.gc_grace_s);
+        let kept = self.core.time.bounds.tombstone_life(placed.def.gc_grace_s);
         let outdated = |all: &Vec<(RestoredTableTimes, HostId)>| {
             let (oldest, host) = all.iter().map(|(times, host)| (times.taken, *host)).min()?;
             // The grace period may have been shorter when a snapshot was taken.
@@ -154,7 +154,7 @@ impl Repairer {
             let later = rest.without(&owned);
             if at > Micros(0) {
                 let found = CommonRestores::from([(at, rest.without(&later))]);
-                ranges.apply(table, RangeEvent::AllRestored(&found, self.reader.time()));
+                ranges.apply(table, RangeEvent::AllRestored(&found, self.reader.now().as_ref()));
             }
             rest = later;
         }
@@ -223,16 +223,6 @@ impl Repairer {
 
         // State that was equal on both sides was not copied, and may not be durable here yet.
         Ok(self.core.local.store.sync().await?)
-    }
-
-    /// Lowers this node's purge horizons if one lies in the future.
-    pub fn correct_future_horizons(&self) {
-        let ranges = &self.core.ranges;
-        if let Some(time) = self.reader.time()
-            && ranges.read(|states| states.awaits_correction(time))
-        {
-            ranges.update(|states| states.correct_horizons(time));
-        }
     }
 
     /// Returns the times of each other member; `None` for one that does not respond.

@@ -96,6 +96,8 @@ pub struct Repairer {
     pub(super) divergence: Mutex<BTreeMap<(TableId, HostId), Divergence>>,
     /// For each table whose last resynchronisation found snapshots too far apart, the owner with the oldest one.
     pub outdated_snapshots: Mutex<BTreeMap<TableId, HostId>>,
+    /// Tables whose resynchronisation has found rows that may be from before a reset of the horizons.
+    pub ambiguous_tables: Mutex<BTreeSet<TableId>>,
     pub(crate) streams: StreamState,
     /// Repair counters.
     pub stats: RepairStats,
@@ -117,6 +119,7 @@ impl Repairer {
 
         let reader = RepairReader {
             runtime: core.runtime.clone(),
+            time: core.time.clone(),
             local: core.local.clone(),
             trees,
             foreground: core.foreground.clone(),
@@ -134,6 +137,7 @@ impl Repairer {
             rescheduled: tokio::sync::Notify::new(),
             divergence: Mutex::default(),
             outdated_snapshots: Mutex::default(),
+            ambiguous_tables: Mutex::default(),
             streams: StreamState::default(),
             stats,
         })

@@ -1,11 +1,11 @@
 //! Responder side of a repair exchange.
 
 use crate::merkle::chunk_scan::ChunkScan;
-use crate::merkle::read::{ListBudget, RepairReader, unconfirmed_time};
+use crate::merkle::read::{ListBudget, RepairReader};
 use crate::merkle::tree::{LEAVES_LOG2_MAX, RecordHasher};
 use bytes::Bytes;
 use dunlin_ranges::RangeEvent;
-use dunlin_ranges::horizon::{PurgeTime, Purged};
+use dunlin_ranges::horizon::Purged;
 use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
@@ -189,17 +189,13 @@ impl Responder {
     /// Invariant R14: durably adopts the horizons of a replica that pulls from this one. A new owner may copy that
     /// replica, which lacks what it has purged, and then reach only this one to ask for the horizons.
     async fn adopt_horizons(&self, table: TableId, roots: &[RangeRoot]) -> Result<(), ReplicaRejection> {
-        // The epoch is read first, so that a time from before a step back admits no horizon to the epoch after it.
-        let epoch = self.reader.runtime.epoch().number;
         let mut has_adopted = false;
-        let time = self.reader.time();
         for &RangeRoot { range, horizon, .. } in roots {
             if horizon > Micros(0)
                 && self.cluster.is_vnode(range)
                 && self.cluster.adopts_horizons(table, range.first)
             {
-                self.reader.ranges.apply(table, RangeEvent::EpochSeen(epoch));
-                self.reader.adopt_horizon(table, range, horizon, time);
+                self.reader.adopt_horizon(table, range, horizon);
                 has_adopted = true;
             }
         }
@@ -216,16 +212,13 @@ impl Responder {
         ensure(ranges.iter().all(|theirs| theirs.range.first <= theirs.range.last))?;
         let is_lost = |range: TokenRange| self.reader.local.store.check_readable(table, range).is_err();
         let was_lost: Vec<bool> = ranges.iter().map(|theirs| is_lost(theirs.range)).collect();
-        self.reader.check_horizon(ranges.iter().map(|theirs| theirs.horizon).max().unwrap_or_default())?;
-
-        let time = self.reader.time();
-        let now = if purpose == RepairPurpose::Repair { self.reader.local.now() } else { None };
+        let now = self.reader.repair_time(purpose);
         // Invariant R8: all ranges are started before any is read, because small ones are read together.
         let mut started = Vec::new();
         let mut wanted = Vec::new();
         for (index, theirs) in (0u32..).zip(&ranges) {
             if purpose.allows_stale_responder() || !was_lost[index as usize] {
-                let (horizon, purged, is_later) = self.start(table, purpose, exchange, theirs, time, now)?;
+                let (horizon, purged, is_later) = self.start(table, purpose, exchange, theirs, now);
                 started.push((index, horizon, purged, is_later));
                 wanted.extend(theirs.root.map(|_| (theirs.range, horizon)));
             }
@@ -286,12 +279,10 @@ impl Responder {
         purpose: RepairPurpose,
         exchange: ExchangeId,
         theirs: &RangeRoot,
-        time: Option<PurgeTime>,
         now: Option<Hlc>,
-    ) -> Result<(Micros, Purged, bool), ReplicaRejection> {
+    ) -> (Micros, Purged, bool) {
         let range = theirs.range;
-        let purged = self.reader.ranges.purged(table, range, exchange.peer, time);
-        let purged = purged.ok_or_else(unconfirmed_time)?;
+        let purged = self.reader.ranges.purged(table, range);
 
         let repairs_vnode = purpose == RepairPurpose::Repair && self.cluster.is_vnode(range);
         if repairs_vnode
@@ -304,13 +295,13 @@ impl Responder {
         let horizon = theirs.horizon.max(purged.horizon);
         let shares_horizon = repairs_vnode && self.cluster.adopts_horizons(table, range.first);
         if shares_horizon {
-            self.reader.adopt_horizon(table, range, horizon, time);
+            self.reader.adopt_horizon(table, range, horizon);
         }
 
         let inherits = matches!(purpose, RepairPurpose::Transfer | RepairPurpose::Resync);
         let is_later =
             (inherits && purged.floor > theirs.horizon) || (shares_horizon && horizon > theirs.horizon);
-        Ok((horizon, purged, is_later))
+        (horizon, purged, is_later)
     }
 
     /// Admits a request that may have to hash a whole range.
@@ -447,9 +438,8 @@ pub(super) async fn record_ended(
             reader.runtime.yield_now().await;
         }
         let exchange = ExchangeId { peer, side, number };
-        let now = reader.runtime.wall();
         for range in ranges {
-            reader.ranges.apply(table, RangeEvent::ExchangeEnded(range, exchange, now));
+            reader.ranges.apply(table, RangeEvent::ExchangeEnded(range, exchange));
         }
     }
 }

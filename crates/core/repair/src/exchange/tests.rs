@@ -27,6 +27,7 @@ use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_ring::LayoutStamp;
 use dunlin_testcluster::FaultyStore;
 use dunlin_testkit::fs::MemFs;
+use dunlin_testkit::time::time_of;
 use dunlin_testkit::{InstantRuntime, run};
 use dunlin_transport::codec;
 use dunlin_types::record::LwwRecord;
@@ -40,7 +41,6 @@ use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 const TABLE: TableId = TableId(1);
 
@@ -102,9 +102,16 @@ impl RepairTestNode {
         let ranges = Arc::new(Ranges::default());
         store.observe(Arc::new(RangeObserver::new(ranges.clone(), None)));
         let reader = RepairReader {
+            time: time_of(runtime.clone()),
             unfinished: Arc::default(),
             ranges: ranges.clone(),
-            hints: HintStore::open(Arc::new(MemFs::new()), runtime.clone(), HintConfig::default()).unwrap(),
+            hints: HintStore::open(
+                Arc::new(MemFs::new()),
+                runtime.clone(),
+                time_of(runtime.clone()),
+                HintConfig::default(),
+            )
+            .unwrap(),
             runtime,
             local,
             trees,
@@ -113,7 +120,6 @@ impl RepairTestNode {
                 page_records,
                 page_bytes: 1 << 20,
                 chunk_bits: 4,
-                purge_margin: Duration::ZERO,
                 ..RepairConfig::default()
             },
             records_read: Arc::default(),

@@ -10,13 +10,16 @@ use dunlin_replication::hints::{HintStore, QueueTarget};
 use dunlin_replication::load::foreground::ForegroundLoad;
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
-    KEYS_BYTES_MAX, KeySlice, KeySummary, LISTED_MAX, RECORD_BYTES_MAX, RECORDS_MAX,
+    KEYS_BYTES_MAX, KeySlice, KeySummary, LISTED_MAX, RECORD_BYTES_MAX, RECORDS_MAX, RepairPurpose,
 };
 use dunlin_replication::replica::local::LocalReplica;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_replication::unfinished_registers::UnfinishedRegisters;
+use dunlin_types::cluster_time::ClusterTime;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime, timeout};
-use dunlin_types::{HostId, Key, Micros, Position, Record, RecordPage, ScannedRecord, TableId, TokenRange};
+use dunlin_types::{
+    Hlc, HostId, Key, Micros, Position, Record, RecordPage, ScannedRecord, TableId, TokenRange,
+};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -50,6 +53,8 @@ impl ListBudget {
 pub struct RepairReader {
     /// Clock and timers.
     pub runtime: SharedRuntime,
+    /// The confirmed time and the purge margin.
+    pub time: ClusterTime,
     /// The local replica, into which received records are also merged.
     pub local: LocalReplica,
     /// Merkle tree cache of the local replica.
@@ -71,15 +76,10 @@ pub struct RepairReader {
 /// Maximum time for which the end of an exchange waits for the purge horizons to be saved.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns the rejection of an exchange in which a purge horizon may lie in the future.
-pub(crate) fn unconfirmed_time() -> ReplicaRejection {
-    ReplicaRejection::Failed("the clocks of the nodes disagree: check NTP on all nodes".to_owned())
-}
-
 impl RepairReader {
     /// Returns the confirmed time, if there is one.
-    pub(crate) fn time(&self) -> Option<PurgeTime> {
-        PurgeTime::read(&*self.runtime, self.config.purge_margin)
+    pub(crate) fn now(&self) -> Option<PurgeTime> {
+        PurgeTime::read(&self.time)
     }
 
     /// Returns the latest time at which a backdated write was on its way from this node to another than `asker`. Any
@@ -90,16 +90,19 @@ impl RepairReader {
         if has_hints { self.runtime.wall() } else { self.ranges.last_backdated() }
     }
 
+    /// Returns the repair time that an exchange establishes if it starts now, or `None` if it establishes none.
+    pub(crate) fn repair_time(&self, purpose: RepairPurpose) -> Option<Hlc> {
+        let now = self.time.confirmed().filter(|_| purpose == RepairPurpose::Repair)?;
+        Some(self.local.timestamp(now))
+    }
+
     /// Invariant R14: adopts the horizon of a repair. The peer does not send the older tombstones for which this replica
     /// has no data, so this replica must reject the hints that they delete. Its tree must be read afterwards.
-    pub(crate) fn adopt_horizon(
-        &self,
-        table: TableId,
-        range: TokenRange,
-        horizon: Micros,
-        time: Option<PurgeTime>,
-    ) {
-        if time.is_some_and(|time| !time.is_too_late(horizon)) {
+    pub(crate) fn adopt_horizon(&self, table: TableId, range: TokenRange, horizon: Micros) {
+        // A reset lowers one member after another, and must not be undone by those that it has not reached.
+        let is_being_reset = self.ranges.floor(table, range) > self.ranges.horizon(table, range)
+            && self.now().is_none_or(|time| time.is_behind(horizon));
+        if !is_being_reset {
             self.ranges.apply(table, RangeEvent::HorizonInherited(range, horizon));
         }
     }
@@ -111,10 +114,10 @@ impl RepairReader {
         entries: &[ScannedRecord],
         read_at: Micros,
     ) -> Result<(), ReplicaRejection> {
-        let now = self.runtime.wall();
+        let fresh_from = self.runtime.wall().before(self.time.bounds.copy_age);
         for entry in entries {
-            if let Some(reason) = self.ranges.check_copy(table, entry.token, &entry.record, read_at, || now) {
-                return Err(ReplicaRejection::of_copy(reason));
+            if self.ranges.is_stale_copy(table, entry.token, &entry.record, read_at, fresh_from) {
+                return Err(ReplicaRejection::StaleCopy);
             }
         }
         Ok(())
@@ -128,11 +131,6 @@ impl RepairReader {
         let failed =
             || ReplicaRejection::Failed("system/repaired cannot be written: check the disk".to_owned());
         timeout(&*self.runtime, SAVE_TIMEOUT, self.ranges.saved()).await.ok_or_else(failed)
-    }
-
-    /// Fails if a peer's horizon lies in the future. An exchange at that horizon would leave out live data.
-    pub(crate) fn check_horizon(&self, horizon: Micros) -> Result<(), ReplicaRejection> {
-        if self.time().is_some_and(|time| time.is_future(horizon)) { Err(unconfirmed_time()) } else { Ok(()) }
     }
 
     /// Returns the pages of a slice.

@@ -11,6 +11,7 @@ use dunlin_ranges::{RangeEvent, RangeStates};
 use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::view::View;
 use dunlin_storage::PurgeRule;
+use dunlin_types::cluster_time::Steady;
 use dunlin_types::runtime::{SharedRuntime, spawn_detached};
 use dunlin_types::{Micros, TableId, TokenRange, TokenRanges};
 use parking_lot::Mutex;
@@ -25,7 +26,7 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Pause after each table, to let other tasks run.
 const BETWEEN_TABLES: Duration = Duration::from_millis(1);
-/// Number of tables whose horizons are compared with the time before other tasks may run.
+/// Number of tables whose repair times are compared with the time before other tasks may run.
 const TABLES_PER_YIELD: usize = 16;
 /// A purge limit advances in steps of `1 / STEPS` of the minimum tombstone lifetime, because each step costs an fsync.
 /// The check interval is likewise `1 / STEPS` of the margin.
@@ -79,7 +80,7 @@ impl PurgeMargin {
 
     /// Records a check for purgeable tombstones at `now`. Returns a time such that every message sent before
     /// it has been processed or is lost.
-    fn settled_before(&mut self, now: Micros) -> Micros {
+    fn arrived_before(&mut self, now: Micros) -> Micros {
         if self.checks.len() as u128 > self.length.as_micros().div_ceil(self.pause.as_micros()) {
             self.checks.pop_front();
         }
@@ -124,12 +125,13 @@ impl TombstonePurger {
         let core = self.node.core();
         self.pass_limits_to_engine();
         let started = loop {
-            match core.runtime.steady() {
-                Some(now) => break now,
+            match core.time.steady() {
+                Some(now) => break now.micros(),
                 None => core.runtime.sleep(CHECK_INTERVAL_MIN).await,
             }
         };
-        let mut margin = PurgeMargin::new(core.config.repair.purge_margin, started);
+
+        let mut margin = PurgeMargin::new(core.time.bounds.margin, started);
         let mut paxos = PaxosPurgeLimits::new(margin.length);
         let mut pruned = Weak::new();
         let mut margin_began = Micros(0);
@@ -137,13 +139,15 @@ impl TombstonePurger {
             core.runtime.sleep(margin.pause).await;
             // A suspended worker has messages waiting too, so the margin must not run meanwhile.
             wait_for_workers(&other_workers).await;
-            self.correct_horizons().await;
+            self.discard_future_repairs().await;
+
             // Invariants T1 and T2: no limit rises without a steady time.
-            let Some(now) = core.runtime.steady() else {
+            let Some(now) = core.time.steady().map(Steady::micros) else {
                 core.ranges.request_save();
                 continue;
             };
-            let settled = margin.settled_before(now);
+            let arrived = margin.arrived_before(now);
+
             let view = core.views.load();
             // Invariant D10: until the layout and schema are known, no repair state may be dropped.
             let has_schema = view.tables().next().is_some() && !core.ranges.is_everything_lost();
@@ -154,27 +158,28 @@ impl TombstonePurger {
                     self.node.repairer.drop_unowned().await;
                     pruned = Arc::downgrade(&view);
                 }
+
                 margin_began = margin_began.min(now);
-                if margin_began <= settled {
+                if margin_began <= arrived {
                     self.pass_margin(&view).await;
                     margin_began = now;
                 }
-                paxos.update(&view, &core.ranges, &core.unfinished, now, settled);
-                self.raise_limits(&*cluster, &view, settled, &paxos).await;
+                paxos.update(&view, &core.ranges, &core.unfinished, now, arrived);
+                self.raise_limits(&*cluster, &view, arrived, &paxos).await;
             }
+
             // This also saves the horizons that were inherited since the last round.
             core.ranges.request_save();
         }
     }
 
-    /// Lowers the horizons and discards the repair times that lie in the future.
-    async fn correct_horizons(&self) {
+    /// Discards the repair times that lie in the future.
+    async fn discard_future_repairs(&self) {
         let ReplicationCore { runtime, ranges, .. } = self.node.core();
-        self.node.repairer.correct_future_horizons();
         for tables in ranges.read(RangeStates::repaired_tables).chunks(TABLES_PER_YIELD) {
             for table in tables {
-                let Some(time) = self.node.repairer.reader.time() else { return };
-                ranges.apply(*table, RangeEvent::TimeSeen(TokenRange::ALL, time));
+                let Some(time) = self.node.repairer.reader.now() else { return };
+                ranges.apply(*table, RangeEvent::TimeSeen(&time));
             }
             runtime.yield_now().await;
         }
@@ -189,38 +194,41 @@ impl TombstonePurger {
         }
     }
 
-    /// Raises each vnode's purge limit as far as the rule allows. No message sent before `settled` is still in flight.
+    /// Raises each vnode's purge limit as far as the rule allows. No message sent before `arrived` is still in flight.
     async fn raise_limits(
         &self,
         cluster: &dyn ClusterState,
         view: &View,
-        settled: Micros,
+        arrived: Micros,
         paxos: &PaxosPurgeLimits,
     ) {
-        let ReplicationCore { runtime, ranges, config, views, .. } = self.node.core();
+        let ReplicationCore { runtime, ranges, time, views, .. } = self.node.core();
         let mut coverage = BTreeMap::new();
-        let mut steps: BTreeMap<TableId, Vec<(&OwnedVnode, Micros)>> = BTreeMap::new();
+        let mut steps: BTreeMap<TableId, Vec<(&OwnedVnode, Steady)>> = BTreeMap::new();
         for table in view.tables() {
             let id = table.def.id;
-            let lifetime = config.repair.tombstone_life(table.def.gc_grace_s);
-            let step_us = (lifetime / STEPS).as_micros() as u64;
+            let lifetime = time.bounds.tombstone_life(table.def.gc_grace_s);
             // Invariant T2: a hint disregards the forward steps of its whole lifetime, so its deletion must too.
-            let steady = runtime.steady_for(lifetime).unwrap_or_default();
-            let settled = settled.min(steady.before(config.repair.purge_margin));
+            let steady = time.steady_for(lifetime).unwrap_or_default();
+            let arrived = steady.before(time.bounds.margin).at_most(arrived);
+
             let owned = view.owned(table);
             let statuses = ranges.read(|states| states.statuses(id, owned));
             for (vnode, status) in owned.iter().zip(&statuses) {
-                let before = status.purge_before(settled, table.def.gc_grace_s, paxos.limit(table, vnode));
-                let next = Micros((status.limit.0 + step_us).max(1));
-                if before >= next && ranges.read(|states| states.settled_repair(id, vnode.range)) >= next {
+                let before = status.purge_before(arrived, table.def.gc_grace_s, paxos.limit(table, vnode));
+                let next = status.limit.after(lifetime / STEPS);
+                let repaired = || ranges.read(|states| states.settled_repair(id, vnode.range));
+                if before.cutoff() >= next && before.at_most(repaired()).cutoff() >= next {
                     steps.entry(id).or_default().push((vnode, before));
                 }
             }
+
             coverage.insert(id, RepairCoverage::of(&statuses));
             // A ring may have many vnodes, and client requests share this thread.
             runtime.sleep(BETWEEN_TABLES).await;
         }
         *self.coverage.lock() = coverage;
+
         // Invariant R1: the repairs counted above depend on what the peers had stored. Their reports are saved first,
         // so that a rollback to before those repairs is detected.
         if !steps.is_empty()
@@ -233,22 +241,24 @@ impl TombstonePurger {
             );
             return;
         }
+
         for (table, mut vnodes) in steps {
             runtime.preemption_point("purge_limit_raised");
             // Invariant R8: the repairs may have ended under a newer layout, with owners that `view` lacks.
             if views.peek().fence.newest != view.fence.newest {
                 return;
             }
+
             ranges.update(|states| {
                 // In the same step, because a late tombstone or a restore may lower the settled repair times.
                 for (vnode, before) in &mut vnodes {
-                    *before = states.settled_repair(table, vnode.range).min(*before);
+                    *before = before.at_most(states.settled_repair(table, vnode.range));
                 }
                 states.apply(table, RangeEvent::PurgeAllowed(&vnodes))
             });
-            vnodes
-                .iter()
-                .for_each(|(vnode, before)| runtime.event("purge_allowed", vnode.range.first.0, before.0));
+            for (vnode, before) in &vnodes {
+                runtime.event("purge_allowed", vnode.range.first.0, before.cutoff().0);
+            }
             runtime.yield_now().await;
         }
     }
@@ -258,11 +268,11 @@ impl TombstonePurger {
         let core = self.node.core();
         // The receiver is stored in the state of the ranges, so a reference to the store or core would form a cycle.
         let engine = Arc::clone(self.node.store.engine());
-        let runtime = core.runtime.clone();
+        let time = core.time.clone();
         let views = Arc::clone(&core.views);
         core.ranges.on_purge_limits(Box::new(move |table, mut limits| {
             add_missing_limits(&views.load(), table, &mut limits);
-            let Some(rule) = PurgeRule::new(runtime.steady().unwrap_or_default(), limits) else {
+            let Some(rule) = PurgeRule::new(time.steady().unwrap_or_default().cutoff(), limits) else {
                 let table = views.load().name_of_table(table);
                 return tracing::error!(
                     table,
@@ -289,12 +299,12 @@ mod tests {
         let at = |seconds: u64| Micros(seconds * 1_000_000);
         let mut margin = PurgeMargin::new(Duration::from_secs(16), at(100));
         for now in 101..=200 {
-            assert_eq!(margin.settled_before(at(now)), at(now - 16));
+            assert_eq!(margin.arrived_before(at(now)), at(now - 16));
         }
         for now in 5000..5016 {
-            assert!(margin.settled_before(at(now)) <= at(200), "{now}");
+            assert!(margin.arrived_before(at(now)) <= at(200), "{now}");
         }
-        assert_eq!(margin.settled_before(at(5016)), at(5000));
+        assert_eq!(margin.arrived_before(at(5016)), at(5000));
     }
 
     #[test]

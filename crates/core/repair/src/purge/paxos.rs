@@ -25,9 +25,9 @@ struct DelayedLimit {
 }
 
 impl DelayedLimit {
-    fn update(mut self, limit: Micros, now: Micros, settled: Micros) -> DelayedLimit {
+    fn update(mut self, limit: Micros, now: Micros, arrived: Micros) -> DelayedLimit {
         self.next = self.next.min(limit);
-        self.current = if self.computed < settled { self.next } else { self.current.min(limit) };
+        self.current = if self.computed < arrived { self.next } else { self.current.min(limit) };
         if self.current == self.next {
             (self.next, self.computed) = (limit, now);
         }
@@ -46,14 +46,14 @@ impl PaxosPurgeLimits {
         PaxosPurgeLimits { margin, limits: BTreeMap::new() }
     }
 
-    /// Recomputes the limits. No message sent before `settled` is still in flight.
+    /// Recomputes the limits. No message sent before `arrived` is still in flight.
     pub(super) fn update(
         &mut self,
         view: &View,
         ranges: &Ranges,
         unfinished: &UnfinishedRegisters,
         now: Micros,
-        settled: Micros,
+        arrived: Micros,
     ) {
         let previous = std::mem::take(&mut self.limits);
         for (table, base) in view.tables().filter_map(|table| Some((table, table.base?))) {
@@ -67,7 +67,7 @@ impl PaxosPurgeLimits {
                 for (table, limit) in [(id, repaired), (base, finished)] {
                     let at = (table, vnode.range.first);
                     let delayed = previous.get(&at).copied().unwrap_or_default();
-                    self.limits.insert(at, delayed.update(limit, now, settled));
+                    self.limits.insert(at, delayed.update(limit, now, arrived));
                 }
             }
         }

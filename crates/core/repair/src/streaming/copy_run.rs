@@ -326,11 +326,11 @@ impl TableCopy<'_> {
             let shared = Arc::clone(core);
             // Invariant R14: no page may be so old that its values can have been deleted and purged.
             let check = move || {
-                let now = shared.runtime.wall();
+                let fresh_from = shared.runtime.wall().before(shared.time.bounds.copy_age);
                 is_active(&shared.views.load(), layout)
-                    && !requested
-                        .iter()
-                        .any(|(first, at)| shared.ranges.is_outdated(table, *first, *at, || now))
+                    && !requested.iter().any(|(first, at)| {
+                        *at < fresh_from && shared.ranges.is_before_horizon(table, *first, *at)
+                    })
             };
             let bytes = ingestion.bytes();
             let note = streams.note(core, layout, table, &pulled);

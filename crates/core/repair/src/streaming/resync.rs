@@ -27,8 +27,7 @@ use crate::exchange::initiator::{
 use crate::exchange::probe::PeerRestores;
 use crate::exchange::repairer::{ExchangeParams, Repairer};
 use crate::exchange::schedule::co_replicas;
-use crate::merkle::read::unconfirmed_time;
-use dunlin_ranges::horizon::{PurgeTime, Purged, ReportedDecision};
+use dunlin_ranges::horizon::Purged;
 use dunlin_ranges::{BackdatedWrite, RangeStates};
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
@@ -43,7 +42,7 @@ use dunlin_types::{
     ScannedRecord, TableId, Token, TokenRange, TokenRanges,
 };
 use futures::future::try_join_all;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -57,6 +56,10 @@ pub struct ResyncOutcome {
     /// Number of records deleted locally because they had been deleted on the other replicas.
     pub deleted: u64,
 }
+
+/// Explanation for the operator of a node with [`Repairer::ambiguous_tables`].
+pub const AMBIGUOUS_ROWS: &str = "this node cannot resynchronise, because it alone has rows that may have been deleted \
+    before `nodetool resethorizons`: move its data directory away, and replace the node";
 
 /// Maximum number of passes over all owners. Passes stop early once one brings no new records.
 const PASSES_MAX: usize = 4;
@@ -91,14 +94,18 @@ pub async fn resync(
     let _permit = repairer.exchanges.acquire().await.expect("the semaphore is never closed");
     let view = repairer.core.views.load();
     let mut shared = view.table(table).map(|t| co_replicas(&view, t)).unwrap_or_default();
-    shared.values_mut().for_each(|ranges| ranges.retain(|range| lost.overlaps(*range)));
+    for ranges in shared.values_mut() {
+        ranges.retain(|range| lost.overlaps(*range));
+    }
     // Skip nodes that an operator is removing: data that only they had is abandoned, and their removal
     // may be waiting for this replica.
     let removed = |host: &HostId| view.layouts.iter().any(|layout| layout.removed.contains(host));
     shared.retain(|host, ranges| !ranges.is_empty() && !removed(host) && !view.excused.contains(host));
+
     let mut restores = PeerRestores::new();
     check_snapshots(repairer, &view, table, &shared, &mut restores).await?;
     repairer.record_common_restores(table, lost, &shared, &mut restores).await?;
+
     let mut result = ResyncOutcome { peers: shared.len() as u64, ..ResyncOutcome::default() };
     let mut evidence: BTreeMap<Token, (TokenRange, DeletionEvidence)> = BTreeMap::new();
     // Repeat, because records fetched from the last owner have not been compared with the first.
@@ -126,11 +133,13 @@ pub async fn resync(
             break;
         }
     }
+
     evidence.retain(|_, (_, found)| found.purged.floor > Micros(0));
     // The old proposals of a Paxos table are gone already, and its other records do no harm.
     if view.is_paxos_table(table) || evidence.is_empty() {
         return Ok(result);
     }
+
     let rotations = repairer.core.ranges.read(RangeStates::backdated_rotations);
     let remembered_since = if rotations == 0 { lost_since } else { repairer.core.runtime.mono() };
     let settled = backdated_settled(repairer, remembered_since).await;
@@ -143,6 +152,8 @@ pub async fn resync(
         // replica resynchronises from it.
         repairer.core().ranges.inherit(table, range, purged);
     }
+
+    repairer.ambiguous_tables.lock().remove(&table);
     if result.deleted > 0 {
         repairer.core.runtime.event("resync_deleted", table.0, result.deleted);
     }
@@ -153,7 +164,7 @@ pub async fn resync(
 /// unless a member has recently coordinated one, has hints for the others, or does not respond.
 async fn backdated_settled(repairer: &Repairer, since: MonoTime) -> MonoTime {
     let members = repairer.times_of_members().await;
-    let (runtime, lifetime) = (&repairer.core.runtime, repairer.core.config.repair.flight_time_max());
+    let (runtime, lifetime) = (&repairer.core.runtime, repairer.core.time.bounds.flight);
     let now = runtime.wall();
     let last = members.into_iter().map(|times| times.map_or(now, |times| times.backdated));
     let last = last.fold(repairer.reader.last_backdated(repairer.core.me()), Micros::max);
@@ -202,12 +213,14 @@ impl LackingHandler for DeletionCheck<'_> {
                 let wait = core.remaining(self.settled);
                 let mine = self.repairer.reader.find_keys(self.table, rest.iter().cloned()).await?;
                 let (count, theirs) = self.fetch_merged(&rest[..mine.len()]).await?;
+
                 let mut deletions = Vec::new();
                 for (mine, at) in mine.iter().zip(&rest[..count]) {
                     let Some(mine) = mine else { continue };
                     let deletion = self.deletion(mine, theirs.get(at))?;
                     deletions.extend(deletion.map(|record| (at, RecordBytes::from_record(&record))));
                 }
+
                 if !deletions.is_empty() {
                     self.check_remembered()?;
                     if !wait.is_zero() {
@@ -216,6 +229,7 @@ impl LackingHandler for DeletionCheck<'_> {
                     }
                     (self.before_deletion)().await?;
                 }
+
                 let mut merges = Vec::new();
                 for ((token, key), record) in &deletions {
                     merges.push(core.local.merge(
@@ -288,6 +302,7 @@ impl DeletionCheck<'_> {
                 }
                 _ => return Err(RepairError::Protocol("invalid response to Fetch")),
             };
+
             for ScannedRecord { token, key, record } in entries {
                 let record = record
                     .decode()
@@ -304,34 +319,54 @@ impl DeletionCheck<'_> {
         let core = &self.repairer.core;
         let actor = core.actor.in_table(self.table);
         let new_dot = || Dot { actor, counter: core.dots.fetch_add(1, Ordering::Relaxed) + 1 };
-        let time = self.repairer.reader.time().ok_or_else(|| RepairError::Rejected(unconfirmed_time()))?;
         let is_new = |written| {
             let write = BackdatedWrite::new(mine.token, mine.key.as_bytes(), written);
             core.ranges.read(|states| states.was_backdated(self.table, write))
         };
-        let is_old = |written| self.evidence.purged.was_deleted(written, time) && !is_new(written);
         let record = mine.record.decode().map_err(StoreError::from)?;
-        if lacks_ambiguous_value(&record, theirs, self.evidence.purged, time, &is_new, new_dot)
-            && core.ranges.count_decision(self.table, ReportedDecision::Resynchronised)
-        {
-            tracing::warn!(table = %self.table, "{}", ReportedDecision::Resynchronised.warning());
+        self.check_dates(&record, theirs, &is_new)?;
+
+        let is_old = |written| written < self.evidence.purged.horizon && !is_new(written);
+        Ok(redelete(record, theirs, &is_old, new_dot))
+    }
+
+    /// Fails if the other owners lack a value that is dated between their horizon and their floor. It was either deleted and
+    /// purged before a reset, or written afterwards and stored only here.
+    fn check_dates(
+        &self,
+        mine: &Record,
+        theirs: Option<&Record>,
+        is_new: &dyn Fn(Micros) -> bool,
+    ) -> Result<(), RepairError> {
+        let Purged { horizon, floor } = self.evidence.purged;
+        if horizon >= floor {
+            return Ok(());
         }
-        Ok(redelete(record, theirs, &is_old, &|written| time.is_future(written), new_dot))
+
+        // Current writes may still be on their way to the other owners.
+        let core = &self.repairer.core;
+        let now = core.runtime.wall();
+        let current = now.before(core.time.bounds.margin)..now.after(core.time.bounds.clock_error);
+        let is_ambiguous =
+            |written| (horizon..floor).contains(&written) && !current.contains(&written) && !is_new(written);
+        if !has_missing_write(mine, theirs, is_ambiguous) {
+            return Ok(());
+        }
+
+        if self.repairer.ambiguous_tables.lock().insert(self.table) {
+            tracing::error!(table = core.views.peek().name_of_table(self.table), "{AMBIGUOUS_ROWS}");
+        }
+        Err(RepairError::Rejected(ReplicaRejection::Failed(AMBIGUOUS_ROWS.to_owned())))
     }
 }
 
-/// Returns whether `theirs` lacks a value of `mine` that may be deleted or new, and of which `is_new` does not tell.
-fn lacks_ambiguous_value(
-    mine: &Record,
-    theirs: Option<&Record>,
-    purged: Purged,
-    time: PurgeTime,
-    is_new: &dyn Fn(Micros) -> bool,
-    new_dot: impl FnOnce() -> Dot,
-) -> bool {
-    let is_ambiguous = |written: Micros| purged.is_ambiguous(written, time) && !is_new(written);
-    purged.horizon < purged.floor
-        && redelete(mine.clone(), theirs, &is_ambiguous, &|_| false, new_dot).is_some()
+/// Returns whether `mine` is live, and has a part with a write time that `is_selected` and that `theirs` lacks.
+fn has_missing_write(mine: &Record, theirs: Option<&Record>, is_selected: impl Fn(Micros) -> bool) -> bool {
+    let mut merged = mine.clone();
+    theirs.inspect(|theirs| merged.merge(theirs));
+    let known = BTreeSet::from_iter(theirs.into_iter().flat_map(write_times));
+    !merged.is_tombstone()
+        && write_times(&merged).into_iter().any(|written| is_selected(written) && !known.contains(&written))
 }
 
 /// Returns a record that deletes the parts of `mine` that are missing from `theirs` and whose write time
@@ -346,7 +381,6 @@ fn redelete(
     mut mine: Record,
     theirs: Option<&Record>,
     is_old: &dyn Fn(Micros) -> bool,
-    is_future: &dyn Fn(Micros) -> bool,
     new_dot: impl FnOnce() -> Dot,
 ) -> Option<Record> {
     theirs.inspect(|theirs| mine.merge(theirs));
@@ -354,6 +388,7 @@ fn redelete(
     if mine.is_tombstone() {
         return None;
     }
+
     let tombstone = RecordValue::tombstone(written);
     let is_all_deleted = theirs.is_none() && is_old(written) && write_times(&mine).into_iter().all(is_old);
     match mine {
@@ -366,7 +401,7 @@ fn redelete(
         Record::Latest(latest) if is_all_deleted => {
             Some(Record::Latest(LwwRecord { value: tombstone, ..latest }))
         }
-        Record::Latest(latest) => cell_tombstones(&latest, theirs, is_old, is_future),
+        Record::Latest(latest) => cell_tombstones(&latest, theirs, is_old),
         Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => None,
     }
 }
@@ -387,27 +422,20 @@ fn cell_tombstones(
     mine: &LwwRecord,
     theirs: Option<&Record>,
     is_old: &dyn Fn(Micros) -> bool,
-    is_future: &dyn Fn(Micros) -> bool,
 ) -> Option<Record> {
     let row = mine.to_row().ok()?;
     let known = match theirs {
         Some(Record::Latest(theirs)) => theirs.to_row().ok()?,
         _ => Row::default(),
     };
+
     let replace = |cell: &RowCell| {
         let written = cell.value.written;
         if cell.value.data.is_none() || !is_old(written) {
             return None;
         }
-        let value = match known.find(cell.column, &cell.path).filter(|value| value.data.is_some()) {
-            None => RecordValue::tombstone(written),
-            // The cell was written again after the clocks were corrected, and must win against the deleted value.
-            Some(again) if again.written < written && is_future(written) => {
-                RecordValue { written: Micros(written.0 + 1), ..again.clone() }
-            }
-            Some(_) => return None,
-        };
-        Some(RowCell { value, ..cell.clone() })
+        let is_known = known.find(cell.column, &cell.path).is_some_and(|value| value.data.is_some());
+        (!is_known).then(|| RowCell { value: RecordValue::tombstone(written), ..cell.clone() })
     };
     let tombstones: Row = row.cells().iter().filter_map(replace).collect();
     (!tombstones.cells().is_empty()).then(|| Record::Latest(LwwRecord::from_row(&tombstones)))
@@ -417,12 +445,9 @@ fn cell_tombstones(
 mod tests {
     use super::*;
     use dunlin_types::record::Origin;
-    use dunlin_types::runtime::ClockEpoch;
     use dunlin_types::{Actor, Context, Generation, HostId};
 
     const HORIZON: Micros = Micros(100);
-    /// A time in the future, below the floor.
-    const AHEAD: Micros = Micros(9000);
 
     fn dot(host: u8) -> Dot {
         Dot { actor: Actor { host: HostId([host; 16]), generation: Generation(1) }, counter: 1 }
@@ -443,16 +468,17 @@ mod tests {
 
     fn merged(records: &[Record]) -> Record {
         let mut all = records[0].clone();
-        records.iter().for_each(|record| all.merge(record));
+        for record in records {
+            all.merge(record);
+        }
         all
     }
 
     /// Returns the replica's record after it has resynchronised.
     fn resynced(mine: &[Record], theirs: &[Record]) -> Record {
         let known = (!theirs.is_empty()).then(|| merged(theirs));
-        let is_old = |written: Micros| written < HORIZON || written == AHEAD;
-        let deletion =
-            redelete(merged(mine), known.as_ref(), &is_old, &|written| written >= AHEAD, || dot(9));
+        let is_old = |written: Micros| written < HORIZON;
+        let deletion = redelete(merged(mine), known.as_ref(), &is_old, || dot(9));
         merged(&[mine, theirs, deletion.as_slice()].concat())
     }
 
@@ -462,7 +488,7 @@ mod tests {
             (sibling(1, 5), sibling(2, 6), sibling(3, 200), sibling(4, 150));
         let after = resynced(&[deleted.clone(), kept.clone(), only_here], &[kept, rewritten]);
         let shown: Vec<u8> = after.visible(Micros(300)).iter().map(|v| v.data.as_ref().unwrap()[0]).collect();
-        assert_eq!(shown.into_iter().collect::<std::collections::BTreeSet<_>>(), [2, 3, 4].into());
+        assert_eq!(shown.into_iter().collect::<BTreeSet<_>>(), [2, 3, 4].into());
         assert!(resynced(&[deleted], &[]).is_tombstone());
     }
 
@@ -481,35 +507,17 @@ mod tests {
     }
 
     #[test]
-    fn deleted_value_from_the_future_does_not_replace_a_later_write() {
-        let single = |written, data: &'static str| {
-            let value = RecordValue { written, expires: None, data: Some(data.into()) };
-            Record::Latest(LwwRecord::new(HostId([1; 16]), value))
-        };
-        let after = resynced(&[single(AHEAD, "deleted")], &[single(Micros(200), "new")]);
-        let Record::Latest(after) = after else { panic!("not a row") };
-        assert_eq!(after.to_row().unwrap().find(1, &[]).unwrap().data, Some("new".into()));
-    }
+    fn write_is_missing_unless_the_others_have_it_or_a_later_one() {
+        let is_missing =
+            |mine: &Record, theirs| has_missing_write(mine, theirs, |written| written >= HORIZON);
+        let records = [cell(1, 200), sibling(1, 200)];
+        for mine in &records {
+            assert!(is_missing(mine, None) && !is_missing(mine, Some(mine)));
+        }
 
-    #[test]
-    fn missing_value_between_the_horizon_and_the_floor_is_ambiguous() {
-        let purged = Purged {
-            horizon: HORIZON,
-            deleted_before: HORIZON,
-            floor: Micros(900_000_000),
-            ..Purged::default()
-        };
-        let time = PurgeTime { now: Micros(500), epoch: ClockEpoch::default(), margin: Duration::ZERO };
-        let is_ambiguous = |mine: &Record, theirs: Option<&Record>, is_new: bool| {
-            lacks_ambiguous_value(mine, theirs, purged, time, &|_| is_new, || dot(9))
-        };
-        for mine in [cell(1, 200), sibling(1, 200)] {
-            assert!(is_ambiguous(&mine, None, false));
-            assert!(!is_ambiguous(&mine, None, true) && !is_ambiguous(&mine, Some(&mine), false));
-        }
-        for written in [5, 800_000_000] {
-            assert!(!is_ambiguous(&cell(1, written), None, false), "{written}");
-        }
+        let [earlier, later] = [150, 250].map(|written| cell(1, written));
+        assert!(is_missing(&records[0], Some(&earlier)) && !is_missing(&records[0], Some(&later)));
+        assert!(!is_missing(&cell(1, 5), None));
     }
 
     #[test]

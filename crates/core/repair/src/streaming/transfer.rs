@@ -35,7 +35,6 @@ use super::state::is_active;
 use super::{GainedRange, OwnershipChange, ownership_changes};
 use crate::exchange::initiator::{ExchangePeer, RangeRepairResult, RepairError};
 use crate::exchange::repairer::{ExchangeParams, Repairer};
-use dunlin_ranges::RangeEvent;
 use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
 use dunlin_replication::message::stream::PulledTokens;
 use dunlin_replication::replica::store::StoreError;
@@ -242,12 +241,10 @@ impl Transfer<'_> {
         let pulled = self.repairer.streams.pulled(core, self.layout, table);
         let (copied, rest): (Vec<TokenRange>, Vec<TokenRange>) =
             ranges.into_iter().partition(|range| pulled.has(source, *range));
-        let see_epoch = || core.ranges.apply(table, RangeEvent::EpochSeen(core.runtime.epoch().number));
         let mut done = Vec::new();
         let mut finished = |range: RangeRepairResult| {
             done.push(range.range);
             // The streamed data lacks the tombstones that the source purged, so its horizon applies here too.
-            see_epoch();
             core.ranges.inherit(table, range.range, range.purged);
             self.report(|progress| progress.outcome.add(range.outcome));
             self.range_copied(table, range.range);
@@ -258,7 +255,6 @@ impl Transfer<'_> {
         let result = self.repairer.compare(params, &rest, None, &mut finished).await;
         // Invariant L12: only now, because a resynchronising owner takes a horizon without the data for a deletion.
         let is_paxos = core.views.peek().is_paxos_table(table);
-        see_epoch();
         if let Err(error) = self.repairer.inherit_purged(params, if is_paxos { &done } else { &copied }).await
         {
             return (Vec::new(), Err(error));

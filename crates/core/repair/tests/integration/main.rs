@@ -8,6 +8,7 @@ mod streaming;
 mod tables;
 
 use cluster::{RepairTestCluster, TABLE, address, host, schema, text_table, view};
+use dunlin_ranges::horizon::PurgeTime;
 use dunlin_ranges::{BackdatedWrite, RangeEvent};
 use dunlin_repair::streaming::resync::ResyncOutcome;
 use dunlin_repair::streaming::transfer::{self, TransferError, TransferProgress};
@@ -595,6 +596,11 @@ fn write_is_not_acknowledged_if_the_layout_changes_during_the_merge() {
 
 const HOUR_US: u64 = 3_600_000_000;
 
+fn reset_horizons(cluster: &RepairTestCluster, node: usize) {
+    let core = &cluster.nodes[node].core;
+    core.ranges.update(|states| states.reset_horizons(PurgeTime::read(&core.time).unwrap()));
+}
+
 #[test]
 fn new_owner_gets_expiring_rows_although_the_horizon_was_in_the_future() {
     let mut cluster = RepairTestCluster::new(4, 3);
@@ -609,7 +615,7 @@ fn new_owner_gets_expiring_rows_although_the_horizon_was_in_the_future() {
         }
     }
     for node in 0..3 {
-        cluster.nodes[node].repairer.correct_future_horizons();
+        reset_horizons(&cluster, node);
     }
     cluster.grow(&[0, 1, 2, 3]);
     cluster.sync(3).unwrap();
@@ -617,9 +623,7 @@ fn new_owner_gets_expiring_rows_although_the_horizon_was_in_the_future() {
     let records = &cluster.nodes[3].core.ranges.read(|states| states.records())[&TABLE];
     assert!(!records.is_empty());
     assert!(
-        records
-            .iter()
-            .all(|record| record.horizon < now && record.lowered.highest().0 == now.0 + 8 * HOUR_US)
+        records.iter().all(|record| record.horizon < now && record.before_reset.0 == now.0 + 8 * HOUR_US)
     );
 }
 
@@ -628,12 +632,12 @@ fn resync_under_a_floor_in_the_future_deletes_only_what_can_have_been_purged() {
     let cluster = RepairTestCluster::new(2, 2);
     let now = cluster.nodes[0].core.runtime.wall().0;
     purged(&cluster, 1, now + 8 * HOUR_US);
-    cluster.nodes[1].repairer.correct_future_horizons();
-    for (key, written) in [(1, now - HOUR_US), (2, now), (3, now + 7 * HOUR_US), (4, now + 9 * HOUR_US)] {
+    reset_horizons(&cluster, 1);
+    for (key, written) in [(1, now - HOUR_US), (2, now), (4, now + 9 * HOUR_US)] {
         cluster.put(0, key, written);
     }
     cluster.nodes[0].store.needs_resync.store(true, Ordering::Relaxed);
-    assert_eq!(resync(&cluster, 0).deleted, 2);
+    assert_eq!(resync(&cluster, 0).deleted, 1);
     let live = cluster.contents(0).into_iter().filter(|(_, record)| !record.is_tombstone());
     assert_eq!(live.map(|((_, key), _)| key.as_bytes()[3]).collect::<BTreeSet<u8>>(), [2, 4].into());
 }
@@ -700,7 +704,7 @@ fn resync_waits_for_the_hint_of_a_backdated_write_that_it_does_not_remember() {
     let ((token, key), record) = cluster.contents(0).into_iter().next().unwrap();
     let hint = Hint {
         created: node.core.runtime.wall(),
-        epoch: 0,
+        marks: Default::default(),
         at: KeyAddress { table: TABLE, token, key },
         record,
     };

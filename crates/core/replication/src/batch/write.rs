@@ -11,7 +11,7 @@ use crate::core::count;
 use crate::load::hot_keys::KeyAccess;
 use crate::message::hints::{Hint, LoggedBatch};
 use crate::quorum::errors::{not_started_error, rejection_error, with_applied, write_error};
-use crate::write::confirmed_time::confirmed_time;
+use crate::write::confirmed_time::{check_horizons, confirmed_time};
 use crate::write::kind::WriteKind;
 use crate::write::replicate::WriteFanout;
 use crate::write::version::VersionedWrite;
@@ -64,10 +64,11 @@ impl Coordinator {
         let in_flight = core.foreground.enter(&*core.runtime, KeyAccess::Write, first.table.id, partition);
         // Purging relies on a record not being sent long after it was built.
         let timeouts = requests.iter().map(|request| request.timeout);
-        let end = in_flight.started.after(timeouts.fold(core.config.repair.purge_margin / 4, Duration::max));
+        let end = in_flight.started.after(timeouts.fold(core.time.bounds.send_delay, Duration::max));
         let begin = |time| BatchPreparation { open: self.hints.batches.begin(core), time, bytes: 0.into() };
         let wall =
             confirmed_time(core, first.consistency, first.timeout).await.map_err(BatchError::at(None))?;
+        check_horizons(core, wall, None, first.consistency).map_err(BatchError::at(None))?;
         let has_only_siblings =
             requests.iter().all(|request| request.table.conflicts == ConflictMode::Siblings);
         let written = if has_only_siblings { core.local.sibling_time(wall) } else { core.clock.tick(wall) };
@@ -133,7 +134,7 @@ impl Coordinator {
         let Some(first) = parts.first() else { return Ok(None) };
         let mut writes = Vec::new();
         let mut logged = LoggedBatch { id: batch.open.id, writes: Vec::new() };
-        let epoch = self.hints.epoch_of(batch.time.wall);
+        let marks = self.hints.marks_of(batch.time.wall);
         for part in parts {
             let mut write = self.version_part(&batch, part).map_err(BatchError::at(Some(part.index)))?;
             if part.request.ranges().next().is_some() {
@@ -144,7 +145,7 @@ impl Coordinator {
 
             logged.writes.push(Hint {
                 created: batch.time.wall,
-                epoch,
+                marks,
                 at: part.target.address(part.key.clone()),
                 record: write.record.clone(),
             });

@@ -97,7 +97,7 @@ fn merge_by_key(
     let view = core.views.load();
     let mut all: BTreeMap<HintKey, MergedHints> = BTreeMap::new();
     for (number, hint) in hints.into_iter().enumerate() {
-        let address = hint_key(&hint, number, core.config.repair.purge_margin / 4);
+        let address = hint_key(&hint, number, core.time.bounds.send_delay);
         if after.as_ref().is_some_and(|after| address <= *after) {
             continue;
         }

@@ -3,13 +3,11 @@
 use super::{HintOrigin, HintStore};
 use crate::core::ReplicationCore;
 use crate::message::ReplicaRejection;
-use crate::message::hints::{
-    HINTS_MAX, Hint, HintOutcome, HintsPurpose, HintsRequest, HintsResponse, lowest_timestamp,
-};
+use crate::message::hints::{HINTS_MAX, Hint, HintOutcome, HintsPurpose, HintsRequest, HintsResponse};
 use crate::replica::backdated::note_hint;
 use crate::replica::store::{ClientWrite, StoreError};
 use crate::view::View;
-use dunlin_ranges::horizon::{DeferredWrite, PurgeTime, ReportedDecision, WriteAdmission};
+use dunlin_ranges::horizon::{DeferredWrite, PurgeTime, WriteAdmission};
 use dunlin_ring::Fence;
 use dunlin_types::{Durability, HostId, RecordBytes, TokenRange};
 use futures::future::join_all;
@@ -55,7 +53,7 @@ impl HintStore {
 pub(super) fn is_too_old(core: &ReplicationCore, view: &View, hint: &Hint) -> bool {
     let grace_s = view.table(hint.at.table).map_or(0, |table| table.def.gc_grace_s);
     let grace = Duration::from_secs(grace_s.into());
-    core.runtime.steady_for(grace).is_some_and(|now| hint.since() < now.before(grace))
+    core.time.steady_for(grace).is_some_and(|now| hint.since() < now.before(grace).cutoff())
 }
 
 /// Merges hints into the local replica. As with writes, hints sent under an outdated ring layout are not
@@ -90,36 +88,33 @@ async fn apply(core: &ReplicationCore, view: &View, hint: Hint) -> HintOutcome {
     match view.table(table) {
         None => return HintOutcome::UnknownTable,
         Some(placed) if !view.owns(placed, token, core.me()) => return HintOutcome::NotOwner,
-        // The sender checks this too, but may use an outdated grace period. After a
-        // step back only the sender knows the age, because this node may have been down while the clocks were behind.
-        Some(_) if hint.epoch == 0 && is_too_old(core, view, &hint) => return HintOutcome::Obsolete,
+        // The sender checks this too, but may use an outdated grace period.
+        Some(_) if is_too_old(core, view, &hint) => return HintOutcome::Obsolete,
         Some(_) => {}
     }
-    let Some(time) = PurgeTime::read(&*core.runtime, core.config.repair.purge_margin) else {
+
+    let Some(time) = PurgeTime::read(&core.time) else {
         return HintOutcome::Failed;
     };
     let knows_horizon =
         view.is_read_from(table, token, core.me()) && core.ranges.may_serve(table, TokenRange::single(token));
     let record = RecordBytes::from_record(&hint.record);
-    let write = DeferredWrite {
-        token,
-        created: hint.created,
-        since: hint.since(),
-        timestamp: lowest_timestamp(&record).unwrap_or_default(),
-        epoch: hint.epoch,
-        knows_horizon,
-    };
+    let write =
+        DeferredWrite { token, created: hint.created, since: hint.since(), marks: hint.marks, knows_horizon };
+
     match core.ranges.admit(table, write, time) {
         WriteAdmission::Apply => {}
         WriteAdmission::Obsolete => return HintOutcome::Obsolete,
         WriteAdmission::Undone => {
-            if core.ranges.count_decision(table, ReportedDecision::WriteUndone) {
-                tracing::warn!(%table, "{}", ReportedDecision::WriteUndone.warning());
+            if core.ranges.count_undone_write(table) {
+                tracing::warn!(%table, "discarding hints from before a restore or rollback; if no other replica accepts them, the \
+                     writes at ANY among them are lost, and `nodetool status` says so");
             }
             return HintOutcome::Obsolete;
         }
         WriteAdmission::Later => return HintOutcome::Failed,
     }
+
     note_hint(core, &hint, &record);
     let merged = core.local.merge(hint.at.borrowed(), &record, Durability::Synced).await;
     // An exchange may have started and read the replica since the admission.

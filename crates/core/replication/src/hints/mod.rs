@@ -29,7 +29,8 @@ use crate::load::foreground::ForegroundLoad;
 use crate::message::hints::{Hint, HintOutcome, lowest_timestamp};
 use crate::view::View;
 use dunlin_storage::fs::Fs;
-use dunlin_types::runtime::{CLOCK_ERROR_MAX, SharedRuntime, blocking, is_far_ahead};
+use dunlin_types::cluster_time::{ClusterTime, TimeMarks};
+use dunlin_types::runtime::{SharedRuntime, blocking};
 use dunlin_types::{Durability, HostId, KeyAddress, Micros, MonoTime, RecordBytes};
 use parking_lot::Mutex;
 use queue::{DIR, HintQueue};
@@ -90,6 +91,7 @@ pub(crate) enum HintOrigin {
 pub struct HintStore {
     fs: Arc<dyn Fs>,
     runtime: SharedRuntime,
+    time: ClusterTime,
     /// Hinted handoff settings.
     pub config: HintConfig,
     /// Logged batches. They are stored beside the hints, and replayed as hints.
@@ -119,7 +121,12 @@ impl HintStore {
     /// # Errors
     ///
     /// Fails on an I/O error in the hints directory, or if the disk's size cannot be determined.
-    pub fn open(fs: Arc<dyn Fs>, runtime: SharedRuntime, config: HintConfig) -> io::Result<Arc<HintStore>> {
+    pub fn open(
+        fs: Arc<dyn Fs>,
+        runtime: SharedRuntime,
+        time: ClusterTime,
+        config: HintConfig,
+    ) -> io::Result<Arc<HintStore>> {
         dunlin_storage::fs::create_dirs(&*fs, DIR)?;
         let mut targets = BTreeMap::new();
         for entry in fs.list(DIR)? {
@@ -135,6 +142,7 @@ impl HintStore {
             batches: BatchLog::open(Arc::clone(&fs), runtime.clone())?,
             fs,
             runtime,
+            time,
             config,
             total_bytes_max,
             targets: Mutex::new(targets),
@@ -151,20 +159,24 @@ impl HintStore {
         Ok(Arc::new(hints))
     }
 
-    /// Returns the [`Hint::epoch`] of a write that is in progress, and began at the wall-clock time `began`.
-    pub(crate) fn epoch_of(&self, began: Micros) -> u64 {
-        let epoch = self.runtime.wall_epoch();
-        let has_stepped_back = is_far_ahead(began, self.runtime.wall());
-        epoch.saturating_sub(u64::from(has_stepped_back))
+    /// Returns the [`Hint::marks`] of a write that is in progress, and began at the wall-clock time `began`.
+    pub(crate) fn marks_of(&self, began: Micros) -> TimeMarks {
+        let marks = self.time.marks();
+        let has_stepped_back = self.time.bounds.is_far_ahead(began, self.runtime.wall());
+        if has_stepped_back {
+            TimeMarks { highest: marks.last_step_back, stepped_back_us: 0, ..marks }
+        } else {
+            marks
+        }
     }
 
     /// Builds the hint of such a write. Returns `None` if the record is invalid, or as [`Self::hint_of_any_age`] does.
     pub(crate) fn hint_of(&self, at: KeyAddress, record: &RecordBytes, began: Micros) -> Option<Hint> {
         // A write with a client's timestamp needs no confirmed time, so `began` may be far too late.
-        if self.runtime.confirmed(CLOCK_ERROR_MAX).is_none_or(|now| is_far_ahead(began, now)) {
+        if self.time.confirmed().is_none_or(|now| self.time.bounds.is_far_ahead(began, now.micros())) {
             return self.hint_of_any_age(at, record, began);
         }
-        Some(Hint { created: began, epoch: self.epoch_of(began), at, record: record.decode().ok()? })
+        Some(Hint { created: began, marks: self.marks_of(began), at, record: record.decode().ok()? })
     }
 
     /// Builds the hint of a write that may be older than `began`, and dates it by its timestamps. Siblings tell their
@@ -174,7 +186,7 @@ impl HintStore {
         let created = lowest_timestamp(record).map_or(began, |timestamp| timestamp.min(began));
         let record =
             record.decode().ok().filter(|_| created >= began.before(self.config.window.get() / 2))?;
-        Some(Hint { created, epoch: self.epoch_of(began), at, record })
+        Some(Hint { created, marks: self.marks_of(began), at, record })
     }
 
     /// Stores a hint for `target`. It is written to a file at the next tick, and from then on survives a restart.

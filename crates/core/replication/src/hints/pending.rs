@@ -20,8 +20,8 @@ pub(super) fn hint_key(hint: &Hint, number: usize, period: Duration) -> HintKey 
         Record::Bundle(_) => number as u128,
         _ => u128::from(hint.since().0) / period.as_micros().max(1),
     };
-    // Equal dates of different epochs are not similar ages.
-    (hint.at.clone(), (u128::from(hint.epoch) << 64) | part)
+    // After a step back of the clocks, equal dates are not similar ages.
+    (hint.at.clone(), (u128::from(hint.marks.stepped_back_us) << 64) | part)
 }
 
 /// Hints not yet written to a segment, one per key. Sizes are estimates until the hints are encoded.
@@ -93,7 +93,7 @@ mod tests {
         let record = Record::Latest(LwwRecord::new(HostId([1; 16]), value));
         Hint {
             created: Micros(created),
-            epoch: 0,
+            marks: Default::default(),
             at: KeyAddress { table: TableId(1), token: Token(2), key: Key::new(key.to_owned()).unwrap() },
             record,
         }

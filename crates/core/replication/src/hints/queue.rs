@@ -330,7 +330,7 @@ mod tests {
             let (key, record) = (Key::new("k").unwrap(), Record::Siblings(SiblingSet::default()));
             target.push(Hint {
                 created: Micros(1),
-                epoch: 0,
+                marks: Default::default(),
                 at: KeyAddress { table: TableId(1), token: Token(token), key },
                 record,
             });

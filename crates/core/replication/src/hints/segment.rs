@@ -47,7 +47,7 @@ mod tests {
 
     fn hint(created: u64, data: Vec<u8>) -> Hint {
         let at = KeyAddress { table: TableId(3), token: Token(9), key: Key::new("k").unwrap() };
-        Hint { created: Micros(created), epoch: 0, at, record: record(data) }
+        Hint { created: Micros(created), marks: Default::default(), at, record: record(data) }
     }
 
     fn segment(values: &[Vec<u8>]) -> Vec<u8> {
@@ -68,7 +68,7 @@ mod tests {
 
     const GOLDEN: &str = concat!(
         "444e4c484e5430310101010101010101010101010101010159829512",
-        "1e0000002cf32636ac02000309016b1602070707070707070707070707070707070105020176",
+        "220000009c07d015ac0200000000000309016b1602070707070707070707070707070707070105020176",
     );
 
     proptest! {

@@ -1,5 +1,6 @@
 //! Internode messages for hinted handoff, and for the batch log, which holds the records of a batch as hints.
 
+use dunlin_types::cluster_time::TimeMarks;
 use dunlin_types::{Dot, HostId, KeyAddress, Micros, Record, RecordBytes, TableId, Token};
 use serde::{Deserialize, Serialize};
 
@@ -14,8 +15,8 @@ pub struct Hint {
     /// When the write began, by its coordinator's wall clock. The hint may be stored much later, after a pause, when
     /// the record has already been deleted and the tombstone purged.
     pub created: Micros,
-    /// Number of the [epoch](dunlin_types::runtime::ClockEpoch) of that clock.
-    pub epoch: u64,
+    /// The marks of the steady time when the write began. They correct `created` if the clocks step back.
+    pub marks: TimeMarks,
     /// Table, token and key of the record.
     pub at: KeyAddress,
     /// Record to merge into the target replica.
@@ -33,6 +34,7 @@ impl Hint {
     pub(crate) fn merge(&mut self, other: &Hint) {
         debug_assert!(!matches!(other.record, Record::Bundle(_)), "invariant V2: bundles are not merged");
         self.created = self.created.min(other.created);
+        self.marks.highest = self.marks.highest.min(other.marks.highest);
         self.record.merge(&other.record);
     }
 }

@@ -8,6 +8,7 @@ pub mod paxos;
 mod rejection;
 pub mod relay;
 pub mod repair;
+pub mod reset;
 pub mod restore;
 pub mod rows;
 pub mod scan;
@@ -96,6 +97,8 @@ pub enum ReplicaRequest {
     Ingest(Box<restore::IngestRequest>),
     /// Executes the steps that close the ballots of several partitions. Their votes are not returned. Idempotent.
     PaxosClose(Vec<paxos::PaxosRequest>),
+    /// Performs one step of `nodetool resethorizons`. Idempotent.
+    Reset(reset::ResetStep),
 }
 
 /// An atomic write to rows of one partition of a `siblings` table. All rows get the same dot and write time.
@@ -336,6 +339,8 @@ pub enum ReplicaResponse {
     Ingested,
     /// Response to `PaxosClose`. It does not say which steps were accepted, or that they are durable.
     PaxosClosed,
+    /// Response to `Reset`, or an error message.
+    Reset(Result<reset::ResetStatus, String>),
 }
 
 /// Borrowed form of the first three [`ReplicaRequest`] variants, for senders that may need to resend the
@@ -479,7 +484,7 @@ mod tests {
                 purpose: HintsPurpose::Fallback(HostId([4; 16])),
                 hints: vec![Hint {
                     created: Micros(4),
-                    epoch: 0,
+                    marks: Default::default(),
                     at: KeyAddress { table: TableId(1), token: Token(2), key: key.clone() },
                     record: record(vec![1]),
                 }],

@@ -1,6 +1,5 @@
 //! Reasons for which a replica rejects a request.
 
-use dunlin_ranges::horizon::CopyRejection;
 use dunlin_ring::LayoutStamp;
 use dunlin_types::{Hlc, NotReadyReason};
 use serde::{Deserialize, Serialize};
@@ -51,9 +50,9 @@ pub enum ReplicaRejection {
     /// The write adds an element that is not later than this floor of its collection.
     #[error("the collection is folded up to timestamp {}", .0.0)]
     BelowFloor(Hlc),
-    /// The record of a repair was read before the replica purged, and must be read again (invariant R14).
+    /// The record of a repair was in flight for too long, and must be read again (invariant R14).
     #[error(
-        "the replica purged tombstones while the record was in flight: try again, and check the clocks if this recurs"
+        "the record was in flight for so long that it may have been deleted and purged: try again, and check the clocks if this recurs"
     )]
     StaleCopy,
 }
@@ -62,16 +61,8 @@ impl ReplicaRejection {
     /// Returns the rejection of a record that is older than the purge horizon (invariant R14).
     #[cold]
     pub fn outdated_record() -> ReplicaRejection {
-        let why = "the record was delayed for so long that it may have been deleted and purged: check the clocks, or \
-                   raise repair.purge_margin_s";
+        let why = "the write is dated before the replica's purge horizon: it was delayed for too long, or the clocks have \
+                   stepped back; correct the clocks, or if they are right now, run `nodetool resethorizons`";
         ReplicaRejection::Failed(why.to_owned())
-    }
-
-    /// Returns the rejection of a record that a repair has copied from another replica.
-    pub fn of_copy(reason: CopyRejection) -> ReplicaRejection {
-        match reason {
-            CopyRejection::Outdated => ReplicaRejection::outdated_record(),
-            CopyRejection::Stale => ReplicaRejection::StaleCopy,
-        }
     }
 }

@@ -77,7 +77,7 @@ pub struct ScanFilter {
     /// Result of [`ScanFilter::columns_digest`] on the coordinator. A replica with other columns does not filter.
     pub columns_digest: [u8; 32],
     /// Time at which cells are checked for expiry. If it is
-    /// [not confirmed](dunlin_types::runtime::UNCONFIRMED_TIME), the coordinator decides about rows with a TTL.
+    /// [not confirmed](dunlin_types::cluster_time::UNCONFIRMED_TIME), the coordinator decides about rows with a TTL.
     pub now: Micros,
     /// Ranges that must contain a row's key suffix, if the statement restricts them.
     pub rows: Option<KeyRanges>,

@@ -21,7 +21,7 @@ use crate::view::View;
 use bytes::Bytes;
 use dunlin_types::partition::Slice;
 use dunlin_types::partition::key::STATICS;
-use dunlin_types::runtime::{CLOCK_ERROR_MAX, MaybeReady, boxed};
+use dunlin_types::runtime::{MaybeReady, boxed};
 use dunlin_types::{
     ClusterError, Context as Seen, ErrorCode, Key, KeyAddress, Micros, MonoTime, Record, RecordBytes,
     ReplicaOutcome,
@@ -425,9 +425,9 @@ impl<'a> ReadExecutor<'a> {
     /// every replica has responded, and a version that was `hinted` at that time is too old to be delivered.
     fn has_all_that_remains(&self, hinted: Option<Micros>) -> bool {
         let grace = Duration::from_secs(self.target.table.def.gc_grace_s.into());
-        let now = self.core.runtime.confirmed(CLOCK_ERROR_MAX);
+        let now = self.core.time.confirmed();
         self.fanout.responses.tally().done() == self.target.replicas.all()
-            && hinted.is_none_or(|time| now.is_some_and(|now| time < now.before(grace)))
+            && hinted.is_none_or(|time| now.is_some_and(|now| time < now.micros().before(grace)))
     }
 
     fn step(&self) -> ReadStep {

@@ -168,8 +168,8 @@ impl Coordinator {
     /// Returns the purge horizon, or zero without a steady time. Half of the purge margin allows for clock errors.
     pub fn purgeable_before(&self, table: &TableDef) -> Micros {
         table.grace_start(
-            self.core.config.repair.purge_margin / 2,
-            self.core.runtime.steady().unwrap_or_default(),
+            self.core.time.bounds.date_error,
+            self.core.time.steady().unwrap_or_default().micros(),
         )
     }
 }

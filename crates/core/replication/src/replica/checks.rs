@@ -32,13 +32,13 @@ pub(crate) fn admit_merge(
     request: &MergeRequest,
 ) -> Result<RecordView, ReplicaRejection> {
     let MergeRequest { at, record, made, reason, .. } = request;
-    let now = || core.runtime.wall();
     let times = record.view().map_err(|_| ReplicaRejection::Malformed)?;
     if *reason == MergeReason::Repair {
-        let rejection = core.ranges.check_copy(at.table, at.token, record, *made, now);
-        return rejection.map_or(Ok(times), |reason| Err(ReplicaRejection::of_copy(reason)));
+        let fresh_from = core.runtime.wall().before(core.time.bounds.copy_age);
+        let is_stale = core.ranges.is_stale_copy(at.table, at.token, record, *made, fresh_from);
+        return if is_stale { Err(ReplicaRejection::StaleCopy) } else { Ok(times) };
     }
-    if core.ranges.is_outdated(at.table, at.token, *made, now) {
+    if core.ranges.is_before_horizon(at.table, at.token, *made) {
         return Err(ReplicaRejection::outdated_record());
     }
     core.local.check_space_for(&times)?;

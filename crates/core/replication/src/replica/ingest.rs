@@ -9,7 +9,7 @@ use bytes::Bytes;
 use dunlin_ranges::Ranges;
 use dunlin_ring::{Fence, LayoutStamp};
 use dunlin_storage::Ingestion;
-use dunlin_types::runtime::{SharedRuntime, timeout};
+use dunlin_types::runtime::timeout;
 use dunlin_types::{HostId, Micros, TableId, TokenRange};
 use futures::channel::oneshot;
 use parking_lot::Mutex;
@@ -27,7 +27,6 @@ const OPEN_FILES_MAX: usize = 32;
 struct BatchConditions {
     views: Arc<Views>,
     states: Arc<Ranges>,
-    runtime: SharedRuntime,
     /// The sender's only layout.
     layout: LayoutStamp,
     table: TableId,
@@ -55,7 +54,7 @@ impl BatchConditions {
             if !self.states.may_serve(self.table, *range) {
                 return Err(ReplicaRejection::Failed("the table is being resynchronised".to_owned()));
             }
-            if self.states.is_outdated(self.table, range.first, self.made, || self.runtime.wall()) {
+            if self.states.is_before_horizon(self.table, range.first, self.made) {
                 return Err(ReplicaRejection::outdated_record());
             }
         }
@@ -89,7 +88,6 @@ impl OpenIngestions {
         let mut conditions = BatchConditions {
             views: Arc::clone(&core.views),
             states: Arc::clone(&core.ranges),
-            runtime: Arc::clone(&core.runtime),
             layout: fence.newest,
             table,
             made,

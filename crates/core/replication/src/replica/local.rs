@@ -7,11 +7,12 @@ use crate::replica::store::{
     ClientWrite, DurabilityFuture, PinGuard, ReplicaStore, SnapshotRequest, StoreError,
 };
 use crate::trace::local_span;
+use dunlin_types::cluster_time::Confirmed;
 use dunlin_types::partition::Slice;
 use dunlin_types::record::RawBundle;
 use dunlin_types::record::raw::{RecordView, latest_value};
 use dunlin_types::record::row::RawRow;
-use dunlin_types::runtime::{BoxFuture, CLOCK_ERROR_MAX, MaybeReady, SharedRuntime};
+use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
 use dunlin_types::{
     Durability, Hlc, HlcClock, KeyRef, Micros, RecordBytes, RecordPage, TableDef, TableId, TokenRange,
 };
@@ -47,9 +48,9 @@ impl LocalReplica {
         if self.siblings_clock.is_behind(now) { now } else { self.siblings_clock.tick(now) }
     }
 
-    /// Returns a hybrid clock timestamp, or `None` if the time is not confirmed.
-    pub fn now(&self) -> Option<Hlc> {
-        self.runtime.confirmed(CLOCK_ERROR_MAX).map(|wall| self.clock.tick(wall))
+    /// Returns a hybrid clock timestamp.
+    pub fn timestamp(&self, now: Confirmed) -> Hlc {
+        self.clock.tick(now.micros())
     }
 
     /// Reads a record for a client, or a slice of the partition with the prefix `at`.

@@ -450,6 +450,7 @@ fn tables_of(request: &ReplicaRequest) -> impl Iterator<Item = TableId> {
         | ReplicaRequest::TraceSession(_)
         | ReplicaRequest::Snapshot(_)
         | ReplicaRequest::Restore(_)
+        | ReplicaRequest::Reset(_)
         | ReplicaRequest::Traced(_) => (None, None),
     };
     one.into_iter().chain(hints.into_iter().flatten().map(|hint| hint.at.table))

@@ -83,7 +83,7 @@ mod tests {
         ranges.apply(table, RangeEvent::ExchangeStarted(range, exchange, Micros(100)));
         // The exchange reads the replica at this point, without the record.
         observer.after_write(table, Token(7), deletion);
-        ranges.apply(table, RangeEvent::ExchangeEnded(range, exchange, Micros(0)));
+        ranges.apply(table, RangeEvent::ExchangeEnded(range, exchange));
         assert_eq!(ranges.repaired_at(table, range, &[peer].into()), Ok(Micros(50)));
     }
 }

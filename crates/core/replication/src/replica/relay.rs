@@ -78,7 +78,7 @@ async fn pass_on(
 ) {
     // Invariant L11: the purge margin of the others has run while this node was paused. The deadline does not show that
     // pause, because it counts from when the request was read.
-    let (now, age_max) = (core.runtime.wall(), core.config.repair.purge_margin / 4);
+    let (now, age_max) = (core.runtime.wall(), core.time.bounds.send_delay);
     if sent < now.before(age_max) || sent > now.after(age_max) {
         return;
     }

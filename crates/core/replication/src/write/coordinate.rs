@@ -18,11 +18,11 @@ use crate::quorum::errors::{not_applied, write_error};
 use crate::quorum::target::RequestTarget;
 use crate::replica::store::Updated;
 use crate::trace;
-use crate::write::confirmed_time::confirmed_time;
+use crate::write::confirmed_time::{check_horizons, confirmed_time};
 use dunlin_ring::Fence;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::record::SiblingSet;
-use dunlin_types::runtime::{CLOCK_ERROR_MAX, boxed};
+use dunlin_types::runtime::boxed;
 use dunlin_types::{
     ClusterError, Consistency, Context, Dot, ErrorCode, HostId, MonoTime, NotReadyReason, Record,
     RecordBytes, TableDef,
@@ -39,12 +39,14 @@ impl Coordinator {
         deadline: MonoTime,
     ) -> Result<Context, CoordinateError> {
         let core = &self.core;
-        if core.runtime.confirmed(CLOCK_ERROR_MAX).is_none() {
+        let now = if let Some(now) = core.time.confirmed() {
+            now.micros()
+        } else {
             // A sender with another layout must learn of that at once, and also if no time is confirmed.
             core.views.check(&core.views.load(), sender, Fence::check_forwarded_write)?;
             // The shorter wait leaves the sender time for another replica.
-            boxed(confirmed_time(core, request.consistency, core.remaining(deadline) / 2)).await?;
-        }
+            boxed(confirmed_time(core, request.consistency, core.remaining(deadline) / 2)).await?
+        };
 
         let view = core.views.load();
         core.views.check(&view, sender, Fence::check_forwarded_write)?;
@@ -53,6 +55,7 @@ impl Coordinator {
             return Err(ReplicaRejection::Malformed.into());
         }
 
+        check_horizons(core, now, Some(&table.def), request.consistency)?;
         let layout = view.newest_layout().ok_or(ReplicaRejection::NotServing(NotReadyReason::Joining))?;
         let token = layout.token(&table.def, request.key());
         let target = Arc::new(RequestTarget::of_write(view, table, token, request.consistency));
@@ -104,7 +107,7 @@ impl Coordinator {
                 target.replicas.hosts.iter().copied().filter(|host| *host != core.me()).collect();
             let hint = Hint {
                 created: now.wall,
-                epoch: self.hints.epoch_of(now.wall),
+                marks: self.hints.marks_of(now.wall),
                 at: target.address(key.clone()),
                 record,
             };

@@ -9,7 +9,6 @@ use dunlin_types::record::LwwRecord;
 use dunlin_types::record::fold::{FoldRule, latest_row};
 use dunlin_types::record::raw::floor_max;
 use dunlin_types::record::row::{Row, RowCell};
-use dunlin_types::runtime::{CLOCK_ERROR_MAX, UNCONFIRMED_TIME};
 use dunlin_types::schema::ConflictMode;
 use dunlin_types::{
     ClusterError, Consistency, Key, KeyAddress, Micros, Record, ScannedRecord, TableDef, TokenRange,
@@ -37,8 +36,8 @@ impl Coordinator {
     ) -> Option<Micros> {
         let core = &self.core;
         let config = &self.core.config.repair;
-        let now = self.core.runtime.steady()?;
-        let retention = config.tombstone_life(table.gc_grace_s);
+        let now = self.core.time.steady()?.cutoff();
+        let retention = core.time.bounds.tombstone_life(table.gc_grace_s);
         let retention_us = u64::try_from(retention.as_micros()).ok()?;
         // The grace period may have been raised since the horizon was set.
         let before = core.ranges.horizon(table.id, range).min(Micros(now.0.saturating_sub(retention_us)));
@@ -116,7 +115,7 @@ impl Coordinator {
         let def = Arc::clone(&target.table.def);
         let read = GetRequest::new(&def, key.clone(), level, timeout);
         let stored = self.read_stored_row(&read).await?;
-        let now = self.core.runtime.confirmed(CLOCK_ERROR_MAX).unwrap_or(UNCONFIRMED_TIME);
+        let now = self.core.time.for_read();
         let conflicts_with =
             |other: &Row| row.loses_elements_to(other, now) || other.loses_elements_to(&row, now);
         if conflicts_with(&stored) {
@@ -226,7 +225,7 @@ impl Coordinator {
         let copies = self.read_each_replica(&view, at, None, &replicas.hosts, TIMEOUT).await;
         let is_stable = view.layouts.len() == 1 && self.core.views.peek().fence.newest == view.fence.newest;
         // After a long pause, a copy may have been deleted and its tombstone purged.
-        let is_recent = self.core.runtime.mono().since(started) <= self.core.config.repair.flight_time_max();
+        let is_recent = self.core.runtime.mono().since(started) <= self.core.time.bounds.flight;
         copies.into_iter().map(Result::ok).collect::<Option<_>>().filter(|_| is_stable && is_recent)
     }
 }

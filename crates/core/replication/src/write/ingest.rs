@@ -44,7 +44,7 @@ impl Coordinator {
         let view = core.views.load();
         let made = core.runtime.wall();
         // A resynchronisation waits that long for old records that are in flight.
-        let deadline = core.runtime.mono().after(INGEST_TIMEOUT.min(core.config.repair.flight_time_max()));
+        let deadline = core.runtime.mono().after(INGEST_TIMEOUT.min(core.time.bounds.flight));
         core.ranges.note_backdated(made);
 
         let table = view.table(table.id).ok_or("the table was dropped")?;

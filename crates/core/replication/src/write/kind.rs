@@ -6,7 +6,6 @@ use crate::core::ReplicationCore;
 use crate::message::{IdempotentWrite, MergeReason, SiblingWrite, WriteMark};
 use crate::quorum::target::RequestTarget;
 use crate::replica::store::DurabilityFuture;
-use dunlin_types::runtime::is_far_ahead;
 use dunlin_types::{ConflictMode, Consistency, Durability, Micros, RecordBytes};
 use tokio::sync::oneshot;
 
@@ -155,12 +154,12 @@ fn client_hints(
         }
     }
 
-    // If the clocks were once ahead, a fold may have reached beyond the present, here or on any node.
+    // Before a reset of the horizons, a fold may have reached beyond the present, here or on any node.
     let relies_on_hints = target.level == Consistency::Any || !target.fallbacks.is_empty();
     if relies_on_hints
         && request.table.conflicts == ConflictMode::LastWriteWins
         && request.adds_element()
-        && (core.ranges.highest_purge_floor() > before || is_far_ahead(core.runtime.highest_steady(), made))
+        && core.time.marks().before_reset > made
     {
         return HintPolicy::Uncounted;
     }

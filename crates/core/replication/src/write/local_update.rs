@@ -16,7 +16,7 @@ use crate::view::{TableView, View};
 use bytes::Bytes;
 use dunlin_ring::Fence;
 use dunlin_types::error::WriteApplied;
-use dunlin_types::runtime::{CLOCK_ERROR_MAX, boxed, timeout};
+use dunlin_types::runtime::{boxed, timeout};
 use dunlin_types::{
     ClusterError, Dot, ErrorCode, Generation, HostId, Micros, MonoTime, Record, TableId, Token,
 };
@@ -316,20 +316,22 @@ impl LocalRangeState for LocalRange<'_> {
     /// a hint that another replica receives afterwards.
     fn earlier_incarnations_ended(&self, incarnation: Generation) -> bool {
         let core = self.core;
-        let config = &core.config.repair;
+        let bounds = &core.time.bounds;
         let view = core.views.peek();
         let Some(table) = view.table(self.table) else { return false };
 
         // A generation is at least the incarnation's start time in Unix seconds, unless the clock was behind then.
-        let began = Micros(incarnation.0.saturating_mul(1_000_000)).max(core.runtime.late_start());
-        let hints_expire = began.after(config.tombstone_life(table.def.gc_grace_s));
-        if core.runtime.steady().is_none_or(|now| now <= hints_expire) {
+        let Some(late_start) = core.time.late_start() else { return false };
+        let began = Micros(incarnation.0.saturating_mul(1_000_000)).max(late_start);
+        let lifetime = bounds.tombstone_life(table.def.gc_grace_s);
+        let hints_expire = began.after(lifetime);
+        if core.time.steady().is_none_or(|now| now.before(lifetime).cutoff() <= began) {
             return false;
         }
 
         // The margin is for the nodes that learn of a shorter grace period later, and for their hints in flight.
-        let Some(now) = core.runtime.confirmed(CLOCK_ERROR_MAX) else { return false };
-        let last_delivery = core.hint_expiry.observe(&view, hints_expire, now).after(config.purge_margin);
+        let Some(now) = core.time.confirmed() else { return false };
+        let last_delivery = core.hint_expiry.observe(&view, hints_expire, now.micros()).after(bounds.margin);
         self.repaired_at(&view, table).is_some_and(|at| at >= last_delivery)
     }
 }

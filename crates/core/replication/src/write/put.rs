@@ -6,9 +6,10 @@ use crate::coordinator::{Coordinator, PutOutcome, PutRequest, WriteTime};
 use crate::load::hot_keys::KeyAccess;
 use crate::quorum::failure::FailureCause;
 use crate::quorum::responses::Responses;
-use crate::write::confirmed_time::confirmed_time;
+use crate::write::confirmed_time::{check_horizons, confirmed_time};
+use dunlin_types::cluster_time::Confirmed;
 use dunlin_types::error::WriteApplied;
-use dunlin_types::runtime::{CLOCK_ERROR_MAX, boxed};
+use dunlin_types::runtime::boxed;
 use dunlin_types::schema::ConflictMode;
 use dunlin_types::{ClusterError, Consistency, Key, Record, TableDef};
 use std::time::Duration;
@@ -30,7 +31,7 @@ impl Coordinator {
     ///
     /// Fails with `applied=no` if one of them depends on the time, and no majority of the members confirms it.
     pub async fn write_time(&self, requests: &[PutRequest]) -> Result<WriteTime, Box<ClusterError>> {
-        let wall = match self.core.runtime.confirmed(CLOCK_ERROR_MAX) {
+        let wall = match self.core.time.confirmed().map(Confirmed::micros) {
             Some(wall) => wall,
             None => match requests.iter().find(|request| self.depends_on_time(request)) {
                 Some(request) => confirmed_time(&self.core, request.consistency, request.timeout).await?,
@@ -43,10 +44,14 @@ impl Coordinator {
     /// Returns whether a wrong time could lose the write or hide later ones: it gets a timestamp or an expiry from this
     /// node, or may be stored only as hints.
     fn depends_on_time(&self, request: &PutRequest) -> bool {
-        let view = self.core.views.load();
         request.needs_timestamp()
             || request.mutation.changes.iter().any(|change| change.ttl_s > 0)
-            || request.consistency == Consistency::Any
+            || self.may_be_only_hinted(request)
+    }
+
+    fn may_be_only_hinted(&self, request: &PutRequest) -> bool {
+        let view = self.core.views.load();
+        request.consistency == Consistency::Any
             || view.table(request.table.id).is_some_and(|table| table.keyspace.def.sloppy_quorum)
     }
 
@@ -66,10 +71,15 @@ impl Coordinator {
         let in_flight = core.foreground.enter(&*core.runtime, KeyAccess::Write, request.table.id, partition);
         let deadline = in_flight.started.after(request.timeout);
 
-        let wall = match time.map(|time| time.wall).or_else(|| core.runtime.confirmed(CLOCK_ERROR_MAX)) {
+        let wall = match time.map(|time| time.wall).or_else(|| core.time.confirmed().map(Confirmed::micros)) {
             Some(wall) => wall,
             None => boxed(self.write_time(std::slice::from_ref(request))).await?.wall,
         };
+        if core.time.behind_by(wall).is_some() {
+            let table = (!self.may_be_only_hinted(request)).then_some(&*request.table);
+            check_horizons(core, wall, table, request.consistency)?;
+        }
+
         request.validate(wall)?;
         if request.mutation.changes.is_empty() {
             return Ok(PutOutcome::default());

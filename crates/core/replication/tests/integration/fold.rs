@@ -2,7 +2,6 @@
 
 use crate::hints::start_delivery;
 use dunlin_ranges::RangeEvent;
-use dunlin_ranges::horizon::LoweredHorizons;
 use dunlin_testcluster::wide_table::suffix;
 use dunlin_testcluster::{RequestTestCluster, key};
 use dunlin_types::mutation::{Cells, Change, ChangeKind, ElementChange, ElementOperation};
@@ -18,7 +17,7 @@ use std::time::Duration;
 fn row_that_cannot_be_folded_neither_ends_the_search_nor_repeats_it_at_once() {
     let cluster = RequestTestCluster::wide(ConflictMode::LastWriteWins);
     let (node, table) = (&cluster.nodes[0], TableDef { gc_grace_s: 80, ..TableDef::clone(&cluster.rows) });
-    let retention_ms = 80_000 + node.core.config.repair.purge_margin.as_secs() * 1000;
+    let retention_ms = 80_000 + node.core.time.bounds.margin.as_secs() * 1000;
     let search = |after| {
         node.core.ranges.apply(table.id, RangeEvent::HorizonInherited(TokenRange::ALL, cluster.wall()));
         node.coordinator.fold_vnode(&table, TokenRange::ALL, after, 0)
@@ -60,7 +59,7 @@ fn fold_waits_for_a_logged_batch_that_adds_an_old_element() {
         cluster.put(0, cluster.mutate("p", [write(removals)])).await.unwrap();
         cluster.pause(1000).await;
         cluster.put(0, cluster.mutate("p", [write(vec![element(vec![200], false)])])).await.unwrap();
-        cluster.pause(64_000 + node.core.config.repair.purge_margin.as_secs() * 1000).await;
+        cluster.pause(64_000 + node.core.time.bounds.margin.as_secs() * 1000).await;
         let old =
             Change { timestamp: Some(Micros(began.0 + 800_000)), ..write(vec![element(vec![50, 1], true)]) };
         let requests = [cluster.mutate("p", [old])];
@@ -195,36 +194,6 @@ fn folded_row_from_another_table_is_restored_with_fewer_nodes_than_replicas() {
             let restored =
                 coordinator.restore_foreign_record(table, key.clone(), folded_row(table), level, timeout);
             assert_eq!(restored.await.ok(), is_restored.then_some(true));
-        }
-    });
-}
-
-#[test]
-fn hints_acknowledge_no_element_while_a_fold_may_lie_in_the_future() {
-    let cluster = RequestTestCluster::new(4, 3).with_wide_table(ConflictMode::LastWriteWins);
-    cluster.mark_down(0, &[1, 2, 3]);
-    let add = |partition: u32| {
-        let operation = ElementOperation::Set { path: vec![1u8].into(), data: Some("live".into()) };
-        let elements = std::iter::once(ElementChange { column: 1, operation }).collect();
-        let write = ChangeKind::Write { row: suffix(1), cells: Cells::new(), elements };
-        let mut request = cluster.mutate(&partition.to_string(), [write.into()]);
-        request.consistency = Consistency::Any;
-        cluster.put(0, request)
-    };
-    cluster.sim.run(async {
-        for was_ahead in [false, true] {
-            if was_ahead {
-                let floor = Micros(cluster.wall().0 + 8 * 3_600_000_000);
-                let inherited =
-                    RangeEvent::FloorInherited(TokenRange::ALL, LoweredHorizons::default().with(1, floor));
-                cluster.nodes[0].core.ranges.apply(cluster.rows.id, inherited);
-            }
-            // The coordinator is no replica of some of these partitions.
-            let mut has_failed = false;
-            for partition in 0..64 {
-                has_failed |= add(partition).await.is_err();
-            }
-            assert_eq!(has_failed, was_ahead);
         }
     });
 }

@@ -114,13 +114,19 @@ fn hints_older_than_gc_grace_are_dropped_and_counted() {
         let hints = &cluster.nodes[0].hints;
         let late = key("late");
         let at = KeyAddress { table: cluster.siblings.id, token, key: late.clone() };
-        hints.add(host(1), Hint { created: cluster.wall(), epoch: 0, at, record: old.clone() });
+        hints.add(
+            host(1),
+            Hint { created: cluster.wall(), marks: Default::default(), at, record: old.clone() },
+        );
         let grace = u64::from(cluster.siblings.gc_grace_s) * 1000;
         cluster.pause(grace + 1000).await;
         hints.flush(Durability::Buffered);
         let at = KeyAddress { table: cluster.siblings.id, token, key: key("k") };
         assert!(
-            !hints.add(host(1), Hint { created: cluster.wall(), epoch: 0, at, record: old.clone() }),
+            !hints.add(
+                host(1),
+                Hint { created: cluster.wall(), marks: Default::default(), at, record: old.clone() }
+            ),
             "the hint window has passed"
         );
         start_delivery(&cluster, 0);
@@ -215,7 +221,10 @@ fn hints_that_expire_during_delivery_are_dropped() {
         let token = cluster.layout.token(&text_table(), &key("k"));
         for name in 0..4 {
             let at = KeyAddress { table: cluster.siblings.id, token, key: key(&format!("k{name}")) };
-            hints.add(host(1), Hint { created: cluster.wall(), epoch: 0, at, record: large.clone() });
+            hints.add(
+                host(1),
+                Hint { created: cluster.wall(), marks: Default::default(), at, record: large.clone() },
+            );
         }
         // At 16 MiB per second, the third hint is due after `gc_grace` has passed.
         cluster.pause(u64::from(cluster.siblings.gc_grace_s) * 1000 - 100).await;
@@ -248,7 +257,10 @@ fn a_hint_for_a_node_that_loses_the_key_goes_to_the_new_owners_too() {
         let (token, record) = record(&cluster, &key).await;
         let hints = &cluster.nodes[0].hints;
         let at = KeyAddress { table: cluster.siblings.id, token, key: key.clone() };
-        hints.add(host(loser), Hint { created: cluster.wall(), epoch: 0, at, record: record.clone() });
+        hints.add(
+            host(loser),
+            Hint { created: cluster.wall(), marks: Default::default(), at, record: record.clone() },
+        );
         // Only the joining owner can replace the losing node in the next layout.
         for node in 0..4 {
             cluster.set_layouts(node, &[&cluster.layout, &next], 2);
@@ -278,7 +290,7 @@ fn hints_from_a_sender_with_a_stale_layout_are_rejected() {
         cluster.set_layouts(loser, &[&cluster.layout, &next], 2);
         let hint = Hint {
             created: Micros(1),
-            epoch: 0,
+            marks: Default::default(),
             at: KeyAddress { table: cluster.siblings.id, token, key: key.clone() },
             record,
         };

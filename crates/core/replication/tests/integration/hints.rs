@@ -9,6 +9,7 @@ use dunlin_storage::fs::{Fs as _, OpenMode};
 use dunlin_testcluster::{RequestTestCluster, TestClusterNode, host, key, text_table};
 use dunlin_testkit::fs::MemFs;
 use dunlin_testkit::network::LinkState;
+use dunlin_testkit::time::time_of;
 use dunlin_types::record::LwwRecord;
 use dunlin_types::schema::ConflictMode;
 use dunlin_types::{Consistency, Durability, HostId, KeyAddress, Micros, Record, RecordValue, TokenRange};
@@ -58,7 +59,7 @@ fn hint_builder(cluster: &RequestTestCluster) -> impl Fn(&str) -> Hint {
     let token = cluster.layout.token(&text_table(), &key("k"));
     move |name: &str| {
         let at = KeyAddress { table: cluster.siblings.id, token, key: key(name) };
-        Hint { created: cluster.wall(), epoch: 0, at, record: record.clone() }
+        Hint { created: cluster.wall(), marks: Default::default(), at, record: record.clone() }
     }
 }
 
@@ -111,20 +112,27 @@ fn hints_survive_a_restart_and_a_crash_after_sync() {
     let cluster = RequestTestCluster::new(3, 3);
     let runtime = Arc::clone(&cluster.nodes[0].core.runtime);
     let hint = hint_builder(&cluster);
-    let hints = HintStore::open(fs.clone(), Arc::clone(&runtime), HintConfig::default()).unwrap();
+    let hints = HintStore::open(fs.clone(), runtime.clone(), time_of(runtime.clone()), HintConfig::default())
+        .unwrap();
     for name in ["a", "b", "c"] {
         assert!(hints.add(host(1), hint(name)));
     }
     hints.flush(Durability::Synced);
     let before = hints.stats();
     drop(hints);
-    let hints = HintStore::open(fs.clone(), Arc::clone(&runtime), HintConfig::default()).unwrap();
+    let hints = HintStore::open(fs.clone(), runtime.clone(), time_of(runtime.clone()), HintConfig::default())
+        .unwrap();
     let after = hints.stats();
     assert_eq!((after[0].count, after[0].oldest), (3, before[0].oldest));
     assert!(is_accounted_for(&after[0]));
     hints.truncate(None);
     assert!(is_accounted_for(&hints.stats()[0]));
-    assert_eq!(HintStore::open(fs, runtime, HintConfig::default()).unwrap().count(), 0);
+    assert_eq!(
+        HintStore::open(fs, runtime.clone(), time_of(runtime.clone()), HintConfig::default())
+            .unwrap()
+            .count(),
+        0
+    );
 }
 
 #[test]
@@ -135,7 +143,8 @@ fn crash_loses_no_fsynced_hint_and_creates_no_invalid_one() {
     for seed in 0..50 {
         let fs = Arc::new(MemFs::new());
         let config = HintConfig { segment_bytes: 400, ..HintConfig::default() };
-        let hints = HintStore::open(fs.clone(), Arc::clone(&runtime), config.clone()).unwrap();
+        let hints =
+            HintStore::open(fs.clone(), runtime.clone(), time_of(runtime.clone()), config.clone()).unwrap();
         let add = |k: u32| {
             assert!(hints.add(host(1), hint(&format!("k{k}"))));
         };
@@ -149,7 +158,7 @@ fn crash_loses_no_fsynced_hint_and_creates_no_invalid_one() {
             hints.flush(Durability::Buffered);
         }
         fs.crash(seed);
-        let found = HintStore::open(fs, Arc::clone(&runtime), config).unwrap().count();
+        let found = HintStore::open(fs, runtime.clone(), time_of(runtime.clone()), config).unwrap().count();
         assert!((20..=30).contains(&found), "seed {seed}: {found} hints");
     }
 }
@@ -160,7 +169,8 @@ fn hint_window_and_size_limit_are_enforced() {
     let runtime = Arc::clone(&cluster.nodes[0].core.runtime);
     let hint = hint_builder(&cluster);
     let config = HintConfig { target_bytes_max: 300.into(), ..HintConfig::default() };
-    let hints = HintStore::open(Arc::new(MemFs::new()), Arc::clone(&runtime), config).unwrap();
+    let hints =
+        HintStore::open(Arc::new(MemFs::new()), runtime.clone(), time_of(runtime.clone()), config).unwrap();
     let mut keys = 0;
     let mut add = |to: usize| {
         keys += 1;
@@ -181,7 +191,8 @@ fn total_size_limit_applies_to_the_first_hint_for_another_host() {
     let runtime = Arc::clone(&cluster.nodes[0].core.runtime);
     let hint = hint_builder(&cluster);
     let config = HintConfig { total_bytes_max: 1, ..HintConfig::default() };
-    let hints = HintStore::open(Arc::new(MemFs::new()), runtime, config).unwrap();
+    let hints =
+        HintStore::open(Arc::new(MemFs::new()), runtime.clone(), time_of(runtime.clone()), config).unwrap();
     assert!(hints.add(host(1), hint("k")));
     assert!(!hints.add(host(2), hint("k")));
     assert_eq!((hints.count(), hints.stats()[1].dropped.bytes), (1, 1));
@@ -191,14 +202,18 @@ fn total_size_limit_applies_to_the_first_hint_for_another_host() {
 fn hints_are_dropped_while_the_write_buffer_is_full() {
     let cluster = RequestTestCluster::new(3, 3);
     let (fs, runtime) = (Arc::new(MemFs::new()), Arc::clone(&cluster.nodes[0].core.runtime));
-    let hints = HintStore::open(fs.clone(), runtime, HintConfig::default()).unwrap();
+    let hints = HintStore::open(fs.clone(), runtime.clone(), time_of(runtime.clone()), HintConfig::default())
+        .unwrap();
     let data = Some(vec![0; 1 << 20].into());
     let value = RecordValue { written: Micros(1), expires: None, data };
     let record = Record::Latest(LwwRecord::new(host(0), value));
     let add = |k: usize| {
         let (table, key) = (cluster.siblings.id, key(&format!("k{k}")));
         let at = KeyAddress { table, token: dunlin_types::Token(1), key };
-        hints.add(host(1 + k % 2), Hint { created: cluster.wall(), epoch: 0, at, record: record.clone() })
+        hints.add(
+            host(1 + k % 2),
+            Hint { created: cluster.wall(), marks: Default::default(), at, record: record.clone() },
+        )
     };
     assert_eq!((0..100).filter(|k| add(*k)).count(), 64);
     assert!(fs.files().is_empty(), "adding a hint must not touch the disk");
@@ -223,18 +238,20 @@ fn hints_for_a_former_owner_go_to_the_current_owners() {
         let token = cluster.layout.token(&text_table(), &key("k"));
         cluster.mark_down(0, &[]);
         let at = KeyAddress { table: cluster.siblings.id, token, key: key("k") };
-        cluster.nodes[0]
-            .hints
-            .add(host(12), Hint { created: cluster.wall(), epoch: 0, at, record: record.clone() });
+        cluster.nodes[0].hints.add(
+            host(12),
+            Hint { created: cluster.wall(), marks: Default::default(), at, record: record.clone() },
+        );
         assert!(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(10)).await);
         assert_eq!(cluster.stored_values(1, &key("k")), ["v"]);
         assert_eq!(cluster.stored_values(2, &key("k")), ["v"]);
         // A hint for a dropped table is discarded.
         let gone = dunlin_testcluster::table(77, ConflictMode::Siblings);
         let at = KeyAddress { table: gone.id, token, key: key("k") };
-        cluster.nodes[0]
-            .hints
-            .add(host(1), Hint { created: cluster.wall(), epoch: 0, at, record: record.clone() });
+        cluster.nodes[0].hints.add(
+            host(1),
+            Hint { created: cluster.wall(), marks: Default::default(), at, record: record.clone() },
+        );
         assert!(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(10)).await);
         assert_eq!(cluster.nodes[0].hints.stats()[0].dropped.table, 1);
     });
@@ -285,26 +302,28 @@ fn old_hint(cluster: &RequestTestCluster, value: &'static str, age_s: u64) -> Hi
     let value = RecordValue { written, expires: None, data: Some(value.into()) };
     let token = cluster.layout.token(&text_table(), &key("k"));
     let at = KeyAddress { table: cluster.latest.id, token, key: key("k") };
-    Hint { created: written, epoch: 0, at, record: Record::Latest(LwwRecord::new(host(0), value)) }
+    Hint {
+        created: written,
+        marks: Default::default(),
+        at,
+        record: Record::Latest(LwwRecord::new(host(0), value)),
+    }
 }
 
 #[test]
 fn hint_from_before_the_horizon_is_dropped_without_a_later_one_for_its_key() {
-    // A horizon that is too late is lowered first.
-    for horizon_s in [-1000, 30] {
-        let cluster = RequestTestCluster::new(3, 3);
-        let horizon = Micros(cluster.wall().0.saturating_add_signed(horizon_s * 1_000_000));
-        let purged = RangeEvent::HorizonInherited(TokenRange::ALL, horizon);
-        cluster.nodes[1].core.ranges.apply(cluster.latest.id, purged);
-        let hints = &cluster.nodes[0].hints;
-        assert!(hints.add(host(1), old_hint(&cluster, "deleted", 2000)));
-        assert!(hints.add(host(1), old_hint(&cluster, "new", 0)));
-        start_delivery(&cluster, 0);
-        assert!(cluster.sim.run(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(10))));
-        let stats = &hints.stats()[0];
-        assert_eq!((stats.dropped.gc_grace, stats.delivered), (1, 1));
-        assert_eq!(cluster.stored_values(1, &key("k")), ["new"]);
-    }
+    let cluster = RequestTestCluster::new(3, 3);
+    let horizon = cluster.wall().before(Duration::from_secs(1000));
+    let purged = RangeEvent::HorizonInherited(TokenRange::ALL, horizon);
+    cluster.nodes[1].core.ranges.apply(cluster.latest.id, purged);
+    let hints = &cluster.nodes[0].hints;
+    assert!(hints.add(host(1), old_hint(&cluster, "deleted", 2000)));
+    assert!(hints.add(host(1), old_hint(&cluster, "new", 0)));
+    start_delivery(&cluster, 0);
+    assert!(cluster.sim.run(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(10))));
+    let stats = &hints.stats()[0];
+    assert_eq!((stats.dropped.gc_grace, stats.delivered), (1, 1));
+    assert_eq!(cluster.stored_values(1, &key("k")), ["new"]);
 }
 
 #[test]

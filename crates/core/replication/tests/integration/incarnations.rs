@@ -30,8 +30,9 @@ pub fn mark_repaired(cluster: &RequestTestCluster, key: &Key, peers: &[usize]) {
     let range = cluster.layout.range_of(cluster.layout.vnode_of(token));
     for peer in peers {
         let exchange = ExchangeId { peer: host(*peer), side: ExchangeRole::Initiator, number: 1 };
-        core.ranges.apply(table, RangeEvent::ExchangeStarted(range, exchange, core.local.now().unwrap()));
-        core.ranges.apply(table, RangeEvent::ExchangeEnded(range, exchange, dunlin_types::Micros(0)));
+        core.ranges
+            .apply(table, RangeEvent::ExchangeStarted(range, exchange, core.clock.tick(cluster.wall())));
+        core.ranges.apply(table, RangeEvent::ExchangeEnded(range, exchange));
     }
 }
 
@@ -62,9 +63,10 @@ fn restarted_with_hint(gc_grace_s: u32) -> RequestTestCluster {
     });
     let record = cluster.nodes[0].store.peek(&key).unwrap();
     assert!(
-        cluster.nodes[2]
-            .hints
-            .add(host(1), Hint { created: cluster.wall(), epoch: 0, at: at.clone(), record })
+        cluster.nodes[2].hints.add(
+            host(1),
+            Hint { created: cluster.wall(), marks: Default::default(), at: at.clone(), record }
+        )
     );
 
     cluster.nodes[0] = cluster.make_incarnation(0, Generation(cluster.wall().0 / 1_000_000 + 1));

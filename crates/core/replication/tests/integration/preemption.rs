@@ -14,6 +14,7 @@ use dunlin_replication::message::{
 use dunlin_ring::{Layout, LayoutStamp};
 use dunlin_testcluster::{RequestTestCluster, host, key, member, text_table};
 use dunlin_testkit::network::LinkState;
+use dunlin_testkit::time::steady;
 use dunlin_types::record::LwwRecord;
 use dunlin_types::schema::Replication;
 use dunlin_types::{
@@ -133,12 +134,15 @@ fn a_hint_that_reached_only_a_former_owner_is_kept() {
         cluster.link(node, LinkState::RequestLost);
     }
     // The target is no member, so the hint goes to the owners, of which only this node is reachable.
-    assert!(
-        hints.add(
-            host(9),
-            Hint { created: cluster.wall(), epoch: 0, at: join.address(), record: join.record() }
-        )
-    );
+    assert!(hints.add(
+        host(9),
+        Hint {
+            created: cluster.wall(),
+            marks: Default::default(),
+            at: join.address(),
+            record: join.record()
+        }
+    ));
     join.complete_at("local_merge");
     start_delivery(cluster, join.loser);
     assert!(!cluster.sim.run(wait_delivered(&cluster.nodes[join.loser], None, Duration::from_secs(30))));
@@ -192,7 +196,10 @@ fn a_merge_that_was_delayed_past_a_purge_is_rejected() {
     let join = Join::new();
     let (cluster, node) = (&join.cluster, &join.cluster.nodes[join.loser]);
     let record = RecordBytes::from_record(&join.record());
-    let delayed = MergeRequest::repair(join.address(), record, cluster.wall());
+    let delayed = MergeRequest {
+        reason: MergeReason::Restore,
+        ..MergeRequest::repair(join.address(), record, cluster.wall())
+    };
     cluster.sim.run(cluster.pause(1000));
     let purged = RangeEvent::HorizonInherited(TokenRange::ALL, cluster.wall());
     node.core.ranges.apply(cluster.latest.id, purged);
@@ -233,14 +240,17 @@ fn a_coordinator_that_becomes_an_owner_rejects_its_own_write_if_that_was_delayed
     }
 }
 
-/// Lets `node` purge the tombstones before `limit`, after an exchange that has ended at `ended`.
-fn purge(cluster: &RequestTestCluster, node: usize, table: TableId, limit: Micros, ended: Micros) {
+/// The purge margin, which passes between the proof of a purge and the purge.
+const MARGIN_MS: u64 = 240_000;
+
+/// Lets `node` purge the tombstones before `limit`.
+fn purge(cluster: &RequestTestCluster, node: usize, table: TableId, limit: Micros) {
     let (ranges, peer) = (&cluster.nodes[node].core.ranges, host((node + 1) % 3));
     let exchange = ExchangeId { peer, side: ExchangeRole::Initiator, number: 1 };
     ranges.apply(table, RangeEvent::ExchangeStarted(TokenRange::ALL, exchange, limit));
-    ranges.apply(table, RangeEvent::ExchangeEnded(TokenRange::ALL, exchange, ended));
+    ranges.apply(table, RangeEvent::ExchangeEnded(TokenRange::ALL, exchange));
     let vnode = OwnedVnode { range: TokenRange::ALL, peers: [peer].into() };
-    ranges.apply(table, RangeEvent::PurgeAllowed(&[(&vnode, limit)]));
+    ranges.apply(table, RangeEvent::PurgeAllowed(&[(&vnode, steady(limit))]));
 }
 
 #[test]
@@ -253,8 +263,8 @@ fn a_repair_that_was_read_before_the_proof_of_a_purge_is_rejected() {
     let limit = cluster.wall();
     cluster.sim.run(cluster.pause(1000));
     let delayed = MergeRequest::repair(join.address(), record, cluster.wall());
-    cluster.sim.run(cluster.pause(1000));
-    purge(cluster, join.loser, cluster.latest.id, limit, cluster.wall());
+    cluster.sim.run(cluster.pause(MARGIN_MS));
+    purge(cluster, join.loser, cluster.latest.id, limit);
     let send = |merge| {
         let envelope =
             Envelope { from: host(0), fence: node.views.load().fence, request: ReplicaRequest::Merge(merge) };
@@ -272,13 +282,22 @@ fn a_read_whose_repair_arrives_after_a_purge_is_repeated() {
         cluster.mark_down(1, &[0]);
         cluster.put(1, cluster.write(&key("k"), "v", Consistency::Quorum)).await.unwrap();
         cluster.pause(1000).await;
-        // The exchange ends while the read waits for the other replicas.
+        // The margin passes while the read waits for the other replicas.
         for node in 1..3 {
-            cluster.link(node, LinkState::Slow(5));
+            cluster.link(node, LinkState::Slow(MARGIN_MS));
         }
         let now = cluster.wall();
-        purge(&cluster, 0, cluster.siblings.id, now, Micros(now.0 + 2000));
-        assert_eq!(cluster.values(0, &key("k"), Consistency::All).await, ["v"]);
+        purge(&cluster, 0, cluster.siblings.id, now);
+        let mut read = cluster.read(&key("k"), Consistency::All);
+        read.timeout = Duration::from_millis(4 * MARGIN_MS);
+        let heal = async {
+            cluster.pause(1).await;
+            for node in 1..3 {
+                cluster.link(node, LinkState::Up);
+            }
+        };
+        futures::future::join(cluster.get(0, read), heal).await.0.unwrap();
+        assert!(cluster.wall().0 - now.0 >= MARGIN_MS * 1000);
         assert_eq!(cluster.stored_values(0, &key("k")), ["v"]);
     });
 }
@@ -289,14 +308,14 @@ fn a_write_that_a_replica_rejects_as_a_stale_copy_fails_at_once() {
     let (cluster, record) = (&join.cluster, join.record());
     cluster.sim.run(async {
         cluster.pause(1000).await;
-        // The exchange ends while the write is on its way.
-        cluster.link(1, LinkState::Slow(5));
+        // The margin passes while the write is on its way.
+        cluster.link(1, LinkState::Slow(MARGIN_MS));
         let (node, now) = (&cluster.nodes[0], cluster.wall());
-        purge(cluster, 1, cluster.latest.id, now, Micros(now.0 + 2000));
-        let deadline = node.core.runtime.mono().after(Duration::from_secs(10));
+        purge(cluster, 1, cluster.latest.id, now);
+        let deadline = node.core.runtime.mono().after(Duration::from_millis(4 * MARGIN_MS));
         let write = (&join.key, &record);
         let committed = node.coordinator.commit_decided(&cluster.latest, write, Consistency::All, deadline);
         assert!(committed.await.is_err());
-        assert!(cluster.wall().0 - now.0 < 1_000_000, "it did not wait for its deadline");
+        assert!(cluster.wall().0 - now.0 < 3 * MARGIN_MS * 1000, "it did not wait for its deadline");
     });
 }

@@ -10,6 +10,7 @@ use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_testcluster::{EditWrite, RequestTestCluster, context, insert, key, text_table};
 use dunlin_testkit::fs::{FsFault, FsOperationKind, MemFs};
 use dunlin_testkit::network::LinkState;
+use dunlin_testkit::time::time_of;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::limits::{MESSAGE_BYTES_MAX, VALUE_BYTES_MAX};
 use dunlin_types::mutation::ChangeKind;
@@ -424,7 +425,9 @@ fn level_any_reports_maybe_applied_if_the_hint_fsync_fails() {
         let stats = cluster.nodes[0].hints.stats();
         assert!(stats.iter().all(|s| is_accounted_for(s) && s.dropped.failed == 1), "{stats:?}");
         let runtime = Arc::clone(&cluster.nodes[0].core.runtime);
-        let found = HintStore::open(fs, runtime, HintConfig::default()).unwrap().count();
+        let found = HintStore::open(fs, runtime.clone(), time_of(runtime.clone()), HintConfig::default())
+            .unwrap()
+            .count();
         assert!(
             found == 0 || error.applied == Some(WriteApplied::Maybe),
             "{found} hints would be delivered after a restart: {error:?}"
@@ -569,7 +572,7 @@ fn writes_to_an_incomplete_range_get_standalone_dots() {
             let exchange =
                 ExchangeId { peer: dunlin_testcluster::host(peer), side: ExchangeRole::Initiator, number: 1 };
             node.core.ranges.apply(table, RangeEvent::ExchangeStarted(range, exchange, Micros(5)));
-            node.core.ranges.apply(table, RangeEvent::ExchangeEnded(range, exchange, Micros(0)));
+            node.core.ranges.apply(table, RangeEvent::ExchangeEnded(range, exchange));
         }
         assert_eq!(dot_of(put().await.unwrap()), node.core.actor.in_table(table));
     });

@@ -8,6 +8,7 @@ use dunlin_replication::hints::{HintConfig, HintStore};
 use dunlin_testcluster::{EditWrite, RequestTestCluster, host, text_table};
 use dunlin_testkit::fs::MemFs;
 use dunlin_testkit::network::LinkState;
+use dunlin_testkit::time::time_of;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::schema::{ConflictMode, Replication};
 use dunlin_types::{Consistency, ErrorCode, Key, ReplicaOutcome};
@@ -140,7 +141,9 @@ fn hint_acknowledged_by_a_fallback_survives_its_crash() {
     });
     fs.crash(1);
     let runtime = Arc::clone(&cluster.nodes[3].core.runtime);
-    let found = HintStore::open(fs, runtime, HintConfig::default()).unwrap().stats();
+    let found = HintStore::open(fs, runtime.clone(), time_of(runtime.clone()), HintConfig::default())
+        .unwrap()
+        .stats();
     assert_eq!(found.iter().map(|s| (s.target, s.count)).collect::<Vec<_>>(), [(Node(host(2)), 1)]);
 }
 

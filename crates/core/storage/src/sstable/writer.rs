@@ -131,7 +131,7 @@ impl SstWriter {
         // Readers search by token, and a compaction passes on the order that it finds on disk.
         let last = (self.entries() > 0).then_some(self.statistics.last);
         if last > Some(token) {
-            return Err(EngineError::corrupt(&self.path, 0, "the entries to write are not in token order"));
+            return Err(EngineError::corrupt(&self.path, 0, "an input of this file is not in token order"));
         }
         debug_assert!(last < Some(token) || self.block.last_key() < key, "{}: keys must ascend", self.path);
 

@@ -1,9 +1,9 @@
 //! Tests of the small types: ids, tokens, levels, clocks, ballots, changes, predicates and stripes.
 
+use dunlin_types::cluster_time::LEASE_ERROR_MAX;
 use dunlin_types::filter::{IndexPredicate, ValueTest};
 use dunlin_types::mutation::{Cells, ChangeKind, ElementChange, ElementOperation};
 use dunlin_types::paxos::{Ballot, PaxosScope};
-use dunlin_types::runtime::LEASE_ERROR_MAX;
 use dunlin_types::schema::{IndexId, Similarity};
 use dunlin_types::striped::{STRIPES, Striped};
 use dunlin_types::{Consistency, HlcClock, Micros, SerialConsistency, TableId, Token};

@@ -1,8 +1,7 @@
 //! Tests of the default methods of the I/O traits, using a minimal runtime.
 
-use dunlin_types::runtime::{
-    BoxFuture, Clock, ClockEpoch, Rng, Runtime, TaskHandle, TaskObserver, instrumented, wait_confirmed,
-};
+use dunlin_types::cluster_time::{ClusterTime, Confirmed, TimeBounds, TimeMarks, TimeSource};
+use dunlin_types::runtime::{BoxFuture, Clock, Rng, Runtime, TaskHandle, TaskObserver, instrumented};
 use dunlin_types::{Micros, MonoTime};
 use futures::FutureExt;
 use std::sync::Arc;
@@ -25,11 +24,23 @@ impl Clock for MinimalRuntime {
     fn wall(&self) -> Micros {
         Micros(7)
     }
+}
+
+impl TimeSource for MinimalRuntime {
     fn confirmed(&self, _: Duration) -> Option<Micros> {
         (self.mono().0 > 0).then(|| self.wall())
     }
-    fn epoch(&self) -> ClockEpoch {
-        ClockEpoch::default().followed_at(self.wall())
+
+    fn steady(&self, _: Duration) -> Option<Micros> {
+        None
+    }
+
+    fn marks(&self) -> TimeMarks {
+        TimeMarks::default()
+    }
+
+    fn late_start(&self) -> Option<Micros> {
+        None
     }
 }
 
@@ -89,11 +100,6 @@ fn dropping_a_task_reports_its_exit() {
 }
 
 #[test]
-fn wall_clock_is_in_the_confirmed_epoch_by_default() {
-    assert_eq!(MinimalRuntime::default().wall_epoch(), 1);
-}
-
-#[test]
 fn process_is_aborted_after_its_last_work() {
     let (runtime, during_work) = (MinimalRuntime::default(), std::cell::Cell::new(None));
     let is_aborted = || runtime.is_aborted.load(Ordering::Relaxed);
@@ -104,7 +110,12 @@ fn process_is_aborted_after_its_last_work() {
 #[test]
 fn confirmed_time_is_awaited_only_for_the_given_duration() {
     let wait = |seconds| {
-        wait_confirmed(&MinimalRuntime::default(), Duration::from_secs(seconds)).now_or_never().unwrap()
+        let runtime = Arc::new(MinimalRuntime::default());
+        let time = ClusterTime::new(runtime.clone(), TimeBounds::default());
+        time.wait_confirmed(&*runtime, Duration::from_secs(seconds))
+            .now_or_never()
+            .unwrap()
+            .map(Confirmed::micros)
     };
     assert_eq!([0, 1].map(wait), [None, Some(Micros(7))]);
 }

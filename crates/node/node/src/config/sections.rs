@@ -187,11 +187,11 @@ sections! {
         /// Seconds in which each vnode is repaired about once against every other replica; 0 repairs only on
         /// demand.
         pub interval_s: u64 = 600,
-        /// Seconds that a tombstone is kept in addition to the table's `gc_grace_seconds`. Must exceed the
-        /// maximum message delay plus the maximum clock error.
+        /// Seconds that a tombstone is kept in addition to the table's `gc_grace_seconds`. It allows for messages
+        /// in flight and clock error. Below 240, the node warns, and shortens long timeouts to half of it.
         pub purge_margin_s: u64 = 240,
         /// Seconds of uptime for which nothing is deleted by age on account of a forward step of the cluster's time; at
-        /// least 300. In the simulator, 0 accepts a step at once.
+        /// least 300 with the default margin.
         pub clock_step_hold_s: u64 = 24 * 3600,
         /// Seconds within which all data is read again and compared with its Merkle trees; 0 disables this.
         pub verify_interval_s: u64 = 7 * 24 * 3600,

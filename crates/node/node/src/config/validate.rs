@@ -2,8 +2,10 @@
 
 use super::sections::{WORKERS_MAX, port_of};
 use super::{AdminSection, ClientSection, Config, ConfigError, Size, StorageSection, parse_log_levels};
+use dunlin_types::cluster_time::TimeBounds;
 use dunlin_types::limits;
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 /// One mebibyte, in bytes.
 const MIB: u64 = 1 << 20;
@@ -51,22 +53,16 @@ impl Config {
     ///
     /// Returns the first invalid value.
     pub fn validate(&self) -> Result<(), ConfigError> {
-        self.invalid_values().0.into_iter().next().map_or(Ok(()), Err)
+        self.errors().into_iter().next().map_or(Ok(()), Err)
     }
 
-    /// Returns an error for each invalid value of an operator's configuration. Unlike [`Config::validate`], it also
-    /// rejects what is safe only in a simulation, where retries follow within seconds.
+    /// Returns the purge margin and the bounds that follow from it.
+    pub fn time_bounds(&self) -> TimeBounds {
+        TimeBounds::new(Duration::from_secs(self.repair.purge_margin_s))
+    }
+
+    /// Returns an error for each invalid value.
     pub fn errors(&self) -> Vec<ConfigError> {
-        let mut found = self.invalid_values();
-        let receipt_s = dunlin_cas::RECEIPT_LIFETIME_US / 1_000_000;
-        let message = format!(
-            "must be {receipt_s} or more: a step of the clocks could make a retried increment count twice"
-        );
-        found.require("repair.clock_step_hold_s", self.repair.clock_step_hold_s >= receipt_s, message);
-        found.0
-    }
-
-    fn invalid_values(&self) -> InvalidValues {
         let mut found = InvalidValues::default();
         found.check_text("cluster.name", &self.cluster.name, 256);
         found.check_text("node.name", &self.node.name, 253);
@@ -93,12 +89,24 @@ impl Config {
 
         found.0.extend(parse_log_levels(&self.log.level).err());
         check_numbers(self, &mut found);
+        check_times(self, &mut found);
         check_workers(self, &mut found);
         check_storage(&self.storage, &mut found);
         check_client_exposure(&self.client, &mut found);
         check_client_tls(&self.client, &mut found);
         check_admin_exposure(&self.admin, &mut found);
-        found
+        found.0
+    }
+
+    /// Returns a warning if the purge margin is below its default.
+    pub fn margin_warning(&self) -> Option<String> {
+        let bounds = self.time_bounds();
+        (bounds.margin < TimeBounds::DEFAULT_MARGIN).then(|| {
+            format!(
+"repair.purge_margin_s is only {}: timeouts are shortened to {} s, the clocks must agree within {} s, and a \
+                 longer delay can bring deleted data back; use {} or more outside tests",
+bounds.margin.as_secs(), bounds.timeout.as_secs(), bounds.clock_error.as_secs(), TimeBounds::DEFAULT_MARGIN.as_secs())
+        })
     }
 
     /// Returns warnings about settings that are valid but possibly unintended.
@@ -125,6 +133,7 @@ impl Config {
                  limits.value_size_max"
             ));
         }
+
         if self.log.level.eq_ignore_ascii_case("off") {
             notes.push("log.level is off: not even errors are logged".to_owned());
         }
@@ -176,6 +185,19 @@ fn check_numbers(config: &Config, found: &mut InvalidValues) {
     ] {
         found.check_count(key, value, max);
     }
+}
+
+fn check_times(config: &Config, found: &mut InvalidValues) {
+    found.require(
+        "repair.purge_margin_s",
+        config.repair.purge_margin_s > 0,
+        "must be 1 or more; 240 is usual",
+    );
+
+    let hold_s = config.time_bounds().step_hold_min.as_secs();
+    let message =
+        format!("must be {hold_s} or more: a step of the clocks could make a retried increment count twice");
+    found.require("repair.clock_step_hold_s", config.repair.clock_step_hold_s >= hold_s, message);
 }
 
 fn check_workers(config: &Config, found: &mut InvalidValues) {

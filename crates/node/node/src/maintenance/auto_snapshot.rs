@@ -8,6 +8,7 @@ use dunlin_local_replica::table_of_directory;
 pub use dunlin_storage::snapshot::AUTO_SNAPSHOT_PREFIX as PREFIX;
 use dunlin_storage::snapshot::NAME_BYTES_MAX;
 use dunlin_storage::{Engine, EngineError, EngineSnapshot};
+use dunlin_types::cluster_time::Steady;
 use dunlin_types::{Micros, TableId};
 use std::time::Duration;
 
@@ -72,11 +73,11 @@ fn snapshot_table(
 
 /// Deletes automatic snapshots older than `retention`, and the oldest ones beyond the maximum count, and
 /// removes them from `all`. If `is_full` (the disk is full), deletes at least one to free space for client
-/// writes. `now` is the steady time for `retention`, and zero while there is none.
+/// writes. `now` is the steady time for `retention`, and the default while there is none.
 pub fn expire(
     engine: &Engine,
     all: &mut Vec<EngineSnapshot>,
-    now: Micros,
+    now: Steady,
     retention: Duration,
     is_full: bool,
 ) {
@@ -89,8 +90,9 @@ pub fn expire(
         automatic.sort_unstable();
         let too_many =
             automatic.len().saturating_sub(SNAPSHOTS_MAX).max(usize::from(is_full && !is_placeholder));
-        let is_over =
-            |(n, (created, _)): &(usize, (Micros, String))| *n < too_many || *created < now.before(retention);
+        let is_over = |(n, (created, _)): &(usize, (Micros, String))| {
+            *n < too_many || *created < now.before(retention).cutoff()
+        };
         expired.extend(automatic.into_iter().enumerate().filter(is_over).map(|(_, (_, name))| name));
     }
 
@@ -111,6 +113,7 @@ mod tests {
     use dunlin_storage::EngineOptions;
     use dunlin_storage::fs::{create_dirs, replace_file};
     use dunlin_testkit::fs::MemFs;
+    use dunlin_testkit::time::steady;
     use dunlin_types::record::LwwRecord;
     use dunlin_types::{ConflictMode, Durability, HostId, KeyRef, Record, RecordValue, TableDef, Token};
     use std::sync::Arc;
@@ -137,7 +140,7 @@ mod tests {
         drop_table(&engine, def.id, Micros(1), Some(b"{}")).unwrap();
         let mut all = engine.snapshots().unwrap();
         assert_eq!(all.len(), 1);
-        expire(&engine, &mut all, Micros(2_000_000), Duration::from_secs(1), false);
+        expire(&engine, &mut all, steady(Micros(2_000_000)), Duration::from_secs(1), false);
         assert!(engine.snapshots().unwrap().is_empty());
         assert_eq!(engine.unreadable_snapshots(), ["bad"]);
         engine.clear_snapshot("bad").unwrap();
@@ -173,9 +176,9 @@ mod tests {
         let day = Duration::from_secs(86_400);
         engine.snapshot("mine", at, None, &Vec::new).unwrap();
         all = engine.snapshots().unwrap();
-        expire(&engine, &mut all, Micros(at.0 + 86_400_000_000), day, false);
+        expire(&engine, &mut all, steady(Micros(at.0 + 86_400_000_000)), day, false);
         assert_eq!(all.len(), 4);
-        expire(&engine, &mut all, Micros(at.0 + 86_400_000_001), day, false);
+        expire(&engine, &mut all, steady(Micros(at.0 + 86_400_000_001)), day, false);
         assert_eq!(all.iter().map(|s| s.name.as_str()).collect::<Vec<_>>(), ["mine"]);
         assert_eq!(engine.snapshots().unwrap(), all);
         engine.create_table(TableId(4), dunlin_local_replica::table_options(def)).unwrap();
@@ -184,7 +187,7 @@ mod tests {
             engine.snapshot(&format!("{PREFIX}{n}"), at, None, &Vec::new).unwrap();
         }
         all = engine.snapshots().unwrap();
-        expire(&engine, &mut all, at, day, true);
+        expire(&engine, &mut all, steady(at), day, true);
         assert_eq!(
             all.iter().map(|s| s.name.as_str()).collect::<Vec<_>>(),
             ["dropped-1", "dropped-2", "mine"]

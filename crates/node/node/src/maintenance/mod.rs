@@ -3,6 +3,7 @@
 
 pub mod auto_snapshot;
 pub mod last_backup;
+pub mod reset;
 pub mod restore;
 pub mod scrub;
 pub mod snapshot_metadata;
@@ -14,7 +15,8 @@ use dunlin_replication::readiness::Readiness;
 use dunlin_replication::view::View;
 use dunlin_replication::view::current::Views;
 use dunlin_storage::{Engine, EngineError};
-use dunlin_types::runtime::{CLOCK_ERROR_MAX, SharedRuntime, blocking, wait_confirmed};
+use dunlin_types::cluster_time::ClusterTime;
+use dunlin_types::runtime::{SharedRuntime, blocking};
 use dunlin_types::{LogLimiter, Micros, NotReadyReason, TableId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,6 +24,8 @@ use std::time::Duration;
 
 /// Ratio of the pauses of the background search to its work.
 const FOLD_PAUSE_FACTOR: u32 = 20;
+/// Number of checks of the purge horizons in one purge margin.
+const FOLD_CHECKS_PER_MARGIN: u32 = 4;
 /// Minimum interval between two checks of the purge horizons.
 const FOLD_INTERVAL_MIN: Duration = Duration::from_millis(500);
 
@@ -30,7 +34,7 @@ pub(crate) async fn fold_loop(coordinator: Coordinator) {
     let core = coordinator.core();
     let mut folded_until = BTreeMap::new();
     loop {
-        core.runtime.sleep(FOLD_INTERVAL_MIN.max(core.config.repair.purge_margin / 4)).await;
+        core.runtime.sleep(FOLD_INTERVAL_MIN.max(core.time.bounds.margin / FOLD_CHECKS_PER_MARGIN)).await;
         // Rebuilt in every round, so that it forgets dropped tables and lost vnodes.
         let view = core.views.load();
         let previous = std::mem::take(&mut folded_until);
@@ -107,6 +111,7 @@ pub(crate) struct Archiver {
     pub(crate) views: Arc<Views>,
     pub(crate) readiness: Arc<Readiness>,
     pub(crate) runtime: SharedRuntime,
+    pub(crate) time: ClusterTime,
     pub(crate) config: Config,
 }
 
@@ -116,7 +121,7 @@ impl Archiver {
         let mut gaps = 0;
         let mut log_limiter = LogLimiter::every(LOG_INTERVAL);
         loop {
-            if wait_confirmed(&*self.runtime, UNDATED_LOG_MAX).await.is_none() {
+            if self.time.wait_confirmed(&*self.runtime, UNDATED_LOG_MAX).await.is_none() {
                 // The log of a node that waits for the other members does not grow.
                 if self.readiness.not_ready_reason() != Some(NotReadyReason::Starting) {
                     self.engine.stop_retaining_log();
@@ -158,12 +163,10 @@ impl Archiver {
     /// Archives the newest part of the commit log as one chunk. If `new_view` is given, the chunk also
     /// records its schema and members. Returns `false` if there is no confirmed time to date it with. Blocks on disk I/O.
     pub(crate) fn write_chunk(&self, new_view: Option<&View>) -> Result<bool, EngineError> {
-        let Some(before) = self.runtime.confirmed(CLOCK_ERROR_MAX) else { return Ok(false) };
+        let Some(before) = self.time.confirmed() else { return Ok(false) };
         let own = new_view.map(|view| snapshot_metadata::of_this_node(view, &self.config));
         let about = own.and_then(|origin| serde_json::to_vec(&origin).ok()).unwrap_or_default();
-        self.engine
-            .archive(&|| self.runtime.confirmed(CLOCK_ERROR_MAX).unwrap_or(before), &about)
-            .map(|()| true)
+        self.engine.archive(&|| self.time.confirmed().unwrap_or(before).micros(), &about).map(|()| true)
     }
 }
 

@@ -10,6 +10,7 @@ use dunlin_cluster::clocks::ClusterClock;
 use dunlin_cluster::identity::{self, Identity};
 use dunlin_cluster::{ClusterFiles, Membership, MembershipParts, RunLog, TIME_FILE, find_replaced_files};
 use dunlin_local_replica::{Disk, StoreHandle};
+use dunlin_ranges::horizon::PurgeTime;
 use dunlin_ranges::{LastRun, RangeEvent, RangeFile, RangeStates, Ranges, StoredRanges};
 use dunlin_repair::Repairer;
 use dunlin_repair::merkle::tree::RecordHasher;
@@ -21,7 +22,6 @@ use dunlin_replication::readiness::Readiness;
 use dunlin_storage::fs::{Fs, create_dirs};
 use dunlin_storage::state_file::StateFile;
 use dunlin_storage::{Engine, EngineError};
-use dunlin_types::runtime::{SharedRuntime, wait_confirmed};
 use dunlin_types::{HlcClock, Micros, MonoTime};
 use std::io;
 use std::sync::Arc;
@@ -38,6 +38,7 @@ const CHECK_DIGESTS: &str = "check system/ against commitlog/digests/";
 
 /// The node's open data directory.
 pub(super) struct LocalData {
+    pub(super) clocks: Arc<ClusterClock>,
     pub(super) readiness: Arc<Readiness>,
     pub(super) identity: Arc<Identity>,
     /// Monotonic time just before the commit log was replayed.
@@ -54,7 +55,11 @@ pub(super) struct LocalData {
 impl LocalData {
     /// Locks the data directory, replays the commit log and starts the store. Also returns what membership
     /// takes over: the node's start history, the ring and the schema. `now` dates the restores that it finds.
-    pub(super) fn open(parts: &NodeParts, now: Micros) -> Result<(LocalData, RunLog, ClusterFiles)> {
+    pub(super) fn open(
+        parts: &NodeParts,
+        clocks: Arc<ClusterClock>,
+        now: Micros,
+    ) -> Result<(LocalData, RunLog, ClusterFiles)> {
         let NodeParts { config, fs, .. } = parts;
         let runtime = &parts.workers[0].runtime;
         let dir = &config.node.data_dir;
@@ -82,7 +87,7 @@ impl LocalData {
         if files.mark_partial_rollback(&**fs, &identity, engine.recovered_end(), now)? {
             // The generation and the engine's recovery depend on the marker. The second attempt finds it.
             drop((engine, identity, disk));
-            return LocalData::open(parts, now);
+            return LocalData::open(parts, clocks, now);
         }
 
         create_dirs(&**fs, "system").map_err(file_error(config, ACCESS_RANGES))?;
@@ -103,7 +108,6 @@ impl LocalData {
         if let Some(horizons) = states.restored_snapshot().and_then(|taken| purge_horizons(&engine, taken)) {
             states.set_restored_horizons(horizons);
         }
-        states.set_start_time(now);
         let ranges = Arc::new(Ranges::new(states));
         lose_replaced_tables(parts, &engine, &ranges, now)?;
 
@@ -115,11 +119,11 @@ impl LocalData {
             #[cfg(feature = "testing")]
             StoreMode::Inline => StoreHandle::start_inline(engine, ranges.clone(), disk, runtime),
         };
-        let hints = HintStore::open(fs.clone(), runtime.clone(), settings::hints(config))
+        let hints = HintStore::open(fs.clone(), runtime.clone(), clocks.time(), settings::hints(config))
             .map_err(|error| anyhow!("cannot open the hint store: {error}"))?;
 
         Ok((
-            LocalData { readiness, identity, started, ranges, store, hints, replaced_files, trees },
+            LocalData { clocks, readiness, identity, started, ranges, store, hints, replaced_files, trees },
             runs,
             files,
         ))
@@ -131,7 +135,6 @@ impl LocalData {
         &self,
         parts: &NodeParts,
         clock: Arc<HlcClock>,
-        clocks: Arc<ClusterClock>,
         runs: RunLog,
         files: ClusterFiles,
     ) -> Result<Arc<Membership>> {
@@ -145,7 +148,7 @@ impl LocalData {
             fs: fs.clone(),
             identity: identity.clone(),
             clock,
-            clocks,
+            clocks: self.clocks.clone(),
             member: settings::member(config, identity.host(), transport.local_addr())?,
             seeds: config.cluster.seeds.clone(),
             resolver: names.clone(),
@@ -157,6 +160,7 @@ impl LocalData {
             tables: Arc::new(EngineTables {
                 store: store.clone(),
                 runtime: runtime.clone(),
+                time: self.clocks.time(),
                 auto_snapshot: config.storage.auto_snapshot,
                 ranges: ranges.clone(),
                 lineages: Arc::default(),
@@ -206,6 +210,7 @@ impl LocalData {
 
         let core = ReplicationCore::new(CoreParts {
             runtime: runtime.clone(),
+            time: self.clocks.time(),
             views: membership.views().clone(),
             transport: membership.gate().gated(transport.clone()),
             store: store.clone(),
@@ -248,21 +253,18 @@ fn lose_replaced_tables(parts: &NodeParts, engine: &Engine, ranges: &Ranges, now
 }
 
 /// Corrects the times of the restores once a time is confirmed. The node's clock showed `own` at `started`.
-pub(super) async fn correct_restore_times(
-    runtime: SharedRuntime,
-    ranges: Arc<Ranges>,
-    own: Micros,
-    started: MonoTime,
-) {
-    let Some(now) = wait_confirmed(&*runtime, Duration::MAX).await else { return };
-    let confirmed = now.before(runtime.mono().since(started));
-    ranges.update(|states| states.correct_restore_times(own, confirmed));
+pub(super) async fn correct_restore_times(core: Arc<ReplicationCore>, own: Micros, started: MonoTime) {
+    let ReplicationCore { runtime, time, ranges, .. } = &*core;
+    let Some(now) = time.wait_confirmed(&**runtime, Duration::MAX).await else { return };
+    let confirmed = now.micros().before(runtime.mono().since(started));
+
     // All clocks may have been ahead, and may be corrected without a restart.
     loop {
-        ranges.request_save();
+        if let Some(now) = PurgeTime::read(time) {
+            ranges.update(|states| states.correct_restore_times(own, confirmed, now));
+            ranges.request_save();
+        }
         runtime.sleep(RESTORE_TIMES_INTERVAL).await;
-        let Some(now) = wait_confirmed(&*runtime, Duration::MAX).await else { return };
-        ranges.update(|states| states.correct_restore_times(now, now));
     }
 }
 

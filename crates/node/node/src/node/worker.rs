@@ -3,6 +3,7 @@
 use super::parts::{NodeParts, WorkerParts};
 use super::startup::LocalData;
 use crate::handler::{Dispatcher, NodeHandler};
+use crate::maintenance::reset::ResetMember;
 use crate::observability::metrics::RequestMetrics;
 use crate::settings;
 use dunlin_cluster::Membership;
@@ -93,6 +94,11 @@ impl Worker {
                 watch: clients.watch.replica.clone(),
                 repair: repair.clone(),
                 repairer: repairer.clone(),
+                reset: ResetMember {
+                    repairer: repairer.clone(),
+                    hints: local.hints.clone(),
+                    clocks: local.clocks.clone(),
+                },
                 store: local.store.clone(),
             };
             let handler = Arc::new(NodeHandler::new(

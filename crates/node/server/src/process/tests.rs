@@ -312,7 +312,8 @@ fn complete<'a>(certs: &str, dir: &Path, set: &[(&'a str, &str)]) -> Vec<(&'a st
 fn component_settings(config: &Config) -> String {
     let (host, at) = (HostId([7; 16]), SocketAddr::from(([127, 0, 0, 1], 7000)));
     format!(
-        "{:?} {:?} {:?} {:?} {:?} {:?} {:?} {:?} {:?}",
+        "{:?} {:?} {:?} {:?} {:?} {:?} {:?} {:?} {:?} {:?}",
+        settings::clocks(config),
         settings::engine(config, StoreMode::Threads),
         settings::threads(config),
         settings::hints(config),

@@ -18,8 +18,12 @@ async fn cluster(repair_interval_s: u64) -> Vec<Arc<Node>> {
     let hub = Arc::new(Hub::default());
     let start = |i| {
         let mut config = config(i, 3);
-        (config.cluster.vnodes, config.repair.interval_s, config.repair.purge_margin_s) =
-            (16, repair_interval_s, 1);
+        config.cluster.vnodes = 16;
+        config.repair.interval_s = repair_interval_s;
+        // Nothing is purged without repair, and a low margin would shorten the timeouts.
+        if repair_interval_s > 0 {
+            config.repair.purge_margin_s = 1;
+        }
         start(&hub, &MemFs::new(), config, i)
     };
     let nodes: Vec<_> = (1..=3).map(start).collect();

@@ -16,7 +16,6 @@ use dunlin_testkit::fs::MemFs;
 use dunlin_types::limits::SIBLINGS_MAX;
 use dunlin_types::record::row::encode_cells;
 use dunlin_types::record::{LwwRecord, SiblingSet};
-use dunlin_types::runtime::CLOCK_ERROR_MAX;
 use dunlin_types::{
     Actor, Context, Dot, Generation, HostId, Key, Micros, Record, ScannedRecord, TableId, TokenRange,
 };
@@ -592,8 +591,8 @@ fn restore_of_a_backup_does_not_begin_at_an_unconfirmed_time() {
 
         // Of two clocks, neither can correct the other.
         hub.set_wall_offset(address(1), 3_600_000_000);
-        let runtime = &nodes[0].coordinator().core().runtime;
-        until("the time is unconfirmed", || runtime.confirmed(CLOCK_ERROR_MAX).is_none()).await;
+        let time = &nodes[0].time;
+        until("the time is unconfirmed", || time.confirmed().is_none()).await;
         let error = post(&api, "define", &statement).await.expect_err("the clock is ahead");
         assert!(error.to_string().contains("confirms the clock of n1"), "{error}");
         stop_all(&nodes).await;

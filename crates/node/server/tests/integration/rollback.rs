@@ -6,7 +6,7 @@ use crate::support::{
     until, warns,
 };
 use dunlin_node::Node;
-use dunlin_ranges::horizon::{DeferredWrite, PurgeTime, ReportedDecision, WriteAdmission};
+use dunlin_ranges::horizon::{DeferredWrite, PurgeTime, WriteAdmission};
 use dunlin_storage::fs::{Fs, replace_file};
 use dunlin_storage::snapshot;
 use dunlin_testkit::fs::{FsFault, MemFs};
@@ -130,21 +130,20 @@ fn hints_that_a_restore_of_all_owners_discards_are_reported() {
         restore_all(nodes, &disks).await;
         let nodes = start_all(&hub, &disks);
         wait_until_resynced(&nodes).await;
-        let time = || PurgeTime::read(&*nodes[0].runtime, Duration::from_secs(240));
+        let time = || PurgeTime::read(&nodes[0].time);
         until("the time is confirmed", || time().is_some()).await;
         let time = time().expect("a confirmed time");
-        for (created, is_undone) in [(time.now, false), (Micros(1), true)] {
+        for (created, is_undone) in [(time.now.micros(), false), (Micros(1), true)] {
             let write = DeferredWrite {
                 token: Token(1),
                 created,
                 since: created,
-                timestamp: created,
-                epoch: 0,
+                marks: Default::default(),
                 knows_horizon: true,
             };
             assert_eq!(nodes[0].ranges.admit(table, write, time) == WriteAdmission::Undone, is_undone);
             if is_undone {
-                assert!(nodes[0].ranges.count_decision(table, ReportedDecision::WriteUndone));
+                assert!(nodes[0].ranges.count_undone_write(table));
             }
             assert_eq!(warns(&nodes[0], "hints for dunlin.kv from before a restore"), is_undone);
         }

@@ -80,7 +80,7 @@ fn ingestion_discards_repair_times_and_lost_range_is_not_exported() {
     engine.merge(KeyRef::new(id, Token(7), "k"), &record, Durability::Synced).unwrap();
     let exchange = ExchangeId { peer, side: ExchangeRole::Initiator, number: 1 };
     ranges.apply(id, RangeEvent::ExchangeStarted(range, exchange, Micros(100)));
-    ranges.apply(id, RangeEvent::ExchangeEnded(range, exchange, Micros(0)));
+    ranges.apply(id, RangeEvent::ExchangeEnded(range, exchange));
     let tokio = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     tokio.block_on(async {
         let runtime: SharedRuntime = Arc::new(TokioRuntime::new());

@@ -31,7 +31,7 @@ const RECEIPT_RESULT_BYTES_MAX: usize = 64 << 10;
 const RECEIPT_BYTES: usize = 80;
 /// Minimum lifetime of a receipt, in microseconds: the two minutes in which a client may retry, and a margin
 /// for clocks.
-pub const RECEIPT_LIFETIME_US: u64 = 300_000_000;
+const RECEIPT_LIFETIME_US: u64 = 300_000_000;
 /// Timeout of the checks that need a read of their own.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(400);
 

@@ -14,8 +14,6 @@ mod route;
 mod statements;
 mod voters;
 
-pub use evaluation::RECEIPT_LIFETIME_US;
-
 use crate::request::CasEvaluator;
 use closing::ClosingQueues;
 use dunlin_replication::coordinator::Coordinator;

@@ -18,9 +18,10 @@ use dunlin_replication::message::paxos::{
 use dunlin_replication::paxos_table::purge_floor;
 use dunlin_replication::quorum::errors::not_applied;
 use dunlin_replication::trace;
+use dunlin_replication::write::confirmed_time::check_horizons;
 use dunlin_types::paxos::PaxosScope;
 use dunlin_types::record::{PartitionChanges, PaxosRecord};
-use dunlin_types::runtime::{LEASE_ERROR_MAX, boxed};
+use dunlin_types::runtime::boxed;
 use dunlin_types::{Backoff, ClusterError, ErrorCode, Micros, MonoTime, RecordBytes};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -179,14 +180,16 @@ impl PartitionProposer {
     /// Returns the time for ballots and TTLs. Invariant T1: without a confirmed time, another owner must propose.
     fn confirmed_time(&self) -> Result<Micros, Box<ClusterError>> {
         let core = &self.proposer.core;
-        core.runtime.confirmed(LEASE_ERROR_MAX).ok_or_else(|| {
+        let now = core.time.confirmed_for_leases().ok_or_else(|| {
             let message = format!(
                 "no majority of the nodes confirms the clock of {}, the partition's proposer: check NTP on all \
                  nodes, and start those that are down",
                 core.views.load().name_of(core.me())
             );
-            not_applied(ErrorCode::NotReady, message, self.voters.target.level)
-        })
+            not_applied(ErrorCode::NotReady, message, self.voters.target.level) })?;
+
+        check_horizons(core, now.micros(), None, self.voters.target.level)?;
+        Ok(now.micros())
     }
 
     /// Returns a request of the current ballot.

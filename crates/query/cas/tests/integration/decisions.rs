@@ -4,7 +4,6 @@ use crate::statement::CasCluster;
 use crate::statement::NumberStatement::{Clear, Increment, Insert, Reset};
 use dunlin_cas::{CasOutcome, CasRequest};
 use dunlin_ranges::RangeEvent;
-use dunlin_ranges::horizon::LoweredHorizons;
 use dunlin_testcluster::RequestTestCluster;
 use dunlin_testcluster::wide_table::{MODES, set, suffix};
 use dunlin_testkit::network::LinkState;
@@ -170,10 +169,7 @@ fn change_supersedes_a_tombstone_from_the_future_that_only_a_slow_or_absent_vote
             let at = KeyRef::new(cluster.rows.id, cluster.layout.token(&cluster.rows, &key), &key);
             let vnode = cluster.layout.range_of(cluster.layout.vnode_of(at.token));
             for node in [proposer, second].into_iter().take(floors) {
-                cluster.nodes[node].core.ranges.apply(
-                    at.table,
-                    RangeEvent::FloorInherited(vnode, LoweredHorizons::default().with(1, floor)),
-                );
+                cluster.nodes[node].core.ranges.apply(at.table, RangeEvent::FloorInherited(vnode, floor));
             }
             cluster.promise_everywhere(floor).await;
             let deleted = Record::Latest(LwwRecord::new(Origin::Client, RecordValue::tombstone(written)));

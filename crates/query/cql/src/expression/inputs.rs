@@ -9,7 +9,8 @@ use crate::value::nested::entry_width;
 use crate::value::validate::OmittedFields;
 use crate::value::{elements, join_elements};
 use bytes::Bytes;
-use dunlin_types::runtime::{CLOCK_ERROR_MAX, Clock, Rng, SharedRuntime};
+use dunlin_types::cluster_time::{ClusterTime, Confirmed};
+use dunlin_types::runtime::{Rng, SharedRuntime};
 use dunlin_types::schema::{ColumnDef, ColumnId, ColumnKind, ColumnType};
 use dunlin_types::{BoundValue, Key, Micros, Token};
 use smallvec::SmallVec;
@@ -21,20 +22,20 @@ use std::sync::Arc;
 /// this crate stays pure.
 #[derive(Clone)]
 pub struct FunctionSources {
-    pub(super) clock: Arc<dyn Clock>,
+    pub(super) time: Arc<ClusterTime>,
     pub(super) rng: Arc<dyn Rng>,
 }
 
 impl FunctionSources {
-    /// Creates sources backed by a node's runtime.
-    pub fn new(runtime: SharedRuntime) -> FunctionSources {
-        FunctionSources { clock: Arc::clone(&runtime) as Arc<dyn Clock>, rng: runtime }
+    /// Creates sources backed by a node's runtime and time.
+    pub fn new(runtime: SharedRuntime, time: ClusterTime) -> FunctionSources {
+        FunctionSources { time: Arc::new(time), rng: runtime }
     }
 }
 
 impl PartialEq for FunctionSources {
     fn eq(&self, other: &FunctionSources) -> bool {
-        Arc::ptr_eq(&self.clock, &other.clock) && Arc::ptr_eq(&self.rng, &other.rng)
+        Arc::ptr_eq(&self.time, &other.time) && Arc::ptr_eq(&self.rng, &other.rng)
     }
 }
 
@@ -117,7 +118,7 @@ impl<'a> Environment<'a> {
     pub(super) fn now(&self) -> PlanResult<Micros> {
         let sources = self.required_sources()?;
         self.now
-            .get_or_init(|| sources.clock.confirmed(CLOCK_ERROR_MAX))
+            .get_or_init(|| sources.time.confirmed().map(Confirmed::micros))
             .ok_or_else(PlanError::unconfirmed_time)
     }
 

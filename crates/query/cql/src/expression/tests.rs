@@ -9,26 +9,36 @@ use crate::syntax::term::Term;
 use crate::value::{validate, value_text};
 use crate::{PlanError, Statement, SyntaxError, parse_with_markers};
 use bytes::Bytes;
-use dunlin_types::runtime::{Clock, Rng};
+use dunlin_types::cluster_time::{ClusterTime, TimeBounds, TimeMarks, TimeSource};
+use dunlin_types::runtime::Rng;
 use dunlin_types::schema::ColumnType as Type;
-use dunlin_types::{BoundValue, ErrorCode, Micros, MonoTime};
+use dunlin_types::{BoundValue, ErrorCode, Micros};
 use proptest::prelude::*;
 use proptest::sample::select;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 use uuid::Uuid;
 
 /// Fake clock starting at noon on 2026-12-24, and a counter in place of random numbers.
 struct FakeSources(AtomicU64);
 
-impl Clock for FakeSources {
-    fn mono(&self) -> MonoTime {
-        MonoTime(0)
+impl TimeSource for FakeSources {
+    fn confirmed(&self, _: Duration) -> Option<Micros> {
+        // Each clock read advances the time by at least one second.
+        Some(Micros(1_798_113_600_123_456 + self.random() * 1_000_000))
     }
 
-    fn wall(&self) -> Micros {
-        // Each clock read advances the time by at least one second.
-        Micros(1_798_113_600_123_456 + self.random() * 1_000_000)
+    fn steady(&self, _: Duration) -> Option<Micros> {
+        None
+    }
+
+    fn marks(&self) -> TimeMarks {
+        TimeMarks::default()
+    }
+
+    fn late_start(&self) -> Option<Micros> {
+        None
     }
 }
 
@@ -40,7 +50,7 @@ impl Rng for FakeSources {
 
 fn sources() -> FunctionSources {
     let fake = Arc::new(FakeSources(AtomicU64::new(0)));
-    FunctionSources { clock: fake.clone(), rng: fake }
+    FunctionSources { time: Arc::new(ClusterTime::new(fake.clone(), TimeBounds::default())), rng: fake }
 }
 
 fn term(text: &str) -> Result<Term, SyntaxError> {

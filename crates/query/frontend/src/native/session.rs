@@ -339,7 +339,10 @@ impl NativeSession {
             tracing: false,
             protocol: ClientProtocol::Native,
             value_bytes_max: self.services.settings.value_bytes,
-            sources: Some(FunctionSources::new(self.services.runtime().clone())),
+            sources: Some(FunctionSources::new(
+                self.services.runtime().clone(),
+                self.services.time().clone(),
+            )),
         }
     }
 

@@ -40,7 +40,7 @@ impl TextSession {
         let number = services.stats.sessions.fetch_add(1, Ordering::Relaxed);
         let state = SessionState {
             value_bytes_max: services.settings.value_bytes,
-            sources: Some(FunctionSources::new(services.runtime().clone())),
+            sources: Some(FunctionSources::new(services.runtime().clone(), services.time().clone())),
             ..SessionState::default()
         };
         let client = Arc::<ConnectedClient>::default();

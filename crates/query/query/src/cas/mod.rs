@@ -39,7 +39,7 @@ pub(crate) async fn execute(
     let (encoded, fingerprint) = statement.encode(&cas.generated);
 
     let partition = &write.mutation.partition;
-    let timeout = write.timeout.unwrap_or(services.settings.write_timeout.get());
+    let timeout = services.write_timeout(write.timeout);
     let mut elapsed = Duration::ZERO;
     let outcome = loop {
         let request = CasRequest {

@@ -24,7 +24,6 @@ use dunlin_cql::value::key::KeyValues;
 use dunlin_cql::{Meter, PlanError, ReplyCell};
 use dunlin_types::display::format_count;
 use dunlin_types::error::WriteApplied;
-use dunlin_types::runtime::{CLOCK_ERROR_MAX, UNCONFIRMED_TIME};
 use dunlin_types::{ErrorCode, MonoTime};
 use std::time::Duration;
 
@@ -114,7 +113,7 @@ impl<'a> ResultPage<'a> {
             request,
             decoder: RowDecoder {
                 table: &request.table,
-                now: services.runtime().confirmed(CLOCK_ERROR_MAX).unwrap_or(UNCONFIRMED_TIME),
+                now: services.time().for_read(),
                 needs_context: projection.shows_context() || *siblings == SiblingRows::AllWithContext,
                 reduces: *siblings == SiblingRows::Latest,
             },

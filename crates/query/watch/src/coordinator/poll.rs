@@ -17,7 +17,7 @@ use dunlin_replication::quorum::stale_layout::LayoutRetry;
 use dunlin_replication::view::View;
 use dunlin_replication::write::confirmed_time::wait_for_time;
 use dunlin_ring::LayoutStamp;
-use dunlin_types::runtime::{self, CLOCK_ERROR_MAX, boxed};
+use dunlin_types::runtime::{self, boxed};
 use dunlin_types::watch::{ChangeCursor, ChangeGap, ChangesPage, ChangesRequest};
 use dunlin_types::{ClusterError, Consistency, HostId, Micros, MonoTime};
 use futures::FutureExt;
@@ -89,8 +89,8 @@ impl WatchCoordinator {
         self.coordinator.table_view(&view, table)?;
 
         // Invariant T1: a wrong time would reset the watcher, or hide the age of its token.
-        let now = match core.runtime.confirmed(CLOCK_ERROR_MAX) {
-            Some(now) => now,
+        let now = match core.time.confirmed() {
+            Some(now) => now.micros(),
             None => boxed(wait_for_time(core, "a watch", request.consistency, request.timeout)).await?,
         };
 
@@ -207,7 +207,7 @@ impl<'a> WatchPoll<'a> {
 
         let owners = round.owners(self.request.scope.tokens())?;
         let started = self.watch.core.runtime.wall();
-        let margin = self.watch.core.config.repair.purge_margin;
+        let flight = self.watch.core.time.bounds.flight;
         let tokens = self.request.scope.tokens();
 
         let unread = self.progress.unread_owners();
@@ -219,7 +219,7 @@ impl<'a> WatchPoll<'a> {
             }
             Some(kept)
         };
-        self.progress.adopt_layouts(&round.view, owners.quorum_min(), kept, margin, started)?;
+        self.progress.adopt_layouts(&round.view, owners.quorum_min(), kept, flight, started)?;
         self.progress.follow_owners(&owners.hosts, owners.are_all());
 
         let mut calls = self.request_changes(round, &owners);

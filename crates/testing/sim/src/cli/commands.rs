@@ -14,6 +14,7 @@ use crate::run::{SimPlan, SimReport};
 use crate::table_options::TablePreset;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use dunlin_terminal::ProgressReporter;
+use dunlin_types::cluster_time::TimeBounds;
 use dunlin_types::time::SECOND;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -43,6 +44,9 @@ struct SeedOverrides {
     /// Add indexes to every run.
     #[arg(long)]
     indexes: bool,
+    /// Use the default repair.purge_margin_s and repair.clock_step_hold_s instead of a few seconds.
+    #[arg(long)]
+    shipped_times: bool,
 }
 
 impl SeedOverrides {
@@ -62,7 +66,7 @@ impl SeedOverrides {
         if let Some(count) = self.workers.map(usize::from) {
             plan.options.workers = count..=count;
         }
-        plan
+        if self.shipped_times { plan.with_shipped_times() } else { plan }
     }
 }
 
@@ -362,6 +366,9 @@ fn replay_command(options: &SimOptions) -> String {
     }
     command.extend((options.watchers > 0).then_some(" --watchers"));
     command.extend(options.indexes.map(|_| " --indexes"));
+    if options.purge_margin_s == TimeBounds::DEFAULT_MARGIN.as_secs() {
+        command += " --shipped-times";
+    }
     command
 }
 

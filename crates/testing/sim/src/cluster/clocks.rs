@@ -2,9 +2,10 @@
 
 use super::{RunningNode, SimCluster};
 use crate::fault::SimFault;
-use dunlin_check::oracle::Rule;
+use dunlin_check::oracle::{Rule, Violation};
 use dunlin_testkit::executor::WALL_START_MICROS;
 use dunlin_types::Micros;
+use dunlin_types::runtime::spawn_detached;
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use std::ops::Range;
 use std::sync::Arc;
@@ -102,8 +103,9 @@ impl SimCluster {
         }
     }
 
-    /// Lets repair raise the purge horizons and ballot floors while the clocks are ahead, and then corrects them.
-    pub(crate) async fn correct_clocks_after_purging(&self, keyspace: &str) {
+    /// Lets repair raise the purge horizons and ballot floors while the clocks are ahead, corrects the clocks, and
+    /// resets the horizons.
+    pub(crate) async fn correct_clocks_after_purging(&self, keyspace: &str) -> Result<(), Violation> {
         let tables = self.options.conditions.into_iter().flat_map(|table| table.names());
         for table in tables.collect::<Vec<_>>() {
             let Some(running) = self.running(0) else { break };
@@ -119,11 +121,26 @@ impl SimCluster {
             self.set_clock(machine, 0);
         }
         self.world.sleep(RECOVERY).await;
+
+        self.reset_horizons().await.map(drop).map_err(|message| Violation { rule: Rule::NOT_FORMED, message })
+    }
+
+    /// Runs `nodetool resethorizons` on the first machine, and returns the number of nodes that were reset.
+    ///
+    /// # Errors
+    ///
+    /// Returns the command's error.
+    pub async fn reset_horizons(&self) -> Result<usize, String> {
+        let node = self.running(0).ok_or("the node is down")?.node;
+        let member = node.main().dispatcher.reset.clone();
+        let task =
+            spawn_detached(&*node.runtime, "operator", async move { member.reset_cluster(&|_| {}).await });
+        task.await.map_err(|_| "the node has stopped")?
     }
 
     /// Checks that no purge horizon is ahead of true time.
     pub(super) fn inspect_horizons(&self) {
-        if self.options.clock_step_hold_s == 0 || self.options.is_born_ahead {
+        if self.options.is_born_ahead {
             return;
         }
         for running in self.running_all() {

@@ -189,7 +189,8 @@ impl SimCluster {
         config.repair.interval_s = self.options.repair_interval_s;
         config.repair.verify_interval_s = 6 * self.options.repair_interval_s;
         config.repair.purge_margin_s = self.options.purge_margin_s;
-        config.repair.clock_step_hold_s = self.options.clock_step_hold_s;
+        config.repair.clock_step_hold_s =
+            self.options.clock_step_hold_s.max(config.time_bounds().step_hold_min.as_secs());
         config.limits.internode_requests = self.options.internode_requests;
         config.limits.statements = self.options.statements;
         if self.options.cold_data {

@@ -199,10 +199,7 @@ fn storage_options(drawn: SimOptions, bug: Bug) -> SimOptions {
             repair_interval_s: 5,
             ..with_trees(under(&["power", "power-all"]))
         },
-        Bug::StepBelievedAtOnce => SimOptions {
-            clock_step_hold_s: crate::options::CLOCK_STEP_HOLD_S,
-            ..with_fast_purge(under(&["clock-all"]))
-        },
+        Bug::StepBelievedAtOnce => with_fast_purge(under(&["clock-all"])),
         Bug::EpochNotRaised => {
             SimOptions { replicas: [3, 0], repair_interval_s: 2, ..with_trees(under(&["power"])) }
         }

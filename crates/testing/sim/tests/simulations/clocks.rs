@@ -10,7 +10,6 @@ use dunlin_sim::fault_kinds::KINDS;
 use dunlin_sim::options::SimOptions;
 use dunlin_sim::run::{SimPlan, run};
 use dunlin_types::time::{Nanos, SECOND};
-use std::time::Duration;
 
 const MONTH: i64 = 30 * 86_400_000_000;
 
@@ -175,9 +174,9 @@ fn forward_step_of_all_clocks_deletes_nothing() {
 
 /// Returns the seconds by which a node's steady time is behind its cluster time.
 fn lag_s(script: &Script, machine: u32) -> u64 {
-    let runtime = &script.node(machine).runtime;
-    let steady = runtime.steady().expect("the time is confirmed");
-    runtime.wall().0.saturating_sub(steady.0) / 1_000_000
+    let node = script.node(machine);
+    let steady = node.time.steady().expect("the time is confirmed");
+    node.runtime.wall().0.saturating_sub(steady.micros().0) / 1_000_000
 }
 
 #[test]
@@ -206,44 +205,6 @@ fn node_that_was_down_catches_up_with_the_steady_time_of_the_others() {
 }
 
 #[test]
-fn node_that_was_down_while_all_clocks_were_behind_takes_the_hints_of_that_time() {
-    let options = SimOptions { clock_step_hold_s: 86_400, repair_interval_s: 0, ..script::options(3) };
-    script::run(options, "'dc1': 3", |script| async move {
-        script.execute(0, "ALTER TABLE ks.t WITH gc_grace_seconds = 86400").await;
-        script.sleep(2).await;
-        script.cluster.crash(1, false);
-        script.sleep(15).await;
-        script.set_clocks(&script.machines(), -MONTH);
-        script.sleep(10).await;
-        script.execute(0, "INSERT INTO ks.t (k, v) VALUES ('a', 'hinted')").await;
-        script.set_clocks(&script.machines(), 0);
-        script.sleep(5).await;
-        script.start(1).await;
-        let table = script.at().table;
-        script.until("the hint is delivered", || script.records(1, table) == 1).await;
-        assert_eq!(script.node(1).runtime.epoch().number, 1);
-    });
-}
-
-#[test]
-fn hint_from_a_time_when_all_clocks_were_behind_is_delivered() {
-    let options = SimOptions { clock_step_hold_s: 86_400, repair_interval_s: 0, ..script::options(3) };
-    script::run(options, "'dc1': 3", |script| async move {
-        script.execute(0, "ALTER TABLE ks.t WITH gc_grace_seconds = 86400").await;
-        script.set_clocks(&script.machines(), -MONTH);
-        script.sleep(5).await;
-        script.cluster.crash(1, false);
-        script.sleep(15).await;
-        script.execute(0, "INSERT INTO ks.t (k, v) VALUES ('a', 'hinted')").await;
-        script.set_clocks(&script.machines(), 0);
-        script.sleep(5).await;
-        script.start(1).await;
-        let table = script.at().table;
-        script.until("the hint is delivered", || script.records(1, table) == 1).await;
-    });
-}
-
-#[test]
 fn hint_from_a_time_when_all_clocks_were_ahead_resurrects_no_row() {
     let options = SimOptions { clock_step_hold_s: 86_400, ..script::options(3) };
     script::run(options, "'dc1': 3", |script| async move {
@@ -265,63 +226,8 @@ fn hint_from_a_time_when_all_clocks_were_ahead_resurrects_no_row() {
         assert!(script.is_purged_within(table, 120).await);
 
         script.set_filter(|_| true);
-        let is_decided = |machine| {
-            script.records(machine, table) > 0 || !script.node(machine).ranges.decisions().is_empty()
-        };
-        script.until("the hints have arrived", || is_decided(1) && is_decided(2)).await;
+        script.until("the hints have arrived", || script.node(0).hints.count() == 0).await;
         assert_eq!(script.read(0, "ALL").await, None);
-    });
-}
-
-#[test]
-fn step_back_that_one_node_has_used_holds_the_steady_time_of_all_however_short_it_was() {
-    let options = SimOptions { clock_step_hold_s: 86_400, repair_interval_s: 0, ..script::options(3) };
-    script::run(options, "'dc1': 3", |script| async move {
-        script.sleep(5).await;
-        let (runtime, behind) =
-            (script.node(0).runtime.clone(), script.now().before(Duration::from_secs(86_400)));
-        script.set_clocks(&script.machines(), -MONTH);
-        script.until("the step is confirmed", || runtime.steady().is_some_and(|time| time < behind)).await;
-        script.set_clocks(&script.machines(), 0);
-        script.sleep(120).await;
-        assert!((0..3).all(|machine| lag_s(&script, machine) > 29 * 86_400));
-    });
-}
-
-#[test]
-fn node_that_purged_nothing_counts_no_hint_for_an_element_after_all_clocks_were_ahead() {
-    const ADD: &str = "UPDATE ks.s USING CONSISTENCY ANY SET s = s + {1} WHERE k = 'a'";
-    let options = SimOptions { repair_interval_s: 0, ..script::options(4) };
-    script::run(options, "'dc1': 3", |script| async move {
-        script.execute(0, "CREATE TABLE ks.s (k text PRIMARY KEY, s set<int>)").await;
-        let owners = script.owners(0);
-        let outsider = (0..4).find(|machine| !owners.contains(machine)).expect("three of four are owners");
-        script.set_filter(|envelope| !matches!(envelope.request, ReplicaRequest::Merge(_)));
-        script.execute(outsider, ADD).await;
-        for micros in [MONTH, 0] {
-            script.set_clocks(&script.machines(), micros);
-            script.sleep(5).await;
-        }
-        script.try_execute(outsider, ADD).await.expect_err("a fold could hide the element");
-        script.set_filter(|_| true);
-        script.execute(outsider, ADD).await;
-    });
-}
-
-#[test]
-fn horizon_stays_before_the_hints_of_clocks_that_were_behind_for_the_whole_grace_period() {
-    let options = SimOptions { clock_step_hold_s: 10, ..script::options(3) };
-    script::run(options, "'dc1': 3", |script| async move {
-        script.execute(0, "ALTER TABLE ks.t WITH gc_grace_seconds = 86400").await;
-        script.set_clocks(&script.machines(), -MONTH);
-        script.sleep(5).await;
-        let behind = script.now();
-        script.set_clocks(&script.machines(), 0);
-        script.sleep(30).await;
-        for machine in script.machines() {
-            assert_eq!(lag_s(&script, machine), 0);
-            assert!(script.node(machine).ranges.horizon(script.at().table, script.vnode()) < behind);
-        }
     });
 }
 

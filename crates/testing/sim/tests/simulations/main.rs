@@ -8,6 +8,7 @@ mod conditions;
 mod deadlock;
 mod determinism;
 mod disk;
+mod horizons;
 mod large;
 mod oracles;
 mod partitions;

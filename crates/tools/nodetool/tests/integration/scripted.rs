@@ -96,7 +96,7 @@ pub fn sample_response(endpoint: &str, name: &str) -> Value {
         }
         "getendpoints" => json!({ "endpoints": [{ "name": name, "address": name, name: name }] }),
         "getsstables" => json!({ "sstables": [name] }),
-        "compact" | "verify" | "scrub" | "cleanup" | "restore" | "task" => {
+        "compact" | "verify" | "scrub" | "cleanup" | "resethorizons" | "restore" | "task" => {
             json!({ "id": 1, "verb": name, "table": name, "running": false,
             "result": { "tables_verified": 1, "corrupt_locations": 0, "tables_cleaned": 1, "corruption": [{ "table": name, "file": name,
                 "offset": 1, "what": name, "first_token": name, "last_token": name }],

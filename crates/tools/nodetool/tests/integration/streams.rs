@@ -18,7 +18,8 @@ fn arguments_for(subcommand: &str) -> Option<&'static [&'static str]> {
         "status" | "info" | "ring" | "describecluster" | "gossipinfo" | "layout" | "netstats" | "tpstats" => {
             &[]
         }
-        "compactionstats" | "tablestats" | "flush" | "compact" | "verify" | "scrub" | "cleanup" => &[],
+        "compactionstats" | "tablestats" | "flush" | "compact" | "verify" | "scrub" | "cleanup"
+        | "resethorizons" => &[],
         "snapshot" | "listsnapshots" | "repair" | "tombstones" | "listpendinghints" | "drain" => &[],
         "config" | "failuredetector" | "decommission" | "plan" | "plan decommission" | "wait" | "version"
         | "ready" | "reloadssl" | "disablelogins" => &[],

@@ -40,7 +40,7 @@ impl Versioner<'_> {
         }
 
         // Invariant T2: a clock that has stepped forward must not make a write supersede live values.
-        let now = self.runtime.and_then(|runtime| runtime.steady()).unwrap_or_default();
+        let now = self.time.and_then(|time| time.steady()).unwrap_or_default().cutoff();
         let mut siblings: Vec<_> = set.values().iter().zip(sibling_rows(set, now)).collect();
         siblings.retain(|((dot, _), _)| !context.covers(*dot));
         siblings.sort_by_key(|((_, value), _)| Reverse(value.written));

@@ -187,7 +187,7 @@ fn with_versioner<T>(table: &TableDef, actor: Actor, work: impl FnOnce(&Versione
         actor,
         dots: &AtomicU64::default(),
         detached_dots: &DetachedDots::default(),
-        runtime: None,
+        time: None,
         backdated_after: Duration::MAX,
         tombstone_period_bits: key::PERIOD_BITS,
         large_siblings: &LargeSiblingSets::default(),

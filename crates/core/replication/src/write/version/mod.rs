@@ -15,7 +15,7 @@ use super::large_siblings::LargeSiblingSets;
 use crate::core::{FoldedRows, ReplicationCore};
 use crate::detached_dots::DetachedDots;
 use crate::message::{MergeReason, WriteMark};
-use dunlin_types::runtime::SharedRuntime;
+use dunlin_types::cluster_time::ClusterTime;
 use dunlin_types::{Actor, ConflictMode, Record, TableDef};
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -37,7 +37,7 @@ pub(crate) struct Versioner<'a> {
     dots: &'a AtomicU64,
     detached_dots: &'a DetachedDots,
     /// Source of the steady time. Without it, no sibling counts as expired.
-    runtime: Option<&'a SharedRuntime>,
+    time: Option<&'a ClusterTime>,
     /// Age of a client's timestamp beyond which it is backdated. A tombstone that is not needs no local deletion
     /// time, because the purge margin covers the difference.
     backdated_after: Duration,
@@ -56,8 +56,8 @@ impl<'a> Versioner<'a> {
             },
             dots: &core.dots,
             detached_dots: &core.detached_dots,
-            runtime: Some(&core.runtime),
-            backdated_after: core.config.repair.backdated_after(),
+            time: Some(&core.time),
+            backdated_after: core.time.bounds.backdating,
             tombstone_period_bits: core.config.tombstone_period_bits,
             large_siblings: &core.large_siblings,
             folded_rows: &core.folded_rows,

@@ -115,8 +115,9 @@ impl RestoreParts {
         let stale = stale.map(|SnapshotMember { name, .. }| {
             format!("that of {name} is stale (resynchronising, rolled back, or much older than the others)")
         });
-        let mixed =
-            self.has_mixed_layouts.then(|| "the ring changed between the nodes' snapshots".to_owned());
+        let mixed = self.has_mixed_layouts.then(|| {
+            "the ring changed between the nodes' snapshots, or they are of different clusters".to_owned()
+        });
         missing.chain(stale).chain(mixed).reduce(|all, next| format!("{all}; {next}"))
     }
 

@@ -42,9 +42,7 @@ fn hold_back_purging(core: &ReplicationCore, table: &str) -> Option<Micros> {
     let (keyspace, name) = table.split_once('.')?;
     let id = core.views.load().schema.table(keyspace, name)?.id;
     core.ranges.apply(id, RangeEvent::Invalidated(&[TokenRange::ALL]));
-    // If a forward step has passed a floor, the horizon may have been lowered by clocks that were behind.
-    let (steady, now) = (core.runtime.steady().unwrap_or_default(), core.runtime.wall());
-    Some(core.ranges.read(|states| states.latest_horizon(id).max(states.latest_floor_in(id, steady, now))))
+    Some(core.ranges.read(|states| states.latest_horizon(id)))
 }
 
 fn find_parts(engine: &Engine, name: &str, table: &str) -> Result<Vec<StoredSnapshotPart>, EngineError> {

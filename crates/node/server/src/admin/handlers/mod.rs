@@ -304,6 +304,7 @@ impl AdminRoutes {
             .run(api::Verify, |a, scope, _| async move { storage::verify(&a.node, &a.tasks, &scope).await })
             .run(api::Scrub, |a, scope, _| async move { storage::scrub(&a.node, &a.tasks, &scope).await })
             .run(api::Cleanup, |a, scope, _| async move { storage::cleanup(&a.node, &a.tasks, &scope).await })
+            .run(api::ResetHorizons, |a, (), _| async move { tombstones::reset_horizons(&a.node, &a.tasks) })
             .run(api::Cancel, |a, task, _| async move { a.cancel(task) })
             .run(api::CancelQuery, |a, query, _| async move { queries::cancel(&a.node, &query) })
             .run(api::StartRepair, |a, repair, _| async move { a.repairs.start(&a.node, &a.tasks, &repair) })

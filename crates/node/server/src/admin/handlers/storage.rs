@@ -17,7 +17,8 @@ use dunlin_replication::coordinator::snapshot_cluster;
 use dunlin_replication::quorum::stale_layout::sync_schema_with;
 use dunlin_replication::replica::store::SnapshotRequest;
 use dunlin_storage::{Engine, EngineSnapshot, FileCorruption, snapshot};
-use dunlin_types::runtime::{blocking, wait_confirmed};
+use dunlin_types::cluster_time::Confirmed;
+use dunlin_types::runtime::blocking;
 use dunlin_types::{Durability, HostId, Micros, TableId, TokenRange};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -216,7 +217,8 @@ async fn snapshot_time(node: &Node) -> Result<Micros, AdminError> {
     if node.readiness.not_ready_reason().is_some() {
         return Ok(node.runtime.wall());
     }
-    wait_confirmed(&*node.runtime, Duration::from_secs(2)).await.ok_or_else(|| {
+    let now = node.time.wait_confirmed(&*node.runtime, Duration::from_secs(2)).await;
+    now.map(Confirmed::micros).ok_or_else(|| {
         AdminError::conflict(
             "no majority of the members confirms this node's time, so it cannot date a snapshot: use another \
              node, and check NTP",

@@ -1,16 +1,21 @@
 //! `nodetool tombstones`: the tombstones of each table and the reasons they cannot be purged yet. Also the
 //! repair metrics.
 
+use super::tasks::OperatorTasks;
 use super::warnings::held_clock_step;
 use super::work::{self, age_s};
 use crate::admin::AdminError;
-use dunlin_admin::{TableScope, TableTombstones, TombstoneReport};
+use dunlin_admin::{
+    ResetHorizonsResult, TableScope, TableTombstones, TaskStatus, TombstoneReport, endpoint as api,
+};
 use dunlin_node::Node;
 use dunlin_node::observability::metrics::SampleWriter;
 use dunlin_ranges::purge::OwnedVnode;
 use dunlin_replication::view::{TableView, View};
 use dunlin_types::{HostId, Micros};
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
 /// Lag of deletions behind the cluster's time, in seconds, from which it is listed as a reason.
 const DELETION_LAG_S_MIN: u64 = 10;
@@ -61,6 +66,23 @@ impl TableRepairState {
     }
 }
 
+/// Handles `resethorizons`: starts a task that resets the purge horizons of all members.
+pub(super) fn reset_horizons(node: &Arc<Node>, tasks: &Arc<OperatorTasks>) -> Result<TaskStatus, AdminError> {
+    let member = node.main().dispatcher.reset.clone();
+    tasks.start_on_worker(node, api::ResetHorizons, String::new(), move |report| {
+        Box::pin(
+            async move { Ok(ResetHorizonsResult { nodes_reset: member.reset_cluster(&*report).await? }) },
+        )
+    })
+}
+
+/// Describes the pause in purging that follows a step back of the clocks, for tombstones that are kept for `kept_s`.
+fn recent_step_back(node: &Node, kept_s: u64) -> Option<String> {
+    let ends = node.time.marks().last_step_back.after(Duration::from_secs(kept_s));
+    let left_s = ends.0.checked_sub(node.runtime.wall().0)? / 1_000_000;
+    Some(format!("the clocks have stepped back, so older tombstones are kept for another {left_s} s"))
+}
+
 /// Handles `tombstones`: per table, the tombstone count, the age of the oldest, and the reasons it is still
 /// kept.
 pub(super) fn tombstones(node: &Node, scope: &TableScope) -> Result<TombstoneReport, AdminError> {
@@ -83,6 +105,7 @@ pub(super) fn tombstones(node: &Node, scope: &TableScope) -> Result<TombstoneRep
                 .push(format!("gc_grace_seconds plus a safety margin ({kept_s} s in total) has not elapsed"));
         }
         kept_by.extend(oldest.and_then(|_| held_clock_step(node, DELETION_LAG_S_MIN)));
+        kept_by.extend(oldest.and_then(|_| recent_step_back(node, kept_s)));
         for (peer, vnodes) in &state.missing {
             let up = if view.is_alive(*peer) { "up" } else { "down" };
             kept_by.push(format!(

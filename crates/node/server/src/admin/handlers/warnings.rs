@@ -5,7 +5,7 @@ use dunlin_cluster::message::announced_revision;
 use dunlin_gossip::key;
 use dunlin_local_replica::warnings::{find_corruption, name_of};
 use dunlin_node::Node;
-use dunlin_ranges::horizon::ReportedDecision;
+use dunlin_repair::streaming::resync::AMBIGUOUS_ROWS;
 use dunlin_replication::write::large_siblings::SiblingSetSize;
 use dunlin_ring::too_few_nodes;
 use dunlin_storage::ReadMode;
@@ -34,14 +34,14 @@ pub(super) fn lines(node: &Node) -> Vec<String> {
         super::changes::warnings,
         corrupt_or_lost_data,
         replaced_files,
-        decisions,
+        undone_writes,
         backlog,
         orphaned_tables,
         archive,
         hints,
         schema,
         clocks,
-        clocks_were_ahead,
+        horizons,
         siblings,
         large_partitions,
     ];
@@ -74,20 +74,17 @@ fn replaced_files(node: &Node) -> Vec<String> {
     lines.collect()
 }
 
-/// Warns, until the next start, about decisions by date that may have lost writes or kept deleted rows.
-fn decisions(node: &Node) -> Vec<String> {
+/// Warns, until the next start, about the hints that a restore has undone.
+fn undone_writes(node: &Node) -> Vec<String> {
     let view = node.view();
-    let current = node.ranges.decisions().into_iter().filter(|((id, _), _)| view.table(*id).is_some());
-    let lines = current.map(|((id, decision), count)| {
+    let current = node.ranges.undone_writes().into_iter().filter(|(id, _)| view.table(*id).is_some());
+    let lines = current.map(|(id, count)| {
         let (keyspace, table) = name_of(&view, id);
-        if decision == ReportedDecision::WriteUndone {
-            return format!(
-                "hints for {keyspace}.{table} from before a restore or rollback of all replicas were discarded \
-                 ({count}): writes at ANY from before the replicas started again are lost; repeat those that the \
-                 rollback was not meant to undo; a restart clears this warning"
-            );
-        }
-        format!("in {keyspace}.{table}, {}; a restart of this node ends this warning", decision.warning())
+        format!(
+            "hints for {keyspace}.{table} from before a restore or rollback of all replicas were discarded \
+             ({count}): writes at ANY from before the replicas started again are lost; repeat those that the \
+             rollback was not meant to undo; a restart clears this warning"
+        )
     });
     lines.collect()
 }
@@ -262,15 +259,31 @@ fn schema(node: &Node) -> Vec<String> {
     differ.then(|| "schema disagreement among the nodes that are up".to_owned()).into_iter().collect()
 }
 
-fn clocks_were_ahead(node: &Node) -> Vec<String> {
-    let floor = node.ranges.highest_purge_floor();
-    let ahead_s = floor.0.saturating_sub(node.runtime.wall().0) / 1_000_000;
-    let line = format!(
-        "the clocks were once ahead, and showed a time that is still {ahead_s} s in the future: tombstones and \
-         values with a TTL may have been purged early, and a lease whose row was purged may get a lower fencing \
-         token than its last holder had; other writes are not affected, and no action is needed"
-    );
-    Vec::from_iter((ahead_s > 0).then_some(line))
+/// Warns while writes are refused after a step back of the clocks, and about the effects of a reset.
+fn horizons(node: &Node) -> Vec<String> {
+    let now = node.runtime.wall();
+    let marks = node.time.marks();
+    let mut lines = Vec::new();
+    if node.time.behind_by(now).is_some() {
+        let step_s = marks.highest.0.saturating_sub(now.0) / 1_000_000;
+        lines.push(format!(
+"the clocks have stepped back by {step_s} s: tables with a shorter gc_grace_seconds or a sloppy quorum refuse \
+             writes, and all refuse conditions, counters, logged batches and ANY; correct the clocks, or if they are \
+             right now, run `nodetool resethorizons`"));
+    }
+
+    if let Some(ahead_us) = marks.before_reset.0.checked_sub(now.0) {
+        lines.push(format!(
+"the clocks were once ahead, and showed a time that is still {} s in the future: tombstones and values with \
+             a TTL may have been purged early, and a lease whose row was purged may get a lower fencing token than its \
+             last holder had; other writes are not affected, and no action is needed", ahead_us / 1_000_000));
+    }
+
+    let untrusted = node.ranges.untrusted();
+    for table in node.repairer.ambiguous_tables.lock().iter().filter(|table| untrusted.contains_key(table)) {
+        lines.push(format!("in {}, {AMBIGUOUS_ROWS}", node.view().name_of_table(*table)));
+    }
+    lines
 }
 
 fn clocks(node: &Node) -> Vec<String> {
@@ -310,7 +323,7 @@ fn clocks(node: &Node) -> Vec<String> {
 
 /// Describes by how much deletions lag behind the cluster's time, if that is at least `lag_s_min` seconds.
 pub(super) fn held_clock_step(node: &Node, lag_s_min: u64) -> Option<String> {
-    let lag_s = age_s(node, node.runtime.steady()?);
+    let lag_s = age_s(node, node.time.steady()?.micros());
     (lag_s >= lag_s_min).then(|| {
         format!(
             "the clocks stepped forward, or most nodes were down: for repair.clock_step_hold_s, \

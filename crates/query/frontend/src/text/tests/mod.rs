@@ -39,6 +39,7 @@ use dunlin_replication::view::{View, ViewParts};
 use dunlin_ring::{Layout, LayoutStamp, Member, VnodeCount};
 use dunlin_testcluster::FaultyStore;
 use dunlin_testkit::fs::MemFs;
+use dunlin_testkit::time::time_from;
 use dunlin_transport::{Handler, Lane, Transport, TransportError};
 use dunlin_types::runtime::{BoxFuture, Clock, Rng, Runtime, SharedRuntime, TaskControl, TaskHandle};
 use dunlin_types::schema::IndexDef;
@@ -99,9 +100,6 @@ impl Clock for TestRuntime {
     }
     fn wall(&self) -> Micros {
         Micros(EPOCH_US + self.ahead_us.load(Ordering::Relaxed) + self.start.elapsed().as_micros() as u64)
-    }
-    fn confirmed(&self, _tolerance: Duration) -> Option<Micros> {
-        self.is_confirmed.load(Ordering::Relaxed).then(|| self.wall())
     }
 }
 
@@ -303,11 +301,15 @@ impl TestNode {
         });
         let store = Arc::new(FaultyStore::new(Arc::clone(&shared)));
         store.hold("slow");
+        let clock = runtime.clone();
+        let time = time_from(move || clock.is_confirmed.load(Ordering::Relaxed).then(|| clock.wall()));
         let hints =
-            HintStore::open(Arc::new(MemFs::new()), Arc::clone(&shared), HintConfig::default()).unwrap();
+            HintStore::open(Arc::new(MemFs::new()), Arc::clone(&shared), time.clone(), HintConfig::default())
+                .unwrap();
         let core = ReplicationCore::new(CoreParts {
             ranges: Arc::default(),
             runtime: shared,
+            time,
             views: Arc::clone(&backend.views),
             transport: Arc::new(NoPeers),
             store: store.clone(),
