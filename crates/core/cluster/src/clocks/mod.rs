@@ -172,7 +172,12 @@ impl ClusterClock {
         }
 
         // If this machine was paused with both its clocks, the old readings would confirm what looks like a step back.
-        if self.settings().bounds.is_far_ahead(sample.marks.highest, self.marks().highest.max(self.wall())) {
+        let known = self.marks();
+        if self
+            .settings()
+            .bounds
+            .is_far_ahead(known.merge(sample.marks).highest, known.highest.max(self.wall()))
+        {
             let mut peers = self.shared.peers.lock();
             peers.votes.readings.clear();
             self.update_bounds(&peers);

@@ -253,3 +253,14 @@ fn pause_of_one_machine_is_not_a_step_back() {
         assert_eq!(clocks.sample().marks, later.marks);
     }
 }
+
+#[test]
+fn peer_that_has_not_finished_a_reset_leaves_the_time_confirmed() {
+    let (_, clocks) = node(0, &[0, 0, 0, 0]);
+    let mut before = clocks.sample();
+    before.marks.highest = Micros(NOON + HOUR as u64);
+    clocks.change_history(|history| history.reset(1, before.wall));
+
+    clocks.record_sample(host(1), before, clocks.mono(), clocks.mono());
+    assert!(clocks.time().confirmed().is_some());
+}
