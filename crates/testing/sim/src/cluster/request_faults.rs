@@ -26,7 +26,8 @@ impl SimCluster {
         // replicas differ.
         let needs_stale_replicas =
             self.options.indexes.is_some() || self.options.focus.is_some_and(|focus| focus.withholds_hints);
-        if needs_stale_replicas && percent > 0 && delivers_hints(body) {
+        // The reset of a cluster that was formed ahead waits for all hints.
+        if needs_stale_replicas && percent > 0 && !self.options.is_born_ahead && delivers_hints(body) {
             return Some(rejection());
         }
         // This bug shows only if two replicas lack different writes to a row, and most reads would repair the first.
