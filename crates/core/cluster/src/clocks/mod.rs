@@ -232,11 +232,11 @@ impl ClusterClock {
 
     /// Returns whether this node may raise the highest steady time. A wrong one would make all members refuse writes.
     fn may_advance(&self, marks: TimeMarks) -> bool {
-        // A founder is the only member until the others have joined, and purges nothing in its first margin.
-        let is_founding = marks.highest == Micros(0)
+        // A node that bootstraps is the only member until others join, and purges nothing in its first margin.
+        let is_bootstrapping = marks.highest == Micros(0)
             && self.shared.peers.lock().votes.voters.len() == 1
             && self.mono().since(self.shared.started) < self.settings().bounds.flight;
-        !is_founding && self.shared.has_heard_majority.load(Ordering::Relaxed)
+        !is_bootstrapping && self.shared.has_heard_majority.load(Ordering::Relaxed)
     }
 
     /// Returns [`TimeSource::confirmed`] without using the history.

@@ -232,7 +232,7 @@ fn skew_changes_are_reported_once() {
 }
 
 #[test]
-fn wrong_clock_of_a_founder_or_of_a_node_without_a_majority_raises_no_mark() {
+fn wrong_clock_during_bootstrap_or_without_a_majority_raises_no_mark() {
     for (absent, uptime) in [(0, 0), (2, HOUR as u64)] {
         let (runtime, clocks) = node(HOUR, &[]);
         runtime.mono.store(uptime, Ordering::Relaxed);
