@@ -98,17 +98,6 @@ impl Config {
         found.0
     }
 
-    /// Returns a warning if the purge margin is below its default.
-    pub fn margin_warning(&self) -> Option<String> {
-        let bounds = self.time_bounds();
-        (bounds.margin < TimeBounds::DEFAULT_MARGIN).then(|| {
-            format!(
-"repair.purge_margin_s is only {}: timeouts are shortened to {} s, the clocks must agree within {} s, and a \
-                 longer delay can bring deleted data back; use {} or more outside tests",
-bounds.margin.as_secs(), bounds.timeout.as_secs(), bounds.clock_error.as_secs(), TimeBounds::DEFAULT_MARGIN.as_secs())
-        })
-    }
-
     /// Returns warnings about settings that are valid but possibly unintended.
     pub fn warnings(&self) -> Vec<String> {
         let mut notes = Vec::new();

@@ -45,9 +45,8 @@ pub fn check(file: &Path, text_only: bool) -> ConfigReport {
         }
     };
 
-    report.notes.extend(config.margin_warning());
     report.notes.extend(config.warnings());
-    report.warnings.extend(risks::of_settings(&config).into_iter().map(str::to_owned));
+    report.warnings.extend(risks::of_settings(&config));
 
     if !text_only {
         report.warnings.extend(risks::of_files(file, &config));

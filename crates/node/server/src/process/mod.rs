@@ -90,9 +90,6 @@ fn abort_on_panic() {
 }
 
 async fn run(file: &Path, mut config: Config, until_input_ends: bool, entry: JoinMode) -> anyhow::Result<()> {
-    if let Some(warning) = config.margin_warning() {
-        tracing::warn!("{warning}");
-    }
     for note in config.warnings() {
         tracing::info!("{}: {note}", file.display());
     }

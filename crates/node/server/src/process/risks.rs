@@ -3,11 +3,12 @@
 #![allow(clippy::disallowed_methods)]
 
 use dunlin_node::config::{Config, is_loopback};
+use dunlin_types::cluster_time::TimeBounds;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// Returns warnings about unsafe combinations of settings.
-pub(super) fn of_settings(config: &Config) -> Vec<&'static str> {
+pub(super) fn of_settings(config: &Config) -> Vec<String> {
     let Config { client, admin, .. } = config;
     let has_logins = client.has_superuser();
     let has_token = is_set(&admin.token_file);
@@ -43,7 +44,22 @@ pub(super) fn of_settings(config: &Config) -> Vec<&'static str> {
             "admin.tls is off: the admin token crosses the network in plain text",
         ),
     ];
-    risks.into_iter().filter_map(|(applies, warning)| applies.then_some(warning)).collect()
+    let warnings = risks.into_iter().filter(|(applies, _)| *applies).map(|(_, warning)| warning.to_owned());
+    warnings.chain(low_margin(&config.time_bounds())).collect()
+}
+
+/// Returns a warning if the purge margin is below its default.
+fn low_margin(bounds: &TimeBounds) -> Option<String> {
+    (bounds.margin < TimeBounds::DEFAULT_MARGIN).then(|| {
+        format!(
+            "repair.purge_margin_s is only {}: timeouts are shortened to {} s, the clocks must agree within \
+             {} s, and a longer delay can bring deleted data back; use {} or more outside tests",
+            bounds.margin.as_secs(),
+            bounds.timeout.as_secs(),
+            bounds.clock_error.as_secs(),
+            TimeBounds::DEFAULT_MARGIN.as_secs()
+        )
+    })
 }
 
 /// Returns warnings about the files that `config`, which was read from `file`, refers to. Private keys are checked
@@ -121,6 +137,8 @@ mod tests {
             (vec![logins], Some("admin.token_file is not set")),
             (vec![admin, "admin.allow_open = true"], Some("admin.allow_open")),
             (vec![admin, token], Some("admin.tls is off")),
+            (vec!["repair.purge_margin_s = 2"], Some("repair.purge_margin_s is only 2")),
+            (vec!["repair.purge_margin_s = 240"], None),
         ] {
             let warnings = of_settings(&toml::from_str(&lines.join("\n")).unwrap());
             assert_eq!(warnings.len(), usize::from(expected.is_some()), "{lines:?}: {warnings:?}");
