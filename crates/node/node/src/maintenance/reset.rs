@@ -21,6 +21,8 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// Interval at which a member with hints is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Maximum number of times that a reset waits for the hints of each member.
+const DELIVERY_PASSES_MAX: usize = 20;
 
 /// A node's part in a reset, which it can also coordinate.
 #[derive(Clone)]
@@ -49,13 +51,11 @@ impl ResetMember {
         }
         let number = before.iter().map(|status| status.resets).max().unwrap_or(0).saturating_add(1);
 
-        // Under a lower horizon, an old hint could bring back a purged value. The second pass is for the copy that a
-        // replayed batch leaves on another member.
-        for member in members.iter().chain(&members) {
-            self.wait_for_delivery(&view, *member).await?;
-        }
+        // Under a lower horizon, an old hint could bring back a purged value.
+        self.wait_for_all_deliveries(&view, &members).await?;
 
-        // A member that had no such horizon may adopt one before the first pass has reached its peer.
+        // A member that had no such horizon may adopt one before the first pass has reached its peer. The
+        // repair step fails if one is left even so.
         for _ in 0..2 {
             self.call_all(&view, &members, ResetStep::Lower(number)).await?;
         }
@@ -68,6 +68,22 @@ impl ResetMember {
 
         self.call_all(&view, &members, ResetStep::Finish(number)).await?;
         Ok(members.len())
+    }
+
+    /// Waits until no member has hints or logged batches. A replayed batch can leave a copy on a member that had
+    /// finished, so all are checked again after each pass.
+    async fn wait_for_all_deliveries(&self, view: &View, members: &[HostId]) -> Result<(), String> {
+        for _ in 0..DELIVERY_PASSES_MAX {
+            for member in members {
+                self.wait_for_delivery(view, *member).await?;
+            }
+
+            let statuses = self.call_all(view, members, ResetStep::Check).await?;
+            if statuses.iter().all(|status| status.undelivered == 0) {
+                return Ok(());
+            }
+        }
+        Err("the members keep storing new hints: see `nodetool --all hints`, or stop the clients".to_owned())
     }
 
     /// Waits until a member has no hints or logged batches, for as long as their number falls.
@@ -146,8 +162,7 @@ impl ResetMember {
 
     async fn execute(&self, step: ResetStep) -> Result<ResetStatus, String> {
         let core = self.repairer.core();
-        let time =
-            PurgeTime::read(&core.time).ok_or("no majority confirms the time: check NTP on all nodes")?;
+        let time = self.time()?;
         // Streaming and resynchronisation depend on the present horizons.
         if core.views.peek().layouts.len() != 1 || !core.ranges.is_all_trusted() {
             return Err(
@@ -156,7 +171,6 @@ impl ResetMember {
             );
         }
 
-        let has_future_horizon = || core.ranges.read(RangeStates::highest_horizon) > core.runtime.wall();
         match step {
             ResetStep::Check => {}
             ResetStep::Lower(number) => {
@@ -167,7 +181,7 @@ impl ResetMember {
             }
             ResetStep::Repair => {
                 self.repair().await?;
-                if has_future_horizon() {
+                if self.is_behind_a_horizon()? {
                     return Err("a purge horizon has risen again: check the clocks, and repeat the command"
                         .to_owned());
                 }
@@ -181,10 +195,20 @@ impl ResetMember {
         }
 
         Ok(ResetStatus {
-            is_behind: has_future_horizon() || core.time.behind_by(time.now.micros()).is_some(),
+            is_behind: self.is_behind_a_horizon()? || core.time.behind_by(time.now.micros()).is_some(),
             undelivered: self.hints.count() + self.hints.batches.count(),
             resets: core.time.marks().resets,
         })
+    }
+
+    fn time(&self) -> Result<PurgeTime, &'static str> {
+        PurgeTime::read(&self.repairer.core().time)
+            .ok_or("no majority confirms the time: check NTP on all nodes")
+    }
+
+    fn is_behind_a_horizon(&self) -> Result<bool, &'static str> {
+        let highest = self.repairer.core().ranges.read(RangeStates::highest_horizon);
+        Ok(self.time()?.is_behind(highest))
     }
 
     async fn repair(&self) -> Result<(), String> {
