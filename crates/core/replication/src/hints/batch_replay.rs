@@ -2,8 +2,8 @@
 //! purged data and from being acknowledged under an outdated ring layout.
 
 use super::HintStore;
-use super::delivery::{HintSender, LiveOwners, is_leaving};
 use super::intake::is_too_old;
+use super::sender::{HintSender, LiveOwners, is_leaving};
 use crate::batch::peers::{BatchPeers, has_enough_copies};
 use crate::core::{ReplicationCore, count};
 use crate::message::hints::{Hint, LoggedBatch};

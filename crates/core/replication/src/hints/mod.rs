@@ -17,6 +17,7 @@ mod intake;
 mod pending;
 mod queue;
 pub mod segment;
+mod sender;
 mod stats;
 mod target;
 
