@@ -3,8 +3,9 @@
 use super::in_flight::{InFlightRequest, InFlightRequests};
 use super::input::{NativeInput, NativeInputItem};
 use super::order::AccessedKeys;
+use super::outcome::RequestOutcome;
 use super::reply::{ResponseEnvelope, failure};
-use super::session::{NativeSession, RequestOutcome};
+use super::session::NativeSession;
 use crate::codec::{Codec, ConnectionState, PartialRequest, RECEIVE_BUDGET_EXHAUSTED};
 use crate::driver::ConnectionDriver;
 use crate::output::UNSENT_BUDGET_EXHAUSTED;

@@ -14,6 +14,7 @@ mod in_flight;
 mod input;
 mod job;
 mod order;
+mod outcome;
 mod payload;
 mod plan;
 mod prepared;

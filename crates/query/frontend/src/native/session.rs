@@ -3,6 +3,7 @@
 use super::handshake::{AUTHENTICATOR, credentials, supported};
 use super::job::{JobStatement, JobStatements, PlanningJob, StatementSource, texts_of};
 use super::order::AccessedKeys;
+use super::outcome::{RequestOutcome, in_order};
 use super::plan::{self, NativePlan};
 use super::prepared::{CachedStatement, TABLE_REPLACED};
 use super::reply::{
@@ -79,48 +80,6 @@ pub struct NativeSession {
     pub(super) format: FrameFormat,
     /// The [`EVENTS`] that the client registered for.
     registered: BTreeSet<&'static str>,
-}
-
-/// Result of accepting a request: its response, or the future that will produce it.
-pub enum RequestOutcome {
-    /// The response is ready.
-    Done(ResponseEnvelope),
-    /// Work that may run concurrently with other requests.
-    Running(BoxFuture<'static, ResponseEnvelope>),
-    /// Work on another thread, for which later requests on the connection wait: a read of the schema, or the
-    /// planning of a large statement, whose keys are not known yet.
-    Planning(BoxFuture<'static, RequestOutcome>),
-    /// A statement that reads or writes rows.
-    Data {
-        /// Future that executes the statement.
-        response: BoxFuture<'static, ResponseEnvelope>,
-        /// The statement's keys and access mode.
-        access: AccessedKeys,
-        /// Approximate memory that the statement uses while queued, in bytes.
-        bytes: usize,
-    },
-}
-
-#[cfg(test)]
-impl RequestOutcome {
-    /// Runs any remaining work and returns the response.
-    pub async fn into_response(mut self) -> ResponseEnvelope {
-        loop {
-            match self {
-                RequestOutcome::Done(response) => return response,
-                RequestOutcome::Running(response) | RequestOutcome::Data { response, .. } => {
-                    return response.await;
-                }
-                RequestOutcome::Planning(planned) => self = planned.await,
-            }
-        }
-    }
-}
-
-impl From<NativeResponse> for RequestOutcome {
-    fn from(response: NativeResponse) -> RequestOutcome {
-        RequestOutcome::Done(response.into())
-    }
 }
 
 impl NativeSession {
@@ -595,11 +554,6 @@ impl NativeSession {
             response
         }
     }
-}
-
-/// Makes later requests on the connection wait for a response.
-fn in_order(response: BoxFuture<'static, ResponseEnvelope>) -> RequestOutcome {
-    RequestOutcome::Planning(Box::pin(async move { RequestOutcome::Done(response.await) }))
 }
 
 /// Returns the approximate size in bytes of the parts of an operation that can be larger than its request.

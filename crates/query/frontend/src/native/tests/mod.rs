@@ -17,8 +17,9 @@ mod watch;
 mod wire;
 
 use super::NativeServices;
+use super::outcome::RequestOutcome;
 use super::reply::ResponseEnvelope;
-use super::session::{NativeSession, RequestOutcome};
+use super::session::NativeSession;
 use crate::text::tests::types::example;
 use crate::text::tests::{SUPERUSER_PASSWORD, TestNode, audit, run};
 use bytes::{Buf, Bytes};
