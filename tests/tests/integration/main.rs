@@ -11,6 +11,7 @@ mod data_centers;
 mod differential;
 mod docker;
 mod fuzz;
+mod horizons;
 mod monitoring;
 mod nodetool;
 mod other_cluster;
