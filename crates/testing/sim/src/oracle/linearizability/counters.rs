@@ -84,35 +84,77 @@ impl CounterCheck {
         if uses_local_shards && !self.assumptions.copies.contains(&0) {
             return Ok(());
         }
-        let mut operations: Vec<_> = self.reads.iter().copied().filter(|read| self.is_quorum(read)).collect();
-        let seen = union(operations.iter());
-        for &write in self.increments.iter().chain(&self.deletions) {
-            // Below a quorum, reads may see a write at any time after its acknowledgement.
+
+        // Below a quorum, reads may see a write at any time after its acknowledgement.
+        let writes = self.increments.iter().chain(&self.deletions).map(|&write| {
             let outcome = if self.is_quorum(&write) { write.outcome } else { WriteOutcome::Unknown };
-            if outcome != WriteOutcome::Unknown || amount(&write) & !seen == 0 {
-                operations.push(CounterOperation { outcome, ..write });
-            }
+            CounterOperation { outcome, ..write }
+        });
+        let (pending, writes): (Vec<_>, Vec<_>) =
+            writes.partition(|write| write.outcome == WriteOutcome::Unknown && amount(write) != 0);
+
+        let mut steps: Vec<_> =
+            writes.into_iter().map(|operation| CounterStep { operation, pending: 0 }).collect();
+        for read in self.reads.iter().filter(|read| self.is_quorum(read)) {
+            let included = pending.iter().filter(|increment| amount(read) & amount(increment) != 0);
+            let invoked = included.clone().map(|increment| increment.invoked).fold(read.invoked, Nanos::max);
+            steps.push(CounterStep {
+                operation: CounterOperation { invoked, ..*read },
+                pending: union(included),
+            });
         }
-        linearize(&operations, Rule::WRONG_TOTAL)
+        linearize(&steps, Rule::WRONG_TOTAL)
     }
 }
 
-impl SequentialOperation for CounterOperation {
-    type State = i64;
+/// An operation in the search for a linearization.
+///
+/// An increment that never completes is not a step, because the search would try every subset of them. In any
+/// linearization it can be delayed until the first read that includes it, so that read applies it.
+#[derive(Clone, Debug)]
+struct CounterStep {
+    operation: CounterOperation,
+    /// The increments without a completion that a read includes, as a bit mask.
+    pending: i64,
+}
+
+/// The increments that have taken effect, as bit masks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+struct CounterState {
+    /// Those since the last deletion.
+    total: i64,
+    /// Those that a read has applied. None takes effect again after a deletion.
+    applied_by_reads: i64,
+}
+
+impl SequentialOperation for CounterStep {
+    type State = CounterState;
 
     fn interval(&self) -> (Nanos, Option<Nanos>) {
-        match self.outcome {
-            WriteOutcome::Acknowledged(at) => (self.invoked, Some(at)),
-            WriteOutcome::NotApplied | WriteOutcome::Unknown => (self.invoked, None),
-        }
+        (self.operation.invoked, completion(&self.operation))
     }
 
-    fn apply(&self, total: &i64) -> Option<i64> {
-        match self.action {
-            CounterAction::Increment(_) => total.checked_add(amount(self)),
-            CounterAction::Delete => Some(0),
-            CounterAction::Read(read) | CounterAction::FinalRead(read) => (read == *total).then_some(read),
-        }
+    fn apply(&self, state: &CounterState) -> Option<CounterState> {
+        let total = match self.operation.action {
+            CounterAction::Increment(_) => state.total.checked_add(amount(&self.operation))?,
+            // A deletion without a completion that changes nothing need not take effect at all.
+            CounterAction::Delete if state.total == 0 && completion(&self.operation).is_none() => {
+                return None;
+            }
+            CounterAction::Delete => 0,
+            CounterAction::Read(read) | CounterAction::FinalRead(read) => {
+                let total = state.total | (self.pending & !state.applied_by_reads);
+                (read == total).then_some(total)?
+            }
+        };
+        Some(CounterState { total, applied_by_reads: state.applied_by_reads | self.pending })
+    }
+}
+
+fn completion(operation: &CounterOperation) -> Option<Nanos> {
+    match operation.outcome {
+        WriteOutcome::Acknowledged(at) => Some(at),
+        WriteOutcome::NotApplied | WriteOutcome::Unknown => None,
     }
 }
 
@@ -131,5 +173,5 @@ fn union<'a>(operations: impl Iterator<Item = &'a CounterOperation>) -> i64 {
 }
 
 fn precedes(first: &CounterOperation, second: &CounterOperation) -> bool {
-    first.interval().1.is_some_and(|completed| completed < second.invoked)
+    completion(first).is_some_and(|completed| completed < second.invoked)
 }

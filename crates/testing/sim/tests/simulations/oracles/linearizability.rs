@@ -15,9 +15,13 @@ use dunlin_types::time::{Nanos, SECOND};
 const APPLIED: RegisterResponse = Applied(None);
 
 fn violated(history: &SerialHistory, clocks_apart: Nanos) -> Option<Rule> {
+    violated_with_copies(history, clocks_apart, [3, 3])
+}
+
+fn violated_with_copies(history: &SerialHistory, clocks_apart: Nanos, copies: [usize; 2]) -> Option<Rule> {
     let assumptions = CheckAssumptions {
         mode: TableMode::LastWriteWins,
-        copies: [3, 3],
+        copies,
         disks_lost: 0,
         sloppy: false,
         clocks_apart,
@@ -189,6 +193,20 @@ fn exceeding_the_budget_is_a_violation() {
     operations.extend([total(1, 1), total(1, 2)].repeat(200));
     operations.extend([count(1, Increment(0)), count(1, Increment(1))]);
     assert_eq!(counter(&operations), Some(Rule::SEARCH_BUDGET_EXCEEDED));
+}
+
+#[test]
+fn many_increments_with_unknown_outcomes_stay_within_the_budget() {
+    let unknown =
+        |exponent| CounterOperation { outcome: WriteOutcome::Unknown, ..count(1, Increment(exponent)) };
+    let mut operations: Vec<_> = (0..30).map(unknown).collect();
+    operations.extend([total(2, 0), total(3, (1 << 30) - 1)]);
+    assert_eq!(counter(&operations), None);
+
+    // None of them can take effect a second time. Deletions are linearizable only in a single data centre.
+    operations.extend([count(4, Delete), total(5, 1)]);
+    let history = SerialHistory { registers: Vec::new(), counters: operations };
+    assert_eq!(violated_with_copies(&history, 0, [3, 0]), Some(Rule::WRONG_TOTAL));
 }
 
 #[test]
