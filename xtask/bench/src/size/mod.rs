@@ -23,9 +23,9 @@ const ROWS: f64 = 100e6;
 /// Least size of the SSTables of all nodes together at full size, in bytes.
 const SSTABLE_BYTES: f64 = 15.0 * GIB;
 /// Approximate size of a stored row without its value, in bytes.
-const ROW_OVERHEAD_BYTES: usize = 15;
+const ROW_OVERHEAD_BYTES: usize = 12;
 /// Default size of a value: a little more than [`SSTABLE_BYTES`] needs.
-const VALUE_BYTES: u16 = 40;
+const VALUE_BYTES: u16 = 43;
 /// Default number of requests per second.
 const RATE: u16 = 200;
 /// Smallest fraction. With fewer rows, the load would overwrite most of those that repair is to find.
