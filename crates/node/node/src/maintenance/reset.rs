@@ -19,7 +19,9 @@ use std::time::Duration;
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of the repair of one member.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-/// Interval at which a member with hints is checked.
+/// Longest wait for a majority to confirm the time.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval at which the hints of a member, or an unconfirmed time, are checked again.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum number of times that a reset waits for the hints of each member.
 const DELIVERY_PASSES_MAX: usize = 20;
@@ -162,7 +164,7 @@ impl ResetMember {
 
     async fn execute(&self, step: ResetStep) -> Result<ResetStatus, String> {
         let core = self.repairer.core();
-        let time = self.time()?;
+        let time = self.time().await?;
         // Streaming and resynchronisation depend on the present horizons.
         if core.views.peek().layouts.len() != 1 || !core.ranges.is_all_trusted() {
             return Err(
@@ -181,7 +183,7 @@ impl ResetMember {
             }
             ResetStep::Repair => {
                 self.repair().await?;
-                if self.is_behind_a_horizon()? {
+                if self.is_behind_a_horizon().await? {
                     return Err("a purge horizon has risen again: check the clocks, and repeat the command"
                         .to_owned());
                 }
@@ -195,20 +197,30 @@ impl ResetMember {
         }
 
         Ok(ResetStatus {
-            is_behind: self.is_behind_a_horizon()? || core.time.behind_by(time.now.micros()).is_some(),
+            is_behind: self.is_behind_a_horizon().await? || core.time.behind_by(time.now.micros()).is_some(),
             undelivered: self.hints.count() + self.hints.batches.count(),
             resets: core.time.marks().resets,
         })
     }
 
-    fn time(&self) -> Result<PurgeTime, &'static str> {
-        PurgeTime::read(&self.repairer.core().time)
-            .ok_or("no majority confirms the time: check NTP on all nodes")
+    /// Returns the time once a majority confirms it. Just after a step, the readings of the peers may be outdated.
+    async fn time(&self) -> Result<PurgeTime, &'static str> {
+        let core = self.repairer.core();
+        let started = core.runtime.mono();
+        loop {
+            if let Some(time) = PurgeTime::read(&core.time) {
+                return Ok(time);
+            }
+            if core.runtime.mono().since(started) > CONFIRMATION_TIMEOUT {
+                return Err("no majority confirms the time: check NTP on all nodes");
+            }
+            core.runtime.sleep(POLL_INTERVAL).await;
+        }
     }
 
-    fn is_behind_a_horizon(&self) -> Result<bool, &'static str> {
-        let highest = self.repairer.core().ranges.read(RangeStates::highest_horizon);
-        Ok(self.time()?.is_behind(highest))
+    async fn is_behind_a_horizon(&self) -> Result<bool, &'static str> {
+        let time = self.time().await?;
+        Ok(time.is_behind(self.repairer.core().ranges.read(RangeStates::highest_horizon)))
     }
 
     async fn repair(&self) -> Result<(), String> {
