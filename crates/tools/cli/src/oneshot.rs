@@ -2,7 +2,7 @@
 
 use crate::output::{self, members, object};
 use crate::table_client::{TableClient, TargetArgs};
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use dunlin_client::call::WriteKeyCall;
 use dunlin_client::{ColumnSchema, ColumnType, Context, CqlKey, CqlRow, CqlValue, ScanRow, TableSchema};
@@ -55,6 +55,7 @@ pub async fn get(args: GetArgs) -> anyhow::Result<ExitCode> {
     let context = found.context.as_ref().map(Context::as_str);
 
     match args.format {
+        Format::Text if args.raw && !found.is_absent() => print_raw(&table.schema, &found.values)?,
         Format::Json => {
             let columns = table.schema.value_columns();
             let values: Vec<_> = found.values.iter().map(|row| as_json(columns, values_of(row))).collect();
@@ -79,6 +80,20 @@ pub async fn get(args: GetArgs) -> anyhow::Result<ExitCode> {
     }
 
     Ok(if found.is_absent() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+}
+
+/// Prints the only value of a key without any addition: the bytes of a text or blob, and the text of other types.
+fn print_raw(schema: &TableSchema, siblings: &[CqlRow]) -> anyhow::Result<()> {
+    schema.only_value_column()?;
+    let [row] = siblings else {
+        bail!("the key has {} concurrent values: read them with --format json", siblings.len());
+    };
+    let value = values_of(row).next().flatten().context("the key exists, but its value is null")?;
+    match value.as_bytes() {
+        Some(bytes) => write_or_stop(bytes)?,
+        None => write_or_stop(value.to_string().as_bytes())?,
+    }
+    Ok(())
 }
 
 fn values_of(row: &CqlRow) -> impl Iterator<Item = Option<&CqlValue>> {
@@ -231,6 +246,9 @@ pub struct GetArgs {
     /// The key; for a primary key of several columns, their values separated by colons
     #[arg(allow_hyphen_values = true, value_parser = key_argument)]
     pub key: String,
+    /// Print the value byte for byte, without a line break; fails if the key has concurrent values
+    #[arg(long, conflicts_with = "format")]
+    pub raw: bool,
     /// Output format
     #[arg(long, value_enum, default_value_t = Format::Text)]
     pub format: Format,

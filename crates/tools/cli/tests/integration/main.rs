@@ -7,6 +7,7 @@ mod command;
 mod coordinator;
 mod copy;
 mod cqlsh;
+mod key_value;
 mod local;
 mod prompt;
 mod scripted;
