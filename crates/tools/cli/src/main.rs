@@ -1,7 +1,7 @@
 //! The `dunlin` command: server, local cluster, shell and other client tools.
 //!
 //! Each subcommand has its own module, with its arguments. Exit status: 0 on success, 1 if the operation failed, 2 on a usage
-//! error.
+//! error, 3 if the condition of a `put` did not hold.
 
 // A closed pipe or a full disk must not cause a panic: print with `dunlin_terminal::outln!` instead.
 #![deny(clippy::print_stdout, clippy::print_stderr)]

@@ -4,7 +4,7 @@ use crate::output::{self, members, object};
 use crate::table_client::{TableClient, TargetArgs};
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
-use dunlin_client::call::WriteKeyCall;
+use dunlin_client::call::{ConditionalCall, WriteKeyCall};
 use dunlin_client::{ColumnSchema, ColumnType, Context, CqlKey, CqlRow, CqlValue, ScanRow, TableSchema};
 use dunlin_terminal::{Format, errln, outln, printable, write_or_stop};
 use dunlin_types::limits::VALUE_BYTES_MAX;
@@ -15,6 +15,8 @@ use std::time::Duration;
 
 /// Size in bytes at which `dunlin scan` prints the lines that it has collected.
 const SCAN_BUFFER_BYTES: usize = 8 << 10;
+/// Exit status of a write whose condition did not hold.
+const NOT_APPLIED: u8 = 3;
 
 impl TableClient {
     fn key_as_json(&self, key: &CqlKey) -> Value {
@@ -33,6 +35,27 @@ impl TableClient {
             ])?;
         }
         Ok(ExitCode::SUCCESS)
+    }
+
+    async fn write_if(
+        &self,
+        write: ConditionalCall<'_>,
+        key: &CqlKey,
+        format: Format,
+    ) -> anyhow::Result<ExitCode> {
+        let outcome =
+            write.timeout(self.remaining()).await.map_err(|error| self.explain_error(error, true))?;
+        let was_applied = outcome.was_applied();
+        if format == Format::Json {
+            print_json([
+                ("key", self.key_as_json(key)),
+                ("applied", was_applied.into()),
+                ("context", Value::Null),
+            ])?;
+        } else if !was_applied {
+            errln!("not written: the condition does not hold for {}", printable(&key.to_string()));
+        }
+        Ok(if was_applied { ExitCode::SUCCESS } else { ExitCode::from(NOT_APPLIED) })
     }
 }
 
@@ -140,7 +163,7 @@ pub async fn put(args: PutArgs) -> anyhow::Result<ExitCode> {
 
     let table = TableClient::open(&args.target).await?;
     let key = table.parse_key(&args.key)?;
-    let ty = &table.schema.only_value_column()?.ty;
+    let ColumnSchema { name, ty, .. } = table.schema.only_value_column()?;
     let value = match (bytes, ty) {
         (None, _) => CqlValue::from_text(ty, &args.value)?,
         (Some(bytes), ColumnType::Text | ColumnType::Ascii | ColumnType::Blob) => bytes.into(),
@@ -154,7 +177,13 @@ pub async fn put(args: PutArgs) -> anyhow::Result<ExitCode> {
     if let Some(ttl) = args.ttl {
         write = write.ttl(ttl);
     }
-    table.write(write, &key, args.format).await
+
+    let conditional = match &args.if_value {
+        Some(expected) => write.if_equal(name, CqlValue::from_text(ty, expected)?),
+        None if args.if_absent => write.if_not_exists(),
+        None => return table.write(write, &key, args.format).await,
+    };
+    table.write_if(conditional, &key, args.format).await
 }
 
 /// Reads a value from `source`; fails if it exceeds the maximum value size of any node.
@@ -275,6 +304,12 @@ pub struct PutArgs {
     /// Causal context from an earlier read or write; only the versions it covers are superseded
     #[arg(long)]
     pub context: Option<String>,
+    /// Write only if the key does not exist, and otherwise exit with status 3; linearizable
+    #[arg(long, conflicts_with_all = ["context", "if_value"])]
+    pub if_absent: bool,
+    /// Write only if this is the key's only value, and otherwise exit with status 3; linearizable
+    #[arg(long, value_name = "EXPECTED", allow_hyphen_values = true, conflicts_with = "context")]
+    pub if_value: Option<String>,
     /// Time to live in seconds; 0 disables expiry, overriding the table's default
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
     pub ttl: Option<Duration>,

@@ -27,3 +27,20 @@ fn raw_output_is_the_stored_bytes_of_a_single_value() {
         assert!(status == 1 && out.is_empty() && err.contains(reason), "{status} {out} {err}");
     }
 }
+
+#[test]
+fn conditional_put_reports_whether_it_was_applied() {
+    let node = ServerProcess::plain();
+    for (line, status, stored) in [
+        ("put k a --if-value a", 3, ""),
+        ("put k a --if-absent", 0, "a"),
+        ("put k b --if-absent", 3, "a"),
+        ("put k b --if-value x", 3, "a"),
+        ("put k b --if-value a", 0, "b"),
+        ("put k c --if-value b --if-absent", 2, "b"),
+    ] {
+        assert_eq!(run(&node, line).0, status, "{line}");
+        assert_eq!(run(&node, "get k --raw").1, stored, "{line}");
+    }
+    assert!(run(&node, "put k c --if-absent --format json").1.contains(r#""applied":false"#));
+}
