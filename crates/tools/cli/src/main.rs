@@ -16,6 +16,7 @@ mod local;
 mod oneshot;
 mod output;
 mod progress;
+mod scan;
 mod server;
 mod settings;
 mod shell;
@@ -60,7 +61,7 @@ fn main() -> ExitCode {
         DunlinCommand::Get(args) => run_client(oneshot::get(args)),
         DunlinCommand::Put(args) => run_client(oneshot::put(args)),
         DunlinCommand::Delete(args) => run_client(oneshot::delete(args)),
-        DunlinCommand::Scan(args) => run_client(oneshot::scan(args)),
+        DunlinCommand::Scan(args) => run_client(scan::run(args)),
         DunlinCommand::Watch(args) => run_client(watch::run(args)),
         DunlinCommand::Load(args) => block_on(load::run(args)),
         DunlinCommand::Verify(args) => run_client(verify::run(args)),
@@ -151,7 +152,7 @@ enum DunlinCommand {
     /// Delete one key
     Delete(oneshot::DeleteArgs),
     /// Print every key and value, tab-separated
-    Scan(oneshot::ScanArgs),
+    Scan(scan::ScanArgs),
     /// Print a table's rows, and then its changes as they happen, as JSON lines
     Watch(watch::WatchArgs),
     /// Load a large CSV or JSON lines file into a table, as SSTables; faster than COPY

@@ -1,11 +1,11 @@
-//! `dunlin get|put|delete|scan`: subcommands that perform a single key-value operation.
+//! `dunlin get|put|delete`: subcommands that perform a single key-value operation.
 
 use crate::output::{self, members, object};
 use crate::table_client::{TableClient, TargetArgs};
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use dunlin_client::call::{ConditionalCall, WriteKeyCall};
-use dunlin_client::{ColumnSchema, ColumnType, Context, CqlKey, CqlRow, CqlValue, ScanRow, TableSchema};
+use dunlin_client::{ColumnSchema, ColumnType, Context, CqlKey, CqlRow, CqlValue, TableSchema};
 use dunlin_terminal::{Format, errln, outln, printable, write_or_stop};
 use dunlin_types::limits::VALUE_BYTES_MAX;
 use serde_json::Value;
@@ -13,8 +13,6 @@ use std::io::Read;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Size in bytes at which `dunlin scan` prints the lines that it has collected.
-const SCAN_BUFFER_BYTES: usize = 8 << 10;
 /// Exit status of a write whose condition did not hold.
 const NOT_APPLIED: u8 = 3;
 
@@ -119,7 +117,7 @@ fn print_raw(schema: &TableSchema, siblings: &[CqlRow]) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn values_of(row: &CqlRow) -> impl Iterator<Item = Option<&CqlValue>> {
+pub(crate) fn values_of(row: &CqlRow) -> impl Iterator<Item = Option<&CqlValue>> {
     row.cells().map(|(_, value)| value)
 }
 
@@ -129,7 +127,7 @@ fn as_json<'a>(columns: &'a [ColumnSchema], values: impl Iterator<Item = Option<
     if columns.len() == 1 { members.next().map(|(_, value)| value).into() } else { members.collect() }
 }
 
-fn tsv_line<'a>(values: impl Iterator<Item = Option<&'a CqlValue>>) -> String {
+pub(crate) fn tsv_line<'a>(values: impl Iterator<Item = Option<&'a CqlValue>>) -> String {
     output::tsv(&[values.map(|value| Some(value?.to_string().into())).collect()])
 }
 
@@ -210,52 +208,6 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<ExitCode> {
     table.write(write, &key, args.format).await
 }
 
-/// Prints the rows of a table or partition page by page. `--limit` counts the siblings of a row as one.
-///
-/// # Errors
-///
-/// Fails if the settings are invalid, a page cannot be read, or the output cannot be written.
-pub async fn scan(args: ScanArgs) -> anyhow::Result<ExitCode> {
-    let table = TableClient::open_with_discovery(&args.target).await?;
-    let mut scan = match &args.partition {
-        Some(prefix) => table.client.slice(&args.target.table, table.parse_key(prefix)?),
-        None => table.client.scan(&args.target.table),
-    };
-    if args.reverse {
-        scan = scan.reversed();
-    }
-    if let Some(limit) = args.limit {
-        scan = scan.limit(limit);
-    }
-
-    let mut rows = scan.all_columns();
-    let mut text = String::new();
-    while let Some(row) = rows.next().await {
-        match row {
-            Ok(row) => text += &line(&row, &table.schema, args.format),
-            Err(error) => {
-                // Print the rows that were read before the error.
-                write_or_stop(text.as_bytes())?;
-                return Err(table.explain_error(error, false));
-            }
-        }
-        if text.len() >= SCAN_BUFFER_BYTES {
-            write_or_stop(std::mem::take(&mut text).as_bytes())?;
-        }
-    }
-
-    write_or_stop(text.as_bytes())?;
-    Ok(ExitCode::SUCCESS)
-}
-
-fn line(row: &ScanRow<CqlRow>, schema: &TableSchema, format: Format) -> String {
-    let values = (0..schema.primary_key().len()).map(|index| row.key.get(index)).chain(values_of(&row.value));
-    match format {
-        Format::Text => tsv_line(values),
-        Format::Json => object(members(&schema.columns, values)),
-    }
-}
-
 /// Parses a key. One that looks like an option is probably a mistyped one, unless it follows `--`.
 fn key_argument(key: &str) -> Result<String, &'static str> {
     let is_escaped =
@@ -332,27 +284,6 @@ pub struct DeleteArgs {
     #[arg(long)]
     pub context: Option<String>,
     /// Output format
-    #[arg(long, value_enum, default_value_t = Format::Text)]
-    pub format: Format,
-    #[command(flatten)]
-    pub target: TargetArgs,
-}
-
-#[derive(Args, Debug)]
-#[command(
-    after_help = "Example: dunlin scan --table shop.baskets --limit 100\n--timeout applies to each page."
-)]
-pub struct ScanArgs {
-    /// Read only this partition: its key and any leading clustering values, separated by colons
-    #[arg(long, value_name = "KEY", allow_hyphen_values = true)]
-    pub partition: Option<String>,
-    /// Read the partition in the reverse of its clustering order
-    #[arg(long, requires = "partition")]
-    pub reverse: bool,
-    /// Stop after this many rows, each with all its siblings
-    #[arg(long)]
-    pub limit: Option<u64>,
-    /// Output format; JSON has one object per line
     #[arg(long, value_enum, default_value_t = Format::Text)]
     pub format: Format,
     #[command(flatten)]

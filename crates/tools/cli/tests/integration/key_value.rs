@@ -44,3 +44,32 @@ fn conditional_put_reports_whether_it_was_applied() {
     }
     assert!(run(&node, "put k c --if-absent --format json").1.contains(r#""applied":false"#));
 }
+
+#[test]
+fn scan_lists_by_prefix_and_by_conflict() {
+    let node = ServerProcess::plain();
+    execute(&node, "CREATE TABLE tree (bucket text, key text, value text, PRIMARY KEY (bucket, key))");
+    for key in ["a", "a/1", "a/2", "a0", "b/1"] {
+        assert_eq!(run(&node, &format!("put {key} v")).0, 0);
+        assert_eq!(run(&node, &format!("put x:{key} v --table tree")).0, 0);
+    }
+    execute(&node, "INSERT INTO kv (key, value) VALUES ('a/2', 'w') USING CONTEXT ''");
+
+    for (options, expected, scans_table) in [
+        ("--prefix a/", &["a/1\tv", "a/2\tv", "a/2\tw"][..], true),
+        ("--prefix b --limit 1", &["b/1\tv"], true),
+        ("--conflicts --limit 1", &["a/2\tv", "a/2\tw"], true),
+        ("--table tree --partition x --prefix a/", &["x\ta/1\tv", "x\ta/2\tv"], false),
+        ("--table tree --partition x --prefix a/ --reverse --limit 1", &["x\ta/2\tv"], false),
+    ] {
+        let (status, out, err) = run(&node, &format!("scan {options}"));
+        let mut lines: Vec<_> = out.lines().collect();
+        lines.sort_unstable();
+        assert_eq!(
+            (status, &lines[..], err.contains("whole table")),
+            (0, expected, scans_table),
+            "{options}"
+        );
+    }
+    assert!(run(&node, "scan --partition a --prefix b").2.contains("no column is left"));
+}

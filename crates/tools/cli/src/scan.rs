@@ -1,0 +1,164 @@
+//! `dunlin scan`: lists the rows of a table or partition.
+
+use crate::oneshot::{tsv_line, values_of};
+use crate::output::{members, object};
+use crate::table_client::{TableClient, TargetArgs};
+use anyhow::{Context as _, ensure};
+use clap::Args;
+use dunlin_client::call::ScanCall;
+use dunlin_client::{ColumnType, CqlRow, ScanRow, TableSchema};
+use dunlin_terminal::{Format, errln, write_or_stop};
+use std::ops::Bound;
+use std::process::ExitCode;
+
+/// Size in bytes at which `dunlin scan` prints the lines that it has collected.
+const SCAN_BUFFER_BYTES: usize = 8 << 10;
+
+/// Prints the rows of a table or partition page by page. `--limit` counts the siblings of a row as one.
+///
+/// # Errors
+///
+/// Fails if the settings are invalid, a page cannot be read, or the output cannot be written.
+pub async fn run(args: ScanArgs) -> anyhow::Result<ExitCode> {
+    let table = TableClient::open_with_discovery(&args.target).await?;
+    let mut rows = args.call(&table)?.all_columns();
+    if args.partition.is_none() && args.filters_rows() {
+        errln!("scanning the whole table {}; --partition reads only one partition", args.target.table);
+    }
+
+    let mut text = String::new();
+    let mut left = args.limit.unwrap_or(u64::MAX);
+    let mut next = rows.next().await.transpose();
+    while left > 0
+        && let Ok(Some(first)) = next
+    {
+        // The siblings of a key are adjacent.
+        let mut siblings = vec![first];
+        next = loop {
+            match rows.next().await.transpose() {
+                Ok(Some(row)) if row.key == siblings[0].key => siblings.push(row),
+                other => break other,
+            }
+        };
+
+        if args.selects(&siblings) {
+            text.extend(siblings.iter().map(|row| line(row, &table.schema, args.format)));
+            left -= 1;
+        }
+        if text.len() >= SCAN_BUFFER_BYTES {
+            write_or_stop(std::mem::take(&mut text).as_bytes())?;
+        }
+    }
+
+    // The rows that were read before an error are printed too.
+    write_or_stop(text.as_bytes())?;
+    next.map_err(|error| table.explain_error(error, false))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+impl ScanArgs {
+    /// Returns the read, with the restrictions that the cluster applies.
+    fn call(&self, table: &TableClient) -> anyhow::Result<ScanCall> {
+        let key = self.partition.as_deref().map(|text| table.parse_key(text)).transpose()?;
+        let mut scan = match &key {
+            Some(key) => table.client.slice(&self.target.table, key),
+            None => table.client.scan(&self.target.table),
+        };
+
+        if let Some(prefix) = &self.prefix {
+            let column = table.schema.primary_key().get(key.as_ref().map_or(0, |key| key.len()));
+            let column =
+                column.context("--partition gives the whole key, so no column is left for --prefix")?;
+            let is_text = matches!(column.ty, ColumnType::Text | ColumnType::Ascii);
+            ensure!(is_text, "--prefix needs text, but key column {column} is {}", column.ty);
+            if key.is_some() {
+                scan = scan.range::<String>((Bound::Included(prefix.clone()), prefix_end(prefix)));
+            }
+        }
+        if self.reverse {
+            scan = scan.reversed();
+        }
+        if let Some(limit) = self.limit.filter(|_| !self.filters_rows()) {
+            scan = scan.limit(limit);
+        }
+        Ok(scan)
+    }
+
+    /// Returns the prefix if it is one of the partition key. That is hashed, so no range holds its rows.
+    fn partition_prefix(&self) -> Option<&str> {
+        self.prefix.as_deref().filter(|_| self.partition.is_none())
+    }
+
+    /// Returns whether [`Self::selects`] may omit rows.
+    fn filters_rows(&self) -> bool {
+        self.conflicts || self.partition_prefix().is_some()
+    }
+
+    /// Returns whether the siblings of a key, of which there is at least one, are to be printed.
+    fn selects(&self, siblings: &[ScanRow<CqlRow>]) -> bool {
+        let key = siblings[0].key.first().and_then(|value| value.as_str()).unwrap_or_default();
+        (!self.conflicts || siblings.len() > 1)
+            && self.partition_prefix().is_none_or(|prefix| key.starts_with(prefix))
+    }
+}
+
+/// Returns the upper bound of the texts that start with `prefix`.
+fn prefix_end(prefix: &str) -> Bound<String> {
+    let mut end = prefix.to_owned();
+    while let Some(last) = end.pop() {
+        if let Some(next) = (last..=char::MAX).nth(1) {
+            end.push(next);
+            return Bound::Excluded(end);
+        }
+    }
+    Bound::Unbounded
+}
+
+fn line(row: &ScanRow<CqlRow>, schema: &TableSchema, format: Format) -> String {
+    let values = (0..schema.primary_key().len()).map(|index| row.key.get(index)).chain(values_of(&row.value));
+    match format {
+        Format::Text => tsv_line(values),
+        Format::Json => object(members(&schema.columns, values)),
+    }
+}
+
+#[derive(Args, Debug)]
+#[command(
+    after_help = "Example: dunlin scan --table shop.baskets --limit 100\n--timeout applies to each page."
+)]
+pub struct ScanArgs {
+    /// Read only this partition: its key and any leading clustering values, separated by colons
+    #[arg(long, value_name = "KEY", allow_hyphen_values = true)]
+    pub partition: Option<String>,
+    /// List only keys that start with this text. With --partition it applies to the next key column, and only those
+    /// rows are read; otherwise the whole table is scanned
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    pub prefix: Option<String>,
+    /// List only keys that have concurrent values (siblings)
+    #[arg(long)]
+    pub conflicts: bool,
+    /// Read the partition in the reverse of its clustering order
+    #[arg(long, requires = "partition")]
+    pub reverse: bool,
+    /// Stop after this many rows, each with all its siblings
+    #[arg(long)]
+    pub limit: Option<u64>,
+    /// Output format; JSON has one object per line
+    #[arg(long, value_enum, default_value_t = Format::Text)]
+    pub format: Format,
+    #[command(flatten)]
+    pub target: TargetArgs,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn end_of_a_prefix_is_valid_text() {
+        for (prefix, end) in [("a/", "a0"), ("\u{d7ff}", "\u{e000}"), ("a\u{10ffff}", "b")] {
+            assert_eq!(prefix_end(prefix), Bound::Excluded(end.to_owned()));
+        }
+        assert_eq!(prefix_end(""), Bound::Unbounded);
+    }
+}
