@@ -184,6 +184,7 @@ impl DunlinCommand {
     /// Returns the format (text or JSON) in which this subcommand reports errors.
     fn format(&self) -> Format {
         match self {
+            DunlinCommand::Local(args) => args.format,
             DunlinCommand::Get(args) => args.format,
             DunlinCommand::Put(args) => args.format,
             DunlinCommand::Delete(args) => args.format,

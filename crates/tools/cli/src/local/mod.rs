@@ -5,6 +5,7 @@
 //! outlive this process: each holds one end of a pipe and drains when it closes.
 
 mod plan;
+mod ports;
 mod process;
 
 pub use plan::LocalArgs;
@@ -15,9 +16,11 @@ use comfy_table::{Table, presets};
 use dunlin_admin::client::AdminClient;
 use dunlin_admin::endpoint;
 use dunlin_client::{ClientTls, ClusterPin, NodeAddress};
-use dunlin_terminal::{ProgressReporter, errln, outln};
+use dunlin_terminal::{Format, ProgressReporter, errln, outln};
 use plan::{LocalClusterPlan, NodePlan};
+use ports::PortReservation;
 use process::NodeProcess;
+use serde_json::json;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use tokio::signal::unix::SignalKind;
@@ -34,34 +37,57 @@ const ADMIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// # Errors
 ///
 /// Fails if the directory or ports are unavailable, the cluster does not become ready, or all nodes exit.
-pub async fn run(args: LocalArgs) -> anyhow::Result<ExitCode> {
+pub async fn run(mut args: LocalArgs) -> anyhow::Result<ExitCode> {
     let started = Instant::now();
     let hangup = (!hangups_are_ignored()).then(SignalKind::hangup);
     let mut signals = Signals::new(STOP_SIGNALS.into_iter().chain(hangup))?;
+
+    // Both are kept until the nodes have stopped.
+    let ports = (args.base_port == Some(0)).then(|| PortReservation::new(args.nodes)).transpose()?;
+    if let Some(ports) = &ports {
+        args.base_port = Some(ports.base);
+    }
+    let temporary = args.temporary.then(|| tempfile::TempDir::with_prefix("dunlin-local-")).transpose();
+    let temporary = temporary.context("cannot create a temporary directory: set TMPDIR, or use --dir")?;
+    if let Some(dir) = &temporary {
+        args.dir = dir.path().to_owned();
+    }
+
     let plan = LocalClusterPlan::new(&args)?;
     let _lock = plan.lock()?;
     let mut nodes = Vec::new();
     let result = tokio::select! {
         biased;
         () = signals.next() => Ok(()),
-        result = supervise(&plan, &mut nodes, started) => result,
+        () = stdin_closed(), if args.until_stdin_closes => Ok(()),
+        result = supervise(&args, &plan, &mut nodes, started) => result,
     };
     let alive = nodes.iter().filter(|node| node.pid().is_some()).count();
     if result.is_ok() && alive > 0 {
         errln!("stopping {alive} node{} (press Ctrl-C again to kill)", if alive == 1 { "" } else { "s" });
     }
     let clean = process::stop_all(&mut nodes, signals.next()).await;
+    if let Some(dir) = temporary.filter(|_| result.is_err()) {
+        // The error refers to the logs.
+        errln!("{} is kept, because the cluster failed", dir.keep().display());
+    }
     result?;
     Ok(if clean { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
+/// Completes when standard input ends or cannot be read.
+async fn stdin_closed() {
+    let _ = tokio::io::copy(&mut tokio::io::stdin(), &mut tokio::io::sink()).await;
+}
+
 /// Starts the cluster and monitors it until every node has exited.
 async fn supervise(
+    args: &LocalArgs,
     plan: &LocalClusterPlan,
     nodes: &mut Vec<NodeProcess>,
     started: Instant,
 ) -> anyhow::Result<()> {
-    let mut progress = ProgressReporter::start();
+    let mut progress = ProgressReporter::for_format(args.format);
     progress.show("waiting for the nodes of the previous run to exit", None);
     wait_for_previous_run(plan).await?;
     plan.write_files()?;
@@ -70,7 +96,10 @@ async fn supervise(
     }
     wait_until_ready(plan, nodes, &mut progress).await?;
     drop(progress);
-    print_line(&format!("{}\nready", table(plan, nodes, started.elapsed())));
+    print_line(&match args.format {
+        Format::Text => format!("{}\nready", table(args, plan, nodes, started.elapsed())),
+        Format::Json => addresses(plan, nodes).to_string(),
+    });
 
     let mut alive = nodes.len();
     let mut check = tokio::time::interval(Duration::from_millis(200));
@@ -79,14 +108,18 @@ async fn supervise(
         for (node, process) in plan.nodes.iter().zip(nodes.iter_mut()) {
             if let Some(status) = process.poll_exit() {
                 alive -= 1;
-                print_line(&format!(
+                let message = format!(
                     "{} exited ({status}); the other nodes keep running. Log: {}\nstart it again with: {} \
                      server --config {}",
                     node.name,
                     node.log_file().display(),
                     own_name(),
                     node.config_file().display()
-                ));
+                );
+                match args.format {
+                    Format::Text => print_line(&message),
+                    Format::Json => errln!("{message}"),
+                }
             }
         }
     }
@@ -188,7 +221,22 @@ async fn connect(node: &NodePlan) -> anyhow::Result<AdminClient> {
     AdminClient::connect_with(&address, Some(ADMIN_TIMEOUT), tls, token_file, &ClusterPin::default()).await
 }
 
-fn table(plan: &LocalClusterPlan, nodes: &[NodeProcess], took: Duration) -> String {
+/// Returns the directory of the cluster, and the addresses and process id of each node.
+fn addresses(plan: &LocalClusterPlan, nodes: &[NodeProcess]) -> serde_json::Value {
+    let nodes = plan.nodes.iter().zip(nodes).map(|(node, process)| {
+        json!({
+            "name": node.name,
+            "client": node.client,
+            "cql": node.cql,
+            "internode": node.internode,
+            "admin": node.admin,
+            "pid": process.pid(),
+        })
+    });
+    json!({"dir": plan.dir.to_string_lossy(), "nodes": nodes.collect::<Vec<_>>()})
+}
+
+fn table(args: &LocalArgs, plan: &LocalClusterPlan, nodes: &[NodeProcess], took: Duration) -> String {
     let mut table = Table::new();
     table.load_style(presets::NOTHING).set_header([
         "node",
@@ -214,9 +262,10 @@ fn table(plan: &LocalClusterPlan, nodes: &[NodeProcess], took: Duration) -> Stri
     let lines: Vec<String> = table.to_string().lines().map(|line| line.trim_end().to_owned()).collect();
     let own = own_name();
     let first = &plan.nodes[0];
+    let on_exit = if args.temporary { "deletes" } else { "the data is kept in" };
     format!(
         "{}\nshell:  {own} shell {}   (or cqlsh {} {})\nstatus: {own} nodetool --host {} status\nstarted \
-         in {:.1} s; Ctrl-C stops all nodes, and the data is kept in {}",
+         in {:.1} s; Ctrl-C stops all nodes, and {on_exit} {}",
         lines.join("\n"),
         first.client,
         first.cql.ip(),

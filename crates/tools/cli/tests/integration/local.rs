@@ -2,7 +2,7 @@
 
 // These tests use real processes, sockets and files.
 
-use crate::scripted::{DUNLIN, check, dunlin, without_environment};
+use crate::scripted::{DUNLIN, check, command, dunlin, without_environment};
 use dunlin_testkit::reserve_ports;
 use std::fs::File;
 use std::io::{BufRead, BufReader};
@@ -80,5 +80,29 @@ fn no_node_outlives_its_launcher() {
         }
         // Closing the file is not enough: a child that the other test has just forked shares the lock.
         lock.unlock().unwrap();
+    }
+}
+
+#[test]
+fn temporary_clusters_get_their_own_ports_and_end_with_their_input() {
+    let line = "local --nodes 1 --temporary --base-port 0 --until-stdin-closes --format json";
+    let arguments: Vec<_> = line.split(' ').collect();
+    let start = || command(&arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut launchers = [start(), start()];
+
+    let directories = launchers.each_mut().map(|launcher| {
+        let line = BufReader::new(launcher.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+        let cluster: serde_json::Value = serde_json::from_str(&line).unwrap();
+        let host = cluster["nodes"][0]["client"].as_str().unwrap();
+        // The second write would not be applied if both reached the same cluster.
+        check(&["put", "k", "v", "--if-absent", "--host", host], 0, "", "");
+        std::path::PathBuf::from(cluster["dir"].as_str().unwrap())
+    });
+
+    for (mut launcher, directory) in launchers.into_iter().zip(directories) {
+        assert!(directory.exists());
+        drop(launcher.stdin.take());
+        assert!(launcher.wait().unwrap().success());
+        assert!(!directory.exists());
     }
 }
