@@ -21,7 +21,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// Longest wait for a majority to confirm the time.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
-/// Interval at which the hints of a member, or an unconfirmed time, are checked again.
+/// Interval at which a member with hints is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum number of times that a reset waits for the hints of each member.
 const DELIVERY_PASSES_MAX: usize = 20;
@@ -206,16 +206,8 @@ impl ResetMember {
     /// Returns the time once a majority confirms it. Just after a step, the readings of the peers may be outdated.
     async fn time(&self) -> Result<PurgeTime, &'static str> {
         let core = self.repairer.core();
-        let started = core.runtime.mono();
-        loop {
-            if let Some(time) = PurgeTime::read(&core.time) {
-                return Ok(time);
-            }
-            if core.runtime.mono().since(started) > CONFIRMATION_TIMEOUT {
-                return Err("no majority confirms the time: check NTP on all nodes");
-            }
-            core.runtime.sleep(POLL_INTERVAL).await;
-        }
+        core.time.wait_confirmed(&*core.runtime, CONFIRMATION_TIMEOUT).await;
+        PurgeTime::read(&core.time).ok_or("no majority confirms the time: check NTP on all nodes")
     }
 
     async fn is_behind_a_horizon(&self) -> Result<bool, &'static str> {
