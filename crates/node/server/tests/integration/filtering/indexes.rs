@@ -133,8 +133,10 @@ fn replica_scans_for_an_unknown_index_and_expires_rows_by_the_coordinators_clock
             let (batch, coverage) = coordinator.scan_index(&request).await.unwrap();
             assert_eq!((batch.entries.len(), batch.more, coverage.is_built), (rows, false, id == index.id));
         }
+        // At a lower level, the other replicas answer if the one without the index is slow.
         let warns = async || {
-            let reply = cluster.nodes[0].session().execute("SELECT c FROM t WHERE a = 7").await;
+            let reply =
+                cluster.nodes[0].session().execute("SELECT c FROM t WHERE a = 7 USING CONSISTENCY ALL").await;
             format!("{reply:?}").contains("index t_a_idx is still being built")
         };
         assert!(!warns().await);
