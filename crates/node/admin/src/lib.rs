@@ -13,6 +13,7 @@
 mod changes;
 #[cfg(feature = "client")]
 pub mod client;
+mod clocks;
 pub mod endpoint;
 #[cfg(feature = "http")]
 pub mod http;
@@ -27,6 +28,7 @@ mod task;
 mod traffic;
 
 pub use changes::*;
+pub use clocks::*;
 pub use node::*;
 pub use placement::*;
 pub use requests::*;
@@ -74,8 +76,8 @@ mod tests {
         check::<PlanKeyspace>("bytes data_centers keyspace ranges ranges_without_copy replication");
         check::<InfoResponse>(
             "client_connections client_reads client_writes cluster_id cluster_name commit_log_bytes commit_log_syncs \
-             data_center data_dir generation hints host_id incarnation layout_version load_bytes memtable_bytes name rack ready \
-             records_repaired requires_logins state store_failure tables_incomplete uptime_s version vnodes writes_waiting",
+             data_center data_dir generation hints host_id incarnation layout_version load_bytes memtable_bytes name rack \
+             read_repairs ready records_repaired requires_logins state store_failure tables_incomplete uptime_s version vnodes writes_waiting",
         );
         check::<RingResponse>("nodes version vnodes");
         check::<RingVnode>("first_token last_token owner replicas vnode");
@@ -85,9 +87,12 @@ mod tests {
             "first_token is_slice is_truncated key last_token layout_version node replicas table token vnode vnodes",
         );
         check::<KeyReplica>(
-            "address bytes data_center down_to error expired hints host_id is_behind name rack repaired_s_ago serves_reads tombstones up \
+            "address bytes clocks data_center down_to error expired hints host_id is_behind name rack repaired_s_ago serves_reads tombstones up \
              values why written",
         );
+        check::<RowClock>("key siblings vector");
+        check::<SiblingDot>("actor counter state");
+        check::<ClockEntry>("actor first last");
         check::<TopPartitions>("over_s reads writes");
         check::<PaxosStatsResponse>("contended counts over_s stalled unfinished");
         check::<StalledPartition>("age_s key table");

@@ -78,6 +78,8 @@ pub struct InfoResponse {
     pub client_writes: u64,
     /// Number of pending hints stored on the node.
     pub hints: u64,
+    /// Number of reads that this node coordinated and whose replicas differed.
+    pub read_repairs: u64,
     /// Number of records sent or received by repairs that this node ran.
     pub records_repaired: u64,
     /// Number of commit log fsyncs.

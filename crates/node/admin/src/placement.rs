@@ -1,5 +1,6 @@
 //! Data placement: the ring, the replicas of a key and what they store, and the SSTables that contain it.
 
+use crate::clocks::RowClock;
 use crate::status::NodeStatusEntry;
 use serde::{Deserialize, Serialize};
 
@@ -129,6 +130,8 @@ pub struct KeyReplica {
     pub tombstones: usize,
     /// Number of expired values the replica stores for the key.
     pub expired: usize,
+    /// Vector clock of each stored row; empty in a `last_write_wins` table.
+    pub clocks: Vec<RowClock>,
     /// Size of the replica's record, in bytes.
     pub bytes: usize,
     /// Time of the newest write in the replica's record.

@@ -43,7 +43,7 @@ pub mod update_queue;
 pub(crate) mod version;
 pub mod write_call;
 
-pub use version::{is_load, loaded_record, replaced_loads, supersede_loads};
+pub use version::{is_load, is_paxos, loaded_record, replaced_loads, supersede_loads};
 
 // `idempotency_cache` imports these names from here, so that `tests/interleavings.rs` can substitute model-
 // checked versions.

@@ -57,7 +57,7 @@ pub fn partition_text(table: &TableDef, partition: &[u8]) -> Option<String> {
 }
 
 /// Formats the values in a storage key as CQL literals. Returns `None` if it is malformed.
-pub(crate) fn storage_key_literals(table: &TableDef, key: &Key) -> Option<String> {
+pub fn storage_key_literals(table: &TableDef, key: &Key) -> Option<String> {
     let key = key.bytes();
     let mut values = partition_values(table, &key.slice_ref(table.partition_of(key))).ok()?;
     if let Some((_, suffix @ [ROW, ..])) = split(key).filter(|_| table.is_clustered()) {

@@ -309,7 +309,7 @@ fn explain_reports_each_replica_of_a_key() {
         };
         let (hub, nodes) = cluster_of(3, unrepaired).await;
         let key = [("keyspace", "dunlin"), ("table", "kv"), ("key", "k")];
-        ok(&nodes[0], "INSERT INTO dunlin.kv (key, value) VALUES ('k', 'v')").await;
+        ok(&nodes[0], "INSERT INTO dunlin.kv (key, value) VALUES ('k', 'v') USING CONSISTENCY ALL").await;
         hub.cut(address(3), true);
         until("n3 is down", || !nodes[0].view().is_alive(nodes[2].host())).await;
         ok(&nodes[0], "INSERT INTO dunlin.kv (key, value) VALUES ('k', 'w')").await;
@@ -333,7 +333,16 @@ fn explain_reports_each_replica_of_a_key() {
             let behind: Vec<&str> =
                 there.replicas.iter().filter(|r| r.is_behind).map(|r| r.name.as_str()).collect();
             assert_eq!(behind, ["n3"], "{there:?}");
+            for replica in &there.replicas {
+                let expected = if replica.is_behind { "{n1:1}" } else { "{n1:2}" };
+                assert_eq!(replica.clocks[0].version_vector(), expected, "{there:?}");
+            }
         }
+
+        ok(&nodes[0], "UPDATE dunlin.kv USING CONSISTENCY ALL SET value = 'x' WHERE key = 'k' IF EXISTS")
+            .await;
+        let decided: ExplainResponse = query(&nodes[0], "explain", &key).await;
+        assert!(decided.replicas.iter().any(|r| r.clocks[0].dots().starts_with("paxos:")), "{decided:?}");
         join_all(nodes.iter().map(|node| node.stop())).await;
     });
 }
@@ -354,6 +363,7 @@ fn composite_and_clustered_keys_are_parsed_and_shown() {
         let row: ExplainResponse = query(&nodes[0], "explain", &named(r"x\:y:-1:599")).await;
         assert_eq!((row.key.as_str(), row.is_truncated), ("('x:y', -1, 599)", false));
         assert!(row.replicas.iter().all(|replica| replica.values == 1), "{row:?}");
+        assert_eq!(row.replicas[0].clocks[0].key, row.key);
         let all: ExplainResponse = query(&nodes[0], "explain", &named(r"x\:y:-1")).await;
         assert!(all.is_truncated && all.replicas.iter().all(|r| r.values > 1 && !r.is_behind), "{all:?}");
         assert_eq!(show::<EndpointsResponse>(&nodes[0], "getendpoints", &named(r"x\:y:-1")).token, row.token);

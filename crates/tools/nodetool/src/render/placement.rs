@@ -11,6 +11,8 @@ use dunlin_types::display::format_count;
 use std::fmt::Write as _;
 
 const COLUMNS: [&str; 9] = ["replica", "rack", "up", "why", "holds", "size", "written", "hints", "repaired"];
+/// Maximum number of rows of one replica whose vector clocks are shown as text.
+const CLOCKS_MAX: usize = 10;
 
 /// Renders the complete `explain` report.
 pub fn explain(key: &ExplainResponse) -> String {
@@ -19,7 +21,8 @@ pub fn explain(key: &ExplainResponse) -> String {
         if key.is_truncated { ", first rows only; add clustering values to see others" } else { "" };
     format!(
         "{} {}{truncated}\ntoken {} in vnode {} of {} (tokens {} to {}), layout {}\n\n{table}\n\
-         hints: pending on {node}, for any key; repaired: when the range last matched between the replica and {node}\n",
+         hints: pending on {node}, for any key; repaired: when the range last matched between the replica and {node}\n\
+         {clocks}",
         key.table,
         key.key,
         key.token,
@@ -29,6 +32,34 @@ pub fn explain(key: &ExplainResponse) -> String {
         key.last_token,
         key.layout_version,
         node = key.node,
+        clocks = clocks(key),
+    )
+}
+
+/// Renders the dots and the version vector of each replica's rows; nothing if no replica has any.
+fn clocks(key: &ExplainResponse) -> String {
+    let mut rows = Vec::new();
+    for replica in &key.replicas {
+        for clock in replica.clocks.iter().take(CLOCKS_MAX) {
+            let cells = [&replica.name, &clock.key, &clock.dots(), &clock.version_vector()];
+            rows.push(cells.map(|cell| printable(cell)));
+        }
+    }
+    if rows.is_empty() {
+        return String::new();
+    }
+
+    let mut table = if key.is_slice {
+        grid(["replica", "row", "dots", "version vector"], rows)
+    } else {
+        let rows = rows.into_iter().map(|[replica, _, dots, vector]| [replica, dots, vector]);
+        grid(["replica", "dots", "version vector"], rows)
+    };
+    if key.replicas.iter().any(|replica| replica.clocks.len() > CLOCKS_MAX) {
+        let _ = writeln!(table, "(the first {CLOCKS_MAX} rows; add clustering values to see others)");
+    }
+    format!(
+        "\n{table}\ndots: the write that created each sibling, as node:counter; version vector: the writes seen\n"
     )
 }
 
@@ -223,7 +254,7 @@ fn keyspace_line(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dunlin_admin::RingVnode;
+    use dunlin_admin::{ClockEntry, RingVnode, RowClock, SiblingDot};
 
     #[test]
     fn a_replica_is_one_row() {
@@ -255,6 +286,28 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part:?} in {text}");
         }
+    }
+
+    #[test]
+    fn clocks_of_a_slice_name_their_rows_and_are_limited() {
+        let clock = RowClock {
+            key: "(1, 2)".into(),
+            siblings: vec![SiblingDot { actor: "n2".into(), counter: 3, state: "value".into() }],
+            vector: vec![ClockEntry { actor: "n2".into(), first: 1, last: Some(4) }],
+        };
+        let text = |rows| {
+            let replica =
+                KeyReplica { name: "n1".into(), clocks: vec![clock.clone(); rows], ..KeyReplica::default() };
+            explain(&ExplainResponse {
+                replicas: vec![replica],
+                is_slice: rows > 1,
+                ..ExplainResponse::default()
+            })
+        };
+        assert!(!text(0).contains("dots"));
+        assert!(text(1).contains("replica  dots  version vector\nn1       n2:3  {n2:4}\n"));
+        assert_eq!(text(11).matches("n1       (1, 2)  n2:3  {n2:4}\n").count(), CLOCKS_MAX);
+        assert!(text(11).contains("the first 10 rows"));
     }
 
     #[test]

@@ -92,7 +92,7 @@ pub fn sample_response(endpoint: &str, name: &str) -> Value {
         "tablehistograms" => json!({ "table": name }),
         "explain" => {
             json!({ "table": name, "key": name, "token": name, "node": name, "replicas": [{ "name": name, "rack": name, "why": name,
-            "written": name }, { "error": name }] })
+            "written": name, "clocks": [{ "siblings": [{ "actor": name }], "vector": [{ "actor": name }] }] }, { "error": name }] })
         }
         "getendpoints" => json!({ "endpoints": [{ "name": name, "address": name, name: name }] }),
         "getsstables" => json!({ "sstables": [name] }),

@@ -21,6 +21,8 @@ use std::sync::atomic::Ordering;
 /// actor's next write is sent together with the key's other siblings, which folds them into one version
 /// vector entry.
 const DETACHED_INTERVALS_MAX: usize = 32;
+/// First half of the host ids under which proposers write. It is stored, and must not change.
+const PAXOS_HOST: [u8; 8] = *b"paxos...";
 
 /// The party that assigns the dot of a write to a `siblings` table.
 ///
@@ -350,7 +352,12 @@ fn write_time(priors: &[PriorRow<'_>], author: Author<'_>, now: Hlc) -> Hlc {
 fn paxos_actor(scope: &PaxosScope) -> Actor {
     // Determines stored actor ids, and must not change.
     let id = xxhash_rust::xxh3::xxh3_64(scope.name().as_bytes());
-    Actor { host: HostId::from_words(u64::from_be_bytes(*b"paxos..."), id), generation: Generation(1) }
+    Actor { host: HostId::from_words(u64::from_be_bytes(PAXOS_HOST), id), generation: Generation(1) }
+}
+
+/// Returns whether an actor is that of conditional writes, in any scope and table.
+pub fn is_paxos(actor: Actor) -> bool {
+    actor.host.0.starts_with(&PAXOS_HOST)
 }
 
 /// Shortens the version vector of `set` by marking earlier incarnations (process runs) of the actor's host as

@@ -8,6 +8,7 @@ mod limits;
 mod load;
 mod timestamp;
 
+pub use dot::is_paxos;
 pub(crate) use dot::{Author, LocalRangeState, PriorRow};
 pub use load::{is_load, loaded_record, replaced_loads, supersede_loads};
 

@@ -2,6 +2,7 @@
 //! Read-only.
 
 use super::status::named_key;
+use super::vector_clocks::ClockDescriber;
 use super::work::age_s;
 use crate::admin::AdminError;
 use dunlin_admin::{ExplainResponse, KeyParams, KeyReplica, PeerReachability};
@@ -12,7 +13,9 @@ use dunlin_query::routing::replicas_with_reasons;
 use dunlin_replication::view::View;
 use dunlin_ring::Member;
 use dunlin_types::record::Bundle;
-use dunlin_types::{HostId, KeyAddress, Micros, Record, RecordValue, TableDef, TableId, TokenRange};
+use dunlin_types::{
+    Actor, Generation, HostId, KeyAddress, Micros, Record, RecordValue, TableDef, TableId, TokenRange,
+};
 use std::time::Duration;
 
 /// Timeout for reading the replicas; shorter than the timeout of `nodetool`.
@@ -58,6 +61,7 @@ pub(super) async fn explain(node: &Node, params: &KeyParams) -> Result<ExplainRe
         record => record,
     };
 
+    let clocks = ClockDescriber::new(&def, latest_starts(node), node.runtime.wall());
     let reports = super::reachability::failure_detector(node).nodes;
     for (replica, copy) in replicas.iter_mut().zip(copies) {
         let is_down = |link: &PeerReachability| link.host_id == replica.host_id && link.through == "down";
@@ -70,6 +74,7 @@ pub(super) async fn explain(node: &Node, params: &KeyParams) -> Result<ExplainRe
                 replica.is_behind = copy != merged;
                 if let Some(copy) = &copy {
                     describe(replica, copy, node.runtime.wall());
+                    replica.clocks = clocks.rows(at.key.as_bytes(), copy);
                 }
             }
             Err(error) => replica.error = Some(error),
@@ -90,6 +95,13 @@ pub(super) async fn explain(node: &Node, params: &KeyParams) -> Result<ExplainRe
         node: view.name_of(view.me),
         replicas,
     })
+}
+
+/// Returns the name and the latest start of each node. One that has left is omitted, because its replacement may have
+/// the same name.
+fn latest_starts(node: &Node) -> impl Iterator<Item = (String, Actor)> {
+    let present = node.membership.status().nodes().into_iter().filter(|n| n.state != "left");
+    present.map(|n| (n.name, Actor { host: n.host, generation: Generation(n.generation) }))
 }
 
 /// Describes one replica of a key for `nodetool explain`, using only what this node knows without contacting

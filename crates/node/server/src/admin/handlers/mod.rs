@@ -23,6 +23,7 @@ mod tasks;
 mod tombstones;
 mod topology;
 mod traffic;
+mod vector_clocks;
 mod warnings;
 mod work;
 

@@ -132,6 +132,7 @@ pub(super) fn info(node: &Node) -> InfoResponse {
         client_writes: node.total(|worker| &worker.coordinator.core().stats.writes)
             + node.total(|worker| &worker.coordinator.core().stats.forwarded_writes),
         hints: node.hints.count(),
+        read_repairs: node.total(|worker| &worker.coordinator.core().stats.read_repairs),
         records_repaired: [&node.repairer.stats.records_sent, &node.repairer.stats.records_received]
             .iter()
             .map(|count| count.load(std::sync::atomic::Ordering::Relaxed))
