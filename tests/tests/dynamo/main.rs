@@ -45,12 +45,9 @@ fn show_replicas_agrees_with_explain() {
         let explained = rows(&format!("EXPLAIN SELECT * FROM two.t WHERE k = {key}"));
         let expected: Vec<&String> =
             explained.iter().filter(|row| row[0] == "replica").map(|row| &row[1]).collect();
-        let token: i128 = explained[0][1].parse().expect("a token");
-        // Cassandra's form of the same token is accepted if it is negative.
-        for token in std::iter::once(token).chain(Some(token - (1 << 63)).filter(|signed| *signed < 0)) {
-            let shown = rows(&format!("SHOW REPLICAS {token} two"));
-            assert_eq!(shown.iter().map(|row| &row[0]).collect::<Vec<_>>(), expected, "{token}");
-        }
+        let token = &explained[0][1];
+        let shown = rows(&format!("SHOW REPLICAS {token} two"));
+        assert_eq!(shown.iter().map(|row| &row[0]).collect::<Vec<_>>(), expected, "{token}");
     }
 }
 

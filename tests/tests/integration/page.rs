@@ -144,6 +144,7 @@ fn page_tracks_the_cluster_on_any_screen_size() {
     });
     assert!(page.shows("tables", "dunlin.kv") && page.shows("tables", "dunlin.users"));
     assert!(page.count("#ring .share") == 3 && page.shows("layout", "256 vnodes"));
+    assert!(page.shows("nodes", "owns (effective)") && page.shows("nodes", "100.0 %"));
     assert!(page.fits((1280, 800), "light") > 200);
     cluster.nodetool_json(1, &["repair"]);
     wait_until("the repair is shown", || page.shows("work-done", "records differed"));

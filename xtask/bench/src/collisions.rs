@@ -61,7 +61,7 @@ impl CollisionsBench {
             })?;
         }
         let token = cluster.execute(&format!("SELECT TOKEN(k) FROM t WHERE k = {}", key(0)))?;
-        ensure!(token.contains(&((1u64 << 63) + 42).to_string()), "a key has an unexpected token: {token}");
+        ensure!(token.split_whitespace().any(|word| word == "42"), "a key has an unexpected token: {token}");
 
         let select = |statement: u64| {
             // A prime stride visits keys all over the table.

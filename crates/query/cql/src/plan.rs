@@ -128,13 +128,9 @@ impl Planner<'_> {
             DescribeStatement::Cluster => Describe::Cluster,
             DescribeStatement::Replicas { token, keyspace: name } => {
                 let name = self.keyspace(name.as_ref().unwrap_or(keyspace))?.name.clone();
-                // Cassandra's tokens are signed. The text protocol's are not, but a negative one is unambiguous.
-                let offset = if *protocol == ClientProtocol::Native || token < 0 { 1 << 63 } else { 0 };
-                let position = u64::try_from(token.saturating_add(offset));
-                Describe::Replicas(
-                    name,
-                    Token(position.map_err(|_| invalid(format!("token {token} is out of range")))?),
-                )
+                let token = i64::try_from(token)
+                    .map_err(|_| invalid(format!("token {token} is out of range (-2^63 to 2^63 - 1)")))?;
+                Describe::Replicas(name, Token(token.abs_diff(i64::MIN)))
             }
             DescribeStatement::Schema => Describe::Schema,
             DescribeStatement::Keyspace { name, only } => {

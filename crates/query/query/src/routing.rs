@@ -68,11 +68,15 @@ pub(crate) fn explain(
     let (vnode, vnodes) = (layout.vnode_of(token), layout.vnodes.get());
     let range = layout.range_of(vnode);
     let how = match layout.partitioner {
-        Partitioner::Murmur3 => "Murmur3 of the key: Cassandra's token plus 2^63",
+        Partitioner::Murmur3 => "Murmur3 of the key, as in Cassandra",
         Partitioner::SipHash => "SipHash-2-4 of the key under the cluster's partitioner key",
     };
-    row("token", token.0.to_string(), how.to_owned());
-    row("vnode", vnode.to_string(), format!("of {vnodes}; tokens {} to {}", range.first.0, range.last.0));
+    row("token", token.signed().to_string(), how.to_owned());
+    row(
+        "vnode",
+        vnode.to_string(),
+        format!("of {vnodes}; tokens {} to {}", range.first.signed(), range.last.signed()),
+    );
     row("coordinator", view.name_of(view.me), "the node that received this statement".to_owned());
 
     for placed in &found.keyspace.placements {

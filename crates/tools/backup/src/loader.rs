@@ -141,8 +141,8 @@ impl RestoreRun<'_> {
             errln!(
                 "{path} is corrupt: rows or tombstones of {} with tokens {} to {} may be missing",
                 table.name,
-                range.first.0,
-                range.last.0
+                range.first.signed(),
+                range.last.signed()
             );
         }
         Ok(())

@@ -67,7 +67,7 @@ pub use dunlin_cql::value::TypeError;
 pub use dunlin_cql::value::duration::CqlDuration;
 pub use dunlin_types::Durability;
 pub use dunlin_types::schema::{ColumnKind, ColumnType, SortOrder};
-pub use dunlin_types::{ConflictMode, Consistency, ErrorCode, SerialConsistency, Token};
+pub use dunlin_types::{ConflictMode, Consistency, ErrorCode, SerialConsistency};
 pub use error::ClientError;
 pub use failover::FailoverConnection;
 pub use lease::{Lease, LeaseBuilder, LeaseError};

@@ -153,9 +153,8 @@ pub(super) fn verify_all(rows: &ExpectedRows, hosts: &[String], level: &str, sin
         Ok(())
     };
     in_parallel(1 << SCAN_PARTS_LOG2, |part| {
-        // The text protocol has unsigned tokens.
-        let first = (part as u64) << (u64::BITS - SCAN_PARTS_LOG2);
-        let last = first + (u64::MAX >> SCAN_PARTS_LOG2);
+        let first = i64::MIN.wrapping_add_unsigned((part as u64) << (u64::BITS - SCAN_PARTS_LOG2));
+        let last = first.wrapping_add_unsigned(u64::MAX >> SCAN_PARTS_LOG2);
         let select = format!(
             "SELECT k, v FROM {}.t WHERE token(k) >= {first} AND token(k) <= {last} USING CONSISTENCY {level}",
             rows.keyspace

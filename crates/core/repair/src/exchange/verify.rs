@@ -137,7 +137,7 @@ impl Repairer {
             self.stats.leaves_wrong.fetch_add(leaves, Ordering::Relaxed);
             tracing::error!(
                 table = self.core.views.peek().name_of_table(plan.table),
-                first_token = plan.range.first.0,
+                first_token = plan.range.first.signed(),
                 leaves,
                 "Merkle tree leaves did not match their data and were replaced; the range keeps its tombstones \
                  until it has been repaired again. Check this node's memory and disk"

@@ -6,8 +6,8 @@ use crate::hub::{Hub, run, run_in_real_time};
 use crate::support::{address, config, is_converged, ok, params, post, start, until};
 use dunlin_admin::params::Params;
 use dunlin_admin::{
-    EndpointsResponse, ExplainResponse, PlanResponse, ProxyHistograms, StagedResponse, StatusResponse,
-    TableHistograms, TopPartitions,
+    EndpointsResponse, ExplainResponse, PlanResponse, ProxyHistograms, RingResponse, StagedResponse,
+    StatusResponse, TableHistograms, TopPartitions,
 };
 use dunlin_node::Node;
 use dunlin_node::config::Config;
@@ -368,6 +368,31 @@ fn composite_and_clustered_keys_are_parsed_and_shown() {
         assert!(all.is_truncated && all.replicas.iter().all(|r| r.values > 1 && !r.is_behind), "{all:?}");
         assert_eq!(show::<EndpointsResponse>(&nodes[0], "getendpoints", &named(r"x\:y:-1")).token, row.token);
         join_all(nodes.iter().map(|node| node.stop())).await;
+    });
+}
+
+#[test]
+fn statements_and_admin_api_show_the_same_tokens() {
+    run(async {
+        let (_, nodes) = cluster_of(1, |i| config(i, 1)).await;
+        let node = &nodes[0];
+        ok(node, "CREATE TABLE t (k int PRIMARY KEY)").await;
+        ok(node, "INSERT INTO t (k) VALUES (1)").await;
+
+        let token = "-4069959284402364209";
+        assert!(ok(node, &format!("SELECT token(k) FROM t WHERE token(k) = {token}")).await.contains(token));
+        let key = [("keyspace", "dunlin"), ("table", "t"), ("key", "1")];
+        let explained: ExplainResponse = query(node, "explain", &key).await;
+        assert_eq!(explained.token, token);
+        assert_eq!(show::<EndpointsResponse>(node, "getendpoints", &key).token, token);
+
+        let ExplainResponse { first_token, last_token, vnode, .. } = explained;
+        let vnode = &show::<RingResponse>(node, "ring", &[]).vnodes[vnode as usize];
+        assert_eq!((&vnode.first_token, &vnode.last_token), (&first_token, &last_token));
+        let route = ok(node, "EXPLAIN SELECT * FROM t WHERE k = 1").await;
+        assert!(route.contains(&format!("tokens {first_token} to {last_token}")), "{route}");
+        assert!(ok(node, "SELECT tokens FROM system.local").await.contains(&last_token));
+        node.stop().await;
     });
 }
 

@@ -84,7 +84,7 @@ fn keys_with_the_same_token_stay_distinct_across_restart_join_and_paging() {
         ok(&first, "CREATE TABLE numbers (k bigint PRIMARY KEY, v text)").await;
         let route = ok(&first, "EXPLAIN SELECT * FROM numbers WHERE k = -1").await;
         assert!(
-            route.contains(&((1u64 << 63) + 7071048584287372947).to_string()),
+            route.contains("\t7071048584287372947\t"),
             "should show the token that a driver computes: {route}"
         );
         ok(&first, "CREATE TABLE t (k blob PRIMARY KEY, v blob)").await;
@@ -103,7 +103,7 @@ fn keys_with_the_same_token_stay_distinct_across_restart_join_and_paging() {
             let reply =
                 session.execute(&format!("SELECT k, v, TOKEN(k) FROM t USING CONSISTENCY ONE{page}")).await;
             let shown = String::from_utf8(reply.to_bytes()).unwrap();
-            assert!(shown.contains(&format!("{key}\t{key}\t{}", (1u64 << 63) + 42)), "{shown}");
+            assert!(shown.contains(&format!("{key}\t{key}\t42\n")), "{shown}");
             page = format!(" AND PAGE '{}'", reply.field("page").unwrap_or_default());
         }
         second.stop().await;
@@ -130,7 +130,7 @@ fn keys_of_every_type_have_the_tokens_of_cassandra_by_default() {
             ok(&node, &format!("CREATE TABLE t{n} ({columns})")).await;
             ok(&node, &format!("INSERT INTO t{n} {values} USING CONSISTENCY ONE")).await;
             let shown = ok(&node, &format!("SELECT TOKEN({key}) FROM t{n} USING CONSISTENCY ONE")).await;
-            assert!(shown.contains(&token.abs_diff(i64::MIN).to_string()), "{columns}: {shown}");
+            assert!(shown.contains(&format!("\t{token}\n")), "{columns}: {shown}");
         }
         stop(node).await;
     });

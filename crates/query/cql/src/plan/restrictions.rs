@@ -3,11 +3,10 @@
 
 use super::filters::PreparedFilter;
 use super::operand::{Constraint, Operand};
-use super::planner::{ClientProtocol, column, column_names};
+use super::planner::{column, column_names};
 use crate::error::{PlanResult, invalid};
 use crate::expression::{Environment, Expression, Typer};
 use crate::operation::{TokenBounds, narrow};
-use crate::syntax::literal::Literal;
 use crate::syntax::name::Quoted;
 use crate::syntax::statement::{Comparison, Predicate, Relation};
 use crate::syntax::term::Term;
@@ -44,12 +43,7 @@ pub(super) struct Restrictions {
 
 impl Restrictions {
     /// Validates a `WHERE` clause. The caller decides whether filters are allowed.
-    pub fn new(
-        table: &TableDef,
-        typer: &mut Typer<'_>,
-        relations: &[Relation],
-        protocol: ClientProtocol,
-    ) -> PlanResult<Restrictions> {
+    pub fn new(table: &TableDef, typer: &mut Typer<'_>, relations: &[Relation]) -> PlanResult<Restrictions> {
         let mut restrictions = Restrictions::default();
         for relation in relations {
             match relation {
@@ -70,7 +64,7 @@ impl Restrictions {
                     )?);
                 }
                 Relation::Token(names, comparison, term) => {
-                    let bound = TokenRestriction::new(table, typer, names, *comparison, term, protocol)?;
+                    let bound = TokenRestriction::new(table, typer, names, *comparison, term)?;
                     restrictions.tokens.push(bound);
                 }
             }
@@ -311,10 +305,8 @@ pub(super) struct TokenRestriction {
 
 #[derive(Debug)]
 enum TokenValue {
-    /// A token of the text protocol, where the ring starts at 0.
-    Unsigned(i128),
-    /// A token of the native protocol: a `bigint`, so the ring starts at -2^63.
-    Signed(Expression),
+    /// A `bigint`: the ring starts at -2^63.
+    Number(Expression),
     /// `TOKEN(values)`.
     OfKey(Operand),
 }
@@ -327,7 +319,6 @@ impl TokenRestriction {
         names: &[String],
         comparison: Comparison,
         term: &Term,
-        protocol: ClientProtocol,
     ) -> PlanResult<TokenRestriction> {
         names.iter().try_for_each(|name| column(table, name).map(drop))?;
         if !table.partition_key().iter().map(|column| &column.name).eq(names) {
@@ -335,15 +326,9 @@ impl TokenRestriction {
             return Err(invalid(format!("TOKEN takes the partition key columns in order: TOKEN({key})")));
         }
 
-        let value = match (typer.token_arguments(term)?, protocol, term) {
-            (Some(arguments), ..) => TokenValue::OfKey(Operand::Tuple(arguments)),
-            (None, ClientProtocol::Native, _) => {
-                TokenValue::Signed(typer.value(term, "partition key token", &ColumnType::Bigint)?)
-            }
-            (None, ClientProtocol::Text, Term::Literal(Literal::Integer(token))) => {
-                TokenValue::Unsigned(*token)
-            }
-            _ => return Err(invalid("a token must be compared with an integer or with TOKEN(...)")),
+        let value = match typer.token_arguments(term)? {
+            Some(arguments) => TokenValue::OfKey(Operand::Tuple(arguments)),
+            None => TokenValue::Number(typer.value(term, "partition key token", &ColumnType::Bigint)?),
         };
         Ok(TokenRestriction { comparison, value })
     }
@@ -359,8 +344,7 @@ pub(super) fn token_bounds(
     let mut bounds = TokenBounds { range: Some(TokenRange::ALL), key_bounds: Vec::new() };
     for TokenRestriction { comparison, value } in restrictions {
         let token = match value {
-            TokenValue::Unsigned(token) => *token,
-            TokenValue::Signed(expression) => {
+            TokenValue::Number(expression) => {
                 i128::from(bigint(expression.evaluate(environment)?)?) + (1 << 63)
             }
             TokenValue::OfKey(operand) => {

@@ -47,7 +47,7 @@ impl Planner<'_> {
 
         let mut typer = Typer::new(self.schema, table, self.session.protocol.mapped_address());
         let projection = typer.projection(&statement.items, statement.json)?;
-        let restrictions = Restrictions::new(table, &mut typer, &statement.relations, self.session.protocol)?;
+        let restrictions = Restrictions::new(table, &mut typer, &statement.relations)?;
         let vector_search =
             PreparedVectorSearch::new(table, &mut typer, &statement, projection.is_aggregate())?;
 

@@ -166,7 +166,7 @@ fn reads_by_key_are_planned() {
 
 #[test]
 fn token_conditions_become_token_ranges() {
-    let check = |condition: &str, expected: Option<(u64, u64)>| {
+    let check = |condition: &str, expected: Option<(i64, i64)>| {
         let statement = format!("SELECT COUNT(*) FROM kv {condition} USING PAGE 'p'");
         let Ok(Operation::Select(SelectOperation {
             partitions: Partitions::Tokens(bounds),
@@ -178,22 +178,22 @@ fn token_conditions_become_token_ranges() {
         else {
             panic!("{statement}")
         };
-        let expected = expected.map(|(first, last)| TokenRange { first: Token(first), last: Token(last) });
-        assert_eq!((bounds.range, projection.is_aggregate()), (expected, true), "{statement}");
+        let range = bounds.range.map(|range| (range.first.signed(), range.last.signed()));
+        assert_eq!((range, projection.is_aggregate()), (expected, true), "{statement}");
     };
     check("WHERE TOKEN(key) = 5", Some((5, 5)));
-    check("", Some((0, u64::MAX)));
-    check("WHERE TOKEN(key) > 5", Some((6, u64::MAX)));
+    check("", Some((i64::MIN, i64::MAX)));
+    check("WHERE TOKEN(key) > 5", Some((6, i64::MAX)));
     check("WHERE TOKEN(key) > 5 AND TOKEN(key) <= 9", Some((6, 9)));
     check("WHERE TOKEN(key) >= 5 AND TOKEN(key) < 9", Some((5, 8)));
-    check("WHERE TOKEN(key) > 18446744073709551614", Some((u64::MAX, u64::MAX)));
-    check("WHERE TOKEN(key) > 18446744073709551615", None);
-    check("WHERE TOKEN(key) < 0", Some((0, u64::MAX)));
-    check("WHERE TOKEN(key) > 5 AND TOKEN(key) <= 0", Some((6, u64::MAX)));
-    check("WHERE TOKEN(key) < 1", Some((0, 0)));
-    check("WHERE TOKEN(key) <= -1", None);
-    check("WHERE TOKEN(key) > -5 AND TOKEN(key) <= 99999999999999999999", Some((0, u64::MAX)));
+    check("WHERE TOKEN(key) > 9223372036854775806", Some((i64::MAX, i64::MAX)));
+    check("WHERE TOKEN(key) > 9223372036854775807", None);
+    check("WHERE TOKEN(key) < -9223372036854775808", Some((i64::MIN, i64::MAX)));
+    check("WHERE TOKEN(key) > 5 AND TOKEN(key) <= -9223372036854775808", Some((6, i64::MAX)));
+    check("WHERE TOKEN(key) < -9223372036854775807", Some((i64::MIN, i64::MIN)));
+    check("WHERE TOKEN(key) <= -1", Some((i64::MIN, -1)));
     check("WHERE TOKEN(key) > 9 AND TOKEN(key) < 9", None);
+    assert!(planned("SELECT * FROM kv WHERE TOKEN(key) > 9223372036854775808").is_err());
 }
 
 #[test]

@@ -73,7 +73,7 @@ impl Planner<'_> {
                     .iter()
                     .map(|(name, update)| Assignment::update(&mut typer, column(table, name)?, update));
                 let effect = WriteEffect::Update(sorted(typed.collect::<PlanResult<_>>()?));
-                (effect, Restrictions::new(table, &mut typer, &relations, protocol)?)
+                (effect, Restrictions::new(table, &mut typer, &relations)?)
             }
             WriteAction::Delete { columns, relations } => {
                 let typed = columns
@@ -81,7 +81,7 @@ impl Planner<'_> {
                     .map(|(name, part)| Assignment::delete(&mut typer, column(table, name)?, part.as_ref()));
                 let typed = sorted(typed.collect::<PlanResult<_>>()?);
                 let effect = if typed.is_empty() { WriteEffect::Delete } else { WriteEffect::Update(typed) };
-                (effect, Restrictions::new(table, &mut typer, &relations, protocol)?)
+                (effect, Restrictions::new(table, &mut typer, &relations)?)
             }
         };
 

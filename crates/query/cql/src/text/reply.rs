@@ -45,7 +45,7 @@ impl ReplyCell {
             ReplyCell::Null => return None,
             ReplyCell::Text(text) => text.clone(),
             ReplyCell::Value(value_type, bytes) => value_text(value_type, bytes),
-            ReplyCell::Token(token) => token.0.to_string().into(),
+            ReplyCell::Token(token) => token.signed().to_string().into(),
             ReplyCell::WriteTime(at) => return timestamp(*at),
         })
     }

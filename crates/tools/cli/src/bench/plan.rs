@@ -126,7 +126,7 @@ impl BenchPlan {
         format!("DELETE FROM {table} WHERE {} = '{prefix}{}';", self.templates().key_column, key_suffix(n))
     }
 
-    pub fn scan_statement(&self, token: u64) -> String {
+    pub fn scan_statement(&self, token: i64) -> String {
         let key = &self.templates().key_column;
         format!("SELECT * FROM {} WHERE TOKEN({key}) > {token} LIMIT 50;", self.table)
     }

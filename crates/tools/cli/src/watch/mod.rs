@@ -9,8 +9,9 @@ use crate::settings::ConnectArgs;
 use crate::table_client::{TableClient, TargetArgs};
 use anyhow::{Context as _, ensure};
 use clap::Args;
-use dunlin_client::{ClientError, Consistency, ResumeToken, TableName, Token, WatchStream, WatchUpdate};
+use dunlin_client::{ClientError, Consistency, ResumeToken, TableName, WatchStream, WatchUpdate};
 use dunlin_terminal::{CheckpointFile, errln, write_or_stop};
+use dunlin_types::Token;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::fs::File;
@@ -183,11 +184,11 @@ pub struct RingPart {
 
 impl RingPart {
     /// Returns the part's tokens. Saved checkpoints depend on these bounds, so they must not change.
-    pub fn tokens(self) -> RangeInclusive<Token> {
+    pub fn tokens(self) -> RangeInclusive<i64> {
         let width = u64::MAX / u64::from(self.count);
         let number = u64::from(self.number);
         let last = if self.number == self.count { u64::MAX } else { width * number - 1 };
-        Token(width * (number - 1))..=Token(last)
+        Token(width * (number - 1)).signed()..=Token(last).signed()
     }
 }
 
@@ -215,10 +216,10 @@ mod tests {
     #[test]
     fn parts_cover_the_ring_without_overlap() {
         for count in [1, 2, 3, 7, 1000] {
-            let mut next = Some(0);
+            let mut next = Some(i64::MIN);
             for tokens in (1..=count).map(|number| RingPart { number, count }.tokens()) {
-                assert_eq!(Some(tokens.start().0), next);
-                next = tokens.end().0.checked_add(1);
+                assert_eq!(Some(*tokens.start()), next);
+                next = tokens.end().checked_add(1);
             }
             assert_eq!(next, None);
         }

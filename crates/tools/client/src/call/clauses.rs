@@ -7,7 +7,6 @@ use crate::schema::{ColumnSchema, TableSchema};
 use crate::value::CqlValue;
 use dunlin_cql::text::reply::SharedText;
 use dunlin_cql::value::TypeError;
-use dunlin_types::Token;
 use dunlin_types::display::listed;
 use std::borrow::Cow;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
@@ -75,7 +74,7 @@ pub(super) struct RowScope {
     /// For a slice, the first values of the primary key.
     pub prefix: Option<CqlKey>,
     pub bounds: ClusteringBounds,
-    pub tokens: Option<RangeInclusive<Token>>,
+    pub tokens: Option<RangeInclusive<i64>>,
 }
 
 /// Returns the `WHERE` clause of a slice or a token range with a leading space, or nothing for a whole table.
@@ -87,10 +86,10 @@ pub(super) fn where_clause(schema: &TableSchema, scope: &RowScope) -> Result<Str
     }
     if let Some(range) = tokens {
         let token = format!("TOKEN({})", listed(schema.partition_key()));
-        relations.push(format!("{token} >= {}", range.start().0));
-        relations.push(match range.end().0 {
-            // To a node, `<= 0` means the end of the ring.
-            0 => format!("{token} < 1"),
+        relations.push(format!("{token} >= {}", range.start()));
+        relations.push(match *range.end() {
+            // To a node, the lowest token as an upper bound means the end of the ring.
+            i64::MIN => format!("{token} < {}", i64::MIN + 1),
             last => format!("{token} <= {last}"),
         });
     }

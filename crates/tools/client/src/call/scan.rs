@@ -14,8 +14,8 @@ use crate::tokens::{Context, PageToken};
 use crate::value::CqlValue;
 use dunlin_cql::syntax::name::TableName;
 use dunlin_cql::syntax::statement::{Bindable, UsingOptions};
+use dunlin_types::Consistency;
 use dunlin_types::schema::{ColumnKind, SortOrder};
-use dunlin_types::{Consistency, Token};
 use futures::Stream;
 use futures::future::BoxFuture;
 use std::fmt;
@@ -60,7 +60,7 @@ impl ScanCall {
     }
 
     /// Restricts the scan to a token range. Disjoint ranges can be scanned concurrently.
-    pub fn tokens(mut self, range: RangeInclusive<Token>) -> ScanCall {
+    pub fn tokens(mut self, range: RangeInclusive<i64>) -> ScanCall {
         self.scope.tokens = Some(range);
         self
     }

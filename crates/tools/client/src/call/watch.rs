@@ -15,7 +15,7 @@ use dunlin_cql::Literal;
 use dunlin_cql::limits::{WATCH_WAIT_DEFAULT, WATCH_WAIT_MAX};
 use dunlin_cql::syntax::name::TableName;
 use dunlin_cql::syntax::statement::{Since, UsingOptions};
-use dunlin_types::{Consistency, Token};
+use dunlin_types::Consistency;
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt as _};
 use std::fmt;
@@ -69,7 +69,7 @@ impl WatchCall {
     }
 
     /// Follows only the partitions in a range of the ring. Disjoint ranges split a table among several watchers.
-    pub fn tokens(mut self, range: RangeInclusive<Token>) -> WatchCall {
+    pub fn tokens(mut self, range: RangeInclusive<i64>) -> WatchCall {
         self.scope.tokens = Some(range);
         self
     }

@@ -3,9 +3,7 @@
 // The client is outside the deterministic core: its tests need real sockets and tasks.
 
 use crate::node::{MockStatementLog, always, node, t};
-use dunlin_client::{
-    Client, ClientError, Consistency, Context, Durability, ErrorCode, PageToken, TableName, Token,
-};
+use dunlin_client::{Client, ClientError, Consistency, Context, Durability, ErrorCode, PageToken, TableName};
 use futures::StreamExt;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -230,13 +228,8 @@ async fn pages_are_fetched_lazily() {
 #[tokio::test]
 async fn scan_options_are_sent() {
     let (client, seen) = client_of("COLUMNS\tkey\tvalue\tcontext\nROW\tk\tv\tctx\nEND\trows=1\n").await;
-    let mut rows = client
-        .scan(&t())
-        .tokens(Token(5)..=Token(u64::MAX))
-        .contexts()
-        .limit(7)
-        .consistency(Consistency::One)
-        .rows();
+    let mut rows =
+        client.scan(&t()).tokens(5..=i64::MAX).contexts().limit(7).consistency(Consistency::One).rows();
     let row = rows.next().await.unwrap().unwrap();
     assert_eq!(row.context, Some(Context::new("ctx")));
     assert!(rows.next().await.is_none() && rows.next().await.is_none());
@@ -244,7 +237,7 @@ async fn scan_options_are_sent() {
     assert_eq!(
         seen.all(),
         [
-            "SELECT key, value, CONTEXT(value) FROM t WHERE TOKEN(key) >= 5 AND TOKEN(key) <= 18446744073709551615 \
+            "SELECT key, value, CONTEXT(value) FROM t WHERE TOKEN(key) >= 5 AND TOKEN(key) <= 9223372036854775807 \
           LIMIT 7 USING CONSISTENCY ONE;"
         ]
     );

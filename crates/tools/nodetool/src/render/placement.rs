@@ -6,7 +6,6 @@ use dunlin_admin::{
     PlanResponse, ReplicaEndpoint, RingResponse, SstablesResponse,
 };
 use dunlin_terminal::printable;
-use dunlin_types::Token;
 use dunlin_types::display::format_count;
 use std::fmt::Write as _;
 
@@ -100,12 +99,7 @@ fn contents(replica: &KeyReplica, is_slice: bool) -> String {
     if replica.is_behind { format!("{held}, is behind") } else { held.to_owned() }
 }
 
-/// Converts a token of the admin API to the form that Cassandra's tools and drivers show.
-fn signed(token: &str) -> i64 {
-    Token(token.parse().unwrap_or_default()).signed()
-}
-
-/// Renders the ring. The `Token` column shows each vnode's last token, signed.
+/// Renders the ring. The `Token` column shows each vnode's last token.
 pub fn ring(ring: &RingResponse) -> String {
     let unknown = NodeStatusEntry::default();
     let header = ["Address", "Rack", "Status", "State", "Load", "Owns", "Token", "Vnode", "Name"];
@@ -121,7 +115,7 @@ pub fn ring(ring: &RingResponse) -> String {
             super::names::capitalize(&printable(&node.state)),
             node.load_bytes.map_or("?".to_owned(), size),
             format!("{:.2}%", node.owns_effective.unwrap_or(node.owns) * 100.0),
-            signed(&vnode.last_token).to_string(),
+            printable(&vnode.last_token),
             vnode.vnode.to_string(),
             printable(&vnode.owner),
         ]);
@@ -129,7 +123,7 @@ pub fn ring(ring: &RingResponse) -> String {
     lines(&mut table)
 }
 
-/// Renders each vnode as Cassandra's `describering` does: with signed tokens, of which the first is not in the range.
+/// Renders each vnode as Cassandra's `describering` does: its start token is not in the range.
 pub fn token_ranges(ring: &RingResponse) -> String {
     let ip = |address: &Option<String>| {
         let socket = address.as_deref().and_then(|address| address.parse::<std::net::SocketAddr>().ok());
@@ -146,8 +140,8 @@ pub fn token_ranges(ring: &RingResponse) -> String {
         let _ = writeln!(
             out,
             "  TokenRange(start_token:{}, end_token:{}, endpoints:[{}], rpc_endpoints:[{}], endpoint_details:[{}])",
-            signed(&vnode.first_token).wrapping_sub(1),
-            signed(&vnode.last_token),
+            vnode.first_token.parse::<i64>().unwrap_or_default().wrapping_sub(1),
+            printable(&vnode.last_token),
             list(&|node| ip(&node.address)),
             list(&|node| ip(&node.client)),
             list(&|node| {
@@ -313,7 +307,7 @@ mod tests {
     #[test]
     fn ring_has_one_line_per_vnode() {
         let vnode =
-            RingVnode { vnode: 7, last_token: "99".into(), owner: "n1".into(), ..RingVnode::default() };
+            RingVnode { vnode: 7, last_token: "-99".into(), owner: "n1".into(), ..RingVnode::default() };
         let (address, state) = (Some("10.0.0.1".to_owned()), "normal".to_owned());
         let node = NodeStatusEntry {
             name: "n1".into(),
@@ -325,10 +319,7 @@ mod tests {
         };
         let text = ring(&RingResponse { version: 1, vnodes: vec![vnode], nodes: vec![node] });
         let fields: Vec<&str> = text.lines().skip(1).flat_map(str::split_whitespace).collect();
-        assert_eq!(
-            fields,
-            ["10.0.0.1", "-", "Up", "Normal", "?", "50.00%", "-9223372036854775709", "7", "n1"]
-        );
+        assert_eq!(fields, ["10.0.0.1", "-", "Up", "Normal", "?", "50.00%", "-99", "7", "n1"]);
     }
 
     #[test]

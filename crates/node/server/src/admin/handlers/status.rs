@@ -174,8 +174,8 @@ pub(super) fn ring(node: &Node, keyspace: Option<&str>) -> Result<RingResponse, 
         let range = layout.range_of(vnode);
         RingVnode {
             vnode: vnode.0,
-            first_token: range.first.0.to_string(),
-            last_token: range.last.0.to_string(),
+            first_token: range.first.signed().to_string(),
+            last_token: range.last.signed().to_string(),
             owner: view.name_of(layout.owner(vnode)),
             replicas: replicas.next().unwrap_or_default().iter().map(HostId::to_string).collect(),
         }
@@ -332,7 +332,7 @@ pub(super) fn sstables_of(node: &Node, params: &KeyParams) -> Result<SstablesRes
         .map_err(|e| AdminError::Failed(e.to_string()))?;
     let dir = &node.config.node.data_dir;
     let sstables = files.iter().map(|file| dir.join(file).display().to_string()).collect();
-    Ok(SstablesResponse { token: token.0.to_string(), sstables })
+    Ok(SstablesResponse { token: token.signed().to_string(), sstables })
 }
 
 /// Handles `getendpoints`: the replicas of a key, in preference order.
@@ -354,5 +354,9 @@ pub(super) fn endpoints(node: &Node, params: &KeyParams) -> Result<EndpointsResp
             rack: member.map(|m| m.rack.clone()),
         }
     });
-    Ok(EndpointsResponse { token: token.0.to_string(), vnode: vnode.0, endpoints: endpoints.collect() })
+    Ok(EndpointsResponse {
+        token: token.signed().to_string(),
+        vnode: vnode.0,
+        endpoints: endpoints.collect(),
+    })
 }

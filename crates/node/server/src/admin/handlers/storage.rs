@@ -117,8 +117,8 @@ fn corrupt_region(table: &str, corruption: FileCorruption) -> CorruptRegionInfo 
         file: corruption.file,
         offset: corruption.offset,
         what: corruption.what,
-        first_token: corruption.range.map(|r| r.first.0.to_string()),
-        last_token: corruption.range.map(|r| r.last.0.to_string()),
+        first_token: corruption.range.map(|r| r.first.signed().to_string()),
+        last_token: corruption.range.map(|r| r.last.signed().to_string()),
     }
 }
 

@@ -175,7 +175,7 @@ fn scans_resume_page_by_page() {
                     page = reply.field("page").map(str::to_owned);
                     let dunlin_cql::Body::Rows { rows, .. } = reply.body else { panic!("{reply:?}") };
                     sizes.push(rows.len());
-                    keys.extend(rows.iter().map(|row| row[0].to_text().unwrap().parse::<u64>().unwrap()));
+                    keys.extend(rows.iter().map(|row| row[0].to_text().unwrap().parse::<i64>().unwrap()));
                     if page.is_none() {
                         return (sizes, keys);
                     }
@@ -185,15 +185,15 @@ fn scans_resume_page_by_page() {
         let (sizes, mut keys) = pages("SELECT k FROM lww").await;
         assert_eq!(sizes, [10, 10, 3]);
         keys.sort_unstable();
-        let expected: Vec<u64> = (0..25).filter(|k| *k != 3 && *k != 4).collect();
+        let expected: Vec<i64> = (0..25).filter(|k| *k != 3 && *k != 4).collect();
         assert_eq!(keys, expected);
         assert_eq!(pages("SELECT k FROM lww LIMIT 12").await.0, [10, 2]);
         assert_eq!(pages("SELECT k FROM lww LIMIT 10").await.0, [10]);
         let (_, tokens) = pages("SELECT TOKEN(k) FROM lww").await;
         assert!(tokens.is_sorted());
-        let half = "SELECT TOKEN(k) FROM lww WHERE TOKEN(k) <= 9223372036854775807";
+        let half = "SELECT TOKEN(k) FROM lww WHERE TOKEN(k) <= -1";
         let (_, lower) = pages(half).await;
-        assert_eq!(lower, tokens.iter().copied().filter(|t| *t < 1 << 63).collect::<Vec<_>>());
+        assert_eq!(lower, tokens.iter().copied().filter(|t| *t < 0).collect::<Vec<_>>());
         let first = shell.reply("SELECT k FROM lww").await;
         let page = first.field("page").unwrap().to_owned();
         let next = shell.reply(&format!("SELECT k FROM lww LIMIT 3 USING PAGE '{page}'")).await;
@@ -206,7 +206,9 @@ fn scans_resume_page_by_page() {
         let bad =
             "ERROR·INVALID·invalid page token: it is corrupt or belongs to another statement·applied=no\n";
         shell.check("SELECT * FROM lww USING PAGE 'AAAA'", bad).await;
-        shell.check("SELECT k FROM lww WHERE TOKEN(k) < 1", "COLUMNS·k\nEND·rows=0\n").await;
+        shell
+            .check("SELECT k FROM lww WHERE TOKEN(k) < -9223372036854775807", "COLUMNS·k\nEND·rows=0\n")
+            .await;
         shell
             .check("SELECT k FROM lww WHERE k IN (7, 3, 5, 7)", "COLUMNS·k\nROW·5\nROW·7\nEND·rows=2\n")
             .await;
