@@ -23,6 +23,9 @@ use std::time::Duration;
 /// forming, a lack of relayed heartbeats alone does not show that the peer is dead.
 const SUSPECT_PHI: f64 = std::f64::consts::LOG10_2;
 
+/// Highest phi that is reported. That of a dead peer grows with the cube of its silence.
+const PHI_MAX: f64 = 1000.0;
+
 /// Lateness of this node's own gossip round beyond which it assumes that its process was paused, and does not count
 /// that time as silence of its peers.
 const OWN_PAUSE: Duration = Duration::from_millis(600);
@@ -124,9 +127,8 @@ impl Gossip {
             }
         }
 
-        let contacts = self.peers.values().map(|peer| (peer.host, peer.up, peer.last_direct_contact));
         let GossipConfig { fanout, interval, .. } = self.config;
-        let report = self.reachability.update(contacts, fanout, interval, now, self.own.heartbeat);
+        let report = self.reachability.update(self.peers.values(), fanout, interval, now, self.own.heartbeat);
         // Do not publish the key until there is something to report; afterwards, keep it current.
         if !report.is_empty() || self.own.value(key::UNREACHABLE).is_some() {
             self.own.set(key::UNREACHABLE, report);
@@ -247,9 +249,11 @@ impl Gossip {
         self.peers().filter(|peer| peer.up).map(|peer| peer.host).chain([self.me]).collect()
     }
 
-    /// Returns the failure detector's suspicion level (phi) for a peer, or `None` if it is unknown or down.
+    /// Returns the failure detector's suspicion level (phi) for a peer, up or down, or `None` for this node. It is at
+    /// most 1000, which is also the level of a peer that was never heard of.
     pub fn phi(&self, host: HostId, now: MonoTime) -> Option<f64> {
-        self.peers.get(&host).filter(|p| p.up).map(|p| p.detector.phi(now))
+        let phi = self.peers.get(&host).map_or(PHI_MAX, |peer| peer.detector.phi(now).min(PHI_MAX));
+        (host != self.me).then_some(phi)
     }
 
     /// Returns all known peers, up or down, sorted by host id.

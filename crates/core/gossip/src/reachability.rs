@@ -2,6 +2,7 @@
 //! node can show the connectivity of the whole cluster.
 
 use crate::key::VALUE_BYTES_MAX;
+use crate::peer::GossipPeer;
 use bytes::Bytes;
 use dunlin_types::codec::{ByteReader, stable};
 use dunlin_types::{HostId, MonoTime};
@@ -9,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Size in bytes of one entry in the gossiped list of unreachable peers: host id, down flag, and the
-/// reporting node's heartbeat when the peer became unreachable (big-endian).
+/// reporting node's heartbeat when the silence began (big-endian).
 const ENTRY_BYTES: usize = 16 + 1 + 4;
 /// Maximum number of peers for which reachability is reported. Nodes in larger clusters publish no report.
 pub const REACHABILITY_PEERS_MAX: usize = VALUE_BYTES_MAX / ENTRY_BYTES;
@@ -26,7 +27,8 @@ pub struct UnreachablePeer {
     /// Whether the peer is also marked down or has announced its shutdown. If `false`, other nodes still
     /// receive from it.
     pub down: bool,
-    /// Heartbeat counter of the reporting node when the peer became unreachable; it counts gossip rounds.
+    /// Heartbeat counter of the reporting node at the peer's last direct message or, if the peer is down, at its last
+    /// heartbeat by any route. It counts gossip rounds.
     pub since: u32,
 }
 
@@ -35,11 +37,10 @@ pub struct UnreachablePeer {
 pub(crate) struct ReachabilityTracker(BTreeMap<HostId, UnreachablePeer>);
 
 impl ReachabilityTracker {
-    /// Recomputes which peers are unreachable from `peers` (host id, whether up, time of last direct
-    /// message), and returns the encoded list to gossip.
-    pub(crate) fn update(
+    /// Recomputes which of `peers` are unreachable, and returns the encoded list to gossip.
+    pub(crate) fn update<'a>(
         &mut self,
-        peers: impl ExactSizeIterator<Item = (HostId, bool, MonoTime)>,
+        peers: impl ExactSizeIterator<Item = &'a GossipPeer>,
         fanout: usize,
         interval: Duration,
         now: MonoTime,
@@ -52,12 +53,23 @@ impl ReachabilityTracker {
         let count = u32::try_from(peers.len() / fanout.max(1)).unwrap_or(u32::MAX);
         let silence_limit = SILENCE_MIN.max(interval * SILENCE_FACTOR * (count + 1));
         let tick = u32::try_from(heartbeat).unwrap_or(u32::MAX);
+        let tick_at = |time: MonoTime| {
+            let rounds = now.since(time).as_micros() / interval.as_micros().max(1);
+            tick.saturating_sub(u32::try_from(rounds).unwrap_or(u32::MAX))
+        };
+
         let unreachable =
-            peers.filter(|(_, up, last_contact)| !up || now.since(*last_contact) > silence_limit);
-        let unreachable = unreachable.map(|(host, up, _)| {
-            // Keep the original start time unless the peer changed between up and down.
-            let known = self.0.get(&host).filter(|known| known.down != up);
-            (host, known.copied().unwrap_or(UnreachablePeer { host, down: !up, since: tick }))
+            peers.filter(|peer| !peer.up || now.since(peer.last_direct_contact) > silence_limit);
+        let unreachable = unreachable.map(|peer| {
+            let (host, down) = (peer.host, !peer.up);
+            let since = match self.0.get(&host) {
+                Some(known) if known.down == down => known.since,
+                _ if down => tick_at(peer.last_direct_contact.max(peer.last_advance)),
+                // The peer was down until now, which says nothing about the link to it.
+                Some(_) => tick,
+                None => tick_at(peer.last_direct_contact),
+            };
+            (host, UnreachablePeer { host, down, since })
         });
         self.0 = unreachable.collect();
         encode(self.0.values())

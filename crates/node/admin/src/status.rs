@@ -92,7 +92,7 @@ pub struct NodeReachability {
     /// Whether the queried node considers this node up.
     pub up: bool,
     /// Suspicion level (phi) of this node in the queried node's failure detector; `None` for the queried node
-    /// itself and for down nodes.
+    /// itself. It keeps rising while the node is down, up to 1000.
     pub phi: Option<f64>,
     /// Reachability of every peer from this node. Empty if this node is down, or the cluster is too large for
     /// such reports.
@@ -110,7 +110,7 @@ pub struct PeerReachability {
     /// How the reporting node receives the peer's heartbeats: `itself` (directly from the peer), `others`
     /// (only relayed by other nodes) or `down` (not at all).
     pub through: String,
-    /// Seconds for which the peer has been down or reachable only through other nodes; `None` while there is
+    /// Seconds for which the peer has been silent or reachable only through other nodes; `None` while there is
     /// direct contact.
     pub for_s: Option<f64>,
 }

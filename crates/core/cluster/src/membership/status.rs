@@ -37,7 +37,7 @@ pub struct ObservedNode {
     pub clock_ahead_us: Option<i64>,
     /// Reason why the node is not ready to serve, as it last gossiped.
     pub not_ready: Option<NotReadyReason>,
-    /// Phi value from the failure detector, if the node is up.
+    /// Phi value from the failure detector; `None` for this node.
     pub phi: Option<f64>,
     /// Peers from which the node receives no direct messages, and for how long, as it last gossiped.
     pub unreachable_peers: Vec<(UnreachablePeer, Duration)>,

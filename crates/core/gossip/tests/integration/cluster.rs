@@ -231,6 +231,7 @@ fn reachability_reports_reach_every_node() {
     assert!((0..5).all(|of| all(&cluster, of, &[])), "a healthy cluster must report no unreachable peers");
 
     cluster.blocked_links.insert((1, 3));
+    let blocked = cluster.now;
     cluster.until(60, |c| all(c, 3, &[(1, false)]));
     cluster.rounds(50);
     assert!(
@@ -239,7 +240,7 @@ fn reachability_reports_reach_every_node() {
     );
     assert!((0..5).all(|i| cluster.downs(i) == 0), "indirect heartbeats must keep both nodes up");
     let (_, age) = cluster.nodes[0].unreachable_peers(host(3))[0];
-    assert!((10..=13).contains(&age.as_secs()), "{age:?}");
+    assert!(age.abs_diff(cluster.now.since(blocked)).as_millis() <= 1000, "{age:?}");
 
     cluster.running[4] = false;
     cluster.until(40, |c| all(c, 3, &[(1, false), (4, true)]) && all(c, 0, &[(4, true)]));
@@ -247,6 +248,23 @@ fn reachability_reports_reach_every_node() {
     cluster.nodes[4] = gossip(4, 11, cluster.now);
     cluster.running[4] = true;
     cluster.until(20, |c| (0..5).all(|of| all(c, of, &[])));
+}
+
+#[test]
+fn silence_and_phi_of_a_dead_peer_count_from_its_last_heartbeat() {
+    let mut cluster = GossipCluster::new(3, 11);
+    cluster.rounds(100);
+    cluster.running[2] = false;
+    let stopped = cluster.now;
+    cluster.until(40, |c| !c.nodes[0].is_up(host(2)));
+
+    let (_, silence) = cluster.nodes[0].unreachable_peers(host(0))[0];
+    assert!(silence.abs_diff(cluster.now.since(stopped)).as_millis() <= 400, "{silence:?}");
+
+    let phi = |c: &GossipCluster, of: usize| c.nodes[0].phi(host(of), c.now);
+    assert!(phi(&cluster, 2).is_some_and(|phi| (8.0..100.0).contains(&phi)));
+    cluster.rounds(300);
+    assert_eq!([0, 2].map(|of| phi(&cluster, of)), [None, Some(1000.0)]);
 }
 
 #[test]

@@ -93,7 +93,7 @@ fn cluster(node: &Node, out: &mut SampleWriter<'_>) {
         if n.host != node.host() {
             out.gauge("peer_up", "Whether the failure detector considers a node up", u64::from(n.up));
             let help = "Suspicion level of a node; it is marked down at gossip.phi_threshold";
-            out.gauge("gossip_phi", help, n.phi.unwrap_or(0.0).clamp(0.0, 1e6));
+            out.gauge("gossip_phi", help, n.phi.unwrap_or(0.0));
         }
     }
 }

@@ -14,7 +14,9 @@ const NAMED_MAX: usize = 5;
 const GROUP_WINDOW: Duration = Duration::from_secs(5);
 /// Minimum time without messages before a link between two nodes is reported as broken; every link to a node
 /// that has just started is silent for a moment.
-const SILENCE_MIN: Duration = Duration::from_secs(5);
+const SILENCE_MIN: Duration = Duration::from_secs(10);
+/// Phi from which a node may have failed. Nodes mark it down at slightly different times, and that is no broken link.
+const FAILING_PHI: f64 = 1.0;
 
 /// Handles `failuredetector`: returns the reachability matrix, as far as the nodes have reported it.
 pub(super) fn failure_detector(node: &Node) -> FailureDetectorResponse {
@@ -67,8 +69,8 @@ fn present(node: &Node) -> Vec<ObservedNode> {
 /// Returns warnings about broken links and possible partitions, one sentence each.
 pub(super) fn warnings(node: &Node) -> Vec<String> {
     let seen = present(node);
-    let names: BTreeMap<HostId, &str> =
-        seen.iter().filter(|n| n.up).map(|n| (n.host, n.name.as_str())).collect();
+    let heard = seen.iter().filter(|n| n.up && n.phi.is_none_or(|phi| phi < FAILING_PHI));
+    let names: BTreeMap<HostId, &str> = heard.map(|n| (n.host, n.name.as_str())).collect();
     let unreachable = seen.iter().filter(|n| n.up).map(|n| {
         let lasting = n.unreachable_peers.iter().filter(|(_, age)| *age >= SILENCE_MIN);
         (n.name.as_str(), lasting.filter_map(|(unheard, _)| names.get(&unheard.host).copied()).collect())
