@@ -8,10 +8,10 @@ use anyhow::ensure;
 use dunlin_admin::{HintAction, HintParams, HintStatusResponse, HintTarget, endpoint as api};
 use dunlin_terminal::printable;
 use dunlin_types::display::format_count;
+use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// Executes a `hints` subcommand. Returns the resulting hint list or, for `wait`, the number of hints waited
-/// for.
+/// Executes a `hints` subcommand. Returns the resulting hint list or, for `wait`, what became of the hints.
 ///
 /// # Errors
 ///
@@ -20,9 +20,8 @@ pub async fn run(node: &mut NodeSession, subcommand: &HintsCommand) -> anyhow::R
     let (action, HintTargetArgs { target }) = match subcommand {
         HintsCommand::List => return Ok(CommandReport::new(node.admin.call(api::Hints, &()).await?, text)),
         HintsCommand::Wait(HintTargetArgs { target }) => {
-            let count = wait(node, target.as_deref()).await?;
-            let text = format!("{} waited for: all were delivered or dropped\n", format_count(count, "hint"));
-            return Ok(CommandReport::of(&BTreeMap::from([("waited_for", count)]), &text));
+            let outcome = wait(node, target.as_deref()).await?;
+            return Ok(CommandReport::of(&outcome, &outcome.text()));
         }
         HintsCommand::Pause(args) => (HintAction::Pause, args),
         HintsCommand::Resume(args) => (HintAction::Resume, args),
@@ -32,9 +31,46 @@ pub async fn run(node: &mut NodeSession, subcommand: &HintsCommand) -> anyhow::R
     Ok(CommandReport::new(node.admin.call(api::ControlHints, &request).await?, text))
 }
 
-/// Waits until the currently stored hints are delivered or dropped, ignoring hints added meanwhile. Returns their
-/// number.
-pub async fn wait(node: &mut NodeSession, only: Option<&str>) -> anyhow::Result<u64> {
+/// What became of the hints that left their queues during a wait.
+#[derive(Default, Serialize)]
+pub struct HintWaitOutcome {
+    /// Sum of the other fields.
+    waited_for: u64,
+    delivered: u64,
+    /// Hints that were reassigned to other nodes.
+    moved: u64,
+    dropped: u64,
+}
+
+impl HintWaitOutcome {
+    /// Adds the hints that left a queue between two reports of it.
+    fn add(&mut self, before: &HintTarget, after: &HintTarget) {
+        let gone = after.gone_ever.saturating_sub(before.gone_ever);
+        let delivered = after.delivered.saturating_sub(before.delivered);
+        let moved = after.moved.saturating_sub(before.moved);
+
+        self.waited_for += gone;
+        self.delivered += delivered;
+        self.moved += moved;
+        // The queue's own count of dropped hints includes those that it never stored.
+        self.dropped += gone.saturating_sub(delivered + moved);
+    }
+
+    fn text(&self) -> String {
+        let &HintWaitOutcome { waited_for, delivered, moved, dropped } = self;
+        if waited_for == 0 {
+            return "0 hints waited for: none was pending; `nodetool hints list` shows what became of earlier ones\n".to_owned();
+        }
+
+        let hints = format_count(waited_for, "hint");
+        let moved = if moved > 0 { format!(", {moved} moved to other nodes") } else { String::new() };
+        let advice = if dropped > 0 { "; `nodetool hints list` shows why" } else { "" };
+        format!("{hints} waited for: {delivered} delivered{moved}, {dropped} dropped{advice}\n")
+    }
+}
+
+/// Waits until the currently stored hints are delivered or dropped, but not for hints added meanwhile.
+pub async fn wait(node: &mut NodeSession, only: Option<&str>) -> anyhow::Result<HintWaitOutcome> {
     let mut now = node.admin.call(api::Hints, &()).await?.read()?;
     let is_only = |t: &HintTarget| only.is_none_or(|only| t.target == only || t.host_id == only);
     let mut shared: Vec<HintTarget> =
@@ -49,31 +85,38 @@ pub async fn wait(node: &mut NodeSession, only: Option<&str>) -> anyhow::Result<
         ensure!(is_listed || member.is_some(), "no node has the name or host id {only:?}");
         shared.retain(|t| t.data_center.as_ref() == member.and_then(|node| node.data_center.as_ref()));
     }
-    let mut waited_for = 0;
+    let mut outcome = HintWaitOutcome::default();
     // The hints for a data centre come first, because they become hints for those of its nodes that miss them.
     if !shared.is_empty() {
-        waited_for =
-            wait_for_targets(node, now, |t| shared.iter().any(|one| one.host_id == t.host_id)).await?;
+        wait_for_targets(node, now, |t| shared.iter().any(|one| one.host_id == t.host_id), &mut outcome)
+            .await?;
         now = node.admin.poll(api::Hints, &()).await?.read()?;
     }
-    Ok(waited_for + wait_for_targets(node, now, is_only).await?)
+    wait_for_targets(node, now, is_only, &mut outcome).await?;
+    Ok(outcome)
 }
 
-/// Waits until the hints that `now` lists for the selected targets are gone. Returns their number.
+/// Waits until the hints that `now` lists for the selected targets are gone, and adds them to `outcome`.
 async fn wait_for_targets(
     node: &mut NodeSession,
     mut now: HintStatusResponse,
     is_selected: impl Fn(&HintTarget) -> bool,
-) -> anyhow::Result<u64> {
-    let waited_for: u64 = now.targets.iter().filter(|t| is_selected(t)).map(|t| t.count).sum();
-    let goal: BTreeMap<String, u64> =
-        now.targets.iter().filter(|t| is_selected(t)).map(|t| (t.host_id.clone(), t.kept_ever)).collect();
+    outcome: &mut HintWaitOutcome,
+) -> anyhow::Result<()> {
+    let selected = now.targets.iter().filter(|t| is_selected(t));
+    let first: BTreeMap<String, HintTarget> = selected.map(|t| (t.host_id.clone(), t.clone())).collect();
+    let waited_for: u64 = first.values().map(|t| t.count).sum();
     loop {
-        let left = |t: &HintTarget| goal.get(&t.host_id).map_or(0, |goal| goal.saturating_sub(t.gone_ever));
-        let left: u64 = now.targets.iter().map(left).sum();
+        let reports = now.targets.iter().filter_map(|after| Some((first.get(&after.host_id)?, after)));
+        let left: u64 =
+            reports.clone().map(|(before, after)| before.kept_ever.saturating_sub(after.gone_ever)).sum();
         if left == 0 {
-            return Ok(waited_for);
+            for (before, after) in reports {
+                outcome.add(before, after);
+            }
+            return Ok(());
         }
+
         let share = waited_for.saturating_sub(left) as f64 / waited_for.max(1) as f64;
         let pending = format!("{left} of {waited_for} hints are still pending");
         node.pause(&pending, Some(share)).await;
@@ -133,6 +176,21 @@ fn row(target: &HintTarget) -> [String; 10] {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn wait_tells_delivered_from_dropped_hints() {
+        let report =
+            |gone_ever, delivered, moved| HintTarget { gone_ever, delivered, moved, ..HintTarget::default() };
+        let mut outcome = HintWaitOutcome::default();
+        assert!(outcome.text().starts_with("0 hints waited for: none was pending"));
+
+        outcome.add(&report(5, 4, 0), &report(8, 7, 0));
+        assert_eq!(outcome.text(), "3 hints waited for: 3 delivered, 0 dropped\n");
+        outcome.add(&report(0, 0, 0), &report(3, 0, 1));
+        assert!(
+            outcome.text().starts_with("6 hints waited for: 3 delivered, 1 moved to other nodes, 2 dropped;")
+        );
+    }
 
     #[test]
     fn a_target_is_one_line() {
