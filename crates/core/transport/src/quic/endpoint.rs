@@ -21,7 +21,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(2);
 /// packet would cost a second.
 const INITIAL_RTT: Duration = Duration::from_millis(20);
 /// Size of the UDP socket's send and receive buffers. With the default size, bulk transfers lose packets.
-const SOCKET_BUFFER_BYTES: usize = 4 << 20;
+pub const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 /// Maximum number of open streams of each kind per peer: three for the lanes, the rest for large messages.
 /// A transfer keeps dozens of bulk messages in flight, which must leave streams for requests.
 const STREAMS_MAX: u32 = 256;
@@ -56,15 +56,18 @@ pub enum QuicError {
     NoRuntime,
 }
 
-/// Opens an endpoint. `worker` is the number of the worker that it belongs to.
+/// Opens the endpoint of the worker with this number. Also returns the size of its smaller socket buffer, in bytes.
 pub(super) fn open(
     listen: SocketAddr,
     worker: usize,
     tls: &TlsIdentity,
     server_config: ServerConfig,
     tasks: &TransportSpawner,
-) -> Result<Endpoint, QuicError> {
-    let socket = socket(listen).map_err(|source| QuicError::Bind { listen, source })?;
+) -> Result<(Endpoint, usize), QuicError> {
+    let failed = |source| QuicError::Bind { listen, source };
+    let socket = socket(listen).map_err(failed)?;
+    let buffer_bytes = buffer_bytes(&socket).map_err(failed)?;
+
     // Derived from the node's private key, so that after a crash and restart the node can send valid
     // stateless resets, which tell peers immediately that their old connections are gone (RFC 9000 section
     // 10.3). Each worker has its own key, or one endpoint would give away the tokens that reset another's
@@ -78,8 +81,8 @@ pub(super) fn open(
     // addressed to an earlier process.
     config.cid_generator(|| Box::new(RandomConnectionIdGenerator::new(8)));
     config.max_udp_payload_size(PACKET_BYTES_MAX).expect("QUIC allows packets of this size");
-    Endpoint::new(config, Some(server_config), socket, Arc::new(tasks.clone()))
-        .map_err(|source| QuicError::Bind { listen, source })
+    let endpoint = Endpoint::new(config, Some(server_config), socket, Arc::new(tasks.clone()));
+    Ok((endpoint.map_err(failed)?, buffer_bytes))
 }
 
 pub(super) fn server_config(tls: &TlsIdentity) -> Result<ServerConfig, QuicError> {
@@ -138,6 +141,14 @@ fn socket(listen: SocketAddr) -> std::io::Result<std::net::UdpSocket> {
     socket.set_nonblocking(true)?;
     socket.bind(&listen.into())?;
     Ok(socket.into())
+}
+
+/// Returns the size of the smaller of a socket's two buffers.
+fn buffer_bytes(socket: &std::net::UdpSocket) -> std::io::Result<usize> {
+    let socket = socket2::SockRef::from(socket);
+    let reported = socket.recv_buffer_size()?.min(socket.send_buffer_size()?);
+    // Linux doubles the size that it grants, to allow for its own bookkeeping; see socket(7).
+    Ok(if cfg!(target_os = "linux") { reported / 2 } else { reported })
 }
 
 /// Shortens `delay` at random by up to half.

@@ -31,7 +31,7 @@ mod state;
 mod stats;
 mod traffic;
 
-pub use endpoint::QuicError;
+pub use endpoint::{QuicError, SOCKET_BUFFER_BYTES};
 pub use runtime::TransportObservers;
 pub use stats::{PeerStats, TransportStats};
 pub use traffic::TrafficStats;
@@ -75,6 +75,7 @@ pub struct QuicOptions {
 pub struct QuicTransport {
     shared: Arc<TransportShared>,
     local_addr: SocketAddr,
+    buffer_bytes: usize,
 }
 
 impl QuicTransport {
@@ -123,7 +124,8 @@ impl QuicTransport {
         let runtime = TransportSpawner { runtime, observers };
         let identity = tls.lock().clone();
         let server_config = endpoint::server_config(&identity)?;
-        let endpoint = endpoint::open(listen, worker, &identity, server_config.clone(), &runtime)?;
+        let (endpoint, buffer_bytes) =
+            endpoint::open(listen, worker, &identity, server_config.clone(), &runtime)?;
         let local_addr = endpoint.local_addr().map_err(|source| QuicError::Bind { listen, source })?;
 
         let shared = Arc::new(TransportShared {
@@ -143,7 +145,7 @@ impl QuicTransport {
 
         runtime.spawn(serve::accept_loop(shared.clone()));
         runtime.spawn(sweep_loop(shared.clone()));
-        Ok(QuicTransport { shared, local_addr })
+        Ok(QuicTransport { shared, local_addr, buffer_bytes })
     }
 
     /// Switches to a new certificate or CA. Outgoing connections are re-established within seconds without
@@ -156,6 +158,12 @@ impl QuicTransport {
         endpoint::client_config(&tls)?;
         *self.shared.tls.lock() = Arc::new(tls);
         Ok(())
+    }
+
+    /// Returns the size of the smaller of the socket's two buffers, in bytes. It is less than [`SOCKET_BUFFER_BYTES`]
+    /// if the operating system limits it.
+    pub fn buffer_bytes(&self) -> usize {
+        self.buffer_bytes
     }
 
     /// Returns the transport's counters since it started.

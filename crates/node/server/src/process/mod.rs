@@ -21,7 +21,7 @@ pub use risks::readable_by_others;
 use crate::admin::{self, AdminApi, AdminGuard, HttpListener};
 use crate::config::effective_values;
 use crate::observability::audit::AuditWriter;
-use crate::observability::log;
+use crate::observability::{log, udp_buffers};
 use anyhow::Context;
 use dunlin_cluster::{JoinMode, identity};
 use dunlin_frontend::native::NativeServices;
@@ -209,6 +209,7 @@ impl Server {
         );
 
         otlp::start(&node);
+        udp_buffers::start_logging(&node, workers.transports.clone());
         let audit = start_audit(&node)?;
         let listeners = std::iter::once(listener).chain(cql).collect();
         Ok(Server {

@@ -29,6 +29,7 @@ mod work;
 
 pub use work::AdminError;
 
+use crate::observability::udp_buffers;
 use bytes::Bytes;
 use dunlin_admin::endpoint::{self as api, Endpoint};
 use dunlin_admin::params::{self, Params};
@@ -130,10 +131,11 @@ impl AdminApi {
         }
     }
 
-    /// Returns the cluster's status, with a warning for each function that an operator has disabled on this node.
+    /// Returns the cluster's status, with warnings about this node's disabled functions and UDP buffers.
     fn cluster_status(&self, keyspace: Option<&str>) -> Result<StatusResponse, AdminError> {
         let mut response = status::status(&self.node, keyspace)?;
         response.attention.extend(switches::reminders(&self.node, &self.native_port));
+        response.attention.extend(udp_buffers::warning(&self.node, &self.transports));
         Ok(response)
     }
 
