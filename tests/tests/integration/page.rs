@@ -129,6 +129,8 @@ fn page_tracks_the_cluster_on_any_screen_size() {
         "CREATE TABLE users (name text PRIMARY KEY, city text) WITH conflicts = 'last_write_wins'",
         "CREATE INDEX ON users (city)",
         "UPDATE users SET city = 'Oslo' WHERE name = 'ann' IF EXISTS",
+        "INSERT INTO kv (key, value) VALUES ('cart', 'milk') USING CONTEXT ''",
+        "INSERT INTO kv (key, value) VALUES ('cart', 'eggs') USING CONTEXT ''",
     ] {
         statement(client, text).expect("a reply");
     }
@@ -155,6 +157,10 @@ fn page_tracks_the_cluster_on_any_screen_size() {
         page.shows("warnings", "n3 is down")
             && page.shows("work", "hints for n3")
             && page.count("#matrix .down") == 2
+    });
+    wait_until("the conflict that nobody has read is shown", || page.shows("replication", "1, up to 2 each"));
+    wait_until("n3's phi is shown", || {
+        page.value("document.querySelector('#nodes .number.bad').innerText >= 8") == true
     });
     assert!(page.fits((360, 740), "dark") < 50);
     cluster.kill(1);

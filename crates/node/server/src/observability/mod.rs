@@ -3,4 +3,5 @@
 pub(crate) mod audit;
 pub(crate) mod log;
 pub(crate) mod process_metrics;
+pub(crate) mod sibling_counts;
 pub(crate) mod udp_buffers;

@@ -21,7 +21,7 @@ pub use risks::readable_by_others;
 use crate::admin::{self, AdminApi, AdminGuard, HttpListener};
 use crate::config::effective_values;
 use crate::observability::audit::AuditWriter;
-use crate::observability::{log, udp_buffers};
+use crate::observability::{log, sibling_counts, udp_buffers};
 use anyhow::Context;
 use dunlin_cluster::{JoinMode, identity};
 use dunlin_frontend::native::NativeServices;
@@ -234,6 +234,7 @@ impl Server {
         let mut admin_api = AdminApi::new(node.clone(), workers.runtimes.clone(), workers.transports.clone());
         admin_api.native_port =
             listeners.get(1).map(|native| Arc::downgrade(&native.port)).unwrap_or_default();
+        admin_api.sibling_counts = sibling_counts::start(&node);
         let requests_max = node.config.limits.admin_requests;
         let observer = workers.runtimes[0].watch("admin");
         let routes = admin::admin_routes(admin_api.clone(), guard, requests_max);

@@ -2,6 +2,7 @@
 
 use super::stats;
 use super::warnings::archive_lag_s;
+use crate::observability::sibling_counts::SiblingCounts;
 use dunlin_admin::HandledRequests;
 use dunlin_gossip::key;
 use dunlin_node::certificates::Certificate;
@@ -20,6 +21,7 @@ pub(super) fn samples(
     node: &Node,
     runtimes: &[Arc<TokioRuntime>],
     transports: &[Arc<QuicTransport>],
+    siblings: &SiblingCounts,
 ) -> Vec<MetricSample> {
     let mut samples = Vec::new();
     let out = &mut SampleWriter::new(&mut samples);
@@ -29,7 +31,7 @@ pub(super) fn samples(
     coordinator(node, out);
     clients(node, out);
     workers(node, runtimes, out);
-    engine(node, out);
+    engine(node, siblings, out);
     store(node, out);
     super::changes::samples(node, out);
     super::hints::samples(node, out);
@@ -214,7 +216,7 @@ fn workers(node: &Node, runtimes: &[Arc<TokioRuntime>], out: &mut SampleWriter<'
     }
 }
 
-fn engine(node: &Node, out: &mut SampleWriter<'_>) {
+fn engine(node: &Node, siblings: &SiblingCounts, out: &mut SampleWriter<'_>) {
     let stats = node.store.engine().stats();
     let sum = |of: fn(&dunlin_storage::TableStats) -> u64| stats.tables.iter().map(of).sum::<u64>();
 
@@ -257,7 +259,7 @@ fn engine(node: &Node, out: &mut SampleWriter<'_>) {
     out.counter("block_cache_hits", "Block reads served from the cache", stats.cache_hits);
     out.counter("block_cache_misses", "Blocks read from a file into the cache", stats.cache_misses);
 
-    super::table_metrics::samples(node, &stats.tables, out);
+    super::table_metrics::samples(node, &stats.tables, siblings, out);
 }
 
 fn store(node: &Node, out: &mut SampleWriter<'_>) {

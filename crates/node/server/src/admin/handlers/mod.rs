@@ -29,6 +29,7 @@ mod work;
 
 pub use work::AdminError;
 
+use crate::observability::sibling_counts::SiblingCounts;
 use crate::observability::udp_buffers;
 use bytes::Bytes;
 use dunlin_admin::endpoint::{self as api, Endpoint};
@@ -58,6 +59,8 @@ pub struct AdminApi {
     transports: Vec<Arc<QuicTransport>>,
     /// Port of the native protocol, while the node has one.
     pub(crate) native_port: Weak<ClientPort>,
+    /// Conflicts in each table, for the metrics; empty in tests.
+    pub(crate) sibling_counts: Arc<SiblingCounts>,
     repairs: Arc<Repairs>,
     tasks: Arc<OperatorTasks>,
     /// Notified when an operator requests a shutdown.
@@ -76,6 +79,7 @@ impl AdminApi {
             runtimes: runtimes.into_iter().collect(),
             transports: transports.into_iter().collect(),
             native_port: Weak::new(),
+            sibling_counts: Arc::default(),
             repairs: Arc::default(),
             tasks: Arc::default(),
             stop: Arc::default(),
@@ -101,7 +105,7 @@ impl AdminApi {
 
     /// Returns the node's metrics as OpenMetrics text. May wait for the disk.
     pub fn metrics(&self) -> String {
-        let samples = metrics::samples(&self.node, &self.runtimes, &self.transports);
+        let samples = metrics::samples(&self.node, &self.runtimes, &self.transports, &self.sibling_counts);
         self.node.metrics.render(samples, crate::observability::process_metrics::samples())
     }
 

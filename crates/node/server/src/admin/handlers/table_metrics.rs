@@ -1,12 +1,13 @@
 //! The samples of `/metrics` that describe each table.
 
+use crate::observability::sibling_counts::{SiblingCount, SiblingCounts};
 use dunlin_node::Node;
 use dunlin_node::observability::metrics::{SampleWriter, TableRequests};
 use dunlin_storage::TableStats;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// Maximum number of tables that have samples. Each has 49 series.
+/// Maximum number of tables that have samples. Each has 51 series.
 const REPORTED_TABLES_MAX: usize = 200;
 
 /// The statements and the storage of one table on this node.
@@ -15,10 +16,16 @@ struct TableUsage<'a> {
     requests: TableRequests,
     /// `None` until the engine has opened the table.
     stored: Option<&'a TableStats>,
+    siblings: SiblingCount,
 }
 
 /// Writes the samples of the tables in the schema, given the engine's statistics.
-pub(super) fn samples(node: &Node, stored: &[TableStats], out: &mut SampleWriter<'_>) {
+pub(super) fn samples(
+    node: &Node,
+    stored: &[TableStats],
+    siblings: &SiblingCounts,
+    out: &mut SampleWriter<'_>,
+) {
     let view = node.view();
     let requests = node.metrics.table_requests();
     let stored: BTreeMap<_, _> = stored.iter().map(|stats| (stats.table, stats)).collect();
@@ -26,6 +33,7 @@ pub(super) fn samples(node: &Node, stored: &[TableStats], out: &mut SampleWriter
         name: format!("{}.{}", def.keyspace, def.name),
         requests: requests.get(&def.lineage).copied().unwrap_or_default(),
         stored: stored.get(&def.id).copied(),
+        siblings: siblings.lock().get(&def.id).copied().unwrap_or_default(),
     });
     write_busiest(tables.collect(), out);
 }
@@ -58,6 +66,11 @@ fn write_table(table: &TableUsage<'_>, out: &mut SampleWriter<'_>) {
     out.gauge("table_memtable_bytes", "Size of a table's memtables", stored(|t| t.memtable_bytes));
     out.gauge("table_sstables", "Number of a table's SSTables", stored(|t| t.sstables));
     out.gauge("table_tombstones", "Tombstones in a table's SSTables", stored(|t| t.tombstones));
+
+    let help = "Keys with two or more live siblings on this node, as found by a background scan";
+    out.gauge("table_keys_with_siblings", help, table.siblings.keys);
+    let help = "Highest number of live siblings of one key on this node; 0 without conflicts";
+    out.gauge("table_siblings_max", help, table.siblings.siblings_max);
 }
 
 #[cfg(test)]
@@ -81,11 +94,12 @@ mod tests {
             name: format!("ks.t{id}"),
             requests: requests.get(&TableId(id)).copied().unwrap_or_default(),
             stored: None,
+            siblings: SiblingCount::default(),
         });
         let mut samples = Vec::new();
         write_busiest(tables.collect(), &mut SampleWriter::new(&mut samples));
         let text = metrics.render(samples, Vec::new());
-        assert_eq!(text.matches("table=\"").count(), 49 * REPORTED_TABLES_MAX);
+        assert_eq!(text.matches("table=\"").count(), 51 * REPORTED_TABLES_MAX);
         assert!(
             text.contains("dunlin_table_request_seconds_count{table=\"ks.t299\",operation=\"read\"} 1\n")
         );
