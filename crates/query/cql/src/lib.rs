@@ -44,3 +44,4 @@ pub use syntax::parser::{parse, parse_definition, parse_with_markers};
 pub use syntax::splitter::Splitter;
 pub use syntax::statement::Statement;
 pub use text::reply::{Body, CqlReply, ReplyCell};
+pub use value::prefix::prefix_end;

@@ -10,6 +10,7 @@ mod in_memory;
 mod indexes;
 mod keys;
 mod operand;
+mod pattern;
 mod planner;
 mod prepared;
 mod restrictions;

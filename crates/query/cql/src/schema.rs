@@ -8,7 +8,7 @@ mod indexes;
 mod roles;
 pub mod system_tables;
 #[cfg(test)]
-mod test_support;
+pub(crate) mod test_support;
 mod user_types;
 
 pub use context::SchemaOutcome;

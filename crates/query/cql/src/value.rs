@@ -31,6 +31,7 @@ pub mod multi_cell;
 pub(crate) mod nested;
 pub(crate) mod number;
 pub mod ordered;
+pub(crate) mod prefix;
 #[cfg(feature = "planner")]
 pub mod similarity;
 #[cfg(test)]

@@ -7,6 +7,7 @@ use anyhow::{Context as _, ensure};
 use clap::Args;
 use dunlin_client::call::ScanCall;
 use dunlin_client::{ColumnType, CqlRow, ScanRow, TableSchema};
+use dunlin_cql::prefix_end;
 use dunlin_terminal::{Format, errln, write_or_stop};
 use std::ops::Bound;
 use std::process::ExitCode;
@@ -72,7 +73,8 @@ impl ScanArgs {
             let is_text = matches!(column.ty, ColumnType::Text | ColumnType::Ascii);
             ensure!(is_text, "--prefix needs text, but key column {column} is {}", column.ty);
             if key.is_some() {
-                scan = scan.range::<String>((Bound::Included(prefix.clone()), prefix_end(prefix)));
+                let end = prefix_end(prefix).map_or(Bound::Unbounded, Bound::Excluded);
+                scan = scan.range::<String>((Bound::Included(prefix.clone()), end));
             }
         }
         if self.reverse {
@@ -100,18 +102,6 @@ impl ScanArgs {
         (!self.conflicts || siblings.len() > 1)
             && self.partition_prefix().is_none_or(|prefix| key.starts_with(prefix))
     }
-}
-
-/// Returns the upper bound of the texts that start with `prefix`.
-fn prefix_end(prefix: &str) -> Bound<String> {
-    let mut end = prefix.to_owned();
-    while let Some(last) = end.pop() {
-        if let Some(next) = (last..=char::MAX).nth(1) {
-            end.push(next);
-            return Bound::Excluded(end);
-        }
-    }
-    Bound::Unbounded
 }
 
 fn line(row: &ScanRow<CqlRow>, schema: &TableSchema, format: Format) -> String {
@@ -148,17 +138,4 @@ pub struct ScanArgs {
     pub format: Format,
     #[command(flatten)]
     pub target: TargetArgs,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn end_of_a_prefix_is_valid_text() {
-        for (prefix, end) in [("a/", "a0"), ("\u{d7ff}", "\u{e000}"), ("a\u{10ffff}", "b")] {
-            assert_eq!(prefix_end(prefix), Bound::Excluded(end.to_owned()));
-        }
-        assert_eq!(prefix_end(""), Bound::Unbounded);
-    }
 }

@@ -163,7 +163,14 @@ impl PreparedWrite {
                 }
             }
             WriteEffect::Delete if restrictions.restricts_rows() => {
-                for range in restrictions.row_ranges(table, environment)? {
+                let mut filters = Vec::new();
+                let ranges = restrictions.row_ranges(table, environment, &mut filters)?;
+                if !filters.is_empty() {
+                    return Err(invalid(
+                        "DELETE does not support a pattern that starts with %: use LIKE 'prefix%' or a range",
+                    ));
+                }
+                for range in ranges {
                     builder.push(ChangeKind::DeleteRange(range));
                 }
             }

@@ -1,6 +1,7 @@
 //! Relations that the primary key cannot serve, so that every row must be tested.
 
 use super::operand::{Constraint, Operand, missing_value, required, tuple_type};
+use super::pattern::like_test;
 use crate::error::{PlanResult, invalid};
 use crate::expression::condition::tested_value;
 use crate::expression::{Environment, Expression, Typer};
@@ -9,8 +10,8 @@ use crate::syntax::statement::{Comparison, PartPredicate};
 use crate::value::key::compare;
 use bytes::Bytes;
 use dunlin_types::BoundValue;
-use dunlin_types::filter::{ColumnFilter, TextPosition, ValueTest};
-use dunlin_types::schema::{ColumnDef, ColumnType, IndexTarget, TextOptions};
+use dunlin_types::filter::{ColumnFilter, ValueTest};
+use dunlin_types::schema::{ColumnDef, ColumnType, IndexTarget};
 
 /// A typed filter that lacks only its bound values.
 #[derive(Debug)]
@@ -78,6 +79,16 @@ impl PreparedFilter {
         if let FilterCondition::Value(constraint) = &self.condition { Some(constraint) } else { None }
     }
 
+    /// Returns the pattern if the filter is a `LIKE` on `column`.
+    pub fn pattern_of(&self, column: &ColumnDef) -> Option<&Expression> {
+        match &self.condition {
+            FilterCondition::Part(PartPredicate::Like(pattern)) if self.columns[0].id == column.id => {
+                Some(pattern)
+            }
+            _ => None,
+        }
+    }
+
     /// Returns the part of the column that is tested.
     pub fn target(&self) -> IndexTarget {
         match self.condition {
@@ -96,9 +107,9 @@ impl PreparedFilter {
                 true
             }
             Some(Constraint::Compare(..)) => false,
-            Some(Constraint::In(_) | Constraint::InBound(..) | Constraint::NotIn(_)) => {
-                self.columns.len() == 1
-            }
+            Some(
+                Constraint::In(_) | Constraint::InBound(..) | Constraint::NotIn(_) | Constraint::Like(_),
+            ) => self.columns.len() == 1,
         };
         if !is_separable {
             return Err(invalid(format!(
@@ -174,19 +185,4 @@ impl PreparedFilter {
         }
         Ok(values)
     }
-}
-
-/// Returns the test for a pattern. As in Cassandra, its only wildcards are a `%` at the start and one at the end.
-fn like_test(pattern: &Bytes) -> PlanResult<ValueTest> {
-    let (position, text) = match &pattern[..] {
-        [b'%', text @ .., b'%'] => (TextPosition::Substring, text),
-        [text @ .., b'%'] => (TextPosition::Prefix, text),
-        [b'%', text @ ..] => (TextPosition::Suffix, text),
-        text => (TextPosition::Whole, text),
-    };
-    if text.is_empty() {
-        return Err(invalid("the pattern of LIKE needs at least one character besides its wildcards"));
-    }
-    let text = pattern.slice_ref(text);
-    Ok(ValueTest::Text { target: IndexTarget::Full, options: TextOptions::default(), position, text })
 }

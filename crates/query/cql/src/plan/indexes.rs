@@ -41,7 +41,7 @@ struct ColumnRelation<'a> {
     table: &'a TableDef,
     column: &'a ColumnDef,
     target: IndexTarget,
-    /// `None` for a relation on elements, and for `LIKE`.
+    /// `None` for a relation on elements, and for `LIKE` as a filter.
     constraint: Option<&'a Constraint>,
 }
 
@@ -49,7 +49,7 @@ impl<'a> ColumnRelation<'a> {
     /// Returns the indexes that support the relation.
     fn indexes(self) -> impl Iterator<Item = &'a IndexDef> {
         let supports = move |index: &IndexDef| match self.constraint {
-            None => index.similarity().is_none(),
+            None | Some(Constraint::Like(_)) => index.similarity().is_none(),
             Some(Constraint::Compare(Comparison::Equal, _)) => {
                 index.similarity().is_none() && index.text.delimiter.is_none()
             }
@@ -250,7 +250,7 @@ pub(super) fn check_patterns(table: &TableDef, filters: &[ColumnFilter]) -> Plan
     };
     if filters.iter().any(needs_filtering) {
         return Err(invalid(
-            "an index cannot look up a pattern that starts with %: to test every row, use ALLOW FILTERING",
+            "a pattern that starts with % cannot be looked up: to test every row, use ALLOW FILTERING",
         ));
     }
     Ok(())

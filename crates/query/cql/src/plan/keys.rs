@@ -1,6 +1,7 @@
 //! Evaluation of restrictions to partition keys, row keys and ranges of rows.
 
 use super::operand::{Constraint, Operand};
+use super::pattern::{like_bounds, like_test};
 use super::restrictions::{Restriction, Restrictions, has_in};
 use crate::error::{PlanResult, invalid, too_large};
 use crate::expression::Environment;
@@ -8,6 +9,7 @@ use crate::operation::PartitionKeys;
 use crate::syntax::statement::Comparison;
 use crate::value::key::{KeyValues, compare, encode_clustering, partition_key};
 use bytes::Bytes;
+use dunlin_types::filter::ColumnFilter;
 use dunlin_types::limits::{KEY_BYTES_MAX, KEYS_PER_STATEMENT_MAX, STATEMENT_BYTES_MAX};
 use dunlin_types::partition::key::ROW;
 use dunlin_types::partition::{KeyRange, KeyRanges};
@@ -51,7 +53,14 @@ impl Restrictions {
     }
 
     /// Returns the matching rows of a clustered table as ascending, disjoint and non-empty ranges.
-    pub fn row_ranges(&self, table: &TableDef, environment: &Environment<'_>) -> PlanResult<KeyRanges> {
+    ///
+    /// A pattern that starts with `%` is no range. It is added to `filters`, which the caller must apply or reject.
+    pub fn row_ranges(
+        &self,
+        table: &TableDef,
+        environment: &Environment<'_>,
+        filters: &mut Vec<ColumnFilter>,
+    ) -> PlanResult<KeyRanges> {
         if !self.restricts_rows() {
             return Ok(smallvec![KeyRange::rows()]);
         }
@@ -59,11 +68,24 @@ impl Restrictions {
         let columns = &table.clustering()[self.prefix_length()..];
         let mut bounds = SmallVec::<[(Comparison, KeyValues); 2]>::new();
         let mut excluded = Vec::new();
+        let mut has_pattern = false;
         for Restriction { columns: positions, constraint } in &self.bounds {
             let columns = &columns[..positions.len()];
             match constraint {
                 Constraint::Compare(comparison, operand) => {
                     bounds.push((*comparison, operand.values(columns, environment)?));
+                }
+                Constraint::Like(operand) => {
+                    has_pattern = true;
+                    let pattern = &operand.values(columns, environment)?[0];
+                    match like_bounds(&columns[0].ty, pattern) {
+                        Some(ends) => {
+                            bounds.extend(ends.into_iter().map(|(side, end)| (side, smallvec![end])))
+                        }
+                        None => {
+                            filters.push(ColumnFilter { column: columns[0].id, test: like_test(pattern)? })
+                        }
+                    }
                 }
                 _ => excluded.append(&mut constraint.alternatives(columns, environment)?),
             }
@@ -80,9 +102,14 @@ impl Restrictions {
             }
 
             let mut ranges: KeyRanges = smallvec![KeyRange::with_prefix(prefix.clone())];
+            if has_pattern && values.len() >= table.clustering_length_min() {
+                // In a compact table the prefix can itself be a row, whose null matches no pattern.
+                ranges[0].start = KeyRange::single(&prefix).end;
+            }
             for (comparison, bound) in &bounds {
                 let satisfying = satisfying(prefix.clone(), columns, *comparison, bound)?;
                 bytes += satisfying.iter().map(|range| range.start.len() + range.end.len()).sum::<usize>();
+                check_expansion(0, bytes)?;
                 ranges = intersection(&ranges, &satisfying);
             }
             if !excluded.is_empty() {

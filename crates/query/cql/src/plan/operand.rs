@@ -32,6 +32,8 @@ pub(super) enum Constraint {
     InBound(Expression, ColumnType, Option<ColumnType>),
     /// `NOT IN`, with the `IN` that it negates.
     NotIn(Box<Constraint>),
+    /// `LIKE` on the column by which rows are sliced. Any other `LIKE` is a filter.
+    Like(Operand),
 }
 
 impl Constraint {
@@ -90,7 +92,7 @@ impl Constraint {
     /// Returns the operands that are written in the statement.
     pub fn operands(&self) -> &[Operand] {
         match self {
-            Constraint::Compare(_, operand) => std::slice::from_ref(operand),
+            Constraint::Compare(_, operand) | Constraint::Like(operand) => std::slice::from_ref(operand),
             Constraint::In(operands) => operands,
             Constraint::InBound(..) => &[],
             Constraint::NotIn(negated) => negated.operands(),

@@ -11,7 +11,7 @@ use crate::syntax::name::Quoted;
 use crate::syntax::statement::{Comparison, Predicate, Relation};
 use crate::syntax::term::Term;
 use crate::value::key::partition_key;
-use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType};
+use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType, TextOptions};
 use dunlin_types::{BoundValue, TableDef, TokenRange};
 use smallvec::SmallVec;
 use std::cmp::Ordering;
@@ -35,7 +35,8 @@ pub(super) struct Restrictions {
     pub tokens: Vec<TokenRestriction>,
     /// `=` or `IN` for a prefix of the clustering columns, in key order.
     pub prefix: Vec<Restriction>,
-    /// At most one lower and one upper bound, and any `NOT IN`. All start at the first column after that prefix.
+    /// At most one lower and one upper bound, and any `NOT IN` and `LIKE`. All start at the first column after
+    /// that prefix.
     pub bounds: Vec<Restriction>,
     /// All other relations. Only a `SELECT` has any.
     pub filters: Vec<PreparedFilter>,
@@ -128,6 +129,10 @@ impl Restrictions {
             self.filters.push(PreparedFilter::on_values(&table.clustering()[columns], constraint)?);
         }
 
+        if !self.filters.is_empty() && !self.partition.is_empty() {
+            self.slice_by_patterns(table, next);
+        }
+
         // The other restrictions are on different columns by now.
         if !self.filters.is_empty() || self.bounds.len() > 1 {
             self.check_combinations(table)?;
@@ -138,7 +143,21 @@ impl Restrictions {
         self.filters.iter().try_for_each(PreparedFilter::check_separable)
     }
 
-    /// Iterates over the columns and the constraint of each relation. One on elements, and `LIKE`, has none.
+    /// Turns each `LIKE` on the clustering column at position `at` from a filter into a bound.
+    fn slice_by_patterns(&mut self, table: &TableDef, at: usize) {
+        let Some(column) = table.clustering().get(at).filter(|column| !has_text_options(table, column))
+        else {
+            return;
+        };
+        self.filters.retain(|filter| {
+            let Some(pattern) = filter.pattern_of(column) else { return true };
+            let constraint = Constraint::Like(Operand::Single(pattern.clone()));
+            self.bounds.push(Restriction { columns: at..at + 1, constraint });
+            false
+        });
+    }
+
+    /// Iterates over the columns and the constraint of each relation. A filter on a part of a value has none.
     fn relations<'a>(
         &'a self,
         table: &'a TableDef,
@@ -152,7 +171,7 @@ impl Restrictions {
     }
 
     /// Checks that relations share a column only if they all test parts of it, or are the two ends of a range
-    /// and any `NOT IN`.
+    /// and any `NOT IN` and `LIKE` of a slice.
     fn check_combinations(&self, table: &TableDef) -> PlanResult<()> {
         let mut seen = BTreeMap::<_, Vec<(_, Option<&Constraint>)>>::new();
         for (columns, constraint) in self.relations(table) {
@@ -175,7 +194,7 @@ impl Restrictions {
                     return Err(invalid(format!("column {} {problem}", Quoted(&column.name))));
                 }
 
-                // Whatever conflicts with a further `NOT IN` also conflicts with the first relation.
+                // Whatever conflicts with a further `NOT IN` or `LIKE` also conflicts with the first relation.
                 if earlier.is_empty() || constraint.and_then(Constraint::order).is_some() {
                     earlier.push((first, constraint));
                 }
@@ -197,11 +216,17 @@ impl Restrictions {
         };
 
         let name = Quoted(&column.name);
+        let is_like = self.filters.first().is_some_and(|filter| filter.pattern_of(column).is_some());
         Some(match (column.kind, is_equality) {
             (ColumnKind::Static | ColumnKind::Regular, _) => {
                 format!("{name} is not part of the primary key ({})", column_names(table.primary_key()))
             }
-            (_, None) => format!("rows cannot be looked up by a part of key column {name}"),
+            (ColumnKind::Clustering(_), None) if is_like && has_text_options(table, column) => {
+                format!("the index on {name} has text options, so the rows that match LIKE are not a range")
+            }
+            (kind, None) if kind == ColumnKind::PartitionKey || !is_like => {
+                format!("rows cannot be looked up by a part of key column {name}")
+            }
             (ColumnKind::PartitionKey, Some(false)) => {
                 format!("partition key column {name} accepts only {all} and ranges of TOKEN()")
             }
@@ -277,6 +302,11 @@ impl Restrictions {
 /// Returns whether any of these restrictions, which are all `=` or `IN`, is an `IN`.
 pub(super) fn has_in(restrictions: &[Restriction]) -> bool {
     restrictions.iter().any(|restriction| restriction.constraint.equal_to().is_none())
+}
+
+/// Returns whether an index changes what `LIKE` matches in a column, for example by ignoring case.
+fn has_text_options(table: &TableDef, column: &ColumnDef) -> bool {
+    table.indexes_on(column.id).any(|index| index.text != TextOptions::default())
 }
 
 /// Returns whether the comparisons limit each side at most once; `=` limits both.

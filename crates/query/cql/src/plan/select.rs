@@ -179,9 +179,6 @@ impl PreparedSelect {
             return self.bind_without_indexes(environment, session);
         }
         let mut select = self.bind_without_indexes(environment, session)?;
-        if !self.allow_filtering {
-            check_patterns(table, &select.filters)?;
-        }
         apply_text_options(table, &mut select.filters)?;
         let names_rows = restrictions.prefix_length() == table.clustering().len();
         let is_slice = select.single_partition().is_some() && !names_rows && !select.reversed;
@@ -209,14 +206,17 @@ impl PreparedSelect {
         } else {
             Partitions::Keys(restrictions.partition_keys(table, environment)?)
         };
+        let mut filters = Vec::new();
         let rows = if table.is_clustered() {
-            restrictions.row_ranges(table, environment)?
+            restrictions.row_ranges(table, environment, &mut filters)?
         } else {
             KeyRanges::new()
         };
 
-        let mut filters = Vec::new();
         restrictions.filters.iter().try_for_each(|filter| filter.bind(environment, &mut filters))?;
+        if !self.allow_filtering {
+            check_patterns(table, &filters)?;
+        }
         let is_single_row = partitions.keys().len() == 1
             && filters.is_empty()
             && restrictions.prefix_length() == table.clustering().len()

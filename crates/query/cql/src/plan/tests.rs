@@ -5,6 +5,7 @@ mod definitions;
 mod described;
 mod index_queries;
 mod partitions;
+mod patterns;
 mod roles;
 mod watch;
 

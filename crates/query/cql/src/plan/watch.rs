@@ -79,6 +79,12 @@ impl PreparedWatch {
             let level = select.consistency;
             return Err(invalid(format!("WATCH does not support consistency level {level}: use QUORUM")));
         }
+        if !select.filters.is_empty() {
+            return Err(invalid(
+                "WATCH does not support a pattern that starts with %: use LIKE 'prefix%' or a range",
+            ));
+        }
+
         let is_native = session.protocol == ClientProtocol::Native;
         let default_wait = if is_native { NATIVE_WAIT_DEFAULT } else { WATCH_WAIT_DEFAULT };
         Ok(WatchOperation {

@@ -36,6 +36,6 @@ pub(super) fn run(schema: &Schema, script: &str) -> Result<Schema, String> {
         .try_fold(schema.clone(), |schema, text| commit(&schema, planned(&schema, text)?))
 }
 
-pub(super) fn schema_of(script: &str) -> Schema {
+pub(crate) fn schema_of(script: &str) -> Schema {
     run(&default_schema((Micros(1), HOST), 7, 3), script).unwrap()
 }

@@ -9,6 +9,7 @@ fn tables() -> Arc<Schema> {
     let values = "s text, d decimal, a inet, at timestamp, b blob, id uuid, l list<int>";
     define(&mut schema, &format!("CREATE TABLE wide (k int, c int, {values}, PRIMARY KEY (k, c))"));
     define(&mut schema, "CREATE TABLE counts (k int PRIMARY KEY, n counter)");
+    define(&mut schema, "CREATE TABLE tree (k int, path text, PRIMARY KEY (k, path))");
     Arc::new(schema)
 }
 
@@ -33,7 +34,7 @@ fn cached_plan_gives_the_operation_of_the_text_or_none() {
     let (schema, session, mut cache) = (tables(), SessionState::default(), PlanCache::default());
     let literals = format!(
         "1 0 -1 3000000000 1.50 1e3 'a' '' 'it''s' $$?$$ '::ffff:1.2.3.4' '2026-12-24' '{{\"key\":\"a\"}}' 0x 0x00000001 \
-         0xABC {ID} '{ID}' 1h null true ? :s (1) 1+1"
+         'a%' '%a' 0xABC {ID} '{ID}' 1h null true ? :s (1) 1+1"
     );
     let check = |cache: &mut PlanCache, statement: &str| {
         let mut hits = 0;
@@ -58,6 +59,8 @@ fn cached_plan_gives_the_operation_of_the_text_or_none() {
         "SELECT s FROM wide WHERE d = # ALLOW FILTERING",
         "SELECT s FROM wide WHERE l CONTAINS # ALLOW FILTERING",
         "SELECT s FROM wide WHERE s LIKE # ALLOW FILTERING",
+        "SELECT * FROM tree WHERE k = 1 AND path LIKE #",
+        "DELETE FROM tree WHERE k = 1 AND path LIKE #",
         "SELECT s FROM wide WHERE k = 1 AND c NOT IN (7, #)",
         "SELECT s FROM wide WHERE k = 1 AND (c) > (#)",
         "SELECT value FROM kv WHERE key = 'a' USING AFTER #",
