@@ -237,7 +237,9 @@ fn subcommands_of_cassandra_do_what_they_say() {
         "CREATE KEYSPACE one WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1}",
     );
     assert!(error("flush one").contains("there are no tables in one"));
-    assert_eq!(json("snapshot -t some one dunlin")["tables"], serde_json::json!(["dunlin.kv"]));
+    let mut taken = json("snapshot -t some one dunlin")["tables"].as_array().expect("a list").clone();
+    taken.sort_by_key(ToString::to_string);
+    assert_eq!(taken, ["dunlin.blobs", "dunlin.kv"]);
     assert!(error("flush none").contains("unknown keyspace none"));
     assert!(error("repair system_auth").contains("stores no data"));
     query(&cluster, "CREATE TABLE one.t (k int PRIMARY KEY)");
@@ -256,7 +258,7 @@ fn subcommands_of_cassandra_do_what_they_say() {
 
     assert_eq!(json("snapshot -t part one")["tables"], serde_json::json!(["one.t"]));
     json("snapshot -t both one dunlin");
-    assert!(error("clearsnapshot -t both one").contains("dunlin.kv"));
+    assert!(error("clearsnapshot -t both one").contains("dunlin."));
     assert_eq!(json("clearsnapshot -t part one")["snapshots_cleared"], 1);
     let tables = text("tablestats -H one dunlin");
     assert!(tables.contains("one.t") && tables.contains("dunlin.kv"), "{tables}");

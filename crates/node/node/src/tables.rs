@@ -182,7 +182,7 @@ mod tests {
         let fs = Arc::new(dunlin_testkit::fs::MemFs::new());
         let engine = Engine::open(fs, EngineOptions::small()).unwrap();
         let schema = default_schema((Micros(1), HostId::from_words(1, 1)), 7, 3);
-        create_tables(&engine, schema.tables()).unwrap();
+        create_tables(&engine, schema.tables().filter(|def| def.name == "kv")).unwrap();
         assert_eq!(find_dropped(&engine, &Schema::default()), []);
         assert_eq!(engine.tables(), [TableId(7)]);
         // A newly created schema that never contained the table does not drop it either.

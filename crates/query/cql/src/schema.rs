@@ -3,6 +3,7 @@
 //! The cluster agrees on the order of changes, and each proposer calls [`apply`] on the latest schema.
 
 mod context;
+mod default_tables;
 pub mod describe;
 mod indexes;
 mod roles;
@@ -17,19 +18,21 @@ pub use roles::existing_role;
 use crate::error::{PlanError, PlanResult, already_exists, dropped, invalid};
 use crate::operation::{ColumnChange, RoleChange, SchemaChange};
 use crate::syntax::statement::RoleGrant;
-use crate::system::{DEFAULT_KEYSPACE, DEFAULT_TABLE};
+use crate::system::DEFAULT_KEYSPACE;
 use context::ChangeContext;
+use default_tables::default_tables;
 use dunlin_types::schema::{ColumnError, Replication, Schema, SchemaStamp};
-use dunlin_types::{ConflictMode, ErrorCode, KeyspaceDef, TableDef, TableId};
+use dunlin_types::{ErrorCode, KeyspaceDef, TableDef, TableId};
 
-/// Returns the schema of a newly bootstrapped cluster: keyspace `dunlin` with the table `kv (key text PRIMARY
-/// KEY, value text)`.
+/// Returns the schema of a newly bootstrapped cluster: keyspace `dunlin` with the tables `kv` and `blobs`. `table` is
+/// the id of `kv`, from which the other is derived.
 pub fn default_schema(stamp: SchemaStamp, table: u64, replication_factor: u32) -> Schema {
     let mut schema = Schema::default();
     let keyspace = new_keyspace(DEFAULT_KEYSPACE.to_owned(), replication_factor);
     schema.set_keyspace(DEFAULT_KEYSPACE, stamp, Some(keyspace));
-    let def = TableDef::key_value(TableId(table), DEFAULT_KEYSPACE, DEFAULT_TABLE, ConflictMode::Siblings);
-    schema.set_table(DEFAULT_KEYSPACE, DEFAULT_TABLE, stamp, Some(def));
+    for def in default_tables(TableId(table)) {
+        schema.set_table(DEFAULT_KEYSPACE, &def.name.clone(), stamp, Some(def));
+    }
     schema
 }
 

@@ -6,8 +6,10 @@ pub use dunlin_types::schema::role::SYSTEM_KEYSPACES as KEYSPACES;
 pub const KEYSPACE: &str = "system";
 /// The keyspace that every new cluster starts with, and that a new session uses.
 pub const DEFAULT_KEYSPACE: &str = "dunlin";
-/// The table that every new cluster has in the default keyspace.
+/// The table of text values that every new cluster has in the default keyspace.
 pub const DEFAULT_TABLE: &str = "kv";
+/// The table of binary values that every new cluster has in the default keyspace.
+pub const DEFAULT_BLOB_TABLE: &str = "blobs";
 
 /// The definitions of the system tables, separated by empty lines: a one-line comment and a `CREATE TABLE` statement
 /// that declares the columns in the order of `SELECT *`. The first column is the partition key.

@@ -6,6 +6,7 @@ use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use dunlin_client::call::{ConditionalCall, WriteKeyCall};
 use dunlin_client::{ColumnSchema, ColumnType, Context, CqlKey, CqlRow, CqlValue, TableSchema};
+use dunlin_cql::system::DEFAULT_BLOB_TABLE;
 use dunlin_terminal::{Format, errln, outln, printable, write_or_stop};
 use dunlin_types::limits::VALUE_BYTES_MAX;
 use serde_json::Value;
@@ -164,6 +165,10 @@ pub async fn put(args: PutArgs) -> anyhow::Result<ExitCode> {
     let ColumnSchema { name, ty, .. } = table.schema.only_value_column()?;
     let value = match (bytes, ty) {
         (None, _) => CqlValue::from_text(ty, &args.value)?,
+        (Some(bytes), ColumnType::Text | ColumnType::Ascii) if str::from_utf8(&bytes).is_err() => bail!(
+            "expected text for column {name} of {}, but the value is not UTF-8: store binary data with --table {DEFAULT_BLOB_TABLE}",
+            table.schema.name
+        ),
         (Some(bytes), ColumnType::Text | ColumnType::Ascii | ColumnType::Blob) => bytes.into(),
         (Some(bytes), _) => CqlValue::from_text(ty, String::from_utf8_lossy(&bytes).trim())?,
     };
@@ -239,7 +244,7 @@ pub struct GetArgs {
 
 #[derive(Args, Debug)]
 #[command(
-    after_help = "Examples: dunlin put alice '3 apples' --consistency ALL\n          dunlin put photo @photo.jpg --table shop.photos\n          date | dunlin put now -\n\
+    after_help = "Examples: dunlin put alice '3 apples' --consistency ALL\n          dunlin put photo @photo.jpg --table blobs\n          date | dunlin put now -\n\
     A value from a file or standard input is stored byte for byte; surrounding whitespace is trimmed unless the column is text or blob.\n\
     --format json gives {\"key\", \"applied\", \"context\"}; the context can be passed to the next write of this key."
 )]

@@ -1,10 +1,11 @@
 //! Formats schema definitions as the statements that recreate them, for `DESCRIBE`.
 
+use super::default_tables::default_tables;
 use crate::syntax::literal::StringLiteral;
 use crate::syntax::name::{Quoted, TableName};
 use crate::syntax::statement::{ColumnDeclaration, IndexColumnDeclaration, PrimaryKey};
 use crate::syntax::type_name::TypeName;
-use crate::system::{self, DEFAULT_KEYSPACE, DEFAULT_TABLE};
+use crate::system::{self, DEFAULT_KEYSPACE};
 use dunlin_types::display::{joined, listed};
 use dunlin_types::schema::{
     ColumnDef, ColumnKind, ColumnType, Columns, Compaction, Compression, ConflictMode, FieldDef, IndexDef,
@@ -359,16 +360,16 @@ pub fn keyspace_and_tables(schema: &Schema, name: &str) -> Vec<String> {
     statements
 }
 
-/// Returns whether this is the default table created at cluster bootstrap, ignoring options that `ALTER
+/// Returns whether this is a default table created at cluster bootstrap, ignoring options that `ALTER
 /// TABLE` can change.
 ///
 /// A different table with the same name is described like any other table: replaying it on a cluster that
 /// still has the default table must fail instead of being skipped silently.
 fn is_default_table(def: &TableDef) -> bool {
-    (def.keyspace.as_str(), def.name.as_str()) == (DEFAULT_KEYSPACE, DEFAULT_TABLE)
-        && def.columns == TableDef::key_value(def.id, "", "", def.conflicts).columns
-        && def.conflicts == ConflictMode::default()
-        && !def.is_compact
+    let matches = |default: &TableDef| {
+        def.name == default.name && def.columns == default.columns && def.conflicts == default.conflicts
+    };
+    def.keyspace == DEFAULT_KEYSPACE && !def.is_compact && default_tables(def.id).iter().any(matches)
 }
 
 /// Returns the statements that recreate all keyspaces and tables.

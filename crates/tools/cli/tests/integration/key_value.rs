@@ -16,14 +16,16 @@ fn execute(node: &ServerProcess, statement: &str) {
 #[test]
 fn raw_output_is_the_stored_bytes_of_a_single_value() {
     let node = ServerProcess::plain();
-    execute(&node, "CREATE TABLE files (key text PRIMARY KEY, value blob)");
     let bytes: Vec<u8> = (0..=255).collect();
-    dunlin_reading(&["put", "f", "-", "--table", "files", "--host", &node.host], &bytes);
-    assert_eq!(dunlin(&["get", "f", "--raw", "--table", "files", "--host", &node.host]).stdout, bytes);
+    let (status, _, err) = outcome(&dunlin_reading(&["put", "f", "-", "--host", &node.host], &bytes));
+    assert!(status == 1 && err.contains("--table blobs"), "{err}");
 
-    execute(&node, "INSERT INTO files (key, value) VALUES ('f', 0x01) USING CONTEXT ''");
+    dunlin_reading(&["put", "f", "-", "--table", "blobs", "--host", &node.host], &bytes);
+    assert_eq!(dunlin(&["get", "f", "--raw", "--table", "blobs", "--host", &node.host]).stdout, bytes);
+
+    execute(&node, "INSERT INTO blobs (key, value) VALUES ('f', 0x01) USING CONTEXT ''");
     for (key, reason) in [("f", "2 concurrent values"), ("absent", "no such key")] {
-        let (status, out, err) = run(&node, &format!("get {key} --raw --table files"));
+        let (status, out, err) = run(&node, &format!("get {key} --raw --table blobs"));
         assert!(status == 1 && out.is_empty() && err.contains(reason), "{status} {out} {err}");
     }
 }

@@ -1,6 +1,7 @@
 //! Tests that replaying `DESCRIBE` output recreates the same schema.
 
 use super::*;
+use crate::schema::test_support::schema_of;
 use dunlin_types::schema::{
     ColumnKind, ColumnType, Columns, Compression, ConflictMode, KeyspaceDef, Replication,
 };
@@ -94,6 +95,12 @@ fn bootstrap_schema() -> Schema {
 fn definitions(schema: &Schema) -> (Vec<KeyspaceDef>, Vec<TableDef>) {
     let tables = schema.tables().map(|def| TableDef { id: TableId(0), ..def.clone() });
     (schema.keyspaces().cloned().collect(), tables.collect())
+}
+
+#[test]
+fn schema_of_a_new_cluster_can_be_replayed_on_another() {
+    let replayed = schema_of(&describe::schema(&schema_of("")).concat());
+    assert_eq!(Vec::from_iter(replayed.tables().map(|def| def.name.as_str())), ["blobs", "kv"]);
 }
 
 #[test]
