@@ -110,6 +110,13 @@ pub struct CasInput<'a> {
 pub enum CasDecision {
     /// The condition holds. The changes have neither timestamps nor contexts.
     Apply(SmallVec<[Change; 1]>),
+    /// The condition holds, and the live cells of a row get a new time to live.
+    Renew {
+        /// Key suffix of the row.
+        row: Bytes,
+        /// Time to live in seconds; 0 means no expiry.
+        ttl_s: u32,
+    },
     /// The condition does not hold; the bytes are returned in [`CasOutcome::NotApplied`].
     Reject(Bytes),
 }

@@ -21,7 +21,7 @@ pub use read::{
 };
 pub use schema::{ColumnChange, FieldChange, RoleChange, SchemaChange, SetRole, TypeChange};
 pub use write::{
-    Addition, BatchOperation, CasOperation, ListChange, ListOperation, WriteOperation, WriteOrigin,
+    Addition, BatchOperation, CasOperation, ListChange, ListOperation, Renewal, WriteOperation, WriteOrigin,
 };
 
 /// Validated statement, ready for execution.

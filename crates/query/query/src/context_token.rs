@@ -1,12 +1,15 @@
 //! Context tokens: causal contexts encoded as opaque text for clients.
 //!
 //! A keyed tag binds each token to its table and key. A corrupt token, or one for another key, is rejected,
-//! so it cannot supersede versions that the client never read.
+//! so it cannot supersede versions that the client never read. The token of a read ends with the digest of its
+//! row, which `IF CONTEXT` compares.
 
 use crate::error::QueryError;
+use crate::row_state::RowDigest;
+use bytes::Bytes;
 use data_encoding::BASE64URL_NOPAD;
 use dunlin_cql::limits::TOKEN_TEXT_BYTES_MAX;
-use dunlin_types::codec::{ByteReader, put_varint};
+use dunlin_types::codec::{ByteReader, DecodeError, put_varint};
 use dunlin_types::{Context, Dot, ErrorCode, Key, TableDef};
 use std::cmp::Ordering;
 
@@ -30,6 +33,9 @@ pub enum BadToken {
     /// The token was issued after a `TRUNCATE` of which this node has not heard yet.
     #[error("the context token is newer than this node's definition of the table; retry the statement")]
     SchemaBehind,
+    /// `IF CONTEXT` was given the token of a write, which does not describe the whole row.
+    #[error("IF CONTEXT needs the context of a read, but this one is from a write: select CONTEXT(column)")]
+    NotOfRead,
 }
 
 impl From<BadToken> for QueryError {
@@ -54,12 +60,28 @@ impl ContextTokens {
 
     /// Encodes `context` as a token bound to `table` and `key`.
     pub fn seal(&self, table: &TableDef, key: &Key, context: &Context) -> String {
+        self.seal_parts(table, key, context, &[])
+    }
+
+    /// Like [`Self::seal`], for a read that has found a row with this digest.
+    pub(crate) fn seal_read(
+        &self,
+        table: &TableDef,
+        key: &Key,
+        context: &Context,
+        digest: RowDigest,
+    ) -> String {
+        self.seal_parts(table, key, context, &digest.0.to_le_bytes())
+    }
+
+    fn seal_parts(&self, table: &TableDef, key: &Key, context: &Context, digest: &[u8]) -> String {
         let entries = context.vector().len() + context.intervals().len();
         let mut bytes = Vec::with_capacity(1 + TAG_BYTES + size_of::<Dot>() * (entries + 1));
         bytes.push(VERSION);
         bytes.extend_from_slice(&[0; TAG_BYTES]);
         put_varint(&mut bytes, table.truncations);
         context.encode(&mut bytes);
+        bytes.extend_from_slice(digest);
         let tag = self.tag(table, key, &bytes[1 + TAG_BYTES..]);
         bytes[1..=TAG_BYTES].copy_from_slice(&tag);
         BASE64URL_NOPAD.encode(&bytes)
@@ -76,34 +98,33 @@ impl ContextTokens {
         if text.is_empty() {
             return Ok(Context::new());
         }
-        if text.len() > TOKEN_TEXT_BYTES_MAX {
-            return Err(BadToken::Corrupt);
-        }
-
-        let bytes =
-            bytes::Bytes::from(BASE64URL_NOPAD.decode(text.as_bytes()).map_err(|_| BadToken::Corrupt)?);
-        if bytes.len() <= 1 + TAG_BYTES || bytes[0] != VERSION {
-            return Err(BadToken::Corrupt);
-        }
-
-        let body = bytes.slice(1 + TAG_BYTES..);
-        let expected = self.tag(table, key, &body);
-        // Compare in constant time, so that the tag cannot be guessed byte by byte.
-        let differs = bytes[1..=TAG_BYTES].iter().zip(expected).fold(0, |all, (a, b)| all | (a ^ b));
-        if differs != 0 {
-            return Err(BadToken::OtherKey);
-        }
-
-        let mut reader = ByteReader::new(&body);
-        let truncations = reader.varint("truncations").map_err(|_| BadToken::Corrupt)?;
-        let context = Context::decode(&mut reader).map_err(|_| BadToken::Corrupt)?;
-        reader.finish("context token").map_err(|_| BadToken::Corrupt)?;
-
+        let TokenBody { truncations, context, .. } = self.verify(table, key, text)?;
         match truncations.cmp(&table.truncations) {
             Ordering::Less => Err(BadToken::Truncated),
             Ordering::Equal => Ok(context),
             Ordering::Greater => Err(BadToken::SchemaBehind),
         }
+    }
+
+    /// Checks that a token is empty, or from a read of `key`. A `TRUNCATE` since that read is no error: it has changed
+    /// the row like any deletion.
+    pub(crate) fn check_read(&self, table: &TableDef, key: &Key, text: &str) -> Result<(), BadToken> {
+        if text.is_empty() || self.verify(table, key, text)?.digest.is_some() {
+            Ok(())
+        } else {
+            Err(BadToken::NotOfRead)
+        }
+    }
+
+    fn verify(&self, table: &TableDef, key: &Key, text: &str) -> Result<TokenBody, BadToken> {
+        let (tag, body) = split_token(text)?;
+        let expected = self.tag(table, key, &body);
+        // Compare in constant time, so that the tag cannot be guessed byte by byte.
+        let differs = tag.iter().zip(expected).fold(0, |all, (a, b)| all | (a ^ b));
+        if differs != 0 {
+            return Err(BadToken::OtherKey);
+        }
+        TokenBody::decode(&body).map_err(|_| BadToken::Corrupt)
     }
 
     fn tag(&self, table: &TableDef, key: &Key, body: &[u8]) -> [u8; TAG_BYTES] {
@@ -116,6 +137,48 @@ impl ContextTokens {
         let hash = hasher.finalize();
         hash.as_bytes()[..TAG_BYTES].try_into().expect("a BLAKE3 hash has 32 bytes")
     }
+}
+
+/// The part of a token that follows its tag.
+struct TokenBody {
+    truncations: u64,
+    context: Context,
+    digest: Option<RowDigest>,
+}
+
+impl TokenBody {
+    fn decode(body: &Bytes) -> Result<TokenBody, DecodeError> {
+        let mut reader = ByteReader::new(body);
+        let truncations = reader.varint("truncations")?;
+        let context = Context::decode(&mut reader)?;
+        let digest = match reader.remaining() {
+            0 => None,
+            _ => Some(RowDigest(u64::from_le_bytes(reader.array("digest")?))),
+        };
+        reader.finish("context token")?;
+        Ok(TokenBody { truncations, context, digest })
+    }
+}
+
+/// Returns the tag and the encoded body of a token.
+fn split_token(text: &str) -> Result<([u8; TAG_BYTES], Bytes), BadToken> {
+    if text.len() > TOKEN_TEXT_BYTES_MAX {
+        return Err(BadToken::Corrupt);
+    }
+    let bytes = Bytes::from(BASE64URL_NOPAD.decode(text.as_bytes()).map_err(|_| BadToken::Corrupt)?);
+    match bytes.strip_prefix(&[VERSION]).and_then(<[u8]>::split_first_chunk) {
+        Some((tag, body)) if !body.is_empty() => Ok((*tag, bytes.slice_ref(body))),
+        _ => Err(BadToken::Corrupt),
+    }
+}
+
+/// Returns the digest in a token that a node has [checked](ContextTokens::check_read).
+pub(crate) fn read_digest(text: &str) -> Result<RowDigest, BadToken> {
+    if text.is_empty() {
+        return Ok(RowDigest::default());
+    }
+    let (_, body) = split_token(text)?;
+    TokenBody::decode(&body).map_err(|_| BadToken::Corrupt)?.digest.ok_or(BadToken::NotOfRead)
 }
 
 #[cfg(test)]

@@ -23,6 +23,7 @@ mod replan;
 mod request_budget;
 mod result;
 pub mod routing;
+mod row_state;
 pub mod schema;
 mod select;
 pub mod services;

@@ -163,7 +163,7 @@ async fn result_of_page(
     let decoder = RowDecoder {
         table: &select.table,
         now: metering.services.time().for_read(),
-        needs_context: select.projection.shows_context(),
+        needs_context: select.projection.shows_versions(),
         reduces: select.siblings == SiblingRows::Latest,
     };
     let mut result = ChangeRows { metering, select, decoder, rows: Vec::new(), bytes: 0 };
@@ -235,6 +235,9 @@ impl ChangeRows<'_> {
             [] | [STATICS] => KeyValues::new(),
             _ => clustering_values(&self.select.table, &key.bytes().slice_ref(suffix))?,
         };
+        if self.select.projection.shows_deletions() && !row.versions.is_empty() && suffix != [STATICS] {
+            row.show_deletion();
+        }
         // Clients recognise the siblings of a row by their equal keys.
         for column in self.select.table.clustering() {
             row.unify_key_value(column.id);

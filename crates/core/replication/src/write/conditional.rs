@@ -1,16 +1,20 @@
 //! The records of conditional statements, which supersede everything that their statement has read.
 
 use super::kind::WriteKind;
+use super::mutation::expiry_after;
 use super::range_delete::RangeReader;
 use super::replicate::WriteFanout;
-use super::version::{Author, PriorRow, Versioner};
+use super::version::{Author, PriorRow, Versioner, renew_latest, renew_siblings};
 use crate::coordinator::{Coordinator, PutRequest, WriteTime};
 use crate::quorum::errors::row_too_large;
 use crate::replica::local::size_limit;
-use dunlin_types::limits::ROW_BYTES_MAX;
+use bytes::Bytes;
+use dunlin_types::limits::{MUTATION_BYTES_MAX, ROW_BYTES_MAX};
 use dunlin_types::paxos::PaxosScope;
 use dunlin_types::record::Bundle;
-use dunlin_types::{ClusterError, ConflictMode, Consistency, Key, Micros, MonoTime, Record, TableDef};
+use dunlin_types::{
+    ClusterError, ConflictMode, Consistency, ErrorCode, Key, Micros, MonoTime, Record, TableDef,
+};
 
 impl Coordinator {
     /// Returns the record of `request`, as a bundle if the table has clustering columns; `None` if it changes
@@ -48,6 +52,50 @@ impl Coordinator {
             record
         };
         Ok(Some(record).filter(|record| !matches!(record, Record::Bundle(rows) if rows.members().is_empty())))
+    }
+
+    /// Like [`Self::conditional_record`], for a statement that gives the live cells of the row with the key suffix `row`
+    /// a new time to live, in seconds.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the row is corrupt, or larger than one write may be.
+    pub fn renewed_record(
+        &self,
+        table: &TableDef,
+        (row, ttl_s): (Bytes, u32),
+        current: Option<&Record>,
+        time: WriteTime,
+        (scope, counter): (&PaxosScope, u64),
+    ) -> Result<Option<Record>, Box<ClusterError>> {
+        let expires = expiry_after(ttl_s, time.wall);
+        let stored = if let Some(Record::Bundle(rows)) = current { rows.get(&row) } else { current };
+        let record = match stored {
+            Some(Record::Siblings(set)) => {
+                let first = Versioner::new(&self.core, table).paxos_dot(scope, counter, [set]);
+                Record::Siblings(renew_siblings(table, set, expires, first, time))
+            }
+            Some(Record::Latest(latest)) => {
+                let corrupt =
+                    |error| ClusterError::new(ErrorCode::ReadFailure, format!("corrupt record: {error}"));
+                let Some(renewed) = renew_latest(&latest.to_row().map_err(corrupt)?, expires, time.wall)
+                else {
+                    return Ok(None);
+                };
+                Record::Latest(renewed)
+            }
+            _ => return Ok(None),
+        };
+
+        if record.approximate_size() > MUTATION_BYTES_MAX {
+            let message = format!("the row is too large to renew: the limit is {MUTATION_BYTES_MAX} bytes");
+            return Err(Box::new(ClusterError::new(ErrorCode::TooLarge, message)));
+        }
+        Ok(Some(if table.is_clustered() {
+            Record::Bundle(Bundle::new(vec![(row, record)], None))
+        } else {
+            record
+        }))
     }
 
     /// Writes a record that Paxos has decided to the replicas of `key`. Like a repair, it is accepted on a full

@@ -30,7 +30,12 @@ pub(crate) fn row_of(change: &Change) -> Option<&Bytes> {
 
 /// Returns the expiry time of a change made at `now`. It is absolute, so that every replica stores the same.
 pub(crate) fn expiry(change: &Change, now: Micros) -> Option<Micros> {
-    (change.ttl_s > 0).then(|| Micros(now.0.saturating_add(u64::from(change.ttl_s) * 1_000_000)))
+    expiry_after(change.ttl_s, now)
+}
+
+/// Returns the end of a time to live in seconds that starts at `now`; `None` for 0, which means no expiry.
+pub(crate) fn expiry_after(ttl_s: u32, now: Micros) -> Option<Micros> {
+    (ttl_s > 0).then(|| Micros(now.0.saturating_add(u64::from(ttl_s) * 1_000_000)))
 }
 
 impl PutRequest {

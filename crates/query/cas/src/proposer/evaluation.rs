@@ -195,13 +195,7 @@ impl<'a> BatchEvaluation<'a> {
         version: ChangeVersion,
         scope: &PaxosScope,
     ) -> (ProposeOutcome, Option<Record>) {
-        let changes = match decision {
-            Ok(CasDecision::Apply(changes)) => changes,
-            Ok(CasDecision::Reject(result)) => return (ProposeOutcome::NotApplied(result), None),
-            Err(error) => return (failed(error), None),
-        };
-
-        let request = PutRequest {
+        let request = |changes| PutRequest {
             table: self.voters.table().clone(),
             mutation: Mutation { partition: self.voters.partition.clone(), changes },
             request_id: None,
@@ -210,7 +204,20 @@ impl<'a> BatchEvaluation<'a> {
             durability: Durability::Synced,
         };
         let time = WriteTime { wall: self.now, written: version.written };
-        match self.proposer.coordinator.conditional_record(request, current, time, (scope, version.counter)) {
+        let dot = (scope, version.counter);
+
+        let coordinator = &self.proposer.coordinator;
+        let record = match decision {
+            Ok(CasDecision::Apply(changes)) => {
+                coordinator.conditional_record(request(changes), current, time, dot)
+            }
+            Ok(CasDecision::Renew { row, ttl_s }) => {
+                coordinator.renewed_record(self.voters.table(), (row, ttl_s), current, time, dot)
+            }
+            Ok(CasDecision::Reject(result)) => return (ProposeOutcome::NotApplied(result), None),
+            Err(error) => Err(error),
+        };
+        match record {
             Ok(record) => (ProposeOutcome::Applied { written: version.written, rows: None }, record),
             Err(error) => (failed(error), None),
         }

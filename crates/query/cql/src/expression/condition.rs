@@ -25,6 +25,8 @@ pub enum RowCondition {
     Exists,
     /// All of these hold. Every column of a missing row is null.
     Columns(Vec<ColumnCondition>),
+    /// The row is as it was in the read that returned this context token. The empty token stands for a missing row.
+    Context(String),
 }
 
 /// Condition on a static or regular column.
@@ -51,7 +53,7 @@ pub(crate) enum TestedPart {
 }
 
 impl RowCondition {
-    /// Returns the conditions on columns; none for `IF EXISTS` and `IF NOT EXISTS`.
+    /// Returns the conditions on columns; none for a condition on the whole row.
     pub fn columns(&self) -> &[ColumnCondition] {
         if let RowCondition::Columns(conditions) = self { conditions } else { &[] }
     }

@@ -168,6 +168,10 @@ pub trait RowSource {
     fn context(&self, _column: &ColumnDef) -> Option<String> {
         None
     }
+    /// Returns whether this sibling is a deletion of the row.
+    fn is_deletion(&self) -> bool {
+        false
+    }
 }
 
 /// Part of a row that an expression reads.
@@ -178,6 +182,7 @@ pub(crate) enum RowInput {
     WriteTime(ColumnDef),
     Ttl(ColumnDef),
     Context(ColumnDef),
+    Deleted,
     /// Times of the cells of a multi-cell column, as a value of the given type: a map from the keys of a set or
     /// map, otherwise a list.
     ElementTimes(ColumnDef, CellTime, ColumnType),
@@ -221,6 +226,7 @@ impl RowInput {
                 let build = || element_times(row, column, *kind, ty);
                 environment.assemble((column.id, Some(*kind)), 2 * assembly_cost(row, column), build)?
             }
+            RowInput::Deleted => Some(Bytes::from_static(if row.is_deletion() { &[1] } else { &[0] })),
             RowInput::Context(column) => {
                 meter.charge(8 * cost::CALL)?;
                 row.context(column).map(Bytes::from)

@@ -40,6 +40,7 @@ struct SelectClause {
     aggregates: Vec<AggregateCall>,
     shows_context: bool,
     shows_static_context: bool,
+    shows_deletions: bool,
     needs_environment: bool,
 }
 
@@ -69,6 +70,9 @@ impl Typer<'_> {
                 let ExpressionNode::Row(input) = node else { return false };
                 matches!(&**input, RowInput::Context(column) if column.kind == ColumnKind::Static)
             }),
+            shows_deletions: any(
+                |node| matches!(node, ExpressionNode::Row(input) if **input == RowInput::Deleted),
+            ),
             needs_environment: any(|node| {
                 node.is_generator() || node.is_unfolded_math() || matches!(node, ExpressionNode::Marker(..))
             }),
@@ -109,7 +113,9 @@ impl Typer<'_> {
             Term::CountRows => "count".to_owned(),
             Term::Call { name, arguments } => match name.as_str() {
                 "count_rows" => "count".to_owned(),
-                "ttl" | "writetime" | "maxwritetime" | "context" => format!("{name}({})", list(arguments)),
+                "ttl" | "writetime" | "maxwritetime" | "context" | "deleted" => {
+                    format!("{name}({})", list(arguments))
+                }
                 _ => format!("system.{name}({})", list(arguments)),
             },
             Term::Cast(term, _) if self.uncast.contains(&address(term)) => self.heading(term),
@@ -210,6 +216,16 @@ impl Projection {
         self.clause.shows_static_context
     }
 
+    /// Returns whether the clause has `DELETED(column)`, so that a deletion is a row of the result.
+    pub fn shows_deletions(&self) -> bool {
+        self.clause.shows_deletions
+    }
+
+    /// Returns whether the clause asks about the versions of a row, so that the result must have all its siblings.
+    pub fn shows_versions(&self) -> bool {
+        self.shows_context() || self.shows_deletions()
+    }
+
     /// Returns whether the clause is `CONTEXT(column)` and nothing else.
     pub fn is_only_context(&self) -> bool {
         self.shows_context()
@@ -268,9 +284,10 @@ impl Projection {
                         row.write_time(column).map(ReplyCell::WriteTime)
                     }
                     RowInput::Context(column) => row.context(column).map(ReplyCell::text),
-                    RowInput::Value(..) | RowInput::Ttl(_) | RowInput::ElementTimes(..) => {
-                        Some(computed_cell(item, spec, &evaluation, &mut computed_bytes)?)
-                    }
+                    RowInput::Value(..)
+                    | RowInput::Ttl(_)
+                    | RowInput::ElementTimes(..)
+                    | RowInput::Deleted => Some(computed_cell(item, spec, &evaluation, &mut computed_bytes)?),
                 },
                 ExpressionNode::Token(call) => call.evaluate(&evaluation)?.map(ReplyCell::Token),
                 _ => Some(computed_cell(item, spec, &evaluation, &mut computed_bytes)?),

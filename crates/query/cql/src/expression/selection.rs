@@ -14,7 +14,6 @@ use crate::error::{PlanError, PlanResult, invalid, unknown_column};
 use crate::syntax::literal::Literal;
 use crate::syntax::name::Quoted;
 use crate::syntax::term::Term;
-use dunlin_types::ConflictMode;
 use dunlin_types::display::listed;
 use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType};
 
@@ -135,13 +134,19 @@ impl<'a> Typer<'a> {
     pub(super) fn context(&mut self, arguments: &[Term]) -> PlanResult<Typed> {
         let [Term::Column(name)] = arguments else { return Err(not_a_column("context")) };
         let column = self.columns[self.select_column(name)?].clone();
-        if self.table.is_none_or(|table| table.conflicts != ConflictMode::Siblings) {
-            let table = self.table.map_or("this table".to_owned(), |table| Quoted(&table.name).to_string());
-            return Err(invalid(format!(
-                "CONTEXT requires a siblings table, but {table} uses last_write_wins"
-            )));
+        if self.table.is_none() {
+            return Err(invalid("CONTEXT does not apply to system tables"));
         }
         Ok((ExpressionNode::Row(Box::new(RowInput::Context(column))), ColumnType::Text))
+    }
+
+    /// Checks a call of `deleted`.
+    pub(super) fn deleted(&mut self, arguments: &[Term]) -> PlanResult<Typed> {
+        let [Term::Column(name)] = arguments else { return Err(not_a_column("deleted")) };
+        if self.columns[self.select_column(name)?].kind == ColumnKind::Static {
+            return Err(invalid(format!("deleted() does not apply to the static column {}", Quoted(name))));
+        }
+        Ok((ExpressionNode::Row(Box::new(RowInput::Deleted)), ColumnType::Boolean))
     }
 
     /// Checks a call of `ttl`, `writetime` or `maxwritetime`.

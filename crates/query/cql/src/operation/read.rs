@@ -67,6 +67,8 @@ pub struct SelectOperation {
     /// Causal context token from `USING AFTER`, not yet decoded: the read must reflect the writes that it
     /// covers. Set only together with `is_single_row`.
     pub after: Option<String>,
+    /// Whether the statement names whole primary keys, with `=` or `IN`, and has no filter.
+    pub names_rows: bool,
     /// Whether the statement names exactly one primary key and has no filter. With clustering columns, the
     /// row's key suffix is the start of the only range in `rows`.
     pub is_single_row: bool,

@@ -206,6 +206,8 @@ pub struct CasOperation {
     pub conditions: BTreeMap<Bytes, RowCondition>,
     /// Assignments of the form `c = c + value`, sorted by change and column.
     pub additions: Vec<Addition>,
+    /// The effect of an `UPDATE` without `SET`. Such a write has no changes, and is not part of a batch.
+    pub renewal: Option<Renewal>,
     /// Replicas that take part in Paxos.
     pub serial: SerialConsistency,
     /// Columns whose assignments or conditions call a function such as `now()`, and so differ in a retry.
@@ -219,6 +221,15 @@ pub struct CasOperation {
     pub(crate) tested: Vec<ColumnId>,
     /// Whether the write is a conditional batch, whose result includes the primary key.
     pub(crate) is_batch: bool,
+}
+
+/// A new time to live for all live cells of a row. It is sent between nodes.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Renewal {
+    /// Key suffix of the row.
+    pub row: Bytes,
+    /// Time to live in seconds; 0 means no expiry.
+    pub ttl_s: u32,
 }
 
 /// The assignment `c = c + value` for a column that is not a collection. It is sent between nodes.
@@ -253,6 +264,9 @@ impl CasOperation {
             Entry::Occupied(entry) => match (entry.into_mut(), condition) {
                 (RowCondition::Columns(all), RowCondition::Columns(more)) => all.extend(more),
                 (earlier, condition) if *earlier == condition => {}
+                (RowCondition::Context(_), _) | (_, RowCondition::Context(_)) => {
+                    return Err(invalid("IF CONTEXT cannot be mixed with another condition for one row"));
+                }
                 _ => {
                     return Err(invalid(
                         "IF EXISTS, IF NOT EXISTS and conditions on columns cannot be mixed for one row",

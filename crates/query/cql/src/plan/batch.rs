@@ -123,6 +123,11 @@ impl BatchBuilder {
         planner: &Planner<'_>,
         environment: &Environment<'_>,
     ) -> PlanResult<()> {
+        if statement.is_renewal() {
+            return Err(invalid(
+                "UPDATE without SET renews the TTL of a single row, and cannot be in a batch",
+            ));
+        }
         let first = self.writes.first().map_or(&statement.table, |first| &first.table);
         using::check_counters_in_batch(&statement.table, self.kind, first.has_counters())?;
         if statement.condition.is_some() {

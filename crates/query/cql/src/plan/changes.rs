@@ -10,7 +10,7 @@ use super::write::{PreparedWrite, WriteEffect};
 use crate::error::{PlanResult, invalid, too_large};
 use crate::expression::{Environment, MappedAddress, json_row, parsing_bytes};
 use crate::meter::Meter;
-use crate::operation::{Addition, CasOperation, ListChange, PartitionKeys, WriteOperation};
+use crate::operation::{Addition, CasOperation, ListChange, PartitionKeys, Renewal, WriteOperation};
 use crate::value::key::{KeyValues, needs_cell, partition_key};
 use bytes::Bytes;
 use dunlin_types::limits::{KEY_BYTES_MAX, RECORD_BYTES_MAX};
@@ -108,7 +108,12 @@ impl PreparedWrite {
             cas.writes_statics = self.writes_statics();
             cas.reduces_siblings = planner.session.protocol == ClientProtocol::Native
                 && self.table.conflicts == ConflictMode::Siblings;
-            condition.bind(self.named_row(&builder.changes, environment)?, environment, &mut cas)?;
+
+            let row = self.named_row(&builder.changes, environment)?;
+            if self.is_renewal() {
+                cas.renewal = row.clone().map(|row| Renewal { row, ttl_s: builder.ttl_s });
+            }
+            condition.bind(row, environment, &mut cas)?;
         }
         Ok(cas)
     }

@@ -27,6 +27,11 @@ pub(super) enum PreparedIf {
     Exists,
     /// Conditions on regular columns, and then those on static columns. That is the order of the result.
     Columns(Vec<PreparedCondition>),
+    Context {
+        /// Kind of the column in `CONTEXT(column)`, if there is one.
+        of: Option<ColumnKind>,
+        token: Expression,
+    },
 }
 
 #[derive(Debug)]
@@ -66,7 +71,14 @@ impl PreparedIf {
         Ok(match clause {
             IfClause::NotExists => PreparedIf::NotExists,
             IfClause::Exists => PreparedIf::Exists,
+            IfClause::Context { column: name, token } => {
+                let named = name.as_ref().map(|name| column(table, name)).transpose()?;
+                PreparedIf::context(typer, named.map(|column| column.kind), token)?
+            }
             IfClause::Columns(conditions) => {
+                if let Some(token) = context_operand(table, conditions)? {
+                    return PreparedIf::context(typer, None, token);
+                }
                 let typed =
                     conditions.iter().map(|condition| PreparedCondition::new(table, typer, condition));
                 let mut typed = typed.collect::<PlanResult<Vec<_>>>()?;
@@ -76,8 +88,16 @@ impl PreparedIf {
         })
     }
 
+    fn context(typer: &mut Typer<'_>, of: Option<ColumnKind>, token: &Term) -> PlanResult<PreparedIf> {
+        Ok(PreparedIf::Context { of, token: typer.value(token, "[context]", &ColumnType::Text)? })
+    }
+
     pub fn tests_regular_column(&self) -> bool {
-        matches!(self, PreparedIf::Columns(all) if !all.iter().all(PreparedCondition::is_static))
+        match self {
+            PreparedIf::NotExists | PreparedIf::Exists => false,
+            PreparedIf::Columns(all) => !all.iter().all(PreparedCondition::is_static),
+            PreparedIf::Context { of, .. } => of.is_some_and(|kind| kind != ColumnKind::Static),
+        }
     }
 
     /// Adds the conditions to `cas`. `row` is the key suffix of the row that the statement names, if any.
@@ -92,6 +112,14 @@ impl PreparedIf {
         match self {
             PreparedIf::NotExists => cas.require(row, RowCondition::NotExists),
             PreparedIf::Exists => cas.require(row, RowCondition::Exists),
+            PreparedIf::Context { of, token } => {
+                let token = match token.evaluate(environment)? {
+                    BoundValue::Value(text) => String::from_utf8_lossy(&text).into_owned(),
+                    BoundValue::Null | BoundValue::Unset => String::new(),
+                };
+                let row = if *of == Some(ColumnKind::Static) { statics } else { row };
+                cas.require(row, RowCondition::Context(token))
+            }
             PreparedIf::Columns(conditions) => conditions.iter().try_for_each(|condition| {
                 cas.tested.push(condition.column.id);
                 if !condition.is_deterministic() {
@@ -102,6 +130,20 @@ impl PreparedIf {
             }),
         }
     }
+}
+
+/// Returns the token if the conditions are `CONTEXT = token`. As in Cassandra, that tests a column if the table has one
+/// named `context`.
+fn context_operand<'a>(table: &TableDef, conditions: &'a [IfCondition]) -> PlanResult<Option<&'a Term>> {
+    if conditions.iter().all(|condition| condition.column != "context") || table.column("context").is_some() {
+        return Ok(None);
+    }
+    if let [IfCondition { part: None, predicate, .. }] = conditions
+        && let IfPredicate::Value(Predicate::Compare(Comparison::Equal, token)) = predicate
+    {
+        return Ok(Some(token));
+    }
+    Err(invalid("IF CONTEXT tests the whole row: compare it with =, and add no other condition"))
 }
 
 impl PreparedCondition {

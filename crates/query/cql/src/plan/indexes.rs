@@ -415,6 +415,7 @@ impl PreparedVectorSearch {
         let test = ValueTest::Similar { similarity: self.similarity, vector, threshold: None };
         select.filters.push(ColumnFilter { column: self.column.id, test });
         select.restricts_rows = true;
+        select.names_rows = false;
         select.is_single_row = false;
         Ok(())
     }

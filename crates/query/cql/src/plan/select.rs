@@ -99,7 +99,7 @@ impl PreparedSelect {
     /// Returns how siblings are shown. Cassandra's clients expect one row per key, unless they ask for the causal
     /// context, and aggregates take each key once.
     fn siblings(&self, is_native: bool) -> SiblingRows {
-        let reduces = is_native && !self.projection.shows_context() || self.combines_rows();
+        let reduces = is_native && !self.projection.shows_versions() || self.combines_rows();
         if reduces { SiblingRows::Latest } else { SiblingRows::All }
     }
 
@@ -124,6 +124,9 @@ impl PreparedSelect {
         }
         if self.projection.shows_context() && self.combines_rows() {
             return Err(invalid("CONTEXT cannot be combined with aggregates or GROUP BY"));
+        }
+        if self.projection.shows_deletions() && (self.combines_rows() || self.distinct) {
+            return Err(invalid("DELETED cannot be combined with aggregates, GROUP BY or DISTINCT"));
         }
 
         let selected = self.projection.selected();
@@ -217,10 +220,10 @@ impl PreparedSelect {
         if !self.allow_filtering {
             check_patterns(table, &filters)?;
         }
-        let is_single_row = partitions.keys().len() == 1
-            && filters.is_empty()
-            && restrictions.prefix_length() == table.clustering().len()
-            && rows.len() == usize::from(table.is_clustered());
+        let names_rows =
+            !is_scan && filters.is_empty() && restrictions.prefix_length() == table.clustering().len();
+        let is_single_row =
+            names_rows && partitions.keys().len() == 1 && rows.len() == usize::from(table.is_clustered());
 
         let is_native = session.protocol == ClientProtocol::Native;
         let sorts_partitions = self.sorts_partitions
@@ -264,6 +267,7 @@ impl PreparedSelect {
             consistency: read_level(using, session)?,
             timeout: using.timeout,
             after: token(using.after.as_ref(), "AFTER", values)?,
+            names_rows,
             is_single_row,
         })
     }

@@ -248,8 +248,8 @@ fn invalid_statements_get_descriptive_errors() {
     check_invalid("DELETE FROM lww USING CONTEXT 'x' WHERE k = 1", lww);
     check_invalid("SELECT * FROM lww WHERE k = 1 USING AFTER 'x'", lww);
     check_invalid(
-        "SELECT CONTEXT(v) FROM lww",
-        "CONTEXT requires a siblings table, but lww uses last_write_wins",
+        "DELETE FROM lww WHERE k = 1 IF CONTEXT != 'x'",
+        "IF CONTEXT tests the whole row: compare it with =, and add no other condition",
     );
     check_invalid(
         "SELECT * FROM kv USING CONSISTENCY ANY",

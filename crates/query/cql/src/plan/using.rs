@@ -197,7 +197,11 @@ impl UsingOptions {
         let is_buffered = self.durability == Some(Durability::Buffered);
         let conflicts = [
             ("TIMESTAMP", self.timestamp_us.is_some(), "gets its timestamp when it is decided"),
-            ("CONTEXT", self.context.is_some(), "supersedes the versions that it has read"),
+            (
+                "CONTEXT",
+                self.context.is_some(),
+                "supersedes the versions that it has read; test one with IF CONTEXT",
+            ),
             ("DURABILITY buffered", is_buffered, "is always synced"),
         ];
         reject_clauses("cannot be used with IF: a conditional write ", conflicts)

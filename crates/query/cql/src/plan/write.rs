@@ -39,7 +39,7 @@ pub(super) enum WriteEffect {
         document: Bindable<String>,
         default_unset: bool,
     },
-    /// Writes or deletes cells.
+    /// Writes or deletes cells. Without assignments, renews the TTL of the row.
     Update(Vec<Assignment>),
     /// Deletes rows, ranges of rows or partitions.
     Delete,
@@ -195,6 +195,11 @@ impl PreparedWrite {
         }
     }
 
+    /// Returns whether the statement is an `UPDATE` without `SET`.
+    pub fn is_renewal(&self) -> bool {
+        matches!(&self.effect, WriteEffect::Update(assignments) if assignments.is_empty())
+    }
+
     pub fn writes_statics(&self) -> bool {
         self.assignments().iter().any(|one| one.column.kind == ColumnKind::Static)
     }
@@ -221,7 +226,10 @@ impl PreparedWrite {
             return Ok(());
         }
         if restrictions.has_in() {
-            return Err(invalid("IF applies to a single row: restrict the primary key with =, not with IN"));
+            let what = if self.is_renewal() { "UPDATE without SET" } else { "IF" };
+            return Err(invalid(format!(
+                "{what} applies to a single row: restrict the primary key with =, not with IN"
+            )));
         }
         if matches!(effect, WriteEffect::Delete) && restrictions.prefix_length() < table.clustering().len() {
             return Err(invalid(

@@ -6,13 +6,14 @@
 use super::result;
 use super::statement::CasStatement;
 use super::stored::StoredRows;
+use crate::context_token::read_digest;
 use crate::error::QueryError;
 use crate::list_editor::{ListEditor, by_list};
 use crate::select::row::LiveCells;
 use bytes::Bytes;
 use dunlin_cas::{CasDecision, CasEvaluator, CasInput};
 use dunlin_cql::expression::condition::RowCondition;
-use dunlin_cql::operation::{Addition, ListChange};
+use dunlin_cql::operation::{Addition, ListChange, Renewal};
 use dunlin_cql::syntax::name::Quoted;
 use dunlin_types::mutation::{Change, ChangeKind, ElementChange, ElementOperation};
 use dunlin_types::paxos::PaxosScope;
@@ -40,17 +41,27 @@ fn decide(input: &CasInput<'_>) -> Result<CasDecision, QueryError> {
             return result::encode(&stored, &statement).map(CasDecision::Reject);
         }
     }
-    changes(input, &stored, statement).map(CasDecision::Apply)
+
+    match statement.renewal {
+        None => changes(input, &stored, statement).map(CasDecision::Apply),
+        // A condition such as `v = null` also holds for a missing row.
+        Some(Renewal { row, .. }) if stored.versions(&row)?.is_empty() => {
+            Ok(CasDecision::Reject(Bytes::new()))
+        }
+        Some(Renewal { row, ttl_s }) => Ok(CasDecision::Renew { row, ttl_s }),
+    }
 }
 
 /// Returns whether a condition holds for every version of a row that the client's reads show.
 fn holds(stored: &StoredRows<'_>, suffix: &[u8], condition: &RowCondition) -> Result<bool, QueryError> {
-    let mut versions = stored.versions(suffix)?;
     let conditions = match condition {
-        RowCondition::NotExists => return Ok(versions.is_empty()),
-        RowCondition::Exists => return Ok(!versions.is_empty()),
+        RowCondition::NotExists => return Ok(stored.versions(suffix)?.is_empty()),
+        RowCondition::Exists => return Ok(!stored.versions(suffix)?.is_empty()),
+        RowCondition::Context(token) => return Ok(stored.digest(suffix)? == read_digest(token)?),
         RowCondition::Columns(conditions) => conditions,
     };
+
+    let mut versions = stored.versions(suffix)?;
     if versions.is_empty() {
         versions.push(LiveCells::default());
     }

@@ -17,9 +17,11 @@ pub use statement::CasStatement;
 use crate::error::QueryError;
 use crate::replan::follow_truncation;
 use crate::result::QueryResult;
+use crate::select::key_too_long;
 use crate::services::ClientServices;
 use dunlin_cas::{CasOutcome, CasRequest};
-use dunlin_cql::operation::WriteOperation;
+use dunlin_cql::expression::condition::RowCondition;
+use dunlin_cql::operation::{CasOperation, WriteOperation};
 use dunlin_types::MonoTime;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,6 +34,8 @@ pub(crate) async fn execute(
 ) -> Result<QueryResult, QueryError> {
     let is_conditional = write.is_conditional();
     let cas = write.cas.take().unwrap_or_default();
+    check_contexts(services, write, &cas)?;
+
     let statement = CasStatement::take_from(write, &cas);
     // A `TRUNCATE` changes none of these.
     let reads = statement.reads(&write.table);
@@ -73,4 +77,19 @@ pub(crate) async fn execute(
         }
     };
     Ok(QueryResult::Conditional(Box::new(result)))
+}
+
+/// Checks that each token of `IF CONTEXT` is from a read of the row that it tests.
+fn check_contexts(
+    services: &ClientServices,
+    write: &WriteOperation,
+    cas: &CasOperation,
+) -> Result<(), QueryError> {
+    for (suffix, condition) in &cas.conditions {
+        if let RowCondition::Context(token) = condition {
+            let key = write.table.storage_key(&write.mutation.partition, suffix).map_err(key_too_long)?;
+            services.tokens().ok_or_else(QueryError::no_cluster)?.check_read(&write.table, &key, token)?;
+        }
+    }
+    Ok(())
 }

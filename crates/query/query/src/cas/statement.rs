@@ -4,7 +4,7 @@ use crate::error::QueryError;
 use bytes::Bytes;
 use dunlin_cas::CasReads;
 use dunlin_cql::expression::condition::RowCondition;
-use dunlin_cql::operation::{Addition, CasOperation, ListChange, WriteOperation};
+use dunlin_cql::operation::{Addition, CasOperation, ListChange, Renewal, WriteOperation};
 use dunlin_transport::codec;
 use dunlin_types::mutation::ChangeKind;
 use dunlin_types::partition::key::{STATICS, is_row};
@@ -24,6 +24,7 @@ pub struct CasStatement {
     pub(super) changes: Vec<(ChangeKind, u32)>,
     pub(super) lists: Vec<ListChange>,
     pub(super) additions: Vec<Addition>,
+    pub(super) renewal: Option<Renewal>,
     /// See [`CasOperation::writes_statics`].
     pub(super) writes_statics: bool,
     /// See [`CasOperation::reduces_siblings`].
@@ -42,6 +43,7 @@ impl CasStatement {
             changes: write.mutation.changes.drain(..).map(|change| (change.kind, change.ttl_s)).collect(),
             lists: std::mem::take(&mut write.lists),
             additions: cas.additions.clone(),
+            renewal: cas.renewal.clone(),
             writes_statics: cas.writes_statics,
             reduces_siblings: cas.reduces_siblings,
         }
@@ -64,6 +66,7 @@ impl CasStatement {
         });
         let mut rows: KeyRanges =
             self.conditions.iter().filter_map(|(row, _)| single(row)).chain(written).collect();
+        rows.extend(self.renewal.as_ref().and_then(|renewal| single(&renewal.row)));
         rows.sort_unstable();
         rows.dedup();
         let deleted = self.changes.iter().filter_map(|(kind, _)| match kind {
@@ -79,7 +82,7 @@ impl CasStatement {
     pub(super) fn encode_deletions(&self) -> Option<Bytes> {
         let changes: Vec<_> = self.changes.iter().filter(|(kind, _)| !kind.is_empty()).cloned().collect();
         let (conditions, lists, additions) = Default::default();
-        let deletions = CasStatement { conditions, changes, lists, additions, ..*self };
+        let deletions = CasStatement { conditions, changes, lists, additions, renewal: None, ..*self };
         (!deletions.changes.is_empty()).then(|| codec::encode(&deletions))
     }
 

@@ -1,6 +1,7 @@
 //! The rows on which a conditional write is evaluated.
 
 use crate::error::QueryError;
+use crate::row_state::{RowDigest, RowState};
 use crate::select::row::{LiveCells, RowDecoder, cell_value, corrupt_record};
 use bytes::Bytes;
 use dunlin_cql::limits::CONDITION_BYTES_MAX;
@@ -64,6 +65,12 @@ impl<'a> StoredRows<'a> {
         let reduces = self.reduces || suffix == [STATICS] && self.has_live_row();
         let decoder = RowDecoder { table: self.table, now: self.now, needs_context: false, reduces };
         Ok(decoder.decode(&record, &record, |_| true)?.versions)
+    }
+
+    /// Returns the digest that a read of a row would put in its context token.
+    pub fn digest(&self, suffix: &[u8]) -> Result<RowDigest, QueryError> {
+        let Some(record) = self.record(suffix) else { return Ok(RowDigest::default()) };
+        Ok(RowState::of_record(self.table, record, self.now).map_err(corrupt_record)?.digest)
     }
 
     /// Returns the row that a change builds on, with its siblings combined.

@@ -114,7 +114,7 @@ impl<'a> ResultPage<'a> {
             decoder: RowDecoder {
                 table: &request.table,
                 now: services.time().for_read(),
-                needs_context: projection.shows_context() || *siblings == SiblingRows::AllWithContext,
+                needs_context: projection.shows_versions() || *siblings == SiblingRows::AllWithContext,
                 reduces: *siblings == SiblingRows::Latest,
             },
             clock: ReadClock {
@@ -482,7 +482,7 @@ impl<'a> ResultPage<'a> {
         let request = self.request;
         request.is_single_row
             && request.siblings == SiblingRows::AllWithContext
-            && !request.projection.shows_context()
+            && !request.projection.shows_versions()
     }
 }
 

@@ -434,6 +434,10 @@ impl<'a> PartitionReader<'a> {
         }
 
         self.report_context(page, source, &row);
+        // A deletion alone is shown only for a named row, whose next write needs the context to supersede it.
+        if request.projection.shows_deletions() && (request.names_rows || !row.versions.is_empty()) {
+            row.show_deletion();
+        }
         if row.versions.is_empty() {
             page.dead += 1;
             if !is_live.get() {

@@ -1,6 +1,7 @@
 //! Decoding of stored records into the cells that a read returns.
 
 use crate::error::QueryError;
+use crate::row_state::RowState;
 use bytes::Bytes;
 use dunlin_cql::PlanError;
 use dunlin_cql::value::multi_cell::{assemble_block, has_live_element};
@@ -16,24 +17,28 @@ use smallvec::SmallVec;
 /// The cells of one version of a row that are neither deleted nor expired, without the row marker.
 /// A multi-cell column with a live element has its [block](RawColumn::Elements), which is decoded only on demand.
 #[derive(Default)]
-pub(crate) struct LiveCells(SmallVec<[(ColumnId, RecordValue); 2]>);
+pub(crate) struct LiveCells {
+    entries: SmallVec<[(ColumnId, RecordValue); 2]>,
+    /// Whether this version is a deletion of the row.
+    pub is_deletion: bool,
+}
 
 impl LiveCells {
     pub fn get(&self, column: ColumnId) -> Option<&RecordValue> {
-        self.0.binary_search_by_key(&column, |cell| cell.0).ok().map(|at| &self.0[at].1)
+        self.entries.binary_search_by_key(&column, |cell| cell.0).ok().map(|at| &self.entries[at].1)
     }
 
     /// Returns the size of the values and blocks.
     pub fn bytes(&self) -> usize {
-        self.0.iter().map(|(_, value)| value.data.as_ref().map_or(0, Bytes::len)).sum()
+        self.entries.iter().map(|(_, value)| value.data.as_ref().map_or(0, Bytes::len)).sum()
     }
 
     pub fn written_max(&self) -> Option<Hlc> {
-        self.0.iter().map(|(_, value)| value.written).max()
+        self.entries.iter().map(|(_, value)| value.written).max()
     }
 
     fn data(&self) -> impl Iterator<Item = (ColumnId, &Option<Bytes>)> {
-        self.0.iter().map(|(column, value)| (*column, &value.data))
+        self.entries.iter().map(|(column, value)| (*column, &value.data))
     }
 }
 
@@ -56,16 +61,25 @@ pub(crate) struct DecodedRow {
     pub reduced: usize,
     /// Causal context, if the result needs it.
     pub context: Option<Box<Context>>,
+    /// Set only together with `context`.
+    pub state: RowState,
     /// Highest id of a column with a cell, live or not. It may belong to a later definition of the table.
     pub last_column: ColumnId,
 }
 
 impl DecodedRow {
+    /// Adds the deletion of the row as its last version, if it has one.
+    pub fn show_deletion(&mut self) {
+        if self.state.has_deletion {
+            self.versions.push(LiveCells { is_deletion: true, ..LiveCells::default() });
+        }
+    }
+
     /// Gives all siblings the latest written form of a clustering value, such as `1.50` where one has `1.5`.
     pub fn unify_key_value(&mut self, column: ColumnId) {
         let forms = self.versions.iter().filter_map(|cells| cells.get(column));
         let Some(latest) = forms.max_by_key(|form| form.written).cloned() else { return };
-        for LiveCells(cells) in &mut self.versions {
+        for LiveCells { entries: cells, .. } in &mut self.versions {
             match cells.binary_search_by_key(&column, |cell| cell.0) {
                 Ok(at) => cells[at].1 = latest.clone(),
                 Err(at) => cells.insert(at, (column, latest.clone())),
@@ -121,6 +135,12 @@ impl RowDecoder<'_> {
         {
             row.versions.push(cells);
         }
+
+        if self.needs_context {
+            row.context = Some(Box::default());
+            row.state =
+                RowState::of_record(self.table, &Record::decode(&buffer.slice_ref(record))?, self.now)?;
+        }
         Ok(row)
     }
 
@@ -137,6 +157,10 @@ impl RowDecoder<'_> {
         let mut siblings = sibling_rows(&set, self.now);
         row.last_column = siblings.iter().flat_map(Row::cells).fold(0, |last, cell| last.max(cell.column));
         let collections = self.combine_elements(&siblings)?;
+        if self.needs_context {
+            row.context = Some(Box::new(set.seen().clone()));
+            row.state = RowState::of_siblings(self.table, &set, &siblings, self.now);
+        }
 
         // A context covers all siblings, so with one the filter keeps all of them or none.
         siblings.retain(|sibling| {
@@ -159,7 +183,6 @@ impl RowDecoder<'_> {
                 self.cells_of_row(&Row::combine(siblings, self.now), &collections).into_iter().collect();
         }
 
-        row.context = self.needs_context.then(|| Box::new(set.seen().clone()));
         Ok(row)
     }
 
@@ -197,7 +220,7 @@ impl RowDecoder<'_> {
         let mut cells = LiveCells::default();
         if let Some(only) = single_cell(view) {
             *last_column = only.column;
-            cells.0.push((only.column, owned(only.value)));
+            cells.entries.push((only.column, owned(only.value)));
             return Ok(Some(cells));
         }
 
@@ -212,10 +235,10 @@ impl RowDecoder<'_> {
             if is_live {
                 exists = exists || self.table.makes_row_exist(column);
                 if column != MARKER {
-                    cells.0.push((column, owned(cell)));
+                    cells.entries.push((column, owned(cell)));
                 }
             } else if matches!(entry, RawColumn::Elements(_)) && self.is_key(column) {
-                cells.0.extend(written_key_value(cell)?.map(|value| (column, owned(value))));
+                cells.entries.extend(written_key_value(cell)?.map(|value| (column, owned(value))));
             }
         }
         Ok(exists.then_some(cells))
@@ -232,16 +255,17 @@ impl RowDecoder<'_> {
             let defined =
                 live.filter(|cell| cell.path.is_empty() && self.table.column_by_id(cell.column).is_some());
             let simple = defined.map(|cell| (cell.column, cell.value.clone()));
-            let mut cells = LiveCells(simple.chain(collections.0.iter().cloned()).collect());
+            let entries = simple.chain(collections.entries.iter().cloned()).collect();
+            let mut cells = LiveCells { entries, is_deletion: false };
             let columns = row.cells().chunk_by(|a, b| a.column == b.column);
             let with_elements = columns.filter(|cells| cells.iter().any(|cell| !cell.path.is_empty()));
             for of_key in with_elements.filter(|cells| self.is_key(cells[0].column)) {
                 let forms = of_key.iter().filter(|cell| !cell.path.is_empty());
-                cells.0.extend(forms.max_by_key(|cell| cell.value.written).map(|cell| {
+                cells.entries.extend(forms.max_by_key(|cell| cell.value.written).map(|cell| {
                     (cell.column, RecordValue { data: Some(cell.path.clone()), ..cell.value.clone() })
                 }));
             }
-            cells.0.sort_by_key(|(column, _)| *column);
+            cells.entries.sort_by_key(|(column, _)| *column);
             cells
         })
     }
@@ -276,7 +300,7 @@ mod tests {
         let form = |written: u64, text: &'static str| {
             let value =
                 RecordValue { written: Micros(written), expires: None, data: Some(Bytes::from(text)) };
-            LiveCells([(2, value)].into_iter().collect())
+            LiveCells { entries: [(2, value)].into_iter().collect(), is_deletion: false }
         };
         let versions = [form(1, "1.500"), form(2, "1.50"), LiveCells::default()].into_iter().collect();
         let mut row = DecodedRow { versions, ..DecodedRow::default() };

@@ -49,7 +49,9 @@ impl<'a> PartitionSource<'a> {
             return None;
         }
         let key = Key::new([self.key.as_bytes(), suffix].concat()).ok()?;
-        self.services.seal_context(self.table, &key, row.context.as_deref().unwrap_or(&Context::new()))
+        let empty = Context::new();
+        let context = row.context.as_deref().unwrap_or(&empty);
+        Some(self.services.tokens()?.seal_read(self.table, &key, context, row.state.digest))
     }
 }
 
@@ -128,6 +130,10 @@ impl RowSource for VersionSource<'_> {
     fn token(&self, partition: &Key) -> Option<Token> {
         let PartitionSource { services, table, .. } = self.partition;
         Some(services.view().read_layout()?.token(table, &table.storage_key(partition, &[]).ok()?))
+    }
+
+    fn is_deletion(&self) -> bool {
+        self.cells.is_deletion
     }
 
     fn context(&self, column: &ColumnDef) -> Option<String> {

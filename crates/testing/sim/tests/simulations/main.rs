@@ -5,6 +5,7 @@
 mod clocks;
 mod collections;
 mod conditions;
+mod contexts;
 mod deadlock;
 mod determinism;
 mod disk;
@@ -14,6 +15,7 @@ mod oracles;
 mod partitions;
 mod paxos;
 mod planted;
+mod renewal;
 mod replace;
 mod rollback;
 mod saved_runs;

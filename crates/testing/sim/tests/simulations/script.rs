@@ -102,7 +102,18 @@ impl Script {
         }
         self.wait_until_healthy().await;
         self.execute(0, &format!("CREATE {}", replication(replicas))).await;
-        let options = "conflicts = 'last_write_wins' AND gc_grace_seconds = 0";
+        self.create_table("last_write_wins").await;
+    }
+
+    /// Replaces the table with an empty one that has this conflict mode.
+    pub async fn recreate_table(&self, conflicts: &str) {
+        self.execute(0, "DROP TABLE ks.t").await;
+        self.create_table(conflicts).await;
+        self.create_paxos_table().await;
+    }
+
+    async fn create_table(&self, conflicts: &str) {
+        let options = format!("conflicts = '{conflicts}' AND gc_grace_seconds = 0");
         self.execute(0, &format!("CREATE TABLE ks.t (k text PRIMARY KEY, v text) WITH {options}")).await;
     }
 

@@ -197,14 +197,24 @@ impl Versioner<'_> {
             Author::Replica { .. } | Author::NonReplica => detached(self.actor.non_replica_actor()),
             Author::Batch { .. } => detached(self.actor.batch_actor()),
             Author::Paxos { scope, counter } => {
-                let actor = paxos_actor(scope).in_table(self.table.id);
-                // The counter is the higher one, unless the rows were restored from a cluster with later clocks.
-                let seen =
-                    priors.iter().map(|prior| prior.set.seen().counter(actor)).max().unwrap_or_default();
-                (Dot { actor, counter: counter.max(seen.saturating_add(1)) }, Vec::new())
+                (self.paxos_dot(scope, counter, priors.iter().map(|prior| &*prior.set)), Vec::new())
             }
             Author::Load { dot } => (dot, Vec::new()),
         }
+    }
+
+    /// Returns the dot of a conditional write to rows with these siblings. `counter` is that of the Paxos register.
+    pub fn paxos_dot<'s>(
+        &self,
+        scope: &PaxosScope,
+        counter: u64,
+        rows: impl IntoIterator<Item = &'s SiblingSet>,
+    ) -> Dot {
+        let actor = paxos_actor(scope).in_table(self.table.id);
+        // The counter is the higher one, unless the rows were restored from a cluster with later clocks, or a renewal
+        // has just taken a dot for each of several siblings.
+        let seen = rows.into_iter().map(|set| set.seen().counter(actor)).max().unwrap_or_default();
+        Dot { actor, counter: counter.max(seen.saturating_add(1)) }
     }
 
     /// Returns the value of a new version: the cells of `write`, and the others of the siblings that it supersedes.

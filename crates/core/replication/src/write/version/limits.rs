@@ -1,7 +1,7 @@
 //! Limits on the siblings of a row.
 //!
 //! Only a client can merge live siblings, so a write that would add too many is rejected. Dead siblings, which are
-//! deleted or expired, are shown by no read. A write supersedes the oldest of them, as if its client had read them.
+//! deleted or expired, have no values to merge. A write supersedes the oldest of them, as if its client had read them.
 
 use super::Versioner;
 use crate::message::SiblingWrite;

@@ -6,11 +6,13 @@
 mod dot;
 mod limits;
 mod load;
+mod renewal;
 mod timestamp;
 
 pub use dot::is_paxos;
 pub(crate) use dot::{Author, LocalRangeState, PriorRow};
 pub use load::{is_load, loaded_record, replaced_loads, supersede_loads};
+pub(crate) use renewal::{renew_latest, renew_siblings};
 
 use super::large_siblings::LargeSiblingSets;
 use crate::core::{FoldedRows, ReplicationCore};

@@ -116,10 +116,20 @@ impl StatementParser<'_> {
             self.expect_symbol("(")?;
             WriteAction::Insert { columns, values: self.list(COLUMNS_MAX, "values", Self::term)? }
         };
-        let condition = self.if_not_exists()?.then_some(IfClause::NotExists);
+
+        let condition = if !self.accept_keyword("IF")? {
+            None
+        } else if self.is_unlisted_keyword("CONTEXT") {
+            Some(self.if_context()?)
+        } else {
+            self.expect_keyword("NOT")?;
+            self.expect_keyword("EXISTS")?;
+            Some(IfClause::NotExists)
+        };
+
         let using = self.using()?;
         if condition.is_none() && self.is_unlisted_keyword("IF") {
-            return Err(self.error("IF NOT EXISTS must come before USING"));
+            return Err(self.error("IF CONTEXT and IF NOT EXISTS must come before USING"));
         }
         Ok(WriteStatement { table, action, condition, using })
     }
@@ -127,6 +137,13 @@ impl StatementParser<'_> {
     fn update(&mut self) -> ParseResult<WriteStatement> {
         let table = self.table()?;
         let using = self.using()?;
+        if using.ttl_s.is_some() && self.accept_unlisted_keyword("WHERE")? {
+            let action = WriteAction::Update { assignments: Vec::new(), relations: self.relations()? };
+            // A renewal depends on the stored row, so it is always conditional.
+            let condition = self.if_clause()?.or(Some(IfClause::Exists));
+            return Ok(WriteStatement { table, action, condition, using });
+        }
+
         self.expect_keyword("SET")?;
         let start = self.current.start;
         let assignments = self.separated(COLUMNS_MAX, "columns", Self::assignment)?;
@@ -274,7 +291,7 @@ impl StatementParser<'_> {
         Ok(Statement::Batch { kind, using, writes })
     }
 
-    /// Parses an optional `IF EXISTS` or `IF conditions`.
+    /// Parses an optional `IF EXISTS`, `IF CONTEXT(column) = token` or `IF conditions`.
     pub(super) fn if_clause(&mut self) -> ParseResult<Option<IfClause>> {
         if !self.accept_keyword("IF")? {
             return Ok(None);
@@ -287,7 +304,22 @@ impl StatementParser<'_> {
             self.advance()?;
             return Ok(Some(IfClause::Exists));
         }
+        if self.is_unlisted_keyword("CONTEXT") && self.peek() == TokenKind::Symbol("(") {
+            return self.if_context().map(Some);
+        }
         Ok(Some(IfClause::Columns(self.conjunction(COLUMNS_MAX, "conditions", Self::if_condition)?)))
+    }
+
+    /// Parses `CONTEXT = token` or `CONTEXT(column) = token`.
+    fn if_context(&mut self) -> ParseResult<IfClause> {
+        self.expect_keyword("CONTEXT")?;
+        let mut column = None;
+        if self.accept_symbol("(")? {
+            column = Some(self.name(ExpectedSyntax::Column)?);
+            self.expect_symbol(")")?;
+        }
+        self.expect_symbol("=")?;
+        Ok(IfClause::Context { column, token: self.term()? })
     }
 
     fn if_condition(&mut self) -> ParseResult<IfCondition> {

@@ -460,3 +460,14 @@ fn durations_keep_their_precision_when_printed() {
 fn trailing_semicolons_are_ignored() {
     assert_eq!(parse("USE a;;").unwrap(), parse("USE a").unwrap());
 }
+
+#[test]
+fn renewals_and_context_conditions_print_as_they_are_written() {
+    for text in [
+        "UPDATE t USING TTL 5 WHERE k = 1 IF EXISTS",
+        "INSERT INTO t (k) VALUES (1) IF CONTEXT = 'a' USING TTL 5",
+        "DELETE FROM t WHERE k = 1 IF CONTEXT(v) = 'a'",
+    ] {
+        assert_eq!(parse(text).unwrap().to_string(), text);
+    }
+}

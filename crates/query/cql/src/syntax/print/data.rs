@@ -31,8 +31,12 @@ impl Display for WriteStatement {
                 write!(f, "INSERT INTO {table} JSON {}{default}{condition}{using}", string(document))
             }
             WriteAction::Update { assignments, relations } => {
-                let assignments = list(assignments.iter().map(|(column, update)| assignment(column, update)));
-                write!(f, "UPDATE {table}{using} SET {assignments}{}{condition}", where_clause(relations))
+                let assignments = clause(
+                    " SET ",
+                    ", ",
+                    assignments.iter().map(|(column, update)| assignment(column, update)),
+                );
+                write!(f, "UPDATE {table}{using}{assignments}{}{condition}", where_clause(relations))
             }
             WriteAction::Delete { columns, relations } => {
                 let columns =
@@ -64,6 +68,10 @@ impl Display for IfClause {
             IfClause::NotExists => f.write_str(" IF NOT EXISTS"),
             IfClause::Exists => f.write_str(" IF EXISTS"),
             IfClause::Columns(conditions) => clause(" IF ", " AND ", conditions).fmt(f),
+            IfClause::Context { column: None, token } => write!(f, " IF CONTEXT = {token}"),
+            IfClause::Context { column: Some(column), token } => {
+                write!(f, " IF CONTEXT({}) = {token}", Quoted(column))
+            }
         }
     }
 }

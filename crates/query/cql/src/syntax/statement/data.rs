@@ -41,7 +41,7 @@ pub enum WriteAction {
     },
     /// `UPDATE t SET assignments WHERE relations`.
     Update {
-        /// Columns with their changes, in statement order.
+        /// Columns with their changes, in statement order. Without any, the statement renews the TTL of a row.
         assignments: Vec<(String, ColumnUpdate)>,
         /// `WHERE` clause.
         relations: Vec<Relation>,
@@ -64,6 +64,14 @@ pub enum IfClause {
     Exists,
     /// `IF a = 1 AND b > 2`, of an `UPDATE` or `DELETE`.
     Columns(Vec<IfCondition>),
+    /// `IF CONTEXT(column) = token`, or `IF CONTEXT = token` of an `INSERT`. In other statements the short form is parsed
+    /// as a condition on a column, because the table may have one of that name.
+    Context {
+        /// A column of the row to test; `None` for the row that the statement names.
+        column: Option<String>,
+        /// Context token of a read.
+        token: Term,
+    },
 }
 
 /// One condition of an `IF` clause.

@@ -54,3 +54,29 @@ fn payload_has_the_write_time_also_for_a_retry() {
         assert_eq!(first.extras.payload, [("dunlin.writetime", cells(&stored).remove(0).unwrap())]);
     });
 }
+
+#[test]
+fn prepared_renewal_takes_the_context_of_a_read_with_a_deletion() {
+    run(async {
+        let client = &mut NativeTestClient::new(&TestNode::start().await, &Arc::default()).await;
+        for write in ["DELETE FROM kv", "UPDATE kv USING CONTEXT '' SET value = 'a'"] {
+            client.query(&format!("{write} WHERE key = 'k'"), TestParameters::default()).await;
+        }
+        let read = cells(
+            &client.rows("SELECT DELETED(value), CONTEXT(value) FROM kv", TestParameters::default()).await,
+        );
+        assert_eq!([read[0].as_deref(), read[2].as_deref()], [Some(&[0][..]), Some(&[1][..])]);
+
+        let renew = client.prepare("UPDATE kv USING TTL ? WHERE key = ? IF CONTEXT = ?").await;
+        assert_eq!(names(&renew.markers), "[ttl] key [context]");
+        let values = &[Some(&[0, 0, 9, 0][..]), Some(b"k"), read[1].as_deref()];
+        for applied in [1, 0] {
+            let response = client
+                .execute(&renew.id, TestParameters { values, ..TestParameters::default() })
+                .await
+                .message;
+            let NativeResponse::Rows(rows) = response else { panic!("{response:?}") };
+            assert_eq!(cells(&rows)[0].as_deref(), Some(&[applied][..]));
+        }
+    });
+}

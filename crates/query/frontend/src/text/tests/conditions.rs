@@ -5,7 +5,7 @@ use crate::text::TextSession;
 use std::sync::Arc;
 use std::time::Duration;
 
-async fn start(conflicts: &str) -> (TestNode, TextSession) {
+pub(super) async fn start(conflicts: &str) -> (TestNode, TextSession) {
     let node = TestNode::start().await;
     let mut session = TextSession::new(Arc::clone(&node.services));
     execute(&mut session, "CREATE TYPE pair (a int, b int)").await;
@@ -20,7 +20,7 @@ async fn start(conflicts: &str) -> (TestNode, TextSession) {
 }
 
 /// Returns the reply. `$` in the statement names a partition, `#` a request id, and `;` makes it a batch.
-async fn reply(session: &mut TextSession, statement: &str) -> String {
+pub(super) async fn reply(session: &mut TextSession, statement: &str) -> String {
     let id = "USING REQUEST '550e8400-e29b-41d4-a716-446655440000'";
     let text = statement.replace('$', "WHERE k = 1").replace('#', id);
     let text = if text.contains(';') { format!("BEGIN BATCH {text} APPLY BATCH") } else { text };
@@ -28,7 +28,7 @@ async fn reply(session: &mut TextSession, statement: &str) -> String {
 }
 
 /// Returns the rows of the reply, with `-` for null, or its error code.
-async fn execute(session: &mut TextSession, statement: &str) -> String {
+pub(super) async fn execute(session: &mut TextSession, statement: &str) -> String {
     let text = reply(session, statement).await;
     if text.starts_with("ERROR") {
         return text.split('\t').nth(1).unwrap().to_owned();
@@ -37,13 +37,13 @@ async fn execute(session: &mut TextSession, statement: &str) -> String {
     rows.join("; ").replace('\t', " ").replace(r"\N", "-")
 }
 
-async fn expect(session: &mut TextSession, steps: &[(&str, &str)]) {
+pub(super) async fn expect(session: &mut TextSession, steps: &[(&str, &str)]) {
     for (statement, expected) in steps {
         assert_eq!(execute(session, statement).await, *expected, "{statement}");
     }
 }
 
-fn check(steps: &[(&str, &str)]) {
+pub(super) fn check(steps: &[(&str, &str)]) {
     for conflicts in ["last_write_wins", "siblings"] {
         println!("{conflicts}");
         run(async { expect(&mut start(conflicts).await.1, steps).await });

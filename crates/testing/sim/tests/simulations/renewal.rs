@@ -1,0 +1,56 @@
+//! Scripted tests of renewing a TTL.
+
+use crate::script::{options, run};
+use dunlin_types::time::MILLISECOND;
+use futures::future::join;
+
+const INSERT: &str = "INSERT INTO ks.t (k, v) VALUES ('a', 'old') USING CONSISTENCY ALL AND TTL 10";
+const RENEW: &str = "UPDATE ks.t USING TTL 100 WHERE k = 'a'";
+
+#[test]
+fn renewed_row_outlives_compaction_and_is_purged_after_its_new_expiry() {
+    for conflicts in ["last_write_wins", "siblings"] {
+        run(options(3), "'dc1': 3", move |script| async move {
+            script.recreate_table(conflicts).await;
+            script.execute(0, INSERT).await;
+            for machine in script.machines() {
+                script.node(machine).flush().await.unwrap();
+            }
+            script.execute(1, RENEW).await;
+
+            assert!(!script.is_purged_within(script.at().table, 40).await);
+            for machine in script.machines() {
+                assert_eq!(script.read(machine, "ONE").await.as_deref(), Some("old"));
+            }
+            assert!(script.is_purged_within(script.at().table, 180).await);
+        });
+    }
+}
+
+#[test]
+fn renewal_undoes_no_plain_write_that_races_with_it() {
+    let writes =
+        [("DELETE FROM ks.t WHERE k = 'a'", None), ("UPDATE ks.t SET v = 'new' WHERE k = 'a'", Some("new"))];
+    for conflicts in ["last_write_wins", "siblings"] {
+        run(options(3), "'dc1': 3", move |script| async move {
+            script.recreate_table(conflicts).await;
+            for step in 0..30 {
+                for (write, expected) in writes {
+                    script.execute(0, INSERT).await;
+                    let delayed = async {
+                        script.cluster.world.sleep(u64::from(step) * MILLISECOND / 4).await;
+                        script.execute(step % 3, write).await
+                    };
+                    join(script.execute(0, RENEW), delayed).await;
+
+                    // An aggregate takes the latest value of siblings.
+                    let latest = script
+                        .execute(0, "SELECT MAX(v) FROM ks.t WHERE k = 'a' USING CONSISTENCY ALL")
+                        .await;
+                    let row = format!("ROW\t{}\n", expected.unwrap_or(r"\N"));
+                    assert!(latest.contains(&row), "{conflicts}, step {step}, {write}: {latest}");
+                }
+            }
+        });
+    }
+}
