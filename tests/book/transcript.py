@@ -7,8 +7,8 @@
     its output                   if any is shown; `...` stands for anything
     ```
 
-`--context A...` stands for the context printed last. `dunlin local` keeps running in the background, as in another
-terminal.
+`--context A...` stands for the context printed last. `dunlin local` without a command keeps running in the background,
+as in another terminal.
 """
 
 import os
@@ -26,7 +26,7 @@ END = "end of command, status"
 PRELUDE = """
 set -o pipefail
 dunlin() {
-  [ "$1" = local ] || { command dunlin "$@"; return; }
+  [[ $1 = local && $2 != [a-z]* ]] || { command dunlin "$@"; return; }
   local out=$(mktemp -p .)
   env dunlin "$@" > "$out" 2>&1 &
   until grep -qx ready "$out" || ! kill -0 $!; do sleep 0.1; done

@@ -17,6 +17,7 @@ mod nodetool;
 mod other_cluster;
 mod packages;
 mod page;
+mod pytest_fixture;
 mod restart;
 mod secrets;
 mod traces;

@@ -296,6 +296,12 @@ fn read(fs: &dyn Fs, dir: &Path, cluster_name: &str) -> Result<Option<NodeFile>,
     Ok(Some(file))
 }
 
+/// Returns the host id in `node.toml`, if that file can be read.
+pub(crate) fn saved_host(fs: &dyn Fs) -> Option<HostId> {
+    let file: NodeFile = toml::from_slice(&read_file(fs, FILE).ok()?).ok()?;
+    file.host_id.parse().ok()
+}
+
 /// Fails if the directory contains data but no `node.toml`; such a directory must not get a new identity.
 fn ensure_no_data(fs: &dyn Fs, dir: &Path) -> Result<(), IdentityError> {
     let entries = fs.list("").map_err(|e| io_error(dir, "", e))?;

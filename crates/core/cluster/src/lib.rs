@@ -18,6 +18,7 @@
 
 pub mod clocks;
 mod data_directory;
+mod departures;
 mod discovery;
 mod error;
 pub mod identity;
@@ -28,6 +29,7 @@ mod rollback;
 pub mod schema;
 
 pub use data_directory::{ClusterFiles, find_replaced_files, load_chain};
+pub use departures::{SavedMembership, departed_hosts};
 pub use discovery::seeds::NameResolver;
 pub use error::{MembershipError, MetadataError};
 pub use layout::store::OperateError;

@@ -134,7 +134,7 @@ struct DunlinCli {
 enum DunlinCommand {
     /// Run one node in the foreground; logs to stderr; SIGTERM drains and exits
     Server(server::ConfigArgs),
-    /// Run a cluster of node processes on this machine
+    /// Run a cluster of node processes on this machine; stop, start, add or isolate its nodes
     Local(local::LocalArgs),
     /// Interactive CQL shell with history, multi-line input, completion, and COPY from and to CSV
     Shell(shell::ShellArgs),

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use dunlin_cluster::JoinMode;
-use dunlin_server::process::ConfigReport;
+use dunlin_server::process::{ConfigReport, InputMode};
 use dunlin_terminal::{errln, explain, outln, printable};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -14,7 +14,13 @@ pub fn run(args: &ConfigArgs) -> ExitCode {
         None if args.bootstrap => JoinMode::Bootstrap,
         None => JoinMode::Discover,
     };
-    match dunlin_server::process::serve(&args.config, args.until_stdin_closes, entry) {
+    let input = match (args.local_node, args.until_stdin_closes) {
+        (true, _) => InputMode::Launcher,
+        (false, true) => InputMode::UntilClosed,
+        (false, false) => InputMode::Ignored,
+    };
+
+    match dunlin_server::process::serve(&args.config, input, entry) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             errln!("dunlin server: {}", explain(&error));
@@ -60,6 +66,9 @@ pub struct ConfigArgs {
     /// parent process
     #[arg(long)]
     pub until_stdin_closes: bool,
+    /// Run as a node of `dunlin local`, which controls it through standard input
+    #[arg(long, hide = true)]
+    pub local_node: bool,
     /// Bootstrap a new cluster on this node even if some seeds are unreachable. Use once, when the cluster
     /// does not exist yet; ignored if an existing cluster is known
     #[arg(long)]

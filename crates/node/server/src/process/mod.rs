@@ -7,6 +7,7 @@
 #![allow(clippy::disallowed_methods)]
 
 mod check;
+mod isolation;
 mod otlp;
 mod resolve;
 mod risks;
@@ -17,6 +18,7 @@ mod workers;
 pub use check::{ConfigReport, check};
 pub use dunlin_frontend::descriptors::raise_descriptors;
 pub use risks::readable_by_others;
+pub use signals::InputMode;
 
 use crate::admin::{self, AdminApi, AdminGuard, HttpListener};
 use crate::config::effective_values;
@@ -32,6 +34,7 @@ use dunlin_node::{Node, NodeParts, settings};
 use dunlin_query::{ClientServices, FileSecret};
 use dunlin_storage::fs::OsFs;
 use futures::future::join_all;
+use isolation::BlockedPeers;
 use signals::{ShutdownSignal, SighupHandler};
 use std::net::SocketAddr;
 use std::os::unix::net::UnixDatagram;
@@ -51,14 +54,13 @@ const REJECT_AFTER: Duration = Duration::from_secs(2);
 
 /// Runs a node until SIGTERM or SIGINT, then shuts it down cleanly.
 ///
-/// With `until_input_ends` it also stops when standard input is closed, which happens whenever the process at
-/// the other end exits. `entry` says how the node enters a cluster if it is not yet a member.
+/// `entry` says how the node enters a cluster if it is not yet a member.
 ///
 /// # Errors
 ///
 /// Fails, with a message for the operator, if the configuration is invalid or the log, runtime, ports or node
 /// cannot be started.
-pub fn serve(file: &Path, until_input_ends: bool, entry: JoinMode) -> anyhow::Result<()> {
+pub fn serve(file: &Path, input: InputMode, entry: JoinMode) -> anyhow::Result<()> {
     let config = crate::config::load(file)?;
     log::start(&config.log)?;
     abort_on_panic();
@@ -68,7 +70,7 @@ pub fn serve(file: &Path, until_input_ends: bool, entry: JoinMode) -> anyhow::Re
         .build()
         .context("cannot start the tokio runtime")?;
     let mut done = Ok(());
-    run_worker(&tokio, pin!(async { done = run(file, config, until_input_ends, entry).await }));
+    run_worker(&tokio, pin!(async { done = run(file, config, input, entry).await }));
     // Do not wait for tasks that have been aborted.
     tokio.shutdown_background();
     log::flush();
@@ -89,12 +91,13 @@ fn abort_on_panic() {
     }));
 }
 
-async fn run(file: &Path, mut config: Config, until_input_ends: bool, entry: JoinMode) -> anyhow::Result<()> {
+async fn run(file: &Path, mut config: Config, input: InputMode, entry: JoinMode) -> anyhow::Result<()> {
     for note in config.warnings() {
         tracing::info!("{}: {note}", file.display());
     }
+    let blocked = (input == InputMode::Launcher).then(BlockedPeers::default);
     // Installed before the slow steps of startup: without a handler, these signals kill the process.
-    let mut stop = ShutdownSignal::new(until_input_ends)?;
+    let mut stop = ShutdownSignal::new(input, blocked.clone())?;
     let hangup = SighupHandler::new(file, &config)?;
 
     descriptors::cap_client_connections(&mut config.limits.connections);
@@ -102,7 +105,7 @@ async fn run(file: &Path, mut config: Config, until_input_ends: bool, entry: Joi
     config.admin.names = admin::host_names(&config);
     let Some(config) = stop.unless_stopped(resolve::addresses(config)).await else { return Ok(()) };
 
-    let server = Server::start(config?, entry)?;
+    let server = Server::start_with(config?, entry, blocked.as_ref())?;
     // Checked after the start, which creates the data directory.
     let config = &server.node.config;
     for warning in risks::of_settings(config) {
@@ -155,6 +158,11 @@ impl Server {
     /// Fails if the data directory, certificates or secret files cannot be used, a port cannot be bound, or
     /// the node fails to start.
     pub fn start(config: Config, entry: JoinMode) -> anyhow::Result<Server> {
+        Server::start_with(config, entry, None)
+    }
+
+    /// Starts a node that sends no calls to the `blocked` peers.
+    fn start_with(config: Config, entry: JoinMode, blocked: Option<&BlockedPeers>) -> anyhow::Result<Server> {
         let dir = &config.node.data_dir;
         let fs = OsFs::new(dir).map_err(|error| identity::data_dir_error(dir, error))?;
         let internode = settings::literal("internode.address", &config.internode.address)?;
@@ -180,7 +188,7 @@ impl Server {
         let node = Node::start(NodeParts {
             config,
             certificates: Arc::new(certificates),
-            workers: workers.parts(),
+            workers: workers.parts(blocked),
             fs: Arc::new(fs),
             store_mode: settings::StoreMode::Threads,
             names: Arc::new(resolve::SystemResolver),

@@ -1,9 +1,11 @@
 //! Signals. SIGTERM, SIGINT and, optionally, the end of standard input shut the node down. SIGHUP reloads
 //! everything that can change without a restart, and never stops the node.
 
+use super::isolation::BlockedPeers;
 use crate::admin::AdminGuard;
 use crate::config::{changed_keys, effective_config, reload_key};
 use crate::observability::log;
+use anyhow::Context;
 use dunlin_node::Node;
 use dunlin_node::config::{Config, ConfigError};
 use dunlin_query::FileSecret;
@@ -12,6 +14,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
+
+/// The use that a node makes of its standard input.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum InputMode {
+    /// The node does not read it.
+    Ignored,
+    /// The node stops when it is closed, as a pipe is whenever the process at the other end exits.
+    UntilClosed,
+    /// Like `UntilClosed`, and `dunlin local` sends the peers from which the node is isolated.
+    Launcher,
+}
 
 /// Listener for the events that shut the node down.
 pub(super) struct ShutdownSignal {
@@ -22,9 +35,9 @@ pub(super) struct ShutdownSignal {
 }
 
 impl ShutdownSignal {
-    /// Installs the signal handlers and, if `until_input_ends`, starts monitoring standard input.
-    pub(super) fn new(until_input_ends: bool) -> anyhow::Result<ShutdownSignal> {
-        let input = if until_input_ends { Some(watch_input()?) } else { None };
+    /// Installs the signal handlers and, depending on `mode`, starts monitoring standard input.
+    pub(super) fn new(mode: InputMode, blocked: Option<BlockedPeers>) -> anyhow::Result<ShutdownSignal> {
+        let input = if mode == InputMode::Ignored { None } else { Some(watch_input(blocked)?) };
         Ok(ShutdownSignal {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
@@ -59,12 +72,22 @@ impl ShutdownSignal {
     }
 }
 
-/// Reads standard input to its end on a detached thread. The returned channel closes at end of input.
-fn watch_input() -> std::io::Result<watch::Receiver<()>> {
+/// Reads standard input to its end on a detached thread, and updates `blocked` from each line. The returned channel
+/// closes at end of input.
+fn watch_input(blocked: Option<BlockedPeers>) -> anyhow::Result<watch::Receiver<()>> {
+    if let Some(blocked) = &blocked {
+        // A node that starts in isolation must know that before its first call.
+        blocked.update_from(std::io::stdin().lock()).context("standard input is not from `dunlin local`")?;
+    }
+
     let (open, input) = watch::channel(());
     std::thread::Builder::new().name("input".into()).spawn(move || {
+        let mut stdin = std::io::stdin().lock();
         // An error ends the input too.
-        let _ = std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink());
+        match blocked {
+            Some(blocked) => while blocked.update_from(&mut stdin).is_ok() {},
+            None => drop(std::io::copy(&mut stdin, &mut std::io::sink())),
+        }
         drop(open);
     })?;
     Ok(input)

@@ -1,5 +1,6 @@
 //! The workers of a real process: a thread with a current-thread tokio runtime and a QUIC endpoint for each.
 
+use super::isolation::BlockedPeers;
 use anyhow::Context;
 use dunlin_node::WorkerParts;
 use dunlin_node::config::Config;
@@ -75,12 +76,15 @@ impl WorkerThreads {
     }
 
     /// Returns the dependencies of each worker of the node.
-    pub(super) fn parts(&self) -> Vec<WorkerParts> {
+    pub(super) fn parts(&self, blocked: Option<&BlockedPeers>) -> Vec<WorkerParts> {
         let workers = self.runtimes.iter().zip(&self.transports);
         workers
             .map(|(runtime, transport)| WorkerParts {
                 runtime: runtime.clone(),
-                transport: transport.clone(),
+                transport: match blocked {
+                    Some(blocked) => blocked.apply_to(transport.clone()),
+                    None => transport.clone(),
+                },
             })
             .collect()
     }

@@ -1,9 +1,10 @@
 //! Names, addresses and files of a local cluster.
 
-use super::ports::PORTS_PER_NODE;
+use super::args::{LaunchArgs, NODES_MAX};
+use super::ports::{PORTS_PER_NODE, PortReservation};
 use anyhow::{Context, bail, ensure};
-use clap::Args;
-use dunlin_terminal::Format;
+use dunlin_cluster::SavedMembership;
+use dunlin_storage::fs::OsFs;
 use dunlin_transport::certs;
 use std::fs::{File, TryLockError};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
@@ -11,14 +12,20 @@ use std::path::{Path, PathBuf};
 
 /// Default ports of the text protocol, the native protocol, internode traffic and the admin API.
 const STANDARD_PORTS: [u16; 4] = [9041, 9042, 7000, 7199];
+/// Offsets of the same ports from the first port of a node, if the ports are chosen.
+const PORT_OFFSETS: [u16; 4] = [0, 3, 1, 2];
+/// Number of nodes of a new cluster, by default.
+const DEFAULT_NODES: u16 = 3;
 
 /// Directory and node addresses of a local cluster.
 pub struct LocalClusterPlan {
     pub dir: PathBuf,
-    pub nodes: Vec<NodePlan>,
+    /// Numbers of the nodes that have data or are to be created, in ascending order.
+    pub numbers: Vec<u16>,
     /// Whether the directory contains no cluster yet.
     pub is_new: bool,
     is_temporary: bool,
+    addressing: Addressing,
 }
 
 /// Name, addresses and directory of one node of a local cluster.
@@ -28,7 +35,8 @@ pub struct NodePlan {
     pub cql: SocketAddr,
     pub internode: SocketAddr,
     pub admin: SocketAddr,
-    pub dir: PathBuf,
+    dir: PathBuf,
+    _ports: Option<PortReservation>,
 }
 
 /// Scheme for giving each node of a local cluster distinct addresses.
@@ -36,6 +44,8 @@ pub struct NodePlan {
 enum Addressing {
     /// All nodes use 127.0.0.1, with ports starting at this one.
     Ports(u16),
+    /// All nodes use 127.0.0.1, with any free ports.
+    FreePorts,
     /// Each node has its own loopback address, starting at this one.
     Addresses(Ipv4Addr),
     /// All nodes use 127.0.0.1. The first has the standard ports, and each next one ports that are 10 higher.
@@ -43,29 +53,19 @@ enum Addressing {
 }
 
 impl Addressing {
-    fn from_args(args: &LocalArgs) -> anyhow::Result<Addressing> {
-        let nodes = args.nodes;
+    /// Chooses the scheme for nodes with numbers up to `highest`.
+    fn from_args(args: &LaunchArgs, highest: u16) -> Addressing {
+        // A single node gets the scheme with which another can be added.
+        let mut addresses = (0..highest.max(2)).map(|index| nth_address(Ipv4Addr::LOCALHOST, index));
         match (args.base_port, args.first_ip) {
-            (Some(base), _) if u32::from(base) + u32::from(PORTS_PER_NODE * nodes) > 65_536 => {
-                bail!("--base-port {base} leaves no room for {nodes} nodes below port 65536")
+            (Some(0), _) => Addressing::FreePorts,
+            (Some(base), _) => Addressing::Ports(base),
+            (None, Some(first)) => Addressing::Addresses(first),
+            (None, None) if args.temporary => Addressing::FreePorts,
+            (None, None) if addresses.all(|ip| is_configured(ip.into())) => {
+                Addressing::Addresses(Ipv4Addr::LOCALHOST)
             }
-            (Some(base), _) => Ok(Addressing::Ports(base)),
-            (None, Some(first)) => {
-                let last = nth_address(first, nodes - 1);
-                if first.is_loopback() && last.is_loopback() {
-                    Ok(Addressing::Addresses(first))
-                } else {
-                    bail!(
-                        "--first-ip {first}: the {nodes} addresses starting there are not all in 127.0.0.0/8"
-                    )
-                }
-            }
-            (None, None)
-                if (0..nodes).all(|index| is_configured(nth_address(Ipv4Addr::LOCALHOST, index).into())) =>
-            {
-                Ok(Addressing::Addresses(Ipv4Addr::LOCALHOST))
-            }
-            (None, None) => Ok(Addressing::OneAddress),
+            (None, None) => Addressing::OneAddress,
         }
     }
 }
@@ -80,16 +80,33 @@ fn is_configured(ip: IpAddr) -> bool {
 }
 
 impl NodePlan {
-    fn new(dir: &Path, index: u16, addressing: Addressing) -> NodePlan {
-        let name = format!("n{}", index + 1);
-        let dir = dir.join(&name);
+    fn new(dir: &Path, number: u16, addressing: Addressing) -> anyhow::Result<NodePlan> {
+        let index = number - 1;
+        let mut reservation = None;
         let (ip, ports, offset) = match addressing {
-            Addressing::Ports(base) => (Ipv4Addr::LOCALHOST, [0, 3, 1, 2], base + PORTS_PER_NODE * index),
-            Addressing::Addresses(first) => (nth_address(first, index), STANDARD_PORTS, 0),
+            Addressing::Ports(base) => {
+                let fits = base.checked_add(PORTS_PER_NODE * number - 1).is_some();
+                ensure!(fits, "--base-port {base} leaves no room for {number} nodes below port 65536");
+                (Ipv4Addr::LOCALHOST, PORT_OFFSETS, base + PORTS_PER_NODE * index)
+            }
+            Addressing::FreePorts => {
+                (Ipv4Addr::LOCALHOST, PORT_OFFSETS, reservation.insert(PortReservation::new()?).first)
+            }
+            Addressing::Addresses(first) => {
+                let ip = nth_address(first, index);
+                ensure!(
+                    ip.is_loopback(),
+                    "--first-ip {first}: the address of n{number} is not in 127.0.0.0/8"
+                );
+                (ip, STANDARD_PORTS, 0)
+            }
             Addressing::OneAddress => (Ipv4Addr::LOCALHOST, STANDARD_PORTS, PORTS_PER_NODE * index),
         };
+
+        let name = format!("n{number}");
+        let dir = dir.join(&name);
         let [client, cql, internode, admin] = ports.map(|port| SocketAddr::from((ip, port + offset)));
-        NodePlan { name, client, cql, internode, admin, dir }
+        Ok(NodePlan { name, client, cql, internode, admin, dir, _ports: reservation })
     }
 
     pub fn config_file(&self) -> PathBuf {
@@ -105,31 +122,73 @@ impl NodePlan {
     }
 
     /// Returns whether a process holds a lock on the node's data directory.
-    fn is_locked(&self) -> bool {
+    pub fn is_locked(&self) -> bool {
         // An exiting node releases these locks one after the other, so check both.
         ["LOCK", "engine.lock"].into_iter().any(|name| {
             let lock = File::open(self.data_dir().join(name));
             lock.is_ok_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)))
         })
     }
-}
 
-impl LocalClusterPlan {
-    /// Creates the cluster directory if needed and assigns the nodes' names and addresses.
+    /// Reads the node's host id and ring, if it has them.
+    pub fn saved_membership(&self) -> Option<SavedMembership> {
+        // Opening would create a missing directory.
+        let dir = Some(self.data_dir()).filter(|dir| dir.exists())?;
+        SavedMembership::read(&OsFs::new(&dir).ok()?)
+    }
+
+    /// Checks that the node's ports are free, to report a clear error before any node is started.
     ///
     /// # Errors
     ///
-    /// Fails if the addresses are out of range, or the directory cannot be created, is a single node's data
-    /// directory, or holds a larger cluster.
-    pub fn new(args: &LocalArgs) -> anyhow::Result<LocalClusterPlan> {
-        let addressing = Addressing::from_args(args)?;
+    /// Fails if an address cannot be bound.
+    pub fn check_ports(&self) -> anyhow::Result<()> {
+        let ip = self.client.ip();
+        ensure!(
+            is_configured(ip),
+            "this machine does not have the address {ip}: add it (on macOS, `sudo ifconfig lo0 alias {ip}`), \
+             or use --base-port N"
+        );
+
+        for (service, addr, free) in [
+            ("client", self.client, TcpListener::bind(self.client).map(drop)),
+            ("cql", self.cql, TcpListener::bind(self.cql).map(drop)),
+            ("admin", self.admin, TcpListener::bind(self.admin).map(drop)),
+            ("internode", self.internode, UdpSocket::bind(self.internode).map(drop)),
+        ] {
+            free.with_context(|| {
+                format!(
+                    "{}'s {service} address {addr} cannot be used; is another cluster running? Stop it, \
+                     or choose other ports with --base-port N",
+                    self.name
+                )
+            })?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the highest number that a node has had in a cluster's directory, or 0.
+fn highest_number(dir: &Path) -> u16 {
+    (1..=NODES_MAX).rfind(|number| dir.join(format!("n{number}/dunlin.toml")).exists()).unwrap_or(0)
+}
+
+fn has_data(dir: &Path, number: u16) -> bool {
+    dir.join(format!("n{number}/data")).exists()
+}
+
+impl LocalClusterPlan {
+    /// Creates the cluster directory if needed, and finds its nodes.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory cannot be created, or is a single node's data directory.
+    pub fn new(args: &LaunchArgs, dir: &Path) -> anyhow::Result<LocalClusterPlan> {
         let other = "(use --dir to choose another directory)";
-        std::fs::create_dir_all(&args.dir)
-            .with_context(|| format!("cannot create directory {} {other}", args.dir.display()))?;
-        let dir = args
-            .dir
-            .canonicalize()
-            .with_context(|| format!("cannot open directory {} {other}", args.dir.display()))?;
+        std::fs::create_dir_all(dir)
+            .with_context(|| format!("cannot create directory {} {other}", dir.display()))?;
+        let dir =
+            dir.canonicalize().with_context(|| format!("cannot open directory {} {other}", dir.display()))?;
 
         if dir.join("node.toml").exists() || dir.join("commitlog").exists() {
             bail!(
@@ -137,17 +196,42 @@ impl LocalClusterPlan {
                 dir.display()
             );
         }
-        let existing = (1..=99).take_while(|i| dir.join(format!("n{i}/data")).exists()).count();
-        if existing > usize::from(args.nodes) {
-            bail!(
-                "{} holds a cluster of {existing} nodes: use --nodes {existing}, or another --dir, or \
-                 remove the directory",
-                dir.display()
-            );
-        }
 
-        let nodes = (0..args.nodes).map(|index| NodePlan::new(&dir, index, addressing)).collect();
-        Ok(LocalClusterPlan { dir, nodes, is_new: existing == 0, is_temporary: args.temporary })
+        let mut numbers: Vec<u16> = (1..=NODES_MAX).filter(|number| has_data(&dir, *number)).collect();
+        let is_new = numbers.is_empty();
+        numbers.extend(match numbers.last() {
+            None => 1..=args.nodes.unwrap_or(DEFAULT_NODES),
+            // Numbers are not reused, so that the first command line does not bring back a node that has left.
+            Some(last) => highest_number(&dir).max(*last) + 1..=args.nodes.unwrap_or(0),
+        });
+
+        let addressing = Addressing::from_args(args, numbers.last().copied().unwrap_or(0));
+        Ok(LocalClusterPlan { dir, numbers, is_new, is_temporary: args.temporary, addressing })
+    }
+
+    /// Assigns addresses to the node with this number, from 1 to [`NODES_MAX`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the addresses are out of range, or no ports are free.
+    pub fn node(&self, number: u16) -> anyhow::Result<NodePlan> {
+        NodePlan::new(&self.dir, number, self.addressing)
+    }
+
+    /// Returns the number for an added node.
+    ///
+    /// # Errors
+    ///
+    /// Fails if [`NODES_MAX`] has been used.
+    pub fn next_number(&self) -> anyhow::Result<u16> {
+        let highest = highest_number(&self.dir);
+        ensure!(highest < NODES_MAX, "n{NODES_MAX} is the last name: give the new node an unused one");
+        Ok(highest + 1)
+    }
+
+    /// Returns whether there was a node with this number whose data directory has been deleted.
+    pub fn has_lost_data(&self, number: u16) -> bool {
+        self.dir.join(format!("n{number}")).exists() && !has_data(&self.dir, number)
     }
 
     /// Locks the cluster directory against other `dunlin local` processes for as long as the returned file is
@@ -175,69 +259,30 @@ impl LocalClusterPlan {
         }
     }
 
-    /// Returns a node whose data directory is locked by some process, if any.
-    pub fn locked_node(&self) -> Option<&NodePlan> {
-        self.nodes.iter().find(|node| node.is_locked())
-    }
-
-    /// Checks that every node's ports are free, to report a clear error before any node is started.
-    ///
-    /// # Errors
-    ///
-    /// Fails if an address cannot be bound.
-    pub fn check_ports(&self) -> anyhow::Result<()> {
-        for node in &self.nodes {
-            let ip = node.client.ip();
-            ensure!(
-                is_configured(ip),
-                "this machine does not have the address {ip}: add it (on macOS, `sudo ifconfig lo0 alias {ip}`), \
-                 or use --base-port N"
-            );
-
-            for (service, addr, free) in [
-                ("client", node.client, TcpListener::bind(node.client).map(drop)),
-                ("cql", node.cql, TcpListener::bind(node.cql).map(drop)),
-                ("admin", node.admin, TcpListener::bind(node.admin).map(drop)),
-                ("internode", node.internode, UdpSocket::bind(node.internode).map(drop)),
-            ] {
-                free.with_context(|| {
-                    format!(
-                        "{}'s {service} address {addr} cannot be used; is another cluster running? Stop it, \
-                         or choose other ports with --base-port N",
-                        node.name
-                    )
-                })?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Creates missing certificates and rewrites every node's configuration, since addresses may have
-    /// changed.
+    /// Creates a node's missing certificates and rewrites its configuration, since addresses may have changed. The
+    /// first of the `members` are its seeds.
     ///
     /// # Errors
     ///
     /// Fails if a directory, certificate or configuration file cannot be created.
-    pub fn write_files(&self) -> anyhow::Result<()> {
+    pub fn write_files(&self, node: &NodePlan, members: &[&NodePlan]) -> anyhow::Result<()> {
         let certs_dir = self.dir.join("certs");
         if !certs_dir.join("ca.crt").exists() {
             certs::init_ca(&certs_dir)?;
         }
-        for node in &self.nodes {
-            std::fs::create_dir_all(node.data_dir())
-                .with_context(|| format!("cannot create {}", node.dir.display()))?;
-            if !certs_dir.join(format!("{}.crt", node.name)).exists() {
-                certs::issue(&certs_dir, &node.name, &[node.internode.ip().to_string()])?;
-            }
-            let file = node.config_file();
-            std::fs::write(&file, self.config(node, &certs_dir))
-                .with_context(|| format!("cannot write {}", file.display()))?;
+        if !certs_dir.join(format!("{}.crt", node.name)).exists() {
+            certs::issue(&certs_dir, &node.name, &[node.internode.ip().to_string()])?;
         }
-        Ok(())
+
+        std::fs::create_dir_all(node.data_dir())
+            .with_context(|| format!("cannot create {}", node.dir.display()))?;
+        let file = node.config_file();
+        std::fs::write(&file, self.config(node, members, &certs_dir))
+            .with_context(|| format!("cannot write {}", file.display()))
     }
 
-    fn config(&self, node: &NodePlan, certs_dir: &Path) -> String {
-        let seeds: Vec<String> = self.nodes.iter().take(3).map(|n| n.internode.to_string()).collect();
+    fn config(&self, node: &NodePlan, members: &[&NodePlan], certs_dir: &Path) -> String {
+        let seeds: Vec<String> = members.iter().take(3).map(|n| n.internode.to_string()).collect();
         let path = |p: PathBuf| toml::Value::String(p.to_string_lossy().into_owned());
         // Segments are allocated in advance, and are most of the size of an empty node.
         let storage = if self.is_temporary { "\n[storage]\nlog_segment_size = \"1 MiB\"\n" } else { "" };
@@ -248,7 +293,7 @@ impl LocalClusterPlan {
              \n[internode]\naddress = \"{}\"\nca = {}\ncertificate = {}\nkey = {}\n\
              \n[client]\naddress = \"{}\"\ncql_port = {}\n\
              \n[admin]\naddress = \"{}\"\n{storage}",
-            self.nodes.len().min(3),
+            members.len().min(3),
             node.name,
             path(node.data_dir()),
             node.internode,
@@ -262,64 +307,31 @@ impl LocalClusterPlan {
     }
 }
 
-#[derive(Args, Debug)]
-#[command(
-    after_help = "Example: dunlin local --nodes 5 --dir /tmp/five\nThe nodes listen on 127.0.0.1, 127.0.0.2 and so on, \
-    with the standard ports (client 9041, cql 9042, internode 7000, admin 7199).\nWith --base-port N all are on \
-    127.0.0.1: the first has client N, internode N+1, admin N+2 and cql N+3, and each next one ports that are 10 higher."
-)]
-pub struct LocalArgs {
-    /// Number of nodes
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=99))]
-    pub nodes: u16,
-    /// Directory for certificates, configuration, data and logs; kept on exit and reused at the next start
-    #[arg(long, default_value = "dunlin-data")]
-    pub dir: PathBuf,
-    /// Run all nodes on 127.0.0.1, using ports from N upwards; 0 chooses free ports
-    #[arg(long, value_name = "N")]
-    pub base_port: Option<u16>,
-    /// Run the nodes on consecutive loopback addresses starting at IP, with the standard ports. Use for a
-    /// second cluster that drivers can connect to
-    #[arg(long, value_name = "IP", conflicts_with = "base_port")]
-    pub first_ip: Option<Ipv4Addr>,
-    /// Use a new temporary directory and small commit log segments. All data is deleted on exit
-    #[arg(long, conflicts_with = "dir")]
-    pub temporary: bool,
-    /// Stop when standard input closes, as a pipe does when the parent process exits
-    #[arg(long)]
-    pub until_stdin_closes: bool,
-    /// Output format; JSON is one line with the addresses, printed once the cluster is ready
-    #[arg(long, value_enum, default_value_t = Format::Text)]
-    pub format: Format,
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn first_node_has_the_standard_ports_on_a_single_address() {
-        let ports = |index| {
-            let node = NodePlan::new(Path::new("/x"), index, Addressing::OneAddress);
+        let ports = |number| {
+            let node = NodePlan::new(Path::new("/x"), number, Addressing::OneAddress).unwrap();
             [node.client, node.cql, node.admin].map(|address| address.port())
         };
-        assert_eq!([ports(0), ports(2)], [[9041, 9042, 7199], [9061, 9062, 7219]]);
+        assert_eq!([ports(1), ports(3)], [[9041, 9042, 7199], [9061, 9062, 7219]]);
     }
 
     #[test]
     fn nodes_differ_by_port_or_by_address() {
-        let args = |nodes, base_port, first_ip: Option<&str>| LocalArgs {
-            nodes,
-            dir: PathBuf::new(),
+        let args = |nodes, base_port, first_ip: Option<&str>| LaunchArgs {
+            nodes: Some(nodes),
             base_port,
             first_ip: first_ip.map(|ip| ip.parse().unwrap()),
-            temporary: false,
-            until_stdin_closes: false,
-            format: Format::Text,
+            ..LaunchArgs::default()
         };
-        let cql = |args: LocalArgs| {
-            let addressing = Addressing::from_args(&args).map_err(|error| error.to_string())?;
-            Ok::<_, String>(NodePlan::new(Path::new("/x"), args.nodes - 1, addressing).cql.to_string())
+        let cql = |args: LaunchArgs| {
+            let last = args.nodes.unwrap();
+            let node = NodePlan::new(Path::new("/x"), last, Addressing::from_args(&args, last));
+            node.map(|node| node.cql.to_string()).map_err(|error| error.to_string())
         };
         assert_eq!(cql(args(3, Some(5000), None)).unwrap(), "127.0.0.1:5023");
         assert_eq!(cql(args(3, None, Some("127.1.2.254"))).unwrap(), "127.1.3.0:9042");

@@ -2,32 +2,34 @@
 
 use super::plan::NodePlan;
 use anyhow::Context;
+use dunlin_cluster::JoinMode;
+use rustix::process::{Pid, Signal, kill_process};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
-use tokio::process::{Child, ChildStdin, Command};
+use tokio::io::AsyncWriteExt;
+use tokio::process::{Child, Command};
 
 /// How long a node may take to drain before it is killed.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A node's child process, and whether its exit has been reported.
+/// A node's child process. Its standard input is a pipe, which the OS closes however this process exits. That makes
+/// the node drain and exit too.
 pub struct NodeProcess {
     child: Child,
-    /// Write end of the node's standard input. The OS closes it however this process exits, which makes the
-    /// node drain and exit too.
-    stdin_pipe: Option<ChildStdin>,
-    reported: bool,
 }
 
 impl NodeProcess {
-    /// Starts `dunlin server`, appending its output to the node's log file. With `bootstrap`, the node
-    /// creates the cluster without first searching for an existing one.
+    /// Starts `dunlin server`, appending its output to the node's log file. The node waits for
+    /// [`NodeProcess::block_peers`] before it opens its ports.
     ///
     /// # Errors
     ///
     /// Fails if the log file cannot be opened or the process cannot be started.
-    pub fn start(node: &NodePlan, bootstrap: bool) -> anyhow::Result<NodeProcess> {
+    pub fn start(node: &NodePlan, entry: &JoinMode) -> anyhow::Result<NodeProcess> {
         let log_file = node.log_file();
         let log = std::fs::File::options()
             .create(true)
@@ -35,49 +37,62 @@ impl NodeProcess {
             .open(&log_file)
             .with_context(|| format!("cannot open {}", log_file.display()))?;
 
-        let program =
-            std::env::current_exe().context("cannot determine the path of the dunlin executable")?;
-        let mut child = Command::new(program)
+        let entry = match entry {
+            JoinMode::Discover => None,
+            JoinMode::Bootstrap => Some("--bootstrap".to_owned()),
+            JoinMode::Replace(dead) => Some(format!("--replace={dead}")),
+        };
+        let child = dunlin_command()?
             .args(["server", "--config"])
             .arg(node.config_file())
-            .arg("--until-stdin-closes")
-            .args(bootstrap.then_some("--bootstrap"))
+            .arg("--local-node")
+            .args(entry)
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(log)
-            // Use a separate process group, so that Ctrl-C and SIGHUP reach only the launcher, which then
-            // drains the nodes.
-            .process_group(0)
             .spawn()
             .with_context(|| format!("cannot start {}", node.name))?;
-
-        let stdin_pipe = child.stdin.take();
-        Ok(NodeProcess { child, stdin_pipe, reported: false })
+        Ok(NodeProcess { child })
     }
 
-    /// Returns the process id while the node is running.
+    /// Returns the process id, until the process has been seen to exit.
     pub fn pid(&self) -> Option<u32> {
         self.child.id()
     }
 
-    /// Returns a description of the exit status the first time the process is seen to have exited; otherwise
-    /// `None`.
+    /// Returns a description of the exit status, if the process has exited.
     pub fn poll_exit(&mut self) -> Option<String> {
-        if self.reported {
-            return None;
-        }
-        let status = self.child.try_wait().ok().flatten()?;
-        self.reported = true;
-        Some(describe(status))
+        self.child.try_wait().ok().flatten().map(describe)
     }
 
-    fn terminate(&mut self) {
-        self.stdin_pipe = None;
-        if let Some(pid) = self.pid().and_then(|pid| rustix::process::Pid::from_raw(pid.cast_signed())) {
+    /// Tells the node the names and internode addresses of all peers that it cannot reach.
+    pub async fn block_peers(&mut self, peers: &BTreeMap<String, SocketAddr>) {
+        if let Some(input) = &mut self.child.stdin {
             // An error means that the process has already exited.
-            let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
+            let _ = input.write_all(format!("{}\n", serde_json::json!(peers)).as_bytes()).await;
         }
     }
+
+    /// Sends a signal that ends the process.
+    pub fn stop(&self, signal: Signal) {
+        if let Some(pid) = self.pid().and_then(|pid| Pid::from_raw(pid.cast_signed())) {
+            // A paused process must continue to handle SIGTERM. An error means that it has already exited.
+            let _ = kill_process(pid, signal).and_then(|()| kill_process(pid, Signal::CONT));
+        }
+    }
+}
+
+/// Returns a command that runs this executable. It gets a process group of its own, so that Ctrl-C and SIGHUP reach
+/// only this process, which then stops it.
+///
+/// # Errors
+///
+/// Fails if the path of the executable is unknown.
+pub fn dunlin_command() -> anyhow::Result<Command> {
+    let program = std::env::current_exe().context("cannot determine the path of the dunlin executable")?;
+    let mut command = Command::new(program);
+    command.process_group(0);
+    Ok(command)
 }
 
 fn describe(status: ExitStatus) -> String {
@@ -90,15 +105,15 @@ fn describe(status: ExitStatus) -> String {
 
 /// Asks every node to drain and waits; kills the remaining nodes after `DRAIN_TIMEOUT` or when `force`
 /// completes. Returns whether all exited on their own with status 0.
-pub async fn stop_all(nodes: &mut [NodeProcess], force: impl Future<Output = ()>) -> bool {
-    for node in nodes.iter_mut() {
-        node.terminate();
+pub async fn stop_all(mut nodes: Vec<NodeProcess>, force: impl Future<Output = ()>) -> bool {
+    for node in &nodes {
+        node.stop(Signal::TERM);
     }
+
     let mut clean = true;
     let drained = async {
-        for node in nodes.iter_mut().filter(|node| !node.reported) {
+        for node in &mut nodes {
             clean &= node.child.wait().await.is_ok_and(|status| status.success());
-            node.reported = true;
         }
     };
     let all = tokio::select! {
@@ -107,7 +122,8 @@ pub async fn stop_all(nodes: &mut [NodeProcess], force: impl Future<Output = ()>
         () = force => false,
         () = tokio::time::sleep(DRAIN_TIMEOUT) => false,
     };
-    for node in nodes.iter_mut().filter(|node| !node.reported) {
+
+    for node in &mut nodes {
         // An error means that the process has already exited.
         let _ = node.child.kill().await;
     }

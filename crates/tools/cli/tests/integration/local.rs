@@ -32,7 +32,9 @@ fn local_cluster_survives_unwritable_output() {
             std::thread::sleep(Duration::from_millis(50));
         }
         // The launcher prints `ready` once it has detected readiness, which may be slightly later.
-        let mut lines = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
+        let lines = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
+        // A slow start reports its progress.
+        let mut lines = lines.filter(|line| !line.starts_with("waiting"));
         let first: Vec<String> = lines.by_ref().take(errors).collect();
         assert!(first.iter().all(|line| line.contains("cannot write to standard output")), "{first:?}");
         Command::new("kill").arg(child.id().to_string()).status().unwrap();
@@ -104,5 +106,25 @@ fn temporary_clusters_get_their_own_ports_and_end_with_their_input() {
         drop(launcher.stdin.take());
         assert!(launcher.wait().unwrap().success());
         assert!(!directory.exists());
+    }
+}
+
+#[test]
+fn temporary_cluster_ends_when_its_parent_is_killed() {
+    let mut parent = Command::new("sh");
+    without_environment(&mut parent);
+    parent.args(["-c", "\"$0\" local --nodes 1 --temporary --format json & wait", DUNLIN]);
+    let mut parent = parent.stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(parent.stdout.take().unwrap()).lines();
+    let cluster: serde_json::Value = serde_json::from_str(&lines.next().unwrap().unwrap()).unwrap();
+
+    parent.kill().unwrap();
+    parent.wait().unwrap();
+
+    // The launcher deletes the directory after its nodes have exited.
+    let until = Instant::now() + Duration::from_secs(60);
+    while std::fs::exists(cluster["dir"].as_str().unwrap()).unwrap() {
+        assert!(Instant::now() < until, "the cluster is still running");
+        std::thread::sleep(Duration::from_millis(20));
     }
 }

@@ -113,6 +113,11 @@ fn check_streams(cases: StreamCases) {
             "local" => {
                 vec![Invocation::generated(|| owned(&["local", "--dir", &new(), "--base-port", &taken]), 1)]
             }
+            "local status" => vec![Invocation::new(&["local", "status", "--dir", data], 1)],
+            "local stop" | "local start" | "local add" | "local isolate" | "local reconnect" => {
+                let arguments: Vec<_> = subcommand.split(' ').chain(["n1", "--dir", data]).collect();
+                vec![Invocation::new(&arguments, 1)]
+            }
             "shell" => vec![
                 shell(&["-e", "SELECT * FROM kv"]),
                 shell(&["--format", "table", "-e", "SELECT * FROM kv"]),
