@@ -54,8 +54,8 @@ impl Coordinator {
         Ok(Some(record).filter(|record| !matches!(record, Record::Bundle(rows) if rows.members().is_empty())))
     }
 
-    /// Like [`Self::conditional_record`], for a statement that gives the live cells of the row with the key suffix `row`
-    /// a new time to live, in seconds.
+    /// Like [`Self::conditional_record`], for a statement that gives the live cells of the row with the key suffix
+    /// `row` a new time to live, in seconds.
     ///
     /// # Errors
     ///

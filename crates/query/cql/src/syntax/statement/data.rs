@@ -64,8 +64,8 @@ pub enum IfClause {
     Exists,
     /// `IF a = 1 AND b > 2`, of an `UPDATE` or `DELETE`.
     Columns(Vec<IfCondition>),
-    /// `IF CONTEXT(column) = token`, or `IF CONTEXT = token` of an `INSERT`. In other statements the short form is parsed
-    /// as a condition on a column, because the table may have one of that name.
+    /// `IF CONTEXT(column) = token`, or `IF CONTEXT = token` of an `INSERT`. In other statements the short form is
+    /// parsed as a condition on a column, because the table may have one of that name.
     Context {
         /// A column of the row to test; `None` for the row that the statement names.
         column: Option<String>,

@@ -21,7 +21,7 @@ fn concurrent_deletion_is_a_sibling_until_it_is_superseded() {
                 .await;
         }
         let watched = execute(session, "WATCH w, DELETED(w) FROM u $").await;
-        assert!(watched.contains("row b false -; row - true -"), "{watched}");
+        assert!(watched.contains("row 1 b false -; row 1 - true -"), "{watched}");
 
         let merge = format!("UPDATE u USING CONTEXT '{}' SET w = 'c' $", context(session).await);
         let steps = [
