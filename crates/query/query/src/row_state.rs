@@ -1,4 +1,4 @@
-//! What a read reports of a row besides its values: a digest for `IF CONTEXT`, and whether a sibling is a deletion.
+//! The state of a row besides its values: a digest for `IF CONTEXT`, and whether a sibling is a deletion.
 //!
 //! A causal context cannot tell whether a row has changed. It stays the same when a cell expires, it changes when
 //! tombstones are purged or incarnations are closed, and `last_write_wins` rows have none. The digest therefore covers
