@@ -54,7 +54,8 @@ def is_known(program, *arguments):
     subcommands = []
     for before, argument in zip(("", *arguments), arguments):
         is_value = before.startswith("--") and f"{before} <" in help_of(program, *subcommands)
-        if re.fullmatch(r"[a-z][a-z-]*", argument) and not is_value and "\nCommands:" in help_of(program, *subcommands):
+        has_subcommands = "commands:\n" in help_of(program, *subcommands).lower()
+        if re.fullmatch(r"[a-z][a-z-]*", argument) and not is_value and has_subcommands:
             subcommands.append(argument)
     text = help_of(program, *subcommands)
     return text and all(

@@ -2,6 +2,7 @@
 
 mod controls;
 mod data;
+mod help;
 
 pub use controls::{ControlCommand, StreamUnitArgs};
 pub use data::{RepairArgs, ScopeArgs, SnapshotArgs, SstableTaskArgs, joined};
@@ -18,7 +19,8 @@ use std::time::Duration;
     name = "nodetool",
     version,
     about = "Inspect and manage a Dunlin cluster",
-    disable_help_flag = true
+    disable_help_flag = true,
+    help_template = help::template::<NodetoolCommand>()
 )]
 #[command(
     after_help = "Examples:\n  nodetool status\n  nodetool -h 10.0.0.5 repair -pr shop\n  nodetool --format json info | jq .load_bytes\n\

@@ -118,9 +118,10 @@ pub fn check_every_subcommand<'a>(
 /// nested subcommand.
 fn list_subcommands(help: &dyn Fn(&[String]) -> String, path: &mut Vec<String>) -> Vec<String> {
     let text = help(&path.iter().cloned().chain(["--help".to_owned()]).collect::<Vec<_>>());
-    let listed = text.lines().skip_while(|line| *line != "Commands:").skip(1);
-    let names = listed
-        .take_while(|line| !line.is_empty())
+    let sections = text.split("\n\n").filter_map(|section| section.split_once('\n'));
+    let names = sections
+        .filter(|(heading, _)| heading.to_lowercase().ends_with("commands:"))
+        .flat_map(|(_, entries)| entries.lines())
         .filter_map(|line| line.strip_prefix("  ").filter(|line| !line.starts_with(' ')))
         .filter_map(|line| line.split(' ').next())
         .filter(|name| *name != "help" && *path != ["nodetool"]);
@@ -249,7 +250,7 @@ mod tests {
     fn subcommands_are_parsed_from_the_help() {
         let help = |arguments: &[String]| {
             match arguments.join(" ").as_str() {
-            "--help" => "x\n\nCommands:\n  a     first\n        more of it\n  b     second\n  help  Print\n\nOptions:\n  -h\n",
+            "--help" => "x\n\nCommands:\n  a     first\n        more of it\n\nOther commands:\n  b     second\n  help  Print\n\nOptions:\n  -h\n",
             "a --help" => "Usage: x a [COMMAND]\n\nCommands:\n  one  1\n  two  2\n",
             _ => "Usage: x\n",
         }

@@ -82,3 +82,16 @@ fn the_page_names_only_subcommands_and_settings_that_exist() {
         }
     }
 }
+
+#[test]
+fn help_lists_each_operation_in_one_group() {
+    let mut program = NodetoolCli::command();
+    let help = program.render_help().to_string();
+    let (grouped, _) = help.split_once("\nOther commands:\n").unwrap();
+
+    for name in program.get_subcommands().filter(|one| !one.is_hide_set()).map(clap::Command::get_name) {
+        let entries = grouped.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+        let is_operation = !["completions", "manpages", "help"].contains(&name);
+        assert_eq!(entries.filter(|entry| *entry == name).count(), usize::from(is_operation), "{name}");
+    }
+}
