@@ -1,7 +1,7 @@
 //! The `dunlin` command: server, local cluster, shell and other client tools.
 //!
 //! Each subcommand has its own module, with its arguments. Exit status: 0 on success, 1 if the operation failed, 2 on a usage
-//! error, 3 if the condition of a `put` did not hold.
+//! error, 3 if the condition of a write did not hold. [`DunlinCommand::failure_status`] has the exceptions.
 
 // A closed pipe or a full disk must not cause a panic: print with `dunlin_terminal::outln!` instead.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
@@ -13,6 +13,7 @@ mod certs;
 mod copy;
 mod load;
 mod local;
+mod lock;
 mod oneshot;
 mod output;
 mod progress;
@@ -49,6 +50,7 @@ fn main() -> ExitCode {
         Err(status) => return status,
     };
     let format = cli.command.format();
+    let failure = cli.command.failure_status();
 
     let done = match cli.command {
         DunlinCommand::Server(args) => Ok(server::run(&args)),
@@ -63,6 +65,7 @@ fn main() -> ExitCode {
         DunlinCommand::Delete(args) => run_client(oneshot::delete(args)),
         DunlinCommand::Scan(args) => run_client(scan::run(args)),
         DunlinCommand::Watch(args) => run_client(watch::run(args)),
+        DunlinCommand::Lock(args) => run_client(lock::run(args)),
         DunlinCommand::Load(args) => block_on(load::run(args)),
         DunlinCommand::Verify(args) => run_client(verify::run(args)),
         DunlinCommand::Backup(args) => block_on(backup::run(args)),
@@ -78,7 +81,10 @@ fn main() -> ExitCode {
             command.run(DunlinCli::command()).map(|()| ExitCode::SUCCESS)
         }
     };
-    dunlin_terminal::finish_as("dunlin", format, done)
+
+    let is_error = done.is_err();
+    let status = dunlin_terminal::finish_as("dunlin", format, done);
+    if is_error && status == ExitCode::FAILURE { failure } else { status }
 }
 
 /// Returns the message for `--port`, and for an unknown subcommand that `nodetool` has, such as `status`.
@@ -155,6 +161,8 @@ enum DunlinCommand {
     Scan(scan::ScanArgs),
     /// Print a table's rows, and then its changes as they happen, as JSON lines
     Watch(watch::WatchArgs),
+    /// Run a command while holding a cluster-wide lock
+    Lock(lock::LockArgs),
     /// Load a large CSV or JSON lines file into a table, as SSTables; faster than COPY
     Load(load::LoadArgs),
     /// Check that the cluster holds every key and value of a CSV or JSON lines file
@@ -181,6 +189,14 @@ enum DunlinCommand {
 }
 
 impl DunlinCommand {
+    /// Returns the exit status of a failure. It is 1, unless that has another meaning for this subcommand.
+    fn failure_status(&self) -> ExitCode {
+        match self {
+            DunlinCommand::Lock(_) => lock::FAILED.into(),
+            _ => ExitCode::FAILURE,
+        }
+    }
+
     /// Returns the format (text or JSON) in which this subcommand reports errors.
     fn format(&self) -> Format {
         match self {

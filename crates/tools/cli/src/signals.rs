@@ -10,7 +10,7 @@ pub const STOP_SIGNALS: [SignalKind; 2] = [SignalKind::interrupt(), SignalKind::
 
 /// Listener for some signals. Once it exists, they no longer terminate the process; the task awaiting
 /// [`Signals::next`] handles them.
-pub struct Signals(Vec<Signal>);
+pub struct Signals(Vec<(SignalKind, Signal)>);
 
 impl Signals {
     /// Installs the handlers of these signals, of which there must be at least one.
@@ -19,12 +19,20 @@ impl Signals {
     ///
     /// Fails if a handler cannot be registered.
     pub fn new(kinds: impl IntoIterator<Item = SignalKind>) -> std::io::Result<Signals> {
-        kinds.into_iter().map(signal).collect::<Result<Vec<_>, _>>().map(Signals)
+        let listeners = kinds.into_iter().map(|kind| Ok((kind, signal(kind)?)));
+        listeners.collect::<Result<Vec<_>, _>>().map(Signals)
     }
 
     /// Waits for a signal, returning at once if one arrived since the last call. Cancel-safe.
     pub async fn next(&mut self) {
-        select_all(self.0.iter_mut().map(|listener| Box::pin(listener.recv()))).await;
+        self.next_kind().await;
+    }
+
+    /// Like [`Self::next`], but also returns which signal arrived.
+    pub async fn next_kind(&mut self) -> SignalKind {
+        let (_, index, _) =
+            select_all(self.0.iter_mut().map(|(_, listener)| Box::pin(listener.recv()))).await;
+        self.0[index].0
     }
 
     /// Discards the signals that have arrived.

@@ -78,7 +78,7 @@ fn explain_error(error: ClientError, timeout: Duration, is_write: bool) -> anyho
 }
 
 /// Default request timeout of the client subcommands.
-const TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Table, consistency level and connection options of a key-value subcommand.
 #[derive(Args, Debug, Clone)]

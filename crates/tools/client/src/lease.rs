@@ -48,6 +48,17 @@ pub enum LeaseError {
     Client(#[from] ClientError),
 }
 
+impl LeaseError {
+    /// Returns whether a later attempt to acquire the lease may succeed.
+    pub fn is_temporary(&self) -> bool {
+        match self {
+            LeaseError::Held { .. } | LeaseError::Lost => true,
+            LeaseError::InvalidTtl(_) => false,
+            LeaseError::Client(error) => error.is_temporary(),
+        }
+    }
+}
+
 impl Client {
     /// Describes the lease with the primary key `key`, which expires `ttl` after its last renewal. The table must have
     /// the columns `holder text` and `id uuid`, and must be changed only by conditional statements.
@@ -132,13 +143,24 @@ impl LeaseBuilder {
     ///
     /// Fails on a permanent error, such as a missing table.
     pub async fn acquire(&self) -> Result<Lease, LeaseError> {
+        self.acquire_within(Duration::MAX).await
+    }
+
+    /// Like [`Self::acquire`], but makes its last attempt when `wait` has passed. Unlike a timeout around `acquire`, it
+    /// does not abandon an attempt that may still succeed.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a permanent error, or with the error of the last attempt.
+    pub async fn acquire_within(&self, wait: Duration) -> Result<Lease, LeaseError> {
+        let started = DualStopwatch::start();
         loop {
-            match self.try_acquire().await {
-                Err(LeaseError::Held { .. } | LeaseError::Lost) => {}
-                Err(LeaseError::Client(error)) if error.is_temporary() => {}
-                outcome => return outcome,
+            let outcome = self.try_acquire().await;
+            let left = wait.saturating_sub(started.elapsed());
+            if left.is_zero() || !outcome.as_ref().is_err_and(LeaseError::is_temporary) {
+                return outcome;
             }
-            sleep(self.pause()).await;
+            sleep(self.pause().min(left)).await;
         }
     }
 

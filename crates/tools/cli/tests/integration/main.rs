@@ -11,6 +11,7 @@ mod fixture;
 mod key_value;
 mod local;
 mod local_commands;
+mod lock;
 mod prompt;
 mod scripted;
 mod served;

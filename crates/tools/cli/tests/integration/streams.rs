@@ -140,6 +140,7 @@ fn check_streams(cases: StreamCases) {
             "delete" => vec![at(&["delete", "alice"], 0)],
             "scan" => vec![at(&["scan"], 0), at(&["scan", "--format", "json"], 0)],
             "watch" => vec![at(&["watch", "kv", "--until-caught-up"], 0)],
+            "lock" => vec![Invocation::new(&["lock", "a", "--host", "127.0.0.1:1", "--", "true"], 125)],
             "load" => vec![Invocation::new(&["load", rows, "--table", "kv", "--host", "127.0.0.1:1"], 1)],
             "verify" => vec![at(&["verify", rows], 1)],
             "certs init" => vec![Invocation::generated(|| owned(&["certs", "init", "--dir", &new()]), 0)],
