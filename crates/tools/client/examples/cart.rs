@@ -2,7 +2,7 @@
 //!
 //! `cargo run -p dunlin-client --example cart -- 127.0.0.1:9041`
 
-use dunlin_client::{Client, Context, TableName};
+use dunlin_client::{Client, GetResult, TableName};
 use futures::future::try_join_all;
 use std::collections::BTreeSet;
 
@@ -19,21 +19,21 @@ struct Carts {
 }
 
 impl Carts {
-    /// Returns the items of all siblings, and their context. A new cart has a context too.
-    async fn read(&self, cart: &str) -> Result<(BTreeSet<String>, Context)> {
-        let found = self.client.get(&self.table, cart).await?;
-        let siblings = found.values.iter().filter_map(|value| value.as_str());
-        let items = siblings.flat_map(str::lines).map(str::to_owned).collect();
-        Ok((items, found.context.ok_or("the table must keep siblings")?))
-    }
-
-    /// Adds an item. The write replaces only the siblings that were read.
+    /// Adds an item. The update replaces only the siblings that it has read.
     async fn add(&self, cart: &str, item: String) -> Result<()> {
-        let (mut items, context) = self.read(cart).await?;
-        items.insert(item);
-        self.client.put(&self.table, cart, Vec::from_iter(items).join("\n")).context(context).await?;
+        let merge = |found: &GetResult| {
+            let mut items = items(found);
+            items.insert(&item);
+            Vec::from_iter(items).join("\n")
+        };
+        self.client.update(&self.table, cart, merge).await?;
         Ok(())
     }
+}
+
+/// Returns the items of all siblings.
+fn items(cart: &GetResult) -> BTreeSet<&str> {
+    cart.values.iter().filter_map(|value| value.as_str()).flat_map(str::lines).collect()
 }
 
 /// Empties a cart, lets all writers fill it at once, and returns the number of items in it.
@@ -48,8 +48,8 @@ async fn race(carts: &Carts, cart: &str) -> Result<usize> {
     };
     try_join_all((0..WRITERS).map(write)).await?;
 
-    let (items, _) = carts.read(cart).await?;
-    Ok(items.len())
+    let found = carts.client.get(&carts.table, cart).await?;
+    Ok(items(&found).len())
 }
 
 #[tokio::main(flavor = "current_thread")]

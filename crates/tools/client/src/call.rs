@@ -7,6 +7,7 @@ mod conditional;
 mod execute;
 mod get;
 mod scan;
+mod update;
 mod watch;
 mod write;
 
@@ -17,6 +18,7 @@ pub use conditional::{ConditionalCall, ConditionalOutcome};
 pub use execute::ExecuteCall;
 pub use get::{GetCall, GetResult, MultiGetCall};
 pub use scan::{RowStream, ScanCall, ScanRow};
+pub use update::UpdateCall;
 pub use watch::{WatchCall, WatchStream, WatchUpdate};
 pub(crate) use write::KeyChange;
 pub use write::{WriteKeyCall, WriteReceipt};

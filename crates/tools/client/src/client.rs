@@ -1,8 +1,8 @@
 //! The cluster-level client.
 
 use crate::call::{
-    BatchCall, ClusteringBounds, ExecuteCall, GetCall, KeyChange, MultiGetCall, ScanCall, WatchCall,
-    WriteKeyCall,
+    BatchCall, ClusteringBounds, ConditionalCall, ExecuteCall, GetCall, GetResult, KeyChange, MultiGetCall,
+    ScanCall, UpdateCall, WatchCall, WriteKeyCall,
 };
 use crate::dispatch::Dispatch;
 use crate::error::ClientError;
@@ -13,6 +13,7 @@ use dunlin_cql::syntax::name::TableName;
 use dunlin_cql::syntax::term::Operator;
 use std::ops::RangeBounds;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A client for a Dunlin cluster. Clones share all state, so use one client per process.
 ///
@@ -91,29 +92,7 @@ impl Client {
     }
 
     /// Writes a value. Without a causal context, it supersedes the values that the coordinating replica
-    /// stores.
-    ///
-    /// # Examples
-    ///
-    /// A read-modify-write passes the context of the read, so that a concurrent write becomes a sibling
-    /// instead of being overwritten:
-    ///
-    /// ```
-    /// # dunlin_tests::doctest::with_client(async |client, table| {
-    /// client.put(&table, "cart", "eggs").await?;
-    ///
-    /// let cart = client.get(&table, "cart").await?;
-    /// let mut items: Vec<&str> = cart.values.iter().filter_map(|value| value.as_str()).collect();
-    /// items.push("milk");
-    ///
-    /// let mut write = client.put(&table, "cart", items.join(","));
-    /// if let Some(context) = &cart.context {
-    ///     write = write.context(context);
-    /// }
-    /// write.await?;
-    /// assert_eq!(client.get(&table, "cart").await?.values, ["eggs,milk"]);
-    /// # Ok(()) });
-    /// ```
+    /// stores. To change a value without losing concurrent writes, use [`Client::update`].
     pub fn put<'a>(
         &'a self,
         table: &'a TableName,
@@ -121,6 +100,49 @@ impl Client {
         value: impl Into<CqlValue>,
     ) -> WriteKeyCall<'a> {
         WriteKeyCall::new(&self.dispatch, table, key.into(), KeyChange::Value(value.into()))
+    }
+
+    /// Reads a key, and replaces exactly the values that were read with the result of `merge`. A concurrent write
+    /// remains as a sibling, which the next update merges.
+    ///
+    /// `merge` is called once, with all siblings; a missing key has none. If it returns `None` or [`CqlValue::Null`],
+    /// the values are deleted. The table must keep siblings, and have one value column.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use dunlin_client::GetResult;
+    /// # use std::collections::BTreeSet;
+    /// # dunlin_tests::doctest::with_client(async |client, table| {
+    /// client.put(&table, "cart", "eggs").await?;
+    ///
+    /// let add_milk = |cart: &GetResult| {
+    ///     let siblings = cart.values.iter().filter_map(|value| value.as_str());
+    ///     let items: BTreeSet<_> = siblings.flat_map(|value| value.split(',')).chain(["milk"]).collect();
+    ///     Vec::from_iter(items).join(",")
+    /// };
+    /// client.update(&table, "cart", add_milk).await?;
+    /// assert_eq!(client.get(&table, "cart").await?.values, ["eggs,milk"]);
+    /// # Ok(()) });
+    /// ```
+    pub fn update<'a, V: Into<CqlValue>, F: FnOnce(&GetResult) -> V>(
+        &'a self,
+        table: &'a TableName,
+        key: impl Into<CqlKey>,
+        merge: F,
+    ) -> UpdateCall<'a, F> {
+        UpdateCall::new(&self.dispatch, table, key.into(), merge)
+    }
+
+    /// Gives all values of a key a new time to live, without sending them. Zero removes the expiry. It is a
+    /// conditional write, which is not applied if the key does not exist.
+    pub fn renew<'a>(
+        &'a self,
+        table: &'a TableName,
+        key: impl Into<CqlKey>,
+        ttl: Duration,
+    ) -> ConditionalCall<'a> {
+        WriteKeyCall::new(&self.dispatch, table, key.into(), KeyChange::Renew).ttl(ttl).if_exists()
     }
 
     /// Writes the cells of `row`, and leaves the key's other cells unchanged. If all cells are static, the

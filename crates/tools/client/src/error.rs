@@ -116,6 +116,14 @@ pub enum ClientError {
         /// Number of columns other than the key.
         columns: usize,
     },
+    /// [`crate::Client::update`] was called on a `last_write_wins` table. Nothing was written.
+    #[error(
+        "table {table} keeps no siblings, so an update could lose a concurrent write: use a conditional write"
+    )]
+    NoSiblings {
+        /// Name of the table.
+        table: String,
+    },
     /// A key or value does not match its column's type. Either the caller supplied it, and nothing was sent,
     /// or a node returned it.
     #[error(transparent)]

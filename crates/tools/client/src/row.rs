@@ -98,6 +98,14 @@ impl CqlRow {
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct CqlKey(Vec<CqlValue>);
 
+impl CqlKey {
+    /// Returns whether two keys that were read from one table name the same row. Unlike with `==`, NaN is the same as
+    /// itself, and 0.0 differs from -0.0.
+    pub fn is_same_row(&self, other: &CqlKey) -> bool {
+        self.iter().map(CqlValue::to_string).eq(other.iter().map(CqlValue::to_string))
+    }
+}
+
 impl Deref for CqlKey {
     type Target = [CqlValue];
 

@@ -4,6 +4,7 @@
 use crate::error::ClientError;
 use crate::row::{CqlKey, CqlRow};
 use crate::schema::{ColumnSchema, TableSchema};
+use crate::tokens::Context;
 use crate::value::CqlValue;
 use dunlin_cql::text::reply::SharedText;
 use dunlin_cql::value::TypeError;
@@ -131,17 +132,40 @@ impl ColumnSelection {
     }
 }
 
-/// Returns the selectors of `columns`, followed by that of the row's causal context if `with_context` is set and
-/// the table has contexts.
+/// Returns the selectors of `columns`, followed by those of a [`SiblingVersion`] if `with_context` is set and the
+/// table has contexts.
 pub(super) fn selectors<'c>(
     schema: &TableSchema,
     columns: impl IntoIterator<Item = &'c ColumnSchema>,
     with_context: bool,
 ) -> String {
-    let context = schema.context_column().filter(|_| with_context).map(|column| format!("CONTEXT({column})"));
+    let context = schema
+        .context_column()
+        .filter(|_| with_context)
+        .map(|column| format!("CONTEXT({column}), DELETED({column})"));
     let list = listed(columns.into_iter().map(ColumnSchema::to_string).chain(context));
     // A read without columns still tells whether the row exists.
     if list.is_empty() { listed(schema.primary_key()) } else { list }
+}
+
+/// What a row of a `siblings` table says about its version.
+#[derive(Default)]
+pub(super) struct SiblingVersion {
+    /// Causal context of the row's key.
+    pub context: Option<Context>,
+    /// Whether the row stands for a deletion. It then follows the values of its key.
+    pub is_deletion: bool,
+}
+
+impl SiblingVersion {
+    /// Consumes the cells that [`selectors`] adds for `with_context`, if there are any.
+    pub(super) fn decode(schema: &TableSchema, cells: &mut ReplyCells) -> SiblingVersion {
+        if schema.context_column().is_none() {
+            return SiblingVersion::default();
+        }
+        let context = cells.next().flatten().map(|context| Context::new(&*context));
+        SiblingVersion { context, is_deletion: cells.next().flatten().as_deref() == Some("true") }
+    }
 }
 
 /// Decodes the cell of [`ColumnSelection::Only`], skipping a null.

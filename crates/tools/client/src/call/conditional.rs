@@ -7,6 +7,7 @@ use crate::reply::StatementReply;
 use crate::retry::{Idempotence, server_timeout};
 use crate::row::CqlRow;
 use crate::schema::TableSchema;
+use crate::tokens::Context;
 use crate::value::CqlValue;
 use dunlin_cql::syntax::statement::{Bindable, Comparison, UsingOptions};
 use dunlin_types::SerialConsistency;
@@ -74,6 +75,12 @@ impl<'a> WriteKeyCall<'a> {
     /// Applies the write only if the row exists.
     pub fn if_exists(self) -> ConditionalCall<'a> {
         ConditionalCall::new(self, WriteCondition::Exists)
+    }
+
+    /// Applies the write only if the row has not changed since the read that returned `context`. The write then
+    /// supersedes all siblings. The context of a [`super::WriteReceipt`] is rejected.
+    pub fn if_context(self, context: impl Into<Context>) -> ConditionalCall<'a> {
+        ConditionalCall::new(self, WriteCondition::Unchanged(context.into()))
     }
 
     /// Applies the write only if a value column equals `value`. A missing value equals [`CqlValue::Null`].

@@ -1,17 +1,21 @@
 //! Reads by key.
 
-use super::clauses::{ColumnSelection, DecodeCells, decode_row, decode_value, row_condition, selectors};
+use super::clauses::{
+    ColumnSelection, DecodeCells, ReplyCells, SiblingVersion, decode_row, decode_value, row_condition,
+    selectors,
+};
 use crate::dispatch::{CONCURRENCY_MAX, CallDeadline, Dispatch};
 use crate::error::ClientError;
 use crate::reply::StatementReply;
 use crate::retry::{Idempotence, server_timeout};
 use crate::row::{CqlKey, CqlRow};
-use crate::schema::TableSchema;
+use crate::schema::{ColumnSchema, TableSchema};
 use crate::tokens::Context;
 use crate::value::CqlValue;
 use dunlin_cql::syntax::name::TableName;
 use dunlin_cql::syntax::statement::{Bindable, UsingOptions};
 use dunlin_types::Consistency;
+use dunlin_types::schema::ColumnType;
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
 use std::future::IntoFuture;
@@ -26,6 +30,12 @@ pub struct GetResult<T = CqlValue> {
     /// Causal context to pass to the write that replaces these values. Present for an absent key too, but
     /// `None` in a `last_write_wins` table.
     pub context: Option<Context>,
+    /// Whether the key has values, and was also deleted by a client that had not seen them. A write or deletion
+    /// with [`Self::context`] resolves the conflict.
+    pub has_concurrent_deletion: bool,
+    /// The time to live of each value, if [`GetCall::ttls`] requested it; `None` if it does not expire. For a row or
+    /// a collection, it is that of the part which expires first.
+    pub ttls: Vec<Option<Duration>>,
 }
 
 impl<T> GetResult<T> {
@@ -56,12 +66,13 @@ pub struct GetCall<'a> {
     table: &'a TableName,
     key: CqlKey,
     using: UsingOptions,
+    reads_ttls: bool,
     timeout: Option<Duration>,
 }
 
 impl<'a> GetCall<'a> {
     pub(crate) fn new(dispatch: &'a Arc<Dispatch>, table: &'a TableName, key: CqlKey) -> GetCall<'a> {
-        GetCall { dispatch, table, key, using: UsingOptions::default(), timeout: None }
+        GetCall { dispatch, table, key, using: UsingOptions::default(), reads_ttls: false, timeout: None }
     }
 
     /// Overrides the client's consistency level for this call. [`Consistency::Serial`] makes the read
@@ -75,6 +86,12 @@ impl<'a> GetCall<'a> {
     /// it fails with `STALE`.
     pub fn after(mut self, context: impl Into<Context>) -> GetCall<'a> {
         self.using.after = Some(Bindable::Given(context.into().to_string()));
+        self
+    }
+
+    /// Also returns the remaining time to live of each value, in [`GetResult::ttls`].
+    pub fn ttls(mut self) -> GetCall<'a> {
+        self.reads_ttls = true;
         self
     }
 
@@ -122,28 +139,58 @@ impl<'a> GetCall<'a> {
     ) -> Result<GetResult<T>, ClientError> {
         self.using.timeout = server_timeout(self.timeout, Idempotence::ReadOnly);
         let statement = |schema: &TableSchema| self.statement(schema, &selection);
-        let decode = |reply: StatementReply, schema: &TableSchema| {
-            let columns = selection.resolve(schema)?;
-            let context = context_of(&reply, schema, columns.len());
-            let values =
-                reply.rows.into_iter().filter_map(|row| decode(&columns, &mut row.into_iter()).transpose());
-            Ok(GetResult { values: values.collect::<Result<_, _>>()?, context })
+        let decode = |reply, schema: &TableSchema| {
+            self.decode_reply(reply, schema, &selection.resolve(schema)?, decode)
         };
         self.dispatch.with_schema(self.table, |_| Idempotence::ReadOnly, deadline, statement, decode).await
     }
 
     fn statement(&self, schema: &TableSchema, selection: &ColumnSelection) -> Result<String, ClientError> {
-        let selectors = selectors(schema, selection.resolve(schema)?.iter(), true);
+        let columns = selection.resolve(schema)?;
+        let mut selectors = selectors(schema, columns.iter(), true);
+        if self.reads_ttls {
+            let expiring = columns.iter().filter(|column| column.ty != ColumnType::Counter);
+            selectors.extend(expiring.map(|column| format!(", TTL({column})")));
+        }
+
         let condition = row_condition(schema, &self.key)?;
         Ok(format!("SELECT {selectors} FROM {} WHERE {condition}{}", self.table, self.using))
     }
+
+    fn decode_reply<T>(
+        &self,
+        reply: StatementReply,
+        schema: &TableSchema,
+        columns: &[ColumnSchema],
+        decode: DecodeCells<T>,
+    ) -> Result<GetResult<T>, ClientError> {
+        // Without a row, the context is a field of the reply.
+        let context = schema.context_column().and(reply.field("context")).map(Context::new);
+        let mut found =
+            GetResult { values: Vec::new(), context, has_concurrent_deletion: false, ttls: Vec::new() };
+
+        for row in reply.rows {
+            let mut cells = row.into_iter();
+            let value = decode(columns, &mut cells)?;
+            let version = SiblingVersion::decode(schema, &mut cells);
+            found.context = version.context.or(found.context);
+
+            if version.is_deletion {
+                found.has_concurrent_deletion = !found.is_absent();
+            } else if let Some(value) = value {
+                found.values.push(value);
+                found.ttls.extend(self.reads_ttls.then(|| shortest_ttl(cells, columns.len())));
+            }
+        }
+        Ok(found)
+    }
 }
 
-/// Returns the causal context of a read: the cell at `index`, or a field of the reply if the key is absent.
-fn context_of(reply: &StatementReply, schema: &TableSchema, index: usize) -> Option<Context> {
-    let row = reply.rows.first().filter(|_| schema.context_column().is_some());
-    let cell = row.and_then(|row| row.get(index)?.as_deref());
-    cell.or_else(|| reply.field("context")).map(Context::new)
+/// Returns the least TTL in the next `count` cells. A collection that is not frozen has a list, such as `[60, null]`.
+fn shortest_ttl(cells: ReplyCells, count: usize) -> Option<Duration> {
+    let shortest =
+        |cell: &str| cell.split(['[', ',', ' ', ']']).filter_map(|ttl| ttl.parse::<u64>().ok()).min();
+    cells.take(count).flatten().filter_map(|cell| shortest(&cell)).min().map(Duration::from_secs)
 }
 
 impl<'a> IntoFuture for GetCall<'a> {

@@ -1,8 +1,8 @@
 //! Paged reads of a table or of a partition, and the stream of their rows.
 
 use super::clauses::{
-    ClusteringBounds, ColumnSelection, DecodeCells, RowScope, decode_cell, decode_row, decode_value,
-    selectors, where_clause,
+    ClusteringBounds, ColumnSelection, DecodeCells, RowScope, SiblingVersion, decode_cell, decode_row,
+    decode_value, selectors, where_clause,
 };
 use crate::dispatch::Dispatch;
 use crate::error::ClientError;
@@ -80,7 +80,8 @@ impl ScanCall {
         self
     }
 
-    /// Also returns each key's causal context. A `last_write_wins` table has none.
+    /// Also returns each key's causal context, and whether it has a concurrent deletion. A `last_write_wins` table
+    /// has neither.
     pub fn contexts(mut self) -> ScanCall {
         self.contexts = true;
         self
@@ -155,18 +156,22 @@ impl ScanCall {
     ) -> Result<FetchedPage<T>, ClientError> {
         let columns = self.selection.resolve(schema)?;
         let next = reply.field("page").map(PageToken::new);
-        let mut rows = Vec::with_capacity(reply.rows.len());
+        let mut rows = Vec::<ScanRow<T>>::with_capacity(reply.rows.len());
         for row in reply.rows {
             let mut cells = row.into_iter();
             let key =
                 schema.primary_key().iter().filter_map(|column| decode_cell(column, &mut cells).transpose());
-            let key = key.collect::<Result<_, _>>()?;
-            let Some(value) = decode(&columns, &mut cells)? else { continue };
-            rows.push(ScanRow {
-                key,
-                value,
-                context: cells.next().flatten().map(|context| Context::new(&*context)),
-            });
+            let key: CqlKey = key.collect::<Result<_, _>>()?;
+            let value = decode(&columns, &mut cells)?;
+            let SiblingVersion { context, is_deletion } = SiblingVersion::decode(schema, &mut cells);
+
+            if is_deletion {
+                for sibling in rows.iter_mut().rev().take_while(|row| row.key.is_same_row(&key)) {
+                    sibling.has_concurrent_deletion = true;
+                }
+            } else if let Some(value) = value {
+                rows.push(ScanRow { key, value, context, has_concurrent_deletion: false });
+            }
         }
         Ok(FetchedPage { rows, next })
     }
@@ -205,6 +210,8 @@ pub struct ScanRow<T = CqlValue> {
     /// The key's causal context (see [`super::GetResult::context`]), if requested with
     /// [`ScanCall::contexts`].
     pub context: Option<Context>,
+    /// Whether the key was also deleted concurrently. Always false without [`ScanCall::contexts`].
+    pub has_concurrent_deletion: bool,
 }
 
 #[derive(Debug)]

@@ -8,6 +8,7 @@ use crate::row::{CqlKey, CqlRow};
 use crate::schema::{ColumnSchema, TableSchema};
 use crate::tokens::Context;
 use crate::value::CqlValue;
+use dunlin_cql::Literal;
 use dunlin_cql::syntax::name::TableName;
 use dunlin_cql::syntax::statement::{Bindable, Comparison, UsingOptions};
 use dunlin_cql::syntax::term::Operator;
@@ -40,6 +41,8 @@ pub(crate) enum KeyChange {
     Elements(String, Operator, CqlValue),
     /// Adds to the named counter.
     Increment(String, i64),
+    /// Gives the stored values the TTL of the call.
+    Renew,
     Delete,
     /// Deletes the rows whose primary key starts with the key and continues within these bounds.
     DeleteRange(ClusteringBounds),
@@ -51,6 +54,8 @@ pub(super) enum WriteCondition {
     Always,
     Exists,
     NotExists,
+    /// The row is as it was at the read that returned this context.
+    Unchanged(Context),
     /// Comparisons of value columns, which must all hold.
     Columns(Vec<(String, Comparison, CqlValue)>),
 }
@@ -66,6 +71,11 @@ impl WriteCondition {
             WriteCondition::Always => String::new(),
             WriteCondition::Exists => " IF EXISTS".to_owned(),
             WriteCondition::NotExists => " IF NOT EXISTS".to_owned(),
+            WriteCondition::Unchanged(context) => {
+                // The short form would be ambiguous in a table that has a column named `context`.
+                let column = listed(schema.primary_key().first());
+                format!(" IF CONTEXT({column}) = {}", Literal::Text(context.to_string()))
+            }
             WriteCondition::Columns(all) => {
                 let relations: Result<Vec<_>, ClientError> = all.iter().map(relation).collect();
                 format!(" IF {}", relations?.join(" AND "))
@@ -82,7 +92,7 @@ pub struct WriteKeyCall<'a> {
     pub(super) dispatch: &'a Arc<Dispatch>,
     pub(super) table: &'a TableName,
     key: CqlKey,
-    change: KeyChange,
+    pub(super) change: KeyChange,
     pub(super) using: UsingOptions,
     pub(super) timeout: Option<Duration>,
 }
@@ -192,7 +202,10 @@ impl<'a> WriteKeyCall<'a> {
         let clause = condition.clause(schema)?;
         let delete = |rows: String| format!("DELETE FROM {}{} WHERE {rows}{clause}", self.table, self.using);
         let write = |cells: &[(&ColumnSchema, Option<&CqlValue>)]| {
-            if matches!(condition, WriteCondition::Always | WriteCondition::NotExists) {
+            if matches!(
+                condition,
+                WriteCondition::Always | WriteCondition::NotExists | WriteCondition::Unchanged(_)
+            ) {
                 return self.insert(schema, cells, &clause);
             }
             let values = cells.iter().map(|&(column, value)| {
@@ -219,6 +232,12 @@ impl<'a> WriteKeyCall<'a> {
                 let column = schema.value_column(name)?;
                 self.update(schema, &[(column, format!("{column} + {amount}"))], &clause)
             }
+            KeyChange::Renew => Ok(format!(
+                "UPDATE {}{} WHERE {}{clause}",
+                self.table,
+                self.using,
+                row_condition(schema, &self.key)?
+            )),
             KeyChange::Delete => row_condition(schema, &self.key).map(delete),
             KeyChange::DeleteRange(bounds) => slice_condition(schema, &self.key, bounds).map(delete),
         }

@@ -3,7 +3,9 @@
 // The client is outside the deterministic core: its tests need real sockets and tasks.
 
 use crate::node::{MockStatementLog, always, node, t};
-use dunlin_client::{Client, ClientError, Consistency, Context, Durability, ErrorCode, PageToken, TableName};
+use dunlin_client::{
+    Client, ClientError, Consistency, Context, Durability, ErrorCode, GetResult, PageToken, TableName,
+};
 use futures::StreamExt;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -62,7 +64,7 @@ async fn read_options_are_sent() {
     assert_eq!(
         seen.all(),
         [
-            "SELECT value, CONTEXT(value) FROM t WHERE key = 'k' USING CONSISTENCY ONE AND AFTER 'mine' AND TIMEOUT 675ms;"
+            "SELECT value, CONTEXT(value), DELETED(value) FROM t WHERE key = 'k' USING CONSISTENCY ONE AND AFTER 'mine' AND TIMEOUT 675ms;"
         ]
     );
 }
@@ -237,7 +239,7 @@ async fn scan_options_are_sent() {
     assert_eq!(
         seen.all(),
         [
-            "SELECT key, value, CONTEXT(value) FROM t WHERE TOKEN(key) >= 5 AND TOKEN(key) <= 9223372036854775807 \
+            "SELECT key, value, CONTEXT(value), DELETED(value) FROM t WHERE TOKEN(key) >= 5 AND TOKEN(key) <= 9223372036854775807 \
           LIMIT 7 USING CONSISTENCY ONE;"
         ]
     );
@@ -277,4 +279,28 @@ async fn invalid_statement_is_not_resent_if_columns_are_unchanged() {
     client.put(&lww(), 5, 1.5).await.unwrap_err();
     assert_eq!(seen.count(), 2);
     client.put(&t(), "k", "v").await.unwrap();
+}
+
+#[tokio::test]
+async fn update_writes_the_merged_siblings_with_their_context() {
+    let (client, seen) = client_of(
+        "COLUMNS\tv\tc\td\nROW\ta\tAQ\tfalse\nROW\tb\tAQ\tfalse\nROW\t\\N\tAQ\ttrue\nEND\trows=3\n",
+    )
+    .await;
+    let minute = Duration::from_secs(60);
+
+    let join = |found: &GetResult| found.values.iter().map(ToString::to_string).collect::<String>();
+    client.update(&t(), "k", join).ttl(minute).await.unwrap();
+    assert_eq!(seen.all()[1], "INSERT INTO t (key, value) VALUES ('k', 'ab') USING TTL 60 AND CONTEXT 'AQ';");
+
+    let deletion_wins = |found: &GetResult| (!found.has_concurrent_deletion).then_some("kept");
+    client.update(&t(), "k", deletion_wins).ttl(minute).await.unwrap();
+    assert_eq!(seen.all()[3], "DELETE FROM t USING CONTEXT 'AQ' WHERE key = 'k';");
+}
+
+#[tokio::test]
+async fn update_is_rejected_where_the_last_write_wins() {
+    let (client, seen) = client_of("COLUMNS\tv\nEND\trows=0\tcontext=AQ\n").await;
+    let error = client.update(&lww(), 5, |_| 1.5).await.unwrap_err();
+    assert!(matches!(error, ClientError::NoSiblings { .. }) && seen.all().len() == 1, "{error}");
 }

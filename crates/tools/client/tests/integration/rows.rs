@@ -36,7 +36,10 @@ async fn get_returns_one_row_per_sibling() {
         [CqlRow::new().set("City", "Oslo").set("age", 31), CqlRow::new().set_null("City").set("age", 32)];
     assert_eq!(found.values, siblings);
     assert_eq!(found.context, Some(Context::new("ctx")));
-    assert_eq!(seen.all(), ["SELECT \"City\", age, CONTEXT(\"City\") FROM users WHERE id = 1;"]);
+    assert_eq!(
+        seen.all(),
+        ["SELECT \"City\", age, CONTEXT(\"City\"), DELETED(\"City\") FROM users WHERE id = 1;"]
+    );
 }
 
 #[tokio::test]
@@ -45,7 +48,7 @@ async fn get_selects_columns_by_name() {
     let found = client.get(&users, 1).columns(["age"]).await.unwrap();
     assert_eq!(found.value(), Some(&CqlRow::new().set("age", 31)));
     assert_eq!(found.context, Some(Context::new("ctx")));
-    assert_eq!(seen.all(), ["SELECT age, CONTEXT(\"City\") FROM users WHERE id = 1;"]);
+    assert_eq!(seen.all(), ["SELECT age, CONTEXT(\"City\"), DELETED(\"City\") FROM users WHERE id = 1;"]);
 }
 
 #[tokio::test]
