@@ -11,6 +11,7 @@ mod backup;
 mod bench;
 mod certs;
 mod copy;
+mod get;
 mod load;
 mod local;
 mod lock;
@@ -60,9 +61,10 @@ fn main() -> ExitCode {
         DunlinCommand::Nodetool { arguments } => {
             return dunlin_nodetool::main(std::iter::once("nodetool".into()).chain(arguments).collect());
         }
-        DunlinCommand::Get(args) => run_client(oneshot::get(args)),
+        DunlinCommand::Get(args) => run_client(get::run(args)),
         DunlinCommand::Put(args) => run_client(oneshot::put(args)),
         DunlinCommand::Delete(args) => run_client(oneshot::delete(args)),
+        DunlinCommand::Renew(args) => run_client(oneshot::renew(args)),
         DunlinCommand::Scan(args) => run_client(scan::run(args)),
         DunlinCommand::Watch(args) => run_client(watch::run(args)),
         DunlinCommand::Lock(args) => run_client(lock::run(args)),
@@ -151,12 +153,14 @@ enum DunlinCommand {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<OsString>,
     },
-    /// Read one key
-    Get(oneshot::GetArgs),
+    /// Read one or several keys
+    Get(get::GetArgs),
     /// Write one key
     Put(oneshot::PutArgs),
     /// Delete one key
     Delete(oneshot::DeleteArgs),
+    /// Give one key a new time to live, without sending its value
+    Renew(oneshot::RenewArgs),
     /// Print every key and value, tab-separated
     Scan(scan::ScanArgs),
     /// Print a table's rows, and then its changes as they happen, as JSON lines
@@ -192,6 +196,7 @@ impl DunlinCommand {
     /// Returns the exit status of a failure. It is 1, unless that has another meaning for this subcommand.
     fn failure_status(&self) -> ExitCode {
         match self {
+            DunlinCommand::Get(_) => get::FAILED.into(),
             DunlinCommand::Lock(_) => lock::FAILED.into(),
             _ => ExitCode::FAILURE,
         }
@@ -204,6 +209,7 @@ impl DunlinCommand {
             DunlinCommand::Get(args) => args.format,
             DunlinCommand::Put(args) => args.format,
             DunlinCommand::Delete(args) => args.format,
+            DunlinCommand::Renew(args) => args.format,
             DunlinCommand::Scan(args) => args.format,
             DunlinCommand::Bench(args) => args.format,
             _ => Format::Text,

@@ -1,13 +1,13 @@
-//! `dunlin get|put|delete`: subcommands that perform a single key-value operation.
+//! `dunlin put|delete|renew`: subcommands that write one key, and the formats that they share with `get` and `scan`.
 
 use crate::output::{self, members, object};
 use crate::table_client::{TableClient, TargetArgs};
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
-use dunlin_client::call::{ConditionalCall, WriteKeyCall};
-use dunlin_client::{ColumnSchema, ColumnType, Context, CqlKey, CqlRow, CqlValue, TableSchema};
+use dunlin_client::call::{ConditionalCall, ConditionalOutcome, WriteKeyCall};
+use dunlin_client::{ColumnSchema, ColumnType, Context, CqlKey, CqlRow, CqlValue};
 use dunlin_cql::system::DEFAULT_BLOB_TABLE;
-use dunlin_terminal::{Format, errln, outln, printable, write_or_stop};
+use dunlin_terminal::{Format, errln, outln, printable};
 use dunlin_types::limits::VALUE_BYTES_MAX;
 use serde_json::Value;
 use std::io::Read;
@@ -18,7 +18,7 @@ use std::time::Duration;
 const NOT_APPLIED: u8 = 3;
 
 impl TableClient {
-    fn key_as_json(&self, key: &CqlKey) -> Value {
+    pub(crate) fn key_as_json(&self, key: &CqlKey) -> Value {
         as_json(self.schema.primary_key(), key.iter().map(Some))
     }
 
@@ -52,69 +52,17 @@ impl TableClient {
                 ("context", Value::Null),
             ])?;
         } else if !was_applied {
-            errln!("not written: the condition does not hold for {}", printable(&key.to_string()));
+            let is_missing =
+                matches!(outcome, ConditionalOutcome::NotApplied { current } if current.is_empty());
+            let reason = if is_missing { "there is no key" } else { "the condition does not hold for" };
+            errln!("not written: {reason} {}", printable(&key.to_string()));
         }
         Ok(if was_applied { ExitCode::SUCCESS } else { ExitCode::from(NOT_APPLIED) })
     }
 }
 
-fn print_json<const N: usize>(members: [(&str, Value); N]) -> anyhow::Result<()> {
+pub(crate) fn print_json<const N: usize>(members: [(&str, Value); N]) -> anyhow::Result<()> {
     outln!("{}", object(members.into_iter()).trim_end())?;
-    Ok(())
-}
-
-/// Reads a key and prints its value, one line per sibling. Returns a failure status if the key does not
-/// exist.
-///
-/// # Errors
-///
-/// Fails if the settings or the key are invalid, or the read fails.
-pub async fn get(args: GetArgs) -> anyhow::Result<ExitCode> {
-    let table = TableClient::open(&args.target).await?;
-    let key = table.parse_key(&args.key)?;
-    let read = table.client.get(&args.target.table, &key).timeout(table.remaining()).all_columns();
-    let found = read.await.map_err(|error| table.explain_error(error, false))?;
-    let context = found.context.as_ref().map(Context::as_str);
-
-    match args.format {
-        Format::Text if args.raw && !found.is_absent() => print_raw(&table.schema, &found.values)?,
-        Format::Json => {
-            let columns = table.schema.value_columns();
-            let values: Vec<_> = found.values.iter().map(|row| as_json(columns, values_of(row))).collect();
-            print_json([
-                ("key", table.key_as_json(&key)),
-                ("values", values.into()),
-                ("context", context.into()),
-            ])?;
-        }
-        Format::Text => {
-            for row in &found.values {
-                outln!("{}", format_row(row))?;
-            }
-            if found.has_siblings() {
-                errln!("{} concurrent values; to replace them all:", found.values.len());
-                errln!("  dunlin put KEY VALUE --context {}", context.unwrap_or_default());
-            }
-            if found.is_absent() {
-                errln!("no such key: {}", printable(&args.key));
-            }
-        }
-    }
-
-    Ok(if found.is_absent() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
-}
-
-/// Prints the only value of a key without any addition: the bytes of a text or blob, and the text of other types.
-fn print_raw(schema: &TableSchema, siblings: &[CqlRow]) -> anyhow::Result<()> {
-    schema.only_value_column()?;
-    let [row] = siblings else {
-        bail!("the key has {} concurrent values: read them with --format json", siblings.len());
-    };
-    let value = values_of(row).next().flatten().context("the key exists, but its value is null")?;
-    match value.as_bytes() {
-        Some(bytes) => write_or_stop(bytes)?,
-        None => write_or_stop(value.to_string().as_bytes())?,
-    }
     Ok(())
 }
 
@@ -123,22 +71,16 @@ pub(crate) fn values_of(row: &CqlRow) -> impl Iterator<Item = Option<&CqlValue>>
 }
 
 /// Converts the value of a single column to a JSON value, and those of several columns to an object.
-fn as_json<'a>(columns: &'a [ColumnSchema], values: impl Iterator<Item = Option<&'a CqlValue>>) -> Value {
+pub(crate) fn as_json<'a>(
+    columns: &'a [ColumnSchema],
+    values: impl Iterator<Item = Option<&'a CqlValue>>,
+) -> Value {
     let mut members = members(columns, values);
     if columns.len() == 1 { members.next().map(|(_, value)| value).into() } else { members.collect() }
 }
 
 pub(crate) fn tsv_line<'a>(values: impl Iterator<Item = Option<&'a CqlValue>>) -> String {
     output::tsv(&[values.map(|value| Some(value?.to_string().into())).collect()])
-}
-
-/// Formats several values as tab-separated cells. A single value is formatted as it is, except that control
-/// characters are escaped if standard output is a terminal.
-fn format_row(row: &CqlRow) -> String {
-    let [Some(value)] = values_of(row).collect::<Vec<_>>()[..] else {
-        return tsv_line(values_of(row)).trim_end_matches('\n').to_owned();
-    };
-    output::verbatim(&value.to_string())
 }
 
 /// Writes a value given as an argument, in a file or on standard input.
@@ -181,10 +123,12 @@ pub async fn put(args: PutArgs) -> anyhow::Result<ExitCode> {
         write = write.ttl(ttl);
     }
 
-    let conditional = match &args.if_value {
-        Some(expected) => write.if_equal(name, CqlValue::from_text(ty, expected)?),
-        None if args.if_absent => write.if_not_exists(),
-        None => return table.write(write, &key, args.format).await,
+    let conditional = match (&args.if_value, &args.if_context) {
+        (Some(expected), _) => write.if_equal(name, CqlValue::from_text(ty, expected)?),
+        (_, Some(context)) => write.if_context(Context::new(context)),
+        // `IF NOT EXISTS` would fail on a row that has outlived its value, which `get` reports as missing.
+        _ if args.if_absent => write.if_equal(name, CqlValue::Null),
+        _ => return table.write(write, &key, args.format).await,
     };
     table.write_if(conditional, &key, args.format).await
 }
@@ -210,36 +154,31 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<ExitCode> {
     if let Some(context) = &args.context {
         write = write.context(Context::new(context));
     }
-    table.write(write, &key, args.format).await
+    match &args.if_context {
+        Some(context) => table.write_if(write.if_context(Context::new(context)), &key, args.format).await,
+        None => table.write(write, &key, args.format).await,
+    }
+}
+
+/// Sets the TTL of an existing key.
+///
+/// # Errors
+///
+/// Fails if the settings or the key are invalid, or the write fails.
+pub async fn renew(args: RenewArgs) -> anyhow::Result<ExitCode> {
+    let table = TableClient::open(&args.target).await?;
+    let key = table.parse_key(&args.key)?;
+    table.write_if(table.client.renew(&args.target.table, &key, args.ttl), &key, args.format).await
 }
 
 /// Parses a key. One that looks like an option is probably a mistyped one, unless it follows `--`.
-fn key_argument(key: &str) -> Result<String, &'static str> {
+pub(crate) fn key_argument(key: &str) -> Result<String, &'static str> {
     let is_escaped =
         std::env::args_os().skip_while(|argument| argument != "--").any(|argument| argument == key);
     if key.starts_with("--") && !is_escaped {
         return Err("there is no such option; if this is the key, put -- before it");
     }
     Ok(key.to_owned())
-}
-
-#[derive(Args, Debug)]
-#[command(
-    after_help = "Examples: dunlin get alice\n          dunlin get -- --strange-key\nExit status 1 when there is no such key. Concurrent values are printed one per line.\n\
-    --format json gives {\"key\", \"values\", \"context\"}. An absent key has a context too: a write with it keeps concurrent writes as siblings."
-)]
-pub struct GetArgs {
-    /// The key; for a primary key of several columns, their values separated by colons
-    #[arg(allow_hyphen_values = true, value_parser = key_argument)]
-    pub key: String,
-    /// Print the value byte for byte, without a line break; fails if the key has concurrent values
-    #[arg(long, conflicts_with = "format")]
-    pub raw: bool,
-    /// Output format
-    #[arg(long, value_enum, default_value_t = Format::Text)]
-    pub format: Format,
-    #[command(flatten)]
-    pub target: TargetArgs,
 }
 
 #[derive(Args, Debug)]
@@ -267,6 +206,10 @@ pub struct PutArgs {
     /// Write only if this is the key's only value, and otherwise exit with status 3; linearizable
     #[arg(long, value_name = "EXPECTED", allow_hyphen_values = true, conflicts_with = "context")]
     pub if_value: Option<String>,
+    /// Write only if the key is unchanged since the `get` that gave this context, and otherwise exit with status 3;
+    /// linearizable
+    #[arg(long, value_name = "CONTEXT", conflicts_with_all = ["context", "if_absent", "if_value"])]
+    pub if_context: Option<String>,
     /// Time to live in seconds; 0 disables expiry, overriding the table's default
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
     pub ttl: Option<Duration>,
@@ -288,6 +231,28 @@ pub struct DeleteArgs {
     /// Causal context from an earlier read or write; only the versions it covers are deleted
     #[arg(long)]
     pub context: Option<String>,
+    /// Delete only if the key is unchanged since the `get` that gave this context, and otherwise exit with status 3;
+    /// linearizable
+    #[arg(long, value_name = "CONTEXT", conflicts_with = "context")]
+    pub if_context: Option<String>,
+    /// Output format
+    #[arg(long, value_enum, default_value_t = Format::Text)]
+    pub format: Format,
+    #[command(flatten)]
+    pub target: TargetArgs,
+}
+
+#[derive(Args, Debug)]
+#[command(
+    after_help = "Example: dunlin renew session-7 --ttl 3600\nExit status 3 when there is no such key."
+)]
+pub struct RenewArgs {
+    /// The key; for a primary key of several columns, their values separated by colons
+    #[arg(allow_hyphen_values = true, value_parser = key_argument)]
+    pub key: String,
+    /// New time to live in seconds, counted from now; 0 disables expiry
+    #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
+    pub ttl: Duration,
     /// Output format
     #[arg(long, value_enum, default_value_t = Format::Text)]
     pub format: Format,

@@ -17,6 +17,7 @@ const RUN_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Invocation<'a> {
     arguments: Box<dyn FnMut() -> Vec<String> + 'a>,
     status: i32,
+    failure_status: i32,
 }
 
 impl<'a> Invocation<'a> {
@@ -30,7 +31,13 @@ impl<'a> Invocation<'a> {
     /// Creates an invocation whose arguments are generated for each run, for subcommands that cannot repeat
     /// the same action.
     pub fn generated(arguments: impl FnMut() -> Vec<String> + 'a, status: i32) -> Invocation<'a> {
-        Invocation { arguments: Box::new(arguments), status }
+        Invocation { arguments: Box::new(arguments), status, failure_status: 1 }
+    }
+
+    /// Sets the exit status that is expected when the output cannot be written. Default: 1.
+    #[must_use]
+    pub fn failing_with(self, failure_status: i32) -> Invocation<'a> {
+        Invocation { failure_status, ..self }
     }
 }
 
@@ -106,7 +113,7 @@ pub fn check_every_subcommand<'a>(
             assert_eq!(baseline.status, Some(run.status), "{baseline:?}");
             for (case, (out, err)) in CASES.into_iter().enumerate() {
                 if cases == StreamCases::All || case == turn || position == 0 && case < HANDLED_CASES {
-                    start(&(run.arguments)(), out, err).check(&baseline, out, err);
+                    start(&(run.arguments)(), out, err).check(&baseline, run.failure_status, out, err);
                 }
             }
             turn = (turn + 1) % CASES.len();
@@ -152,7 +159,7 @@ struct InvocationResult {
 
 impl InvocationResult {
     /// Checks this result against `baseline`, the result when all output can be written.
-    fn check(&self, baseline: &InvocationResult, out: StreamTarget, err: StreamTarget) {
+    fn check(&self, baseline: &InvocationResult, failure_status: i32, out: StreamTarget, err: StreamTarget) {
         let context =
             format!("standard output {out:?}, standard error {err:?}: {self:?}, baseline {baseline:?}");
         assert!(!self.err.contains("panicked") && !self.out.contains("panicked"), "{context}");
@@ -162,7 +169,7 @@ impl InvocationResult {
                 assert!(err != StreamTarget::Read || baseline.err.contains(&self.err), "{context}");
             }
             StreamTarget::Full if !baseline.out.is_empty() => {
-                assert_eq!(self.status, Some(1), "{context}");
+                assert_eq!(self.status, Some(failure_status), "{context}");
                 assert!(err != StreamTarget::Read || self.err.matches('\n').count() == 1, "{context}");
                 assert!(err != StreamTarget::Read || self.err.contains("standard output"), "{context}");
             }

@@ -53,7 +53,7 @@ fn port_option_gets_advice_where_there_is_a_host_option() {
         check(&line.split(' ').collect::<Vec<_>>(), 2, "", "--host HOST:PORT");
     }
     check(&["local", "--port", "9051"], 2, "", "unexpected argument '--port'");
-    check(&["get", "--", "--port", "9051"], 2, "", "unexpected argument '9051'");
+    check(&["delete", "--", "--port", "9051"], 2, "", "unexpected argument '9051'");
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn check_config_names_the_directory_of_relative_paths() {
 #[test]
 fn unreachable_node_or_missing_file_is_status_1() {
     let free = format!("127.0.0.1:{}", dunlin_testkit::reserve_ports(1));
-    check(&["get", "k", "--host", &free], 1, "", "cannot connect");
+    check(&["get", "k", "--host", &free], 2, "", "cannot connect");
     check(&["shell", &free, "-e", "SELECT * FROM kv"], 1, "", "cannot connect");
     check(&["server", "--config", "/nonexistent/dunlin.toml"], 1, "", "/nonexistent/dunlin.toml");
     check(&["check-config", "/nonexistent/dunlin.toml"], 1, "", "/nonexistent/dunlin.toml");
@@ -213,6 +213,6 @@ fn invalid_variable_is_named_and_a_flag_overrides_it() {
         assert_eq!((status, err.as_str()), (0, ""), "{name}={value}");
     }
     let (status, _, err) = run(&["get", "k"], "DUNLIN_HOST", "tcp://10.0.0.1:9041");
-    assert_eq!(status, 1);
+    assert_eq!(status, 2);
     assert!(err.contains("DUNLIN_HOST=tcp://10.0.0.1:9041"), "{err}");
 }

@@ -1,6 +1,6 @@
 //! Tests that `--host` names the coordinator of a command.
 
-use crate::scripted::{check, node, ok_node, table};
+use crate::scripted::{check, failure_status, node, ok_node, table};
 
 /// Starts a fake node that advertises `peer`, and fails every read and write with the error `code`.
 fn failing_node(peer: String, code: &'static str) -> String {
@@ -30,7 +30,7 @@ fn commands_go_to_the_named_node_and_single_requests_to_no_other() {
     ] {
         let host = failing_node(peer.clone(), code);
         let arguments: Vec<_> = command.split(' ').chain(["--host", &host]).collect();
-        check(&arguments, 1, "", "from the named node");
+        check(&arguments, failure_status(arguments[0]), "", "from the named node");
         assert_eq!(received.take(), [""; 0], "{command}");
     }
 }

@@ -1,4 +1,4 @@
-//! Tests of `dunlin get`, `put` and `scan` against a real node.
+//! Tests of `dunlin get`, `put`, `renew` and `scan` against a real node.
 
 use crate::scripted::{check, dunlin, dunlin_reading, outcome};
 use crate::served::ServerProcess;
@@ -13,6 +13,15 @@ fn execute(node: &ServerProcess, statement: &str) {
     check(&["shell", &node.host, "-e", statement], 0, "", "");
 }
 
+fn get_json(node: &ServerProcess, arguments: &str) -> serde_json::Value {
+    let (_, out, err) = run(node, &format!("get {arguments} --format json"));
+    serde_json::from_str(&out).expect(&err)
+}
+
+fn context(node: &ServerProcess, key: &str) -> String {
+    get_json(node, key)["context"].as_str().unwrap().to_owned()
+}
+
 #[test]
 fn raw_output_is_the_stored_bytes_of_a_single_value() {
     let node = ServerProcess::plain();
@@ -24,9 +33,9 @@ fn raw_output_is_the_stored_bytes_of_a_single_value() {
     assert_eq!(dunlin(&["get", "f", "--raw", "--table", "blobs", "--host", &node.host]).stdout, bytes);
 
     execute(&node, "INSERT INTO blobs (key, value) VALUES ('f', 0x01) USING CONTEXT ''");
-    for (key, reason) in [("f", "2 concurrent values"), ("absent", "no such key")] {
+    for (key, expected, reason) in [("f", 2, "2 concurrent values"), ("absent", 1, "no such key")] {
         let (status, out, err) = run(&node, &format!("get {key} --raw --table blobs"));
-        assert!(status == 1 && out.is_empty() && err.contains(reason), "{status} {out} {err}");
+        assert!(status == expected && out.is_empty() && err.contains(reason), "{status} {out} {err}");
     }
 }
 
@@ -45,6 +54,17 @@ fn conditional_put_reports_whether_it_was_applied() {
         assert_eq!(run(&node, "get k --raw").1, stored, "{line}");
     }
     assert!(run(&node, "put k c --if-absent --format json").1.contains(r#""applied":false"#));
+
+    let seen = context(&node, "k");
+    for (line, status) in [("put k c", 0), ("put k d", 3), ("delete k", 3)] {
+        assert_eq!(run(&node, &format!("{line} --if-context {seen}")).0, status, "{line}");
+    }
+    assert_eq!(run(&node, &format!("delete k --if-context {}", context(&node, "k"))).0, 0);
+
+    // A row without its value is missing for both commands.
+    execute(&node, "INSERT INTO kv (key) VALUES ('empty')");
+    assert_eq!(run(&node, "get empty"), (1, String::new(), "no such key: empty\n".to_owned()));
+    assert_eq!(run(&node, "put empty v --if-absent").0, 0);
 }
 
 #[test]
@@ -74,4 +94,28 @@ fn scan_lists_by_prefix_and_by_conflict() {
         );
     }
     assert!(run(&node, "scan --partition a --prefix b").2.contains("no column is left"));
+}
+
+#[test]
+fn get_shows_several_keys_and_their_renewed_ttls() {
+    let node = ServerProcess::plain();
+    run(&node, "put a 1 --ttl 1000");
+    run(&node, "put b x\ty");
+    assert_eq!(run(&node, "get b c a"), (1, "b\tx\\ty\na\t1\n".to_owned(), "no such key: c\n".to_owned()));
+    assert_eq!(run(&node, "get a b --raw").0, 2);
+
+    let ttl = |key| get_json(&node, key)["ttls"][0].as_u64().unwrap().next_multiple_of(1000);
+    assert_eq!(ttl("a"), 1000);
+    assert_eq!((run(&node, "renew a --ttl 5000").0, ttl("a")), (0, 5000));
+    assert_eq!(run(&node, "renew c --ttl 5000").0, 3);
+    run(&node, "renew a --ttl 0");
+    assert_eq!(run(&node, "get a --ttl").1, "1\t\\N\n");
+
+    execute(
+        &node,
+        "CREATE TABLE t (k int PRIMARY KEY, v int, s set<int>); \
+         INSERT INTO t (k, v, s) VALUES (1, 1, {1}) USING TTL 9000; \
+         UPDATE t USING TTL 2000 SET s = s + {2} WHERE k = 1",
+    );
+    assert_eq!(ttl("1 --table t"), 2000);
 }

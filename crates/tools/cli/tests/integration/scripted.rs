@@ -51,6 +51,11 @@ pub fn outcome(output: &Output) -> (i32, String, String) {
     (output.status.code().unwrap_or(-1), text(&output.stdout), text(&output.stderr))
 }
 
+/// Returns the exit status with which a key-value subcommand fails.
+pub fn failure_status(subcommand: &str) -> i32 {
+    if subcommand == "get" { 2 } else { 1 }
+}
+
 /// Runs `dunlin` and asserts its exit status and that its standard output and error contain the given texts.
 pub fn check(arguments: &[&str], status: i32, out: &str, err: &str) {
     let (code, stdout, stderr) = outcome(&dunlin(arguments));

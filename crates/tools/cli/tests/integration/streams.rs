@@ -36,6 +36,7 @@ fn large() -> String {
                 "OK\n".to_owned()
             }
             s if s.contains("'alice'") => "WARNING\tslow\nCOLUMNS\tvalue\tcontext\nROW\t3 apples\tAQEB\nROW\t4 apples\tAQEB\nEND\trows=2\n".to_owned(),
+            s if s.ends_with("IF EXISTS;") => "COLUMNS\t[applied]\nROW\ttrue\nEND\trows=1\twritetime=1\n".to_owned(),
             s if s.starts_with("DESCRIBE") => {
                 "COLUMNS\tstatement\nROW\tCREATE TABLE dunlin.kv (key text PRIMARY KEY, value text);\nEND\trows=1\n".to_owned()
             }
@@ -131,13 +132,14 @@ fn check_streams(cases: StreamCases) {
                 Invocation::new(&["shell", "127.0.0.1:1", "-e", "USE x"], 1),
             ],
             "get" => vec![
-                at(&["get", "alice"], 0),
-                at(&["get", "alice", "--format", "json"], 0),
-                Invocation::new(&["get", "alice", "--host", "127.0.0.1:1"], 1),
+                at(&["get", "alice"], 0).failing_with(2),
+                at(&["get", "alice", "--format", "json"], 0).failing_with(2),
+                Invocation::new(&["get", "alice", "--host", "127.0.0.1:1"], 2),
                 Invocation::new(&["get"], 2),
             ],
             "put" => vec![at(&["put", "alice", "3 apples"], 0)],
             "delete" => vec![at(&["delete", "alice"], 0)],
+            "renew" => vec![at(&["renew", "bob", "--ttl", "60", "--format", "json"], 0)],
             "scan" => vec![at(&["scan"], 0), at(&["scan", "--format", "json"], 0)],
             "watch" => vec![at(&["watch", "kv", "--until-caught-up"], 0)],
             "lock" => vec![Invocation::new(&["lock", "a", "--host", "127.0.0.1:1", "--", "true"], 125)],

@@ -2,7 +2,7 @@
 
 // These tests use real processes, sockets, threads and files.
 
-use crate::scripted::{command, dunlin, outcome};
+use crate::scripted::{command, dunlin, failure_status, outcome};
 use crate::served::ServerProcess;
 use std::time::{Duration, Instant};
 
@@ -46,7 +46,11 @@ fn every_client_subcommand_supports_tls_or_reports_that_it_is_required() {
         let by_environment = command(&to).env("DUNLIN_TLS_CA", &ca).output().unwrap();
         assert_eq!(outcome(&by_environment).0, 0, "{subcommand:?}: {by_environment:?}");
         let (status, out, err) = outcome(&dunlin(&to));
-        assert_eq!((status, out.as_str(), err.lines().count()), (1, "", 1), "{subcommand:?}: {err}");
+        assert_eq!(
+            (status, out.as_str(), err.lines().count()),
+            (failure_status(subcommand[0]), "", 1),
+            "{subcommand:?}: {err}"
+        );
         assert!(err.contains("TLS") && err.contains("--tls-ca"), "{subcommand:?}: {err}");
     }
 }
@@ -72,7 +76,7 @@ fn sighup_reloads_files_without_stopping_the_node() {
     retry_until_success(&["get", "k", "--host", &node.host, "--tls-ca", &node.certificate("ca.crt")]);
     let (status, _, err) =
         outcome(&dunlin(&["get", "k", "--host", &node.host, "--tls-ca", old.to_str().unwrap()]));
-    assert_eq!(status, 1, "{err}");
+    assert_eq!(status, 2, "{err}");
     let until = Instant::now() + Duration::from_secs(60);
     for part in ["SIGHUP", "log.level has changed", "keys=\"cluster.name\"", " DEBUG "] {
         while !std::fs::read_to_string(&log).unwrap().contains(part) {
@@ -108,7 +112,7 @@ fn tls_errors_are_reported_on_one_line() {
         (&plain.host, &["--tls-ca", &ca], "does not use TLS on this port"),
     ] {
         let (status, out, err) = outcome(&dunlin(&[&["get", "k", "--host", host], options].concat()));
-        assert_eq!((status, out.as_str(), err.lines().count()), (1, "", 1), "{options:?}: {err}");
+        assert_eq!((status, out.as_str(), err.lines().count()), (2, "", 1), "{options:?}: {err}");
         assert!(err.contains(part), "{options:?}: {err}");
     }
     // Any name in the certificate is accepted, regardless of the address connected to.
@@ -139,10 +143,10 @@ fn client_config_file_provides_connection_settings() {
     assert_eq!(get(&[]), (0, "v\n".to_owned(), String::new()));
     // The environment takes precedence over the file.
     let (status, _, err) = get(&[("DUNLIN_TLS_CA", "/nonexistent")]);
-    assert!(status == 1 && err.contains("/nonexistent"), "{err}");
+    assert!(status == 2 && err.contains("/nonexistent"), "{err}");
     std::fs::write(&file, text("authority = \"ca.crt\"")).unwrap();
     let (status, _, err) = get(&[]);
-    assert!(status == 1 && err.contains("client.toml:4: unknown key \"tls.authority\""), "{err}");
+    assert!(status == 2 && err.contains("client.toml:4: unknown key \"tls.authority\""), "{err}");
 }
 
 #[test]

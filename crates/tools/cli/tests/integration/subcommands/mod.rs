@@ -4,7 +4,9 @@
 
 mod watch;
 
-use crate::scripted::{ReceivedStatements, check, dunlin, dunlin_reading, node, outcome, table};
+use crate::scripted::{
+    ReceivedStatements, check, dunlin, dunlin_reading, failure_status, node, outcome, table,
+};
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
@@ -127,8 +129,17 @@ fn json_output_reports_results_and_errors() {
         (status, out.trim_end().to_owned(), err)
     };
     let json = |status, text: &str| (status, text.to_owned(), String::new());
-    assert_eq!(run(&["get", "k"]), json(0, r#"{"key":"k","values":["a","b"],"context":"AQ2"}"#));
-    assert_eq!(run(&["get", "absent"]), json(1, r#"{"key":"absent","values":[],"context":"AQ0"}"#));
+    assert_eq!(
+        run(&["get", "k"]),
+        json(
+            0,
+            r#"{"key":"k","values":["a","b"],"context":"AQ2","ttls":[null,null],"concurrent_deletion":false}"#
+        )
+    );
+    assert_eq!(
+        run(&["get", "absent"]),
+        json(1, r#"{"key":"absent","values":[],"context":"AQ0","ttls":[],"concurrent_deletion":false}"#)
+    );
     assert_eq!(run(&["put", "k", "v"]), json(0, r#"{"key":"k","applied":true,"context":"AQEB"}"#));
     assert_eq!(
         run(&["delete", "k", "--context", "AQ2"]),
@@ -144,15 +155,18 @@ fn json_output_reports_results_and_errors() {
 fn a_last_write_wins_table_has_no_context() {
     let (host, _) =
         serving("shop\tm\tid bigint partition_key, x double regular\tlast_write_wins", |statement| {
-            Some(if statement.starts_with("SELECT x FROM") {
-                "COLUMNS\tx\nROW\t1.5\nEND\trows=1\n".to_owned()
+            Some(if statement.starts_with("SELECT x, TTL(x) FROM") {
+                "COLUMNS\tx\tttl(x)\nROW\t1.5\t9\nEND\trows=1\n".to_owned()
             } else {
                 "OK\n".to_owned()
             })
         });
     let json = ["--table", "shop.m", "--format", "json", "--host", &host];
     let run = |arguments: &[&str]| outcome(&dunlin(&[arguments, &json[..]].concat())).1;
-    assert_eq!(run(&["get", "7"]).trim_end(), r#"{"key":7,"values":[1.5],"context":null}"#);
+    assert_eq!(
+        run(&["get", "7"]).trim_end(),
+        r#"{"key":7,"values":[1.5],"context":null,"ttls":[9],"concurrent_deletion":false}"#
+    );
     assert_eq!(run(&["put", "7", "2"]).trim_end(), r#"{"key":7,"applied":true,"context":null}"#);
 }
 
@@ -202,7 +216,7 @@ fn timeout_bounds_every_subcommand() {
             let done = dunlin(&[subcommand, &["--host", &hosts, "--timeout", "1"][..]].concat());
             let took = started.elapsed();
             let (status, _, err) = outcome(&done);
-            assert_eq!(status, 1, "{subcommand:?}: {err}");
+            assert_eq!(status, failure_status(subcommand[0]), "{subcommand:?}: {err}");
             assert!(took < Duration::from_millis(2500), "{subcommand:?} of {hosts} took {took:?}: {err}");
             let writes = ["put", "delete"].contains(&subcommand[0]);
             let reached = hosts.contains(&three);
@@ -234,7 +248,7 @@ fn only_writes_with_unknown_outcome_may_have_been_applied() {
         ] {
             let (status, _, err) =
                 outcome(&dunlin(&[subcommand, &["--host", &host, "--timeout", "2"][..]].concat()));
-            assert_eq!(status, 1);
+            assert_eq!(status, failure_status(subcommand[0]));
             assert_eq!(
                 err.contains("may have been applied"),
                 writes && is_unknown,
