@@ -6,7 +6,7 @@ use crate::table_client::{TableClient, TargetArgs};
 use anyhow::{Context as _, ensure};
 use clap::Args;
 use dunlin_client::call::ScanCall;
-use dunlin_client::{ColumnType, CqlRow, ScanRow, TableSchema};
+use dunlin_client::{ColumnType, ConflictMode, CqlRow, ScanRow, TableSchema};
 use dunlin_cql::prefix_end;
 use dunlin_terminal::{Format, errln, write_or_stop};
 use std::ops::Bound;
@@ -37,7 +37,7 @@ pub async fn run(args: ScanArgs) -> anyhow::Result<ExitCode> {
         let mut siblings = vec![first];
         next = loop {
             match rows.next().await.transpose() {
-                Ok(Some(row)) if row.key == siblings[0].key => siblings.push(row),
+                Ok(Some(row)) if row.key.is_same_row(&siblings[0].key) => siblings.push(row),
                 other => break other,
             }
         };
@@ -51,9 +51,11 @@ pub async fn run(args: ScanArgs) -> anyhow::Result<ExitCode> {
         }
     }
 
-    // The rows that were read before an error are printed too.
+    // The rows that were read before an error are printed too. An error beyond the limit does not matter.
     write_or_stop(text.as_bytes())?;
-    next.map_err(|error| table.explain_error(error, false))?;
+    if left > 0 {
+        next.map_err(|error| table.explain_error(error, false))?;
+    }
     Ok(ExitCode::SUCCESS)
 }
 
@@ -77,6 +79,11 @@ impl ScanArgs {
                 scan = scan.range::<String>((Bound::Included(prefix.clone()), end));
             }
         }
+        if self.conflicts {
+            let keeps_siblings = table.schema.conflicts == ConflictMode::Siblings;
+            ensure!(keeps_siblings, "table {} keeps no conflicts: its last write wins", table.schema.name);
+            scan = scan.contexts();
+        }
         if self.reverse {
             scan = scan.reversed();
         }
@@ -99,7 +106,7 @@ impl ScanArgs {
     /// Returns whether the siblings of a key, of which there is at least one, are to be printed.
     fn selects(&self, siblings: &[ScanRow<CqlRow>]) -> bool {
         let key = siblings[0].key.first().and_then(|value| value.as_str()).unwrap_or_default();
-        (!self.conflicts || siblings.len() > 1)
+        (!self.conflicts || siblings.len() > 1 || siblings[0].has_concurrent_deletion)
             && self.partition_prefix().is_none_or(|prefix| key.starts_with(prefix))
     }
 }
@@ -124,7 +131,7 @@ pub struct ScanArgs {
     /// rows are read; otherwise the whole table is scanned
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     pub prefix: Option<String>,
-    /// List only keys that have concurrent values (siblings)
+    /// List only keys that have concurrent values (siblings), or a value and a concurrent deletion
     #[arg(long)]
     pub conflicts: bool,
     /// Read the partition in the reverse of its clustering order

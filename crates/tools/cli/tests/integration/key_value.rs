@@ -119,3 +119,28 @@ fn get_shows_several_keys_and_their_renewed_ttls() {
     );
     assert_eq!(ttl("1 --table t"), 2000);
 }
+
+#[test]
+fn conflicts_include_deletions_and_do_not_depend_on_the_equality_of_floats() {
+    let node = ServerProcess::plain();
+    execute(
+        &node,
+        "CREATE TABLE t (p int, k double, v text, PRIMARY KEY (p, k)) WITH conflicts = 'siblings'",
+    );
+    let key = "1:1.5 --table t";
+    run(&node, "put 1:1.5 old --table t");
+    run(&node, &format!("delete {key}"));
+
+    // With the empty context, each write is concurrent with what its key already has.
+    for write in ["put 1:-0.0 a", "put 1:0.0 a", "put 1:NaN a", "put 1:NaN b", "put 1:1.5 a"] {
+        assert_eq!(run(&node, &format!("{write} --table t --context=")).0, 0, "{write}");
+    }
+    assert_eq!(run(&node, "scan --table t --conflicts").1, "1\t1.5\ta\n1\tNaN\ta\n1\tNaN\tb\n");
+
+    let (status, out, err) = run(&node, &format!("get {key}"));
+    assert!(status == 0 && out == "a\n" && err.contains("deleted concurrently"), "{out} {err}");
+    assert_eq!(get_json(&node, key)["concurrent_deletion"], true);
+
+    run(&node, &format!("delete {key} --context {}", context(&node, key)));
+    assert_eq!(run(&node, &format!("get {key}")), (1, String::new(), "no such key: 1:1.5\n".to_owned()));
+}
