@@ -363,11 +363,33 @@ fn composite_and_clustered_keys_are_parsed_and_shown() {
         let row: ExplainResponse = query(&nodes[0], "explain", &named(r"x\:y:-1:599")).await;
         assert_eq!((row.key.as_str(), row.is_truncated), ("('x:y', -1, 599)", false));
         assert!(row.replicas.iter().all(|replica| replica.values == 1), "{row:?}");
-        assert_eq!(row.replicas[0].clocks[0].key, row.key);
+        assert!(row.replicas[0].clocks.is_empty(), "the last write wins in this table");
         let all: ExplainResponse = query(&nodes[0], "explain", &named(r"x\:y:-1")).await;
         assert!(all.is_truncated && all.replicas.iter().all(|r| r.values > 1 && !r.is_behind), "{all:?}");
         assert_eq!(show::<EndpointsResponse>(&nodes[0], "getendpoints", &named(r"x\:y:-1")).token, row.token);
         join_all(nodes.iter().map(|node| node.stop())).await;
+    });
+}
+
+#[test]
+fn explain_shows_the_vector_clock_of_each_row_of_a_partition() {
+    run(async {
+        let (_, nodes) = cluster_of(1, |i| config(i, 1)).await;
+        let node = &nodes[0];
+        ok(node, "CREATE TABLE t (k int, c int, v int, PRIMARY KEY (k, c)) WITH conflicts = 'siblings'")
+            .await;
+        ok(node, "INSERT INTO t (k, c, v) VALUES (1, 1, 1)").await;
+        ok(node, "INSERT INTO t (k, c, v) VALUES (1, 1, 2) USING CONTEXT ''").await;
+        let insert = |k| format!("INSERT INTO t (k, c, v) VALUES ({k}, 2, 2);");
+        ok(node, &format!("BEGIN BATCH {} {} APPLY BATCH", insert(1), insert(2))).await;
+
+        let key = [("keyspace", "dunlin"), ("table", "t"), ("key", "1")];
+        let explained: ExplainResponse = query(node, "explain", &key).await;
+        let [first, second] = &explained.replicas[0].clocks[..] else { panic!("{explained:?}") };
+        assert_eq!([&first.key, &second.key], ["(1, 1)", "(1, 2)"]);
+        assert_eq!([first.dots(), first.version_vector()], ["n1:1, n1:2", "{n1:2}"]);
+        assert!(second.dots().starts_with("n1/batch:"), "{second:?}");
+        node.stop().await;
     });
 }
 
