@@ -19,8 +19,8 @@ WIDTH = 1280
 # Chromium reads commands of the DevTools protocol from descriptor 3, and responds on 4.
 CHROMIUM = """exec chromium --headless --no-sandbox --disable-gpu --disable-dev-shm-usage --no-proxy-server \
     --hide-scrollbars --remote-debugging-pipe --user-data-dir=profile 3<&0 4>&1 >/dev/null 2>&1"""
-# Returns the height of the page down to its charts, and hides the sections that this would cut off.
-CROP = """const height = document.querySelector('.pair').getBoundingClientRect().bottom + 8;
+# Returns the height of the page down to its panel on replication, and hides the sections that this would cut off.
+CROP = """const height = document.querySelector('#replication').parentNode.getBoundingClientRect().bottom + 8;
 for (const section of document.querySelectorAll('section'))
     if (section.getBoundingClientRect().bottom > height) section.style.visibility = 'hidden';
 height"""
