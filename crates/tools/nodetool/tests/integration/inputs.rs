@@ -209,11 +209,14 @@ fn decommission_waits_for_hint_delivery() {
 
 #[test]
 fn one_hint_is_reported_in_the_singular() {
-    let port = admin(
-        |_| json!({ "version": "1", "targets": [{ "host_id": "h2", "count": 1, "kept_ever": 1, "gone_ever": 1 }] }),
-    );
+    let was_listed = AtomicBool::new(false);
+    let port = admin(move |request| {
+        let gone = u64::from(request.contains("hints") && was_listed.swap(true, Ordering::Relaxed));
+        json!({ "version": "1",
+            "targets": [{ "host_id": "h2", "count": 1 - gone, "kept_ever": 1, "gone_ever": gone, "delivered": gone }] })
+    });
     let (status, out, err) = outcome(&nodetool(&["--port", &port, "hints", "wait"], &[]));
-    assert!(status == 0 && out.starts_with("1 hint waited for"), "{out}{err}");
+    assert!(status == 0 && out == "1 hint waited for: 1 delivered, 0 dropped\n", "{out}{err}");
 }
 
 /// Starts a node that has unfinished work of every kind, and never responds when an endpoint is requested again.
