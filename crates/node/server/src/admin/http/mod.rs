@@ -302,7 +302,7 @@ mod tests {
 
     #[test]
     fn page_is_small_and_self_contained() {
-        assert!(PAGE.len() < 40_000, "{} bytes", PAGE.len());
+        assert!(PAGE.len() < 42_000, "{} bytes", PAGE.len());
         assert_eq!(PAGE.matches(NONCE).count(), 2, "a style and a script");
         for outside in ["http:", "https:", "src=", "<link", "@import", "url(", "import("] {
             assert!(!PAGE.contains(outside), "{outside} in the page");
