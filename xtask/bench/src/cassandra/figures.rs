@@ -91,11 +91,17 @@ impl StageFigures {
 /// Returns the sentence that says how far Cassandra was warmed up, and a warning if that was not enough.
 pub(super) fn describe_warm_up(compiler_share: f64) -> String {
     let percent = figure(100.0 * compiler_share);
-    let mut text = format!("Its JIT compilers took {percent} % of its CPU time during the measurements.\n");
+    let warning = warm_up_warning(compiler_share);
+    format!("Its JIT compilers took {percent} % of its CPU time during the measurements.\n{warning}")
+}
+
+/// Returns a warning if Cassandra was not warmed up, and otherwise nothing.
+pub(super) fn warm_up_warning(compiler_share: f64) -> &'static str {
     if compiler_share >= COMPILER_SHARE_NOTED {
-        text += "**Cassandra was not fully warmed up, so these figures understate it.**\n";
+        "**Cassandra was not fully warmed up, so these figures understate it.**\n"
+    } else {
+        ""
     }
-    text
 }
 
 /// Returns the sentence that says how Dunlin was built, if the run records that.

@@ -92,17 +92,22 @@ mod tests {
         let (readme, page) = (text("README.md"), text("benchmarks.md"));
         for expected in [
             "| puts/s, 96 clients | 600 | 300 | 800 | 400 |",
-            "| vector searches/s, 1 client | – | – | – | 406 |",
-            "| 2.50 at 100/s | not sustained at 100/s | 8 at 100/s | 7 at 100/s |",
+            "more requests per second in put with an index without fsync (300 against 200).",
+            "a factor of 1.5.",
+            "Dunlin was the profile-guided build",
+            "**This run is incomplete.**",
+        ] {
+            assert!(readme.contains(expected), "{expected} is not in {readme}");
+        }
+        for expected in [
+            "not sustained",
             "**Dunlin loses** in put without fsync (8 against 7 ms in p99 at an equal rate);\n\
              put with an index without fsync (200 against 300 requests/s).\n\
              **It is not clearly faster** in different counters without fsync.\n\
              **This run is incomplete.**",
             "may not be its best, in\nput with fsync (900 to 900 ms).\n",
-            "a factor of 1.5.",
-            "Dunlin was the profile-guided build",
         ] {
-            assert!(readme.contains(expected), "{expected} is not in {readme}");
+            assert!(page.contains(expected), "{expected} is not in {page}");
         }
         assert!(page.contains("| put with an index ÷ put | 0.25 | 0.75 |"), "{page}");
         assert!(page.contains("not fully warmed up") && !readme.contains("not fully warmed up"));

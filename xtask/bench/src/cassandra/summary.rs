@@ -1,17 +1,18 @@
 //! The main figures of all stages side by side: the README's table, and the charts.
 
-use super::figures::{
-    FigureRows, StageFigures, cells, describe_build, describe_losses, describe_warm_up, figure, paced_latency,
-};
+use super::figures::{FigureRows, StageFigures, cells, describe_build, figure, warm_up_warning};
 use super::method::{BenchStage, MAIN, PACED};
 use super::results::{SavedRun, WorkloadResults};
 use super::workloads::CLIENTS;
 use crate::chart::BarChart;
-use crate::stats::{table_header, thousands};
+use crate::stats::table_header;
 use anyhow::Result;
 use std::fmt::Write;
 
 const COLUMNS: [&str; 4] = ["Dunlin, fsync", "Cassandra, fsync", "Dunlin, no fsync", "Cassandra, no fsync"];
+
+/// Number of the [`shown`] workloads that the README has.
+const README_RATES: usize = 2;
 
 /// Returns the names and labels of the workloads whose rates are shown.
 fn shown() -> [(&'static str, String); 7] {
@@ -53,7 +54,7 @@ fn rates(stages: &[StageFigures]) -> FigureRows {
     shown().map(|(name, label)| (label, row(name))).into()
 }
 
-/// Returns the chart of the README, followed by the others. Each has its path relative to `docs`.
+/// Returns the charts. Each has its path relative to `docs`.
 pub(super) fn charts(stages: &[StageFigures]) -> Vec<(String, BarChart<'static>)> {
     let latency = |name: &str| {
         let all = workload_columns(stages, name);
@@ -82,21 +83,12 @@ pub(super) fn charts(stages: &[StageFigures]) -> Vec<(String, BarChart<'static>)
     files
 }
 
-/// Returns the README's chart and table, the figures in which Cassandra is better, and the setup.
+/// Returns the README's section: the setup, a short table, and the workloads in which Cassandra has the higher rate.
 pub(super) fn markdown(run: &SavedRun, stages: &[StageFigures]) -> Result<String> {
-    let mut text =
-        "![Requests per second of Dunlin and Cassandra](docs/pictures/cassandra-throughput.svg)\n".to_owned();
+    let mut text = setup(run, stages);
     writeln!(text, "\n{}", table_header(&format!("measurement | {}", COLUMNS.join(" | "))))?;
-    for (label, values) in rates(stages) {
+    for (label, values) in rates(stages).into_iter().take(README_RATES) {
         writeln!(text, "| {label} | {} |", cells(values.into_iter().map(figure)))?;
-    }
-    for name in PACED {
-        let cell = |WorkloadResults { paced, .. }: WorkloadResults| match paced.rate.0.len() {
-            0 => figure(f64::NAN),
-            _ => format!("{} at {}/s", paced_latency(&paced, &paced.p99_ms), thousands(paced.scheduled)),
-        };
-        let values = cells(workload_columns(stages, name).into_iter().map(cell));
-        writeln!(text, "| p99 of {name}s at an equal rate (ms) | {values} |")?;
     }
     let last_row = |rows: fn(&StageFigures) -> FigureRows| {
         let values = by_column(stages, f64::NAN, |figures| Some(rows(figures).pop()?.1));
@@ -104,28 +96,44 @@ pub(super) fn markdown(run: &SavedRun, stages: &[StageFigures]) -> Result<String
     };
     writeln!(text, "| memory of a node afterwards (MiB) | {} |", last_row(StageFigures::memory))?;
     writeln!(text, "| restart of a node (s) | {} |", last_row(StageFigures::start_up))?;
-    write!(text, "\n{}\n{}", describe_losses(stages), setup(run, stages))?;
+
+    let mut lost = Vec::new();
+    for figures in stages {
+        for (label, rates) in figures.rows(|_| true, |results| results.rate.median()) {
+            if let [dunlin, cassandra] = rates[..]
+                && dunlin < cassandra
+            {
+                lost.push(format!(
+                    "{label} {} ({} against {})",
+                    figures.stage.label(),
+                    figure(cassandra),
+                    figure(dunlin)
+                ));
+            }
+        }
+    }
+    if !lost.is_empty() {
+        writeln!(text, "\nCassandra serves more requests per second in {}.", lost.join(", and in\n"))?;
+    }
     Ok(text)
 }
 
 fn setup(run: &SavedRun, stages: &[StageFigures]) -> String {
-    let SavedRun { machine, cassandra_version, method, .. } = run;
+    let SavedRun { machine, cassandra_version, .. } = run;
     let all = shown().into_iter().flat_map(|(name, _)| workload_columns(stages, name));
     let spread = all.map(|results| results.rate.max() / results.rate.min()).fold(1.0, f64::max);
-    let shares = stages.iter().map(|figures| match figures.stage {
-        BenchStage::Vectors => figures.compiler_share(|_| true),
-        _ => figures.compiler_share(|workload| MAIN.contains(&workload.name)),
-    });
-    format!(
-        "These are medians from `cargo xtask bench cassandra`. The rates of its rounds differ by up to a factor of {spread:.1}.\n\
-         Machine: {machine}.\n\
-         Three nodes served prepared statements at QUORUM; vectors had one node with twice the heap.\n\
-         Large tables started with {} rows.\n\
-         Dunlin fsyncs by default, and Cassandra does not. Dunlin always fsyncs conditional writes and counters.\n\
-         Cassandra {cassandra_version} had heaps of {} GiB, its settings for new clusters, and a warm-up in each mode.\n{}{}",
-        thousands(method.rows as f64),
-        method.heap,
-        describe_warm_up(shares.fold(f64::NAN, f64::max)),
+    let mut text = format!(
+        "`cargo xtask bench cassandra` ran three nodes of Dunlin and of Cassandra {cassandra_version} at QUORUM, on a machine with\n\
+         {machine}.\n\
+         The table has the medians of rounds that differ by up to a factor of {spread:.1}. Dunlin fsyncs by default, and Cassandra does not.\n{}",
         describe_build(run),
-    )
+    );
+
+    let shares =
+        stages.iter().map(|figures| figures.compiler_share(|workload| MAIN.contains(&workload.name)));
+    text += warm_up_warning(shares.fold(f64::NAN, f64::max));
+    if stages.iter().flat_map(|figures| &figures.results).any(|results| !results.is_complete) {
+        text += "**This run is incomplete.**\n";
+    }
+    text
 }
