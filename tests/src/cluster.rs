@@ -189,7 +189,9 @@ impl LocalCluster {
             let port = self.client(node).port();
             let addresses = (port..port + 3).map(|port| format!("address = \"127.0.0.1:{port}\""));
             let names = [format!("\"n{node}\""), format!("/n{node}/"), format!("/n{node}.")];
-            addresses.chain(names).chain([format!("cql_port = {}", port + 3)])
+            addresses
+                .chain(names)
+                .chain([format!("cql_port = {}", port + 3), format!("http_port = {}", port + 4)])
         };
         let first = std::fs::read_to_string(self.config(1)).expect("node 1 has a configuration");
         let config =

@@ -167,17 +167,50 @@ pub fn membership(config: &Config, entry: JoinMode, is_new: bool) -> MembershipS
     }
 }
 
-/// Returns the listen address of the CQL native protocol, given the client port's address, or `None` if it is
-/// disabled. If the client port is 0 (any free port), so is the CQL port.
-pub fn cql(config: &Config, client: SocketAddr) -> Option<SocketAddr> {
-    let port = Some(config.client.cql_port).filter(|port| *port > 0)?;
-    Some(SocketAddr::new(client.ip(), if client.port() == 0 { 0 } else { port }))
+/// A client port on the host of `client.address`, which can be disabled.
+pub struct OptionalPort {
+    /// Name of its setting.
+    pub key: &'static str,
+    /// Whom it serves, for messages.
+    pub clients: &'static str,
+    port: u16,
+    default: u16,
 }
 
-/// Returns whether the node may start although binding the CQL port failed with `error`. This is so if the
-/// port is in use and is the default one, which several nodes on one address cannot share.
-pub fn is_cql_port_optional(config: &Config, error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::AddrInUse && config.client.cql_port == ClientSection::default().cql_port
+impl OptionalPort {
+    /// Returns the port of the CQL native protocol.
+    pub fn cql(config: &Config) -> OptionalPort {
+        let default = ClientSection::default().cql_port;
+        OptionalPort {
+            key: "client.cql_port",
+            clients: "Cassandra drivers",
+            port: config.client.cql_port,
+            default,
+        }
+    }
+
+    /// Returns the port of the HTTP interface.
+    pub fn http(config: &Config) -> OptionalPort {
+        let default = ClientSection::default().http_port;
+        OptionalPort {
+            key: "client.http_port",
+            clients: "HTTP clients",
+            port: config.client.http_port,
+            default,
+        }
+    }
+
+    /// Returns the listen address, given that of the text protocol, or `None` if the port is disabled. If the text
+    /// protocol takes any free port, so does this one.
+    pub fn address(&self, client: SocketAddr) -> Option<SocketAddr> {
+        (self.port > 0).then(|| SocketAddr::new(client.ip(), if client.port() == 0 { 0 } else { self.port }))
+    }
+
+    /// Returns whether the node may start although binding the port failed with `error`. This is so if the
+    /// port is in use and is the default one, which several nodes on one address cannot share.
+    pub fn may_skip(&self, error: &io::Error) -> bool {
+        error.kind() == io::ErrorKind::AddrInUse && self.port == self.default
+    }
 }
 
 /// Builds this node's entry in the cluster's member list from its configuration.

@@ -36,7 +36,7 @@ pub use operation::{InMemoryQuery, Operation};
 #[cfg(feature = "planner")]
 pub use plan::{
     BatchBuilder, ClientProtocol, FunctionSources, InMemorySelect, PlanCache, PlanError, PreparedStatement,
-    SessionState, StatementShape, conflict_mode, plan, plan_metered,
+    SessionState, StatementShape, conflict_mode, plan, plan_metered, user_table,
 };
 pub use syntax::error::SyntaxError;
 pub use syntax::literal::Literal;

@@ -30,12 +30,14 @@ use crate::expression::Environment;
 use crate::meter::Meter;
 use crate::operation::{Describe, Operation};
 use crate::schema::system_tables;
+use crate::syntax::name::TableName;
 use crate::syntax::statement::{DescribeStatement, SelectStatement, Statement};
 use crate::system;
 use crate::text::help;
-use dunlin_types::Token;
 use dunlin_types::schema::Schema;
+use dunlin_types::{TableDef, Token};
 use planner::{Planner, system_table};
+use std::sync::Arc;
 use wording::ErrorWording;
 
 pub use crate::error::PlanError;
@@ -98,6 +100,19 @@ pub fn plan_metered(
             ))),
         },
     }
+}
+
+/// Looks up a user table.
+///
+/// # Errors
+///
+/// Fails if it does not exist, with the message that a statement would get.
+pub fn user_table(schema: &Schema, keyspace: &str, table: &str) -> Result<Arc<TableDef>, PlanError> {
+    if system::is_keyspace(keyspace) {
+        return Err(invalid(format!("{keyspace} is a system keyspace: read it with SELECT")));
+    }
+    let name = TableName { keyspace: Some(keyspace.to_owned()), table: table.to_owned() };
+    Planner { schema, session: &SessionState::default(), wording: ErrorWording::Data }.table(&name).cloned()
 }
 
 impl Planner<'_> {

@@ -3,6 +3,8 @@
 //! A connection never moves to another worker, so one task orders its statements.
 
 use crate::descriptors;
+use crate::http::session::HttpSession;
+use crate::http::{self, OriginPolicy};
 use crate::native::connection::NativeConnection;
 use crate::native::session::NativeSession;
 use crate::native::{NativeServices, overloaded};
@@ -55,6 +57,8 @@ pub enum Protocol {
     Text,
     /// Cassandra's native protocol.
     Native(Arc<NativeServices>),
+    /// HTTP/1.1.
+    Http(Arc<OriginPolicy>),
 }
 
 /// Listener for one client port.
@@ -82,7 +86,7 @@ struct ListenerTls {
     /// Sequence number of the next handshake.
     next_handshake: AtomicU64,
     /// Maximum number of handshakes in progress; a new one aborts the oldest. Peers that never finish their
-    /// handshake thus occupy at most a quarter of the connections on each of the two client ports, and cannot
+    /// handshake thus occupy at most a quarter of the connections on each of the three client ports, and cannot
     /// lock out other clients.
     handshakes_max: usize,
     /// Log limiter for peers that connect without TLS, which indicates a misconfigured client.
@@ -209,6 +213,7 @@ impl ClientListener {
                 _ if self.tls.is_some() => tls_too_many(),
                 Protocol::Text => reply.to_bytes(),
                 Protocol::Native(_) => overloaded("too many connections"),
+                Protocol::Http(_) => http::problem::too_many_connections(),
             };
             return reject_connection(stream, &message);
         }
@@ -298,6 +303,11 @@ impl ConnectionSetup {
                 let _entered = enter("native", Arc::clone(&session.client));
                 session.certificate = certified;
                 boxed(NativeConnection::new(stream, session, receiving).run(drained(drain))).await
+            }
+            Protocol::Http(policy) => {
+                let session = HttpSession::new(services, policy, certified);
+                let _entered = enter("http", Arc::clone(&session.client));
+                boxed(http::connection::serve(stream, session, receiving, drained(drain))).await
             }
         }
     }

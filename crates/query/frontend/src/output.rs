@@ -16,7 +16,7 @@ use tokio::io::AsyncWrite;
 const CHUNK_BYTES: usize = 64 << 10;
 /// Bytes that a connection may buffer without drawing on the node-wide budget for unsent responses, so that
 /// slow readers of large values cannot block small reads.
-const ALLOWANCE_BYTES: usize = 64 << 10;
+pub(crate) const ALLOWANCE_BYTES: usize = 64 << 10;
 
 /// Error message for a read whose response does not fit in the budget for unsent responses.
 pub(crate) const UNSENT_BUDGET_EXHAUSTED: &str =

@@ -60,9 +60,9 @@ impl ForeignProtocol {
                      (client.cql_port)"
                 ),
             ),
-            ForeignProtocol::Http => {
-                http_error(&format!("{PLAIN_PORT}, not HTTP: HTTP is on the admin port"))
-            }
+            ForeignProtocol::Http => http_error(&format!(
+                "{PLAIN_PORT}, not HTTP: HTTP is on port 9040 by default (client.http_port)"
+            )),
             ForeignProtocol::Tls => tls_alert(HANDSHAKE_FAILURE),
         }
     }

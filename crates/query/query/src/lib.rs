@@ -1,4 +1,4 @@
-//! Statement execution for both client protocols: admission control, authentication, paging and the system
+//! Statement execution for all client protocols: admission control, authentication, paging and the system
 //! tables.
 //!
 //! A front end passes a [`PlannedStatement`] to [`execute::run`], and encodes the [`QueryResult`] or

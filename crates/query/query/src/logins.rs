@@ -1,4 +1,4 @@
-//! Authentication and authorisation for both client protocols.
+//! Authentication and authorisation for all client protocols.
 //!
 //! Clients must log in if the schema says so, which a node that lacks `client.superuser_file` therefore cannot bypass.
 //! A node that has the file does not wait for the schema.

@@ -123,7 +123,7 @@ pub struct ClientSettings {
     pub input_bytes: usize,
     /// Memory budget in bytes for large statements that are executing or queued, and for results in progress.
     pub work_bytes: usize,
-    /// Memory budget in bytes for unsent responses across all connections of both protocols, beyond a small
+    /// Memory budget in bytes for unsent responses across all connections of all protocols, beyond a small
     /// allowance per connection.
     pub unsent_bytes: usize,
     /// Time after which a connection is closed if it reads none of its response or sends no more of a large

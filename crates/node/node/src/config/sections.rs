@@ -79,7 +79,7 @@ sections! {
         pub key: PathBuf = "certs/n1.key".into(),
     }
 
-    /// `[client]`: client ports for the text protocol and the CQL native protocol.
+    /// `[client]`: client ports for the text protocol, HTTP and the CQL native protocol.
     pub struct ClientSection {
         /// TCP address to listen on.
         pub address: String = "127.0.0.1:9041".into(),
@@ -88,7 +88,11 @@ sections! {
         /// Port of the CQL native protocol (v3 to v5) for Cassandra drivers and tools, on the host of `address`;
         /// 0 disables it.
         pub cql_port: u16 = 9042,
-        /// Enables TLS on both client ports.
+        /// Port of the HTTP interface, on the host of `address`; 0 disables it.
+        pub http_port: u16 = 9040,
+        /// Origins whose web pages may use the HTTP interface, such as `https://shop.example`.
+        pub http_origins: Vec<String> = Vec::new(),
+        /// Enables TLS on all client ports.
         pub tls: bool = false,
         /// Path of the certificate for the client ports (PEM); if empty, that of `[internode]`.
         pub certificate: PathBuf = PathBuf::new(),
@@ -117,7 +121,7 @@ sections! {
         pub address: String = "127.0.0.1:7199".into(),
         /// Enables TLS, with the certificate of the client ports.
         pub tls: bool = false,
-        /// Host names accepted in the `Host` header, in addition to the node's own names.
+        /// Host names accepted in the `Host` header, here and on `client.http_port`, in addition to the node's own names.
         pub names: Vec<String> = Vec::new(),
         /// File containing the admin token that changes and, with logins, sensitive reads must present; if empty,
         /// no token is required.

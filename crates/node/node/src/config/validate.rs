@@ -266,6 +266,14 @@ fn check_client_exposure(client: &ClientSection, found: &mut InvalidValues) {
          network between clients and this node is trusted"
     );
     found.require("client.address", client.tls || client.allow_plaintext || is_loopback(address), message);
+
+    for origin in &client.http_origins {
+        let is_origin =
+            origin.split_once("://").is_some_and(|(_, site)| !site.is_empty() && !site.contains(['/', '*']));
+        let message =
+            format!("{origin:?} must be like \"https://shop.example\", without a path or a wildcard");
+        found.require("client.http_origins", is_origin, message);
+    }
 }
 
 /// Rejects an admin port on a wildcard address without a token or `allow_open`, because it is exposed to

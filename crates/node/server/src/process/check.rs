@@ -10,6 +10,7 @@ use crate::config;
 use dunlin_cluster::identity;
 use dunlin_node::config::Config;
 use dunlin_node::runtime::system_time;
+use dunlin_node::settings::OptionalPort;
 use dunlin_node::{settings, worker_ports};
 use dunlin_storage::fs::OsFs;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
@@ -171,18 +172,21 @@ fn addresses(config: &Config, runs: bool, report: &mut ConfigReport) {
     let metrics = Some(&config.metrics.address).filter(|address| !address.is_empty());
     let _metrics = metrics.map(|address| bind("metrics.address", address, runs, report, TcpListener::bind));
 
-    if let (false, Ok(client)) = (runs, resolve(&config.client.address))
-        && let Some(addr) = settings::cql(config, client)
-        && let Err(error) = TcpListener::bind(addr)
-    {
-        if settings::is_cql_port_optional(config, &error) {
-            report.notes.push(format!(
-                "client.cql_port: {addr} is already in use; this node will not serve Cassandra drivers"
-            ));
-        } else {
-            report.problem("client.cql_port", format!("cannot listen on {addr}: {error}"));
-        }
-    }
+    let client = resolve(&config.client.address).ok().filter(|_| !runs);
+    let _optional = [OptionalPort::cql(config), OptionalPort::http(config)].map(|port| {
+        let OptionalPort { key, clients, .. } = port;
+        let addr = port.address(client?)?;
+        let bound = TcpListener::bind(addr).inspect_err(|error| {
+            if port.may_skip(error) {
+                report
+                    .notes
+                    .push(format!("{key}: {addr} is already in use; this node will not serve {clients}"));
+            } else {
+                report.problem(key, format!("cannot listen on {addr}: {error}"));
+            }
+        });
+        bound.ok()
+    });
 
     bind("internode.address", &config.internode.address, runs, report, UdpSocket::bind);
     for (key, address) in

@@ -26,10 +26,12 @@ use crate::observability::audit::AuditWriter;
 use crate::observability::{log, sibling_counts, udp_buffers};
 use anyhow::Context;
 use dunlin_cluster::{JoinMode, identity};
+use dunlin_frontend::http::OriginPolicy;
 use dunlin_frontend::native::NativeServices;
 use dunlin_frontend::{ClientListener, Protocol, SharedAcceptor, descriptors};
 use dunlin_node::config::Config;
 use dunlin_node::runtime::run_worker;
+use dunlin_node::settings::OptionalPort;
 use dunlin_node::{Node, NodeParts, settings};
 use dunlin_query::{ClientServices, FileSecret};
 use dunlin_storage::fs::OsFs;
@@ -136,11 +138,13 @@ pub struct Server {
     pub client_addr: SocketAddr,
     /// Bound address of the CQL native protocol port, if it is open.
     pub cql_addr: Option<SocketAddr>,
+    /// Bound address of the HTTP interface, if it is open.
+    pub http_addr: Option<SocketAddr>,
     /// Bound address of the admin port.
     pub admin_addr: SocketAddr,
     /// Bound address of the metrics port, if it is open.
     pub metrics_addr: Option<SocketAddr>,
-    /// The text protocol's listener, and the native protocol's if its port is open.
+    /// The listeners of the open client ports.
     listeners: Vec<ClientListener>,
     admin: HttpListener,
     metrics: Option<HttpListener>,
@@ -204,26 +208,29 @@ impl Server {
         let listener =
             ClientListener::bind(client, client_services(&node), Protocol::Text, client_tls.clone())
                 .with_context(|| format!("cannot listen on client.address {client}"))?;
-        let cql = listen_cql(&node, client, client_tls)?;
+        let cql = listen_cql(&node, client, client_tls.clone())?;
+        let http = listen_http(&node, client, client_tls)?;
 
         let client_addr = listener.local_addr();
         let admin_addr = admin.address;
         let metrics_addr = metrics.as_ref().map(|metrics| metrics.address);
         let cql_addr = cql.as_ref().map(ClientListener::local_addr);
+        let http_addr = http.as_ref().map(ClientListener::local_addr);
         let worker_ports = dunlin_node::worker_ports::ranges(&node.routes.ports());
         tracing::info!(
-            client = %client_addr, cql = ?cql_addr, admin = %admin_addr, metrics = ?metrics_addr,
+            client = %client_addr, cql = ?cql_addr, http = ?http_addr, admin = %admin_addr, metrics = ?metrics_addr,
             internode = %internode, workers = node.workers.len(), worker_ports, "ports are open"
         );
 
         otlp::start(&node);
         udp_buffers::start_logging(&node, workers.transports.clone());
         let audit = start_audit(&node)?;
-        let listeners = std::iter::once(listener).chain(cql).collect();
+        let listeners = std::iter::once(listener).chain(cql).chain(http).collect();
         Ok(Server {
             node,
             client_addr,
             cql_addr,
+            http_addr,
             admin_addr,
             metrics_addr,
             listeners,
@@ -238,11 +245,11 @@ impl Server {
     /// Serves until `stop` completes or an operator requests a shutdown, then drains the clients and stops
     /// the node.
     pub async fn serve_until(self, stop: impl Future<Output = ()>) {
-        let Server { node, listeners, admin, metrics, guard, audit, workers, .. } = self;
+        let Server { node, cql_addr, listeners, admin, metrics, guard, audit, workers, .. } = self;
         let mut admin_api = AdminApi::new(node.clone(), workers.runtimes.clone(), workers.transports.clone());
-        admin_api.native_port =
-            listeners.get(1).map(|native| Arc::downgrade(&native.port)).unwrap_or_default();
         admin_api.sibling_counts = sibling_counts::start(&node);
+        let native = listeners.iter().find(|listener| Some(listener.local_addr()) == cql_addr);
+        admin_api.native_port = native.map(|native| Arc::downgrade(&native.port)).unwrap_or_default();
         let requests_max = node.config.limits.admin_requests;
         let observer = workers.runtimes[0].watch("admin");
         let routes = admin::admin_routes(admin_api.clone(), guard, requests_max);
@@ -305,27 +312,50 @@ fn listen_cql(
     client: SocketAddr,
     tls: Option<SharedAcceptor>,
 ) -> anyhow::Result<Option<ClientListener>> {
-    let Some(address) = settings::cql(&node.config, client) else { return Ok(None) };
     let native = Arc::new(NativeServices::default());
     let protocol = Protocol::Native(native.clone());
-    let listener = match ClientListener::bind(address, client_services(node), protocol, tls) {
-        Ok(listener) => listener,
-        Err(error) if settings::is_cql_port_optional(&node.config, &error) => {
-            let what = "the CQL port is already in use, so this node does not serve Cassandra drivers";
-            tracing::warn!(%address, "{what}; set client.cql_port to another port");
-            return Ok(None);
-        }
-        Err(error) => {
-            let what = format!(
-                "cannot listen on client.cql_port {address} (choose another port, or 0 to disable it)"
-            );
-            return Err(error).context(what);
-        }
+    let Some(listener) = listen_optional(node, OptionalPort::cql(&node.config), client, protocol, tls)?
+    else {
+        return Ok(None);
     };
 
     node.membership.gossiper().announce_cql_port(listener.local_addr().port());
     node.spawn_background("cql-events", native.publish_events(node.main().clients.clone()));
     Ok(Some(listener))
+}
+
+/// Opens the HTTP port, if one is configured.
+fn listen_http(
+    node: &Node,
+    client: SocketAddr,
+    tls: Option<SharedAcceptor>,
+) -> anyhow::Result<Option<ClientListener>> {
+    let config = &node.config;
+    let policy =
+        OriginPolicy { names: admin::host_names(config), origins: config.client.http_origins.clone() };
+    listen_optional(node, OptionalPort::http(config), client, Protocol::Http(Arc::new(policy)), tls)
+}
+
+/// Opens a port, unless it is disabled, or is a default one that is in use.
+fn listen_optional(
+    node: &Node,
+    port: OptionalPort,
+    client: SocketAddr,
+    protocol: Protocol,
+    tls: Option<SharedAcceptor>,
+) -> anyhow::Result<Option<ClientListener>> {
+    let OptionalPort { key, clients, .. } = port;
+    let Some(address) = port.address(client) else { return Ok(None) };
+    match ClientListener::bind(address, client_services(node), protocol, tls) {
+        Ok(listener) => Ok(Some(listener)),
+        Err(error) if port.may_skip(&error) => {
+            let what = format!("the port is already in use, so this node does not serve {clients}");
+            tracing::warn!(%address, "{what}; set {key} to another port");
+            Ok(None)
+        }
+        Err(error) => Err(error)
+            .context(format!("cannot listen on {key} {address} (choose another port, or 0 to disable it)")),
+    }
 }
 
 /// Reads the superuser's password from `client.superuser_file`, if one is configured.

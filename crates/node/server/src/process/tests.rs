@@ -64,6 +64,8 @@ const KEYS: &[(&str, &str, KeyEffect)] = &[
     ("client.address", "'127.0.0.2:0'", Start(&[])),
     ("client.advertise", "'127.0.0.2:9041'", Settings),
     ("client.cql_port", "0", Start(&[])),
+    ("client.http_port", "0", Start(&[])),
+    ("client.http_origins", "['https://shop.example']", Start(&[])),
     ("client.receive_timeout_s", "7", Settings),
     ("client.idle_timeout_s", "7", Settings),
     ("client.tls", "true", Start(&[])),
@@ -378,8 +380,13 @@ fn start(certs: &str, set: &[(&str, &str)]) -> String {
             dir.path().join("data").exists(),
             server.node.main().handler.available_permits()
         );
+        let http = server.http_addr.filter(|_| !server.node.config.client.tls);
         let mut replies = Vec::new();
         let outside = async {
+            if let Some(http) = http {
+                let description = Request::get("/v1/openapi.json").header("origin", "https://shop.example");
+                replies.push(http_status(http, description).await.to_string());
+            }
             replies.push(send(client, "SHOW VERSION;\nQUIT;\n").await);
             let version = Request::get("/api/v1/version").header("host", "metrics.example");
             replies.push(http_status(admin, version).await.to_string());

@@ -65,6 +65,26 @@ pub(crate) fn parsing_bytes(json: &[u8]) -> usize {
     32 * json.iter().filter(|byte| **byte == b',').count()
 }
 
+/// Parser of the JSON values of one request, which share its limit on omitted fields.
+#[derive(Default)]
+pub struct JsonValues(OmittedFields);
+
+impl JsonValues {
+    /// Returns the approximate memory in bytes that parsing the values in a document takes.
+    pub fn memory_for(document: &[u8]) -> usize {
+        document.len() + parsing_bytes(document)
+    }
+
+    /// Parses a value as `fromJson` does in the text protocol; `None` is null.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the value does not have the type, or is too large.
+    pub fn parse(&self, ty: &ColumnType, json: &RawValue) -> Result<Option<Bytes>, TypeError> {
+        canonical_value(ty, json.get(), MappedAddress::Ipv6, &self.0)
+    }
+}
+
 /// Parses a JSON document as a value of type `ty`.
 pub(super) fn from_json(
     ty: &ColumnType,
@@ -203,7 +223,7 @@ const ZERO_DURATION: &str = "0s";
 
 /// Formats a value as JSON. Fails if the result is too large: each level of map keys can double it, by escaping
 /// the escapes.
-pub(crate) fn to_json(ty: &ColumnType, value: Option<&Bytes>) -> PlanResult<String> {
+pub fn to_json(ty: &ColumnType, value: Option<&Bytes>) -> PlanResult<String> {
     let Some(value) = value else { return Ok("null".to_owned()) };
     match elements(ty, value) {
         Some(elements) => nested_json(ty, &with_all_fields(ty, elements)),

@@ -124,16 +124,46 @@ impl PlanCache {
         shape: &StatementShape<'_>,
         schema: &Arc<Schema>,
     ) -> Option<Arc<PreparedStatement>> {
-        if !std::ptr::eq(self.schema.as_ptr(), Arc::as_ptr(schema)) || self.bytes > CACHE_BYTES_MAX {
-            *self = PlanCache { schema: Arc::downgrade(schema), ..PlanCache::default() };
-        }
+        self.clear_if_stale(schema);
         if let Some(plan) = self.plans.get(&shape.key) {
             return plan.clone();
         }
         let plan = shape.prepare(schema).map(Arc::new);
-        let columns = plan.as_deref().and_then(PreparedStatement::columns).map_or(0, <[_]>::len);
-        self.bytes += BYTES_PER_SHAPE_BYTE * shape.key.len() + BYTES_PER_COLUMN * columns;
-        self.plans.insert(shape.key.clone(), plan.clone());
+        self.insert(&shape.key, plan.clone());
         plan
+    }
+
+    /// Returns the plan of a statement that has bind markers and names its keyspaces, and makes it at the first use.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `prepare` does.
+    pub fn get_or_prepare<E>(
+        &mut self,
+        text: &str,
+        schema: &Arc<Schema>,
+        prepare: impl FnOnce() -> Result<PreparedStatement, E>,
+    ) -> Result<Arc<PreparedStatement>, E> {
+        self.clear_if_stale(schema);
+        if let Some(Some(plan)) = self.plans.get(text) {
+            return Ok(Arc::clone(plan));
+        }
+        let plan = Arc::new(prepare()?);
+        if text.len() <= SHAPE_BYTES_MAX {
+            self.insert(text, Some(Arc::clone(&plan)));
+        }
+        Ok(plan)
+    }
+
+    fn clear_if_stale(&mut self, schema: &Arc<Schema>) {
+        if !std::ptr::eq(self.schema.as_ptr(), Arc::as_ptr(schema)) || self.bytes > CACHE_BYTES_MAX {
+            *self = PlanCache { schema: Arc::downgrade(schema), ..PlanCache::default() };
+        }
+    }
+
+    fn insert(&mut self, key: &str, plan: Option<Arc<PreparedStatement>>) {
+        let columns = plan.as_deref().and_then(PreparedStatement::columns).map_or(0, <[_]>::len);
+        self.bytes += BYTES_PER_SHAPE_BYTE * key.len() + BYTES_PER_COLUMN * columns;
+        self.plans.insert(key.to_owned(), plan);
     }
 }

@@ -92,6 +92,11 @@ fn result_body(result: QueryResult) -> Body {
 }
 
 fn error_body(error: QueryError) -> Body {
+    Body::Error { fields: error_fields(&error), code: error.code, message: error.message }
+}
+
+/// Returns the names and values of an error's details.
+pub(crate) fn error_fields(error: &QueryError) -> Vec<(String, String)> {
     let mut fields = Vec::new();
     let mut field =
         |name: &str, value: Option<String>| fields.extend(value.map(|value| (name.to_owned(), value)));
@@ -112,12 +117,12 @@ fn error_body(error: QueryError) -> Body {
     field("request", replicas.and_then(|replicas| replicas.request).map(|id| id.to_string()));
     field("retry_after_ms", error.retry_after.map(|delay| delay.as_millis().to_string()));
 
-    match error.detail.map(|detail| *detail) {
+    match error.detail.as_deref() {
         Some(ErrorDetail::Position { line, column }) => {
             field("line", Some(line.to_string()));
             field("column", Some(column.to_string()));
         }
-        Some(ErrorDetail::Replicas(replicas)) => field("context", replicas.context),
+        Some(ErrorDetail::Replicas(replicas)) => field("context", replicas.context.clone()),
         Some(ErrorDetail::Object { .. }) | None => {}
     }
 
@@ -127,7 +132,7 @@ fn error_body(error: QueryError) -> Body {
         field("batch_failed", Some(failed.to_string()));
     }
 
-    Body::Error { code: error.code, message: error.message, fields }
+    fields
 }
 
 #[cfg(test)]

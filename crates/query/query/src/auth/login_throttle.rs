@@ -31,7 +31,7 @@ const ENTRIES_MAX: usize = 16_384;
 /// A keyed hash of a name or a password, which has a fixed size whatever the client sent.
 type KeyedHash = [u8; 32];
 
-/// The failed logins of a node, shared by its workers and both protocols.
+/// The failed logins of a node, shared by its workers and all protocols.
 #[derive(Default)]
 pub(crate) struct LoginThrottle {
     /// Random key of every [`KeyedHash`], drawn at the first login.

@@ -81,6 +81,11 @@ impl StatementCost {
 }
 
 impl RoleLimiters {
+    /// Returns whether a role has limits.
+    pub fn is_limited(&self, role: &str, schema: &Schema) -> bool {
+        self.limiter(role, schema).is_some()
+    }
+
     /// Returns the limiter of the role with this name, or `None` if it has no limits.
     pub(crate) fn limiter(&self, name: &str, schema: &Schema) -> Option<Arc<RoleLimiter>> {
         let role = schema.role(name).filter(|role| !role.options.is_empty())?;

@@ -15,8 +15,9 @@ pub const DIR_VARIABLE: &str = "DUNLIN_LOCAL_DIR";
 #[command(
     after_help = "Without a command, it starts the cluster. The commands control a cluster that is running.\n\
     Example: dunlin local --nodes 5 --dir /tmp/five\nThe nodes listen on 127.0.0.1, 127.0.0.2 and so on, \
-    with the standard ports (client 9041, cql 9042, internode 7000, admin 7199).\nWith --base-port N all are on \
-    127.0.0.1: the first has client N, internode N+1, admin N+2 and cql N+3, and each next one ports that are 10 higher."
+    with the standard ports (http 9040, client 9041, cql 9042, internode 7000, admin 7199).\nWith --base-port N all are on \
+    127.0.0.1: the first has client N, internode N+1, admin N+2, cql N+3 and http N+4, and each next one \
+    ports that are 10 higher."
 )]
 pub struct LocalArgs {
     #[command(subcommand)]

@@ -157,8 +157,16 @@ fn introduction(cluster: &ClusterListing, is_temporary: bool, took: Duration) ->
     let first = &cluster.nodes[0];
     let dir = &cluster.dir;
     let on_exit = if is_temporary { "deletes" } else { "the data is kept in" };
+    let http = match first.http {
+        Some(address) => format!("http:   curl -X PUT -d milk {address}/v1/dunlin/kv/cart"),
+        None => format!(
+            "http:   {} serves none, because its port is in use; --base-port N chooses others",
+            first.name
+        ),
+    };
     [
         cluster.table(),
+        http,
         format!("shell:  {own} shell {}   (or cqlsh {} {})", first.client, first.cql.ip(), first.cql.port()),
         format!("status: {own} nodetool --host {} status", first.admin),
         format!("faults: {own} local --dir {dir} stop {}   (or start, isolate, reconnect)", first.name),

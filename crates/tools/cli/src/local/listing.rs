@@ -19,6 +19,8 @@ pub struct NodeListing {
     pub cql: SocketAddr,
     pub internode: SocketAddr,
     pub admin: SocketAddr,
+    /// `None` if the port was in use.
+    pub http: Option<SocketAddr>,
     /// Id of the process, while the launcher runs one.
     pub pid: Option<u32>,
     pub state: LocalNodeState,
@@ -42,7 +44,7 @@ pub enum LocalNodeState {
 impl ClusterListing {
     /// Formats the nodes as a table. Scripts read it by column, so every cell before the last is one word.
     pub fn table(&self) -> String {
-        let header = ["node", "client", "cql", "internode", "admin", "pid", "state", "files"];
+        let header = ["node", "client", "cql", "internode", "admin", "pid", "state", "http", "files"];
         let mut table = Table::new();
         table.load_style(presets::NOTHING).set_header(header);
 
@@ -56,6 +58,7 @@ impl ClusterListing {
                 format!("http://{}", node.admin),
                 node.pid.map_or_else(|| "-".to_owned(), |pid| pid.to_string()),
                 if node.group == 0 { state } else { format!("{state},isolated({})", node.group) },
+                node.http.map_or_else(|| "-".to_owned(), |http| http.to_string()),
                 format!("{}/{}", self.dir, node.name),
             ]);
         }

@@ -10,10 +10,10 @@ use std::fs::{File, TryLockError};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 
-/// Default ports of the text protocol, the native protocol, internode traffic and the admin API.
-const STANDARD_PORTS: [u16; 4] = [9041, 9042, 7000, 7199];
+/// Default ports of the text protocol, the native protocol, internode traffic, the admin API and HTTP.
+const STANDARD_PORTS: [u16; 5] = [9041, 9042, 7000, 7199, 9040];
 /// Offsets of the same ports from the first port of a node, if the ports are chosen.
-const PORT_OFFSETS: [u16; 4] = [0, 3, 1, 2];
+const PORT_OFFSETS: [u16; 5] = [0, 3, 1, 2, 4];
 /// Number of nodes of a new cluster, by default.
 const DEFAULT_NODES: u16 = 3;
 
@@ -35,6 +35,8 @@ pub struct NodePlan {
     pub cql: SocketAddr,
     pub internode: SocketAddr,
     pub admin: SocketAddr,
+    /// `None` if the port was in use: the node then runs without it.
+    pub http: Option<SocketAddr>,
     dir: PathBuf,
     _ports: Option<PortReservation>,
 }
@@ -105,8 +107,9 @@ impl NodePlan {
 
         let name = format!("n{number}");
         let dir = dir.join(&name);
-        let [client, cql, internode, admin] = ports.map(|port| SocketAddr::from((ip, port + offset)));
-        Ok(NodePlan { name, client, cql, internode, admin, dir, _ports: reservation })
+        let [client, cql, internode, admin, http] = ports.map(|port| SocketAddr::from((ip, port + offset)));
+        let http = TcpListener::bind(http).is_ok().then_some(http);
+        Ok(NodePlan { name, client, cql, internode, admin, http, dir, _ports: reservation })
     }
 
     pub fn config_file(&self) -> PathBuf {
@@ -291,7 +294,7 @@ impl LocalClusterPlan {
              \n[cluster]\nname = \"local\"\nseeds = {seeds:?}\ndefault_replication_factor = {}\n\
              \n[node]\nname = {:?}\ndata_dir = {}\nworkers = 1\n\
              \n[internode]\naddress = \"{}\"\nca = {}\ncertificate = {}\nkey = {}\n\
-             \n[client]\naddress = \"{}\"\ncql_port = {}\n\
+             \n[client]\naddress = \"{}\"\ncql_port = {}\nhttp_port = {}\n\
              \n[admin]\naddress = \"{}\"\n{storage}",
             members.len().min(3),
             node.name,
@@ -302,6 +305,7 @@ impl LocalClusterPlan {
             path(certs_dir.join(format!("{}.key", node.name))),
             node.client,
             node.cql.port(),
+            node.http.map_or(0, |http| http.port()),
             node.admin,
         )
     }

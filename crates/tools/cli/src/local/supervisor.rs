@@ -74,13 +74,14 @@ impl SupervisedNode {
     }
 
     fn listing(&self) -> NodeListing {
-        let NodePlan { client, cql, internode, admin, .. } = self.plan;
+        let NodePlan { client, cql, internode, admin, http, .. } = self.plan;
         NodeListing {
             name: self.plan.name.clone(),
             client,
             cql,
             internode,
             admin,
+            http,
             pid: self.process.as_ref().and_then(NodeProcess::pid),
             state: self.state(),
             group: self.group,

@@ -1,24 +1,16 @@
 //! Access control for the admin port. Each request has an [`Access`] level, which says whether the caller must be
 //! an operator. Third-party web pages in an operator's browser get no access at any level.
-//!
-//! A browser sends the origin of the requesting page (`Origin`) and the name under which it reached the node
-//! (`Host`). A page from another site has a different origin, and a page that pointed its own name at this
-//! node (DNS rebinding) sends a host that is not one of the node's names. IP addresses are always accepted as
-//! hosts, because they cannot be rebound.
 
-use axum::http::uri::Authority;
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use data_encoding::BASE64;
 use dunlin_admin::endpoint::{self, Access};
+use dunlin_frontend::http::OriginPolicy;
 use dunlin_node::config::Config;
 use dunlin_query::FileSecret;
-use std::collections::BTreeSet;
-use std::net::IpAddr;
 
 /// Access control for admin requests: checks `Host`, `Origin` and the admin token.
 pub struct AdminGuard {
-    /// Accepted host names, in lower case.
-    names: BTreeSet<String>,
+    policy: OriginPolicy,
     /// Admin token read from `admin.token_file`.
     token: Option<FileSecret>,
     /// Whether remote clients are operators when no token is configured.
@@ -47,8 +39,8 @@ impl AdminGuard {
     /// Fails if the token file is unreadable or does not contain a valid token.
     pub fn new(config: &Config) -> anyhow::Result<AdminGuard> {
         let token = FileSecret::read("admin.token_file", &config.admin.token_file)?;
-        let names = host_names(config).into_iter().map(|name| name.to_ascii_lowercase()).collect();
-        Ok(AdminGuard { names, token, allow_open: config.admin.allow_open })
+        let policy = OriginPolicy { names: host_names(config), origins: Vec::new() };
+        Ok(AdminGuard { policy, token, allow_open: config.admin.allow_open })
     }
 
     /// Reloads the admin token from its file.
@@ -75,28 +67,7 @@ impl AdminGuard {
         let reject = |status, why: String| Err(AccessDenied { status, reason: why });
         let text = |name| headers.get_all(name).iter().map(|value| value.to_str().unwrap_or("?"));
 
-        // A web page could otherwise reach this port by pointing its own name at it (DNS rebinding).
-        // Check every value, so that a repeated header cannot slip through.
-        for host in text(header::HOST) {
-            let authority: Option<Authority> = host.parse().ok();
-            if !authority.is_some_and(|authority| self.is_known_host(authority.host())) {
-                let why = format!(
-                    "unknown host name {host:?}: connect to the node by IP address, or add the name to \
-                     admin.names"
-                );
-                return reject(StatusCode::MISDIRECTED_REQUEST, why);
-            }
-        }
-
-        // A browser sends the origin of the page, which must be this port's own.
-        for origin in text(header::ORIGIN) {
-            let site = origin.split_once("://").map_or("", |(_, site)| site);
-            if !text(header::HOST).any(|host| host.eq_ignore_ascii_case(site)) {
-                let why = format!("cross-origin requests from {origin} are not allowed");
-                return reject(StatusCode::FORBIDDEN, why);
-            }
-        }
-
+        self.policy.check(headers).map_err(|(status, reason)| AccessDenied { status, reason })?;
         if access == Access::Public {
             return Ok(());
         }
@@ -118,14 +89,6 @@ impl AdminGuard {
             }
         }
         Ok(())
-    }
-
-    fn is_known_host(&self, host: &str) -> bool {
-        let bare = host.trim_start_matches('[').trim_end_matches([']', '.']).to_ascii_lowercase();
-        bare.parse::<IpAddr>().is_ok()
-            || bare == "localhost"
-            || bare.ends_with(".localhost")
-            || self.names.contains(&bare)
     }
 }
 

@@ -1,0 +1,183 @@
+//! An HTTP/1.1 connection: hyper within the timeouts and memory budgets of the client ports.
+
+use super::problem::HttpProblem;
+use super::response::HttpResponse;
+use super::routes;
+use super::session::HttpSession;
+use super::timed_stream::TimedStream;
+use crate::codec::RECEIVE_BUDGET_EXHAUSTED;
+use crate::receive_budget::{ReceiveBudget, ReceiveShare};
+use crate::stream::{ClientStream, LINGER, close_gracefully};
+use bytes::{Bytes, BytesMut};
+use dunlin_query::{ClientServices, QueryError};
+use dunlin_types::ErrorCode;
+use dunlin_types::runtime::{boxed, timeout};
+use futures::FutureExt;
+use hyper::body::{Body, Incoming};
+use hyper::header::{CONNECTION, HeaderValue};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Request, StatusCode};
+use hyper_util::rt::TokioIo;
+use scopeguard::ScopeGuard;
+use std::convert::Infallible;
+use std::error::Error;
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Poll, ready};
+use std::time::Duration;
+
+/// Size of hyper's buffers, and so the maximum size of a request line with its headers.
+const BUFFER_BYTES: usize = 128 << 10;
+/// Bytes of a body that a connection may buffer without drawing on its port's budget.
+const FREE_BYTES: usize = 64 << 10;
+
+/// Serves a connection in memory until the peer closes it.
+///
+/// # Errors
+///
+/// Fails on an I/O error or a malformed request, or if the peer exceeds a timeout.
+#[cfg(feature = "testing")]
+pub async fn serve_in_memory(
+    stream: tokio::io::DuplexStream,
+    services: Arc<ClientServices>,
+    receiving: Arc<ReceiveBudget>,
+) -> io::Result<()> {
+    serve(stream, HttpSession::new(services, Arc::default(), None), receiving, std::future::pending()).await
+}
+
+/// Serves a connection until either side closes it or `drain` completes. A request in progress still gets its response.
+///
+/// # Errors
+///
+/// Fails on an I/O error or a malformed request, or if the peer exceeds a timeout.
+pub(crate) async fn serve(
+    mut stream: impl ClientStream,
+    session: Arc<HttpSession>,
+    receiving: Arc<ReceiveBudget>,
+    drain: impl Future<Output = ()> + Send,
+) -> io::Result<()> {
+    let HttpSession { services, client, .. } = &*session;
+    let service = service_fn(|request| respond(Arc::clone(&session), Arc::clone(&receiving), request));
+    let mut connection = http1::Builder::new()
+        // Tools such as netcat close their side and still read. This also keeps hyper from reading during a request.
+        .half_close(true)
+        // hyper would read the system's clock. No response may be cached, so none needs a date.
+        .auto_date_header(false)
+        .header_read_timeout(None)
+        .title_case_headers(true)
+        .max_buf_size(BUFFER_BYTES)
+        .serve_connection(TokioIo::new(TimedStream::new(&mut stream, services)), service);
+
+    let served = tokio::select! {
+        biased;
+        served = &mut connection => served,
+        () = drain => {
+            client.set_draining();
+            Pin::new(&mut connection).graceful_shutdown();
+            (&mut connection).await
+        }
+    };
+    drop(connection);
+    client.set_gone(services.runtime().mono());
+
+    // The peer may still be sending a request that was rejected.
+    let closing = boxed(close_gracefully(&mut stream, !client.is_draining()));
+    timeout(&**services.runtime(), LINGER, closing).await;
+    served.map_err(io::Error::other)
+}
+
+async fn respond(
+    session: Arc<HttpSession>,
+    receiving: Arc<ReceiveBudget>,
+    request: Request<Incoming>,
+) -> Result<HttpResponse, Infallible> {
+    let (head, body) = request.into_parts();
+    let access = routes::check_access(&session, &head).await;
+
+    // Only a permitted write may use the port's memory. A small body is always read, to keep the connection usable.
+    let may_be_large = access.login.is_ok() && !head.method.is_safe();
+    let max = if may_be_large { session.services.settings.statement_bytes } else { FREE_BYTES };
+    let mut share = None;
+    let body = receive(&session.services, body, max, &receiving, &mut share).await;
+    let must_close = body.is_err();
+
+    // hyper drops this future if the connection fails, but a write that has started must run to completion.
+    let handling = Box::pin(routes::respond(Arc::clone(&session), access, head, body));
+    let mut handling = scopeguard::guard(handling, |unfinished| {
+        drop(session.services.runtime().spawn("client-connection", Box::pin(unfinished.map(drop))));
+    });
+    let mut response = handling.as_mut().await;
+    drop(ScopeGuard::into_inner(handling));
+
+    if must_close {
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    Ok(response)
+}
+
+/// Reads a body of at most `max` bytes, and charges a large one to `share`. Allocates only for bytes that have arrived.
+async fn receive(
+    services: &ClientServices,
+    mut body: Incoming,
+    max: usize,
+    receiving: &Arc<ReceiveBudget>,
+    share: &mut Option<ReceiveShare>,
+) -> Result<Bytes, HttpProblem> {
+    let mut received = BytesMut::new();
+    loop {
+        if body.size_hint().lower().saturating_add(received.len() as u64) > max as u64 {
+            let message = format!("the body of this request may have at most {max} bytes");
+            return Err(QueryError::not_applied(ErrorCode::TooLarge, message).into());
+        }
+        if body.is_end_stream() {
+            break;
+        }
+
+        // After `100 Continue`, the stream does not know that a request is incomplete.
+        let next = next_bytes(&mut body, share.as_ref());
+        let next = timeout(&**services.runtime(), services.settings.stall_timeout, next).await;
+        let Some(bytes) = next.ok_or_else(timed_out)?? else { break };
+
+        let total = received.len() + bytes.len();
+        if total > FREE_BYTES && !share.get_or_insert_with(|| receiving.share()).grow(total) {
+            return Err(out_of_memory());
+        }
+        received.extend_from_slice(&bytes);
+    }
+    Ok(received.freeze())
+}
+
+/// Waits for more of a body; `None` at its end. Fails if its memory is reclaimed meanwhile.
+async fn next_bytes(body: &mut Incoming, share: Option<&ReceiveShare>) -> Result<Option<Bytes>, HttpProblem> {
+    let frame = poll_fn(|context| {
+        if share.is_some_and(|share| share.poll_evicted(context)) {
+            return Poll::Ready(Err(out_of_memory()));
+        }
+        Poll::Ready(ready!(Pin::new(&mut *body).poll_frame(context)).transpose().map_err(unreadable))
+    })
+    .await?;
+    if let Some(share) = share {
+        share.mark_active();
+    }
+    Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
+}
+
+fn unreadable(error: hyper::Error) -> HttpProblem {
+    let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
+    if cause.is_some_and(|cause| cause.kind() == io::ErrorKind::TimedOut) {
+        return timed_out();
+    }
+    HttpProblem::invalid("the body is incomplete, or its chunks are malformed")
+}
+
+fn timed_out() -> HttpProblem {
+    HttpProblem::invalid("timed out: the body stopped arriving, or took longer than client.receive_timeout_s")
+        .with_status(StatusCode::REQUEST_TIMEOUT)
+}
+
+fn out_of_memory() -> HttpProblem {
+    QueryError::overloaded(RECEIVE_BUDGET_EXHAUSTED, Duration::from_secs(1)).into()
+}

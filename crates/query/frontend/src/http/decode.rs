@@ -1,0 +1,121 @@
+//! The keys and values in the body of a request.
+
+use super::problem::HttpProblem;
+use super::request::{TableRequest, parse_value};
+use super::session::RequestExecutor;
+use crate::codec::LONG_BYTES;
+use bytes::Bytes;
+use dunlin_cql::expression::JsonValues;
+use dunlin_types::schema::{ColumnDef, ColumnType};
+use dunlin_types::{BoundValue, TableDef};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Returns the regular columns in the body of a `PUT`.
+pub(super) async fn row(
+    executor: &RequestExecutor,
+    request: &TableRequest,
+) -> Result<Vec<BoundValue>, HttpProblem> {
+    let body = request.body.clone();
+    let value = match request.table.regulars() {
+        [] if body.is_empty() => return Ok(Vec::new()),
+        [only] if only.ty == ColumnType::Blob => body,
+        [only] if only.ty.is_scalar() => {
+            let column = only.clone();
+            executor.compute(body.len() >= LONG_BYTES, move || simple_value(&column, &body)).await?
+        }
+        _ => return with_json(executor, request, |decoder, body| decoder.row(parse(body)?)).await,
+    };
+    Ok(vec![BoundValue::Value(value)])
+}
+
+fn simple_value(column: &ColumnDef, body: &Bytes) -> Result<Bytes, HttpProblem> {
+    match str::from_utf8(body) {
+        Ok(_) if column.ty == ColumnType::Text => Ok(body.clone()),
+        Ok(text) => parse_value(column, text),
+        Err(_) => Err(HttpProblem::invalid(format!(
+            "the body is not UTF-8, and column {} is {}: store bytes in a blob column, as in /v1/dunlin/blobs/KEY",
+            column.name, column.ty
+        ))),
+    }
+}
+
+/// Runs `decode` on a JSON body, with memory reserved for its elements if it is large.
+pub(super) async fn with_json<T: Send + 'static>(
+    executor: &RequestExecutor,
+    request: &TableRequest,
+    decode: impl FnOnce(&JsonDecoder<'_>, &[u8]) -> Result<T, HttpProblem> + Send + 'static,
+) -> Result<T, HttpProblem> {
+    let services = Arc::clone(&executor.session.services);
+    let table = Arc::clone(&request.table);
+    let body = request.body.clone();
+    let is_long = body.len() >= LONG_BYTES;
+
+    let work = move || {
+        let _reserved = is_long.then(|| services.reserve_work(JsonValues::memory_for(&body))).transpose()?;
+        decode(&JsonDecoder { table: &table, values: JsonValues::default() }, &body)
+    };
+    executor.compute(is_long, work).await
+}
+
+pub(super) fn parse<'a, T: Deserialize<'a>>(json: &'a [u8]) -> Result<T, HttpProblem> {
+    // serde quotes unexpected input in full.
+    let invalid =
+        |error: serde_json::Error| HttpProblem::invalid(format!("invalid JSON: {:.200}", error.to_string()));
+    serde_json::from_slice(json).map_err(invalid)
+}
+
+/// Converts the JSON of one request to keys and rows of a table.
+pub(super) struct JsonDecoder<'a> {
+    pub table: &'a TableDef,
+    values: JsonValues,
+}
+
+impl JsonDecoder<'_> {
+    /// Decodes a primary key: its only value, or else an array.
+    pub fn key(&self, json: &RawValue) -> Result<Vec<Bytes>, HttpProblem> {
+        let columns = self.table.primary_key();
+        let parts: Vec<&RawValue> =
+            if columns.len() == 1 { vec![json] } else { parse(json.get().as_bytes()).unwrap_or_default() };
+        if parts.len() != columns.len() {
+            return Err(HttpProblem::invalid(format!("a key must be an array of {}", names(columns))));
+        }
+        let value = |(column, json)| {
+            self.value(column, json)?.ok_or_else(|| HttpProblem::invalid("a key cannot be null"))
+        };
+        columns.iter().zip(parts).map(value).collect()
+    }
+
+    /// Decodes the regular columns: the only one, or else an object.
+    pub fn row(&self, json: &RawValue) -> Result<Vec<BoundValue>, HttpProblem> {
+        let columns = self.table.regulars();
+        let bound = |column, json| Ok(self.value(column, json)?.map_or(BoundValue::Null, BoundValue::Value));
+        if let [only] = columns {
+            let null = || HttpProblem::invalid("a value cannot be null: delete the key instead");
+            return Ok(vec![BoundValue::Value(self.value(only, json)?.ok_or_else(null)?)]);
+        }
+
+        let mut members: BTreeMap<String, &RawValue> = parse(json.get().as_bytes())?;
+        let row = columns
+            .iter()
+            .map(|column| bound(column, members.remove(&column.name).unwrap_or(RawValue::NULL)));
+        let row = row.collect::<Result<_, HttpProblem>>()?;
+        if let Some(name) = members.keys().next() {
+            let message =
+                format!("unexpected member {name:.255}: the columns besides the key are {}", names(columns));
+            return Err(HttpProblem::invalid(message));
+        }
+        Ok(row)
+    }
+
+    fn value(&self, column: &ColumnDef, json: &RawValue) -> Result<Option<Bytes>, HttpProblem> {
+        let value = self.values.parse(&column.ty, json);
+        value.map_err(|error| HttpProblem::invalid(format!("column {}: {error}", column.name)))
+    }
+}
+
+fn names(columns: &[ColumnDef]) -> String {
+    columns.iter().map(|column| column.name.as_str()).collect::<Vec<_>>().join(", ")
+}

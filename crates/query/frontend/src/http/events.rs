@@ -1,0 +1,177 @@
+//! A watch as server-sent events (HTML standard, section 9.2): one `WATCH` statement after another.
+
+use super::problem::HttpProblem;
+use super::request::TableRequest;
+use super::response::{self, BodyBuffer, EVENT_STREAM, HttpResponse};
+use super::rows::{KeyState, text_of, write_array};
+use super::session::RequestExecutor;
+use super::statement::BoundStatement;
+use bytes::Bytes;
+use dunlin_cql::text::watch::WatchChange;
+use dunlin_cql::{ReplyCell, user_table};
+use dunlin_query::QueryError;
+use dunlin_types::{ErrorCode, TableDef};
+use futures::{StreamExt, stream};
+use http_body_util::{Either, StreamBody};
+use hyper::StatusCode;
+use hyper::body::Frame;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Longest time between two events. They keep proxies from closing the stream, and reveal a client that has gone.
+const WAIT: Duration = Duration::from_secs(5);
+
+/// A watch between two polls.
+struct EventSource {
+    executor: RequestExecutor,
+    table: Arc<TableDef>,
+    key: Vec<Bytes>,
+    prefix: Option<String>,
+    /// A resume token, or `now`.
+    since: Option<String>,
+}
+
+/// Starts a stream of events. The first poll does not wait, and decides the status.
+pub(super) async fn watch(
+    executor: RequestExecutor,
+    request: &TableRequest,
+) -> Result<HttpResponse, HttpProblem> {
+    request.check_parameters(&["watch", "prefix", "since"])?;
+    if !matches!(request.parameter("watch"), None | Some("" | "true" | "1")) {
+        return Err(HttpProblem::invalid("parameter watch takes no value, or true"));
+    }
+    let last_id = request.header("Last-Event-ID")?.filter(|id| !id.is_empty());
+    let mut source = EventSource {
+        executor,
+        table: Arc::clone(&request.table),
+        key: request.key.clone(),
+        prefix: request.parameter("prefix").map(str::to_owned),
+        since: last_id.or(request.parameter("since")).map(str::to_owned),
+    };
+
+    let first = match source.poll(Duration::ZERO).await {
+        // A browser reconnects after the end of a stream, but never after another status than 200.
+        Err(problem) if last_id.is_some() && problem.status.is_server_error() => {
+            return Ok(response::full(StatusCode::OK, EVENT_STREAM, problem_event(&problem)));
+        }
+        first => first?,
+    };
+    let later = stream::unfold(Some(source), |source| async move {
+        let mut source = source?;
+        Some(match source.poll(WAIT).await {
+            Ok(events) => (events, Some(source)),
+            Err(problem) => (problem_event(&problem), None),
+        })
+    });
+
+    let frames = stream::iter([first]).chain(later).map(Frame::data).map(Ok).boxed();
+    Ok(response::full(StatusCode::OK, EVENT_STREAM, Bytes::new())
+        .map(|_| Either::Right(StreamBody::new(frames))))
+}
+
+impl EventSource {
+    /// Returns the events of the next page.
+    async fn poll(&mut self, wait: Duration) -> Result<Bytes, HttpProblem> {
+        let table = self.current_table()?;
+        let mut statement = BoundStatement::read("WATCH", &table, &self.key);
+        if let Some(prefix) = &self.prefix {
+            statement.prefix(&table, &self.key, prefix)?;
+        }
+        statement.push(format_args!(" USING WAIT {}s", wait.as_secs()));
+        match self.since.as_deref() {
+            None => {}
+            Some("now") => statement.push(" AND SINCE NOW"),
+            Some(token) => statement.bind(" AND SINCE", token.to_owned()),
+        }
+
+        let page = self.executor.read(statement).await?;
+        // The statement may have been planned after a column was added, whose values the token would then skip.
+        if self.current_table()?.columns != table.columns {
+            return Ok(Bytes::from_static(b": the columns have changed\n\n"));
+        }
+        let token = page.rows.last().and_then(|row| row.last()).map_or("", text_of).to_owned();
+        self.since = Some(token.clone());
+
+        self.executor
+            .encode(page, move |page, mut events| {
+                write_page(&mut events, &table, &page.rows, &token)?;
+                Ok(events.finish())
+            })
+            .await
+    }
+
+    fn current_table(&self) -> Result<Arc<TableDef>, QueryError> {
+        let TableDef { keyspace, name, lineage, .. } = &*self.table;
+        let table = user_table(&self.executor.session.services.view().schema, keyspace, name).ok();
+        let dropped = || QueryError::new(ErrorCode::Invalid, format!("table {keyspace}.{name} was dropped"));
+        table.filter(|table| table.lineage == *lineage).ok_or_else(dropped)
+    }
+}
+
+fn change_of(row: &[ReplyCell]) -> Option<WatchChange> {
+    WatchChange::from_name(text_of(&row[0]))
+}
+
+/// Writes the events of a page. Each row has the kind of its change, then the columns of a read.
+fn write_page(
+    out: &mut BodyBuffer,
+    table: &TableDef,
+    rows: &[Vec<ReplyCell>],
+    token: &str,
+) -> Result<(), QueryError> {
+    let width = 1 + table.primary_key().len();
+    let is_same_event = |a: &Vec<ReplyCell>, b: &Vec<ReplyCell>| match change_of(a) {
+        Some(WatchChange::ClearFrom | WatchChange::ClearAfter) => true,
+        Some(WatchChange::Row) => a[..width] == b[..width],
+        _ => false,
+    };
+
+    let mut rows_left = rows.len();
+    for event in rows.chunk_by(is_same_event) {
+        out.push(r#"data: {"change":"#)?;
+        write_change(out, table, event)?;
+        out.push("}\n")?;
+
+        // The token covers the whole page, so only its last change and its end may have it.
+        rows_left -= event.len();
+        if rows_left <= 1 {
+            out.push(format!("id: {token}\n"))?;
+        }
+        out.push("\n")?;
+    }
+    Ok(())
+}
+
+/// Writes the name of a change, and its further members.
+fn write_change(out: &mut BodyBuffer, table: &TableDef, rows: &[Vec<ReplyCell>]) -> Result<(), QueryError> {
+    match change_of(&rows[0]) {
+        Some(change @ (WatchChange::Row | WatchChange::Delete)) => {
+            let mut state = KeyState::new(table, rows.iter().map(|row| &row[1..]));
+            if change == WatchChange::Delete {
+                state.clear();
+            }
+            out.push(if state.values.is_empty() { r#""delete","# } else { r#""row","# })?;
+            state.write_members(out)
+        }
+        Some(WatchChange::ClearFrom | WatchChange::ClearAfter) => {
+            let clustering = 1 + table.partition_key().len()..1 + table.primary_key().len();
+            out.push(r#""clear","partition":"#)?;
+            write_array(out, &rows[0][1..clustering.start])?;
+
+            for bound in rows {
+                let values = &bound[clustering.clone()];
+                let length = values.iter().take_while(|cell| **cell != ReplyCell::Null).count();
+                if length > 0 {
+                    out.push(format!(r#","{}":"#, text_of(&bound[0]).trim_start_matches("clear_")))?;
+                    write_array(out, &values[..length])?;
+                }
+            }
+            Ok(())
+        }
+        _ => out.push(format!(r#""{}""#, text_of(&rows[0][0]))),
+    }
+}
+
+fn problem_event(problem: &HttpProblem) -> Bytes {
+    format!("event: problem\ndata: {}\n\n", problem.to_json()).into()
+}

@@ -1,0 +1,241 @@
+//! Requests for several keys: listings, deletions by prefix, and lists of keys to read or to write.
+
+use super::decode::{self, JsonDecoder};
+use super::problem::HttpProblem;
+use super::request::{TableRequest, hashed_id};
+use super::response::{self, BodyBuffer, HttpResponse, JSON};
+use super::rows::{KeyState, key_cells};
+use super::session::RequestExecutor;
+use super::statement::{BoundStatement, WriteClauses};
+use bytes::Bytes;
+use dunlin_cql::limits::{MARKERS_MAX, PAGE_ROWS_DEFAULT, PAGE_ROWS_MAX};
+use dunlin_query::pacer::Pacer;
+use dunlin_query::{QueryError, QueryRows};
+use dunlin_types::ErrorCode;
+use dunlin_types::runtime::boxed;
+use futures::future::join_all;
+use hyper::StatusCode;
+use serde::{Deserialize, Deserializer};
+use serde_json::json;
+use serde_json::value::RawValue;
+use std::iter::successors;
+use std::sync::Arc;
+use uuid::Uuid;
+
+/// Maximum number of keys in a `POST`.
+const KEYS_MAX: usize = 1000;
+/// Number of keys of a `POST` that are read concurrently.
+const KEYS_IN_PARALLEL: usize = 32;
+
+/// Returns one page of the rows whose key begins with the path and the prefix.
+pub(super) async fn list(
+    executor: &mut RequestExecutor,
+    request: &TableRequest,
+) -> Result<HttpResponse, HttpProblem> {
+    let TableRequest { table, key, .. } = request;
+    request.check_parameters(&["prefix", "limit", "page"])?;
+    let limit = request.parsed("limit")?.unwrap_or(PAGE_ROWS_DEFAULT);
+    if !(1..=PAGE_ROWS_MAX).contains(&limit) {
+        return Err(HttpProblem::invalid(format!("limit must be between 1 and {PAGE_ROWS_MAX}")));
+    }
+    executor.state.page_rows = Some(limit);
+
+    let mut select = BoundStatement::read("SELECT", table, key);
+    select.prefix(table, key, request.parameter("prefix").unwrap_or_default())?;
+    if key.len() < table.partition_key().len() {
+        select.push(" ALLOW FILTERING");
+        executor
+            .warn("this listing scans the whole table, because the path lacks the partition key".to_owned());
+    }
+    if let Some(page) = request.parameter("page").filter(|page| !page.is_empty()) {
+        select.bind(" USING PAGE", page.to_owned());
+    }
+    let result = executor.read(select).await?;
+
+    let table = Arc::clone(table);
+    let encode = move |result: &QueryRows, mut body: BodyBuffer| {
+        // A context belongs to one key, whose siblings may spell it differently, as in 1.5 and 1.50.
+        let context = table.primary_key().len() + table.regulars().len();
+        let keys = result.rows.chunk_by(|a, b| a[context] == b[context]);
+        let states = keys.map(|rows| KeyState::new(&table, rows.iter().map(Vec::as_slice)));
+        let present = states.filter(|state| state.is_row() && !state.values.is_empty());
+
+        body.push(r#"{"rows":["#)?;
+        body.push_list(present, |out, state| state.write_object(out))?;
+        body.push(format!("],\"page\":{}}}\n", json!(result.page)))?;
+        Ok(response::full(StatusCode::OK, JSON, body.finish()))
+    };
+    executor.encode(result, encode).await
+}
+
+/// Deletes the rows whose key begins with the path and the prefix.
+pub(super) async fn delete_prefix(
+    executor: &RequestExecutor,
+    request: &TableRequest,
+) -> Result<HttpResponse, HttpProblem> {
+    let TableRequest { table, key, .. } = request;
+    request.check_parameters(&["prefix"])?;
+    request.check_unconditional()?;
+    let Some(prefix) = request.parameter("prefix") else {
+        return Err(HttpProblem::invalid(
+            "the path has only a part of the key: add the rest, or ?prefix= to delete all rows that begin with it",
+        ));
+    };
+
+    let mut statement = BoundStatement::default();
+    statement.delete(table, key, &WriteClauses { request: request.request_id()?, ..WriteClauses::default() });
+    statement.prefix(table, key, prefix)?;
+    executor.execute(statement).await?;
+    Ok(response::empty(StatusCode::NO_CONTENT))
+}
+
+/// The body of a `POST`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an object with get, or with put and delete")]
+struct KeyLists<'a> {
+    #[serde(borrow)]
+    get: Option<Vec<&'a RawValue>>,
+    #[serde(default)]
+    put: Vec<PutItem<'a>>,
+    #[serde(default)]
+    delete: Vec<DeleteItem<'a>>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an object with key and value")]
+struct PutItem<'a> {
+    #[serde(borrow)]
+    key: &'a RawValue,
+    value: &'a RawValue,
+    #[serde(default, deserialize_with = "context")]
+    context: Option<String>,
+    ttl: Option<i32>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an object with key")]
+struct DeleteItem<'a> {
+    #[serde(borrow)]
+    key: &'a RawValue,
+    #[serde(default, deserialize_with = "context")]
+    context: Option<String>,
+}
+
+/// Decodes a context that is given. As in a statement, null supersedes nothing.
+fn context<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
+    Ok(Some(Option::deserialize(deserializer)?.unwrap_or_default()))
+}
+
+/// What a `POST` asks for.
+enum KeysRequest {
+    Read(Vec<Vec<Bytes>>),
+    Write(BoundStatement),
+}
+
+/// Answers a `POST`.
+pub(super) async fn get_or_write(
+    executor: &RequestExecutor,
+    request: &TableRequest,
+) -> Result<HttpResponse, HttpProblem> {
+    request.check_parameters(&[])?;
+    request.check_unconditional()?;
+    let id = request.request_id()?;
+
+    match decode::with_json(executor, request, move |decoder, body| decode_lists(decoder, body, id)).await? {
+        KeysRequest::Read(keys) => read_keys(executor, request, keys).await,
+        KeysRequest::Write(batch) => {
+            executor.execute(batch).await?;
+            Ok(response::empty(StatusCode::NO_CONTENT))
+        }
+    }
+}
+
+fn decode_lists(
+    decoder: &JsonDecoder<'_>,
+    body: &[u8],
+    id: Option<Uuid>,
+) -> Result<KeysRequest, HttpProblem> {
+    // serde would also read a struct from an array.
+    if !body.trim_ascii_start().starts_with(b"{") {
+        return Err(HttpProblem::invalid(r#"the body must be a JSON object, such as {"get": ["a", "b"]}"#));
+    }
+    let KeyLists { get, put, delete } = decode::parse(body)?;
+    let writes = put.len() + delete.len();
+    // A put has a marker for each column, its TTL, its context and its id.
+    let max = KEYS_MAX.min(MARKERS_MAX / (decoder.table.columns().len() + 3));
+    if writes + get.as_ref().map_or(0, Vec::len) > max {
+        let message = format!("a request may have at most {max} keys of this table");
+        return Err(QueryError::not_applied(ErrorCode::TooLarge, message).into());
+    }
+
+    if let Some(keys) = get {
+        if writes > 0 {
+            return Err(HttpProblem::invalid("get cannot be combined with put or delete: send two requests"));
+        }
+        return keys.into_iter().map(|key| decoder.key(key)).collect::<Result<_, _>>().map(KeysRequest::Read);
+    }
+
+    let mut batch = BoundStatement::default();
+    batch.push(if decoder.table.has_counters() { "BEGIN COUNTER BATCH" } else { "BEGIN BATCH" });
+    // Each statement needs a request id of its own.
+    let mut ids = successors(id, |id| Some(hashed_id(id.as_bytes())));
+    for PutItem { key, value, context, ttl } in put {
+        batch.push(" ");
+        let clauses = WriteClauses { context, ttl_s: ttl, request: ids.next(), condition: None };
+        batch.put(decoder.table, &decoder.key(key)?, decoder.row(value)?, &clauses);
+        batch.push(";");
+    }
+    for DeleteItem { key, context } in delete {
+        batch.push(" ");
+        let clauses = WriteClauses { context, request: ids.next(), ..WriteClauses::default() };
+        batch.delete(decoder.table, &decoder.key(key)?, &clauses);
+        batch.push(";");
+    }
+    batch.push(" APPLY BATCH");
+    Ok(KeysRequest::Write(batch))
+}
+
+/// Reads each key with a statement of its own, because `IN` cannot list keys of several columns.
+async fn read_keys(
+    executor: &RequestExecutor,
+    request: &TableRequest,
+    keys: Vec<Vec<Bytes>>,
+) -> Result<HttpResponse, HttpProblem> {
+    let pacer = Pacer::default();
+    let mut body = BodyBuffer::new(&executor.session.services);
+    body.push(r#"{"rows":["#)?;
+
+    // A role's limits reject statements that would have to wait long for their turn.
+    let in_parallel = if executor.has_role_limits() { 1 } else { KEYS_IN_PARALLEL };
+    for (index, keys) in keys.chunks(in_parallel).enumerate() {
+        let objects =
+            join_all(keys.iter().map(|key| boxed(read_object(executor, request, key, &pacer)))).await;
+        if index > 0 {
+            body.push(",")?;
+        }
+        body.push_list(objects.into_iter().collect::<Result<Vec<_>, _>>()?, BodyBuffer::push)?;
+    }
+
+    body.push("]}\n")?;
+    Ok(response::full(StatusCode::OK, JSON, body.finish()))
+}
+
+async fn read_object(
+    executor: &RequestExecutor,
+    request: &TableRequest,
+    key: &[Bytes],
+    pacer: &Pacer,
+) -> Result<BodyBuffer, HttpProblem> {
+    let services = &executor.session.services;
+    pacer.start_key(&**services.runtime()).await;
+    let result = executor.read(BoundStatement::read("SELECT", &request.table, key)).await?;
+
+    let table = Arc::clone(&request.table);
+    let key = key_cells(&table, key);
+    executor
+        .encode(result, move |result, mut object| {
+            KeyState::of_read(&table, &key, result).write_object(&mut object)?;
+            Ok(object)
+        })
+        .await
+}

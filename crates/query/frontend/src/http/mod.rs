@@ -1,0 +1,26 @@
+//! The HTTP interface, which `docs/reference/http.md` specifies.
+//!
+//! hyper parses the requests of a `connection`. `routes` checks access and picks a handler: `key` for one key, `many`
+//! for several, `events` for a watch. A handler builds a `statement` with bound values, has the `session` execute it
+//! like that of any other protocol, and encodes its `rows` or its `problem`.
+
+pub(crate) mod connection;
+mod decode;
+mod events;
+mod key;
+mod many;
+mod origin;
+pub(crate) mod problem;
+mod request;
+mod response;
+mod routes;
+mod rows;
+pub(crate) mod session;
+mod statement;
+#[cfg(test)]
+mod tests;
+mod timed_stream;
+
+#[cfg(feature = "testing")]
+pub use connection::serve_in_memory;
+pub use origin::OriginPolicy;

@@ -1,0 +1,58 @@
+//! Protection of an HTTP port from third-party pages in the browser of someone who can reach it.
+//!
+//! A browser sends the origin of the requesting page (`Origin`) and the name under which it reached the node
+//! (`Host`). A page from another site has a different origin, and a page that pointed its own name at this
+//! node (DNS rebinding) sends a host that is not one of the node's names. IP addresses are always accepted as
+//! hosts, because they cannot be rebound.
+
+use hyper::http::uri::Authority;
+use hyper::{HeaderMap, StatusCode, header};
+use std::net::IpAddr;
+
+/// The host names and origins that an HTTP port accepts. Both are compared without regard to case.
+#[derive(Debug, Default)]
+pub struct OriginPolicy {
+    /// Host names besides IP addresses and `localhost`.
+    pub names: Vec<String>,
+    /// Origins (RFC 6454) besides the port's own, such as `https://shop.example`.
+    pub origins: Vec<String>,
+}
+
+impl OriginPolicy {
+    /// Checks every `Host` and `Origin` header of a request.
+    ///
+    /// # Errors
+    ///
+    /// Returns a status and the reason: 421 for an unknown host, and 403 for a foreign origin.
+    pub fn check(&self, headers: &HeaderMap) -> Result<(), (StatusCode, String)> {
+        let text = |name| headers.get_all(name).iter().map(|value| value.to_str().unwrap_or("?"));
+
+        for host in text(header::HOST) {
+            if !host.parse::<Authority>().is_ok_and(|authority| self.is_known_host(authority.host())) {
+                let why = format!(
+                    "unknown host name {host:?}: connect to the node by IP address, or add the name to \
+                     admin.names"
+                );
+                return Err((StatusCode::MISDIRECTED_REQUEST, why));
+            }
+        }
+
+        for origin in text(header::ORIGIN) {
+            let site = origin.split_once("://").map_or("", |(_, site)| site);
+            let is_own = text(header::HOST).any(|host| host.eq_ignore_ascii_case(site));
+            if !is_own && !self.origins.iter().any(|allowed| allowed.eq_ignore_ascii_case(origin)) {
+                let why = format!("cross-origin requests from {origin} are not allowed");
+                return Err((StatusCode::FORBIDDEN, why));
+            }
+        }
+        Ok(())
+    }
+
+    fn is_known_host(&self, host: &str) -> bool {
+        let bare = host.trim_start_matches('[').trim_end_matches([']', '.']).to_ascii_lowercase();
+        bare.parse::<IpAddr>().is_ok()
+            || bare == "localhost"
+            || bare.ends_with(".localhost")
+            || self.names.iter().any(|name| name.eq_ignore_ascii_case(&bare))
+    }
+}

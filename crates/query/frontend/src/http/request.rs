@@ -1,0 +1,158 @@
+//! The parts of a request to a table: its key, parameters and headers.
+
+use super::problem::HttpProblem;
+use bytes::Bytes;
+use dunlin_cql::text::cell_text::parse_cell;
+use dunlin_cql::{SessionState, user_table};
+use dunlin_query::ClientServices;
+use dunlin_types::TableDef;
+use dunlin_types::schema::ColumnDef;
+use hyper::HeaderMap;
+use hyper::header::ACCEPT;
+use hyper::http::request::Parts;
+use percent_encoding::percent_decode_str;
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::str::FromStr;
+use std::sync::Arc;
+use uuid::Uuid;
+
+/// Headers that restrict a write. A request that ignored one could overwrite what its client meant to keep.
+const WRITE_HEADERS: [&str; 3] = ["Dunlin-Context", "If-Match", "If-None-Match"];
+
+/// A request to `/v1/KEYSPACE/TABLE`, or below it.
+pub(super) struct TableRequest {
+    pub table: Arc<TableDef>,
+    /// Values of the first columns of the primary key.
+    pub key: Vec<Bytes>,
+    pub body: Bytes,
+    headers: HeaderMap,
+    parameters: BTreeMap<String, String>,
+}
+
+impl TableRequest {
+    /// Finds the table, and decodes the key and the parameters.
+    pub fn parse(services: &ClientServices, head: Parts, body: Bytes) -> Result<TableRequest, HttpProblem> {
+        let mut segments = head.uri.path().strip_prefix("/v1/").unwrap_or_default().splitn(3, '/');
+        let (Some(keyspace), Some(table)) = (segments.next(), segments.next()) else {
+            return Err(HttpProblem::invalid(
+                "the path must be /v1/KEYSPACE/TABLE/KEY, such as /v1/dunlin/kv/cart; see /v1/openapi.json",
+            ));
+        };
+        let table = user_table(&services.view().schema, &decode(keyspace)?, &decode(table)?)
+            .map_err(|error| services.planning_error(error.into()))?;
+        let parameters = parse_query(head.uri.query().unwrap_or_default())?;
+
+        let columns = table.primary_key();
+        let mut texts: Vec<&str> = segments.flat_map(|key| key.splitn(columns.len(), '/')).collect();
+        // Except in a listing, a final slash is an empty key, so that a script with an unset variable names no other rows.
+        let lists = ["prefix", "limit", "page", "watch"].iter().any(|name| parameters.contains_key(*name));
+        if lists && head.method.is_safe() {
+            texts.pop_if(|last| last.is_empty());
+        }
+        let key = columns.iter().zip(texts).map(|(column, text)| parse_value(column, &decode(text)?));
+        let key = key.collect::<Result<_, _>>()?;
+
+        Ok(TableRequest { table, key, body, headers: head.headers, parameters })
+    }
+
+    /// Returns whether the path has the whole primary key.
+    pub fn names_row(&self) -> bool {
+        self.key.len() == self.table.primary_key().len()
+    }
+
+    /// Fails if there is a parameter besides `consistency` and `allowed`.
+    pub fn check_parameters(&self, allowed: &[&str]) -> Result<(), HttpProblem> {
+        let is_known = |name: &str| name == "consistency" || allowed.contains(&name);
+        let Some(name) = self.parameters.keys().find(|name| !is_known(name)) else { return Ok(()) };
+        let known = [&["consistency"], allowed].concat().join(", ");
+        Err(HttpProblem::invalid(format!(
+            "parameter {name:?} does not apply to this request, which takes {known}"
+        )))
+    }
+
+    /// Fails if a write of several keys has a context or a condition.
+    pub fn check_unconditional(&self) -> Result<(), HttpProblem> {
+        match WRITE_HEADERS.iter().find(|name| self.headers.contains_key(**name)) {
+            Some(name) => Err(HttpProblem::invalid(format!("{name} applies only to a request for one key"))),
+            None => Ok(()),
+        }
+    }
+
+    pub fn parameter(&self, name: &str) -> Option<&str> {
+        self.parameters.get(name).map(String::as_str)
+    }
+
+    /// Parses a parameter, if it is given.
+    pub fn parsed<T: FromStr<Err: Display>>(&self, name: &str) -> Result<Option<T>, HttpProblem> {
+        let parsed = self.parameter(name).map(str::parse).transpose();
+        parsed.map_err(|error| HttpProblem::invalid(format!("invalid parameter {name}: {error}")))
+    }
+
+    /// Returns the consistency levels as the settings of a session.
+    pub fn levels(&self) -> Result<SessionState, HttpProblem> {
+        let defaults = SessionState::default();
+        Ok(SessionState {
+            consistency: self.parsed("consistency")?.unwrap_or(defaults.consistency),
+            serial: self.parsed("serial_consistency")?.unwrap_or(defaults.serial),
+            ..defaults
+        })
+    }
+
+    /// Returns a header. Fails if it is repeated or is not ASCII.
+    pub fn header(&self, name: &str) -> Result<Option<&str>, HttpProblem> {
+        let mut values = self.headers.get_all(name).iter();
+        match (values.next().map(|value| value.to_str()).transpose(), values.next()) {
+            (Ok(text), None) => Ok(text),
+            _ => Err(HttpProblem::invalid(format!("header {name} must be given once, and in ASCII"))),
+        }
+    }
+
+    /// Returns whether `Accept` lists this media type by name.
+    pub fn accepts(&self, media_type: &str) -> bool {
+        let lists = self.headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
+        lists.flat_map(|list| list.split([',', ';'])).any(|item| item.trim().eq_ignore_ascii_case(media_type))
+    }
+
+    /// Returns the request id: `Idempotency-Key`, or its hash if it is not a UUID.
+    pub fn request_id(&self) -> Result<Option<Uuid>, HttpProblem> {
+        let Some(key) = self.header("Idempotency-Key")? else { return Ok(None) };
+        let key = key.trim_matches('"');
+        if key.is_empty() {
+            return Err(HttpProblem::invalid("Idempotency-Key is empty: give each write a new UUID"));
+        }
+        Ok(Some(Uuid::parse_str(key).unwrap_or_else(|_| hashed_id(key.as_bytes()))))
+    }
+}
+
+/// Derives a request id from any bytes.
+pub(super) fn hashed_id(bytes: &[u8]) -> Uuid {
+    let hash = blake3::hash(bytes);
+    uuid::Builder::from_custom_bytes(*hash.as_bytes().first_chunk().expect("a BLAKE3 hash has 32 bytes"))
+        .into_uuid()
+}
+
+/// Parses the text of a column's value.
+pub(super) fn parse_value(column: &ColumnDef, text: &str) -> Result<Bytes, HttpProblem> {
+    parse_cell(&column.ty, text)
+        .map_err(|error| HttpProblem::invalid(format!("column {}: {error}", column.name)))
+}
+
+/// Parses a query string. Unlike the form parsers of libraries, it does not replace invalid UTF-8, which would make
+/// different prefixes equal.
+fn parse_query(query: &str) -> Result<BTreeMap<String, String>, HttpProblem> {
+    let mut parameters = BTreeMap::new();
+    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        if parameters.insert(decode(name)?, decode(&value.replace('+', " "))?).is_some() {
+            return Err(HttpProblem::invalid(format!("parameter {name:?} is given twice")));
+        }
+    }
+    Ok(parameters)
+}
+
+fn decode(text: &str) -> Result<String, HttpProblem> {
+    let message =
+        "the URL is not percent-encoded UTF-8; a blob in a key is written as 0x and hexadecimal digits";
+    percent_decode_str(text).decode_utf8().map(String::from).map_err(|_| HttpProblem::invalid(message))
+}

@@ -1,0 +1,253 @@
+//! The login of an HTTP request, and the execution of its statements.
+
+use super::origin::OriginPolicy;
+use super::problem::HttpProblem;
+use super::response::BodyBuffer;
+use super::statement::BoundStatement;
+use crate::codec::LONG_BYTES;
+use data_encoding::BASE64;
+use dunlin_cql::operation::authorization::AuthRequirement;
+use dunlin_cql::{Operation, PreparedStatement, ReplyCell, SessionState, parse_with_markers};
+use dunlin_query::logins::AuthenticatedUser;
+use dunlin_query::tracked::{TrackedStatement, audit_unplanned};
+use dunlin_query::tracking::connected::ConnectedClient;
+use dunlin_query::{
+    ClientServices, Metering, PlannedStatement, QueryError, QueryResult, QueryRows, RequestBudget, execute,
+};
+use dunlin_types::ErrorCode;
+use dunlin_types::runtime::{blocking, boxed};
+use dunlin_types::schema::Schema;
+use dunlin_types::schema::role::Secret;
+use hyper::header::HeaderValue;
+use parking_lot::Mutex;
+use std::iter::once;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// Maximum number of warnings in a response. Clients limit the size of headers.
+const WARNINGS_MAX: usize = 8;
+
+/// What the requests of a connection share.
+pub(crate) struct HttpSession {
+    pub services: Arc<ClientServices>,
+    pub client: Arc<ConnectedClient>,
+    pub policy: Arc<OriginPolicy>,
+    /// Session id, used for fair queueing in admission control.
+    number: u64,
+    certificate: Option<Arc<AuthenticatedUser>>,
+    /// The last login, and the hash of its `Authorization` header if it had one.
+    last_login: Mutex<Option<(Option<blake3::Hash>, Arc<AuthenticatedUser>)>>,
+}
+
+impl HttpSession {
+    /// Creates a session. `certificate` is the login of the requests that have no `Authorization` header.
+    pub fn new(
+        services: Arc<ClientServices>,
+        policy: Arc<OriginPolicy>,
+        certificate: Option<Arc<AuthenticatedUser>>,
+    ) -> Arc<HttpSession> {
+        let number = services.stats.sessions.fetch_add(1, Ordering::Relaxed);
+        let client = Arc::default();
+        Arc::new(HttpSession { services, client, policy, number, certificate, last_login: Mutex::default() })
+    }
+
+    /// Returns the user of a request; `None` if the cluster requires no login. A request never inherits the login of an
+    /// earlier one, because a proxy may send those of several users on one connection.
+    pub(super) async fn login(
+        &self,
+        authorization: Option<&HeaderValue>,
+    ) -> Result<Option<Arc<AuthenticatedUser>>, HttpProblem> {
+        if !self.services.requires_login() {
+            return Ok(None);
+        }
+        let fingerprint = authorization.map(|header| blake3::hash(header.as_bytes()));
+        let last = self.last_login.lock().take();
+        let user = match last {
+            Some((earlier, user)) if earlier == fingerprint && !self.services.is_revoked(&user) => user,
+            _ => boxed(self.authenticate(authorization)).await?,
+        };
+        *self.last_login.lock() = Some((fingerprint, Arc::clone(&user)));
+        Ok(Some(user))
+    }
+
+    async fn authenticate(
+        &self,
+        authorization: Option<&HeaderValue>,
+    ) -> Result<Arc<AuthenticatedUser>, HttpProblem> {
+        let HttpSession { services, client, .. } = self;
+        client.details.lock().user.clear();
+
+        if let Some((role, password)) = authorization.and_then(basic_credentials) {
+            return services.login(client, role, password).await.map_err(HttpProblem::counted);
+        }
+        let certified = match &self.certificate {
+            Some(user) if authorization.is_none() => {
+                services.login_by_certificate(client, user);
+                services.authorize(Some(user), || vec![AuthRequirement::Login]).map(|()| Arc::clone(user))
+            }
+            _ => Err(QueryError::not_applied(
+                ErrorCode::Unauthenticated,
+                "log in by basic authentication, as with curl -u ROLE:PASSWORD",
+            )),
+        };
+        Ok(certified.inspect_err(|error| audit_unplanned(services, client, [""], error))?)
+    }
+}
+
+/// Returns the role and the password of basic authentication (RFC 7617).
+fn basic_credentials(header: &HeaderValue) -> Option<(String, Secret)> {
+    let (scheme, encoded) = header.to_str().ok()?.split_once(' ')?;
+    let decoded = BASE64.decode(encoded.trim().as_bytes()).ok()?;
+    let (role, password) = str::from_utf8(&decoded).ok()?.split_once(':')?;
+    scheme.eq_ignore_ascii_case("Basic").then(|| (role.to_owned(), Secret(password.to_owned())))
+}
+
+/// Executes the statements of one request.
+pub(super) struct RequestExecutor {
+    pub session: Arc<HttpSession>,
+    pub state: SessionState,
+    pub warnings: Mutex<Vec<String>>,
+    login: Option<Arc<AuthenticatedUser>>,
+}
+
+impl RequestExecutor {
+    pub fn new(
+        session: Arc<HttpSession>,
+        login: Option<Arc<AuthenticatedUser>>,
+        levels: SessionState,
+    ) -> RequestExecutor {
+        let state = SessionState { value_bytes_max: session.services.settings.value_bytes, ..levels };
+        RequestExecutor { session, state, warnings: Mutex::default(), login }
+    }
+
+    /// Plans and executes a statement. Not cancel-safe for a write.
+    pub async fn execute(&self, statement: BoundStatement) -> Result<QueryResult, HttpProblem> {
+        let HttpSession { services, client, number, .. } = &*self.session;
+        let runtime = &**services.runtime();
+        if let Some(until) = client.take_pause() {
+            runtime.sleep(until.since(runtime.mono())).await;
+        }
+        let started = runtime.mono();
+        services.stats.statements.fetch_add(1, Ordering::Relaxed);
+        client.count_statement();
+
+        let planned = match services.admission.try_shed(*number) {
+            Some(rejection) => Err(rejection),
+            None if statement.bytes() < LONG_BYTES => self.plan_small(&statement),
+            None => boxed(self.plan_large(statement.clone())).await,
+        };
+        let text = statement.text.as_str();
+        let (operation, budget) = planned
+            .map_err(|error| services.planning_error(error))
+            .inspect_err(|error| audit_unplanned(services, client, [text], error))?;
+
+        let mut planned = PlannedStatement {
+            tracked: TrackedStatement::begin(services, client, once(text), Some(&operation), started),
+            operation,
+            started,
+            session: *number,
+            wait: services.settings.admission.wait,
+            budget,
+            client: Arc::clone(client),
+            login: self.login.clone(),
+        };
+        planned.ensure_request_id(runtime);
+        let response = execute::run(services, &mut planned, false).await;
+
+        for warning in response.warnings {
+            self.warn(warning);
+        }
+        response.outcome.map_err(HttpProblem::counted)
+    }
+
+    /// Executes a `SELECT` or a `WATCH`.
+    pub async fn read(&self, statement: BoundStatement) -> Result<QueryRows, HttpProblem> {
+        match self.execute(statement).await? {
+            QueryResult::Rows(rows) => Ok(rows),
+            _ => Err(QueryError::new(ErrorCode::Internal, "internal error: a read has no rows").into()),
+        }
+    }
+
+    /// Returns whether the request's role has limits.
+    pub fn has_role_limits(&self) -> bool {
+        let services = &self.session.services;
+        self.login
+            .as_ref()
+            .is_some_and(|login| services.role_limiters.is_limited(&login.name, &services.view().schema))
+    }
+
+    /// Adds a warning to the response.
+    pub fn warn(&self, warning: String) {
+        let mut warnings = self.warnings.lock();
+        if warnings.len() < WARNINGS_MAX && !warnings.contains(&warning) {
+            warnings.push(warning);
+        }
+    }
+
+    /// Runs `work`; on another thread if it is long, so that the worker's other connections go on (invariant E1).
+    pub async fn compute<T: Send + 'static>(
+        &self,
+        is_long: bool,
+        work: impl FnOnce() -> Result<T, HttpProblem> + Send + 'static,
+    ) -> Result<T, HttpProblem> {
+        if !is_long {
+            return work();
+        }
+        blocking(&**self.session.services.runtime(), work).await.ok_or_else(QueryError::stopping)?
+    }
+
+    /// Runs `encode` on the result of a read and an empty body. A result that waits for another thread stays charged to
+    /// the node's memory.
+    pub async fn encode<T: Send + 'static>(
+        &self,
+        result: QueryRows,
+        encode: impl FnOnce(&QueryRows, BodyBuffer) -> Result<T, HttpProblem> + Send + 'static,
+    ) -> Result<T, HttpProblem> {
+        let services = &self.session.services;
+        let bytes: usize = result.rows.iter().flatten().map(ReplyCell::approximate_size).sum();
+        let _reserved = (bytes >= LONG_BYTES).then(|| services.reserve_work(bytes)).transpose()?;
+
+        // The JSON of a nested value can be far larger than the value.
+        let is_nested = |cell: &ReplyCell| matches!(cell, ReplyCell::Value(ty, _) if !ty.is_scalar());
+        let is_long = bytes >= LONG_BYTES || result.rows.iter().flatten().any(is_nested);
+        let body = BodyBuffer::new(services);
+        self.compute(is_long, move || encode(&result, body)).await
+    }
+
+    fn plan_small(&self, statement: &BoundStatement) -> Result<(Operation, RequestBudget), QueryError> {
+        let HttpSession { services, client, .. } = &*self.session;
+        let schema = &services.coordinator.core().views.peek().schema;
+        let prepare = || prepare(&statement.text, schema, &self.state);
+        let plan = services.plans.lock().get_or_prepare(&statement.text, schema, prepare)?;
+
+        let budget = RequestBudget::default();
+        let operation = Metering::new(services, client, &budget)
+            .plan(statement.bytes(), |meter| plan.bind(&statement.values, schema, &self.state, meter))?;
+        Ok((operation, budget))
+    }
+
+    async fn plan_large(&self, statement: BoundStatement) -> Result<(Operation, RequestBudget), QueryError> {
+        let services = Arc::clone(&self.session.services);
+        let mut budget = RequestBudget::of_large(&services, statement.bytes())?;
+        let state = self.state.clone();
+        let schema = Arc::clone(&services.view().schema);
+
+        let work = move || {
+            let operation = budget.plan_large(&services, [statement.text.as_str()], |meter| {
+                Ok(prepare(&statement.text, &schema, &state)?.bind(
+                    &statement.values,
+                    &schema,
+                    &state,
+                    meter,
+                )?)
+            })?;
+            budget.release_tree(&services, &operation);
+            Ok((operation, budget))
+        };
+        blocking(&**self.session.services.runtime(), work).await.ok_or_else(QueryError::stopping)?
+    }
+}
+
+fn prepare(text: &str, schema: &Schema, state: &SessionState) -> Result<PreparedStatement, QueryError> {
+    Ok(PreparedStatement::new(parse_with_markers(text)?, schema, state)?)
+}

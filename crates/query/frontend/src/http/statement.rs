@@ -1,0 +1,180 @@
+//! The statements that requests stand for. Whatever a client sends is a bound value, and never a part of the text.
+
+use super::problem::HttpProblem;
+use bytes::Bytes;
+use dunlin_cql::prefix_end;
+use dunlin_cql::syntax::name::Quoted;
+use dunlin_types::schema::{ColumnDef, ColumnType};
+use dunlin_types::{BoundValue, TableDef};
+use std::fmt::{Display, Write};
+use uuid::Uuid;
+
+/// The text of a statement, and the value of each of its bind markers.
+#[derive(Clone, Default)]
+pub(super) struct BoundStatement {
+    pub text: String,
+    pub values: Vec<BoundValue>,
+}
+
+/// The `USING` options and the condition of a write.
+#[derive(Default)]
+pub(super) struct WriteClauses {
+    pub ttl_s: Option<i32>,
+    pub context: Option<String>,
+    pub request: Option<Uuid>,
+    pub condition: Option<Precondition>,
+}
+
+/// The state that a key must have for a write to be applied.
+#[derive(PartialEq, Eq)]
+pub(super) enum Precondition {
+    Absent,
+    Present,
+    /// The state in which this context was read.
+    Unchanged(String),
+}
+
+/// Returns the column whose TTL is that of the row, if there is one.
+pub(super) fn ttl_column(table: &TableDef) -> Option<&ColumnDef> {
+    match table.regulars() {
+        [only] if !only.is_multi_cell && !table.has_counters() => Some(only),
+        _ => None,
+    }
+}
+
+impl BoundStatement {
+    /// Starts a `SELECT` or `WATCH` of the rows whose primary key begins with `key`. Its columns are the primary key,
+    /// the regular columns, the context, whether the sibling is a deletion, and the TTL of the [`ttl_column`].
+    pub fn read(verb: &str, table: &TableDef, key: &[Bytes]) -> BoundStatement {
+        let mut read = BoundStatement::default();
+        read.push(verb);
+        for column in table.primary_key().iter().chain(table.regulars()) {
+            read.push(format_args!(" {},", Quoted(&column.name)));
+        }
+        read.push(format_args!(" CONTEXT({0}), DELETED({0})", row_column(table)));
+        if let Some(column) = ttl_column(table) {
+            read.push(format_args!(", TTL({})", Quoted(&column.name)));
+        }
+        read.table(" FROM", table);
+        read.restrict(table, key);
+        read
+    }
+
+    /// Appends a write of a whole row, which has one value for each regular column.
+    pub fn put(&mut self, table: &TableDef, key: &[Bytes], row: Vec<BoundValue>, clauses: &WriteClauses) {
+        if clauses.condition == Some(Precondition::Present) {
+            return self.update(table, key, row, clauses);
+        }
+        self.table("INSERT INTO", table);
+        for (index, column) in table.primary_key().iter().chain(table.regulars()).enumerate() {
+            self.push(format_args!("{}{}", if index == 0 { " (" } else { ", " }, Quoted(&column.name)));
+        }
+        for (index, value) in key.iter().cloned().map(BoundValue::Value).chain(row).enumerate() {
+            self.push(if index == 0 { ") VALUES (?" } else { ", ?" });
+            self.values.push(value);
+        }
+        self.push(")");
+        self.condition(table, clauses);
+        self.using(clauses);
+    }
+
+    /// Appends an `UPDATE`. Without values, it renews the TTL.
+    pub fn update(&mut self, table: &TableDef, key: &[Bytes], row: Vec<BoundValue>, clauses: &WriteClauses) {
+        self.table("UPDATE", table);
+        self.using(clauses);
+        for (index, (column, value)) in table.regulars().iter().zip(row).enumerate() {
+            self.push(format_args!("{} {} = ?", if index == 0 { " SET" } else { "," }, Quoted(&column.name)));
+            self.values.push(value);
+        }
+        self.restrict(table, key);
+        self.condition(table, clauses);
+    }
+
+    /// Appends a deletion of the rows whose primary key begins with `key`.
+    pub fn delete(&mut self, table: &TableDef, key: &[Bytes], clauses: &WriteClauses) {
+        self.table("DELETE FROM", table);
+        self.using(clauses);
+        self.restrict(table, key);
+        self.condition(table, clauses);
+    }
+
+    /// Restricts the key column after those in `key` to a prefix. `LIKE` could not match a literal `%`.
+    pub fn prefix(&mut self, table: &TableDef, key: &[Bytes], prefix: &str) -> Result<(), HttpProblem> {
+        let Some(column) = table.primary_key().get(key.len()) else {
+            return Err(HttpProblem::invalid("prefix applies to a key column that the path omits"));
+        };
+        let name = Quoted(&column.name);
+        let end = match &column.ty {
+            _ if prefix.is_empty() => return Ok(()),
+            ColumnType::Text => prefix_end(prefix),
+            ColumnType::Ascii => prefix_end(prefix.trim_end_matches('\x7f')),
+            ty => {
+                return Err(HttpProblem::invalid(format!("prefix needs a text column, but {name} is {ty}")));
+            }
+        };
+
+        self.bind(
+            format_args!(" {} {name} >=", if key.is_empty() { "WHERE" } else { "AND" }),
+            prefix.to_owned(),
+        );
+        if let Some(end) = end {
+            self.bind(format_args!(" AND {name} <"), end);
+        }
+        Ok(())
+    }
+
+    /// Appends the options that are set.
+    fn using(&mut self, clauses: &WriteClauses) {
+        let options = [
+            clauses.ttl_s.map(|ttl_s| ("TTL", ttl_s.to_be_bytes().to_vec())),
+            clauses.context.clone().map(|context| ("CONTEXT", context.into_bytes())),
+            clauses.request.map(|id| ("REQUEST", id.as_bytes().to_vec())),
+        ];
+        for (index, (name, value)) in options.into_iter().flatten().enumerate() {
+            self.bind(format_args!(" {} {name}", if index == 0 { "USING" } else { "AND" }), value);
+        }
+    }
+
+    pub fn push(&mut self, text: impl Display) {
+        write!(self.text, "{text}").expect("writing to a string cannot fail");
+    }
+
+    /// Appends text, followed by a marker for `value`.
+    pub fn bind(&mut self, text: impl Display, value: impl Into<Bytes>) {
+        self.push(format_args!("{text} ?"));
+        self.values.push(BoundValue::Value(value.into()));
+    }
+
+    /// Returns the size of the text and the values.
+    pub fn bytes(&self) -> usize {
+        let size = |value: &BoundValue| if let BoundValue::Value(bytes) = value { bytes.len() } else { 0 };
+        self.text.len() + self.values.iter().map(size).sum::<usize>()
+    }
+
+    fn table(&mut self, keywords: &str, table: &TableDef) {
+        self.push(format_args!("{keywords} {}.{}", Quoted(&table.keyspace), Quoted(&table.name)));
+    }
+
+    fn restrict(&mut self, table: &TableDef, key: &[Bytes]) {
+        for (index, (column, value)) in table.primary_key().iter().zip(key).enumerate() {
+            let keyword = if index == 0 { "WHERE" } else { "AND" };
+            self.bind(format_args!(" {keyword} {} =", Quoted(&column.name)), value.clone());
+        }
+    }
+
+    fn condition(&mut self, table: &TableDef, clauses: &WriteClauses) {
+        match &clauses.condition {
+            None => {}
+            Some(Precondition::Absent) => self.push(" IF NOT EXISTS"),
+            Some(Precondition::Present) => self.push(" IF EXISTS"),
+            Some(Precondition::Unchanged(context)) => {
+                self.bind(format_args!(" IF CONTEXT({}) =", row_column(table)), context.clone());
+            }
+        }
+    }
+}
+
+/// Returns a column that stands for the row in `CONTEXT` and `DELETED`.
+fn row_column(table: &TableDef) -> Quoted<'_> {
+    Quoted(&table.regulars().first().or(table.primary_key().last()).expect("a table has a key").name)
+}

@@ -1,0 +1,59 @@
+//! Tests of logins, of the audit log, and of requests from web pages.
+
+use super::*;
+use crate::text::tests::{SUPERUSER_PASSWORD, audit};
+use data_encoding::BASE64;
+use dunlin_query::tracking::audit::{AuditCategory, AuditStream};
+
+#[test]
+fn each_request_needs_a_current_login() {
+    run(async {
+        let node = TestNode::start().await;
+        node.enable_authentication();
+        let admin = &format!("LOGIN 'admin' '{SUPERUSER_PASSWORD}'");
+        let role = "CREATE ROLE reader WITH PASSWORD = 'a:long-password' AND LOGIN = true";
+        execute(&node, &[admin, role, "GRANT SELECT ON dunlin.kv TO reader"]).await;
+        let credentials = format!("Basic {}", BASE64.encode(b"reader:a:long-password"));
+        let reader = [("Authorization", credentials.as_str())];
+        let mut client = TestHttpClient::connect(&node).await;
+
+        client.expect(404, "GET kv/a", &reader, "").await;
+        for path in ["kv/a", "unknown/a", "kv?watch"] {
+            assert!(client.get(401, path).await.header("WWW-Authenticate").starts_with("Basic"));
+        }
+
+        audit::select(&node, &[AuditCategory::Rejected], &[], &[]);
+        audit::take(&node, AuditStream::Rejected);
+        client.expect(403, "PUT kv/a", &reader, "private").await;
+        let records = audit::take(&node, AuditStream::Rejected).concat();
+        assert!(records.contains("reader UNAUTHORIZED INSERT") && !records.contains("private"), "{records}");
+
+        execute(&node, &[admin, "ALTER ROLE reader WITH PASSWORD = 'another-password'"]).await;
+        client.expect(401, "GET kv/a", &reader, "").await;
+    });
+}
+
+#[test]
+fn only_pages_of_allowed_origins_read_and_write() {
+    run(async {
+        let node = TestNode::start().await;
+        let mut client = TestHttpClient::connect(&node).await;
+        let put = r#"{"put": [{"key": "a", "value": "x"}]}"#;
+
+        for line in ["POST kv", "GET kv/a", "OPTIONS kv/a"] {
+            client.expect(421, line, &[("Host", "other.example")], put).await;
+            let rejected = client.expect(403, line, &[("Origin", "https://other.example")], put).await;
+            assert!(!rejected.headers.contains_key("Access-Control-Allow-Origin"));
+        }
+        assert_eq!(client.get(404, "kv/a").await.header("Cross-Origin-Resource-Policy"), "same-origin");
+
+        let allowed = [("Host", "db.example:9040"), ("Origin", "https://shop.example")];
+        for (status, line) in
+            [(204, "OPTIONS kv/a"), (204, "POST kv"), (200, "GET kv/a"), (400, "GET none/a")]
+        {
+            let response = client.expect(status, line, &allowed, put).await;
+            assert_eq!(response.header("Access-Control-Allow-Origin"), "https://shop.example");
+            assert!(response.header("Access-Control-Expose-Headers").contains("Dunlin-Context"));
+        }
+    });
+}

@@ -1,0 +1,120 @@
+//! Tests of listings and of lists of keys.
+
+use super::*;
+
+#[test]
+fn prefix_is_listed_in_pages_that_keep_siblings_together() {
+    run(async {
+        let node = node_with(&[FILES]).await;
+        let mut client = TestHttpClient::connect(&node).await;
+        for (base, scans) in [("kv", true), ("files/b", false)] {
+            for name in ["%25", "%25/1", "%25/2", "%25/3", "%250", "x/1"] {
+                client.put(&format!("{base}/{name}"), name).await;
+            }
+            client.expect(204, &format!("PUT {base}/%25/2"), &[("Dunlin-Context", "")], "sibling").await;
+
+            let mut listed = Vec::new();
+            let mut page = Some(String::new());
+            while let Some(token) = page {
+                let response = client.get(200, &format!("{base}/?prefix=%25/&limit=1&page={token}")).await;
+                assert_eq!(response.headers.contains_key("Dunlin-Warning"), scans);
+                let values = response.of_rows("values");
+                assert!(values.get(1).is_none());
+                listed.extend(values.get(0).cloned());
+                page = response.json()["page"].as_str().map(str::to_owned);
+            }
+            listed.sort_by_key(Value::to_string);
+            assert_eq!(json!(listed), json!([["%25/1"], ["%25/2", "sibling"], ["%25/3"]]));
+        }
+
+        client.expect(204, "DELETE files/b?prefix=%25/", &[], "").await;
+        assert_eq!(
+            client.get(200, "files/b").await.of_rows("key"),
+            json!([["b", "%"], ["b", "%0"], ["b", "x/1"]])
+        );
+    });
+}
+
+#[test]
+fn many_keys_are_written_and_read_with_their_contexts() {
+    run(async {
+        let node = node_with(&[FILES]).await;
+        let mut client = TestHttpClient::connect(&node).await;
+        let keys: Vec<Value> = (0..200).map(|n| json!([format!("b{}", n % 7), n.to_string()])).collect();
+        let puts: Value = keys[1..].iter().map(|key| json!({"key": key, "value": key[1]})).collect();
+        client
+            .expect(204, "POST files", &[("Idempotency-Key", "load")], json!({"put": puts}).to_string())
+            .await;
+
+        let read = client.expect(200, "POST files", &[], json!({"get": keys}).to_string()).await;
+        assert_eq!(read.of_rows("key"), json!(keys));
+        assert_eq!([&read.of_rows("values")[0], &read.of_rows("values")[199]], [&json!([]), &json!(["199"])]);
+
+        client.put("files/b0/0", "concurrent").await;
+        let contexts = read.of_rows("context");
+        let writes = json!({
+            "put": [
+                {"key": keys[0], "value": "x", "context": contexts[0]},
+                {"key": keys[1], "value": "x", "context": contexts[1], "ttl": 1000},
+                {"key": keys[2], "value": "x", "context": null},
+            ],
+            "delete": [{"key": keys[3], "context": contexts[3]}],
+        });
+        client.expect(204, "POST files", &[], writes.to_string()).await;
+        for (status, path) in [(300, "b0/0"), (200, "b1/1"), (300, "b2/2"), (404, "b3/3")] {
+            client.get(status, &format!("files/{path}")).await;
+        }
+    });
+}
+
+#[test]
+fn list_with_an_invalid_entry_writes_nothing() {
+    run(async {
+        let node = TestNode::start().await;
+        let mut client = TestHttpClient::connect(&node).await;
+        let valid = json!({"key": "a", "value": "x"});
+        for (status, body) in [
+            (400, json!({"put": [valid, {"key": "b"}]})),
+            (400, json!({"put": [valid, {"key": null, "value": "x"}]})),
+            (400, json!({"put": [valid, {"key": "b", "value": "x", "context": "wrong"}]})),
+            (400, json!({"put": [valid], "get": []})),
+            (400, json!({"put": [valid], "remove": []})),
+            (413, json!({"put": vec![&valid; 1001]})),
+            (204, json!({"put": []})),
+        ] {
+            client.expect(status, "POST kv", &[], body.to_string()).await;
+        }
+        client.get(404, "kv/a").await;
+    });
+}
+
+#[test]
+fn siblings_that_spell_their_key_differently_are_one_row() {
+    run(async {
+        let node = node_with(&[
+            "CREATE TABLE t (k int, c decimal, v text, PRIMARY KEY (k, c)) WITH conflicts = 'siblings'",
+        ])
+        .await;
+        let mut client = TestHttpClient::connect(&node).await;
+        client.put("t/1/1.5", "a").await;
+        client.expect(204, "PUT t/1/1.50", &[("Dunlin-Context", "")], "b").await;
+        assert_eq!(client.get(200, "t/1").await.of_rows("values"), json!([["a", "b"]]));
+    });
+}
+
+#[test]
+fn counters_are_read_and_deleted() {
+    run(async {
+        let node = node_with(&[
+            "CREATE TABLE t (k int PRIMARY KEY, n counter)",
+            "UPDATE t SET n = n + 3 WHERE k IN (1, 2)",
+        ])
+        .await;
+        let mut client = TestHttpClient::connect(&node).await;
+        assert_eq!(client.get(200, "t").await.of_rows("values"), json!([[3], [3]]));
+        client
+            .expect(204, "POST t", &[("Idempotency-Key", "x")], r#"{"delete": [{"key": 1}, {"key": 2}]}"#)
+            .await;
+        client.get(404, "t/1").await;
+    });
+}

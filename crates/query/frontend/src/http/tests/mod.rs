@@ -1,0 +1,130 @@
+//! Tests of the HTTP interface on a single node, over connections in memory.
+#![allow(clippy::disallowed_methods)] // the tests run on tokio's tasks and timers
+
+mod access;
+mod bounds;
+mod events;
+mod key;
+mod many;
+
+use super::session::HttpSession;
+use super::{OriginPolicy, connection};
+use crate::receive_budget::ReceiveBudget;
+use crate::text::TextSession;
+use crate::text::tests::{TestNode, run};
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
+use hyper::client::conn::http1::{SendRequest, handshake};
+use hyper::{HeaderMap, Request, Response};
+use hyper_util::rt::TokioIo;
+use serde_json::{Value, json};
+use std::future::pending;
+use std::sync::Arc;
+use tokio::io::DuplexStream;
+
+const AS_JSON: (&str, &str) = ("Accept", "application/json");
+const FILES: &str = "CREATE TABLE files (bucket text, name text, data text, PRIMARY KEY (bucket, name)) WITH conflicts = 'siblings'";
+
+async fn node_with(statements: &[&str]) -> TestNode {
+    let node = TestNode::start().await;
+    execute(&node, statements).await;
+    node
+}
+
+async fn execute(node: &TestNode, statements: &[&str]) {
+    let mut session = TextSession::new(Arc::clone(&node.services));
+    for statement in statements {
+        let reply = session.execute(statement).await;
+        assert!(matches!(reply.body, dunlin_cql::Body::Ok(_)), "{statement}: {reply:?}");
+    }
+}
+
+/// Opens a connection, which the node closes when `drain` completes.
+fn open(node: &TestNode, drain: impl Future<Output = ()> + Send + 'static) -> DuplexStream {
+    let services = Arc::clone(&node.services);
+    let receiving = ReceiveBudget::new(services.settings.input_bytes, Arc::clone(services.runtime()));
+    let policy =
+        OriginPolicy { names: vec!["db.example".into()], origins: vec!["https://shop.example".into()] };
+    let (ours, theirs) = tokio::io::duplex(4096);
+    tokio::spawn(connection::serve(
+        theirs,
+        HttpSession::new(services, Arc::new(policy), None),
+        receiving,
+        drain,
+    ));
+    ours
+}
+
+struct TestHttpClient(SendRequest<Full<Bytes>>);
+
+impl TestHttpClient {
+    async fn connect(node: &TestNode) -> TestHttpClient {
+        TestHttpClient::over(open(node, pending())).await
+    }
+
+    async fn over(stream: DuplexStream) -> TestHttpClient {
+        let (sender, connection) = handshake(TokioIo::new(stream)).await.unwrap();
+        tokio::spawn(connection);
+        TestHttpClient(sender)
+    }
+
+    /// Sends a request such as `GET kv/a`, whose path is relative to the default keyspace.
+    async fn start(&mut self, line: &str, headers: &[(&str, &str)], body: &[u8]) -> Response<Incoming> {
+        let (method, path) = line.split_once(' ').unwrap();
+        let base = if path.starts_with('/') { "" } else { "/v1/dunlin/" };
+        let mut request = Request::builder().method(method).uri(format!("{base}{path}"));
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        self.0.ready().await.unwrap();
+        self.0.send_request(request.body(Full::from(body.to_vec())).unwrap()).await.unwrap()
+    }
+
+    /// Sends a request, and checks the status of the response.
+    async fn expect(
+        &mut self,
+        status: u16,
+        line: &str,
+        headers: &[(&str, &str)],
+        body: impl AsRef<[u8]>,
+    ) -> TestHttpResponse {
+        let (head, body) = self.start(line, headers, body.as_ref()).await.into_parts();
+        let body = body.collect().await.unwrap().to_bytes();
+        assert_eq!(head.status, status, "{line} {headers:?}: {body:?}");
+        TestHttpResponse { headers: head.headers, body }
+    }
+
+    async fn get(&mut self, status: u16, path: &str) -> TestHttpResponse {
+        self.expect(status, &format!("GET {path}"), &[], "").await
+    }
+
+    async fn put(&mut self, path: &str, value: impl AsRef<[u8]>) {
+        self.expect(204, &format!("PUT {path}"), &[], value).await;
+    }
+}
+
+struct TestHttpResponse {
+    headers: HeaderMap,
+    body: Bytes,
+}
+
+impl TestHttpResponse {
+    fn header(&self, name: &str) -> &str {
+        self.headers[name].to_str().unwrap()
+    }
+
+    /// Returns the header with which a write passes this response's context.
+    fn context(&self) -> [(&str, &str); 1] {
+        [("Dunlin-Context", self.header("Dunlin-Context"))]
+    }
+
+    fn json(&self) -> Value {
+        serde_json::from_slice(&self.body).unwrap()
+    }
+
+    /// Returns one member of each row.
+    fn of_rows(&self, member: &str) -> Value {
+        self.json()["rows"].as_array().unwrap().iter().map(|row| row[member].clone()).collect()
+    }
+}
