@@ -73,7 +73,7 @@ impl Coordinator {
         let record = match stored {
             Some(Record::Siblings(set)) => {
                 let first = Versioner::new(&self.core, table).paxos_dot(scope, counter, [set]);
-                Record::Siblings(renew_siblings(table, set, expires, first, time))
+                Record::Siblings(renew_siblings(table, set, expires, first, time.wall))
             }
             Some(Record::Latest(latest)) => {
                 let corrupt =

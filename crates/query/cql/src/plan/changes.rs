@@ -111,6 +111,7 @@ impl PreparedWrite {
 
             let row = self.named_row(&builder.changes, environment)?;
             if self.is_renewal() {
+                self.using.check_ttl_is_bound(environment.values)?;
                 cas.renewal = row.clone().map(|row| Renewal { row, ttl_s: builder.ttl_s });
             }
             condition.bind(row, environment, &mut cas)?;

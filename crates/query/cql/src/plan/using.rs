@@ -218,6 +218,14 @@ impl UsingOptions {
         }
     }
 
+    /// Fails if the TTL of a renewal is null or unset, which would make a row permanent by mistake.
+    pub(super) fn check_ttl_is_bound(&self, values: &[BoundValue]) -> PlanResult<()> {
+        match UsingValue::of(self.ttl_s.as_ref(), "TTL", values, integer)? {
+            UsingValue::Value(_) => Ok(()),
+            _ => Err(invalid("UPDATE without SET needs a TTL: bind 0 to remove the expiry")),
+        }
+    }
+
     pub(super) fn bind_timestamp(&self, values: &[BoundValue]) -> PlanResult<Option<Micros>> {
         match UsingValue::of(self.timestamp_us.as_ref(), "TIMESTAMP", values, integer)? {
             UsingValue::Absent => Ok(None),

@@ -1,18 +1,15 @@
 //! Versions of a row that differ from the stored ones only in their expiry.
 //!
 //! Paxos does not order a renewal with plain writes, so the proposer may have missed a newer value or a deletion. The
-//! renewed cells therefore keep their write times: whatever replaces or deletes the stored cells also wins over them.
+//! renewed cells therefore keep their write times, and never outrank a later write.
 
-use crate::coordinator::WriteTime;
 use dunlin_types::record::row::{Row, RowCell, sibling_rows};
 use dunlin_types::record::{LwwRecord, Origin, SiblingSet};
 use dunlin_types::{Context, Dot, HostId, Micros, RecordValue, TableDef};
 
 /// Returns the write that renews a `last_write_wins` row; `None` if it has no live cell at `now`.
 pub(crate) fn renew_latest(row: &Row, expires: Option<Micros>, now: Micros) -> Option<LwwRecord> {
-    let renewed: Row = renewed_cells(row, expires, now)
-        .map(|cell| RowCell { origin: next_origin(cell.origin), ..cell })
-        .collect();
+    let renewed = renewed_cells(row, expires, now);
     (!renewed.cells().is_empty()).then(|| LwwRecord::from_row(&renewed))
 }
 
@@ -29,49 +26,34 @@ fn next_origin(origin: Origin) -> Origin {
 /// Supersedes each live sibling with a renewed copy. The copies get consecutive dots from `first`, which must be of a
 /// Paxos register.
 ///
-/// All cells of a copy are older than the copy, and so count as inherited: a concurrent deletion hides them.
+/// A copy keeps the write time of its sibling. With a later one all its cells would count as inherited, and a deletion
+/// that had not seen the sibling would hide them.
 pub(crate) fn renew_siblings(
     table: &TableDef,
     set: &SiblingSet,
     expires: Option<Micros>,
     first: Dot,
-    WriteTime { wall, written }: WriteTime,
+    now: Micros,
 ) -> SiblingSet {
-    let rows = sibling_rows(set, wall);
-
-    // The deletions that the cells have already survived must not hide their copies. So a copy includes the latest
-    // row tombstone, and none of its cells is older than another sibling's tombstone for it.
-    let dead_cells = |mut row: Row| {
-        row.retain(|cell| cell.value.visible(wall).is_none());
-        row
-    };
-    let dead = Row::combine(rows.iter().cloned().map(dead_cells), wall);
-    let mut row_tombstone = dead.clone();
-    row_tombstone.retain(|_| false);
-    let surviving = |mut cell: RowCell| {
-        let tombstones = [dead.find(cell.column, &cell.path), dead.find(cell.column, &[])];
-        for tombstone in tombstones.into_iter().flatten() {
-            cell.value.written = cell.value.written.max(tombstone.written);
-        }
-        cell
-    };
-
     let mut renewed = set.clone();
-    let live = set.values().iter().zip(rows).filter(|(_, row)| row.exists_in(table, wall));
-    for (((dot, _), row), counter) in live.zip(first.counter..u64::MAX) {
-        let mut copy: Row = renewed_cells(&row, expires, wall).map(surviving).collect();
+    let live = set.values().iter().zip(sibling_rows(set, now)).filter(|(_, row)| row.exists_in(table, now));
+    for (((dot, value), row), counter) in live.zip(first.counter..u64::MAX) {
+        let mut copy = renewed_cells(&row, expires, now);
         copy.fill_from(row);
-        copy.fill_from(row_tombstone.clone());
 
         let mut original = Context::new();
         original.add_dot(*dot);
-        renewed.write(&original, first.actor, counter, copy.to_value(written, first.actor.host));
+        renewed.write(&original, first.actor, counter, copy.to_value(value.written, first.actor.host));
     }
     renewed
 }
 
-/// Returns the cells that are live at `now`, with the new expiry.
-fn renewed_cells(row: &Row, expires: Option<Micros>, now: Micros) -> impl Iterator<Item = RowCell> {
-    let live = row.cells().iter().filter(move |cell| cell.value.visible(now).is_some());
-    live.cloned().map(move |cell| RowCell { value: RecordValue { expires, ..cell.value }, ..cell })
+/// Returns the cells that are live at `now`, with the new expiry and an origin that wins over the old one.
+fn renewed_cells(row: &Row, expires: Option<Micros>, now: Micros) -> Row {
+    let renew = |cell: RowCell| RowCell {
+        origin: next_origin(cell.origin),
+        value: RecordValue { expires, ..cell.value },
+        ..cell
+    };
+    row.cells().iter().filter(|cell| cell.value.visible(now).is_some()).cloned().map(renew).collect()
 }

@@ -61,7 +61,7 @@ fn writes_that_win_over_a_value_win_over_its_renewal() {
 }
 
 #[test]
-fn renewal_keeps_every_sibling_and_loses_to_a_concurrent_deletion() {
+fn renewal_keeps_every_sibling_also_from_a_deletion_that_has_not_seen_it() {
     run(async {
         let (node, session) = &mut start("siblings").await;
         execute(session, "UPDATE u SET w = 'first' $").await;
@@ -70,7 +70,6 @@ fn renewal_keeps_every_sibling_and_loses_to_a_concurrent_deletion() {
             execute(session, &format!("UPDATE u USING CONTEXT '{first}' AND TTL 1000 SET {cells} $")).await;
         }
         execute(session, &format!("DELETE FROM u USING CONTEXT '{first}' $")).await;
-        let all = context(session).await;
 
         let siblings = ("SELECT w, n, DELETED(w) FROM u $", "a - false; b - false; - 1 false; - - true");
         for _ in 0..2 {
@@ -78,10 +77,13 @@ fn renewal_keeps_every_sibling_and_loses_to_a_concurrent_deletion() {
             node.advance_wall_clock(Duration::from_secs(2000));
         }
 
-        let delete = format!("DELETE FROM u USING CONTEXT '{all}' $");
+        let delete = format!("DELETE FROM u USING CONTEXT '{first}' $");
         let steps = [
             siblings,
             (&delete, ""),
+            ("DELETE FROM u USING CONTEXT '' $", ""),
+            siblings,
+            ("DELETE FROM u $", ""),
             ("SELECT w FROM u $", ""),
             ("SELECT COUNT(*) FROM u", "0"),
             ("UPDATE u USING TTL 0 $", "false"),
