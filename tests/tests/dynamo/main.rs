@@ -390,7 +390,7 @@ fn second_node_on_the_same_data_directory_is_rejected() {
     let mut text =
         std::fs::read_to_string(dir.path().join("n1/dunlin.toml")).expect("the node's configuration");
     for port in cluster.base_port..cluster.base_port + 3 {
-        text = text.replace(&format!("127.0.0.1:{port}"), &format!("127.0.0.1:{}", port + 4));
+        text = text.replace(&format!("127.0.0.1:{port}"), &format!("127.0.0.1:{}", port + 5));
     }
     let config = dir.path().join("second.toml");
     std::fs::write(&config, text).expect("a second configuration");
