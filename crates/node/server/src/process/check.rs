@@ -11,7 +11,7 @@ use dunlin_cluster::identity;
 use dunlin_node::config::Config;
 use dunlin_node::runtime::system_time;
 use dunlin_node::settings::OptionalPort;
-use dunlin_node::{settings, worker_ports};
+use dunlin_node::worker_ports;
 use dunlin_storage::fs::OsFs;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
 use std::path::Path;

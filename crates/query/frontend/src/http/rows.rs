@@ -1,7 +1,7 @@
 //! The result rows of a read as keys with their siblings, and as JSON.
 
 use super::response::BodyBuffer;
-use super::statement::ttl_column;
+use super::statement::only_value;
 use bytes::Bytes;
 use dunlin_cql::ReplyCell;
 use dunlin_cql::expression::to_json;
@@ -40,7 +40,7 @@ impl<'a> KeyState<'a> {
                 state.is_deleted = true;
                 continue;
             }
-            let ttl_s = ttl_column(table).and_then(|_| bytes_of(&functions[2]).try_into().ok());
+            let ttl_s = only_value(table).and_then(|_| bytes_of(&functions[2]).try_into().ok());
             state.ttl_s =
                 state.ttl_s.zip(ttl_s).map(|(longest, ttl_s)| longest.max(i32::from_be_bytes(ttl_s)));
             state.values.push(values);

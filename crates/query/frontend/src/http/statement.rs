@@ -34,8 +34,9 @@ pub(super) enum Precondition {
     Unchanged(String),
 }
 
-/// Returns the column whose TTL is that of the row, if there is one.
-pub(super) fn ttl_column(table: &TableDef) -> Option<&ColumnDef> {
+/// Returns the regular column if it is the only one and has a single cell. It then gives the key its TTL, and the key
+/// is missing while it is null, even if a row marker remains.
+pub(super) fn only_value(table: &TableDef) -> Option<&ColumnDef> {
     match table.regulars() {
         [only] if !only.is_multi_cell && !table.has_counters() => Some(only),
         _ => None,
@@ -44,7 +45,7 @@ pub(super) fn ttl_column(table: &TableDef) -> Option<&ColumnDef> {
 
 impl BoundStatement {
     /// Starts a `SELECT` or `WATCH` of the rows whose primary key begins with `key`. Its columns are the primary key,
-    /// the regular columns, the context, whether the sibling is a deletion, and the TTL of the [`ttl_column`].
+    /// the regular columns, the context, whether the sibling is a deletion, and the TTL of the [`only_value`].
     pub fn read(verb: &str, table: &TableDef, key: &[Bytes]) -> BoundStatement {
         let mut read = BoundStatement::default();
         read.push(verb);
@@ -52,7 +53,7 @@ impl BoundStatement {
             read.push(format_args!(" {},", Quoted(&column.name)));
         }
         read.push(format_args!(" CONTEXT({0}), DELETED({0})", row_column(table)));
-        if let Some(column) = ttl_column(table) {
+        if let Some(column) = only_value(table) {
             read.push(format_args!(", TTL({})", Quoted(&column.name)));
         }
         read.table(" FROM", table);
@@ -62,7 +63,9 @@ impl BoundStatement {
 
     /// Appends a write of a whole row, which has one value for each regular column.
     pub fn put(&mut self, table: &TableDef, key: &[Bytes], row: Vec<BoundValue>, clauses: &WriteClauses) {
-        if clauses.condition == Some(Precondition::Present) {
+        // `INSERT` has no other conditions than `NOT EXISTS` and `CONTEXT`.
+        let tests_value = clauses.condition == Some(Precondition::Absent) && only_value(table).is_some();
+        if tests_value || clauses.condition == Some(Precondition::Present) {
             return self.update(table, key, row, clauses);
         }
         self.table("INSERT INTO", table);
@@ -165,6 +168,12 @@ impl BoundStatement {
     fn condition(&mut self, table: &TableDef, clauses: &WriteClauses) {
         match &clauses.condition {
             None => {}
+            Some(Precondition::Absent) if let Some(column) = only_value(table) => {
+                self.push(format_args!(" IF {} = null", Quoted(&column.name)))
+            }
+            Some(Precondition::Present) if let Some(column) = only_value(table) => {
+                self.push(format_args!(" IF {} != null", Quoted(&column.name)))
+            }
             Some(Precondition::Absent) => self.push(" IF NOT EXISTS"),
             Some(Precondition::Present) => self.push(" IF EXISTS"),
             Some(Precondition::Unchanged(context)) => {

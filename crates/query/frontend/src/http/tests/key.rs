@@ -129,6 +129,17 @@ fn ttl_is_shown_and_renewed_until_the_key_expires() {
         node.advance_wall_clock(Duration::from_secs(4000));
         client.expect(404, "PATCH kv/a?ttl=5000", &[], "").await;
         client.get(404, "kv/a").await;
+
+        // A row that has outlived its value is missing for conditions too.
+        client.put("kv/a", "x").await;
+        execute(&node, &["UPDATE kv SET value = null WHERE key = 'a'"]).await;
+        client.get(404, "kv/a").await;
+        client.expect(412, "PUT kv/a", &[("If-Match", "*")], "y").await;
+        client.expect(204, "PUT kv/a", &[("If-None-Match", "*")], "y").await;
+
+        client.expect(204, "PUT kv/a", &[("Dunlin-Context", "")], "sibling").await;
+        client.expect(412, "PUT kv/a", &[("If-None-Match", "*")], "z").await;
+        client.expect(204, "PUT kv/a", &[("If-Match", "*")], "z").await;
     });
 }
 
