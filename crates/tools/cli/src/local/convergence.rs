@@ -178,7 +178,10 @@ impl ReportedView {
     fn ensure_ready(&self) -> anyhow::Result<()> {
         let InfoResponse { name, ready, state, .. } = &self.info;
         let transition = &self.status.transition;
-        if transition.waits_for.is_empty() {
+        // A node whose removal is blocked holds up the other changes, but is not listed in `waits_for`.
+        let has_blocked_removal =
+            transition.changes.iter().any(|change| change.blocked.is_some() && change.change == "remove");
+        if transition.waits_for.is_empty() && !has_blocked_removal {
             if let Some(change) = transition.changes.iter().find(|change| change.blocked.is_none()) {
                 anyhow::bail!("waiting while {}", change.describe());
             }

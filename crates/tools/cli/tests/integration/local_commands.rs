@@ -89,6 +89,21 @@ fn isolated_nodes_reach_only_each_other_also_after_a_restart() {
 }
 
 #[test]
+fn cluster_starts_while_a_removal_is_blocked() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Launcher::start(dir.path(), "3", "1");
+    cluster.run("stop n1 n2");
+    // The second removal takes the majority from the first.
+    cluster.ask("n3", "nodetool removenode n1 --force --no-wait", 0, "");
+    cluster.ask("n3", "nodetool removenode n2 --force --no-wait", 0, "");
+    drop(cluster);
+
+    let cluster = Launcher::start(dir.path(), "3", "1");
+    cluster.ask("n3", "nodetool status", 0, "blocked");
+    cluster.ask("n3", "nodetool removenode n1 --force --wait", 0, "");
+}
+
+#[test]
 fn first_command_line_restarts_the_cluster_after_each_topology_change() {
     let dir = tempfile::tempdir().unwrap();
     let restart = |cluster: Launcher, members: &[&str]| {
