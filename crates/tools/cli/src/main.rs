@@ -25,6 +25,7 @@ mod shell;
 mod signals;
 mod sort_directory;
 mod table_client;
+mod tour;
 mod verify;
 mod watch;
 
@@ -57,6 +58,7 @@ fn main() -> ExitCode {
         DunlinCommand::Server(args) => Ok(server::run(&args)),
         DunlinCommand::CheckConfig(args) => server::check(&args),
         DunlinCommand::Local(args) => block_on(local::run(args)),
+        DunlinCommand::Tour(args) => block_on(tour::run(args)),
         DunlinCommand::Shell(args) => run_client(shell::run(args)),
         DunlinCommand::Nodetool { arguments } => {
             return dunlin_nodetool::main(std::iter::once("nodetool".into()).chain(arguments).collect());
@@ -144,6 +146,8 @@ enum DunlinCommand {
     Server(server::ConfigArgs),
     /// Run a cluster of node processes on this machine; stop, start, add or isolate its nodes
     Local(local::LocalArgs),
+    /// See the ring, quorums, hints, vector clocks and repair at work, on a temporary cluster
+    Tour(tour::TourArgs),
     /// Interactive CQL shell with history, multi-line input, completion, and COPY from and to CSV
     Shell(shell::ShellArgs),
     /// Run nodetool, which inspects and operates a cluster

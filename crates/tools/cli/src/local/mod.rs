@@ -16,6 +16,7 @@ mod supervisor;
 
 pub use args::{DIR_VARIABLE, LocalArgs};
 pub use listing::ClusterListing;
+pub use process::dunlin_command;
 
 use anyhow::{bail, ensure};
 use args::{LaunchArgs, LocalCommand};

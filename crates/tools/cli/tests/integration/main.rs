@@ -20,3 +20,4 @@ mod shell_retry;
 mod streams;
 mod subcommands;
 mod tls;
+mod tour;

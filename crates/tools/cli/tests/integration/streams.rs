@@ -119,6 +119,8 @@ fn check_streams(cases: StreamCases) {
                 let arguments: Vec<_> = subcommand.split(' ').chain(["n1", "--dir", data]).collect();
                 vec![Invocation::new(&arguments, 1)]
             }
+            // A whole tour is too slow to repeat; `tour.rs` closes its output.
+            "tour" => vec![Invocation::new(&["tour", "now"], 2)],
             "shell" => vec![
                 shell(&["-e", "SELECT * FROM kv"]),
                 shell(&["--format", "table", "-e", "SELECT * FROM kv"]),
