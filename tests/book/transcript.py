@@ -61,7 +61,7 @@ class Shell:
             output += self.bash.stdout.readline() or sys.exit(f"$ {command}\n{output}terminated the shell")
         output, status = output.split(END)
         # Progress lines appear only on a slow machine.
-        output = re.sub(r"^.* token ranges \(\d+ s\)\n", "", output, flags=re.M)
+        output = re.sub(r"^(.* token ranges|waiting .*) \(\d+ s\)\n", "", output, flags=re.M)
         self.context = [self.context, *re.findall(r'"context": ?"([^"]+)"', output)][-1]
         pattern = ".*".join(re.escape(" ".join(part.split())) for part in (expected or "...").split("..."))
         if (int(status) != 0) != command.endswith("# fails") or not re.fullmatch(pattern, " ".join(output.split())):
