@@ -61,9 +61,10 @@ impl CommandSupervisor {
         }
         let child = command.kill_on_drop(true).spawn()?;
 
-        let line = format!("{}\n", Pid::as_raw(pid(&child)));
+        let own_group = pid(&child);
+        let line = format!("{}\n", Pid::as_raw(own_group));
         self.watchdog.stdin.as_mut().expect("the input is piped").write_all(line.as_bytes()).await?;
-        Ok(SupervisedCommand { supervisor: self, child })
+        Ok(SupervisedCommand { supervisor: self, child, own_group })
     }
 }
 
@@ -71,6 +72,9 @@ impl CommandSupervisor {
 pub(super) struct SupervisedCommand {
     supervisor: CommandSupervisor,
     child: Child,
+    /// Id of the group that the command may have started, as `timeout` does. The group can outlive the command, and
+    /// no other process gets its id while it has a member.
+    own_group: Option<Pid>,
 }
 
 impl SupervisedCommand {
@@ -111,9 +115,8 @@ impl SupervisedCommand {
             return;
         }
 
-        // Some commands, such as `timeout`, start a group of their own.
-        for leader in [&self.supervisor.watchdog, &self.child].into_iter().filter_map(pid) {
-            let _ = kill_process_group(leader, signal);
+        for group in [self.own_group, pid(&self.supervisor.watchdog)].into_iter().flatten() {
+            let _ = kill_process_group(group, signal);
         }
     }
 }

@@ -74,6 +74,15 @@ fn command_ends_with_its_holder() {
 }
 
 #[test]
+#[cfg(target_os = "linux")] // macOS has no `timeout`.
+fn group_that_the_command_started_ends_with_it() {
+    let node = ServerProcess::plain();
+    let script = "exec timeout 120 sh -c '(sleep 60; echo survived) &'";
+    let (status, out, err) = finish(lock(&node, "job", script).spawn().unwrap());
+    assert!(status == 0 && out.is_empty(), "{status} {out} {err}");
+}
+
+#[test]
 fn command_that_ignores_sigterm_is_killed_when_the_lock_is_lost() {
     let node = ServerProcess::plain();
     let (holder, _) = hold(&node, "job --ttl 6", &format!("trap '' TERM; {WITH_CHILD}"));
