@@ -36,7 +36,7 @@ pub async fn run(args: &LaunchArgs, dir: &Path, format: Format) -> anyhow::Resul
     let plan = LocalClusterPlan::new(args, temporary.as_ref().map_or(dir, tempfile::TempDir::path))?;
     let _lock = plan.lock()?;
     let dir = plan.dir.clone();
-    let mut supervisor = NodeSupervisor::new(plan)?;
+    let mut supervisor = NodeSupervisor::new(plan);
 
     let result = tokio::select! {
         biased;

@@ -126,11 +126,7 @@ impl NodePlan {
 
     /// Returns whether a process holds a lock on the node's data directory.
     pub fn is_locked(&self) -> bool {
-        // An exiting node releases these locks one after the other, so check both.
-        ["LOCK", "engine.lock"].into_iter().any(|name| {
-            let lock = File::open(self.data_dir().join(name));
-            lock.is_ok_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)))
-        })
+        is_locked(&self.data_dir())
     }
 
     /// Reads the node's host id and ring, if it has them.
@@ -178,6 +174,14 @@ fn highest_number(dir: &Path) -> u16 {
 
 fn has_data(dir: &Path, number: u16) -> bool {
     dir.join(format!("n{number}/data")).exists()
+}
+
+fn is_locked(data_dir: &Path) -> bool {
+    // An exiting node releases these locks one after the other, so check both.
+    ["LOCK", "engine.lock"].into_iter().any(|name| {
+        let lock = File::open(data_dir.join(name));
+        lock.is_ok_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)))
+    })
 }
 
 impl LocalClusterPlan {
@@ -230,6 +234,11 @@ impl LocalClusterPlan {
         let highest = highest_number(&self.dir);
         ensure!(highest < NODES_MAX, "n{NODES_MAX} is the last name: give the new node an unused one");
         Ok(highest + 1)
+    }
+
+    /// Returns a node's data directory on which some process holds a lock, if there is one.
+    pub fn locked_data_dir(&self) -> Option<PathBuf> {
+        self.numbers.iter().map(|number| self.dir.join(format!("n{number}/data"))).find(|dir| is_locked(dir))
     }
 
     /// Returns whether there was a node with this number whose data directory has been deleted.

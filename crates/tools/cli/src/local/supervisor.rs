@@ -90,32 +90,31 @@ impl SupervisedNode {
 }
 
 impl NodeSupervisor {
-    /// Assigns addresses to the cluster's nodes, and starts none.
-    ///
-    /// # Errors
-    ///
-    /// Fails if there are not enough addresses.
-    pub fn new(plan: LocalClusterPlan) -> anyhow::Result<NodeSupervisor> {
-        let nodes = plan.numbers.iter().map(|number| plan.node(*number).map(SupervisedNode::new));
-        Ok(NodeSupervisor { nodes: nodes.collect::<anyhow::Result<_>>()?, plan })
+    /// Creates a supervisor that has no nodes until [`Self::launch`].
+    pub fn new(plan: LocalClusterPlan) -> NodeSupervisor {
+        NodeSupervisor { plan, nodes: Vec::new() }
     }
 
     /// Starts every node that has not left the cluster, and returns their names.
     ///
     /// # Errors
     ///
-    /// Fails if a data directory or port is in use, a file cannot be written, or a process cannot be started.
+    /// Fails if a data directory or address is unavailable, a file cannot be written, or a process cannot be started.
     pub async fn launch(&mut self) -> anyhow::Result<Vec<String>> {
         // Nodes whose launcher was killed take a moment to drain.
         let deadline = Instant::now() + PREVIOUS_RUN_TIMEOUT;
-        while let Some(node) = self.nodes.iter().find(|node| node.plan.is_locked()) {
+        while let Some(dir) = self.plan.locked_data_dir() {
             ensure!(
                 Instant::now() < deadline,
                 "another process is using {}: stop it first (was a node started by hand?)",
-                node.plan.data_dir().display()
+                dir.display()
             );
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
+
+        // Addresses are assigned after the wait, or a node would find its HTTP port taken by its previous process.
+        let nodes = self.plan.numbers.iter().map(|number| self.plan.node(*number).map(SupervisedNode::new));
+        self.nodes = nodes.collect::<anyhow::Result<_>>()?;
 
         self.find_departures();
         self.nodes.retain(|node| !node.has_left);
