@@ -116,6 +116,11 @@ impl LocalCluster {
         SocketAddr::from(([127, 0, 0, 1], self.base_port + 10 * (i - 1)))
     }
 
+    /// Returns the address of node `i` for HTTP clients.
+    pub fn http(&self, i: u16) -> SocketAddr {
+        SocketAddr::new(self.client(i).ip(), self.client(i).port() + 4)
+    }
+
     /// Returns the admin port of node `i`.
     pub fn admin_port(&self, i: u16) -> u16 {
         self.base_port + 10 * (i - 1) + 2

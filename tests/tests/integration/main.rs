@@ -12,6 +12,7 @@ mod differential;
 mod docker;
 mod fuzz;
 mod horizons;
+mod http_carts;
 mod monitoring;
 mod nodetool;
 mod other_cluster;
