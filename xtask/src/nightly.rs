@@ -7,6 +7,7 @@ use crate::process::{RunCommand, absolute, command, require, root};
 use crate::release;
 use crate::steps::StepFilter;
 use anyhow::{Result, ensure};
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -46,6 +47,7 @@ pub(crate) fn run(args: &NightlyArgs) -> Result<()> {
         ("workspaces", &workspaces),
         ("macos", &macos),
         ("clients", &clients),
+        ("openapi", &openapi),
         ("sqlite", &sqlite),
         ("book", &book),
         ("migration", &|| migration(args)),
@@ -69,10 +71,17 @@ pub(crate) fn run(args: &NightlyArgs) -> Result<()> {
 }
 
 /// Creates a command for a test script, which runs the build with debug assertions.
-fn script(program: &str, args: &str) -> Result<Command> {
+fn script(program: impl AsRef<OsStr>, args: &str) -> Result<Command> {
     let mut script = command(program, args);
     script.env("DUNLIN_BIN_DIR", build::with_assertions()?);
     Ok(script)
+}
+
+/// Returns the Python that has the packages of `.ci/install`.
+fn installed_python() -> Result<PathBuf> {
+    let python = root().join("target/tools/python/bin/python");
+    ensure!(python.is_file(), "not installed: {} (run `. .ci/install nightly`)", python.display());
+    Ok(python)
 }
 
 fn require_namespaces() -> Result<()> {
@@ -119,6 +128,11 @@ fn clients() -> Result<()> {
     ensure!(has_venv, "not installed: Python's venv module (Debian package python3-venv)");
     println!("the drivers are downloaded into a temporary directory and into target/");
     script("python3", "-m tests.clients.run")?.env("DUNLIN_REQUIRE_TOOLS", "1").run()
+}
+
+/// Checks a node against its OpenAPI description, with schemathesis.
+fn openapi() -> Result<()> {
+    script(installed_python()?, "-m tests.openapi.run")?.run()
 }
 
 /// Tests the client's example `sqlite_mirror`, which other builds leave out because it compiles SQLite.
@@ -173,8 +187,6 @@ fn upgrade(args: &NightlyArgs) -> Result<()> {
 
 /// Checks the Helm chart, starts nodes from it, and runs its releases under Kubernetes' control plane.
 fn helm() -> Result<()> {
-    let python = root().join("target/tools/python/bin/python");
-    ensure!(python.is_file(), "not installed: {} (run `. .ci/install nightly`)", python.display());
     require(&[
         ("helm", "conda-forge package kubernetes-helm"),
         ("kubeconform", "run `. .ci/install nightly`"),
@@ -182,9 +194,7 @@ fn helm() -> Result<()> {
         ("kube-apiserver", "conda-forge package kubernetes-server"),
         ("kubectl", "conda-forge package kubernetes-client"),
     ])?;
-    command(python, "-m tests.helm.run chart nodes releases")
-        .env("DUNLIN_BIN_DIR", build::with_assertions()?)
-        .run()
+    script(installed_python()?, "-m tests.helm.run chart nodes releases")?.run()
 }
 
 /// Runs a module of `tests/chaos`, given with its arguments.

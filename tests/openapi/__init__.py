@@ -1,0 +1,1 @@
+"""Tests of the OpenAPI description of the HTTP port."""
