@@ -4,6 +4,8 @@
 // The paths are explicit because `tests/tests/integration/fuzz.rs` also includes this file.
 #[path = "changes.rs"]
 mod changes;
+#[path = "http.rs"]
+mod http;
 #[path = "ingest.rs"]
 mod ingest;
 #[path = "paxos.rs"]
@@ -118,6 +120,7 @@ pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget { name: "ingest_pages", run: ingest::pages, seeds: ingest::page_seeds },
     FuzzTarget { name: "ingest_batch", run: ingest::batch, seeds: ingest::batch_seeds },
     FuzzTarget { name: "native_segment", run: segments::segments, seeds: segments::seeds },
+    FuzzTarget { name: "http_connection", run: http::connection, seeds: http::seeds },
 ];
 
 /// Runs the named target. Called by the fuzzer binaries.

@@ -117,11 +117,11 @@ macro_rules! replay_tests {
 }
 
 replay_tests! {
-    bound_value catalog cell_text client_reply condition hint_segment ingest_batch ingest_pages json_value
-    language layout_chain log_frame log_segment manifest membership_message native_request native_segment
-    nested_value ordered_key page paxos_schedule paxos_state record replica_message sst_block sst_file
-    sst_filter sst_footer sst_index sst_part transport_frame tree_checkpoint watch_changes watch_reply
-    watch_request watch_schedule watch_token
+    bound_value catalog cell_text client_reply condition hint_segment http_connection ingest_batch
+    ingest_pages json_value language layout_chain log_frame log_segment manifest membership_message
+    native_request native_segment nested_value ordered_key page paxos_schedule paxos_state record
+    replica_message sst_block sst_file sst_filter sst_footer sst_index sst_part transport_frame
+    tree_checkpoint watch_changes watch_reply watch_request watch_schedule watch_token
 }
 
 #[test]
