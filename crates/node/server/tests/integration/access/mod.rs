@@ -1,9 +1,10 @@
-//! The access matrix: every kind of statement, every system table and every admin endpoint, against every kind of
-//! caller. A new one fails the test until it has an entry in [`statements`] or [`endpoints`].
+//! The access matrix: every kind of statement, system table, HTTP request and admin endpoint, against every kind of
+//! caller. A new one fails the test until it has an entry in [`statements`], [`http`] or [`endpoints`].
 
 #![allow(clippy::unwrap_used)]
 
 mod endpoints;
+mod http;
 mod roles;
 mod statements;
 
@@ -45,6 +46,7 @@ fn every_statement_kind_and_admin_endpoint_requires_its_permission() {
         let mut admin = logged_in(node, "admin").await;
         endpoints::check_callers(node, file.path(), true).await;
         roles::check_callers(node, &mut admin).await;
+        http::check_callers(node, &mut admin).await;
         endpoints::check_responses(node, file.path(), &mut admin).await;
         node.stop().await;
     });
