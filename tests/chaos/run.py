@@ -12,6 +12,7 @@ from itertools import islice
 
 from tests.chaos import containers, far, faults
 from tests.chaos.checker import check
+from tests.chaos.http_load import http_load
 from tests.support.cluster import SMALL_STORE, Cluster, add_workers_option, binaries, isolate
 
 
@@ -67,9 +68,9 @@ def main():
         flags += [f"--replicas={min(args.nodes, far.REPLICAS)}"] if args.far else []
         with far.two_centers(cluster, args.far, args.seed) if args.far else nullcontext():
             cluster.start()
-            check(
-                cluster, islice(steps, len(chosen)), args.seed, args.clients, flags, further=steps, minutes=args.minutes
-            )
+            with http_load(cluster, args.seed):
+                each_once = islice(steps, len(chosen))
+                check(cluster, each_once, args.seed, args.clients, flags, further=steps, minutes=args.minutes)
 
 
 if __name__ == "__main__":
