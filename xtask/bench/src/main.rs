@@ -16,6 +16,7 @@ mod drivers;
 mod engines;
 mod failures;
 mod hostile;
+mod http;
 mod link;
 mod load;
 mod moving;
@@ -47,6 +48,7 @@ enum Benchmark {
     Report(report::ReportBench),
     Cassandra(cassandra::CassandraBench),
     Compare(compare::CompareBench),
+    Http(http::HttpBench),
     Cold(cold::ColdBench),
     Collisions(collisions::CollisionsBench),
     Restart(restart::RestartBench),
@@ -91,6 +93,7 @@ fn run(benchmark: &Benchmark) -> Result<()> {
         Benchmark::Report(bench) => bench.run(work),
         Benchmark::Cassandra(bench) => bench.run(work),
         Benchmark::Compare(bench) => bench.run(work),
+        Benchmark::Http(bench) => bench.run(work),
         Benchmark::Cold(bench) => bench.run(work),
         Benchmark::Collisions(bench) => bench.run(work),
         Benchmark::Restart(bench) => bench.run(work),
