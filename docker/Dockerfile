@@ -17,7 +17,7 @@ COPY --from=build --chown=65532:65532 /out/ /
 USER 65532:65532
 ENV PATH=/usr/bin
 VOLUME /var/lib/dunlin
-EXPOSE 9041/tcp 9042/tcp 7000/udp 11000-11030/udp 7199/tcp 9180/tcp
+EXPOSE 9040/tcp 9041/tcp 9042/tcp 7000/udp 11000-11030/udp 7199/tcp 9180/tcp
 HEALTHCHECK --interval=2s --timeout=3s --start-period=10s CMD ["/usr/bin/nodetool", "ready"]
 ENTRYPOINT ["/usr/bin/dunlin"]
 CMD ["server", "--config", "/etc/dunlin/dunlin.toml"]

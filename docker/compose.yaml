@@ -26,7 +26,10 @@ services:
     hostname: n1
     environment: { <<: *environment, DUNLIN_NODE__NAME: n1, DUNLIN_INTERNODE__ADDRESS: "n1:7000", DUNLIN_INTERNODE__CERTIFICATE: /etc/dunlin/certs/n1.crt, DUNLIN_INTERNODE__KEY: /etc/dunlin/certs/n1.key }
     volumes: ["n1:/var/lib/dunlin", "${DUNLIN_CERTS:-./certs}:/etc/dunlin/certs:ro", "./dunlin.toml:/etc/dunlin/dunlin.toml:ro"]
-    ports: ["127.0.0.1:${DUNLIN_PORT:-9041}:9041", "127.0.0.1:${DUNLIN_CQL_PORT:-9042}:9042"]
+    ports:
+      - "127.0.0.1:${DUNLIN_HTTP_PORT:-9040}:9040"
+      - "127.0.0.1:${DUNLIN_PORT:-9041}:9041"
+      - "127.0.0.1:${DUNLIN_CQL_PORT:-9042}:9042"
   n2:
     <<: *node
     hostname: n2

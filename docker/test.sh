@@ -7,7 +7,7 @@ cd "$(dirname "$0")/.."
 bin=${DUNLIN_BIN_DIR:-$(cargo xtask package static)}
 DUNLIN_CERTS=$(mktemp -d)
 # Port 0 selects any free port.
-export DUNLIN_BIN_DIR=$bin DUNLIN_CERTS DUNLIN_PORT=0 DUNLIN_CQL_PORT=0
+export DUNLIN_BIN_DIR=$bin DUNLIN_CERTS DUNLIN_HTTP_PORT=0 DUNLIN_PORT=0 DUNLIN_CQL_PORT=0
 compose=(docker compose)
 docker compose version >/dev/null 2>&1 || compose=(docker-compose)
 compose+=(-p "dunlin-test-$$" -f docker/compose.yaml -f docker/compose.prometheus.yaml)

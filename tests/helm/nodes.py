@@ -71,8 +71,8 @@ def tls_context(objects):
 
 
 def check_http_ports(pod, objects):
-    """Checks that the metrics port needs no token and shows nothing else, and that the admin port needs TLS and the
-    token."""
+    """Checks that the metrics port needs no token and shows nothing else, that the admin port needs TLS and the
+    token, and that the clients' HTTP port needs a login and accepts the Service's names."""
 
     def status(port, path, host, context=None, **headers):
         with closing(HTTPConnection(host, port)) as connection:
@@ -91,6 +91,12 @@ def check_http_ports(pod, objects):
     for host in [pod.ip, "localhost", f"{pod.name}.dunlin-nodes.db.svc.cluster.local"]:
         assert status(7199, PRIVATE_PATH, host, tls_context(objects)) == 401, host
         assert status(7199, PRIVATE_PATH, host, tls_context(objects), Authorization=token) == 200, host
+
+    password = base64.b64decode(objects["Secret", "dunlin-logins"]["data"]["superuser"]).strip()
+    login = "Basic " + base64.b64encode(b"admin:" + password).decode()
+    for host in [pod.ip, "dunlin", "dunlin.db", "dunlin.db.svc.cluster.local", f"{pod.name}.dunlin-nodes"]:
+        assert status(9040, "/v1/dunlin/kv", host, tls_context(objects)) == 401, host
+        assert status(9040, "/v1/dunlin/kv", host, tls_context(objects), Authorization=login) == 200, host
 
 
 def check_names(pod, objects):

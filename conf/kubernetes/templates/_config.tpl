@@ -27,7 +27,7 @@
 {{- /* The environment replaces this invalid rack. A pod that is not told its zone thus fails to start. */ -}}
 {{- if .Values.racksFromZones }}{{ $_ := set $fixed.node "rack" "" }}{{ end -}}
 
-{{- $assumed := list "node.name" "internode.address" "internode.worker_port" "client.cql_port" "client.certificate" "client.key" "admin.names" -}}
+{{- $assumed := list "node.name" "internode.address" "internode.worker_port" "client.http_port" "client.cql_port" "client.certificate" "client.key" "admin.names" -}}
 {{- range $section, $keys := .Values.config -}}
 {{- range $key, $_ := $keys -}}
 {{- if or (hasKey (get $fixed $section | default dict) $key) (has (printf "%s.%s" $section $key) $assumed) -}}

@@ -16,7 +16,7 @@ spec:
         # For the shell, `nodetool --all` and restores, when they run in a node's pod.
         - { protocol: TCP, port: 9041, endPort: 9042 }
         - { protocol: TCP, port: 7199 }
-    {{- range $peers, $ports := dict "clients" (list 9041 9042) "metrics" (list 9180) "admin" (list 7199) }}
+    {{- range $peers, $ports := dict "clients" (list 9040 9041 9042) "metrics" (list 9180) "admin" (list 7199) }}
     {{- /* A rule without peers would admit everyone. */}}
     {{- with get $.Values.networkPolicy $peers }}
     - from: {{- toYaml . | nindent 8 }}

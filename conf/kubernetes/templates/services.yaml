@@ -19,5 +19,6 @@ spec:
   clusterIP: None
   selector: {{- include "dunlin.nodeLabels" . | nindent 4 }}
   ports:
+    - { name: http, port: 9040, appProtocol: {{ ternary "https" "http" .Values.tls.enabled }} }
     - { name: text, port: 9041 }
     - { name: cql, port: 9042 }

@@ -112,6 +112,7 @@ spec:
             - { name: DUNLIN_BACKUP_KEY_FILE, value: /etc/dunlin/backup/key }
             {{- end }}
           ports:
+            - { name: http, containerPort: 9040 }
             - { name: text, containerPort: 9041 }
             - { name: cql, containerPort: 9042 }
             - { name: internode, containerPort: 7000, protocol: UDP }
