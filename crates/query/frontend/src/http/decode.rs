@@ -60,7 +60,17 @@ pub(super) async fn with_json<T: Send + 'static>(
     executor.compute(is_long, work).await
 }
 
-pub(super) fn parse<'a, T: Deserialize<'a>>(json: &'a [u8]) -> Result<T, HttpProblem> {
+/// Parses a JSON object. serde alone would also read a struct from an array.
+pub(super) fn object<'a, T: Deserialize<'a>>(json: &'a [u8]) -> Result<T, HttpProblem> {
+    if !json.trim_ascii_start().starts_with(b"{") {
+        return Err(HttpProblem::invalid(
+            r#"expected a JSON object, as in {"get": ["a"]} or {"put": [{"key": "a", "value": "x"}], "delete": [{"key": "b"}]}"#,
+        ));
+    }
+    parse(json)
+}
+
+fn parse<'a, T: Deserialize<'a>>(json: &'a [u8]) -> Result<T, HttpProblem> {
     // serde quotes unexpected input in full.
     let invalid =
         |error: serde_json::Error| HttpProblem::invalid(format!("invalid JSON: {:.200}", error.to_string()));

@@ -91,18 +91,18 @@ pub(super) async fn delete_prefix(
 
 /// The body of a `POST`.
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields, expecting = "an object with get, or with put and delete")]
+#[serde(deny_unknown_fields)]
 struct KeyLists<'a> {
     #[serde(borrow)]
     get: Option<Vec<&'a RawValue>>,
     #[serde(default)]
-    put: Vec<PutItem<'a>>,
+    put: Vec<&'a RawValue>,
     #[serde(default)]
-    delete: Vec<DeleteItem<'a>>,
+    delete: Vec<&'a RawValue>,
 }
 
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields, expecting = "an object with key and value")]
+#[serde(deny_unknown_fields)]
 struct PutItem<'a> {
     #[serde(borrow)]
     key: &'a RawValue,
@@ -113,7 +113,7 @@ struct PutItem<'a> {
 }
 
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields, expecting = "an object with key")]
+#[serde(deny_unknown_fields)]
 struct DeleteItem<'a> {
     #[serde(borrow)]
     key: &'a RawValue,
@@ -155,11 +155,7 @@ fn decode_lists(
     body: &[u8],
     id: Option<Uuid>,
 ) -> Result<KeysRequest, HttpProblem> {
-    // serde would also read a struct from an array.
-    if !body.trim_ascii_start().starts_with(b"{") {
-        return Err(HttpProblem::invalid(r#"the body must be a JSON object, such as {"get": ["a", "b"]}"#));
-    }
-    let KeyLists { get, put, delete } = decode::parse(body)?;
+    let KeyLists { get, put, delete } = decode::object(body)?;
     let writes = put.len() + delete.len();
     // A put has a marker for each column, its TTL, its context and its id.
     let max = KEYS_MAX.min(MARKERS_MAX / (decoder.table.columns().len() + 3));
@@ -179,13 +175,15 @@ fn decode_lists(
     batch.push(if decoder.table.has_counters() { "BEGIN COUNTER BATCH" } else { "BEGIN BATCH" });
     // Each statement needs a request id of its own.
     let mut ids = successors(id, |id| Some(hashed_id(id.as_bytes())));
-    for PutItem { key, value, context, ttl } in put {
+    for item in put {
+        let PutItem { key, value, context, ttl } = decode::object(item.get().as_bytes())?;
         batch.push(" ");
         let clauses = WriteClauses { context, ttl_s: ttl, request: ids.next(), condition: None };
         batch.put(decoder.table, &decoder.key(key)?, decoder.row(value)?, &clauses);
         batch.push(";");
     }
-    for DeleteItem { key, context } in delete {
+    for item in delete {
+        let DeleteItem { key, context } = decode::object(item.get().as_bytes())?;
         batch.push(" ");
         let clauses = WriteClauses { context, request: ids.next(), ..WriteClauses::default() };
         batch.delete(decoder.table, &decoder.key(key)?, &clauses);

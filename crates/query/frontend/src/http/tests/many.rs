@@ -79,6 +79,7 @@ fn list_with_an_invalid_entry_writes_nothing() {
             (400, json!({"put": [valid, {"key": "b", "value": "x", "context": "wrong"}]})),
             (400, json!({"put": [valid], "get": []})),
             (400, json!({"put": [valid], "remove": []})),
+            (400, json!({"put": [valid], "delete": [["b"]]})),
             (413, json!({"put": vec![&valid; 1001]})),
             (204, json!({"put": []})),
         ] {
