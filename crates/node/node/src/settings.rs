@@ -171,7 +171,7 @@ pub fn membership(config: &Config, entry: JoinMode, is_new: bool) -> MembershipS
 pub struct OptionalPort {
     /// Name of its setting.
     pub key: &'static str,
-    /// Whom it serves, for messages.
+    /// Name of its clients in messages.
     pub clients: &'static str,
     port: u16,
     default: u16,

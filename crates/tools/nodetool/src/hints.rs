@@ -31,7 +31,7 @@ pub async fn run(node: &mut NodeSession, subcommand: &HintsCommand) -> anyhow::R
     Ok(CommandReport::new(node.admin.call(api::ControlHints, &request).await?, text))
 }
 
-/// What became of the hints that left their queues during a wait.
+/// The outcome of the hints that left their queues during a wait.
 #[derive(Default, Serialize)]
 pub struct HintWaitOutcome {
     /// Sum of the other fields.

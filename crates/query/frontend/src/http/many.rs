@@ -126,7 +126,7 @@ fn context<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>,
     Ok(Some(Option::deserialize(deserializer)?.unwrap_or_default()))
 }
 
-/// What a `POST` asks for.
+/// A decoded `POST`.
 enum KeysRequest {
     Read(Vec<Vec<Bytes>>),
     Write(BoundStatement),

@@ -46,7 +46,7 @@ const CORS_HEADERS: [StaticHeader; 5] = [
     static_header("access-control-max-age", "600"),
 ];
 
-/// What the headers of a request entitle it to.
+/// The result of the access checks of a request.
 pub(super) struct RequestAccess {
     /// The user, if the request needs one; or why it is rejected.
     pub login: Result<Option<Arc<AuthenticatedUser>>, HttpProblem>,

@@ -27,7 +27,7 @@ use std::sync::atomic::Ordering;
 /// Maximum number of warnings in a response. Clients limit the size of headers.
 const WARNINGS_MAX: usize = 8;
 
-/// What the requests of a connection share.
+/// The state that the requests of a connection share.
 pub(crate) struct HttpSession {
     pub services: Arc<ClientServices>,
     pub client: Arc<ConnectedClient>,

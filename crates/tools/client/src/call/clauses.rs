@@ -148,7 +148,7 @@ pub(super) fn selectors<'c>(
     if list.is_empty() { listed(schema.primary_key()) } else { list }
 }
 
-/// What a row of a `siblings` table says about its version.
+/// The version details in a row of a `siblings` table.
 #[derive(Default)]
 pub(super) struct SiblingVersion {
     /// Causal context of the row's key.
