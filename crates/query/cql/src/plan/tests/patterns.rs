@@ -98,7 +98,8 @@ fn pattern_does_not_name_a_row() {
 
 #[test]
 fn index_that_ignores_case_keeps_the_pattern_a_filter() {
-    let index = "CREATE INDEX ON t (a) USING 'sai' WITH OPTIONS = {'case_sensitive': false}";
+    let index = "CREATE CUSTOM INDEX ON t (a) USING 'org.apache.cassandra.index.sasi.SASIIndex' WITH OPTIONS = \
+        {'analyzer_class': 'org.apache.cassandra.index.sasi.analyzer.NonTokenizingAnalyzer', 'case_sensitive': 'false'}";
     let schema = schema_of(&format!("{TABLE}; {index}"));
 
     let Ok(Operation::Select(select)) = plan_where(&schema, "SELECT *", "a LIKE 'x%'") else { panic!() };
