@@ -46,8 +46,7 @@ const TERMS: [(char, &str); 8] = [
 ];
 
 /// Items of a `SELECT` from a user table.
-const ITEMS: &str =
-    "$i;$d;$t;$x;t;l;m;w;m[1];m[1..];to_json(w);token(k);ttl(l);writetime(m);maxwritetime(l);context(t)";
+const ITEMS: &str = "$i;$d;$t;$x;t;l;m;w;m[1];m[1..];to_json(w);token(k);ttl(l);writetime(m);maxwritetime(l);context(t);deleted(t)";
 const PARTITIONS: &str = "k = 0;k = 0;k = 1;k = 2;k = 3;k = 4;k = 5;k = 6;i = 1;k IN (0, 1, 2, 3, 4, 5, 6)";
 const AGGREGATES: &str = "count($x);min($t);max($t);sum($d);avg($d)";
 const CONDITIONS: &str =
@@ -234,7 +233,11 @@ impl StatementGenerator {
         let templates = self.pick(&[ITEMS, ITEMS, AGGREGATES]);
         let item = self.fill(templates, depth, &leaf);
         let items = self.repeat(&item, ", ", 4096);
-        let table = if partitions == "k = 5" || item == "context(t)" { "siblings" } else { "h" };
+        let table = if partitions == "k = 5" || item == "context(t)" || item == "deleted(t)" {
+            "siblings"
+        } else {
+            "h"
+        };
         if templates == ITEMS && partitions.starts_with("k =") && self.pick(&[true, false, false, false]) {
             return format!("WATCH {items} FROM dunlin.{table} WHERE {partitions}");
         }
