@@ -269,7 +269,7 @@ impl Connection {
         let is_first = self.peer_protocol != PeerProtocol::Node;
         let wrong_port = match self.reader.unread() {
             bytes if is_first && bytes.starts_with(b"HTTP/") => {
-                "the port is served by a web server: if this is the node's admin port, use its client port"
+                "the port is served by a web server: if this is the node's HTTP or admin port, use its client port"
             }
             // A response frame of version 3 to 5.
             [0x83..=0x85, ..] if is_first => {

@@ -37,6 +37,7 @@ pub(super) async fn watch(
     request: &TableRequest,
 ) -> Result<HttpResponse, HttpProblem> {
     request.check_parameters(&["watch", "prefix", "since"])?;
+    request.check_prefix_is_slice()?;
     if !matches!(request.parameter("watch"), None | Some("" | "true" | "1")) {
         return Err(HttpProblem::invalid("parameter watch takes no value, or true"));
     }

@@ -151,7 +151,8 @@ fn clauses(method: &Method, request: &TableRequest) -> Result<WriteClauses, Http
             "Dunlin-Context needs a table that keeps siblings: in a last_write_wins table, use If-Match",
         ));
     }
-    Ok(WriteClauses { ttl_s: request.parsed("ttl")?, context, request: request.request_id()?, condition })
+    let ttl_s = request.parsed("ttl").map_err(|_| HttpProblem::invalid("ttl must be a number of seconds"))?;
+    Ok(WriteClauses { ttl_s, context, request: request.request_id()?, condition })
 }
 
 fn not_applied(condition: Option<Precondition>) -> HttpResponse {

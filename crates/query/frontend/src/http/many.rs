@@ -75,6 +75,7 @@ pub(super) async fn delete_prefix(
 ) -> Result<HttpResponse, HttpProblem> {
     let TableRequest { table, key, .. } = request;
     request.check_parameters(&["prefix"])?;
+    request.check_prefix_is_slice()?;
     request.check_unconditional()?;
     let Some(prefix) = request.parameter("prefix") else {
         return Err(HttpProblem::invalid(

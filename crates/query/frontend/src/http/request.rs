@@ -71,6 +71,17 @@ impl TableRequest {
         )))
     }
 
+    /// Fails if there is a prefix, but the path does not name a partition.
+    pub fn check_prefix_is_slice(&self) -> Result<(), HttpProblem> {
+        if self.parameters.contains_key("prefix") && self.key.len() < self.table.partition_key().len() {
+            return Err(HttpProblem::invalid(
+                "a prefix can be watched or deleted only within a partition: use a table with PRIMARY KEY (bucket, name), \
+                 and put the bucket in the path",
+            ));
+        }
+        Ok(())
+    }
+
     /// Fails if a write of several keys has a context or a condition.
     pub fn check_unconditional(&self) -> Result<(), HttpProblem> {
         match WRITE_HEADERS.iter().find(|name| self.headers.contains_key(**name)) {

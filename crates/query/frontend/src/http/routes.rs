@@ -131,7 +131,9 @@ async fn route(
         }
         _ if is_read => boxed(many::list(&mut executor, &request)).await?,
         Method::POST if request.key.is_empty() => boxed(many::get_or_write(&executor, &request)).await?,
-        Method::DELETE if !request.key.is_empty() => boxed(many::delete_prefix(&executor, &request)).await?,
+        Method::DELETE if !request.key.is_empty() || request.parameter("prefix").is_some() => {
+            boxed(many::delete_prefix(&executor, &request)).await?
+        }
         _ if request.names_row() => wrong_method("GET, HEAD, PUT, PATCH, DELETE", "write a key with PUT"),
         _ => {
             let allowed = if request.key.is_empty() { "GET, HEAD, POST" } else { "GET, HEAD, DELETE" };

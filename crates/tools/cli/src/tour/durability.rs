@@ -57,7 +57,8 @@ pub async fn merkle_repair(console: &TourConsole) -> anyhow::Result<String> {
 pub async fn commit_log(console: &TourConsole) -> anyhow::Result<String> {
     say(
         "A replica acknowledges a write once it is in the commit log on disk. The value stays in memory until it is \
-         flushed to an SSTable. We write a key, see that no SSTable has it, and kill all nodes.",
+         flushed to an SSTable. We write a key, see that no SSTable has it, and kill all nodes. Afterwards, the \
+         versions from an earlier start of a node read n1@GENERATION.",
     )?;
     let list_sstables = "nodetool getsstables dunlin kv salt";
     console.run(&["put salt fine --consistency ALL", list_sstables]).await?;

@@ -56,6 +56,9 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 
+const UNKNOWN_PATH: &str =
+    "this is the admin port: keys are served on port 9040 by default (client.http_port)\n";
+
 /// Timeout for an admin request; long enough to flush or drain a large amount of data.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// Maximum number of read-only queries that run at once; further ones wait.
@@ -112,6 +115,7 @@ pub fn admin_routes(api: AdminApi, guard: Arc<AdminGuard>, requests_max: usize) 
         .layer(middleware::from_fn_with_state((guard, admin.api.clone()), check_access))
         .layer(middleware::from_fn_with_state(admin.api.node.main().clients.audit.clone(), audit::record))
         .merge(health_probes())
+        .fallback(|| async { (StatusCode::NOT_FOUND, UNKNOWN_PATH) })
         .with_state(admin)
 }
 

@@ -174,6 +174,8 @@ fn mistakes_are_problems_that_change_nothing() {
             (400, "DELETE files/b?prefix=", ("If-Match", "*"), b"", "one key"),
             (400, "DELETE files/b/?prefix=", none, b"", "prefix"),
             (400, "PUT kv/a?ttl=5", ("If-Match", "*"), b"x", "ETag"),
+            (400, "DELETE kv?prefix=", none, b"", "bucket"),
+            (400, "GET kv?watch&prefix=a", none, b"", "bucket"),
             (405, "DELETE kv", none, b"", "key column key"),
             (405, "POST kv/a", none, b"x", "PUT"),
             (503, "PUT kv/a?consistency=two", none, b"x", "TWO"),
