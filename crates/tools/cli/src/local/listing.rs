@@ -42,9 +42,9 @@ pub enum LocalNodeState {
 }
 
 impl ClusterListing {
-    /// Formats the nodes as a table. Scripts read it by column, so every cell before the last is one word.
+    /// Formats the nodes as a table. Scripts read it by column, so new columns go at the end.
     pub fn table(&self) -> String {
-        let header = ["node", "client", "cql", "internode", "admin", "pid", "state", "http", "files"];
+        let header = ["node", "client", "cql", "internode", "admin", "pid", "files", "http", "state"];
         let mut table = Table::new();
         table.load_style(presets::NOTHING).set_header(header);
 
@@ -57,9 +57,9 @@ impl ClusterListing {
                 node.internode.to_string(),
                 format!("http://{}", node.admin),
                 node.pid.map_or_else(|| "-".to_owned(), |pid| pid.to_string()),
-                if node.group == 0 { state } else { format!("{state},isolated({})", node.group) },
-                node.http.map_or_else(|| "-".to_owned(), |http| http.to_string()),
                 format!("{}/{}", self.dir, node.name),
+                node.http.map_or_else(|| "-".to_owned(), |http| http.to_string()),
+                if node.group == 0 { state } else { format!("{state},isolated({})", node.group) },
             ]);
         }
         table.trim_fmt()
