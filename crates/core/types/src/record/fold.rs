@@ -8,7 +8,7 @@ use super::encoded::RecordBytes;
 use super::row::{Row, RowCell};
 use super::siblings::SiblingSet;
 use super::trim::trim_expired;
-use super::value::RecordValue;
+use super::value::RawValue;
 use crate::schema::{ColumnKind, ConflictMode, TableDef};
 use crate::time::{Hlc, Micros};
 use std::collections::BTreeSet;
@@ -186,9 +186,8 @@ fn is_of_key(table: &TableDef, cell: &RowCell) -> bool {
 }
 
 fn is_dead_before(cell: &RowCell, before: Micros) -> bool {
-    let RecordValue { written, expires, data } = &cell.value;
-    let dead_at = if data.is_some() { *expires } else { Some(cell.origin.local_deletion_time()) };
-    dead_at.is_some_and(|at| at.max(*written) < before)
+    let value = RawValue::new(cell.origin, &cell.value);
+    value.dead_at().is_some_and(|at| at.max(value.written) < before)
 }
 
 /// Returns the siblings that are well-formed, with all their cells.

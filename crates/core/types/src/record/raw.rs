@@ -30,7 +30,7 @@ pub struct RecordView {
     pub expires_min: Option<Micros>,
     /// Time from which the record contains only tombstones and expired values. `None` if a value never
     /// expires, or a row has a floor, which only a tombstone may remove (invariant R12). A tombstone counts with its
-    /// local deletion time, which is zero unless it is backdated.
+    /// local deletion time, which is zero unless it is backdated, and a trimmed cell with its expiry.
     pub dead_at: Option<Micros>,
     /// Lower bound of [`RecordView::purgeable_at`] for any merge that keeps one of the record's tombstones or
     /// expiring values; `None` if it has none.

@@ -129,23 +129,20 @@ fn may_have_dropped(bytes: &[u8], is_dropped: impl Fn(ColumnId) -> bool) -> bool
 }
 
 /// Returns a record that makes the expiry of the cells that have expired at `now` independent of clocks: merged into
-/// `record`, it replaces them with tombstones. Returns `None` if there are none.
-pub fn expiry_as_deletion(record: &Record, now: Micros, gc_grace_s: u32) -> Option<Record> {
+/// `record`, it trims them. It does not hide a renewal that `record` has missed. Returns `None` if there are none.
+pub fn expiry_as_deletion(record: &Record, now: Micros) -> Option<Record> {
     let Record::Latest(latest) = record else {
         let trimmed = record.with_bytes(|bytes| trim_expired(bytes, Micros(now.0.saturating_add(1))));
         return Record::decode(&trimmed.ok()?.record?).ok();
     };
     let mut stored = RawRow::open(latest.as_raw()).ok()?;
     let cells = std::iter::from_fn(|| stored.next_cell().ok()?);
-    let tombstones = cells.filter_map(|RawCell { column, path, value }| {
-        // The grace period still counts from the expiry. For an element, only as far as it can then be folded.
-        let mut deleted = value.data.and(value.expires).filter(|at| *at <= now)?;
-        if !path.is_empty() {
-            deleted = deleted.min(Micros(value.written.0.saturating_add(u64::from(gc_grace_s) * 1_000_000)));
-        }
-        let path = Bytes::copy_from_slice(path);
-        let value = RecordValue::tombstone(value.written);
-        Some(RowCell { column, path, origin: Origin::Backdated(deleted), value })
+    let expired = cells.filter(|cell| cell.value.data.is_some() && !cell.value.is_live(now));
+    let tombstones = expired.map(|RawCell { column, path, value }| RowCell {
+        column,
+        path: Bytes::copy_from_slice(path),
+        origin: value.origin,
+        value: RecordValue { written: value.written, expires: value.expires, data: None },
     });
     let row: Row = tombstones.collect();
     (!row.cells().is_empty()).then(|| Record::Latest(LwwRecord::from_row(&row)))
@@ -341,11 +338,11 @@ mod tests {
         fn expiry_as_deletion_hides_the_same_cells_at_any_earlier_time(a in writes(), b in writes(), now in 5u64..13) {
             for record in records(&a, &b) {
                 let (now, mut merged) = (Micros(now), record.clone());
-                if let Some(deletion) = &expiry_as_deletion(&record, now, 0) {
+                if let Some(deletion) = &expiry_as_deletion(&record, now) {
                     merged.merge(deletion);
                 }
                 prop_assert_eq!(read(&merged, Micros(1)), read(&record, now));
-                prop_assert_eq!(expiry_as_deletion(&merged, now, 0), None);
+                prop_assert_eq!(expiry_as_deletion(&merged, now), None);
             }
         }
 
@@ -390,6 +387,14 @@ mod tests {
         let mut record = trim(&Record::Latest(row(&[(3, 5, Some(6))])), 7);
         record.merge(&extended);
         assert_eq!(record, extended);
+    }
+
+    #[test]
+    fn expiry_as_deletion_does_not_hide_a_missed_renewal() {
+        let stale = Record::Latest(row(&[(3, 5, Some(6))]));
+        let renewed = Record::Latest(row(&[(3, 5, Some(6)), (3, 5, Some(9))]));
+        let deletion = expiry_as_deletion(&stale, Micros(7)).unwrap();
+        assert_eq!(merged(&deletion, &renewed), renewed);
     }
 
     #[test]

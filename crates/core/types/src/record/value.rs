@@ -126,6 +126,13 @@ impl<'a> RawValue<'a> {
         self.data.is_some() && self.expires.is_none_or(|at| at > now)
     }
 
+    /// Returns the time from which the grace period of a cell counts, unless its write time is later; `None` if it stays
+    /// live. A [trimmed](super::trim) value keeps that of its expiry.
+    #[inline]
+    pub(super) fn dead_at(&self) -> Option<Micros> {
+        self.expires.or_else(|| self.data.is_none().then(|| self.origin.local_deletion_time()))
+    }
+
     /// Returns the key by which the greater of two versions of a cell wins a merge.
     ///
     /// At equal timestamps a tombstone beats every value, regardless of origin, so `DELETE USING TIMESTAMP t`

@@ -316,11 +316,12 @@ fn tombstones_and_simple_cells_add_no_element() {
 }
 
 #[test]
-fn expired_element_counts_as_deleted_within_the_grace_period_of_its_write() {
-    for (path, deleted) in [(&b""[..], 9_000_000), (b"a", 2_000_000)] {
+fn cell_that_was_seen_expired_is_purged_by_its_expiry() {
+    for path in [&b""[..], b"a"] {
         let mut expired = cell(path, 0, true);
         expired.value.expires = Some(at(9_000_000));
-        let tombstone = RowCell { origin: Origin::Backdated(at(deleted)), ..cell(path, 0, false) };
-        assert_eq!(expiry_as_deletion(&record([expired]), at(9_000_000), 2), Some(record([tombstone])));
+        let deletion = expiry_as_deletion(&record([expired]), at(9_000_000)).unwrap();
+        let view = dunlin_types::RecordBytes::from_record(&deletion).view().unwrap();
+        assert_eq!(view.purgeable_at(), Some(at(9_000_000)));
     }
 }

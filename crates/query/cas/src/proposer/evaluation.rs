@@ -306,7 +306,7 @@ impl<'a> BatchEvaluation<'a> {
 
         // Invariant P6: a cell that was seen expired stays so for a proposer with an earlier time. These tombstones
         // are not committed yet, because the rows include undecided changes.
-        let expired = self.state.rows.expired(self.now, self.voters.table().gc_grace_s);
+        let expired = self.state.rows.expired(self.now);
         expired.add_to(&mut self.proposal.pending_mut().rows)?;
         self.added.add_to(&mut self.proposal.pending_mut().rows)
     }

@@ -234,8 +234,8 @@ impl MergedRows {
     }
 
     /// Returns the tombstones of the cells that have expired at `now`.
-    pub fn expired(&self, now: Micros, gc_grace_s: u32) -> MergedRows {
-        let of = |record| expiry_as_deletion(record, now, gc_grace_s);
+    pub fn expired(&self, now: Micros) -> MergedRows {
+        let of = |record| expiry_as_deletion(record, now);
         let members = self.members.iter().filter_map(|(suffix, record)| Some((suffix.clone(), of(record)?)));
         MergedRows { only: self.only.as_ref().and_then(of), members: members.collect() }
     }

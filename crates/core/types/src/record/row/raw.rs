@@ -343,13 +343,10 @@ impl<'a> RawRow<'a> {
 
         while let Some(RawCell { value: cell, .. }) = self.next_cell()? {
             earliest = earliest.min(cell.written);
-            let mut dead_at = cell.expires;
+            let Some(at) = cell.dead_at() else { continue };
+            dead_min = Some(dead_min.map_or(at, |min| min.min(at)));
             if cell.data.is_none() {
-                local_deletion = local_deletion.max(cell.origin.local_deletion_time());
-                dead_at = Some(cell.origin.local_deletion_time());
-            }
-            if let Some(at) = dead_at {
-                dead_min = Some(dead_min.map_or(at, |min| min.min(at)));
+                local_deletion = local_deletion.max(at);
             }
         }
 
