@@ -81,6 +81,8 @@ named_enum! {
         Joining = "joining",
         /// The node has started but has not yet received the current ring and schema from enough members.
         Starting = "starting",
+        /// The node's disk has not completed an operation for several seconds.
+        DiskStalled = "disk_stalled",
         /// The node's commit log was closed after a failure.
         LogClosed = "log_closed",
         /// The node's disk is too full for client writes.
@@ -89,10 +91,10 @@ named_enum! {
 }
 
 impl NotReadyReason {
-    /// Returns whether only writes to the local replica are rejected. In that case the node still serves
+    /// Returns whether only the local replica is affected, which stores no writes. In that case the node still serves
     /// clients and sends their writes to other replicas.
     pub fn affects_only_writes(self) -> bool {
-        matches!(self, NotReadyReason::LogClosed | NotReadyReason::DiskFull)
+        matches!(self, NotReadyReason::DiskStalled | NotReadyReason::LogClosed | NotReadyReason::DiskFull)
     }
 }
 

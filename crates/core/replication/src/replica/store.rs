@@ -20,6 +20,7 @@ use dunlin_types::{
     TableDef, TableId, Token, TokenRange,
 };
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Kind of client write, for disk space checks. The last free space is reserved for deletions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -329,6 +330,12 @@ pub trait ReplicaStore: Send + Sync {
     ///
     /// Fails if the disk is too full for this kind of write.
     fn check_client_write(&self, write: ClientWrite) -> Result<(), StoreError>;
+
+    /// Returns a lower bound of the time for which some work has waited for the disk without any progress. It is
+    /// zero on a healthy disk, however busy. Does not block.
+    fn disk_wait(&self) -> Duration {
+        Duration::ZERO
+    }
 
     /// Returns whether the commit log is archived. Ingested records would be missing from that archive.
     fn is_archiving(&self) -> bool {

@@ -273,6 +273,12 @@ impl View {
         host == self.me || self.alive.contains(&host)
     }
 
+    /// Returns whether `host`, which may be this node, reports that its disk has stalled.
+    #[inline]
+    pub fn is_stalled(&self, host: HostId) -> bool {
+        self.not_serving.get(&host) == Some(&NotReadyReason::DiskStalled)
+    }
+
     /// Returns a proximity sort key for `host`: whether it is in another data centre, and its smoothed
     /// latency in nanoseconds.
     pub fn distance(&self, host: HostId) -> (bool, u64) {
