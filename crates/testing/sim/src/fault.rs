@@ -32,6 +32,8 @@ pub enum SimFault {
     FailedSync { machine: u32, syncs: u32, lasts: Nanos },
     /// Every fsync is slow.
     SlowDisk { machine: u32, cost: Nanos, lasts: Nanos },
+    /// No disk work completes, while the node's workers continue.
+    HungDisk { machine: u32, lasts: Nanos },
     /// The disk has only `room` bytes of free space.
     FullDisk { machine: u32, room: u64, lasts: Nanos },
     /// Network partition into two groups, selected by the bit mask `group`, which repeats every 32 machines.
@@ -49,10 +51,14 @@ pub enum SimFault {
     Loss { machine: u32, percent: u64, lasts: Nanos },
     /// Extra latency on all links of a machine.
     Delay { machine: u32, delay: Nanos, lasts: Nanos },
+    /// The machines in the bit mask `group` share one link to the others, with this bandwidth in each direction.
+    ThinLink { group: u32, bytes_per_second: u64, lasts: Nanos },
     /// Every task poll on a machine is slow.
     SlowNode { machine: u32, cost: Nanos, lasts: Nanos },
     /// All tasks of a machine are suspended.
     Pause { machine: u32, lasts: Nanos },
+    /// A machine is paused again and again, and runs in between.
+    Stutter { machine: u32, paused: Nanos, running: Nanos, lasts: Nanos },
     /// A machine's wall clock jumps.
     ClockJump { machine: u32, micros: i64 },
     /// All wall clocks jump by the same amount, and are corrected later.

@@ -2,7 +2,7 @@
 
 use dunlin_replication::message::Envelope;
 use dunlin_testkit::executor::{MachineId, SimRuntime, SimWorld};
-use dunlin_testkit::network::{LinkState, Network, NetworkConditions, SimTransport};
+use dunlin_testkit::network::{Bottleneck, LinkState, Network, NetworkConditions, SimTransport};
 use dunlin_types::time::{MILLISECOND, Nanos};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -83,6 +83,22 @@ impl RecordingNetwork {
     /// Sets what happens to further calls to the node at `to`.
     pub fn set(&self, to: SocketAddr, link: LinkState) {
         self.nodes.lock().get_mut(&to).expect("a node has this address").1 = link;
+    }
+
+    /// Returns the machine of the node at `address`.
+    pub fn machine(&self, address: SocketAddr) -> MachineId {
+        self.nodes.lock().get(&address).expect("a node has this address").0
+    }
+
+    /// Makes all messages from the nodes at `from` to those at `to` share a link of limited bandwidth.
+    pub fn limit_bandwidth(
+        &self,
+        from: &[SocketAddr],
+        to: &[SocketAddr],
+        bytes_per_second: u64,
+    ) -> Arc<Bottleneck> {
+        let paths = from.iter().flat_map(|from| to.iter().map(|to| (self.machine(*from), self.machine(*to))));
+        self.network.limit_bandwidth(paths, bytes_per_second)
     }
 
     /// Starts a machine that takes over `address`, and returns its runtime and its transport.

@@ -47,6 +47,7 @@ impl SimCluster {
             self.world.set_drift(host, 0);
             self.set_clock(number, 0);
             self.disk(number).heal();
+            self.world.resume_disk(host);
         }
         for number in self.active_machines() {
             self.restart_read_only(number);

@@ -5,6 +5,7 @@ use crate::bug::Bug;
 use crate::fault::{PlannedFault, SimFault};
 use crate::planted;
 use dunlin_cluster::OperateError;
+use dunlin_testkit::executor::MachineId;
 use dunlin_testkit::network::SimLink;
 use dunlin_types::Micros;
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
@@ -109,24 +110,11 @@ impl SimCluster {
             SimFault::Move { machine, lasts } => self.change_address(machine, lasts),
             SimFault::DuplicateNode { machine, lasts } => self.start_duplicate_node(machine, lasts),
             SimFault::Abort { number, lasts } => self.abort_pending_change(number, lasts),
-            SimFault::PowerAtOperation { machine, operations_max } => {
-                self.disk(machine).schedule_power_loss(operations_max)
-            }
-            SimFault::FailedSync { machine, syncs, lasts } => {
-                self.disk(machine).fail_syncs(syncs);
-                self.schedule_unless_healed(lasts, move |cluster| cluster.restart_read_only(machine));
-            }
-            SimFault::SlowDisk { machine, cost, lasts } => {
-                self.disk(machine).set_sync_cost(cost);
-                self.schedule_unless_healed(lasts, move |cluster| cluster.disk(machine).set_sync_cost(0));
-            }
-            SimFault::FullDisk { machine, room, lasts } => {
-                self.disk(machine).set_free_space(Some(room));
-                self.schedule_unless_healed(lasts, move |cluster| {
-                    cluster.disk(machine).set_free_space(None);
-                    cluster.restart_read_only(machine);
-                });
-            }
+            SimFault::PowerAtOperation { .. }
+            | SimFault::FailedSync { .. }
+            | SimFault::SlowDisk { .. }
+            | SimFault::HungDisk { .. }
+            | SimFault::FullDisk { .. } => self.inject_disk_fault(&fault),
             SimFault::SlowNode { machine, cost, lasts } => {
                 self.world.set_poll_cost(self.host(machine), cost);
                 self.schedule_unless_healed(lasts, move |cluster| {
@@ -134,6 +122,9 @@ impl SimCluster {
                 });
             }
             SimFault::Pause { machine, lasts } => self.world.pause(self.host(machine), lasts),
+            SimFault::Stutter { machine, paused, running, lasts } => {
+                self.world.stutter(self.host(machine), paused, running, lasts.div_ceil(paused + running));
+            }
             ref clock if clock.skews_clocks() => self.inject_clock_fault(clock),
             SimFault::Join { machine } => self.start(machine),
             SimFault::Leave { machine } => self.decommission(machine),
@@ -165,6 +156,35 @@ impl SimCluster {
         }
     }
 
+    fn inject_disk_fault(self: &Arc<Self>, fault: &SimFault) {
+        match *fault {
+            SimFault::PowerAtOperation { machine, operations_max } => {
+                self.disk(machine).schedule_power_loss(operations_max)
+            }
+            SimFault::FailedSync { machine, syncs, lasts } => {
+                self.disk(machine).fail_syncs(syncs);
+                self.schedule_unless_healed(lasts, move |cluster| cluster.restart_read_only(machine));
+            }
+            SimFault::SlowDisk { machine, cost, lasts } => {
+                self.disk(machine).set_sync_cost(cost);
+                self.schedule_unless_healed(lasts, move |cluster| cluster.disk(machine).set_sync_cost(0));
+            }
+            SimFault::FullDisk { machine, room, lasts } => {
+                self.disk(machine).set_free_space(Some(room));
+                self.schedule_unless_healed(lasts, move |cluster| {
+                    cluster.disk(machine).set_free_space(None);
+                    cluster.restart_read_only(machine);
+                });
+            }
+            SimFault::HungDisk { machine, lasts } => {
+                let host = self.host(machine);
+                self.world.hang_disk(host);
+                self.schedule_unless_healed(lasts, move |cluster| cluster.world.resume_disk(host));
+            }
+            _ => {}
+        }
+    }
+
     fn inject_network_fault(self: &Arc<Self>, fault: SimFault) {
         match fault {
             SimFault::Split { group, lasts } => {
@@ -184,6 +204,14 @@ impl SimCluster {
                 let host = self.host(machine);
                 self.network.block_worker_ports(host, responses);
                 self.schedule_unless_healed(lasts, move |cluster| cluster.network.unblock_worker_ports(host));
+            }
+            SimFault::ThinLink { group, bytes_per_second, lasts } => {
+                let side = |machine: u32| group.wrapping_shr(machine) & 1;
+                for sender in [0, 1] {
+                    let paths = self.paths(|from, to| side(from) == sender && side(to) != sender);
+                    let link = self.network.limit_bandwidth(paths, bytes_per_second);
+                    self.world.after(lasts, move || link.remove_limit());
+                }
             }
             SimFault::Loss { machine, percent, lasts } => {
                 let loss = percent as f64 / 100.0;
@@ -216,18 +244,24 @@ impl SimCluster {
         });
     }
 
-    /// Blocks messages for the duration `lasts` on every link for which `chosen(from, to)` is true.
-    fn block_for(self: &Arc<Self>, lasts: Nanos, chosen: impl Fn(u32, u32) -> bool) {
-        let paths: Vec<(u32, u32)> = (0..self.len())
+    /// Returns the paths between two machines for which `chosen(from, to)` is true.
+    fn paths(&self, chosen: impl Fn(u32, u32) -> bool) -> Vec<(MachineId, MachineId)> {
+        (0..self.len())
             .flat_map(|from| (0..self.len()).map(move |to| (from, to)))
             .filter(|(from, to)| from != to && chosen(*from, *to))
-            .collect();
+            .map(|(from, to)| (self.host(from), self.host(to)))
+            .collect()
+    }
+
+    /// Blocks messages for the duration `lasts` on every link for which `chosen(from, to)` is true.
+    fn block_for(self: &Arc<Self>, lasts: Nanos, chosen: impl Fn(u32, u32) -> bool) {
+        let paths = self.paths(chosen);
         for (from, to) in &paths {
-            self.network.block(self.host(*from), self.host(*to));
+            self.network.block(*from, *to);
         }
         self.schedule_unless_healed(lasts, move |cluster| {
             for (from, to) in paths {
-                cluster.network.unblock(cluster.host(from), cluster.host(to));
+                cluster.network.unblock(from, to);
             }
         });
     }
@@ -263,6 +297,7 @@ fn coverage_name(fault: &SimFault) -> &'static str {
         SimFault::PowerAtOperation { .. } => "fault power-at-operation",
         SimFault::FailedSync { .. } => "fault failed-sync",
         SimFault::SlowDisk { .. } => "fault slow-disk",
+        SimFault::HungDisk { .. } => "fault hung-disk",
         SimFault::FullDisk { .. } => "fault full-disk",
         SimFault::Split { .. } => "fault split",
         SimFault::OneWay { .. } => "fault one-way",
@@ -271,6 +306,8 @@ fn coverage_name(fault: &SimFault) -> &'static str {
         SimFault::WorkerPorts { .. } => "fault worker-ports",
         SimFault::Loss { .. } => "fault loss",
         SimFault::Delay { .. } => "fault delay",
+        SimFault::ThinLink { .. } => "fault thin-link",
+        SimFault::Stutter { .. } => "fault stutter",
         SimFault::SlowNode { .. } => "fault slow-node",
         SimFault::Pause { .. } => "fault pause",
         SimFault::ClockJump { .. } => "fault clock-jump",

@@ -31,6 +31,18 @@ impl SimWorld {
         Box::pin(async move { _ = is_done.await })
     }
 
+    /// Keeps all blocking work of a machine from starting, also that of later processes. Its workers continue.
+    pub fn hang_disk(&self, host: MachineId) {
+        self.core.lock().hosts[host.0 as usize].waiting_for_disk.get_or_insert_default();
+    }
+
+    /// Reverts [`SimWorld::hang_disk`].
+    pub fn resume_disk(&self, host: MachineId) {
+        let mut core = self.core.lock();
+        let waiting = core.hosts[host.0 as usize].waiting_for_disk.take();
+        core.ready.extend(waiting.into_iter().flatten());
+    }
+
     /// Returns the name of the running task if it is on a worker of `host`, where it must not wait for the
     /// disk.
     pub fn task_on_worker(&self, host: MachineId) -> Option<&'static str> {

@@ -32,6 +32,8 @@ pub(super) struct MachineState {
     pub polls: u64,
     /// Ready tasks that are deferred until `blocked_until`.
     pub waiting: Vec<TaskId>,
+    /// Blocking work that waits for the disk, while that hangs.
+    pub waiting_for_disk: Option<Vec<TaskId>>,
     /// Whether an event to release the deferred tasks is scheduled.
     pub release_scheduled: bool,
 }

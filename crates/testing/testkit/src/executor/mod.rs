@@ -351,6 +351,15 @@ impl SimWorld {
         core.trace.mix(&[0x5709, u64::from(host.0), until]);
     }
 
+    /// Pauses a machine `times` times for `paused`, starting now, and lets it run for `running` in between.
+    pub fn stutter(self: &Arc<Self>, host: MachineId, paused: Nanos, running: Nanos, times: u64) {
+        if times > 0 {
+            self.pause(host, paused);
+            let world = self.clone();
+            self.after(paused + running, move || world.stutter(host, paused, running, times - 1));
+        }
+    }
+
     /// Ends a machine's [pause](SimWorld::pause) early.
     pub fn unpause(&self, host: MachineId) {
         let mut core = self.core.lock();

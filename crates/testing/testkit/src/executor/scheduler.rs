@@ -246,11 +246,15 @@ impl WorldState {
         None
     }
 
-    /// Defers a task if its machine is paused or busy, and returns whether it did. Otherwise a step of a
-    /// worker marks the machine busy for the simulated duration of one poll.
+    /// Defers a task if its machine is paused or busy, or if it needs a hung disk, and returns whether it did.
+    /// Otherwise a step of a worker marks the machine busy for the simulated duration of one poll.
     fn defer_if_blocked(&mut self, step: &SimStep, id: TaskId) -> bool {
         let now = self.now;
         let machine = &mut self.hosts[step.host.0 as usize];
+        if let (SimThread::Blocking, Some(waiting)) = (step.thread, &mut machine.waiting_for_disk) {
+            waiting.push(id);
+            return true;
+        }
         if machine.blocked_until > now {
             machine.waiting.push(id);
             let until = machine.blocked_until;

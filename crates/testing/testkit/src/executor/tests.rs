@@ -313,3 +313,36 @@ fn blocking_work_does_not_run_after_a_crash() {
     world.run(SECOND, || false);
     assert_eq!(*log.lock(), ["returned"]);
 }
+
+#[test]
+fn hung_disk_holds_blocking_work_while_the_workers_continue() {
+    let (world, host, runtime) = world_with_host(1);
+    world.hang_disk(host);
+    let mut work = runtime.run_blocking(Box::new(|| ()));
+    assert_eq!(world.block_on(timeout(&*runtime, Duration::from_secs(60), &mut work)), None);
+
+    let task = world.spawn(host, "worker", Box::pin(async {}));
+    world.block_on(world.sleep(MILLISECOND));
+    assert!(world.is_finished(task));
+
+    world.resume_disk(host);
+    assert_eq!(world.block_on(timeout(&*runtime, Duration::from_secs(1), work)), Some(()));
+}
+
+#[test]
+fn stuttering_machine_runs_only_between_its_pauses() {
+    let (world, host, runtime) = world_with_host(1);
+    world.stutter(host, 900 * MILLISECOND, 100 * MILLISECOND, 2);
+    let times = Arc::new(Mutex::new(Vec::new()));
+    let recorded = times.clone();
+    let task = async move {
+        for _ in 0..3 {
+            recorded.lock().push(runtime.mono().0 / MILLISECOND);
+            runtime.sleep(Duration::from_millis(200)).await;
+        }
+    };
+    world.spawn(host, "worker", Box::pin(task));
+
+    world.run(5 * SECOND, || false);
+    assert_eq!(*times.lock(), [900, 1900, 2100]);
+}

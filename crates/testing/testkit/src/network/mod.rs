@@ -6,6 +6,7 @@
 //! - A blocked direction queues messages. If it reopens within the idle timeout they arrive late, even if the
 //!   caller has timed out; otherwise they are lost and the path counts as unreachable.
 //! - Messages to a peer that is down are dropped; after the idle timeout the peer counts as unreachable.
+//! - Paths may share a [`Bottleneck`], at which their messages queue.
 //! - Responses travel like requests, in the opposite direction.
 //! - Each worker of a node has a port of its own. A firewall may drop what is sent to all but the main one.
 //!
@@ -15,13 +16,16 @@
 //! error). Messages on the Request lane are never duplicated: a forwarded client write applied twice would
 //! get two dots, so the protocol relies on the guarantee there.
 
+mod bottleneck;
 mod link;
 mod transport;
 
+pub use bottleneck::Bottleneck;
 pub use link::{IDLE_TIMEOUT, LinkState, NetworkConditions, SimLink};
 pub use transport::SimTransport;
 
 use crate::executor::{MachineId, RandomStream, SimWorld};
+use bottleneck::{SimMessage, SimPath};
 use bytes::Bytes;
 use dunlin_transport::{Handler, Incoming, Lane, TransportError};
 use dunlin_types::random::SeededRng;
@@ -62,8 +66,9 @@ struct SimNetworkState {
     rng: SeededRng,
     conditions: NetworkConditions,
     endpoints: BTreeMap<SocketAddr, SimEndpoint>,
-    links: BTreeMap<(MachineId, MachineId), SimLink>,
-    held: BTreeMap<(MachineId, MachineId), Vec<HeldMessage>>,
+    links: BTreeMap<SimPath, SimLink>,
+    held: BTreeMap<SimPath, Vec<HeldMessage>>,
+    bottlenecks: BTreeMap<SimPath, Arc<Bottleneck>>,
     down_since: BTreeMap<MachineId, Nanos>,
     firewalls: BTreeMap<MachineId, SimFirewall>,
     /// For each machine, a handle to each of its calls on the request lane; dead once the call was handled or lost.
@@ -96,15 +101,13 @@ struct HeldMessage {
     message: SimMessage,
 }
 
-/// Message in flight, as a callback that runs on arrival.
-type SimMessage = Box<dyn FnOnce() + Send>;
-
 /// Return path of a request. If it is dropped without a response, the caller eventually gets a broken
 /// connection error.
 struct SimResponder {
     network: Weak<Network>,
     /// Direction of the response: from the callee to the caller.
-    path: (MachineId, MachineId),
+    path: SimPath,
+    lane: Lane,
     sender: Option<oneshot::Sender<Result<Bytes, TransportError>>>,
     /// Keeps the call among [`Network::unhandled_requests`].
     unhandled: Arc<()>,
@@ -123,6 +126,7 @@ impl Network {
             endpoints: BTreeMap::new(),
             links: BTreeMap::new(),
             held: BTreeMap::new(),
+            bottlenecks: BTreeMap::new(),
             down_since: BTreeMap::new(),
             firewalls: BTreeMap::new(),
             requests: BTreeMap::new(),
@@ -158,6 +162,17 @@ impl Network {
     /// Changes the properties of the link in one direction. To block it, use `block` and `unblock` instead.
     pub fn change_link(&self, from: MachineId, to: MachineId, change: impl FnOnce(&mut SimLink)) {
         change(self.state.lock().links.entry((from, to)).or_default());
+    }
+
+    /// Makes the paths, each from one machine to another, share a new link of limited bandwidth.
+    pub fn limit_bandwidth(
+        &self,
+        paths: impl IntoIterator<Item = (MachineId, MachineId)>,
+        bytes_per_second: u64,
+    ) -> Arc<Bottleneck> {
+        let link = Bottleneck::new(self.world.clone(), bytes_per_second);
+        self.state.lock().bottlenecks.extend(paths.into_iter().map(|path| (path, link.clone())));
+        link
     }
 
     /// Blocks all messages in one direction.
@@ -200,7 +215,11 @@ impl Network {
     /// Unblocks every port and link, and resets the links to healthy.
     pub fn heal(&self) {
         self.state.lock().firewalls.clear();
-        let paths: Vec<(MachineId, MachineId)> = self.state.lock().links.keys().copied().collect();
+        let bottlenecks = std::mem::take(&mut self.state.lock().bottlenecks);
+        for link in bottlenecks.values() {
+            link.remove_limit();
+        }
+        let paths: Vec<SimPath> = self.state.lock().links.keys().copied().collect();
         for (from, to) in paths {
             self.unblock(from, to);
             self.change_link(from, to, |link| *link = SimLink::default());
@@ -214,9 +233,11 @@ impl Network {
         state.down_since.entry(host).or_insert(now);
         let endpoints = state.endpoints.values_mut().filter(|e| e.host == host);
         let handlers: Vec<_> = endpoints.filter_map(|e| e.handler.take()).collect();
+        let unsent: Vec<_> =
+            state.bottlenecks.values().flat_map(|link| link.take_messages_of(host)).collect();
         // Dropping a handler runs node code, so release the lock first.
         drop(state);
-        drop(handlers);
+        drop((handlers, unsent));
     }
 
     /// Binds an address to a worker of a machine's process. Returns `None` if a running process is listening on it.
@@ -289,6 +310,7 @@ impl Network {
         let mut caller = SimResponder {
             network: Arc::downgrade(self),
             path: (to, call.from),
+            lane: call.incoming.lane,
             sender: Some(response),
             unhandled: Arc::default(),
             delay_min: call.delay_min,
@@ -306,7 +328,7 @@ impl Network {
         if request_firewall.is_some() {
             return receiver;
         }
-        let bytes = call.incoming.body.len();
+        let (lane, bytes) = (call.incoming.lane, call.incoming.body.len());
         let doubled = call.incoming.lane != Lane::Request && {
             let probability = state.conditions.duplication;
             state.rng.chance(probability)
@@ -317,6 +339,7 @@ impl Network {
             let again = SimResponder {
                 network: Weak::new(),
                 path: (to, call.from),
+                lane: incoming.lane,
                 sender: None,
                 unhandled: Arc::default(),
                 delay_min: 0,
@@ -327,15 +350,37 @@ impl Network {
         }
         let (network, addr, world) = (Arc::downgrade(self), call.to, self.world.clone());
         let message = Box::new(move || arrive(&network, &world, addr, call.incoming, caller));
-        self.send(&mut state, path, bytes, call.delay_min, message);
+        self.send(&mut state, path, lane, bytes, call.delay_min, message);
         receiver
     }
 
-    /// Sends a message over a path, subject to the link's blocking, delay and loss.
+    /// Sends a message, which first waits at the path's bottleneck if there is one.
     fn send(
+        self: &Arc<Self>,
+        state: &mut SimNetworkState,
+        path: SimPath,
+        lane: Lane,
+        bytes: usize,
+        delay_min: Nanos,
+        message: SimMessage,
+    ) {
+        let Some(bottleneck) = state.bottlenecks.get(&path) else {
+            return self.transmit(state, path, bytes, delay_min, message);
+        };
+        let network = Arc::downgrade(self);
+        let transmit = move || {
+            if let Some(network) = network.upgrade() {
+                network.transmit(&mut network.state.lock(), path, bytes, delay_min, message);
+            }
+        };
+        bottleneck.enqueue(path, lane, bytes, Box::new(transmit));
+    }
+
+    /// Carries a message over a path, subject to the link's blocking, delay and loss.
+    fn transmit(
         &self,
         state: &mut SimNetworkState,
-        path: (MachineId, MachineId),
+        path: SimPath,
         bytes: usize,
         delay_min: Nanos,
         message: SimMessage,
@@ -373,8 +418,9 @@ impl Network {
 
     /// Sends a response back to the caller.
     fn respond(
-        &self,
-        path: (MachineId, MachineId),
+        self: &Arc<Self>,
+        path: SimPath,
+        lane: Lane,
         delay_min: Nanos,
         body: Bytes,
         to: oneshot::Sender<SimCallResult>,
@@ -382,7 +428,7 @@ impl Network {
         let mut state = self.state.lock();
         let bytes = body.len();
         let message = Box::new(move || _ = to.send(Ok(body)));
-        self.send(&mut state, path, bytes, delay_min, message);
+        self.send(&mut state, path, lane, bytes, delay_min, message);
     }
 
     fn break_later(&self, response: oneshot::Sender<SimCallResult>, error: TransportError) {
@@ -398,7 +444,7 @@ impl SimNetworkState {
     }
 
     /// Returns whether connections over the path have timed out and new ones cannot be established.
-    fn is_dead(&self, path: (MachineId, MachineId), now: Nanos) -> bool {
+    fn is_dead(&self, path: SimPath, now: Nanos) -> bool {
         self.links.get(&path).is_some_and(|link| link.is_dead(now))
             || self.down_since.get(&path.1).is_some_and(|since| now >= since + IDLE_TIMEOUT)
     }
@@ -444,7 +490,7 @@ fn arrive(
 impl SimResponder {
     fn respond(mut self, body: Bytes) {
         if let (Some(response), Some(network)) = (self.sender.take(), self.network.upgrade()) {
-            network.respond(self.path, self.delay_min, body, response);
+            network.respond(self.path, self.lane, self.delay_min, body, response);
         }
     }
 

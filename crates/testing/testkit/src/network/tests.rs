@@ -257,3 +257,17 @@ fn interceptor_decides_the_fate_of_each_call() {
     }
     world.close();
 }
+
+#[test]
+fn abandoned_request_still_uses_a_link_of_limited_bandwidth() {
+    let pair = pair(1, NetworkConditions::default());
+    let [a, b] = pair.hosts;
+    let link = pair.network.limit_bandwidth([(a, b)], 1);
+    let responses = [(); 3].map(|()| pair.call(Lane::Bulk, Duration::from_millis(500)));
+
+    pair.run(2);
+    assert!(responses.iter().all(|response| *response.lock() == Some(Err(TransportError::Timeout))));
+    assert_eq!(pair.arrived(), 1);
+    pair.run(2);
+    assert_eq!((pair.arrived(), link.bytes_carried()), (3, 3));
+}
