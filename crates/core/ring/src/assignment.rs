@@ -162,8 +162,14 @@ mod tests {
     fn only_the_proposer_searches_and_only_once() {
         let (mut chain, me) = (LayoutChain::bootstrap(four_nodes()), member(1).host);
         let (name, replication) = ("ks".to_owned(), Replication::Simple(1));
-        let keyspaces =
-            [KeyspaceDef { name, replication, sloppy_quorum: false, durable_writes: true, id: 7 }];
+        let keyspaces = [KeyspaceDef {
+            name,
+            replication,
+            sloppy_quorum: false,
+            was_sloppy: false,
+            durable_writes: true,
+            id: 7,
+        }];
         SEARCHES.set(0);
         // With one replica, the removal would lose data.
         chain.stage(me, member(4).host, StagedChange::Remove).unwrap();

@@ -52,6 +52,8 @@ pub struct KeyspaceDef {
     pub replication: Replication,
     /// Whether fallback replicas may accept writes in place of replicas that are down.
     pub sloppy_quorum: bool,
+    /// Whether `sloppy_quorum` was ever turned off. Fallback replicas may still hold writes from before that.
+    pub was_sloppy: bool,
     /// Accepted for Cassandra compatibility; `false` makes writes default to `DURABILITY buffered`.
     pub durable_writes: bool,
     /// Id that distinguishes this keyspace from earlier ones with the same name.
@@ -66,7 +68,13 @@ impl KeyspaceDef {
         alter(&mut def.replication, &from.replication, &to.replication);
         alter(&mut def.sloppy_quorum, &from.sloppy_quorum, &to.sloppy_quorum);
         alter(&mut def.durable_writes, &from.durable_writes, &to.durable_writes);
+        def.was_sloppy |= self.sloppy_quorum && !def.sloppy_quorum;
         def
+    }
+
+    /// Returns whether acknowledged writes may exist only as hints that never expire.
+    pub fn may_have_counted_hints(&self) -> bool {
+        self.sloppy_quorum || self.was_sloppy
     }
 }
 

@@ -39,7 +39,7 @@ pub fn default_schema(stamp: SchemaStamp, table: u64, replication_factor: u32) -
 /// Returns a keyspace with `SimpleStrategy`, the default options and no id.
 pub(crate) fn new_keyspace(name: String, replication_factor: u32) -> KeyspaceDef {
     let replication = Replication::Simple(replication_factor);
-    KeyspaceDef { name, replication, sloppy_quorum: false, durable_writes: true, id: 0 }
+    KeyspaceDef { name, replication, sloppy_quorum: false, was_sloppy: false, durable_writes: true, id: 0 }
 }
 
 /// Returns whether `schema` shows the effect of a change to columns, fields, indexes or memberships. A proposer that

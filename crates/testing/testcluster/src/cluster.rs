@@ -136,8 +136,14 @@ impl RequestTestCluster {
         );
         let layout = Arc::new(initial.next(2, members, Vec::new()));
         let mut schema = Schema::default();
-        let keyspace =
-            KeyspaceDef { name: "ks".into(), replication, sloppy_quorum, durable_writes: true, id: 0 };
+        let keyspace = KeyspaceDef {
+            name: "ks".into(),
+            replication,
+            sloppy_quorum,
+            was_sloppy: false,
+            durable_writes: true,
+            id: 0,
+        };
         let stamp = (Micros(1), host(0));
         schema.set_keyspace("ks", stamp, Some(keyspace));
         schema.set_table("ks", "t1", stamp, Some(table(1, ConflictMode::Siblings)));

@@ -121,6 +121,7 @@ pub fn schema_with(tables: &[TableId], conflicts: ConflictMode) -> Arc<Schema> {
         name: "ks".to_owned(),
         replication: Replication::Simple(3),
         sloppy_quorum: false,
+        was_sloppy: false,
         durable_writes: true,
         id: 0,
     };

@@ -35,7 +35,14 @@ pub fn members(numbers: impl IntoIterator<Item = u64>) -> Vec<Member> {
 /// Returns a `SimpleStrategy` keyspace with the given replication factor.
 pub fn keyspace(copies: u32) -> KeyspaceDef {
     let replication = Replication::Simple(copies);
-    KeyspaceDef { name: "ks".into(), replication, sloppy_quorum: false, durable_writes: true, id: 7 }
+    KeyspaceDef {
+        name: "ks".into(),
+        replication,
+        sloppy_quorum: false,
+        was_sloppy: false,
+        durable_writes: true,
+        id: 7,
+    }
 }
 
 /// Returns the bootstrap layout of a ring whose only member is node 1.

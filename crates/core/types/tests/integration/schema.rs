@@ -10,7 +10,14 @@ fn at(time: u64) -> SchemaStamp {
 
 fn keyspace(name: &str) -> KeyspaceDef {
     let replication = Replication::Simple(3);
-    KeyspaceDef { name: name.into(), replication, sloppy_quorum: false, durable_writes: true, id: 1 }
+    KeyspaceDef {
+        name: name.into(),
+        replication,
+        sloppy_quorum: false,
+        was_sloppy: false,
+        durable_writes: true,
+        id: 1,
+    }
 }
 
 fn table(name: &str, id: u64) -> TableDef {
@@ -208,4 +215,16 @@ fn unshared_copy_shares_only_the_unchanged_tables_of_the_previous_copy() {
     let shared_with =
         |other: &Schema| copy.tables().zip(other.tables()).filter(|(a, b)| std::ptr::eq(*a, *b)).count();
     assert_eq!([&schema, &previous].map(shared_with), [0, 1]);
+}
+
+#[test]
+fn keyspace_remembers_that_it_was_sloppy() {
+    let strict = keyspace("ks");
+    let sloppy = KeyspaceDef { sloppy_quorum: true, ..strict.clone() };
+    assert!(!strict.with_changes(&strict, &strict).may_have_counted_hints());
+    assert!(strict.with_changes(&strict, &sloppy).may_have_counted_hints());
+
+    let strict_again = sloppy.with_changes(&sloppy, &strict);
+    assert!(!strict_again.sloppy_quorum);
+    assert!(strict_again.with_changes(&strict, &strict).may_have_counted_hints());
 }

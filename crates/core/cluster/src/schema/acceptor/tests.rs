@@ -17,6 +17,7 @@ fn with_keyspace(schema: &Schema, name: &str, by: HostId) -> Schema {
         name: name.to_owned(),
         replication: Replication::NetworkTopology([("dc1".to_owned(), 3)].into()),
         sloppy_quorum: false,
+        was_sloppy: false,
         durable_writes: true,
         id: 0,
     };

@@ -41,8 +41,14 @@ fn chain_equals_the_golden_file() {
     }
     let name = "ks".to_owned();
     let replication = Replication::Simple(1);
-    let keyspaces =
-        [KeyspaceDef { name: name.clone(), replication, sloppy_quorum: false, durable_writes: true, id: 7 }];
+    let keyspaces = [KeyspaceDef {
+        name: name.clone(),
+        replication,
+        sloppy_quorum: false,
+        was_sloppy: false,
+        durable_writes: true,
+        id: 7,
+    }];
     let remove = |chain: &mut LayoutChain| chain.stage(me, dead, StagedChange::ForceRemove);
     chain.stage_checked(me, &ChangeSubject::Host(dead), &keyspaces, &[name], remove).unwrap();
     chain.stage(newcomer, newcomer, StagedChange::Join(member(3))).unwrap();

@@ -29,6 +29,7 @@ fn keyspace_def() -> impl Strategy<Value = KeyspaceDef> {
             name,
             replication,
             sloppy_quorum,
+            was_sloppy: false,
             durable_writes,
             id: 0,
         })
