@@ -70,6 +70,7 @@ impl RowEncoder {
             consistency,
             timeout: Duration::ZERO,
             durability,
+            is_strict: true,
         };
         loaded_record(&request, self.time, line).map_err(|error| error.message)
     }

@@ -129,6 +129,7 @@ fn to_request(services: &ClientServices, write: &mut WriteOperation) -> Result<P
         consistency: write.consistency,
         timeout: services.write_timeout(write.timeout),
         durability: write.durability,
+        is_strict: false,
     })
 }
 

@@ -274,6 +274,7 @@ impl RequestTestCluster {
             consistency: level,
             timeout: Duration::from_millis(500),
             durability: Durability::Synced,
+            is_strict: false,
         }
     }
 
@@ -291,6 +292,7 @@ impl RequestTestCluster {
             consistency: level,
             timeout: Duration::from_millis(500),
             after: None,
+            is_strict: false,
         }
     }
 
@@ -301,7 +303,7 @@ impl RequestTestCluster {
         request: GetRequest,
     ) -> BoxFuture<'_, Result<Option<Record>, Box<ClusterError>>> {
         Box::pin(async move {
-            Ok(self.nodes[node].coordinator.get(&request).await?.map(|found| found.decode().unwrap()))
+            Ok(self.nodes[node].coordinator.get(&request).await?.record.map(|found| found.decode().unwrap()))
         })
     }
 

@@ -6,7 +6,7 @@
 use super::part::{BatchPart, BatchPreparation};
 use crate::batch::log::OpenBatch;
 use crate::batch::peers::BatchPeers;
-use crate::coordinator::{Coordinator, PutRequest, WriteTime};
+use crate::coordinator::{Coordinator, PutOutcome, PutRequest, WriteTime};
 use crate::core::count;
 use crate::load::hot_keys::KeyAccess;
 use crate::message::hints::{Hint, LoggedBatch};
@@ -57,9 +57,9 @@ impl Coordinator {
     /// # Errors
     ///
     /// Fails like [`Coordinator::put`] for any of the requests, or if the batch is too large or cannot be logged.
-    pub async fn put_logged(&self, requests: &[PutRequest]) -> Result<(), BatchError> {
+    pub async fn put_logged(&self, requests: &[PutRequest]) -> Result<PutOutcome, BatchError> {
         let core = &*self.core;
-        let Some(first) = requests.first() else { return Ok(()) };
+        let Some(first) = requests.first() else { return Ok(PutOutcome::default()) };
         let partition = &first.mutation.partition;
         let in_flight = core.foreground.enter(&*core.runtime, KeyAccess::Write, first.table.id, partition);
         // Purging relies on a record not being sent long after it was built.
@@ -89,7 +89,9 @@ impl Coordinator {
             parts.retain(BatchPart::adjusts_timestamp);
             self.log_and_send(begin(time), &parts, end, &mut dropped).await.map_err(BatchError::logged)?;
         }
-        dropped.map_or(Ok(()), |error| Err(BatchError { is_rest_applied: true, ..error.logged() }))
+        dropped.map_or(Ok(PutOutcome::default()), |error| {
+            Err(BatchError { is_rest_applied: true, ..error.logged() })
+        })
     }
 
     fn step_deadline(&self, request: &PutRequest, end: MonoTime) -> MonoTime {

@@ -18,8 +18,8 @@ use dunlin_types::filter::IndexPredicate;
 use dunlin_types::mutation::Mutation;
 use dunlin_types::partition::Slice;
 use dunlin_types::{
-    ClusterError, Consistency, Context, Durability, ErrorCode, Hlc, HostId, Key, Micros, Position, TableDef,
-    TokenRange,
+    ClusterError, Consistency, Context, Durability, ErrorCode, Hlc, HostId, Key, Micros, Position,
+    RecordBytes, TableDef, TokenRange,
 };
 use futures::future::join_all;
 use std::sync::Arc;
@@ -57,6 +57,8 @@ pub struct PutRequest {
     pub timeout: Duration,
     /// Durability that a replica must reach before it acknowledges.
     pub durability: Durability,
+    /// Whether only owners count towards the level, also in a keyspace with sloppy quorums.
+    pub is_strict: bool,
 }
 
 /// Time of a write, or of all writes of a batch.
@@ -82,6 +84,8 @@ pub struct PutOutcome {
     /// Causal context covering the write and the versions it superseded; `None` unless the request has a
     /// [context key](PutRequest::context_key).
     pub context: Option<Context>,
+    /// Number of fallback replicas that responded in place of owners: the highest in any step of the write.
+    pub fallbacks: u32,
 }
 
 /// Client request to read one key, or a slice of one partition.
@@ -99,12 +103,33 @@ pub struct GetRequest {
     pub timeout: Duration,
     /// Causal context that the result must cover; otherwise the read fails with STALE.
     pub after: Option<Context>,
+    /// Whether only owners count towards the level, also in a keyspace with sloppy quorums.
+    pub is_strict: bool,
+}
+
+/// Result of a read that met its consistency level.
+#[derive(Clone, PartialEq, Debug)]
+pub struct GetOutcome {
+    /// The validated record, including tombstones and expired values; `None` if no queried node has one.
+    pub record: Option<RecordBytes>,
+    /// Number of fallback replicas that responded in place of owners.
+    pub fallbacks: u32,
+    /// Whether an owner that serves reads responded. If not, the record has only what fallback replicas were sent.
+    pub has_owner: bool,
 }
 
 impl GetRequest {
-    /// Returns a read of one key, without a slice or a causal context.
+    /// Returns a read of one key from its owners, without a slice or a causal context.
     pub fn new(table: &Arc<TableDef>, key: Key, consistency: Consistency, timeout: Duration) -> GetRequest {
-        GetRequest { table: Arc::clone(table), key, slice: None, consistency, timeout, after: None }
+        GetRequest {
+            table: Arc::clone(table),
+            key,
+            slice: None,
+            consistency,
+            timeout,
+            after: None,
+            is_strict: true,
+        }
     }
 }
 

@@ -116,6 +116,17 @@ pub struct SiblingWrite {
     pub consistency: Consistency,
     /// Durability that a replica must reach before it acknowledges.
     pub durability: Durability,
+    /// Whether only owners count towards the level, also in a keyspace with sloppy quorums.
+    pub is_strict: bool,
+}
+
+/// Result of a [`SiblingWrite`] that met its consistency level.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct SiblingOutcome {
+    /// Causal context of the last row, for the client.
+    pub context: Context,
+    /// Number of fallback replicas that responded in place of owners.
+    pub fallbacks: u32,
 }
 
 /// Reason for merging a record, which determines how a replica that is not an owner, or has a full disk,
@@ -287,7 +298,7 @@ pub type RecordDigest = Option<[u8; 16]>;
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum ReplicaResponse {
     /// Response to `Coordinate`: the context for the client, or the write's error.
-    Coordinated(Result<Context, Box<ClusterError>>),
+    Coordinated(Result<SiblingOutcome, Box<ClusterError>>),
     /// Response to `Merge`: the record is merged with the requested durability.
     Merged {
         /// For a client's `last_write_wins` write: the timestamp that the replica already had, if not earlier
@@ -448,6 +459,7 @@ mod tests {
                 metadata: Bytes::from_static(b"{}"),
             }),
             ReplicaRequest::Coordinate(SiblingWrite {
+                is_strict: false,
                 table: TableId(1),
                 prefix: None,
                 rows: smallvec::smallvec![RowWrite {
@@ -521,7 +533,7 @@ mod tests {
         let entry =
             ScannedRecord { token: Token(2), key, record: RecordBytes::from_record(&record(vec![1])) };
         let responses = [
-            ReplicaResponse::Coordinated(Ok(context)),
+            ReplicaResponse::Coordinated(Ok(SiblingOutcome { context, fallbacks: 2 })),
             ReplicaResponse::Coordinated(Err(Box::new(ClusterError::new(
                 dunlin_types::ErrorCode::Stale,
                 "m",

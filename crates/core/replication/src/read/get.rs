@@ -3,7 +3,7 @@
 //! requested context.
 
 use super::read_repair::ReadRepair;
-use crate::coordinator::{Coordinator, GetRequest, check_read_level};
+use crate::coordinator::{Coordinator, GetOutcome, GetRequest, check_read_level};
 use crate::core::{ReplicationCore, count};
 use crate::load::hot_keys::KeyAccess;
 use crate::load::record_memory::KeptRecords;
@@ -43,19 +43,18 @@ const SPECULATIVE_BUDGET_PERCENT: u64 = 5;
 const RETRY_INTERVAL_MIN: Duration = Duration::from_millis(200);
 
 impl Coordinator {
-    /// Reads a key. Returns the validated record, including tombstones and expired values, or `None` if no
-    /// queried replica has one. Cancel-safe.
+    /// Reads a key or a slice. Cancel-safe.
     ///
     /// # Errors
     ///
     /// Fails if the level is ANY, the node has not joined a cluster, the table was dropped, too few replicas
     /// are up or respond in time, or the result does not cover `request.after` (STALE).
-    pub async fn get(&self, request: &GetRequest) -> Result<Option<RecordBytes>, Box<ClusterError>> {
+    pub async fn get(&self, request: &GetRequest) -> Result<GetOutcome, Box<ClusterError>> {
         self.read_key(request).await.map_err(|failure| failure.into_read_error())
     }
 
     /// Like [`Coordinator::get`], for callers that word the error themselves.
-    pub(crate) async fn read_key(&self, request: &GetRequest) -> Result<Option<RecordBytes>, Box<Failure>> {
+    pub(crate) async fn read_key(&self, request: &GetRequest) -> Result<GetOutcome, Box<Failure>> {
         check_read_level(request.consistency)?;
         let core = &*self.core;
         let in_flight =
@@ -78,7 +77,7 @@ impl Coordinator {
                     read.fanout.responses.failure(FailureCause::LayoutChanged)
                 }
                 Err(failure) if !matches!(failure.cause, FailureCause::ContextNotCovered) => failure,
-                result => return result,
+                result => return result.map(|record| GetOutcome { record, fallbacks: 0, has_owner: true }),
             };
             view = layout_retry.after(&target.view, failure).await?;
             started = core.runtime.mono();

@@ -220,7 +220,7 @@ impl CandidateMerge<'_> {
 
         let whole = key_of(if table.is_clustered() { &[END] } else { &[] })?;
         let mut batch = ScanBatch { last: Some((token, whole)), ..ScanBatch::default() };
-        match self.coordinator.read_key(&get).await? {
+        match self.coordinator.read_key(&get).await?.record {
             Some(found) if table.is_clustered() => {
                 let RawBundle { members, cut, .. } = RawBundle::parse(found.as_slice()).map_err(corrupt)?;
                 for (suffix, record) in members {

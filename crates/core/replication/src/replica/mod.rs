@@ -197,7 +197,7 @@ impl Replica {
                 self.check_serving()?;
                 let deadline = self.forwarded_deadline(timeout);
                 match self.coordinator.coordinate_forwarded(write, sender, deadline).await {
-                    Ok(context) => Ok(ReplicaResponse::Coordinated(Ok(context))),
+                    Ok(outcome) => Ok(ReplicaResponse::Coordinated(Ok(outcome))),
                     Err(CoordinateError::Failed(error)) => Ok(ReplicaResponse::Coordinated(Err(error))),
                     Err(CoordinateError::Rejected(rejection)) => Err(rejection),
                 }

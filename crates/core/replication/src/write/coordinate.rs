@@ -13,7 +13,7 @@ use crate::coordinator::{Coordinator, WriteTime};
 use crate::core::count;
 use crate::message::hints::{Hint, HintOutcome};
 use crate::message::rows::{RowWrite, last_added_column};
-use crate::message::{IdempotentWrite, ReplicaRejection, SiblingWrite, WriteMark};
+use crate::message::{IdempotentWrite, ReplicaRejection, SiblingOutcome, SiblingWrite, WriteMark};
 use crate::quorum::errors::{not_applied, write_error};
 use crate::quorum::target::RequestTarget;
 use crate::replica::store::Updated;
@@ -37,7 +37,7 @@ impl Coordinator {
         request: &SiblingWrite,
         sender: (HostId, Fence),
         deadline: MonoTime,
-    ) -> Result<Context, CoordinateError> {
+    ) -> Result<SiblingOutcome, CoordinateError> {
         let core = &self.core;
         let now = if let Some(now) = core.time.confirmed() {
             now.micros()
@@ -73,7 +73,7 @@ impl Coordinator {
         request: &SiblingWrite,
         target: &Arc<RequestTarget>,
         deadline: MonoTime,
-    ) -> Result<Context, Box<ClusterError>> {
+    ) -> Result<SiblingOutcome, Box<ClusterError>> {
         let core = &self.core;
         let level = target.level;
         if core.remaining(deadline).is_zero() {
@@ -83,7 +83,7 @@ impl Coordinator {
         // A read with the returned context that finds the write on no replica must not conclude that it is gone.
         let as_hinted = |mut context: Context| {
             context.note_hinted(core.runtime.wall());
-            context
+            SiblingOutcome { context, fallbacks: 0 }
         };
 
         // No replica is reachable, so only this node's idempotency cache can detect a duplicate.
@@ -130,7 +130,7 @@ impl Coordinator {
 
 impl<'a> CoordinatedWrite<'a> {
     /// Coordinates a write to a `siblings` table on one of the key's replicas.
-    pub async fn coordinate(mut self) -> Result<Context, CoordinateError> {
+    pub async fn coordinate(mut self) -> Result<SiblingOutcome, CoordinateError> {
         let CoordinatedWrite { coordinator, request, deadline, .. } = self;
         self.admit()?;
         count(&coordinator.core.stats.writes);
@@ -151,7 +151,7 @@ impl<'a> CoordinatedWrite<'a> {
         let (updated, version) = self.update_locally(&observed).await?;
         let (mut fanout, client_context) = self.into_fanout(updated, version);
         fanout.run().await?;
-        Ok(client_context)
+        Ok(SiblingOutcome { context: client_context, fallbacks: 0 })
     }
 
     fn prior_reader(&self) -> PriorReader<'_> {

@@ -150,7 +150,7 @@ impl Coordinator {
     async fn read_stored_row(&self, read: &GetRequest) -> Result<Row, Box<ClusterError>> {
         let found = self.read_key(read).await;
         let found = found.map_err(|failure| failure.into_read_before_write_error(read.consistency))?;
-        Ok(found.and_then(|found| latest_row(&found.decode().ok()?)).unwrap_or_default())
+        Ok(found.record.and_then(|found| latest_row(&found.decode().ok()?)).unwrap_or_default())
     }
 
     /// Returns `None` unless the layout is stable and all nodes that a fold asks are up.

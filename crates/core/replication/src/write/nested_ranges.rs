@@ -86,7 +86,7 @@ impl Coordinator {
         let key = table.storage_key(partition, suffix).ok().filter(|_| !timeout.is_zero());
         let Some(key) = key else { return RangeTombstones::default() };
         let read = GetRequest::new(table, key, consistency, timeout);
-        let found = self.read_key(&read).await.ok().flatten();
+        let found = self.read_key(&read).await.ok().and_then(|found| found.record);
         found.and_then(|record| RangeTombstones::decode(record.as_slice()).ok()).unwrap_or_default()
     }
 }

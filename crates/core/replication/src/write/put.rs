@@ -4,6 +4,7 @@ use super::kind::WriteKind;
 use super::replicate::WriteFanout;
 use crate::coordinator::{Coordinator, PutOutcome, PutRequest, WriteTime};
 use crate::load::hot_keys::KeyAccess;
+use crate::message::SiblingOutcome;
 use crate::quorum::failure::FailureCause;
 use crate::quorum::responses::Responses;
 use crate::write::confirmed_time::{check_horizons, confirmed_time};
@@ -101,8 +102,9 @@ impl Coordinator {
                 .await
                 .map(|()| PutOutcome::default());
         }
-        let context = self.put_siblings(&write, &request.table, deadline).await?;
-        Ok(PutOutcome { context: request.context_row().map(|_| context) })
+        let SiblingOutcome { context, fallbacks } =
+            self.put_siblings(&write, &request.table, deadline).await?;
+        Ok(PutOutcome { context: request.context_row().map(|_| context), fallbacks })
     }
 
     /// Merges a record durably into the live replicas of its key, with the versions that it has, as for a restore from

@@ -3,7 +3,7 @@
 use super::local_update::{CoordinateError, CoordinatedWrite};
 use crate::coordinator::Coordinator;
 use crate::core::{CallError, count};
-use crate::message::{ReplicaRejection, ReplicaResponse, RequestRef, SiblingWrite};
+use crate::message::{ReplicaRejection, ReplicaResponse, RequestRef, SiblingOutcome, SiblingWrite};
 use crate::quorum::errors::{outcome_of, rejection_error};
 use crate::quorum::failure::{FailureCause, RetryReasons};
 use crate::quorum::levels::is_strong;
@@ -14,9 +14,7 @@ use crate::quorum::target::RequestTarget;
 use dunlin_transport::Lane;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::boxed;
-use dunlin_types::{
-    ClusterError, Consistency, Context, ErrorCode, HostId, MonoTime, ReplicaOutcome, TableDef,
-};
+use dunlin_types::{ClusterError, Consistency, ErrorCode, HostId, MonoTime, ReplicaOutcome, TableDef};
 use smallvec::SmallVec;
 use std::sync::Arc;
 
@@ -27,7 +25,7 @@ const RETURNED_INTERVALS_MAX: usize = 8;
 
 /// Result of one attempt to have a replica coordinate a write.
 enum Attempt {
-    Done(Result<Context, Box<ClusterError>>),
+    Done(Result<SiblingOutcome, Box<ClusterError>>),
     /// Nothing was applied. Holds the last replica's rejection, and the rejections that a retry with a newer
     /// ring layout or schema may resolve.
     Rejected(ReplicaRejection, RetryReasons),
@@ -41,7 +39,7 @@ impl Coordinator {
         request: &SiblingWrite,
         def: &TableDef,
         deadline: MonoTime,
-    ) -> Result<Context, Box<ClusterError>> {
+    ) -> Result<SiblingOutcome, Box<ClusterError>> {
         let level = request.consistency;
         let mut layout_retry = LayoutRetry::new(&self.core, deadline);
         let mut view = self.core.views.load();
@@ -50,9 +48,9 @@ impl Coordinator {
             let target = self.target(view, def, request.key(), level)?;
             let (rejection, reasons) = match self.attempt(&target, request, &layout_retry, deadline).await {
                 Attempt::Done(result) => {
-                    let mut context = result?;
-                    context.keep_latest_intervals(RETURNED_INTERVALS_MAX);
-                    return Ok(context);
+                    let mut outcome = result?;
+                    outcome.context.keep_latest_intervals(RETURNED_INTERVALS_MAX);
+                    return Ok(outcome);
                 }
                 Attempt::Rejected(rejection, reasons) => (rejection, reasons),
             };
@@ -103,7 +101,7 @@ impl Coordinator {
             };
 
             match result {
-                Ok(context) => return Attempt::Done(Ok(context)),
+                Ok(outcome) => return Attempt::Done(Ok(outcome)),
                 // The replica sees fewer live nodes than this node does and applied nothing, so try the next
                 // one.
                 Err(CoordinateError::Failed(error))
@@ -171,7 +169,7 @@ impl Coordinator {
         host: HostId,
         request: &SiblingWrite,
         deadline: MonoTime,
-    ) -> Result<Result<Context, CoordinateError>, CallError> {
+    ) -> Result<Result<SiblingOutcome, CoordinateError>, CallError> {
         let Some(peer) = view.peers.get(&host) else {
             return Err(CallError::NotSent(ReplicaOutcome::Unreachable));
         };
@@ -180,7 +178,7 @@ impl Coordinator {
         let body = RequestRef::Coordinate(request).encode(self.core.me(), view.fence);
 
         let error = match self.core.call(peer, Lane::Request, body, self.core.remaining(deadline)).await? {
-            ReplicaResponse::Coordinated(Ok(context)) => return Ok(Ok(context)),
+            ReplicaResponse::Coordinated(Ok(outcome)) => return Ok(Ok(outcome)),
             ReplicaResponse::Coordinated(Err(error)) => error,
             ReplicaResponse::Rejected(rejection) => return Ok(Err(CoordinateError::Rejected(rejection))),
             // The request was sent, so an unexpected response does not prove that nothing was applied.

@@ -223,7 +223,7 @@ impl Coordinator {
             .read_key(read)
             .await
             .map_err(|failure| failure.into_read_before_write_error(write.consistency))?;
-        found.map(|found| found.decode()).transpose().map_err(|error| corrupt(write, &error))
+        found.record.map(|found| found.decode()).transpose().map_err(|error| corrupt(write, &error))
     }
 }
 

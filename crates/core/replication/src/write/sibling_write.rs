@@ -35,10 +35,18 @@ impl PutRequest {
             }
         };
 
-        let PutRequest { request_id, consistency, durability, .. } = *self;
+        let PutRequest { request_id, consistency, durability, is_strict, .. } = *self;
         let is_bundle = !matches!(&rows[..], [row] if row.key == key);
         let prefix = is_bundle.then_some(key);
-        Ok(SiblingWrite { table: self.table.id, prefix, rows, request_id, consistency, durability })
+        Ok(SiblingWrite {
+            table: self.table.id,
+            prefix,
+            rows,
+            request_id,
+            consistency,
+            durability,
+            is_strict,
+        })
     }
 
     /// Returns the changes of each named row, from the last deletion of a range around it.

@@ -27,7 +27,7 @@ fn put_logged(
     cluster: &RequestTestCluster,
     requests: [PutRequest; 2],
 ) -> BoxFuture<'_, Result<(), BatchError>> {
-    Box::pin(async move { cluster.nodes[0].coordinator.put_logged(&requests).await })
+    Box::pin(async move { cluster.nodes[0].coordinator.put_logged(&requests).await.map(drop) })
 }
 
 fn logged(cluster: &RequestTestCluster) -> Vec<u64> {

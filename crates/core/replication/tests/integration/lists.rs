@@ -23,7 +23,7 @@ fn appends_are_applied_once_and_in_order_despite_clock_skew_and_retries() {
             cluster.put_ahead_of_first(append(3, "a")).await;
             for request in [append(2, "b"), append(1, "c"), append(2, "b")] {
                 if is_logged {
-                    coordinator.put_logged(&[request]).await.unwrap()
+                    coordinator.put_logged(&[request]).await.unwrap();
                 } else {
                     drop(cluster.put(0, request).await.unwrap())
                 }

@@ -82,6 +82,11 @@ impl SiblingSet {
         self.seen.add_interval(interval);
     }
 
+    /// Like [`Context::note_hinted`], for the context of this set.
+    pub fn note_hinted(&mut self, time: Hlc) {
+        self.seen.note_hinted(time);
+    }
+
     /// Shrinks the version vector by replacing the entries of `last` and of all earlier starts of its host
     /// with one entry that covers all their writes. Does nothing if a sibling written by one of them remains.
     /// See [`Context::close`].

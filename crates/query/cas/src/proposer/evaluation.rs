@@ -202,6 +202,7 @@ impl<'a> BatchEvaluation<'a> {
             consistency: self.voters.target.level,
             timeout: CHECK_TIMEOUT,
             durability: Durability::Synced,
+            is_strict: true,
         };
         let time = WriteTime { wall: self.now, written: version.written };
         let dot = (scope, version.counter);

@@ -116,7 +116,7 @@ impl<'a> PartitionReader<'a> {
         timeout: Duration,
     ) -> Result<Option<RecordBytes>, QueryError> {
         let get = self.get_request(services, rows, timeout)?;
-        Ok(services.coordinator.get(&get).await?)
+        Ok(services.coordinator.get(&get).await?.record)
     }
 
     /// Returns the request for up to `rows` of the remaining rows.
@@ -140,6 +140,7 @@ impl<'a> PartitionReader<'a> {
             consistency: consistency.without_paxos(),
             timeout,
             after: after.as_ref().map(|token| self.open_context(services, token)).transpose()?,
+            is_strict: false,
         })
     }
 

@@ -468,6 +468,7 @@ mod tests {
                 request_id: None,
                 consistency: Consistency::One,
                 durability: Durability::Synced,
+                is_strict: true,
             };
             let versioner = Versioner {
                 table,

@@ -134,6 +134,7 @@ pub fn supersede_loads(
         request_id: None,
         consistency: Consistency::All,
         durability: Durability::Synced,
+        is_strict: true,
     };
 
     let at = WriteTime { wall: value.written, written: value.written };

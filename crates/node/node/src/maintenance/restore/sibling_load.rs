@@ -81,7 +81,7 @@ impl<'a> SiblingLoad<'a> {
             .get(&read)
             .await
             .map_err(|error| RestoreWriteError::Unacknowledged(error.message))?;
-        let Some(found) = found else { return Ok(0) };
+        let Some(found) = found.record else { return Ok(0) };
         let mut stored = found.decode().map_err(|error| self.rejected(key, &error.to_string()))?;
         let Record::Siblings(set) = &stored else { return Ok(0) };
 
