@@ -202,7 +202,13 @@ fn hint_seeds() -> Vec<Vec<u8>> {
     for record in records() {
         put_frame(
             &mut segment,
-            &Hint { created: Micros(5), marks: Default::default(), at: at.clone(), record },
+            &Hint {
+                created: Micros(5),
+                marks: Default::default(),
+                at: at.clone(),
+                record,
+                is_counted: false,
+            },
         );
     }
     vec![segment.clone(), segment[HEADER_BYTES + 8..].to_vec()]

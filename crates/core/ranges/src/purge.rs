@@ -3,7 +3,7 @@
 //! Compaction may purge the tombstones of a vnode that were written before a time T, its *purge limit*, if
 //!
 //! 1. T is `gc_grace` before the time up to which all messages have arrived ([`VnodeRepairStatus::purge_before`]),
-//! 2. no unfinished Paxos change is older than T (the same function),
+//! 2. no unfinished Paxos change is older than T (the same function), nor any counted hint (`repair/purge/handoff`),
 //! 3. the vnode has been repaired with every other owner since T (the same function, and again `allow`),
 //! 4. the replica has lost no data in the vnode (`allow`, `invalidate`),
 //! 5. a purge horizon of at least T is on disk (`VnodeState::limit`),

@@ -4,9 +4,11 @@
 use crate::exchange::repairer::Repairer;
 use dunlin_local_replica::{StoreHandle, run_job};
 use dunlin_replication::core::ReplicationCore;
+use dunlin_replication::handed_off::HandoffReport;
 use dunlin_storage::fs::Fs;
+use dunlin_types::cluster_time::TimeMarks;
 use dunlin_types::runtime::BoxFuture;
-use dunlin_types::{TableId, TokenRanges};
+use dunlin_types::{HostId, TableId, TokenRanges};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +31,15 @@ pub trait ClusterState: Send + Sync {
     ///
     /// Fails if `system/runs` cannot be written.
     fn save_runs(&self) -> BoxFuture<'_, io::Result<()>>;
+
+    /// Returns marks of the steady time that this node will still know after a crash.
+    fn saved_marks(&self) -> TimeMarks;
+
+    /// Gossips this node's report on its counted hints.
+    fn announce_handoff(&self, report: HandoffReport);
+
+    /// Returns the last such report of a node, which may be this one.
+    fn handoff_report(&self, host: HostId) -> Option<HandoffReport>;
 }
 
 /// The components that the tasks work with.

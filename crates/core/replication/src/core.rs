@@ -2,6 +2,7 @@
 
 use crate::config::{RETRY_AFTER_MS, ReplicationConfig};
 use crate::detached_dots::DetachedDots;
+use crate::handed_off::HandoffReports;
 use crate::hint_expiry::HintExpiry;
 use crate::load::foreground::ForegroundLoad;
 use crate::load::record_memory::{KeptRecords, RecordMemory};
@@ -127,6 +128,8 @@ pub struct ReplicationCore {
     pub(crate) folded_rows: Arc<FoldedRows>,
     pub(crate) detached_dots: Arc<DetachedDots>,
     pub(crate) hint_expiry: Arc<HintExpiry>,
+    /// The members' reports on their counted hints.
+    pub handoff: Arc<HandoffReports>,
     /// State of the local replica's ranges: trust, repair times and purge horizons.
     pub ranges: Arc<Ranges>,
     /// Observer of all writes to the local replica.
@@ -163,6 +166,7 @@ impl ReplicationCore {
             folded_rows: Arc::default(),
             detached_dots: Arc::default(),
             hint_expiry: Arc::default(),
+            handoff: Arc::default(),
             ranges: parts.ranges,
             observer,
             unfinished: Arc::default(),

@@ -35,6 +35,7 @@ pub mod coordinator;
 pub mod core;
 mod detached_dots;
 pub mod framing;
+pub mod handed_off;
 mod hint_expiry;
 pub mod hints;
 pub mod load;

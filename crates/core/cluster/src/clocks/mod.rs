@@ -287,6 +287,11 @@ impl ClusterClock {
         self.shared.saved.send_replace(history.clone());
     }
 
+    /// Returns the marks that this process has last written to disk; zero until it has.
+    pub(crate) fn saved_marks(&self) -> TimeMarks {
+        self.shared.saved.borrow().marks
+    }
+
     pub(crate) fn set_late_start(&self, time: Micros) {
         self.shared.late_start.get_or_init(|| time);
     }

@@ -131,6 +131,12 @@ impl RangeStreamer {
             return;
         }
 
+        // Invariant R16: purging waits only for the counted hints of members. A leaving node accepts no new ones.
+        let has_counted_hints = || self.repairer.get().is_some_and(|repairer| repairer.hints().counted() > 0);
+        while !layout.contains(self.core.me()) && has_counted_hints() {
+            self.core.runtime.sleep(RETRY).await;
+        }
+
         // The proposer may not have known about a keyspace. Once it does, it replaces the layout, which
         // cancels this task.
         while self.loses_data(&layout) {

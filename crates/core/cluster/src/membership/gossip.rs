@@ -6,6 +6,7 @@ use crate::membership::status::ClusterStatus;
 use crate::rollback::gate::TrafficGate;
 use crate::schema::distributor::SchemaDistributor;
 use dunlin_gossip::key;
+use dunlin_replication::handed_off::HandoffReport;
 use dunlin_transport::routing::PeerPorts;
 use dunlin_types::HostId;
 use dunlin_types::cluster_time::{LEASE_ERROR_MAX, TimeSource};
@@ -78,6 +79,11 @@ impl Gossiper {
             state.gossip.set(key::HINTS, hints.to_string());
             state.gossip.set(key::BACKLOG, tables_behind.to_string());
         });
+    }
+
+    /// Returns a node's last known report on its counted hints.
+    pub fn handoff_report(&self, host: HostId) -> Option<HandoffReport> {
+        self.core.state.lock().gossip.state(host)?.text(key::HANDED_OFF)?.parse().ok()
     }
 
     /// Runs gossip rounds at the configured interval, and immediately when this node's gossip state changes.

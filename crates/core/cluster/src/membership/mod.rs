@@ -24,12 +24,15 @@ use crate::rollback::gate::TrafficGate;
 use crate::schema::changes::SchemaChanges;
 use crate::schema::distributor::SchemaDistributor;
 use crate::schema::proposer::SchemaProposer;
+use dunlin_gossip::key;
 use dunlin_repair::Repairer;
 use dunlin_repair::maintenance::ClusterState;
+use dunlin_replication::handed_off::HandoffReport;
 use dunlin_replication::view::View;
 use dunlin_replication::view::current::{PeerSync, Views};
 use dunlin_ring::{LayoutChain, LayoutStamp};
 use dunlin_transport::Lane;
+use dunlin_types::cluster_time::TimeMarks;
 use dunlin_types::runtime::{BoxFuture, TaskHandle};
 use dunlin_types::{ClusterError, HostId, TableId, TokenRanges};
 use gossip::Gossiper;
@@ -236,6 +239,18 @@ impl ClusterState for Membership {
 
     fn save_runs(&self) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(async { self.rollback.save_runs().await.map_err(io::Error::other) })
+    }
+
+    fn saved_marks(&self) -> TimeMarks {
+        self.core.clocks.saved_marks()
+    }
+
+    fn announce_handoff(&self, report: HandoffReport) {
+        self.core.update_state(|state| state.gossip.set(key::HANDED_OFF, report.to_string()));
+    }
+
+    fn handoff_report(&self, host: HostId) -> Option<HandoffReport> {
+        self.gossiper.handoff_report(host)
     }
 }
 

@@ -193,6 +193,11 @@ impl Repairer {
         &self.core
     }
 
+    /// Returns the hints that this node has yet to deliver.
+    pub fn hints(&self) -> &HintStore {
+        &self.reader.hints
+    }
+
     /// Returns a handle for sending repair requests to `host`.
     pub(crate) fn peer(&self, host: HostId) -> RemoteExchangePeer<'_> {
         RemoteExchangePeer { core: &self.core, host, bytes: &self.stats.message_bytes, streams: None }

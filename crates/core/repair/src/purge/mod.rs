@@ -1,8 +1,10 @@
 //! The background task that raises the purge limits, and so lets compaction drop tombstones and expired values.
 //!
 //! The rule is in [`dunlin_ranges::purge`]. This task supplies its inputs: the time before which no message
-//! is in flight any more, and the limits of Paxos.
+//! is in flight any more, and the limits of Paxos and of counted hints.
 
+mod handoff;
+mod margin;
 mod paxos;
 
 use crate::maintenance::{ClusterState, Maintenance};
@@ -14,23 +16,18 @@ use dunlin_storage::PurgeRule;
 use dunlin_types::cluster_time::Steady;
 use dunlin_types::runtime::{SharedRuntime, spawn_detached};
 use dunlin_types::{Micros, TableId, TokenRange, TokenRanges};
+use handoff::{HandoffPurgeLimits, exchange_reports};
+use margin::{CHECK_INTERVAL_MIN, PurgeMargin, STEPS};
 use parking_lot::Mutex;
 use paxos::PaxosPurgeLimits;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// Maximum interval between checks for purgeable tombstones.
-const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(5);
-/// Minimum interval between checks for purgeable tombstones.
-const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Pause after each table, to let other tasks run.
 const BETWEEN_TABLES: Duration = Duration::from_millis(1);
 /// Number of tables whose repair times are compared with the time before other tasks may run.
 const TABLES_PER_YIELD: usize = 16;
-/// A purge limit advances in steps of `1 / STEPS` of the minimum tombstone lifetime, because each step costs an fsync.
-/// The check interval is likewise `1 / STEPS` of the margin.
-const STEPS: u32 = 16;
 
 /// Background task that raises the purge limits, and passes them to the storage engine.
 pub struct TombstonePurger {
@@ -55,39 +52,6 @@ impl RepairCoverage {
             missing: times.clone().filter(Option::is_none).count() as u64,
             since: times.try_fold(Micros(u64::MAX), |since, time| Some(since.min(time?))),
         }
-    }
-}
-
-/// Timer for the extra time that tombstones are kept to outlast delayed messages. It counts periodic checks
-/// as well as clock time, so that time during which the process was paused does not count: messages from that
-/// time still wait in its sockets, and a tombstone among them must outlive the older writes queued behind it.
-struct PurgeMargin {
-    length: Duration,
-    /// Interval between two checks for purgeable tombstones.
-    pause: Duration,
-    /// Times of the most recent checks for purgeable tombstones, oldest first.
-    checks: VecDeque<Micros>,
-}
-
-impl PurgeMargin {
-    fn new(length: Duration, now: Micros) -> PurgeMargin {
-        PurgeMargin {
-            length,
-            pause: (length / STEPS).clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX),
-            checks: [now].into(),
-        }
-    }
-
-    /// Records a check for purgeable tombstones at `now`. Returns a time such that every message sent before
-    /// it has been processed or is lost.
-    fn arrived_before(&mut self, now: Micros) -> Micros {
-        if self.checks.len() as u128 > self.length.as_micros().div_ceil(self.pause.as_micros()) {
-            self.checks.pop_front();
-        }
-        self.checks.push_back(now);
-        // After a process pause or a step of the clocks an earlier check is the lower bound, so neither uses up the
-        // margin.
-        self.checks.iter().copied().fold(now.before(self.length), Micros::min)
     }
 }
 
@@ -133,6 +97,7 @@ impl TombstonePurger {
 
         let mut margin = PurgeMargin::new(core.time.bounds.margin, started);
         let mut paxos = PaxosPurgeLimits::new(margin.length);
+        let mut handoff = HandoffPurgeLimits::new(margin.length);
         let mut pruned = Weak::new();
         let mut margin_began = Micros(0);
         for round in (0..STEPS).cycle() {
@@ -140,6 +105,7 @@ impl TombstonePurger {
             // A suspended worker has messages waiting too, so the margin must not run meanwhile.
             wait_for_workers(&other_workers).await;
             self.discard_future_repairs().await;
+            exchange_reports(&self.node.repairer, &*cluster);
 
             // Invariants T1 and T2: no limit rises without a steady time.
             let Some(now) = core.time.steady().map(Steady::micros) else {
@@ -149,6 +115,7 @@ impl TombstonePurger {
             let arrived = margin.arrived_before(now);
 
             let view = core.views.load();
+            handoff.update(&view, now);
             // Invariant D10: until the layout and schema are known, no repair state may be dropped.
             let has_schema = view.tables().next().is_some() && !core.ranges.is_everything_lost();
             if view.newest_layout().is_some() && has_schema {
@@ -165,7 +132,7 @@ impl TombstonePurger {
                     margin_began = now;
                 }
                 paxos.update(&view, &core.ranges, &core.unfinished, now, arrived);
-                self.raise_limits(&*cluster, &view, arrived, &paxos).await;
+                self.raise_limits(&*cluster, &view, arrived, &paxos, &handoff).await;
             }
 
             // This also saves the horizons that were inherited since the last round.
@@ -201,6 +168,7 @@ impl TombstonePurger {
         view: &View,
         arrived: Micros,
         paxos: &PaxosPurgeLimits,
+        handoff: &HandoffPurgeLimits,
     ) {
         let ReplicationCore { runtime, ranges, time, views, .. } = self.node.core();
         let mut coverage = BTreeMap::new();
@@ -211,11 +179,13 @@ impl TombstonePurger {
             // Invariant T2: a hint disregards the forward steps of its whole lifetime, so its deletion must too.
             let steady = time.steady_for(lifetime).unwrap_or_default();
             let arrived = steady.before(time.bounds.margin).at_most(arrived);
+            let handed_off = handoff.limit(self.node.core(), table);
 
             let owned = view.owned(table);
             let statuses = ranges.read(|states| states.statuses(id, owned));
             for (vnode, status) in owned.iter().zip(&statuses) {
                 let before = status.purge_before(arrived, table.def.gc_grace_s, paxos.limit(table, vnode));
+                let before = before.at_most(handed_off);
                 let next = status.limit.after(lifetime / STEPS);
                 let repaired = || ranges.read(|states| states.settled_repair(id, vnode.range));
                 if before.cutoff() >= next && before.at_most(repaired()).cutoff() >= next {
@@ -293,19 +263,6 @@ mod tests {
     use dunlin_types::schema::{Compaction, TimeWindow};
     use dunlin_types::{TableDef, Token};
     use futures::FutureExt;
-
-    #[test]
-    fn process_pauses_do_not_count_towards_the_margin() {
-        let at = |seconds: u64| Micros(seconds * 1_000_000);
-        let mut margin = PurgeMargin::new(Duration::from_secs(16), at(100));
-        for now in 101..=200 {
-            assert_eq!(margin.arrived_before(at(now)), at(now - 16));
-        }
-        for now in 5000..5016 {
-            assert!(margin.arrived_before(at(now)) <= at(200), "{now}");
-        }
-        assert_eq!(margin.arrived_before(at(5016)), at(5000));
-    }
 
     #[test]
     fn tokens_without_a_limit_get_zero_only_with_time_windows() {

@@ -707,6 +707,7 @@ fn resync_waits_for_the_hint_of_a_backdated_write_that_it_does_not_remember() {
         marks: Default::default(),
         at: KeyAddress { table: TABLE, token, key },
         record,
+        is_counted: false,
     };
     assert!(node.hints.add(host(1), hint.clone()));
     let (store, sleep) = (cluster.nodes[1].store.clone(), node.core.runtime.sleep(Duration::from_secs(20)));

@@ -150,6 +150,7 @@ impl Coordinator {
                 marks,
                 at: part.target.address(part.key.clone()),
                 record: write.record.clone(),
+                is_counted: false,
             });
             writes.push((part, write));
             if writes.len() % PARTS_IN_PARALLEL == 0 {

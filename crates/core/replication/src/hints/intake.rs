@@ -35,8 +35,10 @@ impl HintStore {
 
         let outcomes = match request.purpose {
             HintsPurpose::Deliver => apply_locally(core, sender, request.hints).await?,
-            HintsPurpose::Fallback(target) => {
-                self.store_synced(target.into(), request.hints, HintOrigin::Write).await
+            HintsPurpose::Fallback(target) => self.store_counted(core, target, request.hints).await,
+            // Invariant R16: this node's reports may already have passed such a hint.
+            HintsPurpose::Move(_) if request.hints.iter().any(|hint| hint.is_counted) => {
+                return Err(ReplicaRejection::Malformed);
             }
             HintsPurpose::Move(target) => {
                 self.store_synced(target.into(), request.hints, HintOrigin::OtherQueue).await
@@ -51,6 +53,10 @@ impl HintStore {
 /// Returns whether a hint is older than the table's `gc_grace` by the steady time, and so may be dropped
 /// (invariant T2). That proves nothing about a younger one, because the grace period may have been raised.
 pub(super) fn is_too_old(core: &ReplicationCore, view: &View, hint: &Hint) -> bool {
+    // Invariant R16.
+    if hint.is_counted {
+        return false;
+    }
     let grace_s = view.table(hint.at.table).map_or(0, |table| table.def.gc_grace_s);
     let grace = Duration::from_secs(grace_s.into());
     core.time.steady_for(grace).is_some_and(|now| hint.since() < now.before(grace).cutoff())
@@ -96,8 +102,10 @@ async fn apply(core: &ReplicationCore, view: &View, hint: Hint) -> HintOutcome {
     let Some(time) = PurgeTime::read(&core.time) else {
         return HintOutcome::Failed;
     };
-    let knows_horizon =
-        view.is_read_from(table, token, core.me()) && core.ranges.may_serve(table, TokenRange::single(token));
+    // A new owner has the horizons once it has streamed. It serves reads only after a leaving node has delivered its
+    // counted hints.
+    let has_range = view.is_read_from(table, token, core.me()) || view.has_streamed_token(table, token);
+    let knows_horizon = has_range && core.ranges.may_serve(table, TokenRange::single(token));
     let record = RecordBytes::from_record(&hint.record);
     let write =
         DeferredWrite { token, created: hint.created, since: hint.since(), marks: hint.marks, knows_horizon };
@@ -108,7 +116,7 @@ async fn apply(core: &ReplicationCore, view: &View, hint: Hint) -> HintOutcome {
         WriteAdmission::Undone => {
             if core.ranges.count_undone_write(table) {
                 tracing::warn!(%table, "discarding hints from before a restore or rollback; if no other replica accepts them, the \
-                     writes at ANY among them are lost, and `nodetool status` says so");
+                     writes among them at ANY or with a sloppy quorum are lost, and `nodetool status` says so");
             }
             return HintOutcome::Obsolete;
         }

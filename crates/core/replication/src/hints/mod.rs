@@ -1,7 +1,8 @@
 //! Hinted handoff: stores writes for replicas that missed them, and delivers them when those replicas are up
 //! again.
 //!
-//! Hints only shorten the time for which replicas differ; anti-entropy repair guarantees convergence. They
+//! Most hints only shorten the time for which replicas differ, since anti-entropy repair guarantees convergence. Those
+//! that acknowledge a write in a sloppy keyspace are `counted`, and are kept until they are delivered. Hints
 //! are stored per target in checksummed segment files under `hints/<target>/`. [`delivery`] sends them
 //! and [`intake`] receives them. A write that all replicas in another data centre have missed has one hint, whose
 //! target is a [`QueueTarget::Center`].
@@ -12,6 +13,7 @@
 //! cannot keep up with them, new hints are dropped.
 
 mod batch_replay;
+mod counted;
 pub mod delivery;
 mod intake;
 mod pending;
@@ -26,6 +28,7 @@ pub use target::{CenterId, QueueTarget};
 
 use crate::batch::log::BatchLog;
 use crate::config::Reloadable;
+use crate::core::ReplicationCore;
 use crate::load::foreground::ForegroundLoad;
 use crate::message::hints::{Hint, HintOutcome, lowest_timestamp};
 use crate::view::View;
@@ -34,6 +37,7 @@ use dunlin_types::cluster_time::{ClusterTime, TimeMarks};
 use dunlin_types::runtime::{SharedRuntime, blocking};
 use dunlin_types::{Durability, HostId, KeyAddress, Micros, MonoTime, RecordBytes};
 use parking_lot::Mutex;
+use pending::CountedHints;
 use queue::{DIR, HintQueue};
 use std::collections::BTreeMap;
 use std::io;
@@ -48,9 +52,9 @@ const PENDING_BYTES_MAX: u64 = 64 << 20;
 /// Hinted handoff settings.
 #[derive(Clone, Debug)]
 pub struct HintConfig {
-    /// Hint window: no new hints are stored for a host whose oldest hint is older than this.
+    /// Hint window: only counted hints are stored for a host whose oldest hint is older than this.
     pub window: Reloadable<Duration>,
-    /// Maximum size in bytes of the hints for one host.
+    /// Maximum size in bytes of the hints for one host. Its counted hints have the same limit to themselves.
     pub target_bytes_max: Reloadable<u64>,
     /// Maximum size in bytes of all hints. Capped at a tenth of the disk.
     pub total_bytes_max: u64,
@@ -177,7 +181,13 @@ impl HintStore {
         if self.time.confirmed().is_none_or(|now| self.time.bounds.is_far_ahead(began, now.micros())) {
             return self.hint_of_any_age(at, record, began);
         }
-        Some(Hint { created: began, marks: self.marks_of(began), at, record: record.decode().ok()? })
+        Some(Hint {
+            created: began,
+            marks: self.marks_of(began),
+            at,
+            record: record.decode().ok()?,
+            is_counted: false,
+        })
     }
 
     /// Builds the hint of a write that may be older than `began`, and dates it by its timestamps. Siblings tell their
@@ -187,7 +197,7 @@ impl HintStore {
         let created = lowest_timestamp(record).map_or(began, |timestamp| timestamp.min(began));
         let record =
             record.decode().ok().filter(|_| created >= began.before(self.config.window.get() / 2))?;
-        Some(Hint { created, marks: self.marks_of(began), at, record })
+        Some(Hint { created, marks: self.marks_of(began), at, record, is_counted: false })
     }
 
     /// Stores a hint for `target`. It is written to a file at the next tick, and from then on survives a restart.
@@ -203,7 +213,7 @@ impl HintStore {
             let total: u64 = targets.values().map(|t| t.bytes).sum();
             let pending: u64 = targets.values().map(|t| t.pending.bytes).sum();
             let queue = targets.entry(target).or_default();
-            if !self.admits(queue, total, pending, origin) {
+            if !self.admits(queue, total, pending, &hint, origin) {
                 return false;
             }
             queue.push(hint);
@@ -256,12 +266,24 @@ impl HintStore {
         accepted.into_iter().map(outcome_of).collect()
     }
 
-    /// Stores and fsyncs a hint for each of `targets`. Returns the best result, since one durable hint
-    /// suffices.
-    pub(crate) async fn add_synced(self: &Arc<Self>, targets: &[HostId], hint: &Hint) -> HintOutcome {
+    /// Stores and fsyncs a hint for each of `targets`, which is counted in a sloppy keyspace. Returns the best result,
+    /// since one durable hint suffices.
+    pub(crate) async fn add_synced(
+        self: &Arc<Self>,
+        core: &ReplicationCore,
+        targets: &[HostId],
+        hint: &Hint,
+    ) -> HintOutcome {
+        let is_counted =
+            core.views.peek().table(hint.at.table).is_some_and(|table| table.keyspace.def.sloppy_quorum);
         let mut outcomes = Vec::new();
         for &target in targets {
-            outcomes.extend(self.store_synced(target.into(), vec![hint.clone()], HintOrigin::Write).await);
+            let hints = vec![hint.clone()];
+            outcomes.extend(if is_counted {
+                self.store_counted(core, target, hints).await
+            } else {
+                self.store_synced(target.into(), hints, HintOrigin::Write).await
+            });
         }
         let best =
             [HintOutcome::Accepted, HintOutcome::Failed].into_iter().find(|one| outcomes.contains(one));
@@ -273,14 +295,25 @@ impl HintStore {
         self.targets.lock().get_mut(&target).map(work)
     }
 
-    fn admits(&self, queue: &mut HintQueue, total: u64, pending: u64, origin: HintOrigin) -> bool {
+    fn admits(
+        &self,
+        queue: &mut HintQueue,
+        total: u64,
+        pending: u64,
+        hint: &Hint,
+        origin: HintOrigin,
+    ) -> bool {
         let now = self.runtime.wall();
         let age = queue.oldest().map_or(0, |oldest| now.0.saturating_sub(oldest.0));
+        let has_window = origin == HintOrigin::Write && !hint.is_counted;
+        // Hints that repair can replace must not take the room of those that keep a keyspace writable.
+        let bytes = if hint.is_counted { queue.counted().bytes } else { queue.bytes };
+
         if self.disk_full.load(Ordering::Relaxed) || pending >= PENDING_BYTES_MAX {
             queue.dropped.disk += 1;
-        } else if origin == HintOrigin::Write && u128::from(age) > self.config.window.get().as_micros() {
+        } else if has_window && u128::from(age) > self.config.window.get().as_micros() {
             queue.dropped.window += 1;
-        } else if queue.bytes >= self.config.target_bytes_max.get() || total >= self.total_bytes_max {
+        } else if bytes >= self.config.target_bytes_max.get() || total >= self.total_bytes_max {
             queue.dropped.bytes += 1;
         } else {
             return true;
@@ -395,6 +428,7 @@ impl HintStore {
             HintStats {
                 target: *target,
                 count: queue.count,
+                counted: queue.counted().count,
                 bytes: queue.bytes,
                 oldest: queue.oldest(),
                 added: queue.added,
@@ -457,24 +491,32 @@ impl HintStore {
         self.is_paused() || self.targets.lock().get(&target).is_some_and(|queue| queue.paused)
     }
 
-    /// Deletes the hints for one target, or for all if `only` is `None`. Blocks on disk I/O.
-    pub fn truncate(&self, only: Option<QueueTarget>) {
+    /// Deletes the hints for one target, or for all if `only` is `None`. Returns how many of them were counted. Blocks
+    /// on disk I/O.
+    pub fn truncate(&self, only: Option<QueueTarget>) -> u64 {
         let selected: Vec<QueueTarget> =
             only.map_or_else(|| self.targets.lock().keys().copied().collect(), |target| vec![target]);
-        for target in selected {
-            self.remove_segments(target, HintQueue::truncate);
-        }
+        selected.into_iter().map(|target| self.remove_segments(target, HintQueue::truncate)).sum()
     }
 
-    /// Deletes the files of the segments that `remove` takes out of a queue, and whose numbers it returns. Blocks on
-    /// disk I/O.
-    fn remove_segments(&self, target: QueueTarget, remove: impl FnOnce(&mut HintQueue) -> Vec<u64>) {
+    /// Deletes the files of the segments that `remove` takes out of a queue, and whose numbers it returns. Returns the
+    /// number of their counted hints. Blocks on disk I/O.
+    fn remove_segments(&self, target: QueueTarget, remove: impl FnOnce(&mut HintQueue) -> Vec<u64>) -> u64 {
         let is_open = self.is_open.lock();
-        if *is_open {
-            for number in self.with_queue(target, remove).unwrap_or_default() {
-                queue::remove_file(&*self.fs, target, number);
-            }
+        if !*is_open {
+            return 0;
         }
+        for number in self.with_queue(target, remove).unwrap_or_default() {
+            queue::remove_file(&*self.fs, target, number);
+        }
+
+        // Invariant R16: purging waits for counted hints until no crash can bring them back.
+        let counted = self.with_queue(target, |queue| queue.counted_in_progress.count).unwrap_or(0);
+        if counted > 0 {
+            queue::sync_removals(&*self.fs, target);
+            self.with_queue(target, |queue| queue.counted_in_progress = CountedHints::default());
+        }
+        counted
     }
 }
 

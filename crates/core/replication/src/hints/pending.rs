@@ -7,21 +7,54 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::time::Duration;
 
-/// Key by which hints are merged: the address and the period in which they were written, or for a bundle a number of
-/// its own. A merged hint becomes obsolete with its oldest part, and a merged bundle would grow with the partition.
+/// Key by which hints are merged: the address and the period in which they were written, or for a bundle or a counted
+/// hint a number of its own. A merged hint is discarded with its oldest part, and a merged bundle would grow with the
+/// partition.
 pub(super) type HintKey = (KeyAddress, u128);
 
 /// Period of the hints that are merged before they are written. They were all added within one tick.
 const PENDING_PERIOD: Duration = Duration::from_secs(60);
 
+/// First number in the keys of hints that are not merged.
+const AFTER_ALL_PERIODS: u128 = 1 << 63;
+
 /// Returns the key of a hint, given a number that no other hint has.
 pub(super) fn hint_key(hint: &Hint, number: usize, period: Duration) -> HintKey {
-    let part = match hint.record {
-        Record::Bundle(_) => number as u128,
-        _ => u128::from(hint.since().0) / period.as_micros().max(1),
+    let part = if hint.is_counted || matches!(hint.record, Record::Bundle(_)) {
+        AFTER_ALL_PERIODS + number as u128
+    } else {
+        u128::from(hint.since().0) / period.as_micros().max(1)
     };
     // After a step back of the clocks, equal dates are not similar ages.
     (hint.at.clone(), (u128::from(hint.marks.stepped_back_us) << 64) | part)
+}
+
+/// Totals of the counted hints among some hints.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct CountedHints {
+    pub count: u64,
+    /// Estimated encoded size in bytes.
+    pub bytes: u64,
+    /// Lowest [`Hint::earliest_date`].
+    pub earliest: Option<Micros>,
+}
+
+impl CountedHints {
+    /// Includes a hint, if it is counted.
+    pub(super) fn with(self, hint: &Hint) -> CountedHints {
+        if !hint.is_counted {
+            return self;
+        }
+        self.plus(CountedHints { count: 1, bytes: weight(hint), earliest: Some(hint.earliest_date()) })
+    }
+
+    pub(super) fn plus(self, other: CountedHints) -> CountedHints {
+        CountedHints {
+            count: self.count + other.count,
+            bytes: self.bytes + other.bytes,
+            earliest: self.earliest.into_iter().chain(other.earliest).min(),
+        }
+    }
 }
 
 /// Hints not yet written to a segment, one per key. Sizes are estimates until the hints are encoded.
@@ -31,12 +64,14 @@ pub(super) struct PendingHints {
     /// Estimated encoded size in bytes.
     pub bytes: u64,
     pub oldest: Option<Micros>,
+    pub counted: CountedHints,
 }
 
 impl PendingHints {
     /// Adds a hint. Returns `false` if it was merged into an existing hint for the same key.
     pub(super) fn add(&mut self, hint: Hint) -> bool {
         self.oldest = Some(self.oldest.map_or(hint.created, |oldest| oldest.min(hint.created)));
+        self.counted = self.counted.with(&hint);
         match self.hints.entry(hint_key(&hint, self.hints.len(), PENDING_PERIOD)) {
             Entry::Vacant(entry) => {
                 self.bytes += weight(entry.insert(hint));
@@ -96,6 +131,7 @@ mod tests {
             marks: Default::default(),
             at: KeyAddress { table: TableId(1), token: Token(2), key: Key::new(key.to_owned()).unwrap() },
             record,
+            is_counted: false,
         }
     }
 

@@ -1,6 +1,6 @@
 //! Hint queue of one target: its segment files, its write buffer and its counters.
 
-use super::pending::{HintKey, PendingHints};
+use super::pending::{CountedHints, HintKey, PendingHints};
 use super::target::QueueTarget;
 use super::{HintsDropped, segment};
 use crate::message::hints::Hint;
@@ -17,6 +17,7 @@ pub(super) struct HintSegment {
     count: u64,
     bytes: u64,
     oldest: Micros,
+    counted: CountedHints,
     progress: HintDeliveryProgress,
 }
 
@@ -61,6 +62,8 @@ pub(super) struct HintQueue {
     pub pending: PendingHints,
     /// Oldest creation time of the hints currently being written.
     writing: Option<Micros>,
+    /// Counted hints that are in neither the buffer nor a segment, because their file is being written or deleted.
+    pub counted_in_progress: CountedHints,
     next_number: u64,
     /// Number of hints currently stored, including pending ones.
     pub count: u64,
@@ -108,7 +111,9 @@ impl HintQueue {
             };
 
             let count = hints.len() as u64;
-            let segment = HintSegment { number, count, bytes: entry.bytes, oldest, ..HintSegment::default() };
+            let counted = hints.iter().fold(CountedHints::default(), CountedHints::with);
+            let segment =
+                HintSegment { number, count, bytes: entry.bytes, oldest, counted, ..HintSegment::default() };
             queue.count += segment.count;
             queue.bytes += segment.bytes;
             queue.segments.push_back(segment);
@@ -121,6 +126,12 @@ impl HintQueue {
     pub(super) fn oldest(&self) -> Option<Micros> {
         // Hints that are being written are in neither the buffer nor a segment, but must still count.
         self.segments.iter().map(|s| s.oldest).chain(self.writing).chain(self.pending.oldest).min()
+    }
+
+    /// Returns the totals of the counted hints, in memory and on disk.
+    pub(super) fn counted(&self) -> CountedHints {
+        let in_memory = self.pending.counted.plus(self.counted_in_progress);
+        self.segments.iter().map(|segment| segment.counted).fold(in_memory, CountedHints::plus)
     }
 
     pub(super) fn has_segments(&self) -> bool {
@@ -141,6 +152,7 @@ impl HintQueue {
     pub(super) fn take_pending(&mut self) -> (OpenHintSegment, PendingHints) {
         let pending = std::mem::take(&mut self.pending);
         self.writing = pending.oldest;
+        self.counted_in_progress = pending.counted;
         let open = self.open.take().unwrap_or_else(|| {
             self.next_number += 1;
             OpenHintSegment { number: self.next_number - 1, ..OpenHintSegment::default() }
@@ -158,6 +170,7 @@ impl HintQueue {
         segment_bytes: u64,
     ) {
         self.writing = None;
+        let counted = std::mem::take(&mut self.counted_in_progress);
         if let Some(oldest) = pending.oldest {
             // Replace the size estimate with the actual encoded size.
             self.bytes = (self.bytes + bytes).saturating_sub(pending.bytes);
@@ -168,12 +181,14 @@ impl HintQueue {
                     segment.count += count;
                     segment.bytes += bytes;
                     segment.oldest = segment.oldest.min(oldest);
+                    segment.counted = segment.counted.plus(counted);
                 }
                 None => self.segments.push_back(HintSegment {
                     number,
                     count,
                     bytes,
                     oldest,
+                    counted,
                     ..HintSegment::default()
                 }),
             }
@@ -202,6 +217,7 @@ impl HintQueue {
     /// Their segment is not appended to again.
     pub(super) fn record_failed_write(&mut self, pending: &PendingHints) {
         self.writing = None;
+        self.counted_in_progress = CountedHints::default();
         self.count -= pending.count();
         self.bytes = self.bytes.saturating_sub(pending.bytes);
         self.dropped.failed += pending.count();
@@ -229,6 +245,7 @@ impl HintQueue {
     /// was still in the queue; the caller then deletes the file.
     pub(super) fn remove_first(&mut self, number: u64, progress: &HintDeliveryProgress) -> Option<u64> {
         let segment = self.segments.pop_front_if(|s| s.number == number)?;
+        self.counted_in_progress = segment.counted;
         self.count -= segment.count;
         self.bytes = self.bytes.saturating_sub(segment.bytes);
         self.delivered += progress.delivered;
@@ -244,6 +261,7 @@ impl HintQueue {
     /// Drops all hints, and returns the numbers of the segments, whose files the caller deletes.
     pub(super) fn truncate(&mut self) -> Vec<u64> {
         self.dropped.truncated += self.count;
+        self.counted_in_progress = self.counted();
         self.open = None;
         self.unsynced.clear();
         self.pending = PendingHints::default();
@@ -256,6 +274,13 @@ impl HintQueue {
 /// Deletes a segment file. A failure is only logged: after a restart its hints are delivered again.
 pub(super) fn remove_file(fs: &dyn Fs, target: QueueTarget, number: u64) {
     if let Err(error) = fs.remove(&path(target, number)) {
+        tracing::warn!(queue = %target, %error, "failed to delete a hint segment file that is no longer needed");
+    }
+}
+
+/// Makes the deletions of a queue's files durable. A failure is only logged, as in [`remove_file`].
+pub(super) fn sync_removals(fs: &dyn Fs, target: QueueTarget) {
+    if let Err(error) = fs.sync_dir(&directory(target)) {
         tracing::warn!(queue = %target, %error, "failed to delete a hint segment file that is no longer needed");
     }
 }
@@ -333,6 +358,7 @@ mod tests {
                 marks: Default::default(),
                 at: KeyAddress { table: TableId(1), token: Token(token), key },
                 record,
+                is_counted: false,
             });
             let (mut open, pending) = target.take_pending();
             let encoded = pending.encode();

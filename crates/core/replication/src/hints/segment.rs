@@ -47,7 +47,13 @@ mod tests {
 
     fn hint(created: u64, data: Vec<u8>) -> Hint {
         let at = KeyAddress { table: TableId(3), token: Token(9), key: Key::new("k").unwrap() };
-        Hint { created: Micros(created), marks: Default::default(), at, record: record(data) }
+        Hint {
+            created: Micros(created),
+            marks: Default::default(),
+            at,
+            record: record(data),
+            is_counted: false,
+        }
     }
 
     fn segment(values: &[Vec<u8>]) -> Vec<u8> {
@@ -68,7 +74,7 @@ mod tests {
 
     const GOLDEN: &str = concat!(
         "444e4c484e5430310101010101010101010101010101010159829512",
-        "220000009c07d015ac0200000000000309016b1602070707070707070707070707070707070105020176",
+        "23000000e5e0ae2bac0200000000000309016b160207070707070707070707070707070707010502017600",
     );
 
     proptest! {

@@ -1,6 +1,7 @@
 //! Sends a batch of hints to its target, to the present owners of its keys, or to another holder.
 
 use super::HintConfig;
+use super::counted::is_handed_off;
 use super::intake::apply_locally;
 use super::pending::weight;
 use super::target::QueueTarget;
@@ -81,7 +82,8 @@ impl HintSender<'_> {
             let Some(table) = view.table(hint.at.table) else { continue };
             match redirect(view, table, hint, host) {
                 None => direct.push((index, hint.clone())),
-                Some(_) if !is_up => to_move.push((index, hint.clone())),
+                // Invariant R16: a counted hint never moves to another holder.
+                Some(_) if !is_up && !hint.is_counted => to_move.push((index, hint.clone())),
                 Some(owners) => {
                     sent.bytes += weight(hint);
                     self.deliver_to_owners(hint, &owners).await?;
@@ -118,7 +120,7 @@ impl HintSender<'_> {
     }
 
     /// Delivers a hint to the given owners. Succeeds if at least one owner in each active ring layout accepts
-    /// it.
+    /// it, or a majority if it is counted.
     async fn deliver_to_owners(self, hint: &Hint, owners: &[LiveOwners]) -> Option<()> {
         let hosts: BTreeSet<HostId> = owners.iter().flatten().copied().collect();
         let mut accepted: BTreeSet<HostId> = BTreeSet::new();
@@ -127,6 +129,11 @@ impl HintSender<'_> {
             if result.is_some_and(|response| response.outcomes.iter().all(|outcome| outcome.is_done())) {
                 accepted.insert(host);
             }
+        }
+        if hint.is_counted {
+            let table = self.view.table(hint.at.table)?;
+            return is_handed_off(self.view, table, hint.at.token, |host| accepted.contains(&host))
+                .then_some(());
         }
         let enough = |owners: &LiveOwners| owners.iter().any(|host| accepted.contains(host));
         owners.iter().all(enough).then_some(())

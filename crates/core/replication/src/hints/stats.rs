@@ -59,6 +59,8 @@ pub struct HintStats {
     pub target: QueueTarget,
     /// Number of hints currently stored. Hints for one key that arrived close together count as one.
     pub count: u64,
+    /// Number of those that acknowledged a write in a sloppy keyspace, and so never expire.
+    pub counted: u64,
     /// Total size of the stored hints in bytes.
     pub bytes: u64,
     /// Creation time of the oldest stored hint.

@@ -21,12 +21,20 @@ pub struct Hint {
     pub at: KeyAddress,
     /// Record to merge into the target replica.
     pub record: Record,
+    /// Whether the hint acknowledges a write in a sloppy keyspace, and so never expires. The node that stores it sets
+    /// this.
+    pub is_counted: bool,
 }
 
 impl Hint {
     /// Returns the time at which the oldest part was written. A sibling may be much older than the hint that carries it.
     pub(crate) fn since(&self) -> Micros {
         oldest_sibling(&self.record).unwrap_or(self.created).min(self.created)
+    }
+
+    /// Returns the earliest date that a replica can give this hint, however the clocks step back later (invariant T4).
+    pub(crate) fn earliest_date(&self) -> Micros {
+        self.since().min(self.marks.highest)
     }
 
     /// Merges another hint for the same key into this one. The earlier time is kept, so that merging cannot extend the
@@ -57,7 +65,7 @@ fn oldest_sibling(record: &Record) -> Option<Micros> {
 pub enum HintsPurpose {
     /// Merge the hints into the receiver's local replica.
     Deliver,
-    /// Store the hints as a fallback replica for the given host, which is down.
+    /// Store the hints as a fallback replica for the given host. They become counted hints.
     Fallback(HostId),
     /// Store the hints for the given host on behalf of the sender, which is leaving the cluster.
     Move(HostId),
@@ -81,7 +89,8 @@ pub enum HintOutcome {
     NotOwner,
     /// The receiver does not know the table.
     UnknownTable,
-    /// The hint was not stored because of the receiver's hint window, size limits or disk space.
+    /// The hint was not stored because of the receiver's hint window, size limits or disk space, or because it
+    /// cannot promise to deliver a counted one.
     Rejected,
     /// A disk write failed, or the receiver cannot tell yet whether the hint is obsolete. It may or may not be stored.
     Failed,

@@ -499,6 +499,7 @@ mod tests {
                     marks: Default::default(),
                     at: KeyAddress { table: TableId(1), token: Token(2), key: key.clone() },
                     record: record(vec![1]),
+                    is_counted: false,
                 }],
             }),
             ReplicaRequest::LookupRequestId(RequestIdLookup {

@@ -23,6 +23,7 @@ pub use crate::view::replica_set::ReplicaSet;
 use bytes::Bytes;
 use dunlin_ranges::purge::OwnedVnode;
 use dunlin_ring::{Fence, Layout, LayoutStamp, Placement};
+use dunlin_types::consistency::majority;
 use dunlin_types::schema::{Replication, Schema};
 use dunlin_types::{
     Consistency, HostId, KeyspaceDef, NotReadyReason, TableDef, TableId, Token, TokenRange, TokenRanges,
@@ -85,6 +86,14 @@ pub struct TableView {
     pub base: Option<TableId>,
 }
 
+impl TableView {
+    /// Returns whether acknowledged writes may exist only as hints that never expire. Paxos state and counters have no
+    /// fallback replicas.
+    pub fn may_have_counted_hints(&self) -> bool {
+        self.keyspace.def.may_have_counted_hints() && self.base.is_none() && !self.def.has_counters()
+    }
+}
+
 /// Immutable snapshot of the cluster as seen by this node: ring layouts, schema, replica placement and
 /// liveness.
 #[derive(Clone, Debug)]
@@ -117,6 +126,8 @@ pub struct View {
     pub excused: BTreeSet<HostId>,
     /// Members that may not know the newest ring layout yet, except those that it removes.
     pub unacknowledged: BTreeSet<HostId>,
+    /// Whether the newest ring layout is a proposed one, for which this node has finished streaming.
+    pub has_streamed: bool,
     keyspaces: BTreeMap<String, Arc<KeyspaceView>>,
     tables: BTreeMap<TableId, TableView>,
     /// For a worker's copy, the node's view that it was made from.
@@ -186,6 +197,7 @@ impl View {
             revision: REVISION,
             excused: BTreeSet::new(),
             unacknowledged: BTreeSet::new(),
+            has_streamed: false,
             keyspaces,
             tables,
             original: None,
@@ -361,6 +373,21 @@ impl View {
     pub fn is_read_from(&self, table: TableId, token: Token, host: HostId) -> bool {
         let placed = self.table(table).and_then(|table| table.keyspace.placements.get(table.keyspace.read));
         placed.is_some_and(|placed| placed.replicas(token).contains(&host))
+    }
+
+    /// Returns whether most members of the last completed ring layout are down, or this node has no layout. They could
+    /// then change the schema without its knowledge.
+    pub fn is_in_minority(&self) -> bool {
+        self.layouts.first().is_none_or(|layout| {
+            let down = layout.members.iter().filter(|member| !self.is_alive(member.host));
+            down.count() >= majority(layout.members.len())
+        })
+    }
+
+    /// Returns whether this node owns a token in the newest ring layout, and has finished streaming for that.
+    pub(crate) fn has_streamed_token(&self, table: TableId, token: Token) -> bool {
+        let newest = self.table(table).and_then(|table| table.keyspace.placements.last());
+        self.has_streamed && newest.is_some_and(|placed| placed.replicas(token).contains(&self.me))
     }
 
     /// Returns the vnodes that this node is gaining, and of which an old owner may not know that yet.

@@ -110,8 +110,9 @@ impl Coordinator {
                 marks: self.hints.marks_of(now.wall),
                 at: target.address(key.clone()),
                 record,
+                is_counted: false,
             };
-            let stored = self.hints.add_synced(&others, &hint).await;
+            let stored = self.hints.add_synced(core, &others, &hint).await;
             require_durable_hint(stored, level)?;
         } else {
             count(&core.stats.writes);

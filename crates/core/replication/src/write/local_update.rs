@@ -325,13 +325,16 @@ impl LocalRangeState for LocalRange<'_> {
         let began = Micros(incarnation.0.saturating_mul(1_000_000)).max(late_start);
         let lifetime = bounds.tombstone_life(table.def.gc_grace_s);
         let hints_expire = began.after(lifetime);
-        if core.time.steady().is_none_or(|now| now.before(lifetime).cutoff() <= began) {
+        // Invariant R16: counted hints do not expire, so their delivery must have come as far.
+        let handed_off = core.handoff.handed_off(table).unwrap_or(Micros(u64::MAX));
+        if core.time.steady().is_none_or(|now| now.at_most(handed_off).before(lifetime).cutoff() <= began) {
             return false;
         }
 
         // The margin is for the nodes that learn of a shorter grace period later, and for their hints in flight.
         let Some(now) = core.time.confirmed() else { return false };
-        let last_delivery = core.hint_expiry.observe(&view, hints_expire, now.micros()).after(bounds.margin);
+        let last_delivery =
+            core.hint_expiry.observe(&view, table, hints_expire, now.micros()).after(bounds.margin);
         self.repaired_at(&view, table).is_some_and(|at| at >= last_delivery)
     }
 }

@@ -260,7 +260,8 @@ impl<'a> WriteFanout<'a> {
         boxed(async move {
             match hint {
                 Some(hint)
-                    if coordinator.hints.add_synced(&missing, &hint).await == HintOutcome::Accepted =>
+                    if coordinator.hints.add_synced(&coordinator.core, &missing, &hint).await
+                        == HintOutcome::Accepted =>
                 {
                     Ok(())
                 }

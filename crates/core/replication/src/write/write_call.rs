@@ -7,7 +7,6 @@
 
 use crate::coordinator::Coordinator;
 use crate::core::{ReplicationCore, decode_response};
-use crate::hints::HintOrigin;
 use crate::message::hints::{Hint, HintOutcome, HintsPurpose, HintsRequest};
 use crate::message::{MergeRequest, ReplicaRejection, ReplicaRequest, ReplicaResponse, RequestRef};
 use crate::quorum::calls::{Call, CallResult, ReplicaError};
@@ -114,15 +113,15 @@ pub(crate) fn store_on_fallback(
     hint: Hint,
     timeout: Duration,
 ) -> PendingWrite {
+    let core = Arc::clone(&coordinator.core);
     if fallback == view.me {
         let hints = Arc::clone(&coordinator.hints);
         return PendingWrite::Fallback(Box::pin(async move {
-            let stored = hints.store_synced(target.into(), vec![hint], HintOrigin::Write).await;
+            let stored = hints.store_counted(&core, target, vec![hint]).await;
             if stored == [HintOutcome::Accepted] { Ok(()) } else { Err(ReplicaOutcome::Failed) }
         }));
     }
 
-    let core = Arc::clone(&coordinator.core);
     let request = HintsRequest { purpose: HintsPurpose::Fallback(target), hints: vec![hint] };
     let body = view.encode(ReplicaRequest::Hints(request));
     let address = view.peers.get(&fallback).map(|peer| peer.address).ok_or(ReplicaOutcome::Down);

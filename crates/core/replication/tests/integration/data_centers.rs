@@ -383,7 +383,7 @@ fn queues_with_a_common_receiver_share_its_rate() {
         let token = cluster.layout.token(&cluster.siblings, &key("k"));
         let at = KeyAddress { table: cluster.siblings.id, token, key: key("k") };
         let record = cluster.nodes[0].store.peek(&key("k")).unwrap();
-        let hint = Hint { created: cluster.wall(), marks: Default::default(), at, record };
+        let hint = Hint { created: cluster.wall(), marks: Default::default(), at, record, is_counted: false };
         let shared = Center { center: CenterId::of("b"), first: host(3) };
         for target in [Node(host(1)), Node(host(3)), Node(host(4)), shared] {
             assert!(cluster.nodes[0].hints.add(target, hint.clone()));

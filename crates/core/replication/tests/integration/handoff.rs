@@ -116,7 +116,13 @@ fn hints_older_than_gc_grace_are_dropped_and_counted() {
         let at = KeyAddress { table: cluster.siblings.id, token, key: late.clone() };
         hints.add(
             host(1),
-            Hint { created: cluster.wall(), marks: Default::default(), at, record: old.clone() },
+            Hint {
+                created: cluster.wall(),
+                marks: Default::default(),
+                at,
+                record: old.clone(),
+                is_counted: false,
+            },
         );
         let grace = u64::from(cluster.siblings.gc_grace_s) * 1000;
         cluster.pause(grace + 1000).await;
@@ -125,7 +131,13 @@ fn hints_older_than_gc_grace_are_dropped_and_counted() {
         assert!(
             !hints.add(
                 host(1),
-                Hint { created: cluster.wall(), marks: Default::default(), at, record: old.clone() }
+                Hint {
+                    created: cluster.wall(),
+                    marks: Default::default(),
+                    at,
+                    record: old.clone(),
+                    is_counted: false
+                }
             ),
             "the hint window has passed"
         );
@@ -223,7 +235,13 @@ fn hints_that_expire_during_delivery_are_dropped() {
             let at = KeyAddress { table: cluster.siblings.id, token, key: key(&format!("k{name}")) };
             hints.add(
                 host(1),
-                Hint { created: cluster.wall(), marks: Default::default(), at, record: large.clone() },
+                Hint {
+                    created: cluster.wall(),
+                    marks: Default::default(),
+                    at,
+                    record: large.clone(),
+                    is_counted: false,
+                },
             );
         }
         // At 16 MiB per second, the third hint is due after `gc_grace` has passed.
@@ -259,7 +277,13 @@ fn a_hint_for_a_node_that_loses_the_key_goes_to_the_new_owners_too() {
         let at = KeyAddress { table: cluster.siblings.id, token, key: key.clone() };
         hints.add(
             host(loser),
-            Hint { created: cluster.wall(), marks: Default::default(), at, record: record.clone() },
+            Hint {
+                created: cluster.wall(),
+                marks: Default::default(),
+                at,
+                record: record.clone(),
+                is_counted: false,
+            },
         );
         // Only the joining owner can replace the losing node in the next layout.
         for node in 0..4 {
@@ -293,6 +317,7 @@ fn hints_from_a_sender_with_a_stale_layout_are_rejected() {
             marks: Default::default(),
             at: KeyAddress { table: cluster.siblings.id, token, key: key.clone() },
             record,
+            is_counted: false,
         };
         let request = HintsRequest { purpose: HintsPurpose::Deliver, hints: vec![hint] };
         let envelope = Envelope {

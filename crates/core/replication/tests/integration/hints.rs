@@ -59,7 +59,13 @@ fn hint_builder(cluster: &RequestTestCluster) -> impl Fn(&str) -> Hint {
     let token = cluster.layout.token(&text_table(), &key("k"));
     move |name: &str| {
         let at = KeyAddress { table: cluster.siblings.id, token, key: key(name) };
-        Hint { created: cluster.wall(), marks: Default::default(), at, record: record.clone() }
+        Hint {
+            created: cluster.wall(),
+            marks: Default::default(),
+            at,
+            record: record.clone(),
+            is_counted: false,
+        }
     }
 }
 
@@ -212,7 +218,13 @@ fn hints_are_dropped_while_the_write_buffer_is_full() {
         let at = KeyAddress { table, token: dunlin_types::Token(1), key };
         hints.add(
             host(1 + k % 2),
-            Hint { created: cluster.wall(), marks: Default::default(), at, record: record.clone() },
+            Hint {
+                created: cluster.wall(),
+                marks: Default::default(),
+                at,
+                record: record.clone(),
+                is_counted: false,
+            },
         )
     };
     assert_eq!((0..100).filter(|k| add(*k)).count(), 64);
@@ -240,7 +252,13 @@ fn hints_for_a_former_owner_go_to_the_current_owners() {
         let at = KeyAddress { table: cluster.siblings.id, token, key: key("k") };
         cluster.nodes[0].hints.add(
             host(12),
-            Hint { created: cluster.wall(), marks: Default::default(), at, record: record.clone() },
+            Hint {
+                created: cluster.wall(),
+                marks: Default::default(),
+                at,
+                record: record.clone(),
+                is_counted: false,
+            },
         );
         assert!(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(10)).await);
         assert_eq!(cluster.stored_values(1, &key("k")), ["v"]);
@@ -250,7 +268,13 @@ fn hints_for_a_former_owner_go_to_the_current_owners() {
         let at = KeyAddress { table: gone.id, token, key: key("k") };
         cluster.nodes[0].hints.add(
             host(1),
-            Hint { created: cluster.wall(), marks: Default::default(), at, record: record.clone() },
+            Hint {
+                created: cluster.wall(),
+                marks: Default::default(),
+                at,
+                record: record.clone(),
+                is_counted: false,
+            },
         );
         assert!(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(10)).await);
         assert_eq!(cluster.nodes[0].hints.stats()[0].dropped.table, 1);
@@ -307,6 +331,7 @@ fn old_hint(cluster: &RequestTestCluster, value: &'static str, age_s: u64) -> Hi
         marks: Default::default(),
         at,
         record: Record::Latest(LwwRecord::new(host(0), value)),
+        is_counted: false,
     }
 }
 

@@ -62,12 +62,16 @@ fn restarted_with_hint(gc_grace_s: u32) -> RequestTestCluster {
         cluster.put(0, cluster.blind_write(&key, "late", One)).await.unwrap();
     });
     let record = cluster.nodes[0].store.peek(&key).unwrap();
-    assert!(
-        cluster.nodes[2].hints.add(
-            host(1),
-            Hint { created: cluster.wall(), marks: Default::default(), at: at.clone(), record }
-        )
-    );
+    assert!(cluster.nodes[2].hints.add(
+        host(1),
+        Hint {
+            created: cluster.wall(),
+            marks: Default::default(),
+            at: at.clone(),
+            record,
+            is_counted: false
+        }
+    ));
 
     cluster.nodes[0] = cluster.make_incarnation(0, Generation(cluster.wall().0 / 1_000_000 + 1));
     let common = RecordBytes::from_record(&cluster.nodes[1].store.peek(&key).unwrap());

@@ -140,7 +140,8 @@ fn a_hint_that_reached_only_a_former_owner_is_kept() {
             created: cluster.wall(),
             marks: Default::default(),
             at: join.address(),
-            record: join.record()
+            record: join.record(),
+            is_counted: false
         }
     ));
     join.complete_at("local_merge");

@@ -194,6 +194,9 @@ impl MembershipState {
         view.revision = common_revision(announced);
         view.excused = self.chain.as_ref().map(LayoutChain::excused_members).unwrap_or_default();
         view.unacknowledged = self.chain.as_ref().map(LayoutChain::unacknowledged).unwrap_or_default();
+        if let (Some(chain), [_, .., proposed]) = (&self.chain, &view.layouts[..]) {
+            view.has_streamed = chain.watermarks(me).synced(&proposed.digest());
+        }
         view
     }
 

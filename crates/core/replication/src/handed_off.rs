@@ -1,0 +1,75 @@
+//! The time before which no member has a counted hint, or will ever accept one.
+//!
+//! A *counted* hint acknowledges a write in a sloppy keyspace, and never expires. Whatever relies on the expiry of other
+//! hints therefore waits for this time too (invariant R16; `docs/internals/decisions/counted-hints.md`).
+
+use crate::view::TableView;
+use dunlin_types::{HostId, Micros};
+use parking_lot::RwLock;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
+/// A member's gossiped report on its counted hints. The default stands for a member that has not reported.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct HandoffReport {
+    /// Time before which the member has no counted hint, and accepts none, even after a restart.
+    pub handed_off: Micros,
+    /// Number of resets of the purge horizons so far. The next one voids the report.
+    pub resets: u64,
+    /// Number of the member's counted hints, for operators.
+    pub counted: u64,
+}
+
+impl fmt::Display for HandoffReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {} {}", self.handed_off.0, self.resets, self.counted)
+    }
+}
+
+impl FromStr for HandoffReport {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<HandoffReport, ()> {
+        let numbers: Vec<u64> = text.split(' ').map_while(|number| number.parse().ok()).collect();
+        let [handed_off, resets, counted] = numbers[..] else { return Err(()) };
+        Ok(HandoffReport { handed_off: Micros(handed_off), resets, counted })
+    }
+}
+
+/// The latest known report of every member, shared by all workers of a node. An outdated report is still true.
+#[derive(Default)]
+pub struct HandoffReports(RwLock<BTreeMap<HostId, HandoffReport>>);
+
+impl HandoffReports {
+    /// Replaces the reports. There must be one for each member of an active ring layout.
+    pub fn set(&self, reports: BTreeMap<HostId, HandoffReport>) {
+        *self.0.write() = reports;
+    }
+
+    /// Returns the report of each member; none if no table may have counted hints.
+    pub fn all(&self) -> BTreeMap<HostId, HandoffReport> {
+        self.0.read().clone()
+    }
+
+    /// Returns the time before which all counted hints of a table have been delivered, which is zero until every member
+    /// has reported. Returns `None` if the table can have none.
+    pub fn handed_off(&self, table: &TableView) -> Option<Micros> {
+        let earliest = || self.0.read().values().map(|report| report.handed_off).min().unwrap_or_default();
+        table.may_have_counted_hints().then(earliest)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn report_is_read_back_and_other_text_is_rejected() {
+        let report = HandoffReport { handed_off: Micros(7), resets: 1, counted: 3 };
+        assert_eq!(report.to_string().parse(), Ok(report));
+        for text in ["", "7 1", "7 x 3"] {
+            assert_eq!(text.parse::<HandoffReport>(), Err(()));
+        }
+    }
+}
