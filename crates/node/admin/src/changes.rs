@@ -81,6 +81,9 @@ pub struct StagedResponse {
     pub name: String,
     /// Host id of the affected node.
     pub host_id: Option<String>,
+    /// Description of the acknowledged writes that the change may discard.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// Response to `plan`, a dry run that changes nothing.

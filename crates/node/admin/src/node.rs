@@ -132,6 +132,8 @@ pub struct HintStatusResponse {
     pub paused: bool,
     /// Nodes for which hints are or were stored.
     pub targets: Vec<HintTarget>,
+    /// Number of counted hints that this request has deleted.
+    pub counted_discarded: u64,
 }
 
 /// Hint statistics for one target node.
@@ -148,6 +150,8 @@ pub struct HintTarget {
     pub state: String,
     /// Number of pending hints.
     pub count: u64,
+    /// Number of those that acknowledged a write in a sloppy keyspace, and so never expire.
+    pub counted: u64,
     /// Size of the pending hints, in bytes.
     pub bytes: u64,
     /// Age of the oldest pending hint, in seconds.

@@ -442,6 +442,8 @@ pub enum HintsCommand {
     /// Resume hint delivery
     Resume(HintTargetArgs),
     /// Delete stored hints; repair must then deliver the missed writes
+    ///
+    /// An acknowledged write that exists only as hints (sloppy quorum, ANY) is lost with the last of them.
     Truncate(HintTargetArgs),
 }
 

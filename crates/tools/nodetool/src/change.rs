@@ -10,6 +10,7 @@ use dunlin_admin::client::AdminReply;
 use dunlin_admin::{
     ChangeParams, PlanParams, PlannedChange, StagedResponse, StatusResponse, endpoint as api,
 };
+use dunlin_terminal::{errln, printable};
 use std::io::IsTerminal as _;
 
 /// Executes a subcommand that changes cluster membership, or waits for such changes.
@@ -33,6 +34,7 @@ pub async fn run(node: &mut NodeSession, command: &NodetoolCommand) -> anyhow::R
         }
         NodetoolCommand::Replace { node: dead, change } => {
             let staged = admin.call(api::Replace, &request(Some(dead), false, change)).await?;
+            print_warning(&staged.read()?);
             follow_join(node, staged.read()?, change).await
         }
         NodetoolCommand::Decommission { force, change } => {
@@ -47,6 +49,7 @@ pub async fn run(node: &mut NodeSession, command: &NodetoolCommand) -> anyhow::R
         }
         NodetoolCommand::Removenode { host_id, force, change } => {
             let staged = admin.call(api::RemoveNode, &request(Some(host_id), *force, change)).await?;
+            print_warning(&staged.read()?);
             follow_leave(node, staged, change).await
         }
         NodetoolCommand::Abort { host_id } => {
@@ -59,6 +62,13 @@ pub async fn run(node: &mut NodeSession, command: &NodetoolCommand) -> anyhow::R
             Ok(CommandReport::done("no topology change is in progress"))
         }
         other => bail!("{} is not a membership subcommand", other.name()),
+    }
+}
+
+/// Prints the warning of a change at once, while it can still be aborted.
+fn print_warning(staged: &StagedResponse) {
+    if let Some(warning) = &staged.warning {
+        errln!("warning: {}", printable(warning));
     }
 }
 

@@ -6,7 +6,7 @@ use crate::render::format::{age, grid, size};
 use crate::session::NodeSession;
 use anyhow::ensure;
 use dunlin_admin::{HintAction, HintParams, HintStatusResponse, HintTarget, endpoint as api};
-use dunlin_terminal::printable;
+use dunlin_terminal::{errln, printable};
 use dunlin_types::display::format_count;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -28,7 +28,16 @@ pub async fn run(node: &mut NodeSession, subcommand: &HintsCommand) -> anyhow::R
         HintsCommand::Truncate(args) => (HintAction::Truncate, args),
     };
     let request = HintParams { action: Some(action), target: target.clone() };
-    Ok(CommandReport::new(node.admin.call(api::ControlHints, &request).await?, text))
+    let reply = node.admin.call(api::ControlHints, &request).await?;
+
+    let discarded = reply.read()?.counted_discarded;
+    if discarded > 0 {
+        errln!(
+            "warning: discarded {}: an acknowledged write to a sloppy keyspace is lost if no other node has stored it",
+            format_count(discarded, "counted hint")
+        );
+    }
+    Ok(CommandReport::new(reply, text))
 }
 
 /// The outcome of the hints that left their queues during a wait.
@@ -151,7 +160,18 @@ fn text(hints: &HintStatusResponse) -> String {
     if hints.targets.is_empty() {
         return format!("{paused}No hints.\n");
     }
-    grid(COLUMNS, hints.targets.iter().map(row)) + paused
+    grid(COLUMNS, hints.targets.iter().map(row)) + &counted_note(&hints.targets) + paused
+}
+
+/// Returns a line with the counted hints of each target, or nothing if there are none.
+fn counted_note(targets: &[HintTarget]) -> String {
+    let counted = targets.iter().filter(|target| target.counted > 0);
+    let parts: Vec<String> =
+        counted.map(|target| format!("{} for {}", target.counted, printable(&target.target))).collect();
+    if parts.is_empty() {
+        return String::new();
+    }
+    format!("Counted hints, which acknowledged writes and never expire: {}.\n", parts.join(", "))
 }
 
 fn row(target: &HintTarget) -> [String; 10] {
@@ -190,6 +210,14 @@ mod tests {
         assert!(
             outcome.text().starts_with("6 hints waited for: 3 delivered, 1 moved to other nodes, 2 dropped;")
         );
+    }
+
+    #[test]
+    fn note_lists_only_the_targets_with_counted_hints() {
+        let target =
+            |name: &str, counted| HintTarget { target: name.to_owned(), counted, ..HintTarget::default() };
+        assert_eq!(counted_note(&[target("n2", 0)]), "");
+        assert!(counted_note(&[target("n2", 0), target("n3", 5)]).ends_with("never expire: 5 for n3.\n"));
     }
 
     #[test]

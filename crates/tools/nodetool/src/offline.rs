@@ -75,7 +75,8 @@ pub fn restore(dir: &Path, name: &str) -> anyhow::Result<OfflineRestore> {
             .collect(),
         files: tables.clone().map(|t| t.sstables.len()).sum(),
         size_bytes: tables.map(|t| t.bytes()).sum(),
-        discarded: "this node's commit log, and the hints and batches that it had not delivered",
+        discarded: "this node's commit log, and the hints and batches that it had not delivered, including the \
+                    writes that it had acknowledged as a fallback replica",
         next: NEXT_STEPS,
         dropped_since: format!(
             "tables dropped or truncated after the snapshot are not restored: once the node is running, run \

@@ -48,6 +48,8 @@ pub enum ControlCommand {
     /// Resume hint delivery
     Resumehandoff,
     /// Delete stored hints; repair must then deliver the missed writes
+    ///
+    /// An acknowledged write that exists only as hints (sloppy quorum, ANY) is lost with the last of them.
     Truncatehints {
         /// Limit to hints for these nodes (names, addresses or host ids)
         nodes: Vec<String>,

@@ -16,6 +16,7 @@ pub(super) fn show(node: &Node) -> HintStatusResponse {
         batches: node.hints.batches.count(),
         paused: node.hints.is_paused(),
         targets,
+        counted_discarded: 0,
     }
 }
 
@@ -36,6 +37,7 @@ fn target(node: &Node, h: &HintStats) -> HintTarget {
         data_center: h.target.data_center(&view),
         state: state.to_owned(),
         count: h.count,
+        counted: h.counted,
         bytes: h.bytes,
         oldest_s: h.oldest.map(|at| age_s(node, at)),
         rate_bytes: h.rate_bytes,
@@ -80,7 +82,13 @@ pub(super) fn control(node: &Node, params: &HintParams) -> Result<HintStatusResp
     match params.action {
         Some(HintAction::Pause) => node.hints.set_paused(only, true),
         Some(HintAction::Resume) => node.hints.set_paused(only, false),
-        Some(HintAction::Truncate) => node.hints.truncate(only),
+        Some(HintAction::Truncate) => {
+            let counted_discarded = node.hints.truncate(only);
+            if counted_discarded > 0 {
+                tracing::warn!(counted_discarded, "an operator has discarded hints that acknowledged writes");
+            }
+            return Ok(HintStatusResponse { counted_discarded, ..show(node) });
+        }
         Some(HintAction::Unknown(_)) | None => {
             return Err(AdminError::BadRequest("parameter do= must be pause, resume or truncate".to_owned()));
         }
@@ -101,6 +109,8 @@ pub(super) fn samples(node: &Node, out: &mut SampleWriter<'_>) {
         let of = |value: fn(&HintStats) -> u64| h.map_or(0, value);
         let mut out = out.with("target", target.name(&view));
         out.gauge("hints", "Pending hints for a node that missed writes", of(|h| h.count));
+        let help = "Pending hints that acknowledged a write in a sloppy keyspace, and never expire";
+        out.gauge("hints_counted", help, of(|h| h.counted));
         out.gauge("hints_bytes", "Size of the pending hints", of(|h| h.bytes));
         let oldest = h.and_then(|h| h.oldest).map_or(0, |at| age_s(node, at));
         out.gauge("hints_oldest_seconds", "Age of the oldest hint", oldest);
@@ -115,6 +125,7 @@ pub(super) fn samples(node: &Node, out: &mut SampleWriter<'_>) {
         out.with("rule", rule).counter("hints_dropped", help, count);
     }
     lag_samples(node, out);
+    super::counted_hints::samples(node, out);
 
     let log = &node.hints.batches;
     out.gauge("batchlog_batches", "Logged batches that may not have reached their replicas", log.count());

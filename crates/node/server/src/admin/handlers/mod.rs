@@ -5,6 +5,7 @@
 
 mod changes;
 mod config;
+mod counted_hints;
 mod define;
 mod explain;
 mod hints;

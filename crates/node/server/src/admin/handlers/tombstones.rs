@@ -1,6 +1,7 @@
 //! `nodetool tombstones`: the tombstones of each table and the reasons they cannot be purged yet. Also the
 //! repair metrics.
 
+use super::counted_hints::purge_obstacles;
 use super::tasks::OperatorTasks;
 use super::warnings::held_clock_step;
 use super::work::{self, age_s};
@@ -106,6 +107,7 @@ pub(super) fn tombstones(node: &Node, scope: &TableScope) -> Result<TombstoneRep
         }
         kept_by.extend(oldest.and_then(|_| held_clock_step(node, DELETION_LAG_S_MIN)));
         kept_by.extend(oldest.and_then(|_| recent_step_back(node, kept_s)));
+        kept_by.extend(oldest.iter().flat_map(|_| purge_obstacles(node, &view, table)));
         for (peer, vnodes) in &state.missing {
             let up = if view.is_alive(*peer) { "up" } else { "down" };
             kept_by.push(format!(

@@ -1,6 +1,7 @@
 //! Topology operations: join, replace, decommission, remove and abort. Each is recorded immediately and then
 //! carried out in the background.
 
+use super::counted_hints::removal_warning;
 use super::{plan, work};
 use crate::admin::AdminError;
 use dunlin_admin::params::required;
@@ -28,7 +29,12 @@ pub(super) async fn replace(node: &Node, params: &ChangeParams) -> Result<Staged
         .topology()
         .replace_same_name(required(params.host.as_deref(), "host")?)
         .map_err(AdminError::conflict)?;
-    join(node, params).await
+
+    let name = &node.config.node.name;
+    let mut namesakes = node.membership.status().nodes().into_iter().filter(|seen| seen.name == *name);
+    let dead = namesakes.find(|seen| seen.host != node.host() && seen.state != "left");
+    let warning = dead.and_then(|dead| removal_warning(node, dead.host, &format!("the former {name}")));
+    Ok(StagedResponse { warning, ..join(node, params).await? })
 }
 
 /// Handles `decommission`: makes this node leave the cluster. Requires `force=true` if a keyspace would be
@@ -52,7 +58,10 @@ pub(super) async fn remove(node: &Node, params: &ChangeParams) -> Result<StagedR
     // `force` may only mean that fewer replicas are accepted, which is no promise that the node will never
     // return.
     let vouched = params.force && plan::leaves_no_majority(node, host)?;
-    staged(name, Some(host), node.membership.topology().remove(host, vouched, &accepted(params)).await)
+
+    let warning = removal_warning(node, host, &name);
+    let done = node.membership.topology().remove(host, vouched, &accepted(params)).await;
+    Ok(StagedResponse { warning, ..staged(name, Some(host), done)? })
 }
 
 /// Returns the keyspaces in the comma-separated parameter `accept_data_loss=`.
@@ -100,6 +109,7 @@ fn staged(
         see: "nodetool layout".to_owned(),
         name,
         host_id: host.map(|host| host.to_string()),
+        warning: None,
     })
 }
 

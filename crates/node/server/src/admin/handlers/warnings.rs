@@ -39,6 +39,7 @@ pub(super) fn lines(node: &Node) -> Vec<String> {
         orphaned_tables,
         archive,
         hints,
+        super::counted_hints::warnings,
         schema,
         clocks,
         horizons,
@@ -82,8 +83,8 @@ fn undone_writes(node: &Node) -> Vec<String> {
         let (keyspace, table) = name_of(&view, id);
         format!(
             "hints for {keyspace}.{table} from before a restore or rollback of all replicas were discarded \
-             ({count}): writes at ANY from before the replicas started again are lost; repeat those that the \
-             rollback was not meant to undo; a restart clears this warning"
+             ({count}): writes at ANY from before the replicas started again are lost, as are those that only \
+             fallback replicas had; repeat those that the rollback was not meant to undo; a restart clears this warning"
         )
     });
     lines.collect()
