@@ -13,13 +13,13 @@ from random import Random
 
 from tests.chaos.checker import Step
 from tests.chaos.network import block_worker_ports, cut, relay
-from tests.support.cluster import run, wait_until
+from tests.support.cluster import ROOT, run, wait_until
 
 # By name: the approximate duration in seconds, the required tool, and `inject(cluster, random, note)`.
 FAULTS = {}
 # The durations are for up to this many nodes. Each further node adds some seconds, most of them to these faults.
 NODES_TIMED = 5
-SECONDS_PER_NODE = defaultdict(lambda: 0.3, {"rolling-restart": 4, "new-center": 3, "kill-all": 1})
+SECONDS_PER_NODE = defaultdict(lambda: 0.3, {"rolling-restart": 4, "new-center": 3, "kill-all": 1, "outage": 1})
 FAKETIME = next(iter(glob.glob("/usr/lib*/**/faketime/libfaketimeMT.so.1")), None)
 
 
@@ -182,31 +182,22 @@ def faulty_fsync(node, injection, mark):
     """Injects a fault into the node's fsync calls with strace. Enters once `mark` appears in strace's output."""
     trace = node.dir / "strace"
     trace.write_text("")
-    # With direct I/O, a commit is one `pwritev2` with RWF_DSYNC.
-    calls = "fsync,fdatasync,pwritev2"
-    strace = subprocess.Popen(
-        [
-            "strace",
-            "-fqq",
-            "-o",
-            trace,
-            "-p",
-            str(node.process.pid),
-            "-e",
-            f"trace={calls}",
-            "-e",
-            f"inject={calls}:{injection}",
-        ]
-    )
-    wait_until(f"an fsync of {node} is {mark}", lambda: write_through(node) or mark in trace.read_text())
-    yield
-    strace.terminate()
-    strace.wait()
+    with subprocess.Popen([ROOT / "tests/chaos/faulty-fsync.sh", str(node.process.pid), injection, trace]) as strace:
+        try:
+            wait_until(f"an fsync of {node} gets {injection}", lambda: write_through(node) or mark in trace.read_text())
+            yield
+        finally:
+            strace.terminate()
+
+
+def write_succeeds(node):
+    put = [node.bin / "dunlin", "put", str(time.time()), "x", "--host", node.ip]
+    return subprocess.run(put, capture_output=True).returncode == 0
 
 
 def write_through(node):
     """Makes the node call fsync, even if the checker's load has ended."""
-    subprocess.run([node.bin / "dunlin", "put", str(time.time()), "x", "--host", node.ip], capture_output=True)
+    write_succeeds(node)
 
 
 @fault(6, "strace")
@@ -215,6 +206,19 @@ def slow_sync(cluster, random, note):
     note(f"fsync calls of {node} take {ms} ms")
     with faulty_fsync(node, f"delay_enter={ms}ms", "DELAYED"):
         time.sleep(4)
+
+
+@fault(22, "strace")
+def hung_disk(cluster, random, note):
+    """The node must report its disk, go on coordinating, and recover without a restart."""
+    node, observer = random.sample(cluster.nodes, 2)
+    note(f"fsync calls of {node} hang")
+    # A call that hangs has no result, so the mark is the start of its arguments.
+    with faulty_fsync(node, "hang", "("):
+        wait_until(f"{observer} reports the disk", lambda: observer.status_of(node)["obstacle"] == "disk_stalled")
+        wait_until(f"a write through {node} succeeds", lambda: write_succeeds(node))
+        time.sleep(random.uniform(4, 10))
+    note("the disk works again")
 
 
 @fault(6, "strace")

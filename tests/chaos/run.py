@@ -13,12 +13,15 @@ from itertools import islice
 from tests.chaos import containers, far, faults
 from tests.chaos.checker import check
 from tests.chaos.http_load import http_load
+from tests.chaos.sloppy import SloppyLoad
 from tests.support.cluster import SMALL_STORE, Cluster, add_workers_option, binaries, isolate
 
 
 def main():
     parser = argparse.ArgumentParser(prog="python3 -m tests.chaos.run", description=__doc__)
-    parser.add_argument("faults", nargs="*", metavar="FAULT", help=f"default: all of {', '.join(faults.FAULTS)}")
+    parser.add_argument(
+        "faults", nargs="*", metavar="FAULT", help=f"default: all of {', '.join(faults.FAULTS)}, outage"
+    )
     parser.add_argument("--seed", type=int, default=1, help="determines order, victims and severity")
     parser.add_argument(
         "--minutes",
@@ -42,7 +45,8 @@ def main():
     parser.add_argument("--docker", action="store_true", help="disconnect containers instead")
     add_workers_option(parser)
     args = parser.parse_args()
-    known = containers.FAULTS if args.docker else faults.FAULTS
+    sloppy = SloppyLoad(args.seed)
+    known = containers.FAULTS if args.docker else faults.FAULTS | {"outage": (20, None, sloppy.outage)}
     if args.far:
         if args.docker or not 2 <= args.far < args.nodes:
             parser.error("--far must be at least 2 and less than --nodes, and excludes --docker")
@@ -68,7 +72,7 @@ def main():
         flags += [f"--replicas={min(args.nodes, far.REPLICAS)}"] if args.far else []
         with far.two_centers(cluster, args.far, args.seed) if args.far else nullcontext():
             cluster.start()
-            with http_load(cluster, args.seed):
+            with http_load(cluster, args.seed), sloppy.running(cluster):
                 each_once = islice(steps, len(chosen))
                 check(cluster, each_once, args.seed, args.clients, flags, further=steps, minutes=args.minutes)
 

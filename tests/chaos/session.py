@@ -41,6 +41,8 @@ class TextConnection:
     def __init__(self, ip):
         self.socket = socket.create_connection((ip, 9041), RESPONSE_TIMEOUT)
         self.input = self.socket.makefile()
+        # The fields of the last successful reply.
+        self.fields = {}
         self.page(f"PAGING {PAGE_ROWS}", None)
 
     def page(self, cql, state):
@@ -57,7 +59,8 @@ class TextConnection:
                 is_temporary = fields[0] in self.TEMPORARY or self.NOT_SAVED.match(line)
                 raise Temporary(line, "applied=no" not in fields) if is_temporary else Failed(f"{cql}: {line}")
             elif tag in ("OK", "END"):
-                return rows, dict(field.split("=", 1) for field in fields).get("page")
+                self.fields = dict(field.split("=", 1) for field in fields)
+                return rows, self.fields.get("page")
         raise ConnectionError("the server closed the connection")
 
 
