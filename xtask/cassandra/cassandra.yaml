@@ -1,4 +1,4 @@
-# Settings of the Cassandra nodes that xtask starts. The launcher appends addresses and the commit log's sync mode.
+# Settings of the Cassandra nodes that xtask starts. The launcher appends addresses, timeouts and the commit log's sync mode.
 cluster_name: xtask
 num_tokens: 16
 partitioner: org.apache.cassandra.dht.Murmur3Partitioner
@@ -17,13 +17,6 @@ commitlog_disk_access_mode: auto
 trickle_fsync: true
 column_index_size: 4KiB
 key_cache_size: 0MiB
-
-# Nodes that share a few cores are slow until their code is compiled.
-read_request_timeout: 30s
-range_request_timeout: 30s
-write_request_timeout: 30s
-counter_write_request_timeout: 30s
-native_transport_timeout: 30s
 
 # Tables are filled in batches, each of which would be logged.
 batch_size_warn_threshold: 40KiB

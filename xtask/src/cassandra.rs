@@ -26,6 +26,15 @@ const JVM_OPTIONS: &str = "-XX:+UseG1GC -XX:MaxGCPauseMillis=300 -XX:+IgnoreUnre
     -Dcassandra.storagedir=. -Dcassandra.triggers_dir=. -Dcassandra.consistent.rangemovement=false \
     -Dcassandra.skip_wait_for_gossip_to_settle=0 -Dcassandra.superuser_setup_delay_ms=0";
 
+/// The settings for [`CassandraSettings::has_long_timeouts`].
+const LONG_TIMEOUTS: &str = "\
+read_request_timeout: 30s
+range_request_timeout: 30s
+write_request_timeout: 30s
+counter_write_request_timeout: 30s
+native_transport_timeout: 30s
+";
+
 /// The packages whose internals Cassandra uses, by module.
 const OPENED_PACKAGES: [(&str, &str); 5] = [
     (
@@ -48,6 +57,15 @@ pub struct CassandraSettings {
     pub heap_gib: u32,
     /// Whether the commit log is synced before each acknowledgement, instead of every ten seconds.
     pub is_durable: bool,
+    /// Whether requests time out after 30 s, instead of Cassandra's defaults. Nodes that share a few cores are slow
+    /// until their code is compiled.
+    pub has_long_timeouts: bool,
+}
+
+impl Default for CassandraSettings {
+    fn default() -> CassandraSettings {
+        CassandraSettings { heap_gib: 2, is_durable: false, has_long_timeouts: true }
+    }
 }
 
 /// A running cluster. Dropping it kills all nodes and keeps their files.
@@ -65,12 +83,12 @@ pub struct CassandraCluster {
 impl CassandraCluster {
     /// Starts a new cluster in a subdirectory of `work`, and returns when it is ready.
     pub fn start(work: &Path, size: usize) -> Result<CassandraCluster> {
-        CassandraCluster::start_with(work, size, CassandraSettings { heap_gib: 2, is_durable: false })
+        CassandraCluster::start_with(work, size, CassandraSettings::default())
     }
 
     /// Starts one node of [`VERSION`] or of one of the [`OLDER_VERSIONS`].
     pub fn start_version(work: &Path, version: &'static str) -> Result<CassandraCluster> {
-        CassandraCluster::launch(work, 1, version, CassandraSettings { heap_gib: 2, is_durable: false })
+        CassandraCluster::launch(work, 1, version, CassandraSettings::default())
     }
 
     /// Starts a new cluster with these settings. The nodes start one after another.
@@ -157,8 +175,11 @@ impl CassandraCluster {
         } else {
             "periodic\ncommitlog_sync_period: 10s"
         };
+        let timeouts = if self.settings.has_long_timeouts { LONG_TIMEOUTS } else { "" };
         let settings = match self.version {
-            VERSION => format!("{}commitlog_sync: {sync}", include_str!("../cassandra/cassandra.yaml")),
+            VERSION => {
+                format!("{}{timeouts}commitlog_sync: {sync}", include_str!("../cassandra/cassandra.yaml"))
+            }
             _ => include_str!("../cassandra/cassandra-before-5.yaml").to_owned(),
         };
         let config = format!(

@@ -1,4 +1,4 @@
-//! Horizontal bar charts in SVG. They need no colour: each bar is labelled, and each series has its own pattern.
+//! Bar charts and charts of latency over time, in SVG. They need no colour: each series has its own pattern.
 
 use std::fmt::Write;
 
@@ -17,6 +17,17 @@ const VALUE_WIDTH: usize = 70;
 const BAR_HEIGHT: usize = 17;
 const GROUP_GAP: usize = 12;
 
+/// The stroke of each line: solid and dashed.
+const STROKES: [&str; 2] = [
+    r##"stroke="#005a8e" stroke-width="2""##,
+    r##"stroke="#d55e00" stroke-width="2" stroke-dasharray="5 3""##,
+];
+/// Labels of the axis of latency.
+const DECADES: [&str; 5] = ["1 ms", "10 ms", "100 ms", "1 s", "10 s"];
+const DECADE_HEIGHT: usize = 20;
+/// Width of the space for those labels.
+const AXIS_WIDTH: usize = 72;
+
 /// A chart with groups of bars. Texts must not need XML escaping.
 pub struct BarChart<'a> {
     /// The title, which includes the unit.
@@ -32,11 +43,9 @@ pub struct BarChart<'a> {
 }
 
 impl BarChart<'_> {
-    /// Renders the chart on a white background, so that it is also readable on dark pages.
+    /// Renders the chart.
     pub(crate) fn to_svg(&self) -> Result<String, std::fmt::Error> {
-        let title = self.title;
-        let mut body =
-            format!(r#"<text x="{MARGIN}" y="26" font-size="16" font-weight="bold">{title}</text>"#) + "\n";
+        let mut body = String::new();
         let mut y = 42;
         if self.scales_each_group {
             writeln!(body, r#"<text x="{MARGIN}" y="45">Each group of bars has its own scale.</text>"#)?;
@@ -66,13 +75,80 @@ impl BarChart<'_> {
             }
             y += GROUP_GAP;
         }
-        let size = format!(r#"width="{WIDTH}" height="{y}""#);
-        let mut svg = format!(r#"<svg xmlns="http://www.w3.org/2000/svg" {size} viewBox="0 0 {WIDTH} {y}" "#);
-        writeln!(svg, r##"role="img" font-family="sans-serif" font-size="13" fill="#222">"##)?;
-        writeln!(svg, r#"<title>{title}</title><rect {size} fill="white"/>"#)?;
-        writeln!(svg, "{PATTERNS}\n{body}</svg>")?;
-        Ok(svg)
+        document(self.title, y, &body)
     }
+}
+
+/// A chart of latency over time, in panels that share their axes. Texts must not need XML escaping.
+pub struct LatencyChart<'a> {
+    /// The title.
+    pub title: &'a str,
+    /// Names of the lines in each panel; two at most.
+    pub series: &'a [&'a str],
+    /// The label of each panel, and for each series one latency in milliseconds per interval.
+    pub panels: Vec<(&'a str, Vec<&'a [f64]>)>,
+    /// Number of intervals in a second.
+    pub per_second: usize,
+}
+
+impl LatencyChart<'_> {
+    /// Renders the chart with a logarithmic scale. Latencies beyond the scale are drawn at its ends.
+    pub(crate) fn to_svg(&self) -> Result<String, std::fmt::Error> {
+        let mut body = String::new();
+        for (index, (name, stroke)) in self.series.iter().zip(STROKES).enumerate() {
+            let x = AXIS_WIDTH + 130 * index;
+            writeln!(body, r#"<path d="M{x} 46h30" {stroke}/><text x="{}" y="50">{name}</text>"#, x + 36)?;
+        }
+
+        let intervals =
+            self.panels.iter().flat_map(|(_, lines)| lines).map(|line| line.len()).fold(1, usize::max);
+        let width = WIDTH - AXIS_WIDTH - 2 * MARGIN;
+        let x = |interval: f64| AXIS_WIDTH as f64 + interval / intervals as f64 * width as f64;
+
+        let mut top = 80;
+        for (label, lines) in &self.panels {
+            let bottom = top + DECADES.len() * DECADE_HEIGHT;
+            writeln!(body, r#"<text x="{AXIS_WIDTH}" y="{top}" font-weight="bold">{label}</text>"#)?;
+            for (decade, name) in DECADES.iter().enumerate() {
+                let y = bottom - decade * DECADE_HEIGHT;
+                write!(body, r##"<path d="M{AXIS_WIDTH} {y}h{width}" stroke="#ddd"/>"##)?;
+                writeln!(
+                    body,
+                    r#"<text x="{}" y="{}" text-anchor="end">{name}</text>"#,
+                    AXIS_WIDTH - 8,
+                    y + 4
+                )?;
+            }
+            for second in (0..=intervals / self.per_second).step_by(2) {
+                let (x, y) = (x((second * self.per_second) as f64), bottom + 17);
+                writeln!(body, r#"<text x="{x:.1}" y="{y}" text-anchor="middle">{second} s</text>"#)?;
+            }
+
+            for (line, stroke) in lines.iter().zip(STROKES) {
+                write!(body, r#"<polyline points=""#)?;
+                for (interval, ms) in line.iter().enumerate() {
+                    let height = ms.log10().clamp(0.0, DECADES.len() as f64) * DECADE_HEIGHT as f64;
+                    write!(body, "{:.1},{:.1} ", x(interval as f64 + 0.5), bottom as f64 - height)?;
+                }
+                writeln!(body, r#"" fill="none" {stroke}/>"#)?;
+            }
+            top = bottom + 46;
+        }
+        document(self.title, top - MARGIN, &body)
+    }
+}
+
+/// Puts a chart below its title on a white background, so that it is also readable on dark pages.
+fn document(title: &str, height: usize, body: &str) -> Result<String, std::fmt::Error> {
+    let size = format!(r#"width="{WIDTH}" height="{height}""#);
+    let mut svg =
+        format!(r#"<svg xmlns="http://www.w3.org/2000/svg" {size} viewBox="0 0 {WIDTH} {height}" "#);
+    writeln!(svg, r##"role="img" font-family="sans-serif" font-size="13" fill="#222">"##)?;
+    writeln!(svg, r#"<title>{title}</title><rect {size} fill="white"/>"#)?;
+    writeln!(svg, "{PATTERNS}")?;
+    writeln!(svg, r#"<text x="{MARGIN}" y="26" font-size="16" font-weight="bold">{title}</text>"#)?;
+    writeln!(svg, "{body}</svg>")?;
+    Ok(svg)
 }
 
 /// Estimates the width of the longest text.
@@ -87,6 +163,13 @@ fn largest<'a>(values: impl Iterator<Item = &'a f64>) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn latencies_have_a_logarithmic_scale() {
+        let panels = vec![("kill", vec![&[0.0, 1.0, 10.0, 1000.0][..]])];
+        let svg = LatencyChart { title: "", series: &["A"], panels, per_second: 1 }.to_svg().unwrap();
+        assert!(svg.contains("154.0,180.0 318.0,180.0 482.0,160.0 646.0,120.0"), "{svg}");
+    }
 
     #[test]
     fn measured_bars_are_labelled_and_scaled() {

@@ -24,7 +24,7 @@ const QUEUE_MAX: Duration = Duration::from_millis(100);
 /// Shortest sleep, so that a busy link sends several packets each time it wakes.
 const SLEEP_MIN: Duration = Duration::from_micros(200);
 
-/// The link between node 1, which is near, and the far nodes. Dropping it connects them directly again.
+/// The link between the near and the far nodes. Dropping it connects them directly again.
 pub(crate) struct SlowLink {
     /// Name of the nftables table.
     table: String,
@@ -32,8 +32,10 @@ pub(crate) struct SlowLink {
 }
 
 struct LinkState {
-    /// The address and the relay socket of each node, starting with the near one.
+    /// The address and the relay socket of each node, starting with the near ones.
     nodes: Vec<(IpAddr, UdpSocket)>,
+    /// Number of near nodes.
+    near: usize,
     one_way: Duration,
     mbit: Option<f64>,
     lost_per_million: AtomicU64,
@@ -50,9 +52,11 @@ struct LinkPacket {
 }
 
 impl SlowLink {
-    /// Puts nodes 2 to `last` behind a link that carries `mbit` Mbit/s in each direction. They need not run yet.
+    /// Puts the nodes after `near`, up to `last`, behind a link that carries `mbit` Mbit/s in each direction.
+    /// They need not run yet.
     pub(crate) fn start(
         cluster: &BenchCluster,
+        near: usize,
         last: usize,
         one_way: Duration,
         mbit: Option<f64>,
@@ -60,7 +64,8 @@ impl SlowLink {
         require(&[("nft", "Debian package nftables")])?;
         let nodes = (1..=last).map(|node| bind_relay(&cluster.ip(node))).collect::<Result<_>>()?;
         let (lost_per_million, sent_bytes, is_stopped) = Default::default();
-        let state = Arc::new(LinkState { nodes, one_way, mbit, lost_per_million, sent_bytes, is_stopped });
+        let state =
+            Arc::new(LinkState { nodes, near, one_way, mbit, lost_per_million, sent_bytes, is_stopped });
         let link = SlowLink { table: format!("link{}", std::process::id()), state };
         let [inward, outward] = [(); 2].map(|()| {
             let (state, (sender, packets)) = (link.state.clone(), sync_channel(PACKETS_MAX));
@@ -69,15 +74,16 @@ impl SlowLink {
         });
         for node in 0..last {
             let (state, queue) =
-                (link.state.clone(), if node == 0 { inward.clone() } else { outward.clone() });
+                (link.state.clone(), if node < near { inward.clone() } else { outward.clone() });
             std::thread::spawn(move || state.receive(node, &queue));
         }
-        let (near, all) = (cluster.ip(1), cluster.hosts(last));
-        let far = (2..=last).map(|node| cluster.ip(node)).collect::<Vec<_>>().join(",");
+        let far = (near + 1..=last).map(|node| cluster.ip(node)).collect::<Vec<_>>().join(",");
+        let (near, all) = (cluster.hosts(near), cluster.hosts(last));
         let divert = format!("udp sport {NODE_PORT} udp dport {NODE_PORT} udp dport set {RELAY_PORT}");
         let rules = format!(
             "table ip {} {{ chain relay {{ type filter hook output priority raw; \
-             ip saddr {near} ip daddr {{ {far} }} {divert}; ip saddr {{ {far} }} ip daddr {near} {divert}; \
+             ip saddr {{ {near} }} ip daddr {{ {far} }} {divert}; \
+             ip saddr {{ {far} }} ip daddr {{ {near} }} {divert}; \
              ip saddr {{ {all} }} udp sport {RELAY_PORT} udp sport set {NODE_PORT}; }}; }}",
             link.table
         );
@@ -90,7 +96,7 @@ impl SlowLink {
         self.state.lost_per_million.store((percent * 1e4) as u64, Ordering::Relaxed);
     }
 
-    /// Returns the bytes that the near node has sent, including headers and lost packets.
+    /// Returns the bytes that the near nodes have sent, including headers and lost packets.
     pub(crate) fn sent_bytes(&self) -> f64 {
         self.state.sent_bytes.load(Ordering::Relaxed) as f64
     }
@@ -120,7 +126,7 @@ impl LinkState {
         while !self.is_stopped.load(Ordering::Relaxed) {
             let Ok((length, sender)) = self.nodes[to].1.recv_from(&mut buffer) else { continue };
             let Some(from) = self.nodes.iter().position(|(ip, _)| *ip == sender.ip()) else { continue };
-            if from == 0 {
+            if from < self.near {
                 self.sent_bytes.fetch_add((length + HEADER_BYTES) as u64, Ordering::Relaxed);
             }
             let payload = buffer[..length].to_vec();

@@ -2,6 +2,7 @@
 
 use crate::cluster::BenchCluster;
 use crate::data::{copy_seconds, megabytes};
+use crate::data_centers::{add_far, start_near};
 use crate::link::SlowLink;
 use crate::load::{RunningLoad, generator, unix_ms};
 use crate::native_load::NativeLoad;
@@ -60,7 +61,7 @@ pub struct WanBench {
 impl GrowBench {
     /// Runs the benchmark.
     pub(crate) fn run(&self, work: &Path) -> Result<()> {
-        let mut cluster = start_near(work)?;
+        let mut cluster = start_near(&build::release()?, work, 1, &[])?;
         add_far(&mut cluster, 1)?;
         println!("{}", table_header("measurement | result"));
         let mib = self.prepare(&cluster, "idle", self.rows)?;
@@ -122,8 +123,8 @@ impl WanBench {
     /// Runs the benchmark.
     pub(crate) fn run(&self, work: &Path) -> Result<()> {
         ensure!(self.mbit.is_none_or(|mbit| mbit >= 1.0), "--mbit must be at least 1");
-        let mut cluster = start_near(work)?;
-        let link = SlowLink::start(&cluster, 1 + FAR_NODES, Duration::from_millis(25), self.mbit)?;
+        let mut cluster = start_near(&build::release()?, work, 1, &[])?;
+        let link = SlowLink::start(&cluster, 1, 1 + FAR_NODES, Duration::from_millis(25), self.mbit)?;
         add_far(&mut cluster, FAR_NODES)?;
         fill_near(&cluster, "moved", self.rows, FAR_VALUE_BYTES)?;
         println!("{}", table_header("measurement | result | bytes on the link for each byte"));
@@ -174,19 +175,6 @@ fn seconds_until_quiet(cluster: &BenchCluster, link: &SlowLink) -> Result<f64> {
         Ok(busy.elapsed().as_secs() >= 4 && cluster.nodetool(1, "hints wait --timeout 1").succeeds())
     })?;
     Ok((busy - start).as_secs_f64())
-}
-
-/// Starts a cluster of one node, in the data centre `near`.
-fn start_near(work: &Path) -> Result<BenchCluster> {
-    BenchCluster::start_with_env(&build::release()?, work, 1, &[("DUNLIN_NODE__DATA_CENTER", "near")])
-}
-
-/// Adds nodes in the data centre `far`, and waits until they have joined.
-fn add_far(cluster: &mut BenchCluster, nodes: usize) -> Result<()> {
-    cluster.set_env("DUNLIN_NODE__DATA_CENTER", "far");
-    (2..=1 + nodes).try_for_each(|node| cluster.add_node(node, ""))?;
-    cluster.wait_for_members(1, 1 + nodes)?;
-    cluster.nodetool(1, "wait").read().map(drop)
 }
 
 fn create_table(load: &NativeLoad, keyspace: &str, replication: &str) -> Result<()> {

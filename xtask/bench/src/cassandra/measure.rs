@@ -1,11 +1,11 @@
 //! Fills, warms up and measures the clusters of one stage.
 
-use super::database::BenchDatabase;
 use super::method::{BenchStage, MAIN, PACED};
 use super::results::{DatabaseResults, SavedRun, WorkloadResults};
 use super::tables;
 use super::workloads::{BenchWorkload, CLIENTS};
 use crate::cluster::BenchCluster;
+use crate::database::BenchDatabase;
 use crate::load::LoadResult;
 use crate::native_load::NativeLoad;
 use crate::system;
@@ -39,8 +39,11 @@ pub(super) fn run_stage(
         eprintln!("measuring {} {}", if is_cassandra { "Cassandra" } else { "Dunlin" }, stage.label());
         let started = Instant::now();
         let database = if is_cassandra {
-            let settings =
-                CassandraSettings { heap_gib: saved.method.heap_gib(stage), is_durable: stage.is_durable() };
+            let settings = CassandraSettings {
+                heap_gib: saved.method.heap_gib(stage),
+                is_durable: stage.is_durable(),
+                ..CassandraSettings::default()
+            };
             BenchDatabase::Cassandra(CassandraCluster::start_with(work, stage.nodes(), settings)?)
         } else {
             BenchDatabase::Dunlin(BenchCluster::start(bin, work, stage.nodes())?)
@@ -49,7 +52,7 @@ pub(super) fn run_stage(
         first.start_s[0].push(started.elapsed().as_secs_f64());
         first.memory_mib[0].push(database.resident_mib()?);
         saved.update(stage, is_cassandra, |results| *results = first)?;
-        let target = NativeLoad::new(database.host())?;
+        let target = NativeLoad::new(database.ip(1))?;
         DatabaseRun { saved: &mut *saved, stage, database, target }.complete(workloads)?;
     }
     Ok(())

@@ -1,6 +1,5 @@
 //! Dunlin beside Apache Cassandra. `docs/evidence/benchmarks.md` describes the method.
 
-mod database;
 mod figures;
 mod measure;
 mod method;

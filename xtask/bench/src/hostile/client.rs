@@ -1,18 +1,16 @@
 //! A minimal client of both protocols, which pipelines requests and discards their results.
 
 use super::generator::HostileCase;
+use crate::frames::{self, ERROR, QUERY, QUORUM, STARTUP, long_string, with_length};
 use anyhow::{Result, ensure};
 use socket2::SockRef;
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
 
 /// Time after which a client that floods a node disconnects.
 const FLOOD_TIME: Duration = Duration::from_secs(3);
 
-const ERROR: u8 = 0x00;
-const STARTUP: u8 = 0x01;
-const QUERY: u8 = 0x07;
 const RESULT: u8 = 0x08;
 const PREPARE: u8 = 0x09;
 const EXECUTE: u8 = 0x0a;
@@ -20,7 +18,6 @@ const BATCH: u8 = 0x0d;
 const AUTH_RESPONSE: u8 = 0x0f;
 const AUTH_SUCCESS: u8 = 0x10;
 const UNLOGGED: u8 = 1;
-const QUORUM: [u8; 2] = [0, 4];
 /// Query flags: there are values, and a page size.
 const VALUES_AND_PAGE_SIZE: u8 = 0x05;
 const PAGE_ROWS: u32 = 5000;
@@ -102,12 +99,7 @@ impl HostileClient {
     }
 
     fn read_frame(&mut self) -> io::Result<(u8, Vec<u8>)> {
-        let mut header = [0; 9];
-        self.input.read_exact(&mut header)?;
-        let [_, _, _, _, opcode, length @ ..] = header;
-        let mut body = vec![0; u32::from_be_bytes(length) as usize];
-        self.input.read_exact(&mut body)?;
-        Ok((opcode, body))
+        frames::read(&mut self.input).map(|response| (response.opcode, response.body))
     }
 
     /// Returns the last line of the next reply.
@@ -150,15 +142,7 @@ fn summary(opcode: u8, body: &[u8]) -> String {
     format!("ERROR\t{}\t{message}", if is_invalid { "INVALID" } else { "OTHER" })
 }
 
-fn with_length(prefix: &[u8], bytes: &[u8]) -> Vec<u8> {
-    [prefix, &(bytes.len() as u32).to_be_bytes()[..], bytes].concat()
-}
-
-fn long_string(text: &str) -> Vec<u8> {
-    with_length(&[], text.as_bytes())
-}
-
 /// Returns a request of protocol version 4. All use one stream id, because responses are only counted.
 fn frame(opcode: u8, body: &[u8]) -> Vec<u8> {
-    with_length(&[4, 0, 0, 1, opcode], body)
+    frames::request(1, opcode, body)
 }

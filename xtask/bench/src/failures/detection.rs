@@ -1,4 +1,4 @@
-//! The effect of node failures on clients, and the accuracy of the failure detector.
+//! Repeated kills, pauses and restarts, and the speed and accuracy of the failure detector.
 
 use crate::cluster::BenchCluster;
 use crate::load::{LoadWindow, RunningLoad, unix_ms};
@@ -8,7 +8,6 @@ use rustix::process::Signal;
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
-use xtask::build;
 use xtask::process::{RunCommand, command, sleep, wait_until};
 
 const NODES: usize = 5;
@@ -19,11 +18,10 @@ const DOWN_FIELD: &str = " silent_s=";
 /// A field of the log line with which a node marks another node up again.
 const UP_FIELD: &str = " away_s=";
 
-/// Measure errors, latency and detection times while one of five nodes is killed, paused or restarted
-///
-/// The load is 200 requests per second through the other nodes.
+/// Options of the part `detection`, whose load is 200 requests per second through the healthy nodes.
 #[derive(clap::Args)]
-pub struct FailuresBench {
+#[command(next_help_heading = "Options of `detection`")]
+pub(super) struct DetectionBench {
     /// Number of kills, and of 6-second pauses
     #[arg(long, default_value_t = 5)]
     rounds: u32,
@@ -31,17 +29,17 @@ pub struct FailuresBench {
     #[arg(long, default_value = "siblings", value_parser = ["siblings", "last_write_wins"])]
     conflicts: String,
     /// Instead, inject no failure for this many seconds, and fail if any node is marked down
-    #[arg(long, value_name = "SECONDS")]
-    quiet_seconds: Option<u64>,
+    #[arg(long, value_name = "SECONDS", conflicts_with = "parts")]
+    pub quiet_seconds: Option<u64>,
     /// Number of busy loops that compete for the CPU during --quiet-seconds
     #[arg(long, default_value_t = 4)]
     burners: u32,
 }
 
-impl FailuresBench {
+impl DetectionBench {
     /// Runs the benchmark.
-    pub(crate) fn run(&self, work: &Path) -> Result<()> {
-        let mut cluster = BenchCluster::start(&build::release()?, work, NODES)?;
+    pub(super) fn run(&self, bin: &Path, work: &Path) -> Result<()> {
+        let mut cluster = BenchCluster::start(bin, work, NODES)?;
         if let Some(seconds) = self.quiet_seconds {
             return self.count_false_positives(&mut cluster, Duration::from_secs(seconds));
         }

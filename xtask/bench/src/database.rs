@@ -1,4 +1,4 @@
-//! The operations that the comparison needs from a cluster of either database.
+//! The operations that comparisons need from a cluster of either database.
 
 use crate::cluster::BenchCluster;
 use crate::system;
@@ -16,24 +16,24 @@ const IDLE_SHARE: f64 = 0.15;
 const IDLE_WAIT_MAX: u32 = 120;
 
 /// A running cluster.
-pub(super) enum BenchDatabase {
+pub(crate) enum BenchDatabase {
     Dunlin(BenchCluster),
     Cassandra(CassandraCluster),
 }
 
 impl BenchDatabase {
-    pub(super) fn is_cassandra(&self) -> bool {
+    pub(crate) fn is_cassandra(&self) -> bool {
         matches!(self, BenchDatabase::Cassandra(_))
     }
 
-    pub(super) fn host(&self) -> String {
+    pub(crate) fn ip(&self, node: usize) -> String {
         match self {
-            BenchDatabase::Dunlin(cluster) => cluster.ip(1),
-            BenchDatabase::Cassandra(cluster) => cluster.ip(1),
+            BenchDatabase::Dunlin(cluster) => cluster.ip(node),
+            BenchDatabase::Cassandra(cluster) => cluster.ip(node),
         }
     }
 
-    pub(super) fn pids(&self) -> Vec<u32> {
+    pub(crate) fn pids(&self) -> Vec<u32> {
         match self {
             BenchDatabase::Dunlin(cluster) => cluster.pids(),
             BenchDatabase::Cassandra(cluster) => cluster.pids(),
@@ -44,7 +44,7 @@ impl BenchDatabase {
         self.pids().len()
     }
 
-    fn dir(&self) -> &Path {
+    pub(crate) fn dir(&self) -> &Path {
         match self {
             BenchDatabase::Dunlin(cluster) => &cluster.dir,
             BenchDatabase::Cassandra(cluster) => &cluster.dir,
@@ -52,14 +52,14 @@ impl BenchDatabase {
     }
 
     /// Stops the cluster and deletes its files.
-    pub(super) fn remove(self) -> Result<()> {
+    pub(crate) fn remove(self) -> Result<()> {
         let dir = self.dir().to_owned();
         drop(self);
         Ok(fs::remove_dir_all(dir)?)
     }
 
     /// Flushes the memtables of all nodes.
-    pub(super) fn flush(&self) -> Result<()> {
+    pub(crate) fn flush(&self) -> Result<()> {
         match self {
             BenchDatabase::Dunlin(cluster) => cluster.nodetool_on_all("flush bench"),
             BenchDatabase::Cassandra(cluster) => {
@@ -69,7 +69,7 @@ impl BenchDatabase {
     }
 
     /// Drains and stops one node, and returns the seconds from its next start until it serves.
-    pub(super) fn restart(&mut self) -> Result<f64> {
+    pub(crate) fn restart(&mut self) -> Result<f64> {
         let last = self.nodes();
         match self {
             BenchDatabase::Dunlin(cluster) => {
@@ -85,12 +85,12 @@ impl BenchDatabase {
     }
 
     /// Returns the mean resident memory of a node, in MiB.
-    pub(super) fn resident_mib(&self) -> Result<f64> {
+    pub(crate) fn resident_mib(&self) -> Result<f64> {
         Ok(self.pids().into_iter().map(system::resident_mib).sum::<Result<f64>>()? / self.nodes() as f64)
     }
 
     /// Waits until flushes and compactions have ended, so that they do not slow the next workload down.
-    pub(super) fn wait_until_idle(&self) -> Result<()> {
+    pub(crate) fn wait_until_idle(&self) -> Result<()> {
         for _ in 0..IDLE_WAIT_MAX {
             let ((), micros) = system::cpu_time(&self.pids(), || {
                 sleep(1.0);
@@ -105,7 +105,7 @@ impl BenchDatabase {
     }
 
     /// Runs `action`, and returns its result and the share of the nodes' CPU time that went to JIT compilers meanwhile.
-    pub(super) fn compiler_share<T>(&self, action: impl FnOnce() -> Result<T>) -> Result<(T, f64)> {
+    pub(crate) fn compiler_share<T>(&self, action: impl FnOnce() -> Result<T>) -> Result<(T, f64)> {
         let before = self.compiler_threads()?;
         let (result, total) = system::cpu_time(&self.pids(), action)?;
         let used = |(thread, micros): (PathBuf, f64)| micros - before.get(&thread).unwrap_or(&0.0);
@@ -114,7 +114,7 @@ impl BenchDatabase {
     }
 
     /// Gives JIT compilers the highest priority, since they get little time among hundreds of busy threads.
-    pub(super) fn prioritise_compilers(&self) -> Result<()> {
+    pub(crate) fn prioritise_compilers(&self) -> Result<()> {
         let id = |thread: PathBuf| Pid::from_raw(thread.file_name()?.to_str()?.parse().ok()?);
         for thread in self.compiler_threads()?.into_keys().filter_map(id) {
             // This needs root. Without it, the warm-up takes longer.
@@ -136,7 +136,7 @@ impl BenchDatabase {
     }
 
     /// Reads a table's files into the page cache, from which other workloads may have displaced them.
-    pub(super) fn load_page_cache(&self, table: &str) {
+    pub(crate) fn load_page_cache(&self, table: &str) {
         // Cassandra appends the table's id to the name of its directory.
         let directory = format!("/bench/{table}{}", if self.is_cassandra() { '-' } else { '/' });
         for_each_file(self.dir(), &|path, mut file| {
@@ -147,7 +147,7 @@ impl BenchDatabase {
     }
 
     /// Runs `action`, and meanwhile evicts the cluster's files from the page cache five times a second.
-    pub(super) fn without_page_cache<T: Send>(&self, action: impl FnOnce() -> T + Send) -> T {
+    pub(crate) fn without_page_cache<T: Send>(&self, action: impl FnOnce() -> T + Send) -> T {
         evict(self.dir());
         std::thread::scope(|scope| {
             let running = scope.spawn(action);
