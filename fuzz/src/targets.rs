@@ -40,7 +40,7 @@ use dunlin_replication::message::scan::{
 };
 use dunlin_replication::message::{
     Envelope, IdempotentWrite, MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRequest,
-    ReplicaResponse, RequestIdLookup, ScanReplicaRequest, WriteMark,
+    ReplicaResponse, RequestIdLookup, ScanReplicaRequest, WaitLimit, WriteMark,
 };
 use dunlin_ring::{Fence, LayoutChain};
 use dunlin_storage::{TableObserver, fuzzing};
@@ -326,6 +326,7 @@ fn message_seeds() -> Vec<Vec<u8>> {
         }));
     }
     requests.push(ReplicaRequest::LookupRequestId(RequestIdLookup {
+        limit: WaitLimit::HedgeDelay,
         at: KeyAddress { table, token, key: key() },
         id: [4; 16],
         rows: Vec::new(),

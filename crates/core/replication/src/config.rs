@@ -9,7 +9,7 @@ pub const RETRY_AFTER_MS: u32 = 100;
 /// Settings for coordinating and serving requests.
 #[derive(Clone, Debug)]
 pub struct ReplicationConfig {
-    /// Speculative retry delay: a read queries one more replica if a response takes longer than this.
+    /// Minimum [hedge delay](crate::view::hedge), and maximum of a percentile-based speculative retry delay.
     pub speculative_after: Duration,
     /// Approximate maximum size in bytes of the records that one part of a scan examines.
     pub scan_page_bytes: u32,

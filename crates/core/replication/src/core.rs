@@ -12,7 +12,9 @@ use crate::replica::observer::RangeObserver;
 use crate::replica::store::ReplicaStore;
 use crate::trace::{TraceSessions, TracingTransport};
 use crate::unfinished_registers::UnfinishedRegisters;
+use crate::view::View;
 use crate::view::current::Views;
+use crate::view::hedge::{Operation, Responsiveness};
 use crate::view::peer::PeerNode;
 use crate::write::large_siblings::LargeSiblingSets;
 use bytes::Bytes;
@@ -203,6 +205,47 @@ impl ReplicationCore {
     #[inline]
     pub fn remaining(&self, deadline: MonoTime) -> Duration {
         deadline.since(self.runtime.mono())
+    }
+
+    /// Returns the time after which a request that waits for `host`, which may be this node, also tries another way.
+    pub fn hedge_delay(&self, view: &View, host: HostId, operation: Operation) -> Duration {
+        let least = self.config.speculative_after;
+        view.peers.get(&host).map_or(least, |peer| peer.center.hedge_delay(operation, least))
+    }
+
+    /// Returns how `host`, which may be this node, has responded recently.
+    pub fn responsiveness(&self, view: &View, host: HostId, now: MonoTime) -> Responsiveness {
+        let Some(peer) = view.peers.get(&host).filter(|_| !view.is_stalled(host)) else {
+            return Responsiveness::Silent;
+        };
+        if host == view.me && self.is_disk_slow(view) {
+            peer.slow.record(now);
+        }
+        match peer.slow.last_late(now) {
+            None => Responsiveness::Normal,
+            Some(late) if host == view.me || peer.health.has_responded_since(late) => Responsiveness::Slow,
+            Some(_) => Responsiveness::Silent,
+        }
+    }
+
+    /// Returns whether `host` is slow or silent.
+    pub fn is_slow(&self, view: &View, host: HostId, now: MonoTime) -> bool {
+        self.responsiveness(view, host, now) != Responsiveness::Normal
+    }
+
+    /// Records that `host` has exceeded the hedge delay. Unless the call was trivial, another node must have done the
+    /// same work first: a costly request is slow on healthy nodes too.
+    pub fn record_slow(&self, view: &View, host: HostId) {
+        if let Some(peer) = view.peers.get(&host) {
+            peer.slow.record(self.runtime.mono());
+            self.runtime.event("node_slow", host.short(), 0);
+        }
+    }
+
+    /// Returns whether this node's disk has made no progress for the hedge delay.
+    pub(crate) fn is_disk_slow(&self, view: &View) -> bool {
+        let wait = self.local.store.disk_wait();
+        !wait.is_zero() && wait >= self.hedge_delay(view, view.me, Operation::Write)
     }
 
     /// Waits for the memory that a coordinated read lacked. The read must have dropped its records.

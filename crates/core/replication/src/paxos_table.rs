@@ -6,7 +6,7 @@
 use crate::core::ReplicationCore;
 use crate::message::paxos::{PaxosAction, PaxosRequest, PaxosResponse};
 use crate::message::{ReplicaRequest, ReplicaResponse};
-use crate::quorum::calls::{Call, CallResult, Measures};
+use crate::quorum::calls::{Call, CallResult};
 use crate::replica::store::StoreError;
 use crate::view::View;
 use bytes::Bytes;
@@ -17,8 +17,6 @@ impl Call for PaxosRequest {
     type Reply = PaxosResponse;
     /// Unused: a proposer stores its own vote before it sends the request (invariant P3).
     type Local = Ready<CallResult<PaxosResponse>>;
-
-    const MEASURES: Measures = Measures::Recovery;
 
     fn encode(&self, view: &View) -> Bytes {
         view.encode(ReplicaRequest::Paxos(Box::new(self.clone())))

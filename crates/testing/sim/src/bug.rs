@@ -243,6 +243,8 @@ bugs! {
     ChangeAppliedAfterPurge => 19,
     /// A retried increment is counted again.
     IncrementRepeated => 20,
+    /// Each proposer that is tried gets an increment under another id.
+    HedgeGetsNewId => 20,
     /// Remote acceptors keep one register for all shards of a counter.
     ShardsShareRegister => 20,
     /// A replica does not report to watchers the records that it got by repair or streaming.

@@ -1,6 +1,6 @@
 //! The batch log: batches over several partitions that may not have reached all their replicas yet.
 //!
-//! A batch is logged on its coordinator and another node before any part of it is applied. Each of them replays
+//! A batch is logged on two of three nodes before any part of it is applied. Each of them replays
 //! it unless it is removed first. See `docs/internals/decisions/batch-log.md`.
 
 use crate::config::RETRY_AFTER_MS;
@@ -20,7 +20,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 
 /// Total size of the logged batches from which no other is accepted, in bytes. All are kept in memory.
 const BYTES_MAX: usize = 128 << 20;
@@ -28,6 +28,8 @@ const BYTES_MAX: usize = 128 << 20;
 const REPLAY_DELAY: Duration = Duration::from_secs(10);
 /// Delay between attempts to replay a batch.
 const REPLAY_BACKOFF: Backoff = Backoff { initial: Duration::from_secs(1), max: REPLAY_DELAY };
+/// Maximum number of rows whose contexts are shortened at a time.
+const SHORTENING_MAX: usize = 64;
 const PATH: &str = "hints/batches.log";
 /// Magic bytes at the start of the file; the last two are the format version.
 const MAGIC: &[u8; 8] = b"DNLBAT01";
@@ -45,8 +47,10 @@ pub struct BatchLog {
     /// Held during disk I/O; workers never take it. Lock order: before `state`.
     file: Mutex<Option<BatchFile>>,
     /// Held by the task that fsyncs on behalf of all waiting tasks (group commit).
-    syncing: tokio::sync::Mutex<()>,
+    syncing: Arc<tokio::sync::Mutex<()>>,
     added: Notify,
+    /// Permits for the rows whose contexts are being shortened.
+    pub(super) shortening: Arc<Semaphore>,
 }
 
 /// Counters of a [`BatchLog`] since the node started.
@@ -136,8 +140,9 @@ impl BatchLog {
             runtime,
             state: Mutex::new(state),
             file: Mutex::default(),
-            syncing: tokio::sync::Mutex::default(),
+            syncing: Arc::default(),
             added: Notify::new(),
+            shortening: Arc::new(Semaphore::new(SHORTENING_MAX)),
         }))
     }
 
@@ -186,10 +191,15 @@ impl BatchLog {
 
     /// Waits until an added batch is durable or removed. Returns `false` if it could not be written.
     pub(crate) async fn sync(self: &Arc<Self>, core: &ReplicationCore, id: BatchId) -> bool {
-        let _turn = self.syncing.lock().await;
+        let turn = Arc::clone(&self.syncing).lock_owned().await;
         let is_unsynced = self.state.lock().unsynced.contains(&id);
         let log = Arc::clone(self);
-        !is_unsynced || blocking(&*core.runtime, move || log.write(&mut log.file.lock())).await == Some(true)
+        let write = move || {
+            // Kept even if the caller stops waiting, so that a hung disk blocks only one thread.
+            let _turn = turn;
+            log.write(&mut log.file.lock())
+        };
+        !is_unsynced || blocking(&*core.runtime, write).await == Some(true)
     }
 
     /// Makes all entries durable, and returns whether that succeeded. Blocks on disk I/O.

@@ -4,7 +4,7 @@
 //! assigns the version, and not a replica.
 
 use crate::batch::log::OpenBatch;
-use crate::coordinator::{Coordinator, GetRequest, PutRequest, WriteTime};
+use crate::coordinator::{Coordinator, PutRequest, WriteTime};
 use crate::message::rows::RowWrite;
 use crate::message::{KnownWrite, MergeReason, SiblingWrite, WriteMark};
 use crate::quorum::errors::{below_floor, not_applied};
@@ -16,14 +16,11 @@ use crate::write::sibling_write::PerRow;
 use crate::write::version::{Author, PriorRow, VersionedWrite, Versioner};
 use dunlin_types::limits::{MUTATION_BYTES_MAX, MUTATION_SIBLING_ROWS_MAX};
 use dunlin_types::schema::ConflictMode;
-use dunlin_types::{ClusterError, Consistency, ErrorCode, Hlc, Key, MonoTime, Record};
+use dunlin_types::{ClusterError, ErrorCode, Hlc, Key, MonoTime};
 use futures::future::try_join_all;
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-
-/// Number of intervals of this node's batches in a row's context from which they are replaced by a vector entry.
-const INTERVALS_MAX: usize = 8;
 
 /// State that the parts of one batch share while they are prepared.
 pub(crate) struct BatchPreparation {
@@ -167,24 +164,8 @@ impl Coordinator {
         reader: PriorReader<'_>,
         row: &RowWrite,
     ) -> Result<PriorRow<'static>, Box<ClusterError>> {
-        let mut found = PriorRow::from(reader.read_siblings(row).await?);
-
-        // Only a read of all replicas lets the intervals be replaced. That merely shortens the context, so the read
-        // gets a part of the time, and may fail.
-        let actor = batch.open.id.actor.in_table(request.table.id);
-        let own = found.set.seen().intervals().iter().filter(|interval| interval.actor == actor);
-        let intervals = own.filter(|interval| interval.last <= batch.open.finished).count();
-        let is_due = intervals >= INTERVALS_MAX || self.core.runtime.buggify("batch_dots_replaced_early");
-        if is_due && reader.target.replicas.alive == reader.target.replicas.all() {
-            let timeout = self.core.remaining(reader.deadline) / 4;
-            let read =
-                GetRequest { consistency: Consistency::All, timeout, ..request.read_of(&row.key, None) };
-            if let Ok(Some(Record::Siblings(all))) = self.read_for(request, &read).await {
-                found.set.to_mut().merge(&all);
-                found.is_from_all = true;
-            }
-        }
-
+        let found = PriorRow::from(reader.read_siblings(row).await?);
+        self.shorten_context_if_due(&batch.open, reader.target, &row.key, found.set.seen());
         batch.reserve(request, size_of::<RowWrite>() + row.key.as_bytes().len() + found.set.data_bytes())?;
         Ok(found)
     }
@@ -202,8 +183,7 @@ impl Coordinator {
             (None, Some((write, rows))) => {
                 let priors =
                     rows.iter().map(|row| PriorRow { set: Cow::Borrowed(&*row.set), ..*row }).collect();
-                let author = Author::Batch { finished: batch.open.finished };
-                let (record, dot) = versioner.add_sibling(write, priors, author, batch.time)?;
+                let (record, dot) = versioner.add_sibling(write, priors, Author::Batch, batch.time)?;
                 Ok(VersionedWrite { record, mark: WriteMark::Dot(dot), reason: MergeReason::Write })
             }
         }

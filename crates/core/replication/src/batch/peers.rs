@@ -10,7 +10,7 @@ use futures::stream::{FuturesUnordered, Stream, StreamExt};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Number of other nodes to which a batch is sent. One response suffices, so a slow node does not delay it.
+/// Number of other nodes to which a batch is sent. Any two of the three logs suffice, so no slow node delays it.
 const PEERS: usize = 2;
 /// Timeout for removing a batch from another node. If that fails, the node replays the batch.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -25,10 +25,10 @@ pub(crate) fn has_enough_copies(stored: usize, alive: usize) -> bool {
 pub(crate) struct BatchPeers(Vec<Arc<PeerNode>>);
 
 impl BatchPeers {
-    /// Chooses live members that are not leaving: preferably serving ones, in this data centre, on other racks.
+    /// Chooses live members that are not leaving: preferably serving, near and responsive ones, on other racks.
     /// Ties go by the id, so that repeated attempts choose the same nodes.
     #[expect(clippy::cast_possible_truncation, reason = "the result is an index")]
-    pub fn choose(view: &View, id: BatchId) -> BatchPeers {
+    pub fn choose(core: &ReplicationCore, view: &View, id: BatchId) -> BatchPeers {
         let Some(layout) = view.newest_layout() else {
             return BatchPeers(Vec::new());
         };
@@ -39,10 +39,12 @@ impl BatchPeers {
         peers.retain(|peer| peer.host != view.me && view.is_alive(peer.host));
 
         let rack = view.peers.get(&view.me).map(|me| &me.rack);
-        peers.sort_by_key(|peer| {
+        let now = core.runtime.mono();
+        // The keys are cached because another worker may record a node as slow meanwhile.
+        peers.sort_by_cached_key(|peer| {
             (
                 view.not_serving.contains_key(&peer.host),
-                peer.data_center != view.data_center,
+                core.responsiveness(view, peer.host, now).rank(peer.data_center != view.data_center),
                 Some(&peer.rack) == rack,
             )
         });
@@ -68,7 +70,17 @@ impl BatchPeers {
 
     /// Sends the batch, and returns whether one of the nodes has stored it durably.
     pub async fn store(&self, core: &ReplicationCore, batch: &LoggedBatch, timeout: Duration) -> bool {
-        self.call(core, BatchLogRequest::Store(batch.clone()), timeout).any(std::future::ready).await
+        self.send(core, batch, timeout).any(std::future::ready).await
+    }
+
+    /// Sends the batch, and yields for each node, as it responds, whether it has stored the batch durably.
+    pub fn send(
+        &self,
+        core: &ReplicationCore,
+        batch: &LoggedBatch,
+        timeout: Duration,
+    ) -> impl Stream<Item = bool> + Send + use<> {
+        self.call(core, BatchLogRequest::Store(batch.clone()), timeout)
     }
 
     pub async fn remove(&self, core: &ReplicationCore, id: BatchId) {

@@ -18,8 +18,9 @@ use crate::write::version::VersionedWrite;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{boxed, timeout};
 use dunlin_types::{ClusterError, ConflictMode, ErrorCode, Hlc, MonoTime};
-use futures::TryFutureExt;
-use futures::future::{join, join_all, try_join_all};
+use futures::{FutureExt, StreamExt, TryFutureExt};
+
+use futures::future::{join_all, try_join_all};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -183,7 +184,7 @@ impl Coordinator {
         Ok(superseded_by)
     }
 
-    /// Stores a batch durably on this node and, if another is up, on one more.
+    /// Stores a batch durably in any two of three logs, or in that of this node if no other is up.
     async fn log(
         &self,
         batch: Arc<LoggedBatch>,
@@ -205,12 +206,20 @@ impl Coordinator {
         })?;
         count(&log.stats.coordinated);
 
-        let peers = BatchPeers::choose(&core.views.load(), batch.id);
-        let local = timeout(&*core.runtime, left, log.sync(core, batch.id));
-        let (local, is_copied) = join(local, peers.store(core, &batch, left)).await;
+        let peers = BatchPeers::choose(core, &core.views.load(), batch.id);
+        let required = if peers.is_empty() { 1 } else { 2 };
+        let mut local = None;
+        let stored = {
+            let own = timeout(&*core.runtime, left, log.sync(core, batch.id)).map(|result| {
+                local = result;
+                result == Some(true)
+            });
+            let logs = futures::stream::select(peers.send(core, &batch, left), own.into_stream());
+            logs.filter(|is_stored| std::future::ready(*is_stored)).take(required).count().await
+        };
 
         let (code, message) = match local {
-            Some(true) if is_copied || peers.is_empty() => return Ok(peers),
+            _ if stored == required => return Ok(peers),
             Some(true) => {
                 (ErrorCode::WriteTimeout, "no other node stored the batch in its batch log in time")
             }

@@ -41,7 +41,7 @@ impl HintStore {
 
         if !batch.writes.is_empty() {
             // This may be the only copy, and this node too may fail after it has applied a part.
-            let peers = BatchPeers::choose(&view, *id);
+            let peers = BatchPeers::choose(core, &view, *id);
             let is_copied = peers.store(core, &batch, self.config.timeout).await;
             let sender = HintSender { core, view: &view, config: &self.config };
             let Some(missed) = sender.deliver_batch(&batch.writes).await else {

@@ -53,7 +53,7 @@ pub struct Envelope {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum ReplicaRequest {
     /// Coordinates a write to a `siblings` table. Not idempotent: never resent once it may have arrived.
-    Coordinate(SiblingWrite),
+    Coordinate(SiblingWrite, WaitLimit),
     /// Merges a record into the replica. Idempotent.
     Merge(MergeRequest),
     /// Reads the replica's record for a key, or a slice of a partition.
@@ -217,6 +217,15 @@ pub struct IdempotentWrite {
     pub mark: WriteMark,
 }
 
+/// Bound on the time for which a replica waits for the reads that a request needs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum WaitLimit {
+    /// The sender has another way, so the replica gives up early, and applies nothing.
+    HedgeDelay,
+    /// The replica waits as long as the sender does.
+    Deadline,
+}
+
 /// Request to look up a write by its request id.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct RequestIdLookup {
@@ -226,6 +235,8 @@ pub struct RequestIdLookup {
     pub id: RequestId,
     /// Key suffixes of the rows, if the write is a bundle in a `siblings` table; empty otherwise.
     pub rows: Vec<Bytes>,
+    /// Time after which a replica that knows the id, but has not read its record, responds with [`Lookup::Busy`].
+    pub limit: WaitLimit,
 }
 
 /// What a replica knows about the write with a given request id.
@@ -320,7 +331,10 @@ pub enum ReplicaResponse {
     /// Response to `LookupRequestId`.
     Lookup(Lookup),
     /// Response to `Ping`.
-    Pong,
+    Pong {
+        /// Whether the disk of the node has made no progress for the hedge delay.
+        is_disk_slow: bool,
+    },
     /// Response to `Snapshot`: `Ok` once the snapshot is durable, or an error message.
     Snapshot(Result<(), String>),
     /// Response to `Traced`: the encoded inner response and the spans recorded while handling it.
@@ -358,7 +372,7 @@ pub enum ReplicaResponse {
 /// request. The variant order must match, because both types share one encoding.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) enum RequestRef<'a> {
-    Coordinate(&'a SiblingWrite),
+    Coordinate(&'a SiblingWrite, WaitLimit),
     Merge(&'a MergeRequest),
     Read { at: KeyAddress<&'a Key>, wanted: ReplicaReadKind, slice: Option<&'a Slice> },
 }
@@ -458,22 +472,25 @@ mod tests {
                 created: Micros(1),
                 metadata: Bytes::from_static(b"{}"),
             }),
-            ReplicaRequest::Coordinate(SiblingWrite {
-                is_strict: false,
-                table: TableId(1),
-                prefix: None,
-                rows: smallvec::smallvec![RowWrite {
-                    key: key.clone(),
-                    value: Some(Bytes::from_static(b"v")),
-                    is_partial: false,
-                    is_rewrite: false,
-                    expires: Some(Micros(4)),
-                    context: Some(context.clone()),
-                }],
-                request_id: Some([8; 16]),
-                consistency: Consistency::EachQuorum,
-                durability: Durability::Buffered,
-            }),
+            ReplicaRequest::Coordinate(
+                SiblingWrite {
+                    is_strict: false,
+                    table: TableId(1),
+                    prefix: None,
+                    rows: smallvec::smallvec![RowWrite {
+                        key: key.clone(),
+                        value: Some(Bytes::from_static(b"v")),
+                        is_partial: false,
+                        is_rewrite: false,
+                        expires: Some(Micros(4)),
+                        context: Some(context.clone()),
+                    }],
+                    request_id: Some([8; 16]),
+                    consistency: Consistency::EachQuorum,
+                    durability: Durability::Buffered,
+                },
+                WaitLimit::HedgeDelay,
+            ),
             ReplicaRequest::Read(ReadRequest {
                 at: KeyAddress { table: TableId(1), token: Token(2), key: key.clone() },
                 wanted: ReplicaReadKind::Digest,
@@ -505,6 +522,7 @@ mod tests {
             ReplicaRequest::LookupRequestId(RequestIdLookup {
                 at: KeyAddress { table: TableId(1), token: Token(2), key: key.clone() },
                 id: [7; 16],
+                limit: WaitLimit::Deadline,
                 rows: vec![Bytes::from_static(b"r")],
             }),
         ];
@@ -516,9 +534,9 @@ mod tests {
                 codec::encode(&envelope),
                 "the encoding equals the derived encoding of the struct"
             );
-            if let ReplicaRequest::Coordinate(request) = &envelope.request {
+            if let ReplicaRequest::Coordinate(request, limit) = &envelope.request {
                 assert_eq!(
-                    RequestRef::Coordinate(request).encode(envelope.from, envelope.fence),
+                    RequestRef::Coordinate(request, *limit).encode(envelope.from, envelope.fence),
                     envelope.encode()
                 );
             }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub struct RelayRequest {
     /// The other replicas.
     pub others: Vec<HostId>,
-    /// Time in milliseconds for which the relay waits for them, once it has its own response.
+    /// Time in milliseconds for which the relay waits for the remaining responses after the first acknowledgement.
     pub wait_ms: u32,
     /// Time at which the request was sent, by the sender's clock.
     pub sent: Micros,

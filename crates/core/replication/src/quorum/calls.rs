@@ -65,8 +65,6 @@ pub trait Call {
 pub enum Measures {
     /// Nothing, which saves reading the clock.
     Nothing,
-    /// That a peer which had timed out is responding again.
-    Recovery,
     /// The peer's latency, and that it is up.
     Latency,
 }
@@ -197,19 +195,12 @@ impl<C: Call> EndedCall<C> {
 
     /// Updates the health of the called node. Returns the call's duration, if it was measured.
     pub fn measure(&self, core: &ReplicationCore, view: &View, host: HostId) -> Option<Duration> {
-        let peer = || self.has_responded.zip(view.peers.get(&host));
         match C::MEASURES {
             Measures::Nothing => None,
-            Measures::Recovery => {
-                if let Some((true, peer)) = peer().filter(|(_, peer)| peer.health.is_unresponsive()) {
-                    peer.health.record_response(core.runtime.mono());
-                }
-                None
-            }
             Measures::Latency => {
                 let started = self.started?;
                 let now = core.runtime.mono();
-                if let Some((has_responded, peer)) = peer() {
+                if let Some((has_responded, peer)) = self.has_responded.zip(view.peers.get(&host)) {
                     peer.health.record_call(now, now.since(started), has_responded);
                 }
                 Some(now.since(started))

@@ -147,11 +147,22 @@ impl<'a, C: Call> Fanout<'a, C> {
         })
     }
 
-    /// Records that the replicas which have not responded after `waited` are slow.
-    pub fn record_slow(&self, waited: Duration) {
+    /// Records as slow those of the `late` replicas that have still not responded.
+    #[inline]
+    pub fn record_slow(&self, late: Mask) {
+        if !late.is_empty() {
+            let target = self.responses.target;
+            for host in target.hosts(late & self.responses.awaited()) {
+                self.core.record_slow(&target.view, host);
+            }
+        }
+    }
+
+    /// Raises the smoothed latency of the peers that have not responded after `waited`.
+    pub fn penalize(&self, waited: Duration) {
         let target = self.responses.target;
         for peer in target.peers(self.responses.awaited()) {
-            peer.health.record_slow(waited);
+            peer.health.penalize(waited);
         }
     }
 

@@ -1,82 +1,125 @@
-//! Liveness checks based on request responses, which detect an unresponsive peer sooner than gossip does.
+//! Pings, which detect a silent peer sooner than gossip does.
 //!
 //! If a write is forwarded to a replica that is down, its outcome is unknown and it must not be forwarded to
 //! another (invariant V13). A replica that has not responded very recently is therefore pinged first: a ping may safely be
-//! lost or sent to the next replica. After a missed ping no write waits for that replica; it is pinged in the
-//! background until it responds.
+//! hedged. A slow peer is pinged in the background, so that no request has to find out whether it is still silent.
 
-use crate::core::ReplicationCore;
+use super::calls::ReplicaCalls;
+use super::mask::Mask;
+use crate::core::{ReplicationCore, decode_response};
 use crate::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use crate::view::hedge::{Operation, Responsiveness};
 use crate::view::peer::PeerNode;
 use crate::view::{ReplicaSet, View};
 use dunlin_transport::Lane;
-use dunlin_types::HostId;
-use smallvec::SmallVec;
+use dunlin_types::runtime::{boxed, timeout};
+use dunlin_types::{HostId, MonoTime};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Minimum and maximum ping timeout. Between them, the timeout is [`PING_TIMEOUT_FACTOR`] times the peer's
-/// smoothed latency.
-const PING_TIMEOUT_MIN: Duration = Duration::from_millis(50);
-const PING_TIMEOUT_MAX: Duration = Duration::from_millis(500);
-const PING_TIMEOUT_FACTOR: u64 = 8;
+/// Minimum interval between one worker's background pings of a slow peer.
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Moves unresponsive replicas from the front of `order` to the back. The last candidate is not pinged,
-/// because there is no alternative to it.
-pub(crate) async fn order_by_liveness(
-    core: &Arc<ReplicationCore>,
-    view: &Arc<View>,
+/// Returns the position in `order` of the first replica that is known to be up, or else responds to a ping. The next
+/// one is tried after each hedge delay. Returns `None` if none that serves has responded by then.
+pub(crate) async fn first_responsive(
+    core: &ReplicationCore,
+    view: &View,
     replicas: &ReplicaSet,
-    mut order: SmallVec<[usize; 6]>,
-) -> SmallVec<[usize; 6]> {
-    if order.first().is_some_and(|first| replicas.hosts[*first] != core.me()) {
-        for index in &order {
-            probe_in_background(core, view, replicas.hosts[*index]);
-        }
-    }
+    order: &[usize],
+    deadline: MonoTime,
+) -> Option<usize> {
+    let host_at = |position: usize| replicas.hosts[order[position]];
+    let mut pings = ReplicaCalls::default();
+    let mut late = Mask::EMPTY;
+    let mut chosen = None;
 
-    for _ in 1..order.len() {
-        if is_up(core, view, replicas.hosts[order[0]]).await {
+    for position in 0..order.len() {
+        let Some(peer) = view.peers.get(&host_at(position)) else { continue };
+        let now = core.runtime.mono();
+        if peer.host == view.me || peer.health.is_fresh(now) {
+            chosen = Some(position);
             break;
         }
-        order.rotate_left(1);
-    }
-    order
-}
 
-/// Pings an unresponsive peer in the background, at a limited rate.
-pub fn probe_in_background(core: &Arc<ReplicationCore>, view: &Arc<View>, host: HostId) {
-    let Some(peer) = view.peers.get(&host).filter(|peer| peer.health.is_unresponsive()) else { return };
-    if peer.health.try_start_probe(core.runtime.mono()) {
-        let shared = Arc::clone(core);
-        let view = Arc::clone(view);
-        let peer = Arc::clone(peer);
-        let probe = async move { _ = ping(&shared, &view, &peer).await };
-        drop(core.runtime.spawn("liveness", Box::pin(probe)));
-    }
-}
-
-async fn is_up(core: &ReplicationCore, view: &View, host: HostId) -> bool {
-    let Some(peer) = view.peers.get(&host).filter(|_| host != core.me()) else {
-        return host == core.me();
-    };
-    let now = core.runtime.mono();
-    if peer.health.is_fresh(now) {
-        return true;
-    }
-    !peer.health.is_unresponsive() && ping(core, view, peer).await
-}
-
-async fn ping(core: &ReplicationCore, view: &View, peer: &PeerNode) -> bool {
-    let wait = Duration::from_nanos(peer.health.latency.nanos().saturating_mul(PING_TIMEOUT_FACTOR));
-    let body = view.encode(ReplicaRequest::Ping);
-    match core.call(peer, Lane::Request, body, wait.clamp(PING_TIMEOUT_MIN, PING_TIMEOUT_MAX)).await {
-        Ok(ReplicaResponse::Rejected(ReplicaRejection::NotServing(_))) => false,
-        Ok(_) => true,
-        Err(_) => {
-            peer.health.record_timeout(core.runtime.mono());
-            core.runtime.event("replica_ping_failed", peer.host.short(), 0);
-            false
+        let left = deadline.since(now);
+        pings.push(boxed(async move { (position, ping(core, view, peer, left).await) }));
+        let delay = core.hedge_delay(view, peer.host, Operation::Read);
+        match timeout(&*core.runtime, delay.min(left / 4), pings.next()).await.flatten() {
+            Some((position, PingResult::Healthy)) => {
+                chosen = Some(position);
+                break;
+            }
+            Some((position, PingResult::SlowDisk)) => chosen = chosen.or(Some(position)),
+            None if delay <= left / 4 => late.insert(position),
+            Some(_) | None => {}
         }
+    }
+
+    // A late response still shows that its sender is the best choice.
+    for position in late.indexes().filter(|position| Some(*position) != chosen) {
+        core.record_slow(view, host_at(position));
+        core.runtime.event("replica_ping_failed", host_at(position).short(), 0);
+    }
+    chosen
+}
+
+/// Returns the [responsiveness](ReplicationCore::responsiveness) of a live node, and keeps that of a slow one current.
+#[inline]
+pub fn check_responsiveness(
+    core: &Arc<ReplicationCore>,
+    view: &Arc<View>,
+    host: HostId,
+    now: MonoTime,
+) -> Responsiveness {
+    let found = core.responsiveness(view, host, now);
+    if found != Responsiveness::Normal {
+        probe_in_background(core, view, host, PROBE_INTERVAL);
+    }
+    found
+}
+
+/// Pings a peer, unless this worker has done so within `interval`, and records it as slow if it exceeds the hedge delay.
+pub fn probe_in_background(core: &Arc<ReplicationCore>, view: &Arc<View>, host: HostId, interval: Duration) {
+    let Some(peer) = view.peers.get(&host).filter(|_| host != view.me) else { return };
+    if !peer.health.try_start_probe(core.runtime.mono(), interval) {
+        return;
+    }
+
+    let shared = Arc::clone(core);
+    let view = Arc::clone(view);
+    let probe = async move {
+        let delay = shared.hedge_delay(&view, host, Operation::Read);
+        if ping(&shared, &view, &view.peers[&host], delay).await == PingResult::NoResponse {
+            shared.record_slow(&view, host);
+        }
+    };
+    drop(core.runtime.spawn("liveness", Box::pin(probe)));
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PingResult {
+    Healthy,
+    SlowDisk,
+    NotServing,
+    NoResponse,
+}
+
+async fn ping(core: &ReplicationCore, view: &View, peer: &PeerNode, wait: Duration) -> PingResult {
+    let sent = core.runtime.mono();
+    let call = core.transport.call(peer.address, Lane::Request, view.encode(ReplicaRequest::Ping), wait);
+    let Ok(response) = decode_response(call.await) else { return PingResult::NoResponse };
+
+    let now = core.runtime.mono();
+    peer.health.record_call(now, now.since(sent), true);
+    peer.center.observe(Operation::Read, now.since(sent));
+    match response {
+        ReplicaResponse::Rejected(ReplicaRejection::NotServing(_)) => PingResult::NotServing,
+        ReplicaResponse::Pong { is_disk_slow: true } => {
+            // Dated before the response, so that the peer does not count as silent.
+            peer.slow.record(sent);
+            PingResult::SlowDisk
+        }
+        _ => PingResult::Healthy,
     }
 }

@@ -4,11 +4,12 @@
 //! Each replica still has a call of its own, which yields that replica's response. If the relay does not bring it,
 //! the replica is called directly.
 
-use super::liveness::probe_in_background;
+use super::liveness::check_responsiveness;
 use crate::core::{ReplicationCore, count};
 use crate::message::relay::RelayRequest;
 use crate::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use crate::view::View;
+use crate::view::hedge::Operation;
 use crate::view::peer::PeerNode;
 use bytes::Bytes;
 use dunlin_transport::{Lane, TransportError};
@@ -21,13 +22,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Time for which a relay waits for the other replicas while a client waits for it.
+/// Time for which a relay waits for the other replicas, after the first has acknowledged, while a client waits for it.
 const AWAITED_WAIT: Duration = Duration::from_millis(20);
 /// Maximum of that time for a write that no client waits for.
 const BACKGROUND_WAIT_MAX: Duration = Duration::from_millis(500);
-/// A client waits for a relay for this multiple of its usual latency, but at least for [`FAILOVER_DELAY_MIN`].
-const FAILOVER_FACTOR: u64 = 4;
-const FAILOVER_DELAY_MIN: Duration = Duration::from_millis(100);
 
 /// Encoded response of a replica, or the reason why there is none.
 pub(crate) type EncodedResponse = Result<Bytes, TransportError>;
@@ -66,17 +64,8 @@ pub(crate) fn call_through_relay(
     (body, kind): (Bytes, RelayKind),
     deadline: MonoTime,
 ) -> SmallVec<[BoxFuture<'static, EncodedResponse>; 3]> {
-    for host in hosts {
-        probe_in_background(core, view, *host);
-    }
-
     let peers = hosts.iter().map(|host| &view.peers[host]);
-    // A coordinator keeps to one relay, so that its batches are large and compress well. Others choose another.
-    let relay = peers.clone().min_by_key(|peer| {
-        let rank = peer.host.short() ^ view.me.short();
-        (peer.health.is_unresponsive(), view.not_serving.contains_key(&peer.host), rank)
-    });
-    let relay = Arc::clone(relay.expect("a far group has two replicas"));
+    let relay = Arc::clone(&view.peers[&choose_relay(core, view, hosts)]);
     let others: Vec<HostId> = hosts.iter().copied().filter(|host| *host != relay.host).collect();
 
     let sent = core.runtime.mono();
@@ -91,6 +80,17 @@ pub(crate) fn call_through_relay(
         boxed(Arc::clone(&call).response_of(Arc::clone(peer), slot, result.clone(), failover.clone()))
     };
     peers.map(call_of).collect()
+}
+
+/// Returns the relay among `hosts`, which must be one of the [far groups](View::far_groups) of a request's replicas.
+pub(crate) fn choose_relay(core: &Arc<ReplicationCore>, view: &Arc<View>, hosts: &[HostId]) -> HostId {
+    let now = core.runtime.mono();
+    // A coordinator keeps to one relay, so that its batches are large and compress well. Others choose another.
+    let relay = hosts.iter().copied().min_by_key(|host| {
+        let rank = host.short() ^ view.me.short();
+        (check_responsiveness(core, view, *host, now), view.not_serving.contains_key(host), rank)
+    });
+    relay.expect("a far group has two replicas")
 }
 
 impl RelayedCall {
@@ -129,6 +129,10 @@ impl RelayedCall {
         let failure = match response.as_ref().map(ReplicaResponse::decode) {
             Ok(Ok(ReplicaResponse::Relayed(responses))) if responses.len() == replicas => {
                 self.relay.health.record_call(now, now.since(self.sent), true);
+                // Other requests may have waited long for a slow replica behind the relay.
+                if self.kind == RelayKind::Awaited {
+                    self.relay.center.observe(Operation::Write, now.since(self.sent));
+                }
                 return Ok(responses.into());
             }
             // These are not the relay's fault.
@@ -144,10 +148,10 @@ impl RelayedCall {
 
     /// Returns a future that completes when the other replicas should be called although the relay may still respond.
     fn failover(self: Arc<Self>) -> BoxFuture<'static, ()> {
-        let usual = Duration::from_nanos(self.relay.health.latency.nanos().saturating_mul(FAILOVER_FACTOR));
+        let hedge_delay = self.relay.center.hedge_delay(Operation::Write, self.core.config.speculative_after);
         let delay = match self.kind {
             _ if self.core.runtime.buggify("relay_early_failover") => Duration::from_millis(2),
-            RelayKind::Awaited => usual.max(FAILOVER_DELAY_MIN),
+            RelayKind::Awaited => hedge_delay.saturating_add(AWAITED_WAIT),
             RelayKind::Background | RelayKind::Hints => Duration::MAX,
         };
 
@@ -165,7 +169,7 @@ impl RelayedCall {
     /// Makes later requests prefer another relay.
     fn record_failure(&self) {
         if !self.has_failed.swap(true, Ordering::Relaxed) {
-            self.relay.health.record_timeout(self.core.runtime.mono());
+            self.relay.slow.record(self.core.runtime.mono());
             count(&self.core.stats.relay_failures);
             self.core.runtime.event("relay_failed", self.relay.host.short(), 0);
         }

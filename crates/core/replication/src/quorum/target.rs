@@ -2,14 +2,17 @@
 //! replicas.
 
 use super::levels::{QuorumRequirements, is_strong};
+use super::liveness::check_responsiveness;
 use super::mask::Mask;
 use super::tracker::QuorumTally;
 use crate::core::ReplicationCore;
+use crate::view::hedge::Operation;
 use crate::view::peer::PeerNode;
 use crate::view::{CountedLayouts, ReplicaSet, TableView, View};
 use dunlin_types::{Consistency, HostId, KeyAddress, MonoTime, TableId, Token};
 use smallvec::SmallVec;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Replicas, quorum requirements and fallback replicas of a request under one cluster view.
 pub struct RequestTarget {
@@ -156,9 +159,8 @@ impl RequestTarget {
     }
 
     /// Returns the live, readable replicas in the order in which they are read. Preference goes to owners in the ring
-    /// layout that serves reads, then responsive replicas, then this node, then the local data centre and the lowest
-    /// latency.
-    pub(crate) fn read_order(&self, core: &ReplicationCore, now: MonoTime) -> SmallVec<[usize; 6]> {
+    /// layout that serves reads, then near and responsive replicas, then this node, then the lowest latency.
+    pub(crate) fn read_order(&self, core: &Arc<ReplicationCore>, now: MonoTime) -> SmallVec<[usize; 6]> {
         self.read_order_by(core, now, |host, latency| (host != self.view.me, latency))
     }
 
@@ -166,17 +168,16 @@ impl RequestTarget {
     /// in nanoseconds.
     pub(crate) fn read_order_by<K: Ord>(
         &self,
-        core: &ReplicationCore,
+        core: &Arc<ReplicationCore>,
         now: MonoTime,
         cost: impl Fn(HostId, u64) -> K,
     ) -> SmallVec<[usize; 6]> {
         let RequestTarget { view, replicas, .. } = self;
         let me = core.me();
         let mut order = replicas.live_by(|index, host| {
-            let peer = view.peers.get(&host).filter(|_| host != me);
-            let is_silent = peer.is_some_and(|peer| peer.health.should_avoid(now));
             let (is_far, latency) = view.distance(host);
-            (!replicas.read_mask().contains(index), is_silent, is_far && host != me, cost(host, latency))
+            let rank = check_responsiveness(core, view, host, now).rank(is_far && host != me);
+            (!replicas.read_mask().contains(index), rank, cost(host, latency))
         });
 
         if view.has_far_peers {
@@ -187,6 +188,24 @@ impl RequestTarget {
             order.reverse();
         }
         order
+    }
+
+    /// Returns the longest [hedge delay](ReplicationCore::hedge_delay) among this node and `replicas`.
+    pub fn hedge_delay(&self, core: &ReplicationCore, replicas: Mask, operation: Operation) -> Duration {
+        let of = |host| core.hedge_delay(&self.view, host, operation);
+        // The nodes of one data centre have the same delay.
+        let others = if self.view.has_far_peers { replicas } else { Mask::EMPTY };
+        self.hosts(others).map(of).fold(of(self.view.me), Duration::max)
+    }
+
+    /// Returns whether, according to gossip, `host` is cut off from this node or from too many replicas for the level.
+    pub fn lacks_links(&self, host: HostId) -> bool {
+        let view = &*self.view;
+        let broken = &view.broken_links;
+        let reaches = |other: HostId| {
+            view.is_alive(other) && !broken.contains(&(host, other)) && !broken.contains(&(other, host))
+        };
+        !(broken.is_empty() || reaches(view.me) && self.is_met_by(reaches))
     }
 
     /// Returns whether the selected replicas meet the consistency level.

@@ -18,6 +18,7 @@ use crate::quorum::target::RequestTarget;
 use crate::quorum::tracker::{QuorumProgress, ReadReply, ReadStep, ReadTracker};
 use crate::replica::store::StoreError;
 use crate::view::View;
+use crate::view::hedge::Operation;
 use bytes::Bytes;
 use dunlin_types::partition::Slice;
 use dunlin_types::partition::key::STATICS;
@@ -34,13 +35,10 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// If a read lacks responses after `timeout / FORCED_RETRY_DIVISOR`, it queries another replica even if the
-/// budget for speculative reads is used up.
+/// A read queries another replica after at most `timeout / FORCED_RETRY_DIVISOR`, so that this has time to respond.
 const FORCED_RETRY_DIVISOR: u32 = 4;
 /// Budget for speculative reads, as a percentage of all reads.
 const SPECULATIVE_BUDGET_PERCENT: u64 = 5;
-/// Minimum interval between further retries of a read.
-const RETRY_INTERVAL_MIN: Duration = Duration::from_millis(200);
 
 impl Coordinator {
     /// Reads a key or a slice. Cancel-safe.
@@ -173,6 +171,8 @@ pub(crate) struct ReadExecutor<'a> {
     fanout: Fanout<'a, ReadCall<'a>>,
     tracker: ReadTracker,
     kept: KeptRecords,
+    /// Replicas in whose place another was queried after the hedge delay.
+    late: Mask,
 }
 
 impl<'a> ReadExecutor<'a> {
@@ -196,6 +196,7 @@ impl<'a> ReadExecutor<'a> {
             fanout: Fanout::new(core, target, deadline),
             tracker: ReadTracker::default(),
             kept: KeptRecords::default(),
+            late: Mask::EMPTY,
         }
     }
 
@@ -218,6 +219,7 @@ impl<'a> ReadExecutor<'a> {
             boxed(self.restart_with_memory()).await?;
         };
 
+        self.fanout.record_slow(self.late);
         if let Some(Ok(view)) = record.as_ref().map(RecordBytes::view) {
             // This node's next version is then later than the siblings that it returned.
             self.core.local.observe(&view);
@@ -281,11 +283,7 @@ impl<'a> ReadExecutor<'a> {
     /// Waits until the consistency level is met, and repairs replicas that differ.
     async fn await_responses(&mut self) -> Result<Option<RecordBytes>, Box<Failure>> {
         let speculative_delay = self.target.table.speculative_retry.delay(self.core.config.speculative_after);
-        // The cap leaves a second replica time to respond even if the client's timeout is short.
-        let delay = speculative_delay.min(self.fanout.deadline.since(self.started) / FORCED_RETRY_DIVISOR);
-        let mut timer = self.core.runtime.sleep(delay);
-        // The first, early retry is subject to the speculation budget; later retries are always sent.
-        let mut is_early = delay == speculative_delay;
+        let mut timer = self.core.runtime.sleep(speculative_delay.min(self.retry_delay_max()));
 
         loop {
             match self.step() {
@@ -316,10 +314,8 @@ impl<'a> ReadExecutor<'a> {
                     if left.is_zero() {
                         break;
                     }
-                    self.fanout.record_slow(speculative_delay);
-                    self.speculate(std::mem::take(&mut is_early));
-                    let has_spare = self.fanout.responses.next_spare(&self.order).is_some();
-                    let wait = if has_spare { (delay * 4).max(RETRY_INTERVAL_MIN).min(left) } else { left };
+                    self.fanout.penalize(speculative_delay);
+                    let wait = self.speculate().min(left);
                     timer = self.core.runtime.sleep(wait);
                 }
             }
@@ -327,15 +323,29 @@ impl<'a> ReadExecutor<'a> {
         Err(self.failure(FailureCause::TooFewReplies))
     }
 
-    /// Speculative retry: queries one more replica, unless it `is_early` and the budget for that is used up.
-    fn speculate(&mut self, is_early: bool) {
-        if is_early && !self.may_speculate() {
-            return;
-        }
-        if self.query_next_replica() && is_early {
+    fn retry_delay_max(&self) -> Duration {
+        self.fanout.deadline.since(self.started) / FORCED_RETRY_DIVISOR
+    }
+
+    /// Speculative retry: queries one more replica. Before the hedge delay, that is subject to a budget. Returns the time
+    /// until the next retry.
+    fn speculate(&mut self) -> Duration {
+        let awaited = self.fanout.responses.awaited();
+        let hedge_delay = self.target.hedge_delay(self.core, awaited, Operation::Read);
+        let delay = hedge_delay.min(self.retry_delay_max());
+        let waited = self.core.runtime.mono().since(self.started);
+
+        if waited >= delay || self.may_speculate() {
+            if !self.query_next_replica() {
+                return Duration::MAX;
+            }
             count(&self.core.stats.speculative_reads);
             self.core.runtime.event("speculative_read", self.target.token.0, 0);
         }
+        if waited >= hedge_delay {
+            self.late |= awaited;
+        }
+        if waited < delay { delay - waited } else { delay }
     }
 
     fn may_speculate(&self) -> bool {
@@ -369,7 +379,8 @@ impl<'a> ReadExecutor<'a> {
         // At a local level, the other data centres are queried only if this one lacks the versions or is slow.
         let mut far = self.fanout.responses.uncalled() & !self.target.readable();
         let left = self.core.remaining(self.fanout.deadline);
-        let delay = if far.is_empty() { left } else { self.core.config.speculative_after.min(left / 2) };
+        let hedge_delay = self.target.hedge_delay(self.core, self.target.readable(), Operation::Read);
+        let delay = if far.is_empty() { left } else { hedge_delay.min(left / 2) };
         let mut timer = self.core.runtime.sleep(delay);
 
         loop {
@@ -476,6 +487,9 @@ impl<'a> ReadExecutor<'a> {
                 || self.fanout.responses.progress() != QuorumProgress::Pending)
         {
             self.target.table.speculative_retry.observe(took);
+            if let Some(peer) = self.target.view.peers.get(&self.target.replicas.hosts[index]) {
+                peer.center.observe(Operation::Read, took);
+            }
         }
     }
 

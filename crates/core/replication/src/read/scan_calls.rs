@@ -14,6 +14,7 @@ use crate::quorum::target::RequestTarget;
 use crate::quorum::tracker::QuorumProgress;
 use crate::replica::store::all_decodable;
 use crate::view::View;
+use crate::view::hedge::Operation;
 use bytes::Bytes;
 use dunlin_types::runtime::{BoxFuture, boxed};
 use dunlin_types::{HostId, MonoTime, RecordPage, TableDef};
@@ -73,7 +74,7 @@ impl UnsentCalls {
 
 /// Returns for each target the order in which its replicas are called, such that the nodes should finish at about the
 /// same time: each gets a number of targets that is inversely proportional to its latency.
-fn balanced_orders(core: &ReplicationCore, targets: &[RequestTarget]) -> Vec<SmallVec<[usize; 6]>> {
+fn balanced_orders(core: &Arc<ReplicationCore>, targets: &[RequestTarget]) -> Vec<SmallVec<[usize; 6]>> {
     let me = core.me();
     let now = core.runtime.mono();
     let mut assigned = BTreeMap::<HostId, u64>::new();
@@ -95,8 +96,8 @@ fn balanced_orders(core: &ReplicationCore, targets: &[RequestTarget]) -> Vec<Sma
 /// Calls replicas until their replies meet the consistency level of every target, and returns each reply with its
 /// node and the targets for which that was called. The targets must be of one table and view.
 ///
-/// `size` is the work in multiples of the largest part. A replica counts as slow after so many times the table's delay
-/// for speculative retries. Above 1, the work is spread over the replicas instead of going to the nearest.
+/// `size` is the work in multiples of the largest part. Other replicas are called after so many times the hedge delay,
+/// or the table's fixed delay. Above 1, the work is spread over the replicas instead of going to the nearest.
 pub(super) async fn gather<C: Call>(
     core: &Arc<ReplicationCore>,
     targets: &[RequestTarget],
@@ -144,8 +145,11 @@ async fn gather_once<C: Call>(
 
     let mut fanout = RangeFanout::new(core, view, targets, deadline);
     let mut replies = Vec::new();
-    let delay = table.speculative_retry.scan_delay(core.config.speculative_after).saturating_mul(size);
-    let mut timer = core.runtime.sleep(delay.min(core.remaining(deadline)));
+    let hedge_delay =
+        first.iter().map(|host| core.hedge_delay(view, *host, Operation::Read)).max().unwrap_or_default();
+    let delay = table.speculative_retry.scan_delay(hedge_delay).saturating_mul(size);
+    let mut timer = core.runtime.sleep(delay.min(core.remaining(deadline) / 2));
+    let mut late = SmallVec::<[HostId; 2]>::new();
 
     loop {
         let all = fanout.responses();
@@ -176,19 +180,22 @@ async fn gather_once<C: Call>(
             // A replacement owns the tokens in only one ring layout.
             Event::Idle => (0..targets.len()).collect(),
             Event::Timer => {
-                // Without a latency sample, every further step would wait for the same replica. It is an ordinary
-                // sample, without the penalty of a late `get`: a heavy step is slow on a healthy replica too.
-                let slow = fanout.awaited().filter(|host| first.contains(host));
-                for peer in slow.filter_map(|host| view.peers.get(&host)) {
-                    peer.health.latency.observe(delay.min(core.config.speculative_after));
+                if late.is_empty() && delay >= hedge_delay {
+                    late.extend(fanout.awaited());
                 }
-                let wait = delay.max(core.config.speculative_after).saturating_mul(4);
+                let wait = delay.max(hedge_delay);
                 timer = core.runtime.sleep(wait.min(core.remaining(deadline)));
                 (0..targets.len()).collect()
             }
         };
 
         unsent.add_spares(short_of_replicas, fanout.responses(), &orders);
+    }
+
+    // A node that has replied is awaited only for a later call, in place of another node.
+    late.retain(|host| replies.iter().all(|(from, ..)| from != host));
+    for host in fanout.awaited().filter(|host| late.contains(host)) {
+        core.record_slow(view, host);
     }
     Ok(replies)
 }

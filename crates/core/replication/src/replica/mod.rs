@@ -193,17 +193,20 @@ impl Replica {
     ) -> Result<ReplicaResponse, ReplicaRejection> {
         let local = &self.core.local;
         match request {
-            ReplicaRequest::Coordinate(ref write) => {
+            ReplicaRequest::Coordinate(ref write, limit) => {
                 self.check_serving()?;
                 let deadline = self.forwarded_deadline(timeout);
-                match self.coordinator.coordinate_forwarded(write, sender, deadline).await {
+                match self.coordinator.coordinate_forwarded(write, sender, limit, deadline).await {
                     Ok(outcome) => Ok(ReplicaResponse::Coordinated(Ok(outcome))),
                     Err(CoordinateError::Failed(error)) => Ok(ReplicaResponse::Coordinated(Err(error))),
                     Err(CoordinateError::Rejected(rejection)) => Err(rejection),
                 }
             }
             ReplicaRequest::TraceSession(id) => Ok(ReplicaResponse::TraceSession(self.core.traces.get(id))),
-            ReplicaRequest::Ping => self.check_serving().map(|()| ReplicaResponse::Pong),
+            ReplicaRequest::Ping => {
+                self.check_serving()?;
+                Ok(ReplicaResponse::Pong { is_disk_slow: self.core.is_disk_slow(&self.core.views.peek()) })
+            }
             ReplicaRequest::Scan(request) => {
                 let ranges = (request.table, &[request.range][..]);
                 self.scan(sender, ranges, timeout, |_| local.scan(request)).await.map(ReplicaResponse::Page)
@@ -427,7 +430,7 @@ fn without_data(record: RecordBytes, table: &TableDef) -> RecordBytes {
 /// Returns the tables that must be in the local schema to serve a request.
 fn tables_of(request: &ReplicaRequest) -> impl Iterator<Item = TableId> {
     let (one, hints) = match request {
-        ReplicaRequest::Coordinate(request) => (Some(request.table), None),
+        ReplicaRequest::Coordinate(request, _) => (Some(request.table), None),
         ReplicaRequest::Merge(MergeRequest { at, .. }) | ReplicaRequest::Read(ReadRequest { at, .. }) => {
             (Some(at.table), None)
         }

@@ -5,16 +5,20 @@ use crate::core::ReplicationCore;
 use crate::message::hints::HintsPurpose;
 use crate::message::relay::RelayRequest;
 use crate::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use crate::quorum::calls::ReplicaCalls;
 use crate::quorum::mask::REPLICAS_MAX;
 use bytes::Bytes;
 use dunlin_transport::Lane;
+use dunlin_types::runtime::{BoxFuture, boxed};
 use dunlin_types::{HostId, Micros, MonoTime, runtime};
-use futures::future::{Either, join_all, maybe_done, select};
-use std::pin::pin;
+use futures::FutureExt;
 use std::time::Duration;
 
 /// Maximum size of a response that is relayed. The sender gets a larger one by calling its replica.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
+
+/// A call that yields its position among the responses, and the encoded response if there is one.
+type PassedCall<'a> = BoxFuture<'a, (usize, Option<Bytes>)>;
 
 impl Replica {
     /// Executes a relayed request with `execute`, and passes it on to the other replicas. Invariant L11: the request
@@ -41,40 +45,51 @@ impl Replica {
         let core = &*self.core;
         let deadline = core.runtime.mono().after(timeout);
         let mut responses: Vec<Option<Bytes>> = vec![None; 1 + others.len()];
-        let own = {
-            let mut calls =
-                pin!(maybe_done(pass_on(core, &others, (lane, body), sent, deadline, &mut responses[1..])));
-            let executing = pin!(execute(envelope));
+        let mut calls = ReplicaCalls::default();
+        if lane == Lane::Bulk {
             // The other replicas do not check the sender for a rollback (invariant R1), and hints can be old. They get
             // only those that this replica has accepted, which repair would bring them anyway.
-            let own = match lane {
-                Lane::Bulk => executing.await,
-                _ => match select(calls.as_mut(), executing).await {
-                    Either::Left(((), executing)) => executing.await,
-                    Either::Right((own, _)) => own,
-                },
-            };
-            if lane != Lane::Bulk || matches!(&own, ReplicaResponse::Hints(hints) if hints.has_accepted_all())
-            {
-                runtime::timeout(&*core.runtime, Duration::from_millis(wait_ms.into()), calls).await;
+            let own = execute(envelope).await;
+            if matches!(&own, ReplicaResponse::Hints(hints) if hints.has_accepted_all()) {
+                pass_on(core, &others, (lane, body), sent, deadline, &mut calls);
             }
-            own
-        };
+            responses[0] = Some(own.encode());
+        } else {
+            // This replica may be the slow one, so it is awaited no longer than the others.
+            pass_on(core, &others, (lane, body), sent, deadline, &mut calls);
+            calls.push(boxed(execute(envelope).map(|own| (0, Some(own.encode())))));
+            while let Some((position, response)) = calls.next().await {
+                responses[position] = response;
+                if position == 0 || responses[position].as_ref().is_some_and(is_acknowledgement) {
+                    break;
+                }
+            }
+        }
 
-        responses[0] = Some(own.encode());
+        let remaining = async {
+            while let Some((position, response)) = calls.next().await {
+                responses[position] = response;
+            }
+        };
+        runtime::timeout(&*core.runtime, Duration::from_millis(wait_ms.into()), remaining).await;
+
         let bounded = |response: Option<Bytes>| response.filter(|bytes| bytes.len() <= RESPONSE_BYTES_MAX);
         Ok(ReplicaResponse::Relayed(responses.into_iter().map(bounded).collect()))
     }
 }
 
-/// Calls those of `others` that are up, and stores each response as it arrives. Calls none if the request is late.
-async fn pass_on(
+fn is_acknowledgement(response: &Bytes) -> bool {
+    !matches!(ReplicaResponse::decode(response), Ok(ReplicaResponse::Rejected(_)) | Err(_))
+}
+
+/// Adds a call to each of `others` that is up. Adds none if the request is late.
+fn pass_on(
     core: &ReplicationCore,
     others: &[HostId],
     (lane, body): (Lane, Bytes),
     sent: Micros,
     deadline: MonoTime,
-    responses: &mut [Option<Bytes>],
+    calls: &mut ReplicaCalls<PassedCall<'_>>,
 ) {
     // Invariant L11: the purge margin of the others has run while this node was paused. The deadline does not show that
     // pause, because it counts from when the request was read.
@@ -85,16 +100,14 @@ async fn pass_on(
 
     let view = core.views.load();
     let timeout = core.remaining(deadline);
-    let mut calls = Vec::new();
-    for (host, response) in others.iter().zip(responses) {
+    for (host, position) in others.iter().zip(1..) {
         if let Some(peer) = view.peers.get(host)
             && *host != view.me
             && view.is_alive(*host)
             && !timeout.is_zero()
         {
             let call = core.transport.call(peer.address, lane, body.clone(), timeout);
-            calls.push(async move { *response = call.await.ok() });
+            calls.push(boxed(call.map(move |response| (position, response.ok()))));
         }
     }
-    join_all(calls).await;
 }

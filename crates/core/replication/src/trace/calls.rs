@@ -90,7 +90,7 @@ pub async fn serve<F: Future<Output = ReplicaResponse>>(
 
 fn name_of(request: &ReplicaRequest) -> &'static str {
     match request {
-        ReplicaRequest::Coordinate(_) => "forwarded write",
+        ReplicaRequest::Coordinate(..) => "forwarded write",
         ReplicaRequest::Merge(merge) if merge.reason == MergeReason::Repair && merge.idempotent.is_none() => {
             "read repair"
         }

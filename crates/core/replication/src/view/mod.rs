@@ -7,6 +7,7 @@
 pub mod current;
 #[cfg(test)]
 mod current_tests;
+pub mod hedge;
 pub mod peer;
 pub(crate) mod replica_set;
 
@@ -18,6 +19,7 @@ use crate::message::{Envelope, REVISION, ReplicaRequest};
 use crate::quorum::levels::{CandidateReplicas, QuorumRequirements};
 use crate::quorum::mask::Mask;
 use crate::quorum::speculative_retry::SpeculativeRetry;
+use crate::view::hedge::CenterLatencies;
 use crate::view::peer::PeerNode;
 pub use crate::view::replica_set::ReplicaSet;
 use bytes::Bytes;
@@ -128,6 +130,8 @@ pub struct View {
     pub unacknowledged: BTreeSet<HostId>,
     /// Whether the newest ring layout is a proposed one, for which this node has finished streaming.
     pub has_streamed: bool,
+    /// Pairs of nodes of which the first gossips that it receives nothing from the second.
+    pub broken_links: BTreeSet<(HostId, HostId)>,
     keyspaces: BTreeMap<String, Arc<KeyspaceView>>,
     tables: BTreeMap<TableId, TableView>,
     /// For a worker's copy, the node's view that it was made from.
@@ -169,9 +173,10 @@ impl View {
             read: layouts.get(read).map_or(0, |l| l.version),
         };
 
-        let peers = peer_nodes(&layouts, &addresses, previous);
         // A changed setting takes effect with the layout that has it.
-        let data_center = peers.get(&me).map_or(data_center, |peer| peer.data_center.clone());
+        let newest = layouts.iter().rev().find_map(|layout| layout.data_center_of(me));
+        let data_center = newest.map_or(data_center, str::to_owned);
+        let peers = peer_nodes(&layouts, &addresses, &data_center, previous);
         let has_far_peers = peers.values().any(|peer| peer.data_center != data_center);
 
         let mut keyspaces = BTreeMap::new();
@@ -197,6 +202,7 @@ impl View {
             revision: REVISION,
             excused: BTreeSet::new(),
             unacknowledged: BTreeSet::new(),
+            broken_links: BTreeSet::new(),
             has_streamed: false,
             keyspaces,
             tables,
@@ -214,10 +220,12 @@ impl View {
             _ => Arc::new(self.schema.unshared_copy(old_schema.map(|(_, copy)| &**copy))),
         };
 
+        let mut center_of = center_latencies(&self.data_center, previous);
         let peer = |peer: &Arc<PeerNode>| {
             let old = previous.and_then(|p| p.peers.get(&peer.host));
             let health = old.map(|old| Arc::clone(&old.health)).unwrap_or_default();
-            (peer.host, Arc::new(PeerNode { health, ..PeerNode::clone(peer) }))
+            let center = center_of(&peer.data_center);
+            (peer.host, Arc::new(PeerNode { health, center, ..PeerNode::clone(peer) }))
         };
         let keyspaces: BTreeMap<String, Arc<KeyspaceView>> =
             self.keyspaces.iter().map(|(name, k)| (name.clone(), Arc::new(KeyspaceView::clone(k)))).collect();
@@ -522,12 +530,26 @@ impl KeyspaceView {
     }
 }
 
+/// Returns a function that gives all nodes of a data centre the same latencies, which continue those of `previous`.
+fn center_latencies(own_center: &str, previous: Option<&View>) -> impl FnMut(&str) -> Arc<CenterLatencies> {
+    let previous = previous.filter(|view| view.data_center == own_center);
+    let peers = previous.into_iter().flat_map(|view| view.peers.values());
+    let mut known: BTreeMap<_, _> =
+        peers.map(|peer| (peer.data_center.clone(), Arc::clone(&peer.center))).collect();
+    move |name| {
+        let new = || Arc::new(CenterLatencies::new(name != own_center));
+        Arc::clone(known.entry(name.to_owned()).or_insert_with(new))
+    }
+}
+
 /// Builds the members of `layouts`, which keep their health from `previous`.
 fn peer_nodes(
     layouts: &[Arc<Layout>],
     addresses: &BTreeMap<HostId, SocketAddr>,
+    own_center: &str,
     previous: Option<&View>,
 ) -> BTreeMap<HostId, Arc<PeerNode>> {
+    let mut center_of = center_latencies(own_center, previous);
     let mut peers = BTreeMap::new();
     // Layouts are visited oldest first, so a member's entry in the newest layout wins.
     for member in layouts.iter().flat_map(|layout| layout.members.iter()) {
@@ -539,6 +561,8 @@ fn peer_nodes(
             data_center: member.data_center.clone(),
             rack: member.rack.clone(),
             health: old.map(|old| Arc::clone(&old.health)).unwrap_or_default(),
+            center: center_of(&member.data_center),
+            slow: old.map(|old| Arc::clone(&old.slow)).unwrap_or_default(),
         };
         peers.insert(member.host, Arc::new(peer));
     }

@@ -1,5 +1,6 @@
 //! Per-peer state used for routing requests: address, location, latency and liveness.
 
+use super::hedge::{CenterLatencies, SlowRecord};
 use dunlin_types::{HostId, MonoTime};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,9 +11,6 @@ use std::time::Duration;
 const FRESH: Duration = Duration::from_millis(10);
 /// Maximum pause between responses that a peer's latency can explain.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// Time for which an unresponsive peer is avoided, unless it responds sooner. Also the minimum interval
-/// between background pings.
-const AVOID_FOR: Duration = Duration::from_secs(1);
 /// A missing response is recorded as this multiple of the peer's usual latency, which about doubles that.
 const SLOW_PENALTY: u32 = 8;
 /// Maximum latency sample for a missing response.
@@ -33,6 +31,9 @@ pub struct PeerNode {
     pub rack: String,
     /// How the node has responded so far; preserved when the cluster view is rebuilt.
     pub health: Arc<PeerHealth>,
+    /// Latencies of the node's data centre; preserved like `health`.
+    pub center: Arc<CenterLatencies>,
+    pub(crate) slow: Arc<SlowRecord>,
 }
 
 /// Exponentially smoothed response latency of a peer.
@@ -56,14 +57,13 @@ impl Latency {
     }
 }
 
-/// The one record of how fast and how recently a peer has responded to this worker, by which replicas are
+/// Record of how fast and how recently a peer has responded to this worker, by which replicas are
 /// chosen. Concurrent updates may be lost, which affects only latency, never correctness.
 #[derive(Debug, Default)]
 pub struct PeerHealth {
     /// Smoothed duration of calls.
     pub latency: Latency,
     last_response: AtomicU64,
-    last_timeout: AtomicU64,
     last_probe: AtomicU64,
     last_early_vote: AtomicU64,
 }
@@ -78,7 +78,7 @@ impl PeerHealth {
     }
 
     /// Records that a read of one key has waited for the peer in vain, so that later reads prefer others.
-    pub(crate) fn record_slow(&self, waited: Duration) {
+    pub(crate) fn penalize(&self, waited: Duration) {
         // `waited` alone may be below the latency of other peers, whose samples include forwarded writes.
         let usual = Duration::from_nanos(self.latency.nanos());
         self.latency.observe(waited.max(usual * SLOW_PENALTY).min(SLOW_SAMPLE_MAX));
@@ -87,11 +87,6 @@ impl PeerHealth {
     /// Records that the peer responded.
     pub fn record_response(&self, now: MonoTime) {
         self.last_response.store(now.0, Ordering::Relaxed);
-    }
-
-    /// Records that the peer did not respond in time.
-    pub fn record_timeout(&self, now: MonoTime) {
-        self.last_timeout.store(now.0, Ordering::Relaxed);
     }
 
     /// Records that the peer was in the first quorum to respond to a Paxos request that all voters got.
@@ -115,7 +110,8 @@ impl PeerHealth {
         !self.has_responded_within(Duration::from_nanos(self.latency.nanos()).clamp(FRESH, PAUSE_MAX), now)
     }
 
-    fn has_responded_within(&self, period: Duration, now: MonoTime) -> bool {
+    /// Returns whether the peer has responded in the last `period`.
+    pub fn has_responded_within(&self, period: Duration, now: MonoTime) -> bool {
         let heard = self.last_response.load(Ordering::Relaxed);
         heard > 0 && now.since(MonoTime(heard)) < period
     }
@@ -125,26 +121,14 @@ impl PeerHealth {
         self.last_response.load(Ordering::Relaxed) > at.0
     }
 
-    /// Returns whether the peer timed out and has not responded since.
-    pub fn is_unresponsive(&self) -> bool {
-        self.last_timeout.load(Ordering::Relaxed) > self.last_response.load(Ordering::Relaxed)
-    }
-
-    /// Returns whether a background ping of this unresponsive peer is due. If so, records the attempt, and
-    /// the caller must send the ping.
-    pub fn try_start_probe(&self, now: MonoTime) -> bool {
-        let before = MonoTime(self.last_probe.load(Ordering::Relaxed));
-        let is_due = !self.should_avoid(now) && now.since(before) >= AVOID_FOR;
+    /// Returns whether `interval` has passed since the last background ping. If so, the caller must send another.
+    pub(crate) fn try_start_probe(&self, now: MonoTime, interval: Duration) -> bool {
+        let before = self.last_probe.load(Ordering::Relaxed);
+        let is_due = before == 0 || now.since(MonoTime(before)) >= interval;
         if is_due {
             self.last_probe.store(now.0, Ordering::Relaxed);
         }
         is_due
-    }
-
-    /// Returns whether requests should avoid the peer: it timed out within the last second and has not
-    /// responded since.
-    pub fn should_avoid(&self, now: MonoTime) -> bool {
-        self.is_unresponsive() && now.since(MonoTime(self.last_timeout.load(Ordering::Relaxed))) < AVOID_FOR
     }
 }
 
@@ -164,18 +148,11 @@ mod tests {
     }
 
     #[test]
-    fn timed_out_peer_is_avoided_until_it_responds() {
+    fn peer_is_fresh_just_after_a_response() {
         let health = PeerHealth::default();
         let at = |ms: u64| MonoTime(ms * 1_000_000);
-        assert!(
-            !health.is_fresh(at(5)) && !health.should_avoid(at(5)),
-            "no response or timeout is recorded yet"
-        );
+        assert!(!health.is_fresh(at(5)));
         health.record_response(at(100));
         assert!(health.is_fresh(at(109)) && !health.is_fresh(at(110)));
-        health.record_timeout(at(200));
-        assert!(health.should_avoid(at(1199)) && !health.should_avoid(at(1200)));
-        health.record_response(at(300));
-        assert!(!health.should_avoid(at(301)));
     }
 }

@@ -60,7 +60,7 @@ impl ReplicaSet {
     }
 
     /// Returns the indexes of the live replicas, sorted by the key that `preference` gives each.
-    pub fn live_by<K: Ord>(&self, preference: impl Fn(usize, HostId) -> K) -> SmallVec<[usize; 6]> {
+    pub fn live_by<K: Ord>(&self, mut preference: impl FnMut(usize, HostId) -> K) -> SmallVec<[usize; 6]> {
         let live = self.hosts.iter().enumerate().filter(|(index, _)| self.alive.contains(*index));
         let mut order: SmallVec<[(K, usize); 6]> =
             live.map(|(index, host)| (preference(index, *host), index)).collect();

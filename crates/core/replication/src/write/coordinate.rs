@@ -13,7 +13,7 @@ use crate::coordinator::{Coordinator, WriteTime};
 use crate::core::count;
 use crate::message::hints::{Hint, HintOutcome};
 use crate::message::rows::{RowWrite, last_added_column};
-use crate::message::{IdempotentWrite, ReplicaRejection, SiblingOutcome, SiblingWrite, WriteMark};
+use crate::message::{IdempotentWrite, ReplicaRejection, SiblingOutcome, SiblingWrite, WaitLimit, WriteMark};
 use crate::quorum::errors::{not_applied, write_error};
 use crate::quorum::target::RequestTarget;
 use crate::replica::store::Updated;
@@ -30,12 +30,16 @@ use dunlin_types::{
 use smallvec::SmallVec;
 use std::sync::Arc;
 
+/// Number of hedge delays after which a replica may give up the read before a write. That read is itself hedged.
+const PRIOR_READ_HEDGE_DELAYS: u32 = 4;
+
 impl Coordinator {
     /// Coordinates a write forwarded by another node, which waits for the response until `deadline`.
     pub(crate) async fn coordinate_forwarded(
         &self,
         request: &SiblingWrite,
         sender: (HostId, Fence),
+        limit: WaitLimit,
         deadline: MonoTime,
     ) -> Result<SiblingOutcome, CoordinateError> {
         let core = &self.core;
@@ -59,7 +63,8 @@ impl Coordinator {
         let layout = view.newest_layout().ok_or(ReplicaRejection::NotServing(NotReadyReason::Joining))?;
         let token = layout.token(&table.def, request.key());
         let target = Arc::new(RequestTarget::of_write(view, table, token, request.consistency));
-        let write = CoordinatedWrite { coordinator: self, request, sender: Some(&sender), deadline, target };
+        let write =
+            CoordinatedWrite { coordinator: self, request, sender: Some(&sender), limit, deadline, target };
         write.coordinate().await
     }
 
@@ -156,7 +161,13 @@ impl<'a> CoordinatedWrite<'a> {
     }
 
     fn prior_reader(&self) -> PriorReader<'_> {
-        PriorReader { coordinator: self.coordinator, target: &self.target, deadline: self.deadline }
+        let deadline = if self.target.table.keyspace.def.sloppy_quorum {
+            // With less time, the read would turn to fallback replicas while the owners are merely slow.
+            self.deadline
+        } else {
+            self.wait_until(self.target.counted(), PRIOR_READ_HEDGE_DELAYS)
+        };
+        PriorReader { coordinator: self.coordinator, target: &self.target, deadline }
     }
 
     /// Returns the [`WriteFanout`] that will send a locally applied write to the other replicas, and the causal

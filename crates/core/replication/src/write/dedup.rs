@@ -1,7 +1,8 @@
-//! Write deduplication: before a write with a request id is applied, all replicas are queried for that id.
+//! Write deduplication: before a write with a request id is applied, replicas are queried for that id.
 //!
-//! Every replica that stores a write caches its request id for a while. A retry is applied twice only if no
-//! replica that stores the first attempt is reachable (`docs/internals/decisions/dedup.md`).
+//! Every replica that stores a write caches its request id for a while. A retry is applied twice only if the
+//! replicas that store the first attempt are all slow or far, and its level does not need them
+//! (`docs/internals/decisions/dedup.md`).
 //!
 //! A `last_write_wins` write does not count as applied while its timestamp is older than a previously
 //! acknowledged write. The coordinator assigns a later timestamp when replicas report this. If it missed
@@ -10,19 +11,22 @@
 use crate::config::RETRY_AFTER_MS;
 use crate::coordinator::Coordinator;
 use crate::message::{
-    KnownWrite, Lookup, ReplicaRequest, ReplicaResponse, RequestId, RequestIdLookup, WriteMark,
+    KnownWrite, Lookup, ReplicaRequest, ReplicaResponse, RequestId, RequestIdLookup, WaitLimit, WriteMark,
 };
-use crate::quorum::calls::{Call, CallResult, ReplicaError};
+use crate::quorum::calls::{Call, CallResult};
 use crate::quorum::errors::overloaded;
 use crate::quorum::fanout::{Event, Fanout, Response, or_timer};
+use crate::quorum::liveness::check_responsiveness;
 use crate::quorum::mask::Mask;
 use crate::quorum::target::RequestTarget;
+use crate::quorum::tracker::QuorumProgress;
 use crate::replica::store::StoreError;
 use crate::view::View;
+use crate::view::hedge::{Operation, Responsiveness};
 use bytes::Bytes;
 use dunlin_types::record::Bundle;
 use dunlin_types::runtime::timeout;
-use dunlin_types::{ClusterError, Key, KeyRef, MonoTime, Record};
+use dunlin_types::{ClusterError, Key, KeyRef, MonoTime, Record, ReplicaOutcome};
 use std::future::Ready;
 use std::time::Duration;
 
@@ -40,10 +44,13 @@ struct LookupResponses {
     was_superseded: bool,
     /// Retry delay in milliseconds, from a node that knows the request id but could not read its record in time.
     busy: Option<u32>,
+    /// Replicas whose last response was of that kind.
+    busy_replicas: Mask,
 }
 
 impl LookupResponses {
     fn record(&mut self, index: usize, response: Lookup) {
+        self.busy_replicas.remove(index);
         match response {
             Lookup::Applied(applied) => {
                 // The write may have been repeated with a later timestamp that reached only some replicas, so
@@ -56,7 +63,10 @@ impl LookupResponses {
                 self.not_applied.insert(index);
                 self.was_superseded = true;
             }
-            Lookup::Busy { retry_after_ms } => self.busy = Some(retry_after_ms),
+            Lookup::Busy { retry_after_ms } => {
+                self.busy = Some(retry_after_ms);
+                self.busy_replicas.insert(index);
+            }
         }
     }
 
@@ -83,21 +93,20 @@ impl Coordinator {
         deadline: MonoTime,
     ) -> Result<Option<KnownWrite>, Box<ClusterError>> {
         let core = &self.core;
-        let request = RequestIdLookup { at: target.address(key.clone()), id, rows: rows.to_vec() };
+        let at = target.address(key.clone());
+        let mut request = RequestIdLookup { at, id, rows: rows.to_vec(), limit: WaitLimit::HedgeDelay };
         let mut lookup = LookupResponses::default();
-        if let Ok(response) = self.lookup_request_id(&request, core.remaining(deadline)).await {
-            // A node that is no longer a replica may still store the write.
-            match (target.replicas.index_of(core.me()), response) {
-                (Some(index), response) => lookup.record(index, response),
-                (None, Lookup::Applied(found)) => lookup.found = Some(found),
-                (None, Lookup::Busy { retry_after_ms }) => lookup.busy = Some(retry_after_ms),
-                (None, _) => {}
-            }
-        }
-
+        self.query_locally(target, &request, &mut lookup, deadline).await;
         let is_elsewhere = lookup.found.is_none();
-        if !lookup.is_conclusive() {
+        self.query_peers(target, &request, &mut lookup, deadline).await;
+
+        // Only nodes with slow disks know the id. They are worth waiting for, because this is certainly a retry.
+        if lookup.found.is_none() && lookup.busy.is_some() {
+            request.limit = WaitLimit::Deadline;
+            let busy = lookup.busy.take();
+            self.query_locally(target, &request, &mut lookup, deadline).await;
             self.query_peers(target, &request, &mut lookup, deadline).await;
+            lookup.busy = lookup.busy.or(busy.filter(|_| !lookup.busy_replicas.is_empty()));
         }
         if let (None, Some(retry_after_ms)) = (&lookup.found, lookup.busy) {
             let message = "a replica is too busy to check whether this request was already applied: retry later \
@@ -118,7 +127,7 @@ impl Coordinator {
     /// Looks up a request id on this node, for a caller that waits for at most `wait`.
     pub(crate) async fn lookup_request_id(
         &self,
-        RequestIdLookup { at, id, rows }: &RequestIdLookup,
+        RequestIdLookup { at, id, rows, limit }: &RequestIdLookup,
         wait: Duration,
     ) -> Result<Lookup, StoreError> {
         let Some(write) = self.requests.get(*id, at.table, &at.key) else {
@@ -126,6 +135,10 @@ impl Coordinator {
             return Ok(superseded_by.map_or(Lookup::Unknown, |_| Lookup::Superseded));
         };
 
+        let wait = match limit {
+            WaitLimit::HedgeDelay => wait.min(self.core.config.speculative_after),
+            WaitLimit::Deadline => wait,
+        };
         // A cached id counts only if the stored record covers the write. The read gets half of the time: without
         // a response, the caller would take this node for unreachable and apply the write again.
         let read = self.read_covering(at.borrowed(), rows, write.mark);
@@ -162,7 +175,7 @@ impl Coordinator {
         Ok(record.filter(|record| mark.is_in(record)))
     }
 
-    async fn query_peers(
+    async fn query_locally(
         &self,
         target: &RequestTarget,
         request: &RequestIdLookup,
@@ -170,36 +183,66 @@ impl Coordinator {
         deadline: MonoTime,
     ) {
         let core = &self.core;
+        if let Ok(response) = self.lookup_request_id(request, core.remaining(deadline)).await {
+            // A node that is no longer a replica may still store the write.
+            match (target.replicas.index_of(core.me()), response) {
+                (Some(index), response) => lookup.record(index, response),
+                (None, Lookup::Applied(found)) => lookup.found = Some(found),
+                (None, Lookup::Busy { retry_after_ms }) => lookup.busy = Some(retry_after_ms),
+                (None, _) => {}
+            }
+        }
+    }
+
+    /// Waits for as many replicas as the level needs, and for those that were busy. An attempt that failed may be on any
+    /// replica, so the others in this data centre get the hedge delay, unless they are silent.
+    async fn query_peers(
+        &self,
+        target: &RequestTarget,
+        request: &RequestIdLookup,
+        lookup: &mut LookupResponses,
+        deadline: MonoTime,
+    ) {
+        if lookup.is_conclusive() {
+            return;
+        }
+        let core = &self.core;
+        let RequestTarget { view, replicas, .. } = target;
         let now = core.runtime.mono();
-        let wait = (deadline.since(now) / 4).min(WAIT_MAX);
+        let end = now.after((deadline.since(now) / 4).min(WAIT_MAX));
 
-        // Skip peers that were unresponsive a moment ago.
-        let is_responsive =
-            |index: &usize| target.peers(Mask::single(*index)).any(|peer| !peer.health.should_avoid(now));
-        let mut silent: Mask = target.replicas.alive.indexes().filter(is_responsive).collect();
-        let mut fanout = Fanout::new(core, target, now.after(wait));
-        fanout.send(silent, request, now);
+        let mut fanout = Fanout::new(core, target, end);
+        fanout.responses.record_missing(!replicas.alive, ReplicaOutcome::Down);
+        fanout.responses.record_missing(replicas.index_of(view.me).into_iter().collect(), ReplicaOutcome::Ok);
+        fanout.send(fanout.responses.uncalled() & target.readable(), request, now);
 
-        let mut timer = core.runtime.sleep(wait);
-        while let Event::Response(Response { index, result, .. }) =
-            or_timer(fanout.next_response(), &mut timer).await
+        let is_expected = |index: &usize| {
+            let host = replicas.hosts[*index];
+            view.far_center(host).is_none()
+                && check_responsiveness(core, view, host, now) != Responsiveness::Silent
+        };
+        let mut expected: Mask = fanout.responses.awaited().indexes().filter(is_expected).collect();
+        let mut late = Mask::EMPTY;
+        let required = lookup.busy_replicas;
+        let mut timer = core.runtime.sleep(core.hedge_delay(view, view.me, Operation::Read));
+
+        while !lookup.is_conclusive()
+            && (fanout.responses.progress() == QuorumProgress::Pending
+                || fanout.responses.awaited().intersects(expected | required))
         {
-            match result {
-                Ok(response) => lookup.record(index, response),
-                Err(ReplicaError::Rejected(_)) => {}
-                Err(ReplicaError::Failed(_)) => continue,
-            }
-            silent.remove(index);
-            // The other peers have not timed out if the wait ends early.
-            if lookup.is_conclusive() {
-                return;
+            match or_timer(fanout.next_response(), &mut timer).await {
+                Event::Response(Response { index, result: Ok(response), .. }) => {
+                    lookup.record(index, response)
+                }
+                Event::Response(_) => {}
+                Event::Timer if !core.remaining(end).is_zero() => {
+                    late |= std::mem::take(&mut expected);
+                    timer = core.runtime.sleep(core.remaining(end));
+                }
+                Event::Timer | Event::Idle => break,
             }
         }
-
-        // Later lookups then do not wait for the same peers.
-        for peer in target.peers(silent) {
-            peer.health.record_timeout(core.runtime.mono());
-        }
+        fanout.record_slow(late);
     }
 }
 

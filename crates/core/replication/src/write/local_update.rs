@@ -8,10 +8,12 @@ use super::sibling_write::PerRow;
 use super::version::{Author, LocalRangeState, Versioner};
 use crate::coordinator::{Coordinator, WriteTime};
 use crate::core::{ReplicationCore, count};
-use crate::message::{IdempotentWrite, KnownWrite, ReplicaRejection, SiblingWrite, WriteMark};
+use crate::message::{IdempotentWrite, KnownWrite, ReplicaRejection, SiblingWrite, WaitLimit, WriteMark};
 use crate::quorum::errors::{not_applied, not_started_error, write_error};
+use crate::quorum::mask::Mask;
 use crate::quorum::target::RequestTarget;
 use crate::replica::store::{ClientWrite, RecordUpdate, StoreError, Updated};
+use crate::view::hedge::Operation;
 use crate::view::{TableView, View};
 use bytes::Bytes;
 use dunlin_ring::Fence;
@@ -32,7 +34,7 @@ pub(crate) enum CoordinateError {
     /// Nothing was applied; the write may be forwarded to another replica.
     #[error(transparent)]
     Rejected(#[from] ReplicaRejection),
-    /// The write failed; the error is final and is returned to the client.
+    /// The write failed; another replica may be tried only if the error says `applied=no`.
     #[error(transparent)]
     Failed(#[from] Box<ClusterError>),
 }
@@ -43,6 +45,7 @@ pub(crate) struct CoordinatedWrite<'a> {
     pub request: &'a SiblingWrite,
     /// The node that forwarded the write, if any, and its ring layouts.
     pub sender: Option<&'a (HostId, Fence)>,
+    pub limit: WaitLimit,
     pub deadline: MonoTime,
     /// Replicas and quorum requirements of the write; recomputed if the ring layout changes.
     pub target: Arc<RequestTarget>,
@@ -171,6 +174,22 @@ impl CoordinatedWrite<'_> {
         core.local.store.check_client_write(kind).map_err(|error| self.update_error(error))
     }
 
+    /// Returns the time until which the write waits for reads from this node and `replicas`. If another replica can take
+    /// over, that is `delays` hedge delays for each row, and at most a quarter of the remaining time.
+    pub fn wait_until(&self, replicas: Mask, delays: u32) -> MonoTime {
+        if self.limit == WaitLimit::Deadline {
+            return self.deadline;
+        }
+        let core = &self.coordinator.core;
+        let rows = u32::try_from(self.request.rows.len()).unwrap_or(u32::MAX);
+        let wait = self
+            .target
+            .hedge_delay(core, replicas, Operation::Read)
+            .saturating_mul(delays.saturating_mul(rows));
+        let now = core.runtime.mono();
+        now.after(wait.min(self.deadline.since(now) / 4))
+    }
+
     /// Assigns the write its version and applies it to the local replica, after every update of the partition that
     /// this worker began earlier. Completes at once if the record is in memory and no such update is waiting.
     /// If the future is dropped while it waits, nothing is applied.
@@ -195,8 +214,9 @@ impl CoordinatedWrite<'_> {
         number: u64,
         mut has_missed: bool,
     ) -> Result<(Updated, Version), CoordinateError> {
-        let CoordinatedWrite { coordinator, request, deadline, .. } = *self;
+        let CoordinatedWrite { coordinator, request, .. } = *self;
         let core = &*coordinator.core;
+        let deadline = self.wait_until(Mask::EMPTY, 1);
         let Some(place) = coordinator.updates.join(self.partition_key(), number) else {
             return Err(self.update_error(StoreError::Overloaded));
         };
@@ -227,8 +247,11 @@ impl CoordinatedWrite<'_> {
             }
         };
 
-        timeout(&*core.runtime, core.remaining(deadline), attempts).await.unwrap_or_else(|| {
-            count(&core.stats.timeouts);
+        let result = timeout(&*core.runtime, core.remaining(deadline), attempts).await;
+        result.unwrap_or_else(|| {
+            if self.limit == WaitLimit::Deadline {
+                count(&core.stats.timeouts);
+            }
             let message = "the write timed out while the key's siblings were read from disk";
             Err(not_applied(ErrorCode::WriteTimeout, message, request.consistency).into())
         })

@@ -19,6 +19,7 @@
 mod conditional;
 pub mod confirmed_time;
 pub(crate) mod coordinate;
+mod coordinators;
 pub(crate) mod dedup;
 pub(crate) mod fold;
 pub mod idempotency_cache;

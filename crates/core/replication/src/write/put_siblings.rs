@@ -1,13 +1,14 @@
-//! Choice of the replica that coordinates a write to a `siblings` table, and forwarding to it.
+//! Forwarding of a write to a `siblings` table to the replica that coordinates it.
 
+use super::coordinators::CoordinatorOrder;
 use super::local_update::{CoordinateError, CoordinatedWrite};
 use crate::coordinator::Coordinator;
 use crate::core::{CallError, count};
-use crate::message::{ReplicaRejection, ReplicaResponse, RequestRef, SiblingOutcome, SiblingWrite};
+use crate::message::{
+    ReplicaRejection, ReplicaResponse, RequestRef, SiblingOutcome, SiblingWrite, WaitLimit,
+};
 use crate::quorum::errors::{outcome_of, rejection_error};
 use crate::quorum::failure::{FailureCause, RetryReasons};
-use crate::quorum::levels::is_strong;
-use crate::quorum::liveness::order_by_liveness;
 use crate::quorum::responses::Responses;
 use crate::quorum::stale_layout::{LayoutRetry, sync_schema_with};
 use crate::quorum::target::RequestTarget;
@@ -15,7 +16,6 @@ use dunlin_transport::Lane;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::boxed;
 use dunlin_types::{ClusterError, Consistency, ErrorCode, HostId, MonoTime, ReplicaOutcome, TableDef};
-use smallvec::SmallVec;
 use std::sync::Arc;
 
 /// Maximum number of intervals of each actor in the context that a write returns. A client that keeps writing beside a
@@ -74,16 +74,18 @@ impl Coordinator {
         let mut responses = Responses::new(target);
         let mut reasons = RetryReasons::default();
         let mut last: Option<ReplicaRejection> = None;
-        let mut unavailable: Option<Box<ClusterError>> = None;
+        let mut failed: Option<Box<ClusterError>> = None;
+        let mut order = CoordinatorOrder::new(&self.core, target);
 
-        for index in self.coordinators(target).await {
+        while let Some((index, limit)) = order.next(deadline).await {
             let host = replicas.hosts[index];
             let result = if host == self.core.me() {
                 let target = Arc::clone(target);
-                let write = CoordinatedWrite { coordinator: self, request, sender: None, deadline, target };
+                let write =
+                    CoordinatedWrite { coordinator: self, request, sender: None, limit, deadline, target };
                 write.coordinate().await
             } else {
-                match self.forward(target, host, request, deadline).await {
+                match self.forward(target, host, request, limit, deadline).await {
                     Ok(result) => result,
                     Err(CallError::NotSent(outcome)) => {
                         responses.record(index, outcome);
@@ -101,13 +103,15 @@ impl Coordinator {
             };
 
             match result {
-                Ok(outcome) => return Attempt::Done(Ok(outcome)),
-                // The replica sees fewer live nodes than this node does and applied nothing, so try the next
-                // one.
-                Err(CoordinateError::Failed(error))
-                    if host != self.core.me() && is_unavailable_and_not_applied(&error) =>
-                {
-                    unavailable = Some(error);
+                Ok(outcome) => {
+                    order.record_success(index);
+                    return Attempt::Done(Ok(outcome));
+                }
+                Err(CoordinateError::Failed(error)) if may_succeed_elsewhere(&error, limit) => {
+                    if error.code == ErrorCode::WriteTimeout {
+                        order.record_gave_up(index);
+                    }
+                    failed = Some(error);
                 }
                 Err(CoordinateError::Failed(error)) => return Attempt::Done(Err(error)),
                 Err(CoordinateError::Rejected(rejection)) => {
@@ -128,12 +132,16 @@ impl Coordinator {
             {
                 Attempt::Rejected(rejection, reasons)
             }
+            // Hints would bypass a check that has failed.
+            _ if failed.as_ref().is_some_and(|error| error.code != ErrorCode::Unavailable) => {
+                Attempt::Done(Err(self.not_coordinated_error(&responses, failed, None)))
+            }
             // No replica coordinated, but the availability check passed: hints or fallback replicas can
             // satisfy the level.
             _ if target.level == Consistency::Any || replicas.alive.is_empty() => {
                 Attempt::Done(boxed(self.put_hinted(request, target, deadline)).await)
             }
-            last => Attempt::Done(Err(self.not_coordinated_error(&responses, unavailable, last))),
+            last => Attempt::Done(Err(self.not_coordinated_error(&responses, failed, last))),
         }
     }
 
@@ -142,10 +150,10 @@ impl Coordinator {
     fn not_coordinated_error(
         &self,
         responses: &Responses<'_>,
-        unavailable: Option<Box<ClusterError>>,
+        failed: Option<Box<ClusterError>>,
         rejection: Option<ReplicaRejection>,
     ) -> Box<ClusterError> {
-        let cause = match (unavailable, rejection) {
+        let cause = match (failed, rejection) {
             (Some(error), _) => return error,
             (None, Some(rejection)) => {
                 FailureCause::Other(rejection_error(&rejection, responses.target.level))
@@ -168,6 +176,7 @@ impl Coordinator {
         RequestTarget { view, .. }: &RequestTarget,
         host: HostId,
         request: &SiblingWrite,
+        limit: WaitLimit,
         deadline: MonoTime,
     ) -> Result<Result<SiblingOutcome, CoordinateError>, CallError> {
         let Some(peer) = view.peers.get(&host) else {
@@ -175,7 +184,7 @@ impl Coordinator {
         };
         count(&self.core.stats.forwarded_writes);
         self.core.runtime.event("write_forwarded", host.short(), 0);
-        let body = RequestRef::Coordinate(request).encode(self.core.me(), view.fence);
+        let body = RequestRef::Coordinate(request, limit).encode(self.core.me(), view.fence);
 
         let error = match self.core.call(peer, Lane::Request, body, self.core.remaining(deadline)).await? {
             ReplicaResponse::Coordinated(Ok(outcome)) => return Ok(Ok(outcome)),
@@ -191,41 +200,15 @@ impl Coordinator {
         }
         Ok(Err(CoordinateError::Failed(error)))
     }
-
-    /// Returns the live replicas in the order in which they are tried as coordinator.
-    ///
-    /// Preference goes to owners in the read layout (they have all the data), then serving nodes, then this
-    /// node, then the nearest. Unresponsive replicas come last. At a `LOCAL_*` level only replicas in this
-    /// node's data centre qualify, because a remote one would treat its own data centre as local.
-    async fn coordinators(&self, target: &RequestTarget) -> SmallVec<[usize; 6]> {
-        let RequestTarget { view, replicas, level, .. } = target;
-        let me = self.core.me();
-        let prefer_remote = self.core.runtime.buggify("forward_although_replica");
-        let mut order = replicas.live_by(|index, host| {
-            let in_read_layout = replicas.read_mask().contains(index);
-            let not_serving = view.not_serving.contains_key(&host);
-            let (is_far, latency) = view.distance(host);
-            // At a weak level a write supersedes only what its coordinator stores, so successive writes must
-            // pick the same coordinator. Latency varies and is therefore ignored.
-            let latency = is_strong(*level).then_some(latency);
-            (!in_read_layout, not_serving, (host != me) != prefer_remote, is_far, latency)
-        });
-
-        if level.is_local() {
-            // A replica that is moving here would count another data centre in the old layout.
-            let center_of = |host: HostId| view.layouts.first()?.data_center_of(host);
-            let is_moving = |host: HostId| {
-                center_of(host).is_some_and(|old| old != view.data_center && Some(old) != center_of(me))
-            };
-            order.retain(|index| {
-                !view.distance(replicas.hosts[*index]).0 && !is_moving(replicas.hosts[*index])
-            });
-        }
-        order_by_liveness(&self.core, view, replicas, order).await
-    }
 }
 
-/// Returns whether a write failed for lack of live replicas, before anything was applied.
-fn is_unavailable_and_not_applied(error: &ClusterError) -> bool {
-    error.code == ErrorCode::Unavailable && error.applied == Some(WriteApplied::No)
+/// Returns whether a replica has applied nothing, for a reason that may lie in its own disk, links or clock.
+fn may_succeed_elsewhere(error: &ClusterError, limit: WaitLimit) -> bool {
+    error.applied == Some(WriteApplied::No)
+        && match error.code {
+            ErrorCode::Unavailable | ErrorCode::WriteFailure | ErrorCode::NotReady => true,
+            // After a full wait no time is left, and another attempt could only make the outcome unknown.
+            ErrorCode::WriteTimeout | ErrorCode::Stale => limit == WaitLimit::HedgeDelay,
+            _ => false,
+        }
 }

@@ -110,7 +110,7 @@ fn replica_that_is_down_is_not_called_and_a_silent_one_counts_as_slow() {
         assert_eq!(fanout.responses.awaited(), mask_of(&target, silent));
         assert_eq!(fanout.responses.uncalled(), mask_of(&target, 0) | mask_of(&target, down));
 
-        fanout.record_slow(Duration::from_millis(100));
+        fanout.penalize(Duration::from_millis(100));
         let latency = |node| target.view.peers[&host(node)].health.latency.nanos();
         assert_eq!([down, silent].map(latency), [0, 100_000_000]);
         let outcomes = fanout.failure(FailureCause::TooFewReplies).into_read_error().replicas;

@@ -7,6 +7,7 @@ use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_replication::hints::{HintConfig, HintStore};
 use dunlin_replication::message::ReplicaRequest;
 use dunlin_replication::replica::store::ReplicaStore;
+use dunlin_replication::view::hedge::Responsiveness;
 use dunlin_testcluster::{EditWrite, RequestTestCluster, context, insert, key, text_table};
 use dunlin_testkit::fs::{FsFault, FsOperationKind, MemFs};
 use dunlin_testkit::network::LinkState;
@@ -61,7 +62,7 @@ fn non_replica_forwards_the_write_once() {
     let calls = cluster.net.calls.lock().unwrap();
     let count =
         |wanted: fn(&ReplicaRequest) -> bool| calls.iter().filter(|(_, e)| wanted(&e.request)).count();
-    assert_eq!(count(|request| matches!(request, ReplicaRequest::Coordinate(_))), 1);
+    assert_eq!(count(|request| matches!(request, ReplicaRequest::Coordinate(..))), 1);
     // The replica had not responded to anything yet, so it is pinged first.
     assert_eq!(count(|request| matches!(request, ReplicaRequest::Ping)), 1);
     assert_eq!(count(|request| matches!(request, ReplicaRequest::Merge(_))), 2);
@@ -114,7 +115,7 @@ fn a_forwarded_write_is_never_sent_twice() {
         assert_eq!((error.code, error.applied), (ErrorCode::WriteTimeout, Some(WriteApplied::Maybe)));
     });
     let calls = cluster.net.calls.lock().unwrap();
-    assert_eq!(calls.iter().filter(|(_, e)| matches!(e.request, ReplicaRequest::Coordinate(_))).count(), 1);
+    assert_eq!(calls.iter().filter(|(_, e)| matches!(e.request, ReplicaRequest::Coordinate(..))).count(), 1);
 }
 
 #[test]
@@ -152,7 +153,7 @@ fn unresponsive_replica_delays_one_write_and_is_never_forwarded_to() {
         });
         let calls = cluster.net.calls.lock().unwrap();
         let forwarded: Vec<_> =
-            calls.iter().filter(|(_, e)| matches!(e.request, ReplicaRequest::Coordinate(_))).collect();
+            calls.iter().filter(|(_, e)| matches!(e.request, ReplicaRequest::Coordinate(..))).collect();
         assert!(forwarded.len() == 4 && forwarded.iter().all(|(to, _)| *to != cluster.nodes[silent].address));
     }
 }
@@ -162,8 +163,7 @@ fn writes_do_not_wait_for_a_timed_out_replica_and_its_recovery_is_detected() {
     for silent in 1..4 {
         let cluster = RequestTestCluster::new(5, 3);
         let key = cluster.key_at(&cluster.layout, 3, &[1, 2, 3]);
-        let liveness =
-            Arc::clone(&cluster.nodes[0].core.views.load().peers[&cluster.nodes[silent].host].health);
+        let core = &cluster.nodes[0].core;
         cluster.link(silent, LinkState::RequestLost);
         cluster.sim.run(async {
             let mut waits = 0;
@@ -182,7 +182,9 @@ fn writes_do_not_wait_for_a_timed_out_replica_and_its_recovery_is_detected() {
                 cluster.pause(700).await;
             }
             assert!(waits <= 1, "n{silent}: {waits} writes waited");
-            assert!(!liveness.is_unresponsive(), "n{silent}");
+            let found =
+                core.responsiveness(&core.views.load(), cluster.nodes[silent].host, core.runtime.mono());
+            assert_eq!(found, Responsiveness::Slow, "n{silent} is no longer silent");
         });
     }
 }

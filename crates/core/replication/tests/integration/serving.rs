@@ -16,7 +16,7 @@ fn forwarded_to(cluster: &RequestTestCluster) -> Vec<std::net::SocketAddr> {
     let calls = cluster.net.calls.lock().unwrap();
     calls
         .iter()
-        .filter(|(_, e)| matches!(e.request, ReplicaRequest::Coordinate(_)))
+        .filter(|(_, e)| matches!(e.request, ReplicaRequest::Coordinate(..)))
         .map(|(to, _)| *to)
         .collect()
 }

@@ -18,7 +18,6 @@ use crate::request::CasEvaluator;
 use closing::ClosingQueues;
 use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::core::ReplicationCore;
-use dunlin_replication::view::peer::Latency;
 use dunlin_ring::LayoutStamp;
 use dunlin_types::MonoTime;
 use parking_lot::Mutex;
@@ -35,8 +34,6 @@ pub struct Proposer {
     /// Shared by all workers, so that they do not preempt each other.
     queues: Arc<ProposalQueues>,
     closing: Arc<ClosingQueues>,
-    /// Time that proposers take for this worker's operations: in the global scope, and in a local one.
-    latency: [Latency; 2],
     /// The last ring layout under which this worker has used a new local shard, and when it first did.
     new_shards: Mutex<(LayoutStamp, MonoTime)>,
     /// Counters of this worker.
@@ -65,7 +62,6 @@ impl Proposer {
             coordinator,
             evaluator,
             queues,
-            latency: Default::default(),
             new_shards: Mutex::default(),
             stats: PaxosStats::default(),
         })

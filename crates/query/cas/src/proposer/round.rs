@@ -21,6 +21,7 @@ use dunlin_replication::quorum::mask::Mask;
 use dunlin_replication::quorum::target::RequestTarget;
 use dunlin_replication::quorum::tracker::QuorumProgress;
 use dunlin_replication::view::View;
+use dunlin_replication::view::hedge::Operation;
 use dunlin_replication::write::missed::MissedReplicas;
 use dunlin_replication::write::stragglers::BackgroundCalls;
 use dunlin_types::error::WriteApplied;
@@ -34,8 +35,6 @@ use std::time::Duration;
 
 /// Number of running proposers from which a node is busy, and saves work rather than latency.
 const BUSY_PROPOSERS: usize = 8;
-/// Time after which a request that only a quorum got is sent to the other voters.
-const SPARE_VOTERS_DELAY: Duration = Duration::from_millis(25);
 /// Time for which a replica that was among the first to vote is expected to be so again.
 const EARLY_VOTE_LIFETIME: Duration = Duration::from_millis(25);
 /// Time for which a round that should hear all voters waits for those beyond its quorum. It is below the delay after
@@ -209,7 +208,10 @@ impl<'a> PaxosRound<'a> {
         let mut timer = core.runtime.sleep(if spare.is_empty() {
             core.remaining(self.fanout.deadline)
         } else {
-            SPARE_VOTERS_DELAY
+            // Half, so that a statement with several rounds still ends within about one hedge delay.
+            let delay =
+                self.voters.target.hedge_delay(core, self.voters.members & !spare, Operation::Write) / 2;
+            delay.min(core.remaining(self.fanout.deadline) / 4)
         });
 
         // One preemption ends the round: the remaining voters may be down.

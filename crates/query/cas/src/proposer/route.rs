@@ -16,10 +16,12 @@ use dunlin_replication::quorum::calls::ReplicaCalls;
 use dunlin_replication::quorum::errors::{
     not_applied, outcome_unknown, overloaded, rejection_error, with_applied,
 };
-use dunlin_replication::quorum::liveness::probe_in_background;
+use dunlin_replication::quorum::liveness::{check_responsiveness, probe_in_background};
 use dunlin_replication::quorum::stale_layout::sync_schema_with;
 use dunlin_replication::quorum::target::RequestTarget;
 use dunlin_replication::trace;
+use dunlin_replication::view::View;
+use dunlin_replication::view::hedge::Operation;
 use dunlin_replication::view::peer::PeerNode;
 use dunlin_ring::Fence;
 use dunlin_transport::Lane;
@@ -31,10 +33,9 @@ use smallvec::SmallVec;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Time without a response after which the next proposer is tried.
-const FAILOVER_DELAY: Duration = Duration::from_millis(300);
-/// Its minimum as a multiple of the usual latency, so that overload or distance does not make proposers compete.
-const FAILOVER_LATENCY_FACTOR: u32 = 4;
+/// Number of hedge delays that a proposer gets if it answers pings and is not slow. It is then probably busy with a
+/// contended partition, where a second proposer would only preempt it.
+pub(super) const BUSY_HEDGE_DELAYS: u32 = 6;
 /// Pause after all proposers have failed, in which layouts and liveness may change.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -86,28 +87,47 @@ impl Proposer {
         Err(voters.describe(error))
     }
 
-    /// Returns how long an operation waits for a response before it tries another way. That leaves half
-    /// of the time until `deadline`, unless it is very near.
-    pub(super) fn failover_delay(&self, scope: &PaxosScope, deadline: MonoTime) -> Duration {
-        let usual = Duration::from_nanos(self.latency[latency_index(scope)].nanos());
-        let half = (self.core.remaining(deadline) / 2).max(RETRY_PAUSE);
-        FAILOVER_DELAY.max(usual * FAILOVER_LATENCY_FACTOR).min(half)
+    /// Waits until the next proposer should be tried beside `host`: for `delay` if that turns out to be silent or slow,
+    /// and otherwise for [`BUSY_HEDGE_DELAYS`] times as long. Leaves half of the time until `deadline`, unless that is near.
+    async fn await_failover(&self, view: &Arc<View>, host: HostId, delay: Duration, deadline: MonoTime) {
+        let core = &self.core;
+        let started = core.runtime.mono();
+        let half = (deadline.since(started) / 2).max(RETRY_PAUSE);
+        let longest = delay.saturating_mul(BUSY_HEDGE_DELAYS).min(half);
+        // A slow proposer is chosen only if the others are no better.
+        let was_slow = core.is_slow(view, host, started);
+
+        let mut waited = Duration::ZERO;
+        while waited < longest {
+            // Steps are added up instead of reading the clock, so that a pause of this node is not blamed on the peer.
+            let step = (delay / 2).min(longest - waited);
+            core.runtime.sleep(step).await;
+            waited += step;
+
+            let now = core.runtime.mono();
+            let peer = view.peers.get(&host).filter(|_| host != view.me);
+            if waited > step && peer.is_some_and(|peer| !peer.health.has_responded_within(delay, now)) {
+                return core.record_slow(view, host);
+            }
+            if !was_slow && core.is_slow(view, host, now) {
+                return;
+            }
+            probe_in_background(core, view, host, delay / 4);
+        }
     }
 
-    /// Returns the first live proposer in the preference list that is not excluded. Those that do not serve or
-    /// respond come last.
+    /// Returns the first live proposer in the preference list that is not excluded. Those that do not serve, lack links
+    /// or are slow come last.
     fn choose_proposer(
         &self,
         voters: &PartitionVoters,
         is_excluded: impl Fn(&HostId) -> bool,
     ) -> Option<HostId> {
         let RequestTarget { view, replicas, .. } = &voters.target;
+        let now = self.core.runtime.mono();
         let mut order = replicas.live_by(|index, host| {
-            let is_silent = view.peers.get(&host).is_some_and(|peer| peer.health.is_unresponsive());
-            if is_silent {
-                probe_in_background(&self.core, view, host);
-            }
-            (view.not_serving.contains_key(&host), is_silent, index)
+            let responsiveness = check_responsiveness(&self.core, view, host, now);
+            (view.not_serving.contains_key(&host), voters.target.lacks_links(host), responsiveness, index)
         });
         if self.core.runtime.buggify("paxos_last_proposer") {
             order.reverse();
@@ -240,10 +260,7 @@ impl ProposalAttempts<'_> {
         let proposer = self.proposer;
         let core = &self.proposer.core;
         let mut renewed = None;
-        let mut delay = proposer.failover_delay(&first.scope, self.deadline);
-        if core.runtime.buggify("paxos_early_failover") {
-            delay = Duration::from_millis(2);
-        }
+        let is_early = core.runtime.buggify("paxos_early_failover");
 
         loop {
             let voters = renewed.as_deref().unwrap_or(first);
@@ -259,19 +276,40 @@ impl ProposalAttempts<'_> {
                 None => self.failed.clear(),
             }
 
-            let pause = if is_late { RETRY_PAUSE } else { RETRY_PAUSE.min(core.remaining(self.deadline)) };
+            let view = &voters.target.view;
+            let deadline = self.deadline;
+            let started = core.runtime.mono();
+            // Each further attempt gets longer, because it competes with those before it.
+            let attempts = u32::try_from(self.running.len()).unwrap_or(u32::MAX);
+            let delay_of = |host| core.hedge_delay(view, host, operation_of(&first.scope));
+            let wait = async {
+                match next {
+                    Some(_) if is_early => core.runtime.sleep(Duration::from_millis(2)).await,
+                    Some(host) => {
+                        proposer
+                            .await_failover(view, host, delay_of(host).saturating_mul(attempts), deadline)
+                            .await;
+                    }
+                    None if is_late => core.runtime.sleep(RETRY_PAUSE).await,
+                    None => core.runtime.sleep(RETRY_PAUSE.min(deadline.since(started))).await,
+                }
+            };
+
             tokio::select! {
                 biased;
                 Some((host, result)) = self.calls.next() => match result {
-                    Ok(outcome) => return Ok(outcome),
+                    Ok(outcome) => {
+                        // A quick result of the latest attempt shows that the earlier ones were not merely contended.
+                        for other in self.running.iter().filter(|other| **other != host) {
+                            if next == Some(host) && core.runtime.mono().since(started) < delay_of(host) {
+                                core.record_slow(view, *other);
+                            }
+                        }
+                        return Ok(outcome);
+                    }
                     Err(error) => self.record_failure(host, error)?,
                 },
-                () = core.runtime.sleep(if next.is_some() { delay } else { pause }) => if let Some(host) = next {
-                    if let Some(peer) = voters.target.view.peers.get(&host).filter(|_| host != core.me()) {
-                        peer.health.record_timeout(core.runtime.mono());
-                    }
-                    delay = delay.saturating_mul(2);
-                },
+                () = wait => {}
             }
 
             // The layouts and the live nodes may have changed during the wait.
@@ -284,22 +322,23 @@ impl ProposalAttempts<'_> {
         let request = Arc::clone(&self.request);
         let deadline = self.deadline;
         let core = &proposer.core;
-        let latency = &proposer.latency[latency_index(&voters.scope)];
+        let operation = operation_of(&voters.scope);
         if !self.running.is_empty() || self.last_error.is_some() {
             count(&proposer.stats.failovers);
             core.runtime.event("paxos_failover", voters.target.token.0, host.short());
         }
 
-        let peer = voters.target.view.peers.get(&host).filter(|_| host != core.me()).cloned();
+        let peer = Arc::clone(&voters.target.view.peers[&host]);
         self.running.push(host);
         self.calls.push(boxed(async move {
             let started = core.runtime.mono();
-            let result = match peer {
-                Some(peer) => proposer.forward_proposal(&peer, request, deadline).await,
-                None => proposer.submit(request, deadline).await,
+            let result = if host == core.me() {
+                proposer.submit(request, deadline).await
+            } else {
+                proposer.forward_proposal(&peer, request, deadline).await
             };
             if result.is_ok() {
-                latency.observe(core.runtime.mono().since(started));
+                peer.center.observe(operation, core.runtime.mono().since(started));
             }
             (host, result)
         }));
@@ -346,6 +385,6 @@ fn not_started(voters: &PartitionVoters, is_late: bool) -> Box<ClusterError> {
     not_applied(ErrorCode::Unavailable, "no replica that may propose is up", voters.target.level)
 }
 
-fn latency_index(scope: &PaxosScope) -> usize {
-    (*scope != PaxosScope::Global).into()
+fn operation_of(scope: &PaxosScope) -> Operation {
+    if *scope == PaxosScope::Global { Operation::GlobalProposal } else { Operation::LocalProposal }
 }

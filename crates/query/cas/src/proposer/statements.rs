@@ -2,6 +2,7 @@
 
 use super::Proposer;
 use super::round::vote_in;
+use super::route::BUSY_HEDGE_DELAYS;
 use super::voters::{PartitionVoters, corrupt};
 use crate::acceptor;
 use crate::request::{CasOutcome, CasReads, CasRequest, SerialRead};
@@ -17,6 +18,7 @@ use dunlin_replication::quorum::errors::{outcome_unknown, with_applied};
 use dunlin_replication::quorum::fanout::Fanout;
 use dunlin_replication::quorum::tracker::QuorumProgress;
 use dunlin_replication::view::View;
+use dunlin_replication::view::hedge::Operation;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::partition::Slice;
 use dunlin_types::paxos::{PaxosScope, ReceiptId};
@@ -226,7 +228,9 @@ impl Proposer {
         deadline: MonoTime,
     ) -> Option<SerialRead> {
         let core = &*self.core;
-        let within = self.failover_delay(&voters.scope, deadline).min(core.remaining(deadline));
+        // All voters are asked, so a proposer can do better only if this node's own links are at fault.
+        let hedge_delay = voters.target.hedge_delay(core, voters.members, Operation::Read);
+        let within = hedge_delay.saturating_mul(BUSY_HEDGE_DELAYS).min(core.remaining(deadline) / 2);
         let votes = timeout(&*core.runtime, within, self.read_voters(voters, slice, deadline)).await??;
 
         let states: SmallVec<[_; 3]> = votes.iter().map(|vote| vote.state.summary()).collect();

@@ -11,10 +11,12 @@ use dunlin_replication::message::{ReplicaRequest, ReplicaResponse};
 use dunlin_replication::quorum::calls::{Call, CallResult, ReplicaError};
 use dunlin_replication::quorum::failure::Failure;
 use dunlin_replication::quorum::fanout::{RangeFanout, RangeResponse};
+use dunlin_replication::quorum::liveness::check_responsiveness;
 use dunlin_replication::quorum::responses::Responses;
 use dunlin_replication::quorum::target::RequestTarget;
 use dunlin_replication::quorum::tracker::QuorumProgress;
 use dunlin_replication::read::read_repair::ReadRepair;
+use dunlin_replication::view::hedge::{Operation, Responsiveness};
 use dunlin_replication::view::{TableView, View};
 use dunlin_ring::{LayoutStamp, Member, Placement, Vnode};
 use dunlin_types::consistency::majority;
@@ -30,8 +32,6 @@ use std::time::Duration;
 
 /// Once a quorum has responded, the other replicas get as much time again, but at least this.
 const STRAGGLER_WAIT_MIN: Duration = Duration::from_millis(3);
-/// Maximum of that time, which a replica also gets if its response is needed to keep up with it.
-const STRAGGLER_WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// State that all steps of one round share.
 pub(super) struct WatchRound<'a> {
@@ -256,9 +256,10 @@ impl<'a, T: Send> OwnerCalls<'a, T> {
         self.fanout.awaited().any(|host| hosts.contains(&host))
     }
 
-    /// Waits for a quorum, and briefly for the other replicas; longer for those that are `wanted`.
+    /// Waits for a quorum, and briefly for the other replicas; a hedge delay longer for those that are `wanted`. Silent
+    /// replicas are awaited only for the quorum.
     pub async fn gather(&mut self, wanted: &[HostId]) -> Result<(), Box<Failure>> {
-        let core = &*self.round.watch.core;
+        let core = &self.round.watch.core;
         let started = core.runtime.mono();
         let is_unmet = |responses: &&Responses<'_>| responses.progress() != QuorumProgress::Enough;
         while let Some(unmet) = self.fanout.responses().iter().find(is_unmet) {
@@ -267,11 +268,22 @@ impl<'a, T: Send> OwnerCalls<'a, T> {
             }
             self.receive().await;
         }
+
+        let view = &self.round.view;
         let met = core.runtime.mono();
-        let limit = STRAGGLER_WAIT_MAX.min(core.remaining(self.round.deadline) / 4);
-        while self.fanout.awaited().next().is_some() {
-            let is_wanted = self.awaits_any(wanted);
-            let wait = if is_wanted { limit } else { met.since(started).max(STRAGGLER_WAIT_MIN).min(limit) };
+        let limit = self.round.deadline.since(met) / 4;
+        let brief = met.since(started).max(STRAGGLER_WAIT_MIN);
+        let wait_for = |host: HostId| {
+            let hedge_delay = core.hedge_delay(view, host, Operation::Write);
+            let wait = if wanted.contains(&host) {
+                brief.saturating_add(hedge_delay)
+            } else {
+                brief.min(hedge_delay)
+            };
+            (check_responsiveness(core, view, host, met) != Responsiveness::Silent).then_some(wait.min(limit))
+        };
+        loop {
+            let Some(wait) = self.fanout.awaited().filter_map(wait_for).max() else { break };
             if runtime::timeout(&*core.runtime, core.remaining(met.after(wait)), self.receive())
                 .await
                 .is_none()

@@ -2,11 +2,14 @@
 
 use crate::bug::Bug;
 use dunlin_node::Node;
-use dunlin_replication::message::paxos::{PaxosAction, PaxosRequest, PaxosResponse, PaxosVote};
+use dunlin_replication::message::paxos::{
+    PaxosAction, PaxosRequest, PaxosResponse, PaxosVote, ProposedOperation,
+};
 use dunlin_replication::message::repair::RepairRequest;
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
-use dunlin_types::paxos::{PaxosScope, register_key};
+use dunlin_types::paxos::{PaxosScope, ReceiptId, register_key};
 use dunlin_types::record::{PartitionChanges, PaxosRecord};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Delay after which [`Bug::ChangeAppliedAfterPurge`] sends a proposal again.
@@ -25,6 +28,16 @@ pub(super) fn is_replayed(bug: Bug, node: &Node, request: &ReplicaRequest) -> bo
 
 fn is_accept(request: &ReplicaRequest) -> bool {
     matches!(request, ReplicaRequest::Paxos(step) if matches!(step.action, PaxosAction::Accept { .. }))
+}
+
+/// Plants [`Bug::HedgeGetsNewId`]. The ids of clients stay, so that only a hedge, and no retry, can reveal it.
+pub(super) fn replace_receipt_id(bug: Bug, node: &Node, request: &mut ReplicaRequest) {
+    if let (Bug::HedgeGetsNewId, ReplicaRequest::Propose(request)) = (bug, request)
+        && let ProposedOperation::Write(write) = &mut Arc::make_mut(request).operation
+        && let ReceiptId::Server { nonce, .. } = &mut write.id
+    {
+        *nonce = node.runtime.random();
+    }
 }
 
 pub(super) fn alter_request(bug: Bug, request: &mut ReplicaRequest) {

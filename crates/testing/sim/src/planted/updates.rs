@@ -61,7 +61,7 @@ struct ForwardedWrites {
 impl Handler for ForwardedWrites {
     fn handle(self: Arc<Self>, incoming: Incoming) -> BoxFuture<'static, Bytes> {
         let envelope = Envelope::decode(&incoming.body).ok().filter(|_| incoming.lane == Lane::Request);
-        let Some(envelope @ Envelope { request: ReplicaRequest::Coordinate(_), .. }) = envelope else {
+        let Some(envelope @ Envelope { request: ReplicaRequest::Coordinate(..), .. }) = envelope else {
             return self.inner.clone().handle(incoming);
         };
         Box::pin(async move {

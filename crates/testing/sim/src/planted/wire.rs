@@ -82,6 +82,9 @@ impl Transport for BuggyTransport {
             partitions::alter_request(bug, &mut envelope.request);
             indexes::alter_request(bug, &mut envelope.request);
             paxos::alter_request(bug, &mut envelope.request);
+            if let Some(node) = node() {
+                paxos::replace_receipt_id(bug, &node, &mut envelope.request);
+            }
             if let Some(node) = node().filter(|node| paxos::is_replayed(bug, node, &envelope.request)) {
                 let (delay, again) =
                     (node.runtime.sleep(paxos::REPLAY_DELAY), inner.call(to, lane, body, timeout));
@@ -93,7 +96,7 @@ impl Transport for BuggyTransport {
                 add_local_fold(&node, merge).await;
             }
             let send = || inner.call(to, lane, envelope.encode(), timeout);
-            if let (Bug::ForwardedTwice, ReplicaRequest::Coordinate(_)) = (bug, &envelope.request) {
+            if let (Bug::ForwardedTwice, ReplicaRequest::Coordinate(..)) = (bug, &envelope.request) {
                 send().await?;
             }
             let decode = |bytes: Bytes| {
@@ -208,12 +211,12 @@ fn fake_response(bug: Bug, request: &ReplicaRequest) -> Option<ReplicaResponse> 
 /// Alters a request before it is sent, as the planted bug requires.
 fn alter_request(bug: Bug, request: &mut ReplicaRequest) {
     match (bug, request) {
-        (Bug::ContextIgnored, ReplicaRequest::Coordinate(write)) => {
+        (Bug::ContextIgnored, ReplicaRequest::Coordinate(write, _)) => {
             for row in &mut write.rows {
                 row.context = Some(Context::new());
             }
         }
-        (Bug::ForwardedAsUpsert, ReplicaRequest::Coordinate(write)) => {
+        (Bug::ForwardedAsUpsert, ReplicaRequest::Coordinate(write, _)) => {
             for row in &mut write.rows {
                 row.context = None;
             }
@@ -223,7 +226,7 @@ fn alter_request(bug: Bug, request: &mut ReplicaRequest) {
                 hint.created = dunlin_types::Micros(u64::MAX / 2);
             }
         }
-        (Bug::ForwardedAtOne, ReplicaRequest::Coordinate(write)) => write.consistency = Consistency::One,
+        (Bug::ForwardedAtOne, ReplicaRequest::Coordinate(write, _)) => write.consistency = Consistency::One,
         (_, ReplicaRequest::Merge(merge)) => match (bug, merge.reason) {
             (Bug::FloorIgnored, MergeReason::TimestampedWrite) => merge.reason = MergeReason::Repair,
             (Bug::ReplicaBuffers, _) => merge.durability = Durability::Buffered,

@@ -105,6 +105,7 @@ caught! {
     detects_statement_decided_twice: Bug::ReceiptIgnored,
     detects_paxos_state_left_on_the_former_owner: Bug::PaxosStateNotTransferred,
     detects_repeated_increment: Bug::IncrementRepeated,
+    detects_hedged_increment_with_a_new_id: Bug::HedgeGetsNewId,
     detects_cursor_that_passes_undelivered_changes: Bug::CursorAhead,
     detects_unreported_purge: Bug::PurgeUnreported,
     detects_poll_that_is_not_woken: Bug::PollNotWoken,

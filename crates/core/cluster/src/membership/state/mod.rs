@@ -194,6 +194,10 @@ impl MembershipState {
         view.revision = common_revision(announced);
         view.excused = self.chain.as_ref().map(LayoutChain::excused_members).unwrap_or_default();
         view.unacknowledged = self.chain.as_ref().map(LayoutChain::unacknowledged).unwrap_or_default();
+        for &host in &view.alive {
+            let unheard = self.gossip.unreachable_peers(host).into_iter().map(|(peer, _)| (host, peer.host));
+            view.broken_links.extend(unheard.filter(|(_, peer)| view.alive.contains(peer)));
+        }
         if let (Some(chain), [_, .., proposed]) = (&self.chain, &view.layouts[..]) {
             view.has_streamed = chain.watermarks(me).synced(&proposed.digest());
         }

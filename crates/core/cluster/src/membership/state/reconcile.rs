@@ -211,8 +211,8 @@ impl MembershipState {
                 }
                 // These are the gossip values that the view depends on.
                 GossipEvent::Changed(_, name) => {
-                    changed |=
-                        [key::INTERNODE, key::NOT_READY_REASONS, key::REVISION].contains(&name.as_str())
+                    changed |= [key::INTERNODE, key::NOT_READY_REASONS, key::REVISION, key::UNREACHABLE]
+                        .contains(&name.as_str())
                 }
             }
         }

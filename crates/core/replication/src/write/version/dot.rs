@@ -41,10 +41,7 @@ pub(crate) enum Author<'a> {
     /// The node that received a write which no replica can coordinate. It has read nothing.
     NonReplica,
     /// The coordinator of a logged batch, which logs the record before any replica sees it.
-    Batch {
-        /// Counter up to which the batches with dots of this actor have finished.
-        finished: u64,
-    },
+    Batch,
     /// The proposer of a conditional write, which has read all earlier ones of this scope.
     Paxos { scope: &'a PaxosScope, counter: u64 },
     /// A bulk load, whose counter is the line of its file. A line replaces the earlier ones of its key.
@@ -70,8 +67,6 @@ pub(crate) struct PriorRow<'a> {
     pub set: Cow<'a, SiblingSet>,
     /// Siblings that were read without their values. The write supersedes them too.
     pub versions: Option<&'a SiblingSet>,
-    /// Whether a batch has read `set` from every replica.
-    pub is_from_all: bool,
 }
 
 impl PriorRow<'_> {
@@ -124,8 +119,7 @@ impl Versioner<'_> {
         let mut sets = PerRow::with_capacity(priors.len());
         for (row, prior) in write.rows.iter().zip(priors) {
             let folded = match author {
-                Author::NonReplica => None,
-                Author::Batch { .. } if !prior.is_from_all => None,
+                Author::NonReplica | Author::Batch => None,
                 _ => self.folded_rows.get(self.table, &row.key),
             };
 
@@ -195,7 +189,7 @@ impl Versioner<'_> {
             // The node lacks the range, or a part of it. Under its usual actor, a version vector entry would supersede
             // writes unseen.
             Author::Replica { .. } | Author::NonReplica => detached(self.actor.non_replica_actor()),
-            Author::Batch { .. } => detached(self.actor.batch_actor()),
+            Author::Batch => detached(self.actor.batch_actor()),
             Author::Paxos { scope, counter } => {
                 (self.paxos_dot(scope, counter, priors.iter().map(|prior| &*prior.set)), Vec::new())
             }
@@ -308,16 +302,7 @@ impl Versioner<'_> {
                 }
                 set
             }
-            Author::Batch { finished } if prior.is_from_all => {
-                cover_finished_batches(supersedes.to_mut(), &prior.set, dot, finished);
-                debug_assert_eq!(
-                    prior.set.values().iter().filter(|(other, _)| !supersedes.covers(*other)).count(),
-                    surviving.siblings,
-                    "invariant V5: the vector entry of a batch actor covers no surviving version"
-                );
-                SiblingSet::detached(&supersedes, dot, value)
-            }
-            Author::NonReplica | Author::Batch { .. } => SiblingSet::detached(&supersedes, dot, value),
+            Author::NonReplica | Author::Batch => SiblingSet::detached(&supersedes, dot, value),
             Author::Paxos { .. } | Author::Load { .. } => {
                 let mut set = prior.set.into_owned();
                 set.write(&supersedes, dot.actor, dot.counter, value);
@@ -327,26 +312,13 @@ impl Versioner<'_> {
     }
 }
 
-/// Adds a version vector entry for this node's batches, up to the counter `finished`, to the context of the batch `dot`.
-///
-/// Invariant V5: `set` was read from all replicas, and so has every finished batch that wrote the row. An entry that ends
-/// before the first surviving one therefore covers no version that is still needed.
-fn cover_finished_batches(supersedes: &mut Context, set: &SiblingSet, dot: Dot, finished: u64) {
-    assert!(finished < dot.counter, "invariant V5: a batch gets its versions before it finishes");
-
-    let dots = set.values().iter().map(|(other, _)| *other);
-    let survivors = dots.filter(|other| other.actor == dot.actor && !supersedes.covers(*other));
-    let last = survivors.map(|other| other.counter.saturating_sub(1)).fold(finished, u64::min);
-    supersedes.advance(dot.actor, last);
-}
-
 /// Returns the write time of a new version. It must be later than every sibling: it distinguishes a row's own cells
 /// from inherited ones, and orders deletions after the cells they remove.
 fn write_time(priors: &[PriorRow<'_>], author: Author<'_>, now: Hlc) -> Hlc {
     let latest = || priors.iter().map(PriorRow::written_max).max().unwrap_or_default();
     match author {
         Author::Replica { .. } | Author::Load { .. } => now.max(Micros(latest().0.saturating_add(1))),
-        Author::Batch { .. } => {
+        Author::Batch => {
             debug_assert!(
                 now > latest() || now.0 == u64::MAX,
                 "invariant V5: a batch is later than what it has read"

@@ -1,0 +1,116 @@
+//! The order in which replicas are asked to coordinate a write to a `siblings` table.
+//!
+//! Such a write cannot be hedged, because two replicas would give it two versions (invariant V13). Instead, a replica
+//! that the level does not need gives up if its reads are slow, and only then is the next one asked.
+
+use crate::core::ReplicationCore;
+use crate::message::WaitLimit;
+use crate::quorum::levels::is_strong;
+use crate::quorum::liveness::{check_responsiveness, first_responsive};
+use crate::quorum::mask::Mask;
+use crate::quorum::target::RequestTarget;
+use crate::view::hedge::{Operation, Responsiveness};
+use dunlin_types::runtime::boxed;
+use dunlin_types::{HostId, MonoTime};
+use smallvec::SmallVec;
+use std::sync::Arc;
+
+/// The live replicas that may still coordinate one write. Each is asked at most twice.
+pub(super) struct CoordinatorOrder<'a> {
+    core: &'a ReplicationCore,
+    target: &'a RequestTarget,
+    /// Indexes of the replicas, best first.
+    order: SmallVec<[usize; 6]>,
+    /// Live replicas that are not silent, and have not been asked.
+    spare: Mask,
+    /// Replicas that have given up, and the time at which the last one did.
+    gave_up: Mask,
+    gave_up_at: MonoTime,
+}
+
+impl<'a> CoordinatorOrder<'a> {
+    /// Prefers owners in the read layout (they have all the data), then serving nodes, then those whose links can meet
+    /// the level, then near and responsive ones, then this node. At a `LOCAL_*` level only replicas in this node's data
+    /// centre qualify, because a remote one would treat its own data centre as local.
+    pub fn new(core: &'a Arc<ReplicationCore>, target: &'a RequestTarget) -> Self {
+        let RequestTarget { view, replicas, level, .. } = target;
+        let me = core.me();
+        let now = core.runtime.mono();
+        let prefer_remote = core.runtime.buggify("forward_although_replica");
+
+        let mut spare = replicas.alive;
+        let mut order = replicas.live_by(|index, host| {
+            let mut responsiveness = check_responsiveness(core, view, host, now);
+            if responsiveness == Responsiveness::Silent {
+                spare.remove(index);
+            }
+
+            // At a weak level a write supersedes only what its coordinator stores, so successive writes should pick the
+            // same one. Latency varies, and a slow disk of this node matters only if the row is not in memory.
+            let (is_far, mut latency) = view.distance(host);
+            if !is_strong(*level) {
+                latency = 0;
+                if host == me {
+                    responsiveness = Responsiveness::Normal;
+                }
+            }
+
+            let drawbacks = (
+                !replicas.read_mask().contains(index),
+                view.not_serving.contains_key(&host),
+                target.lacks_links(host),
+            );
+            (drawbacks, responsiveness.rank(is_far), (host != me) != prefer_remote, latency)
+        });
+
+        if level.is_local() {
+            // A replica that is moving here would count another data centre in the old layout.
+            let center_of = |host: HostId| view.layouts.first()?.data_center_of(host);
+            let is_moving = |host: HostId| {
+                center_of(host).is_some_and(|old| old != view.data_center && Some(old) != center_of(me))
+            };
+            order.retain(|index| {
+                !view.distance(replicas.hosts[*index]).0 && !is_moving(replicas.hosts[*index])
+            });
+        }
+        CoordinatorOrder { core, target, order, spare, gave_up: Mask::EMPTY, gave_up_at: now }
+    }
+
+    /// Returns the index of the next replica to ask, and how long it should wait for its reads.
+    pub async fn next(&mut self, deadline: MonoTime) -> Option<(usize, WaitLimit)> {
+        let RequestTarget { view, replicas, .. } = self.target;
+        let first = replicas.hosts[*self.order.first()?];
+        // The last candidate is not pinged, because there is no alternative to it.
+        if first != view.me && self.order.len() > 1 {
+            let found = boxed(first_responsive(self.core, view, replicas, &self.order, deadline)).await;
+            let skipped = found.unwrap_or(0);
+            self.spare &= !self.order[..skipped].iter().copied().collect::<Mask>();
+            self.order.rotate_left(skipped);
+        }
+
+        let index = self.order.remove(0);
+        self.spare.remove(index);
+        let is_replaceable = !self.gave_up.contains(index)
+            && self.order.iter().any(|other| self.spare.contains(*other))
+            && self.target.tally().possible_with(self.spare);
+        Some((index, if is_replaceable { WaitLimit::HedgeDelay } else { WaitLimit::Deadline }))
+    }
+
+    /// Records that a replica has given up early. If all others fail, it is asked again, and then waits.
+    pub fn record_gave_up(&mut self, index: usize) {
+        self.gave_up.insert(index);
+        self.gave_up_at = self.core.runtime.mono();
+        self.order.push(index);
+    }
+
+    /// Records that a replica has coordinated the write. If it was quick, those that gave up are slow.
+    pub fn record_success(&self, index: usize) {
+        let CoordinatorOrder { core, target, .. } = *self;
+        for host in target.hosts(self.gave_up.without(index)) {
+            let delay = target.hedge_delay(core, target.counted(), Operation::Write);
+            if core.runtime.mono().since(self.gave_up_at) < delay {
+                core.record_slow(&target.view, host);
+            }
+        }
+    }
+}
