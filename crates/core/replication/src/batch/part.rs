@@ -10,6 +10,7 @@ use crate::message::{KnownWrite, MergeReason, SiblingWrite, WriteMark};
 use crate::quorum::errors::{below_floor, not_applied};
 use crate::quorum::target::RequestTarget;
 use crate::replica::floor::AddedElements;
+use crate::write::put_latest::LocalTimestamp;
 use crate::write::range_delete::RangeReader;
 use crate::write::read_before_write::{PriorReader, ROWS_IN_PARALLEL};
 use crate::write::sibling_write::PerRow;
@@ -47,6 +48,8 @@ pub(crate) struct BatchPart<'a> {
     pub target: Arc<RequestTarget>,
     /// Write time that the batch's timestamp must exceed.
     pub latest: Option<Hlc>,
+    /// Whether the local replica has yet to compare its timestamp (invariant V12).
+    pub compares_locally: bool,
     /// First attempt of the write, if this is a retry.
     known: Option<KnownWrite>,
     siblings: Option<(SiblingWrite, Vec<PriorRow<'static>>)>,
@@ -75,6 +78,7 @@ impl Coordinator {
 
         let mut siblings = None;
         let mut latest = None;
+        let mut compares_locally = false;
         let mut members = Vec::new();
         if request.table.conflicts == ConflictMode::Siblings {
             let write = self.expand_ranges(batch, request, deadline).await?;
@@ -91,7 +95,11 @@ impl Coordinator {
             members = write.members();
             siblings = Some((write, rows));
         } else if request.needs_timestamp() {
-            latest = self.written_locally_since(&target, &key, batch.time.written, deadline).await?;
+            match self.written_locally_since(&target, &key, batch.time.written, deadline).await? {
+                LocalTimestamp::Earlier => {}
+                LocalTimestamp::Later(later) => latest = Some(later),
+                LocalTimestamp::Unread => compares_locally = true,
+            }
         }
 
         if siblings.is_none() && request.adds_element_before(self.core.backdated_before(batch.time.wall)) {
@@ -104,7 +112,7 @@ impl Coordinator {
             Some(id) => self.find_duplicate(&target, &key, &members, id, deadline).await?,
             None => None,
         };
-        Ok(Some(BatchPart { index, request, key, target, latest, known, siblings }))
+        Ok(Some(BatchPart { index, request, key, target, latest, compares_locally, known, siblings }))
     }
 
     /// Fails if replicas would reject an element of the request. Once the batch is logged, that would split it.

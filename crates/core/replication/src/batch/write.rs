@@ -247,6 +247,7 @@ impl Coordinator {
         let kind = WriteKind::BatchPart { request: part.request, write, copied: signal };
         let mut fanout =
             WriteFanout::new(self, Arc::clone(&part.target), (&part.key, &write.record), kind, deadline);
+        fanout.compares_locally = part.compares_locally;
         let result = fanout.run().await;
         fanout.cache_request_id(&part.target, result.is_ok());
         Ok((result.map_err(failed)?.filter(|_| part.adjusts_timestamp()), copied))

@@ -8,9 +8,22 @@ use crate::core::count;
 use crate::quorum::errors::{not_started_error, rejection_error};
 use crate::quorum::target::RequestTarget;
 use crate::replica::local::later_write;
+use crate::view::hedge::Operation;
 use dunlin_types::runtime::{MaybeReady, boxed, timeout};
 use dunlin_types::{ClusterError, Consistency, Key, Micros, MonoTime};
 use std::sync::Arc;
+use std::time::Duration;
+
+/// Result of comparing the timestamp of a write with that of the local replica, before the write is sent.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LocalTimestamp {
+    /// The write need not exceed any local timestamp.
+    Earlier,
+    /// The local replica has this timestamp, which the write must exceed.
+    Later(Micros),
+    /// The disk is slow. The local replica must compare the timestamps before it acknowledges, like any other.
+    Unread,
+}
 
 impl Coordinator {
     /// Coordinates a `last_write_wins` write on this node, without reading the record first.
@@ -50,9 +63,11 @@ impl Coordinator {
 
         // Invariant V12: only a server's timestamp is compared with the stored ones.
         let adjusts = request.needs_timestamp() && known.is_none();
-        if adjusts
-            && let Some(later) = self.written_locally_since(&target, key, time.written, deadline).await?
-        {
+        let mut local = LocalTimestamp::Earlier;
+        if adjusts {
+            local = self.written_locally_since(&target, key, time.written, deadline).await?;
+        }
+        if let LocalTimestamp::Later(later) = local {
             time.written = core.clock.tick_after(later, time.wall);
         }
 
@@ -72,6 +87,7 @@ impl Coordinator {
                     WriteKind::LastWriteWins { request, write: &write, is_repeated: is_repeated || is_retry };
                 WriteFanout::new(self, Arc::clone(&target), (key, &write.record), kind, deadline)
             };
+            fanout.compares_locally = local == LocalTimestamp::Unread && !is_repeated;
             let result = fanout.run().await;
             fanout.cache_request_id(&target, result.is_ok());
 
@@ -89,25 +105,43 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Returns the local replica's timestamp of a key, if this node is a replica and it is at or after `since`.
+    /// Compares the local replica's timestamp of a key with `since`. If the other replicas can meet the level, waits for
+    /// the disk only for the hedge delay, and not at all if this node is slow.
     pub(crate) async fn written_locally_since(
         &self,
         target: &RequestTarget,
         key: &Key,
         since: Micros,
         deadline: MonoTime,
-    ) -> Result<Option<Micros>, Box<ClusterError>> {
+    ) -> Result<LocalTimestamp, Box<ClusterError>> {
         let core = &*self.core;
         let level = target.level;
         if target.replicas.index_of(core.me()).is_none() {
-            return Ok(None);
+            return Ok(LocalTimestamp::Earlier);
         }
+
+        let view = &*target.view;
+        let is_needed = || !target.is_met_by(|host| host != view.me && view.is_alive(host));
         let found = match core.local.store.written_since(target.address(key.as_bytes()), since) {
-            MaybeReady::Ready(found) => found.into_inner(),
-            MaybeReady::Pending(read) => boxed(timeout(&*core.runtime, core.remaining(deadline), read))
-                .await
-                .ok_or_else(|| not_started_error(level))?,
+            MaybeReady::Ready(found) => Some(found.into_inner()),
+            MaybeReady::Pending(read) => {
+                let now = core.runtime.mono();
+                let wait = if is_needed() {
+                    deadline.since(now)
+                } else if core.is_slow(view, view.me, now) {
+                    Duration::ZERO
+                } else {
+                    core.hedge_delay(view, view.me, Operation::Read).min(deadline.since(now) / 4)
+                };
+                boxed(timeout(&*core.runtime, wait, read)).await
+            }
         };
-        later_write(found).map_err(|error| rejection_error(&error.into(), level))
+
+        match found.map(later_write) {
+            Some(Ok(later)) => Ok(later.map_or(LocalTimestamp::Earlier, LocalTimestamp::Later)),
+            _ if !is_needed() => Ok(LocalTimestamp::Unread),
+            Some(Err(error)) => Err(rejection_error(&error.into(), level)),
+            None => Err(not_started_error(level)),
+        }
     }
 }

@@ -39,6 +39,8 @@ pub(crate) struct WriteFanout<'a> {
     /// Request sent to the replicas.
     write: MergeRequest,
     options: WriteOptions,
+    /// Whether the local replica must compare its timestamp before it acknowledges (invariant V12). Initially `false`.
+    pub compares_locally: bool,
 }
 
 /// State of one attempt to send a write to all its replicas. A write may take several such rounds, for
@@ -73,7 +75,7 @@ impl<'a> WriteFanout<'a> {
             reason: options.reason,
             idempotent: options.idempotent,
         };
-        WriteFanout { coordinator, target, deadline, write, options }
+        WriteFanout { coordinator, target, deadline, write, options, compares_locally: false }
     }
 
     /// Caches the request id of a write that was first sent to `target`. A replica can verify a cached id against its
@@ -198,7 +200,7 @@ impl<'a> WriteFanout<'a> {
 
         // Write locally last, so that the remote calls are in flight during the local fsync.
         if let Some(own) = own {
-            let merge = || PendingWrite::merge(&self.coordinator.core, &self.write);
+            let merge = || PendingWrite::merge(&self.coordinator.core, &self.write, self.compares_locally);
             fanout.add(own, durable.map_or_else(merge, PendingWrite::Local), now);
         }
 

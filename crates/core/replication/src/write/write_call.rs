@@ -11,6 +11,7 @@ use crate::message::hints::{Hint, HintOutcome, HintsPurpose, HintsRequest};
 use crate::message::{MergeRequest, ReplicaRejection, ReplicaRequest, ReplicaResponse, RequestRef};
 use crate::quorum::calls::{Call, CallResult, ReplicaError};
 use crate::replica::checks::admit_merge;
+use crate::replica::local::later_write;
 use crate::replica::store::DurabilityFuture;
 use crate::view::View;
 use bytes::Bytes;
@@ -38,6 +39,8 @@ pub enum Acknowledgement {
 pub enum PendingWrite {
     /// A write to the local replica.
     Local(DurabilityFuture),
+    /// A write to the local replica, with a read of the timestamp that it had.
+    Compared(BoxFuture<'static, CallResult<Acknowledgement>>),
     /// A write that the local replica has not admitted.
     Rejected(Box<ReplicaRejection>),
     /// A hint for the replica, on its fallback.
@@ -45,12 +48,24 @@ pub enum PendingWrite {
 }
 
 impl PendingWrite {
-    /// Merges a record into the local replica, with the checks that any other replica makes.
-    pub(crate) fn merge(core: &ReplicationCore, request: &MergeRequest) -> PendingWrite {
+    /// Merges a record into the local replica, with the checks that any other replica makes. The stored timestamp is
+    /// read only if it `compares`.
+    pub(crate) fn merge(core: &ReplicationCore, request: &MergeRequest, compares: bool) -> PendingWrite {
         match admit_merge(core, request) {
             Ok(times) => {
                 let floor_needed_before = core.floor_needed_before(request, &times);
-                PendingWrite::Local(core.local.merge_request(request, &times, floor_needed_before))
+                // Begun before the merge: afterwards the write would find its own timestamp.
+                let stored = compares
+                    .then(|| core.local.store.written_since(request.at.borrowed(), times.written_min));
+                let merged = core.local.merge_request(request, &times, floor_needed_before);
+                let Some(stored) = stored else { return PendingWrite::Local(merged) };
+                PendingWrite::Compared(Box::pin(async move {
+                    PendingWrite::Local(merged).await?;
+                    // Never `Overloaded`, which would mean that nothing was applied.
+                    let superseded_by = later_write(stored.await)
+                        .map_err(|_| ReplicaError::Failed(ReplicaOutcome::Failed))?;
+                    Ok(Acknowledgement::Merged { superseded_by })
+                }))
             }
             Err(rejection) => PendingWrite::Rejected(Box::new(rejection)),
         }
@@ -66,6 +81,7 @@ impl Future for PendingWrite {
             PendingWrite::Local(durable) => (durable.as_mut().poll(context))
                 .map_ok(|()| Acknowledgement::Merged { superseded_by: None })
                 .map_err(|error| ReplicaError::Rejected(error.into())),
+            PendingWrite::Compared(write) => write.as_mut().poll(context),
             PendingWrite::Rejected(why) => Poll::Ready(Err(ReplicaError::Rejected((**why).clone()))),
             PendingWrite::Fallback(stored) => stored
                 .as_mut()
@@ -95,7 +111,7 @@ impl Call for MergeRequest {
     }
 
     fn local(&self, core: &Arc<ReplicationCore>) -> Option<PendingWrite> {
-        Some(PendingWrite::merge(core, self))
+        Some(PendingWrite::merge(core, self, false))
     }
 
     #[inline]

@@ -194,7 +194,9 @@ impl MembershipState {
         view.revision = common_revision(announced);
         view.excused = self.chain.as_ref().map(LayoutChain::excused_members).unwrap_or_default();
         view.unacknowledged = self.chain.as_ref().map(LayoutChain::unacknowledged).unwrap_or_default();
-        for &host in &view.alive {
+
+        // A change of this node's own report builds no new view. Its requests notice those links themselves.
+        for &host in view.alive.iter().filter(|host| **host != me) {
             let unheard = self.gossip.unreachable_peers(host).into_iter().map(|(peer, _)| (host, peer.host));
             view.broken_links.extend(unheard.filter(|(_, peer)| view.alive.contains(peer)));
         }
