@@ -278,6 +278,42 @@ fn contexts_stay_short_but_never_cover_a_pending_batch() {
 }
 
 #[test]
+fn any_two_logs_suffice_but_not_one() {
+    for hung in [&[0][..], &[1], &[2], &[0, 1], &[1, 2]] {
+        let cluster = RequestTestCluster::wide(Siblings);
+        for node in hung {
+            cluster.sim.hang_disk(cluster.net.machine(cluster.nodes[*node].address));
+        }
+        let result = cluster.sim.run(put_logged(&cluster, pair(&cluster, "a")));
+        assert_eq!([result.is_ok(), cluster.sim.now_ms() < 20], [hung.len() == 1; 2], "{hung:?}");
+    }
+}
+
+#[test]
+fn gaps_in_a_context_are_closed_without_waiting_for_a_slow_replica() {
+    let cluster = RequestTestCluster::wide(Siblings);
+    cluster.link(2, LinkState::Slow(100));
+    cluster.sim.run(async {
+        for _ in 0..12 {
+            // This batch fails after it has taken its dots.
+            cluster.nodes[0].store.full.store(true, Ordering::SeqCst);
+            put_logged(&cluster, pair(&cluster, "lost")).await.unwrap_err();
+            cluster.nodes[0].store.full.store(false, Ordering::SeqCst);
+
+            let started = cluster.sim.now_ms();
+            put_logged(&cluster, pair(&cluster, "a")).await.unwrap();
+            assert!(cluster.sim.now_ms() - started < 70);
+        }
+        cluster.pause(2000).await;
+    });
+    for node in 0..3 {
+        assert_eq!(cluster.stored_texts(node), ["a", "a"]);
+        let rows = cluster.nodes[node].store.contents(cluster.rows.id);
+        assert!(rows.values().all(|row| row.context().intervals().len() < 8), "{rows:?}");
+    }
+}
+
+#[test]
 fn retry_with_request_ids_is_not_applied_again() {
     for cluster in MODES.map(RequestTestCluster::wide) {
         cluster.sim.run(async {

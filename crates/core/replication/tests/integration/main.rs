@@ -26,4 +26,5 @@ mod put;
 mod scan;
 mod serving;
 mod sloppy;
+mod slow_nodes;
 mod without_context;

@@ -174,8 +174,8 @@ sections! {
         pub read_timeout_ms: u64 = 5_000,
         /// Timeout of a write that does not specify one, in milliseconds.
         pub write_timeout_ms: u64 = 5_000,
-        /// Maximum milliseconds that a read waits for a response before it queries one more replica. A table's
-        /// `speculative_retry` may shorten the delay.
+        /// Minimum hedge delay in milliseconds, after which a request also tries another replica. A table's
+        /// `speculative_retry` may make a read try sooner.
         pub speculative_after_ms: u64 = 50,
         /// Hint window in seconds: no new hints are stored for a node whose oldest hint is older than this.
         pub hints_window_s: u64 = 10_800,

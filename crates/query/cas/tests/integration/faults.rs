@@ -57,11 +57,36 @@ fn silent_proposer_delays_one_statement_which_counts_once() {
             for _ in 0..5 {
                 cluster.decide(entry, Increment(0)).await;
             }
-            assert!(cluster.sim.now_ms() < 400, "{link:?}");
+            assert!(cluster.sim.now_ms() < 100, "{link:?}");
             cluster.pause(3000).await;
             assert_eq!(cluster.serial_texts(entry).await, ["5"], "{link:?}");
         });
     }
+}
+
+#[test]
+fn stuttering_proposer_delays_only_the_first_statement() {
+    with_replicas(async |cluster, [first, _, entry]| {
+        for round in 0..20 {
+            cluster.link(first, if round % 5 == 4 { LinkState::Up } else { LinkState::RequestLost });
+            let started = cluster.sim.now_ms();
+            cluster.decide(entry, Increment(0)).await;
+            assert_eq!(cluster.sim.now_ms() - started > 20, round == 0, "round {round}");
+            cluster.pause(200).await;
+        }
+    });
+}
+
+#[test]
+fn busy_proposer_of_a_contended_partition_gets_no_competitor() {
+    with_replicas(async |cluster, _| {
+        for node in &cluster.nodes {
+            node.store.sync_ms.store(30, Ordering::SeqCst);
+        }
+        join_all((0..30).map(|client| cluster.decide(client % 3, Increment(0)))).await;
+        assert!(cluster.sim.now_ms() > 80, "the statements must exceed the hedge delay");
+        assert_eq!(cluster.paxos_total(|stats| &stats.failovers), 0);
+    });
 }
 
 #[test]

@@ -273,7 +273,7 @@ impl Versioner<'_> {
         surviving: SiblingSetSize,
         author: Author<'_>,
     ) -> SiblingSet {
-        let NewSibling { dot, value, mut supersedes } = new;
+        let NewSibling { dot, value, supersedes } = new;
         match author {
             Author::Replica { range, detach_threshold_bytes } => {
                 let mut set = prior.set.into_owned();
