@@ -27,7 +27,13 @@ fn seeds() -> Result<()> {
     })?;
 
     // A seed with all kinds of tables takes six times as long as the others.
-    let sweeps = [(10, ""), (30, "--tables paxos"), (30, "--tables watch"), (30, "--tables indexes")];
+    let sweeps = [
+        (10, ""),
+        (22, "--tables paxos"),
+        (22, "--tables watch"),
+        (22, "--tables indexes"),
+        (24, "--tables availability"),
+    ];
     let commit = command("git", "rev-parse HEAD").read()?;
     for (seeds, tables) in sweeps {
         let sweep = format!("sweep --seeds {seeds} --from-commit {commit} {tables}");

@@ -66,6 +66,7 @@ pub(crate) fn run(args: &NightlyArgs) -> Result<()> {
         ("simulation-shipped", &|| simulate(args, "sweep --shipped-times", args.seeds / 5)),
         ("simulation-paxos", &|| simulate(args, "sweep --tables paxos", args.seeds / 5)),
         ("simulation-watch", &|| simulate(args, "sweep --tables watch", args.seeds / 5)),
+        ("simulation-availability", &|| simulate(args, "sweep --tables availability", args.seeds)),
         ("simulation-indexes", &|| simulate(args, "sweep --tables indexes", args.seeds / 5)),
     ])
 }

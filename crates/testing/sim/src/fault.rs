@@ -1,6 +1,6 @@
 //! Fault plan of a run: the kind, time and target of each fault.
 
-use crate::fault_kinds::{DATA_LOSS_KINDS, KINDS, WORKER_PORTS};
+use crate::fault_kinds::{DATA_LOSS_KINDS, GRAY_FAILURES, KINDS, WORKER_PORTS};
 use crate::options::SimOptions;
 use crate::random::RandomPurpose;
 use dunlin_types::random::SeededRng;
@@ -139,10 +139,19 @@ pub struct PlannedFault {
 
 /// Generates the fault plan of a run from its options, sorted by time.
 pub fn plan(options: &SimOptions) -> Vec<PlannedFault> {
+    let mut planned = if options.checks_liveness {
+        plan_long_faults(options)
+    } else {
+        [plan_random_faults(options), plan_worker_ports(options), plan_gray_failures(options)].concat()
+    };
+    planned.sort_by_key(|planned| planned.at);
+    planned
+}
+
+fn plan_random_faults(options: &SimOptions) -> Vec<PlannedFault> {
     let mut rng = SeededRng::new(options.seed, RandomPurpose::Faults);
     let mut planned: Vec<PlannedFault> = Vec::new();
-    let kinds: Vec<usize> =
-        options.fault_kinds.iter().copied().filter(|kind| *kind != WORKER_PORTS).collect();
+    let kinds: Vec<usize> = options.fault_kinds.iter().copied().filter(|kind| *kind < WORKER_PORTS).collect();
     let (mut joined, mut left) = (0, false);
     let first = rng.below(u64::from(options.nodes)) as u32;
     let second = (first + 1 + rng.below(u64::from(options.nodes) - 1) as u32) % options.nodes;
@@ -203,8 +212,6 @@ pub fn plan(options: &SimOptions) -> Vec<PlannedFault> {
     for planned in &mut planned {
         fit_partial_rollback(planned, options.duration);
     }
-    planned.extend(plan_worker_ports(options));
-    planned.sort_by_key(|planned| planned.at);
     planned
 }
 
@@ -227,6 +234,59 @@ fn plan_worker_ports(options: &SimOptions) -> Vec<PlannedFault> {
         PlannedFault { at, fault: SimFault::WorkerPorts { machine, responses, lasts } }
     };
     (0..count).map(draw).collect()
+}
+
+/// Generates at most one fault for each kind of gray failure that the run has.
+fn plan_gray_failures(options: &SimOptions) -> Vec<PlannedFault> {
+    let mut rng = SeededRng::new(options.seed, RandomPurpose::GrayFailures);
+    let mut planned = Vec::new();
+    for kind in GRAY_FAILURES.filter(|kind| options.fault_kinds.contains(kind)) {
+        if options.faults > 0 && rng.chance(0.5) {
+            let (at, lasts) = (rng.below(options.duration), rng.below(options.duration / 2));
+            planned.push(PlannedFault {
+                at,
+                fault: draw_lasting(options, KINDS[kind], lasts.min(options.duration - at), &mut rng),
+            });
+        }
+    }
+    planned
+}
+
+/// Generates the faults of a run that checks liveness. Most begin early, so that they overlap and are detected. The others
+/// last to the end, so that a fallback may be away while the owners return and purge.
+fn plan_long_faults(options: &SimOptions) -> Vec<PlannedFault> {
+    let mut rng = SeededRng::new(options.seed, RandomPurpose::Faults);
+    let duration = options.duration;
+    let draw = |number| {
+        let (at, end) = if number == 0 || rng.chance(0.6) {
+            (rng.below(SECOND), rng.between(duration / 4, duration * 3 / 2).min(duration))
+        } else {
+            (rng.between(duration / 4, duration / 2), duration)
+        };
+        let kind = KINDS[rng.pick(&options.fault_kinds)];
+        PlannedFault { at, fault: draw_lasting(options, kind, end - at, &mut rng) }
+    };
+    (0..options.faults).map(draw).collect()
+}
+
+/// Draws an outage or a gray failure of the given duration.
+fn draw_lasting(options: &SimOptions, kind: &str, lasts: Nanos, rng: &mut SeededRng) -> SimFault {
+    let machine = rng.below(u64::from(options.nodes)) as u32;
+    // Neither side is empty.
+    let group = rng.between(1, (1 << options.nodes) - 1) as u32;
+    match kind {
+        "hung-disk" => SimFault::HungDisk { machine, lasts },
+        "stutter" => {
+            let (paused, running) = (rng.between(100, 2000) * MILLISECOND, rng.between(5, 500) * MILLISECOND);
+            SimFault::Stutter { machine, paused, running, lasts }
+        }
+        "thin-link" => SimFault::ThinLink { group, bytes_per_second: 4000 << rng.below(6), lasts },
+        "split" => SimFault::Split { group, lasts },
+        "cut" => SimFault::Cut { a: machine, b: (machine + 1) % options.nodes, lasts },
+        "pause" => SimFault::Pause { machine, lasts },
+        "power" => SimFault::Power { machine, lasts },
+        _ => SimFault::Kill { machine, lasts },
+    }
 }
 
 /// Returns the machine whose disk the fault plan erases, if the plan contains exactly one `Wipe` fault.

@@ -1,11 +1,12 @@
 //! Checks of the converged records of the workload's tables, after all faults have ended.
 
 use crate::cluster::{ConvergedRecords, SimCluster};
+use crate::fault::SimFault;
 use crate::oracle::BatchGuarantees;
 use crate::table_options::SimConditions;
 use crate::workload::{
-    ALTERED_TABLE, BATCHES_TABLE, KEYSPACE, REINSERTED_TABLE, Recreated, SimClient, Workload, batch_rows,
-    stored_values,
+    ALTERED_TABLE, BATCHES_TABLE, CARTS_TABLE, KEYSPACE, REINSERTED_TABLE, Recreated, SimClient, SimRow,
+    Workload, batch_rows, stored_values,
 };
 use dunlin_check::oracle::{Rule, Violation};
 use dunlin_types::consistency::majority;
@@ -15,6 +16,9 @@ use std::sync::Arc;
 
 /// Time limit, after all faults have ended, for the cluster to become healthy and its replicas to converge.
 pub const HEAL_WITHIN: Nanos = 180 * SECOND;
+
+/// Time limit for delivering all hints and logged batches, in a run that checks liveness.
+const BACKLOG_WITHIN: Nanos = 60 * SECOND;
 
 /// A table whose replicas have converged.
 pub struct ConvergedTable {
@@ -48,6 +52,23 @@ impl ConvergedTable {
     }
 }
 
+/// Waits until no hint or logged batch is left. In one run in three, they must cross a link of 128 kbit/s.
+///
+/// # Errors
+///
+/// Returns a violation if that takes longer than [`BACKLOG_WITHIN`].
+pub async fn drain_backlogs(cluster: &Arc<SimCluster>) -> Result<(), Violation> {
+    if cluster.options.seed.is_multiple_of(3) {
+        cluster.inject(SimFault::ThinLink {
+            group: 0x5555_5555,
+            bytes_per_second: 16_000,
+            lasts: BACKLOG_WITHIN,
+        });
+    }
+    let drained = cluster.wait_until_drained(BACKLOG_WITHIN).await;
+    drained.map_err(|why| Violation { rule: Rule::BACKLOG_NOT_DRAINED, message: why.message })
+}
+
 /// Checks the tables other than the main one, which the history checker covers.
 ///
 /// # Errors
@@ -62,6 +83,11 @@ pub async fn check_other_tables(cluster: &Arc<SimCluster>, workload: &Workload) 
     }
     if cluster.options.table.reinserts {
         check_deleted_rows(cluster, workload).await?;
+    }
+    if cluster.options.checks_liveness {
+        let table = ConvergedTable::wait_for(cluster, CARTS_TABLE).await?;
+        let versions = |cart: &str| table.values(&SimRow::Unclustered(cart.to_owned()).stored_key(), "v");
+        workload.carts.lock().check(versions)?;
     }
     if cluster.options.table.alters {
         ConvergedTable::wait_for(cluster, ALTERED_TABLE).await?;

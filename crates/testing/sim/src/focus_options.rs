@@ -1,6 +1,6 @@
 //! Options of the runs with watchers or indexes.
 
-use crate::fault_kinds::KINDS;
+use crate::fault_kinds::{GRAY_FAILURES, KINDS};
 use crate::options::{LONG_GC_GRACE_S, Protocols, SimOptions};
 use crate::random::RandomPurpose;
 use crate::table_options::{SimClustering, SimFocus, SimIndexes, SimTableOptions};
@@ -78,7 +78,7 @@ impl SimOptions {
         let change = self.draw_small_cluster(rng, &["join", "join", "leave", "leave", "replace", "remove"]);
         let topology_change = rng.chance(0.4).then_some(change);
         self.fault_kinds =
-            (0..KINDS.len()).filter(|kind| KINDS[*kind] == change || rng.chance(0.5)).collect();
+            (0..GRAY_FAILURES.start).filter(|kind| KINDS[*kind] == change || rng.chance(0.5)).collect();
         topology_change
     }
 

@@ -5,6 +5,7 @@
 //! record a history, and checkers that verify the history ([`oracle`], [`dunlin_check::oracle`]). The latter
 //! also verify real clusters ([`real`]). This crate is a test tool; no server code depends on it.
 
+mod availability_options;
 pub mod bug;
 mod buggify;
 pub mod cli;

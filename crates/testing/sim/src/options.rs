@@ -14,7 +14,7 @@ use dunlin_types::time::{MICROSECOND, MILLISECOND, Nanos, SECOND};
 use std::ops::RangeInclusive;
 
 /// A `gc_grace_seconds` value longer than any run. With a shorter one, a hint may expire before delivery,
-/// losing a write made at level ANY.
+/// losing a write made at level ANY in a keyspace that is not sloppy.
 pub(crate) const LONG_GC_GRACE_S: u64 = 864_000;
 
 /// The `gc_grace_seconds` that the fault `grace` sets for a while. No table is created with it.
@@ -62,7 +62,7 @@ pub struct SimOptions {
     pub watchers: usize,
     /// The secondary indexes, if the run has any.
     pub indexes: Option<SimIndexes>,
-    /// Further options of a run that has little else than watchers or indexes.
+    /// Further options of a run that has little else than watchers, indexes or carts.
     pub focus: Option<SimFocus>,
     /// Number of vnodes in the ring.
     pub vnodes: u32,
@@ -132,6 +132,8 @@ pub struct SimOptions {
     /// Whether a run without either, unless it is short, ends with the load and move of a table. Requests for blocks
     /// then fail at random throughout the run.
     pub moves_data: bool,
+    /// Whether the run has shopping carts, whose requests must succeed whenever enough nodes are healthy.
+    pub checks_liveness: bool,
     /// Whether most reads need the disk: memtables are flushed often, and the block cache holds nearly nothing.
     pub cold_data: bool,
     /// Whether buggify points, the hooks in production code that force rare paths, are enabled.
@@ -246,6 +248,7 @@ impl SimOptions {
             extreme_changes: planted.is_none() && SeededRng::new(seed, RandomPurpose::Topology).chance(0.15),
             checks_availability: planted.is_none() && seed % 6 == 5,
             moves_data: planted.is_none(),
+            checks_liveness: false,
             cold_data: planted.is_none() && SeededRng::new(seed, RandomPurpose::ColdData).chance(0.25),
             buggify: rng.chance(0.7),
             seed_lists: rng.pick(&SEED_LISTS),
@@ -358,7 +361,7 @@ impl SimOptions {
         self.partitioner == Partitioner::Murmur3 && self.seed % 5 == 2
     }
 
-    /// Returns whether the run is one of the short ones that test only Paxos, watchers or indexes.
+    /// Returns whether the run is one of the short ones that test only Paxos, watchers, indexes or availability.
     pub fn is_short(&self) -> bool {
         !self.has_main_table() || self.focus.is_some()
     }

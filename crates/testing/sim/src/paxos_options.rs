@@ -1,6 +1,6 @@
 //! Options of the runs with conditional statements and counters.
 
-use crate::fault_kinds::KINDS;
+use crate::fault_kinds::{GRAY_FAILURES, KINDS};
 use crate::options::{Protocols, SimOptions};
 use crate::random::RandomPurpose;
 use crate::table_options::{SimConditions, SimTableOptions};
@@ -41,7 +41,7 @@ impl SimOptions {
         let is_enabled = |kind: &usize| {
             KINDS[*kind] == change || (!UNRELATED_FAULTS.contains(&KINDS[*kind]) && rng.chance(0.5))
         };
-        self.fault_kinds = (0..KINDS.len()).filter(is_enabled).collect();
+        self.fault_kinds = (0..GRAY_FAILURES.start).filter(is_enabled).collect();
         self.adapt_to_paxos();
         let has_registers = rng.chance(0.75);
         let table = SimConditions {

@@ -54,6 +54,14 @@ pub enum RandomPurpose {
     Indexes,
     /// Options of a short run with indexes.
     IndexFocus,
+    /// Kinds of gray failure that the run has.
+    GrayFailureKinds,
+    /// Times and targets of the gray failures.
+    GrayFailures,
+    /// Decision whether a run that purges tombstones has a sloppy keyspace.
+    SloppyPurging,
+    /// Options of a short run that checks liveness.
+    AvailabilityFocus,
 }
 
 impl From<RandomPurpose> for u64 {
@@ -85,6 +93,10 @@ impl From<RandomPurpose> for u64 {
             RandomPurpose::HasIndexes => (50, 0),
             RandomPurpose::Indexes => (51, 0),
             RandomPurpose::IndexFocus => (52, 0),
+            RandomPurpose::GrayFailureKinds => (53, 0),
+            RandomPurpose::GrayFailures => (54, 0),
+            RandomPurpose::SloppyPurging => (55, 0),
+            RandomPurpose::AvailabilityFocus => (56, 0),
         };
         kind << 32 | u64::from(number)
     }

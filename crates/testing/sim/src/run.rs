@@ -4,18 +4,20 @@ use crate::cluster::{SERVED_ROLLED_BACK, SimCluster, StatementFaultHandler};
 use crate::fault::{PlannedFault, SimFault, plan};
 use crate::fault_kinds::KINDS;
 use crate::final_state::{
-    ConvergedTable, HEAL_WITHIN, check_other_tables, check_paxos_tables, finish_watchers,
+    ConvergedTable, HEAL_WITHIN, check_other_tables, check_paxos_tables, drain_backlogs, finish_watchers,
 };
 use crate::large::{LargeRun, LargeRunStep};
 use crate::log_check::WarningCollector;
-use crate::options::SimOptions;
+use crate::options::{Protocols, SimOptions};
 use crate::oracle::linearizability::check_serial;
 use crate::oracle::{ElementAssumptions, check_elements, check_watchers};
 use crate::random::RandomPurpose;
 use crate::repair_cost;
 use crate::table_options::{SimCollections, TablePreset};
 use crate::values::unpadded;
-use crate::workload::{ALTERED_TABLE, COLLECTIONS_TABLE, KEYSPACE, SimClient, TABLE, Workload};
+use crate::workload::{
+    ALTERED_TABLE, CARTS_TABLE, COLLECTIONS_TABLE, CartClient, KEYSPACE, SimClient, TABLE, Workload,
+};
 use dunlin_check::oracle::{CheckAssumptions, FinalValues, KeyId, Rule, Violation, check, check_around};
 use dunlin_node::config::RepairSection;
 use dunlin_testkit::executor::UPDATE_REORDERED;
@@ -36,6 +38,8 @@ const DRAIN_WITHIN: Nanos = 20 * SECOND;
 const PARTIAL_LOSSES: [&str; 5] = ["restore", "rollback", "rollback-part", "flip-log", "flip-table"];
 /// With the shipped time settings, one run in this many waits until tombstones are purged.
 const LONG_RUNS: u64 = 16;
+/// Number of clients of the shopping carts.
+const CART_CLIENTS: u32 = 3;
 /// Maximum virtual duration of a run.
 const RUN_MAX: Nanos = 2000 * SECOND;
 
@@ -98,14 +102,16 @@ impl SimPlan {
     /// Like [`SimPlan::from_seed`], with the features of the data model that `preset` selects.
     pub fn from_preset(seed: u64, preset: TablePreset) -> SimPlan {
         let options = SimOptions::draw_for_table(seed, None, preset.options(seed));
-        SimPlan::from_options(match preset {
+        let options = match preset {
+            TablePreset::Availability => return SimPlan::from_options(options.focused_on_availability()),
             TablePreset::Collections => options.with_collections(),
             TablePreset::Conditions => options.with_conditions(),
             TablePreset::Paxos => options.with_only_conditions(),
             TablePreset::Watch => options.focused_on_watchers(),
             TablePreset::Indexes => options.focused_on_indexes(),
             TablePreset::Basic | TablePreset::Clustered | TablePreset::Scalar => options,
-        })
+        };
+        SimPlan::from_options(options.with_gray_failures().with_sloppy_purging())
     }
 
     /// Creates a plan from the given options, generating its faults.
@@ -116,17 +122,17 @@ impl SimPlan {
 }
 
 impl SimPlan {
-    /// Returns what the checkers may assume of the main table, after the plan has run on `cluster` with the given
-    /// maximum skew.
-    fn assumptions(&self, cluster: &SimCluster, clocks_apart: Nanos) -> CheckAssumptions {
+    /// Returns what the checkers may assume after the plan has run on `cluster` with the given maximum skew. With
+    /// `sloppy`, fallbacks may have answered any request of the history.
+    fn assumptions(&self, cluster: &SimCluster, clocks_apart: Nanos, sloppy: bool) -> CheckAssumptions {
         CheckAssumptions {
             mode: self.options.mode,
             copies: self.options.replicas,
             disks_lost: cluster.disks_lost(),
-            sloppy: self.options.sloppy,
+            sloppy,
             clocks_apart,
             in_real_time: cluster.disks_lost() == 0
-                && !self.options.sloppy
+                && !sloppy
                 && !(clocks_apart > HEALTHY_CLOCK_SKEW_MAX && self.options.purges_tombstones()),
             fixed_replicas: !cluster.replicas_may_have_moved(),
         }
@@ -249,8 +255,10 @@ pub(crate) fn run_in(world: &Arc<SimWorld>, plan: &SimPlan) -> SimReport {
             reads.retain(|read| read.completed < window.start || read.invoked > window.end);
         }
     }
+    // Text clients of the main table record which requests fallbacks answered.
+    let sloppy = plan.options.sloppy && plan.options.clients_use != Protocols::Text;
     let [exact, terms] =
-        [HEALTHY_CLOCK_SKEW_MAX, plan.clock_skew_max()].map(|skew| plan.assumptions(&cluster, skew));
+        [HEALTHY_CLOCK_SKEW_MAX, plan.clock_skew_max()].map(|skew| plan.assumptions(&cluster, skew, sloppy));
     let (found, checked) = match cluster.wrong_time() {
         Some(wrong) => check_around(&history, wrong, [exact, terms], end.as_ref()),
         None => check(&history, terms, end.as_ref()),
@@ -259,6 +267,7 @@ pub(crate) fn run_in(world: &Arc<SimWorld>, plan: &SimPlan) -> SimReport {
         violations.extend(check_watchers(&history, &watchers, terms, end.as_ref()));
     }
     violations.extend(found);
+    let terms = plan.assumptions(&cluster, plan.clock_skew_max(), plan.options.sloppy);
     violations.extend(workload.iter().flat_map(|workload| check_collections(&cluster, workload, terms)));
     violations.extend(workload.iter().flat_map(|workload| check_conditions(&report, workload, terms)));
     violations.extend(cluster.disk_waits_on_workers());
@@ -367,6 +376,7 @@ impl Scenario {
             cluster.correct_clocks_after_purging(KEYSPACE).await?;
         }
         let has_rows_ahead = has_rows_ahead && operator().rewrite_rows_ahead().await?;
+        self.start_carts(&workload, faults).await?;
         world.set_buggify(cluster.options.buggify);
         self.start_clients(&workload);
         cluster.set_statement_fault_handler(self.statement_fault_handler(&workload));
@@ -376,11 +386,7 @@ impl Scenario {
         if cluster.options.conditions.is_some_and(|table| table.topology_change.is_some()) {
             cluster.complete_a_topology_change().await;
         }
-        workload.stop();
-        let deadline = world.now() + DRAIN_WITHIN;
-        while workload.in_flight() > 0 && world.now() < deadline {
-            world.sleep(50 * MILLISECOND).await;
-        }
+        self.stop_clients(&workload).await?;
         if let Some(table) = cluster.options.conditions {
             check_paxos_tables(cluster, &workload, table).await?;
         }
@@ -487,6 +493,33 @@ impl Scenario {
         if options.focus.is_some() && options.purges_tombstones() {
             self.compact_in_turn(TABLE);
         }
+    }
+
+    /// Starts the clients of the carts, if the run has any. The faults must begin at the same instant.
+    async fn start_carts(&self, workload: &Arc<Workload>, faults: &[PlannedFault]) -> Result<(), Violation> {
+        if self.cluster.options.checks_liveness {
+            let client = || SimClient::new(self.cluster.clone(), workload.clone(), workload.next_client());
+            client().create_old_carts().await?;
+            for _ in 0..CART_CLIENTS {
+                self.start_client("carts", CartClient::new(client(), faults).run());
+            }
+            self.compact_in_turn(CARTS_TABLE);
+        }
+        Ok(())
+    }
+
+    /// Ends the workload, and waits for its statements and, in a run that checks liveness, for its hints.
+    async fn stop_clients(&self, workload: &Workload) -> Result<(), Violation> {
+        let world = &self.cluster.world;
+        workload.stop();
+        let deadline = world.now() + DRAIN_WITHIN;
+        while workload.in_flight() > 0 && world.now() < deadline {
+            world.sleep(50 * MILLISECOND).await;
+        }
+        if self.cluster.options.checks_liveness {
+            drain_backlogs(&self.cluster).await?;
+        }
+        Ok(())
     }
 
     fn compact_in_turn(&self, table: &'static str) {

@@ -162,6 +162,8 @@ pub enum TablePreset {
     Watch,
     /// Indexes on the main table or on collections, in a short run.
     Indexes,
+    /// Shopping carts that must stay available under outages and gray failures, in a very short run.
+    Availability,
 }
 
 impl TablePreset {
@@ -184,6 +186,7 @@ impl TablePreset {
             | TablePreset::Collections
             | TablePreset::Conditions
             | TablePreset::Watch
+            | TablePreset::Availability
             | TablePreset::Indexes => SimTableOptions::draw(seed),
             TablePreset::Clustered => {
                 SimTableOptions { clustering: Some(SimClustering::draw(seed)), ..SimTableOptions::draw(seed) }

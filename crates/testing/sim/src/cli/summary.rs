@@ -9,7 +9,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 /// Events for which the runs are counted too, because a few runs could account for any total.
-const COUNTED_BY_RUN: [&str; 6] = [
+const COUNTED_BY_RUN: [&str; 8] = [
+    "cart served by fallbacks",
+    "disk_stalled",
     "label_adopted",
     "records_ingested",
     "relay_failed",

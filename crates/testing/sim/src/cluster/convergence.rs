@@ -101,6 +101,11 @@ impl SimCluster {
         }
     }
 
+    /// Waits until the cluster is healthy, and no hints or logged batches remain.
+    pub(crate) async fn wait_until_drained(self: &Arc<Self>, within: Nanos) -> Result<(), NotConverged> {
+        self.poll_until(within, || hints_are_empty(&self.check_healthy()?)).await
+    }
+
     /// Stops every node cleanly and checks that it leaves nothing running.
     ///
     /// # Errors

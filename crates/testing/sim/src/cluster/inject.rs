@@ -91,7 +91,8 @@ impl SimCluster {
                     self.compact(machine, Some(def.id.paxos()));
                 }
             }
-            self.world.sleep(COMPACTION_INTERVAL / if self.options.focus.is_some() { 3 } else { 1 }).await;
+            let is_frequent = self.options.focus.is_some() && !self.options.checks_liveness;
+            self.world.sleep(COMPACTION_INTERVAL / if is_frequent { 3 } else { 1 }).await;
         }
     }
 

@@ -1,16 +1,20 @@
-//! Checkers of batches, slices, collections, conditional statements and watchers, which only the simulator needs.
-//! They build on the history of single keys and its checker, [`dunlin_check::oracle`].
+//! Checkers of batches, slices, collections, conditional statements, watchers and liveness, which only the simulator
+//! needs. They build on the history of single keys and its checker, [`dunlin_check::oracle`].
 
 mod batch;
+mod carts;
 mod elements;
 pub mod linearizability;
+mod liveness;
 mod slice;
 mod watch;
 
 pub use batch::{AtomicBatch, BatchGuarantees};
+pub use carts::CartHistory;
 pub use elements::{
     ElementAddress, ElementAssumptions, ElementCondition, ElementEffect, ElementHistory, ElementRead,
     ElementResult, ElementRow, ElementWrite, check_elements,
 };
+pub use liveness::TimedRequest;
 pub use slice::rows_read;
 pub use watch::{WatchHistory, check_watchers};

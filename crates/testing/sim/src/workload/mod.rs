@@ -5,6 +5,7 @@ mod ahead;
 mod alter;
 mod availability;
 mod batches;
+mod carts;
 mod cells;
 mod client;
 mod element_text;
@@ -35,13 +36,14 @@ mod write;
 
 pub use crate::table_options::{KEYSPACE, TABLE};
 pub use batches::batch_rows;
+pub use carts::CartClient;
 pub use client::SimClient;
 pub use rows::{SimRow, stored_values};
 
 use crate::native::Driver;
 use crate::options::SimOptions;
 use crate::oracle::linearizability::history::SerialHistory;
-use crate::oracle::{AtomicBatch, ElementHistory, WatchHistory};
+use crate::oracle::{AtomicBatch, CartHistory, ElementHistory, WatchHistory};
 use dunlin_check::oracle::{KeyId, RunHistory};
 use dunlin_types::schema::IndexId;
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
@@ -63,6 +65,8 @@ pub const BATCHES_TABLE: &str = "batches";
 pub const ALTERED_TABLE: &str = "altered";
 /// Table whose rows are deleted and written again much later.
 pub const REINSERTED_TABLE: &str = "reinserted";
+/// Table of the shopping carts.
+pub const CARTS_TABLE: &str = "carts";
 /// Table with collections, which is also queried with filters.
 pub const COLLECTIONS_TABLE: &str = "collections";
 
@@ -71,6 +75,7 @@ pub struct Workload {
     pub(crate) options: SimOptions,
     driver: Driver,
     history: Mutex<RunHistory>,
+    pub(crate) carts: Mutex<CartHistory>,
     elements: Mutex<ElementHistory>,
     serial: Mutex<SerialLog>,
     /// Histories of the watchers that have finished.
@@ -100,6 +105,7 @@ impl Workload {
             options,
             driver: Driver::default(),
             history: Mutex::default(),
+            carts: Mutex::default(),
             elements: Mutex::default(),
             serial: Mutex::default(),
             watchers: Mutex::default(),

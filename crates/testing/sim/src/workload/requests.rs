@@ -80,6 +80,7 @@ impl SimClient {
         let text = statement::select(&row, with_context, &using);
         let reply = self.execute(running, &text).await;
         let completed = self.now();
+        let level = statement::level_among_owners(level, reply.as_ref());
         let result = reply.as_ref().map_or(Ok(None), |reply| statement::read_result(reply, with_context));
         match result {
             Ok(Some((values, token))) => {

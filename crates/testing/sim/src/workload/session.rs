@@ -25,15 +25,20 @@ pub(super) async fn execute_in_session(
         }
     }
     let (mut statement, mut earlier) = (text.to_owned(), Vec::new());
+    let mut fallbacks = None;
     loop {
         let mut reply = session.execute(&statement).await;
         let page = reply.field("page").filter(|_| page_rows.is_some()).map(str::to_owned);
+        fallbacks = reply.field("fallbacks").map(str::to_owned).or(fallbacks);
         let Body::Rows { rows, .. } = &mut reply.body else { return reply };
         edge::alter_page(planted, &earlier, rows);
         earlier.append(rows);
         let Some(page) = page else {
             *rows = earlier;
-            return reply;
+            return match fallbacks {
+                Some(count) => reply.with("fallbacks", count),
+                None => reply,
+            };
         };
         statement = format!("{} AND PAGE '{page}';", text.trim_end_matches(';'));
     }

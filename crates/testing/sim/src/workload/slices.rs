@@ -4,7 +4,7 @@
 use super::client::SimClient;
 use super::ranges::RowSelection;
 use super::rows::parse_id;
-use super::statement::UsingClause;
+use super::statement::{self, UsingClause};
 use super::{KEYSPACE, TABLE, TIMEOUTS_MS};
 use crate::cluster::RunningNode;
 use crate::options::pick_level;
@@ -143,6 +143,7 @@ impl SimClient {
                 message: format!("{text} returned the row {cells:?}, which no client wrote"),
             })
         };
+        let level = statement::level_among_owners(level, reply.as_ref());
         let (completed, values) = (self.now(), Vec::new());
         let read = HistoryRead {
             key: 0,

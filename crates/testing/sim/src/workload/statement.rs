@@ -2,8 +2,8 @@
 
 use super::rows::{SimRow, parse_id};
 use super::{
-    ALTERED_TABLE, BATCHES_TABLE, CELLS_TABLE, KEYSPACE, PIPELINE_TABLE, REINSERTED_TABLE, SIDE_TABLE, TABLE,
-    element_text, index_text,
+    ALTERED_TABLE, BATCHES_TABLE, CARTS_TABLE, CELLS_TABLE, KEYSPACE, PIPELINE_TABLE, REINSERTED_TABLE,
+    SIDE_TABLE, TABLE, element_text, index_text,
 };
 use crate::native::{PASSWORD, ROLE};
 use crate::options::{Protocols, SimOptions};
@@ -24,6 +24,7 @@ pub(super) struct UsingClause<'a> {
     pub context: Option<&'a str>,
     pub after: Option<&'a str>,
     pub timestamp: Option<u64>,
+    pub is_strict: bool,
     pub buffered: bool,
     pub ttl_s: Option<u64>,
     pub request: Option<&'a str>,
@@ -38,6 +39,7 @@ impl UsingClause<'_> {
             context: None,
             after: None,
             timestamp: None,
+            is_strict: false,
             buffered: false,
             ttl_s: None,
             request: None,
@@ -54,6 +56,9 @@ impl UsingClause<'_> {
         }
         if let Some(at) = self.timestamp {
             text += &format!(" AND TIMESTAMP {at}");
+        }
+        if self.is_strict {
+            text += " AND STRICT";
         }
         if self.buffered {
             text += " AND DURABILITY buffered";
@@ -107,6 +112,7 @@ pub(super) fn schema(options: &SimOptions, conflicts: &str) -> Vec<String> {
         replication(*copies)
     )];
     statements.extend(options.has_main_table().then_some(main));
+    statements.extend(options.checks_liveness.then(|| table(CARTS_TABLE, "v text")));
     if !options.is_short() {
         statements.push(table(PIPELINE_TABLE, "a text, b text"));
         statements.extend(options.has_rows().then(|| table(CELLS_TABLE, &(CELLS.join(" text, ") + " text"))));
@@ -295,6 +301,16 @@ pub(super) fn scan_result(reply: &CqlReply) -> Result<Option<BTreeMap<KeyId, Vec
         shown.entry(key).or_default().push(unpadded(&value));
     }
     Ok(Some(shown))
+}
+
+/// Returns whether a reply of the text protocol reports that fallbacks answered.
+pub(super) fn used_fallbacks(reply: &CqlReply) -> bool {
+    reply.field("fallbacks").is_some()
+}
+
+/// Returns the level that the history records for a request. One that fallbacks answered may have reached no owner.
+pub(super) fn level_among_owners(requested: Consistency, reply: Option<&CqlReply>) -> Consistency {
+    if reply.is_some_and(used_fallbacks) { Consistency::Any } else { requested }
 }
 
 /// Classifies the reply to a write as acknowledged, not applied or unknown.

@@ -46,7 +46,7 @@ impl SimClient {
         let prepared = self.prepare(key, level, repeatable, with_condition);
         let reply = self.execute_until_known(running, &prepared).await;
         let outcome = reply.outcome;
-        self.complete(&prepared, reply.center, outcome);
+        self.complete(&prepared, reply.center, outcome, reply.last.as_ref());
         match (outcome, &reply.last) {
             (WriteOutcome::Acknowledged(at), Some(response)) => {
                 if let Some((key, text)) = prepared.key.zip(response.field("context")) {
@@ -77,7 +77,7 @@ impl SimClient {
         let outcome =
             reply.as_ref().map_or(WriteOutcome::Unknown, |reply| statement::write_outcome(reply, now));
         for write in &prepared {
-            self.complete(write, center, outcome);
+            self.complete(write, center, outcome, reply.as_ref());
         }
         match outcome {
             WriteOutcome::Acknowledged(_) => self.cluster.world.trace_event("batch acknowledged", &[writes]),
@@ -85,10 +85,12 @@ impl SimClient {
         }
     }
 
-    fn complete(&self, write: &SimWrite, center: usize, outcome: WriteOutcome) {
+    fn complete(&self, write: &SimWrite, center: usize, outcome: WriteOutcome, reply: Option<&CqlReply>) {
         self.workload.with_history(|history| {
             for id in &write.ids {
                 history.complete(*id, center, outcome);
+                let level = &mut history.writes[*id].level;
+                *level = statement::level_among_owners(*level, reply);
             }
         });
     }

@@ -55,8 +55,8 @@ fn different_seeds_produce_different_traces() {
 fn fault_plan_is_determined_by_the_options() {
     let mut kinds = [0; KINDS.len()];
     for seed in 0..200 {
-        let options = SimOptions::draw(seed, None);
-        assert_eq!(plan(&options), plan(&SimOptions::draw(seed, None)));
+        let options = SimOptions::draw(seed, None).with_gray_failures();
+        assert_eq!(plan(&options), plan(&SimOptions::draw(seed, None).with_gray_failures()));
         assert!(plan(&options).is_sorted_by_key(|planned| planned.at));
         for kind in &options.fault_kinds {
             kinds[*kind] += 1;

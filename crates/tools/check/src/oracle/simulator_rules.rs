@@ -7,6 +7,8 @@ impl Rule {
     pub const CELL_LOST: Rule = Rule::new(1, "CellLost");
     /// A wrong clock has allowed a node to purge values that have not expired yet.
     pub const DELETED_BY_WRONG_CLOCK: Rule = Rule::new(1, "DeletedByWrongClock");
+    /// Fallbacks answered a request for which only owners count.
+    pub const FALLBACK_COUNTED: Rule = Rule::new(5, "FallbackCounted");
     /// Statements on one key that were pipelined on one connection took effect out of order.
     pub const PIPELINE_ORDER: Rule = Rule::new(7, "PipelineOrder");
     /// Two updates of a key that one worker began in order were applied in the opposite order.
@@ -103,4 +105,10 @@ impl Rule {
     pub const INDEX_NOT_BUILT: Rule = Rule::new(25, "IndexNotBuilt");
     /// After a full compaction, an index has other postings than the records have terms.
     pub const INDEX_GARBAGE: Rule = Rule::new(25, "IndexGarbage");
+    /// A request failed, although the healthy nodes could meet its consistency level.
+    pub const FAILED_WITH_HEALTHY_NODES: Rule = Rule::new(26, "FailedWithHealthyNodes");
+    /// A request was late, although the healthy nodes could meet its consistency level.
+    pub const SLOW_WITH_HEALTHY_NODES: Rule = Rule::new(26, "SlowWithHealthyNodes");
+    /// Hints or logged batches remain long after their cause has ended.
+    pub const BACKLOG_NOT_DRAINED: Rule = Rule::new(26, "BacklogNotDrained");
 }

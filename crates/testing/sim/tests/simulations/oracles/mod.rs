@@ -3,5 +3,6 @@
 mod batch;
 mod elements;
 mod linearizability;
+mod liveness;
 mod slice;
 mod watch;

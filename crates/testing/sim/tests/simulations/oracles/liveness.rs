@@ -1,0 +1,65 @@
+//! Hand-written requests and fault plans for the checker of liveness.
+
+use dunlin_check::oracle::{Rule, WriteOutcome};
+use dunlin_sim::fault::{PlannedFault, SimFault};
+use dunlin_sim::oracle::TimedRequest;
+use dunlin_types::time::SECOND;
+
+const FAILED: Result<bool, Rule> = Err(Rule::FAILED_WITH_HEALTHY_NODES);
+const EXCUSED: Result<bool, Rule> = Ok(false);
+
+/// Returns a request at QUORUM through machine 3 that times out after two seconds.
+fn timed_out(start_s: u64) -> TimedRequest {
+    TimedRequest {
+        description: String::new(),
+        coordinator: 3,
+        owners: vec![0, 1, 2],
+        others: vec![3],
+        required: 2,
+        owners_required: 2,
+        logs_required: 0,
+        forwarded_to: Vec::new(),
+        period: start_s * SECOND..(start_s + 2) * SECOND,
+        outcome: WriteOutcome::Unknown,
+    }
+}
+
+/// Checks a request while the disks of the machines hang from second 10 to second 30.
+fn check(request: &TimedRequest, hung: &[u32]) -> Result<bool, Rule> {
+    let hang = |&machine| PlannedFault {
+        at: 10 * SECOND,
+        fault: SimFault::HungDisk { machine, lasts: 20 * SECOND },
+    };
+    let faults: Vec<_> = hung.iter().map(hang).collect();
+    request.check(&faults).map_err(|violation| violation.rule)
+}
+
+#[test]
+fn request_may_fail_only_while_too_few_nodes_are_healthy() {
+    assert_eq!(check(&timed_out(20), &[0]), FAILED);
+    assert_eq!(check(&timed_out(20), &[0, 1]), EXCUSED);
+    assert_eq!(check(&timed_out(5), &[0, 1]), FAILED);
+    assert_eq!(check(&timed_out(40), &[0, 1]), FAILED);
+    assert_eq!(check(&TimedRequest { owners_required: 0, ..timed_out(20) }, &[0, 1]), FAILED);
+}
+
+#[test]
+fn request_gets_more_time_only_if_it_needs_fallbacks() {
+    let slow = TimedRequest { owners_required: 0, outcome: WriteOutcome::Acknowledged(0), ..timed_out(20) };
+    assert_eq!(check(&slow, &[0]), Err(Rule::SLOW_WITH_HEALTHY_NODES));
+    assert_eq!(check(&slow, &[0, 1]), Ok(true));
+}
+
+#[test]
+fn node_must_coordinate_once_it_has_noticed_its_hung_disk() {
+    assert_eq!(check(&timed_out(12), &[3]), EXCUSED);
+    assert_eq!(check(&timed_out(15), &[3]), FAILED);
+}
+
+#[test]
+fn outcome_may_be_unknown_only_if_the_write_was_forwarded_before_the_hang_was_noticed() {
+    let forwarded = |start_s| TimedRequest { forwarded_to: vec![0, 1, 2], ..timed_out(start_s) };
+    assert_eq!(check(&forwarded(10), &[0]), EXCUSED);
+    assert_eq!(check(&forwarded(20), &[0]), FAILED);
+    assert_eq!(check(&TimedRequest { outcome: WriteOutcome::NotApplied, ..forwarded(10) }, &[0]), FAILED);
+}
