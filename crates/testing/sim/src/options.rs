@@ -330,20 +330,14 @@ impl SimOptions {
     /// separately written cells.
     ///
     /// This is disabled if values expire, because a cell that outlives the one being read leaves a row
-    /// without a value. It is also disabled if a write may be stored only as hints, because a write to some
-    /// cells then supersedes nothing.
+    /// without a value.
     pub fn has_rows(&self) -> bool {
         self.wants_rows && self.may_write_some_cells()
     }
 
     /// Returns whether writes to the main table may omit cells; see [`SimOptions::has_rows`].
     pub fn may_write_some_cells(&self) -> bool {
-        self.expiring == 0.0 && !self.may_store_only_hints()
-    }
-
-    /// Returns whether a write may be acknowledged without reaching a replica.
-    pub fn may_store_only_hints(&self) -> bool {
-        self.sloppy || self.write_levels.iter().any(|(level, _)| *level == Consistency::Any)
+        self.expiring == 0.0
     }
 
     /// Returns the number of rows of the main table that are in use at any one time.

@@ -51,7 +51,7 @@ impl SimClient {
     }
 
     async fn add_or_drop(&mut self, running: RunningNode) {
-        let in_main = self.rng.chance(0.3) && !self.workload.options.may_store_only_hints();
+        let in_main = self.rng.chance(0.3);
         let (table, column) = (if in_main { TABLE } else { ALTERED_TABLE }, self.rng.pick(&COLUMNS[1..]));
         let text = match column_id(&running, table, column) {
             Some(_) => format!("ALTER TABLE {KEYSPACE}.{table} DROP {column};"),

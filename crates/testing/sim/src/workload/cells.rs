@@ -32,10 +32,18 @@ impl SimClient {
         violations
     }
 
+    fn quorum_of_owners(&mut self) -> UsingClause<'static> {
+        let timeout_ms = self.rng.pick(&TIMEOUTS_MS);
+        UsingClause {
+            is_strict: self.workload.options.sloppy,
+            ..UsingClause::plain(Consistency::Quorum, timeout_ms)
+        }
+    }
+
     async fn write_cells(&mut self, row: usize) -> Vec<WriteOutcome> {
         let mut writes = Vec::new();
         for cell in CELLS {
-            let using = UsingClause::plain(Consistency::Quorum, self.rng.pick(&TIMEOUTS_MS));
+            let using = self.quorum_of_owners();
             writes.push((
                 self.rng.below(u64::from(self.cluster.len())) as u32,
                 self.rng.heavy_tail(0, SECOND),
@@ -57,7 +65,7 @@ impl SimClient {
     }
 
     async fn read_cells(&mut self, row: usize, written: &[WriteOutcome]) -> Option<Violation> {
-        let using = UsingClause::plain(Consistency::Quorum, self.rng.pick(&TIMEOUTS_MS));
+        let using = self.quorum_of_owners();
         let running = self.node()?;
         let CqlReply { body: Body::Rows { rows, .. }, .. } =
             self.execute(running, &statement::select_cells(row, &using)).await?
