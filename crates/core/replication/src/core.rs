@@ -243,7 +243,7 @@ impl ReplicationCore {
     }
 
     /// Returns whether this node's disk has made no progress for the hedge delay.
-    pub(crate) fn is_disk_slow(&self, view: &View) -> bool {
+    fn is_disk_slow(&self, view: &View) -> bool {
         let wait = self.local.store.disk_wait();
         !wait.is_zero() && wait >= self.hedge_delay(view, view.me, Operation::Write)
     }

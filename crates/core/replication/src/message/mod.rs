@@ -332,7 +332,7 @@ pub enum ReplicaResponse {
     Lookup(Lookup),
     /// Response to `Ping`.
     Pong {
-        /// Whether the disk of the node has made no progress for the hedge delay.
+        /// Whether the node has recorded itself as slow.
         is_disk_slow: bool,
     },
     /// Response to `Snapshot`: `Ok` once the snapshot is durable, or an error message.

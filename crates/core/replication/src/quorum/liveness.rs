@@ -116,8 +116,7 @@ async fn ping(core: &ReplicationCore, view: &View, peer: &PeerNode, wait: Durati
     match response {
         ReplicaResponse::Rejected(ReplicaRejection::NotServing(_)) => PingResult::NotServing,
         ReplicaResponse::Pong { is_disk_slow: true } => {
-            // Dated before the response, so that the peer does not count as silent.
-            peer.slow.record(sent);
+            peer.slow.record_report(now);
             PingResult::SlowDisk
         }
         _ => PingResult::Healthy,

@@ -205,7 +205,10 @@ impl Replica {
             ReplicaRequest::TraceSession(id) => Ok(ReplicaResponse::TraceSession(self.core.traces.get(id))),
             ReplicaRequest::Ping => {
                 self.check_serving()?;
-                Ok(ReplicaResponse::Pong { is_disk_slow: self.core.is_disk_slow(&self.core.views.peek()) })
+                let core = &self.core;
+                Ok(ReplicaResponse::Pong {
+                    is_disk_slow: core.is_slow(&core.views.peek(), core.me(), core.runtime.mono()),
+                })
             }
             ReplicaRequest::Scan(request) => {
                 let ranges = (request.table, &[request.range][..]);

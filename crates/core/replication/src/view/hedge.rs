@@ -114,6 +114,11 @@ impl SlowRecord {
         self.slow_until.store(now.after(period).0, Ordering::Relaxed);
     }
 
+    /// Records that the node takes itself for slow. This starts no series, so the record ends soon after the node's own.
+    pub fn record_report(&self, now: MonoTime) {
+        self.slow_until.fetch_max(now.after(SLOW_FOR_MIN).0, Ordering::Relaxed);
+    }
+
     /// Returns the time at which the node was last late, if it still counts as slow.
     #[inline]
     pub fn last_late(&self, now: MonoTime) -> Option<MonoTime> {

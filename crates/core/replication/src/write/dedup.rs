@@ -26,7 +26,7 @@ use crate::view::hedge::{Operation, Responsiveness};
 use bytes::Bytes;
 use dunlin_types::record::Bundle;
 use dunlin_types::runtime::timeout;
-use dunlin_types::{ClusterError, Key, KeyRef, MonoTime, Record, ReplicaOutcome};
+use dunlin_types::{ClusterError, Consistency, Key, KeyRef, MonoTime, Record, ReplicaOutcome};
 use std::future::Ready;
 use std::time::Duration;
 
@@ -216,12 +216,18 @@ impl Coordinator {
         fanout.responses.record_missing(replicas.index_of(view.me).into_iter().collect(), ReplicaOutcome::Ok);
         fanout.send(fanout.responses.uncalled() & target.readable(), request, now);
 
-        let is_expected = |index: &usize| {
-            let host = replicas.hosts[*index];
-            view.far_center(host).is_none()
-                && check_responsiveness(core, view, host, now) != Responsiveness::Silent
+        let awaited = fanout.responses.awaited();
+        let is_silent = |index: &usize| {
+            check_responsiveness(core, view, replicas.hosts[*index], now) == Responsiveness::Silent
         };
-        let mut expected: Mask = fanout.responses.awaited().indexes().filter(is_expected).collect();
+        let silent: Mask = awaited.indexes().filter(is_silent).collect();
+        // A write that hints can acknowledge does not need its silent replicas.
+        if target.level == Consistency::Any || target.table.keyspace.def.sloppy_quorum {
+            fanout.responses.record_missing(silent, ReplicaOutcome::Timeout);
+        }
+
+        let is_near = |index: &usize| view.far_center(replicas.hosts[*index]).is_none();
+        let mut expected: Mask = (awaited & !silent).indexes().filter(is_near).collect();
         let mut late = Mask::EMPTY;
         let required = lookup.busy_replicas;
         let mut timer = core.runtime.sleep(core.hedge_delay(view, view.me, Operation::Read));

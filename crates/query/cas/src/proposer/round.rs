@@ -204,7 +204,9 @@ impl<'a> PaxosRound<'a> {
     async fn collect_votes(&mut self, own_vote: AcceptorStep<'_>, mut spare: Mask) {
         let core = &*self.proposer.core;
         let mut own_vote = std::pin::pin!(own_vote.finish().fuse());
-        self.send_to(self.voters.members & !spare);
+        let sent = core.runtime.mono();
+        self.fanout.send(self.voters.members & !spare, self.request, sent);
+        let mut first_vote = None;
         let mut timer = core.runtime.sleep(if spare.is_empty() {
             core.remaining(self.fanout.deadline)
         } else {
@@ -223,6 +225,9 @@ impl<'a> PaxosRound<'a> {
             let needs_spare = tokio::select! {
                 biased;
                 vote = &mut own_vote => {
+                    if let Some(first_vote) = first_vote {
+                        self.note_if_own_vote_is_late(sent, first_vote);
+                    }
                     match vote {
                         Ok(vote) => self.record_vote(self.own, vote),
                         Err(rejection) => self.fanout.responses.record(self.own, outcome_of(&rejection)),
@@ -233,6 +238,7 @@ impl<'a> PaxosRound<'a> {
                     let vote = vote_in(core, &self.voters.target, response);
                     let has_failed = vote.is_none();
                     if let Some((index, vote)) = vote {
+                        first_vote.get_or_insert_with(|| core.runtime.mono());
                         if spare.is_empty() {
                             self.note_if_early(index);
                         }
@@ -258,6 +264,18 @@ impl<'a> PaxosRound<'a> {
             if let Some((index, vote)) = vote_in(core, &self.voters.target, response) {
                 self.record_vote(index, vote);
             }
+        }
+    }
+
+    /// Records this node as slow if its vote has taken a hedge delay longer than twice that of another voter, which may
+    /// just have been luckier with its group commit. Every round needs this vote, so another node should propose.
+    fn note_if_own_vote_is_late(&self, sent: MonoTime, first_vote: MonoTime) {
+        let core = &*self.proposer.core;
+        let view = &*self.voters.target.view;
+        let allowed =
+            first_vote.since(sent).saturating_add(core.hedge_delay(view, view.me, Operation::Write));
+        if core.runtime.mono().since(first_vote) > allowed {
+            core.record_slow(view, view.me);
         }
     }
 

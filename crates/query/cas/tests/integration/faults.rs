@@ -78,6 +78,21 @@ fn stuttering_proposer_delays_only_the_first_statement() {
 }
 
 #[test]
+fn proposer_whose_own_votes_are_late_is_avoided_although_it_answers_pings() {
+    for entry in 0..3 {
+        with_replicas(async |cluster, [first, ..]| {
+            cluster.nodes[first].store.sync_ms.store(80, Ordering::SeqCst);
+            cluster.decide(entry, Increment(0)).await;
+            cluster.pause(500).await;
+            let started = cluster.sim.now_ms();
+            cluster.decide(entry, Increment(0)).await;
+            assert!(cluster.sim.now_ms() - started < 20, "through n{entry}");
+            assert_eq!(cluster.serial_texts(entry).await, ["2"]);
+        });
+    }
+}
+
+#[test]
 fn busy_proposer_of_a_contended_partition_gets_no_competitor() {
     with_replicas(async |cluster, _| {
         for node in &cluster.nodes {
