@@ -4,6 +4,7 @@ use crate::diagnostics::{self, StatementDiagnostics};
 use crate::error::QueryError;
 use crate::limits::admission::AdmissionPermit;
 use crate::limits::role_limits::StatementCost;
+use crate::limits::statement_class::StatementClass;
 use crate::logins::AuthenticatedUser;
 use crate::request_budget::Metering;
 use crate::result::{QueryResponse, QueryResult, QueryRows};
@@ -113,7 +114,8 @@ async fn dispatch(
     let operation = &mut prepared.operation;
     let login = prepared.login.as_deref();
     let wait = timeout_of(services, operation).map_or(prepared.wait, |timeout| prepared.wait.min(*timeout));
-    let permit = services.admission.acquire(prepared.session, wait).await;
+    let class = StatementClass::of(operation, &services.coordinator.core().views.peek());
+    let permit = services.admission.acquire(prepared.session, class, wait).await;
     // Taken after admission: if queueing counted as latency, a lower limit would lower itself further.
     let started = services.runtime().mono();
     let permit = prepared.tracked.running.admit(started).and(permit)?;

@@ -6,19 +6,20 @@
 //! are full, the newest statement of the longest queue is rejected in favour of a connection with a shorter
 //! queue.
 //!
-//! Each worker has its own queues and adaptive limit. The maximum numbers of executing and of queued
-//! statements apply to the whole node ([`crate::limits::quota`]).
+//! Each worker has its own queues and adaptive limit for each [`StatementClass`]. Statements that wait for a slow
+//! replica thus lower and fill only their own limit, while an overload slows all classes and lowers each. The maximum
+//! numbers of executing and of queued statements apply to the whole node ([`crate::limits::quota`]).
 
 use crate::error::QueryError;
 use crate::limits::concurrency_limit::{ConcurrencyLimit, ConcurrencyLimitSettings};
+use crate::limits::fair_queue::FairQueue;
 use crate::limits::quota::Quota;
+use crate::limits::statement_class::StatementClass;
 use dunlin_types::MonoTime;
 use dunlin_types::runtime::SharedRuntime;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::oneshot;
 
 /// Limits for admission control.
 #[derive(Clone, Copy, Debug)]
@@ -36,7 +37,7 @@ pub struct AdmissionSettings {
 pub struct AdmissionStats {
     /// Number of statements executing.
     pub in_flight: usize,
-    /// Current limit on concurrent statements.
+    /// Current limit on concurrent statements of the busiest class.
     pub limit: usize,
     /// Number of queued statements.
     pub waiting: usize,
@@ -47,6 +48,8 @@ pub struct AdmissionStats {
 /// Minimum retry delay sent to a rejected client; `RETRY_MAX` is the maximum.
 const RETRY_MIN: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_secs(2);
+/// Maximum number of a worker's permits that busy classes leave to the others.
+const RESERVED_MAX: usize = 16;
 
 type AdmissionResult = Result<AdmissionPermit, QueryError>;
 
@@ -60,26 +63,34 @@ pub struct Admission {
 }
 
 struct AdmissionState {
-    limit: ConcurrencyLimit,
     /// This worker's part of the node's limit on executing statements.
     executing: Quota,
     /// This worker's part of the node's limit on queued statements.
     queued: Quota,
     in_flight: usize,
-    /// Queued statements by connection id.
-    queues: BTreeMap<u64, VecDeque<oneshot::Sender<AdmissionResult>>>,
-    /// Round-robin order of the connections that have a non-empty queue.
-    round_robin: VecDeque<u64>,
-    waiting: usize,
+    /// Number of places at the end of `executing` that only classes with fewer executing statements may take.
+    reserved: usize,
+    /// The classes that have been used; there are few possible ones.
+    classes: Vec<ClassAdmission>,
+    /// Number of times that a class has had its turn to start a queued statement.
+    turns: u64,
     rejected: u64,
-    /// Smoothed interval between completions while statements are queued, in nanoseconds.
-    completion_interval_ns: u64,
-    last_completion: Option<MonoTime>,
+}
+
+/// The limit and the queue of one class of statements.
+struct ClassAdmission {
+    class: StatementClass,
+    limit: ConcurrencyLimit,
+    in_flight: usize,
+    queue: FairQueue<AdmissionResult>,
+    last_turn: u64,
 }
 
 /// Permit to execute one statement; released on drop.
 pub struct AdmissionPermit {
     admission: Option<Arc<Admission>>,
+    /// Index of the statement's class.
+    class: usize,
     /// Time spent queueing for the permit.
     pub waited: Duration,
 }
@@ -88,32 +99,31 @@ impl Admission {
     /// Creates the admission controller of the first of a node's `workers` workers, with empty queues.
     pub fn new(runtime: SharedRuntime, settings: AdmissionSettings, workers: usize) -> Arc<Admission> {
         let quotas = [settings.limit.ceiling, settings.queue].map(|limit| Quota::new(limit, workers));
-        Admission::with_quotas(runtime, settings, quotas)
+        let reserved = (settings.limit.ceiling / 8 / workers.max(1)).min(RESERVED_MAX);
+        Admission::with_quotas(runtime, settings, quotas, reserved)
     }
 
     /// Creates the admission controller of another worker of the same node.
     pub fn for_worker(&self, runtime: SharedRuntime) -> Arc<Admission> {
         let state = self.state.lock();
         let quotas = [&state.executing, &state.queued].map(Quota::for_worker);
-        Admission::with_quotas(runtime, self.settings, quotas)
+        Admission::with_quotas(runtime, self.settings, quotas, state.reserved)
     }
 
     fn with_quotas(
         runtime: SharedRuntime,
         settings: AdmissionSettings,
         [executing, queued]: [Quota; 2],
+        reserved: usize,
     ) -> Arc<Admission> {
         let state = AdmissionState {
-            limit: ConcurrencyLimit::new(settings.limit),
             executing,
             queued,
             in_flight: 0,
-            queues: BTreeMap::new(),
-            round_robin: VecDeque::new(),
-            waiting: 0,
+            reserved,
+            classes: Vec::new(),
+            turns: 0,
             rejected: 0,
-            completion_interval_ns: 0,
-            last_completion: None,
         };
         Arc::new(Admission { runtime, settings, state: Mutex::new(state) })
     }
@@ -124,26 +134,32 @@ impl Admission {
     ///
     /// Fails with `OVERLOADED` if the queues are full, the expected or actual wait exceeds `wait`, or the statement
     /// is evicted in favour of another connection.
-    pub async fn acquire(self: &Arc<Self>, connection: u64, wait: Duration) -> AdmissionResult {
-        let granted = {
+    pub async fn acquire(
+        self: &Arc<Self>,
+        connection: u64,
+        class: StatementClass,
+        wait: Duration,
+    ) -> AdmissionResult {
+        let (class, granted) = {
             let mut state = self.state.lock();
+            let class = state.index_of(class, &self.settings);
             // Bypass the queues only when they are empty, so that new statements cannot starve queued ones.
-            if state.waiting == 0 && state.has_capacity() {
-                state.in_flight += 1;
-                return Ok(AdmissionPermit { admission: Some(Arc::clone(self)), waited: Duration::ZERO });
+            if state.classes[class].queue.waiting() == 0 && state.has_capacity(class) {
+                state.start(class);
+                return Ok(self.permit(class));
             }
 
-            let expected = state.expected_wait();
+            let expected = state.classes[class].queue.expected_wait();
             if expected > wait || !state.can_queue() {
                 state.rejected += 1;
                 // Without eviction, one pipelining connection could fill the queue and lock out all others.
-                let Some(evicted) = state.evict_from_longest_queue(connection) else {
+                let Some(evicted) = state.classes[class].queue.evict_from_longest_queue(connection) else {
                     drop(state);
                     return Err(self.rejection(expected));
                 };
                 let _ = evicted.send(Err(self.rejection(expected)));
             }
-            state.push(connection)
+            (class, state.classes[class].queue.push(connection))
         };
 
         let queued_at = self.runtime.mono();
@@ -158,10 +174,10 @@ impl Admission {
             () = self.runtime.sleep(wait) => {
                 // `select!` has dropped the receiver, so this waiter's queue entry is closed.
                 let mut state = self.state.lock();
-                state.remove_closed(connection);
+                state.classes[class].queue.remove_closed(connection);
                 state.release_quotas();
                 state.rejected += 1;
-                Err(self.rejection(state.expected_wait()))
+                Err(self.rejection(state.classes[class].queue.expected_wait()))
             }
         }
     }
@@ -171,12 +187,7 @@ impl Admission {
     pub fn try_shed(&self, connection: u64) -> Option<QueryError> {
         let expected = {
             let mut state = self.state.lock();
-            let expected = state.expected_wait();
-            let full = expected > self.settings.wait || !state.can_queue();
-            // If another queue is longer, `acquire` evicts from that one instead of rejecting this statement.
-            if !full || state.has_capacity() || state.longest_above(connection).is_some() {
-                return None;
-            }
+            let expected = state.predict_rejection(connection, self.settings.wait)?;
             state.rejected += 1;
             expected
         };
@@ -194,26 +205,31 @@ impl Admission {
     /// Returns the current statistics.
     pub fn stats(&self) -> AdmissionStats {
         let state = self.state.lock();
+        let busiest = state.classes.iter().max_by_key(|class| (class.in_flight, class.last_turn));
+        let initial = ConcurrencyLimit::new(self.settings.limit);
         AdmissionStats {
             in_flight: state.in_flight,
-            limit: state.limit.current(),
-            waiting: state.waiting,
+            limit: busiest.map_or(&initial, |class| &class.limit).current(),
+            waiting: state.waiting(),
             rejected: state.rejected,
         }
     }
 
-    fn release(self: Arc<Self>) {
+    fn permit(self: &Arc<Self>, class: usize) -> AdmissionPermit {
+        AdmissionPermit { admission: Some(Arc::clone(self)), class, waited: Duration::ZERO }
+    }
+
+    fn release(self: Arc<Self>, class: usize) {
         let mut state = self.state.lock();
         state.in_flight -= 1;
-        state.record_completion(|| self.runtime.mono());
+        state.classes[class].in_flight -= 1;
+        state.classes[class].queue.record_completion(|| self.runtime.mono());
+
         // The limit may have changed since this permit was granted, so any number of waiters may start.
-        while state.waiting > 0
-            && state.has_capacity()
-            && let Some(next) = state.next()
-        {
-            let permit = AdmissionPermit { admission: Some(Arc::clone(&self)), waited: Duration::ZERO };
-            match next.send(Ok(permit)) {
-                Ok(()) => state.in_flight += 1,
+        while let Some(class) = state.next_class() {
+            let Some(next) = state.classes[class].queue.next() else { continue };
+            match next.send(Ok(self.permit(class))) {
+                Ok(()) => state.start(class),
                 // The waiter was cancelled. Disarm the permit: its `Drop` would take the lock that is held
                 // here.
                 Err(Ok(mut permit)) => permit.admission = None,
@@ -225,101 +241,75 @@ impl Admission {
 }
 
 impl AdmissionState {
-    /// Returns whether another statement may execute. If none is executing, one always may, so queued
-    /// statements never depend on another worker to wake them.
-    fn has_capacity(&mut self) -> bool {
-        self.in_flight < self.limit.current() && self.executing.has_room(self.in_flight)
+    /// Returns the index of a class, which is added on its first use.
+    fn index_of(&mut self, class: StatementClass, settings: &AdmissionSettings) -> usize {
+        self.classes.iter().position(|state| state.class == class).unwrap_or_else(|| {
+            let limit = ConcurrencyLimit::new(settings.limit);
+            self.classes.push(ClassAdmission {
+                class,
+                limit,
+                in_flight: 0,
+                queue: FairQueue::new(),
+                last_turn: 0,
+            });
+            self.classes.len() - 1
+        })
+    }
+
+    /// Returns whether another statement of a class may execute. If none at all is executing, one always may, so
+    /// queued statements never depend on another worker to wake them.
+    fn has_capacity(&mut self, class: usize) -> bool {
+        let ClassAdmission { in_flight, limit, .. } = &self.classes[class];
+        let left_to_others = if *in_flight < self.reserved { 0 } else { self.reserved };
+        *in_flight < limit.current() && self.executing.has_room(self.in_flight + left_to_others)
+    }
+
+    fn start(&mut self, class: usize) {
+        self.in_flight += 1;
+        self.classes[class].in_flight += 1;
+    }
+
+    /// Returns the class whose next queued statement may start. The one that executes the fewest is first, because
+    /// slow statements would otherwise gather all permits.
+    fn next_class(&mut self) -> Option<usize> {
+        let all = 0..self.classes.len();
+        let rank = |class: usize| {
+            let may_start = self.classes[class].queue.waiting() > 0 && self.has_capacity(class);
+            may_start.then(|| (self.classes[class].in_flight, self.classes[class].last_turn, class))
+        };
+        let (_, _, class) = all.filter_map(rank).min()?;
+        self.turns += 1;
+        self.classes[class].last_turn = self.turns;
+        Some(class)
+    }
+
+    fn waiting(&self) -> usize {
+        self.classes.iter().map(|class| class.queue.waiting()).sum()
     }
 
     fn can_queue(&mut self) -> bool {
-        self.queued.has_room(self.waiting)
+        self.queued.has_room(self.waiting())
+    }
+
+    /// Returns the expected wait if the next statement of a connection will probably be rejected. Its class is not
+    /// known yet, so it is taken to be that of the connection's queued statements.
+    fn predict_rejection(&mut self, connection: u64, wait: Duration) -> Option<Duration> {
+        let own = self.classes.iter().position(|class| class.queue.contains(connection));
+        let class = match own {
+            Some(class) => class,
+            None if self.executing.has_room(self.in_flight) || self.can_queue() => return None,
+            None => (0..self.classes.len()).max_by_key(|class| self.classes[*class].queue.waiting())?,
+        };
+
+        let expected = self.classes[class].queue.expected_wait();
+        let is_full = (expected > wait || !self.can_queue()) && !self.has_capacity(class);
+        // If another queue is longer, `acquire` evicts from that one instead of rejecting this statement.
+        (is_full && self.classes[class].queue.longest_above(connection).is_none()).then_some(expected)
     }
 
     fn release_quotas(&mut self) {
-        self.executing.release(self.in_flight);
-        self.queued.release(self.waiting);
-    }
-
-    fn push(&mut self, connection: u64) -> oneshot::Receiver<AdmissionResult> {
-        let (sender, receiver) = oneshot::channel();
-        let queue = self.queues.entry(connection).or_default();
-        if queue.is_empty() {
-            self.round_robin.push_back(connection);
-        }
-        queue.push_back(sender);
-        self.waiting += 1;
-        receiver
-    }
-
-    /// Removes the oldest entry of a connection's queue whose waiter has timed out or was cancelled.
-    fn remove_closed(&mut self, connection: u64) {
-        let Some(queue) = self.queues.get_mut(&connection) else { return };
-        let Some(index) = queue.iter().position(oneshot::Sender::is_closed) else { return };
-        queue.remove(index);
-        self.waiting -= 1;
-        if queue.is_empty() {
-            self.queues.remove(&connection);
-            self.round_robin.retain(|other| *other != connection);
-        }
-    }
-
-    /// Pops the next waiter in round-robin order, skipping cancelled ones.
-    fn next(&mut self) -> Option<oneshot::Sender<AdmissionResult>> {
-        loop {
-            let connection = self.round_robin.pop_front()?;
-            let queue = self.queues.get_mut(&connection)?;
-            let first = queue.pop_front();
-            if queue.is_empty() {
-                self.queues.remove(&connection);
-            } else {
-                self.round_robin.push_back(connection);
-            }
-            self.waiting -= 1;
-            if let Some(sender) = first.filter(|sender| !sender.is_closed()) {
-                return Some(sender);
-            }
-        }
-    }
-
-    /// Removes and returns the newest waiter of the longest queue, if `connection` has a shorter one.
-    fn evict_from_longest_queue(&mut self, connection: u64) -> Option<oneshot::Sender<AdmissionResult>> {
-        let id = self.longest_above(connection)?;
-        let evicted = self.queues.get_mut(&id)?.pop_back()?;
-        self.waiting -= 1;
-        Some(evicted)
-    }
-
-    /// Returns the connection with the longest queue, if that is at least two entries longer than the queue
-    /// of `connection`.
-    fn longest_above(&self, connection: u64) -> Option<u64> {
-        let mine = self.queues.get(&connection).map_or(0, VecDeque::len);
-        let (length, id) = self.queues.iter().map(|(id, queue)| (queue.len(), *id)).max()?;
-        // With a difference of one, eviction would only swap the two lengths. The margin also keeps the
-        // longest queue non-empty, as `round_robin` requires.
-        (length > mine + 1).then_some(id)
-    }
-
-    fn record_completion(&mut self, now: impl FnOnce() -> MonoTime) {
-        // The interval between completions measures throughput only while statements are queued.
-        if self.waiting == 0 {
-            self.last_completion = None;
-            return;
-        }
-        let now = now();
-        if let Some(last) = self.last_completion {
-            let gap = u64::try_from(now.since(last).as_nanos()).unwrap_or(u64::MAX);
-            // Exponentially weighted moving average with weight 1/32.
-            self.completion_interval_ns = if self.completion_interval_ns == 0 {
-                gap
-            } else {
-                self.completion_interval_ns - self.completion_interval_ns / 32 + gap / 32
-            };
-        }
-        self.last_completion = Some(now);
-    }
-
-    fn expected_wait(&self) -> Duration {
-        Duration::from_nanos(self.completion_interval_ns.saturating_mul(self.waiting as u64))
+        self.executing.release(self.in_flight + self.reserved);
+        self.queued.release(self.waiting());
     }
 }
 
@@ -329,8 +319,8 @@ impl AdmissionPermit {
     pub fn record_latency(&self, now: MonoTime, took: Duration) {
         if let Some(admission) = &self.admission {
             let mut state = admission.state.lock();
-            let saturated = !state.has_capacity();
-            state.limit.observe(now, took, saturated);
+            let saturated = !state.has_capacity(self.class);
+            state.classes[self.class].limit.observe(now, took, saturated);
         }
     }
 }
@@ -338,7 +328,7 @@ impl AdmissionPermit {
 impl Drop for AdmissionPermit {
     fn drop(&mut self) {
         if let Some(admission) = self.admission.take() {
-            admission.release();
+            admission.release(self.class);
         }
     }
 }

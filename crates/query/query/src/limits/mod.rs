@@ -5,10 +5,12 @@ pub mod admission;
 pub mod budget;
 pub mod concurrency_limit;
 pub(crate) mod costly;
+mod fair_queue;
 pub mod quota;
 #[cfg(test)]
 mod quota_tests;
 pub mod role_limits;
+pub mod statement_class;
 
 // `budget` and `quota` import this name from here, so that `tests/interleavings.rs` can substitute model-
 // checked versions.

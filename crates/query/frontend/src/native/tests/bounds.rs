@@ -15,6 +15,7 @@ use dunlin_native::wire::{put_bytes, put_short, put_short_bytes};
 use dunlin_query::ClientSettings;
 use dunlin_query::limits::admission::AdmissionSettings;
 use dunlin_query::limits::concurrency_limit::ConcurrencyLimitSettings;
+use dunlin_query::limits::statement_class::StatementClass;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncWriteExt, DuplexStream};
@@ -69,7 +70,7 @@ impl ConstrainedNode {
         wire.send(0, QUERY, &insert(64 << 10)).await;
         assert_eq!(wire.next_response().await.unwrap().1, RESULT);
         let admission = &self.node.services.admission;
-        let permit = admission.acquire(u64::MAX, Duration::ZERO).await;
+        let permit = admission.acquire(u64::MAX, StatementClass::default(), Duration::ZERO).await;
         for stream in 0..times {
             wire.send(stream, QUERY, &query(LARGE)).await;
         }
@@ -149,7 +150,12 @@ fn heartbeat_gets_response_while_statements_are_queued() {
     run(async {
         let constrained = ConstrainedNode::start(512 << 20).await;
         let mut wire = constrained.connect().await;
-        let _place = constrained.node.services.admission.acquire(u64::MAX, Duration::ZERO).await;
+        let _place = constrained
+            .node
+            .services
+            .admission
+            .acquire(u64::MAX, StatementClass::default(), Duration::ZERO)
+            .await;
         for stream in 0..=8192 {
             wire.send(stream, QUERY, &query(LARGE)).await;
         }

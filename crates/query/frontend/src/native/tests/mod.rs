@@ -30,6 +30,7 @@ use dunlin_native::{ColumnType, NativeFrame, NativeResponse};
 use dunlin_query::ClientSettings;
 use dunlin_query::limits::admission::AdmissionSettings;
 use dunlin_query::limits::concurrency_limit::ConcurrencyLimitSettings;
+use dunlin_query::limits::statement_class::StatementClass;
 use dunlin_query::tracking::audit::{AuditCategory, AuditStream};
 use std::sync::Arc;
 use std::time::Duration;
@@ -459,7 +460,7 @@ fn busy_node_queues_driver_requests_instead_of_rejecting() {
         let admission = AdmissionSettings { limit, queue: 100, wait: Duration::from_millis(1) };
         let node = TestNode::with(ClientSettings { admission, ..ClientSettings::default() }).await;
         let mut client = NativeTestClient::new(&node, &Arc::default()).await;
-        let permit = node.services.admission.acquire(1, Duration::ZERO).await;
+        let permit = node.services.admission.acquire(1, StatementClass::default(), Duration::ZERO).await;
         assert!(permit.is_ok());
         let insert = client.query("INSERT INTO kv (key, value) VALUES ('a', 'b')", TestParameters::default());
         let leave = async {

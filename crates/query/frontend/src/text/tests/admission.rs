@@ -5,8 +5,9 @@ use crate::text::TextSession;
 use dunlin_query::ClientSettings;
 use dunlin_query::limits::admission::{Admission, AdmissionPermit, AdmissionSettings};
 use dunlin_query::limits::concurrency_limit::ConcurrencyLimitSettings;
-use dunlin_types::ErrorCode;
+use dunlin_query::limits::statement_class::StatementClass;
 use dunlin_types::runtime::SharedRuntime;
+use dunlin_types::{Consistency, ErrorCode, MonoTime};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -29,14 +30,17 @@ async fn run_pending_tasks() {
 /// Queues one request per entry of `connections` while the only permit is taken, then releases the permits
 /// one at a time. Returns the order in which the connections were served.
 async fn order(admission: &Arc<Admission>, connections: &[u64]) -> Vec<u64> {
-    let first = admission.acquire(99, LONG).await.unwrap_or_else(|_| panic!("a permit is free"));
+    let first = admission
+        .acquire(99, StatementClass::default(), LONG)
+        .await
+        .unwrap_or_else(|_| panic!("a permit is free"));
     let served: Arc<Mutex<Vec<(u64, Option<AdmissionPermit>)>>> = Arc::default();
     let tasks: Vec<_> = connections
         .iter()
         .map(|&connection| {
             let (admission, served) = (Arc::clone(admission), Arc::clone(&served));
             tokio::spawn(async move {
-                if let Ok(permit) = admission.acquire(connection, LONG).await {
+                if let Ok(permit) = admission.acquire(connection, StatementClass::default(), LONG).await {
                     served.lock().unwrap().push((connection, Some(permit)));
                 }
             })
@@ -85,10 +89,10 @@ fn longest_queue_is_evicted_when_full() {
 fn timed_out_wait_is_rejected_with_retry_delay() {
     run(async {
         let (admission, _) = admission(1, 100, LONG).await;
-        let permit = admission.acquire(1, LONG).await;
+        let permit = admission.acquire(1, StatementClass::default(), LONG).await;
         assert!(permit.is_ok());
         let rejected = admission
-            .acquire(2, Duration::from_millis(20))
+            .acquire(2, StatementClass::default(), Duration::from_millis(20))
             .await
             .err()
             .expect("no permit is released, so the wait times out");
@@ -97,7 +101,7 @@ fn timed_out_wait_is_rejected_with_retry_delay() {
                 && rejected.retry_after <= Some(Duration::from_secs(2))
         );
         drop(permit);
-        assert!(admission.acquire(2, LONG).await.is_ok());
+        assert!(admission.acquire(2, StatementClass::default(), LONG).await.is_ok());
     });
 }
 
@@ -105,9 +109,14 @@ fn timed_out_wait_is_rejected_with_retry_delay() {
 fn timed_out_waiter_frees_its_place_in_the_queue() {
     run(async {
         let (admission, _) = admission(1, 2, LONG).await;
-        let permit = admission.acquire(1, LONG).await;
+        let permit = admission.acquire(1, StatementClass::default(), LONG).await;
         for connection in [2, 3] {
-            assert!(admission.acquire(connection, Duration::from_millis(1)).await.is_err());
+            assert!(
+                admission
+                    .acquire(connection, StatementClass::default(), Duration::from_millis(1))
+                    .await
+                    .is_err()
+            );
         }
         assert_eq!((admission.stats().waiting, admission.stats().rejected), (0, 2));
         assert!(admission.try_shed(4).is_none(), "the queue has room");
@@ -120,11 +129,13 @@ fn timed_out_waiter_frees_its_place_in_the_queue() {
 fn cancelled_waiters_leak_no_state() {
     run(async {
         let (admission, _) = admission(1, 100, LONG).await;
-        let permit = admission.acquire(1, LONG).await;
+        let permit = admission.acquire(1, StatementClass::default(), LONG).await;
         let waiting: Vec<_> = (0..5)
             .map(|connection| {
                 let admission = Arc::clone(&admission);
-                tokio::spawn(async move { admission.acquire(connection, LONG).await.map(drop) })
+                tokio::spawn(async move {
+                    admission.acquire(connection, StatementClass::default(), LONG).await.map(drop)
+                })
             })
             .collect();
         run_pending_tasks().await;
@@ -149,7 +160,7 @@ fn statement_is_shed_without_parsing_when_overloaded() {
         let node = TestNode::with(ClientSettings { admission, ..ClientSettings::default() }).await;
         let mut session = TextSession::new(Arc::clone(&node.services));
         assert!(session.shed("SELECT nonsense").is_none(), "a permit is free");
-        let permit = node.services.admission.acquire(1, LONG).await;
+        let permit = node.services.admission.acquire(1, StatementClass::default(), LONG).await;
         assert!(permit.is_ok());
         let rejected =
             crate::text::reply::error_reply(session.shed("  SELECT nonsense").expect("no permit is free"));
@@ -160,5 +171,40 @@ fn statement_is_shed_without_parsing_when_overloaded() {
         }
         drop(permit);
         assert_eq!(session.execute("SELECT * FROM kv WHERE key = 'a'").await.code(), None);
+    });
+}
+
+/// Takes permits for writes at `level` until one is refused.
+async fn take_all(admission: &Arc<Admission>, level: Consistency) -> Vec<AdmissionPermit> {
+    let mut permits = Vec::new();
+    while let Ok(permit) = admission.acquire(1, StatementClass::of_writes(level), Duration::ZERO).await {
+        permits.push(permit);
+    }
+    permits
+}
+
+#[test]
+fn slow_statements_lower_and_fill_only_the_limit_of_their_class() {
+    run(async {
+        let runtime = TestNode::start().await.services.runtime().clone();
+        let admission = Admission::new(runtime, ClientSettings::default().admission, 1);
+        let slow = take_all(&admission, Consistency::All).await;
+        for sample in 0..21 * 27 {
+            slow[0].record_latency(MonoTime(sample * 5_000_000), Duration::from_secs(5));
+        }
+        assert_eq!(admission.stats().limit, 64);
+
+        assert!(admission.try_shed(1).is_none());
+        assert_eq!(take_all(&admission, Consistency::Quorum).await.len(), 1024);
+    });
+}
+
+#[test]
+fn one_class_cannot_take_all_permits_of_the_node() {
+    run(async {
+        let (admission, _) = admission(64, 100, LONG).await;
+        let slow = take_all(&admission, Consistency::All).await;
+        let others = take_all(&admission, Consistency::Quorum).await;
+        assert_eq!((slow.len(), others.len()), (56, 8));
     });
 }
