@@ -44,7 +44,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OwnedMutexGuard};
 
 /// Maximum size in bytes of the hints, for all targets, that wait in memory to be written.
 const PENDING_BYTES_MAX: u64 = 64 << 20;
@@ -108,7 +108,7 @@ pub struct HintStore {
     /// hints reach their file in order. Workers never take it. Lock order: before `targets`.
     is_open: Mutex<bool>,
     /// Held by the task that fsyncs on behalf of all waiting tasks (group commit).
-    syncing: tokio::sync::Mutex<()>,
+    syncing: Arc<tokio::sync::Mutex<()>>,
     intake: HintRateGrants,
     disk_full: AtomicBool,
     /// Time at which a hint that counts as an acknowledgement last caused a check of the disk space.
@@ -152,7 +152,7 @@ impl HintStore {
             total_bytes_max,
             targets: Mutex::new(targets),
             is_open: Mutex::new(true),
-            syncing: tokio::sync::Mutex::default(),
+            syncing: Arc::default(),
             intake: HintRateGrants::default(),
             disk_full: AtomicBool::new(false),
             paused: AtomicBool::new(false),
@@ -238,7 +238,8 @@ impl HintStore {
         origin: HintOrigin,
     ) -> Vec<HintOutcome> {
         if self.is_space_check_due() {
-            self.off_worker(HintStore::check_disk_space).await;
+            let turn = Arc::clone(&self.syncing).lock_owned().await;
+            self.off_worker_in_turn(turn, HintStore::check_disk_space).await;
         }
 
         let failed_count = || self.with_queue(target, |queue| queue.failed_writes).unwrap_or(0);
@@ -248,12 +249,13 @@ impl HintStore {
             let added = self.targets.lock().get(&target).map_or(0, |t| t.added);
             // Yield so that concurrent callers can add their hints and share the fsync.
             self.runtime.yield_now().await;
-            let _sync_guard = self.syncing.lock().await;
+            let turn = Arc::clone(&self.syncing).lock_owned().await;
             // Another task may already have written these hints. If its write failed, the failure count has
             // changed.
             let synced = self.targets.lock().get(&target).is_none_or(|t| t.synced >= added);
             let write = move |hints: &HintStore| hints.write_target(target, Durability::Synced);
-            (synced || self.off_worker(write).await == Some(true)) && failed_count() == failed_before
+            (synced || self.off_worker_in_turn(turn, write).await == Some(true))
+                && failed_count() == failed_before
         } else {
             false
         };
@@ -358,6 +360,17 @@ impl HintStore {
     ) -> Option<T> {
         let hints = Arc::clone(self);
         blocking(&*self.runtime, move || work(&hints)).await
+    }
+
+    /// Like [`Self::off_worker`], and keeps `turn` until the work ends, even if the caller stops waiting. A hung disk thus
+    /// blocks one thread, not one for each request.
+    async fn off_worker_in_turn<T: Send + 'static>(
+        self: &Arc<Self>,
+        turn: OwnedMutexGuard<()>,
+        work: impl FnOnce(&HintStore) -> T + Send + 'static,
+    ) -> Option<T> {
+        let (result, _turn) = self.off_worker(move |hints| (work(hints), turn)).await?;
+        Some(result)
     }
 
     /// Writes pending hints to their files with the given durability, blocking on disk I/O.
