@@ -52,7 +52,7 @@ groups:
           runbook_url: docs/operating/alerts.md#dunlinworkerportsblocked
 
       - alert: DunlinNotServing
-        expr: max by (job, instance, reason) (dunlin_not_ready{reason!~"joining|disk_full"}) == 1
+        expr: max by (job, instance, reason) (dunlin_not_ready{reason!~"joining|disk_full|disk_stalled"}) == 1
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -67,6 +67,15 @@ groups:
           summary: "{{ $labels.instance }} keeps restarting"
           description: "{{ $labels.instance }} has started {{ $value }} times in the last hour."
           runbook_url: docs/operating/alerts.md#dunlinrestarting
+
+      - alert: DunlinDiskStalled
+        expr: max by (job, instance) (dunlin_not_ready{reason="disk_stalled"}) == 1
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} does not respond"
+          description: "{{ $labels.instance }} stores no writes. Requests that need its replica fail, and topology changes wait."
+          runbook_url: docs/operating/alerts.md#dunlindiskstalled
 
       - alert: DunlinDiskFull
         expr: max by (job, instance) (dunlin_not_ready{reason="disk_full"}) == 1

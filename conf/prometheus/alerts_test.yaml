@@ -14,6 +14,7 @@ tests:
       - { series: 'dunlin_uptime_seconds{job="dunlin", instance="n1"}', values: '0+120x800' }
       - { series: 'dunlin_peer_up{job="dunlin", instance="n1", peer="n2"}', values: '1x800' }
       - { series: 'dunlin_not_ready{job="dunlin", instance="n1", reason="log_closed"}', values: '0x800' }
+      - { series: 'dunlin_not_ready{job="dunlin", instance="n1", reason="disk_stalled"}', values: '0x800' }
       - { series: 'dunlin_not_ready{job="dunlin", instance="n2", reason="joining"}', values: '1x800' }
       # Errors caused by clients, and one timeout in 200 statements.
       - { series: 'dunlin_client_errors_total{job="dunlin", instance="n1", code="INVALID"}', values: '0+100x800' }
@@ -56,6 +57,7 @@ tests:
       # A peer that really is down must not trigger DunlinNodesUnreachable.
       - { series: 'dunlin_peer_up{job="dunlin", instance="n1", peer="n2"}', values: '0x800' }
       - { series: 'dunlin_not_ready{job="dunlin", instance="n1", reason="log_closed"}', values: '1x800' }
+      - { series: 'dunlin_not_ready{job="dunlin", instance="n1", reason="disk_stalled"}', values: '1x800' }
       - { series: 'dunlin_not_ready{job="dunlin", instance="n1", reason="disk_full"}', values: '1x800' }
       - { series: 'dunlin_client_errors_total{job="dunlin", instance="n1", code="UNAVAILABLE"}', values: '0+20x800' }
       - { series: 'dunlin_client_statements_total{job="dunlin", instance="n1"}', values: '0+1000x800' }
@@ -86,6 +88,7 @@ tests:
           - { labels: '{alertname="DunlinNodeDown"}', value: 2 }
           - { labels: '{alertname="DunlinNotServing"}', value: 1 }
           - { labels: '{alertname="DunlinRestarting"}', value: 1 }
+          - { labels: '{alertname="DunlinDiskStalled"}', value: 1 }
           - { labels: '{alertname="DunlinDiskFull"}', value: 1 }
           - { labels: '{alertname="DunlinDiskFilling"}', value: 1 }
           - { labels: '{alertname="DunlinOnlyCopyCorrupt"}', value: 1 }

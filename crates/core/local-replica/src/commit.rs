@@ -5,6 +5,7 @@ use crate::disk::Disk;
 use crate::large::LargeRecords;
 use crate::read_pool::{ReadPool, ThreadSource};
 use crate::row_sizes::RowSizes;
+use crate::stall::{Progress, StallMonitor};
 use crate::warnings::BacklogMonitor;
 use arc_swap::ArcSwap;
 use dunlin_ranges::Ranges;
@@ -30,6 +31,7 @@ pub(crate) struct StoreCore {
     pub(crate) runtime: SharedRuntime,
     pub(crate) ranges: Arc<Ranges>,
     pub(crate) disk: Disk,
+    pub(crate) stalls: StallMonitor,
     pub(crate) reads: ReadPool,
     /// The waiting requests of each worker.
     queues: ArcSwap<Vec<Arc<CommitQueue>>>,
@@ -61,6 +63,7 @@ impl StoreCore {
             runtime,
             ranges,
             disk,
+            stalls: StallMonitor::default(),
             queues: ArcSwap::default(),
             meters: Meters::default(),
             large: LargeRecords::default(),
@@ -242,6 +245,12 @@ impl StoreCore {
         let queues = self.queues.load();
         let required = queues.iter().filter_map(|queue| queue.waiters.required_durability(durable, written));
         required.max_by_key(|durability| *durability == Durability::Synced)
+    }
+
+    /// Returns the progress of the commit log, if a request waits for it.
+    pub(crate) fn log_progress(&self) -> Progress {
+        let is_awaited = self.waiting() > 0 && self.required_durability().is_some();
+        is_awaited.then(|| self.engine.durable().0.wrapping_add(self.engine.written().0))
     }
 
     /// Frees the memory of tables that are no longer watched, if a period has ended.

@@ -23,13 +23,15 @@ const RESERVE_SHARE: u64 = 100;
 
 /// Disk space monitor of a node, shared by all writers.
 pub struct Disk {
-    fs: Arc<dyn Fs>,
+    pub(super) fs: Arc<dyn Fs>,
     /// Readiness state, updated when this replica cannot accept writes.
-    readiness: Arc<Readiness>,
+    pub(super) readiness: Arc<Readiness>,
     reserve_bytes_max: u64,
     reserve: Mutex<Reserve>,
     /// Whether disk usage is above the threshold for client writes.
     full: AtomicBool,
+    /// Result of the last query of the file system. Never locked during disk I/O.
+    pub(super) space: Mutex<Option<Space>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -46,8 +48,16 @@ impl Disk {
     pub fn open(fs: Arc<dyn Fs>, readiness: Arc<Readiness>, reserve_bytes_max: u64) -> Disk {
         let held = fs.open(RESERVE, OpenMode::Read).is_ok();
         let reserve = Mutex::new(if held { Reserve::Allocated } else { Reserve::Absent });
-        let disk = Disk { fs, readiness, reserve_bytes_max, reserve, full: AtomicBool::new(false) };
-        if let Ok(space) = disk.fs.space() {
+        let space = fs.space().ok();
+        let disk = Disk {
+            fs,
+            readiness,
+            reserve_bytes_max,
+            reserve,
+            full: AtomicBool::new(false),
+            space: Mutex::new(space),
+        };
+        if let Some(space) = space {
             disk.release_reserve(&mut disk.reserve.lock(), space, false);
         }
         disk
@@ -72,6 +82,7 @@ impl Disk {
         // The lock serialises refreshes, so that the latest one determines the readiness state.
         let mut reserve = self.reserve.lock();
         if let Ok(space) = self.fs.space() {
+            *self.space.lock() = Some(space);
             self.update_full(space);
             self.release_reserve(&mut reserve, space, matches!(failure, Some(EngineError::DiskFull(_))));
             if *reserve == Reserve::Absent && failure.is_none() && space.free_bytes >= space.total_bytes / 10

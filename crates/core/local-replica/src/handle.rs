@@ -9,9 +9,11 @@ use crate::read_pool::ReadPool;
 use crate::warnings::BacklogMonitor;
 use dunlin_replication::replica::store::{ReplicaStore, StoreError, StoreFuture};
 use dunlin_storage::Engine;
+use dunlin_storage::fs::Space;
 use dunlin_types::runtime::{SharedRuntime, TaskHandle, blocking};
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Runs the store's commits, maintenance and jobs, which all wait for the disk.
@@ -161,6 +163,26 @@ impl StoreHandle {
     /// Returns the number of writes waiting to become durable.
     pub fn waiting(&self) -> usize {
         self.core.waiting()
+    }
+
+    /// Measures [`ReplicaStore::disk_wait`], and marks the node as not ready while its disk has stalled. Runs until the
+    /// future is dropped.
+    pub async fn monitor_disk(self: Arc<Self>) {
+        let StoreCore { stalls, runtime, disk, reads, .. } = &*self.core;
+        let sample = || (self.core.log_progress(), reads.progress());
+        let watch = stalls.watch(&**runtime, &disk.readiness, sample);
+        futures::future::join(watch, stalls.probe(&**runtime, &disk.fs)).await;
+    }
+
+    /// Like [`ReplicaStore::disk_wait`], for the commit log alone.
+    #[inline]
+    pub fn log_wait(&self) -> Duration {
+        self.core.stalls.log_wait()
+    }
+
+    /// Returns the size and free space of the disk as of the last periodic check, without waiting for it.
+    pub fn disk_space(&self) -> Option<Space> {
+        *self.core.disk.space.lock()
     }
 
     /// Returns the monitor of flush and compaction backlogs.

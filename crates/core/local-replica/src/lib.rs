@@ -34,6 +34,7 @@ mod replica;
 mod row_sizes;
 mod scan_step;
 mod snapshot_ranges;
+mod stall;
 #[cfg(test)]
 mod tests;
 mod threaded;

@@ -3,6 +3,7 @@
 //! The pool decides which reads run and in which order. A [`ThreadSource`] provides the threads, so the
 //! simulator runs the same code as production.
 
+use crate::stall::Progress;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::{Engine, EngineError, ReadMode};
 use dunlin_types::runtime::SharedRuntime;
@@ -22,6 +23,8 @@ const SMALL_RESULT_BYTES: usize = 64 << 10;
 /// Number of clients' reads in the pool from which workers no longer try the page cache. Most reads miss it
 /// then, and a miss costs the worker several times as much as handing the read over.
 const PROBE_BELOW: usize = 8;
+/// Number of clients' reads in the pool from which some must complete soon. Fewer may all be long computations.
+const PROGRESS_READS_MIN: usize = 4;
 /// Number of bytes after which a long read offers its core to other threads: some tens of microseconds of work. The
 /// pool's low priority is not enough, because the kernel may let a running thread finish its time slice.
 const YIELD_BYTES: usize = 32 << 10;
@@ -241,6 +244,14 @@ impl ReadPool {
             drop(queues);
             read(None);
         }
+    }
+
+    /// Returns the progress of the pool, if several clients wait for it.
+    pub(super) fn progress(&self) -> Progress {
+        let queues = self.0.queues.lock();
+        let is_awaited = self.0.client_reads.load(Ordering::Relaxed) >= PROGRESS_READS_MIN
+            && queues.undelivered_bytes < UNDELIVERED_BYTES_MAX;
+        is_awaited.then_some(queues.client.stats.completed + queues.background.stats.completed)
     }
 
     /// Returns the state and counters of the reads of one priority.

@@ -351,6 +351,10 @@ impl ReplicaStore for StoreHandle {
         self.core.disk.check_write(self.engine(), write)
     }
 
+    fn disk_wait(&self) -> Duration {
+        self.core.stalls.longest_wait()
+    }
+
     fn is_archiving(&self) -> bool {
         self.engine().archive_stats().is_some()
     }

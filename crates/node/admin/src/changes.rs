@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 pub struct Transition {
     /// Pending topology changes.
     pub changes: Vec<TopologyChange>,
-    /// Names of down nodes that must come back or be removed before the topology changes can continue.
+    /// Names of down or stalled nodes that must come back or be removed before the topology changes can continue.
     pub waits_for: Vec<String>,
     /// Progress of each node that is streaming, or has streamed, data for the topology changes.
     pub copying: Vec<StreamingStatus>,

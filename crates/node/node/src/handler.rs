@@ -14,6 +14,7 @@ use dunlin_query::limits::quota::Quota;
 use dunlin_repair::streaming::source;
 use dunlin_repair::{Repairer, Responder};
 use dunlin_replication::core::ReplicationCore;
+use dunlin_replication::message::hints::BatchLogRequest;
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_replication::replica::{Replica, StartedRequest};
 use dunlin_replication::trace;
@@ -33,6 +34,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Retry delay suggested to a caller that was rejected as overloaded.
 const RETRY_AFTER_MS: u32 = 50;
+/// Time for which the commit log must have stalled before the writes of peers are rejected.
+const REJECT_WRITES_AFTER: Duration = Duration::from_secs(10);
 
 /// Counters of incoming internode requests, exported as metrics.
 #[derive(Debug, Default)]
@@ -248,6 +251,13 @@ impl Dispatcher {
         let Dispatcher { core, replica, proposer, watch, repair, repairer, store, reset } = self;
         let sender = (envelope.from, envelope.fence);
 
+        // Until the stall has far outlasted its timeout, a write waits: the disk may only be slow, and the consistency
+        // level may need this replica.
+        let stalled_for = store.log_wait();
+        if stalled_for >= REJECT_WRITES_AFTER && stalled_for / 2 >= timeout && is_write(&envelope.request) {
+            return StartedRequest::Rejected(ReplicaRejection::NotServing(NotReadyReason::DiskStalled));
+        }
+
         StartedRequest::Other(match envelope.request {
             ReplicaRequest::Paxos(request) => boxed(async move {
                 replica.check_voting(sender.1, request.at.table, request.at.token)?;
@@ -282,6 +292,21 @@ impl Dispatcher {
             _ => return replica.start(envelope, timeout),
         })
     }
+}
+
+/// Returns whether a request must store something on this node's disk.
+fn is_write(request: &ReplicaRequest) -> bool {
+    use ReplicaRequest::{BatchLog, Coordinate, Hints, Ingest, Merge, Paxos, PaxosClose};
+    matches!(
+        request,
+        Merge(_)
+            | Coordinate(_)
+            | Paxos(_)
+            | PaxosClose(_)
+            | Hints(_)
+            | Ingest(_)
+            | BatchLog(BatchLogRequest::Store(_))
+    )
 }
 
 /// Returns whether background work must yield to a request. A topology change sends pings, which must not throttle its

@@ -182,6 +182,7 @@ impl Node {
         }
         self.membership.start(self.repairer.clone());
 
+        self.spawn_background("disk-monitor", self.store.clone().monitor_disk());
         self.spawn_background("hints", delivery::run(core.clone(), self.hints.clone()));
         let routing = worker_ports::run(self.routes.clone(), self.membership.clone(), self.runtime.clone());
         self.spawn_background("worker-ports", routing);
@@ -418,17 +419,28 @@ struct StatusReporter {
 
 impl StatusReporter {
     async fn run(self) {
+        futures::future::join(self.rotate_statistics(), self.report()).await;
+    }
+
+    /// Advances the windows of the request statistics. Unlike a report, this goes on while the disk has stalled.
+    async fn rotate_statistics(&self) {
+        let runtime = &self.cores[0].runtime;
+        loop {
+            self.metrics.checkpoint(runtime.mono());
+            for core in &self.cores {
+                core.foreground.sampler.rotate(runtime.mono());
+            }
+            runtime.sleep(REPORT_INTERVAL).await;
+        }
+    }
+
+    async fn report(&self) {
         // Number of corrupt SSTables already logged, by table.
         let mut logged: BTreeMap<TableId, usize> = BTreeMap::new();
         let mut was_behind = false;
         let core = &self.cores[0];
 
         loop {
-            self.metrics.checkpoint(core.runtime.mono());
-            for other in &self.cores {
-                other.foreground.sampler.rotate(core.runtime.mono());
-            }
-
             // Inspecting all tables and deleting expired snapshots can block, so it runs off the node's
             // thread.
             let snapshots = self.snapshot_bytes.clone();

@@ -34,6 +34,7 @@ const EXPLAINED: &[(&str, &[&str])] = &[
     ("blocked because it would lose data", &["topology"]),
     ("serving without a majority of the members", &[]),
     ("this node cannot reach any other node of its cluster", &[]),
+    ("the disk has stalled", &["hung-disk"]),
     ("cannot write ", DISK),
     ("failed to write ", DISK),
     ("cannot apply a committed schema change", DISK),

@@ -85,7 +85,7 @@ pub fn describe_progress(transition: &Transition) -> (String, Option<f64>) {
         text += &format!("; blocked, because {reason}");
     }
     if !waits_for.is_empty() {
-        text += &format!("; waiting for {}, which must be started or removed", waits_for.join(", "));
+        text += &format!("; waiting for {}, which must be brought back or removed", waits_for.join(", "));
     }
 
     let sum = |of: fn(&StreamingStatus) -> u64| copying.iter().map(of).sum::<u64>();

@@ -28,8 +28,10 @@ pub(crate) enum ContactFailure {
 /// What this node has recorded about its contacts with other nodes.
 #[derive(Default)]
 pub(crate) struct Contacts {
-    /// Addresses with a gossip exchange or fetch in progress, to allow only one per peer.
+    /// Addresses with a gossip exchange in progress, to allow only one per peer.
     pub(crate) exchanging: Mutex<BTreeSet<SocketAddr>>,
+    /// Likewise for fetches of the chain and schema. Those wait for the disks of both nodes, and gossip must not.
+    pub(crate) fetching: Mutex<BTreeSet<SocketAddr>>,
     /// Failure of the most recent request to each address. A successful request clears the entry.
     failures: Mutex<BTreeMap<SocketAddr, ContactFailure>>,
     /// Latest rejection reason per peer, so that a repeated reason is logged only once.

@@ -91,6 +91,7 @@ impl Gossiper {
         let interval = self.core.settings.gossip_interval;
         let mut next_tick = self.core.runtime.mono();
         let mut has_stepped = false;
+        let mut was_stalled = false;
         loop {
             let now = self.core.runtime.mono();
             let due = now >= next_tick;
@@ -106,6 +107,9 @@ impl Gossiper {
             let seeds = self.core.seeds.addresses();
             let reads_clocks =
                 std::mem::take(&mut has_stepped) || self.core.clocks.confirmed(LEASE_ERROR_MAX).is_none();
+            // Peers lose the requests that they send to a stalled node, so that news must not take several rounds.
+            let is_stalled = self.core.is_disk_stalled();
+            let announces_stall = std::mem::replace(&mut was_stalled, is_stalled) != is_stalled;
             let targets = self.core.update_state(|state| {
                 // Members that gossip has not seen yet count as seeds, so they are found even if the configured seeds
                 // are down.
@@ -127,7 +131,7 @@ impl Gossiper {
                         _ => chosen.extend(state.address(peer)),
                     }
                 }
-                if reads_clocks {
+                if reads_clocks || announces_stall {
                     chosen.extend(state.live_members().into_iter().map(|(_, address)| address));
                 }
 
@@ -209,9 +213,9 @@ impl Gossiper {
         }
     }
 
-    /// Fetches the chain, the schema or both in a task, unless an exchange with that address is in progress.
+    /// Fetches the chain, the schema or both in a task, unless a fetch from that address is in progress.
     pub(crate) fn fetch(self: &Arc<Self>, address: SocketAddr, chain: bool, schema: bool) {
-        if !self.core.contacts.exchanging.lock().insert(address) {
+        if !self.core.contacts.fetching.lock().insert(address) {
             return;
         }
         let this = Arc::clone(self);
@@ -223,7 +227,7 @@ impl Gossiper {
             if chain {
                 exchange::fetch_chain(&this.core, address).await;
             }
-            this.core.contacts.exchanging.lock().remove(&address);
+            this.core.contacts.fetching.lock().remove(&address);
         };
         drop(self.core.runtime.spawn("cluster-fetch", Box::pin(task)));
     }

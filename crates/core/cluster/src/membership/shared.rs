@@ -243,6 +243,10 @@ impl MembershipCore {
         self.state.lock().gossip.cluster()
     }
 
+    pub(crate) fn is_disk_stalled(&self) -> bool {
+        self.readiness.reasons().contains_key(&NotReadyReason::DiskStalled)
+    }
+
     pub(crate) fn has_cluster(&self) -> bool {
         self.state.lock().chain.is_some()
     }

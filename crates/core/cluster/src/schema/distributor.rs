@@ -218,11 +218,15 @@ impl SchemaDistributor {
         if version < message.base || version >= message.version {
             return Ok(());
         }
+        // Peers offer the change again and again, and each copy would wait in memory, with a request behind it.
+        if self.core.is_disk_stalled() {
+            return ExchangeError::conflict("the disk has stalled, so the schema change is applied later");
+        }
         Ok(self.apply_schema(message.ballot, message.delta.clone()).await?)
     }
 
     /// Sends a committed schema to every live node, and returns the names of those that did not confirm it
-    /// within `timeout`.
+    /// within `timeout`, or whose disk has stalled.
     pub(crate) async fn broadcast_schema(
         self: &Arc<Self>,
         chosen: &CommittedSchema,
@@ -241,13 +245,17 @@ impl SchemaDistributor {
             let delivered = within(&*self.core.runtime, timeout, async {
                 while self.send_schema(address, chosen, base).await.is_none() {
                     self.core.runtime.sleep(SEND_RETRY).await;
-                    // A node that has gone down must not hold up the statement until the timeout.
+                    // A node that has gone down or stalled must not hold up the statement until the timeout.
                     if !self.core.state.lock().gossip.is_up(host) {
-                        return;
+                        break;
+                    }
+                    if self.core.views.load().is_stalled(host) {
+                        return false;
                     }
                 }
+                true
             });
-            (host, delivered.await.is_some())
+            (host, delivered.await == Some(true))
         };
 
         let delivered = futures::future::join_all(nodes.into_iter().map(send)).await;

@@ -84,6 +84,7 @@ impl SchemaProposer {
                 return Ok((None, (current, warning)));
             }
 
+            self.check_own_disk()?;
             let mut prepared = self.proposing.lock().await;
             let agreed = self.run_consensus(&mut prepared, Some(change), if_needed, &proposed).await?;
             Ok((Some(prepared), agreed))
@@ -124,6 +125,16 @@ impl SchemaProposer {
         }
         self.core.runtime.event("schema_propagated", chosen.schema.stamp_max().0, missing.len() as u64);
         Ok(warnings)
+    }
+
+    /// Fails if this node could not apply a change for want of its disk, while another member could.
+    fn check_own_disk(&self) -> Result<(), Box<ClusterError>> {
+        let view = self.core.views.load();
+        if view.is_stalled(view.me) && view.alive.iter().any(|host| !view.not_serving.contains_key(host)) {
+            let message = "the disk of this node has stalled: change the schema through another node";
+            return Err(schema_error(ErrorCode::Unavailable, message));
+        }
+        Ok(())
     }
 
     /// Resolves proposals that this node accepted but never saw committed. Their proposer may have crashed

@@ -36,10 +36,12 @@ impl Engine {
         jobs.disabled.retain(|id| existing.contains_key(id) && !(is_enabled && tables.contains(id)));
     }
 
-    /// Returns the tables whose automatic compaction is disabled. May wait for the disk.
+    /// Returns the tables whose automatic compaction is disabled; none if that needs a long wait for the disk.
     pub fn auto_compaction_disabled(&self) -> Vec<TableId> {
         let existing = self.tables.load();
-        self.jobs.lock().disabled.iter().copied().filter(|id| existing.contains_key(id)).collect()
+        self.report_on_jobs(|jobs| {
+            jobs.disabled.iter().copied().filter(|id| existing.contains_key(id)).collect()
+        })
     }
 
     /// Returns the last 100 compactions that rewrote SSTables, newest first. May wait for the disk.

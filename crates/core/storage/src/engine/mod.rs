@@ -61,7 +61,7 @@ use crate::commit_log::recovery::LogFiles;
 use crate::commit_log::{CommitLog, LogHistory, LogOptions, segment};
 use crate::error::EngineError;
 use crate::file_digests;
-use crate::fs::{Fs, LockGuard, Space, create_dirs, if_found, is_missing, remove_tree};
+use crate::fs::{Fs, LockGuard, create_dirs, if_found, is_missing, remove_tree};
 use crate::manifest::{self, Catalog, TABLES};
 use crate::memtable::ChunkPool;
 use crate::options::EngineOptions;
@@ -292,15 +292,6 @@ impl Engine {
     /// Returns whether the commit log accepts writes, i.e. [`Engine::failure`] is `None`. Never blocks.
     pub fn accepts_writes(&self) -> bool {
         !self.log.is_closed()
-    }
-
-    /// Returns the total and free space of the data disk.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the file system cannot be queried.
-    pub fn space(&self) -> io::Result<Space> {
-        self.fs.space()
     }
 
     pub(crate) fn table(&self, id: TableId) -> Result<Arc<LsmTable>, EngineError> {

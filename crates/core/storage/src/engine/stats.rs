@@ -1,7 +1,7 @@
 //! Engine and table statistics.
 
 use super::Engine;
-use super::jobs::RunningJob;
+use super::jobs::{BackgroundJobs, RunningJob};
 use super::table::LsmTable;
 use crate::commit_log::LogStatistics;
 use crate::error::EngineError;
@@ -11,6 +11,7 @@ use dunlin_types::{Hlc, TableId, Token};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 /// Point-in-time statistics of the engine. Event counters start at zero when the engine is opened.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -132,11 +133,22 @@ impl Engine {
         self.tables.load().values().map(|t| t.state().level0_backlog()).max().unwrap_or(0)
     }
 
-    /// Returns the current statistics. Does no disk I/O itself, but takes the job lock, which a table drop or
-    /// scrub can hold across an fsync.
+    /// Returns the current statistics. Waits for the disk for at most a second, and then omits the running jobs.
     pub fn stats(&self) -> EngineStats {
+        self.report_on_jobs(|jobs| self.stats_with(jobs))
+    }
+
+    /// Calls `report` with the background jobs, or with none if they stay locked. A table drop or a scrub holds that
+    /// lock across an fsync, and a node must still report its status when that never ends.
+    pub(super) fn report_on_jobs<T>(&self, report: impl FnOnce(&BackgroundJobs) -> T) -> T {
+        match self.jobs.try_lock_for(Duration::from_secs(1)) {
+            Some(jobs) => report(&jobs),
+            None => report(&BackgroundJobs::default()),
+        }
+    }
+
+    fn stats_with(&self, jobs: &BackgroundJobs) -> EngineStats {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let jobs = self.jobs.lock();
         EngineStats {
             log: self.log.statistics(),
             memtable_bytes: count(&self.memtable_bytes),
@@ -158,7 +170,7 @@ impl Engine {
                 .tables
                 .load()
                 .values()
-                .map(|t| table_stats(t, self.pending_bytes(t, &jobs)))
+                .map(|t| table_stats(t, self.pending_bytes(t, jobs)))
                 .collect(),
         }
     }

@@ -165,6 +165,13 @@ impl Hub {
         environment().world.pause(machine, duration.as_nanos() as u64);
     }
 
+    /// Stops or resumes all disk work of the machine at `address`. Needs virtual time.
+    pub fn hang_disk(&self, address: SocketAddr, hangs: bool) {
+        let machine = self.machines.lock()[&address];
+        let world = environment().world;
+        if hangs { world.hang_disk(machine) } else { world.resume_disk(machine) }
+    }
+
     /// Makes the node that listens at `address` count its traffic in [`HubFaults::bulk_bytes`].
     pub fn count_bulk_bytes(&self, address: SocketAddr) {
         self.network.wrap_handler(address, |inner| Arc::new(BulkCounter(inner, self.faults.clone())));

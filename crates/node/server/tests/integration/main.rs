@@ -30,6 +30,7 @@ mod roles;
 mod rollback;
 mod schema;
 mod slices;
+mod stalled_disk;
 mod storage;
 mod store;
 mod support;

@@ -184,6 +184,12 @@ impl MembershipState {
         if let Some(error) = &self.join_request.error {
             return format!("it cannot join: {error}");
         }
+        let is_stalled = |host| {
+            self.gossip.is_up(host) && self.not_ready_reason_of(host) == Some(NotReadyReason::DiskStalled)
+        };
+        if let Some(member) = self.members().find(|member| is_stalled(member.host)) {
+            return format!("it is waiting for {}, whose disk has stalled", member.name);
+        }
         match self.unreachable().join(", ") {
             missing if missing.is_empty() => "it is streaming its share of the data".to_owned(),
             missing => format!(

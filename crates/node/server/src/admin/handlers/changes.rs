@@ -10,7 +10,7 @@ use dunlin_node::Node;
 use dunlin_node::observability::metrics::SampleWriter;
 use dunlin_replication::view::View;
 use dunlin_ring::{ChangeSubject, Layout, LayoutChain, ReplicationOverride, StagedChange};
-use dunlin_types::HostId;
+use dunlin_types::{HostId, NotReadyReason};
 use std::sync::Arc;
 
 /// Returns the pending topology changes and their progress; empty if there are none.
@@ -102,8 +102,8 @@ fn missing_majority(chain: &LayoutChain, host: HostId, change: &StagedChange, vi
     })
 }
 
-/// Returns the sorted names of the members that a topology change must wait for: those that are down and not
-/// being removed.
+/// Returns the sorted names of the members that a topology change must wait for: those that are down or have a
+/// stalled disk, and are not being removed.
 pub(super) fn waits_for(chain: &LayoutChain, view: &View) -> Vec<String> {
     let removed = |host| {
         let change = chain.pending_changes().find(|(changed, _)| *changed == host);
@@ -115,8 +115,9 @@ pub(super) fn waits_for(chain: &LayoutChain, view: &View) -> Vec<String> {
         _ => None,
     });
     let members = chain.write_layouts().iter().flat_map(|layout| &layout.members).chain(joining);
+    let is_unavailable = |host| !view.is_alive(host) || view.is_stalled(host);
     let mut down: Vec<String> =
-        members.filter(|m| !view.is_alive(m.host) && !removed(m.host)).map(|m| m.name.clone()).collect();
+        members.filter(|m| is_unavailable(m.host) && !removed(m.host)).map(|m| m.name.clone()).collect();
     down.sort_unstable();
     down.dedup();
     down
@@ -162,8 +163,19 @@ pub(super) fn warnings(node: &Node) -> Vec<String> {
         })
         .collect();
 
-    if !waits_for.is_empty() {
-        let names = waits_for.join(", ");
+    let is_stalled = |name: &String| {
+        topology
+            .nodes
+            .iter()
+            .any(|n| n.name == *name && n.up && n.not_ready == Some(NotReadyReason::DiskStalled))
+    };
+    let (stalled, down): (Vec<_>, Vec<_>) = waits_for.into_iter().partition(is_stalled);
+    lines.extend(stalled.iter().map(|name| {
+        format!("the change is waiting for {name}, whose disk has stalled: mend the disk, or stop and remove the node")
+    }));
+
+    if !down.is_empty() {
+        let names = down.join(", ");
         lines.push(if changes.is_empty() {
             format!(
                 "a change was aborted after its data had been fully streamed, so it can only finish once \

@@ -11,6 +11,7 @@ use dunlin_node::runtime::TokioRuntime;
 use dunlin_node::settings::VERSION;
 use dunlin_node::{Node, Worker};
 use dunlin_replication::core::RequestStats;
+use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_transport::quic::{QuicTransport, TrafficStats};
 use dunlin_types::NotReadyReason;
 use std::sync::Arc;
@@ -268,7 +269,9 @@ fn store(node: &Node, out: &mut SampleWriter<'_>) {
 
     out.gauge("store_waiting", "Writes and reads waiting for a commit log fsync", node.store.waiting());
     out.gauge("snapshot_bytes", "Bytes of SSTables in snapshots", &*node.snapshot_bytes);
-    if let Ok(space) = engine.space() {
+    let help = "Time for which some work has waited for the disk without any progress";
+    out.gauge("disk_wait_seconds", help, node.store.disk_wait().as_secs_f64());
+    if let Some(space) = node.store.disk_space() {
         out.gauge("disk_bytes", "Size of the data directory's file system", space.total_bytes);
         out.gauge("disk_free_bytes", "Free space on the data directory's file system", space.free_bytes);
     }

@@ -52,6 +52,9 @@ pub(super) fn plan(node: &Node, params: &PlanParams) -> Result<PlanResponse, Adm
         }
     }));
     obstacles.extend(changes::waits_for(&chain, &view).into_iter().map(|name| {
+        if view.peers.values().any(|peer| peer.name == name && view.is_stalled(peer.host)) {
+            return format!("the disk of {name} has stalled: the change waits until it responds");
+        }
         format!("{name} is down: the change waits until it is up or removed (nodetool removenode {name})")
     }));
 

@@ -45,7 +45,9 @@ use axum::response::{Html, IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Json, Router};
 use bytes::Bytes;
-use dunlin_admin::endpoint::{Access, Define, Endpoint as _, Load, LoadRole, PREFIX};
+use dunlin_admin::endpoint::{
+    Access, Define, Endpoint as _, Info, Load, LoadRole, PREFIX, Ring, Status, Version,
+};
 use dunlin_admin::params::Params;
 use dunlin_types::limits::MESSAGE_BYTES_MAX;
 use futures::StreamExt as _;
@@ -61,8 +63,10 @@ const UNKNOWN_PATH: &str =
 
 /// Timeout for an admin request; long enough to flush or drain a large amount of data.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
-/// Maximum number of read-only queries that run at once; further ones wait.
+/// Maximum number of read-only queries of each [`QueryPool`] that run at once; further ones wait.
 const QUERIES_MAX: usize = 4;
+/// The queries that report a node's health, and need no disk.
+const STATUS_QUERIES: [&str; 4] = [Status::PATH, Info::PATH, Version::PATH, Ring::PATH];
 /// The endpoints that have a body. That of any other request is not read.
 const UPLOADS: [&str; 3] = [Define::PATH, Load::PATH, LoadRole::PATH];
 /// Maximum size of the body of an upload.
@@ -70,11 +74,19 @@ const RECORDS_BYTES_MAX: usize = MESSAGE_BYTES_MAX;
 /// The challenge that makes a browser ask for the admin token.
 const BROWSER_CHALLENGE: &str = "Basic realm=\"Dunlin: any user name, and the admin token as the password\"";
 
+/// The groups of queries that are limited separately, so that those which hang on a stalled disk cannot hide it.
+#[derive(Clone, Copy)]
+enum QueryPool {
+    /// The metrics and [`STATUS_QUERIES`].
+    Status,
+    Other,
+}
+
 struct AdminServer {
     api: Arc<AdminApi>,
     request_permits: Semaphore,
     /// Bounds the queries on blocking threads, which go on when their request has timed out or was abandoned.
-    query_permits: Arc<Semaphore>,
+    query_permits: [Arc<Semaphore>; 2],
 }
 
 impl AdminServer {
@@ -82,16 +94,17 @@ impl AdminServer {
         Arc::new(AdminServer {
             api: Arc::new(api),
             request_permits: Semaphore::new(requests_max),
-            query_permits: Arc::new(Semaphore::new(QUERIES_MAX)),
+            query_permits: std::array::from_fn(|_| Arc::new(Semaphore::new(QUERIES_MAX))),
         })
     }
 
     /// Runs a query, which may wait for the disk, on a blocking thread.
     async fn query<T: Send + 'static>(
         &self,
+        pool: QueryPool,
         query: impl FnOnce(&AdminApi) -> Result<T, AdminError> + Send + 'static,
     ) -> Result<T, AdminError> {
-        let permit = self.query_permits.clone().acquire_owned().await;
+        let permit = self.query_permits[pool as usize].clone().acquire_owned().await;
         let api = self.api.clone();
         let done = tokio::task::spawn_blocking(move || {
             let _permit = permit;
@@ -172,7 +185,7 @@ async fn limit_requests(State(admin): State<Arc<AdminServer>>, request: Request,
 }
 
 async fn metrics(State(admin): State<Arc<AdminServer>>, headers: HeaderMap) -> Result<Response, AdminError> {
-    let text = admin.query(|api| Ok(api.metrics())).await?;
+    let text = admin.query(QueryPool::Status, |api| Ok(api.metrics())).await?;
     let accept = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
     let (content_type, text) = metrics_format::negotiate(accept.unwrap_or_default(), text);
     Ok(([(header::CONTENT_TYPE, content_type)], text).into_response())
@@ -190,9 +203,10 @@ async fn show(
     Path(endpoint): Path<String>,
     Query(params): Query<Params>,
 ) -> Response {
+    let pool = if STATUS_QUERIES.contains(&endpoint.as_str()) { QueryPool::Status } else { QueryPool::Other };
     match admin.api.show_async(&endpoint, &params) {
         Some(pending) => json_response(pending.await),
-        None => json_response(admin.query(move |api| api.show(&endpoint, &params)).await),
+        None => json_response(admin.query(pool, move |api| api.show(&endpoint, &params)).await),
     }
 }
 
