@@ -211,6 +211,8 @@ bugs! {
     CallsUnbounded => 14,
     /// A replica reads an SSTable on a worker, which then waits for the disk.
     ReplicaReadsOnWorker => 14,
+    /// A node does not notice that its disk hangs.
+    StallUnreported => 26,
     /// A page begins with the last row of the previous one.
     PageRepeatsRow => 15,
     /// Replicas apply only the first rows of a batch on one partition.

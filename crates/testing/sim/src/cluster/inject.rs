@@ -180,6 +180,7 @@ impl SimCluster {
             SimFault::HungDisk { machine, lasts } => {
                 let host = self.host(machine);
                 self.world.hang_disk(host);
+                self.expect_stall_report(machine);
                 self.schedule_unless_healed(lasts, move |cluster| cluster.world.resume_disk(host));
             }
             _ => {}

@@ -477,6 +477,11 @@ impl SimWorld {
         self.with_step(|step| SimStep { is_preemptible: false, ..step }, || drop(future));
     }
 
+    /// Returns a live task of a machine by its name.
+    pub fn find_task(&self, host: MachineId, name: &str) -> Option<SpawnedTask> {
+        self.core.lock().tasks.find(host, name).map(SpawnedTask)
+    }
+
     /// Returns whether a task has completed or been cancelled.
     pub fn is_finished(&self, task: SpawnedTask) -> bool {
         self.core.lock().tasks.host(task.0).is_none()

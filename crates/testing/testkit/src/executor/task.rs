@@ -98,6 +98,13 @@ impl TaskSlab {
         self.get(id).map(|task| task.host)
     }
 
+    /// Returns a machine's first task with this name.
+    pub fn find(&self, host: MachineId, name: &str) -> Option<TaskId> {
+        let is_wanted = |task: &SimTaskEntry| task.host == host && task.name == name;
+        let slot = self.slots.iter().position(|slot| slot.task.as_ref().is_some_and(is_wanted))?;
+        Some(TaskId { slot: slot as u32, generation: self.slots[slot].generation })
+    }
+
     /// Returns the step that polling a task would begin, or `None` if the task no longer exists.
     pub fn next_step(&mut self, id: TaskId) -> Option<SimStep> {
         self.get(id).map(|task| SimStep::new(task.host, task.thread, task.name))

@@ -111,4 +111,6 @@ impl Rule {
     pub const SLOW_WITH_HEALTHY_NODES: Rule = Rule::new(26, "SlowWithHealthyNodes");
     /// Hints or logged batches remain long after their cause has ended.
     pub const BACKLOG_NOT_DRAINED: Rule = Rule::new(26, "BacklogNotDrained");
+    /// A node whose disk has hung for five seconds does not report that.
+    pub const STALL_UNREPORTED: Rule = Rule::new(26, "StallUnreported");
 }

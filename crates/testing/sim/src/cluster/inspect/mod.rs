@@ -5,6 +5,7 @@ mod calls;
 mod layout_tracker;
 mod layouts;
 mod queues;
+mod stalls;
 mod trees;
 
 pub(super) use calls::checked_handler;
