@@ -117,7 +117,7 @@ fn data_survives_the_loss_of_every_process_at_once() {
     for node in 1..=3 {
         cluster.kill(node);
     }
-    // Restart all before waiting: a node does not serve until it has contacted a peer.
+    // Restart all before waiting: a node first waits for a peer.
     for node in 1..=3 {
         cluster.restart_under(node, "");
     }

@@ -27,6 +27,8 @@ pub const STATUS: &str = "status";
 /// Gossip key for the reasons why the node is not serving: space-separated names, most severe first. Empty if
 /// it is serving.
 pub const NOT_READY_REASONS: &str = "obstacles";
+/// Gossip key that is non-empty while the node serves with a ring and schema that too few members have confirmed.
+pub const LONE: &str = "lone";
 /// Gossip key for the size of the node's data in bytes, as decimal text.
 pub const LOAD: &str = "load";
 /// Gossip key for the hash of the node's chain. Peers with a different hash fetch it.

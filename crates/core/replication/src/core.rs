@@ -29,9 +29,13 @@ use dunlin_types::{
 };
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+
+/// Bytes of the host id in which the actor of a lone node differs from the usual one.
+pub const SALTED_BYTES: Range<usize> = 4..8;
 
 /// Dependencies from which the server builds a [`ReplicationCore`].
 pub struct CoreParts {
@@ -199,6 +203,16 @@ impl ReplicationCore {
     /// Returns this node's host id.
     pub fn me(&self) -> HostId {
         self.actor.host
+    }
+
+    /// Returns the actor of the dots that this node issues for clients (invariant V1).
+    pub(crate) fn dot_actor(&self) -> Actor {
+        let mut actor = self.actor;
+        let salt = self.views.peek().actor_salt.to_be_bytes();
+        for (byte, salt) in actor.host.0[SALTED_BYTES].iter_mut().zip(salt) {
+            *byte ^= salt;
+        }
+        actor
     }
 
     /// Returns the time remaining until `deadline`, or zero if it has passed.

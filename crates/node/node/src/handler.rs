@@ -275,7 +275,8 @@ impl Dispatcher {
                 Ok(ReplicaResponse::Proposed(result))
             }),
             ReplicaRequest::Watch(call) => boxed(async move {
-                let reply = watch.serve(sender, *call, replica.check_serving().is_ok(), timeout).await?;
+                let is_ready = replica.check_serving().is_ok() && !core.views.peek().is_lone;
+                let reply = watch.serve(sender, *call, is_ready, timeout).await?;
                 Ok(ReplicaResponse::Watch(Box::new(reply)))
             }),
             ReplicaRequest::Relay(request) => {

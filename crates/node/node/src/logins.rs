@@ -3,6 +3,7 @@
 //! The requirement is part of the schema, and a node serves only once it has synchronised its schema with the other
 //! members (invariant L8). A new node, a wiped one and one on an old disk therefore enforce it whatever their own
 //! configuration says. Any node with `client.superuser_file` turns it on, and only an operator turns it off.
+//! A lone node knows only its stored schema and its own configuration.
 
 use crate::node::Node;
 use dunlin_cql::operation::SchemaChange;

@@ -104,6 +104,7 @@ pub fn clocks(config: &Config) -> ClockSettings {
     ClockSettings {
         bounds: config.time_bounds(),
         step_hold: Duration::from_secs(config.repair.clock_step_hold_s),
+        lone_downtime_max: Duration::from_secs(config.node.lone_downtime_max_s),
     }
 }
 
@@ -161,6 +162,7 @@ pub fn membership(config: &Config, entry: JoinMode, is_new: bool) -> MembershipS
         is_new,
         default_replication_factor: config.cluster.default_replication_factor,
         requires_logins: config.client.has_superuser(),
+        lone_start: config.node.lone_start,
         gossip_interval: Duration::from_millis(config.gossip.interval_ms),
         phi_threshold: config.gossip.phi_threshold,
         version: VERSION,

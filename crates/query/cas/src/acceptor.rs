@@ -27,7 +27,7 @@ use dunlin_types::paxos::{Ballot, ReceiptId};
 use dunlin_types::record::raw::{RecordView, check};
 use dunlin_types::record::{PaxosRecord, RawChanges, Receipt};
 use dunlin_types::runtime::{MaybeReady, boxed, timeout};
-use dunlin_types::{Durability, HostId, KeyRef, Micros, MonoTime, Record};
+use dunlin_types::{Durability, HostId, KeyRef, Micros, MonoTime, NotReadyReason, Record};
 use futures::future::try_join_all;
 
 /// Maximum number of receipts for which one step waits for the disk at a time.
@@ -101,6 +101,11 @@ pub(crate) async fn begin_step<'a>(
     request: &'a PaxosRequest,
     deadline: MonoTime,
 ) -> Result<AcceptorStep<'a>, ReplicaRejection> {
+    // Invariant L8: a lone node may have been rolled back, and have forgotten its votes.
+    if core.views.peek().is_lone {
+        return Err(ReplicaRejection::NotServing(NotReadyReason::Starting));
+    }
+
     let admitted = admit(core, sender, request)?;
     let is_withheld = must_withhold(core, sender.1, request)?;
     let vote = Ok(PaxosVote::default());

@@ -8,6 +8,10 @@ use dunlin_replication::trace::{RequestTrace, SPANS_MAX, Span, SpanKind};
 use dunlin_replication::view::View;
 use dunlin_types::{Consistency, ErrorCode, Micros, MonoTime};
 
+/// Warning in the responses of a [lone](View::is_lone) node.
+pub const LONE_WARNING: &str = "this is a lone node: it has not reached a majority of the members since its start, so its \
+    data, schema and roles may be outdated";
+
 /// The warnings and trace lines of one statement.
 pub(crate) struct StatementDiagnostics {
     /// Start of the statement, from which trace lines are timed.

@@ -109,6 +109,9 @@ async fn dispatch(
     // The statement was planned under a schema that may have changed, and the node may be draining.
     services.runtime().preemption_point("statement_planned");
     services.check_serving()?;
+    if services.coordinator.core().views.peek().is_lone {
+        diagnostics.warnings.push(diagnostics::LONE_WARNING.to_owned());
+    }
     check_role(services, prepared).await?;
 
     let operation = &mut prepared.operation;

@@ -38,6 +38,7 @@ pub use auth::secret::FileSecret;
 pub use cas::CasStatement;
 #[cfg(feature = "testing")]
 pub use cas::{condition_seeds, fuzz_condition};
+pub use diagnostics::LONE_WARNING;
 pub use error::QueryError;
 pub use request_budget::{Metering, RequestBudget};
 pub use result::{ConditionResult, QueryResponse, QueryResult, QueryRows};

@@ -22,6 +22,8 @@ pub struct ClockSettings {
     pub bounds: TimeBounds,
     /// Uptime for which the steady time disregards a forward step.
     pub step_hold: Duration,
+    /// Longest downtime, by its own clock, after which a lone node uses that clock.
+    pub lone_downtime_max: Duration,
 }
 
 impl ClockSettings {
@@ -176,7 +178,8 @@ pub(crate) mod tests {
 
     /// Returns the default settings.
     pub(crate) fn settings() -> ClockSettings {
-        ClockSettings { bounds: TimeBounds::default(), step_hold: Duration::from_secs(86_400) }
+        let day = Duration::from_secs(86_400);
+        ClockSettings { bounds: TimeBounds::default(), step_hold: day, lone_downtime_max: day }
     }
 
     fn observe(history: &mut ClockHistory, mono: i64, time: i64) {

@@ -72,6 +72,8 @@ struct Readings {
     own: AtomicI64,
     /// Copy of [`ClockVotes::has_heard_majority`].
     has_heard_majority: AtomicBool,
+    /// Copy of [`ClockVotes::is_lone`].
+    is_lone: AtomicBool,
     started: MonoTime,
     late_start: OnceLock<Micros>,
     /// Signalled when a clock has stepped, so that the other readings may be outdated too.
@@ -125,6 +127,7 @@ impl ClusterClock {
             majority: (UNCONFIRMED.0.into(), UNCONFIRMED.1.into()),
             own: AtomicI64::new(0),
             has_heard_majority: AtomicBool::new(false),
+            is_lone: AtomicBool::new(false),
             started: inner.mono(),
             late_start: OnceLock::new(),
             stepped: Notify::new(),
@@ -254,6 +257,8 @@ impl ClusterClock {
 
     /// Sets the history that an earlier process has saved.
     pub(crate) fn set_history(&self, history: ClockHistory) {
+        self.shared.peers.lock().votes.saved =
+            history.latest.map(|time| offset_of(time, micros(self.mono())));
         self.change_history(|present| *present = history);
     }
 
@@ -324,8 +329,14 @@ impl ClusterClock {
         let (earliest, latest) = median_bounds(&distances);
         self.shared.earliest.store(earliest, Ordering::Relaxed);
         self.shared.latest.store(latest, Ordering::Relaxed);
+
         let (own, agreed, _) = self.offsets();
-        let (low, high) = peers.votes.majority_span(own, corrected(own, agreed)).unwrap_or(UNCONFIRMED);
+        let time = corrected(own, agreed);
+        let span =
+            peers.votes.majority_span(own, time).filter(|_| peers.votes.is_plausible(self.settings(), time));
+        let (low, high) = span.unwrap_or(UNCONFIRMED);
+
+        self.shared.is_lone.store(peers.votes.is_lone(), Ordering::Relaxed);
         self.shared.has_heard_majority.store(peers.votes.has_heard_majority(), Ordering::Relaxed);
         self.shared.majority.0.store(low, Ordering::Relaxed);
         self.shared.majority.1.store(high, Ordering::Relaxed);
@@ -417,6 +428,11 @@ impl TimeSource for ClusterClock {
     fn steady(&self, lifetime: Duration) -> Option<Micros> {
         let settings = self.settings();
         let confirmed = self.confirmed(settings.bounds.clock_error)?;
+
+        // Even an old time is unsafe with grace periods and repair times that may be outdated.
+        if self.shared.is_lone.load(Ordering::Relaxed) {
+            return None;
+        }
 
         let history = self.shared.history.lock();
         let mono = micros(self.mono());

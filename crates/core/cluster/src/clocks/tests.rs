@@ -242,6 +242,50 @@ fn wrong_clock_during_bootstrap_or_without_a_majority_raises_no_mark() {
     }
 }
 
+/// Builds a lone member of five like [`node`]. Its last process has saved the time `saved`.
+fn lone_node(
+    own: i64,
+    others: &[i64],
+    saved: Option<Micros>,
+) -> (Arc<ManualClockRuntime>, Arc<ClusterClock>) {
+    let (runtime, clocks) = node(own, others);
+    let mut history = ClockHistory::default();
+    history.latest = saved;
+    clocks.set_history(history);
+    clocks.set_voters((1..5).map(host).map(ClockVoter::Absent).chain([ClockVoter::Lone]).collect());
+    (runtime, clocks)
+}
+
+#[test]
+fn lone_node_uses_only_a_time_within_a_day_after_its_saved_time() {
+    for (own, heard, expected) in [
+        (0, &[][..], true),
+        (23 * HOUR, &[], true),
+        (25 * HOUR, &[], false),
+        (-HOUR, &[], false),
+        (HOUR, &[0], false),
+        (25 * HOUR, &[25 * HOUR], false),
+        (25 * HOUR, &[25 * HOUR, 25 * HOUR], true),
+    ] {
+        let (_, clocks) = lone_node(own, heard, Some(Micros(NOON)));
+        assert_eq!(clocks.time().confirmed().is_some(), expected, "{own} among {heard:?}");
+    }
+    assert_eq!(lone_node(0, &[], None).1.time().confirmed(), None);
+}
+
+#[test]
+fn lone_node_keeps_its_time_for_any_uptime_but_has_no_steady_time() {
+    let (runtime, clocks) = lone_node(0, &[], Some(Micros(NOON)));
+    runtime.mono.store(100 * HOUR as u64, Ordering::Relaxed);
+
+    for (step, expected) in [(-HOUR, false), (25 * HOUR, false), (0, true)] {
+        runtime.ahead.store(step, Ordering::Relaxed);
+        assert_eq!(clocks.time().confirmed().is_some(), expected, "{step}");
+        assert_eq!(clocks.sample().marks, TimeMarks::default());
+        assert_eq!(clocks.time().steady(), None);
+    }
+}
+
 #[test]
 fn pause_of_one_machine_is_not_a_step_back() {
     let (_, clocks) = node(0, &[0, 0]);

@@ -2,15 +2,19 @@
 //!
 //! All times are offsets from this node's monotonic clock, in microseconds.
 
+use super::history::ClockSettings;
 use dunlin_types::HostId;
 use dunlin_types::consistency::majority;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// A member whose clock counts towards the majority that confirms the time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ClockVoter {
     /// This node.
     Own,
+    /// This node, while it is lone.
+    Lone,
     /// Another member.
     Peer(HostId),
     /// A member that is down, while this node serves without a majority. It does not count
@@ -46,18 +50,35 @@ impl ClockReading {
 pub(super) struct ClockVotes {
     pub(super) voters: Vec<ClockVoter>,
     pub(super) readings: BTreeMap<HostId, ClockReading>,
+    /// Offset that continues the last saved time as if this node had never been down; `None` if it has saved none.
+    pub(super) saved: Option<i64>,
 }
 
 impl ClockVotes {
     /// Returns whether this node is a member.
     pub(super) fn is_member(&self) -> bool {
-        self.voters.iter().any(|voter| matches!(voter, ClockVoter::Own))
+        self.voters.iter().any(|voter| matches!(voter, ClockVoter::Own | ClockVoter::Lone))
+    }
+
+    /// Returns whether this node is lone.
+    pub(super) fn is_lone(&self) -> bool {
+        self.voters.iter().any(|voter| matches!(voter, ClockVoter::Lone))
+    }
+
+    /// Invariant T1: returns whether `time` may be used at all. A reboot is when clocks go wrong, so a lone node that has
+    /// not heard a majority accepts only a time that its downtime can explain.
+    pub(super) fn is_plausible(&self, settings: &ClockSettings, time: i64) -> bool {
+        let follows = |saved: i64| {
+            let downtime_max = if time > saved { settings.lone_downtime_max } else { Duration::ZERO };
+            Duration::from_micros(time.abs_diff(saved)) <= downtime_max.max(settings.bounds.clock_error)
+        };
+        !self.is_lone() || self.has_heard_majority() || self.saved.is_some_and(follows)
     }
 
     /// Returns whether a majority of all members has been heard, so that none is excused as absent.
     pub(super) fn has_heard_majority(&self) -> bool {
         let is_heard = |voter: &&ClockVoter| match voter {
-            ClockVoter::Own => true,
+            ClockVoter::Own | ClockVoter::Lone => true,
             ClockVoter::Peer(host) | ClockVoter::Absent(host) => self.readings.contains_key(host),
         };
         self.voters.iter().filter(is_heard).count() >= majority(self.voters.len())
@@ -66,7 +87,7 @@ impl ClockVotes {
     /// Returns the span of the majority of clocks that is nearest to `time`; `None` if too few have been heard.
     pub(super) fn majority_span(&self, own: i64, time: i64) -> Option<(i64, i64)> {
         let span = |voter: &ClockVoter| match voter {
-            ClockVoter::Own => Some((own, own)),
+            ClockVoter::Own | ClockVoter::Lone => Some((own, own)),
             ClockVoter::Peer(host) | ClockVoter::Absent(host) => Some(self.readings.get(host)?.span(own)),
         };
         let mut spans: Vec<(i64, i64)> = self.voters.iter().filter_map(span).collect();
@@ -84,7 +105,7 @@ impl ClockVotes {
     /// know of the same resets.
     pub(super) fn lasting_offset(&self, resets: u64) -> Option<i64> {
         let of_peer = |voter: &ClockVoter| match voter {
-            ClockVoter::Own => None,
+            ClockVoter::Own | ClockVoter::Lone => None,
             ClockVoter::Peer(host) | ClockVoter::Absent(host) => Some(
                 self.readings
                     .get(host)

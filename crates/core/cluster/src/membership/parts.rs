@@ -5,6 +5,7 @@ use crate::discovery::seeds::NameResolver;
 use crate::error::MetadataError;
 use crate::identity::Identity;
 use crate::membership::state::join_request::JoinMode;
+use crate::membership::state::lone::LoneStart;
 use crate::rollback::runs::RunLog;
 use dunlin_gossip::GossipConfig;
 use dunlin_ranges::Ranges;
@@ -74,6 +75,8 @@ pub struct MembershipSettings {
     pub default_replication_factor: u32,
     /// Whether a cluster that this node bootstraps requires logins.
     pub requires_logins: bool,
+    /// Behaviour of this node if it reaches too few members after its start.
+    pub lone_start: LoneStart,
     /// Interval between gossip rounds.
     pub gossip_interval: Duration,
     /// Phi value at which the failure detector marks a node as down.

@@ -14,6 +14,7 @@ use crate::identity::Identity;
 use crate::membership::contacts::{ContactFailure, Contacts};
 use crate::membership::parts::{MembershipParts, MembershipSettings, SchemaSink};
 use crate::membership::state::join_request::JoinRequest;
+use crate::membership::state::lone::LoneState;
 use crate::membership::state::loss_check::LossCheck;
 use crate::membership::state::{MembershipState, StartupSync};
 use crate::message::{MembershipMessage, MembershipRejection, gossiped_value};
@@ -138,6 +139,7 @@ impl MembershipCore {
             readiness: readiness.clone(),
             not_ready: None,
             startup_sync: StartupSync { undecided_vote, ..StartupSync::default() },
+            lone: LoneState::new(settings.lone_start, settings.requires_logins),
             rollback: RollbackState::new(parts.runs, parts.engine),
             ranges: parts.ranges,
             seeds: seeds.clone(),

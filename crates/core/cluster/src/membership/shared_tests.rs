@@ -106,6 +106,7 @@ fn new_node() -> Arc<MembershipCore> {
         join_mode: JoinMode::Discover,
         is_new: true,
         default_replication_factor: 1,
+        lone_start: Default::default(),
         requires_logins: false,
         gossip_interval: Duration::from_secs(1),
         phi_threshold: 8.0,

@@ -181,7 +181,7 @@ impl ClusterStatus {
             // A node that was rolled back may have forgotten a table, so every majority needs another member.
             unsynced().count() < majority(voters.len())
         } else {
-            !state.readiness.reasons().contains_key(&NotReadyReason::Starting)
+            !state.readiness.reasons().contains_key(&NotReadyReason::Starting) && !state.is_lone(state.me())
         };
 
         // The removal of a dead majority waits for this check, and until then no schema vote can be resolved.

@@ -132,6 +132,12 @@ pub struct View {
     pub has_streamed: bool,
     /// Pairs of nodes of which the first gossips that it receives nothing from the second.
     pub broken_links: BTreeSet<(HostId, HostId)>,
+    /// Whether this node is lone: it serves, but has reached too few members since its start to know that this ring and
+    /// schema are current (invariant L8).
+    pub is_lone: bool,
+    /// Random number that makes the actor of this process unique if it has ever been lone, and otherwise zero. It is
+    /// chosen before the process serves, and never changes afterwards.
+    pub actor_salt: u32,
     keyspaces: BTreeMap<String, Arc<KeyspaceView>>,
     tables: BTreeMap<TableId, TableView>,
     /// For a worker's copy, the node's view that it was made from.
@@ -204,6 +210,8 @@ impl View {
             unacknowledged: BTreeSet::new(),
             broken_links: BTreeSet::new(),
             has_streamed: false,
+            is_lone: false,
+            actor_salt: 0,
             keyspaces,
             tables,
             original: None,

@@ -1,6 +1,7 @@
 //! Configuration sections and their defaults.
 
 use super::Size;
+use dunlin_cluster::LoneStart;
 use dunlin_query::tracking::audit::AuditCategory::{self, Admin, Login, Rejected, Role, Schema};
 use dunlin_ring::Partitioner;
 use dunlin_types::limits;
@@ -60,6 +61,10 @@ sections! {
         pub workers: usize = 0,
         /// Whether Linux may back the node's memory with transparent huge pages, which trades memory for speed.
         pub huge_pages: bool = false,
+        /// Whether the node serves if it reaches too few members after a start.
+        pub lone_start: LoneStart = LoneStart::Auto,
+        /// Longest downtime in seconds, by its own clock, after which such a node uses that clock.
+        pub lone_downtime_max_s: u64 = 86_400,
     }
 
     /// `[internode]`: QUIC with mutual TLS between nodes.

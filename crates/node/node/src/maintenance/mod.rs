@@ -128,9 +128,10 @@ impl Archiver {
                 }
                 continue;
             }
-            // A node that is not ready may have a stale schema, so its view is not archived.
+            // A node that is lone or not ready may have a stale schema, so its view is not archived.
             let is_new = |view: &Arc<View>| {
                 self.readiness.not_ready_reason().is_none()
+                    && !view.is_lone
                     && archived_view.as_ref().is_none_or(|archived_view| !Arc::ptr_eq(archived_view, view))
             };
             let new_view = Some(self.views.load()).filter(is_new);

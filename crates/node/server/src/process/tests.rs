@@ -54,6 +54,8 @@ const KEYS: &[(&str, &str, KeyEffect)] = &[
     ("node.rack", "'r2'", Settings),
     ("node.data_center", "'dc2'", Settings),
     ("node.weight", "50", Settings),
+    ("node.lone_start", "'wait'", Settings),
+    ("node.lone_downtime_max_s", "600", Settings),
     ("node.workers", "2", Start(&[("node.workers", "1")])),
     ("internode.worker_port", "10900", Start(&[("node.workers", "2")])),
     ("internode.address", "'127.0.0.2:0'", Start(&[])),

@@ -15,6 +15,7 @@ mod hub;
 mod large_collections;
 mod lifecycle;
 mod logins;
+mod lone;
 mod membership_faults;
 mod new_owners;
 mod operate;

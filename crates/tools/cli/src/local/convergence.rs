@@ -191,6 +191,7 @@ impl ReportedView {
         let can_serve = match self.own_entry().filter(|own| is_member(own)) {
             Some(own) if own.obstacle.as_deref() == Some(NotReadyReason::Draining.name()) => false,
             // After its start, a member needs the ring and the schema from a majority, or from a member that serves.
+            // The wait until it serves as a lone node would delay the start of the next one.
             Some(_) => {
                 let members = self.status.nodes.iter().filter(|node| is_member(node));
                 let mut up = members.clone().filter(|node| node.up);

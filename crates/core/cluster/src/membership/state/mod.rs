@@ -2,12 +2,13 @@
 //! performs no I/O.
 //!
 //! This file has the state and its queries. The transitions are in `reconcile` (run after every change),
-//! `join`, `readiness` and `admission`.
+//! `join`, `readiness`, `lone` and `admission`.
 
 mod admission;
 pub(crate) mod down_log;
 mod join;
 pub(crate) mod join_request;
+pub(crate) mod lone;
 pub(crate) mod loss_check;
 mod readiness;
 mod reconcile;
@@ -28,6 +29,7 @@ use dunlin_types::runtime::TaskHandle;
 use dunlin_types::schema::{Schema, SchemaStamp};
 use dunlin_types::{HostId, MonoTime, NotReadyReason};
 use join_request::JoinRequest;
+use lone::LoneState;
 use loss_check::LossCheck;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -60,6 +62,7 @@ pub(crate) struct MembershipState {
     /// Whether this node is not ready because it is starting, is joining or has left.
     pub(crate) not_ready: Option<NotReadyReason>,
     pub(crate) startup_sync: StartupSync,
+    pub(crate) lone: LoneState,
     pub(crate) rollback: RollbackState,
     /// Token ranges in which this node lost data that it must still refetch from other replicas.
     pub(crate) ranges: Arc<Ranges>,
@@ -203,6 +206,8 @@ impl MembershipState {
         if let (Some(chain), [_, .., proposed]) = (&self.chain, &view.layouts[..]) {
             view.has_streamed = chain.watermarks(me).synced(&proposed.digest());
         }
+        view.is_lone = self.lone.is_lone;
+        view.actor_salt = self.lone.actor_salt;
         view
     }
 
@@ -258,7 +263,6 @@ pub(crate) struct StartupSync {
     pub(crate) undecided_vote: bool,
     /// Time since which this node has had the ring and schema of a majority of the members, itself included.
     pub(crate) majority_since: Option<MonoTime>,
-    /// Whether this node has exchanged ring and schema with enough members to serve. Stays set until the
-    /// process exits.
+    /// Whether this node has exchanged ring and schema with enough members. Stays set until the process exits.
     pub(crate) is_complete: bool,
 }

@@ -4,7 +4,7 @@
 //! While it was down, a node may have missed anything, such as tables being dropped and recreated or layouts
 //! being superseded. It therefore serves no requests until it has synced layouts and schema with enough
 //! members to form a majority, itself included. It then has everything that a majority had when the sync
-//! started. Once ready, it stays ready until the process exits.
+//! started. It then stays ready until the process exits.
 //!
 //! The members are those of this node's read layout. That layout cannot be retired without this node's
 //! acknowledgement, so any schema change that reached a majority of every active layout is known to at least
@@ -14,6 +14,7 @@
 //! running continue to serve, and a restart must not prevent that. After a bounded wait a node therefore
 //! falls back to the schema of a member that is serving, or of a majority of its own data center. It is then
 //! as current as a node that ran through the partition, and likewise misses changes made on the other side.
+//! If it reaches not even those, it may serve as a [lone node](super::lone).
 
 use super::join_request::LEFT;
 use super::{MembershipState, schema_digest};
@@ -48,19 +49,33 @@ const PENDING_ONLY: &str = "pending";
 
 impl MembershipState {
     /// Recomputes whether this node is not ready because it is starting, joining or has left, and gossips all
-    /// its current reasons for not being ready. Returns whether the gossiped value changed.
+    /// its current reasons for not being ready. Returns whether a gossiped value changed.
     ///
     /// A new reason applies at once. One that no longer holds stays set until
     /// [`MembershipState::clear_outdated_reasons`] is called.
     pub(crate) fn update_readiness(&mut self, runtime: &dyn Runtime) -> bool {
-        let found = self.not_ready_reason(runtime);
+        let mut found = self.not_ready_reason(runtime);
+
+        // With a majority, the remaining wait is short, and only a node that serves already continues to do so.
+        let mut is_lone = false;
+        if let Some((NotReadyReason::Starting, why)) = &mut found
+            && (self.lone.is_lone || self.startup_sync.majority_since.is_none())
+        {
+            match self.check_lone_start(runtime.mono()) {
+                Ok(()) => is_lone = true,
+                Err(advice) => *why = format!("{why}. {advice}"),
+            }
+        }
+        let has_changed = self.set_lone(is_lone, runtime);
+
+        let found = found.filter(|_| !is_lone);
         self.not_ready = found.as_ref().map(|(reason, _)| *reason);
         if let Some((reason, why)) = found {
             self.readiness.set_not_ready(reason, why);
         }
         let current = self.readiness.reasons().into_keys().filter(|reason| !self.is_outdated(*reason));
         let names: Vec<&str> = current.map(NotReadyReason::name).collect();
-        self.gossip.set(key::NOT_READY_REASONS, names.join(" "))
+        self.gossip.set(key::NOT_READY_REASONS, names.join(" ")) || has_changed
     }
 
     /// Clears the reasons for not being ready that no longer hold. Call it only after the view has been
@@ -114,7 +129,7 @@ impl MembershipState {
         debug_assert!(
             why.is_some()
                 || sync.majority_since.or(sync.serving_member_since).or(sync.local_majority_since).is_some(),
-            "invariant L8: a node serves only after it has synchronised with other members"
+            "invariant L8: the startup sync completes only with other members"
         );
         self.startup_sync.is_complete = why.is_none();
         why.map(|why| (NotReadyReason::Starting, why))
@@ -137,8 +152,10 @@ impl MembershipState {
         };
         let synced = || layout.members.iter().filter(|member| member.host != me).filter(is_synced);
 
+        // A lone node knows no more than this one.
         let is_serving = |member: &&Member| {
-            self.not_ready_reason_of(member.host).is_none_or(NotReadyReason::affects_only_writes)
+            !self.is_lone(member.host)
+                && self.not_ready_reason_of(member.host).is_none_or(NotReadyReason::affects_only_writes)
         };
         let serving = synced().find(is_serving);
 
@@ -162,10 +179,12 @@ impl MembershipState {
     /// Returns the members whose clocks confirm this node's time: those of its read layout that are not being removed.
     pub(crate) fn clock_voters(&self) -> Vec<ClockVoter> {
         let Some(chain) = &self.chain else { return Vec::new() };
-        let has_fallen_back = self.startup_sync.is_complete && self.startup_sync.majority_since.is_none();
+        let is_lone = self.lone.is_lone;
+        let has_fallen_back =
+            is_lone || (self.startup_sync.is_complete && self.startup_sync.majority_since.is_none());
         let voter = |host| {
             if host == self.me() {
-                ClockVoter::Own
+                if is_lone { ClockVoter::Lone } else { ClockVoter::Own }
             } else if has_fallen_back && !self.gossip.is_up(host) {
                 ClockVoter::Absent(host)
             } else {

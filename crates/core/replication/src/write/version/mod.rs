@@ -54,7 +54,7 @@ impl<'a> Versioner<'a> {
         Versioner {
             table,
             actor: match table.conflicts {
-                ConflictMode::Siblings => core.actor.in_table(table.id),
+                ConflictMode::Siblings => core.dot_actor().in_table(table.id),
                 ConflictMode::LastWriteWins => core.actor,
             },
             dots: &core.dots,

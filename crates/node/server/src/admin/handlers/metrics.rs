@@ -72,6 +72,8 @@ fn cluster(node: &Node, out: &mut SampleWriter<'_>) {
     let help = "Version of the newest layout known to this node";
     out.gauge("layout_version", help, view.newest_layout().map_or(0, |l| l.version));
     out.gauge("layouts_active", "Number of active layouts, all of which receive writes", view.layouts.len());
+    let help = "Whether this node serves although it has reached too few members since its start";
+    out.gauge("lone", help, u64::from(view.is_lone));
     let help = "Number of members in the layout used for reads";
     out.gauge("members", help, view.read_layout().map_or(0, |l| l.members.len()));
 

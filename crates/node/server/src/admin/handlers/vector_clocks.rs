@@ -2,6 +2,7 @@
 
 use dunlin_admin::{ClockEntry, RowClock, SiblingDot};
 use dunlin_node::observability::keys::storage_key_literals;
+use dunlin_replication::core::SALTED_BYTES;
 use dunlin_replication::write::{is_load, is_paxos};
 use dunlin_types::record::SiblingSet;
 use dunlin_types::{Actor, Context, Generation, HostId, Key, Micros, Record, TableDef};
@@ -83,6 +84,16 @@ impl<'a> ClockDescriber<'a> {
         entries
     }
 
+    /// Returns the name of the known actor from which a lone node has derived `actor`.
+    fn lone_node(&self, actor: Actor) -> Option<&String> {
+        let without_salt = |mut host: HostId| {
+            host.0[SALTED_BYTES].fill(0);
+            host
+        };
+        let known = self.actors.iter().find(|(host, _)| without_salt(**host) == without_salt(actor.host));
+        known.map(|(_, (name, _))| name)
+    }
+
     fn name(&self, actor: Actor) -> String {
         let generation = actor.generation.0;
         match self.actors.get(&actor.host) {
@@ -90,6 +101,7 @@ impl<'a> ClockDescriber<'a> {
             Some((name, _)) => format!("{name}@{generation}"),
             None if is_paxos(actor) => "paxos".to_owned(),
             None if is_load(actor) => format!("load@{generation}"),
+            None if let Some(name) = self.lone_node(actor) => format!("{name}/lone@{generation}"),
             // The node has left, or the row was restored from another table.
             None => format!("{:08x}@{generation}", actor.host.short()),
         }
@@ -122,5 +134,9 @@ mod tests {
         assert_eq!(clock.key, "'cart'");
         assert_eq!(clock.dots(), "02020202@4:1 (expired), n1:3, n1@6:8 (tombstone)");
         assert_eq!(clock.version_vector(), "{02020202@4:1, n1:3, n1/batch:5-6, n1@5:all, n1@6:8}");
+
+        let mut lone = actor(1, 7);
+        lone.host.0[SALTED_BYTES].fill(9);
+        assert_eq!(describer.name(lone), "n1/lone@7");
     }
 }

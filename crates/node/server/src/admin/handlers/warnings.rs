@@ -29,6 +29,7 @@ pub(super) fn lines(node: &Node) -> Vec<String> {
         split_clusters,
         builds,
         serving,
+        lone_node,
         certificates,
         logins,
         super::changes::warnings,
@@ -123,6 +124,22 @@ fn split_clusters(node: &Node) -> Vec<String> {
         )
     };
     strangers.into_iter().map(line).collect()
+}
+
+fn lone_node(node: &Node) -> Vec<String> {
+    if !node.view().is_lone {
+        return Vec::new();
+    }
+
+    let mut lines = vec![format!("{}: start the members that are down", dunlin_query::LONE_WARNING)];
+    if node.time.confirmed().is_none() {
+        lines.push(
+            "a lone node uses its clock only from the last time that it saved until node.lone_downtime_max_s later: \
+             correct the clock, or if it is right, raise that setting and restart the node"
+                .to_owned(),
+        );
+    }
+    lines
 }
 
 fn serving(node: &Node) -> Vec<String> {
