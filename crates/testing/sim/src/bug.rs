@@ -36,6 +36,8 @@ bugs! {
     CellCleared => 1,
     /// Nodes purge by the new time as soon as all clocks have stepped forward.
     StepBelievedAtOnce => 1,
+    /// A lone node uses its clock however far ahead of its last saved time that is.
+    LoneClockConfirmed => 1,
     /// A load that is sent again takes a new time, and hides the writes in between.
     LoadRetryNewTime => 1,
     /// Flushes and compactions remove the data of a column that was not dropped.

@@ -1,5 +1,6 @@
 //! Fault plan of a run: the kind, time and target of each fault.
 
+use crate::bug::Bug;
 use crate::fault_kinds::{DATA_LOSS_KINDS, GRAY_FAILURES, KINDS, WORKER_PORTS};
 use crate::options::SimOptions;
 use crate::random::RandomPurpose;
@@ -8,6 +9,9 @@ use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 
 /// Fault kinds that release a node's name for reuse.
 const FREES_NAMES: [&str; 4] = ["leave", "remove", "wipe", "replace"];
+
+/// Time for which a restarted node stays isolated: its wait for the others, and 4 s in which it serves.
+const LONE_ISOLATION: Nanos = 14 * SECOND;
 
 const HOUR_MS: u64 = 3_600_000;
 /// Limits of the offsets of wrong clocks. Two of them add up to less than the longest grace period.
@@ -212,7 +216,30 @@ fn plan_random_faults(options: &SimOptions) -> Vec<PlannedFault> {
     for planned in &mut planned {
         fit_partial_rollback(planned, options.duration);
     }
+    planned.extend(plan_lone_restart(options, &planned));
     planned
+}
+
+/// Isolates a node until well after its restart, so that it serves as a lone node. Other partitions are rarely long
+/// enough for that.
+fn plan_lone_restart(options: &SimOptions, planned: &[PlannedFault]) -> Option<PlannedFault> {
+    let isolation = |planned: &PlannedFault| {
+        let (machine, after, downtime) = match planned.fault {
+            SimFault::Kill { machine, lasts }
+            | SimFault::Power { machine, lasts }
+            | SimFault::CleanRestart { machine, lasts }
+            | SimFault::ClockAtStart { machine, lasts, .. } => (machine, 0, lasts),
+            SimFault::Rollback { machines, after, lasts, .. } => (machines.checked_ilog2()?, after, lasts),
+            _ => return None,
+        };
+        let at = planned.at + after;
+        let lasts = downtime + LONE_ISOLATION;
+        (at + lasts <= options.duration)
+            .then_some(PlannedFault { at, fault: SimFault::Isolate { machine, lasts } })
+    };
+
+    let is_enabled = options.has_fault("isolate") || options.planted == Some(Bug::LoneClockConfirmed);
+    planned.iter().find_map(isolation).filter(|_| is_enabled && !options.gentle)
 }
 
 /// Moves a partial rollback, so that its part is put back within `duration`.

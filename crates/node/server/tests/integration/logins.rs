@@ -19,7 +19,7 @@ const SECRET: &str = "the-secret-of-tests";
 const WRONG: Option<ErrorCode> = Some(ErrorCode::Unauthenticated);
 const LIMITED: Option<ErrorCode> = Some(ErrorCode::Overloaded);
 
-fn secret() -> FileSecret {
+pub fn secret() -> FileSecret {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), SECRET).unwrap();
     FileSecret::read("client.superuser_file", file.path()).unwrap().unwrap()

@@ -2,12 +2,13 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::hub::{Hub, run};
+use crate::logins::secret;
 use crate::support::{
     config, sleep, start, start_cluster, stop, three_disks, until, wait_until_unlocked, warns,
 };
 use dunlin_cluster::LoneStart;
 use dunlin_node::logins;
-use dunlin_query::{FileSecret, LONE_WARNING};
+use dunlin_query::LONE_WARNING;
 use dunlin_storage::fs::replace_file;
 use dunlin_storage::snapshot::RESTORED;
 use dunlin_testkit::fs::MemFs;
@@ -19,7 +20,7 @@ async fn disk_of_a_member(requires_logins: bool) -> MemFs {
     let mut disks = three_disks();
     let nodes = start_cluster(&Arc::new(Hub::default()), &disks, |i| config(i, 3)).await;
     if requires_logins {
-        logins::configure(&nodes[1], Some(FileSecret::fixed("client.superuser_file", "the-secret-of-tests")));
+        logins::configure(&nodes[1], Some(secret()));
         until("logins are on", || nodes[0].view().schema.requires_logins()).await;
     }
 

@@ -52,7 +52,7 @@ impl SimCluster {
         let Some(running) = self.running(number) else { return };
         let seeds = &running.node.config.cluster.seeds;
         let is_seed = |other: &u32| *other != number && seeds.contains(&self.address(*other).to_string());
-        let is_waiting = running.node.readiness.summary().is_some();
+        let is_waiting = !self.is_ready(number);
         if is_waiting && *seeds != self.seeds(number) && !self.active_machines().iter().any(is_seed) {
             drop(running);
             self.crash(number, false);

@@ -18,6 +18,8 @@ const RECOVERY: Nanos = 5 * SECOND;
 const RIGHT_WITHIN_US: u64 = 500;
 /// The forward step that the steady time follows at once, plus what a clock can drift in a run.
 const HORIZON_AHEAD_MAX_US: u64 = 130_000_000;
+/// `node.lone_downtime_max_s` of simulated nodes: longer than any outage, and shorter than many clock faults.
+pub(super) const LONE_DOWNTIME_MAX_S: u64 = 600;
 
 impl SimCluster {
     fn true_micros(&self) -> u64 {
@@ -34,6 +36,7 @@ impl SimCluster {
 
     pub(super) fn inject_clock_fault(self: &Arc<Self>, fault: &SimFault) {
         self.note_wrong_time();
+        *self.clock_changes.lock() += if matches!(fault, SimFault::ClockAll { .. }) { self.len() } else { 1 };
         if let SimFault::ClockJump { micros, .. }
         | SimFault::ClockAll { micros, .. }
         | SimFault::ClockAtStart { micros, .. } = *fault
@@ -136,6 +139,30 @@ impl SimCluster {
         let task =
             spawn_detached(&*node.runtime, "operator", async move { member.reset_cluster(&|_| {}).await });
         task.await.map_err(|_| "the node has stopped")?
+    }
+
+    /// Checks that no lone node has a steady time, or uses a clock that is far off.
+    pub(super) fn inspect_lone_nodes(&self, nodes: &[RunningNode]) {
+        // Otherwise a majority, or that of a data centre, may have confirmed a wrong time before the restart.
+        let has_saved_right_time =
+            *self.clock_changes.lock() <= 1 && !self.options.is_born_ahead && self.options.replicas[1] == 0;
+
+        for RunningNode { node, .. } in nodes.iter().filter(|running| running.node.view().is_lone) {
+            let Some(now) = node.time.confirmed() else { continue };
+            let name = &node.config.node.name;
+            if node.time.steady().is_some() {
+                self.report_violation(
+                    Rule::LONE_CLOCK_USED,
+                    format!("{name} is lone, and may delete by age"),
+                );
+            }
+
+            let error_s = now.micros().0.abs_diff(self.true_micros()) / 1_000_000;
+            if has_saved_right_time && error_s > LONE_DOWNTIME_MAX_S {
+                let message = format!("{name} is lone, and uses a clock that is off by {error_s} s");
+                self.report_violation(Rule::LONE_CLOCK_USED, message);
+            }
+        }
     }
 
     /// Checks that no purge horizon is ahead of true time.

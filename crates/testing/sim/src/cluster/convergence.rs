@@ -189,6 +189,9 @@ impl SimCluster {
             let Some(running) = self.running(number) else {
                 return not_converged(Rule::NOT_HEALED, format!("n{name} is not running"));
             };
+            if running.node.view().is_lone {
+                return not_converged(Rule::NOT_HEALED, format!("n{name} is lone"));
+            }
             if let Some(why) = running.node.readiness.summary() {
                 // The node learned of the abort only after the one restart that was meant to retry its join.
                 if self.options.has_fault("abort") && why.contains("nodetool abort") {

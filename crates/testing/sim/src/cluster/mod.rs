@@ -67,6 +67,8 @@ pub struct SimCluster {
     wrong_time: Mutex<Option<std::ops::Range<Nanos>>>,
     /// Lowest and highest offset from true time that a fault has given a clock, in microseconds.
     clock_offsets: Mutex<(i64, i64)>,
+    /// Number of times that a fault has changed the clock of some machine.
+    clock_changes: Mutex<u32>,
     /// Callback that injects the faults that consist of CQL statements, such as schema changes and request
     /// bursts.
     statement_fault_handler: Mutex<Option<StatementFaultHandler>>,
@@ -112,6 +114,7 @@ impl SimCluster {
             undetected_rollbacks: Mutex::default(),
             wrong_time: Mutex::default(),
             clock_offsets: Mutex::default(),
+            clock_changes: Mutex::default(),
             statement_fault_handler: Mutex::default(),
         })
     }
@@ -164,9 +167,10 @@ impl SimCluster {
         })
     }
 
-    /// Returns whether a machine runs a node that serves clients.
+    /// Returns whether a machine runs a node that serves clients, and is not lone.
     pub fn is_ready(&self, number: u32) -> bool {
-        self.running(number).is_some_and(|running| running.node.readiness.summary().is_none())
+        self.running(number)
+            .is_some_and(|running| running.node.readiness.summary().is_none() && !running.node.view().is_lone)
     }
 
     /// Returns the machines that serve clients, except those that are `avoided`.

@@ -178,6 +178,7 @@ impl SimCluster {
         config.cluster.vnodes = self.options.vnodes;
         config.cluster.partitioner = self.options.partitioner;
         config.node.name = name;
+        config.node.lone_downtime_max_s = super::clocks::LONE_DOWNTIME_MAX_S;
         let center = self.options.data_center_of(number);
         config.node.data_center = format!("dc{}", center + 1);
         config.node.rack =

@@ -200,6 +200,9 @@ fn storage_options(drawn: SimOptions, bug: Bug) -> SimOptions {
             repair_interval_s: 5,
             ..with_trees(under(&["power", "power-all"]))
         },
+        Bug::LoneClockConfirmed => {
+            SimOptions { faults: 1, duration: 40 * SECOND, ..under(&["clock-at-start"]) }
+        }
         Bug::StepBelievedAtOnce => with_fast_purge(under(&["clock-all"])),
         Bug::EpochNotRaised => {
             SimOptions { replicas: [3, 0], repair_interval_s: 2, ..with_trees(under(&["power"])) }

@@ -3,8 +3,8 @@
 //!
 //! Invariant: if a node starts after all running nodes and a majority of every data center know the new
 //! table, it returns no row of the old table and loses no write that it acknowledged. This does not cover a
-//! node that keeps running while partitioned, or one that starts next to such a node; neither can know about
-//! the change.
+//! node that keeps running while partitioned, one that starts next to such a node, or a lone node; none of them
+//! can know about the change.
 
 use super::client::SimClient;
 use super::{KEYSPACE, Recreated, TIMEOUTS_MS};
@@ -114,10 +114,15 @@ impl SimClient {
             } else {
                 format!("SELECT k FROM {KEYSPACE}.{table} {using};")
             };
+            let views = running.node.membership.views().clone();
+            let was_lone = views.peek().is_lone;
             self.workload.enter();
             let reply = self.execute(running, &text).await;
             self.workload.leave();
             let Some(reply) = reply.filter(|reply| reply.code().is_none()) else { continue };
+            if was_lone || views.peek().is_lone {
+                continue;
+            }
             until = until.min(self.now() + PROBE_DURATION);
             if writes {
                 keys.push(

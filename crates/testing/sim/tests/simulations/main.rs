@@ -11,6 +11,7 @@ mod determinism;
 mod disk;
 mod horizons;
 mod large;
+mod lone;
 mod oracles;
 mod partitions;
 mod paxos;

@@ -63,6 +63,7 @@ caught! {
     detects_context_that_covers_too_much: Bug::ContextTooWide,
     detects_reused_dots: Bug::DotsReused,
     detects_purging_after_a_step_of_all_clocks: Bug::StepBelievedAtOnce,
+    detects_lone_node_that_trusts_any_clock: Bug::LoneClockConfirmed,
     detects_hint_that_outlives_a_purge: Bug::HintAgeFromSchema,
     detects_unnoticed_rollback: Bug::RollbackUndetected,
     detects_unnoticed_older_table: Bug::OlderTableTrusted,

@@ -9,6 +9,8 @@ impl Rule {
     pub const DELETED_BY_WRONG_CLOCK: Rule = Rule::new(1, "DeletedByWrongClock");
     /// Fallbacks answered a request for which only owners count.
     pub const FALLBACK_COUNTED: Rule = Rule::new(5, "FallbackCounted");
+    /// A lone node has a steady time, or uses a clock that its downtime cannot explain.
+    pub const LONE_CLOCK_USED: Rule = Rule::new(1, "LoneClockUsed");
     /// Statements on one key that were pipelined on one connection took effect out of order.
     pub const PIPELINE_ORDER: Rule = Rule::new(7, "PipelineOrder");
     /// Two updates of a key that one worker began in order were applied in the opposite order.

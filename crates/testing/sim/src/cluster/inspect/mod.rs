@@ -36,6 +36,7 @@ impl SimCluster {
             if round % INSPECTIONS_PER_SAMPLE == 0 {
                 self.sample_stored_records(&nodes, table, &keys);
                 self.inspect_horizons();
+                self.inspect_lone_nodes(&nodes);
             }
             for running in nodes {
                 self.inspect_queues(&running.node);
