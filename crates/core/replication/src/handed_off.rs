@@ -5,10 +5,11 @@
 
 use crate::view::TableView;
 use dunlin_types::{HostId, Micros};
-use parking_lot::RwLock;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A member's gossiped report on its counted hints. The default stands for a member that has not reported.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -39,24 +40,30 @@ impl FromStr for HandoffReport {
 
 /// The latest known report of every member, shared by all workers of a node. An outdated report is still true.
 #[derive(Default)]
-pub struct HandoffReports(RwLock<BTreeMap<HostId, HandoffReport>>);
+pub struct HandoffReports {
+    by_member: Mutex<BTreeMap<HostId, HandoffReport>>,
+    /// Lowest `handed_off` among them, which requests read.
+    earliest_us: AtomicU64,
+}
 
 impl HandoffReports {
     /// Replaces the reports. There must be one for each member of an active ring layout.
     pub fn set(&self, reports: BTreeMap<HostId, HandoffReport>) {
-        *self.0.write() = reports;
+        let earliest = reports.values().map(|report| report.handed_off).min().unwrap_or_default();
+        self.earliest_us.store(earliest.0, Ordering::Release);
+        *self.by_member.lock() = reports;
     }
 
     /// Returns the report of each member; none if no table may have counted hints.
     pub fn all(&self) -> BTreeMap<HostId, HandoffReport> {
-        self.0.read().clone()
+        self.by_member.lock().clone()
     }
 
     /// Returns the time before which all counted hints of a table have been delivered, which is zero until every member
     /// has reported. Returns `None` if the table can have none.
+    #[inline]
     pub fn handed_off(&self, table: &TableView) -> Option<Micros> {
-        let earliest = || self.0.read().values().map(|report| report.handed_off).min().unwrap_or_default();
-        table.may_have_counted_hints().then(earliest)
+        table.may_have_counted_hints().then(|| Micros(self.earliest_us.load(Ordering::Acquire)))
     }
 }
 

@@ -166,6 +166,8 @@ pub(crate) struct ReadExecutor<'a> {
     purpose: ReadPurpose,
     /// Start time of this attempt.
     started: MonoTime,
+    /// Time before which all counted hints had been delivered at that start, if the table can have any.
+    handed_off: Option<Micros>,
     /// Indexes of the live replicas, in the order in which they are queried.
     order: SmallVec<[usize; 6]>,
     fanout: Fanout<'a, ReadCall<'a>>,
@@ -191,6 +193,7 @@ impl<'a> ReadExecutor<'a> {
             key,
             slice: None,
             purpose,
+            handed_off: coordinator.core.handoff.handed_off(&target.table),
             started,
             order: target.read_order(core, started),
             fanout: Fanout::new(core, target, deadline),
@@ -438,6 +441,7 @@ impl<'a> ReadExecutor<'a> {
         let now = self.core.time.confirmed();
         self.fanout.responses.tally().done() == self.target.replicas.all()
             && hinted.is_none_or(|time| now.is_some_and(|now| time < now.micros().before(grace)))
+            && hinted.zip(self.handed_off).is_none_or(|(time, handed_off)| time < handed_off)
     }
 
     fn step(&self) -> ReadStep {
