@@ -7,6 +7,7 @@ mod alerts;
 mod audit;
 mod backup;
 mod compare_and_set;
+mod counted_hints;
 mod data_centers;
 mod differential;
 mod docker;

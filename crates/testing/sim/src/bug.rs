@@ -59,6 +59,8 @@ bugs! {
     ForwardedAsUpsert => 3,
     /// A fallback replica acknowledges a write without storing it.
     FallbackDropsWrite => 3,
+    /// Replicas purge without waiting for the counted hints of other members, and so have to discard those.
+    HandedOffIgnored => 3,
     /// An update that waited for the disk uses the record as it was read, without the writes made since.
     UpdateKeepsStaleRead => 3,
     /// A write forwarded to a replica for coordination supersedes no existing values, whatever its causal

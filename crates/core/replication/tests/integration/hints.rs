@@ -321,7 +321,7 @@ fn hints_are_stored_again_once_disk_space_is_freed() {
 }
 
 /// Returns a hint for the key `k` of the `last_write_wins` table that was written `age_s` ago.
-fn old_hint(cluster: &RequestTestCluster, value: &'static str, age_s: u64) -> Hint {
+pub fn old_hint(cluster: &RequestTestCluster, value: &'static str, age_s: u64) -> Hint {
     let written = Micros(cluster.wall().0 - age_s * 1_000_000);
     let value = RecordValue { written, expires: None, data: Some(value.into()) };
     let token = cluster.layout.token(&text_table(), &key("k"));

@@ -1,5 +1,6 @@
 //! Closing an ended incarnation must not supersede a write that reached another replica late.
 
+use crate::counted_hints::report;
 use crate::hints::start_delivery;
 use dunlin_ranges::RangeEvent;
 use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
@@ -36,7 +37,7 @@ pub fn mark_repaired(cluster: &RequestTestCluster, key: &Key, peers: &[usize]) {
     }
 }
 
-fn set_grace(cluster: &mut RequestTestCluster, gc_grace_s: u32) {
+pub fn set_grace(cluster: &mut RequestTestCluster, gc_grace_s: u32) {
     let mut schema = Schema::clone(&cluster.schema);
     let table = TableDef { gc_grace_s, ..TableDef::clone(&cluster.siblings) };
     schema.set_table("ks", "t1", (cluster.wall(), host(0)), Some(table));
@@ -49,7 +50,12 @@ fn set_grace(cluster: &mut RequestTestCluster, gc_grace_s: u32) {
 /// Returns three replicas of `k`, which have the value `new`. Node 0 has just restarted. The value `late`, which it wrote
 /// before, exists only in a hint for node 1, which node 2 does not deliver yet.
 fn restarted_with_hint(gc_grace_s: u32) -> RequestTestCluster {
-    let mut cluster = RequestTestCluster::new(3, 3);
+    restart_with_hint(RequestTestCluster::new(3, 3), gc_grace_s)
+}
+
+/// Like [`restarted_with_hint`], in a given cluster. The hint is counted if its keyspace is sloppy.
+fn restart_with_hint(mut cluster: RequestTestCluster, gc_grace_s: u32) -> RequestTestCluster {
+    let is_counted = cluster.schema.keyspace("ks").unwrap().sloppy_quorum;
     set_grace(&mut cluster, gc_grace_s);
     let key = key("k");
     let at = address(&cluster, &key);
@@ -64,13 +70,7 @@ fn restarted_with_hint(gc_grace_s: u32) -> RequestTestCluster {
     let record = cluster.nodes[0].store.peek(&key).unwrap();
     assert!(cluster.nodes[2].hints.add(
         host(1),
-        Hint {
-            created: cluster.wall(),
-            marks: Default::default(),
-            at: at.clone(),
-            record,
-            is_counted: false
-        }
+        Hint { created: cluster.wall(), marks: Default::default(), at: at.clone(), record, is_counted }
     ));
 
     cluster.nodes[0] = cluster.make_incarnation(0, Generation(cluster.wall().0 / 1_000_000 + 1));
@@ -154,4 +154,18 @@ fn repair_from_before_an_owner_left_closes_nothing() {
 
     write_later(&cluster);
     assert_has_late_value(&cluster, 2);
+}
+
+#[test]
+fn repair_from_before_a_counted_hint_was_delivered_closes_nothing() {
+    let cluster = restart_with_hint(RequestTestCluster::sloppy(3, 3), 0);
+    for _ in 0..3 {
+        write_later(&cluster);
+        mark_repaired(&cluster, &key("k"), &[1, 2]);
+    }
+    deliver_hint(&cluster);
+
+    report(&cluster, 0, cluster.wall());
+    write_later(&cluster);
+    assert_has_late_value(&cluster, 1);
 }

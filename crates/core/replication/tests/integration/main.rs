@@ -6,6 +6,7 @@ mod alter;
 mod batch_log;
 mod bookkeeping;
 mod cold_records;
+mod counted_hints;
 mod data_centers;
 mod dedup;
 mod fanout;

@@ -83,6 +83,9 @@ pub fn options(seed: u64, bug: Bug) -> SimOptions {
             gc_grace_s: LONG_GC_GRACE_S,
             ..under(&["isolate", "split"])
         },
+        Bug::HandedOffIgnored => {
+            SimOptions { replicas: [1, 0], sloppy: true, ..with_fast_purge(under(&["isolate", "split"])) }
+        }
         Bug::UpsertSkipsRead => {
             SimOptions { mode: TableMode::Siblings, sloppy: false, ..under(DIVERGENCE_FAULTS) }
         }

@@ -5,6 +5,7 @@ use crate::bug::Bug;
 use dunlin_local_replica::table_options;
 use dunlin_node::Node;
 use dunlin_node::config::{Config, Size};
+use dunlin_ranges::RangeEvent;
 use dunlin_replication::view::View;
 use dunlin_storage::fs::Fs;
 use dunlin_storage::fuzzing::reseal_log;
@@ -100,5 +101,16 @@ pub fn purge_by_age(node: &Node, table: &TableDef, now: Micros) {
     if let Some(rule) = PurgeRule::new(now, [(TokenRange::ALL, of_age)]) {
         // A table that was dropped meanwhile needs no rule.
         let _ = node.store.engine().set_purge_rule(table.id, rule);
+    }
+}
+
+/// Raises the purge limits of a node's sloppy tables as far as age and repair allow, for [`Bug::HandedOffIgnored`].
+pub fn purge_without_handoff(node: &Node) {
+    let Some(now) = node.time.steady() else { return };
+    let view = node.view();
+    for table in view.tables().filter(|table| table.may_have_counted_hints()) {
+        let before = now.before(node.time.bounds.tombstone_life(table.def.gc_grace_s));
+        let vnodes: Vec<_> = view.owned(table).iter().map(|vnode| (vnode, before)).collect();
+        node.ranges.apply(table.def.id, RangeEvent::PurgeAllowed(&vnodes));
     }
 }

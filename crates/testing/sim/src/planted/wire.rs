@@ -1,6 +1,7 @@
 //! Bugs planted in internode traffic: a response is faked without sending the request, or the request or
 //! response is altered.
 
+use super::node::purge_without_handoff;
 use super::{indexes, moving, partitions, paxos, watch};
 use crate::bug::Bug;
 use bytes::Bytes;
@@ -58,6 +59,12 @@ impl Transport for BuggyTransport {
         body: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+        // Even an isolated node keeps trying to gossip.
+        if (self.bug, lane) == (Bug::HandedOffIgnored, Lane::Gossip)
+            && let Some(node) = (self.node)()
+        {
+            purge_without_handoff(&node);
+        }
         // Peer reports would otherwise reveal to a node that it was restored.
         if lane == Lane::Gossip && matches!(self.bug, Bug::RollbackUndetected | Bug::RestoreUndetected) {
             let response = self.inner.call(to, lane, without_reports(body), timeout);

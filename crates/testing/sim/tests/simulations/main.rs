@@ -6,6 +6,7 @@ mod clocks;
 mod collections;
 mod conditions;
 mod contexts;
+mod counted_hints;
 mod deadlock;
 mod determinism;
 mod disk;

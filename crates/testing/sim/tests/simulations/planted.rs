@@ -65,6 +65,7 @@ caught! {
     detects_purging_after_a_step_of_all_clocks: Bug::StepBelievedAtOnce,
     detects_lone_node_that_trusts_any_clock: Bug::LoneClockConfirmed,
     detects_hint_that_outlives_a_purge: Bug::HintAgeFromSchema,
+    detects_purge_that_passes_a_counted_hint: Bug::HandedOffIgnored,
     detects_unnoticed_rollback: Bug::RollbackUndetected,
     detects_unnoticed_older_table: Bug::OlderTableTrusted,
     detects_upsert_that_skips_its_read: Bug::UpsertSkipsRead,
