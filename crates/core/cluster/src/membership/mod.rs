@@ -296,7 +296,7 @@ impl PeerSync for MembershipCallbacks {
                 return false;
             };
             // Invariant D10: the schema limits what a repair allows to be purged.
-            let agrees = core.state.lock().agrees_on(peer, dunlin_gossip::key::SCHEMA_DIGEST);
+            let agrees = core.state.lock().agrees_on(peer, key::SCHEMA_DIGEST);
             (agrees || distributor.exchange_schema_with(peer).await) && rollback.exchange_progress(peer).await
         })
     }
