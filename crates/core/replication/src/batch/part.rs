@@ -4,7 +4,7 @@
 //! assigns the version, and not a replica.
 
 use crate::batch::log::OpenBatch;
-use crate::coordinator::{Coordinator, PutRequest, WriteTime};
+use crate::coordinator::{Coordinator, GetRequest, PutRequest, WriteTime};
 use crate::message::rows::RowWrite;
 use crate::message::{KnownWrite, MergeReason, SiblingWrite, WriteMark};
 use crate::quorum::errors::{below_floor, not_applied};
@@ -74,14 +74,16 @@ impl Coordinator {
             return Ok(None);
         }
         let key = request.key()?;
-        let target = self.target(self.core.views.load(), &request.table, &key, request.consistency)?;
+        let view = self.core.views.load();
+        let target =
+            self.client_target(view, &request.table, &key, request.consistency, request.is_strict)?;
 
         let mut siblings = None;
         let mut latest = None;
         let mut compares_locally = false;
         let mut members = Vec::new();
         if request.table.conflicts == ConflictMode::Siblings {
-            let write = self.expand_ranges(batch, request, deadline).await?;
+            let write = self.expand_ranges(batch, request, &target, deadline).await?;
             let reader = PriorReader { coordinator: self, target: &target, deadline };
             let mut rows = Vec::new();
             for some in write.rows.chunks(ROWS_IN_PARALLEL) {
@@ -129,12 +131,14 @@ impl Coordinator {
             for added in some {
                 let key =
                     if added.suffix.is_empty() { key.clone() } else { request.key_of(&added.suffix)? };
-                reads.push(async move { self.read_for(request, &request.read_of(&key, None)).await });
+                // Invariant R12: only owners have floors.
+                let read = GetRequest { is_strict: true, ..request.read_of(&key, None) };
+                reads.push(async move { self.read_for(request, &read).await });
             }
 
             let stored = try_join_all(reads).await?;
             if let Some(floor) =
-                some.iter().zip(&stored).find_map(|(added, row)| added.rejecting_floor(row.as_ref()))
+                some.iter().zip(&stored).find_map(|(added, (row, _))| added.rejecting_floor(row.as_ref()))
             {
                 return Err(below_floor(&request.table, floor, request.consistency));
             }
@@ -147,6 +151,7 @@ impl Coordinator {
         &self,
         batch: &BatchPreparation,
         request: &PutRequest,
+        target: &RequestTarget,
         deadline: MonoTime,
     ) -> Result<SiblingWrite, Box<ClusterError>> {
         let named = request.sibling_write(batch.time.wall)?;
@@ -162,6 +167,7 @@ impl Coordinator {
                 return Err(not_applied(ErrorCode::TooLarge, message, request.consistency));
             }
         }
+        target.record_fallbacks(reader.fallbacks);
         Ok(reader.finish(deletions))
     }
 

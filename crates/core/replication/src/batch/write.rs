@@ -84,15 +84,17 @@ impl Coordinator {
         let mut time = batch.time;
         let mut dropped = None;
         let later = self.log_and_send(batch, &parts, end, &mut dropped).await?;
+        let mut fallbacks = fallbacks_of(&parts);
         if let Some(later) = later.filter(|later| *later >= time.written) {
             // As for a single write, one repetition with a later timestamp supersedes every acknowledged write.
             time.written = core.clock.tick_after(later, core.runtime.wall());
             parts.retain(BatchPart::adjusts_timestamp);
             self.log_and_send(begin(time), &parts, end, &mut dropped).await.map_err(BatchError::logged)?;
+            fallbacks = fallbacks.max(fallbacks_of(&parts));
         }
-        dropped.map_or(Ok(PutOutcome::default()), |error| {
-            Err(BatchError { is_rest_applied: true, ..error.logged() })
-        })
+
+        let outcome = PutOutcome { context: None, fallbacks };
+        dropped.map_or(Ok(outcome), |error| Err(BatchError { is_rest_applied: true, ..error.logged() }))
     }
 
     fn step_deadline(&self, request: &PutRequest, end: MonoTime) -> MonoTime {
@@ -250,6 +252,7 @@ impl Coordinator {
         fanout.compares_locally = part.compares_locally;
         let result = fanout.run().await;
         fanout.cache_request_id(&part.target, result.is_ok());
+        part.target.record_fallbacks(fanout.fallbacks());
         Ok((result.map_err(failed)?.filter(|_| part.adjusts_timestamp()), copied))
     }
 
@@ -264,4 +267,9 @@ impl Coordinator {
             drop(open);
         }));
     }
+}
+
+/// Returns the highest number of fallback replicas that have responded for one of `parts`.
+fn fallbacks_of(parts: &[BatchPart<'_>]) -> u32 {
+    parts.iter().map(|part| part.target.fallbacks()).max().unwrap_or(0)
 }

@@ -118,6 +118,14 @@ pub struct GetOutcome {
     pub has_owner: bool,
 }
 
+impl GetOutcome {
+    /// Returns the result of a read whose level the owners have met.
+    #[inline]
+    pub(crate) fn of_owners(record: Option<RecordBytes>) -> GetOutcome {
+        GetOutcome { record, fallbacks: 0, has_owner: true }
+    }
+}
+
 impl GetRequest {
     /// Returns a read of one key from its owners, without a slice or a causal context.
     pub fn new(table: &Arc<TableDef>, key: Key, consistency: Consistency, timeout: Duration) -> GetRequest {

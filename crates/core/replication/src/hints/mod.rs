@@ -15,9 +15,11 @@
 mod batch_replay;
 mod counted;
 pub mod delivery;
+mod index;
 mod intake;
 mod pending;
 mod queue;
+mod read;
 pub mod segment;
 mod sender;
 mod stats;
@@ -32,10 +34,12 @@ use crate::core::ReplicationCore;
 use crate::load::foreground::ForegroundLoad;
 use crate::message::hints::{Hint, HintOutcome, lowest_timestamp};
 use crate::view::View;
+use bytes::Bytes;
 use dunlin_storage::fs::Fs;
 use dunlin_types::cluster_time::{ClusterTime, TimeMarks};
 use dunlin_types::runtime::{SharedRuntime, blocking};
 use dunlin_types::{Durability, HostId, KeyAddress, Micros, MonoTime, RecordBytes};
+use index::HintIndex;
 use parking_lot::Mutex;
 use pending::CountedHints;
 use queue::{DIR, HintQueue};
@@ -44,10 +48,12 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::sync::{Notify, OwnedMutexGuard};
+use tokio::sync::{Notify, OwnedMutexGuard, Semaphore};
 
 /// Maximum size in bytes of the hints, for all targets, that wait in memory to be written.
 const PENDING_BYTES_MAX: u64 = 64 << 20;
+/// Maximum number of threads that read hints for clients at a time.
+const READERS_MAX: usize = 8;
 
 /// Hinted handoff settings.
 #[derive(Clone, Debug)]
@@ -109,6 +115,8 @@ pub struct HintStore {
     is_open: Mutex<bool>,
     /// Held by the task that fsyncs on behalf of all waiting tasks (group commit).
     syncing: Arc<tokio::sync::Mutex<()>>,
+    index: HintIndex,
+    readers: Arc<Semaphore>,
     intake: HintRateGrants,
     disk_full: AtomicBool,
     /// Time at which a hint that counts as an acknowledgement last caused a check of the disk space.
@@ -134,9 +142,10 @@ impl HintStore {
     ) -> io::Result<Arc<HintStore>> {
         dunlin_storage::fs::create_dirs(&*fs, DIR)?;
         let mut targets = BTreeMap::new();
+        let index = HintIndex::default();
         for entry in fs.list(DIR)? {
             if let (true, Some(target)) = (entry.is_dir, QueueTarget::parse(&entry.name)) {
-                targets.insert(target, HintQueue::load(&*fs, target)?);
+                targets.insert(target, HintQueue::load(&*fs, target, &index)?);
             }
         }
 
@@ -153,6 +162,8 @@ impl HintStore {
             targets: Mutex::new(targets),
             is_open: Mutex::new(true),
             syncing: Arc::default(),
+            index,
+            readers: Arc::new(Semaphore::new(READERS_MAX)),
             intake: HintRateGrants::default(),
             disk_full: AtomicBool::new(false),
             paused: AtomicBool::new(false),
@@ -315,7 +326,10 @@ impl HintStore {
             queue.dropped.disk += 1;
         } else if has_window && u128::from(age) > self.config.window.get().as_micros() {
             queue.dropped.window += 1;
-        } else if bytes >= self.config.target_bytes_max.get() || total >= self.total_bytes_max {
+        } else if bytes >= self.config.target_bytes_max.get()
+            || total >= self.total_bytes_max
+            || (hint.is_counted && self.index.is_full())
+        {
             queue.dropped.bytes += 1;
         } else {
             return true;
@@ -411,9 +425,15 @@ impl HintStore {
         });
         let Some(((mut open, pending), closed, added)) = taken else { return true };
         // Encoding and I/O run without the `targets` lock, so that new hints can be added meanwhile.
-        let encoded = pending.encode();
+        let encoded = Bytes::from(pending.encode());
+        // Invariant D1: reads show counted hints, so they are durable before they are indexed.
+        let has_counted = pending.counted.count > 0;
+        let durability = if has_counted { Durability::Synced } else { durability };
         let synced = closed.into_iter().try_for_each(|mut segment| segment.sync());
         let written = synced.and_then(|()| queue::append(&*self.fs, target, &mut open, &encoded, durability));
+        if has_counted && written.is_ok() {
+            self.index.add((target, open.number), open.length - encoded.len() as u64, encoded.clone());
+        }
 
         let mut targets = self.targets.lock();
         let Some(queue) = targets.get_mut(&target) else { return written.is_ok() };
@@ -519,7 +539,9 @@ impl HintStore {
         if !*is_open {
             return 0;
         }
-        for number in self.with_queue(target, remove).unwrap_or_default() {
+        let numbers = self.with_queue(target, remove).unwrap_or_default();
+        self.index.remove_segments(target, &numbers);
+        for number in numbers {
             queue::remove_file(&*self.fs, target, number);
         }
 

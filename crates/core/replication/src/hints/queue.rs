@@ -1,9 +1,12 @@
 //! Hint queue of one target: its segment files, its write buffer and its counters.
 
+use super::index::{Frame, HintIndex};
 use super::pending::{CountedHints, HintKey, PendingHints};
 use super::target::QueueTarget;
 use super::{HintsDropped, segment};
+use crate::framing::take_frame;
 use crate::message::hints::Hint;
+use bytes::Bytes;
 use dunlin_storage::fs::{self, Fs, FsFile, OpenMode};
 use dunlin_types::{Durability, Micros};
 use std::collections::VecDeque;
@@ -35,8 +38,8 @@ pub(super) struct HintDeliveryProgress {
 /// The segment currently being appended to.
 #[derive(Default)]
 pub(super) struct OpenHintSegment {
-    number: u64,
-    length: u64,
+    pub number: u64,
+    pub length: u64,
     file: Option<Arc<dyn FsFile>>,
     /// Whether the file has writes that are not yet fsynced.
     dirty: bool,
@@ -93,7 +96,7 @@ impl HintDeliveryProgress {
 
 impl HintQueue {
     /// Loads the segments that an earlier run left for `target`, deleting those without a readable hint.
-    pub(super) fn load(fs: &dyn Fs, target: QueueTarget) -> io::Result<HintQueue> {
+    pub(super) fn load(fs: &dyn Fs, target: QueueTarget, index: &HintIndex) -> io::Result<HintQueue> {
         let mut queue = HintQueue::default();
         for entry in fs.list(&directory(target))? {
             let Some(number) =
@@ -104,7 +107,8 @@ impl HintQueue {
             // Segments are created with `CreateNew`, so new numbers must be above all existing ones.
             queue.next_number = queue.next_number.max(number + 1);
 
-            let hints = read(fs, target, number)?;
+            let bytes = Bytes::from(fs::read_file(fs, &path(target, number))?);
+            let hints = segment::read_hints(bytes.clone(), target.host());
             let Some(oldest) = hints.iter().map(|h| h.created).min() else {
                 fs.remove(&path(target, number))?;
                 continue;
@@ -112,6 +116,14 @@ impl HintQueue {
 
             let count = hints.len() as u64;
             let counted = hints.iter().fold(CountedHints::default(), CountedHints::with);
+            if counted.count > 0 {
+                index.add(
+                    (target, number),
+                    segment::HEADER_BYTES as u64,
+                    bytes.slice(segment::HEADER_BYTES..),
+                );
+            }
+
             let segment =
                 HintSegment { number, count, bytes: entry.bytes, oldest, counted, ..HintSegment::default() };
             queue.count += segment.count;
@@ -328,6 +340,18 @@ pub(super) fn read(fs: &dyn Fs, target: QueueTarget, number: u64) -> io::Result<
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         bytes => Ok(segment::read_hints(bytes?.into(), target.host())),
     }
+}
+
+/// Reads one hint. Returns `None` if it is corrupt, or if its segment has just been deleted.
+pub(super) fn read_frame(fs: &dyn Fs, frame: &Frame) -> io::Result<Option<Hint>> {
+    let (target, number) = *frame.segment;
+    let file = match fs.open(&path(target, number), OpenMode::Read) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        file => file?,
+    };
+    let mut bytes = vec![0; frame.length];
+    file.read_at(frame.offset, &mut bytes)?;
+    Ok(take_frame(&mut bytes.into()))
 }
 
 fn directory(target: QueueTarget) -> String {

@@ -1,6 +1,7 @@
 //! Internode messages for hinted handoff, and for the batch log, which holds the records of a batch as hints.
 
 use dunlin_types::cluster_time::TimeMarks;
+use dunlin_types::partition::Slice;
 use dunlin_types::{Dot, HostId, KeyAddress, Micros, Record, RecordBytes, TableId, Token};
 use serde::{Deserialize, Serialize};
 
@@ -78,6 +79,17 @@ pub struct HintsRequest {
     pub purpose: HintsPurpose,
     /// The hints; at most [`HINTS_MAX`].
     pub hints: Vec<Hint>,
+}
+
+/// Request for the merge of a fallback replica's counted hints for one key or slice, whichever owners they are for.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct HintReadRequest {
+    /// The owner for which the receiver stands in.
+    pub owner: HostId,
+    /// Table, token and key to read.
+    pub at: KeyAddress,
+    /// Rows to read as a bundle. The key is then the prefix of their partition.
+    pub slice: Option<Slice>,
 }
 
 /// Outcome of one hint at the receiver.

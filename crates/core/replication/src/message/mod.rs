@@ -99,6 +99,8 @@ pub enum ReplicaRequest {
     PaxosClose(Vec<paxos::PaxosRequest>),
     /// Performs one step of `nodetool resethorizons`. Idempotent.
     Reset(reset::ResetStep),
+    /// Reads a key or a slice from the hints of a fallback replica.
+    ReadHints(Box<hints::HintReadRequest>),
 }
 
 /// An atomic write to rows of one partition of a `siblings` table. All rows get the same dot and write time.
@@ -316,7 +318,7 @@ pub enum ReplicaResponse {
         /// than the write's.
         superseded_by: Option<Hlc>,
     },
-    /// Response to `Read`: the record, or `None` if the key is absent.
+    /// Response to `Read` or `ReadHints`: the record, or `None` if the key is absent.
     Record(Option<RecordBytes>),
     /// Response to a `Read` that requested a digest.
     Digest(RecordDigest),

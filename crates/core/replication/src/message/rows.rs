@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use dunlin_types::partition::key::{self, STATICS};
-use dunlin_types::record::row::{RawRow, is_single_cell};
+use dunlin_types::record::row::{RawRow, Row, is_single_cell};
 use dunlin_types::record::{Origin, RawValue, SiblingSet};
 use dunlin_types::schema::{ColumnId, MARKER};
-use dunlin_types::{Context, Dot, Key, Micros, TableDef};
+use dunlin_types::{Context, Dot, Key, Micros, RecordValue, TableDef};
 use serde::{Deserialize, Serialize};
 
 /// A write to one row of a `siblings` table.
@@ -46,6 +46,27 @@ impl RowWrite {
     pub(crate) fn inherits(&self, table: &TableDef) -> bool {
         let omits_marker = self.columns().next() != Some(MARKER) && !self.is_static(table);
         self.value.is_some() && (omits_marker || self.omits_columns(table))
+    }
+
+    /// Returns whether the write deletes the row, a column or an element without a context that names their versions.
+    /// Replacing a collection by other elements is an overwrite, and does not count.
+    pub(crate) fn is_blind_deletion(&self, table: &TableDef) -> bool {
+        if self.context.is_some() {
+            return false;
+        }
+        if self.value.is_none() || self.is_rewrite {
+            return true;
+        }
+
+        let value = RecordValue { written: Micros(0), expires: self.expires, data: self.value.clone() };
+        let row = Row::decode(Origin::Client, &value).unwrap_or_default();
+        row.cells().chunk_by(|a, b| a.column == b.column).any(|cells| {
+            // The tombstones of a key column hold the written form of its value.
+            let is_key = table.column_by_id(cells[0].column).is_some_and(|column| column.kind.is_key());
+            let deleted = cells.iter().filter(|cell| cell.value.data.is_none()).count();
+            let is_overwrite = cells[0].path.is_empty() && deleted < cells.len();
+            deleted > 0 && !is_overwrite && !is_key
+        })
     }
 
     /// Returns whether the write is a put to a key-value table. It needs nothing of the versions in `set`, not even

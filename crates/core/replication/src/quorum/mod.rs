@@ -7,6 +7,7 @@
 pub mod calls;
 pub mod errors;
 pub mod failure;
+pub(crate) mod fallback;
 pub mod fanout;
 pub mod levels;
 pub mod liveness;

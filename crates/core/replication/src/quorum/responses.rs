@@ -77,6 +77,11 @@ impl<'a> Responses<'a> {
         self.called.indexes().filter(|index| self.outcomes[*index].is_none()).collect()
     }
 
+    /// Returns the replicas whose latest call has not ended.
+    pub(crate) fn outstanding(&self) -> Mask {
+        self.called & !self.tally.done() & !self.tally.failed()
+    }
+
     /// Returns the failure of the request in its present state, without reasons for a retry.
     pub fn failure(&self, cause: FailureCause) -> Box<Failure> {
         let RequestTarget { view, replicas, needs, level, .. } = self.target;

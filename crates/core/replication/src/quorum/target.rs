@@ -11,7 +11,9 @@ use crate::view::peer::PeerNode;
 use crate::view::{CountedLayouts, ReplicaSet, TableView, View};
 use dunlin_types::{Consistency, HostId, KeyAddress, MonoTime, TableId, Token};
 use smallvec::SmallVec;
+use std::cmp::Reverse;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 /// Replicas, quorum requirements and fallback replicas of a request under one cluster view.
@@ -28,8 +30,10 @@ pub struct RequestTarget {
     pub replicas: ReplicaSet,
     /// Requirements of the level, each of which must be met.
     pub needs: QuorumRequirements,
-    /// Fallback replicas of a sloppy-quorum write, each with the index of the down replica that it substitutes for.
-    pub(crate) fallbacks: Vec<(usize, HostId)>,
+    /// Whether fallback replicas may count in place of owners.
+    pub(crate) is_sloppy: bool,
+    /// Highest number of fallback replicas that have responded in one step of the write to this target.
+    fallbacks: AtomicU32,
 }
 
 impl RequestTarget {
@@ -39,8 +43,16 @@ impl RequestTarget {
         let replicas = view.replicas(&table, token);
         let needs = view.needs(&table, &replicas, CountedLayouts::All, level, None);
         assert!(needs.len() >= replicas.layouts.len(), "invariant L1: a write counts in every active layout");
-        let fallbacks = choose_fallbacks(&view, &table, &replicas, token);
-        RequestTarget { view, table, token, level, replicas, needs, fallbacks }
+        RequestTarget {
+            view,
+            table,
+            token,
+            level,
+            replicas,
+            needs,
+            is_sloppy: false,
+            fallbacks: AtomicU32::new(0),
+        }
     }
 
     /// Returns the replicas and quorum requirements of a read. A monotonic level such as QUORUM must be met
@@ -55,31 +67,46 @@ impl RequestTarget {
             is_strong(level) || needs.iter().all(|need| need.members.is_subset(replicas.read_mask())),
             "invariant L1: a single replica that is read has finished streaming"
         );
-        RequestTarget { view, table, token, level, replicas, needs, fallbacks: Vec::new() }
+        RequestTarget {
+            view,
+            table,
+            token,
+            level,
+            replicas,
+            needs,
+            is_sloppy: false,
+            fallbacks: AtomicU32::new(0),
+        }
     }
 
-    /// Like [`RequestTarget::of_read`], for the read that precedes a write. With sloppy quorums the write
-    /// succeeds without the replicas that are down, so the read requires no more replicas than are up.
-    pub fn of_read_before_write(
-        view: Arc<View>,
-        table: TableView,
-        token: Token,
-        level: Consistency,
-    ) -> RequestTarget {
-        let mut target = RequestTarget::of_read(view, table, token, level);
-        if target.table.keyspace.def.sloppy_quorum {
-            for need in &mut target.needs {
-                need.required = need.required.min((need.members & target.replicas.alive).count());
-            }
-        }
-        target
+    /// Lets fallback replicas count, if the keyspace has sloppy quorums.
+    #[inline]
+    pub(crate) fn allow_fallbacks(&mut self) {
+        // A hint cannot stand for the tombstone of a counter, which the next increment must read.
+        self.is_sloppy = self.table.keyspace.def.sloppy_quorum && !self.table.def.has_counters();
+    }
+
+    /// Records that so many fallback replicas have responded in a step of the write, such as the read before it.
+    pub(crate) fn record_fallbacks(&self, count: u32) {
+        self.fallbacks.fetch_max(count, Ordering::Relaxed);
+    }
+
+    /// Returns the highest number that was [recorded](Self::record_fallbacks).
+    #[inline]
+    pub(crate) fn fallbacks(&self) -> u32 {
+        self.fallbacks.load(Ordering::Relaxed)
     }
 
     /// Recomputes the replicas and quorum requirements of this write for another cluster view. Returns `None`
     /// if the table does not exist there.
     pub fn with_view(&self, view: Arc<View>) -> Option<RequestTarget> {
         let table = view.table(self.table_id())?.clone();
-        Some(RequestTarget::of_write(view, table, self.token, self.level))
+        let mut target = RequestTarget::of_write(view, table, self.token, self.level);
+        if self.is_sloppy {
+            target.allow_fallbacks();
+        }
+        target.record_fallbacks(self.fallbacks());
+        Some(target)
     }
 
     /// Returns whether this node's newest ring layout has changed since the request's replicas were chosen
@@ -115,9 +142,26 @@ impl RequestTarget {
         QuorumTally::new(&self.needs)
     }
 
-    /// Returns the replicas that are up or have a fallback replica.
+    /// Returns the replicas that are up, or that are needed and can have a fallback replica.
+    #[inline]
     pub(crate) fn reachable(&self) -> Mask {
-        self.fallbacks.iter().fold(self.replicas.alive, |mask, (index, _)| mask.with(*index))
+        let alive = self.replicas.alive;
+        if !self.is_sloppy || self.tally().possible_with(alive) {
+            return alive;
+        }
+        let assigned = FallbackCandidates::new(self).assign(self.missing_beside(alive));
+        assigned.iter().fold(alive, |mask, (owner, _)| mask.with(*owner))
+    }
+
+    /// Returns whether any node can stand in for an owner.
+    pub(crate) fn has_fallbacks(&self) -> bool {
+        self.is_sloppy && !FallbackCandidates::new(self).assign(self.counted()).is_empty()
+    }
+
+    /// Returns the other replicas of each requirement that the `present` ones do not meet.
+    pub(crate) fn missing_beside(&self, present: Mask) -> Mask {
+        let unmet = self.needs.iter().filter(|need| (need.members & present).count() < need.required);
+        unmet.fold(Mask::EMPTY, |all, need| all | need.members) & !present
     }
 
     /// Returns whether the replicas with the selected indexes meet the consistency level.
@@ -214,32 +258,44 @@ impl RequestTarget {
     }
 }
 
-/// Chooses a live fallback for each down replica, as long as candidates remain.
-fn choose_fallbacks(
-    view: &View,
-    table: &TableView,
-    replicas: &ReplicaSet,
-    token: Token,
-) -> Vec<(usize, HostId)> {
-    let mut chosen = Vec::new();
-    // A hint cannot stand for the tombstone of a counter, which the next increment must read.
-    let is_sloppy = table.keyspace.def.sloppy_quorum && !table.def.has_counters();
-    let Some(layout) = view.newest_layout().filter(|_| is_sloppy) else {
-        return chosen;
-    };
+/// The live nodes that may still stand in for an owner, in the order of the ring.
+pub(super) struct FallbackCandidates<'a> {
+    target: &'a RequestTarget,
+    hosts: Vec<HostId>,
+}
 
-    let mut down: SmallVec<[usize; 2]> = (replicas.all() & !replicas.alive).indexes().collect();
-    let center = |host: &HostId| view.peers.get(host).map(|peer| peer.data_center.as_str());
-    let mut walk =
-        layout.walk(token).filter(|host| view.is_alive(*host) && replicas.index_of(*host).is_none());
-    while !down.is_empty()
-        && let Some(host) = walk.next()
-    {
-        let same_center = |index: &usize| center(&replicas.hosts[*index]) == center(&host);
-        // Each node substitutes for at most one replica, so it counts only once towards the quorum.
-        if let Some(place) = down.iter().position(same_center) {
-            chosen.push((down.remove(place), host));
-        }
+impl<'a> FallbackCandidates<'a> {
+    pub fn new(target: &'a RequestTarget) -> Self {
+        let RequestTarget { view, replicas, token, .. } = target;
+        // A node that joins or leaves stores no counted hints.
+        let is_candidate = |host: &HostId| {
+            view.is_alive(*host)
+                && replicas.index_of(*host).is_none()
+                && view.layouts.iter().all(|layout| layout.contains(*host))
+        };
+        let walk = view.newest_layout().into_iter().flat_map(|layout| layout.walk(*token));
+        let mut hosts: Vec<HostId> = walk.filter(is_candidate).collect();
+        hosts.sort_by_key(|host| view.is_stalled(*host));
+        FallbackCandidates { target, hosts }
     }
-    chosen
+
+    /// Takes the next node in the data centre of each of `owners`, as far as there is one. Returns them with the index
+    /// of their owner. No node is taken twice, so none counts twice.
+    pub fn assign(&mut self, owners: Mask) -> Vec<(usize, HostId)> {
+        let RequestTarget { view, replicas, needs, .. } = self.target;
+        let center = |host: &HostId| view.peers.get(host).map(|peer| peer.data_center.as_str());
+
+        // If nodes are scarce, they go to the owners that count in most layouts, and then to those that cannot respond.
+        let mut owners: Vec<usize> = owners.indexes().collect();
+        owners.sort_by_key(|owner| {
+            let counts_in = needs.iter().filter(|need| need.members.contains(*owner)).count();
+            (Reverse(counts_in), replicas.alive.contains(*owner))
+        });
+
+        let take = |owner: usize| {
+            let at = self.hosts.iter().position(|host| center(host) == center(&replicas.hosts[owner]))?;
+            Some((owner, self.hosts.remove(at)))
+        };
+        owners.into_iter().filter_map(take).collect()
+    }
 }

@@ -24,8 +24,8 @@ use dunlin_types::partition::Slice;
 use dunlin_types::partition::key::STATICS;
 use dunlin_types::runtime::{MaybeReady, boxed};
 use dunlin_types::{
-    ClusterError, Context as Seen, ErrorCode, Key, KeyAddress, Micros, MonoTime, Record, RecordBytes,
-    ReplicaOutcome,
+    ClusterError, Consistency, Context as Seen, ErrorCode, Key, KeyAddress, Micros, MonoTime, Record,
+    RecordBytes, ReplicaOutcome,
 };
 use smallvec::SmallVec;
 use std::ops::Range;
@@ -68,14 +68,19 @@ impl Coordinator {
             let mut read =
                 ReadExecutor::new(self, &target, &request.key, ReadPurpose::Client, started..deadline);
             read.slice = request.slice.as_ref();
-            let failure = match read.run(request.after.as_ref()).await {
+            let result = if target.is_sloppy {
+                boxed(read.run_sloppy(request.after.as_ref())).await
+            } else {
+                read.run(request.after.as_ref()).await.map(GetOutcome::of_owners)
+            };
+            let failure = match result {
                 // Invariant L2: the result may rely on layouts that this node has since acknowledged to be outdated.
                 Ok(_) if target.is_read_stale(core) => {
                     core.runtime.event("read_stale_layout", target.view.fence.newest.version, target.token.0);
                     read.fanout.responses.failure(FailureCause::LayoutChanged)
                 }
                 Err(failure) if !matches!(failure.cause, FailureCause::ContextNotCovered) => failure,
-                result => return result.map(|record| GetOutcome { record, fallbacks: 0, has_owner: true }),
+                result => return result,
             };
             view = layout_retry.after(&target.view, failure).await?;
             started = core.runtime.mono();
@@ -91,21 +96,25 @@ impl Coordinator {
             let error = ClusterError::new(ErrorCode::NotReady, "this node does not know the ring yet");
             return Err(Box::new(error).into());
         };
-        let target = RequestTarget::of_read(view, table, token, request.consistency);
+        let mut target = RequestTarget::of_read(view, table, token, request.consistency);
+        // A read at ALL promises the data of every owner.
+        if !request.is_strict && request.consistency != Consistency::All {
+            target.allow_fallbacks();
+        }
         target.check_reachable(&self.core)?;
         Ok(target)
     }
 }
 
 /// Request for one replica's record or its digest.
-struct ReadCall<'a> {
+pub(super) struct ReadCall<'a> {
     at: KeyAddress<&'a Key>,
     slice: Option<&'a Slice>,
     wanted: ReplicaReadKind,
 }
 
 /// Read of the local replica, which always returns the full record.
-struct LocalRead(MaybeReady<Result<Option<RecordBytes>, StoreError>>);
+pub(super) struct LocalRead(MaybeReady<Result<Option<RecordBytes>, StoreError>>);
 
 impl Future for LocalRead {
     type Output = CallResult<ReadReply>;
@@ -157,12 +166,12 @@ pub(crate) enum ReadPurpose {
 
 /// State of one attempt to read a key. A change of the cluster view starts a new attempt.
 pub(crate) struct ReadExecutor<'a> {
-    coordinator: &'a Coordinator,
-    core: &'a ReplicationCore,
-    target: &'a RequestTarget,
-    key: &'a Key,
+    pub(super) coordinator: &'a Coordinator,
+    pub(super) core: &'a ReplicationCore,
+    pub(super) target: &'a RequestTarget,
+    pub(super) key: &'a Key,
     /// Rows to read, if `key` is the prefix of a partition.
-    slice: Option<&'a Slice>,
+    pub(super) slice: Option<&'a Slice>,
     purpose: ReadPurpose,
     /// Start time of this attempt.
     started: MonoTime,
@@ -170,9 +179,9 @@ pub(crate) struct ReadExecutor<'a> {
     handed_off: Option<Micros>,
     /// Indexes of the live replicas, in the order in which they are queried.
     order: SmallVec<[usize; 6]>,
-    fanout: Fanout<'a, ReadCall<'a>>,
-    tracker: ReadTracker,
-    kept: KeptRecords,
+    pub(super) fanout: Fanout<'a, ReadCall<'a>>,
+    pub(super) tracker: ReadTracker,
+    pub(super) kept: KeptRecords,
     /// Replicas in whose place another was queried after the hedge delay.
     late: Mask,
 }
@@ -231,7 +240,7 @@ impl<'a> ReadExecutor<'a> {
     }
 
     /// Invariant E7: drops all replies and calls, and waits for the memory that they needed.
-    async fn restart_with_memory(&mut self) -> Result<(), Box<Failure>> {
+    pub(super) async fn restart_with_memory(&mut self) -> Result<(), Box<Failure>> {
         let coordinator = self.coordinator;
         let deadline = self.fanout.deadline;
         self.fanout = Fanout::new(&coordinator.core, self.target, deadline);
@@ -243,7 +252,7 @@ impl<'a> ReadExecutor<'a> {
 
     /// Reserves memory for the replies so far, before they are kept waiting.
     #[inline]
-    fn keep_replies(&mut self) -> Result<(), Box<Failure>> {
+    pub(super) fn keep_replies(&mut self) -> Result<(), Box<Failure>> {
         if self.core.read_memory.try_reserve(&mut self.kept) {
             Ok(())
         } else {
@@ -284,7 +293,7 @@ impl<'a> ReadExecutor<'a> {
     }
 
     /// Waits until the consistency level is met, and repairs replicas that differ.
-    async fn await_responses(&mut self) -> Result<Option<RecordBytes>, Box<Failure>> {
+    pub(super) async fn await_responses(&mut self) -> Result<Option<RecordBytes>, Box<Failure>> {
         let speculative_delay = self.target.table.speculative_retry.delay(self.core.config.speculative_after);
         let mut timer = self.core.runtime.sleep(speculative_delay.min(self.retry_delay_max()));
 
@@ -414,7 +423,7 @@ impl<'a> ReadExecutor<'a> {
     }
 
     /// Returns whether the result of the read has seen every version in `after`.
-    fn covers(&self, record: Option<&RecordBytes>, after: &Seen) -> bool {
+    pub(super) fn covers(&self, record: Option<&RecordBytes>, after: &Seen) -> bool {
         let Some(record) = record else { return false };
         // A `last_write_wins` record has no causal context, so waiting could never make it cover one.
         if record.is_last_write_wins() {
@@ -436,7 +445,7 @@ impl<'a> ReadExecutor<'a> {
 
     /// Returns whether the versions of a context that no reply has will never arrive, because they were purged or lost:
     /// every replica has responded, and a version that was `hinted` at that time is too old to be delivered.
-    fn has_all_that_remains(&self, hinted: Option<Micros>) -> bool {
+    pub(super) fn has_all_that_remains(&self, hinted: Option<Micros>) -> bool {
         let grace = Duration::from_secs(self.target.table.def.gc_grace_s.into());
         let now = self.core.time.confirmed();
         self.fanout.responses.tally().done() == self.target.replicas.all()
@@ -455,7 +464,7 @@ impl<'a> ReadExecutor<'a> {
     }
 
     /// Requests the full record from replicas, in place of any digest that they have sent.
-    fn query_full(&mut self, replicas: Mask) {
+    pub(super) fn query_full(&mut self, replicas: Mask) {
         for index in replicas.indexes() {
             self.tracker.discard(index);
         }
@@ -475,7 +484,7 @@ impl<'a> ReadExecutor<'a> {
         self.fanout.send(replicas, &call, now);
     }
 
-    fn handle_response(&mut self, Response { index, result, took }: Response<ReadReply>) {
+    pub(super) fn handle_response(&mut self, Response { index, result, took }: Response<ReadReply>) {
         // Only successful reads feed the percentile: a fast rejection would lower the speculative delay.
         let Ok(reply) = result else { return self.replace(index) };
         if let ReadReply::Record(Some(record)) = &reply {
@@ -498,7 +507,7 @@ impl<'a> ReadExecutor<'a> {
     }
 
     /// Counts a replica whose record cannot be decoded as failed.
-    fn reject_undecodable(&mut self, index: usize) {
+    pub(super) fn reject_undecodable(&mut self, index: usize) {
         self.fanout.responses.record(index, ReplicaOutcome::Failed);
         self.replace(index);
     }

@@ -12,3 +12,4 @@ mod scan_calls;
 mod scan_merge;
 mod scan_step;
 mod scan_window;
+mod sloppy;

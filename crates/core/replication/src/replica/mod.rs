@@ -235,6 +235,9 @@ impl Replica {
                 let received = boxed(self.coordinator.hints.receive(&self.core, sender, request));
                 received.await.map(ReplicaResponse::Hints)
             }
+            ReplicaRequest::ReadHints(request) => {
+                boxed(self.coordinator.hints.read(*request, timeout)).await.map(ReplicaResponse::Record)
+            }
             ReplicaRequest::BatchLog(request) => {
                 self.coordinator.hints.batches.receive(&self.core, request).await
             }
@@ -413,10 +416,10 @@ impl Replica {
 
 /// Returns whether an encoded request only reads records, so that it may be executed again.
 fn is_read(body: &Bytes) -> bool {
-    use ReplicaRequest::{IndexStep, Read, Scan, ScanStep, Traced};
+    use ReplicaRequest::{IndexStep, Read, ReadHints, Scan, ScanStep, Traced};
     Envelope::decode(body).is_ok_and(|envelope| match envelope.request {
         Traced(inner) => is_read(&inner),
-        request => matches!(request, Read(_) | Scan(_) | ScanStep(_) | IndexStep(_)),
+        request => matches!(request, Read(_) | ReadHints(_) | Scan(_) | ScanStep(_) | IndexStep(_)),
     })
 }
 
@@ -457,6 +460,7 @@ fn tables_of(request: &ReplicaRequest) -> impl Iterator<Item = TableId> {
         | ReplicaRequest::Snapshot(_)
         | ReplicaRequest::Restore(_)
         | ReplicaRequest::Reset(_)
+        | ReplicaRequest::ReadHints(_)
         | ReplicaRequest::Traced(_) => (None, None),
     };
     one.into_iter().chain(hints.into_iter().flatten().map(|hint| hint.at.table))

@@ -101,6 +101,7 @@ fn name_of(request: &ReplicaRequest) -> &'static str {
         ReplicaRequest::Scan(_) | ReplicaRequest::ScanStep(_) => "scan",
         ReplicaRequest::IndexStep(_) => "index lookup",
         ReplicaRequest::Hints(_) => "hint",
+        ReplicaRequest::ReadHints(_) => "fallback read",
         ReplicaRequest::LookupRequestId(_) => "request id lookup",
         ReplicaRequest::BatchLog(_) => "batch log",
         ReplicaRequest::Paxos(request) => match request.action {

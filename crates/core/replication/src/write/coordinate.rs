@@ -8,12 +8,14 @@ use super::kind::WriteKind;
 use super::local_update::{CoordinateError, CoordinatedWrite, Observed, Version};
 use super::read_before_write::PriorReader;
 use super::replicate::WriteFanout;
-use super::version::{Author, PriorRow, Versioner};
+use super::version::{Author, Versioner};
 use crate::coordinator::{Coordinator, WriteTime};
 use crate::core::count;
 use crate::message::hints::{Hint, HintOutcome};
 use crate::message::rows::{RowWrite, last_added_column};
-use crate::message::{IdempotentWrite, ReplicaRejection, SiblingOutcome, SiblingWrite, WaitLimit, WriteMark};
+use crate::message::{
+    IdempotentWrite, KnownWrite, ReplicaRejection, SiblingOutcome, SiblingWrite, WaitLimit, WriteMark,
+};
 use crate::quorum::errors::{not_applied, write_error};
 use crate::quorum::target::RequestTarget;
 use crate::replica::store::Updated;
@@ -24,8 +26,8 @@ use dunlin_types::error::WriteApplied;
 use dunlin_types::record::SiblingSet;
 use dunlin_types::runtime::boxed;
 use dunlin_types::{
-    ClusterError, Consistency, Context, Dot, ErrorCode, HostId, MonoTime, NotReadyReason, Record,
-    RecordBytes, TableDef,
+    ClusterError, Consistency, Context, ErrorCode, HostId, MonoTime, NotReadyReason, Record, RecordBytes,
+    TableDef,
 };
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -62,7 +64,12 @@ impl Coordinator {
         check_horizons(core, now, Some(&table.def), request.consistency)?;
         let layout = view.newest_layout().ok_or(ReplicaRejection::NotServing(NotReadyReason::Joining))?;
         let token = layout.token(&table.def, request.key());
-        let target = Arc::new(RequestTarget::of_write(view, table, token, request.consistency));
+        let mut target = RequestTarget::of_write(view, table, token, request.consistency);
+        if !request.is_strict {
+            target.allow_fallbacks();
+        }
+
+        let target = Arc::new(target);
         let write =
             CoordinatedWrite { coordinator: self, request, sender: Some(&sender), limit, deadline, target };
         write.coordinate().await
@@ -71,8 +78,8 @@ impl Coordinator {
     /// Stores a write that no replica can coordinate as hints only.
     ///
     /// The node that received the write assigns the version, using an actor that represents no local replica.
-    /// The hints are fsynced: at level ANY on this node, and in a sloppy-quorum keyspace on as many fallback
-    /// replicas as the level requires.
+    /// With a sloppy quorum, it reads and writes the fallback replicas. Otherwise the level is ANY, and the hints are
+    /// fsynced on this node.
     pub(crate) async fn put_hinted(
         &self,
         request: &SiblingWrite,
@@ -86,51 +93,76 @@ impl Coordinator {
             return Err(not_applied(ErrorCode::WriteTimeout, message, level));
         }
         // A read with the returned context that finds the write on no replica must not conclude that it is gone.
-        let as_hinted = |mut context: Context| {
+        let as_hinted = |mut context: Context, fallbacks| {
             context.note_hinted(core.runtime.wall());
-            SiblingOutcome { context, fallbacks: 0 }
+            SiblingOutcome { context, fallbacks }
         };
 
-        // No replica is reachable, so only this node's idempotency cache can detect a duplicate.
-        let known = request.request_id.and_then(|id| self.requests.get(id, request.table, request.key()));
-        if let Some(write) = known {
+        let first_context = |mark| {
             let value = request.rows.last().and_then(|row| row.value.as_deref());
-            return Ok(as_hinted(context_with(request.last_context(), write.mark, value, &target.table.def)));
+            context_with(request.last_context(), mark, value, &target.table.def)
+        };
+
+        let mut known = None;
+        if let Some(id) = request.request_id {
+            // A replica also caches the ids of writes that missed their level.
+            let is_acknowledged = level == Consistency::Any || target.replicas.index_of(core.me()).is_none();
+            if let Some(write) =
+                self.requests.get(id, request.table, request.key()).filter(|_| is_acknowledged)
+            {
+                return Ok(as_hinted(first_context(write.mark), target.is_sloppy.into()));
+            }
+            // An owner that refuses to coordinate may still know the first attempt.
+            if target.is_sloppy {
+                known = self.find_duplicate(target, request.key(), &request.members(), id, deadline).await?;
+            }
         }
 
-        let now = WriteTime::of_sibling(core);
-        let nothing = request.rows.iter().map(|_| PriorRow::default()).collect();
-        let (record, dot) =
-            Versioner::new(core, &target.table.def).add_sibling(request, nothing, Author::NonReplica, now)?;
-        let last = request.rows.last().and_then(|row| SiblingWrite::siblings_in(&record, row));
-        let context = last.map(SiblingSet::seen).cloned().unwrap_or_default();
-        let mark = WriteMark::Dot(dot);
+        let (record, mark, context) = if let Some(KnownWrite { record, mark }) = known {
+            (record, mark, first_context(mark))
+        } else {
+            let priors = PriorReader { coordinator: self, target, deadline }.read_for_hints(request).await?;
+            let now = WriteTime::of_sibling(core);
+            let (record, dot) = Versioner::new(core, &target.table.def).add_sibling(
+                request,
+                priors,
+                Author::NonReplica,
+                now,
+            )?;
+            let last = request.rows.last().and_then(|row| SiblingWrite::siblings_in(&record, row));
+            let context = last.map(SiblingSet::seen).cloned().unwrap_or_default();
+            (record, WriteMark::Dot(dot), context)
+        };
 
         let key = request.key();
-        if level == Consistency::Any {
+        let fallbacks = if level == Consistency::Any && !target.is_sloppy {
             let others: SmallVec<[HostId; 6]> =
                 target.replicas.hosts.iter().copied().filter(|host| *host != core.me()).collect();
+            let created = core.runtime.wall();
             let hint = Hint {
-                created: now.wall,
-                marks: self.hints.marks_of(now.wall),
+                created,
+                marks: self.hints.marks_of(created),
                 at: target.address(key.clone()),
                 record,
                 is_counted: false,
             };
             let stored = self.hints.add_synced(core, &others, &hint).await;
             require_durable_hint(stored, level)?;
+            0
         } else {
             count(&core.stats.writes);
             let kind = WriteKind::SloppySiblings { request, mark };
-            WriteFanout::new(self, Arc::clone(target), (key, &record), kind, deadline).run().await?;
-        }
+            let mut fanout = WriteFanout::new(self, Arc::clone(target), (key, &record), kind, deadline);
+            fanout.run().await?;
+            fanout.fallbacks()
+        };
 
         // Cache the request id only after success: a cache hit above is reported as an acknowledged write.
         if let Some(id) = request.request_id {
             self.requests.record(IdempotentWrite { id, mark }, request.table, key);
         }
 
-        Ok(as_hinted(context))
+        Ok(as_hinted(context, fallbacks))
     }
 }
 
@@ -157,7 +189,7 @@ impl<'a> CoordinatedWrite<'a> {
         let (updated, version) = self.update_locally(&observed).await?;
         let (mut fanout, client_context) = self.into_fanout(updated, version);
         fanout.run().await?;
-        Ok(SiblingOutcome { context: client_context, fallbacks: 0 })
+        Ok(SiblingOutcome { context: client_context, fallbacks: fanout.fallbacks() })
     }
 
     fn prior_reader(&self) -> PriorReader<'_> {
@@ -182,14 +214,8 @@ impl<'a> CoordinatedWrite<'a> {
         let client_context =
             request.rows.last().map(|row| write_context(version, &record, row, table)).unwrap_or_default();
 
-        let mut detached = None;
-        if let Version::New(dot) = version {
-            debug_assert!(
-                version.mark().is_in(&record),
-                "invariant V9: the record that is sent has the write"
-            );
-            detached = detached_for_hints(request, dot, &record, table);
-        }
+        debug_assert!(version.mark().is_in(&record), "invariant V9: the record that is sent has the write");
+        let detached = detached_for_hints(request, version, &record, &target);
 
         // The fanout awaits the local commit log write together with the remote calls, so that they overlap.
         let durable = trace::local_span("commit log write", || durable);
@@ -243,22 +269,25 @@ fn write_context(version: Version, record: &Record, row: &RowWrite, table: &Tabl
     }
 }
 
-/// Returns a record with only the new write, for use in hints, if the full record has a sibling older than
-/// half of the table's `gc_grace`. A hint containing that sibling would soon be too old to deliver.
+/// Returns a record with only the write itself, for use in hints, if the full record has an old sibling. A hint is as
+/// old as that sibling: an ordinary one would soon be too old to deliver, and a fallback replica would refuse it.
 fn detached_for_hints(
     write: &SiblingWrite,
-    dot: Dot,
+    version: Version,
     record: &Record,
-    table: &TableDef,
+    target: &RequestTarget,
 ) -> Option<RecordBytes> {
-    let old = record.written_max().0.saturating_sub(u64::from(table.gc_grace_s) * 1_000_000 / 2);
+    let WriteMark::Dot(dot) = version.mark() else { return None };
+    let table = &*target.table.def;
+    let age_max_us = if target.is_sloppy { 0 } else { u64::from(table.gc_grace_s) * 1_000_000 / 2 };
+    let old = record.written_max().0.saturating_sub(age_max_us);
     let sets = write.rows.iter().filter_map(|row| SiblingWrite::siblings_in(record, row));
     sets.flat_map(SiblingSet::values).find(|(other, value)| *other != dot && value.written.0 <= old)?;
 
     let detached = |row| {
         let set = SiblingWrite::siblings_in(record, row)?;
         let (_, value) = set.values().iter().find(|(other, _)| *other == dot)?;
-        Some(SiblingSet::detached(&write_context(Version::New(dot), record, row, table), dot, value.clone()))
+        Some(SiblingSet::detached(&write_context(version, record, row, table), dot, value.clone()))
     };
     Some(RecordBytes::from_record(&write.join(write.rows.iter().map(detached).collect::<Option<_>>()?)))
 }

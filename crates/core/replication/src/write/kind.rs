@@ -24,8 +24,8 @@ pub(crate) enum WriteKind<'a> {
         mark: WriteMark,
         /// The local replica's pending commit log write.
         durable: DurabilityFuture,
-        /// The write without its siblings, if those are old. Hints then store only this, because a hint expires
-        /// with its oldest value.
+        /// The write without its siblings, if those are old or its hints may count. Hints then store only this,
+        /// because a hint is as old as its oldest value.
         detached: Option<RecordBytes>,
     },
     /// A client's write to a `siblings` table that no replica can coordinate, for the fallbacks of a sloppy quorum.
@@ -110,7 +110,7 @@ impl WriteKind<'_> {
             // A decision cannot be taken back, so the rows must be accepted on a full disk, like a repair.
             WriteKind::Decided => WriteOptions {
                 maybe_applied: true,
-                ..WriteOptions::new(MergeReason::Repair, Synced, Counted)
+                ..WriteOptions::new(MergeReason::Repair, Synced, HintPolicy::Uncounted)
             },
             // A hint would be dated now, and could outlive the tombstone of a record this old.
             WriteKind::Restore => {
@@ -155,7 +155,7 @@ fn client_hints(
     }
 
     // Before a reset of the horizons, a fold may have reached beyond the present, here or on any node.
-    let relies_on_hints = target.level == Consistency::Any || !target.fallbacks.is_empty();
+    let relies_on_hints = target.level == Consistency::Any || target.is_sloppy;
     if relies_on_hints
         && request.table.conflicts == ConflictMode::LastWriteWins
         && request.adds_element()

@@ -167,9 +167,24 @@ impl Coordinator {
         key: &Key,
         level: Consistency,
     ) -> Result<Arc<RequestTarget>, Box<ClusterError>> {
+        self.client_target(view, def, key, level, true)
+    }
+
+    /// Like [`Coordinator::target`], but the keyspace may let fallback replicas count unless the write `is_strict`.
+    pub(crate) fn client_target(
+        &self,
+        view: Arc<View>,
+        def: &TableDef,
+        key: &Key,
+        level: Consistency,
+        is_strict: bool,
+    ) -> Result<Arc<RequestTarget>, Box<ClusterError>> {
         let table = self.table_view(&view, def).map_err(|error| with_applied(error, WriteApplied::No))?;
         let token = view.newest_layout().ok_or_else(|| ring_unknown(level))?.token(def, key);
-        let target = RequestTarget::of_write(view, table, token, level);
+        let mut target = RequestTarget::of_write(view, table, token, level);
+        if !is_strict {
+            target.allow_fallbacks();
+        }
         target.check_reachable(&self.core).map_err(|failure| failure.into_write_error(WriteApplied::No))?;
         Ok(Arc::new(target))
     }

@@ -89,7 +89,7 @@ impl Coordinator {
         if request.table.conflicts == ConflictMode::LastWriteWins {
             let tick = || if request.needs_timestamp() { core.clock.tick(wall) } else { wall };
             let time = time.unwrap_or_else(|| WriteTime { wall, written: tick() });
-            return self.put_latest(request, time, deadline).await.map(|()| PutOutcome::default());
+            return self.put_latest(request, time, deadline).await;
         }
 
         let write = request.sibling_write(wall)?;
@@ -98,9 +98,7 @@ impl Coordinator {
             "invariant V2: a write names distinct rows of one partition"
         );
         if request.ranges().next().is_some() {
-            return boxed(self.put_with_ranges(request, &write, deadline))
-                .await
-                .map(|()| PutOutcome::default());
+            return boxed(self.put_with_ranges(request, &write, deadline)).await;
         }
         let SiblingOutcome { context, fallbacks } =
             self.put_siblings(&write, &request.table, deadline).await?;
@@ -124,8 +122,7 @@ impl Coordinator {
     ) -> Result<(), Box<ClusterError>> {
         let core = &self.core;
         let target = self.target(core.views.load(), table, &key, level)?;
-        // Fallback replicas cannot help: their hints would be dropped, since restored values are usually
-        // older than `gc_grace_seconds`.
+        // A hint cannot help at ANY, since restored values are usually older than `gc_grace_seconds`.
         if !target.tally().possible_with(target.replicas.alive) {
             return Err(Responses::new(&target)
                 .failure(FailureCause::Unavailable)

@@ -3,7 +3,7 @@
 use super::kind::WriteKind;
 use super::replicate::WriteFanout;
 use super::version::Versioner;
-use crate::coordinator::{Coordinator, PutRequest, WriteTime};
+use crate::coordinator::{Coordinator, PutOutcome, PutRequest, WriteTime};
 use crate::core::count;
 use crate::quorum::errors::{not_started_error, rejection_error};
 use crate::quorum::target::RequestTarget;
@@ -37,14 +37,14 @@ impl Coordinator {
         request: &PutRequest,
         mut time: WriteTime,
         deadline: MonoTime,
-    ) -> Result<(), Box<ClusterError>> {
+    ) -> Result<PutOutcome, Box<ClusterError>> {
         let core = &self.core;
         let level = request.consistency;
         let key = &request.key()?;
         if core.remaining(deadline).is_zero() {
             return Err(not_started_error(level));
         }
-        let target = self.target(core.views.load(), &request.table, key, level)?;
+        let target = self.client_target(core.views.load(), &request.table, key, level, request.is_strict)?;
         count(&core.stats.writes);
 
         let mut known = match request.request_id {
@@ -55,7 +55,7 @@ impl Coordinator {
                     && target.replicas.index_of(core.me()).is_none()
                     && self.requests.get(id, request.table.id, key).is_some() =>
             {
-                return Ok(());
+                return Ok(PutOutcome::default());
             }
             Some(id) => boxed(self.find_duplicate(&target, key, &[], id, deadline)).await?,
             None => None,
@@ -72,6 +72,7 @@ impl Coordinator {
         }
 
         let is_retry = known.is_some();
+        let mut fallbacks = 0;
         for is_repeated in [false, true] {
             // The block drops the decoded record before the write waits for its replicas.
             let mut fanout = {
@@ -90,6 +91,7 @@ impl Coordinator {
             fanout.compares_locally = local == LocalTimestamp::Unread && !is_repeated;
             let result = fanout.run().await;
             fanout.cache_request_id(&target, result.is_ok());
+            fallbacks = fallbacks.max(fanout.fallbacks());
 
             let Some(later) = result?.filter(|later| adjusts && !is_repeated && *later >= time.written)
             else {
@@ -102,7 +104,7 @@ impl Coordinator {
                 "invariant V12: the repetition supersedes what a replica reported"
             );
         }
-        Ok(())
+        Ok(PutOutcome { context: None, fallbacks })
     }
 
     /// Compares the local replica's timestamp of a key with `since`. If the other replicas can meet the level, waits for

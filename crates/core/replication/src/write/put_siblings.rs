@@ -45,7 +45,7 @@ impl Coordinator {
         let mut view = self.core.views.load();
 
         loop {
-            let target = self.target(view, def, request.key(), level)?;
+            let target = self.client_target(view, def, request.key(), level, request.is_strict)?;
             let (rejection, reasons) = match self.attempt(&target, request, &layout_retry, deadline).await {
                 Attempt::Done(result) => {
                     let mut outcome = result?;
@@ -138,7 +138,7 @@ impl Coordinator {
             }
             // No replica coordinated, but the availability check passed: hints or fallback replicas can
             // satisfy the level.
-            _ if target.level == Consistency::Any || replicas.alive.is_empty() => {
+            _ if target.level == Consistency::Any || target.has_fallbacks() => {
                 Attempt::Done(boxed(self.put_hinted(request, target, deadline)).await)
             }
             last => Attempt::Done(Err(self.not_coordinated_error(&responses, failed, last))),

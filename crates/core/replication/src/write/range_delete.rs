@@ -4,7 +4,7 @@
 //! versions that were read are superseded.
 
 use super::sibling_write::PerRow;
-use crate::coordinator::{Coordinator, GetRequest, PutRequest};
+use crate::coordinator::{Coordinator, GetRequest, PutOutcome, PutRequest};
 use crate::message::SiblingWrite;
 use crate::message::rows::RowWrite;
 use crate::quorum::errors::{not_applied, with_applied};
@@ -20,6 +20,8 @@ pub(crate) struct RangeReader<'a> {
     named: &'a SiblingWrite,
     /// Ranges that have not been read yet.
     remaining: Vec<KeyRange>,
+    /// Highest number of fallback replicas that have responded for one page.
+    pub fallbacks: u32,
 }
 
 impl<'a> RangeReader<'a> {
@@ -32,6 +34,7 @@ impl<'a> RangeReader<'a> {
             request,
             named,
             remaining: ranges.intervals().iter().map(|(range, _)| range.clone()).collect(),
+            fallbacks: 0,
         }
     }
 
@@ -56,7 +59,9 @@ impl<'a> RangeReader<'a> {
         let slice =
             Slice::new(ranges.iter().filter_map(|range| range.intersection(&KeyRange::rows())).collect());
         let read = GetRequest { timeout, ..request.read_of(self.named.key(), Some(slice)) };
-        let Some(Record::Bundle(page)) = coordinator.read_for(request, &read).await? else {
+        let (found, fallbacks) = coordinator.read_for(request, &read).await?;
+        self.fallbacks = self.fallbacks.max(fallbacks);
+        let Some(Record::Bundle(page)) = found else {
             self.remaining.clear();
             return Ok(PerRow::new());
         };
@@ -113,7 +118,7 @@ impl Coordinator {
         request: &PutRequest,
         named: &SiblingWrite,
         deadline: MonoTime,
-    ) -> Result<(), Box<ClusterError>> {
+    ) -> Result<PutOutcome, Box<ClusterError>> {
         let mut reader = RangeReader::new(request, named);
         let mut has_applied = false;
 
@@ -126,11 +131,15 @@ impl Coordinator {
                     SiblingWrite { rows, prefix: named.prefix.clone(), request_id: None, ..*named }
                 };
                 if !write.rows.is_empty() {
-                    self.put_siblings(&write, &request.table, deadline).await?;
+                    let outcome = self.put_siblings(&write, &request.table, deadline).await?;
+                    reader.fallbacks = reader.fallbacks.max(outcome.fallbacks);
                     has_applied = true;
                 }
                 if reader.is_done() {
-                    return Ok::<_, Box<ClusterError>>(());
+                    return Ok::<_, Box<ClusterError>>(PutOutcome {
+                        context: None,
+                        fallbacks: reader.fallbacks,
+                    });
                 }
             }
         };

@@ -22,7 +22,7 @@ use dunlin_types::codec::DecodeError;
 use dunlin_types::partition::{KeyRange, Slice};
 use dunlin_types::record::SiblingSet;
 use dunlin_types::record::row::Row;
-use dunlin_types::runtime::boxed_in_place;
+use dunlin_types::runtime::{boxed, boxed_in_place};
 use dunlin_types::{
     ClusterError, Consistency, Context, ErrorCode, HostId, Key, MonoTime, Record, RecordBytes,
 };
@@ -65,7 +65,11 @@ impl PutRequest {
     pub(crate) fn read_of(&self, key: &Key, slice: Option<Slice>) -> GetRequest {
         let consistency =
             if self.consistency == Consistency::Any { Consistency::One } else { self.consistency };
-        GetRequest { slice, ..GetRequest::new(&self.table, key.clone(), consistency, self.timeout) }
+        GetRequest {
+            slice,
+            is_strict: self.is_strict,
+            ..GetRequest::new(&self.table, key.clone(), consistency, self.timeout)
+        }
     }
 }
 
@@ -139,9 +143,9 @@ impl PriorReader<'_> {
     /// read like any other.
     pub async fn read_siblings(self, row: &RowWrite) -> Result<SiblingSet, Box<ClusterError>> {
         let target = self.target;
-        // Only level ANY and sloppy quorums get this far without a replica.
-        if target.replicas.alive.is_empty() && (row.context.is_none() || !row.inherits(&target.table.def)) {
-            return Ok(SiblingSet::default());
+        // Only level ANY gets this far without any node to read.
+        if target.reachable().is_empty() {
+            return self.without_read(row);
         }
 
         let level = if target.level == Consistency::Any { Consistency::One } else { target.level };
@@ -151,6 +155,61 @@ impl PriorReader<'_> {
             PriorState::Rows(rows) => Ok(rows),
             _ => Ok(SiblingSet::default()),
         }
+    }
+
+    /// Returns the rows of a write that no replica coordinates.
+    pub async fn read_for_hints(
+        mut self,
+        write: &SiblingWrite,
+    ) -> Result<PerRow<PriorRow<'static>>, Box<ClusterError>> {
+        if !self.target.is_sloppy {
+            return write.rows.iter().map(|row| self.without_read(row).map(PriorRow::from)).collect();
+        }
+
+        // At ANY the write goes on without the read, which must leave it some time.
+        let is_optional = self.target.level == Consistency::Any;
+        if is_optional {
+            let now = self.coordinator.core.runtime.mono();
+            self.deadline = now.after(self.deadline.since(now) / 2);
+        }
+        let read_row = |row| async move {
+            match boxed(self.read_siblings(row)).await {
+                Err(_) if is_optional => self.without_read(row),
+                result => result,
+            }
+        };
+
+        let mut sets = PerRow::new();
+        for rows in write.rows.chunks(ROWS_IN_PARALLEL) {
+            sets.extend(try_join_all(rows.iter().map(read_row)).await?);
+            check_rows_read(sets.iter().map(SiblingSet::data_bytes).sum())?;
+        }
+        Ok(sets.into_iter().map(PriorRow::from).collect())
+    }
+
+    /// Returns no siblings for a row that cannot be read, or fails if the write depends on them.
+    fn without_read(self, row: &RowWrite) -> Result<SiblingSet, Box<ClusterError>> {
+        let table = &self.target.table.def;
+        let has_read = row.context.as_ref().is_some_and(|context| !context.is_empty());
+        if row.is_blind_deletion(table) || (has_read && row.omits_columns(table)) {
+            return Err(no_owner(self.target.level));
+        }
+        Ok(SiblingSet::default())
+    }
+
+    /// Reads a row with a sloppy quorum. Invariant V8: fallback replicas alone cannot tell a deletion what to delete.
+    async fn run_sloppy(
+        self,
+        executor: &mut ReadExecutor<'_>,
+        row: &RowWrite,
+        read: PriorRead<'_>,
+    ) -> Result<Option<RecordBytes>, Box<Failure>> {
+        let found = executor.run_sloppy(read.covering).await?;
+        if !found.has_owner && row.is_blind_deletion(&self.target.table.def) {
+            return Err(no_owner(self.target.level).into());
+        }
+        self.target.record_fallbacks(found.fallbacks);
+        Ok(found.record)
     }
 
     async fn read_prior_state(
@@ -169,12 +228,20 @@ impl PriorReader<'_> {
             let table = coordinator
                 .table_view(&view, &target.table.def)
                 .map_err(|error| write_error(error.into()))?;
-            let target = RequestTarget::of_read_before_write(view, table, target.token, read.level);
+            let mut target = RequestTarget::of_read(view, table, target.token, read.level);
+            if self.target.is_sloppy {
+                target.allow_fallbacks();
+            }
             let purpose = ReadPurpose::BeforeWrite(read.wanted());
             let mut executor =
                 ReadExecutor::new(coordinator, &target, &write.key, purpose, core.runtime.mono()..deadline);
 
-            let failure = match executor.run(read.covering).await {
+            let result = if target.is_sloppy {
+                boxed(self.run_sloppy(&mut executor, write, read)).await
+            } else {
+                executor.run(read.covering).await
+            };
+            let failure = match result {
                 Ok(found) if !target.is_layout_stale(core) => match observed(found, read) {
                     // The write seemed complete only because this node has not heard of an added column.
                     PriorState::Versions(set) if write.omits_added_cells(&set, &target.table.def) => {
@@ -185,6 +252,14 @@ impl PriorReader<'_> {
                     prior => return Ok(prior),
                 },
                 Ok(_) => executor.failure(FailureCause::LayoutChanged),
+                // Only the row marker would be inherited, which is not worth the availability of the write.
+                Err(failure)
+                    if matches!(failure.cause, FailureCause::ContextNotCovered)
+                        && target.is_sloppy
+                        && !write.omits_columns(&target.table.def) =>
+                {
+                    return Ok(PriorState::Nothing);
+                }
                 Err(failure) => failure,
             };
             view = layout_retry.after(&target.view, failure).await.map_err(write_error)?;
@@ -203,7 +278,7 @@ impl Coordinator {
         let slice = write.table.is_clustered().then(|| {
             Slice::new(KeyRange::single(suffix).intersection(&KeyRange::rows()).into_iter().collect())
         });
-        let found = self.read_for(write, &write.read_of(&write.key_of(&[])?, slice)).await?;
+        let (found, _) = self.read_for(write, &write.read_of(&write.key_of(&[])?, slice)).await?;
         let now = confirmed_time(&self.core, write.consistency, write.timeout).await?;
 
         let record =
@@ -213,18 +288,31 @@ impl Coordinator {
             .map_err(|error| corrupt(write, &error))
     }
 
-    /// Performs a client read on behalf of a write, and reports its failure as that of the write.
+    /// Performs a client read on behalf of a write, and reports its failure as that of the write. An owner must respond.
+    /// Also returns the number of fallback replicas that did.
     pub(crate) async fn read_for(
         &self,
         write: &PutRequest,
         read: &GetRequest,
-    ) -> Result<Option<Record>, Box<ClusterError>> {
+    ) -> Result<(Option<Record>, u32), Box<ClusterError>> {
         let found = self
             .read_key(read)
             .await
             .map_err(|failure| failure.into_read_before_write_error(write.consistency))?;
-        found.record.map(|found| found.decode()).transpose().map_err(|error| corrupt(write, &error))
+        if !found.has_owner {
+            return Err(no_owner(write.consistency));
+        }
+
+        let record = found.record.map(|record| record.decode()).transpose();
+        Ok((record.map_err(|error| corrupt(write, &error))?, found.fallbacks))
     }
+}
+
+/// Returns the error of a write that depends on rows which only the owners have.
+fn no_owner(level: Consistency) -> Box<ClusterError> {
+    let message = "the write must first read what it deletes or changes, and no owner of the key responds: retry \
+                   later, or delete or replace a whole row with the context of a read";
+    Box::new(ClusterError { required: 1, ..*not_applied(ErrorCode::Unavailable, message, level) })
 }
 
 fn corrupt(write: &PutRequest, error: &DecodeError) -> Box<ClusterError> {

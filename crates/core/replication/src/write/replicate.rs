@@ -11,10 +11,12 @@ use crate::core::count;
 use crate::hints::{HintStore, QueueTarget};
 use crate::message::hints::{Hint, HintOutcome};
 use crate::message::{MergeRequest, ReplicaRejection};
-use crate::quorum::calls::ReplicaError;
+use crate::quorum::calls::{CallResult, ReplicaError};
 use crate::quorum::errors::{below_floor, outcome_unknown, row_too_large, with_applied};
 use crate::quorum::failure::FailureCause;
+use crate::quorum::fallback::{Fallbacks, SloppyStep};
 use crate::quorum::fanout::{Event, Fanout, or_timer};
+use crate::quorum::mask::Mask;
 use crate::quorum::responses::is_success;
 use crate::quorum::stale_layout::LayoutRetry;
 use crate::quorum::target::RequestTarget;
@@ -53,6 +55,8 @@ struct WriteRound<'a> {
     declined: u32,
     /// Highest such floor; zero if there is none.
     floor: Hlc,
+    /// Whether a fallback replica was called, and so may deliver the write whatever the owners have responded.
+    has_fallbacks: bool,
 }
 
 impl<'a> WriteFanout<'a> {
@@ -88,6 +92,12 @@ impl<'a> WriteFanout<'a> {
         }
     }
 
+    /// Returns the number of fallback replicas to report for a write that has succeeded.
+    #[inline]
+    pub fn fallbacks(&self) -> u32 {
+        self.target.fallbacks()
+    }
+
     /// Replicates the write until its consistency level is met. For a `last_write_wins` record, returns the
     /// latest timestamp that a responding replica already had, if it is not earlier than the record's.
     ///
@@ -114,10 +124,14 @@ impl<'a> WriteFanout<'a> {
 
         loop {
             let durable = self.options.durable.take();
-            // A later round signals nothing: it carries over acknowledgements of fallback replicas, which are no copies.
+            // A later round signals nothing, so the batch is replayed under the new layout.
             let copied = self.options.copied.take();
             let mut round = self.start_round(&acked, durable, now);
-            let is_met = round.wait(&mut timer).await;
+            let is_met = if self.target.is_sloppy && self.options.hints == HintPolicy::Counted {
+                boxed(round.wait_with_fallbacks(self.coordinator, self.hint_source())).await
+            } else {
+                round.wait(&mut timer).await
+            };
             superseded_by = superseded_by.max(round.superseded_by);
             // The record is not read again, so a replica that finds it stale would do so in every round.
             round.fanout.retry.stale_copy = false;
@@ -142,8 +156,12 @@ impl<'a> WriteFanout<'a> {
                 // The write fails even if enough replicas acknowledged it.
                 return self.give_up(round).await.map(|()| superseded_by);
             };
-            // Acknowledgements carry over by host id, because replica indexes differ between views.
-            acked.extend(self.target.hosts(round.fanout.responses.tally().done()));
+            // Acknowledgements carry over by host id, because replica indexes differ between views. Those of fallback
+            // replicas do not: one may be an owner now, and would count twice.
+            let outcomes = self.target.replicas.hosts.iter().zip(&round.fanout.responses.outcomes);
+            acked.extend(
+                outcomes.filter(|(_, outcome)| **outcome == Some(ReplicaOutcome::Ok)).map(|(host, _)| *host),
+            );
             // The next round resends to the replicas whose calls are outstanding, so these need no hints.
             self.coordinator.background_calls.finish(&mut round.fanout, |_, _, _| {});
             drop(round);
@@ -172,25 +190,10 @@ impl<'a> WriteFanout<'a> {
         durable: Option<DurabilityFuture>,
         now: MonoTime,
     ) -> WriteRound<'_> {
-        let RequestTarget { view, replicas, fallbacks, .. } = &*self.target;
+        let RequestTarget { view, replicas, .. } = &*self.target;
         let mut fanout = Fanout::new(&self.coordinator.core, &self.target, self.deadline);
         for index in acked.iter().filter_map(|host| replicas.index_of(*host)) {
             fanout.responses.record(index, ReplicaOutcome::Ok);
-        }
-
-        for &(index, fallback) in fallbacks {
-            let host = replicas.hosts[index];
-            if self.options.hints == HintPolicy::Counted
-                && !acked.contains(&host)
-                && let Some(hint) = self.hint_source().to_hint(&self.coordinator.hints)
-            {
-                let timeout = self.deadline.since(now);
-                fanout.add(
-                    index,
-                    store_on_fallback(self.coordinator, view, fallback, host, hint, timeout),
-                    now,
-                );
-            }
         }
 
         let unsent = fanout.responses.uncalled();
@@ -205,7 +208,7 @@ impl<'a> WriteFanout<'a> {
         }
 
         assert!(fanout.responses.uncalled().is_empty(), "invariant L2: a write goes to every live replica");
-        WriteRound { fanout, superseded_by: None, declined: 0, floor: Micros(0) }
+        WriteRound { fanout, superseded_by: None, declined: 0, floor: Micros(0), has_fallbacks: false }
     }
 
     fn hint_source(&self) -> HintSource {
@@ -259,6 +262,7 @@ impl<'a> WriteFanout<'a> {
         let missing: Vec<_> =
             self.target.hosts(replicas.all() & !round.fanout.responses.tally().done()).collect();
         let hint = self.hint_source().to_hint(&coordinator.hints);
+        self.target.record_fallbacks(self.target.is_sloppy.into());
         boxed(async move {
             match hint {
                 Some(hint)
@@ -273,11 +277,15 @@ impl<'a> WriteFanout<'a> {
     }
 
     /// Returns the client's error, and stores hints unless replicas have declined the write.
-    fn fail(&self, WriteRound { mut fanout, declined, floor, .. }: WriteRound<'_>) -> Box<ClusterError> {
+    fn fail(
+        &self,
+        WriteRound { mut fanout, declined, floor, has_fallbacks, .. }: WriteRound<'_>,
+    ) -> Box<ClusterError> {
         let RequestTarget { table, level, .. } = &*self.target;
+        let maybe_applied = self.options.maybe_applied || has_fallbacks;
         if declined > 0 {
             // No hints: they would bypass the limit.
-            let is_declined = !self.options.maybe_applied && declined >= self.target.reachable().count();
+            let is_declined = !maybe_applied && declined >= self.target.replicas.alive.count();
             if floor > Micros(0) {
                 self.coordinator.core.runtime.event("below_floor", self.target.token.0, floor.0);
                 let error = below_floor(&table.def, floor, *level);
@@ -290,7 +298,7 @@ impl<'a> WriteFanout<'a> {
         let outcomes = &fanout.responses.outcomes;
         let is_declined =
             |outcome| matches!(outcome, Some(ReplicaOutcome::Overloaded | ReplicaOutcome::Down));
-        if !self.options.maybe_applied
+        if !maybe_applied
             && outcomes.contains(&Some(ReplicaOutcome::Overloaded))
             && outcomes.iter().copied().all(is_declined)
         {
@@ -331,19 +339,62 @@ impl WriteRound<'_> {
             let Event::Response(response) = or_timer(self.fanout.next_response(), timer).await else {
                 return false;
             };
-            match response.result {
-                Ok(Acknowledgement::Merged { superseded_by }) => {
-                    self.superseded_by = self.superseded_by.max(superseded_by);
-                }
-                Err(ReplicaError::Rejected(ReplicaRejection::RowTooLarge)) => self.declined += 1,
-                Err(ReplicaError::Rejected(ReplicaRejection::BelowFloor(floor))) => {
-                    self.declined += 1;
-                    self.floor = self.floor.max(floor);
-                }
-                Ok(Acknowledgement::Hinted) | Err(_) => {}
-            }
+            self.record(&response.result);
         }
         true
+    }
+
+    /// Like [`Self::wait`], but fallback replicas store hints for the owners that are missing.
+    async fn wait_with_fallbacks(&mut self, coordinator: &Coordinator, source: HintSource) -> bool {
+        let target = self.fanout.responses.target;
+        let deadline = self.fanout.deadline;
+        let mut fallbacks = Fallbacks::new(&coordinator.core, target, Mask::EMPTY, deadline);
+
+        let is_met = loop {
+            let store = |fallback, owner| {
+                // A hint would bypass the limit for which an owner has declined the write.
+                let hint = source.to_hint(&coordinator.hints).filter(|_| self.declined == 0);
+                self.has_fallbacks |= hint.is_some();
+                store_on_fallback(coordinator, &target.view, (fallback, owner), hint, deadline)
+            };
+            match fallbacks.next(&mut self.fanout, store).await {
+                SloppyStep::Owner(response) => self.record(&response.result),
+                SloppyStep::Fallback(_) => {}
+                SloppyStep::Met => break self.declined == 0 || self.meets_level(),
+                SloppyStep::Failed => break false,
+            }
+        };
+
+        let hinted = fallbacks.replaced() & !self.fanout.responses.tally().done();
+        target.record_fallbacks(hinted.count());
+        for owner in hinted.indexes() {
+            self.fanout.responses.record(owner, ReplicaOutcome::Hinted);
+        }
+
+        // The other calls continue as those of their owners, which get a hint on this node only if they fail.
+        let now = coordinator.core.runtime.mono();
+        for (owner, call) in fallbacks.into_calls() {
+            if !self.fanout.responses.tally().done().contains(owner) {
+                self.fanout.responses.outcomes[owner] = None;
+                self.fanout.add(owner, PendingWrite::Fallback(call), now);
+            }
+        }
+        is_met
+    }
+
+    /// Notes what the response of an owner says beyond its success.
+    fn record(&mut self, result: &CallResult<Acknowledgement>) {
+        match *result {
+            Ok(Acknowledgement::Merged { superseded_by }) => {
+                self.superseded_by = self.superseded_by.max(superseded_by);
+            }
+            Err(ReplicaError::Rejected(ReplicaRejection::RowTooLarge)) => self.declined += 1,
+            Err(ReplicaError::Rejected(ReplicaRejection::BelowFloor(floor))) => {
+                self.declined += 1;
+                self.floor = self.floor.max(floor);
+            }
+            Ok(Acknowledgement::Hinted) | Err(_) => {}
+        }
     }
 }
 

@@ -1,27 +1,21 @@
 //! The call that merges a record into one replica: local, remote, or a fallback replica of a sloppy quorum.
-//!
-//! In keyspaces with `sloppy_quorum = true`, the fallback for a replica that is down when a write starts is the
-//! next live non-replica on the ring in the same data centre. It stores an fsynced hint, counts towards the quorum
-//! in the replica's place, and delivers the hint when the replica is back. Reads do not query fallback replicas, so
-//! W + R > RF no longer guarantees that a read sees every write.
 
 use crate::coordinator::Coordinator;
-use crate::core::{ReplicationCore, decode_response};
+use crate::core::ReplicationCore;
 use crate::message::hints::{Hint, HintOutcome, HintsPurpose, HintsRequest};
 use crate::message::{MergeRequest, ReplicaRejection, ReplicaRequest, ReplicaResponse, RequestRef};
 use crate::quorum::calls::{Call, CallResult, ReplicaError};
+use crate::quorum::fallback::{FallbackCall, call_fallback};
 use crate::replica::checks::admit_merge;
 use crate::replica::local::later_write;
 use crate::replica::store::DurabilityFuture;
 use crate::view::View;
 use bytes::Bytes;
-use dunlin_transport::Lane;
-use dunlin_types::runtime::BoxFuture;
-use dunlin_types::{Hlc, HostId, ReplicaOutcome};
+use dunlin_types::runtime::{BoxFuture, timeout};
+use dunlin_types::{Hlc, HostId, MonoTime, ReplicaOutcome};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 /// Acknowledgement of a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -44,7 +38,7 @@ pub enum PendingWrite {
     /// A write that the local replica has not admitted.
     Rejected(Box<ReplicaRejection>),
     /// A hint for the replica, on its fallback.
-    Fallback(BoxFuture<'static, Result<(), ReplicaOutcome>>),
+    Fallback(FallbackCall<()>),
 }
 
 impl PendingWrite {
@@ -120,32 +114,31 @@ impl Call for MergeRequest {
     }
 }
 
-/// Stores a hint for `target` on its fallback replica. Nothing is sent until the future is polled.
+/// Stores a counted hint for `owner` on its fallback replica. Fails if the write has no `hint`.
 pub(crate) fn store_on_fallback(
-    coordinator: &Coordinator,
+    Coordinator { core, hints: store, .. }: &Coordinator,
     view: &View,
-    fallback: HostId,
-    target: HostId,
-    hint: Hint,
-    timeout: Duration,
-) -> PendingWrite {
-    let core = Arc::clone(&coordinator.core);
+    (fallback, owner): (HostId, HostId),
+    hint: Option<Hint>,
+    deadline: MonoTime,
+) -> FallbackCall<()> {
+    let Some(hint) = hint else { return Box::pin(std::future::ready(Err(ReplicaOutcome::Failed))) };
     if fallback == view.me {
-        let hints = Arc::clone(&coordinator.hints);
-        return PendingWrite::Fallback(Box::pin(async move {
-            let stored = hints.store_counted(&core, target, vec![hint]).await;
-            if stored == [HintOutcome::Accepted] { Ok(()) } else { Err(ReplicaOutcome::Failed) }
-        }));
+        let core = Arc::clone(core);
+        let store = Arc::clone(store);
+        return Box::pin(async move {
+            let stored = store.store_counted(&core, owner, vec![hint]);
+            match timeout(&*core.runtime, core.remaining(deadline), stored).await.as_deref() {
+                Some([HintOutcome::Accepted]) => Ok(()),
+                Some(_) => Err(ReplicaOutcome::Failed),
+                None => Err(ReplicaOutcome::Timeout),
+            }
+        });
     }
 
-    let request = HintsRequest { purpose: HintsPurpose::Fallback(target), hints: vec![hint] };
-    let body = view.encode(ReplicaRequest::Hints(request));
-    let address = view.peers.get(&fallback).map(|peer| peer.address).ok_or(ReplicaOutcome::Down);
-    PendingWrite::Fallback(Box::pin(async move {
-        match decode_response(core.transport.call(address?, Lane::Request, body, timeout).await) {
-            Ok(ReplicaResponse::Hints(response)) if response.outcomes == [HintOutcome::Accepted] => Ok(()),
-            Ok(_) => Err(ReplicaOutcome::Failed),
-            Err(error) => Err(error.outcome()),
-        }
-    }))
+    let request = HintsRequest { purpose: HintsPurpose::Fallback(owner), hints: vec![hint] };
+    call_fallback(core, (view, fallback), ReplicaRequest::Hints(request), deadline, |response| {
+        let ReplicaResponse::Hints(response) = response else { return None };
+        (response.outcomes == [HintOutcome::Accepted]).then_some(())
+    })
 }

@@ -27,5 +27,6 @@ mod put;
 mod scan;
 mod serving;
 mod sloppy;
+mod sloppy_reads;
 mod slow_nodes;
 mod without_context;

@@ -38,7 +38,7 @@ pub(crate) enum Author<'a> {
         /// and sent without them ("detached"), so that they are not rewritten or resent.
         detach_threshold_bytes: usize,
     },
-    /// The node that received a write which no replica can coordinate. It has read nothing.
+    /// The node that received a write which no replica can coordinate. It has read the fallback replicas, if any.
     NonReplica,
     /// The coordinator of a logged batch, which logs the record before any replica sees it.
     Batch,
@@ -138,15 +138,8 @@ impl Versioner<'_> {
                 value = self.without_own_deletions(dot, value);
             }
 
-            if let Author::NonReplica = author {
-                // A partial write inherits the cells that it does not set, which are unavailable here.
-                if row.omits_columns(self.table) {
-                    supersedes = Cow::default();
-                }
-            } else {
-                self.check_row_size(write, row, (dot, &value), &prior.set)?;
-                self.check_siblings(write, row, &value, survivors.live, &prior.set)?;
-            }
+            self.check_row_size(write, row, (dot, &value), &prior.set)?;
+            self.check_siblings(write, row, &value, survivors.live, &prior.set)?;
 
             for dead in survivors.excess_dead {
                 supersedes.to_mut().add_dot(dead);
@@ -317,7 +310,9 @@ impl Versioner<'_> {
 fn write_time(priors: &[PriorRow<'_>], author: Author<'_>, now: Hlc) -> Hlc {
     let latest = || priors.iter().map(PriorRow::written_max).max().unwrap_or_default();
     match author {
-        Author::Replica { .. } | Author::Load { .. } => now.max(Micros(latest().0.saturating_add(1))),
+        Author::Replica { .. } | Author::NonReplica | Author::Load { .. } => {
+            now.max(Micros(latest().0.saturating_add(1)))
+        }
         Author::Batch => {
             debug_assert!(
                 now > latest() || now.0 == u64::MAX,
@@ -325,7 +320,7 @@ fn write_time(priors: &[PriorRow<'_>], author: Author<'_>, now: Hlc) -> Hlc {
             );
             now
         }
-        Author::NonReplica | Author::Paxos { .. } => now,
+        Author::Paxos { .. } => now,
     }
 }
 

@@ -1,0 +1,171 @@
+//! Reads with a sloppy quorum: if the owners cannot meet the level, the hints on fallback replicas are merged in.
+//!
+//! Such a read repairs nothing. The hints reach the owners by hinted handoff, which checks their age (invariant R14).
+
+use super::get::ReadExecutor;
+use crate::coordinator::{Coordinator, GetOutcome};
+use crate::core::count;
+use crate::message::hints::HintReadRequest;
+use crate::message::{ReplicaRequest, ReplicaResponse};
+use crate::quorum::errors::outcome_of;
+use crate::quorum::failure::{Failure, FailureCause, corrupt};
+use crate::quorum::fallback::{FallbackCall, Fallbacks, SloppyStep, call_fallback, silence_limit};
+use crate::quorum::mask::Mask;
+use crate::view::View;
+use dunlin_types::partition::key::STATICS;
+use dunlin_types::record::RawBundle;
+use dunlin_types::runtime::{boxed, timeout};
+use dunlin_types::{ClusterError, ConflictMode, Context, ErrorCode, HostId, MonoTime, RecordBytes};
+use std::sync::Arc;
+
+impl ReadExecutor<'_> {
+    /// Like [`ReadExecutor::run`], for a target whose fallback replicas count.
+    pub async fn run_sloppy(&mut self, after: Option<&Context>) -> Result<GetOutcome, Box<Failure>> {
+        let core = self.core;
+        let mut silent = Mask::EMPTY;
+        if self.target.tally().possible_with(self.target.replicas.alive) {
+            let silence = silence_limit(core.remaining(self.fanout.deadline));
+            match timeout(&*core.runtime, silence, self.run(after)).await {
+                Some(Ok(record)) => return Ok(GetOutcome::of_owners(record)),
+                Some(Err(failure)) => match failure.cause {
+                    FailureCause::TooFewReplies | FailureCause::ContextNotCovered => {}
+                    _ => return Err(failure),
+                },
+                None => silent = self.fanout.responses.awaited(),
+            }
+        }
+
+        loop {
+            match boxed(self.await_fallbacks(after, silent)).await {
+                Err(_) if self.kept.lacks_memory() => boxed(self.restart_with_memory()).await?,
+                result => return result,
+            }
+        }
+    }
+
+    /// Reads the full records of all owners that respond, and those of the fallback replicas of the others.
+    async fn await_fallbacks(
+        &mut self,
+        after: Option<&Context>,
+        silent: Mask,
+    ) -> Result<GetOutcome, Box<Failure>> {
+        let ReadExecutor { coordinator, target, key, slice, .. } = *self;
+        let deadline = self.fanout.deadline;
+        let mut after = after.cloned().unwrap_or_default();
+        let hinted_at = after.take_hinted();
+        let read = |fallback, owner| {
+            let request = HintReadRequest { owner, at: target.address(key.clone()), slice: slice.cloned() };
+            read_on_fallback(coordinator, &target.view, fallback, request, deadline)
+        };
+
+        let mut fallbacks = Fallbacks::new(self.core, target, silent, deadline);
+        let mut hinted: Vec<RecordBytes> = Vec::new();
+        let mut owners = target.readable();
+        let record = loop {
+            self.query_full((self.fanout.responses.uncalled() & owners) | self.tracker.digest_only());
+            self.keep_replies()?;
+            match fallbacks.next(&mut self.fanout, read).await {
+                SloppyStep::Owner(response) => self.handle_response(response),
+                SloppyStep::Fallback(Some(Some(record))) => {
+                    self.kept.bytes += record.length();
+                    hinted.push(record);
+                }
+                SloppyStep::Fallback(_) => {}
+                SloppyStep::Failed => return Err(self.failure(FailureCause::TooFewReplies)),
+                SloppyStep::Met => match self.tracker.merged() {
+                    Err(index) => self.reject_undecodable(index),
+                    Ok(stored) => {
+                        let merged = merge(stored, &hinted)?;
+                        if after.is_empty()
+                            || self.covers(merged.as_ref(), &after)
+                            || self.has_all_that_remains(hinted_at)
+                        {
+                            break merged;
+                        }
+                        if !fallbacks.ask_all() {
+                            return Err(self.failure(FailureCause::ContextNotCovered));
+                        }
+                        owners = target.replicas.all();
+                    }
+                },
+            }
+        };
+
+        if let Some(Ok(view)) = record.as_ref().map(RecordBytes::view) {
+            self.core.local.observe(&view);
+        }
+        match fallbacks.replaced().count() {
+            // The owners were only late, so the read keeps its guarantees, for which it may have to repair them.
+            0 => self.await_responses().await.map(GetOutcome::of_owners),
+            fallbacks => self.sloppy_outcome(record, fallbacks),
+        }
+    }
+
+    /// Returns the result of a read to which fallback replicas have responded.
+    ///
+    /// A client that takes a row for absent writes it anew. In a `siblings` table that adds a sibling, but with
+    /// `last_write_wins` it would destroy the row. There, only an owner may say that nothing exists.
+    fn sloppy_outcome(
+        &self,
+        record: Option<RecordBytes>,
+        fallbacks: u32,
+    ) -> Result<GetOutcome, Box<Failure>> {
+        let has_owner = self.fanout.responses.tally().done().intersects(self.target.replicas.read_mask());
+        let is_found = record.as_ref().is_some_and(|record| !self.lacks_rows(record));
+        if has_owner || is_found || self.target.table.def.conflicts == ConflictMode::Siblings {
+            return Ok(GetOutcome { record, fallbacks, has_owner });
+        }
+
+        count(&self.core.stats.unavailable);
+        let message =
+            "no owner of the key responds, and its fallback replicas have no write of it: the row may exist";
+        Err(self.failure(FailureCause::Other(ClusterError::new(ErrorCode::Unavailable, message).into())))
+    }
+
+    /// Returns whether rows were asked for, and `record` has only the static row, which comes with every slice.
+    fn lacks_rows(&self, record: &RecordBytes) -> bool {
+        self.slice.is_some_and(|slice| !slice.ranges.is_empty())
+            && RawBundle::parse(record.as_slice())
+                .is_ok_and(|bundle| matches!(bundle.members[..], [([STATICS], _)]))
+    }
+}
+
+/// Merges the records of fallback replicas into that of the owners.
+fn merge(
+    mut merged: Option<RecordBytes>,
+    hinted: &[RecordBytes],
+) -> Result<Option<RecordBytes>, Box<Failure>> {
+    for record in hinted {
+        match &mut merged {
+            Some(merged) => merged.join(record).map_err(corrupt)?,
+            None => merged = Some(record.clone()),
+        }
+    }
+    Ok(merged)
+}
+
+/// Reads the hints of one fallback replica, which may be this node. The record is validated.
+fn read_on_fallback(
+    Coordinator { core, hints, .. }: &Coordinator,
+    view: &View,
+    fallback: HostId,
+    request: HintReadRequest,
+    deadline: MonoTime,
+) -> FallbackCall<Option<RecordBytes>> {
+    if fallback == view.me {
+        let hints = Arc::clone(hints);
+        let wait = core.remaining(deadline);
+        return Box::pin(async move { hints.read(request, wait).await.map_err(|why| outcome_of(&why)) });
+    }
+
+    call_fallback(
+        core,
+        (view, fallback),
+        ReplicaRequest::ReadHints(Box::new(request)),
+        deadline,
+        |response| {
+            let ReplicaResponse::Record(record) = response else { return None };
+            record.as_ref().is_none_or(|record| record.check().is_ok()).then_some(record)
+        },
+    )
+}
