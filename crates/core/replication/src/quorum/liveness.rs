@@ -64,6 +64,30 @@ pub(crate) async fn first_responsive(
     chosen
 }
 
+/// Like [`first_responsive`], but pings all replicas at once, and gives them the time `wait`.
+pub(crate) async fn any_responsive(
+    core: &ReplicationCore,
+    view: &View,
+    replicas: &ReplicaSet,
+    order: &[usize],
+    wait: Duration,
+) -> Option<usize> {
+    let mut pings = ReplicaCalls::default();
+    for (position, index) in order.iter().enumerate() {
+        let Some(peer) = view.peers.get(&replicas.hosts[*index]) else { continue };
+        if peer.host == view.me || peer.health.is_fresh(core.runtime.mono()) {
+            return Some(position);
+        }
+        pings.push(boxed(async move { (position, ping(core, view, peer, wait).await) }));
+    }
+
+    loop {
+        if let (position, PingResult::Healthy | PingResult::SlowDisk) = pings.next().await? {
+            return Some(position);
+        }
+    }
+}
+
 /// Returns the [responsiveness](ReplicationCore::responsiveness) of a live node, and keeps that of a slow one current.
 #[inline]
 pub fn check_responsiveness(

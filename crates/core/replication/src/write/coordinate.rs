@@ -187,13 +187,19 @@ impl<'a> CoordinatedWrite<'a> {
         };
 
         let (updated, version) = self.update_locally(&observed).await?;
-        let (mut fanout, client_context) = self.into_fanout(updated, version);
+        let (mut fanout, mut context) = self.into_fanout(updated, version);
         fanout.run().await?;
-        Ok(SiblingOutcome { context: client_context, fallbacks: fanout.fallbacks() })
+
+        // The fallback replicas may have met the level without this replica, which can then lose the write in a crash.
+        let fallbacks = fanout.fallbacks();
+        if fallbacks > 0 {
+            context.note_hinted(coordinator.core.runtime.wall());
+        }
+        Ok(SiblingOutcome { context, fallbacks })
     }
 
     fn prior_reader(&self) -> PriorReader<'_> {
-        let deadline = if self.target.table.keyspace.def.sloppy_quorum {
+        let deadline = if self.target.is_sloppy {
             // With less time, the read would turn to fallback replicas while the owners are merely slow.
             self.deadline
         } else {

@@ -5,8 +5,9 @@
 
 use crate::core::ReplicationCore;
 use crate::message::WaitLimit;
+use crate::quorum::fallback::silence_limit;
 use crate::quorum::levels::is_strong;
-use crate::quorum::liveness::{check_responsiveness, first_responsive};
+use crate::quorum::liveness::{any_responsive, check_responsiveness, first_responsive};
 use crate::quorum::mask::Mask;
 use crate::quorum::target::RequestTarget;
 use crate::view::hedge::{Operation, Responsiveness};
@@ -73,16 +74,28 @@ impl<'a> CoordinatorOrder<'a> {
                 !view.distance(replicas.hosts[*index]).0 && !is_moving(replicas.hosts[*index])
             });
         }
+        if !view.not_serving.is_empty() && target.has_fallbacks() {
+            order.retain(|index| !view.is_stalled(replicas.hosts[*index]));
+        }
         CoordinatorOrder { core, target, order, spare, gave_up: Mask::EMPTY, gave_up_at: now }
     }
 
-    /// Returns the index of the next replica to ask, and how long it should wait for its reads.
+    /// Returns the index of the next replica to ask, and how long it should wait for its reads. Silent replicas are
+    /// not asked if fallback replicas can take the write.
     pub async fn next(&mut self, deadline: MonoTime) -> Option<(usize, WaitLimit)> {
         let RequestTarget { view, replicas, .. } = self.target;
         let first = replicas.hosts[*self.order.first()?];
-        // The last candidate is not pinged, because there is no alternative to it.
-        if first != view.me && self.order.len() > 1 {
-            let found = boxed(first_responsive(self.core, view, replicas, &self.order, deadline)).await;
+        if first != view.me {
+            // Without fallback replicas the last candidate is not pinged, because there is no alternative to it.
+            let mut found = None;
+            if self.order.len() > 1 {
+                found = boxed(first_responsive(self.core, view, replicas, &self.order, deadline)).await;
+            }
+            if found.is_none() && self.target.has_fallbacks() {
+                let wait = silence_limit(self.core.remaining(deadline));
+                found = Some(boxed(any_responsive(self.core, view, replicas, &self.order, wait)).await?);
+            }
+
             let skipped = found.unwrap_or(0);
             self.spare &= !self.order[..skipped].iter().copied().collect::<Mask>();
             self.order.rotate_left(skipped);

@@ -132,13 +132,14 @@ impl Coordinator {
             {
                 Attempt::Rejected(rejection, reasons)
             }
-            // Hints would bypass a check that has failed.
+            _ if target.has_fallbacks() => {
+                Attempt::Done(boxed(self.put_hinted(request, target, deadline)).await)
+            }
+            // Without a read, hints would bypass a check that has failed.
             _ if failed.as_ref().is_some_and(|error| error.code != ErrorCode::Unavailable) => {
                 Attempt::Done(Err(self.not_coordinated_error(&responses, failed, None)))
             }
-            // No replica coordinated, but the availability check passed: hints or fallback replicas can
-            // satisfy the level.
-            _ if target.level == Consistency::Any || target.has_fallbacks() => {
+            _ if target.level == Consistency::Any => {
                 Attempt::Done(boxed(self.put_hinted(request, target, deadline)).await)
             }
             last => Attempt::Done(Err(self.not_coordinated_error(&responses, failed, last))),
