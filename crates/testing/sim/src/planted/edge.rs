@@ -40,6 +40,11 @@ pub async fn execute(
                 "no".clone_into(value);
             }
         }
+        (Bug::BlindDeleteAcknowledged, Body::Error { message, .. })
+            if text.starts_with("DELETE") && message.contains("no owner of the key responds") =>
+        {
+            reply.body = Body::Ok(Default::default());
+        }
         // All siblings of a key share a context.
         (Bug::SiblingsCollapse, Body::Rows { rows, .. }) if text.contains("WHERE") => rows.truncate(1),
         (Bug::ContextTooWide, Body::Ok(fields)) => {

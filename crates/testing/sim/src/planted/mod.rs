@@ -86,6 +86,12 @@ pub fn options(seed: u64, bug: Bug) -> SimOptions {
         Bug::HandedOffIgnored => {
             SimOptions { replicas: [1, 0], sloppy: true, ..with_fast_purge(under(&["isolate", "split"])) }
         }
+        Bug::BlindDeleteAcknowledged => SimOptions {
+            mode: TableMode::Siblings,
+            replicas: [1, 0],
+            sloppy: true,
+            ..drawn.focused_on_availability()
+        },
         Bug::UpsertSkipsRead => {
             SimOptions { mode: TableMode::Siblings, sloppy: false, ..under(DIVERGENCE_FAULTS) }
         }

@@ -68,6 +68,7 @@ caught! {
     detects_purge_that_passes_a_counted_hint: Bug::HandedOffIgnored,
     detects_unnoticed_rollback: Bug::RollbackUndetected,
     detects_unnoticed_older_table: Bug::OlderTableTrusted,
+    detects_deletion_acknowledged_without_an_owner: Bug::BlindDeleteAcknowledged,
     detects_upsert_that_skips_its_read: Bug::UpsertSkipsRead,
     detects_reordered_pipelined_statements: Bug::PipelineUnordered,
     detects_update_that_keeps_a_stale_read: Bug::UpdateKeepsStaleRead,
