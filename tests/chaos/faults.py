@@ -178,13 +178,13 @@ def full_disk(cluster, random, note):
 
 
 @contextmanager
-def faulty_fsync(node, injection, mark):
-    """Injects a fault into the node's fsync calls with strace. Enters once `mark` appears in strace's output."""
+def faulty_disk(node, injection, mark):
+    """Injects a fault into the node's disk calls with strace. Enters once `mark` appears in strace's output."""
     trace = node.dir / "strace"
     trace.write_text("")
-    with subprocess.Popen([ROOT / "tests/chaos/faulty-fsync.sh", str(node.process.pid), injection, trace]) as strace:
+    with subprocess.Popen([ROOT / "tests/chaos/faulty-disk.sh", str(node.process.pid), injection, trace]) as strace:
         try:
-            wait_until(f"an fsync of {node} gets {injection}", lambda: write_through(node) or mark in trace.read_text())
+            wait_until(f"a call of {node} gets {injection}", lambda: write_through(node) or mark in trace.read_text())
             yield
         finally:
             strace.terminate()
@@ -204,7 +204,7 @@ def write_through(node):
 def slow_sync(cluster, random, note):
     node, ms = random.choice(cluster.nodes), random.randint(100, 800)
     note(f"fsync calls of {node} take {ms} ms")
-    with faulty_fsync(node, f"delay_enter={ms}ms", "DELAYED"):
+    with faulty_disk(node, f"delay_enter={ms}ms", "DELAYED"):
         time.sleep(4)
 
 
@@ -212,9 +212,9 @@ def slow_sync(cluster, random, note):
 def hung_disk(cluster, random, note):
     """The node must report its disk, go on coordinating, and recover without a restart."""
     node, observer = random.sample(cluster.nodes, 2)
-    note(f"fsync calls of {node} hang")
+    note(f"the disk of {node} hangs")
     # A call that hangs has no result, so the mark is the start of its arguments.
-    with faulty_fsync(node, "hang", "("):
+    with faulty_disk(node, "hang", "("):
         wait_until(f"{observer} reports the disk", lambda: observer.status_of(node)["obstacle"] == "disk_stalled")
         wait_until(f"a write through {node} succeeds", lambda: write_succeeds(node))
         time.sleep(random.uniform(4, 10))
@@ -225,7 +225,7 @@ def hung_disk(cluster, random, note):
 def failed_sync(cluster, random, note):
     node = random.choice(cluster.restartable())
     note(f"fsync calls of {node} fail with EIO")
-    with faulty_fsync(node, "error=EIO", "INJECTED"):
+    with faulty_disk(node, "error=EIO", "INJECTED"):
         wait_until(
             f"{node} closes its log", lambda: write_through(node) or node.status_of(node)["obstacle"] == "log_closed"
         )

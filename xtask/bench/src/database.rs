@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use xtask::cassandra::CassandraCluster;
-use xtask::process::{sleep, timed};
+use xtask::process::{RunCommand, sleep, timed};
 
 /// Share of one core below which a cluster counts as idle.
 const IDLE_SHARE: f64 = 0.15;
@@ -66,6 +66,17 @@ impl BenchDatabase {
                 (1..=self.nodes()).try_for_each(|node| cluster.nodetool(node, "flush bench").map(drop))
             }
         }
+    }
+
+    /// Flushes a table on one node, and evicts that node's files from the page cache.
+    pub(crate) fn move_to_disk(&self, node: usize, table: &str) -> Result<()> {
+        let flush = format!("flush bench {table}");
+        match self {
+            BenchDatabase::Dunlin(cluster) => cluster.nodetool(node, &flush).read()?,
+            BenchDatabase::Cassandra(cluster) => cluster.nodetool(node, &flush)?,
+        };
+        evict(&self.dir().join(format!("n{node}")));
+        Ok(())
     }
 
     /// Drains and stops one node, and returns the seconds from its next start until it serves.

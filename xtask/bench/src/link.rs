@@ -40,6 +40,7 @@ struct LinkState {
     mbit: Option<f64>,
     lost_per_million: AtomicU64,
     sent_bytes: AtomicU64,
+    dropped_bytes: AtomicU64,
     is_stopped: AtomicBool,
 }
 
@@ -63,9 +64,17 @@ impl SlowLink {
     ) -> Result<SlowLink> {
         require(&[("nft", "Debian package nftables")])?;
         let nodes = (1..=last).map(|node| bind_relay(&cluster.ip(node))).collect::<Result<_>>()?;
-        let (lost_per_million, sent_bytes, is_stopped) = Default::default();
-        let state =
-            Arc::new(LinkState { nodes, near, one_way, mbit, lost_per_million, sent_bytes, is_stopped });
+        let (lost_per_million, sent_bytes, dropped_bytes, is_stopped) = Default::default();
+        let state = Arc::new(LinkState {
+            nodes,
+            near,
+            one_way,
+            mbit,
+            lost_per_million,
+            sent_bytes,
+            dropped_bytes,
+            is_stopped,
+        });
         let link = SlowLink { table: format!("link{}", std::process::id()), state };
         let [inward, outward] = [(); 2].map(|()| {
             let (state, (sender, packets)) = (link.state.clone(), sync_channel(PACKETS_MAX));
@@ -99,6 +108,11 @@ impl SlowLink {
     /// Returns the bytes that the near nodes have sent, including headers and lost packets.
     pub(crate) fn sent_bytes(&self) -> f64 {
         self.state.sent_bytes.load(Ordering::Relaxed) as f64
+    }
+
+    /// Returns the part of those bytes that the link has dropped.
+    pub(crate) fn dropped_bytes(&self) -> f64 {
+        self.state.dropped_bytes.load(Ordering::Relaxed) as f64
     }
 }
 
@@ -146,6 +160,9 @@ impl LinkState {
                 free.max(arrived) + Duration::from_secs_f64(self.mbit.map_or(0.0, |mbit| megabits / mbit));
             let is_lost = (random >> 32) % 1_000_000 < self.lost_per_million.load(Ordering::Relaxed);
             if is_lost || sent - arrived > QUEUE_MAX {
+                if from < self.near {
+                    self.dropped_bytes.fetch_add((payload.len() + HEADER_BYTES) as u64, Ordering::Relaxed);
+                }
                 continue;
             }
             free = sent;

@@ -62,13 +62,15 @@ pub(super) fn hints(bin: &Path, work: &Path, origin: String) -> Result<HintResul
     (NEAR + 1..=last).try_for_each(|node| cluster.start_node(node, ""))?;
     (1..=last).try_for_each(|node| cluster.wait_for_members(node, last))?;
 
-    let (started, before) = (Instant::now(), link.sent_bytes());
+    let (started, sent_before, dropped_before) = (Instant::now(), link.sent_bytes(), link.dropped_bytes());
     cluster.nodetool_on_all("resumehandoff")?;
     let is_complete = (1..=NEAR).all(|node| {
         let left = HANDOFF_SECONDS_MAX.saturating_sub(started.elapsed().as_secs()).max(1);
         cluster.nodetool(node, &format!("hints wait --timeout {left}")).succeeds()
     });
-    let (seconds, sent_bytes) = (started.elapsed().as_secs(), link.sent_bytes() - before);
+    let seconds = started.elapsed().as_secs();
+    let (sent_bytes, dropped_bytes) =
+        (link.sent_bytes() - sent_before, link.dropped_bytes() - dropped_before);
 
     // Dropping hints would also empty the queues, and with few bytes.
     if is_complete {
@@ -82,7 +84,7 @@ pub(super) fn hints(bin: &Path, work: &Path, origin: String) -> Result<HintResul
 
     cluster.remove()?;
     let compressed_bytes = (rows * COMPRESSED_VALUE_BYTES) as f64;
-    Ok(HintResults { origin, compressed_bytes, sent_bytes, seconds, is_complete })
+    Ok(HintResults { origin, compressed_bytes, sent_bytes, dropped_bytes, seconds, is_complete })
 }
 
 /// Writes through a near node while the far nodes are down, and makes it keep the hints.

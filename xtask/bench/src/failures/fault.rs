@@ -34,12 +34,13 @@ impl NodeFault {
         }
     }
 
+    pub(super) fn hangs_disk(self) -> bool {
+        matches!(self, NodeFault::HungDisk | NodeFault::HungCoordinatorDisk)
+    }
+
     /// Returns the second of the load from which requests count.
     pub(super) fn counts_from(self) -> u32 {
-        match self {
-            NodeFault::HungDisk | NodeFault::HungCoordinatorDisk => LEAD_SECONDS + NOTICE_SECONDS,
-            _ => 0,
-        }
+        if self.hangs_disk() { LEAD_SECONDS + NOTICE_SECONDS } else { 0 }
     }
 
     /// Injects the fault into a process whose load has just begun. A disk hangs until the result is dropped, and the
@@ -57,7 +58,7 @@ impl NodeFault {
             }
             NodeFault::HungDisk | NodeFault::HungCoordinatorDisk => {
                 require(&[("strace", "Debian package strace")])?;
-                let mut script = command(root().join("tests/chaos/faulty-fsync.sh"), &format!("{pid} hang"));
+                let mut script = command(root().join("tests/chaos/faulty-disk.sh"), &format!("{pid} hang"));
                 return Background::spawn(script.arg(trace), &trace.with_extension("log")).map(Some);
             }
             NodeFault::Kill => signal(pid, Signal::KILL)?,

@@ -80,14 +80,17 @@ pub(super) fn markdown(results: &FailureResults, links: &str) -> Result<String> 
             with_ms / without_ms
         )?;
     }
-    if let Some(HintResults { origin, compressed_bytes, sent_bytes, seconds, is_complete }) = &results.hints {
+    if let Some(HintResults { origin, compressed_bytes, sent_bytes, dropped_bytes, seconds, is_complete }) =
+        &results.hints
+    {
         writeln!(
             text,
             "- **Hinted handoff** {} after {seconds} s. It sent {:.1} MB, {:.2} times the compressed values.\n  \
-             Measured with {origin}.",
-            if *is_complete { "finished" } else { "**had not finished**" },
+             The link dropped {:.1} MB of that. Measured with {origin}.",
+            if *is_complete { "finished" } else { "had not finished" },
             sent_bytes / 1e6,
-            sent_bytes / compressed_bytes
+            sent_bytes / compressed_bytes,
+            dropped_bytes / 1e6
         )?;
     }
     Ok(text)

@@ -72,6 +72,8 @@ pub(super) struct HintResults {
     /// Size of the hints' values under ideal compression.
     pub compressed_bytes: f64,
     pub sent_bytes: f64,
+    /// The part of the sent bytes that found the queue of the link full.
+    pub dropped_bytes: f64,
     pub seconds: u64,
     pub is_complete: bool,
 }
