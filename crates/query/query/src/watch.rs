@@ -238,10 +238,7 @@ impl ChangeRows<'_> {
         if self.select.projection.shows_deletions() && !row.versions.is_empty() && suffix != [STATICS] {
             row.show_deletion();
         }
-        // Clients recognise the siblings of a row by their equal keys.
-        for column in self.select.table.clustering() {
-            row.unify_key_value(column.id);
-        }
+        row.unify_key(&self.select.table);
         let change = if row.versions.is_empty() { WatchChange::Delete } else { WatchChange::Row };
         let partition = Key::new(key.bytes().slice_ref(prefix)).map_err(corrupt_record)?;
         self.add(change, &partition, suffix, &clustering, &row)

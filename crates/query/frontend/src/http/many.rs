@@ -54,9 +54,8 @@ pub(super) async fn list(
 
     let table = Arc::clone(table);
     let encode = move |result: &QueryRows, mut body: BodyBuffer| {
-        // A context belongs to one key, whose siblings may spell it differently, as in 1.5 and 1.50.
-        let context = table.primary_key().len() + table.regulars().len();
-        let keys = result.rows.chunk_by(|a, b| a[context] == b[context]);
+        let key_columns = table.primary_key().len();
+        let keys = result.rows.chunk_by(|a, b| a[..key_columns] == b[..key_columns]);
         let states = keys.map(|rows| KeyState::new(&table, rows.iter().map(Vec::as_slice)));
         let present = states.filter(|state| state.is_row() && !state.values.is_empty());
 

@@ -439,6 +439,7 @@ impl<'a> PartitionReader<'a> {
         if request.projection.shows_deletions() && (request.names_rows || !row.versions.is_empty()) {
             row.show_deletion();
         }
+        row.unify_key(&request.table);
         if row.versions.is_empty() {
             page.dead += 1;
             if !is_live.get() {

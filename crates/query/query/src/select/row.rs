@@ -75,8 +75,18 @@ impl DecodedRow {
         }
     }
 
-    /// Gives all siblings the latest written form of a clustering value, such as `1.50` where one has `1.5`.
-    pub fn unify_key_value(&mut self, column: ColumnId) {
+    /// Gives all siblings the latest written form of each clustering value, such as `1.50` where one has `1.5`. Clients
+    /// recognise the siblings of a row by their equal keys.
+    #[inline]
+    pub fn unify_key(&mut self, table: &TableDef) {
+        if self.versions.len() > 1 {
+            for column in table.clustering() {
+                self.unify_key_value(column.id);
+            }
+        }
+    }
+
+    fn unify_key_value(&mut self, column: ColumnId) {
         let forms = self.versions.iter().filter_map(|cells| cells.get(column));
         let Some(latest) = forms.max_by_key(|form| form.written).cloned() else { return };
         for LiveCells { entries: cells, .. } in &mut self.versions {
