@@ -15,6 +15,7 @@ pub mod http;
 mod listener;
 pub mod native;
 mod output;
+mod planning;
 mod port;
 mod protocol_sniff;
 pub mod receive_budget;

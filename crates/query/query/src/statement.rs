@@ -2,6 +2,7 @@
 
 use crate::logins::AuthenticatedUser;
 use crate::request_budget::RequestBudget;
+use crate::services::ClientServices;
 use crate::tracked::TrackedStatement;
 use crate::tracking::connected::ConnectedClient;
 use dunlin_cql::Operation;
@@ -34,6 +35,29 @@ pub struct PlannedStatement {
 }
 
 impl PlannedStatement {
+    /// Creates a statement that waits for admission for the configured time, and begins to track it.
+    #[inline(always)]
+    pub fn begin<'t>(
+        services: &Arc<ClientServices>,
+        client: &Arc<ConnectedClient>,
+        session: u64,
+        login: Option<Arc<AuthenticatedUser>>,
+        texts: impl Iterator<Item = &'t str> + Clone,
+        (operation, budget): (Operation, RequestBudget),
+        started: MonoTime,
+    ) -> PlannedStatement {
+        PlannedStatement {
+            tracked: TrackedStatement::begin(services, client, texts, Some(&operation), started),
+            operation,
+            started,
+            session,
+            wait: services.settings.admission.wait,
+            budget,
+            client: Arc::clone(client),
+            login,
+        }
+    }
+
     /// Returns whether the statement may run concurrently with others, because it touches at most one partition
     /// and no other state.
     pub fn is_concurrent(&self) -> bool {

@@ -2,11 +2,12 @@
 
 use super::decode::{self, JsonDecoder};
 use super::problem::HttpProblem;
-use super::request::{TableRequest, hashed_id};
+use super::request::TableRequest;
 use super::response::{self, BodyBuffer, HttpResponse, JSON};
 use super::rows::{KeyState, key_cells};
 use super::session::RequestExecutor;
 use super::statement::{BoundStatement, WriteClauses};
+use crate::planning::hashed_id;
 use bytes::Bytes;
 use dunlin_cql::limits::{MARKERS_MAX, PAGE_ROWS_DEFAULT, PAGE_ROWS_MAX};
 use dunlin_query::pacer::Pacer;
@@ -174,7 +175,7 @@ fn decode_lists(
     let mut batch = BoundStatement::default();
     batch.push(if decoder.table.has_counters() { "BEGIN COUNTER BATCH" } else { "BEGIN BATCH" });
     // Each statement needs a request id of its own.
-    let mut ids = successors(id, |id| Some(hashed_id(id.as_bytes())));
+    let mut ids = successors(id, |id| Some(hashed_id(blake3::hash(id.as_bytes()))));
     for item in put {
         let PutItem { key, value, context, ttl } = decode::object(item.get().as_bytes())?;
         batch.push(" ");

@@ -24,3 +24,4 @@ mod timed_stream;
 #[cfg(feature = "testing")]
 pub use connection::serve_in_memory;
 pub use origin::OriginPolicy;
+pub use session::basic_credentials;

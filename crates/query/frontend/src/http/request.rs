@@ -1,6 +1,7 @@
 //! The parts of a request to a table: its key, parameters and headers.
 
 use super::problem::HttpProblem;
+use crate::planning::hashed_id;
 use bytes::Bytes;
 use dunlin_cql::text::cell_text::parse_cell;
 use dunlin_cql::{SessionState, user_table};
@@ -132,15 +133,8 @@ impl TableRequest {
         if key.is_empty() {
             return Err(HttpProblem::invalid("Idempotency-Key is empty: give each write a new UUID"));
         }
-        Ok(Some(Uuid::parse_str(key).unwrap_or_else(|_| hashed_id(key.as_bytes()))))
+        Ok(Some(Uuid::parse_str(key).unwrap_or_else(|_| hashed_id(blake3::hash(key.as_bytes())))))
     }
-}
-
-/// Derives a request id from any bytes.
-pub(super) fn hashed_id(bytes: &[u8]) -> Uuid {
-    let hash = blake3::hash(bytes);
-    uuid::Builder::from_custom_bytes(*hash.as_bytes().first_chunk().expect("a BLAKE3 hash has 32 bytes"))
-        .into_uuid()
 }
 
 /// Parses the text of a column's value.

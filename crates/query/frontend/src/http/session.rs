@@ -5,11 +5,12 @@ use super::problem::HttpProblem;
 use super::response::BodyBuffer;
 use super::statement::BoundStatement;
 use crate::codec::LONG_BYTES;
+use crate::planning::plan_large;
 use data_encoding::BASE64;
 use dunlin_cql::operation::authorization::AuthRequirement;
 use dunlin_cql::{Operation, PreparedStatement, ReplyCell, SessionState, parse_with_markers};
 use dunlin_query::logins::AuthenticatedUser;
-use dunlin_query::tracked::{TrackedStatement, audit_unplanned};
+use dunlin_query::tracked::audit_unplanned;
 use dunlin_query::tracking::connected::ConnectedClient;
 use dunlin_query::{
     ClientServices, Metering, PlannedStatement, QueryError, QueryResult, QueryRows, RequestBudget, execute,
@@ -77,7 +78,9 @@ impl HttpSession {
         let HttpSession { services, client, .. } = self;
         client.details.lock().user.clear();
 
-        if let Some((role, password)) = authorization.and_then(basic_credentials) {
+        if let Some((role, password)) =
+            authorization.and_then(|header| basic_credentials(header.to_str().ok()?))
+        {
             return services.login(client, role, password).await.map_err(HttpProblem::counted);
         }
         let certified = match &self.certificate {
@@ -94,9 +97,9 @@ impl HttpSession {
     }
 }
 
-/// Returns the role and the password of basic authentication (RFC 7617).
-fn basic_credentials(header: &HeaderValue) -> Option<(String, Secret)> {
-    let (scheme, encoded) = header.to_str().ok()?.split_once(' ')?;
+/// Returns the role and the password in an `Authorization` header of basic authentication (RFC 7617).
+pub fn basic_credentials(header: &str) -> Option<(String, Secret)> {
+    let (scheme, encoded) = header.split_once(' ')?;
     let decoded = BASE64.decode(encoded.trim().as_bytes()).ok()?;
     let (role, password) = str::from_utf8(&decoded).ok()?.split_once(':')?;
     scheme.eq_ignore_ascii_case("Basic").then(|| (role.to_owned(), Secret(password.to_owned())))
@@ -133,24 +136,16 @@ impl RequestExecutor {
 
         let planned = match services.admission.try_shed(*number) {
             Some(rejection) => Err(rejection),
-            None if statement.bytes() < LONG_BYTES => self.plan_small(&statement),
-            None => boxed(self.plan_large(statement.clone())).await,
+            None => self.plan(&statement).await,
         };
         let text = statement.text.as_str();
-        let (operation, budget) = planned
+        let planned = planned
             .map_err(|error| services.planning_error(error))
             .inspect_err(|error| audit_unplanned(services, client, [text], error))?;
 
-        let mut planned = PlannedStatement {
-            tracked: TrackedStatement::begin(services, client, once(text), Some(&operation), started),
-            operation,
-            started,
-            session: *number,
-            wait: services.settings.admission.wait,
-            budget,
-            client: Arc::clone(client),
-            login: self.login.clone(),
-        };
+        let login = self.login.clone();
+        let mut planned =
+            PlannedStatement::begin(services, client, *number, login, once(text), planned, started);
         planned.ensure_request_id(runtime);
         let response = execute::run(services, &mut planned, false).await;
 
@@ -214,37 +209,34 @@ impl RequestExecutor {
         self.compute(is_long, move || encode(&result, body)).await
     }
 
-    fn plan_small(&self, statement: &BoundStatement) -> Result<(Operation, RequestBudget), QueryError> {
+    async fn plan(&self, statement: &BoundStatement) -> Result<(Operation, RequestBudget), QueryError> {
         let HttpSession { services, client, .. } = &*self.session;
-        let schema = &services.coordinator.core().views.peek().schema;
-        let prepare = || prepare(&statement.text, schema, &self.state);
-        let plan = services.plans.lock().get_or_prepare(&statement.text, schema, prepare)?;
-
-        let budget = RequestBudget::default();
-        let operation = Metering::new(services, client, &budget)
-            .plan(statement.bytes(), |meter| plan.bind(&statement.values, schema, &self.state, meter))?;
-        Ok((operation, budget))
-    }
-
-    async fn plan_large(&self, statement: BoundStatement) -> Result<(Operation, RequestBudget), QueryError> {
-        let services = Arc::clone(&self.session.services);
-        let mut budget = RequestBudget::of_large(&services, statement.bytes())?;
-        let state = self.state.clone();
+        let BoundStatement { text, values } = statement;
         let schema = Arc::clone(&services.view().schema);
+        let parse = || prepare(text, &schema, &self.state);
+        let cached = (text.len() < LONG_BYTES)
+            .then(|| services.plans.lock().get_or_prepare(text, &schema, parse))
+            .transpose()?;
 
-        let work = move || {
-            let operation = budget.plan_large(&services, [statement.text.as_str()], |meter| {
-                Ok(prepare(&statement.text, &schema, &state)?.bind(
-                    &statement.values,
-                    &schema,
-                    &state,
-                    meter,
-                )?)
-            })?;
-            budget.release_tree(&services, &operation);
-            Ok((operation, budget))
-        };
-        blocking(&**self.session.services.runtime(), work).await.ok_or_else(QueryError::stopping)?
+        if let Some(plan) = &cached
+            && statement.bytes() < LONG_BYTES
+        {
+            let budget = RequestBudget::default();
+            let operation = Metering::new(services, client, &budget)
+                .plan(statement.bytes(), |meter| plan.bind(values, &schema, &self.state, meter))?;
+            return Ok((operation, budget));
+        }
+
+        let values = values.clone();
+        let state = self.state.clone();
+        boxed(plan_large(services, text, statement.bytes(), move |text, meter| {
+            let plan = match cached {
+                Some(plan) => plan,
+                None => Arc::new(prepare(text, &schema, &state)?),
+            };
+            Ok(plan.bind(&values, &schema, &state, meter)?)
+        }))
+        .await
     }
 }
 

@@ -3,6 +3,7 @@
 use super::prepared::{CachedStatement, CompiledKind, CompiledStatement};
 use super::reply::{ResponseFormat, invalid};
 use super::statement_id::result_id_of;
+use crate::planning::hashed_id;
 use dunlin_cql::operation::{Describe, SchemaChange, TypeChange, WriteOperation};
 use dunlin_cql::syntax::statement::Statement as Parsed;
 use dunlin_cql::syntax::statement::{CreateTable, RoleListing, SchemaStatement, Since};
@@ -182,9 +183,7 @@ fn stamp_write(write: &mut WriteOperation, micros: i64, index: u32) {
                 list.hash_with(|bytes| _ = hasher.update(bytes));
             }
 
-            let hash = hasher.finalize();
-            let id = hash.as_bytes()[..16].try_into().expect("a BLAKE3 hash has 32 bytes");
-            write.request = Some(uuid::Builder::from_custom_bytes(id).into_uuid());
+            write.request = Some(hashed_id(hasher.finalize()));
         }
         ConflictMode::Siblings => {}
     }

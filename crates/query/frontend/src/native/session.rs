@@ -523,25 +523,19 @@ impl NativeSession {
     ) -> impl Future<Output = ResponseEnvelope> + use<> {
         let services = Arc::clone(&self.services);
         let name = self.user().filter(|_| tracing).map(|user| user.name.clone());
-        let mut prepared = PlannedStatement {
-            tracked: TrackedStatement::begin(
-                &services,
-                &self.client,
-                statements.texts(),
-                Some(&operation),
-                started,
-            ),
-            operation,
+        let login = self.user.get().cloned();
+        let mut prepared = PlannedStatement::begin(
+            &services,
+            &self.client,
+            self.number,
+            login,
+            statements.texts(),
+            (operation, budget),
             started,
-            session: self.number,
-            // The native protocol has no retry-after delay: many drivers send a rejected request straight to the
-            // next node, and tools abort. So queue for up to half the write timeout, leaving the rest for
-            // execution.
-            wait: services.settings.write_timeout.get() / 2,
-            budget,
-            client: Arc::clone(&self.client),
-            login: self.user.get().cloned(),
-        };
+        );
+        // The native protocol has no retry-after delay: many drivers send a rejected request straight to the next node, and
+        // tools abort. So queue for up to half the write timeout, leaving the rest for execution.
+        prepared.wait = services.settings.write_timeout.get() / 2;
         let text = statements.texts().next().filter(|_| tracing).unwrap_or_default().to_owned();
 
         async move {

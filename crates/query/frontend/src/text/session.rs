@@ -2,17 +2,18 @@
 
 use super::reply::{error_reply, format_cells, needs_formatting, reply};
 use crate::codec::LONG_BYTES;
+use crate::planning::plan_large;
 use dunlin_cql::operation::authorization::{AuthRequirement, requirements};
 use dunlin_cql::syntax::statement::SessionStatement;
 use dunlin_cql::{
     CqlReply, FunctionSources, Meter, Operation, SessionState, StatementShape, parse, plan_metered,
 };
 use dunlin_query::logins::AuthenticatedUser;
-use dunlin_query::tracked::{TrackedStatement, audit_unplanned};
+use dunlin_query::tracked::audit_unplanned;
 use dunlin_query::tracking::connected::ConnectedClient;
 use dunlin_query::{ClientServices, Metering, PlannedStatement, QueryError, RequestBudget, execute};
 use dunlin_types::ErrorCode;
-use dunlin_types::runtime::{blocking, boxed};
+use dunlin_types::runtime::boxed;
 use dunlin_types::schema::Schema;
 use dunlin_types::schema::role::Secret;
 use std::iter::once;
@@ -108,27 +109,10 @@ impl TextSession {
         } else {
             boxed(self.plan_large(text)).await
         };
-        let (operation, budget) =
-            planned.map_err(|error| self.audited(text, self.services.planning_error(error)))?;
+        let planned = planned.map_err(|error| self.audited(text, self.services.planning_error(error)))?;
 
-        let wait = self.services.settings.admission.wait;
-        let login = self.login.clone();
-        Ok(PlannedStatement {
-            tracked: TrackedStatement::begin(
-                &self.services,
-                &self.client,
-                once(text),
-                Some(&operation),
-                started,
-            ),
-            operation,
-            started,
-            session: self.number,
-            wait,
-            budget,
-            client: Arc::clone(&self.client),
-            login,
-        })
+        let TextSession { services, client, number, login, .. } = self;
+        Ok(PlannedStatement::begin(services, client, *number, login.clone(), once(text), planned, started))
     }
 
     /// Binds a statement's literals to the worker's plan of its shape. Returns `None` if there can be no such plan, or
@@ -151,19 +135,12 @@ impl TextSession {
     }
 
     async fn plan_large(&self, text: &str) -> Result<(Operation, RequestBudget), QueryError> {
-        let mut budget = RequestBudget::of_large(&self.services, text.len())?;
-        let text = text.to_owned();
         let state = self.state.clone();
-        let services = Arc::clone(&self.services);
-        let schema = Arc::clone(&services.view().schema);
-        let work = move || -> Result<(Operation, RequestBudget), QueryError> {
-            let operation = budget.plan_large(&services, [text.as_str()], |meter| {
-                parse_and_plan(&text, &schema, &state, meter)
-            })?;
-            budget.release_tree(&services, &operation);
-            Ok((operation, budget))
-        };
-        blocking(&**self.services.runtime(), work).await.unwrap_or_else(|| Err(QueryError::stopping()))
+        let schema = Arc::clone(&self.services.view().schema);
+        plan_large(&self.services, text, text.len(), move |text, meter| {
+            parse_and_plan(text, &schema, &state, meter)
+        })
+        .await
     }
 
     /// Rejects statements that reveal anything about the cluster, including its schema, unless the session

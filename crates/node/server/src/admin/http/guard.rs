@@ -2,9 +2,9 @@
 //! an operator. Third-party web pages in an operator's browser get no access at any level.
 
 use axum::http::{HeaderMap, Method, StatusCode, header};
-use data_encoding::BASE64;
 use dunlin_admin::endpoint::{self, Access};
 use dunlin_frontend::http::OriginPolicy;
+use dunlin_frontend::http::basic_credentials;
 use dunlin_node::config::Config;
 use dunlin_query::FileSecret;
 
@@ -108,10 +108,7 @@ pub(super) fn access_level(method: &Method, path: &str, requires_login: bool) ->
 fn presented_token(access: Access, authorization: &str) -> Option<String> {
     match authorization.split_once(' ')? {
         ("Bearer", token) => Some(token.to_owned()),
-        ("Basic", encoded) if access != Access::Change => {
-            let credentials = String::from_utf8(BASE64.decode(encoded.as_bytes()).ok()?).ok()?;
-            Some(credentials.split_once(':')?.1.to_owned())
-        }
+        _ if access != Access::Change => basic_credentials(authorization).map(|(_, password)| password.0),
         _ => None,
     }
 }
@@ -210,7 +207,7 @@ mod tests {
 
     #[test]
     fn basic_authentication_is_accepted_only_for_reading() {
-        let header = format!("Basic {}", BASE64.encode(b"anyone:a:token"));
+        let header = format!("Basic {}", data_encoding::BASE64.encode(b"anyone:a:token"));
         assert_eq!(presented_token(Access::Sensitive, &header).as_deref(), Some("a:token"));
         assert_eq!(presented_token(Access::Change, &header), None);
         assert_eq!(presented_token(Access::Sensitive, "Basic ?"), None);
