@@ -20,7 +20,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.support.cluster import TIMEOUT, binaries, isolate, run
+from tests.support.cluster import ROOT, TIMEOUT, binaries, isolate, run
 
 END = "end of command, status"
 PRELUDE = """
@@ -73,6 +73,7 @@ def main(page):
     run("mount", "-t", "tmpfs", "tmpfs", "/mnt")
     commands = 0
     with tempfile.TemporaryDirectory(prefix="dunlin-book.", ignore_cleanup_errors=True) as directory:
+        Path(directory, "examples").symlink_to(ROOT / "examples")
         shell = Shell(directory)
         for setup, block in re.findall(
             r"^<!-- run(?::(.*?))? -->\n```console\n(.*?)^```", page.read_text(), re.M | re.S

@@ -19,11 +19,13 @@ pub(crate) struct StatementDiagnostics {
     /// Trace lines; `None` if tracing is off.
     pub lines: Option<Vec<TraceLine>>,
     pub warnings: Vec<String>,
+    /// See [`crate::QueryResponse::fallbacks`].
+    pub fallbacks: u32,
 }
 
 impl StatementDiagnostics {
     pub fn new(started: MonoTime, tracing: bool) -> StatementDiagnostics {
-        StatementDiagnostics { started, lines: tracing.then(Vec::new), warnings: Vec::new() }
+        StatementDiagnostics { started, lines: tracing.then(Vec::new), warnings: Vec::new(), fallbacks: 0 }
     }
 
     /// Adds a trace line; calls `text` only if tracing is on.

@@ -66,7 +66,8 @@ pub async fn run(
         took,
         outcome.as_ref().err(),
     );
-    QueryResponse { outcome, warnings: diagnostics.warnings, trace: diagnostics.lines.unwrap_or_default() }
+    let StatementDiagnostics { fallbacks, warnings, lines, .. } = diagnostics;
+    QueryResponse { outcome, fallbacks, warnings, trace: lines.unwrap_or_default() }
 }
 
 /// Returns the operation's name and consistency level, for metrics.

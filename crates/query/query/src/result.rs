@@ -12,6 +12,8 @@ use std::sync::Arc;
 pub struct QueryResponse {
     /// The statement's result or error.
     pub outcome: Result<QueryResult, QueryError>,
+    /// Greatest number of fallbacks that answered for one partition; zero if owners alone met the level.
+    pub fallbacks: u32,
     /// Warnings for the client.
     pub warnings: Vec<String>,
     /// Trace lines; empty unless the client requested tracing.

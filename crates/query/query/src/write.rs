@@ -23,7 +23,7 @@ use dunlin_types::{ClusterError, Context, MonoTime};
 use futures::future::try_join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 
 /// Shortest `gc_grace_seconds` that leaves time for several attempts to replay a logged batch.
 const REPLAY_GRACE_MIN_S: u32 = 60;
@@ -46,6 +46,7 @@ pub(crate) async fn put(
         Err(error) => boxed(put_again(services, &mut request, write, (started, None), error)).await?,
     };
     diagnostics.trace(services, || format!("acknowledged at {}", write.consistency));
+    diagnostics.fallbacks = outcome.fallbacks;
     let context = outcome
         .context
         .and_then(|context| Some(tokens.seal(&request.table, &request.context_key()?, &context)));
@@ -129,7 +130,7 @@ fn to_request(services: &ClientServices, write: &mut WriteOperation) -> Result<P
         consistency: write.consistency,
         timeout: services.write_timeout(write.timeout),
         durability: write.durability,
-        is_strict: false,
+        is_strict: write.is_strict,
     })
 }
 
@@ -150,7 +151,7 @@ pub(crate) async fn batch(
         return counter_batch(services, batch).await;
     }
     if !batch.logged || batch.writes.len() <= 1 {
-        return unlogged_batch(services, batch).await;
+        return unlogged_batch(services, batch, diagnostics).await;
     }
     let mut tables = batch.writes.iter().map(|write| &write.table);
     if let Some(table) = tables.find(|table| table.gc_grace_s < REPLAY_GRACE_MIN_S) {
@@ -160,7 +161,7 @@ pub(crate) async fn batch(
             table.keyspace, table.name, table.gc_grace_s
         ));
     }
-    logged_batch(services, batch).await
+    logged_batch(services, batch, diagnostics).await
 }
 
 /// Converts all writes of a batch before any is applied, so that an invalid one leaves everything unchanged.
@@ -198,6 +199,7 @@ async fn to_requests(
 async fn logged_batch(
     services: &ClientServices,
     mut batch: BatchOperation,
+    diagnostics: &mut StatementDiagnostics,
 ) -> Result<QueryResult, QueryError> {
     let started = services.runtime().mono();
     let mut requests = to_requests(services, &mut batch).await?;
@@ -205,11 +207,15 @@ async fn logged_batch(
 
     let mut is_partly_applied = false;
     let (index, is_logged, mut error) = loop {
-        let outcome = services.coordinator.put_logged(&requests).await;
-        let Err(BatchError { index, is_logged, is_rest_applied, error }) = outcome else {
-            let applied = batch.origins.iter().map(|origin| origin.statements).sum();
-            return Ok(QueryResult::Batch { applied });
-        };
+        let BatchError { index, is_logged, is_rest_applied, error } =
+            match services.coordinator.put_logged(&requests).await {
+                Ok(outcome) => {
+                    diagnostics.fallbacks = outcome.fallbacks;
+                    let applied = batch.origins.iter().map(|origin| origin.statements).sum();
+                    return Ok(QueryResult::Batch { applied });
+                }
+                Err(error) => error,
+            };
 
         let error = write_error(services, &requests[index.unwrap_or(0)], *error);
         // In any other case the batch may be in a log, and be replayed.
@@ -287,18 +293,27 @@ async fn counter_batch(services: &ClientServices, batch: BatchOperation) -> Resu
 async fn unlogged_batch(
     services: &ClientServices,
     mut batch: BatchOperation,
+    diagnostics: &mut StatementDiagnostics,
 ) -> Result<QueryResult, QueryError> {
     let requests = to_requests(services, &mut batch).await?;
     let time = services.coordinator.write_time(&requests).await;
     let time = time.map_err(|error| write_error(services, &requests[0], *error))?;
+
     let writes = &batch.writes;
+    let fallbacks = &AtomicU32::new(0);
     let put = |(index, mut request): (usize, PutRequest)| async move {
         let times = (services.runtime().mono(), Some(time));
-        let outcome = services.coordinator.put_at(&request, Some(time)).await;
-        let Err(error) = outcome else { return Ok(()) };
-        boxed(put_again(services, &mut request, &writes[index], times, error)).await.map(drop)
+        let outcome = match services.coordinator.put_at(&request, Some(time)).await {
+            Ok(outcome) => outcome,
+            Err(error) => boxed(put_again(services, &mut request, &writes[index], times, error)).await?,
+        };
+        fallbacks.fetch_max(outcome.fallbacks, Ordering::Relaxed);
+        Ok(())
     };
-    write_each(services, requests.into_iter().enumerate().collect(), batch.origins, put).await
+
+    let result = write_each(services, requests.into_iter().enumerate().collect(), batch.origins, put).await;
+    diagnostics.fallbacks = fallbacks.load(Ordering::Relaxed);
+    result
 }
 
 /// Writes the partitions of a batch concurrently. After an error no more writes are started, and the error of

@@ -2,7 +2,7 @@
 
 use crate::oneshot::{as_json, key_argument, print_json, tsv_line, values_of};
 use crate::output;
-use crate::table_client::{TableClient, TargetArgs};
+use crate::table_client::{TableClient, TargetArgs, print_warnings};
 use anyhow::bail;
 use clap::Args;
 use dunlin_client::{ClientError, Context, CqlKey, CqlRow, CqlValue, GetResult};
@@ -36,6 +36,7 @@ pub async fn run(args: GetArgs) -> anyhow::Result<ExitCode> {
     let mut status = ExitCode::SUCCESS;
     while let Some((key, found)) = results.next().await {
         let found = found.map_err(|error| table.explain_error(error, false))?;
+        print_warnings(&found.warnings, found.fallbacks);
         match args.format {
             Format::Json => print_object(&table, key, &found)?,
             Format::Text => args.print_text(key, &found)?,
@@ -50,11 +51,12 @@ pub async fn run(args: GetArgs) -> anyhow::Result<ExitCode> {
 /// Reads a key with its TTLs. A row can outlive its only value, and then counts as missing.
 async fn read(table: &TableClient, key: &CqlKey) -> Result<GetResult<CqlRow>, ClientError> {
     let get = table.client.get(&table.schema.name, key).timeout(table.remaining()).ttls();
+    let get = if table.is_strict { get.strict() } else { get };
     let [column] = table.schema.value_columns() else { return get.all_columns().await };
 
-    let GetResult { values, context, has_concurrent_deletion, ttls } = get.await?;
+    let GetResult { values, context, has_concurrent_deletion, ttls, fallbacks, warnings } = get.await?;
     let values = values.into_iter().map(|value| CqlRow::new().set(&column.name, value)).collect();
-    Ok(GetResult { values, context, has_concurrent_deletion, ttls })
+    Ok(GetResult { values, context, has_concurrent_deletion, ttls, fallbacks, warnings })
 }
 
 fn print_object(table: &TableClient, key: &CqlKey, found: &GetResult<CqlRow>) -> anyhow::Result<()> {

@@ -1,7 +1,7 @@
 //! `dunlin put|delete|renew`: subcommands that write one key, and the formats that they share with `get` and `scan`.
 
 use crate::output::{self, members, object};
-use crate::table_client::{TableClient, TargetArgs};
+use crate::table_client::{TableClient, TargetArgs, print_warnings};
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use dunlin_client::call::{ConditionalCall, ConditionalOutcome, WriteKeyCall};
@@ -23,8 +23,10 @@ impl TableClient {
     }
 
     async fn write(&self, write: WriteKeyCall<'_>, key: &CqlKey, format: Format) -> anyhow::Result<ExitCode> {
+        let write = if self.is_strict { write.strict() } else { write };
         let written =
             write.timeout(self.remaining()).await.map_err(|error| self.explain_error(error, true))?;
+        print_warnings(&written.warnings, written.fallbacks);
         if format == Format::Json {
             let context = written.context.as_ref().map(Context::as_str);
             print_json([

@@ -2,7 +2,7 @@
 
 use crate::oneshot::{tsv_line, values_of};
 use crate::output::{members, object};
-use crate::table_client::{TableClient, TargetArgs};
+use crate::table_client::{TableClient, TargetArgs, print_warnings};
 use anyhow::{Context as _, ensure};
 use clap::Args;
 use dunlin_client::call::ScanCall;
@@ -53,6 +53,7 @@ pub async fn run(args: ScanArgs) -> anyhow::Result<ExitCode> {
 
     // The rows that were read before an error are printed too. An error beyond the limit does not matter.
     write_or_stop(text.as_bytes())?;
+    print_warnings(&[], rows.fallbacks());
     if left > 0 {
         next.map_err(|error| table.explain_error(error, false))?;
     }
@@ -83,6 +84,9 @@ impl ScanArgs {
             let keeps_siblings = table.schema.conflicts == ConflictMode::Siblings;
             ensure!(keeps_siblings, "table {} keeps no conflicts: its last write wins", table.schema.name);
             scan = scan.contexts();
+        }
+        if table.is_strict {
+            scan = scan.strict();
         }
         if self.reverse {
             scan = scan.reversed();

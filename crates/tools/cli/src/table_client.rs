@@ -5,6 +5,7 @@ use anyhow::anyhow;
 use clap::Args;
 use dunlin_client::{Client, ClientError, CqlKey, CqlValue, TableName, TableSchema};
 use dunlin_cql::text::cell_text;
+use dunlin_terminal::{errln, printable};
 use dunlin_types::Consistency;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +17,7 @@ pub(crate) struct TableClient {
     timeout: Duration,
     pub client: Client,
     pub schema: Arc<TableSchema>,
+    pub is_strict: bool,
     deadline: Instant,
 }
 
@@ -37,7 +39,7 @@ impl TableClient {
         let client = settings.client(discovery)?;
         let schema =
             client.schema(&target.table).await.map_err(|error| explain_error(error, timeout, false))?;
-        Ok(TableClient { timeout, client, schema, deadline })
+        Ok(TableClient { timeout, client, schema, is_strict: target.strict, deadline })
     }
 
     /// Returns the time remaining until the subcommand's deadline, at least 1 ms.
@@ -55,6 +57,23 @@ impl TableClient {
         let values = columns.iter().zip(cell_text::split_key(text, columns.len()));
         values.map(|(column, value)| Ok(CqlValue::from_text(&column.ty, &value)?)).collect()
     }
+}
+
+/// Prints the warnings of a reply to standard error, and one more if fallbacks answered.
+pub(crate) fn print_warnings(warnings: &[String], fallbacks: u32) {
+    for warning in warnings {
+        errln!("warning: {}", printable(warning));
+    }
+    if fallbacks > 0 {
+        errln!("warning: {}", fallback_warning(fallbacks));
+    }
+}
+
+/// Returns the warning that fallbacks answered.
+pub(crate) fn fallback_warning(fallbacks: u32) -> String {
+    format!(
+        "fallbacks={fallbacks}: other nodes answered in place of replicas, so reads may be stale until the handoff"
+    )
 }
 
 /// Converts a client error to a user-facing error, adding the timeout that applied and whether a write may
@@ -89,6 +108,9 @@ pub struct TargetArgs {
     /// Consistency level: ONE, TWO, THREE, QUORUM, ALL, LOCAL_ONE, LOCAL_QUORUM, EACH_QUORUM, ANY [env: DUNLIN_CONSISTENCY] [default: QUORUM]
     #[arg(long, value_name = "LEVEL")]
     pub consistency: Option<Consistency>,
+    /// In a keyspace with sloppy quorums, count only the replicas of a key for the level
+    #[arg(long)]
+    pub strict: bool,
     #[command(flatten)]
     pub connect: ConnectArgs,
 }

@@ -146,7 +146,7 @@ impl ExpectedValues {
             key: listed(&record.key),
             is_static,
             is_short: omitted.is_some(),
-            select: format!("SELECT {distinct}{selected} FROM {table} WHERE {condition}{limit}"),
+            select: format!("SELECT {distinct}{selected} FROM {table} WHERE {condition}{limit} USING STRICT"),
             context: record.context.clone(),
             values: vec![listed(&record.values)],
         }

@@ -102,6 +102,12 @@ impl StatementReply {
         value(&self.fields, name)
     }
 
+    /// Returns the number of nodes that answered in place of replicas, in a keyspace with sloppy quorums. Unless it is zero,
+    /// a read may be stale, and reads may miss a write until its handoff.
+    pub fn fallbacks(&self) -> u32 {
+        self.field("fallbacks").and_then(|count| count.parse().ok()).unwrap_or(0)
+    }
+
     /// Returns the index of the named column in each row.
     pub fn column(&self, name: &str) -> Option<usize> {
         self.columns.as_ref()?.iter().position(|column| column == name)

@@ -62,6 +62,8 @@ pub struct SelectOperation {
     pub page: Option<String>,
     /// Consistency level from the statement, or else from the session.
     pub consistency: Consistency,
+    /// Whether only owners count for the level, even in a keyspace with sloppy quorums.
+    pub is_strict: bool,
     /// Timeout from `USING TIMEOUT`; `None` means the node's default.
     pub timeout: Option<Duration>,
     /// Causal context token from `USING AFTER`, not yet decoded: the read must reflect the writes that it

@@ -36,6 +36,8 @@ pub struct WriteOperation {
     pub has_generated_key: bool,
     /// Consistency level from the statement, the enclosing batch or the session, in that order.
     pub consistency: Consistency,
+    /// Whether only owners count for the level, even in a keyspace with sloppy quorums.
+    pub is_strict: bool,
     /// Timeout from `USING TIMEOUT`; `None` means the node's default.
     pub timeout: Option<Duration>,
     /// Durability from the statement, or else from the keyspace's `durable_writes` option.

@@ -79,6 +79,7 @@ fn inherit(mut write: PreparedWrite, batch: &UsingOptions) -> PlanResult<Prepare
     write.using = UsingOptions {
         consistency: own.consistency.or(batch.consistency),
         serial: own.serial.or(batch.serial),
+        is_strict: own.is_strict || batch.is_strict,
         ttl_s: own.ttl_s.or_else(|| batch.ttl_s.clone()),
         timestamp_us: own.timestamp_us.or_else(|| batch.timestamp_us.clone()),
         timeout: own.timeout.or(batch.timeout),
@@ -235,6 +236,7 @@ fn combine(write: &mut WriteOperation, next: WriteOperation) -> PlanResult<()> {
     write.request = write.request.zip(next.request).map(mix);
 
     write.has_generated_key |= next.has_generated_key;
+    write.is_strict |= next.is_strict;
     write.timeout = write.timeout.max(next.timeout);
     if next.durability == Durability::Synced {
         write.durability = Durability::Synced;

@@ -18,7 +18,7 @@ use dunlin_types::mutation::{Change, ChangeKind, ElementChange, ElementOperation
 use dunlin_types::partition::KeyRange;
 use dunlin_types::partition::key::{ROW, STATICS};
 use dunlin_types::schema::{ColumnDef, ColumnKind, MARKER};
-use dunlin_types::{ConflictMode, Durability, Key, Micros, SerialConsistency, TableDef};
+use dunlin_types::{ConflictMode, Consistency, Durability, Key, Micros, SerialConsistency, TableDef};
 use smallvec::{SmallVec, smallvec};
 use std::collections::BTreeMap;
 use std::iter::repeat_n;
@@ -57,6 +57,13 @@ impl PreparedWrite {
             if is_durable { Durability::Synced } else { Durability::Buffered }
         });
 
+        let is_strict = using.is_strict || planner.session.is_strict;
+        if is_strict && self.consistency(planner) == Consistency::Any {
+            return Err(invalid(
+                "STRICT cannot be used with consistency level ANY, which a hint meets: use ONE",
+            ));
+        }
+
         for ((changes, lists, cas), partition) in
             repeat_n((builder.changes, builder.lists, cas), keys.len()).zip(keys)
         {
@@ -70,6 +77,7 @@ impl PreparedWrite {
                 request,
                 has_generated_key: self.has_generated_key,
                 consistency: self.consistency(planner).without_paxos(),
+                is_strict,
                 timeout: using.timeout,
                 durability,
             };

@@ -42,6 +42,8 @@ pub struct SessionState {
     pub consistency: Consistency,
     /// Serial consistency level for conditional statements that do not specify one.
     pub serial: SerialConsistency,
+    /// Whether every statement is as if it had `USING STRICT`.
+    pub is_strict: bool,
     /// Page size set by `PAGING`; `None` means `OFF`.
     pub page_rows: Option<u32>,
     /// Whether `TRACING` is on.
@@ -63,6 +65,7 @@ impl Default for SessionState {
             consistency: Consistency::Quorum,
             serial: SerialConsistency::Serial,
             page_rows: Some(PAGE_ROWS_DEFAULT),
+            is_strict: false,
             tracing: false,
             protocol: ClientProtocol::Text,
             value_bytes_max: VALUE_BYTES_MAX,

@@ -265,6 +265,7 @@ impl PreparedSelect {
             fills_pages: is_native,
             page: token(using.page.as_ref(), "PAGE", values)?,
             consistency: read_level(using, session)?,
+            is_strict: using.is_strict || session.is_strict,
             timeout: using.timeout,
             after: token(using.after.as_ref(), "AFTER", values)?,
             names_rows,

@@ -105,6 +105,7 @@ fn writes_take_their_defaults_from_session_table_and_keyspace() {
         has_generated_key: false,
         consistency: Consistency::Quorum,
         timeout: None,
+        is_strict: false,
         durability: Durability::Synced,
     };
     for statement in [

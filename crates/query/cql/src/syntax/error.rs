@@ -116,7 +116,7 @@ impl fmt::Display for ExpectedSyntax {
             ExpectedSyntax::Option => "the name of an option",
             ExpectedSyntax::UsingOption => {
                 "[SERIAL] CONSISTENCY, TTL, CONTEXT, AFTER, TIMESTAMP, TIMEOUT, DURABILITY, REQUEST, PAGE, \
-                 SINCE or WAIT"
+                 STRICT, SINCE or WAIT"
             }
             ExpectedSyntax::Consistency => {
                 "a consistency level (ANY, ONE, TWO, THREE, QUORUM, ALL, LOCAL_ONE, LOCAL_QUORUM, EACH_QUORUM, \

@@ -7,6 +7,7 @@ use dunlin_cql::text::cell_text::parse_cell;
 use dunlin_cql::{SessionState, user_table};
 use dunlin_query::ClientServices;
 use dunlin_types::TableDef;
+use dunlin_types::display::listed;
 use dunlin_types::schema::ColumnDef;
 use hyper::HeaderMap;
 use hyper::header::ACCEPT;
@@ -62,11 +63,12 @@ impl TableRequest {
         self.key.len() == self.table.primary_key().len()
     }
 
-    /// Fails if there is a parameter besides `consistency` and `allowed`.
+    /// Fails if there is a parameter besides `consistency`, `strict` and `allowed`.
     pub fn check_parameters(&self, allowed: &[&str]) -> Result<(), HttpProblem> {
-        let is_known = |name: &str| name == "consistency" || allowed.contains(&name);
+        let known = || ["consistency", "strict"].iter().chain(allowed);
+        let is_known = |name: &str| known().any(|known| *known == name);
         let Some(name) = self.parameters.keys().find(|name| !is_known(name)) else { return Ok(()) };
-        let known = [&["consistency"], allowed].concat().join(", ");
+        let known = listed(known());
         Err(HttpProblem::invalid(format!(
             "parameter {name:?} does not apply to this request, which takes {known}"
         )))
@@ -107,6 +109,7 @@ impl TableRequest {
         Ok(SessionState {
             consistency: self.parsed("consistency")?.unwrap_or(defaults.consistency),
             serial: self.parsed("serial_consistency")?.unwrap_or(defaults.serial),
+            is_strict: self.parsed("strict")?.unwrap_or(defaults.is_strict),
             ..defaults
         })
     }

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 pub(super) const CONTEXT: HeaderName = HeaderName::from_static("dunlin-context");
 pub(super) const TTL: HeaderName = HeaderName::from_static("dunlin-ttl");
+pub(super) const FALLBACKS: HeaderName = HeaderName::from_static("dunlin-fallbacks");
 pub(super) const WARNING: HeaderName = HeaderName::from_static("dunlin-warning");
 
 pub(super) const JSON: &str = "application/json";

@@ -2,7 +2,7 @@
 
 use super::problem::HttpProblem;
 use super::request::TableRequest;
-use super::response::{self, EVENT_STREAM, HttpResponse, JSON, WARNING, add_header};
+use super::response::{self, EVENT_STREAM, FALLBACKS, HttpResponse, JSON, WARNING, add_header};
 use super::session::{HttpSession, RequestExecutor};
 use super::{events, key, many};
 use bytes::Bytes;
@@ -41,7 +41,7 @@ const CORS_HEADERS: [StaticHeader; 5] = [
     ),
     static_header(
         "access-control-expose-headers",
-        "Dunlin-Context, Dunlin-TTL, Dunlin-Warning, ETag, Retry-After",
+        "Dunlin-Context, Dunlin-Fallbacks, Dunlin-TTL, Dunlin-Warning, ETag, Retry-After",
     ),
     static_header("access-control-max-age", "600"),
 ];
@@ -142,6 +142,9 @@ async fn route(
         }
     };
 
+    if let fallbacks @ 1.. = executor.fallbacks.into_inner() {
+        add_header(&mut response, FALLBACKS, &fallbacks.to_string());
+    }
     for warning in executor.warnings.into_inner() {
         add_header(&mut response, WARNING, &warning);
     }

@@ -23,7 +23,7 @@ use hyper::header::HeaderValue;
 use parking_lot::Mutex;
 use std::iter::once;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 /// Maximum number of warnings in a response. Clients limit the size of headers.
 const WARNINGS_MAX: usize = 8;
@@ -110,6 +110,8 @@ pub(super) struct RequestExecutor {
     pub session: Arc<HttpSession>,
     pub state: SessionState,
     pub warnings: Mutex<Vec<String>>,
+    /// Greatest number of fallbacks that answered a statement.
+    pub fallbacks: AtomicU32,
     login: Option<Arc<AuthenticatedUser>>,
 }
 
@@ -120,7 +122,7 @@ impl RequestExecutor {
         levels: SessionState,
     ) -> RequestExecutor {
         let state = SessionState { value_bytes_max: session.services.settings.value_bytes, ..levels };
-        RequestExecutor { session, state, warnings: Mutex::default(), login }
+        RequestExecutor { session, state, warnings: Mutex::default(), fallbacks: AtomicU32::new(0), login }
     }
 
     /// Plans and executes a statement. Not cancel-safe for a write.
@@ -149,6 +151,7 @@ impl RequestExecutor {
         planned.ensure_request_id(runtime);
         let response = execute::run(services, &mut planned, false).await;
 
+        self.fallbacks.fetch_max(response.fallbacks, Ordering::Relaxed);
         for warning in response.warnings {
             self.warn(warning);
         }

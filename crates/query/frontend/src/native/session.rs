@@ -539,8 +539,13 @@ impl NativeSession {
         let text = statements.texts().next().filter(|_| tracing).unwrap_or_default().to_owned();
 
         async move {
-            let QueryResponse { outcome, warnings, trace } =
+            let QueryResponse { outcome, fallbacks, mut warnings, trace } =
                 execute::run(&services, &mut prepared, tracing).await;
+            if fallbacks > 0 && outcome.is_ok() {
+                warnings.push(format!("fallbacks={fallbacks}: other nodes answered in place of replicas, so reads may be stale until the \
+                     handoff; USING STRICT counts only replicas"));
+            }
+
             let reasons = outcome.as_ref().err().map(|error| failure_reasons(&services, error));
             let mut response = shape.to_response(outcome, reasons.unwrap_or_default());
             response.extras.warnings = warnings;

@@ -59,8 +59,14 @@ pub(super) async fn format_cells(
 }
 
 /// Converts the response of an executed statement to a reply.
-pub(crate) fn reply(QueryResponse { outcome, warnings, trace }: QueryResponse) -> CqlReply {
-    CqlReply { warnings, trace, body: outcome.map_or_else(error_body, result_body) }
+pub(crate) fn reply(QueryResponse { outcome, fallbacks, warnings, trace }: QueryResponse) -> CqlReply {
+    let mut body = outcome.map_or_else(error_body, result_body);
+    if fallbacks > 0
+        && let Body::Ok(fields) | Body::Rows { end: fields, .. } = &mut body
+    {
+        fields.push(("fallbacks".to_owned(), fallbacks.to_string()));
+    }
+    CqlReply { warnings, trace, body }
 }
 
 /// Converts an error to a reply.

@@ -46,6 +46,8 @@ pub(super) struct ResultPage<'a> {
     pub context: Option<String>,
     /// Number of deleted, expired or non-matching rows that were skipped.
     pub dead: u64,
+    /// Greatest number of fallbacks that answered for one slice.
+    pub fallbacks: u32,
     /// Whether the read has advanced, so that ending the page now would not repeat it.
     pub has_advanced: bool,
     /// Whether a serial read should end the page after one slice, because a partition changed in earlier attempts.
@@ -126,6 +128,7 @@ impl<'a> ResultPage<'a> {
             nearest: NearestAttempt::default(),
             context: None,
             dead: 0,
+            fallbacks: 0,
             has_advanced: false,
             is_contended: false,
             always_yields: services.runtime().buggify("select_pauses"),
@@ -355,6 +358,7 @@ impl<'a> ResultPage<'a> {
         next: Option<ReadPosition>,
         diagnostics: &mut StatementDiagnostics,
     ) -> Result<QueryRows, QueryError> {
+        diagnostics.fallbacks = self.fallbacks;
         self.add_group()?;
         debug_assert!(
             self.limit.is_none_or(|limit| self.live <= limit),

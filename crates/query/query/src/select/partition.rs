@@ -10,7 +10,7 @@ use crate::error::QueryError;
 use crate::services::ClientServices;
 use bytes::Bytes;
 use dunlin_cql::Meter;
-use dunlin_cql::operation::{SelectOperation, SiblingRows};
+use dunlin_cql::operation::{Partitions, SelectOperation, SiblingRows};
 use dunlin_cql::value::key::{KeyValues, clustering_values, partition_values};
 use dunlin_replication::coordinator::GetRequest;
 use dunlin_replication::message::scan::ScanSource;
@@ -52,11 +52,20 @@ pub(super) struct PartitionReader<'a> {
     progress: PartitionProgress,
     /// Number of rows returned from the partition, on all pages.
     returned: u64,
+    /// Number of fallbacks that answered the last fetch.
+    fallbacks: u32,
 }
 
 impl<'a> PartitionReader<'a> {
     pub fn new(request: &'a SelectOperation, token: Token, key: Key) -> PartitionReader<'a> {
-        PartitionReader { request, token, key, progress: PartitionProgress::NotStarted, returned: 0 }
+        PartitionReader {
+            request,
+            token,
+            key,
+            progress: PartitionProgress::NotStarted,
+            returned: 0,
+            fallbacks: 0,
+        }
     }
 
     /// Creates the reader of a partition that the statement names.
@@ -73,7 +82,7 @@ impl<'a> PartitionReader<'a> {
         let cut = if request.reversed { Cut::From } else { Cut::Before };
         let (progress, returned) = within
             .map_or((PartitionProgress::Done, 0), |(at, rows)| (PartitionProgress::UpTo(cut(at)), rows));
-        PartitionReader { request, token, key, progress, returned }
+        PartitionReader { request, token, key, progress, returned, fallbacks: 0 }
     }
 
     pub fn is_done(&self) -> bool {
@@ -110,13 +119,15 @@ impl<'a> PartitionReader<'a> {
 
     /// Reads a slice of up to `rows` of the remaining rows, to be passed to [`Self::add`].
     pub async fn fetch(
-        &self,
+        &mut self,
         services: &ClientServices,
         rows: u64,
         timeout: Duration,
     ) -> Result<Option<RecordBytes>, QueryError> {
         let get = self.get_request(services, rows, timeout)?;
-        Ok(services.coordinator.get(&get).await?.record)
+        let outcome = services.coordinator.get(&get).await?;
+        self.fallbacks = outcome.fallbacks;
+        Ok(outcome.record)
     }
 
     /// Returns the request for up to `rows` of the remaining rows.
@@ -127,7 +138,7 @@ impl<'a> PartitionReader<'a> {
         rows: u64,
         timeout: Duration,
     ) -> Result<GetRequest, QueryError> {
-        let SelectOperation { table, reversed, consistency, after, .. } = self.request;
+        let SelectOperation { table, reversed, consistency, after, is_strict, partitions, .. } = self.request;
         let rows = u32::try_from(rows).unwrap_or(u32::MAX).clamp(1, Slice::ROWS_MAX);
         Ok(GetRequest {
             table: Arc::clone(table),
@@ -140,7 +151,10 @@ impl<'a> PartitionReader<'a> {
             consistency: consistency.without_paxos(),
             timeout,
             after: after.as_ref().map(|token| self.open_context(services, token)).transpose()?,
-            is_strict: false,
+            // A scan or an index query also reads by key, and must not mix what owners and fallbacks have.
+            is_strict: *is_strict
+                || consistency.serial().is_some()
+                || !matches!(partitions, Partitions::Keys(_)),
         })
     }
 
@@ -187,6 +201,7 @@ impl<'a> PartitionReader<'a> {
         page: &mut ResultPage<'_>,
         record: Option<&RecordBytes>,
     ) -> Result<(), QueryError> {
+        page.fallbacks = page.fallbacks.max(self.fallbacks);
         let empty = Bytes::new();
         let table = &*self.request.table;
         let buffer = record.map_or(&empty, RecordBytes::bytes);

@@ -54,7 +54,7 @@ pub(super) async fn read_keys(
     // A partition that comes without its first slice is read in its turn.
     let prefetch = |index: usize| async move {
         pacer.start_key(&**services.runtime()).await;
-        let reader = PartitionReader::of_key(request, &keys[index])?;
+        let mut reader = PartitionReader::of_key(request, &keys[index])?;
         if request.serial().is_some() || is_buffer_full() {
             return Ok((reader, None));
         }

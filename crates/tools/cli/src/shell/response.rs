@@ -3,6 +3,7 @@
 
 use super::classify::StatementClass;
 use crate::output::{self, RowFormat, json_cell};
+use crate::table_client::fallback_warning;
 use dunlin_client::{ColumnType, StatementReply, TableName, TableSchema};
 use dunlin_cql::Statement;
 use dunlin_cql::syntax::statement::SchemaStatement;
@@ -68,7 +69,8 @@ impl ResponsePrinter {
     /// Prints a reply's warnings and trace to standard error. Called after the rows, so that nothing is
     /// printed if those cannot be written.
     fn print_diagnostics(&mut self, reply: &StatementReply) {
-        for warning in &reply.warnings {
+        let of_fallbacks = (reply.fallbacks() > 0).then(|| fallback_warning(reply.fallbacks()));
+        for warning in reply.warnings.iter().chain(&of_fallbacks) {
             // Every page of a statement repeats the same warnings.
             if !self.warned.contains(warning) {
                 errln!("warning: {}", printable(warning));

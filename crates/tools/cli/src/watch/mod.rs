@@ -59,6 +59,7 @@ impl WatchCheckpoint {
 /// output cannot be written.
 pub async fn run(args: WatchArgs) -> anyhow::Result<ExitCode> {
     let target = TargetArgs {
+        strict: true,
         table: args.table.clone(),
         consistency: args.consistency,
         connect: args.connect.clone(),

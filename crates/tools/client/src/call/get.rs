@@ -36,6 +36,10 @@ pub struct GetResult<T = CqlValue> {
     /// The time to live of each value, if [`GetCall::ttls`] requested it; `None` if it does not expire. For a row or
     /// a collection, it is that of the part which expires first.
     pub ttls: Vec<Option<Duration>>,
+    /// Number of nodes that answered in place of replicas; see [`crate::StatementReply::fallbacks`].
+    pub fallbacks: u32,
+    /// Warnings of the node.
+    pub warnings: Vec<String>,
 }
 
 impl<T> GetResult<T> {
@@ -79,6 +83,12 @@ impl<'a> GetCall<'a> {
     /// linearizable with the conditional writes to its partition.
     pub fn consistency(mut self, level: Consistency) -> GetCall<'a> {
         self.using.consistency = Some(level);
+        self
+    }
+
+    /// Counts only replicas for the consistency level, even in a keyspace with sloppy quorums.
+    pub fn strict(mut self) -> GetCall<'a> {
+        self.using.is_strict = true;
         self
     }
 
@@ -166,8 +176,14 @@ impl<'a> GetCall<'a> {
     ) -> Result<GetResult<T>, ClientError> {
         // Without a row, the context is a field of the reply.
         let context = schema.context_column().and(reply.field("context")).map(Context::new);
-        let mut found =
-            GetResult { values: Vec::new(), context, has_concurrent_deletion: false, ttls: Vec::new() };
+        let mut found = GetResult {
+            values: Vec::new(),
+            context,
+            has_concurrent_deletion: false,
+            ttls: Vec::new(),
+            fallbacks: reply.fallbacks(),
+            warnings: reply.warnings,
+        };
 
         for row in reply.rows {
             let mut cells = row.into_iter();
@@ -219,6 +235,11 @@ impl<'a> MultiGetCall<'a> {
     /// Overrides the client's consistency level for these reads.
     pub fn consistency(self, level: Consistency) -> MultiGetCall<'a> {
         MultiGetCall { get: self.get.consistency(level), ..self }
+    }
+
+    /// Counts only replicas for the consistency level, even in a keyspace with sloppy quorums.
+    pub fn strict(self) -> MultiGetCall<'a> {
+        MultiGetCall { get: self.get.strict(), ..self }
     }
 
     /// Overrides the client's timeout. It applies to all reads together.

@@ -105,6 +105,12 @@ impl ScanCall {
         self
     }
 
+    /// Counts only replicas for the consistency level, even in a keyspace with sloppy quorums.
+    pub fn strict(mut self) -> ScanCall {
+        self.using.is_strict = true;
+        self
+    }
+
     /// Overrides the client's timeout. It applies to each page.
     pub fn timeout(mut self, timeout: Duration) -> ScanCall {
         self.timeout = Some(timeout);
@@ -134,7 +140,7 @@ impl ScanCall {
         let ended = self.limit == Some(0);
         let scan = Arc::new(self);
         let fetch: FetchPage<T> = Box::new(move |page| Box::pin(scan.clone().fetch(page, decode)));
-        RowStream { fetch, buffered: Vec::new().into_iter(), page, ended, fetching: None }
+        RowStream { fetch, buffered: Vec::new().into_iter(), page, ended, fallbacks: 0, fetching: None }
     }
 
     async fn fetch<T>(
@@ -156,6 +162,7 @@ impl ScanCall {
     ) -> Result<FetchedPage<T>, ClientError> {
         let columns = self.selection.resolve(schema)?;
         let next = reply.field("page").map(PageToken::new);
+        let fallbacks = reply.fallbacks();
         let mut rows = Vec::<ScanRow<T>>::with_capacity(reply.rows.len());
         for row in reply.rows {
             let mut cells = row.into_iter();
@@ -173,7 +180,7 @@ impl ScanCall {
                 rows.push(ScanRow { key, value, context, has_concurrent_deletion: false });
             }
         }
-        Ok(FetchedPage { rows, next })
+        Ok(FetchedPage { rows, next, fallbacks })
     }
 
     fn statement(&self, schema: &TableSchema, page: Option<&PageToken>) -> Result<String, ClientError> {
@@ -218,6 +225,7 @@ pub struct ScanRow<T = CqlValue> {
 struct FetchedPage<T> {
     rows: Vec<ScanRow<T>>,
     next: Option<PageToken>,
+    fallbacks: u32,
 }
 
 type PageFuture<T> = BoxFuture<'static, Result<FetchedPage<T>, ClientError>>;
@@ -235,6 +243,7 @@ pub struct RowStream<T = CqlValue> {
     page: Option<PageToken>,
     /// No page follows the buffered rows.
     ended: bool,
+    fallbacks: u32,
     fetching: Option<PageFuture<T>>,
 }
 
@@ -242,6 +251,11 @@ impl<T: Unpin + 'static> RowStream<T> {
     /// Returns the next row, or `None` at the end of the scan. Cancel-safe.
     pub async fn next(&mut self) -> Option<Result<ScanRow<T>, ClientError>> {
         std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
+    }
+
+    /// Returns the greatest [`StatementReply::fallbacks`] of the pages so far.
+    pub fn fallbacks(&self) -> u32 {
+        self.fallbacks
     }
 
     /// Returns the token for resuming after the current page, or `None` at the end of the table. Consume the
@@ -273,6 +287,7 @@ impl<T: Unpin + 'static> Stream for RowStream<T> {
             rows.fetching = None;
             match fetched {
                 Ok(page) => {
+                    rows.fallbacks = rows.fallbacks.max(page.fallbacks);
                     rows.ended = page.next.is_none();
                     (rows.buffered, rows.page) = (page.rows.into_iter(), page.next);
                 }

@@ -38,6 +38,11 @@ impl<'a, F> UpdateCall<'a, F> {
         UpdateCall { read: self.read.consistency(level), write: self.write.consistency(level), ..self }
     }
 
+    /// Counts only replicas for the consistency level, even in a keyspace with sloppy quorums.
+    pub fn strict(self) -> UpdateCall<'a, F> {
+        UpdateCall { read: self.read.strict(), write: self.write.strict(), ..self }
+    }
+
     /// Sets the new value's time to live, as [`WriteKeyCall::ttl`] does. That of the old values is not kept.
     pub fn ttl(self, ttl: Duration) -> UpdateCall<'a, F> {
         UpdateCall { write: self.write.ttl(ttl), ..self }

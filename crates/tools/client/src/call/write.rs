@@ -28,6 +28,10 @@ pub struct WriteReceipt {
     /// Causal context that covers this write and those it superseded. Use it for the client's next write or
     /// for [`super::GetCall::after`]. `None` in a `last_write_wins` table.
     pub context: Option<Context>,
+    /// Number of nodes that answered in place of replicas; see [`crate::StatementReply::fallbacks`].
+    pub fallbacks: u32,
+    /// Warnings of the node.
+    pub warnings: Vec<String>,
 }
 
 /// The change that a write makes to its key.
@@ -134,6 +138,12 @@ impl<'a> WriteKeyCall<'a> {
         self
     }
 
+    /// Counts only replicas for the consistency level, even in a keyspace with sloppy quorums.
+    pub fn strict(mut self) -> WriteKeyCall<'a> {
+        self.using.is_strict = true;
+        self
+    }
+
     /// Overrides the keyspace's durability setting, which determines when the write is acknowledged.
     pub fn durability(mut self, durability: Durability) -> WriteKeyCall<'a> {
         self.using.durability = Some(durability);
@@ -189,7 +199,11 @@ impl<'a> WriteKeyCall<'a> {
         let statement = |schema: &TableSchema| self.statement(schema, &WriteCondition::Always);
         dispatch
             .with_schema(self.table, idempotence, deadline, statement, |reply, _| {
-                Ok(WriteReceipt { context: reply.field("context").map(Context::new) })
+                Ok(WriteReceipt {
+                    context: reply.field("context").map(Context::new),
+                    fallbacks: reply.fallbacks(),
+                    warnings: reply.warnings,
+                })
             })
             .await
     }

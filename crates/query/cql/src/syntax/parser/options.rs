@@ -15,12 +15,13 @@ use uuid::Uuid;
 type ParseOption = fn(&mut StatementParser<'_>, &mut UsingOptions) -> ParseResult<bool>;
 
 /// The first keywords of the options of `USING`.
-pub(crate) const USING_OPTIONS: [(&str, ParseOption); 12] = [
+pub(crate) const USING_OPTIONS: [(&str, ParseOption); 13] = [
     ("CONSISTENCY", |parser, using| Ok(using.consistency.replace(parser.consistency()?).is_some())),
     ("SERIAL", |parser, using| {
         parser.expect_keyword("CONSISTENCY")?;
         Ok(using.serial.replace(parser.serial_consistency()?).is_some())
     }),
+    ("STRICT", |_, using| Ok(std::mem::replace(&mut using.is_strict, true))),
     ("TTL", |parser, using| parser.replace_integer(&mut using.ttl_s)),
     ("CONTEXT", |parser, using| parser.set_once(&mut using.context, StatementParser::context)),
     ("AFTER", |parser, using| parser.set_once(&mut using.after, StatementParser::context)),

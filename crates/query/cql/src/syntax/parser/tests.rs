@@ -71,6 +71,7 @@ fn using() -> BoxedStrategy<UsingOptions> {
             UsingOptions {
                 consistency,
                 serial: consistency.and_then(Consistency::serial),
+                is_strict: synced == Some(true),
                 ttl_s: ttl_s.map(Bindable::Given),
                 context: context.map(Bindable::Given),
                 after: after.map(Bindable::Given),

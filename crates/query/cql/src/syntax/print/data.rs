@@ -159,7 +159,7 @@ impl Display for UsingOptions {
             ("WAIT", self.wait.as_ref().map(|wait| bindable(wait, duration))),
         ];
         let given = options.iter().filter_map(|(name, value)| Some(format!("{name} {}", value.as_ref()?)));
-        clause(" USING ", " AND ", given).fmt(f)
+        clause(" USING ", " AND ", given.chain(self.is_strict.then(|| "STRICT".to_owned()))).fmt(f)
     }
 }
 

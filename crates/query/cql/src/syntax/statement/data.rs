@@ -214,6 +214,8 @@ pub struct UsingOptions {
     pub consistency: Option<Consistency>,
     /// `SERIAL CONSISTENCY level`: the level of the Paxos rounds of a conditional statement.
     pub serial: Option<SerialConsistency>,
+    /// `STRICT`: fallbacks do not count for the level.
+    pub is_strict: bool,
     /// `TTL seconds`: the written value's time to live.
     pub ttl_s: Option<Bindable<i128>>,
     /// `CONTEXT 'token'`: the causal context whose versions a write supersedes.

@@ -68,7 +68,7 @@ fn errors_report_expected_syntax_and_position() {
         1,
         22,
         "expected [SERIAL] CONSISTENCY, TTL, CONTEXT, AFTER, TIMESTAMP, TIMEOUT, DURABILITY, REQUEST, PAGE, \
-         SINCE or WAIT, found COLOR",
+         STRICT, SINCE or WAIT, found COLOR",
     );
     check_error("SELECT * FROM kv USING TIMEOUT 500", 1, 32, "expected a duration such as 500ms, found 500");
     check_error("SELECT * FROM kv USING REQUEST 'x'", 1, 32, "expected a uuid, found 'x'");
