@@ -291,6 +291,7 @@ impl NativeSession {
 
     fn state(&self, parameters: &Parameters) -> SessionState {
         SessionState {
+            is_strict: false,
             keyspace: parameters.keyspace.as_ref().unwrap_or(&self.keyspace).clone(),
             consistency: parameters.consistency,
             serial: parameters.serial.and_then(Consistency::serial).unwrap_or_default(),
