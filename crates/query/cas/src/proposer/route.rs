@@ -88,12 +88,11 @@ impl Proposer {
     }
 
     /// Waits until the next proposer should be tried beside `host`: for `delay` if that turns out to be silent or slow,
-    /// and otherwise for [`BUSY_HEDGE_DELAYS`] times as long. Leaves half of the time until `deadline`, unless that is near.
-    async fn await_failover(&self, view: &Arc<View>, host: HostId, delay: Duration, deadline: MonoTime) {
+    /// and otherwise for [`BUSY_HEDGE_DELAYS`] times as long. Never waits beyond `limit`.
+    async fn await_failover(&self, view: &Arc<View>, host: HostId, delay: Duration, limit: Duration) {
         let core = &self.core;
         let started = core.runtime.mono();
-        let half = (deadline.since(started) / 2).max(RETRY_PAUSE);
-        let longest = delay.saturating_mul(BUSY_HEDGE_DELAYS).min(half);
+        let longest = delay.saturating_mul(BUSY_HEDGE_DELAYS).min(limit);
         // A slow proposer is chosen only if the others are no better.
         let was_slow = core.is_slow(view, host, started);
 
@@ -260,6 +259,8 @@ impl ProposalAttempts<'_> {
         let proposer = self.proposer;
         let core = &self.proposer.core;
         let mut renewed = None;
+        // A short timeout must leave time for a second proposer.
+        let half = (core.remaining(self.deadline) / 2).max(RETRY_PAUSE);
         let is_early = core.runtime.buggify("paxos_early_failover");
 
         loop {
@@ -286,9 +287,8 @@ impl ProposalAttempts<'_> {
                 match next {
                     Some(_) if is_early => core.runtime.sleep(Duration::from_millis(2)).await,
                     Some(host) => {
-                        proposer
-                            .await_failover(view, host, delay_of(host).saturating_mul(attempts), deadline)
-                            .await;
+                        let [delay, limit] = [delay_of(host), half].map(|time| time.saturating_mul(attempts));
+                        proposer.await_failover(view, host, delay, limit).await;
                     }
                     None if is_late => core.runtime.sleep(RETRY_PAUSE).await,
                     None => core.runtime.sleep(RETRY_PAUSE.min(deadline.since(started))).await,
