@@ -32,6 +32,9 @@ use std::time::Duration;
 
 /// Once a quorum has responded, the other replicas get as much time again, but at least this.
 const STRAGGLER_WAIT_MIN: Duration = Duration::from_millis(3);
+/// Number of hedge delays that a replica gets if the watcher needs its response to keep up with it, unless it is slow.
+/// That is rare, and without the response its records may have to be read again.
+const WANTED_HEDGE_DELAYS: u32 = 5;
 
 /// State that all steps of one round share.
 pub(super) struct WatchRound<'a> {
@@ -256,7 +259,7 @@ impl<'a, T: Send> OwnerCalls<'a, T> {
         self.fanout.awaited().any(|host| hosts.contains(&host))
     }
 
-    /// Waits for a quorum, and briefly for the other replicas; a hedge delay longer for those that are `wanted`. Silent
+    /// Waits for a quorum, and briefly for the other replicas; longer for those that are `wanted`. Silent
     /// replicas are awaited only for the quorum.
     pub async fn gather(&mut self, wanted: &[HostId]) -> Result<(), Box<Failure>> {
         let core = &self.round.watch.core;
@@ -275,15 +278,15 @@ impl<'a, T: Send> OwnerCalls<'a, T> {
         let brief = met.since(started).max(STRAGGLER_WAIT_MIN);
         let wait_for = |host: HostId| {
             let hedge_delay = core.hedge_delay(view, host, Operation::Write);
-            let wait = if wanted.contains(&host) {
-                brief.saturating_add(hedge_delay)
-            } else {
-                brief.min(hedge_delay)
+            let wait = match check_responsiveness(core, view, host, met) {
+                Responsiveness::Silent => return None,
+                _ if !wanted.contains(&host) => brief.min(hedge_delay),
+                Responsiveness::Slow => hedge_delay,
+                Responsiveness::Normal => hedge_delay.saturating_mul(WANTED_HEDGE_DELAYS),
             };
-            (check_responsiveness(core, view, host, met) != Responsiveness::Silent).then_some(wait.min(limit))
+            Some(wait.min(limit))
         };
-        loop {
-            let Some(wait) = self.fanout.awaited().filter_map(wait_for).max() else { break };
+        while let Some(wait) = self.fanout.awaited().filter_map(wait_for).max() {
             if runtime::timeout(&*core.runtime, core.remaining(met.after(wait)), self.receive())
                 .await
                 .is_none()

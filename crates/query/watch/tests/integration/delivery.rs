@@ -277,6 +277,17 @@ fn silent_replica_delays_only_one_of_many_pages() {
 }
 
 #[test]
+fn first_poll_does_not_wait_for_a_replica_that_is_known_to_be_silent() {
+    let cluster = WatchCluster::new(RequestTestCluster::wide(LastWriteWins));
+    cluster.link(2, LinkState::RequestLost);
+    for node in &cluster.nodes {
+        node.core.record_slow(&node.views.load(), cluster.nodes[2].host);
+    }
+    cluster.sim.run(TestWatcher::new(&cluster, 1).catch_up(&cluster));
+    assert!(cluster.sim.now_ms() < 20);
+}
+
+#[test]
 fn replica_rejects_a_scope_whose_ranges_are_out_of_order() {
     let cluster = WatchCluster::new(RequestTestCluster::new(1, 1).with_wide_table(LastWriteWins));
     let rejection = |ranges: [KeyRange; 2]| {
