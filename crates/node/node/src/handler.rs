@@ -301,7 +301,7 @@ fn is_write(request: &ReplicaRequest) -> bool {
     matches!(
         request,
         Merge(_)
-            | Coordinate(_)
+            | Coordinate(..)
             | Paxos(_)
             | PaxosClose(_)
             | Hints(_)
