@@ -4,6 +4,7 @@
 //! throughput. It also fills the router's buffer, in which requests then wait behind bulk data.
 //! `docs/internals/decisions/links.md` explains the rules and their limits.
 
+use super::queue_limit::{PathEstimate, QueueLimit};
 use quinn::congestion::{Controller, ControllerFactory, Cubic};
 use quinn_proto::RttEstimator;
 use std::any::Any;
@@ -19,7 +20,7 @@ const FAR_RTT: Duration = Duration::from_millis(5);
 /// Maximum window of a near path for each started millisecond of its round trip, in bytes. More would only wait in
 /// the receiver's socket buffer, ahead of requests.
 const NEAR_BYTES_PER_MS: u64 = 1 << 20;
-/// Initial window of a far path, in bytes. Delay alone does not reduce it further, so that replication continues
+/// Initial window of a far path, in bytes. A short queue does not reduce it further, so that replication continues
 /// beside senders that keep the router's buffer full.
 const INITIAL_BYTES: u64 = 256 << 10;
 /// Bounds of the window of a far path, in bytes.
@@ -45,6 +46,7 @@ impl ControllerFactory for PathControllerFactory {
         Box::new(PathController {
             near: Cubic::new(Arc::default(), now, current_mtu),
             far: FarWindow::new(now, u64::from(current_mtu)),
+            limit: QueueLimit::default(),
         })
     }
 }
@@ -54,6 +56,7 @@ impl ControllerFactory for PathControllerFactory {
 struct PathController {
     near: Cubic,
     far: FarWindow,
+    limit: QueueLimit,
 }
 
 impl Controller for PathController {
@@ -62,11 +65,17 @@ impl Controller for PathController {
         let is_capped = self.near.window() > self.window();
         self.near.on_ack(now, sent, bytes, app_limited || is_capped, rtt);
         self.far.on_ack(now, sent, bytes);
+
+        let base_rtt = self.far.base_rtt();
+        let path =
+            PathEstimate { base_rtt, packet_bytes: self.far.packet_bytes, is_near: base_rtt < FAR_RTT };
+        self.limit.on_ack(now, sent, bytes, path);
     }
 
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost_bytes: u64) {
         self.near.on_congestion_event(now, sent, is_persistent, lost_bytes);
         self.far.on_loss(lost_bytes, is_persistent);
+        self.limit.on_loss();
     }
 
     fn on_mtu_update(&mut self, new_mtu: u16) {
@@ -76,12 +85,13 @@ impl Controller for PathController {
 
     fn window(&self) -> u64 {
         let base = self.far.base_rtt();
-        if base < FAR_RTT {
+        let window = if base < FAR_RTT {
             let window = self.near.window().max(NEAR_PACKETS_MIN * self.far.packet_bytes);
             window.min(NEAR_BYTES_PER_MS * u64::from(1 + base.subsec_millis()))
         } else {
             self.far.bytes
-        }
+        };
+        self.limit.apply(window, self.far.packet_bytes)
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {
@@ -304,8 +314,11 @@ mod tests {
     #[test]
     fn near_window_holds_enough_packets_for_an_immediate_acknowledgement() {
         let now = tokio::time::Instant::now().into_std();
-        let mut path =
-            PathController { near: Cubic::new(Arc::default(), now, 1200), far: FarWindow::new(now, 1200) };
+        let mut path = PathController {
+            near: Cubic::new(Arc::default(), now, 1200),
+            far: FarWindow::new(now, 1200),
+            limit: QueueLimit::default(),
+        };
         path.far.on_ack(now, now, 1200);
         for mtu in [1200, 6500] {
             path.on_mtu_update(mtu);

@@ -24,6 +24,7 @@ mod endpoint;
 mod frame;
 mod log_limiter;
 mod peer;
+mod queue_limit;
 mod runtime;
 mod send;
 mod serve;

@@ -1,0 +1,183 @@
+//! A limit on the congestion window that keeps the queue of a thin link short. Free of I/O.
+//!
+//! The windows of [`congestion`](super::congestion) have lower bounds that a thin link needs seconds to carry, and
+//! all other connections wait behind them. As in CoDel (RFC 8289), a delay counts only if it persists for an interval,
+//! which that of a burst or a stalled thread does not.
+
+use std::time::{Duration, Instant};
+
+/// Queueing delay from which a packet is late, unless the path's round trip is longer. That is as much as a router
+/// usually buffers, so a sender that keeps such a buffer full does not displace this one.
+const DELAY_MAX: Duration = Duration::from_millis(100);
+/// Time for which all packets must be late before the window is limited.
+const INTERVAL: Duration = Duration::from_millis(100);
+/// Minimum limit, in packets (RFC 9002 section 7.2).
+const PACKETS_MIN: u64 = 2;
+/// Size in bytes at which a growing limit is lifted.
+const LIFTED_BYTES: u64 = 1 << 20;
+
+/// Properties of a path.
+#[derive(Clone, Copy)]
+pub(super) struct PathEstimate {
+    /// Round-trip time without queues.
+    pub base_rtt: Duration,
+    pub packet_bytes: u64,
+    /// Whether the path is so short that a busy peer explains a delay better than a queue does.
+    pub is_near: bool,
+}
+
+/// Upper bound of one connection's congestion window.
+#[derive(Clone, Default)]
+pub(super) struct QueueLimit {
+    bytes: Option<u64>,
+    /// Time of the last reduction. The delay of earlier packets says nothing about it.
+    reduced: Option<Instant>,
+    late: Option<LatePackets>,
+}
+
+/// Observations since a late packet, after which none was on time.
+#[derive(Clone)]
+struct LatePackets {
+    since: Instant,
+    acked_bytes: u64,
+    has_loss: bool,
+}
+
+impl QueueLimit {
+    /// Returns the part of `window` that may be used.
+    pub fn apply(&self, window: u64, packet_bytes: u64) -> u64 {
+        self.bytes.map_or(window, |limit| window.min(limit.max(PACKETS_MIN * packet_bytes)))
+    }
+
+    pub fn on_loss(&mut self) {
+        if let Some(late) = &mut self.late {
+            late.has_loss = true;
+        }
+    }
+
+    pub fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, path: PathEstimate) {
+        let rtt = now.saturating_duration_since(sent);
+        let delay = rtt.saturating_sub(path.base_rtt);
+        if delay <= DELAY_MAX.max(path.base_rtt) {
+            self.late = None;
+            let growth = if delay < DELAY_MAX / 4 { bytes / 4 } else { bytes / 32 };
+            self.bytes = self.bytes.map(|limit| limit + growth).filter(|limit| *limit < LIFTED_BYTES);
+        } else if self.reduced.is_none_or(|at| sent >= at) {
+            self.on_late_ack(now, rtt, bytes, path);
+        }
+    }
+
+    #[expect(clippy::cast_possible_truncation, reason = "drops the fraction")]
+    fn on_late_ack(&mut self, now: Instant, rtt: Duration, bytes: u64, path: PathEstimate) {
+        let Some(late) = &mut self.late else {
+            self.late = Some(LatePackets { since: now, acked_bytes: 0, has_loss: false });
+            return;
+        };
+        late.acked_bytes += bytes;
+        let elapsed = now.saturating_duration_since(late.since);
+        if elapsed < INTERVAL || (path.is_near && !late.has_loss && self.bytes.is_none()) {
+            return;
+        }
+
+        // A connection that has next to nothing in flight only waits in the queue of others.
+        let in_flight = (late.acked_bytes as f64 * rtt.div_duration_f64(elapsed)) as u64;
+        let bytes_min = PACKETS_MIN * path.packet_bytes;
+        if in_flight > bytes_min {
+            // A third nearly empties the queue, which would otherwise become part of the base round-trip time.
+            self.bytes = Some((in_flight / 3).min(self.bytes.unwrap_or(u64::MAX)).max(bytes_min));
+            self.reduced = Some(now);
+        }
+        self.late = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::VecDeque;
+
+    const MS: Duration = Duration::from_millis(1);
+    const PACKET: u64 = 1250;
+    const WINDOW: u64 = 256 << 10;
+    const FAR: PathEstimate =
+        PathEstimate { base_rtt: Duration::from_millis(50), packet_bytes: PACKET, is_near: false };
+
+    /// Lets connections send for a minute over a link with an unlimited buffer, which needs `step` for a packet. Returns
+    /// the percentage of the second half in which the link was busy, and the longest queue in that half.
+    fn share_link(limits: &mut [QueueLimit], step: Duration) -> (u32, Duration) {
+        let start = tokio::time::Instant::now().into_std();
+        let mut in_flight = vec![0; limits.len()];
+        let mut queued = VecDeque::new();
+        let mut travelling: VecDeque<(Instant, (usize, Instant))> = VecDeque::new();
+        let (mut busy, mut longest) = (0, 0);
+
+        let steps = 60_000 / step.as_millis() as u32;
+        for number in 0..steps {
+            let now = start + step * number;
+            while let Some((_, (sender, sent))) = travelling.pop_front_if(|(due, _)| *due <= now) {
+                limits[sender].on_ack(now, sent, PACKET, FAR);
+                in_flight[sender] -= PACKET;
+            }
+            for (sender, limit) in limits.iter().enumerate() {
+                if in_flight[sender] + PACKET <= limit.apply(WINDOW, PACKET) {
+                    in_flight[sender] += PACKET;
+                    queued.push_back((sender, now));
+                }
+            }
+
+            if number >= steps / 2 {
+                busy += u32::from(!queued.is_empty());
+                longest = longest.max(queued.len() as u32);
+            }
+            travelling.extend(queued.pop_front().map(|packet| (now + FAR.base_rtt, packet)));
+        }
+        (busy * 200 / steps, step * longest)
+    }
+
+    #[test]
+    fn thin_link_is_filled_with_a_short_queue() {
+        for (connections, step) in [(2, 2 * MS), (9, 2 * MS), (3, 10 * MS)] {
+            let (used, queue) = share_link(&mut vec![QueueLimit::default(); connections], step);
+            assert!(used >= 90 && queue <= 200 * MS, "{used} % and {queue:?} with {connections} connections");
+        }
+    }
+
+    /// Acknowledges 100 packets that took 300 ms, `spacing` apart. Returns whether the window is then limited.
+    fn is_limited_after(
+        limit: &mut QueueLimit,
+        spacing: Duration,
+        path: PathEstimate,
+        is_lossy: bool,
+    ) -> bool {
+        let start = tokio::time::Instant::now().into_std();
+        for sent in (0..100).map(|number| start + spacing * number) {
+            limit.on_ack(sent + 300 * MS, sent, PACKET, path);
+            if is_lossy {
+                limit.on_loss();
+            }
+        }
+        limit.apply(WINDOW, PACKET) < WINDOW
+    }
+
+    #[test]
+    fn only_a_lasting_queue_of_its_own_limits_a_connection() {
+        let near = PathEstimate { base_rtt: MS, is_near: true, ..FAR };
+        let is_limited =
+            |spacing, path, is_lossy| is_limited_after(&mut QueueLimit::default(), spacing, path, is_lossy);
+        assert!(is_limited(5 * MS, FAR, false) && is_limited(5 * MS, near, true));
+        assert!(!is_limited(Duration::ZERO, FAR, false), "a stalled thread");
+        assert!(!is_limited(1000 * MS, FAR, false), "an almost idle connection");
+        assert!(!is_limited(5 * MS, near, false), "a busy peer");
+    }
+
+    #[test]
+    fn limit_ends_with_the_queue() {
+        let mut limit = QueueLimit::default();
+        assert!(is_limited_after(&mut limit, 5 * MS, FAR, false));
+        let sent = tokio::time::Instant::now().into_std();
+        for _ in 0..4000 {
+            limit.on_ack(sent + FAR.base_rtt, sent, PACKET, FAR);
+        }
+        assert_eq!(limit.apply(u64::MAX, PACKET), u64::MAX);
+    }
+}
