@@ -91,6 +91,14 @@ impl<T> CallTable<T> {
         expired
     }
 
+    /// Lets all pending calls expire at `deadline` at the latest.
+    pub fn limit_deadlines(&mut self, deadline: Instant) {
+        for (_, (_, call)) in &mut self.calls {
+            call.deadline = call.deadline.min(deadline);
+        }
+        self.earliest = self.earliest.map(|earliest| earliest.min(deadline));
+    }
+
     /// Removes and returns all calls.
     pub fn take_all(&mut self) -> Vec<PendingCall<T>> {
         self.earliest = None;
@@ -163,6 +171,17 @@ mod tests {
         assert!(expired(&mut calls, 29).is_empty());
         assert_eq!(expired(&mut calls, 30), [30]);
         assert!(expired(&mut calls, 1000).is_empty());
+    }
+
+    #[test]
+    fn limit_on_deadlines_applies_only_to_pending_calls() {
+        let now = Instant::now();
+        let limit = now + Duration::from_millis(10);
+        let mut calls = CallTable::new();
+        calls.insert(call(now, 1000, 1));
+        calls.limit_deadlines(limit);
+        calls.insert(call(now, 1000, 2));
+        assert_eq!(calls.take_expired(limit).iter().map(|call| call.responder).collect::<Vec<_>>(), [1]);
     }
 
     #[test]

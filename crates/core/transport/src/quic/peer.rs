@@ -252,8 +252,11 @@ async fn run_connection(shared: &Arc<TransportShared>, peer: &Arc<OutboundPeer>,
             }
         }
 
+        // No response arrives after the drain, and background work would wait for one for an hour.
+        let drained = Instant::now() + DRAIN_RESPONSES_TIMEOUT;
+        peer.state.lock().calls.limit_deadlines(drained);
         shared.runtime.spawn(async move {
-            let _ = timeout_at(Instant::now() + DRAIN_RESPONSES_TIMEOUT, connection.closed()).await;
+            let _ = timeout_at(drained, connection.closed()).await;
             connection.close(VarInt::from_u32(0), b"replaced by a new connection");
             readers.iter().for_each(JoinHandle::abort);
             drop((streams, tracked));

@@ -1,6 +1,6 @@
 //! [`SimTransport`]: the transport trait implemented on the simulated network.
 
-use super::link::LinkState;
+use super::link::{IDLE_TIMEOUT, LinkState};
 use super::{Network, SimCall, unreachable};
 use crate::executor::{MachineId, SimWorld};
 use bytes::Bytes;
@@ -144,6 +144,9 @@ impl SimTransportState {
             LinkState::Unreachable => return Err(unreachable("the link is cut")),
         };
         let nanos = Nanos::try_from(timeout.as_nanos()).unwrap_or(Nanos::MAX);
+        // QUIC loses a message only together with its connection, and bulk calls rely on that instead of a timeout.
+        let is_lost = matches!(response, Either::Right(_));
+        let nanos = if is_lost && lane == Lane::Bulk { nanos.min(IDLE_TIMEOUT) } else { nanos };
         let deadline = self.world.sleep_on(self.host, nanos);
         match select(select(response, deadline), std::pin::pin!(closing)).await {
             Either::Left((Either::Left((response, _)), _)) => response.unwrap_or(Err(TransportError::Broken)),
