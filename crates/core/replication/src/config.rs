@@ -39,8 +39,6 @@ pub struct RepairConfig {
     /// Interval at which each vnode is repaired against each co-replica (approximately). Zero disables
     /// scheduled repair.
     pub interval: Reloadable<Duration>,
-    /// Timeout for one repair request. It is long because the peer may have to read a whole range to respond.
-    pub timeout: Duration,
     /// Maximum number of records that repair reads from the local store at a time.
     pub page_records: usize,
     /// Approximate maximum number of bytes that repair reads from the local store at a time.
@@ -62,7 +60,6 @@ impl Default for RepairConfig {
     fn default() -> Self {
         RepairConfig {
             interval: Duration::from_secs(600).into(),
-            timeout: Duration::from_secs(120),
             page_records: 512,
             page_bytes: 256 << 10,
             chunk_bits: 8,

@@ -19,7 +19,7 @@
 //! | 4.7 | anti-entropy with Merkle trees | `dunlin-repair` |
 //! | 4.8 | membership and failure detection | `dunlin-cluster`, `dunlin-gossip`; for requests, `quorum/liveness` |
 //! | 5 | read repair | `read/read_repair` |
-//! | 6.5 | balancing background and foreground tasks | [`load`] |
+//! | 6.5 | balancing background and foreground tasks | [`load`], [`bulk`] |
 //!
 //! Scans and index queries ([`read`]), logged batches ([`batch`]) and tracing ([`trace`]) are not in the paper.
 //!
@@ -30,6 +30,7 @@
 #![cfg_attr(not(test), warn(clippy::cast_possible_truncation))]
 
 pub mod batch;
+pub mod bulk;
 pub mod config;
 pub mod coordinator;
 pub mod core;

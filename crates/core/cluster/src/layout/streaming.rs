@@ -9,6 +9,7 @@ use crate::schema::proposer::SchemaProposer;
 use dunlin_gossip::key;
 use dunlin_repair::Repairer;
 use dunlin_repair::streaming::transfer::{TransferError, TransferProgress, sync_layout};
+use dunlin_replication::bulk::Throughput;
 use dunlin_replication::message::ReplicaRequest;
 use dunlin_ring::{Layout, LayoutDigest, LayoutStamp};
 use dunlin_transport::Lane;
@@ -46,14 +47,10 @@ pub struct StreamProgress {
 }
 
 impl StreamProgress {
-    /// Returns the progress of a transfer, with its rate in the time `took` since `bytes_before` were received.
-    #[expect(clippy::cast_possible_truncation, reason = "drops the fraction")]
-    fn new(progress: &TransferProgress, bytes_before: u64, took: Duration) -> StreamProgress {
+    fn new(progress: &TransferProgress, throughput: &Throughput) -> StreamProgress {
         let TransferProgress { ranges, ranges_copied: copied, ranges_done: done, bytes_left: left, .. } =
             *progress;
-        let bytes = progress.outcome.bytes;
-        let rate = (bytes.saturating_sub(bytes_before) as f64 / took.as_secs_f64().max(0.001)) as u64;
-        StreamProgress { ranges, copied, done, bytes, left, rate }
+        StreamProgress { ranges, copied, done, bytes: progress.outcome.bytes, left, rate: throughput.rate() }
     }
 
     /// Returns whether `progress` is to be announced, `age` after this one. The number of ranges is announced at once,
@@ -62,10 +59,15 @@ impl StreamProgress {
         age >= PROGRESS_INTERVAL || (self.ranges == 0 && progress.ranges > 0)
     }
 
-    /// Returns the progress that follows this one after `took`, with a smoothed rate.
-    fn next(self, progress: &TransferProgress, took: Duration) -> StreamProgress {
-        let next = StreamProgress::new(progress, self.bytes, took);
-        if self.rate == 0 { next } else { StreamProgress { rate: (3 * self.rate + next.rate) / 4, ..next } }
+    /// Returns the progress that follows this one after `took`, and adds the difference to `throughput`.
+    fn next(
+        self,
+        progress: &TransferProgress,
+        took: Duration,
+        throughput: &mut Throughput,
+    ) -> StreamProgress {
+        throughput.record(progress.outcome.bytes.saturating_sub(self.bytes), took);
+        StreamProgress::new(progress, throughput)
     }
 }
 
@@ -160,14 +162,14 @@ impl RangeStreamer {
         loop {
             let Some(repairer) = self.repairer.get() else { return false };
             let started = self.core.runtime.mono();
-            let last_announced = Mutex::new((started, StreamProgress::default()));
+            let last_announced = Mutex::new((started, StreamProgress::default(), Throughput::default()));
             let progress = |p: &TransferProgress| {
                 *self.progress.lock() = Some((started, p.clone()));
                 let now = self.core.runtime.mono();
-                let (at, last) = *last_announced.lock();
+                let (at, last, mut throughput) = *last_announced.lock();
                 if last.is_outdated(p, now.since(at)) {
-                    let next = last.next(p, now.since(at));
-                    *last_announced.lock() = (now, next);
+                    let next = last.next(p, now.since(at), &mut throughput);
+                    *last_announced.lock() = (now, next, throughput);
                     self.announce_progress(next);
                 }
             };
@@ -175,7 +177,8 @@ impl RangeStreamer {
             match sync_layout(repairer, LayoutStamp::of(layout), &lost, &progress).await {
                 Ok(done) => {
                     let took = self.core.runtime.mono().since(started);
-                    self.announce_progress(StreamProgress::new(&done, 0, took));
+                    let whole = StreamProgress::default().next(&done, took, &mut Throughput::default());
+                    self.announce_progress(whole);
                     // Invariants P7 and R14: the floors and horizons that came with the data must be durable.
                     repairer.core().ranges.saved().await;
                     tracing::info!(
@@ -296,7 +299,7 @@ mod tests {
             (StreamProgress::default(), TransferProgress { ranges: 8, ..TransferProgress::default() });
         assert!(!none.is_outdated(&TransferProgress::default(), Duration::ZERO));
         assert!(none.is_outdated(&progress, Duration::ZERO));
-        let first = none.next(&progress, Duration::ZERO);
+        let first = none.next(&progress, Duration::ZERO, &mut Throughput::default());
         assert!(!first.is_outdated(&progress, PROGRESS_INTERVAL / 2));
         assert!(first.is_outdated(&progress, PROGRESS_INTERVAL));
     }

@@ -11,7 +11,7 @@ use dunlin_replication::message::repair::{
 };
 use dunlin_replication::replica::store::{StoreError, all_decodable};
 use dunlin_types::runtime::BoxFuture;
-use dunlin_types::{Key, MonoTime, Position, ScannedRecord, TableId, Token, TokenRange};
+use dunlin_types::{Key, Micros, MonoTime, Position, ScannedRecord, TableId, Token, TokenRange};
 use futures::future::join;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -80,6 +80,9 @@ pub trait ExchangePeer: Send + Sync {
     ///
     /// Fails if the peer is unreachable, rejects the request or sends a response of the wrong type.
     fn request(&self, request: RepairRequest) -> BoxFuture<'_, Result<RepairResponse, RepairError>>;
+
+    /// Returns the size in bytes of the records that one message to or from the peer should have.
+    fn batch_bytes(&self) -> u64;
 }
 
 /// Fails if records are older than `age_max`. They may since have been deleted, and their tombstones purged.
@@ -273,16 +276,15 @@ impl Exchange<'_> {
     async fn fetch_some(&self, wanted: &[Position]) -> Result<(usize, Vec<ScannedRecord>), RepairError> {
         assert!(self.purpose.pulls(), "a handover or preview must not change the local replica");
 
-        let request =
-            RepairRequest::Fetch { table: self.table, purpose: self.purpose, wanted: wanted.to_vec() };
-        let requested_at = self.reader.runtime.mono();
-        let read_at = self.reader.runtime.wall();
-        let response = self.peer.request(request).await?;
-        let age = self.reader.runtime.mono().since(requested_at);
-        let bounds = &self.reader.time.bounds;
-        check_age(age, bounds.timeout + bounds.repair_delay, "the fetched records arrived too late")?;
+        let request = RepairRequest::Fetch {
+            table: self.table,
+            purpose: self.purpose,
+            wanted: wanted.to_vec(),
+            bytes: self.peer.batch_bytes(),
+        };
+        let requested = (self.reader.runtime.mono(), self.reader.runtime.wall());
 
-        match response {
+        match self.peer.request(request).await? {
             RepairResponse::Records { entries, .. } if !all_decodable(&entries) => {
                 Err(RepairError::Protocol("undecodable record in the response to Fetch"))
             }
@@ -292,13 +294,40 @@ impl Exchange<'_> {
                 if (1..=wanted.len()).contains(&(processed as usize))
                     && entries.len() <= processed as usize =>
             {
-                self.reader.check_records(self.table, &entries, read_at).map_err(RepairError::Rejected)?;
+                if self.check_fetched(&entries, requested).is_err() {
+                    self.confirm(&entries).await?;
+                }
                 Ok((processed as usize, entries))
             }
             RepairResponse::Records { .. } => {
                 Err(RepairError::Protocol("wrong number of records in the response to Fetch"))
             }
             _ => Err(RepairError::Protocol("wrong response type for Fetch")),
+        }
+    }
+
+    /// Invariant R14: fails if records that the peer had after they were `requested` are too old to be merged.
+    fn check_fetched(
+        &self,
+        entries: &[ScannedRecord],
+        requested: (MonoTime, Micros),
+    ) -> Result<(), RepairError> {
+        let age = self.reader.runtime.mono().since(requested.0);
+        let bounds = &self.reader.time.bounds;
+        check_age(age, bounds.timeout + bounds.repair_delay, "the fetched records arrived too late")?;
+        self.reader.check_records(self.table, entries, requested.1).map_err(RepairError::Rejected)
+    }
+
+    /// Has the peer confirm that it still has records that arrived late, which is as good as reading them again.
+    /// Fetching them again would take just as long.
+    async fn confirm(&self, entries: &[ScannedRecord]) -> Result<(), RepairError> {
+        let records =
+            entries.iter().map(|entry| ((entry.token, entry.key.clone()), entry.record.digest())).collect();
+        let request = RepairRequest::Confirm { table: self.table, purpose: self.purpose, records };
+        let requested = (self.reader.runtime.mono(), self.reader.runtime.wall());
+        match self.peer.request(request).await? {
+            RepairResponse::Acknowledged => self.check_fetched(entries, requested),
+            _ => Err(RepairError::Protocol("wrong response type for Confirm")),
         }
     }
 
@@ -320,9 +349,8 @@ impl Exchange<'_> {
             check()?;
 
             let read_at = self.reader.runtime.mono();
-            let found =
-                self.reader.find_keys(self.table, rest.iter().map(|(token, key, _)| (*token, key.clone())));
-            let found = found.await?;
+            let keys = rest.iter().map(|(token, key, _)| (*token, key.clone()));
+            let found = self.reader.find_keys(self.table, keys, self.peer.batch_bytes()).await?;
             check()?;
 
             let (read, after) = rest.split_at(found.len());

@@ -7,13 +7,13 @@ use crate::merkle::tree_cache::TreeCache;
 use crate::streaming::state::StreamState;
 use dunlin_ranges::purge::OwnedVnode;
 use dunlin_ranges::{RangeEvent, RangeStates};
+use dunlin_replication::bulk::{self, OnStall, Throughput};
 use dunlin_replication::core::{ReplicationCore, decode_response};
 use dunlin_replication::hints::HintStore;
 use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_replication::view::current::Views;
 use dunlin_ring::{Fence, FenceMismatch, LayoutStamp};
-use dunlin_transport::Lane;
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{HostId, Micros, NotReadyReason, PartitionerKey, TableId, Token, TokenRange};
 use parking_lot::Mutex;
@@ -99,6 +99,8 @@ pub struct Repairer {
     /// Tables whose resynchronisation has found rows that may be from before a reset of the horizons.
     pub ambiguous_tables: Mutex<BTreeSet<TableId>>,
     pub(crate) streams: StreamState,
+    /// Throughput of the calls to each member.
+    throughputs: Mutex<BTreeMap<HostId, Throughput>>,
     /// Repair counters.
     pub stats: RepairStats,
 }
@@ -139,6 +141,7 @@ impl Repairer {
             outdated_snapshots: Mutex::default(),
             ambiguous_tables: Mutex::default(),
             streams: StreamState::default(),
+            throughputs: Mutex::default(),
             stats,
         })
     }
@@ -200,7 +203,13 @@ impl Repairer {
 
     /// Returns a handle for sending repair requests to `host`.
     pub(crate) fn peer(&self, host: HostId) -> RemoteExchangePeer<'_> {
-        RemoteExchangePeer { core: &self.core, host, bytes: &self.stats.message_bytes, streams: None }
+        RemoteExchangePeer {
+            core: &self.core,
+            host,
+            bytes: &self.stats.message_bytes,
+            throughputs: &self.throughputs,
+            streams: None,
+        }
     }
 
     /// Returns a handle for the requests of an exchange. Those of a topology change keep to the rate of streaming.
@@ -293,6 +302,7 @@ pub(crate) struct RemoteExchangePeer<'a> {
     core: &'a ReplicationCore,
     host: HostId,
     bytes: &'a AtomicU64,
+    throughputs: &'a Mutex<BTreeMap<HostId, Throughput>>,
     /// Set if the messages count towards the rate of streaming.
     streams: Option<&'a StreamState>,
 }
@@ -307,12 +317,16 @@ impl RemoteExchangePeer<'_> {
         };
 
         let body = Envelope { from: view.me, fence: view.fence, request }.encode();
-        let timeout = self.core.config.repair.timeout;
+        let started = self.core.runtime.mono();
         let sent = body.len();
-        let response = self.core.transport.call(peer.address, Lane::Bulk, body, timeout).await;
+        let response = bulk::call(self.core, peer, body, OnStall::GiveUp).await;
 
         let total = sent + response.as_ref().map_or(0, bytes::Bytes::len);
         self.bytes.fetch_add(total as u64, Ordering::Relaxed);
+        self.update_throughput(|throughput| match response {
+            Ok(_) => throughput.record(total as u64, self.core.runtime.mono().since(started)),
+            Err(_) => throughput.record_failure(),
+        });
         if let Some(streams) = self.streams {
             streams.pace_exchange(self.core, total).await;
         }
@@ -325,9 +339,22 @@ impl RemoteExchangePeer<'_> {
             response => response.map_err(|error| RepairError::Unreachable(error.outcome().name().to_owned())),
         }
     }
+
+    fn update_throughput(&self, update: impl FnOnce(&mut Throughput)) {
+        let view = self.core.views.load();
+        let mut throughputs = self.throughputs.lock();
+        if throughputs.len() > view.peers.len() {
+            throughputs.retain(|host, _| view.peers.contains_key(host));
+        }
+        update(throughputs.entry(self.host).or_default());
+    }
 }
 
 impl ExchangePeer for RemoteExchangePeer<'_> {
+    fn batch_bytes(&self) -> u64 {
+        self.throughputs.lock().get(&self.host).copied().unwrap_or_default().batch_bytes()
+    }
+
     fn request(&self, request: RepairRequest) -> BoxFuture<'_, Result<RepairResponse, RepairError>> {
         Box::pin(async move {
             match self.call(ReplicaRequest::Repair(request)).await? {

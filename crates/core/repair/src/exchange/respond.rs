@@ -105,11 +105,18 @@ impl Responder {
             }
             RepairRequest::Sums { table, purpose, ranges } => self.sums(table, purpose, &ranges).await,
             RepairRequest::List { table, purpose, slices } => self.lists(table, purpose, slices).await,
-            RepairRequest::Fetch { table, purpose, wanted } => {
+            RepairRequest::Fetch { table, purpose, wanted, bytes } => {
                 let tokens = wanted.iter().map(|(token, _)| *token).collect();
-                let read =
-                    async { Ok(self.records(self.reader.find_keys(table, wanted.into_iter()).await?).await) };
+                let read = async {
+                    Ok(self.records(self.reader.find_keys(table, wanted.into_iter(), bytes).await?).await)
+                };
                 self.read_as_source(table, purpose, tokens, read).await
+            }
+            RepairRequest::Confirm { table, purpose, records } => {
+                let tokens = records.iter().map(|((token, _), _)| *token).collect();
+                let has_all =
+                    self.read_as_source(table, purpose, tokens, self.has_all(table, &records)).await?;
+                has_all.then_some(RepairResponse::Acknowledged).ok_or(ReplicaRejection::StaleCopy)
             }
             RepairRequest::Chunks { table, purpose, tail } => {
                 let (hasher, _permit) = self.begin_hashing()?;
@@ -398,6 +405,25 @@ impl Responder {
             }
         }
         Ok(RepairResponse::Lists { lists, cut: None })
+    }
+
+    /// Returns whether this replica has a record with the given digest at each position.
+    async fn has_all(
+        &self,
+        table: TableId,
+        mut records: &[(Position, RepairDigest)],
+    ) -> Result<bool, StoreError> {
+        while !records.is_empty() {
+            let positions = records.iter().map(|(position, _)| position.clone());
+            let found = self.reader.find_keys(table, positions, u64::MAX).await?;
+            let (read, rest) = records.split_at(found.len());
+            let digests = found.iter().map(|entry| entry.as_ref().map(|entry| entry.record.digest()));
+            if !digests.eq(read.iter().map(|(_, digest)| Some(*digest))) {
+                return Ok(false);
+            }
+            records = rest;
+        }
+        Ok(true)
     }
 
     /// Returns the response with the results of some lookups, after the throttling pause.

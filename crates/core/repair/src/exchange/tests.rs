@@ -183,6 +183,10 @@ struct DirectPeer<'a> {
 }
 
 impl ExchangePeer for DirectPeer<'_> {
+    fn batch_bytes(&self) -> u64 {
+        u64::MAX
+    }
+
     fn request(&self, request: RepairRequest) -> BoxFuture<'_, Result<RepairResponse, RepairError>> {
         self.asked.lock().push(match &request {
             RepairRequest::Sums { .. } => "sums",
@@ -454,6 +458,7 @@ fn invalid_or_oversized_requests_are_rejected() {
             table: TABLE,
             purpose,
             wanted: vec![(Token(0), Key::new("k").unwrap()); 1000],
+            bytes: 1,
         },
         nodes(255, 255, u32::MAX),
         sums(255, &[0]),

@@ -178,13 +178,15 @@ impl RepairReader {
     }
 
     /// Returns the record of each of the first keys, if it exists: of at least one, and of at most as many as one
-    /// message may hold without delaying clients.
+    /// message may hold without delaying clients, or exceeding about `bytes_max`.
     pub(crate) fn find_keys(
         &self,
         table: TableId,
         keys: impl Iterator<Item = Position>,
+        bytes_max: u64,
     ) -> BoxFuture<'static, Result<Vec<Option<ScannedRecord>>, StoreError>> {
         let (records, bytes) = self.batch_size();
+        let bytes = bytes.min(usize::try_from(bytes_max.max(1)).unwrap_or(usize::MAX));
         self.local.store.read_many(table, keys.take(records).collect(), bytes)
     }
 

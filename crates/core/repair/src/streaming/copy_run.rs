@@ -5,7 +5,7 @@
 
 use super::progress::Transfer;
 use super::state::is_active;
-use crate::exchange::initiator::RepairError;
+use crate::exchange::initiator::{ExchangePeer, RepairError};
 use crate::exchange::repairer::Repairer;
 use dunlin_replication::message::repair::ROOTS_MAX;
 use dunlin_replication::message::stream::{PulledTokens, StreamAction, StreamRequest, StreamResponse};
@@ -25,7 +25,7 @@ use tokio::sync::mpsc;
 const WINDOW: usize = 8;
 /// Size of the vnodes that their sources compare in one step, unless a single one is larger.
 const GROUP_BYTES: u64 = 256 << 20;
-/// Maximum number of pieces of a vnode. Those of a larger one have several pages.
+/// Maximum number of pieces into which a range is cut at a time.
 const PIECES_MAX: u64 = 1 << 16;
 /// Maximum number of attempts at a step while the source or the local store is overloaded.
 const TRIES_MAX: u32 = 200;
@@ -176,6 +176,13 @@ impl TableCopy<'_> {
         Ok(gathered)
     }
 
+    /// Returns the size in bytes for a page from `source`. Each waits behind the others in flight, so they all shrink
+    /// until a whole window passes in the time of a batch.
+    fn page_bytes(self, source: HostId) -> u64 {
+        let configured = self.transfer.core.config.repair.stream_page_bytes as u64;
+        configured.min(self.transfer.repairer.peer(source).batch_bytes())
+    }
+
     /// Passes the pieces on in order. A failure is passed on too, so that the pieces before it are still appended.
     async fn fetch_pieces<'v>(
         self,
@@ -183,13 +190,17 @@ impl TableCopy<'_> {
         gathered: &GatheredRanges,
         sender: mpsc::Sender<Result<FetchedPiece<'v>, RepairError>>,
     ) -> Result<(), RepairError> {
-        let page_bytes = self.transfer.core.config.repair.stream_page_bytes as u64;
+        let configured = self.transfer.core.config.repair.stream_page_bytes as u64;
         let mut calls = FuturesOrdered::new();
         for vnode in vnodes {
             let size = gathered.sizes[&vnode.range.first];
-            for part in vnode.missing.clone() {
-                for tokens in part.split(share(size, part, vnode.range).div_ceil(page_bytes).min(PIECES_MAX))
-                {
+            let split = |part: TokenRange, bytes: u64| {
+                part.split(share(size, part, vnode.range).div_ceil(bytes).min(PIECES_MAX))
+            };
+            let pieces: Vec<TokenRange> =
+                vnode.missing.iter().flat_map(|part| split(*part, configured)).collect();
+            for piece in pieces {
+                for tokens in split(piece, self.page_bytes(vnode.source)) {
                     calls.push_back(self.fetch_piece(vnode, tokens, size == 0));
                     if calls.len() == WINDOW
                         && let Some(piece) = calls.next().await
@@ -225,7 +236,7 @@ impl TableCopy<'_> {
         after: Option<Position>,
     ) -> Result<BlockPage, RepairError> {
         // Pieces vary in size. Further pages of one are fetched one at a time, and so are larger.
-        let bytes = self.transfer.core.config.repair.stream_page_bytes * if after.is_none() { 2 } else { 4 };
+        let bytes = self.page_bytes(source) * if after.is_none() { 2 } else { 4 };
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         let response = self.call(source, StreamAction::Blocks { range, after: after.clone(), bytes }).await?;
         let advances = |resume: &Position| range.contains(resume.0) && Some(resume) > after.as_ref();

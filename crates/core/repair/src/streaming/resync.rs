@@ -211,7 +211,7 @@ impl LackingHandler for DeletionCheck<'_> {
             let core = &self.repairer.core;
             while !rest.is_empty() {
                 let wait = core.remaining(self.settled);
-                let mine = self.repairer.reader.find_keys(self.table, rest.iter().cloned()).await?;
+                let mine = self.repairer.reader.find_keys(self.table, rest.iter().cloned(), u64::MAX).await?;
                 let (count, theirs) = self.fetch_merged(&rest[..mine.len()]).await?;
 
                 let mut deletions = Vec::new();
@@ -287,13 +287,15 @@ impl DeletionCheck<'_> {
         let mut merged: BTreeMap<Position, Record> = BTreeMap::new();
         let mut wanted = positions;
         for owner in self.evidence.intact_owners.keys() {
+            let peer = self.repairer.peer(*owner);
             // With this purpose, an owner that has lost data since it was compared rejects the request.
             let request = RepairRequest::Fetch {
                 table: self.table,
                 purpose: RepairPurpose::Preview,
                 wanted: wanted.to_vec(),
+                bytes: peer.batch_bytes(),
             };
-            let entries = match self.repairer.peer(*owner).request(request).await? {
+            let entries = match peer.request(request).await? {
                 RepairResponse::Records { processed, entries }
                     if (1..=wanted.len()).contains(&(processed as usize)) =>
                 {

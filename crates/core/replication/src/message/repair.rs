@@ -267,6 +267,8 @@ pub enum RepairRequest {
         purpose: RepairPurpose,
         /// Token and key of each record; at most [`RECORDS_MAX`].
         wanted: Vec<Position>,
+        /// Approximate maximum size of the response, in bytes. A single record may exceed it.
+        bytes: u64,
     },
     /// Merges at most [`RECORDS_MAX`] records into the responder. Response: `Stored`.
     Store {
@@ -311,6 +313,15 @@ pub enum RepairRequest {
         purpose: RepairPurpose,
         /// The nodes of each range; at most [`SUMS_MAX`] in total.
         ranges: Vec<RangeSums>,
+    },
+    /// Checks that fetched records are still the responder's. Response: `Acknowledged`, or a rejection as stale.
+    Confirm {
+        /// Table to read from.
+        table: TableId,
+        /// Purpose of the exchange.
+        purpose: RepairPurpose,
+        /// Position and digest of each record; at most [`RECORDS_MAX`].
+        records: Vec<(Position, RepairDigest)>,
     },
 }
 
@@ -360,7 +371,7 @@ pub enum RepairResponse {
         /// ring layout.
         rejected: Vec<u32>,
     },
-    /// Response to `Ended`.
+    /// Response to `Ended` and `Confirm`.
     Acknowledged,
     /// The request was rejected and nothing was done.
     Rejected(ReplicaRejection),
