@@ -158,8 +158,8 @@ pub struct HintTarget {
     pub oldest_s: Option<u64>,
     /// Delivery rate in bytes per second, while hints are pending.
     pub rate_bytes: Option<u64>,
-    /// Estimated seconds until all hints are delivered at the current rate.
-    pub eta_s: u64,
+    /// Estimated seconds until all hints are delivered at the measured rate, while a delivery makes progress.
+    pub eta_s: Option<u64>,
     /// Number of hints delivered since the node started.
     pub delivered: u64,
     /// Number of hints reassigned to another node when the target left the cluster.

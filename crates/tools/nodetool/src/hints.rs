@@ -186,7 +186,7 @@ fn row(target: &HintTarget) -> [String; 10] {
         size(target.bytes),
         time(target.oldest_s),
         rate,
-        time(Some(target.eta_s)),
+        time(target.eta_s),
         target.delivered.to_string(),
         target.moved.to_string(),
         if dropped.is_empty() { "-".to_owned() } else { dropped.join(" ") },
@@ -230,7 +230,7 @@ mod tests {
             bytes: 2048,
             oldest_s: Some(90),
             rate_bytes: Some(1 << 20),
-            eta_s: 5,
+            eta_s: Some(5),
             delivered: 7,
             dropped_by_rule: dropped.map(|(rule, count)| (rule.to_owned(), count)).into(),
             ..HintTarget::default()

@@ -25,6 +25,9 @@ const GROUP_TIME: Duration = Duration::from_secs(1);
 /// Number of a peer's tables up to which scheduled repair takes one at a time. More are repaired in groups.
 const GROUPS: usize = 16;
 
+/// Number of repair intervals for which a backlog of hints keeps scheduled repair off its link.
+const BACKLOG_INTERVALS_MAX: u32 = 6;
+
 /// Scope of an operator-requested repair. Unset filters match everything.
 #[derive(Clone, Debug, Default)]
 pub struct RepairScope {
@@ -253,11 +256,16 @@ impl Repairer {
         }
     }
 
-    /// Repairs all ranges of `tables` that this node shares with a peer, unless that peer is down.
+    /// Repairs all ranges of `tables` that this node shares with a peer, unless that peer is down or busy with hints.
     async fn repair_scheduled(&self, peer: HostId, mut tables: &[TableId]) {
         while !tables.is_empty() {
             let view = self.core.views.load();
             if !view.is_alive(peer) {
+                return;
+            }
+            // Each pair of replicas would send the writes that the hints are about to bring.
+            let backlog = self.reader.hints.backlogs.duration(&view, peer, self.core.runtime.mono());
+            if backlog.is_some_and(|lasted| lasted / BACKLOG_INTERVALS_MAX < self.interval()) {
                 return;
             }
 

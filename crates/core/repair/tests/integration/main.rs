@@ -6,6 +6,7 @@ mod cluster;
 mod partitions;
 mod streaming;
 mod tables;
+mod thin_links;
 
 use cluster::{RepairTestCluster, TABLE, address, host, schema, text_table, view};
 use dunlin_ranges::horizon::PurgeTime;

@@ -52,7 +52,7 @@ fn horizon(cluster: &RepairTestCluster, node: usize, token: u64) -> Micros {
 }
 
 /// Returns an owner with 128 values of 32 KiB that do not compress, and a node that gains all its ranges.
-fn pair_with_large_values(token: fn(u64) -> Token) -> RepairTestCluster {
+pub fn pair_with_large_values(token: fn(u64) -> Token) -> RepairTestCluster {
     let mut cluster = RepairTestCluster::new(2, 1);
     let mut random = 1u64;
     for number in 0..128u64 {

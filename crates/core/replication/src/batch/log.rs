@@ -86,6 +86,8 @@ struct LogEntry {
     /// Time of the next replay; `None` while this node is coordinating the batch.
     due: Option<MonoTime>,
     attempts: u32,
+    /// Time until which the replay is left to another node.
+    postponed_until: MonoTime,
 }
 
 /// A batch that this node is coordinating. If it is still in the log when this is dropped, it is replayed.
@@ -120,7 +122,10 @@ impl LogState {
         if !self.entries.contains_key(&batch.id) {
             self.bytes += bytes;
             self.unsynced.insert(batch.id);
-            self.entries.insert(batch.id, LogEntry { batch, bytes, due, attempts: 0 });
+            self.entries.insert(
+                batch.id,
+                LogEntry { batch, bytes, due, attempts: 0, postponed_until: MonoTime::default() },
+            );
         }
     }
 }
@@ -287,6 +292,11 @@ impl BatchLog {
     ) -> Result<ReplicaResponse, ReplicaRejection> {
         match request {
             BatchLogRequest::Remove(id) => self.remove(id),
+            BatchLogRequest::Postpone(id) => {
+                if let Some(entry) = self.state.lock().entries.get_mut(&id) {
+                    entry.postponed_until = self.runtime.mono().after(REPLAY_DELAY);
+                }
+            }
             BatchLogRequest::CheckFold(scope) => {
                 if self.prevents_fold(scope) {
                     return Err(ReplicaRejection::Failed("a logged batch adds an old element".to_owned()));
@@ -317,13 +327,18 @@ impl BatchLog {
         let is_leaving = is_leaving();
         let mut due = Vec::new();
         for entry in self.state.lock().entries.values_mut() {
-            if entry.due.is_some_and(|due| is_leaving || due <= now) {
+            if entry.due.is_some_and(|due| is_leaving || due.max(entry.postponed_until) <= now) {
                 entry.due = Some(now.after(REPLAY_BACKOFF.delay(entry.attempts)));
                 entry.attempts = entry.attempts.saturating_add(1);
                 due.push(Arc::clone(&entry.batch));
             }
         }
         due
+    }
+
+    /// Returns whether a batch that was due is still in the log, and no other node is known to be replaying it.
+    pub(crate) fn needs_replay(&self, id: BatchId) -> bool {
+        self.state.lock().entries.get(&id).is_some_and(|entry| entry.postponed_until <= self.runtime.mono())
     }
 
     /// Empties the file if no batch is left.

@@ -1,12 +1,15 @@
 //! The copies of a logged batch on other nodes.
 
+use crate::bulk::{self, OnStall};
 use crate::core::{ReplicationCore, decode_response};
 use crate::message::hints::{BatchId, BatchLogRequest, FoldScope, LoggedBatch};
 use crate::message::{ReplicaRequest, ReplicaResponse};
 use crate::view::View;
 use crate::view::peer::PeerNode;
 use dunlin_transport::Lane;
+use futures::future::{Either, join, select};
 use futures::stream::{FuturesUnordered, Stream, StreamExt};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +17,8 @@ use std::time::Duration;
 const PEERS: usize = 2;
 /// Timeout for removing a batch from another node. If that fails, the node replays the batch.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Interval at which a replay that takes long asks the other nodes to postpone theirs.
+const POSTPONE_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Returns whether a record that `stored` of its `alive` live replicas have no longer needs the batch log,
 /// because it survives the loss of a node.
@@ -68,11 +73,6 @@ impl BatchPeers {
         self.0.is_empty()
     }
 
-    /// Sends the batch, and returns whether one of the nodes has stored it durably.
-    pub async fn store(&self, core: &ReplicationCore, batch: &LoggedBatch, timeout: Duration) -> bool {
-        self.send(core, batch, timeout).any(std::future::ready).await
-    }
-
     /// Sends the batch, and yields for each node, as it responds, whether it has stored the batch durably.
     pub fn send(
         &self,
@@ -81,6 +81,39 @@ impl BatchPeers {
         timeout: Duration,
     ) -> impl Stream<Item = bool> + Send + use<> {
         self.call(core, BatchLogRequest::Store(batch.clone()), timeout)
+    }
+
+    /// Sends the batch as background work. Yields for each node whether it has stored it durably.
+    pub fn copy(
+        &self,
+        core: &ReplicationCore,
+        batch: &LoggedBatch,
+    ) -> impl Stream<Item = bool> + Send + Unpin {
+        let body = core.views.peek().encode(ReplicaRequest::BatchLog(BatchLogRequest::Store(batch.clone())));
+        let calls = self.0.iter().map(|peer| bulk::call(core, peer, body.clone(), OnStall::GiveUp));
+        calls
+            .collect::<FuturesUnordered<_>>()
+            .map(|response| decode_response(response) == Ok(ReplicaResponse::BatchLogged))
+    }
+
+    /// Runs the `replay` of a batch, and meanwhile keeps the nodes from starting theirs, unless this node's disk has stalled.
+    pub async fn postpone_during<T>(
+        &self,
+        core: &ReplicationCore,
+        id: BatchId,
+        replay: impl Future<Output = T>,
+    ) -> T {
+        let postpone = async {
+            core.runtime.sleep(POSTPONE_INTERVAL).await;
+            while !core.views.load().is_stalled(core.me()) {
+                let calls = self.call(core, BatchLogRequest::Postpone(id), POSTPONE_INTERVAL);
+                join(calls.count(), core.runtime.sleep(POSTPONE_INTERVAL)).await;
+            }
+        };
+        match select(pin!(replay), pin!(postpone)).await {
+            Either::Left((result, _)) => result,
+            Either::Right(((), replay)) => replay.await,
+        }
     }
 
     pub async fn remove(&self, core: &ReplicationCore, id: BatchId) {

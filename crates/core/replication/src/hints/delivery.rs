@@ -1,19 +1,19 @@
 //! Hint delivery: sends stored hints to their targets once those are up.
 
+use super::HintStore;
 use super::intake::is_too_old;
 use super::pending::{HintKey, hint_key, weight};
-use super::queue::{self, HintDeliveryProgress};
-use super::sender::{HintSender, LiveOwners, SentHintBatch, is_leaving};
-use super::target::{CenterId, QueueTarget};
-use super::{HintOrigin, HintStore};
+use super::queue::{self, HintDeliveryProgress, RunningDelivery};
+use super::routing::SentHintBatch;
+use super::sender::{HintSender, is_leaving};
+use super::target::QueueTarget;
 use crate::core::ReplicationCore;
-use crate::message::hints::{HINTS_BYTES_MAX, HINTS_MAX, Hint, HintOutcome};
+use crate::message::hints::{HINTS_BYTES_MAX, HINTS_MAX, Hint};
 use crate::view::View;
 use dunlin_types::{Backoff, Durability, HostId, MonoTime};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use smallvec::SmallVec;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -53,10 +53,11 @@ async fn deliver_hints(core: &Arc<ReplicationCore>, hints: &Arc<HintStore>) {
             biased;
             Some((target, done)) = active.next() => {
                 busy.retain(|b| *b != target);
-                hints.with_queue(target, |queue| queue.rate_bytes = None);
-                if done {
+                let has_advanced = hints.with_queue(target, |queue| queue.running.take()).flatten().is_some();
+                if done || has_advanced {
                     backoffs.remove(&target);
-                } else {
+                }
+                if !done {
                     let retries = backoffs.get(&target).map_or(0, |(_, retries)| retries + 1);
                     backoffs.insert(target, (core.runtime.mono().after(backoff.delay(retries)), retries));
                 }
@@ -73,6 +74,8 @@ async fn deliver_hints(core: &Arc<ReplicationCore>, hints: &Arc<HintStore>) {
 struct MergedHints {
     hint: Option<Hint>,
     count: u64,
+    /// Total [`weight`] of the hints before they were merged.
+    weight: u64,
     gc_grace: u64,
     table: u64,
 }
@@ -94,6 +97,7 @@ fn merge_by_key(
 
         let merged = all.entry(address).or_default();
         merged.count += 1;
+        merged.weight += weight(&hint);
         if view.table(hint.at.table).is_none() {
             merged.table += 1;
         } else if is_too_old(core, &view, &hint) {
@@ -117,13 +121,13 @@ fn drop_old(core: &ReplicationCore, batch: &mut [(HintKey, MergedHints)]) {
     }
 }
 
-fn take_batch(merged: &mut BTreeMap<HintKey, MergedHints>) -> Vec<(HintKey, MergedHints)> {
+fn take_batch(merged: &mut BTreeMap<HintKey, MergedHints>, bytes_max: u64) -> Vec<(HintKey, MergedHints)> {
     let mut batch = Vec::new();
     let mut bytes = 0;
     while let Some(entry) = merged.first_entry() {
         bytes += entry.get().hint.as_ref().map_or(0, weight);
         // An oversized hint is still sent, in a batch of its own.
-        if batch.len() == HINTS_MAX || (bytes > HINTS_BYTES_MAX && !batch.is_empty()) {
+        if batch.len() == HINTS_MAX || (bytes > bytes_max && !batch.is_empty()) {
             break;
         }
         batch.push(entry.remove_entry());
@@ -139,6 +143,7 @@ fn advance(progress: &mut HintDeliveryProgress, batch: &mut [(HintKey, MergedHin
     }
 
     for (index, (_, merged)) in batch.iter().enumerate() {
+        progress.weight_done += merged.weight;
         progress.gc_grace += merged.gc_grace;
         progress.table += merged.table;
         let done = merged.count - merged.gc_grace - merged.table;
@@ -171,42 +176,29 @@ impl HintStore {
                 }
             };
 
+            progress.weight = read.iter().map(weight).sum();
             let mut merged = merge_by_key(core, read, progress.done.take());
             while !merged.is_empty() {
                 if self.is_paused_for(target) {
                     return (target, false);
                 }
-                let mut batch = take_batch(&mut merged);
+                let throughput = self.with_queue(target, |queue| queue.throughput).unwrap_or_default();
+                let mut batch = take_batch(&mut merged, throughput.batch_bytes().min(HINTS_BYTES_MAX));
                 drop_old(core, &mut batch);
                 assert!(
                     batch.first().is_some_and(|(first, _)| progress.done.as_ref() < Some(first)),
                     "progress is one position, so batches must be in the order of their keys"
                 );
 
-                let started = core.runtime.mono();
-                let view = core.views.load();
-                let sender = HintSender { core, view: &view, config: &self.config };
-                let sent = match target {
-                    QueueTarget::Center { center, .. } => self.send_to_center(sender, center, &batch).await,
-                    QueueTarget::Node(host) => {
-                        let hints: Vec<_> = batch.iter().map(|(_, merged)| merged.hint.as_ref()).collect();
-                        sender.send(host, &hints).await
-                    }
+                let Some((sent, pause)) = self.send_batch(core, target, &batch).await else {
+                    return (target, false);
                 };
-                let Some(sent) = sent else { return (target, false) };
-
                 advance(&mut progress, &mut batch, &sent);
                 // Saved after every batch, so that a retry after a failure does not resend the whole segment.
                 self.with_queue(target, |queue| queue.set_progress(number, &progress));
                 core.runtime.event("hints_delivered", target.host().short(), batch.len() as u64);
 
-                let rate_bytes = sent.rate_bytes.map(|granted| granted / self.sharing_queues(&view, target));
-                self.with_queue(target, |queue| queue.rate_bytes = rate_bytes);
-                // Sleep long enough to stay within the rate that the receiver granted.
-                if let Some(rate) = rate_bytes {
-                    let whole = Duration::from_micros(sent.bytes.saturating_mul(1_000_000) / rate.max(1));
-                    core.runtime.sleep(whole.saturating_sub(core.runtime.mono().since(started))).await;
-                }
+                core.runtime.sleep(pause).await;
             }
 
             let remove =
@@ -215,107 +207,45 @@ impl HintStore {
         }
     }
 
-    /// Sends each hint of a batch to its owners in another data centre, and stores it again for each that misses it.
-    /// Returns `None` if the batch must be retried, because a hint has reached none of the owners that were called, or
-    /// would be lost.
-    async fn send_to_center(
+    /// Sends a batch and measures it. Also returns the pause that keeps the queue within the rate that its receiver has
+    /// granted. Returns `None` if the batch must be retried.
+    async fn send_batch(
         self: &Arc<Self>,
-        sender: HintSender<'_>,
-        center: CenterId,
+        core: &Arc<ReplicationCore>,
+        target: QueueTarget,
         batch: &[(HintKey, MergedHints)],
-    ) -> Option<SentHintBatch> {
-        let view = sender.view;
-        let mut hints = Vec::new();
-        let mut owners = Vec::new();
-        let mut live: Vec<LiveOwners> = Vec::new();
-        for (_, merged) in batch {
-            let Some(hint) = &merged.hint else { continue };
-            let Some(table) = view.table(hint.at.table) else { continue };
-            let mut hosts = view.replicas(table, hint.at.token).hosts;
-            // If the data centre has no owner any more, the hint goes to those elsewhere.
-            if hosts.iter().any(|host| center.contains(view, *host)) {
-                hosts.retain(|host| center.contains(view, *host));
-            }
-            live.push(
-                hosts
-                    .iter()
-                    .copied()
-                    .filter(|host| view.is_alive(*host) && !self.is_paused_for(QueueTarget::Node(*host)))
-                    .collect(),
-            );
-            hints.push(hint.clone());
-            owners.push(hosts);
-        }
+    ) -> Option<(SentHintBatch, Duration)> {
+        let started = core.runtime.mono();
+        let view = core.views.load();
+        let sender = HintSender { core, view: &view, config: &self.config };
+        let hints: Vec<_> = batch.iter().map(|(_, merged)| merged.hint.as_ref()).collect();
+        let bytes: u64 = hints.iter().copied().flatten().map(weight).sum();
 
-        // Checked first, because each retry of such a batch would send and store its other hints again.
-        let mut unreachable = live.iter().zip(&owners).filter(|(called, _)| called.is_empty());
-        if !is_leaving(view) && unreachable.any(|(_, all)| !all.is_empty() && !self.has_room_for_any(all)) {
+        let sent = match target {
+            QueueTarget::Center { center, .. } => self.send_to_center(sender, center, &hints).await,
+            QueueTarget::Node(host) => self.send_to_node(sender, host, &hints).await,
+        };
+        let Some(sent) = sent else {
+            self.with_queue(target, |queue| queue.throughput.record_failure());
             return None;
-        }
-        let (delivered, rate_bytes) = sender.deliver_to_all(&hints, &live).await;
-        for (index, called) in live.iter().enumerate() {
-            if !called.is_empty() && !called.iter().any(|host| delivered.contains(&(*host, index))) {
-                return None;
-            }
-        }
+        };
+        // No rate was granted if all hints had expired, which says nothing about the link.
+        let Some(granted) = sent.rate_bytes else { return Some((sent, Duration::ZERO)) };
 
-        if !self.store_missed(sender, &hints, &owners, &delivered).await {
-            return None;
-        }
-        let bytes = hints.iter().map(weight).sum();
-        Some(SentHintBatch { bytes, rate_bytes, ..SentHintBatch::default() })
-    }
-
-    /// Stores each shared hint again for those of its `owners` to which it was not `delivered`. Returns whether the
-    /// shared hints may be deleted: each was delivered, has a durable copy, or has no owner.
-    async fn store_missed(
-        self: &Arc<Self>,
-        sender: HintSender<'_>,
-        hints: &[Hint],
-        owners: &[SmallVec<[HostId; 6]>],
-        delivered: &BTreeSet<(HostId, usize)>,
-    ) -> bool {
-        let mut is_safe: Vec<bool> = owners.iter().map(|hosts| hosts.is_empty()).collect();
-        let mut missed: BTreeMap<HostId, Vec<usize>> = BTreeMap::new();
-        for (index, hosts) in owners.iter().enumerate() {
-            for &host in hosts {
-                if delivered.contains(&(host, index)) {
-                    is_safe[index] = true;
-                } else {
-                    missed.entry(host).or_default().push(index);
-                }
-            }
-        }
-
-        for (host, positions) in missed {
-            let copies: Vec<Hint> = positions.iter().map(|index| hints[*index].clone()).collect();
-            let stored = self.store_copies(sender, host, &copies).await;
-            for (index, is_stored) in positions.into_iter().zip(stored) {
-                is_safe[index] |= is_stored;
-            }
-        }
-        !is_safe.contains(&false)
-    }
-
-    /// Stores copies of shared hints for `host`, and returns for each whether it is durable. A leaving node moves those
-    /// for which it has no room to another node, because the shared hints themselves may have taken all of it.
-    async fn store_copies(
-        self: &Arc<Self>,
-        sender: HintSender<'_>,
-        host: HostId,
-        copies: &[Hint],
-    ) -> Vec<bool> {
-        let outcomes = self.store_synced(host.into(), copies.to_vec(), HintOrigin::OtherQueue).await;
-        let mut stored: Vec<bool> =
-            outcomes.iter().map(|outcome| *outcome == HintOutcome::Accepted).collect();
-        if stored.contains(&false) && is_leaving(sender.view) {
-            let rest: Vec<Hint> =
-                (0..copies.len()).filter(|at| !stored[*at]).map(|at| copies[at].clone()).collect();
-            if sender.move_elsewhere(host, rest).await.is_some() {
-                stored.fill(true);
-            }
-        }
-        stored
+        let now = core.runtime.mono();
+        let share = (granted / self.sharing_queues(&view, target)).max(1);
+        let took = now.since(started);
+        let pause = Duration::from_micros(bytes.saturating_mul(1_000_000) / share).saturating_sub(took);
+        let stored_bytes = batch.iter().map(|(_, merged)| merged.weight).sum();
+        self.with_queue(target, |queue| {
+            queue.throughput.record(bytes, took + pause);
+            let mut drained = queue.running.map(|running| running.drained).unwrap_or_default();
+            drained.record(stored_bytes, took + pause);
+            let rate_bytes = if pause.is_zero() { queue.throughput.rate() } else { share };
+            queue.running = Some(RunningDelivery { rate_bytes, drained, last_batch: now });
+        });
+        self.backlogs.record(&view, target.host(), bytes, now);
+        Some((sent, pause))
     }
 
     /// Returns the targets whose stored hints can be sent now: delivery is not paused, and the target

@@ -1,5 +1,6 @@
 //! Receiving side of hinted handoff: accepts hints from other nodes and grants each sender a delivery rate.
 
+use super::pending::weight;
 use super::{HintOrigin, HintStore};
 use crate::core::ReplicationCore;
 use crate::message::ReplicaRejection;
@@ -34,7 +35,11 @@ impl HintStore {
         }
 
         let outcomes = match request.purpose {
-            HintsPurpose::Deliver => apply_locally(core, sender, request.hints).await?,
+            HintsPurpose::Deliver => {
+                let bytes = request.hints.iter().map(weight).sum();
+                self.backlogs.record(&core.views.peek(), sender.0, bytes, core.runtime.mono());
+                apply_locally(core, sender, request.hints).await?
+            }
             HintsPurpose::Fallback(target) => self.store_counted(core, target, request.hints).await,
             // Invariant R16: this node's reports may already have passed such a hint.
             HintsPurpose::Move(_) if request.hints.iter().any(|hint| hint.is_counted) => {

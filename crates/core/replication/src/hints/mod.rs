@@ -12,6 +12,7 @@
 //! ANY, sloppy quorum), and concurrent hints share one fsync. The write buffers are bounded: while the disk
 //! cannot keep up with them, new hints are dropped.
 
+mod backlog;
 mod batch_replay;
 mod counted;
 pub mod delivery;
@@ -20,11 +21,13 @@ mod intake;
 mod pending;
 mod queue;
 mod read;
+mod routing;
 pub mod segment;
 mod sender;
 mod stats;
 mod target;
 
+pub use backlog::HintBacklogs;
 pub use stats::{HintStats, HintsDropped};
 pub use target::{CenterId, QueueTarget};
 
@@ -70,8 +73,6 @@ pub struct HintConfig {
     pub rate_bytes: Reloadable<u64>,
     /// Interval at which pending hints are written to disk and deliveries are started.
     pub tick: Duration,
-    /// Timeout for delivering one batch of hints.
-    pub timeout: Duration,
 }
 
 impl Default for HintConfig {
@@ -83,7 +84,6 @@ impl Default for HintConfig {
             segment_bytes: 4 << 20,
             rate_bytes: (16 << 20).into(),
             tick: Duration::from_millis(200),
-            timeout: Duration::from_secs(5),
         }
     }
 }
@@ -107,6 +107,8 @@ pub struct HintStore {
     pub config: HintConfig,
     /// Logged batches. They are stored beside the hints, and replayed as hints.
     pub batches: Arc<BatchLog>,
+    /// Backlogs that are being delivered to or from other data centres.
+    pub backlogs: HintBacklogs,
     total_bytes_max: u64,
     /// Never held during disk I/O, because workers take it.
     targets: Mutex<BTreeMap<QueueTarget, HintQueue>>,
@@ -164,6 +166,7 @@ impl HintStore {
             syncing: Arc::default(),
             index,
             readers: Arc::new(Semaphore::new(READERS_MAX)),
+            backlogs: HintBacklogs::default(),
             intake: HintRateGrants::default(),
             disk_full: AtomicBool::new(false),
             paused: AtomicBool::new(false),
@@ -456,22 +459,19 @@ impl HintStore {
     /// Returns statistics for each target that has or had hints.
     pub fn stats(&self) -> Vec<HintStats> {
         let targets = self.targets.lock();
-        let stats = targets.iter().map(|(target, queue)| {
-            let rate = queue.rate_bytes.unwrap_or(self.config.rate_bytes.get()).max(1);
-            HintStats {
-                target: *target,
-                count: queue.count,
-                counted: queue.counted().count,
-                bytes: queue.bytes,
-                oldest: queue.oldest(),
-                added: queue.added,
-                delivered: queue.delivered,
-                moved: queue.moved,
-                dropped: queue.dropped,
-                paused: queue.paused || self.is_paused(),
-                rate_bytes: queue.rate_bytes,
-                eta: Duration::from_secs(queue.bytes.div_ceil(rate)),
-            }
+        let stats = targets.iter().map(|(target, queue)| HintStats {
+            target: *target,
+            count: queue.count,
+            counted: queue.counted().count,
+            bytes: queue.bytes,
+            oldest: queue.oldest(),
+            added: queue.added,
+            delivered: queue.delivered,
+            moved: queue.moved,
+            dropped: queue.dropped,
+            paused: queue.paused || self.is_paused(),
+            rate_bytes: queue.running.map(|running| running.rate_bytes),
+            eta: queue.time_left(self.runtime.mono()),
         });
         stats.collect()
     }

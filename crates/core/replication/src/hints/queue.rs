@@ -4,14 +4,16 @@ use super::index::{Frame, HintIndex};
 use super::pending::{CountedHints, HintKey, PendingHints};
 use super::target::QueueTarget;
 use super::{HintsDropped, segment};
+use crate::bulk::Throughput;
 use crate::framing::take_frame;
 use crate::message::hints::Hint;
 use bytes::Bytes;
 use dunlin_storage::fs::{self, Fs, FsFile, OpenMode};
-use dunlin_types::{Durability, Micros};
+use dunlin_types::{Durability, Micros, MonoTime};
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Metadata of one hint segment file.
 #[derive(Debug, Default)]
@@ -33,6 +35,9 @@ pub(super) struct HintDeliveryProgress {
     pub moved: u64,
     pub gc_grace: u64,
     pub table: u64,
+    /// Estimated size in bytes of all hints, and (below) of those that are done.
+    pub weight: u64,
+    pub weight_done: u64,
 }
 
 /// The segment currently being appended to.
@@ -82,9 +87,21 @@ pub(super) struct HintQueue {
     pub dropped: HintsDropped,
     /// Whether an operator has paused delivery to this host.
     pub paused: bool,
-    /// Rate at which the target last allowed hints to be sent, in bytes per second; set only during a
-    /// delivery.
-    pub rate_bytes: Option<u64>,
+    /// Throughput of the batches that were sent.
+    pub throughput: Throughput,
+    /// Set from the first completed batch of a delivery until its end.
+    pub running: Option<RunningDelivery>,
+}
+
+/// Measurements of a delivery.
+#[derive(Clone, Copy)]
+pub(super) struct RunningDelivery {
+    /// Rate at which hints are sent, in bytes per second.
+    pub rate_bytes: u64,
+    /// Throughput of the stored hints, which may shrink much when they are merged.
+    pub drained: Throughput,
+    /// End of the latest batch.
+    pub last_batch: MonoTime,
 }
 
 impl HintDeliveryProgress {
@@ -144,6 +161,20 @@ impl HintQueue {
     pub(super) fn counted(&self) -> CountedHints {
         let in_memory = self.pending.counted.plus(self.counted_in_progress);
         self.segments.iter().map(|segment| segment.counted).fold(in_memory, CountedHints::plus)
+    }
+
+    /// Returns the time that the running delivery needs for the stored hints, if that is known.
+    pub(super) fn time_left(&self, now: MonoTime) -> Option<Duration> {
+        let RunningDelivery { drained, last_batch, .. } = self.running?;
+        // Batches are measured by their estimated size, and the first segment relates that to the size on disk.
+        let left = match self.segments.front().filter(|first| first.progress.weight > 0) {
+            Some(HintSegment { bytes, progress, .. }) => {
+                let all = u128::from(self.bytes) * u128::from(progress.weight) / u128::from(*bytes).max(1);
+                u64::try_from(all).ok()?.saturating_sub(progress.weight_done)
+            }
+            None => self.bytes,
+        };
+        drained.time_left(left, now.since(last_batch))
     }
 
     pub(super) fn has_segments(&self) -> bool {

@@ -76,9 +76,8 @@ pub struct HintStats {
     pub dropped: HintsDropped,
     /// Whether an operator has paused delivery to this target.
     pub paused: bool,
-    /// This queue's share of the rate last granted, in bytes per second; `None` while no delivery is running.
+    /// Rate at which hints are being sent, in bytes per second; `None` while no delivery is running.
     pub rate_bytes: Option<u64>,
-    /// Estimated delivery time once the target is up, at the granted rate or else at this node's configured
-    /// rate.
-    pub eta: Duration,
+    /// Time left at the measured rate; `None` while no delivery makes progress.
+    pub eta: Option<Duration>,
 }

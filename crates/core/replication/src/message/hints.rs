@@ -166,6 +166,8 @@ pub enum BatchLogRequest {
     Remove(BatchId),
     /// Fails if an unfinished batch may add one of these elements.
     CheckFold(FoldScope),
+    /// Delays the replay of a batch, because the sender is still replaying it.
+    Postpone(BatchId),
 }
 
 impl LoggedBatch {

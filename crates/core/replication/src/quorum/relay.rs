@@ -40,8 +40,6 @@ pub(crate) enum RelayKind {
     Awaited,
     /// A write that is acknowledged without them.
     Background,
-    /// A batch of hints.
-    Hints,
 }
 
 /// One request to a relay, which the calls to all its replicas share.
@@ -94,10 +92,6 @@ pub(crate) fn choose_relay(core: &Arc<ReplicationCore>, view: &Arc<View>, hosts:
 }
 
 impl RelayedCall {
-    fn lane(&self) -> Lane {
-        if self.kind == RelayKind::Hints { Lane::Bulk } else { Lane::Request }
-    }
-
     /// Sends the request to the relay.
     fn send(self: Arc<Self>, view: &View, others: Vec<HostId>) -> BoxFuture<'static, RelayResult> {
         let timeout = self.deadline.since(self.sent);
@@ -105,7 +99,6 @@ impl RelayedCall {
             _ if self.core.runtime.buggify("relay_no_wait") => Duration::ZERO,
             RelayKind::Awaited => AWAITED_WAIT,
             RelayKind::Background => BACKGROUND_WAIT_MAX.min(timeout / 4),
-            RelayKind::Hints => timeout / 4,
         };
         let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
 
@@ -114,7 +107,7 @@ impl RelayedCall {
         let request = RelayRequest { others, wait_ms, sent, request: self.body.clone() };
         let body = view.encode(ReplicaRequest::Relay(Box::new(request)));
 
-        let response = self.core.transport.call(self.relay.address, self.lane(), body, timeout);
+        let response = self.core.transport.call(self.relay.address, Lane::Request, body, timeout);
         count(&self.core.stats.relayed_writes);
         self.core.runtime.event("write_relayed", self.relay.host.short(), replicas as u64);
         boxed(async move {
@@ -152,7 +145,7 @@ impl RelayedCall {
         let delay = match self.kind {
             _ if self.core.runtime.buggify("relay_early_failover") => Duration::from_millis(2),
             RelayKind::Awaited => hedge_delay.saturating_add(AWAITED_WAIT),
-            RelayKind::Background | RelayKind::Hints => Duration::MAX,
+            RelayKind::Background => Duration::MAX,
         };
 
         let timer = self.core.runtime.sleep(delay.min(self.deadline.since(self.sent) / 2));
@@ -219,7 +212,6 @@ impl RelayedCall {
 
     fn call_directly(&self, peer: Arc<PeerNode>) -> BoxFuture<'static, EncodedResponse> {
         let core = Arc::clone(&self.core);
-        let lane = self.lane();
         let body = self.body.clone();
         let timeout = core.remaining(self.deadline);
         boxed(async move {
@@ -227,7 +219,7 @@ impl RelayedCall {
             if timeout.is_zero() {
                 return Err(TransportError::Timeout);
             }
-            let response = core.transport.call(peer.address, lane, body, timeout).await;
+            let response = core.transport.call(peer.address, Lane::Request, body, timeout).await;
             response.inspect(|_| peer.health.record_response(core.runtime.mono()))
         })
     }

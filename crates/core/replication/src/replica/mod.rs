@@ -449,7 +449,9 @@ fn tables_of(request: &ReplicaRequest) -> impl Iterator<Item = TableId> {
         ReplicaRequest::Hints(request) => (None, Some(&request.hints)),
         ReplicaRequest::BatchLog(BatchLogRequest::Store(batch)) => (None, Some(&batch.writes)),
         ReplicaRequest::LookupRequestId(_)
-        | ReplicaRequest::BatchLog(BatchLogRequest::Remove(_) | BatchLogRequest::CheckFold(_))
+        | ReplicaRequest::BatchLog(
+            BatchLogRequest::Remove(_) | BatchLogRequest::Postpone(_) | BatchLogRequest::CheckFold(_),
+        )
         | ReplicaRequest::Repair(_)
         | ReplicaRequest::Stream(_)
         | ReplicaRequest::PaxosClose(_)

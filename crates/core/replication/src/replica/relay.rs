@@ -1,6 +1,7 @@
 //! The relay's side of a write from another data centre (`docs/internals/decisions/relay.md`).
 
 use super::Replica;
+use crate::bulk::{self, OnStall};
 use crate::core::ReplicationCore;
 use crate::message::hints::HintsPurpose;
 use crate::message::relay::RelayRequest;
@@ -51,12 +52,12 @@ impl Replica {
             // only those that this replica has accepted, which repair would bring them anyway.
             let own = execute(envelope).await;
             if matches!(&own, ReplicaResponse::Hints(hints) if hints.has_accepted_all()) {
-                pass_on(core, &others, (lane, body), sent, deadline, &mut calls);
+                pass_on_hints(core, &others, &body, &mut calls);
             }
             responses[0] = Some(own.encode());
         } else {
             // This replica may be the slow one, so it is awaited no longer than the others.
-            pass_on(core, &others, (lane, body), sent, deadline, &mut calls);
+            pass_on(core, &others, body, sent, deadline, &mut calls);
             calls.push(boxed(execute(envelope).map(|own| (0, Some(own.encode())))));
             while let Some((position, response)) = calls.next().await {
                 responses[position] = response;
@@ -82,11 +83,29 @@ fn is_acknowledgement(response: &Bytes) -> bool {
     !matches!(ReplicaResponse::decode(response), Ok(ReplicaResponse::Rejected(_)) | Err(_))
 }
 
+/// Adds a call to each of `others` that is up. Hints may be late, because each replica checks their age (invariant R14).
+fn pass_on_hints<'a>(
+    core: &'a ReplicationCore,
+    others: &[HostId],
+    body: &Bytes,
+    calls: &mut ReplicaCalls<PassedCall<'a>>,
+) {
+    let view = core.views.load();
+    for (host, position) in others.iter().zip(1..) {
+        let peer = view.peers.get(host).filter(|_| *host != view.me && view.is_alive(*host));
+        let Some(peer) = peer.cloned() else { continue };
+        let body = body.clone();
+        calls.push(boxed(
+            async move { (position, bulk::call(core, &peer, body, OnStall::GiveUp).await.ok()) },
+        ));
+    }
+}
+
 /// Adds a call to each of `others` that is up. Adds none if the request is late.
 fn pass_on(
     core: &ReplicationCore,
     others: &[HostId],
-    (lane, body): (Lane, Bytes),
+    body: Bytes,
     sent: Micros,
     deadline: MonoTime,
     calls: &mut ReplicaCalls<PassedCall<'_>>,
@@ -106,7 +125,7 @@ fn pass_on(
             && view.is_alive(*host)
             && !timeout.is_zero()
         {
-            let call = core.transport.call(peer.address, lane, body.clone(), timeout);
+            let call = core.transport.call(peer.address, Lane::Request, body.clone(), timeout);
             calls.push(boxed(call.map(move |response| (position, response.ok()))));
         }
     }

@@ -72,13 +72,13 @@ fn delivery_is_limited_to_the_rate_granted_by_the_target() {
             cluster.put(0, write).await.unwrap();
         }
         cluster.mark_down(0, &[]);
-        let eta = cluster.nodes[0].hints.stats()[0].eta;
-        assert!((4..=5).contains(&eta.as_secs()), "{eta:?}");
+        assert_eq!(cluster.nodes[0].hints.stats()[0].eta, None);
         let started = cluster.sim.now_ms();
         start_delivery(&cluster, 0);
         cluster.pause(1500).await;
         let stats = &cluster.nodes[0].hints.stats()[0];
         assert_eq!(stats.rate_bytes, Some(16 << 20));
+        assert_eq!(stats.eta.map(|left| left.as_secs()), Some(2));
         assert!(stats.count > 20, "{}", stats.count);
         assert!(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(60)).await);
         let took = cluster.sim.now_ms() - started;

@@ -29,4 +29,5 @@ mod serving;
 mod sloppy;
 mod sloppy_reads;
 mod slow_nodes;
+mod thin_links;
 mod without_context;

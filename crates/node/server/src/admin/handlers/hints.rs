@@ -41,7 +41,7 @@ fn target(node: &Node, h: &HintStats) -> HintTarget {
         bytes: h.bytes,
         oldest_s: h.oldest.map(|at| age_s(node, at)),
         rate_bytes: h.rate_bytes,
-        eta_s: h.eta.as_secs(),
+        eta_s: h.eta.map(|left| left.as_secs()),
         delivered: h.delivered,
         moved: h.moved,
         dropped: h.dropped.total(),
