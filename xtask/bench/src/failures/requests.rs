@@ -3,6 +3,7 @@
 use super::client::{DirectClient, RequestOutcome};
 use super::fault::NodeFault;
 use super::results::{FaultResults, RequestResults};
+use crate::data::random_text;
 use crate::database::BenchDatabase;
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
@@ -26,6 +27,9 @@ const RECOVERY_SECONDS: u32 = 15;
 /// Maximum number of requests of each kind in a second. It keeps a connection within its stream ids.
 const RATE_MAX: u32 = 1000;
 const SCANNED_ROWS: u32 = 300;
+const COLD_ROWS: u32 = 500;
+/// Size of a cold value; large, so that reading one row caches few others.
+const COLD_VALUE_BYTES: usize = 16_000;
 /// Maximum number of attempts of a statement that creates or fills a table.
 const ATTEMPTS_MAX: u32 = 30;
 
@@ -44,6 +48,11 @@ const KINDS: [(&str, &str); 6] = [
 ];
 /// The kind that only Dunlin has.
 const SIBLINGS_PUT: (&str, &str) = ("siblings put", "INSERT INTO bench.siblings (k, v) VALUES (?, 'v')");
+/// The kinds that are added for a hung disk, since the others read only from memory. `#` stands for an existing key.
+const COLD_KINDS: [(&str, &str); 2] = [
+    ("cold get", "SELECT k FROM bench.cold WHERE k = #"),
+    ("cold overwrite", "INSERT INTO bench.cold (k, v) VALUES (#, 'v')"),
+];
 
 static NEXT_KEY: AtomicU32 = AtomicU32::new(1);
 
@@ -77,8 +86,11 @@ impl RequestsBench {
         };
         let is_chosen = |fault: &&NodeFault| self.faults.is_empty() || self.faults.contains(fault);
         for &fault in NodeFault::value_variants().iter().filter(is_chosen) {
-            let (_, share) =
-                database.compiler_share(|| load(&database, &COORDINATORS, self.rate, RECOVERY_SECONDS))?;
+            if fault.hangs_disk() {
+                write_cold_rows(&database)?;
+            }
+            let (_, share) = database
+                .compiler_share(|| load(&database, &[], &COORDINATORS, self.rate, RECOVERY_SECONDS))?;
             results.compiler_percent = results.compiler_percent.max((100.0 * share).round() as u32);
 
             let measured = self.measure(&database, fault).context(fault.label())?;
@@ -97,7 +109,8 @@ impl RequestsBench {
     fn warm_up(&self, database: &BenchDatabase) -> Result<u64> {
         let (started, mut rate) = (Instant::now(), self.rate.div_ceil(4));
         while started.elapsed().as_secs() < self.warm_up {
-            let results = FaultResults::of(&load(database, &COORDINATORS, rate, 5)?, Duration::ZERO);
+            let results =
+                FaultResults::of(&load(database, &COLD_KINDS, &COORDINATORS, rate, 5)?, Duration::ZERO);
             let bad_percent = results.bad_percent();
             eprintln!("warm-up, {:.0?}: {bad_percent:.0} % are bad at a rate of {rate}", started.elapsed());
 
@@ -108,10 +121,12 @@ impl RequestsBench {
 
     fn measure(&self, database: &BenchDatabase, fault: NodeFault) -> Result<FaultResults> {
         let nodes: &[usize] = if fault == NodeFault::HungCoordinatorDisk { &[VICTIM] } else { &HEALTHY };
+        let further: &[_] = if fault.hangs_disk() { &COLD_KINDS } else { &[] };
         let (pid, trace) = (database.pids()[VICTIM - 1], database.dir().join("strace"));
 
         let (hang, outcomes) = std::thread::scope(|scope| {
-            let running = scope.spawn(|| load(database, nodes, self.rate, fault.counts_from() + SECONDS));
+            let running =
+                scope.spawn(|| load(database, further, nodes, self.rate, fault.counts_from() + SECONDS));
             (fault.inject(pid, &trace), running.join().expect("the load does not panic"))
         });
         if let Some(mut strace) = hang? {
@@ -130,33 +145,47 @@ fn create_tables(database: &BenchDatabase) -> Result<()> {
         "CREATE TABLE IF NOT EXISTS bench.counts (k int PRIMARY KEY, n counter)".to_owned(),
     ];
     statements.extend(["latest", "names", "scanned"].map(table));
-    if !database.is_cassandra() {
-        statements.push(table("siblings") + " WITH conflicts = 'siblings'");
+    if database.is_cassandra() {
+        statements.push(table("cold"));
+    } else {
+        statements.extend(["siblings", "cold"].map(|name| table(name) + " WITH conflicts = 'siblings'"));
     }
     statements
         .extend((0..SCANNED_ROWS).map(|key| format!("INSERT INTO bench.scanned (k, v) VALUES ({key}, 'v')")));
-
-    // Cassandra acknowledges a new table before the other nodes know it.
-    for statement in statements {
-        for attempt in 1.. {
-            match DirectClient::connect(&database.ip(1))?.execute(&statement) {
-                Ok(_) => break,
-                Err(error) if attempt == ATTEMPTS_MAX => return Err(error),
-                Err(_) => sleep(1.0),
-            }
-        }
-    }
-    Ok(())
+    statements.iter().try_for_each(|statement| execute(database, statement))
 }
 
-/// Sends `rate` requests of each kind per second, evenly spaced and to `nodes` in turn. Returns the outcomes by kind.
+/// Writes rows that the victim must read from its disk.
+fn write_cold_rows(database: &BenchDatabase) -> Result<()> {
+    for key in 0..COLD_ROWS {
+        let value = String::from_utf8(random_text(COLD_VALUE_BYTES)?)?;
+        execute(database, &format!("INSERT INTO bench.cold (k, v) VALUES ({key}, '{value}')"))?;
+    }
+    database.move_to_disk(VICTIM, "cold")
+}
+
+/// Retries a statement until it succeeds, because Cassandra acknowledges a new table before all nodes know it.
+fn execute(database: &BenchDatabase, statement: &str) -> Result<()> {
+    let attempt = || DirectClient::connect(&database.ip(1))?.execute(statement).map(drop);
+    for _ in 1..ATTEMPTS_MAX {
+        if attempt().is_ok() {
+            return Ok(());
+        }
+        sleep(1.0);
+    }
+    attempt()
+}
+
+/// Sends `rate` requests per second of each usual and `further` kind, evenly spaced and to `nodes` in turn.
+/// Returns the outcomes by kind.
 fn load(
     database: &BenchDatabase,
+    further: &[(&'static str, &str)],
     nodes: &[usize],
     rate: u32,
     seconds: u32,
 ) -> Result<BTreeMap<&'static str, Vec<RequestOutcome>>> {
-    let mut kinds = KINDS.to_vec();
+    let mut kinds = [&KINDS[..], further].concat();
     kinds.extend((!database.is_cassandra()).then_some(SIBLINGS_PUT));
     let interval = Duration::from_secs(1) / rate;
 
@@ -166,7 +195,9 @@ fn load(
         let offset = interval * index / kinds.len() as u32;
         let request = |number: u32| {
             let key = NEXT_KEY.fetch_add(1, Ordering::Relaxed);
-            (offset + interval * number, statement.replace('?', &key.to_string()))
+            let statement =
+                statement.replace('?', &key.to_string()).replace('#', &(key % COLD_ROWS).to_string());
+            (offset + interval * number, statement)
         };
         for (first, &node) in (0..).zip(nodes) {
             let schedule: Vec<_> = (first..rate * seconds).step_by(nodes.len()).map(request).collect();
