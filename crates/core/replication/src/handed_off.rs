@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// A member's gossiped report on its counted hints. The default stands for a member that has not reported.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -18,7 +18,7 @@ pub struct HandoffReport {
     pub handed_off: Micros,
     /// Number of resets of the purge horizons so far. The next one voids the report.
     pub resets: u64,
-    /// Number of the member's counted hints, for operators.
+    /// Number of the member's counted hints. It lags, so no guarantee depends on it.
     pub counted: u64,
 }
 
@@ -44,6 +44,8 @@ pub struct HandoffReports {
     by_member: Mutex<BTreeMap<HostId, HandoffReport>>,
     /// Lowest `handed_off` among them, which requests read.
     earliest_us: AtomicU64,
+    /// Whether any of them has counted hints.
+    is_pending: AtomicBool,
 }
 
 impl HandoffReports {
@@ -51,7 +53,18 @@ impl HandoffReports {
     pub fn set(&self, reports: BTreeMap<HostId, HandoffReport>) {
         let earliest = reports.values().map(|report| report.handed_off).min().unwrap_or_default();
         self.earliest_us.store(earliest.0, Ordering::Release);
+        self.is_pending.store(reports.values().any(|report| report.counted > 0), Ordering::Relaxed);
         *self.by_member.lock() = reports;
+    }
+
+    /// Returns whether any member has reported counted hints.
+    pub(crate) fn is_pending(&self) -> bool {
+        self.is_pending.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether this member has reported counted hints.
+    pub(crate) fn is_pending_on(&self, host: HostId) -> bool {
+        self.by_member.lock().get(&host).is_some_and(|report| report.counted > 0)
     }
 
     /// Returns the report of each member; none if no table may have counted hints.

@@ -12,10 +12,12 @@ use crate::quorum::failure::{Failure, FailureCause, corrupt};
 use crate::quorum::fallback::{FallbackCall, Fallbacks, SloppyStep, call_fallback, silence_limit};
 use crate::quorum::mask::Mask;
 use crate::view::View;
+use crate::view::hedge::Operation;
 use dunlin_types::partition::key::STATICS;
 use dunlin_types::record::RawBundle;
 use dunlin_types::runtime::{boxed, timeout};
 use dunlin_types::{ClusterError, ConflictMode, Context, ErrorCode, HostId, MonoTime, RecordBytes};
+use futures::future::join_all;
 use std::sync::Arc;
 
 impl ReadExecutor<'_> {
@@ -26,7 +28,7 @@ impl ReadExecutor<'_> {
         if self.target.tally().possible_with(self.target.replicas.alive) {
             let silence = silence_limit(core.remaining(self.fanout.deadline));
             match timeout(&*core.runtime, silence, self.run(after)).await {
-                Some(Ok(record)) => return Ok(GetOutcome::of_owners(record)),
+                Some(Ok(record)) => return self.with_undelivered(record).await,
                 Some(Err(failure)) => match failure.cause {
                     FailureCause::TooFewReplies | FailureCause::ContextNotCovered => {}
                     _ => return Err(failure),
@@ -41,6 +43,36 @@ impl ReadExecutor<'_> {
                 result => return result,
             }
         }
+    }
+
+    /// Adds to the `record` of the owners the hints that they may not have received since an outage. The level is met
+    /// without them, so only nodes that report such hints are asked, and only for a hedge delay.
+    async fn with_undelivered(&mut self, record: Option<RecordBytes>) -> Result<GetOutcome, Box<Failure>> {
+        let ReadExecutor { coordinator, core, target, key, slice, .. } = *self;
+        if !core.handoff.is_pending() || self.keep_replies().is_err() {
+            return Ok(GetOutcome::of_owners(record));
+        }
+
+        let view = &target.view;
+        let now = core.runtime.mono();
+        let wait_max = silence_limit(self.fanout.deadline.since(now));
+        let mut holders = target.first_fallbacks();
+        holders.retain(|&(_, host)| {
+            core.handoff.is_pending_on(host)
+                && view.far_center(host).is_none()
+                && !core.is_slow(view, host, now)
+        });
+        let reads = holders.into_iter().map(|(owner, host)| {
+            let owner = target.replicas.hosts[owner];
+            let request = HintReadRequest { owner, at: target.address(key.clone()), slice: slice.cloned() };
+            let wait = core.hedge_delay(view, host, Operation::Read).min(wait_max);
+            read_on_fallback(coordinator, view, host, request, now.after(wait))
+        });
+
+        let hinted: Vec<RecordBytes> =
+            join_all(reads).await.into_iter().filter_map(|reply| reply.ok()?).collect();
+        let fallbacks = u32::try_from(hinted.len()).expect("there is at most one for each owner");
+        Ok(GetOutcome { record: merge(record, &hinted)?, fallbacks, has_owner: true })
     }
 
     /// Reads the full records of all owners that respond, and those of the fallback replicas of the others.
@@ -96,7 +128,10 @@ impl ReadExecutor<'_> {
         }
         match fallbacks.replaced().count() {
             // The owners were only late, so the read keeps its guarantees, for which it may have to repair them.
-            0 => self.await_responses().await.map(GetOutcome::of_owners),
+            0 => {
+                let record = self.await_responses().await?;
+                self.with_undelivered(record).await
+            }
             fallbacks => self.sloppy_outcome(record, fallbacks),
         }
     }

@@ -9,6 +9,7 @@
 use super::sibling_write::PerRow;
 use super::version::PriorRow;
 use crate::coordinator::{Coordinator, GetRequest, PutRequest};
+use crate::core::ReplicationCore;
 use crate::message::rows::RowWrite;
 use crate::message::{ReplicaReadKind, SiblingWrite};
 use crate::quorum::errors::not_applied;
@@ -23,9 +24,7 @@ use dunlin_types::partition::{KeyRange, Slice};
 use dunlin_types::record::SiblingSet;
 use dunlin_types::record::row::Row;
 use dunlin_types::runtime::{boxed, boxed_in_place};
-use dunlin_types::{
-    ClusterError, Consistency, Context, ErrorCode, HostId, Key, MonoTime, Record, RecordBytes,
-};
+use dunlin_types::{ClusterError, Consistency, Context, ErrorCode, Key, MonoTime, Record, RecordBytes};
 use futures::future::try_join_all;
 use std::sync::Arc;
 
@@ -83,14 +82,20 @@ struct PriorRead<'a> {
 }
 
 impl<'a> PriorRead<'a> {
-    /// Returns the read that has to precede `write` at the replica `me`; `None` if the local copy is enough.
-    fn of(write: &'a RowWrite, target: &RequestTarget, me: HostId) -> Option<PriorRead<'a>> {
+    /// Returns the read that has to precede `write` at this replica; `None` if the local copy is enough.
+    fn of(write: &'a RowWrite, target: &RequestTarget, core: &ReplicationCore) -> Option<PriorRead<'a>> {
         let needs_rows = write.inherits(&target.table.def);
         match &write.context {
             // The write supersedes what a read at its level returns.
             None => {
-                let is_enough = target.level == Consistency::Any || target.is_met_by(|host| host == me);
-                (!is_enough).then_some(PriorRead { level: target.level, needs_rows, covering: None })
+                let is_enough =
+                    target.level == Consistency::Any || target.is_met_by(|host| host == core.me());
+                let may_lack_hints = target.is_sloppy && core.handoff.is_pending();
+                (!is_enough || may_lack_hints).then_some(PriorRead {
+                    level: target.level,
+                    needs_rows,
+                    covering: None,
+                })
             }
             // It inherits cells from the row from which its context was read.
             Some(context) if needs_rows && !context.is_empty() => {
@@ -121,7 +126,7 @@ impl PriorReader<'_> {
     /// reported as write errors with `applied=no`.
     pub async fn read_rows(self, write: &SiblingWrite) -> Result<PerRow<PriorState>, Box<ClusterError>> {
         let read_row = |row| async move {
-            let Some(read) = PriorRead::of(row, self.target, self.coordinator.core.me()) else {
+            let Some(read) = PriorRead::of(row, self.target, &self.coordinator.core) else {
                 return Ok(PriorState::Nothing);
             };
             boxed_in_place(|| self.read_prior_state(row, read)).await

@@ -3,6 +3,7 @@
 use crate::sloppy::{hand_off, hints, take_down, write};
 use bytes::Bytes;
 use dunlin_replication::coordinator::{GetOutcome, GetRequest, PutRequest};
+use dunlin_replication::handed_off::HandoffReport;
 use dunlin_testcluster::wide_table::{MODES, delete, set, suffix};
 use dunlin_testcluster::{EditWrite, RequestTestCluster, host, text_table, visible_values};
 use dunlin_testkit::fs::MemFs;
@@ -273,6 +274,36 @@ fn partial_write_finds_the_row_of_its_context_or_is_refused() {
         hand_off(&cluster).await;
         assert_eq!(cluster.partition_texts(&partition).await, ["ab", "old"]);
     });
+}
+
+#[test]
+fn requests_between_the_return_of_the_owners_and_the_handoff_see_the_hints() {
+    for level in [Quorum, One] {
+        let (cluster, key) = cluster_of(6);
+        take_down(&cluster, &OWNERS);
+        cluster.sim.run(async {
+            let mut request = cluster.write(&key, "v", level);
+            cluster.put(3, request.clone()).await.unwrap();
+            take_down(&cluster, &[]);
+            let report = |node: usize| HandoffReport {
+                counted: cluster.nodes[node].hints.counted(),
+                ..Default::default()
+            };
+            for node in &cluster.nodes {
+                node.core.handoff.set((0..6).map(|node| (host(node), report(node))).collect());
+            }
+            cluster.link(5, LinkState::RequestLost);
+
+            let found = read_back(&cluster, 0, &request).await.unwrap();
+            assert_eq!(values(&found), ["v"]);
+            assert!(found.fallbacks > 0);
+            request.change().kind = ChangeKind::DeleteRow { row: Bytes::new() };
+            cluster.put(0, request).await.unwrap();
+
+            hand_off(&cluster).await;
+            assert!(cluster.values(0, &key, All).await.is_empty());
+        });
+    }
 }
 
 #[test]
