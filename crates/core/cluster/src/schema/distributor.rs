@@ -201,7 +201,9 @@ impl SchemaDistributor {
     ) -> Result<SchemaMessage, ExchangeError> {
         let theirs = message.version;
         self.receive_schema(&message).await?;
-        let open_vote = self.with_acceptor(|acceptor| Ok(acceptor.undecided_vote().is_some())).await?;
+        // Requests wait for this response, and the acceptor for the disk. To assume an open vote is always safe.
+        let open_vote = self.core.is_disk_stalled()
+            || self.with_acceptor(|acceptor| Ok(acceptor.undecided_vote().is_some())).await?;
         Ok(SchemaMessage { undecided_vote: open_vote, ..self.schema_message(&self.core.committed(), theirs) })
     }
 
