@@ -40,7 +40,7 @@ use crate::view::View;
 use bytes::Bytes;
 use dunlin_storage::fs::Fs;
 use dunlin_types::cluster_time::{ClusterTime, TimeMarks};
-use dunlin_types::runtime::{SharedRuntime, blocking};
+use dunlin_types::runtime::{SharedRuntime, blocking, timeout};
 use dunlin_types::{Durability, HostId, KeyAddress, Micros, MonoTime, RecordBytes};
 use index::HintIndex;
 use parking_lot::Mutex;
@@ -55,6 +55,8 @@ use tokio::sync::{Notify, OwnedMutexGuard, Semaphore};
 
 /// Maximum size in bytes of the hints, for all targets, that wait in memory to be written.
 const PENDING_BYTES_MAX: u64 = 64 << 20;
+/// Maximum time that a write at ANY waits for the fsync of its hints. That may begin at the write's deadline.
+const SYNC_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of threads that read hints for clients at a time.
 const READERS_MAX: usize = 8;
 
@@ -293,14 +295,20 @@ impl HintStore {
         let is_counted =
             core.views.peek().table(hint.at.table).is_some_and(|table| table.keyspace.def.sloppy_quorum);
         let mut outcomes = Vec::new();
-        for &target in targets {
-            let hints = vec![hint.clone()];
-            outcomes.extend(if is_counted {
-                self.store_counted(core, target, hints).await
-            } else {
-                self.store_synced(target.into(), hints, HintOrigin::Write).await
-            });
+        let store_all = async {
+            for &target in targets {
+                let hints = vec![hint.clone()];
+                outcomes.extend(if is_counted {
+                    self.store_counted(core, target, hints).await
+                } else {
+                    self.store_synced(target.into(), hints, HintOrigin::Write).await
+                });
+            }
+        };
+        if timeout(&*core.runtime, SYNC_WAIT_MAX, store_all).await.is_none() {
+            outcomes.push(HintOutcome::Failed);
         }
+
         let best =
             [HintOutcome::Accepted, HintOutcome::Failed].into_iter().find(|one| outcomes.contains(one));
         best.unwrap_or(HintOutcome::Rejected)

@@ -134,6 +134,16 @@ fn writes_wait_if_all_disks_stall() {
 }
 
 #[test]
+fn write_whose_hint_cannot_be_fsynced_ends() {
+    run(async {
+        let (hub, nodes) = three_nodes().await;
+        hub.hang_disk(address(3), true);
+        hub.cut(address(3), true);
+        assert!(reply(&nodes[2], insert("t", 0, "ANY")).await.contains("applied=maybe"));
+    });
+}
+
+#[test]
 fn pause_of_the_process_is_no_stall() {
     run(async {
         let (hub, nodes) = three_nodes().await;
