@@ -92,7 +92,7 @@ impl<'a, T: Send> Fallbacks<'a, T> {
             candidates: None,
             calls: Vec::new(),
             replaced: Mask::EMPTY,
-            silent: silent | stalled,
+            silent: if target.is_silent() { Mask::ALL } else { silent | stalled },
             owners_silent_at: now.after(silence),
             silence,
             asks_all: false,

@@ -13,7 +13,7 @@ use dunlin_types::{Consistency, HostId, KeyAddress, MonoTime, TableId, Token};
 use smallvec::SmallVec;
 use std::cmp::Reverse;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 /// Replicas, quorum requirements and fallback replicas of a request under one cluster view.
@@ -34,6 +34,8 @@ pub struct RequestTarget {
     pub(crate) is_sloppy: bool,
     /// Highest number of fallback replicas that have responded in one step of the write to this target.
     fallbacks: AtomicU32,
+    /// Whether all live owners have stayed silent in an earlier step of that write.
+    is_silent: AtomicBool,
 }
 
 impl RequestTarget {
@@ -52,6 +54,7 @@ impl RequestTarget {
             needs,
             is_sloppy: false,
             fallbacks: AtomicU32::new(0),
+            is_silent: AtomicBool::new(false),
         }
     }
 
@@ -76,6 +79,7 @@ impl RequestTarget {
             needs,
             is_sloppy: false,
             fallbacks: AtomicU32::new(0),
+            is_silent: AtomicBool::new(false),
         }
     }
 
@@ -95,6 +99,16 @@ impl RequestTarget {
     #[inline]
     pub(crate) fn fallbacks(&self) -> u32 {
         self.fallbacks.load(Ordering::Relaxed)
+    }
+
+    /// Records that all live owners are silent, so that later steps call them without waiting for them again.
+    pub(crate) fn record_silent(&self) {
+        self.is_silent.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether that was [recorded](Self::record_silent).
+    pub(crate) fn is_silent(&self) -> bool {
+        self.is_silent.load(Ordering::Relaxed)
     }
 
     /// Recomputes the replicas and quorum requirements of this write for another cluster view. Returns `None`

@@ -25,7 +25,7 @@ impl ReadExecutor<'_> {
     pub async fn run_sloppy(&mut self, after: Option<&Context>) -> Result<GetOutcome, Box<Failure>> {
         let core = self.core;
         let mut silent = Mask::EMPTY;
-        if self.target.tally().possible_with(self.target.replicas.alive) {
+        if !self.target.is_silent() && self.target.tally().possible_with(self.target.replicas.alive) {
             let silence = silence_limit(core.remaining(self.fanout.deadline));
             match timeout(&*core.runtime, silence, self.run(after)).await {
                 Some(Ok(record)) => return self.with_undelivered(record).await,

@@ -113,7 +113,7 @@ impl Coordinator {
                 return Ok(as_hinted(first_context(write.mark), target.is_sloppy.into()));
             }
             // An owner that refuses to coordinate may still know the first attempt.
-            if target.is_sloppy {
+            if target.is_sloppy && !target.is_silent() {
                 known = self.find_duplicate(target, request.key(), &request.members(), id, deadline).await?;
             }
         }

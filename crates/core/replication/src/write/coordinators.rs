@@ -92,8 +92,7 @@ impl<'a> CoordinatorOrder<'a> {
                 found = boxed(first_responsive(self.core, view, replicas, &self.order, deadline)).await;
             }
             if found.is_none() && self.target.has_fallbacks() {
-                let wait = silence_limit(self.core.remaining(deadline));
-                found = Some(boxed(any_responsive(self.core, view, replicas, &self.order, wait)).await?);
+                found = Some(boxed(self.await_any(deadline)).await?);
             }
 
             let skipped = found.unwrap_or(0);
@@ -107,6 +106,22 @@ impl<'a> CoordinatorOrder<'a> {
             && self.order.iter().any(|other| self.spare.contains(*other))
             && self.target.tally().possible_with(self.spare);
         Some((index, if is_replaceable { WaitLimit::HedgeDelay } else { WaitLimit::Deadline }))
+    }
+
+    /// Returns the position of a remaining replica that responds before it counts as silent.
+    async fn await_any(&self, deadline: MonoTime) -> Option<usize> {
+        let CoordinatorOrder { core, target, .. } = *self;
+        let started = core.runtime.mono();
+        let wait = silence_limit(deadline.since(started));
+        let found = any_responsive(core, &target.view, &target.replicas, &self.order, wait).await;
+
+        // Owners that have refused, to coordinate or at once, may still be read.
+        let pinged: Mask = self.order.iter().copied().collect();
+        let has_waited = core.runtime.mono().since(started) >= wait;
+        if found.is_none() && has_waited && (target.replicas.alive & target.counted()).is_subset(pinged) {
+            target.record_silent();
+        }
+        found
     }
 
     /// Records that a replica has given up early. If all others fail, it is asked again, and then waits.

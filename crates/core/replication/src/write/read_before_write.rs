@@ -237,6 +237,10 @@ impl PriorReader<'_> {
             if self.target.is_sloppy {
                 target.allow_fallbacks();
             }
+            if self.target.is_silent() {
+                target.record_silent();
+            }
+
             let purpose = ReadPurpose::BeforeWrite(read.wanted());
             let mut executor =
                 ReadExecutor::new(coordinator, &target, &write.key, purpose, core.runtime.mono()..deadline);

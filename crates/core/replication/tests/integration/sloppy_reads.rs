@@ -105,6 +105,23 @@ fn fallbacks_replace_owners_that_refuse_or_stay_silent() {
 }
 
 #[test]
+fn write_waits_only_once_if_all_owners_are_silent() {
+    let (cluster, key) = cluster_of(6);
+    for owner in OWNERS {
+        cluster.link(owner, LinkState::RequestLost);
+    }
+    let request = PutRequest {
+        request_id: Some([1; 16]),
+        timeout: Duration::from_secs(5),
+        ..cluster.write(&key, "v", Quorum)
+    };
+
+    let started = cluster.wall();
+    cluster.sim.run(cluster.put(3, request)).unwrap();
+    assert!(cluster.wall() < started.after(Duration::from_secs(1)));
+}
+
+#[test]
 fn next_nodes_replace_fallbacks_that_fail_stay_silent_or_are_full() {
     for mode in MODES {
         for fault in [Some(LinkState::RequestLost), Some(LinkState::Unreachable), None] {
