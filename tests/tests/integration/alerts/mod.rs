@@ -112,6 +112,15 @@ fn data_problems_raise_alerts() {
 }
 
 #[test]
+fn stalled_disk_raises_an_alert() {
+    let Some((_dir, mut cluster)) = start(1) else { return };
+    // Opening a FIFO for reading blocks like a hung disk.
+    restart(&mut cluster, 1, "rm -f n1/data/probe; mkfifo n1/data/probe");
+    raises(&cluster, 4, &["DunlinDiskStalled"], || {});
+    cluster.kill(1);
+}
+
+#[test]
 fn overload_raises_alerts() {
     let Some((dir, mut cluster)) = start(1) else { return };
     restart(
