@@ -84,12 +84,21 @@ impl<'a> CoordinatorOrder<'a> {
     /// not asked if fallback replicas can take the write.
     pub async fn next(&mut self, deadline: MonoTime) -> Option<(usize, WaitLimit)> {
         let RequestTarget { view, replicas, .. } = self.target;
+        // A stalled replica responds to pings, but is worse than one that is late or has given up.
+        let mut working = self.order.len();
+        if !view.not_serving.is_empty() {
+            let is_stalled = |index: &usize| view.is_stalled(replicas.hosts[*index]);
+            self.order.sort_by_key(is_stalled);
+            working = self.order.partition_point(|index| !is_stalled(index));
+        }
+
         let first = replicas.hosts[*self.order.first()?];
         if first != view.me {
             // Without fallback replicas the last candidate is not pinged, because there is no alternative to it.
             let mut found = None;
-            if self.order.len() > 1 {
-                found = boxed(first_responsive(self.core, view, replicas, &self.order, deadline)).await;
+            if working > 1 {
+                let order = &self.order[..working];
+                found = boxed(first_responsive(self.core, view, replicas, order, deadline)).await;
             }
             if found.is_none() && self.target.has_fallbacks() {
                 found = Some(boxed(self.await_any(deadline)).await?);

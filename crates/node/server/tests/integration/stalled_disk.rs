@@ -93,6 +93,19 @@ fn no_coordinator_waits_for_a_stalled_disk() {
 }
 
 #[test]
+fn stalled_node_forwards_a_write_although_its_peers_are_late() {
+    run(async {
+        let (hub, nodes) = three_nodes().await;
+        stall_third(&hub, &nodes).await;
+        for i in [1, 2] {
+            hub.pause(address(i), SECOND / 2);
+        }
+        ok(&nodes[2], &insert("kv", 0, "QUORUM")).await;
+        assert_eq!(nodes[2].total(|worker| &worker.coordinator.core().stats.forwarded_writes), 1);
+    });
+}
+
+#[test]
 fn writes_are_rejected_after_a_long_stall_and_arrive_after_it() {
     run(async {
         let (hub, nodes) = three_nodes().await;
