@@ -219,6 +219,8 @@ bugs! {
     ReplicaReadsOnWorker => 14,
     /// A node does not notice that its disk hangs.
     StallUnreported => 26,
+    /// A request waits for a silent replica for seconds before it tries another.
+    HedgedLate => 26,
     /// A page begins with the last row of the previous one.
     PageRepeatsRow => 15,
     /// Replicas apply only the first rows of a batch on one partition.

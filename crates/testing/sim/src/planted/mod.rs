@@ -38,6 +38,7 @@ pub fn options(seed: u64, bug: Bug) -> SimOptions {
     let under = |names: &[&str]| with_faults(&drawn, names);
     let one = || vec![(Consistency::One, 1)];
     match bug {
+        Bug::HedgedLate => drawn.focused_on_availability(),
         Bug::StallUnreported => under(&["hung-disk"]),
         Bug::ServesEarly => under(&["recreate"]),
         Bug::AckBeforeSync | Bug::ReplicaBuffers => under(&["power", "power-all"]),

@@ -31,6 +31,7 @@ pub fn configure(planted: Option<Bug>, config: &mut Config) {
         Some(Bug::CheckpointBeforeSync) => config.repair.verify_interval_s = 1,
         Some(Bug::StepBelievedAtOnce) => config.repair.clock_step_hold_s = 1,
         Some(Bug::LoneClockConfirmed) => config.node.lone_downtime_max_s = u64::MAX,
+        Some(Bug::HedgedLate) => config.replication.speculative_after_ms = 1500,
         Some(Bug::BootstrapSkipsSeeds) => config.cluster.seeds.clear(),
         Some(Bug::AdmissionUnbounded) => config.limits.statements *= 100,
         Some(Bug::CallsUnbounded) => config.limits.internode_requests *= 50,

@@ -88,6 +88,7 @@ caught! {
     detects_statements_over_the_limit: Bug::AdmissionUnbounded,
     detects_internode_requests_over_the_limit: Bug::CallsUnbounded,
     detects_disk_read_on_a_worker: Bug::ReplicaReadsOnWorker,
+    detects_request_that_waits_for_a_silent_replica: Bug::HedgedLate,
     detects_unreported_stall: Bug::StallUnreported,
     detects_worker_with_an_outdated_ring: Bug::ViewPerWorker,
     detects_new_owner_that_fails_a_quorum: Bug::WitnessRejects,

@@ -1,0 +1,46 @@
+//! The shopping carts and the liveness oracle under chosen faults.
+
+use dunlin_check::oracle::TableMode;
+use dunlin_sim::fault::{PlannedFault, SimFault};
+use dunlin_sim::options::SimOptions;
+use dunlin_sim::run::{SimPlan, SimReport, run};
+use dunlin_types::time::{Nanos, SECOND};
+
+const DURATION: Nanos = 12 * SECOND;
+
+/// Runs a sloppy keyspace with three replicas under faults that begin at once, and requires that fallbacks serve it.
+fn assert_carts_go_on(nodes: u32, faults: &[SimFault]) -> SimReport {
+    let options = SimOptions {
+        nodes,
+        replicas: [3, 0],
+        sloppy: true,
+        mode: TableMode::Siblings,
+        duration: DURATION,
+        ..SimOptions::draw(1, None).focused_on_availability()
+    };
+    let faults = faults.iter().cloned().map(|fault| PlannedFault { at: 0, fault }).collect();
+
+    let report = run(&SimPlan { options, faults });
+    assert_eq!(report.violations, []);
+    for event in ["request had to succeed", "cart served by fallbacks"] {
+        assert!(report.coverage.contains_key(event), "{event}");
+    }
+    report
+}
+
+#[test]
+#[ignore = "slow: run by `cargo xtask check`"]
+fn carts_go_on_and_lose_nothing_with_three_of_six_nodes_down() {
+    assert_carts_go_on(6, &[0, 1, 2].map(|machine| SimFault::Power { machine, lasts: DURATION }));
+}
+
+#[test]
+#[ignore = "slow: run by `cargo xtask check`"]
+fn carts_go_on_deterministically_beside_three_half_broken_nodes() {
+    let faults = [
+        SimFault::HungDisk { machine: 0, lasts: DURATION },
+        SimFault::Stutter { machine: 1, paused: 2 * SECOND, running: SECOND / 20, lasts: DURATION },
+        SimFault::ThinLink { group: 1 << 2, bytes_per_second: 4000, lasts: DURATION },
+    ];
+    assert_eq!(assert_carts_go_on(5, &faults).hash, assert_carts_go_on(5, &faults).hash);
+}
