@@ -5,16 +5,22 @@ use crate::core::{ReplicationCore, decode_response};
 use crate::message::hints::{BatchId, BatchLogRequest, FoldScope, LoggedBatch};
 use crate::message::{ReplicaRequest, ReplicaResponse};
 use crate::view::View;
+use crate::view::hedge::Operation;
 use crate::view::peer::PeerNode;
 use dunlin_transport::Lane;
+use dunlin_types::MonoTime;
+use dunlin_types::runtime::timeout;
+use futures::FutureExt;
 use futures::future::{Either, join, select};
-use futures::stream::{FuturesUnordered, Stream, StreamExt};
+use futures::stream::{FuturesUnordered, Stream, StreamExt, select_all};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Number of other nodes to which a batch is sent. Any two of the three logs suffice, so no slow node delays it.
 const PEERS: usize = 2;
+/// Number of further nodes that are asked, one by one, if those do not store it in time.
+const SPARES_MAX: usize = 4;
 /// Timeout for removing a batch from another node. If that fails, the node replays the batch.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval at which a replay that takes long asks the other nodes to postpone theirs.
@@ -32,10 +38,14 @@ pub(crate) struct BatchPeers(Vec<Arc<PeerNode>>);
 impl BatchPeers {
     /// Chooses live members that are not leaving: preferably serving, near and responsive ones, on other racks.
     /// Ties go by the id, so that repeated attempts choose the same nodes.
-    #[expect(clippy::cast_possible_truncation, reason = "the result is an index")]
     pub fn choose(core: &ReplicationCore, view: &View, id: BatchId) -> BatchPeers {
+        BatchPeers(BatchPeers::candidates(core, view, id).into_iter().take(PEERS).cloned().collect())
+    }
+
+    #[expect(clippy::cast_possible_truncation, reason = "the result is an index")]
+    fn candidates<'a>(core: &ReplicationCore, view: &'a View, id: BatchId) -> Vec<&'a Arc<PeerNode>> {
         let Some(layout) = view.newest_layout() else {
-            return BatchPeers(Vec::new());
+            return Vec::new();
         };
         let mut peers: Vec<_> =
             layout.members.iter().filter_map(|member| view.peers.get(&member.host)).collect();
@@ -53,7 +63,7 @@ impl BatchPeers {
                 Some(&peer.rack) == rack,
             )
         });
-        BatchPeers(peers.into_iter().take(PEERS).cloned().collect())
+        peers
     }
 
     /// Returns all other members, any of which may hold a batch. `None` if one is down.
@@ -73,14 +83,52 @@ impl BatchPeers {
         self.0.is_empty()
     }
 
-    /// Sends the batch, and yields for each node, as it responds, whether it has stored the batch durably.
-    pub fn send(
-        &self,
+    /// Sends the batch, and returns whether two logs have stored it durably by the deadline, or this node's if there is no
+    /// other node. `own` is the result of this node's log. A further node is added whenever the logs fail or are late.
+    pub async fn store(
+        &mut self,
         core: &ReplicationCore,
         batch: &LoggedBatch,
-        timeout: Duration,
-    ) -> impl Stream<Item = bool> + Send + use<> {
-        self.call(core, BatchLogRequest::Store(batch.clone()), timeout)
+        own: impl Future<Output = bool> + Send,
+        deadline: MonoTime,
+    ) -> bool {
+        let view = core.views.load();
+        let send = |to: &BatchPeers| {
+            to.call(core, BatchLogRequest::Store(batch.clone()), core.remaining(deadline)).left_stream()
+        };
+        let own = pin!(own);
+        let mut logs = select_all([send(self), own.into_stream().right_stream()]);
+        let mut missing = if self.is_empty() { 1 } else { 2 };
+        let mut delay = core.hedge_delay(&view, view.me, Operation::Write);
+
+        while missing > 0 {
+            match timeout(&*core.runtime, delay, logs.next()).await {
+                Some(Some(is_stored)) => missing -= usize::from(is_stored),
+                Some(None) | None => {
+                    let has_time = !core.remaining(deadline).is_zero();
+                    if has_time && let Some(spare) = self.add_spare(core, &view, batch.id) {
+                        logs.push(send(&spare));
+                    }
+                    if logs.is_empty() {
+                        return false;
+                    }
+                    // If all nodes are overloaded, further copies only add to the load.
+                    delay = delay.saturating_mul(2);
+                }
+            }
+        }
+        true
+    }
+
+    /// Adds and returns the best node that has not been asked, if there is one and the limit allows it.
+    fn add_spare(&mut self, core: &ReplicationCore, view: &View, id: BatchId) -> Option<BatchPeers> {
+        if self.0.len() >= PEERS + SPARES_MAX {
+            return None;
+        }
+        let mut candidates = BatchPeers::candidates(core, view, id).into_iter();
+        let spare = candidates.find(|peer| self.0.iter().all(|asked| asked.host != peer.host))?;
+        self.0.push(Arc::clone(spare));
+        Some(BatchPeers(vec![Arc::clone(spare)]))
     }
 
     /// Sends the batch as background work. Yields for each node whether it has stored it durably.

@@ -18,7 +18,7 @@ use crate::write::version::VersionedWrite;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{boxed, timeout};
 use dunlin_types::{ClusterError, ConflictMode, ErrorCode, Hlc, MonoTime};
-use futures::{FutureExt, StreamExt, TryFutureExt};
+use futures::{FutureExt, TryFutureExt};
 
 use futures::future::{join_all, try_join_all};
 use std::sync::Arc;
@@ -186,7 +186,7 @@ impl Coordinator {
         Ok(superseded_by)
     }
 
-    /// Stores a batch durably in any two of three logs, or in that of this node if no other is up.
+    /// Stores a batch durably in any two logs, or in that of this node if no other is up.
     async fn log(
         &self,
         batch: Arc<LoggedBatch>,
@@ -196,7 +196,8 @@ impl Coordinator {
         let core = &*self.core;
         let log = &self.hints.batches;
         let level = request.consistency;
-        let left = core.remaining(self.step_deadline(request, end));
+        let deadline = self.step_deadline(request, end);
+        let left = core.remaining(deadline);
         if left.is_zero() {
             return Err(not_started_error(level));
         }
@@ -208,20 +209,17 @@ impl Coordinator {
         })?;
         count(&log.stats.coordinated);
 
-        let peers = BatchPeers::choose(core, &core.views.load(), batch.id);
-        let required = if peers.is_empty() { 1 } else { 2 };
+        let mut peers = BatchPeers::choose(core, &core.views.load(), batch.id);
         let mut local = None;
-        let stored = {
-            let own = timeout(&*core.runtime, left, log.sync(core, batch.id)).map(|result| {
-                local = result;
-                result == Some(true)
-            });
-            let logs = futures::stream::select(peers.send(core, &batch, left), own.into_stream());
-            logs.filter(|is_stored| std::future::ready(*is_stored)).take(required).count().await
-        };
+        let own = timeout(&*core.runtime, left, log.sync(core, batch.id)).map(|result| {
+            local = result;
+            result == Some(true)
+        });
+        if peers.store(core, &batch, own, deadline).await {
+            return Ok(peers);
+        }
 
         let (code, message) = match local {
-            _ if stored == required => return Ok(peers),
             Some(true) => {
                 (ErrorCode::WriteTimeout, "no other node stored the batch in its batch log in time")
             }

@@ -1,5 +1,6 @@
 //! The shopping carts and the liveness oracle under chosen faults.
 
+use super::script;
 use dunlin_check::oracle::TableMode;
 use dunlin_sim::fault::{PlannedFault, SimFault};
 use dunlin_sim::options::SimOptions;
@@ -43,4 +44,21 @@ fn carts_go_on_deterministically_beside_three_half_broken_nodes() {
         SimFault::ThinLink { group: 1 << 2, bytes_per_second: 4000, lasts: DURATION },
     ];
     assert_eq!(assert_carts_go_on(5, &faults).hash, assert_carts_go_on(5, &faults).hash);
+}
+
+#[test]
+fn batch_is_logged_on_a_further_node_if_the_chosen_ones_are_silent() {
+    script::run(script::options(4), "'dc1': 4", async |script| {
+        script.execute(0, "INSERT INTO ks.t (k, v) VALUES ('a', 'x') USING CONSISTENCY ALL").await;
+        // These are chosen, because machine 3 is on the coordinator's rack.
+        for machine in [1, 2] {
+            script.cluster.inject(SimFault::Pause { machine, lasts: DURATION });
+        }
+
+        let [a, b] = ["a", "b"]
+            .map(|key| format!("INSERT INTO ks.t (k, v) VALUES ('{key}', 'y') USING CONSISTENCY ONE;"));
+        let started = script.cluster.world.now();
+        script.execute(0, &format!("BEGIN BATCH {a} {b} APPLY BATCH")).await;
+        assert!(script.cluster.world.now() - started < SECOND / 2);
+    });
 }
