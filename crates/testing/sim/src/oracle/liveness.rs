@@ -7,8 +7,9 @@ use dunlin_check::oracle::{Rule, Violation, WriteOutcome};
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use std::ops::Range;
 
-/// Time limit of a request for which enough owners are healthy.
-const WITH_OWNERS_WITHIN: Nanos = SECOND;
+/// Time limit of a request for which enough owners are healthy. It is below a quarter of the clients' timeout, after
+/// which some steps give up on a silent node even without hedging.
+const WITH_OWNERS_WITHIN: Nanos = 750 * MILLISECOND;
 /// Time limit of a request that needs fallbacks. It may first wait for silent nodes, to read and again to write.
 const WITH_FALLBACKS_WITHIN: Nanos = 3 * SECOND;
 /// Time after the end of a fault in which its nodes start and find each other.

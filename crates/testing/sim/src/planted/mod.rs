@@ -38,7 +38,7 @@ pub fn options(seed: u64, bug: Bug) -> SimOptions {
     let under = |names: &[&str]| with_faults(&drawn, names);
     let one = || vec![(Consistency::One, 1)];
     match bug {
-        Bug::HedgedLate => drawn.focused_on_availability(),
+        Bug::HedgedLate => late_hedge_options(drawn),
         Bug::StallUnreported => under(&["hung-disk"]),
         Bug::ServesEarly => under(&["recreate"]),
         Bug::AckBeforeSync | Bug::ReplicaBuffers => under(&["power", "power-all"]),
@@ -107,6 +107,12 @@ pub fn options(seed: u64, bug: Bug) -> SimOptions {
         _ if bug.oracle() >= 19 => paxos_options(drawn, bug),
         _ => storage_options(drawn, bug),
     }
+}
+
+/// Returns options under which writes are forwarded while one replica is silent.
+fn late_hedge_options(drawn: SimOptions) -> SimOptions {
+    let paused = with_faults(&drawn.focused_on_availability(), &["pause"]);
+    SimOptions { mode: TableMode::Siblings, nodes: 4, replicas: [3, 0], faults: 1, ..paused }
 }
 
 /// Like [`options`], for the bugs in streaming, bulk load and relayed writes; `None` for any other bug.
