@@ -68,15 +68,19 @@ impl BenchDatabase {
         }
     }
 
-    /// Flushes a table on one node, and evicts that node's files from the page cache.
-    pub(crate) fn move_to_disk(&self, node: usize, table: &str) -> Result<()> {
+    /// Flushes a table on one node.
+    pub(crate) fn flush_table(&self, node: usize, table: &str) -> Result<()> {
         let flush = format!("flush bench {table}");
         match self {
             BenchDatabase::Dunlin(cluster) => cluster.nodetool(node, &flush).read()?,
             BenchDatabase::Cassandra(cluster) => cluster.nodetool(node, &flush)?,
         };
-        evict(&self.dir().join(format!("n{node}")));
         Ok(())
+    }
+
+    /// Evicts a node's files from the page cache.
+    pub(crate) fn evict_files(&self, node: usize) {
+        evict(&self.dir().join(format!("n{node}")));
     }
 
     /// Drains and stops one node, and returns the seconds from its next start until it serves.

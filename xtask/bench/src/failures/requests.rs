@@ -123,6 +123,10 @@ impl RequestsBench {
         let nodes: &[usize] = if fault == NodeFault::HungCoordinatorDisk { &[VICTIM] } else { &HEALTHY };
         let further: &[_] = if fault.hangs_disk() { &COLD_KINDS } else { &[] };
         let (pid, trace) = (database.pids()[VICTIM - 1], database.dir().join("strace"));
+        if fault.hangs_disk() {
+            // Compaction or repair may have read the cold rows since their flush.
+            database.evict_files(VICTIM);
+        }
 
         let (hang, outcomes) = std::thread::scope(|scope| {
             let running =
@@ -161,7 +165,7 @@ fn write_cold_rows(database: &BenchDatabase) -> Result<()> {
         let value = String::from_utf8(random_text(COLD_VALUE_BYTES)?)?;
         execute(database, &format!("INSERT INTO bench.cold (k, v) VALUES ({key}, '{value}')"))?;
     }
-    database.move_to_disk(VICTIM, "cold")
+    database.flush_table(VICTIM, "cold")
 }
 
 /// Retries a statement until it succeeds, because Cassandra acknowledges a new table before all nodes know it.
