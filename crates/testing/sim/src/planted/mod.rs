@@ -320,7 +320,7 @@ fn paxos_options(drawn: SimOptions, bug: Bug) -> SimOptions {
     let under = |names: &[&str]| with_faults(&base, names);
     match bug {
         Bug::ReceiptIgnored | Bug::IncrementRepeated => SimOptions { duration: 2 * SECOND, ..under(&[]) },
-        // Both proposers must decide an increment without a request id, so the first is delayed and does not fail.
+        // Both proposers must decide the increment, so the first is delayed and does not fail.
         Bug::HedgeGetsNewId => {
             let table = SimConditions { retry_percent: 0, request_fault_percent: 0, ..table };
             SimOptions { conditions: Some(table), duration: 4 * SECOND, buggify: true, ..under(&["delay"]) }

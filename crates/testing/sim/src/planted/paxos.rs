@@ -30,13 +30,12 @@ fn is_accept(request: &ReplicaRequest) -> bool {
     matches!(request, ReplicaRequest::Paxos(step) if matches!(step.action, PaxosAction::Accept { .. }))
 }
 
-/// Plants [`Bug::HedgeGetsNewId`]. The ids of clients stay, so that only a hedge, and no retry, can reveal it.
+/// Plants [`Bug::HedgeGetsNewId`]. Clients do not retry in its runs, so only a second proposer can reveal it.
 pub(super) fn replace_receipt_id(bug: Bug, node: &Node, request: &mut ReplicaRequest) {
     if let (Bug::HedgeGetsNewId, ReplicaRequest::Propose(request)) = (bug, request)
         && let ProposedOperation::Write(write) = &mut Arc::make_mut(request).operation
-        && let ReceiptId::Server { nonce, .. } = &mut write.id
     {
-        *nonce = node.runtime.random();
+        write.id = ReceiptId::Server { issued: node.runtime.wall(), nonce: node.runtime.random() };
     }
 }
 
