@@ -75,7 +75,7 @@ impl Controller for PathController {
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost_bytes: u64) {
         self.near.on_congestion_event(now, sent, is_persistent, lost_bytes);
         self.far.on_loss(lost_bytes, is_persistent);
-        self.limit.on_loss();
+        self.limit.on_loss(lost_bytes);
     }
 
     fn on_mtu_update(&mut self, new_mtu: u16) {

@@ -6,7 +6,11 @@
 
 use std::time::{Duration, Instant};
 
-/// Queueing delay from which a packet is late, unless the path's round trip is longer. That is as much as a router
+/// Queueing delay from which a packet is late.
+const LATE_DELAY: Duration = Duration::from_millis(25);
+/// Loss beside late packets, as a percentage of them, which shows that the router's buffer is full.
+const OVERFLOW_PERCENT: u64 = 5;
+/// Longest queueing delay that is tolerated, unless the path's round trip is longer. That is as much as a router
 /// usually buffers, so a sender that keeps such a buffer full does not displace this one.
 const DELAY_MAX: Duration = Duration::from_millis(100);
 /// Time for which all packets must be late before the window is limited.
@@ -40,7 +44,8 @@ pub(super) struct QueueLimit {
 struct LatePackets {
     since: Instant,
     acked_bytes: u64,
-    has_loss: bool,
+    lost_bytes: u64,
+    least_rtt: Duration,
 }
 
 impl QueueLimit {
@@ -49,9 +54,9 @@ impl QueueLimit {
         self.bytes.map_or(window, |limit| window.min(limit.max(PACKETS_MIN * packet_bytes)))
     }
 
-    pub fn on_loss(&mut self) {
+    pub fn on_loss(&mut self, bytes: u64) {
         if let Some(late) = &mut self.late {
-            late.has_loss = true;
+            late.lost_bytes += bytes;
         }
     }
 
@@ -59,9 +64,12 @@ impl QueueLimit {
         let rtt = now.saturating_duration_since(sent);
         let delay = rtt.saturating_sub(path.base_rtt);
         if delay <= DELAY_MAX.max(path.base_rtt) {
-            self.late = None;
-            let growth = if delay < DELAY_MAX / 4 { bytes / 4 } else { bytes / 32 };
+            let growth = if delay < LATE_DELAY { bytes / 4 } else { bytes / 32 };
             self.bytes = self.bytes.map(|limit| limit + growth).filter(|limit| *limit < LIFTED_BYTES);
+        }
+
+        if delay < LATE_DELAY {
+            self.late = None;
         } else if self.reduced.is_none_or(|at| sent >= at) {
             self.on_late_ack(now, rtt, bytes, path);
         }
@@ -69,25 +77,33 @@ impl QueueLimit {
 
     #[expect(clippy::cast_possible_truncation, reason = "drops the fraction")]
     fn on_late_ack(&mut self, now: Instant, rtt: Duration, bytes: u64, path: PathEstimate) {
+        let empty = LatePackets { since: now, acked_bytes: 0, lost_bytes: 0, least_rtt: rtt };
         let Some(late) = &mut self.late else {
-            self.late = Some(LatePackets { since: now, acked_bytes: 0, has_loss: false });
+            self.late = Some(empty);
             return;
         };
         late.acked_bytes += bytes;
+        late.least_rtt = late.least_rtt.min(rtt);
         let elapsed = now.saturating_duration_since(late.since);
-        if elapsed < INTERVAL || (path.is_near && !late.has_loss && self.bytes.is_none()) {
+        if elapsed < INTERVAL {
             return;
         }
+
+        let is_limited = self.bytes.is_some();
+        let overflows = late.lost_bytes * 100 > late.acked_bytes * OVERFLOW_PERCENT
+            && (is_limited || late.lost_bytes > path.packet_bytes);
+        let is_long = late.least_rtt > path.base_rtt + DELAY_MAX.max(path.base_rtt)
+            && (is_limited || !path.is_near || late.lost_bytes > 0);
 
         // A connection that has next to nothing in flight only waits in the queue of others.
         let in_flight = (late.acked_bytes as f64 * rtt.div_duration_f64(elapsed)) as u64;
         let bytes_min = PACKETS_MIN * path.packet_bytes;
-        if in_flight > bytes_min {
+        if overflows || (is_long && in_flight > bytes_min) {
             // A third nearly empties the queue, which would otherwise become part of the base round-trip time.
             self.bytes = Some((in_flight / 3).min(self.bytes.unwrap_or(u64::MAX)).max(bytes_min));
             self.reduced = Some(now);
         }
-        self.late = None;
+        self.late = (self.reduced != Some(now)).then_some(empty);
     }
 }
 
@@ -153,7 +169,7 @@ mod tests {
         for sent in (0..100).map(|number| start + spacing * number) {
             limit.on_ack(sent + 300 * MS, sent, PACKET, path);
             if is_lossy {
-                limit.on_loss();
+                limit.on_loss(PACKET);
             }
         }
         limit.apply(WINDOW, PACKET) < WINDOW
@@ -168,6 +184,11 @@ mod tests {
         assert!(!is_limited(Duration::ZERO, FAR, false), "a stalled thread");
         assert!(!is_limited(1000 * MS, FAR, false), "an almost idle connection");
         assert!(!is_limited(5 * MS, near, false), "a busy peer");
+
+        let with_queue = |ms: u32| PathEstimate { base_rtt: (300 - ms) * MS, ..FAR };
+        assert!(is_limited(5 * MS, with_queue(50), true), "a small buffer that overflows");
+        assert!(!is_limited(5 * MS, with_queue(50), false), "a short queue");
+        assert!(!is_limited(5 * MS, with_queue(0), true), "random loss");
     }
 
     #[test]
