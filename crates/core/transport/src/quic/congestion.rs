@@ -320,6 +320,12 @@ mod tests {
             limit: QueueLimit::default(),
         };
         path.far.on_ack(now, now, 1200);
+        path.limit.on_ack(
+            now,
+            now,
+            1200,
+            PathEstimate { base_rtt: Duration::ZERO, packet_bytes: 1200, is_near: true },
+        );
         for mtu in [1200, 6500] {
             path.on_mtu_update(mtu);
             path.on_congestion_event(now, now, true, 1200);

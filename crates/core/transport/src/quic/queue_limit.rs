@@ -17,6 +17,8 @@ const DELAY_MAX: Duration = Duration::from_millis(100);
 const INTERVAL: Duration = Duration::from_millis(100);
 /// Minimum limit, in packets (RFC 9002 section 7.2).
 const PACKETS_MIN: u64 = 2;
+/// Limit of a new connection, in bytes. It doubles in each round trip without a queue (slow start).
+const INITIAL_BYTES: u64 = 16 << 10;
 /// Size in bytes at which a growing limit is lifted.
 const LIFTED_BYTES: u64 = 1 << 20;
 
@@ -31,7 +33,7 @@ pub(super) struct PathEstimate {
 }
 
 /// Upper bound of one connection's congestion window.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(super) struct QueueLimit {
     bytes: Option<u64>,
     /// Time of the last reduction. The delay of earlier packets says nothing about it.
@@ -48,6 +50,12 @@ struct LatePackets {
     least_rtt: Duration,
 }
 
+impl Default for QueueLimit {
+    fn default() -> QueueLimit {
+        QueueLimit { bytes: Some(INITIAL_BYTES), reduced: None, late: None }
+    }
+}
+
 impl QueueLimit {
     /// Returns the part of `window` that may be used.
     pub fn apply(&self, window: u64, packet_bytes: u64) -> u64 {
@@ -61,10 +69,19 @@ impl QueueLimit {
     }
 
     pub fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, path: PathEstimate) {
+        // Cubic has a slow start of its own.
+        if path.is_near && self.reduced.is_none() {
+            self.bytes = None;
+        }
+
         let rtt = now.saturating_duration_since(sent);
         let delay = rtt.saturating_sub(path.base_rtt);
         if delay <= DELAY_MAX.max(path.base_rtt) {
-            let growth = if delay < LATE_DELAY { bytes / 4 } else { bytes / 32 };
+            let growth = match self.reduced {
+                _ if delay >= LATE_DELAY => bytes / 32,
+                Some(_) => bytes / 4,
+                None => bytes,
+            };
             self.bytes = self.bytes.map(|limit| limit + growth).filter(|limit| *limit < LIFTED_BYTES);
         }
 
@@ -172,7 +189,7 @@ mod tests {
                 limit.on_loss(PACKET);
             }
         }
-        limit.apply(WINDOW, PACKET) < WINDOW
+        limit.reduced.is_some() && limit.apply(WINDOW, PACKET) < WINDOW
     }
 
     #[test]
@@ -189,6 +206,14 @@ mod tests {
         assert!(is_limited(5 * MS, with_queue(50), true), "a small buffer that overflows");
         assert!(!is_limited(5 * MS, with_queue(50), false), "a short queue");
         assert!(!is_limited(5 * MS, with_queue(0), true), "random loss");
+    }
+
+    #[test]
+    fn new_connection_starts_slowly() {
+        let mut limit = QueueLimit::default();
+        let sent = tokio::time::Instant::now().into_std();
+        limit.on_ack(sent + FAR.base_rtt, sent, INITIAL_BYTES, FAR);
+        assert_eq!(limit.apply(WINDOW, PACKET), 2 * INITIAL_BYTES);
     }
 
     #[test]
