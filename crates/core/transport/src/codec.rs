@@ -13,7 +13,7 @@ use std::cell::{Cell, RefCell};
 use std::io;
 
 /// Version of the encoding that this build writes and reads.
-pub const VERSION: u8 = 3;
+pub const VERSION: u8 = 4;
 
 /// Allocation limit for decoding a message of up to [`SMALL_BYTES`].
 const SMALL_LIMIT: usize = 4 << 20;
@@ -188,9 +188,9 @@ mod tests {
 
     #[test]
     fn golden_bytes() {
-        assert_eq!(encode(&SampleMessage::Ping).as_ref(), [3, 0]);
+        assert_eq!(encode(&SampleMessage::Ping).as_ref(), [4, 0]);
         let expected =
-            [3, 1, 5, b'a', b'l', b'i', b'c', b'e', 251, 0x2c, 0x01, 1, 7, 2, 1, 1, b'x', 2, 2, b'y', b'z'];
+            [4, 1, 5, b'a', b'l', b'i', b'c', b'e', 251, 0x2c, 0x01, 1, 7, 2, 1, 1, b'x', 2, 2, b'y', b'z'];
         assert_eq!(encode(&put()).as_ref(), expected);
         assert_eq!(decode::<SampleMessage>(&Bytes::copy_from_slice(&expected)), Ok(put()));
     }
