@@ -280,7 +280,9 @@ impl Dispatcher {
                 Ok(ReplicaResponse::Watch(Box::new(reply)))
             }),
             ReplicaRequest::Relay(request) => {
-                boxed(replica.relay(*request, timeout, move |envelope| self.handle(envelope, timeout)))
+                let dispatcher = self.clone();
+                let execute = move |envelope| async move { dispatcher.handle(envelope, timeout).await };
+                boxed(replica.relay(*request, timeout, execute))
             }
             ReplicaRequest::Repair(request) => boxed(repair.serve(core, sender, request)),
             ReplicaRequest::Stream(request) => boxed(source::serve(repairer, *request)),

@@ -116,11 +116,17 @@ pub struct ReplicaHandler {
 
 impl ReplicaHandler {
     /// Executes a request whose sender waits for `timeout`.
-    pub fn dispatch(&self, envelope: Envelope, timeout: Duration) -> BoxFuture<'_, ReplicaResponse> {
+    pub fn dispatch(
+        self: &Arc<Self>,
+        envelope: Envelope,
+        timeout: Duration,
+    ) -> BoxFuture<'_, ReplicaResponse> {
         use ReplicaRequest::{Paxos, PaxosClose, Propose, Repair, Stream, Watch};
         Box::pin(async move {
             if let ReplicaRequest::Relay(request) = envelope.request {
-                let relayed = self.replica.relay(*request, timeout, |inner| self.dispatch(inner, timeout));
+                let handler = Arc::clone(self);
+                let execute = move |inner| async move { handler.dispatch(inner, timeout).await };
+                let relayed = self.replica.relay(*request, timeout, execute);
                 return relayed.await.unwrap_or_else(ReplicaResponse::Rejected);
             }
             self.replica.resolve_tables(&envelope, timeout).await;
@@ -135,7 +141,7 @@ impl ReplicaHandler {
         })
     }
 
-    async fn execute(&self, call: &Incoming) -> Bytes {
+    async fn execute(self: &Arc<Self>, call: &Incoming) -> Bytes {
         self.dispatch(Envelope::decode(&call.body).unwrap(), call.timeout).await.encode()
     }
 }
@@ -143,7 +149,7 @@ impl ReplicaHandler {
 impl Handler for ReplicaHandler {
     fn handle(self: Arc<Self>, incoming: Incoming) -> BoxFuture<'static, Bytes> {
         Box::pin(async move {
-            let (handler, call) = (&*self, &incoming);
+            let (handler, call) = (&self, &incoming);
             handler.replica.respond(call, move || handler.execute(call)).await
         })
     }

@@ -13,6 +13,7 @@ use dunlin_transport::Lane;
 use dunlin_types::runtime::{BoxFuture, boxed};
 use dunlin_types::{HostId, Micros, MonoTime, runtime};
 use futures::FutureExt;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum size of a response that is relayed. The sender gets a larger one by calling its replica.
@@ -28,7 +29,7 @@ impl Replica {
     /// # Errors
     ///
     /// Fails if the request is malformed or may not be relayed. Nothing is then executed or sent.
-    pub async fn relay<F: Future<Output = ReplicaResponse> + Send>(
+    pub async fn relay<F: Future<Output = ReplicaResponse> + Send + 'static>(
         &self,
         request: RelayRequest,
         timeout: Duration,
@@ -46,11 +47,12 @@ impl Replica {
         let core = &*self.core;
         let deadline = core.runtime.mono().after(timeout);
         let mut responses: Vec<Option<Bytes>> = vec![None; 1 + others.len()];
+        let mut own = boxed(execute(envelope));
         let mut calls = ReplicaCalls::default();
         if lane == Lane::Bulk {
             // The other replicas do not check the sender for a rollback (invariant R1), and hints can be old. They get
             // only those that this replica has accepted, which repair would bring them anyway.
-            let own = execute(envelope).await;
+            let own = own.as_mut().await;
             if matches!(&own, ReplicaResponse::Hints(hints) if hints.has_accepted_all()) {
                 pass_on_hints(core, &others, &body, &mut calls);
             }
@@ -58,7 +60,7 @@ impl Replica {
         } else {
             // This replica may be the slow one, so it is awaited no longer than the others.
             pass_on(core, &others, body, sent, deadline, &mut calls);
-            calls.push(boxed(execute(envelope).map(|own| (0, Some(own.encode())))));
+            calls.push(boxed(own.as_mut().map(|own| (0, Some(own.encode())))));
             while let Some((position, response)) = calls.next().await {
                 responses[position] = response;
                 if position == 0 || responses[position].as_ref().is_some_and(is_acknowledgement) {
@@ -73,6 +75,14 @@ impl Replica {
             }
         };
         runtime::timeout(&*core.runtime, Duration::from_millis(wait_ms.into()), remaining).await;
+
+        // A merge that was cancelled would stay applied, but without its request id.
+        drop(calls);
+        if responses[0].is_none() {
+            let core = Arc::clone(&self.core);
+            let finish = async move { runtime::timeout(&*core.runtime, core.remaining(deadline), own).await };
+            drop(runtime::spawn_detached(&*self.core.runtime, "relay", finish));
+        }
 
         let bounded = |response: Option<Bytes>| response.filter(|bytes| bytes.len() <= RESPONSE_BYTES_MAX);
         Ok(ReplicaResponse::Relayed(responses.into_iter().map(bounded).collect()))
