@@ -222,7 +222,7 @@ impl Coordinator {
         };
         let silent: Mask = awaited.indexes().filter(is_silent).collect();
         // A write that hints can acknowledge does not need its silent replicas.
-        if target.level == Consistency::Any || target.table.keyspace.def.sloppy_quorum {
+        if !silent.is_empty() && (target.level == Consistency::Any || target.has_fallbacks()) {
             fanout.responses.record_missing(silent, ReplicaOutcome::Timeout);
         }
 
@@ -248,7 +248,11 @@ impl Coordinator {
                 Event::Timer | Event::Idle => break,
             }
         }
-        fanout.record_slow(late);
+
+        // If no peer has responded, this node may be the slow one.
+        if fanout.responses.tally().done().intersects(awaited) {
+            fanout.record_slow(late);
+        }
     }
 }
 
