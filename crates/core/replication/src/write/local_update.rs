@@ -10,6 +10,7 @@ use crate::coordinator::{Coordinator, WriteTime};
 use crate::core::{ReplicationCore, count};
 use crate::message::{IdempotentWrite, KnownWrite, ReplicaRejection, SiblingWrite, WaitLimit, WriteMark};
 use crate::quorum::errors::{not_applied, not_started_error, write_error};
+use crate::quorum::levels::is_strong;
 use crate::quorum::mask::Mask;
 use crate::quorum::target::RequestTarget;
 use crate::replica::store::{ClientWrite, RecordUpdate, StoreError, Updated};
@@ -23,6 +24,10 @@ use dunlin_types::{
     ClusterError, Dot, ErrorCode, Generation, HostId, Micros, MonoTime, Record, TableId, Token,
 };
 use std::sync::Arc;
+
+/// Number of hedge delays for which a write at a weak level waits for the disk. It supersedes only what its coordinator
+/// stores, so one slow read should not send successive writes to different replicas.
+const WEAK_HEDGE_DELAYS: u32 = 4;
 
 /// If the siblings that a write does not supersede total at least this many bytes, the write is stored and
 /// sent without them, to avoid rewriting them.
@@ -216,7 +221,8 @@ impl CoordinatedWrite<'_> {
     ) -> Result<(Updated, Version), CoordinateError> {
         let CoordinatedWrite { coordinator, request, .. } = *self;
         let core = &*coordinator.core;
-        let deadline = self.wait_until(Mask::EMPTY, 1);
+        let deadline =
+            self.wait_until(Mask::EMPTY, if is_strong(self.target.level) { 1 } else { WEAK_HEDGE_DELAYS });
         let Some(place) = coordinator.updates.join(self.partition_key(), number) else {
             return Err(self.update_error(StoreError::Overloaded));
         };

@@ -11,6 +11,7 @@ use dunlin_types::{Micros, NotReadyReason};
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 /// Returns the milliseconds that a request takes to succeed.
 fn took<T, E: Debug>(cluster: &RequestTestCluster, request: impl Future<Output = Result<T, E>>) -> u64 {
@@ -99,8 +100,9 @@ fn forwarded_write_leaves_a_replica_with_a_slow_disk_and_gets_one_version() {
 #[test]
 fn write_succeeds_and_blames_no_node_if_all_disks_are_slow() {
     let cluster = RequestTestCluster::new(3, 3);
-    (0..3).for_each(|node| slow_disk(&cluster, node, 100));
-    took(&cluster, cluster.put(0, cluster.write(&key("k"), "v", One)));
+    (0..3).for_each(|node| slow_disk(&cluster, node, 300));
+    let write = cluster.write(&key("k"), "v", One);
+    took(&cluster, cluster.put(0, PutRequest { timeout: Duration::from_secs(2), ..write }));
     let core = &cluster.nodes[0].core;
     assert!((0..3).all(|node| !core.is_slow(&core.views.load(), host(node), core.runtime.mono())));
 }
@@ -108,9 +110,10 @@ fn write_succeeds_and_blames_no_node_if_all_disks_are_slow() {
 #[test]
 fn replica_that_gave_up_is_asked_again_if_the_others_fail() {
     let cluster = RequestTestCluster::new(2, 2);
-    slow_disk(&cluster, 0, 100);
+    slow_disk(&cluster, 0, 300);
     cluster.link(1, LinkState::Unreachable);
-    took(&cluster, cluster.put(0, cluster.blind_write(&key("k"), "v", One)));
+    let write = cluster.blind_write(&key("k"), "v", One);
+    took(&cluster, cluster.put(0, PutRequest { timeout: Duration::from_secs(2), ..write }));
     assert_eq!(cluster.stored_values(0, &key("k")), ["v"]);
 }
 
@@ -157,7 +160,7 @@ fn retry_waits_for_the_slow_disk_of_the_only_replica_that_knows_it() {
     took(&cluster, cluster.put(1, write.clone()));
 
     cluster.nodes[1].store.read_ms.store(100, Ordering::SeqCst);
-    took(&cluster, cluster.put(0, PutRequest { timeout: std::time::Duration::from_secs(2), ..write }));
+    took(&cluster, cluster.put(0, PutRequest { timeout: Duration::from_secs(2), ..write }));
     assert_eq!(cluster.sim.run(cluster.values(0, &key("k"), All)), ["v"]);
 }
 
@@ -171,4 +174,13 @@ fn relay_does_not_wait_for_a_slow_replica_even_if_that_is_its_own() {
             "n{slow}"
         );
     }
+}
+
+#[test]
+fn write_at_one_keeps_its_coordinator_during_one_slow_read() {
+    let cluster = RequestTestCluster::new(3, 3);
+    slow_disk(&cluster, 0, 100);
+    let write = cluster.write(&key("k"), "v", One);
+    took(&cluster, cluster.put(0, PutRequest { timeout: Duration::from_secs(2), ..write }));
+    assert_eq!(cluster.nodes[0].core.stats.forwarded_writes.load(Ordering::Relaxed), 0);
 }
