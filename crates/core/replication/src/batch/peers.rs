@@ -101,6 +101,7 @@ impl BatchPeers {
         let mut missing = if self.is_empty() { 1 } else { 2 };
         let mut delay = core.hedge_delay(&view, view.me, Operation::Write);
 
+        let started = core.runtime.mono();
         while missing > 0 {
             match timeout(&*core.runtime, delay, logs.next()).await {
                 Some(Some(is_stored)) => missing -= usize::from(is_stored),
@@ -116,6 +117,10 @@ impl BatchPeers {
                     delay = delay.saturating_mul(2);
                 }
             }
+        }
+
+        if let Some(me) = view.peers.get(&view.me) {
+            me.center.observe(Operation::Write, core.runtime.mono().since(started));
         }
         true
     }
