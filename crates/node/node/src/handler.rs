@@ -254,7 +254,10 @@ impl Dispatcher {
         // Until the stall has far outlasted its timeout, a write waits: the disk may only be slow, and the consistency
         // level may need this replica.
         let stalled_for = store.log_wait();
-        if stalled_for >= REJECT_WRITES_AFTER && stalled_for / 2 >= timeout && is_write(&envelope.request) {
+        if stalled_for >= REJECT_WRITES_AFTER
+            && stalled_for / 2 >= timeout.min(core.time.bounds.timeout)
+            && is_write(&envelope.request)
+        {
             return StartedRequest::Rejected(ReplicaRejection::NotServing(NotReadyReason::DiskStalled));
         }
 

@@ -256,11 +256,11 @@ impl Repairer {
         }
     }
 
-    /// Repairs all ranges of `tables` that this node shares with a peer, unless that peer is down or busy with hints.
+    /// Repairs all ranges of `tables` that this node shares with a peer, unless it is down, stalled or busy with hints.
     async fn repair_scheduled(&self, peer: HostId, mut tables: &[TableId]) {
         while !tables.is_empty() {
             let view = self.core.views.load();
-            if !view.is_alive(peer) {
+            if !view.is_alive(peer) || view.is_stalled(peer) {
                 return;
             }
             // Each pair of replicas would send the writes that the hints are about to bring.

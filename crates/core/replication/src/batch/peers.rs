@@ -136,14 +136,19 @@ impl BatchPeers {
         Some(BatchPeers(vec![Arc::clone(spare)]))
     }
 
-    /// Sends the batch as background work. Yields for each node whether it has stored it durably.
+    /// Sends the batch as background work, except to stalled nodes. Yields for each call whether it was stored durably.
     pub fn copy(
         &self,
         core: &ReplicationCore,
         batch: &LoggedBatch,
     ) -> impl Stream<Item = bool> + Send + Unpin {
-        let body = core.views.peek().encode(ReplicaRequest::BatchLog(BatchLogRequest::Store(batch.clone())));
-        let calls = self.0.iter().map(|peer| bulk::call(core, peer, body.clone(), OnStall::GiveUp));
+        let view = core.views.peek();
+        let body = view.encode(ReplicaRequest::BatchLog(BatchLogRequest::Store(batch.clone())));
+        let calls = self
+            .0
+            .iter()
+            .filter(|peer| !view.is_stalled(peer.host))
+            .map(|peer| bulk::call(core, peer, body.clone(), OnStall::GiveUp));
         calls
             .collect::<FuturesUnordered<_>>()
             .map(|response| decode_response(response) == Ok(ReplicaResponse::BatchLogged))

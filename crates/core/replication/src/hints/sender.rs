@@ -61,7 +61,12 @@ impl HintSender<'_> {
     /// bytes per second, at which that member accepts hints.
     pub async fn move_elsewhere(self, target: HostId, hints: Vec<Hint>) -> Option<u64> {
         let HintSender { core, view, .. } = self;
-        let members = view.newest_layout()?.members.iter().map(|member| member.host);
+        let members = view
+            .newest_layout()?
+            .members
+            .iter()
+            .map(|member| member.host)
+            .filter(|host| !view.is_stalled(*host));
         for holder in members.filter(|host| *host != target && *host != core.me() && view.is_alive(*host)) {
             let response =
                 self.call(holder, HintsPurpose::Move(target), hints.clone(), OnStall::GiveUp).await;
