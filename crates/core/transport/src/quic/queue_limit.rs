@@ -115,7 +115,7 @@ impl QueueLimit {
         // A connection that has next to nothing in flight only waits in the queue of others.
         let in_flight = (late.acked_bytes as f64 * rtt.div_duration_f64(elapsed)) as u64;
         let bytes_min = PACKETS_MIN * path.packet_bytes;
-        if overflows || (is_long && in_flight > bytes_min) {
+        if (overflows || is_long) && in_flight > bytes_min {
             // A third nearly empties the queue, which would otherwise become part of the base round-trip time.
             self.bytes = Some((in_flight / 3).min(self.bytes.unwrap_or(u64::MAX)).max(bytes_min));
             self.reduced = Some(now);
@@ -200,6 +200,7 @@ mod tests {
         assert!(is_limited(5 * MS, FAR, false) && is_limited(5 * MS, near, true));
         assert!(!is_limited(Duration::ZERO, FAR, false), "a stalled thread");
         assert!(!is_limited(1000 * MS, FAR, false), "an almost idle connection");
+        assert!(!is_limited(1000 * MS, FAR, true), "an almost idle connection with loss");
         assert!(!is_limited(5 * MS, near, false), "a busy peer");
 
         let with_queue = |ms: u32| PathEstimate { base_rtt: (300 - ms) * MS, ..FAR };
