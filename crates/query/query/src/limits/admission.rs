@@ -153,7 +153,8 @@ impl Admission {
             if expected > wait || !state.can_queue() {
                 state.rejected += 1;
                 // Without eviction, one pipelining connection could fill the queue and lock out all others.
-                let Some(evicted) = state.classes[class].queue.evict_from_longest_queue(connection) else {
+                let victim = state.class_to_evict_from(class, connection, expected <= wait);
+                let Some(evicted) = victim.and_then(|victim| state.classes[victim].queue.evict()) else {
                     drop(state);
                     return Err(self.rejection(expected));
                 };
@@ -281,6 +282,17 @@ impl AdmissionState {
         self.turns += 1;
         self.classes[class].last_turn = self.turns;
         Some(class)
+    }
+
+    /// Returns the class that loses a queued statement in favour of one of `class` on `connection`. Another class does so
+    /// only if the new statement `lacks_only_room`, because that does not shorten its wait.
+    fn class_to_evict_from(&self, class: usize, connection: u64, lacks_only_room: bool) -> Option<usize> {
+        let waiting = |class: usize| self.classes[class].queue.waiting();
+        let fullest = (0..self.classes.len()).max_by_key(|class| waiting(*class))?;
+        if lacks_only_room && waiting(fullest) > waiting(class) + 1 {
+            return Some(fullest);
+        }
+        self.classes[class].queue.longest_above(connection).map(|_| class)
     }
 
     fn waiting(&self) -> usize {

@@ -77,11 +77,15 @@ impl<T> FairQueue<T> {
         }
     }
 
-    /// Removes and returns the newest waiter of the longest queue, if `connection` has a shorter one.
-    pub(super) fn evict_from_longest_queue(&mut self, connection: u64) -> Option<oneshot::Sender<T>> {
-        let id = self.longest_above(connection)?;
-        let evicted = self.queues.get_mut(&id)?.pop_back()?;
+    /// Removes and returns the newest waiter of the longest queue.
+    pub(super) fn evict(&mut self) -> Option<oneshot::Sender<T>> {
+        let (&id, queue) = self.queues.iter_mut().max_by_key(|(id, queue)| (queue.len(), **id))?;
+        let evicted = queue.pop_back()?;
         self.waiting -= 1;
+        if queue.is_empty() {
+            self.queues.remove(&id);
+            self.round_robin.retain(|other| *other != id);
+        }
         Some(evicted)
     }
 
@@ -90,8 +94,7 @@ impl<T> FairQueue<T> {
     pub(super) fn longest_above(&self, connection: u64) -> Option<u64> {
         let mine = self.queues.get(&connection).map_or(0, VecDeque::len);
         let (length, id) = self.queues.iter().map(|(id, queue)| (queue.len(), *id)).max()?;
-        // With a difference of one, eviction would only swap the two lengths. The margin also keeps the
-        // longest queue non-empty, as `round_robin` requires.
+        // With a difference of one, eviction would only swap the two lengths.
         (length > mine + 1).then_some(id)
     }
 

@@ -208,3 +208,24 @@ fn one_class_cannot_take_all_permits_of_the_node() {
         assert_eq!((slow.len(), others.len()), (56, 8));
     });
 }
+
+#[test]
+fn one_class_cannot_keep_the_whole_queue() {
+    run(async {
+        let (admission, _) = admission(1, 4, LONG).await;
+        let permit = take_all(&admission, Consistency::All).await;
+        let queue = |connection, level| {
+            let admission = Arc::clone(&admission);
+            tokio::spawn(async move {
+                admission.acquire(connection, StatementClass::of_writes(level), LONG).await.is_ok()
+            })
+        };
+        let _slow = [1, 2, 3, 4].map(|connection| queue(connection, Consistency::All));
+        run_pending_tasks().await;
+        let other = queue(5, Consistency::Quorum);
+        run_pending_tasks().await;
+
+        drop(permit);
+        assert!(other.await.unwrap());
+    });
+}
