@@ -2,9 +2,10 @@
 
 use crate::native::{AT_QUORUM, EVENT, READY, RESULT, RawNativeConnection};
 use dunlin_native::request::opcode::{EXECUTE, PREPARE, REGISTER};
-use dunlin_native::wire::{put_bytes, put_short, put_string_list};
+use dunlin_native::wire::{put_bytes, put_string_list};
 use dunlin_tests::cluster::{LocalCluster, RawTextConnection, scrape, statement, wait_until};
 use dunlin_tests::forwarding::{forward, restart_behind_firewall};
+use std::net::TcpStream;
 
 const WORKERS: usize = 8;
 /// Number of writes, each followed by a read, that a connection sends before it reads a response.

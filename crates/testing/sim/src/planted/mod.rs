@@ -77,22 +77,9 @@ pub fn options(seed: u64, bug: Bug) -> SimOptions {
         Bug::RepairNotAwaited => read_repair_options(drawn),
         Bug::ScanOmitsTombstones => SimOptions { scans: 0.3, ..under(DIVERGENCE_FAULTS) },
         Bug::RequestIdIgnored => SimOptions { gentle: true, repeated: 1.0, ..under(&["delay", "slow-node"]) },
-        // With a single replica, no other replica can mask these two bugs.
-        Bug::FallbackDropsWrite => SimOptions {
-            replicas: [1, 0],
-            sloppy: true,
-            gc_grace_s: LONG_GC_GRACE_S,
-            ..under(&["isolate", "split"])
-        },
-        Bug::HandedOffIgnored => {
-            SimOptions { replicas: [1, 0], sloppy: true, ..with_fast_purge(under(&["isolate", "split"])) }
+        Bug::FallbackDropsWrite | Bug::HandedOffIgnored | Bug::BlindDeleteAcknowledged => {
+            sloppy_options(drawn, bug)
         }
-        Bug::BlindDeleteAcknowledged => SimOptions {
-            mode: TableMode::Siblings,
-            replicas: [1, 0],
-            sloppy: true,
-            ..drawn.focused_on_availability()
-        },
         Bug::UpsertSkipsRead => {
             SimOptions { mode: TableMode::Siblings, sloppy: false, ..under(DIVERGENCE_FAULTS) }
         }
@@ -107,6 +94,17 @@ pub fn options(seed: u64, bug: Bug) -> SimOptions {
         _ if bug.oracle() >= 19 => paxos_options(drawn, bug),
         _ => storage_options(drawn, bug),
     }
+}
+
+/// Returns options with a sloppy quorum and a single replica, so that no other replica can mask the bug.
+fn sloppy_options(drawn: SimOptions, bug: Bug) -> SimOptions {
+    let partitioned = with_faults(&drawn, &["isolate", "split"]);
+    let options = match bug {
+        Bug::FallbackDropsWrite => SimOptions { gc_grace_s: LONG_GC_GRACE_S, ..partitioned },
+        Bug::HandedOffIgnored => with_fast_purge(partitioned),
+        _ => SimOptions { mode: TableMode::Siblings, ..drawn.focused_on_availability() },
+    };
+    SimOptions { replicas: [1, 0], sloppy: true, ..options }
 }
 
 /// Returns options under which writes are forwarded while one replica is silent.
