@@ -80,8 +80,12 @@ pub(super) fn is_handed_off(
     is_done: impl Fn(HostId) -> bool,
 ) -> bool {
     let is_removed = |host: &HostId| view.newest_layout().is_some_and(|newest| newest.removed.contains(host));
-    table.keyspace.placements.iter().all(|placed| {
+    let counts = table.keyspace.placements.iter().map(|placed| {
         let owners = placed.replicas(token).iter().filter(|host| !is_removed(host));
-        owners.clone().filter(|host| is_done(**host)).count() >= majority(owners.count())
-    })
+        (owners.clone().filter(|host| is_done(**host)).count(), owners.count())
+    });
+
+    // A layout whose owners were all removed needs no copy.
+    let mut counts = counts.filter(|(_, owners)| *owners > 0).peekable();
+    counts.peek().is_some() && counts.all(|(done, owners)| done >= majority(owners))
 }
