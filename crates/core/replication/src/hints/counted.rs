@@ -26,7 +26,9 @@ impl HintStore {
     ) -> Vec<HintOutcome> {
         let Some(date) = hints.iter().map(Hint::earliest_date).min() else { return Vec::new() };
         let may_count = || is_full_member(&core.views.peek()) && date >= self.counts_from(self.time.marks());
-        if !may_count() {
+        // A coordinator that has missed a TRUNCATE writes to a table whose hints are discarded.
+        let has_table = |hint: &Hint| core.views.peek().table(hint.at.table).is_some();
+        if !may_count() || !hints.iter().all(has_table) {
             return vec![HintOutcome::Rejected; hints.len()];
         }
 
