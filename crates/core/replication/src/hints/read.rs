@@ -3,6 +3,7 @@
 
 use super::index::{Frame, RowAddress};
 use super::{HintStore, queue};
+use crate::core::ReplicationCore;
 use crate::message::ReplicaRejection;
 use crate::message::hints::{Hint, HintReadRequest};
 use crate::replica::store::StoreError;
@@ -10,7 +11,7 @@ use bytes::Bytes;
 use dunlin_types::partition::{Cut, Slice, key};
 use dunlin_types::record::Bundle;
 use dunlin_types::runtime::timeout;
-use dunlin_types::{HostId, KeyAddress, Micros, Record, RecordBytes};
+use dunlin_types::{HostId, KeyAddress, Micros, NotReadyReason, Record, RecordBytes};
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
@@ -24,22 +25,31 @@ impl HintStore {
     /// next node on the ring, so reads must go there too.
     pub(crate) async fn read(
         self: &Arc<Self>,
-        HintReadRequest { owner, at, slice }: HintReadRequest,
+        core: &ReplicationCore,
+        HintReadRequest { owner, horizon, at, slice }: HintReadRequest,
         wait: Duration,
     ) -> Result<Option<RecordBytes>, ReplicaRejection> {
         if slice.as_ref().is_some_and(|slice| !slice.is_valid()) {
             return Err(ReplicaRejection::Malformed);
         }
-        if !self.has_room_as_fallback(owner) {
+        if owner.is_some_and(|owner| !self.has_room_as_fallback(owner)) {
             return Err(ReplicaRejection::DiskFull);
         }
+        if core.views.peek().table(at.table).is_none() {
+            return Err(ReplicaRejection::UnknownTable);
+        }
+        // After a rollback, the hints may have been delivered long ago.
+        if core.ranges.is_everything_lost() {
+            return Err(ReplicaRejection::NotServing(NotReadyReason::Starting));
+        }
+        let horizon = horizon.max(core.ranges.read(|states| states.latest_horizon(at.table)));
 
         let read = async {
             let permit = Arc::clone(&self.readers).acquire_owned().await.ok()?;
             let work = move |store: &HintStore| {
                 // The thread keeps the permit if its caller gives up, so that a hung disk blocks only a few.
                 let _permit = permit;
-                let mut reader = HintReader { store, last: None };
+                let mut reader = HintReader { store, horizon, last: None };
                 let record = match &slice {
                     Some(slice) => reader.slice(&at, slice)?,
                     None => reader.key(&at)?,
@@ -66,6 +76,9 @@ impl HintStore {
 /// State of one read. Its methods block on disk I/O.
 struct HintReader<'a> {
     store: &'a HintStore,
+    /// Date before which hints are skipped. No horizon passes an undelivered hint (invariant R16), so they are from an old
+    /// copy of their files, and their values may have been deleted and purged.
+    horizon: Micros,
     /// The hint that was read last. Neighbouring rows often share a bundle.
     last: Option<(Frame, Hint)>,
 }
@@ -136,7 +149,10 @@ impl HintReader<'_> {
         if self.last.as_ref().is_none_or(|(last, _)| last != frame) {
             self.last = queue::read_frame(&*self.store.fs, frame)?.map(|hint| (frame.clone(), hint));
         }
-        let Some((_, hint)) = &self.last else { return Ok(None) };
+        let Some((_, hint)) = self.last.as_ref().filter(|(_, hint)| hint.earliest_date() >= self.horizon)
+        else {
+            return Ok(None);
+        };
 
         let record = match &hint.record {
             Record::Bundle(bundle) => {

@@ -84,8 +84,10 @@ pub struct HintsRequest {
 /// Request for the merge of a fallback replica's counted hints for one key or slice, whichever owners they are for.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct HintReadRequest {
-    /// The owner for which the receiver stands in.
-    pub owner: HostId,
+    /// The owner for which the receiver stands in; `None` if the owners have met the level.
+    pub owner: Option<HostId>,
+    /// The sender's latest purge horizon of the table.
+    pub horizon: Micros,
     /// Table, token and key to read.
     pub at: KeyAddress,
     /// Rows to read as a bundle. The key is then the prefix of their partition.

@@ -169,12 +169,7 @@ impl RequestTarget {
 
     /// Returns whether any node can stand in for an owner.
     pub(crate) fn has_fallbacks(&self) -> bool {
-        self.is_sloppy && !self.first_fallbacks().is_empty()
-    }
-
-    /// Returns the fallback replicas that the request would call if no owner responded, with the indexes of the owners.
-    pub(crate) fn first_fallbacks(&self) -> Vec<(usize, HostId)> {
-        FallbackCandidates::new(self).assign(self.counted())
+        self.is_sloppy && !FallbackCandidates::new(self).assign(self.counted()).is_empty()
     }
 
     /// Returns the other replicas of each requirement that the `present` ones do not meet.

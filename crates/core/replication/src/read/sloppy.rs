@@ -4,7 +4,7 @@
 
 use super::get::ReadExecutor;
 use crate::coordinator::{Coordinator, GetOutcome};
-use crate::core::count;
+use crate::core::{ReplicationCore, count};
 use crate::message::hints::HintReadRequest;
 use crate::message::{ReplicaRequest, ReplicaResponse};
 use crate::quorum::errors::outcome_of;
@@ -13,12 +13,18 @@ use crate::quorum::fallback::{FallbackCall, Fallbacks, SloppyStep, call_fallback
 use crate::quorum::mask::Mask;
 use crate::view::View;
 use crate::view::hedge::Operation;
+use dunlin_types::partition::Slice;
 use dunlin_types::partition::key::STATICS;
 use dunlin_types::record::RawBundle;
 use dunlin_types::runtime::{boxed, timeout};
-use dunlin_types::{ClusterError, ConflictMode, Context, ErrorCode, HostId, MonoTime, RecordBytes};
+use dunlin_types::{
+    ClusterError, ConflictMode, Context, ErrorCode, HostId, KeyAddress, MonoTime, RecordBytes,
+};
 use futures::future::join_all;
 use std::sync::Arc;
+
+/// Maximum number of nodes that a read asks for undelivered hints, in the order of the ring.
+const HOLDERS_MAX: usize = 9;
 
 impl ReadExecutor<'_> {
     /// Like [`ReadExecutor::run`], for a target whose fallback replicas count.
@@ -56,22 +62,24 @@ impl ReadExecutor<'_> {
         let view = &target.view;
         let now = core.runtime.mono();
         let wait_max = silence_limit(self.fanout.deadline.since(now));
-        let mut holders = target.first_fallbacks();
-        holders.retain(|&(_, host)| {
+        // The first fallback replicas may have been down too, and a holder may since be leaving or have become an owner.
+        let ring = view.layouts.first().into_iter().flat_map(|layout| layout.walk(target.token));
+        let may_hold = |&host: &HostId| {
             core.handoff.is_pending_on(host)
+                && view.is_alive(host)
                 && view.far_center(host).is_none()
                 && !core.is_slow(view, host, now)
-        });
-        let reads = holders.into_iter().map(|(owner, host)| {
-            let owner = target.replicas.hosts[owner];
-            let request = HintReadRequest { owner, at: target.address(key.clone()), slice: slice.cloned() };
+        };
+        let holders: Vec<HostId> = ring.filter(may_hold).take(HOLDERS_MAX).collect();
+        let reads = holders.into_iter().map(|host| {
+            let request = hint_request(core, None, target.address(key.clone()), slice);
             let wait = core.hedge_delay(view, host, Operation::Read).min(wait_max);
             read_on_fallback(coordinator, view, host, request, now.after(wait))
         });
 
         let hinted: Vec<RecordBytes> =
             join_all(reads).await.into_iter().filter_map(|reply| reply.ok()?).collect();
-        let fallbacks = u32::try_from(hinted.len()).expect("there is at most one for each owner");
+        let fallbacks = u32::try_from(hinted.len()).expect("few holders are asked");
         Ok(GetOutcome { record: merge(record, &hinted)?, fallbacks, has_owner: true })
     }
 
@@ -86,7 +94,7 @@ impl ReadExecutor<'_> {
         let mut after = after.cloned().unwrap_or_default();
         let hinted_at = after.take_hinted();
         let read = |fallback, owner| {
-            let request = HintReadRequest { owner, at: target.address(key.clone()), slice: slice.cloned() };
+            let request = hint_request(&coordinator.core, Some(owner), target.address(key.clone()), slice);
             read_on_fallback(coordinator, &target.view, fallback, request, deadline)
         };
 
@@ -179,6 +187,16 @@ fn merge(
     Ok(merged)
 }
 
+fn hint_request(
+    core: &ReplicationCore,
+    owner: Option<HostId>,
+    at: KeyAddress,
+    slice: Option<&Slice>,
+) -> HintReadRequest {
+    let horizon = core.ranges.read(|states| states.latest_horizon(at.table));
+    HintReadRequest { owner, horizon, at, slice: slice.cloned() }
+}
+
 /// Reads the hints of one fallback replica, which may be this node. The record is validated.
 fn read_on_fallback(
     Coordinator { core, hints, .. }: &Coordinator,
@@ -189,8 +207,11 @@ fn read_on_fallback(
 ) -> FallbackCall<Option<RecordBytes>> {
     if fallback == view.me {
         let hints = Arc::clone(hints);
+        let core = Arc::clone(core);
         let wait = core.remaining(deadline);
-        return Box::pin(async move { hints.read(request, wait).await.map_err(|why| outcome_of(&why)) });
+        return Box::pin(
+            async move { hints.read(&core, request, wait).await.map_err(|why| outcome_of(&why)) },
+        );
     }
 
     call_fallback(

@@ -236,7 +236,9 @@ impl Replica {
                 received.await.map(ReplicaResponse::Hints)
             }
             ReplicaRequest::ReadHints(request) => {
-                boxed(self.coordinator.hints.read(*request, timeout)).await.map(ReplicaResponse::Record)
+                boxed(self.coordinator.hints.read(&self.core, *request, timeout))
+                    .await
+                    .map(ReplicaResponse::Record)
             }
             ReplicaRequest::BatchLog(request) => {
                 self.coordinator.hints.batches.receive(&self.core, request).await

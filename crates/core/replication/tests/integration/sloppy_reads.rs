@@ -2,6 +2,7 @@
 
 use crate::sloppy::{hand_off, hints, take_down, write};
 use bytes::Bytes;
+use dunlin_ranges::RangeEvent;
 use dunlin_replication::coordinator::{GetOutcome, GetRequest, PutRequest};
 use dunlin_replication::handed_off::HandoffReport;
 use dunlin_testcluster::wide_table::{MODES, delete, set, suffix};
@@ -12,7 +13,7 @@ use dunlin_types::Consistency::{All, Any, EachQuorum, LocalQuorum, One, Quorum};
 use dunlin_types::error::WriteApplied;
 use dunlin_types::mutation::{Change, ChangeKind, ElementChange, ElementOperation};
 use dunlin_types::partition::{KeyRange, Slice, key::prefix};
-use dunlin_types::{ClusterError, ConflictMode, Context, ErrorCode, Key, Record};
+use dunlin_types::{ClusterError, ConflictMode, Context, ErrorCode, Key, Record, TokenRange};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -408,4 +409,37 @@ fn data_center_levels_use_the_fallbacks_of_the_data_center_without_owners() {
             });
         }
     }
+}
+
+/// Stores a write on the last three of nine nodes alone. All nodes then return, and learn who has hints.
+fn hinted_far_along_the_ring() -> (RequestTestCluster, PutRequest) {
+    let cluster = RequestTestCluster::sloppy(9, 3);
+    let key = dunlin_testcluster::key("k");
+    let ring = ring_from(&cluster, &key);
+    let request = cluster.write(&key, "v", Quorum);
+    take_down(&cluster, &ring[..6]);
+    cluster.sim.run(cluster.put(ring[6], request.clone())).unwrap();
+
+    take_down(&cluster, &[]);
+    let report =
+        |node: usize| HandoffReport { counted: cluster.nodes[node].hints.counted(), ..Default::default() };
+    for node in &cluster.nodes {
+        node.core.handoff.set((0..9).map(|node| (host(node), report(node))).collect());
+    }
+    (cluster, request)
+}
+
+#[test]
+fn undelivered_hints_are_found_beyond_the_first_fallback_replicas() {
+    let (cluster, request) = hinted_far_along_the_ring();
+    assert_eq!(values(&cluster.sim.run(read_back(&cluster, 0, &request)).unwrap()), ["v"]);
+}
+
+#[test]
+fn hint_from_before_a_purge_horizon_is_not_read() {
+    let (cluster, request) = hinted_far_along_the_ring();
+    cluster.sim.run(cluster.pause(1));
+    let purged = RangeEvent::HorizonInherited(TokenRange::ALL, cluster.wall());
+    cluster.nodes[0].core.ranges.apply(request.table.id, purged);
+    assert!(values(&cluster.sim.run(read_back(&cluster, 0, &request)).unwrap()).is_empty());
 }
