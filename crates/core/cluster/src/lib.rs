@@ -39,7 +39,7 @@ pub use membership::Membership;
 pub use membership::gossip::Gossiper;
 pub use membership::parts::{MembershipParts, MembershipSettings, SchemaSink};
 pub use membership::state::join_request::JoinMode;
-pub use membership::state::lone::LoneStart;
+pub use membership::state::lone_state::LoneStart;
 pub use membership::state::loss_check::{BlockedChangeReport, accept_flag};
 pub use membership::status::{ClusterStatus, ObservedNode, TopologySnapshot};
 pub use membership::time_keeper::TIME_FILE;

@@ -5,7 +5,7 @@ use crate::discovery::seeds::NameResolver;
 use crate::error::MetadataError;
 use crate::identity::Identity;
 use crate::membership::state::join_request::JoinMode;
-use crate::membership::state::lone::LoneStart;
+use crate::membership::state::lone_state::LoneStart;
 use crate::rollback::runs::RunLog;
 use dunlin_gossip::GossipConfig;
 use dunlin_ranges::Ranges;

@@ -14,7 +14,7 @@ use crate::identity::Identity;
 use crate::membership::contacts::{ContactFailure, Contacts};
 use crate::membership::parts::{MembershipParts, MembershipSettings, SchemaSink};
 use crate::membership::state::join_request::JoinRequest;
-use crate::membership::state::lone::LoneState;
+use crate::membership::state::lone_state::LoneState;
 use crate::membership::state::loss_check::LossCheck;
 use crate::membership::state::{MembershipState, StartupSync};
 use crate::message::{MembershipMessage, MembershipRejection, gossiped_value};

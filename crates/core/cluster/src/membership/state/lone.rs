@@ -4,48 +4,16 @@
 //! The startup sync continues meanwhile, and the node stops being lone when that completes.
 
 use super::MembershipState;
+use super::lone_state::LoneStart;
 use dunlin_gossip::key;
 use dunlin_types::runtime::Runtime;
 use dunlin_types::{HostId, MonoTime};
-use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// Time for which a starting member looks for the others before it serves without them.
 const WAIT: Duration = Duration::from_secs(10);
 /// Longest interval between two checks that counts towards [`WAIT`]. A suspended process has contacted nobody.
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
-
-/// Behaviour of a member that reaches too few others after a start (`node.lone_start`).
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum LoneStart {
-    /// It waits if logins are required, since a password may have been revoked, and serves otherwise.
-    #[default]
-    Auto,
-    /// It serves with its stored schema.
-    Serve,
-    /// It waits for the others.
-    Wait,
-}
-
-/// Progress of a starting member towards serving as a lone node.
-#[derive(Debug, Default)]
-pub(crate) struct LoneState {
-    setting: LoneStart,
-    has_superuser: bool,
-    waited: Duration,
-    checked: Option<MonoTime>,
-    /// Whether this node serves although its startup sync is incomplete.
-    pub(super) is_lone: bool,
-    /// See [`dunlin_replication::view::View::actor_salt`].
-    pub(super) actor_salt: u32,
-}
-
-impl LoneState {
-    pub(crate) fn new(setting: LoneStart, has_superuser: bool) -> LoneState {
-        LoneState { setting, has_superuser, ..LoneState::default() }
-    }
-}
 
 impl MembershipState {
     /// Returns whether a node, which may be this one, gossips that it is lone.
