@@ -110,7 +110,7 @@ mod tests {
         check::<FailureDetectorResponse>("nodes remarks");
         check::<NodeReachability>("hears host_id name phi up");
         check::<PeerReachability>("for_s host_id name through");
-        check::<HintStatusResponse>("batches paused targets total");
+        check::<HintStatusResponse>("batches counted_discarded paused targets total");
         check::<RepairStatus>(
             "bytes done error id peers preview ranges ranges_differing ranges_stale records_differing records_received \
              records_sent running total",
