@@ -36,11 +36,11 @@ pub async fn run(args: GetArgs) -> anyhow::Result<ExitCode> {
     let mut status = ExitCode::SUCCESS;
     while let Some((key, found)) = results.next().await {
         let found = found.map_err(|error| table.explain_error(error, false))?;
-        print_warnings(&found.warnings, found.fallbacks);
         match args.format {
             Format::Json => print_object(&table, key, &found)?,
             Format::Text => args.print_text(key, &found)?,
         }
+        print_warnings(&found.warnings, found.fallbacks);
         if found.is_absent() {
             status = MISSING.into();
         }

@@ -26,7 +26,6 @@ impl TableClient {
         let write = if self.is_strict { write.strict() } else { write };
         let written =
             write.timeout(self.remaining()).await.map_err(|error| self.explain_error(error, true))?;
-        print_warnings(&written.warnings, written.fallbacks);
         if format == Format::Json {
             let context = written.context.as_ref().map(Context::as_str);
             print_json([
@@ -35,6 +34,7 @@ impl TableClient {
                 ("context", context.into()),
             ])?;
         }
+        print_warnings(&written.warnings, written.fallbacks);
         Ok(ExitCode::SUCCESS)
     }
 
