@@ -14,6 +14,8 @@ const WITH_OWNERS_WITHIN: Nanos = 750 * MILLISECOND;
 const WITH_FALLBACKS_WITHIN: Nanos = 3 * SECOND;
 /// Time after the end of a fault in which its nodes start and find each other.
 const RECOVERY: Nanos = 5 * SECOND;
+/// Time for which a node that starts without a majority waits before it serves.
+const LONE_WAIT: Nanos = 10 * SECOND;
 /// Time in which a node must notice that its disk hangs.
 const DISK_DETECTION: Nanos = 5 * SECOND;
 /// Time for which a node that has stopped responding may still be sent forwarded writes.
@@ -73,9 +75,10 @@ impl TimedRequest {
     /// Returns the time in which the request must succeed; `None` if it may fail.
     fn time_limit(&self, faults: &[PlannedFault]) -> Option<Nanos> {
         let faults_of = |machine: u32| {
-            faults
-                .iter()
-                .filter(move |planned| self.overlaps(planned) && self.impairs(&planned.fault, machine))
+            faults.iter().filter(move |planned| {
+                (self.overlaps(planned) || self.may_wait_to_start(planned, faults))
+                    && self.impairs(&planned.fault, machine)
+            })
         };
         if !faults_of(self.coordinator).all(|fault| self.is_noticed_hung_disk(fault, faults)) {
             return None;
@@ -117,6 +120,16 @@ impl TimedRequest {
         self.overlaps(planned)
             && self.period.start <= planned.at.saturating_add(unknown_for)
             && self.forwarded_to.iter().any(|replica| self.impairs(&planned.fault, *replica))
+    }
+
+    /// Returns whether a node has restarted after `crash`, and another fault may still keep it from a majority.
+    fn may_wait_to_start(&self, crash: &PlannedFault, faults: &[PlannedFault]) -> bool {
+        let (SimFault::Kill { lasts, .. } | SimFault::Power { lasts, .. }) = crash.fault else {
+            return false;
+        };
+        let restart = crash.at + lasts;
+        (restart..restart + LONE_WAIT + RECOVERY).contains(&self.period.start)
+            && faults.iter().any(|other| other.at <= restart + RECOVERY && self.overlaps(other))
     }
 
     /// Returns whether a fault, or the recovery from it, was in progress during the request.

@@ -63,3 +63,18 @@ fn outcome_may_be_unknown_only_if_the_write_was_forwarded_before_the_hang_was_no
     assert_eq!(check(&forwarded(20), &[0]), FAILED);
     assert_eq!(check(&TimedRequest { outcome: WriteOutcome::NotApplied, ..forwarded(10) }, &[0]), FAILED);
 }
+
+#[test]
+fn node_that_restarts_in_a_partition_may_wait_before_it_serves() {
+    let faults =
+        [SimFault::Kill { machine: 3, lasts: SECOND }, SimFault::Split { group: 1 << 3, lasts: 60 * SECOND }]
+            .map(|fault| PlannedFault { at: 0, fault });
+    let check = |start_s, faults| {
+        TimedRequest { required: 1, owners_required: 0, ..timed_out(start_s) }
+            .check(faults)
+            .map_err(|violation| violation.rule)
+    };
+    assert_eq!(check(9, &faults[..]), EXCUSED);
+    assert_eq!(check(9, &faults[..1]), FAILED);
+    assert_eq!(check(20, &faults[..]), FAILED);
+}
