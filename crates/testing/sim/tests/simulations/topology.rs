@@ -117,7 +117,7 @@ fn new_replicas_equal_their_sources_after_every_kind_of_transfer() {
 const FOREVER: Nanos = 10_000 * SECOND;
 
 /// Kills the nodes in `killed`, starts those in `back`, and returns which of the latter are serving after
-/// `wait`.
+/// `wait`, other than as lone nodes.
 async fn serving_after(cluster: &Arc<SimCluster>, killed: &[u32], back: &[u32], wait: Nanos) -> Vec<u32> {
     for &machine in killed {
         cluster.inject(SimFault::Kill { machine, lasts: FOREVER });
@@ -126,10 +126,7 @@ async fn serving_after(cluster: &Arc<SimCluster>, killed: &[u32], back: &[u32], 
         cluster.start_later(*machine, 100 * MILLISECOND);
     }
     cluster.world.sleep(wait).await;
-    let serves = |machine: &u32| {
-        cluster.running(*machine).is_some_and(|running| running.node.readiness.summary().is_none())
-    };
-    back.iter().copied().filter(serves).collect()
+    back.iter().copied().filter(|machine| cluster.is_ready(*machine)).collect()
 }
 
 #[test]
