@@ -14,7 +14,7 @@ use crate::trace::{TraceSessions, TracingTransport};
 use crate::unfinished_registers::UnfinishedRegisters;
 use crate::view::View;
 use crate::view::current::Views;
-use crate::view::hedge::{Operation, Responsiveness};
+use crate::view::hedge::{HedgedOperation, Responsiveness};
 use crate::view::peer::PeerNode;
 use crate::write::large_siblings::LargeSiblingSets;
 use bytes::Bytes;
@@ -222,7 +222,7 @@ impl ReplicationCore {
     }
 
     /// Returns the time after which a request that waits for `host`, which may be this node, also tries another way.
-    pub fn hedge_delay(&self, view: &View, host: HostId, operation: Operation) -> Duration {
+    pub fn hedge_delay(&self, view: &View, host: HostId, operation: HedgedOperation) -> Duration {
         let least = self.config.speculative_after;
         view.peers.get(&host).map_or(least, |peer| peer.center.hedge_delay(operation, least))
     }
@@ -259,7 +259,7 @@ impl ReplicationCore {
     /// Returns whether this node's disk has made no progress for the hedge delay.
     fn is_disk_slow(&self, view: &View) -> bool {
         let wait = self.local.store.disk_wait();
-        !wait.is_zero() && wait >= self.hedge_delay(view, view.me, Operation::Write)
+        !wait.is_zero() && wait >= self.hedge_delay(view, view.me, HedgedOperation::Write)
     }
 
     /// Waits for the memory that a coordinated read lacked. The read must have dropped its records.

@@ -5,7 +5,7 @@ use crate::core::{ReplicationCore, decode_response};
 use crate::message::hints::{BatchId, BatchLogRequest, FoldScope, LoggedBatch};
 use crate::message::{ReplicaRequest, ReplicaResponse};
 use crate::view::View;
-use crate::view::hedge::Operation;
+use crate::view::hedge::HedgedOperation;
 use crate::view::peer::PeerNode;
 use dunlin_transport::Lane;
 use dunlin_types::MonoTime;
@@ -99,7 +99,7 @@ impl BatchPeers {
         let own = pin!(own);
         let mut logs = select_all([send(self), own.into_stream().right_stream()]);
         let mut missing = if self.is_empty() { 1 } else { 2 };
-        let mut delay = core.hedge_delay(&view, view.me, Operation::Write);
+        let mut delay = core.hedge_delay(&view, view.me, HedgedOperation::Write);
 
         let started = core.runtime.mono();
         while missing > 0 {
@@ -120,7 +120,7 @@ impl BatchPeers {
         }
 
         if let Some(me) = view.peers.get(&view.me) {
-            me.center.observe(Operation::Write, core.runtime.mono().since(started));
+            me.center.observe(HedgedOperation::Write, core.runtime.mono().since(started));
         }
         true
     }

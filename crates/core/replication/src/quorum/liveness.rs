@@ -8,7 +8,7 @@ use super::calls::ReplicaCalls;
 use super::mask::Mask;
 use crate::core::{ReplicationCore, decode_response};
 use crate::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
-use crate::view::hedge::{Operation, Responsiveness};
+use crate::view::hedge::{HedgedOperation, Responsiveness};
 use crate::view::peer::PeerNode;
 use crate::view::{ReplicaSet, View};
 use dunlin_transport::Lane;
@@ -44,7 +44,7 @@ pub(crate) async fn first_responsive(
 
         let left = deadline.since(now);
         pings.push(boxed(async move { (position, ping(core, view, peer, left).await) }));
-        let delay = core.hedge_delay(view, peer.host, Operation::Read);
+        let delay = core.hedge_delay(view, peer.host, HedgedOperation::Read);
         match timeout(&*core.runtime, delay.min(left / 4), pings.next()).await.flatten() {
             Some((position, PingResult::Healthy)) => {
                 chosen = Some(position);
@@ -113,7 +113,7 @@ pub fn probe_in_background(core: &Arc<ReplicationCore>, view: &Arc<View>, host: 
     let shared = Arc::clone(core);
     let view = Arc::clone(view);
     let probe = async move {
-        let delay = shared.hedge_delay(&view, host, Operation::Read);
+        let delay = shared.hedge_delay(&view, host, HedgedOperation::Read);
         if ping(&shared, &view, &view.peers[&host], delay).await == PingResult::NoResponse {
             shared.record_slow(&view, host);
         }
@@ -136,7 +136,7 @@ async fn ping(core: &ReplicationCore, view: &View, peer: &PeerNode, wait: Durati
 
     let now = core.runtime.mono();
     peer.health.record_call(now, now.since(sent), true);
-    peer.center.observe(Operation::Read, now.since(sent));
+    peer.center.observe(HedgedOperation::Read, now.since(sent));
     match response {
         ReplicaResponse::Rejected(ReplicaRejection::NotServing(_)) => PingResult::NotServing,
         ReplicaResponse::Pong { is_disk_slow: true } => {

@@ -9,7 +9,7 @@ use crate::core::{ReplicationCore, count};
 use crate::message::relay::RelayRequest;
 use crate::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use crate::view::View;
-use crate::view::hedge::Operation;
+use crate::view::hedge::HedgedOperation;
 use crate::view::peer::PeerNode;
 use bytes::Bytes;
 use dunlin_transport::{Lane, TransportError};
@@ -124,7 +124,7 @@ impl RelayedCall {
                 self.relay.health.record_call(now, now.since(self.sent), true);
                 // Other requests may have waited long for a slow replica behind the relay.
                 if self.kind == RelayKind::Awaited {
-                    self.relay.center.observe(Operation::Write, now.since(self.sent));
+                    self.relay.center.observe(HedgedOperation::Write, now.since(self.sent));
                 }
                 return Ok(responses.into());
             }
@@ -141,7 +141,8 @@ impl RelayedCall {
 
     /// Returns a future that completes when the other replicas should be called although the relay may still respond.
     fn failover(self: Arc<Self>) -> BoxFuture<'static, ()> {
-        let hedge_delay = self.relay.center.hedge_delay(Operation::Write, self.core.config.speculative_after);
+        let hedge_delay =
+            self.relay.center.hedge_delay(HedgedOperation::Write, self.core.config.speculative_after);
         let delay = match self.kind {
             _ if self.core.runtime.buggify("relay_early_failover") => Duration::from_millis(2),
             RelayKind::Awaited => hedge_delay.saturating_add(AWAITED_WAIT),

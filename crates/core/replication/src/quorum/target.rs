@@ -6,7 +6,7 @@ use super::liveness::check_responsiveness;
 use super::mask::Mask;
 use super::tracker::QuorumTally;
 use crate::core::ReplicationCore;
-use crate::view::hedge::Operation;
+use crate::view::hedge::HedgedOperation;
 use crate::view::peer::PeerNode;
 use crate::view::{CountedLayouts, ReplicaSet, TableView, View};
 use dunlin_types::{Consistency, HostId, KeyAddress, MonoTime, TableId, Token};
@@ -249,7 +249,12 @@ impl RequestTarget {
     }
 
     /// Returns the longest [hedge delay](ReplicationCore::hedge_delay) among this node and `replicas`.
-    pub fn hedge_delay(&self, core: &ReplicationCore, replicas: Mask, operation: Operation) -> Duration {
+    pub fn hedge_delay(
+        &self,
+        core: &ReplicationCore,
+        replicas: Mask,
+        operation: HedgedOperation,
+    ) -> Duration {
         let of = |host| core.hedge_delay(&self.view, host, operation);
         // The nodes of one data centre have the same delay.
         let others = if self.view.has_far_peers { replicas } else { Mask::EMPTY };

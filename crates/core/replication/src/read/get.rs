@@ -18,7 +18,7 @@ use crate::quorum::target::RequestTarget;
 use crate::quorum::tracker::{QuorumProgress, ReadReply, ReadStep, ReadTracker};
 use crate::replica::store::StoreError;
 use crate::view::View;
-use crate::view::hedge::Operation;
+use crate::view::hedge::HedgedOperation;
 use bytes::Bytes;
 use dunlin_types::partition::Slice;
 use dunlin_types::partition::key::STATICS;
@@ -343,7 +343,7 @@ impl<'a> ReadExecutor<'a> {
     /// until the next retry.
     fn speculate(&mut self) -> Duration {
         let awaited = self.fanout.responses.awaited();
-        let hedge_delay = self.target.hedge_delay(self.core, awaited, Operation::Read);
+        let hedge_delay = self.target.hedge_delay(self.core, awaited, HedgedOperation::Read);
         let delay = hedge_delay.min(self.retry_delay_max());
         let waited = self.core.runtime.mono().since(self.started);
 
@@ -391,7 +391,7 @@ impl<'a> ReadExecutor<'a> {
         // At a local level, the other data centres are queried only if this one lacks the versions or is slow.
         let mut far = self.fanout.responses.uncalled() & !self.target.readable();
         let left = self.core.remaining(self.fanout.deadline);
-        let hedge_delay = self.target.hedge_delay(self.core, self.target.readable(), Operation::Read);
+        let hedge_delay = self.target.hedge_delay(self.core, self.target.readable(), HedgedOperation::Read);
         let delay = if far.is_empty() { left } else { hedge_delay.min(left / 2) };
         let mut timer = self.core.runtime.sleep(delay);
 
@@ -501,7 +501,7 @@ impl<'a> ReadExecutor<'a> {
         {
             self.target.table.speculative_retry.observe(took);
             if let Some(peer) = self.target.view.peers.get(&self.target.replicas.hosts[index]) {
-                peer.center.observe(Operation::Read, took);
+                peer.center.observe(HedgedOperation::Read, took);
             }
         }
     }

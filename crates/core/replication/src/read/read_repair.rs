@@ -11,7 +11,7 @@ use crate::quorum::mask::Mask;
 use crate::quorum::responses::Responses;
 use crate::quorum::target::RequestTarget;
 use crate::quorum::tracker::{QuorumProgress, ReadReply, ReadTracker};
-use crate::view::hedge::Operation;
+use crate::view::hedge::HedgedOperation;
 use dunlin_types::record::raw::RecordView;
 use dunlin_types::record::{BundleWriter, RangeTombstones, RawBundle};
 use dunlin_types::{HostId, Key, Micros, MonoTime, Record, RecordBytes, ReplicaOutcome, TableDef};
@@ -127,7 +127,7 @@ impl<'a> ReadRepair<'a> {
         read: &mut Responses<'_>,
     ) -> bool {
         let core = &self.coordinator.core;
-        let delay = self.target.hedge_delay(core, fanout.responses.awaited(), Operation::Write);
+        let delay = self.target.hedge_delay(core, fanout.responses.awaited(), HedgedOperation::Write);
         let mut timer = core.runtime.sleep(delay.min(core.remaining(self.deadline) / 4));
         let mut is_first_wait = true;
 

@@ -14,7 +14,7 @@ use crate::quorum::target::RequestTarget;
 use crate::quorum::tracker::QuorumProgress;
 use crate::replica::store::all_decodable;
 use crate::view::View;
-use crate::view::hedge::Operation;
+use crate::view::hedge::HedgedOperation;
 use bytes::Bytes;
 use dunlin_types::runtime::{BoxFuture, boxed};
 use dunlin_types::{HostId, MonoTime, RecordPage, TableDef};
@@ -145,8 +145,11 @@ async fn gather_once<C: Call>(
 
     let mut fanout = RangeFanout::new(core, view, targets, deadline);
     let mut replies = Vec::new();
-    let hedge_delay =
-        first.iter().map(|host| core.hedge_delay(view, *host, Operation::Read)).max().unwrap_or_default();
+    let hedge_delay = first
+        .iter()
+        .map(|host| core.hedge_delay(view, *host, HedgedOperation::Read))
+        .max()
+        .unwrap_or_default();
     let delay = table.speculative_retry.scan_delay(hedge_delay).saturating_mul(size);
     let mut timer = core.runtime.sleep(delay.min(core.remaining(deadline) / 2));
     let mut late = SmallVec::<[HostId; 2]>::new();

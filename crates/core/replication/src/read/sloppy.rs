@@ -12,7 +12,7 @@ use crate::quorum::failure::{Failure, FailureCause, corrupt};
 use crate::quorum::fallback::{FallbackCall, Fallbacks, SloppyStep, call_fallback, silence_limit};
 use crate::quorum::mask::Mask;
 use crate::view::View;
-use crate::view::hedge::Operation;
+use crate::view::hedge::HedgedOperation;
 use dunlin_types::partition::Slice;
 use dunlin_types::partition::key::STATICS;
 use dunlin_types::record::RawBundle;
@@ -73,7 +73,7 @@ impl ReadExecutor<'_> {
         let holders: Vec<HostId> = ring.filter(may_hold).take(HOLDERS_MAX).collect();
         let reads = holders.into_iter().map(|host| {
             let request = hint_request(core, None, target.address(key.clone()), slice);
-            let wait = core.hedge_delay(view, host, Operation::Read).min(wait_max);
+            let wait = core.hedge_delay(view, host, HedgedOperation::Read).min(wait_max);
             read_on_fallback(coordinator, view, host, request, now.after(wait))
         });
 

@@ -26,7 +26,7 @@ const SLOW_FOR_FACTOR: u32 = 20;
 
 /// A kind of call whose latencies are comparable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Operation {
+pub enum HedgedOperation {
     /// A read of one key, or a call that is no more work.
     Read,
     /// A write to a replica, with its fsync.
@@ -42,7 +42,7 @@ pub enum Operation {
 #[repr(align(128))]
 pub struct CenterLatencies {
     is_far: bool,
-    /// Microseconds, by [`Operation`]; zero before the first sample.
+    /// Microseconds, by [`HedgedOperation`]; zero before the first sample.
     medians: [AtomicU64; 4],
 }
 
@@ -52,7 +52,7 @@ impl CenterLatencies {
     }
 
     /// Adds the duration of a call that has succeeded.
-    pub fn observe(&self, operation: Operation, took: Duration) {
+    pub fn observe(&self, operation: HedgedOperation, took: Duration) {
         let median = &self.medians[operation as usize];
         let sample = u64::try_from(took.as_micros()).unwrap_or(u64::MAX).max(MEDIAN_MIN_US);
         let next = match median.load(Ordering::Relaxed) {
@@ -64,9 +64,9 @@ impl CenterLatencies {
     }
 
     /// Returns the hedge delay of an operation, which is at least `least` and that of a read.
-    pub(crate) fn hedge_delay(&self, operation: Operation, least: Duration) -> Duration {
-        let of = |operation: Operation| self.medians[operation as usize].load(Ordering::Relaxed);
-        let median = match of(operation).max(of(Operation::Read)) {
+    pub(crate) fn hedge_delay(&self, operation: HedgedOperation, least: Duration) -> Duration {
+        let of = |operation: HedgedOperation| self.medians[operation as usize].load(Ordering::Relaxed);
+        let median = match of(operation).max(of(HedgedOperation::Read)) {
             0 if self.is_far => UNMEASURED_FAR,
             micros => Duration::from_micros(micros.max(MEDIAN_MIN_US)),
         };
@@ -94,14 +94,14 @@ impl Responsiveness {
 
 /// The times at which a node exceeded the hedge delay, shared by all workers.
 #[derive(Debug, Default)]
-pub(crate) struct SlowRecord {
+pub(crate) struct SlowNodeRecord {
     /// First and last time of the latest series, in which no gap exceeds twice [`SLOW_FOR_MAX`].
     first: AtomicU64,
     last: AtomicU64,
     slow_until: AtomicU64,
 }
 
-impl SlowRecord {
+impl SlowNodeRecord {
     /// Records that the node is late. One pause, which healthy nodes have too, moves its load elsewhere only briefly.
     pub fn record(&self, now: MonoTime) {
         let previous = self.last.swap(now.0, Ordering::Relaxed);
@@ -135,9 +135,9 @@ mod tests {
         let latencies = CenterLatencies::new(false);
         let delay_after = |samples_ms: [u64; 3]| {
             for ms in samples_ms.repeat(40) {
-                latencies.observe(Operation::Read, Duration::from_millis(ms));
+                latencies.observe(HedgedOperation::Read, Duration::from_millis(ms));
             }
-            latencies.hedge_delay(Operation::Write, Duration::from_millis(50)).as_millis()
+            latencies.hedge_delay(HedgedOperation::Write, Duration::from_millis(50)).as_millis()
         };
         assert_eq!(delay_after([900, 2, 2]), 50);
         assert_eq!(delay_after([2, 100, 100]), 400);
@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn node_is_slow_for_longer_if_it_keeps_being_late() {
-        let record = SlowRecord::default();
+        let record = SlowNodeRecord::default();
         let at = |ms: u64| MonoTime(ms * 1_000_000);
         for (late, until) in [(1000, 2000), (1010, 2010), (1500, 11_500), (12_000, 22_000), (40_000, 41_000)]
         {

@@ -1,6 +1,6 @@
 //! Per-peer state used for routing requests: address, location, latency and liveness.
 
-use super::hedge::{CenterLatencies, SlowRecord};
+use super::hedge::{CenterLatencies, SlowNodeRecord};
 use dunlin_types::{HostId, MonoTime};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ pub struct PeerNode {
     pub health: Arc<PeerHealth>,
     /// Latencies of the node's data centre; preserved like `health`.
     pub center: Arc<CenterLatencies>,
-    pub(crate) slow: Arc<SlowRecord>,
+    pub(crate) slow: Arc<SlowNodeRecord>,
 }
 
 /// Exponentially smoothed response latency of a peer.

@@ -10,7 +10,7 @@ use crate::quorum::levels::is_strong;
 use crate::quorum::liveness::{any_responsive, check_responsiveness, first_responsive};
 use crate::quorum::mask::Mask;
 use crate::quorum::target::RequestTarget;
-use crate::view::hedge::{Operation, Responsiveness};
+use crate::view::hedge::{HedgedOperation, Responsiveness};
 use dunlin_types::runtime::boxed;
 use dunlin_types::{HostId, MonoTime};
 use smallvec::SmallVec;
@@ -144,7 +144,7 @@ impl<'a> CoordinatorOrder<'a> {
     pub fn record_success(&self, index: usize) {
         let CoordinatorOrder { core, target, .. } = *self;
         for host in target.hosts(self.gave_up.without(index)) {
-            let delay = target.hedge_delay(core, target.counted(), Operation::Write);
+            let delay = target.hedge_delay(core, target.counted(), HedgedOperation::Write);
             if core.runtime.mono().since(self.gave_up_at) < delay {
                 core.record_slow(&target.view, host);
             }

@@ -22,7 +22,7 @@ use crate::quorum::target::RequestTarget;
 use crate::quorum::tracker::QuorumProgress;
 use crate::replica::store::StoreError;
 use crate::view::View;
-use crate::view::hedge::{Operation, Responsiveness};
+use crate::view::hedge::{HedgedOperation, Responsiveness};
 use bytes::Bytes;
 use dunlin_types::record::Bundle;
 use dunlin_types::runtime::timeout;
@@ -230,7 +230,7 @@ impl Coordinator {
         let mut expected: Mask = (awaited & !silent).indexes().filter(is_near).collect();
         let mut late = Mask::EMPTY;
         let required = lookup.busy_replicas;
-        let mut timer = core.runtime.sleep(core.hedge_delay(view, view.me, Operation::Read));
+        let mut timer = core.runtime.sleep(core.hedge_delay(view, view.me, HedgedOperation::Read));
 
         while !lookup.is_conclusive()
             && (fanout.responses.progress() == QuorumProgress::Pending

@@ -14,7 +14,7 @@ use crate::quorum::levels::is_strong;
 use crate::quorum::mask::Mask;
 use crate::quorum::target::RequestTarget;
 use crate::replica::store::{ClientWrite, RecordUpdate, StoreError, Updated};
-use crate::view::hedge::Operation;
+use crate::view::hedge::HedgedOperation;
 use crate::view::{TableView, View};
 use bytes::Bytes;
 use dunlin_ring::Fence;
@@ -189,7 +189,7 @@ impl CoordinatedWrite<'_> {
         let rows = u32::try_from(self.request.rows.len()).unwrap_or(u32::MAX);
         let wait = self
             .target
-            .hedge_delay(core, replicas, Operation::Read)
+            .hedge_delay(core, replicas, HedgedOperation::Read)
             .saturating_mul(delays.saturating_mul(rows));
         let now = core.runtime.mono();
         now.after(wait.min(self.deadline.since(now) / 4))

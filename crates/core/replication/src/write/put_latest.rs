@@ -8,7 +8,7 @@ use crate::core::count;
 use crate::quorum::errors::{not_started_error, rejection_error};
 use crate::quorum::target::RequestTarget;
 use crate::replica::local::later_write;
-use crate::view::hedge::Operation;
+use crate::view::hedge::HedgedOperation;
 use dunlin_types::runtime::{MaybeReady, boxed, timeout};
 use dunlin_types::{ClusterError, Consistency, Key, Micros, MonoTime};
 use std::sync::Arc;
@@ -133,7 +133,7 @@ impl Coordinator {
                 } else if core.is_slow(view, view.me, now) {
                     Duration::ZERO
                 } else {
-                    core.hedge_delay(view, view.me, Operation::Read).min(deadline.since(now) / 4)
+                    core.hedge_delay(view, view.me, HedgedOperation::Read).min(deadline.since(now) / 4)
                 };
                 boxed(timeout(&*core.runtime, wait, read)).await
             }

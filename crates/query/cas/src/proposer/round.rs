@@ -21,7 +21,7 @@ use dunlin_replication::quorum::mask::Mask;
 use dunlin_replication::quorum::target::RequestTarget;
 use dunlin_replication::quorum::tracker::QuorumProgress;
 use dunlin_replication::view::View;
-use dunlin_replication::view::hedge::Operation;
+use dunlin_replication::view::hedge::HedgedOperation;
 use dunlin_replication::write::missed::MissedReplicas;
 use dunlin_replication::write::stragglers::BackgroundCalls;
 use dunlin_types::error::WriteApplied;
@@ -212,7 +212,8 @@ impl<'a> PaxosRound<'a> {
         } else {
             // Half, so that a statement with several rounds still ends within about one hedge delay.
             let delay =
-                self.voters.target.hedge_delay(core, self.voters.members & !spare, Operation::Write) / 2;
+                self.voters.target.hedge_delay(core, self.voters.members & !spare, HedgedOperation::Write)
+                    / 2;
             delay.min(core.remaining(self.fanout.deadline) / 4)
         });
 
@@ -273,7 +274,7 @@ impl<'a> PaxosRound<'a> {
         let core = &*self.proposer.core;
         let view = &*self.voters.target.view;
         let allowed =
-            first_vote.since(sent).saturating_add(core.hedge_delay(view, view.me, Operation::Write));
+            first_vote.since(sent).saturating_add(core.hedge_delay(view, view.me, HedgedOperation::Write));
         if core.runtime.mono().since(first_vote) > allowed {
             core.record_slow(view, view.me);
         }

@@ -21,7 +21,7 @@ use dunlin_replication::quorum::stale_layout::sync_schema_with;
 use dunlin_replication::quorum::target::RequestTarget;
 use dunlin_replication::trace;
 use dunlin_replication::view::View;
-use dunlin_replication::view::hedge::Operation;
+use dunlin_replication::view::hedge::HedgedOperation;
 use dunlin_replication::view::peer::PeerNode;
 use dunlin_ring::Fence;
 use dunlin_transport::Lane;
@@ -385,6 +385,10 @@ fn not_started(voters: &PartitionVoters, is_late: bool) -> Box<ClusterError> {
     not_applied(ErrorCode::Unavailable, "no replica that may propose is up", voters.target.level)
 }
 
-fn operation_of(scope: &PaxosScope) -> Operation {
-    if *scope == PaxosScope::Global { Operation::GlobalProposal } else { Operation::LocalProposal }
+fn operation_of(scope: &PaxosScope) -> HedgedOperation {
+    if *scope == PaxosScope::Global {
+        HedgedOperation::GlobalProposal
+    } else {
+        HedgedOperation::LocalProposal
+    }
 }

@@ -18,7 +18,7 @@ use dunlin_replication::quorum::errors::{outcome_unknown, with_applied};
 use dunlin_replication::quorum::fanout::Fanout;
 use dunlin_replication::quorum::tracker::QuorumProgress;
 use dunlin_replication::view::View;
-use dunlin_replication::view::hedge::Operation;
+use dunlin_replication::view::hedge::HedgedOperation;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::partition::Slice;
 use dunlin_types::paxos::{PaxosScope, ReceiptId};
@@ -229,7 +229,7 @@ impl Proposer {
     ) -> Option<SerialRead> {
         let core = &*self.core;
         // All voters are asked, so a proposer can do better only if this node's own links are at fault.
-        let hedge_delay = voters.target.hedge_delay(core, voters.members, Operation::Read);
+        let hedge_delay = voters.target.hedge_delay(core, voters.members, HedgedOperation::Read);
         let within = hedge_delay.saturating_mul(BUSY_HEDGE_DELAYS).min(core.remaining(deadline) / 2);
         let votes = timeout(&*core.runtime, within, self.read_voters(voters, slice, deadline)).await??;
 

@@ -16,7 +16,7 @@ use dunlin_replication::quorum::responses::Responses;
 use dunlin_replication::quorum::target::RequestTarget;
 use dunlin_replication::quorum::tracker::QuorumProgress;
 use dunlin_replication::read::read_repair::ReadRepair;
-use dunlin_replication::view::hedge::{Operation, Responsiveness};
+use dunlin_replication::view::hedge::{HedgedOperation, Responsiveness};
 use dunlin_replication::view::{TableView, View};
 use dunlin_ring::{LayoutStamp, Member, Placement, Vnode};
 use dunlin_types::consistency::majority;
@@ -277,7 +277,7 @@ impl<'a, T: Send> OwnerCalls<'a, T> {
         let limit = self.round.deadline.since(met) / 4;
         let brief = met.since(started).max(STRAGGLER_WAIT_MIN);
         let wait_for = |host: HostId| {
-            let hedge_delay = core.hedge_delay(view, host, Operation::Write);
+            let hedge_delay = core.hedge_delay(view, host, HedgedOperation::Write);
             let wait = match check_responsiveness(core, view, host, met) {
                 Responsiveness::Silent => return None,
                 _ if !wanted.contains(&host) => brief.min(hedge_delay),

@@ -8,7 +8,7 @@ use dunlin_cql::syntax::statement::{
 
 /// The properties of a statement that determine how the shell sends it and prints its result.
 #[derive(Debug, Default, PartialEq)]
-pub struct StatementClass {
+pub struct ShellStatementClass {
     /// Whether the statement may change state. Such a statement may have been applied if its response is lost.
     pub changes: bool,
     /// The form in which a conditional statement or counter update can be resent. Other changes are never resent.
@@ -25,11 +25,11 @@ pub struct StatementClass {
     pub is_text: bool,
 }
 
-impl StatementClass {
+impl ShellStatementClass {
     /// Classifies a statement. `None` is one that the shell cannot parse, which is assumed to change state.
-    pub fn of(statement: Option<Statement>) -> StatementClass {
+    pub fn of(statement: Option<Statement>) -> ShellStatementClass {
         let Some(statement) = statement else {
-            return StatementClass { changes: true, ..StatementClass::default() };
+            return ShellStatementClass { changes: true, ..ShellStatementClass::default() };
         };
 
         let setting = match statement {
@@ -73,7 +73,7 @@ impl StatementClass {
             _ => None,
         };
 
-        StatementClass {
+        ShellStatementClass {
             changes,
             exactly_once: ExactlyOnceStatement::of(statement),
             conditional_table,
@@ -89,8 +89,8 @@ impl StatementClass {
 mod tests {
     use super::*;
 
-    fn class_of(text: &str) -> StatementClass {
-        StatementClass::of(dunlin_cql::parse(text).ok())
+    fn class_of(text: &str) -> ShellStatementClass {
+        ShellStatementClass::of(dunlin_cql::parse(text).ok())
     }
 
     #[test]

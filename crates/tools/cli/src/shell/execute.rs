@@ -1,7 +1,7 @@
 //! Executes one shell statement: classifies it, runs it and prints the result.
 
 use super::capture::CaptureFile;
-use super::classify::StatementClass;
+use super::classify::ShellStatementClass;
 use super::command::{self, ShellCommand};
 use super::failure::{ExecutionStatus, StatementContext, StatementOrigin};
 use super::response::{ResponsePrinter, conditional_types, show_fields};
@@ -133,7 +133,7 @@ impl ShellState {
         let mut class = match dunlin_cql::parse(ctx.text) {
             Ok(Statement::Select(select)) => return self.select(ctx, select, 0).await,
             Ok(Statement::Watch(watch)) => return self.watch(&ctx.at_body(), watch).await,
-            other => StatementClass::of(other.ok()),
+            other => ShellStatementClass::of(other.ok()),
         };
 
         let schema = match &class.conditional_table {
@@ -142,7 +142,7 @@ impl ShellState {
         };
         let schema = match schema {
             Ok(schema) => schema,
-            Err(failure) => return Ok(self.report_failure(failure, &StatementClass::default(), ctx)),
+            Err(failure) => return Ok(self.report_failure(failure, &ShellStatementClass::default(), ctx)),
         };
 
         let started = Instant::now();
@@ -196,7 +196,7 @@ impl ShellState {
                 self.show_help(lines.chain([""]).chain(command::help_overview().lines()))?;
                 Ok(ExecutionStatus::Done)
             }
-            Err(failure) => Ok(self.report_failure(failure, &StatementClass::default(), ctx)),
+            Err(failure) => Ok(self.report_failure(failure, &ShellStatementClass::default(), ctx)),
         }
     }
 
@@ -206,7 +206,7 @@ impl ShellState {
             rows: lines.map(|line| vec![Some(line.into())]).collect(),
             ..StatementReply::default()
         };
-        let class = StatementClass { is_text: true, ..StatementClass::default() };
+        let class = ShellStatementClass { is_text: true, ..ShellStatementClass::default() };
         Ok(ResponsePrinter::new(self.style, &class).show(&reply)?)
     }
 }

@@ -1,7 +1,7 @@
 //! Prints a node's response in the selected output format. For JSON it infers the types of the columns, because
 //! replies of the text protocol do not have them.
 
-use super::classify::StatementClass;
+use super::classify::ShellStatementClass;
 use crate::output::{self, RowFormat, json_cell};
 use crate::table_client::fallback_warning;
 use dunlin_client::{ColumnType, StatementReply, TableName, TableSchema};
@@ -34,7 +34,7 @@ pub struct ResponsePrinter {
 
 impl ResponsePrinter {
     /// Creates the printer for a statement of this class.
-    pub fn new(style: Style, class: &StatementClass) -> ResponsePrinter {
+    pub fn new(style: Style, class: &ShellStatementClass) -> ResponsePrinter {
         let is_text = class.is_text;
         let changes = class.changes;
         ResponsePrinter { style, is_text, changes, warned: Vec::new(), types: Vec::new(), rows: 0 }

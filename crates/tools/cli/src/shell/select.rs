@@ -1,6 +1,6 @@
 //! Paged SELECT: batch mode fetches all pages, while the prompt fetches one page at a time.
 
-use super::classify::StatementClass;
+use super::classify::ShellStatementClass;
 use super::failure::{ExecutionStatus, StatementContext};
 use super::response::{ResponsePrinter, described_table, result_types};
 use super::session::{StatementFailure, StatementOutcome};
@@ -20,7 +20,7 @@ impl ShellState {
         mut select: SelectStatement,
         shown: u64,
     ) -> anyhow::Result<ExecutionStatus> {
-        let class = StatementClass::default();
+        let class = ShellStatementClass::default();
         // With an explicit page token, fetch only that page.
         let has_page_token = shown == 0 && select.using.page.is_some();
         let mut printer = ResponsePrinter::new(self.style, &class);

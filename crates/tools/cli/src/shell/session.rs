@@ -1,6 +1,6 @@
 //! The shell's session: the client's [`FailoverConnection`], with retries and messages for the user.
 
-use super::classify::StatementClass;
+use super::classify::ShellStatementClass;
 use crate::settings::Settings;
 use anyhow::{anyhow, ensure};
 use dunlin_client::failover::{FailoverError, FailoverEvent, OnLostReply};
@@ -133,7 +133,7 @@ impl ShellSession {
     ///
     /// It is sent with a request id if `class` has one. If that form is invalid, it is removed from `class`, and the
     /// statement is sent as it was typed.
-    pub async fn exchange(&mut self, statement: &str, class: &mut StatementClass) -> StatementOutcome {
+    pub async fn exchange(&mut self, statement: &str, class: &mut ShellStatementClass) -> StatementOutcome {
         if let Some(once) = &class.exactly_once {
             match self.send_exactly_once(once).await {
                 Err(StatementFailure::Rejected(error)) if error.is_invalid() => class.exactly_once = None,

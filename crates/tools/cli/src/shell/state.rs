@@ -1,7 +1,7 @@
 //! State that the shell keeps between statements, and the exchange of one statement with the cluster.
 
 use super::capture::CaptureFile;
-use super::classify::StatementClass;
+use super::classify::ShellStatementClass;
 use super::failure::{ExecutionStatus, ShellError, StatementContext, StatementOrigin};
 use super::response::Style;
 use super::session::{ShellSession, StatementFailure, StatementOutcome};
@@ -44,7 +44,7 @@ pub struct PausedSelect {
 impl ShellState {
     /// Sends a statement to the cluster and returns its successful reply, or else why there is none (an
     /// error, a lost connection or Ctrl-C). For `class`, see [`ShellSession::exchange`].
-    pub(super) async fn exchange(&mut self, text: &str, class: &mut StatementClass) -> StatementOutcome {
+    pub(super) async fn exchange(&mut self, text: &str, class: &mut ShellStatementClass) -> StatementOutcome {
         // Check before starting, because until then `was_sent` describes the previous statement.
         if self.interrupts.next().now_or_never().is_some() {
             return Err(StatementFailure::Cancelled(false));
@@ -58,13 +58,13 @@ impl ShellState {
 
     /// Like [`Self::exchange`], for a statement that changes nothing.
     pub(super) async fn read(&mut self, text: &str) -> StatementOutcome {
-        self.exchange(text, &mut StatementClass::default()).await
+        self.exchange(text, &mut ShellStatementClass::default()).await
     }
 
     pub(super) fn report_failure(
         &self,
         failure: StatementFailure,
-        class: &StatementClass,
+        class: &ShellStatementClass,
         ctx: &StatementContext<'_>,
     ) -> ExecutionStatus {
         let may_be_applied =

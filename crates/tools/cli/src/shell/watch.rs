@@ -1,6 +1,6 @@
 //! WATCH in the shell: polls and prints until Ctrl-C, then shows the statement that resumes.
 
-use super::classify::StatementClass;
+use super::classify::ShellStatementClass;
 use super::failure::{ExecutionStatus, StatementContext};
 use super::response::{ResponsePrinter, watch_types};
 use super::session::StatementFailure;
@@ -43,7 +43,7 @@ impl ShellState {
         ctx: &StatementContext<'_>,
         watch: &mut SelectStatement,
     ) -> anyhow::Result<ExecutionStatus> {
-        let mut printer = ResponsePrinter::new(self.style, &StatementClass::default());
+        let mut printer = ResponsePrinter::new(self.style, &ShellStatementClass::default());
         let mut columns = None;
         let mut has_caught_up = false;
         let mut retries = 0;
@@ -108,7 +108,7 @@ impl ShellState {
             StatementFailure::Cancelled(_) => return Some(ExecutionStatus::Interrupted),
             StatementFailure::Rejected(error) if error.is_temporary() => error.to_string(),
             StatementFailure::Unsent(message) | StatementFailure::Lost(message) => message,
-            other => return Some(self.report_failure(other, &StatementClass::default(), ctx)),
+            other => return Some(self.report_failure(other, &ShellStatementClass::default(), ctx)),
         };
         errln!("{reason}; retrying");
         self.session.fail_over();
