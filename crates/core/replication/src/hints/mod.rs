@@ -16,10 +16,13 @@ mod backlog;
 mod batch_replay;
 mod counted;
 pub mod delivery;
+mod files;
 mod index;
 mod intake;
+mod limits;
 mod pending;
 mod queue;
+mod rate;
 mod read;
 mod routing;
 pub mod segment;
@@ -34,18 +37,16 @@ pub use target::{CenterId, QueueTarget};
 use crate::batch::log::BatchLog;
 use crate::config::Reloadable;
 use crate::core::ReplicationCore;
-use crate::load::foreground::ForegroundLoad;
 use crate::message::hints::{Hint, HintOutcome, lowest_timestamp};
 use crate::view::View;
-use bytes::Bytes;
 use dunlin_storage::fs::Fs;
 use dunlin_types::cluster_time::{ClusterTime, TimeMarks};
 use dunlin_types::runtime::{SharedRuntime, blocking, timeout};
 use dunlin_types::{Durability, HostId, KeyAddress, Micros, MonoTime, RecordBytes};
 use index::HintIndex;
 use parking_lot::Mutex;
-use pending::CountedHints;
 use queue::{DIR, HintQueue};
+use rate::HintRateGrants;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -53,8 +54,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, OwnedMutexGuard, Semaphore};
 
-/// Maximum size in bytes of the hints, for all targets, that wait in memory to be written.
-const PENDING_BYTES_MAX: u64 = 64 << 20;
 /// Maximum time that a write at ANY waits for the fsync of its hints. That may begin at the write's deadline.
 const SYNC_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of threads that read hints for clients at a time.
@@ -319,64 +318,6 @@ impl HintStore {
         self.targets.lock().get_mut(&target).map(work)
     }
 
-    fn admits(
-        &self,
-        queue: &mut HintQueue,
-        total: u64,
-        pending: u64,
-        hint: &Hint,
-        origin: HintOrigin,
-    ) -> bool {
-        let now = self.runtime.wall();
-        let age = queue.oldest().map_or(0, |oldest| now.0.saturating_sub(oldest.0));
-        let has_window = origin == HintOrigin::Write && !hint.is_counted;
-        // Hints that repair can replace must not take the room of those that keep a keyspace writable.
-        let bytes = if hint.is_counted { queue.counted().bytes } else { queue.bytes };
-
-        if self.disk_full.load(Ordering::Relaxed) || pending >= PENDING_BYTES_MAX {
-            queue.dropped.disk += 1;
-        } else if has_window && u128::from(age) > self.config.window.get().as_micros() {
-            queue.dropped.window += 1;
-        } else if bytes >= self.config.target_bytes_max.get()
-            || total >= self.total_bytes_max
-            || (hint.is_counted && self.index.is_full())
-        {
-            queue.dropped.bytes += 1;
-        } else {
-            return true;
-        }
-        self.runtime.event("hint_dropped", queue.dropped.window, queue.dropped.bytes);
-        false
-    }
-
-    /// Returns whether the disk and the size limits allow another hint for one of `hosts`.
-    fn has_room_for_any(&self, hosts: &[HostId]) -> bool {
-        let targets = self.targets.lock();
-        let total: u64 = targets.values().map(|queue| queue.bytes).sum();
-        let bytes_for = |host: HostId| targets.get(&QueueTarget::Node(host)).map_or(0, |queue| queue.bytes);
-        !self.disk_full.load(Ordering::Relaxed)
-            && total < self.total_bytes_max
-            && hosts.iter().any(|host| bytes_for(*host) < self.config.target_bytes_max.get())
-    }
-
-    /// Refreshes the disk-full flag: no new hints are stored once the disk is 90 % full.
-    fn check_disk_space(&self) {
-        if let Ok(space) = self.fs.space() {
-            self.disk_full.store(space.free_bytes < space.total_bytes / 10, Ordering::Relaxed);
-        }
-    }
-
-    /// Returns `true` at most once per tick.
-    fn is_space_check_due(&self) -> bool {
-        let now = self.runtime.mono();
-        let mut checked = self.space_checked.lock();
-        let is_due = checked.is_none_or(|at| now.since(at) >= self.config.tick);
-        if is_due {
-            *checked = Some(now);
-        }
-        is_due
-    }
-
     /// Runs `work`, which may wait for the disk, on another thread (invariant E2). Returns `None` if the process is shutting
     /// down.
     async fn off_worker<T: Send + 'static>(
@@ -396,72 +337,6 @@ impl HintStore {
     ) -> Option<T> {
         let (result, _turn) = self.off_worker(move |hints| (work(hints), turn)).await?;
         Some(result)
-    }
-
-    /// Writes pending hints to their files with the given durability, blocking on disk I/O.
-    pub fn flush(&self, durability: Durability) {
-        let pending: Vec<QueueTarget> = self
-            .targets
-            .lock()
-            .iter()
-            .filter(|(_, t)| durability == Durability::Synced || t.pending.count() > 0)
-            .map(|(target, _)| *target)
-            .collect();
-        for target in pending {
-            self.write_target(target, durability);
-        }
-        self.check_disk_space();
-    }
-
-    /// Makes the pending hints durable and stops all changes to the files, so that work which is still queued
-    /// cannot affect the next process. Blocks on disk I/O.
-    pub fn close(&self) {
-        self.flush(Durability::Synced);
-        *self.is_open.lock() = false;
-        self.batches.close();
-    }
-
-    /// Writes a target's pending hints to its segment, fsyncing if requested. On an I/O error, drops them and
-    /// returns `false`.
-    fn write_target(&self, target: QueueTarget, durability: Durability) -> bool {
-        let is_open = self.is_open.lock();
-        let sync = durability == Durability::Synced;
-        if !*is_open {
-            return false;
-        }
-
-        let taken = self.with_queue(target, |queue| {
-            let closed = if sync { queue.take_unsynced() } else { Vec::new() };
-            (queue.take_pending(), closed, queue.added)
-        });
-        let Some(((mut open, pending), closed, added)) = taken else { return true };
-        // Encoding and I/O run without the `targets` lock, so that new hints can be added meanwhile.
-        let encoded = Bytes::from(pending.encode());
-        // Invariant D1: reads show counted hints, so they are durable before they are indexed.
-        let has_counted = pending.counted.count > 0;
-        let durability = if has_counted { Durability::Synced } else { durability };
-        let synced = closed.into_iter().try_for_each(|mut segment| segment.sync());
-        let written = synced.and_then(|()| queue::append(&*self.fs, target, &mut open, &encoded, durability));
-        if has_counted && written.is_ok() {
-            self.index.add((target, open.number), open.length - encoded.len() as u64, encoded.clone());
-        }
-
-        let mut targets = self.targets.lock();
-        let Some(queue) = targets.get_mut(&target) else { return written.is_ok() };
-        match written {
-            Ok(()) => {
-                queue.put_open(open, &pending, encoded.len() as u64, self.config.segment_bytes);
-                if sync {
-                    queue.synced = added;
-                }
-                true
-            }
-            Err(error) => {
-                tracing::warn!(queue = %target, %error, "failed to write hints to disk; they are dropped");
-                queue.record_failed_write(&pending);
-                false
-            }
-        }
     }
 
     /// Returns statistics for each target that has or had hints.
@@ -530,86 +405,5 @@ impl HintStore {
 
     fn is_paused_for(&self, target: QueueTarget) -> bool {
         self.is_paused() || self.targets.lock().get(&target).is_some_and(|queue| queue.paused)
-    }
-
-    /// Deletes the hints for one target, or for all if `only` is `None`. Returns how many of them were counted. Blocks
-    /// on disk I/O.
-    pub fn truncate(&self, only: Option<QueueTarget>) -> u64 {
-        let selected: Vec<QueueTarget> =
-            only.map_or_else(|| self.targets.lock().keys().copied().collect(), |target| vec![target]);
-        selected.into_iter().map(|target| self.remove_segments(target, HintQueue::truncate)).sum()
-    }
-
-    /// Deletes the files of the segments that `remove` takes out of a queue, and whose numbers it returns. Returns the
-    /// number of their counted hints. Blocks on disk I/O.
-    fn remove_segments(&self, target: QueueTarget, remove: impl FnOnce(&mut HintQueue) -> Vec<u64>) -> u64 {
-        let is_open = self.is_open.lock();
-        if !*is_open {
-            return 0;
-        }
-        let numbers = self.with_queue(target, remove).unwrap_or_default();
-        self.index.remove_segments(target, &numbers);
-        for number in numbers {
-            queue::remove_file(&*self.fs, target, number);
-        }
-
-        // Invariant R16: purging waits for counted hints until no crash can bring them back.
-        let counted = self.with_queue(target, |queue| queue.counted_in_progress.count).unwrap_or(0);
-        if counted > 0 {
-            queue::sync_removals(&*self.fs, target);
-            self.with_queue(target, |queue| queue.counted_in_progress = CountedHints::default());
-        }
-        counted
-    }
-}
-
-/// Idle time after which a sender no longer gets a share of the rate.
-const SENDER_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The rate at which this node accepts hints is halved for every this many client requests in flight, at most
-/// [`HALVINGS_MAX`] times.
-const REQUESTS_PER_HALVING: u64 = 32;
-
-const HALVINGS_MAX: u64 = 5;
-
-/// Minimum granted rate in bytes per second, so that delivery never stops completely.
-const RATE_MIN: u64 = 64 << 10;
-
-/// Divides this node's hint intake rate among the nodes that deliver to it.
-#[derive(Debug, Default)]
-struct HintRateGrants {
-    senders: Mutex<BTreeMap<HostId, MonoTime>>,
-}
-
-impl HintRateGrants {
-    /// Returns a sender's rate in bytes per second: an equal share of the total, reduced under client load.
-    fn grant(&self, from: HostId, now: MonoTime, total_rate: u64, foreground: &ForegroundLoad) -> u64 {
-        let mut senders = self.senders.lock();
-        senders.retain(|_, last| now.since(*last) < SENDER_IDLE_TIMEOUT);
-        senders.insert(from, now);
-        let halvings = (foreground.in_flight() / REQUESTS_PER_HALVING).min(HALVINGS_MAX);
-        ((total_rate / senders.len() as u64) >> halvings).max(RATE_MIN)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn rate_is_shared_among_active_senders() {
-        let intake = HintRateGrants::default();
-        let idle = ForegroundLoad::default();
-        let (a, b) = (HostId([1; 16]), HostId([2; 16]));
-        let at = |ms: u64| MonoTime(ms * 1_000_000);
-        assert_eq!(intake.grant(a, at(0), 8 << 20, &idle), 8 << 20);
-        assert_eq!(intake.grant(b, at(10), 8 << 20, &idle), 4 << 20);
-        assert_eq!(intake.grant(a, at(20), 8 << 20, &idle), 4 << 20);
-        assert_eq!(
-            intake.grant(b, at(2500), 8 << 20, &idle),
-            8 << 20,
-            "the idle sender no longer has a share"
-        );
-        assert_eq!(intake.grant(b, at(2600), 0, &idle), RATE_MIN);
     }
 }

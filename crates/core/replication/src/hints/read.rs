@@ -11,11 +11,10 @@ use bytes::Bytes;
 use dunlin_types::partition::{Cut, Slice, key};
 use dunlin_types::record::Bundle;
 use dunlin_types::runtime::timeout;
-use dunlin_types::{HostId, KeyAddress, Micros, NotReadyReason, Record, RecordBytes};
+use dunlin_types::{KeyAddress, Micros, NotReadyReason, Record, RecordBytes};
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 impl HintStore {
@@ -60,16 +59,6 @@ impl HintStore {
         };
         let found = timeout(&*self.runtime, wait, read).await.flatten().ok_or(StoreError::Overloaded)?;
         found.map_err(|error| ReplicaRejection::Failed(format!("cannot read a hint: {error}")))
-    }
-
-    fn has_room_as_fallback(&self, owner: HostId) -> bool {
-        let targets = self.targets.lock();
-        let total: u64 = targets.values().map(|queue| queue.bytes).sum();
-        let counted = targets.get(&owner.into()).map_or(0, |queue| queue.counted().bytes);
-        !self.disk_full.load(Ordering::Relaxed)
-            && !self.index.is_full()
-            && total < self.total_bytes_max
-            && counted < self.config.target_bytes_max.get()
     }
 }
 

@@ -1,0 +1,111 @@
+//! Changes to the segment files: writes the pending hints, and deletes those that were delivered or truncated. All of
+//! these block on disk I/O.
+
+use super::HintStore;
+use super::pending::CountedHints;
+use super::queue::{self, HintQueue};
+use super::target::QueueTarget;
+use bytes::Bytes;
+use dunlin_types::Durability;
+
+impl HintStore {
+    /// Writes pending hints to their files with the given durability, blocking on disk I/O.
+    pub fn flush(&self, durability: Durability) {
+        let pending: Vec<QueueTarget> = self
+            .targets
+            .lock()
+            .iter()
+            .filter(|(_, t)| durability == Durability::Synced || t.pending.count() > 0)
+            .map(|(target, _)| *target)
+            .collect();
+        for target in pending {
+            self.write_target(target, durability);
+        }
+        self.check_disk_space();
+    }
+
+    /// Makes the pending hints durable and stops all changes to the files, so that work which is still queued
+    /// cannot affect the next process. Blocks on disk I/O.
+    pub fn close(&self) {
+        self.flush(Durability::Synced);
+        *self.is_open.lock() = false;
+        self.batches.close();
+    }
+
+    /// Writes a target's pending hints to its segment, fsyncing if requested. On an I/O error, drops them and
+    /// returns `false`.
+    pub(super) fn write_target(&self, target: QueueTarget, durability: Durability) -> bool {
+        let is_open = self.is_open.lock();
+        let sync = durability == Durability::Synced;
+        if !*is_open {
+            return false;
+        }
+
+        let taken = self.with_queue(target, |queue| {
+            let closed = if sync { queue.take_unsynced() } else { Vec::new() };
+            (queue.take_pending(), closed, queue.added)
+        });
+        let Some(((mut open, pending), closed, added)) = taken else { return true };
+        // Encoding and I/O run without the `targets` lock, so that new hints can be added meanwhile.
+        let encoded = Bytes::from(pending.encode());
+        // Invariant D1: reads show counted hints, so they are durable before they are indexed.
+        let has_counted = pending.counted.count > 0;
+        let durability = if has_counted { Durability::Synced } else { durability };
+        let synced = closed.into_iter().try_for_each(|mut segment| segment.sync());
+        let written = synced.and_then(|()| queue::append(&*self.fs, target, &mut open, &encoded, durability));
+        if has_counted && written.is_ok() {
+            self.index.add((target, open.number), open.length - encoded.len() as u64, encoded.clone());
+        }
+
+        let mut targets = self.targets.lock();
+        let Some(queue) = targets.get_mut(&target) else { return written.is_ok() };
+        match written {
+            Ok(()) => {
+                queue.put_open(open, &pending, encoded.len() as u64, self.config.segment_bytes);
+                if sync {
+                    queue.synced = added;
+                }
+                true
+            }
+            Err(error) => {
+                tracing::warn!(queue = %target, %error, "failed to write hints to disk; they are dropped");
+                queue.record_failed_write(&pending);
+                false
+            }
+        }
+    }
+
+    /// Deletes the hints for one target, or for all if `only` is `None`. Returns how many of them were counted. Blocks
+    /// on disk I/O.
+    pub fn truncate(&self, only: Option<QueueTarget>) -> u64 {
+        let selected: Vec<QueueTarget> =
+            only.map_or_else(|| self.targets.lock().keys().copied().collect(), |target| vec![target]);
+        selected.into_iter().map(|target| self.remove_segments(target, HintQueue::truncate)).sum()
+    }
+
+    /// Deletes the files of the segments that `remove` takes out of a queue, and whose numbers it returns. Returns the
+    /// number of their counted hints. Blocks on disk I/O.
+    pub(super) fn remove_segments(
+        &self,
+        target: QueueTarget,
+        remove: impl FnOnce(&mut HintQueue) -> Vec<u64>,
+    ) -> u64 {
+        let is_open = self.is_open.lock();
+        if !*is_open {
+            return 0;
+        }
+        let numbers = self.with_queue(target, remove).unwrap_or_default();
+        self.index.remove_segments(target, &numbers);
+        for number in numbers {
+            queue::remove_file(&*self.fs, target, number);
+        }
+
+        // Invariant R16: purging waits for counted hints until no crash can bring them back.
+        let counted = self.with_queue(target, |queue| queue.counted_in_progress.count).unwrap_or(0);
+        if counted > 0 {
+            queue::sync_removals(&*self.fs, target);
+            self.with_queue(target, |queue| queue.counted_in_progress = CountedHints::default());
+        }
+        counted
+    }
+}
