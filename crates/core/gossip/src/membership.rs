@@ -30,6 +30,9 @@ const PHI_MAX: f64 = 1000.0;
 /// that time as silence of its peers.
 const OWN_PAUSE: Duration = Duration::from_millis(600);
 
+/// Time after its response during which regular rounds skip a peer in another data centre.
+const REMOTE_PAUSE: Duration = Duration::from_secs(1);
+
 /// Gossip state machine holding one node's view of the cluster membership. Every `now` parameter is the
 /// node's monotonic time. The caller should collect [`Gossip::take_events`] after each call.
 #[derive(Debug)]
@@ -137,11 +140,31 @@ impl Gossip {
         self.selector.refresh(self.own.heartbeat, peers);
 
         let mut chosen = self.choose_peers(rng);
+        self.skip_recent_remote_peers(&mut chosen, now);
         suspects.retain(|(_, address)| !chosen.contains(address) && *address != self.config.address);
         // The peers that have been silent longest are closest to being marked down, so they are probed first.
         suspects.sort_unstable();
         chosen.extend(suspects.into_iter().take(fanout).map(|(_, address)| address));
         chosen
+    }
+
+    /// Removes the peers in other data centres that have responded a moment ago. Heartbeats spread within each data
+    /// centre, so a few exchanges between two suffice, and more would fill a thin link.
+    fn skip_recent_remote_peers(&self, chosen: &mut Vec<SocketAddr>, now: MonoTime) {
+        let is_skipped = |peer: &&GossipPeer| {
+            peer.state.value(key::DATA_CENTER) != self.own.value(key::DATA_CENTER)
+                && peer.last_response.is_some_and(|at| now.since(at) < REMOTE_PAUSE)
+        };
+        let (mut skipped, kept): (Vec<_>, Vec<_>) = chosen
+            .iter()
+            .filter_map(|address| self.peers().find(|peer| peer.up && peer.state.address == Some(*address)))
+            .partition(is_skipped);
+
+        // Every heartbeat goes to some peer, which can then detect a rollback of this node.
+        if kept.is_empty() {
+            skipped.pop();
+        }
+        chosen.retain(|address| skipped.iter().all(|peer| peer.state.address != Some(*address)));
     }
 
     /// Selects the peers for a gossip round. Call it directly when an update should not wait for the next
@@ -190,6 +213,9 @@ impl Gossip {
         self.learn_digest(&syn_ack.digest, &syn_ack.header, now);
         self.learn_sender(&syn_ack.header, now);
         self.note_missing(&syn_ack.digest);
+        if let Some(peer) = self.peers.get_mut(&syn_ack.header.from) {
+            peer.last_response = Some(now);
+        }
         Ok(Ack { header: self.header(), delta: self.delta_for(&syn_ack.digest) })
     }
 

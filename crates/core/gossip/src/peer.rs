@@ -26,6 +26,8 @@ pub struct GossipPeer {
     pub last_advance: MonoTime,
     /// Time of the last message received directly from the peer.
     pub(crate) last_direct_contact: MonoTime,
+    /// Time at which the peer last responded to an exchange that this node began.
+    pub(crate) last_response: Option<MonoTime>,
     /// Cluster id of the node from which this peer was first learned.
     pub(crate) source_cluster: Option<ClusterId>,
 }

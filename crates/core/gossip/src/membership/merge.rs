@@ -120,6 +120,7 @@ impl Gossip {
             advances: 0,
             last_advance: now,
             last_direct_contact: self.peers.get(&host).map_or(now, |p| p.last_direct_contact),
+            last_response: None,
             source_cluster,
         };
         if self.peers.insert(host, peer).is_some() {

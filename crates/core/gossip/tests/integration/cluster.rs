@@ -41,6 +41,30 @@ fn formation_and_propagation_take_logarithmic_time() {
 }
 
 #[test]
+fn few_exchanges_cross_between_data_centers() {
+    let mut cluster = GossipCluster::new(6, 1);
+    for (i, node) in cluster.nodes.iter_mut().enumerate() {
+        node.set(key::DATA_CENTER, format!("dc{}", i / 3));
+    }
+    cluster.rounds(20);
+
+    let mut crossing = 0;
+    for _ in 0..500 {
+        cluster.now = cluster.now.after(Duration::from_millis(200));
+        for i in 0..6 {
+            let chosen = cluster.nodes[i].tick(cluster.now, &cluster.rng);
+            assert!(!chosen.is_empty() && cluster.nodes[i].unreachable_peers(host(i)).is_empty());
+            for j in (0..6).filter(|j| chosen.contains(&address(*j))) {
+                crossing += usize::from(i / 3 != j / 3);
+                cluster.exchange(i, j);
+            }
+        }
+    }
+    // A uniform choice of peers gives 5,400.
+    assert!(crossing < 2000, "{crossing} exchanges in 100 s");
+}
+
+#[test]
 fn suspect_is_probed_repeatedly_before_it_is_marked_down() {
     let mut cluster = GossipCluster::new(40, 1);
     cluster.rounds(40);
