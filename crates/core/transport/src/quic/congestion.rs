@@ -5,6 +5,7 @@
 //! `docs/internals/decisions/links.md` explains the rules and their limits.
 
 use super::queue_limit::{PathEstimate, QueueLimit};
+use super::route_change::{RoundSample, RouteChangeDetector};
 use quinn::congestion::{Controller, ControllerFactory, Cubic};
 use quinn_proto::RttEstimator;
 use std::any::Any;
@@ -43,11 +44,7 @@ pub(super) struct PathControllerFactory;
 
 impl ControllerFactory for PathControllerFactory {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
-        Box::new(PathController {
-            near: Cubic::new(Arc::default(), now, current_mtu),
-            far: FarWindow::new(now, u64::from(current_mtu)),
-            limit: QueueLimit::default(),
-        })
+        Box::new(PathController::new(now, current_mtu))
     }
 }
 
@@ -57,6 +54,51 @@ struct PathController {
     near: Cubic,
     far: FarWindow,
     limit: QueueLimit,
+    route: RouteChangeDetector,
+    /// Bytes that were acknowledged in the last complete round.
+    used_bytes: u64,
+}
+
+impl PathController {
+    fn new(now: Instant, mtu: u16) -> PathController {
+        PathController {
+            near: Cubic::new(Arc::default(), now, mtu),
+            far: FarWindow::new(now, u64::from(mtu)),
+            limit: QueueLimit::default(),
+            route: RouteChangeDetector::default(),
+            used_bytes: 0,
+        }
+    }
+
+    /// Adjusts the far window and the limit to the delay of an acknowledged packet.
+    fn follow_delay(&mut self, now: Instant, sent: Instant, bytes: u64) {
+        if let Some(round) = self.far.on_ack(now, sent, bytes) {
+            self.used_bytes = round.acked_bytes;
+            self.follow_route(round);
+        }
+
+        let base_rtt = self.far.base_rtt();
+        let path = PathEstimate {
+            base_rtt,
+            packet_bytes: self.far.packet_bytes,
+            used_bytes: self.used_bytes.max(self.far.round.acked_bytes),
+            is_near: base_rtt < FAR_RTT,
+        };
+        self.limit.on_ack(now, sent, bytes, path);
+    }
+
+    /// Undoes the reductions for a delay that turns out to be that of a longer route.
+    fn follow_route(&mut self, round: RoundSample) {
+        let base_rtt = self.far.base_rtt();
+        // A buffer that stays full has a steady delay too.
+        if round.least_rtt < base_rtt + QUEUE_TARGET_MIN || self.limit.is_lossy(self.far.packet_bytes) {
+            self.route = RouteChangeDetector::default();
+        } else if let Some(bytes) = self.route.on_round(round, base_rtt, self.window()) {
+            self.far.least_rtts = [round.least_rtt; 2];
+            self.far.bytes = bytes.clamp(self.far.bytes, WINDOW_BYTES_MAX);
+            self.limit.on_longer_route(bytes);
+        }
+    }
 }
 
 impl Controller for PathController {
@@ -64,12 +106,7 @@ impl Controller for PathController {
         // Cubic must not grow beyond the window in use: it would then take dozens of losses to slow the sender.
         let is_capped = self.near.window() > self.window();
         self.near.on_ack(now, sent, bytes, app_limited || is_capped, rtt);
-        self.far.on_ack(now, sent, bytes);
-
-        let base_rtt = self.far.base_rtt();
-        let path =
-            PathEstimate { base_rtt, packet_bytes: self.far.packet_bytes, is_near: base_rtt < FAR_RTT };
-        self.limit.on_ack(now, sent, bytes, path);
+        self.follow_delay(now, sent, bytes);
     }
 
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost_bytes: u64) {
@@ -162,14 +199,17 @@ impl FarWindow {
         self.least_rtts[0].min(self.least_rtts[1])
     }
 
-    fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64) {
+    /// Records an acknowledged packet, and returns the round that it ends, if any.
+    fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64) -> Option<RoundSample> {
         let rtt = now.saturating_duration_since(sent);
         self.least_rtts[0] = self.least_rtts[0].min(rtt);
         self.round.least_rtt = self.round.least_rtt.min(rtt);
         self.round.acked_bytes += bytes;
         if sent < self.round.start {
-            return;
+            return None;
         }
+
+        let ended = RoundSample { least_rtt: self.round.least_rtt, acked_bytes: self.round.acked_bytes };
         let next = self.next_bytes(now).clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
         self.is_recovering = next < self.bytes;
         self.bytes = next;
@@ -178,6 +218,7 @@ impl FarWindow {
             self.least_rtts = [Duration::MAX, self.least_rtts[0]];
             self.period_end = now + BASE_PERIOD;
         }
+        Some(ended)
     }
 
     /// Records lost bytes, or an ECN mark if there are none.
@@ -221,6 +262,9 @@ impl FarWindow {
         window + GROWTH_BYTES + if queue < target / 2 { window / 8 } else { window / 64 }
     }
 }
+
+#[cfg(test)]
+mod shared_link_tests;
 
 #[cfg(test)]
 mod tests {
@@ -314,18 +358,8 @@ mod tests {
     #[test]
     fn near_window_holds_enough_packets_for_an_immediate_acknowledgement() {
         let now = tokio::time::Instant::now().into_std();
-        let mut path = PathController {
-            near: Cubic::new(Arc::default(), now, 1200),
-            far: FarWindow::new(now, 1200),
-            limit: QueueLimit::default(),
-        };
-        path.far.on_ack(now, now, 1200);
-        path.limit.on_ack(
-            now,
-            now,
-            1200,
-            PathEstimate { base_rtt: Duration::ZERO, packet_bytes: 1200, is_near: true },
-        );
+        let mut path = PathController::new(now, 1200);
+        path.follow_delay(now, now, 1200);
         for mtu in [1200, 6500] {
             path.on_mtu_update(mtu);
             path.on_congestion_event(now, now, true, 1200);

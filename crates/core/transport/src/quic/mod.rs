@@ -25,6 +25,7 @@ mod frame;
 mod log_limiter;
 mod peer;
 mod queue_limit;
+mod route_change;
 mod runtime;
 mod send;
 mod serve;

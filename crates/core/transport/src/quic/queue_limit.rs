@@ -17,8 +17,17 @@ const DELAY_MAX: Duration = Duration::from_millis(100);
 const INTERVAL: Duration = Duration::from_millis(100);
 /// Minimum limit, in packets (RFC 9002 section 7.2).
 const PACKETS_MIN: u64 = 2;
-/// Limit of a new connection, in bytes. It doubles in each round trip without a queue (slow start).
+/// Limit of a new connection, in bytes. It doubles in each round trip that uses it without a queue (slow start).
 const INITIAL_BYTES: u64 = 16 << 10;
+/// Multiple of the bytes in use up to which the limit of a far path grows, so that gossip alone does not lift it.
+const HEADROOM: u64 = 3;
+/// Bytes in flight up to which a connection only waits in the queue of others.
+const IDLE_BYTES: u64 = 2400;
+/// Number of full packets after which the counts of recent bytes are halved.
+const RECENT_PACKETS: u64 = 256;
+/// Recent loss from which a path is lossy: a share above this percentage, and (below) so many full packets.
+const LOSSY_PERCENT: u64 = 3;
+const LOSSY_PACKETS: u64 = 3;
 /// Size in bytes at which a growing limit is lifted.
 const LIFTED_BYTES: u64 = 1 << 20;
 
@@ -28,6 +37,8 @@ pub(super) struct PathEstimate {
     /// Round-trip time without queues.
     pub base_rtt: Duration,
     pub packet_bytes: u64,
+    /// Bytes that the connection has lately delivered in one round trip.
+    pub used_bytes: u64,
     /// Whether the path is so short that a busy peer explains a delay better than a queue does.
     pub is_near: bool,
 }
@@ -39,6 +50,10 @@ pub(super) struct QueueLimit {
     /// Time of the last reduction. The delay of earlier packets says nothing about it.
     reduced: Option<Instant>,
     late: Option<LatePackets>,
+    /// Least round-trip time of the route. Unlike the base, it does not expire.
+    route_rtt: Duration,
+    recent_acked_bytes: u64,
+    recent_lost_bytes: u64,
 }
 
 /// Observations since a late packet, after which none was on time.
@@ -52,7 +67,14 @@ struct LatePackets {
 
 impl Default for QueueLimit {
     fn default() -> QueueLimit {
-        QueueLimit { bytes: Some(INITIAL_BYTES), reduced: None, late: None }
+        QueueLimit {
+            bytes: Some(INITIAL_BYTES),
+            reduced: None,
+            late: None,
+            route_rtt: Duration::MAX,
+            recent_acked_bytes: 0,
+            recent_lost_bytes: 0,
+        }
     }
 }
 
@@ -62,7 +84,19 @@ impl QueueLimit {
         self.bytes.map_or(window, |limit| window.min(limit.max(PACKETS_MIN * packet_bytes)))
     }
 
+    /// Returns whether the last few hundred packets had more loss than a working link has at random.
+    pub fn is_lossy(&self, packet_bytes: u64) -> bool {
+        self.recent_lost_bytes >= LOSSY_PACKETS * packet_bytes
+            && self.recent_lost_bytes * 100 > self.recent_acked_bytes * LOSSY_PERCENT
+    }
+
+    /// Starts again on a route that is known to carry `bytes` in a round trip.
+    pub fn on_longer_route(&mut self, bytes: u64) {
+        *self = QueueLimit { bytes: self.bytes.map(|limit| limit.max(bytes)), ..QueueLimit::default() };
+    }
+
     pub fn on_loss(&mut self, bytes: u64) {
+        self.recent_lost_bytes += bytes;
         if let Some(late) = &mut self.late {
             late.lost_bytes += bytes;
         }
@@ -75,17 +109,28 @@ impl QueueLimit {
         }
 
         let rtt = now.saturating_duration_since(sent);
-        let delay = rtt.saturating_sub(path.base_rtt);
-        if delay <= DELAY_MAX.max(path.base_rtt) {
+        self.route_rtt = self.route_rtt.min(rtt).min(path.base_rtt);
+        self.recent_acked_bytes += bytes;
+        if self.recent_acked_bytes > RECENT_PACKETS * path.packet_bytes {
+            self.recent_acked_bytes /= 2;
+            self.recent_lost_bytes /= 2;
+        }
+
+        // A queue that never empties becomes part of the base, and then shows only by overflowing.
+        let empty_rtt = if self.is_lossy(path.packet_bytes) { self.route_rtt } else { path.base_rtt };
+        let is_late = rtt.saturating_sub(empty_rtt) >= LATE_DELAY;
+
+        let is_used = self.bytes.is_some_and(|limit| limit < INITIAL_BYTES.max(HEADROOM * path.used_bytes));
+        if (is_used || path.is_near) && rtt <= path.base_rtt + DELAY_MAX.max(path.base_rtt) {
             let growth = match self.reduced {
-                _ if delay >= LATE_DELAY => bytes / 32,
+                _ if is_late => bytes / 32,
                 Some(_) => bytes / 4,
                 None => bytes,
             };
             self.bytes = self.bytes.map(|limit| limit + growth).filter(|limit| *limit < LIFTED_BYTES);
         }
 
-        if delay < LATE_DELAY {
+        if !is_late {
             self.late = None;
         } else if self.reduced.is_none_or(|at| sent >= at) {
             self.on_late_ack(now, rtt, bytes, path);
@@ -112,12 +157,12 @@ impl QueueLimit {
         let is_long = late.least_rtt > path.base_rtt + DELAY_MAX.max(path.base_rtt)
             && (is_limited || !path.is_near || late.lost_bytes > 0);
 
-        // A connection that has next to nothing in flight only waits in the queue of others.
-        let in_flight = (late.acked_bytes as f64 * rtt.div_duration_f64(elapsed)) as u64;
-        let bytes_min = PACKETS_MIN * path.packet_bytes;
-        if (overflows || is_long) && in_flight > bytes_min {
+        let per_round_trip = |bytes: u64| (bytes as f64 * rtt.div_duration_f64(elapsed)) as u64;
+        let in_flight = per_round_trip(late.acked_bytes);
+        if (overflows || is_long) && in_flight + per_round_trip(late.lost_bytes) > IDLE_BYTES {
             // A third nearly empties the queue, which would otherwise become part of the base round-trip time.
-            self.bytes = Some((in_flight / 3).min(self.bytes.unwrap_or(u64::MAX)).max(bytes_min));
+            // It may be below the minimum: the window then stays there for a while, instead of growing at once.
+            self.bytes = Some((in_flight / 3).min(self.bytes.unwrap_or(u64::MAX)));
             self.reduced = Some(now);
         }
         self.late = (self.reduced != Some(now)).then_some(empty);
@@ -132,8 +177,12 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
     const PACKET: u64 = 1250;
     const WINDOW: u64 = 256 << 10;
-    const FAR: PathEstimate =
-        PathEstimate { base_rtt: Duration::from_millis(50), packet_bytes: PACKET, is_near: false };
+    const FAR: PathEstimate = PathEstimate {
+        base_rtt: Duration::from_millis(50),
+        packet_bytes: PACKET,
+        used_bytes: LIFTED_BYTES,
+        is_near: false,
+    };
 
     /// Lets connections send for a minute over a link with an unlimited buffer, which needs `step` for a packet. Returns
     /// the percentage of the second half in which the link was busy, and the longest queue in that half.
