@@ -41,7 +41,7 @@ pub use cas::{condition_seeds, fuzz_condition};
 pub use diagnostics::LONE_WARNING;
 pub use error::QueryError;
 pub use request_budget::{Metering, RequestBudget};
-pub use result::{ConditionResult, QueryResponse, QueryResult, QueryRows};
+pub use result::{ConditionResult, QueryResponse, QueryResult, QueryRows, fallback_warning};
 #[cfg(feature = "testing")]
 pub use select::fuzz_page;
 pub use services::{ClientBackend, ClientServices, ClientSettings};

@@ -20,6 +20,13 @@ pub struct QueryResponse {
     pub trace: Vec<TraceLine>,
 }
 
+/// Returns the warning for a response with so many [fallbacks](QueryResponse::fallbacks).
+pub fn fallback_warning(fallbacks: u32) -> String {
+    format!(
+        "fallbacks={fallbacks}: other nodes answered in place of replicas, so reads may be stale until the handoff"
+    )
+}
+
 /// The result of a statement that succeeded.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum QueryResult {

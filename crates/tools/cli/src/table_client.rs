@@ -5,6 +5,7 @@ use anyhow::anyhow;
 use clap::Args;
 use dunlin_client::{Client, ClientError, CqlKey, CqlValue, TableName, TableSchema};
 use dunlin_cql::text::cell_text;
+use dunlin_query::fallback_warning;
 use dunlin_terminal::{errln, printable};
 use dunlin_types::Consistency;
 use std::sync::Arc;
@@ -67,13 +68,6 @@ pub(crate) fn print_warnings(warnings: &[String], fallbacks: u32) {
     if fallbacks > 0 {
         errln!("warning: {}", fallback_warning(fallbacks));
     }
-}
-
-/// Returns the warning that fallbacks answered.
-pub(crate) fn fallback_warning(fallbacks: u32) -> String {
-    format!(
-        "fallbacks={fallbacks}: other nodes answered in place of replicas, so reads may be stale until the handoff"
-    )
 }
 
 /// Converts a client error to a user-facing error, adding the timeout that applied and whether a write may

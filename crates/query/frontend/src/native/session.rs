@@ -29,6 +29,7 @@ use dunlin_query::tracked::{TrackedStatement, audit_unplanned};
 use dunlin_query::tracking::connected::ConnectedClient;
 use dunlin_query::{
     ClientServices, Metering, PlannedStatement, QueryError, QueryResponse, RequestBudget, execute,
+    fallback_warning,
 };
 use dunlin_types::Consistency;
 use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
@@ -543,8 +544,7 @@ impl NativeSession {
             let QueryResponse { outcome, fallbacks, mut warnings, trace } =
                 execute::run(&services, &mut prepared, tracing).await;
             if fallbacks > 0 && outcome.is_ok() {
-                warnings.push(format!("fallbacks={fallbacks}: other nodes answered in place of replicas, so reads may be stale until the \
-                     handoff; USING STRICT counts only replicas"));
+                warnings.push(format!("{}; USING STRICT counts only replicas", fallback_warning(fallbacks)));
             }
 
             let reasons = outcome.as_ref().err().map(|error| failure_reasons(&services, error));

@@ -3,11 +3,11 @@
 
 use super::classify::ShellStatementClass;
 use crate::output::{self, RowFormat, json_cell};
-use crate::table_client::fallback_warning;
 use dunlin_client::{ColumnType, StatementReply, TableName, TableSchema};
 use dunlin_cql::Statement;
 use dunlin_cql::syntax::statement::SchemaStatement;
 use dunlin_cql::syntax::term::{Selector, Term};
+use dunlin_query::fallback_warning;
 use dunlin_terminal::{StdoutError, errln, outln_or_stop, printable, write_or_stop};
 use dunlin_types::display::format_count;
 
