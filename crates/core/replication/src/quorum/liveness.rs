@@ -12,7 +12,7 @@ use crate::view::hedge::{HedgedOperation, Responsiveness};
 use crate::view::peer::PeerNode;
 use crate::view::{ReplicaSet, View};
 use dunlin_transport::Lane;
-use dunlin_types::runtime::{boxed, timeout};
+use dunlin_types::runtime::{BoxFuture, boxed, timeout};
 use dunlin_types::{HostId, MonoTime};
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,17 +20,20 @@ use std::time::Duration;
 /// Minimum interval between one worker's background pings of a slow peer.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
+/// Outstanding pings, each with the position of its replica.
+pub(crate) type Pings<'a> = ReplicaCalls<BoxFuture<'a, (usize, PingResult)>>;
+
 /// Returns the position in `order` of the first replica that is known to be up, or else responds to a ping. The next
-/// one is tried after each hedge delay. Returns `None` if none that serves has responded by then.
-pub(crate) async fn first_responsive(
-    core: &ReplicationCore,
-    view: &View,
+/// one is tried after each hedge delay. If none that serves has responded by then, fails with the outstanding pings.
+pub(crate) async fn first_responsive<'a>(
+    core: &'a ReplicationCore,
+    view: &'a View,
     replicas: &ReplicaSet,
     order: &[usize],
     deadline: MonoTime,
-) -> Option<usize> {
+) -> Result<usize, Pings<'a>> {
     let host_at = |position: usize| replicas.hosts[order[position]];
-    let mut pings = ReplicaCalls::default();
+    let mut pings = Pings::default();
     let mut late = Mask::EMPTY;
     let mut chosen = None;
 
@@ -61,31 +64,23 @@ pub(crate) async fn first_responsive(
         core.record_slow(view, host_at(position));
         core.runtime.event("replica_ping_failed", host_at(position).short(), 0);
     }
-    chosen
+    chosen.ok_or(pings)
 }
 
-/// Like [`first_responsive`], but pings all replicas at once, and gives them the time `wait`.
-pub(crate) async fn any_responsive(
+/// Returns the position of a replica that serves, and responds within `wait` to one of the outstanding `pings`.
+pub(crate) async fn await_late_response(
     core: &ReplicationCore,
-    view: &View,
-    replicas: &ReplicaSet,
-    order: &[usize],
+    mut pings: Pings<'_>,
     wait: Duration,
 ) -> Option<usize> {
-    let mut pings = ReplicaCalls::default();
-    for (position, index) in order.iter().enumerate() {
-        let Some(peer) = view.peers.get(&replicas.hosts[*index]) else { continue };
-        if peer.host == view.me || peer.health.is_fresh(core.runtime.mono()) {
-            return Some(position);
+    let first = async {
+        loop {
+            if let (position, PingResult::Healthy | PingResult::SlowDisk) = pings.next().await? {
+                return Some(position);
+            }
         }
-        pings.push(boxed(async move { (position, ping(core, view, peer, wait).await) }));
-    }
-
-    loop {
-        if let (position, PingResult::Healthy | PingResult::SlowDisk) = pings.next().await? {
-            return Some(position);
-        }
-    }
+    };
+    timeout(&*core.runtime, wait, first).await.flatten()
 }
 
 /// Returns the [responsiveness](ReplicationCore::responsiveness) of a live node, and keeps that of a slow one current.
@@ -121,8 +116,9 @@ pub fn probe_in_background(core: &Arc<ReplicationCore>, view: &Arc<View>, host: 
     drop(core.runtime.spawn("liveness", Box::pin(probe)));
 }
 
+/// State of a peer, as a ping has found it.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum PingResult {
+pub(crate) enum PingResult {
     Healthy,
     SlowDisk,
     NotServing,

@@ -7,7 +7,7 @@ use crate::core::ReplicationCore;
 use crate::message::WaitLimit;
 use crate::quorum::fallback::silence_limit;
 use crate::quorum::levels::is_strong;
-use crate::quorum::liveness::{any_responsive, check_responsiveness, first_responsive};
+use crate::quorum::liveness::{Pings, await_late_response, check_responsiveness, first_responsive};
 use crate::quorum::mask::Mask;
 use crate::quorum::target::RequestTarget;
 use crate::view::hedge::{HedgedOperation, Responsiveness};
@@ -93,18 +93,14 @@ impl<'a> CoordinatorOrder<'a> {
         }
 
         let first = replicas.hosts[*self.order.first()?];
-        if first != view.me {
-            // Without fallback replicas the last candidate is not pinged, because there is no alternative to it.
-            let mut found = None;
-            if working > 1 {
-                let order = &self.order[..working];
-                found = boxed(first_responsive(self.core, view, replicas, order, deadline)).await;
-            }
-            if found.is_none() && self.target.has_fallbacks() {
-                found = Some(boxed(self.await_any(deadline)).await?);
-            }
-
-            let skipped = found.unwrap_or(0);
+        // Without fallback replicas the last candidate is not pinged, because there is no alternative to it.
+        if first != view.me && (working > 1 || self.target.has_fallbacks()) {
+            let order = &self.order[..working];
+            let skipped = match boxed(first_responsive(self.core, view, replicas, order, deadline)).await {
+                Ok(position) => position,
+                Err(pings) if self.target.has_fallbacks() => boxed(self.await_any(pings, deadline)).await?,
+                Err(_) => 0,
+            };
             self.spare &= !self.order[..skipped].iter().copied().collect::<Mask>();
             self.order.rotate_left(skipped);
         }
@@ -118,11 +114,11 @@ impl<'a> CoordinatorOrder<'a> {
     }
 
     /// Returns the position of a remaining replica that responds before it counts as silent.
-    async fn await_any(&self, deadline: MonoTime) -> Option<usize> {
+    async fn await_any(&self, pings: Pings<'_>, deadline: MonoTime) -> Option<usize> {
         let CoordinatorOrder { core, target, .. } = *self;
         let started = core.runtime.mono();
         let wait = silence_limit(deadline.since(started));
-        let found = any_responsive(core, &target.view, &target.replicas, &self.order, wait).await;
+        let found = await_late_response(core, pings, wait).await;
 
         // Owners that have refused, to coordinate or at once, may still be read.
         let pinged: Mask = self.order.iter().copied().collect();
