@@ -12,10 +12,37 @@ use crate::message::hints::{Hint, HintOutcome};
 use crate::view::{TableView, View};
 use dunlin_types::cluster_time::TimeMarks;
 use dunlin_types::consistency::majority;
-use dunlin_types::{HostId, Micros, Token};
+use dunlin_types::{ConflictMode, Hlc, HostId, Micros, Token};
 use std::sync::Arc;
 
 impl HintStore {
+    /// Like [`HintStore::store_counted`]. Also returns the latest timestamp that earlier hints have for the same rows of
+    /// `last_write_wins` tables (invariant V12).
+    pub(crate) async fn compare_and_store(
+        self: &Arc<Self>,
+        core: &ReplicationCore,
+        target: HostId,
+        hints: Vec<Hint>,
+    ) -> (Vec<HintOutcome>, Option<Hlc>) {
+        let view = core.views.load();
+        let mut written_max = None;
+
+        // Looked up first: afterwards a write would find its own timestamp.
+        for hint in &hints {
+            let is_clustered = match view.table(hint.at.table) {
+                Some(table) if table.def.conflicts == ConflictMode::LastWriteWins => table.def.is_clustered(),
+                _ => continue,
+            };
+            let hint = hint.clone();
+            let _permit = self.readers.acquire().await;
+            match self.off_worker(move |store| store.index.written_max(&hint, is_clustered)).await {
+                Some(found) => written_max = written_max.max(found),
+                None => return (vec![HintOutcome::Rejected; hints.len()], None),
+            }
+        }
+        (self.store_counted(core, target, hints).await, written_max)
+    }
+
     /// Stores hints as a fallback replica for `target`, with the outcomes of [`HintStore::store_synced`]. Rejects them
     /// if the replicas might not wait for them: this node is joining or leaving, or one is older than a request can be.
     pub(crate) async fn store_counted(

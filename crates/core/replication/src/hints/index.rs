@@ -7,9 +7,9 @@ use super::target::QueueTarget;
 use crate::framing::take_frame;
 use crate::message::hints::Hint;
 use bytes::Bytes;
-use dunlin_types::partition::key::ROW;
+use dunlin_types::partition::key::{self, ROW, STATICS};
 use dunlin_types::partition::{KeyRange, Slice};
-use dunlin_types::{KeyAddress, Record};
+use dunlin_types::{Hlc, KeyAddress, Record};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -45,9 +45,16 @@ pub(super) struct HintIndex {
 
 #[derive(Default)]
 struct IndexEntries {
-    /// The hints of each row, in the order in which they were added.
-    rows: BTreeMap<RowAddress, Vec<Frame>>,
+    rows: BTreeMap<RowAddress, RowHints>,
     segments: BTreeSet<Arc<SegmentId>>,
+}
+
+/// The hints of one row.
+struct RowHints {
+    /// Their places, in the order in which they were added.
+    frames: Vec<Frame>,
+    /// Latest timestamp that any of them has had for the row.
+    written_max: Hlc,
 }
 
 impl HintIndex {
@@ -76,12 +83,13 @@ impl HintIndex {
                 offset: end - left as u64,
                 length: left - frames.len(),
             };
-            for row in rows_of(&hint) {
+            for (row, record) in rows_of(&hint) {
                 let of_row = entries.rows.entry(row).or_insert_with_key(|row| {
                     self.bytes.fetch_add(ROW_BYTES + row.key.len(), Ordering::Relaxed);
-                    Vec::with_capacity(1)
+                    RowHints { frames: Vec::with_capacity(1), written_max: Hlc::default() }
                 });
-                of_row.push(frame.clone());
+                of_row.frames.push(frame.clone());
+                of_row.written_max = of_row.written_max.max(record.written_max());
                 self.bytes.fetch_add(size_of::<Frame>(), Ordering::Relaxed);
             }
         }
@@ -94,7 +102,9 @@ impl HintIndex {
         let removed: BTreeSet<_> =
             numbers.iter().filter_map(|number| segments.take(&(target, *number))).collect();
         if !removed.is_empty() {
-            rows.retain(|row, frames| self.retain(row, frames, |frame| !removed.contains(&frame.segment)));
+            rows.retain(|row, hints| {
+                self.retain(row, &mut hints.frames, |frame| !removed.contains(&frame.segment))
+            });
         }
     }
 
@@ -103,7 +113,7 @@ impl HintIndex {
         let rows = &mut self.entries.lock().rows;
         if rows
             .get_mut(row)
-            .is_some_and(|frames| !self.retain(row, frames, |frame| !superseded.contains(frame)))
+            .is_some_and(|hints| !self.retain(row, &mut hints.frames, |frame| !superseded.contains(frame)))
         {
             rows.remove(row);
         }
@@ -123,7 +133,7 @@ impl HintIndex {
     /// Returns the hints of the record at `at`, if it has any.
     pub fn find_key(&self, at: &KeyAddress) -> Option<(RowAddress, Vec<Frame>)> {
         let row = row_address(at, &[]);
-        let frames = self.entries.lock().rows.get(&row)?.clone();
+        let frames = self.entries.lock().rows.get(&row)?.frames.clone();
         Some((row, frames))
     }
 
@@ -143,16 +153,40 @@ impl HintIndex {
         } else {
             found.extend(rows.take(limit));
         }
-        found.into_iter().map(|(row, frames)| (row.clone(), frames.clone())).collect()
+        found.into_iter().map(|(row, hints)| (row.clone(), hints.frames.clone())).collect()
+    }
+
+    /// Returns the latest timestamp of the rows that `hint` writes or deletes. If its table `is_clustered`, all range
+    /// tombstones of the partition count too.
+    pub fn written_max(&self, hint: &Hint, is_clustered: bool) -> Option<Hlc> {
+        let written = rows_of(hint);
+        let rows = &self.entries.lock().rows;
+        let of_rows = written.iter().filter_map(|(row, _)| Some(rows.get(row)?.written_max)).max();
+        let Some((prefix, _)) = key::split(hint.at.key.as_bytes()).filter(|_| is_clustered) else {
+            return of_rows;
+        };
+
+        let tombstones = KeyRange { start: Bytes::new(), end: Bytes::from_static(&[STATICS]) };
+        let mut ranges = vec![&tombstones];
+        for (_, record) in &written {
+            if let Record::RangeTombstones(deleted) = record {
+                ranges.extend(deleted.intervals().iter().map(|(range, _)| range));
+            }
+        }
+
+        let KeyAddress { table, token, .. } = hint.at;
+        let address = |suffix: &[u8]| RowAddress { table, token, key: [prefix, suffix].concat().into() };
+        let within = ranges.iter().flat_map(|range| rows.range(address(&range.start)..address(&range.end)));
+        within.map(|(_, hints)| hints.written_max).max().max(of_rows)
     }
 }
 
-fn rows_of(hint: &Hint) -> Vec<RowAddress> {
+fn rows_of(hint: &Hint) -> Vec<(RowAddress, &Record)> {
     match &hint.record {
         Record::Bundle(bundle) => {
-            bundle.members().iter().map(|(suffix, _)| row_address(&hint.at, suffix)).collect()
+            bundle.members().iter().map(|(suffix, record)| (row_address(&hint.at, suffix), record)).collect()
         }
-        _ => vec![row_address(&hint.at, &[])],
+        record => vec![(row_address(&hint.at, &[]), record)],
     }
 }
 

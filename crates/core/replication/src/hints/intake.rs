@@ -34,24 +34,24 @@ impl HintStore {
             return Err(ReplicaRejection::DiskFull);
         }
 
-        let outcomes = match request.purpose {
+        let (outcomes, written_max) = match request.purpose {
             HintsPurpose::Deliver => {
                 let bytes = request.hints.iter().map(weight).sum();
                 self.backlogs.record(&core.views.peek(), sender.0, bytes, core.runtime.mono());
-                apply_locally(core, sender, request.hints).await?
+                (apply_locally(core, sender, request.hints).await?, None)
             }
-            HintsPurpose::Fallback(target) => self.store_counted(core, target, request.hints).await,
+            HintsPurpose::Fallback(target) => self.compare_and_store(core, target, request.hints).await,
             // Invariant R16: this node's reports may already have passed such a hint.
             HintsPurpose::Move(_) if request.hints.iter().any(|hint| hint.is_counted) => {
                 return Err(ReplicaRejection::Malformed);
             }
             HintsPurpose::Move(target) => {
-                self.store_synced(target.into(), request.hints, HintOrigin::OtherQueue).await
+                (self.store_synced(target.into(), request.hints, HintOrigin::OtherQueue).await, None)
             }
         };
         let now = core.runtime.mono();
         let rate_bytes = self.intake.grant(sender.0, now, self.config.rate_bytes.get(), &core.foreground);
-        Ok(HintsResponse { outcomes, rate_bytes })
+        Ok(HintsResponse { outcomes, rate_bytes, written_max })
     }
 }
 

@@ -136,7 +136,7 @@ impl HintSender<'_> {
                 break;
             }
 
-            for (host, HintsResponse { outcomes, rate_bytes }) in responses {
+            for (host, HintsResponse { outcomes, rate_bytes, .. }) in responses {
                 let done = positions.iter().zip(outcomes).filter(|(_, outcome)| outcome.is_done());
                 let done = done.map(|(index, _)| (host, *index)).collect();
                 all = all.merged(Deliveries { done, rate_bytes: Some(rate_bytes) });
@@ -210,7 +210,7 @@ impl HintSender<'_> {
         let count = hints.len();
         if host == core.me() {
             let outcomes = apply_locally(core, (host, view.fence), hints).await.ok()?;
-            return Some(HintsResponse { outcomes, rate_bytes: config.rate_bytes.get() });
+            return Some(HintsResponse { outcomes, rate_bytes: config.rate_bytes.get(), written_max: None });
         }
         let peer = view.peers.get(&host)?;
 

@@ -2,7 +2,7 @@
 
 use dunlin_types::cluster_time::TimeMarks;
 use dunlin_types::partition::Slice;
-use dunlin_types::{Dot, HostId, KeyAddress, Micros, Record, RecordBytes, TableId, Token};
+use dunlin_types::{Dot, Hlc, HostId, KeyAddress, Micros, Record, RecordBytes, TableId, Token};
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of hints per message.
@@ -126,6 +126,8 @@ pub struct HintsResponse {
     pub outcomes: Vec<HintOutcome>,
     /// Rate at which the sender may send further hints, in bytes per second; at least 1.
     pub rate_bytes: u64,
+    /// Latest timestamp that a fallback replica already had for these rows of a `last_write_wins` table.
+    pub written_max: Option<Hlc>,
 }
 
 impl HintsResponse {

@@ -415,6 +415,7 @@ mod tests {
             ReplicaResponse::Hints(HintsResponse {
                 outcomes: vec![HintOutcome::Accepted, HintOutcome::Rejected],
                 rate_bytes: 7,
+                written_max: Some(Micros(8)),
             }),
         ];
         for response in responses {

@@ -9,8 +9,8 @@ use crate::batch::peers::has_enough_copies;
 use crate::coordinator::Coordinator;
 use crate::core::count;
 use crate::hints::{HintStore, QueueTarget};
-use crate::message::hints::{Hint, HintOutcome};
-use crate::message::{MergeRequest, ReplicaRejection};
+use crate::message::hints::{Hint, HintOutcome, lowest_timestamp};
+use crate::message::{MergeReason, MergeRequest, ReplicaRejection};
 use crate::quorum::calls::{CallResult, ReplicaError};
 use crate::quorum::errors::{below_floor, outcome_unknown, row_too_large, with_applied};
 use crate::quorum::failure::FailureCause;
@@ -128,7 +128,8 @@ impl<'a> WriteFanout<'a> {
             let copied = self.options.copied.take();
             let mut round = self.start_round(&acked, durable, now);
             let is_met = if self.target.is_sloppy && self.options.hints == HintPolicy::Counted {
-                boxed(round.wait_with_fallbacks(self.coordinator, self.hint_source())).await
+                boxed(round.wait_with_fallbacks(self.coordinator, self.hint_source(), self.write.reason))
+                    .await
             } else {
                 round.wait(&mut timer).await
             };
@@ -345,7 +346,12 @@ impl WriteRound<'_> {
     }
 
     /// Like [`Self::wait`], but fallback replicas store hints for the owners that are missing.
-    async fn wait_with_fallbacks(&mut self, coordinator: &Coordinator, source: HintSource) -> bool {
+    async fn wait_with_fallbacks(
+        &mut self,
+        coordinator: &Coordinator,
+        source: HintSource,
+        reason: MergeReason,
+    ) -> bool {
         let target = self.fanout.responses.target;
         let deadline = self.fanout.deadline;
         let mut fallbacks = Fallbacks::new(&coordinator.core, target, Mask::EMPTY, deadline);
@@ -359,6 +365,12 @@ impl WriteRound<'_> {
             };
             match fallbacks.next(&mut self.fanout, store).await {
                 SloppyStep::Owner(response) => self.record(&response.result),
+                // Invariant V12: as on an owner, only a server's timestamp is compared.
+                SloppyStep::Fallback(Some(written_max @ Some(_)))
+                    if reason == MergeReason::Write && written_max >= lowest_timestamp(&source.record) =>
+                {
+                    self.superseded_by = self.superseded_by.max(written_max);
+                }
                 SloppyStep::Fallback(_) => {}
                 SloppyStep::Met => break self.declined == 0 || self.meets_level(),
                 SloppyStep::Failed => break false,

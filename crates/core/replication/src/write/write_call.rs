@@ -38,7 +38,7 @@ pub enum PendingWrite {
     /// A write that the local replica has not admitted.
     Rejected(Box<ReplicaRejection>),
     /// A hint for the replica, on its fallback.
-    Fallback(FallbackCall<()>),
+    Fallback(FallbackCall<Option<Hlc>>),
 }
 
 impl PendingWrite {
@@ -80,7 +80,7 @@ impl Future for PendingWrite {
             PendingWrite::Fallback(stored) => stored
                 .as_mut()
                 .poll(context)
-                .map_ok(|()| Acknowledgement::Hinted)
+                .map_ok(|_| Acknowledgement::Hinted)
                 .map_err(ReplicaError::Failed),
         }
     }
@@ -114,22 +114,23 @@ impl Call for MergeRequest {
     }
 }
 
-/// Stores a counted hint for `owner` on its fallback replica. Fails if the write has no `hint`.
+/// Stores a counted hint for `owner` on its fallback replica, and returns the latest `last_write_wins` timestamp that this
+/// had for the same rows. Fails if the write has no `hint`.
 pub(crate) fn store_on_fallback(
     Coordinator { core, hints: store, .. }: &Coordinator,
     view: &View,
     (fallback, owner): (HostId, HostId),
     hint: Option<Hint>,
     deadline: MonoTime,
-) -> FallbackCall<()> {
+) -> FallbackCall<Option<Hlc>> {
     let Some(hint) = hint else { return Box::pin(std::future::ready(Err(ReplicaOutcome::Failed))) };
     if fallback == view.me {
         let core = Arc::clone(core);
         let store = Arc::clone(store);
         return Box::pin(async move {
-            let stored = store.store_counted(&core, owner, vec![hint]);
-            match timeout(&*core.runtime, core.remaining(deadline), stored).await.as_deref() {
-                Some([HintOutcome::Accepted]) => Ok(()),
+            let stored = store.compare_and_store(&core, owner, vec![hint]);
+            match timeout(&*core.runtime, core.remaining(deadline), stored).await {
+                Some((outcomes, written_max)) if outcomes == [HintOutcome::Accepted] => Ok(written_max),
                 Some(_) => Err(ReplicaOutcome::Failed),
                 None => Err(ReplicaOutcome::Timeout),
             }
@@ -139,6 +140,6 @@ pub(crate) fn store_on_fallback(
     let request = HintsRequest { purpose: HintsPurpose::Fallback(owner), hints: vec![hint] };
     call_fallback(core, (view, fallback), ReplicaRequest::Hints(request), deadline, |response| {
         let ReplicaResponse::Hints(response) = response else { return None };
-        (response.outcomes == [HintOutcome::Accepted]).then_some(())
+        (response.outcomes == [HintOutcome::Accepted]).then_some(response.written_max)
     })
 }

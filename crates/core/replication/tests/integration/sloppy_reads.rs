@@ -443,3 +443,56 @@ fn hint_from_before_a_purge_horizon_is_not_read() {
     cluster.nodes[0].core.ranges.apply(request.table.id, purged);
     assert!(values(&cluster.sim.run(read_back(&cluster, 0, &request)).unwrap()).is_empty());
 }
+
+#[test]
+fn write_without_an_owner_supersedes_a_hint_with_a_later_timestamp() {
+    // With four nodes, the coordinator is the only fallback replica. With six, it has missed the first write.
+    for (nodes, level, last) in [(4, One, 3), (6, Quorum, 5)] {
+        let (cluster, key) = cluster_of(nodes);
+        let request = |value| write(&cluster, ConflictMode::LastWriteWins, &key, value, level);
+        let mut ahead = request("ahead");
+        ahead.change().timestamp = Some(cluster.wall().after(Duration::from_secs(5)));
+
+        cluster.sim.run(async {
+            take_down(&cluster, &[0, 1, 2, 5]);
+            cluster.put(3, ahead).await.unwrap();
+            take_down(&cluster, &OWNERS);
+            cluster.put(last, request("next")).await.unwrap();
+            assert_eq!(values(&read_back(&cluster, 3, &request("")).await.unwrap()), ["next"]);
+        });
+    }
+}
+
+#[test]
+fn fallbacks_compare_the_timestamps_of_rows_and_range_tombstones() {
+    let cases: [(Change, Change, &[&str], u64); 4] = [
+        (set(1, 1, "ahead"), set(1, 1, "next"), &["next"], 3),
+        (delete(0..5), set(1, 1, "next"), &["next"], 3),
+        (set(1, 1, "ahead"), delete(0..5), &[], 3),
+        // A write of another row is not repeated.
+        (set(1, 1, "ahead"), set(2, 1, "next"), &["ahead", "next"], 2),
+    ];
+    for (first, second, expected, hints) in cases {
+        for is_logged in [false, true] {
+            let (cluster, partition) = wide_cluster(ConflictMode::LastWriteWins);
+            let timestamp = Some(cluster.wall().after(Duration::from_secs(5)));
+            let ahead = cluster.mutate(&partition, [Change { timestamp, ..first.clone() }]);
+            let next = cluster.mutate(&partition, [second.clone()]);
+            take_down(&cluster, &OWNERS);
+
+            cluster.sim.run(async {
+                cluster.put(3, ahead).await.unwrap();
+                if is_logged {
+                    cluster.nodes[4].coordinator.put_logged(&[next]).await.unwrap();
+                } else {
+                    cluster.put(4, next).await.unwrap();
+                }
+                cluster.pause(100).await;
+                assert_eq!(cluster.nodes[5].hints.counted(), hints);
+
+                hand_off(&cluster).await;
+                assert_eq!(cluster.partition_texts(&partition).await, expected);
+            });
+        }
+    }
+}

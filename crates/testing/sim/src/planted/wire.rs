@@ -183,7 +183,11 @@ fn fake_response(bug: Bug, request: &ReplicaRequest) -> Option<ReplicaResponse> 
             (Bug::HintsUnsent, HintsPurpose::Deliver)
             | (Bug::FallbackDropsWrite, HintsPurpose::Fallback(_)) => {
                 let fates = vec![HintOutcome::Accepted; request.hints.len()];
-                Some(ReplicaResponse::Hints(HintsResponse { outcomes: fates, rate_bytes: 1 << 20 }))
+                Some(ReplicaResponse::Hints(HintsResponse {
+                    outcomes: fates,
+                    rate_bytes: 1 << 20,
+                    written_max: None,
+                }))
             }
             _ => None,
         },
