@@ -32,6 +32,8 @@ pub struct RequestTarget {
     pub needs: QuorumRequirements,
     /// Whether fallback replicas may count in place of owners.
     pub(crate) is_sloppy: bool,
+    /// Whether the undelivered hints have been read before this read.
+    pub(crate) has_read_hints: bool,
     /// Highest number of fallback replicas that have responded in one step of the write to this target.
     fallbacks: AtomicU32,
     /// Whether all live owners have stayed silent in an earlier step of that write.
@@ -53,6 +55,7 @@ impl RequestTarget {
             replicas,
             needs,
             is_sloppy: false,
+            has_read_hints: false,
             fallbacks: AtomicU32::new(0),
             is_silent: AtomicBool::new(false),
         }
@@ -78,6 +81,7 @@ impl RequestTarget {
             replicas,
             needs,
             is_sloppy: false,
+            has_read_hints: false,
             fallbacks: AtomicU32::new(0),
             is_silent: AtomicBool::new(false),
         }
@@ -88,6 +92,16 @@ impl RequestTarget {
     pub(crate) fn allow_fallbacks(&mut self) {
         // A hint cannot stand for the tombstone of a counter, which the next increment must read.
         self.is_sloppy = self.table.keyspace.def.sloppy_quorum && !self.table.def.has_counters();
+    }
+
+    /// Records that the undelivered hints have been read, except on so many `missing` nodes. Each of those may have a
+    /// copy in place of an owner, so the read needs one more owner to overlap the same writes.
+    pub(crate) fn record_hints_read(&mut self, missing: u32) {
+        self.has_read_hints = true;
+        self.is_sloppy &= missing == 0;
+        for need in &mut self.needs {
+            need.required += missing;
+        }
     }
 
     /// Records that so many fallback replicas have responded in a step of the write, such as the read before it.

@@ -52,7 +52,20 @@ impl Coordinator {
     }
 
     /// Like [`Coordinator::get`], for callers that word the error themselves.
-    pub(crate) async fn read_key(&self, request: &GetRequest) -> Result<GetOutcome, Box<Failure>> {
+    pub(crate) fn read_key(
+        &self,
+        request: &GetRequest,
+    ) -> impl Future<Output = Result<GetOutcome, Box<Failure>>> {
+        self.read_key_with(request, None)
+    }
+
+    /// Like [`Coordinator::read_key`]. A caller that has [read the hints](RequestTarget::record_hints_read) passes the
+    /// number of `missing_holders`.
+    pub(crate) async fn read_key_with(
+        &self,
+        request: &GetRequest,
+        missing_holders: Option<u32>,
+    ) -> Result<GetOutcome, Box<Failure>> {
         check_read_level(request.consistency)?;
         let core = &*self.core;
         let in_flight =
@@ -64,7 +77,10 @@ impl Coordinator {
         let mut layout_retry = LayoutRetry::new(core, deadline);
         let mut view = core.views.load();
         loop {
-            let target = self.read_target(view, request)?;
+            let mut target = self.read_target(view, request)?;
+            if let Some(missing) = missing_holders {
+                target.record_hints_read(missing);
+            }
             let mut read =
                 ReadExecutor::new(self, &target, &request.key, ReadPurpose::Client, started..deadline);
             read.slice = request.slice.as_ref();
@@ -90,7 +106,11 @@ impl Coordinator {
     /// Resolves the replicas of a client read under `view`. Fails if the table is unknown or too few replicas
     /// are up.
     #[inline]
-    fn read_target(&self, view: Arc<View>, request: &GetRequest) -> Result<RequestTarget, Box<Failure>> {
+    pub(crate) fn read_target(
+        &self,
+        view: Arc<View>,
+        request: &GetRequest,
+    ) -> Result<RequestTarget, Box<Failure>> {
         let table = self.table_view(&view, &request.table)?;
         let Some(token) = view.newest_layout().map(|layout| layout.token(&table.def, &request.key)) else {
             let error = ClusterError::new(ErrorCode::NotReady, "this node does not know the ring yet");

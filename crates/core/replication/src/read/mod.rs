@@ -13,3 +13,4 @@ mod scan_merge;
 mod scan_step;
 mod scan_window;
 mod sloppy;
+pub(crate) mod undelivered;

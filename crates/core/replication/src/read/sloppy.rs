@@ -11,6 +11,7 @@ use crate::quorum::errors::outcome_of;
 use crate::quorum::failure::{Failure, FailureCause, corrupt};
 use crate::quorum::fallback::{FallbackCall, Fallbacks, SloppyStep, call_fallback, silence_limit};
 use crate::quorum::mask::Mask;
+use crate::quorum::target::RequestTarget;
 use crate::view::View;
 use crate::view::hedge::HedgedOperation;
 use dunlin_types::partition::Slice;
@@ -24,11 +25,15 @@ use futures::future::join_all;
 use std::sync::Arc;
 
 /// Maximum number of nodes that a read asks for undelivered hints, in the order of the ring.
-const HOLDERS_MAX: usize = 9;
+pub(super) const HOLDERS_MAX: usize = 9;
 
 impl ReadExecutor<'_> {
-    /// Like [`ReadExecutor::run`], for a target whose fallback replicas count.
+    /// Like [`ReadExecutor::run`], but fallback replicas count if the target allows it.
     pub async fn run_sloppy(&mut self, after: Option<&Context>) -> Result<GetOutcome, Box<Failure>> {
+        if !self.target.is_sloppy {
+            return self.run(after).await.map(GetOutcome::of_owners);
+        }
+
         let core = self.core;
         let mut silent = Mask::EMPTY;
         if !self.target.is_silent() && self.target.tally().possible_with(self.target.replicas.alive) {
@@ -55,26 +60,19 @@ impl ReadExecutor<'_> {
     /// without them, so only nodes that report such hints are asked, and only for a hedge delay.
     async fn with_undelivered(&mut self, record: Option<RecordBytes>) -> Result<GetOutcome, Box<Failure>> {
         let ReadExecutor { coordinator, core, target, key, slice, .. } = *self;
-        if !core.handoff.is_pending() || self.keep_replies().is_err() {
+        if !core.handoff.is_pending() || target.has_read_hints || self.keep_replies().is_err() {
             return Ok(GetOutcome::of_owners(record));
         }
 
         let view = &target.view;
         let now = core.runtime.mono();
         let wait_max = silence_limit(self.fanout.deadline.since(now));
-        // The first fallback replicas may have been down too, and a holder may since be leaving or have become an owner.
-        let ring = view.layouts.first().into_iter().flat_map(|layout| layout.walk(target.token));
-        let may_hold = |&host: &HostId| {
-            core.handoff.is_pending_on(host)
-                && view.is_alive(host)
-                && view.far_center(host).is_none()
-                && !core.is_slow(view, host, now)
-        };
-        let holders: Vec<HostId> = ring.filter(may_hold).take(HOLDERS_MAX).collect();
+        let holders = live_holders(core, target).filter(|host| !core.is_slow(view, *host, now));
+        let holders: Vec<HostId> = holders.take(HOLDERS_MAX).collect();
+        let request = hint_request(core, target.address(key.clone()), slice);
         let reads = holders.into_iter().map(|host| {
-            let request = hint_request(core, None, target.address(key.clone()), slice);
             let wait = core.hedge_delay(view, host, HedgedOperation::Read).min(wait_max);
-            read_on_fallback(coordinator, view, host, request, now.after(wait))
+            read_on_fallback(coordinator, view, host, request.clone(), now.after(wait))
         });
 
         let hinted: Vec<RecordBytes> =
@@ -93,8 +91,9 @@ impl ReadExecutor<'_> {
         let deadline = self.fanout.deadline;
         let mut after = after.cloned().unwrap_or_default();
         let hinted_at = after.take_hinted();
+        let request = hint_request(self.core, target.address(key.clone()), slice);
         let read = |fallback, owner| {
-            let request = hint_request(&coordinator.core, Some(owner), target.address(key.clone()), slice);
+            let request = HintReadRequest { owner: Some(owner), ..request.clone() };
             read_on_fallback(coordinator, &target.view, fallback, request, deadline)
         };
 
@@ -173,8 +172,18 @@ impl ReadExecutor<'_> {
     }
 }
 
+/// Returns the live nodes of this data centre that have reported counted hints, in the order of the ring.
+pub(super) fn live_holders(core: &ReplicationCore, target: &RequestTarget) -> impl Iterator<Item = HostId> {
+    let view = &target.view;
+    // The first fallback replicas may have been down too, and a holder may since be leaving or have become an owner.
+    let ring = view.layouts.first().into_iter().flat_map(|layout| layout.walk(target.token));
+    ring.filter(|&host| {
+        core.handoff.is_pending_on(host) && view.is_alive(host) && view.far_center(host).is_none()
+    })
+}
+
 /// Merges the records of fallback replicas into that of the owners.
-fn merge(
+pub(super) fn merge(
     mut merged: Option<RecordBytes>,
     hinted: &[RecordBytes],
 ) -> Result<Option<RecordBytes>, Box<Failure>> {
@@ -187,18 +196,14 @@ fn merge(
     Ok(merged)
 }
 
-fn hint_request(
-    core: &ReplicationCore,
-    owner: Option<HostId>,
-    at: KeyAddress,
-    slice: Option<&Slice>,
-) -> HintReadRequest {
+/// Returns the request to a node that stands in for no owner.
+pub(super) fn hint_request(core: &ReplicationCore, at: KeyAddress, slice: Option<&Slice>) -> HintReadRequest {
     let horizon = core.ranges.read(|states| states.latest_horizon(at.table));
-    HintReadRequest { owner, horizon, at, slice: slice.cloned() }
+    HintReadRequest { owner: None, horizon, at, slice: slice.cloned() }
 }
 
 /// Reads the hints of one fallback replica, which may be this node. The record is validated.
-fn read_on_fallback(
+pub(super) fn read_on_fallback(
     Coordinator { core, hints, .. }: &Coordinator,
     view: &View,
     fallback: HostId,

@@ -8,7 +8,7 @@
 
 use super::sibling_write::PerRow;
 use super::version::PriorRow;
-use crate::coordinator::{Coordinator, GetRequest, PutRequest};
+use crate::coordinator::{Coordinator, GetOutcome, GetRequest, PutRequest};
 use crate::core::ReplicationCore;
 use crate::message::rows::RowWrite;
 use crate::message::{ReplicaReadKind, SiblingWrite};
@@ -17,6 +17,7 @@ use crate::quorum::failure::{Failure, FailureCause};
 use crate::quorum::stale_layout::LayoutRetry;
 use crate::quorum::target::RequestTarget;
 use crate::read::get::{ReadExecutor, ReadPurpose};
+use crate::read::undelivered::UndeliveredHints;
 use crate::replica::store::check_rows_read;
 use crate::write::confirmed_time::confirmed_time;
 use dunlin_types::codec::DecodeError;
@@ -90,7 +91,8 @@ impl<'a> PriorRead<'a> {
             None => {
                 let is_enough =
                     target.level == Consistency::Any || target.is_met_by(|host| host == core.me());
-                let may_lack_hints = target.is_sloppy && core.handoff.is_pending();
+                let may_lack_hints = target.is_sloppy
+                    && (core.handoff.is_pending() || write.is_blind_deletion(&target.table.def));
                 (!is_enough || may_lack_hints).then_some(PriorRead {
                     level: target.level,
                     needs_rows,
@@ -202,16 +204,20 @@ impl PriorReader<'_> {
         Ok(SiblingSet::default())
     }
 
-    /// Reads a row with a sloppy quorum. Invariant V8: fallback replicas alone cannot tell a deletion what to delete.
+    /// Reads a row of a sloppy keyspace, and adds the `hints` that a deletion without a context has found. Invariant V8:
+    /// fallback replicas alone cannot tell it what to delete.
     async fn run_sloppy(
         self,
         executor: &mut ReadExecutor<'_>,
-        row: &RowWrite,
         read: PriorRead<'_>,
+        hints: Option<&UndeliveredHints>,
     ) -> Result<Option<RecordBytes>, Box<Failure>> {
-        let found = executor.run_sloppy(read.covering).await?;
-        if !found.has_owner && row.is_blind_deletion(&self.target.table.def) {
-            return Err(no_owner(self.target.level).into());
+        let mut found = executor.run_sloppy(read.covering).await?;
+        if let Some(hints) = hints {
+            if !found.has_owner {
+                return Err(no_owner(self.target.level).into());
+            }
+            found = hints.add_to(found)?;
         }
         self.target.record_fallbacks(found.fallbacks);
         Ok(found.record)
@@ -229,6 +235,13 @@ impl PriorReader<'_> {
         let mut layout_retry = LayoutRetry::new(core, deadline);
         let mut view = Arc::clone(&target.view);
 
+        let mut hints = None;
+        if target.is_sloppy && write.is_blind_deletion(&target.table.def) {
+            let found =
+                boxed(UndeliveredHints::read(coordinator, target, (&write.key, None), deadline)).await;
+            hints = Some(found.map_err(write_error)?);
+        }
+
         loop {
             let table = coordinator
                 .table_view(&view, &target.table.def)
@@ -240,13 +253,16 @@ impl PriorReader<'_> {
             if self.target.is_silent() {
                 target.record_silent();
             }
+            if let Some(hints) = &hints {
+                target.record_hints_read(hints.missing());
+            }
 
             let purpose = ReadPurpose::BeforeWrite(read.wanted());
             let mut executor =
                 ReadExecutor::new(coordinator, &target, &write.key, purpose, core.runtime.mono()..deadline);
 
-            let result = if target.is_sloppy {
-                boxed(self.run_sloppy(&mut executor, write, read)).await
+            let result = if self.target.is_sloppy {
+                boxed(self.run_sloppy(&mut executor, read, hints.as_ref())).await
             } else {
                 executor.run(read.covering).await
             };
@@ -305,7 +321,7 @@ impl Coordinator {
         read: &GetRequest,
     ) -> Result<(Option<Record>, u32), Box<ClusterError>> {
         let found = self
-            .read_key(read)
+            .read_with_hints(read)
             .await
             .map_err(|failure| failure.into_read_before_write_error(write.consistency))?;
         if !found.has_owner {
@@ -314,6 +330,22 @@ impl Coordinator {
 
         let record = found.record.map(|record| record.decode()).transpose();
         Ok((record.map_err(|error| corrupt(write, &error))?, found.fallbacks))
+    }
+
+    /// Like [`Coordinator::read_key`], but first reads the [`UndeliveredHints`], if the request counts any.
+    async fn read_with_hints(&self, read: &GetRequest) -> Result<GetOutcome, Box<Failure>> {
+        let core = &*self.core;
+        let mut target = self.read_target(core.views.load(), read)?;
+        // Also at ALL, where no fallback replica counts for the read itself.
+        target.allow_fallbacks();
+        if read.is_strict || !target.is_sloppy {
+            return self.read_key(read).await;
+        }
+
+        let deadline = core.runtime.mono().after(read.timeout);
+        let hints = UndeliveredHints::read(self, &target, (&read.key, read.slice.as_ref()), deadline).await?;
+        let read = GetRequest { timeout: core.remaining(deadline), ..read.clone() };
+        hints.add_to(self.read_key_with(&read, Some(hints.missing())).await?)
     }
 }
 

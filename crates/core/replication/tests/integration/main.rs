@@ -27,6 +27,7 @@ mod put;
 mod scan;
 mod serving;
 mod sloppy;
+mod sloppy_deletions;
 mod sloppy_reads;
 mod slow_nodes;
 mod thin_links;

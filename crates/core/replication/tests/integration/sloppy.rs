@@ -3,6 +3,7 @@
 
 use crate::hints::{start_delivery, wait_delivered};
 use dunlin_replication::coordinator::PutRequest;
+use dunlin_replication::handed_off::HandoffReport;
 use dunlin_replication::hints::QueueTarget::Node;
 use dunlin_replication::hints::{HintConfig, HintStore};
 use dunlin_testcluster::{EditWrite, RequestTestCluster, host, text_table, visible_values};
@@ -47,6 +48,17 @@ pub fn hints(cluster: &RequestTestCluster) -> Vec<(usize, Vec<usize>)> {
         (node, targets.collect::<Vec<usize>>())
     };
     (0..cluster.nodes.len()).map(at).filter(|(_, targets)| !targets.is_empty()).collect()
+}
+
+/// Tells every node which nodes have counted hints, as gossip would.
+pub fn announce_hints(cluster: &RequestTestCluster) {
+    let reports = cluster
+        .nodes
+        .iter()
+        .map(|node| (node.host, HandoffReport { counted: node.hints.counted(), ..Default::default() }));
+    for node in &cluster.nodes {
+        node.core.handoff.set(reports.clone().collect());
+    }
 }
 
 pub async fn hand_off(cluster: &RequestTestCluster) {

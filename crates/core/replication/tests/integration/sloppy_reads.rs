@@ -1,10 +1,9 @@
 //! Tests of reads with a sloppy quorum, and of the writes that depend on them.
 
-use crate::sloppy::{hand_off, hints, take_down, write};
+use crate::sloppy::{announce_hints, hand_off, hints, take_down, write};
 use bytes::Bytes;
 use dunlin_ranges::RangeEvent;
 use dunlin_replication::coordinator::{GetOutcome, GetRequest, PutRequest};
-use dunlin_replication::handed_off::HandoffReport;
 use dunlin_testcluster::wide_table::{MODES, delete, set, suffix};
 use dunlin_testcluster::{EditWrite, RequestTestCluster, host, text_table, visible_values};
 use dunlin_testkit::fs::MemFs;
@@ -18,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-const OWNERS: [usize; 3] = [0, 1, 2];
+pub const OWNERS: [usize; 3] = [0, 1, 2];
 
 /// Returns a cluster with three replicas, and a key of the [`OWNERS`].
 fn cluster_of(nodes: usize) -> (RequestTestCluster, Key) {
@@ -28,7 +27,7 @@ fn cluster_of(nodes: usize) -> (RequestTestCluster, Key) {
 }
 
 /// Returns six nodes with a wide table, and a partition of the [`OWNERS`].
-fn wide_cluster(mode: ConflictMode) -> (RequestTestCluster, String) {
+pub fn wide_cluster(mode: ConflictMode) -> (RequestTestCluster, String) {
     let (cluster, key) = cluster_of(6);
     (cluster.with_wide_table(mode), String::from_utf8(key.as_bytes().to_vec()).unwrap())
 }
@@ -303,13 +302,7 @@ fn requests_between_the_return_of_the_owners_and_the_handoff_see_the_hints() {
             let mut request = cluster.write(&key, "v", level);
             cluster.put(3, request.clone()).await.unwrap();
             take_down(&cluster, &[]);
-            let report = |node: usize| HandoffReport {
-                counted: cluster.nodes[node].hints.counted(),
-                ..Default::default()
-            };
-            for node in &cluster.nodes {
-                node.core.handoff.set((0..6).map(|node| (host(node), report(node))).collect());
-            }
+            announce_hints(&cluster);
             cluster.link(5, LinkState::RequestLost);
 
             let found = read_back(&cluster, 0, &request).await.unwrap();
@@ -421,11 +414,7 @@ fn hinted_far_along_the_ring() -> (RequestTestCluster, PutRequest) {
     cluster.sim.run(cluster.put(ring[6], request.clone())).unwrap();
 
     take_down(&cluster, &[]);
-    let report =
-        |node: usize| HandoffReport { counted: cluster.nodes[node].hints.counted(), ..Default::default() };
-    for node in &cluster.nodes {
-        node.core.handoff.set((0..9).map(|node| (host(node), report(node))).collect());
-    }
+    announce_hints(&cluster);
     (cluster, request)
 }
 

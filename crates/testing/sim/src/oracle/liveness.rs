@@ -38,6 +38,8 @@ pub struct TimedRequest {
     pub owners_required: usize,
     /// Number of machines that must store the request in their batch logs.
     pub logs_required: usize,
+    /// Whether the request must find undelivered hints, and so needs one more owner for each other machine that fails.
+    pub needs_hints: bool,
     /// Replicas to which the request may be forwarded, after which no other replica can take it over.
     pub forwarded_to: Vec<u32>,
     /// Times of the request and its response, on the scale of the fault plan.
@@ -92,6 +94,11 @@ impl TimedRequest {
             || owners + healthy(&self.others) < self.required.max(self.logs_required)
         {
             return None;
+        }
+
+        let impaired = self.others.len() - healthy(&self.others);
+        if self.needs_hints && impaired > 0 {
+            return (owners >= self.required + impaired).then_some(WITH_FALLBACKS_WITHIN);
         }
         Some(if owners >= self.required { WITH_OWNERS_WITHIN } else { WITH_FALLBACKS_WITHIN })
     }

@@ -246,6 +246,10 @@ impl CartClient {
             required,
             owners_required,
             logs_required: if kind == CartStatement::LoggedBatch { 2 } else { 0 },
+            needs_hints: kind == CartStatement::Delete
+                && self.has_siblings()
+                && options.sloppy
+                && !self.is_strict,
             forwarded_to: if is_forwarded { replicas } else { Vec::new() },
             period: start..start,
             outcome: WriteOutcome::Unknown,

@@ -18,6 +18,7 @@ fn timed_out(start_s: u64) -> TimedRequest {
         required: 2,
         owners_required: 2,
         logs_required: 0,
+        needs_hints: false,
         forwarded_to: Vec::new(),
         period: start_s * SECOND..(start_s + 2) * SECOND,
         outcome: WriteOutcome::Unknown,
