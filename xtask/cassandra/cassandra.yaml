@@ -1,4 +1,4 @@
-# Settings of the Cassandra nodes that xtask starts. The launcher appends addresses, timeouts and the commit log's sync mode.
+# Settings of the Cassandra nodes that xtask starts. The launcher appends addresses, timeouts and the commit log's modes.
 cluster_name: xtask
 num_tokens: 16
 partitioner: org.apache.cassandra.dht.Murmur3Partitioner
@@ -13,7 +13,6 @@ memtable: {configurations: {trie: {class_name: TrieMemtable}, default: {inherits
 sstable: {selected_format: bti}
 default_compaction: {class_name: UnifiedCompactionStrategy, parameters: {scaling_parameters: T4}}
 paxos_variant: v2
-commitlog_disk_access_mode: auto
 trickle_fsync: true
 column_index_size: 4KiB
 key_cache_size: 0MiB

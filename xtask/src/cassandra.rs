@@ -60,11 +60,13 @@ pub struct CassandraSettings {
     /// Whether requests time out after 30 s, instead of Cassandra's defaults. Nodes that share a few cores are slow
     /// until their code is compiled.
     pub has_long_timeouts: bool,
+    /// Whether the commit log uses direct I/O where it can, as Cassandra 5 recommends, instead of the default memory map.
+    pub has_direct_log: bool,
 }
 
 impl Default for CassandraSettings {
     fn default() -> CassandraSettings {
-        CassandraSettings { heap_gib: 2, is_durable: false, has_long_timeouts: true }
+        CassandraSettings { heap_gib: 2, is_durable: false, has_long_timeouts: true, has_direct_log: true }
     }
 }
 
@@ -176,9 +178,13 @@ impl CassandraCluster {
             "periodic\ncommitlog_sync_period: 10s"
         };
         let timeouts = if self.settings.has_long_timeouts { LONG_TIMEOUTS } else { "" };
+        let access = if self.settings.has_direct_log { "auto" } else { "legacy" };
         let settings = match self.version {
             VERSION => {
-                format!("{}{timeouts}commitlog_sync: {sync}", include_str!("../cassandra/cassandra.yaml"))
+                format!(
+                    "{}{timeouts}commitlog_sync: {sync}\ncommitlog_disk_access_mode: {access}",
+                    include_str!("../cassandra/cassandra.yaml")
+                )
             }
             _ => include_str!("../cassandra/cassandra-before-5.yaml").to_owned(),
         };

@@ -102,7 +102,13 @@ impl FailuresBench {
                 results.dunlin = Some(self.requests.run(BenchDatabase::Dunlin(cluster), origin)?);
             }
             FailurePart::Cassandra => {
-                let settings = CassandraSettings { heap_gib: 2, is_durable: true, has_long_timeouts: false };
+                let settings = CassandraSettings {
+                    heap_gib: 2,
+                    is_durable: true,
+                    has_long_timeouts: false,
+                    // A direct log is synced by `write`, which strace cannot hold without holding the sockets too.
+                    has_direct_log: false,
+                };
                 let cluster = CassandraCluster::start_with(work, NODES, settings)?;
                 let origin = format!("{} on {}", xtask::cassandra::VERSION, system::machine());
                 results.cassandra = Some(self.requests.run(BenchDatabase::Cassandra(cluster), origin)?);
