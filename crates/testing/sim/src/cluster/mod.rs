@@ -6,6 +6,7 @@ mod clocks;
 mod convergence;
 mod corruption;
 mod duplicate_node;
+mod forwards;
 mod inject;
 mod inspect;
 mod machine;
@@ -58,6 +59,8 @@ pub struct SimCluster {
     /// Violations found by inspecting the nodes' internal state rather than the clients' history.
     violations: Mutex<Vec<Violation>>,
     layouts: Mutex<inspect::LayoutTracker>,
+    /// See [`SimCluster::forwards_since`].
+    forwards: Mutex<Vec<forwards::RecordedForward>>,
     /// Time at which all faults ended; later node failures are violations.
     healed: Mutex<Option<Nanos>>,
     /// Periods during which a node ran on a rolled-back disk without knowing it; see
@@ -110,6 +113,7 @@ impl SimCluster {
             machines,
             violations: Mutex::default(),
             layouts: Mutex::default(),
+            forwards: Mutex::default(),
             healed: Mutex::new(None),
             undetected_rollbacks: Mutex::default(),
             wrong_time: Mutex::default(),

@@ -120,6 +120,7 @@ impl SimCluster {
             let cluster = Arc::downgrade(self);
             let node = Arc::new(move || Some(cluster.upgrade()?.running(number)?.node));
             let transport = planted::wire::wrap_transport(transport, self.options.planted, node);
+            let transport = self.record_forwards(number, transport);
             Some(WorkerParts { runtime: runtime.of_worker(worker), transport })
         };
         (0..count as usize).map(create).collect()

@@ -18,8 +18,19 @@ const RECOVERY: Nanos = 5 * SECOND;
 const LONE_WAIT: Nanos = 10 * SECOND;
 /// Time in which a node must notice that its disk hangs.
 const DISK_DETECTION: Nanos = 5 * SECOND;
-/// Time for which a node that has stopped responding may still be sent forwarded writes.
-const SILENCE_DETECTION: Nanos = 500 * MILLISECOND;
+/// Time for which a node that has hung still appears to respond: its last response travels, and then replaces a ping.
+const LAST_RESPONSE: Nanos = 50 * MILLISECOND;
+
+/// A call that asks a replica to coordinate a write. No other replica can take the write over until it ends.
+#[derive(Clone, Copy, Debug)]
+pub struct ForwardedWrite {
+    /// Machine that was called.
+    pub replica: u32,
+    /// Time of the call.
+    pub sent: Nanos,
+    /// Time until its response or failure; `None` if it had neither.
+    pub took: Option<Nanos>,
+}
 
 /// A finished request, with the machines that could serve it.
 #[derive(Clone, Debug)]
@@ -40,8 +51,8 @@ pub struct TimedRequest {
     pub logs_required: usize,
     /// Whether the request must find undelivered hints, and so needs one more owner for each other machine that fails.
     pub needs_hints: bool,
-    /// Replicas to which the request may be forwarded, after which no other replica can take it over.
-    pub forwarded_to: Vec<u32>,
+    /// Calls in which the request was forwarded, on the time scale of the fault plan.
+    pub forwards: Vec<ForwardedWrite>,
     /// Times of the request and its response, on the scale of the fault plan.
     pub period: Range<Nanos>,
     /// Outcome; a successful read counts as acknowledged.
@@ -56,18 +67,21 @@ impl TimedRequest {
     /// Returns a violation if it had to, and failed or was late.
     pub fn check(&self, faults: &[PlannedFault]) -> Result<bool, Violation> {
         let Some(limit) = self.time_limit(faults) else { return Ok(false) };
+        let took = self.period.end - self.period.start;
+        let held = self.time_at_hung_replicas(faults);
         let rule = match self.outcome {
-            WriteOutcome::Acknowledged(_) if self.period.end - self.period.start <= limit => return Ok(true),
+            WriteOutcome::Acknowledged(_) if took <= limit => return Ok(true),
             WriteOutcome::NotApplied => Rule::FAILED_WITH_HEALTHY_NODES,
-            _ if faults.iter().any(|fault| self.may_have_been_forwarded_into(fault)) => return Ok(false),
+            _ if held > 0 && took <= held + limit => return Ok(false),
             WriteOutcome::Unknown => Rule::FAILED_WITH_HEALTHY_NODES,
             WriteOutcome::Acknowledged(_) => Rule::SLOW_WITH_HEALTHY_NODES,
         };
 
-        let TimedRequest { description, coordinator, owners, period, .. } = self;
+        let TimedRequest { description, coordinator, owners, forwards, period, .. } = self;
         let active: Vec<_> = faults.iter().filter(|fault| self.overlaps(fault)).collect();
         let message = format!(
-            "{description} (on machine {coordinator} from {} to {} ms, with owners {owners:?}, under {active:?})",
+            "{description} (on machine {coordinator} from {} to {} ms, with owners {owners:?}, \
+             forwarded as {forwards:?}, under {active:?})",
             period.start / MILLISECOND,
             period.end / MILLISECOND
         );
@@ -114,19 +128,42 @@ impl TimedRequest {
             && faults.iter().filter(is_earlier).count() == 1
     }
 
-    /// Returns whether a replica may have taken the write before its fault could be known.
-    fn may_have_been_forwarded_into(&self, planned: &PlannedFault) -> bool {
-        let unknown_for = match planned.fault {
-            SimFault::HungDisk { .. } => DISK_DETECTION,
-            // Such a node responds at one moment, and is silent at the next.
-            SimFault::Stutter { .. } | SimFault::ThinLink { .. } => Nanos::MAX,
-            // The coordinator learns of the links of other nodes by gossip.
-            SimFault::Cut { a, b, .. } if a != self.coordinator && b != self.coordinator => Nanos::MAX,
-            _ => SILENCE_DETECTION,
+    /// Returns the time for which the request waited for replicas that hung with the forwarded write.
+    fn time_at_hung_replicas(&self, faults: &[PlannedFault]) -> Nanos {
+        let held = |write: &ForwardedWrite| {
+            let end = write.took.map_or(self.period.end, |took| write.sent + took);
+            let has_hung =
+                faults.iter().any(|fault| self.hangs_unnoticed(fault, write.replica, write.sent..end));
+            has_hung.then_some(end - write.sent)
         };
-        self.overlaps(planned)
-            && self.period.start <= planned.at.saturating_add(unknown_for)
-            && self.forwarded_to.iter().any(|replica| self.impairs(&planned.fault, *replica))
+        self.forwards.iter().filter_map(held).sum()
+    }
+
+    /// Returns whether a fault makes a replica hang during a call, and began too late for this request to avoid it.
+    fn hangs_unnoticed(&self, planned: &PlannedFault, replica: u32, call: Range<Nanos>) -> bool {
+        if planned.at > call.end || !self.overlaps(planned) || !self.impairs(&planned.fault, replica) {
+            return false;
+        }
+
+        let noticeable_at = match planned.fault {
+            SimFault::Stutter { paused, running, lasts, .. } => {
+                let cycle = paused + running;
+                // The pause in which the write was sent, or else the next one.
+                let number = (call.start + running).saturating_sub(planned.at) / cycle;
+                let pause = planned.at + number * cycle;
+                if pause > call.end.min(planned.at + lasts) {
+                    return false;
+                }
+                pause + LAST_RESPONSE
+            }
+            SimFault::HungDisk { .. } => planned.at + DISK_DETECTION,
+            // The queue of the link can fill at any time after a ping has passed.
+            SimFault::ThinLink { .. } => return true,
+            // The replica still reaches every healthy node.
+            SimFault::Cut { a, b, .. } if ![a, b].contains(&self.coordinator) => return false,
+            _ => planned.at + LAST_RESPONSE,
+        };
+        self.period.start <= noticeable_at
     }
 
     /// Returns whether a node has restarted after `crash`, and another fault may still keep it from a majority.

@@ -15,6 +15,6 @@ pub use elements::{
     ElementAddress, ElementAssumptions, ElementCondition, ElementEffect, ElementHistory, ElementRead,
     ElementResult, ElementRow, ElementWrite, check_elements,
 };
-pub use liveness::TimedRequest;
+pub use liveness::{ForwardedWrite, TimedRequest};
 pub use slice::rows_read;
 pub use watch::{WatchHistory, check_watchers};

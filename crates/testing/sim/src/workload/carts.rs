@@ -8,7 +8,7 @@ use super::rows::SimRow;
 use super::statement::{self, UsingClause};
 use super::{CARTS_TABLE, KEYSPACE};
 use crate::fault::PlannedFault;
-use crate::oracle::TimedRequest;
+use crate::oracle::{ForwardedWrite, TimedRequest};
 use dunlin_check::oracle::{Rule, TableMode, Violation, WriteOutcome};
 use dunlin_cql::CqlReply;
 use dunlin_types::Consistency;
@@ -191,6 +191,9 @@ impl CartClient {
         let lines = reply.as_ref().map(|reply| String::from_utf8_lossy(&reply.to_bytes()).into_owned());
         request.description = format!("{text} got {lines:?}");
         request.period.end = now - self.started;
+        if kind != CartStatement::Read {
+            request.forwards = self.forwards(&request, cart);
+        }
         request.outcome = match &reply {
             Some(reply) if reply.code().is_none() => WriteOutcome::Acknowledged(now),
             Some(reply) => statement::write_outcome(reply, now),
@@ -234,8 +237,6 @@ impl CartClient {
             CartStatement::Delete => usize::from(self.has_siblings()),
             CartStatement::Write | CartStatement::LoggedBatch => 0,
         };
-        let is_forwarded =
-            self.has_siblings() && matches!(kind, CartStatement::Write | CartStatement::Delete);
 
         let start = self.client.now() - self.started;
         Some(TimedRequest {
@@ -250,10 +251,21 @@ impl CartClient {
                 && self.has_siblings()
                 && options.sloppy
                 && !self.is_strict,
-            forwarded_to: if is_forwarded { replicas } else { Vec::new() },
+            forwards: Vec::new(),
             period: start..start,
             outcome: WriteOutcome::Unknown,
         })
+    }
+
+    /// Returns the writes to a cart that the coordinator has forwarded during a request.
+    fn forwards(&self, request: &TimedRequest, cart: &str) -> Vec<ForwardedWrite> {
+        let key = SimRow::Unclustered(cart.to_owned()).stored_key();
+        let since = self.started + request.period.start;
+        let forwards = self.client.cluster.forwards_since(since, request.coordinator, &key);
+        forwards
+            .into_iter()
+            .map(|write| ForwardedWrite { sent: write.sent - self.started, ..write })
+            .collect()
     }
 
     /// Returns the machines that own a cart; `None` if no running node knows them.

@@ -2,8 +2,8 @@
 
 use dunlin_check::oracle::{Rule, WriteOutcome};
 use dunlin_sim::fault::{PlannedFault, SimFault};
-use dunlin_sim::oracle::TimedRequest;
-use dunlin_types::time::SECOND;
+use dunlin_sim::oracle::{ForwardedWrite, TimedRequest};
+use dunlin_types::time::{Nanos, SECOND};
 
 const FAILED: Result<bool, Rule> = Err(Rule::FAILED_WITH_HEALTHY_NODES);
 const EXCUSED: Result<bool, Rule> = Ok(false);
@@ -19,10 +19,25 @@ fn timed_out(start_s: u64) -> TimedRequest {
         owners_required: 2,
         logs_required: 0,
         needs_hints: false,
-        forwarded_to: Vec::new(),
+        forwards: Vec::new(),
         period: start_s * SECOND..(start_s + 2) * SECOND,
         outcome: WriteOutcome::Unknown,
     }
+}
+
+/// Like [`timed_out`], for a write that is forwarded at once.
+fn forwarded_to(replica: u32, start_s: u64, took: Option<Nanos>) -> TimedRequest {
+    TimedRequest {
+        forwards: vec![ForwardedWrite { replica, sent: start_s * SECOND, took }],
+        ..timed_out(start_s)
+    }
+}
+
+/// Checks a request under a fault that begins at second 10.
+fn check_under(request: &TimedRequest, fault: &SimFault) -> Result<bool, Rule> {
+    request
+        .check(&[PlannedFault { at: 10 * SECOND, fault: fault.clone() }])
+        .map_err(|violation| violation.rule)
 }
 
 /// Checks a request while the disks of the machines hang from second 10 to second 30.
@@ -59,10 +74,39 @@ fn node_must_coordinate_once_it_has_noticed_its_hung_disk() {
 
 #[test]
 fn outcome_may_be_unknown_only_if_the_write_was_forwarded_before_the_hang_was_noticed() {
-    let forwarded = |start_s| TimedRequest { forwarded_to: vec![0, 1, 2], ..timed_out(start_s) };
+    let forwarded = |start_s| forwarded_to(0, start_s, None);
     assert_eq!(check(&forwarded(10), &[0]), EXCUSED);
     assert_eq!(check(&forwarded(20), &[0]), FAILED);
     assert_eq!(check(&TimedRequest { outcome: WriteOutcome::NotApplied, ..forwarded(10) }, &[0]), FAILED);
+}
+
+#[test]
+fn stutter_excuses_only_a_write_that_the_replica_had_when_a_pause_began() {
+    let stutter =
+        SimFault::Stutter { machine: 0, paused: 2 * SECOND, running: 3 * SECOND, lasts: 9 * SECOND };
+    for (start_s, expected) in
+        [(9, EXCUSED), (11, FAILED), (12, FAILED), (14, EXCUSED), (16, FAILED), (19, FAILED)]
+    {
+        assert_eq!(check_under(&forwarded_to(0, start_s, None), &stutter), expected, "{start_s}");
+    }
+    assert_eq!(check_under(&timed_out(14), &stutter), FAILED);
+    assert_eq!(check_under(&forwarded_to(1, 14, None), &stutter), FAILED);
+}
+
+#[test]
+fn thin_link_excuses_only_the_time_that_a_write_spent_behind_it() {
+    let link = SimFault::ThinLink { group: 1, bytes_per_second: 4000, lasts: 20 * SECOND };
+    assert_eq!(check_under(&forwarded_to(0, 20, None), &link), EXCUSED);
+    assert_eq!(check_under(&forwarded_to(0, 20, Some(SECOND)), &link), FAILED);
+    assert_eq!(check_under(&forwarded_to(1, 20, None), &link), FAILED);
+}
+
+#[test]
+fn cut_excuses_only_a_write_that_was_already_forwarded_over_that_link() {
+    let cut_from = |b| SimFault::Cut { a: 0, b, lasts: 20 * SECOND };
+    assert_eq!(check_under(&forwarded_to(0, 9, None), &cut_from(3)), EXCUSED);
+    assert_eq!(check_under(&forwarded_to(0, 11, None), &cut_from(3)), FAILED);
+    assert_eq!(check_under(&forwarded_to(0, 9, None), &cut_from(4)), FAILED);
 }
 
 #[test]
