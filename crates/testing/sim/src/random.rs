@@ -62,6 +62,8 @@ pub enum RandomPurpose {
     SloppyPurging,
     /// Options of a short run that checks liveness.
     AvailabilityFocus,
+    /// Decision whether such a run has a lone node, and its restart.
+    LoneNode,
 }
 
 impl From<RandomPurpose> for u64 {
@@ -97,6 +99,7 @@ impl From<RandomPurpose> for u64 {
             RandomPurpose::GrayFailures => (54, 0),
             RandomPurpose::SloppyPurging => (55, 0),
             RandomPurpose::AvailabilityFocus => (56, 0),
+            RandomPurpose::LoneNode => (57, 0),
         };
         kind << 32 | u64::from(number)
     }

@@ -168,12 +168,25 @@ impl TimedRequest {
 
     /// Returns whether a node has restarted after `crash`, and another fault may still keep it from a majority.
     fn may_wait_to_start(&self, crash: &PlannedFault, faults: &[PlannedFault]) -> bool {
-        let (SimFault::Kill { lasts, .. } | SimFault::Power { lasts, .. }) = crash.fault else {
+        let (SimFault::Kill { machine, lasts } | SimFault::Power { machine, lasts }) = crash.fault else {
             return false;
         };
         let restart = crash.at + lasts;
-        (restart..restart + LONE_WAIT + RECOVERY).contains(&self.period.start)
-            && faults.iter().any(|other| other.at <= restart + RECOVERY && self.overlaps(other))
+
+        // The wait counts only while the process runs, and begins only once the disk works.
+        let delays = faults.iter().filter_map(|other| match other.fault {
+            SimFault::Pause { machine: target, lasts }
+            | SimFault::Stutter { machine: target, lasts, .. }
+            | SimFault::HungDisk { machine: target, lasts }
+                if target == machine =>
+            {
+                Some(other.at + lasts)
+            }
+            _ => None,
+        });
+        let waits_from = delays.fold(restart, Nanos::max);
+        (restart..waits_from + LONE_WAIT + RECOVERY).contains(&self.period.start)
+            && faults.iter().any(|other| self.overlaps(other))
     }
 
     /// Returns whether a fault, or the recovery from it, was in progress during the request.

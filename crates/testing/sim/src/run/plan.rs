@@ -1,18 +1,20 @@
 //! Derives the options and faults of a run from its seed.
 
-use crate::fault::{PlannedFault, plan};
+use crate::fault::{PlannedFault, SimFault, plan};
 use crate::fault_kinds::KINDS;
 use crate::options::SimOptions;
 use crate::random::RandomPurpose;
 use crate::table_options::TablePreset;
 use dunlin_node::config::RepairSection;
 use dunlin_types::random::SeededRng;
-use dunlin_types::time::SECOND;
+use dunlin_types::time::{Nanos, SECOND};
 
 /// Fault kinds after which a replica resynchronises.
 const PARTIAL_LOSSES: [&str; 5] = ["restore", "rollback", "rollback-part", "flip-log", "flip-table"];
 /// With the shipped time settings, one run in this many waits until tombstones are purged.
 const LONG_RUNS: u64 = 16;
+/// Duration of a run with a lone node. The node serves for about 9 s, and must do so for the last 4.
+const LONE_RUN_DURATION: Nanos = 20 * SECOND;
 
 /// Complete description of a run: its options and its fault plan.
 #[derive(Clone, Debug)]
@@ -67,7 +69,7 @@ impl SimPlan {
     pub fn from_preset(seed: u64, preset: TablePreset) -> SimPlan {
         let options = SimOptions::draw_for_table(seed, None, preset.options(seed));
         let options = match preset {
-            TablePreset::Availability => return SimPlan::from_options(options.focused_on_availability()),
+            TablePreset::Availability => return SimPlan::for_availability(options),
             TablePreset::Collections => options.with_collections(),
             TablePreset::Conditions => options.with_conditions(),
             TablePreset::Paxos => options.with_only_conditions(),
@@ -76,6 +78,30 @@ impl SimPlan {
             TablePreset::Basic | TablePreset::Clustered | TablePreset::Scalar => options,
         };
         SimPlan::from_options(options.with_gray_failures().with_sloppy_purging())
+    }
+
+    /// Creates a plan that checks liveness. In one of five, a node restarts at once and is isolated until the end.
+    fn for_availability(options: SimOptions) -> SimPlan {
+        let options = options.focused_on_availability();
+        let mut rng = SeededRng::new(options.seed, RandomPurpose::LoneNode);
+        if !rng.chance(0.2) {
+            return SimPlan::from_options(options);
+        }
+
+        let machine = rng.below(u64::from(options.nodes)) as u32;
+        let (at, lasts) = (rng.below(SECOND), SECOND / 10);
+        let crash = if rng.chance(0.5) {
+            SimFault::Kill { machine, lasts }
+        } else {
+            SimFault::Power { machine, lasts }
+        };
+        let isolation = SimFault::Split { group: 1 << machine, lasts: LONE_RUN_DURATION - at };
+
+        let options = SimOptions { duration: LONE_RUN_DURATION, faults: options.faults - 1, ..options };
+        let mut plan = SimPlan::from_options(options);
+        plan.faults.extend([crash, isolation].map(|fault| PlannedFault { at, fault }));
+        plan.faults.sort_by_key(|planned| planned.at);
+        plan
     }
 
     /// Creates a plan from the given options, generating its faults.

@@ -185,6 +185,10 @@ impl CartClient {
         let chosen = self.client.rng.below(nodes.len().max(1) as u64) as usize;
         let running = nodes.drain(..).nth(chosen)?;
         let mut request = self.begin_request(kind, cart, running.host.0 - 1)?;
+        // A lone node does not vote in Paxos.
+        if kind == CartStatement::Conditional && running.node.view().is_lone {
+            request.owners.retain(|owner| *owner != request.coordinator);
+        }
 
         let reply = self.client.execute(running, text).await;
         let now = self.client.now();

@@ -122,4 +122,9 @@ fn node_that_restarts_in_a_partition_may_wait_before_it_serves() {
     assert_eq!(check(9, &faults[..]), EXCUSED);
     assert_eq!(check(9, &faults[..1]), FAILED);
     assert_eq!(check(20, &faults[..]), FAILED);
+
+    let pause = PlannedFault { at: 2 * SECOND, fault: SimFault::Pause { machine: 3, lasts: 10 * SECOND } };
+    let with_pause = [&faults[..], &[pause]].concat();
+    assert_eq!(check(20, &with_pause[..]), EXCUSED);
+    assert_eq!(check(30, &with_pause[..]), FAILED);
 }
