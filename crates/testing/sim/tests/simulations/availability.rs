@@ -62,3 +62,35 @@ fn batch_is_logged_on_a_further_node_if_the_chosen_ones_are_silent() {
         assert!(script.cluster.world.now() - started < SECOND / 2);
     });
 }
+
+#[test]
+fn fallbacks_that_cannot_reach_each_other_both_replace_the_only_owner() {
+    script::run(script::options(3), "'dc1': 1", async |script| {
+        script.recreate_table("siblings").await;
+        script.execute(0, "ALTER KEYSPACE ks WITH sloppy_quorum = true").await;
+        let owner = script.owners(0)[0];
+        let [a, b] = [1, 2].map(|step| (owner + step) % 3);
+        script.cluster.crash(owner, true);
+        script.cluster.inject(SimFault::Cut { a, b, lasts: 100 * SECOND });
+
+        // Gossip has noticed neither fault, so one of the two first calls the other in vain.
+        let write = async |machine: u32| {
+            let using = "USING CONSISTENCY QUORUM AND TIMEOUT 3000ms";
+            script
+                .execute(machine, &format!("INSERT INTO ks.t (k, v) VALUES ('a', 'from {machine}') {using}"))
+                .await
+        };
+        futures::future::join(write(a), write(b)).await;
+
+        script.sleep(6).await;
+        script.start(owner).await;
+        let is_delivered = || [a, b].into_iter().all(|machine| script.node(machine).hints.count() == 0);
+        script
+            .until("the owner serves with the hints", || is_delivered() && script.cluster.is_ready(owner))
+            .await;
+        let rows = script.execute(owner, "SELECT v FROM ks.t WHERE k = 'a' USING CONSISTENCY ALL").await;
+        for machine in [a, b] {
+            assert!(rows.contains(&format!("from {machine}")), "{rows}");
+        }
+    });
+}
