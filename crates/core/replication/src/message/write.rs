@@ -129,7 +129,7 @@ pub struct IdempotentWrite {
 pub enum WaitLimit {
     /// The sender has another way, so the replica gives up early, and applies nothing.
     HedgeDelay,
-    /// The replica waits as long as the sender does.
+    /// The replica waits as long as the sender does, unless fallback replicas can take its write.
     Deadline,
 }
 

@@ -10,6 +10,7 @@ use crate::coordinator::{Coordinator, WriteTime};
 use crate::core::{ReplicationCore, count};
 use crate::message::{IdempotentWrite, KnownWrite, ReplicaRejection, SiblingWrite, WaitLimit, WriteMark};
 use crate::quorum::errors::{not_applied, not_started_error, write_error};
+use crate::quorum::fallback::silence_limit;
 use crate::quorum::levels::is_strong;
 use crate::quorum::mask::Mask;
 use crate::quorum::target::RequestTarget;
@@ -195,6 +196,16 @@ impl CoordinatedWrite<'_> {
         now.after(wait.min(self.deadline.since(now) / 4))
     }
 
+    /// Returns the time until which the write waits for this node's disk. Even the last replica to be asked gives up once
+    /// it counts as silent, if fallback replicas can stand in for it.
+    fn disk_deadline(&self) -> MonoTime {
+        if self.limit == WaitLimit::Deadline && self.target.has_fallbacks() {
+            let now = self.coordinator.core.runtime.mono();
+            return now.after(silence_limit(self.deadline.since(now)));
+        }
+        self.wait_until(Mask::EMPTY, if is_strong(self.target.level) { 1 } else { WEAK_HEDGE_DELAYS })
+    }
+
     /// Assigns the write its version and applies it to the local replica, after every update of the partition that
     /// this worker began earlier. Completes at once if the record is in memory and no such update is waiting.
     /// If the future is dropped while it waits, nothing is applied.
@@ -221,8 +232,7 @@ impl CoordinatedWrite<'_> {
     ) -> Result<(Updated, Version), CoordinateError> {
         let CoordinatedWrite { coordinator, request, .. } = *self;
         let core = &*coordinator.core;
-        let deadline =
-            self.wait_until(Mask::EMPTY, if is_strong(self.target.level) { 1 } else { WEAK_HEDGE_DELAYS });
+        let deadline = self.disk_deadline();
         let Some(place) = coordinator.updates.join(self.partition_key(), number) else {
             return Err(self.update_error(StoreError::Overloaded));
         };
@@ -255,7 +265,7 @@ impl CoordinatedWrite<'_> {
 
         let result = timeout(&*core.runtime, core.remaining(deadline), attempts).await;
         result.unwrap_or_else(|| {
-            if self.limit == WaitLimit::Deadline {
+            if deadline == self.deadline {
                 count(&core.stats.timeouts);
             }
             let message = "the write timed out while the key's siblings were read from disk";

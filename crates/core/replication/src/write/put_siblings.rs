@@ -107,8 +107,8 @@ impl Coordinator {
                     order.record_success(index);
                     return Attempt::Done(Ok(outcome));
                 }
-                Err(CoordinateError::Failed(error)) if may_succeed_elsewhere(&error, limit) => {
-                    if error.code == ErrorCode::WriteTimeout {
+                Err(CoordinateError::Failed(error)) if may_succeed_elsewhere(&error, limit, target) => {
+                    if error.code == ErrorCode::WriteTimeout && limit != WaitLimit::Deadline {
                         order.record_gave_up(index);
                     }
                     failed = Some(error);
@@ -204,10 +204,11 @@ impl Coordinator {
 }
 
 /// Returns whether a replica has applied nothing, for a reason that may lie in its own disk, links or clock.
-fn may_succeed_elsewhere(error: &ClusterError, limit: WaitLimit) -> bool {
+fn may_succeed_elsewhere(error: &ClusterError, limit: WaitLimit, target: &RequestTarget) -> bool {
     error.applied == Some(WriteApplied::No)
         && match error.code {
             ErrorCode::Unavailable | ErrorCode::WriteFailure | ErrorCode::NotReady => true,
+            ErrorCode::WriteTimeout if target.has_fallbacks() => true,
             // After a full wait no time is left, and another attempt could only make the outcome unknown.
             ErrorCode::WriteTimeout | ErrorCode::Stale => limit == WaitLimit::HedgeDelay,
             _ => false,

@@ -108,6 +108,17 @@ fn write_succeeds_and_blames_no_node_if_all_disks_are_slow() {
 }
 
 #[test]
+fn fallbacks_take_a_write_whose_owners_cannot_read_their_disks() {
+    for coordinator in 0..3 {
+        let cluster = RequestTestCluster::sloppy(3, 1);
+        let key = cluster.key_at(&cluster.layout, 1, &[0]);
+        slow_disk(&cluster, 0, 60_000);
+        let write = PutRequest { timeout: Duration::from_secs(5), ..cluster.write(&key, "v", Quorum) };
+        assert!(took(&cluster, cluster.put(coordinator, write)) < 2500);
+    }
+}
+
+#[test]
 fn replica_that_gave_up_is_asked_again_if_the_others_fail() {
     let cluster = RequestTestCluster::new(2, 2);
     slow_disk(&cluster, 0, 300);
