@@ -94,7 +94,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The disk of {{ $labels.instance }} is filling up"
-          description: "Less than 15 % is free now, or less than 5 % will be free within a day. Writes are rejected below 5 %."
+          description: "Less than 15 % is free now, or less than 5 % will be free within a day. Writes are rejected below 5 % or 4 GiB, whichever is less."
           runbook_url: docs/operating/alerts.md#dunlindiskfilling
 
       - alert: DunlinOnlyCopyCorrupt

@@ -4,6 +4,7 @@
 //! Because other programs may use the same disk, a reserve file also holds some space, which is released when
 //! no other space is left.
 
+use dunlin_replication::disk_space::{is_full, is_nearly_full, margin_bytes};
 use dunlin_replication::readiness::Readiness;
 use dunlin_replication::replica::store::{ClientWrite, StoreError};
 use dunlin_storage::fs::{Fs, OpenMode, Space};
@@ -15,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Message for the threshold at which client writes are rejected.
-const FULL: &str = "95 % full: client writes other than deletions are rejected";
+const FULL: &str = "over 95 % full: client writes other than deletions are rejected";
 /// Name of the placeholder file that holds disk space in reserve and is deleted when the disk fills up.
 const RESERVE: &str = "reserve";
 /// The file that reserves emergency disk space takes at most `1 / RESERVE_SHARE` of the disk.
@@ -85,7 +86,7 @@ impl Disk {
             *self.space.lock() = Some(space);
             self.update_full(space);
             self.release_reserve(&mut reserve, space, matches!(failure, Some(EngineError::DiskFull(_))));
-            if *reserve == Reserve::Absent && failure.is_none() && space.free_bytes >= space.total_bytes / 10
+            if *reserve == Reserve::Absent && failure.is_none() && space.free_bytes >= 2 * margin_bytes(space)
             {
                 *reserve = self.allocate_reserve(space);
             }
@@ -122,11 +123,12 @@ impl Disk {
 
     /// Updates the disk-full flag. It clears only somewhat below the threshold, so that temporary files do
     /// not make it flap.
-    fn update_full(&self, Space { total_bytes, free_bytes }: Space) {
+    fn update_full(&self, space: Space) {
         let was_full = self.full.load(Ordering::Relaxed);
-        let full = free_bytes < total_bytes / if was_full { 16 } else { 20 };
+        let full = if was_full { is_nearly_full(space) } else { is_full(space) };
         if full != was_full {
             self.full.store(full, Ordering::Relaxed);
+            let free_bytes = space.free_bytes;
             if full {
                 tracing::error!(free_bytes, "the disk is {FULL}")
             } else {

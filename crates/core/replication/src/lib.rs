@@ -35,6 +35,7 @@ pub mod config;
 pub mod coordinator;
 pub mod core;
 mod detached_dots;
+pub mod disk_space;
 pub mod framing;
 pub mod handed_off;
 mod hint_expiry;

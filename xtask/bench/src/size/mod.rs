@@ -96,16 +96,16 @@ impl SizeBench {
         Ok(())
     }
 
-    /// Fails if the run would fill the file system to the 95 % at which nodes reject writes.
+    /// Fails if the run would fill the file system so far that nodes reject writes.
     fn check_disk_space(&self, work: &Path, rows: u64) -> Result<()> {
         let data = 3.0 * rows as f64 * (usize::from(self.value_bytes) + ROW_OVERHEAD_BYTES) as f64;
         // The peak is the data and its backup, or else the data, the file that is loaded and its sorted copy.
         let copies = if self.backup_dir.is_none() { 2.0 } else { 1.7 };
         let (free, total) = disk_space(work)?;
-        let needed = copies * data + GIB + total / 20.0;
+        let needed = copies * data + GIB + (total / 20.0).min(4.0 * GIB);
         ensure!(
             free >= needed,
-            "{} has {:.1} GiB free, but the run needs {:.1} GiB, including the last 5 % of the file system, which \
+            "{} has {:.1} GiB free, but the run needs {:.1} GiB, including the margin that \
              nodes do not use: free some space, or use --dir, --backup-dir or --fraction",
             work.display(),
             free / GIB,

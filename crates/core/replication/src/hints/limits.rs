@@ -3,9 +3,9 @@
 use super::queue::HintQueue;
 use super::target::QueueTarget;
 use super::{HintOrigin, HintStore};
+use crate::disk_space;
 use crate::message::hints::Hint;
 use dunlin_types::HostId;
-use std::sync::atomic::Ordering;
 
 /// Maximum size in bytes of the hints, for all targets, that wait in memory to be written.
 const PENDING_BYTES_MAX: u64 = 64 << 20;
@@ -26,8 +26,9 @@ impl HintStore {
         let has_window = origin == HintOrigin::Write && !hint.is_counted;
         // Hints that repair can replace must not take the room of those that keep a keyspace writable.
         let bytes = if hint.is_counted { queue.counted().bytes } else { queue.bytes };
+        let lacks_space = if hint.is_counted { self.is_disk_full() } else { self.is_disk_nearly_full() };
 
-        if self.disk_full.load(Ordering::Relaxed) || pending >= PENDING_BYTES_MAX {
+        if lacks_space || pending >= PENDING_BYTES_MAX {
             queue.dropped.disk += 1;
         } else if has_window && u128::from(age) > self.config.window.get().as_micros() {
             queue.dropped.window += 1;
@@ -48,7 +49,7 @@ impl HintStore {
         let targets = self.targets.lock();
         let total: u64 = targets.values().map(|queue| queue.bytes).sum();
         let bytes_for = |host: HostId| targets.get(&QueueTarget::Node(host)).map_or(0, |queue| queue.bytes);
-        !self.disk_full.load(Ordering::Relaxed)
+        !self.is_disk_nearly_full()
             && total < self.total_bytes_max
             && hosts.iter().any(|host| bytes_for(*host) < self.config.target_bytes_max.get())
     }
@@ -58,16 +59,24 @@ impl HintStore {
         let targets = self.targets.lock();
         let total: u64 = targets.values().map(|queue| queue.bytes).sum();
         let counted = targets.get(&owner.into()).map_or(0, |queue| queue.counted().bytes);
-        !self.disk_full.load(Ordering::Relaxed)
+        !self.is_disk_full()
             && !self.index.is_full()
             && total < self.total_bytes_max
             && counted < self.config.target_bytes_max.get()
     }
 
-    /// Refreshes the disk-full flag: no new hints are stored once the disk is 90 % full.
+    fn is_disk_full(&self) -> bool {
+        disk_space::is_full(*self.space.lock())
+    }
+
+    pub(super) fn is_disk_nearly_full(&self) -> bool {
+        disk_space::is_nearly_full(*self.space.lock())
+    }
+
+    /// Queries the free space. Blocks on disk I/O.
     pub(super) fn check_disk_space(&self) {
         if let Ok(space) = self.fs.space() {
-            self.disk_full.store(space.free_bytes < space.total_bytes / 10, Ordering::Relaxed);
+            *self.space.lock() = space;
         }
     }
 

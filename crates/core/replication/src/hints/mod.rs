@@ -39,7 +39,7 @@ use crate::config::Reloadable;
 use crate::core::ReplicationCore;
 use crate::message::hints::{Hint, HintOutcome, lowest_timestamp};
 use crate::view::View;
-use dunlin_storage::fs::Fs;
+use dunlin_storage::fs::{Fs, Space};
 use dunlin_types::cluster_time::{ClusterTime, TimeMarks};
 use dunlin_types::runtime::{SharedRuntime, blocking, timeout};
 use dunlin_types::{Durability, HostId, KeyAddress, Micros, MonoTime, RecordBytes};
@@ -121,7 +121,8 @@ pub struct HintStore {
     index: HintIndex,
     readers: Arc<Semaphore>,
     intake: HintRateGrants,
-    disk_full: AtomicBool,
+    /// Result of the latest check of the disk space. Lock order: after `targets`.
+    space: Mutex<Space>,
     /// Time at which a hint that counts as an acknowledgement last caused a check of the disk space.
     space_checked: Mutex<Option<MonoTime>>,
     paused: AtomicBool,
@@ -152,7 +153,8 @@ impl HintStore {
             }
         }
 
-        let tenth = fs.space()?.total_bytes / 10;
+        let space = fs.space()?;
+        let tenth = space.total_bytes / 10;
         let total_bytes_max =
             if tenth == 0 { config.total_bytes_max } else { config.total_bytes_max.min(tenth) };
         let hints = HintStore {
@@ -169,13 +171,12 @@ impl HintStore {
             readers: Arc::new(Semaphore::new(READERS_MAX)),
             backlogs: HintBacklogs::default(),
             intake: HintRateGrants::default(),
-            disk_full: AtomicBool::new(false),
+            space: Mutex::new(space),
             paused: AtomicBool::new(false),
             space_checked: Mutex::new(None),
             wake: Notify::new(),
             buffer_full: Notify::new(),
         };
-        hints.check_disk_space();
         Ok(Arc::new(hints))
     }
 
@@ -380,7 +381,7 @@ impl HintStore {
     /// Returns whether the hint service's periodic timer can stop: there are no hints, and no full disk to
     /// re-check.
     fn is_idle(&self) -> bool {
-        !self.disk_full.load(Ordering::Relaxed) && self.count() == 0
+        !self.is_disk_nearly_full() && self.count() == 0
     }
 
     /// Pauses or resumes delivery to one target, or to all if `only` is `None`. Hints are still stored while

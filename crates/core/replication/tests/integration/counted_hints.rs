@@ -9,6 +9,7 @@ use dunlin_replication::message::hints::{Hint, HintOutcome, HintsPurpose, HintsR
 use dunlin_replication::message::{Envelope, ReplicaRequest, ReplicaResponse};
 use dunlin_replication::replica::Replica;
 use dunlin_replication::view::View;
+use dunlin_storage::fs::{Fs, OpenMode};
 use dunlin_testcluster::{RequestTestCluster, context, host, member};
 use dunlin_testkit::fs::MemFs;
 use dunlin_testkit::time::fixed_time;
@@ -48,6 +49,14 @@ fn offer(cluster: &RequestTestCluster, hints: &Arc<HintStore>, target: usize, hi
         ReplicaResponse::Hints(response) => response.outcomes[0],
         other => panic!("{other:?}"),
     }
+}
+
+/// Returns three nodes, of which node 0 keeps its hints on `fs`.
+fn cluster_on(fs: &Arc<MemFs>) -> RequestTestCluster {
+    let mut cluster = RequestTestCluster::sloppy(3, 3);
+    cluster.nodes[0] = cluster.make_node(0, fs.clone());
+    cluster.mark_down(0, &[]);
+    cluster
 }
 
 #[test]
@@ -164,4 +173,18 @@ fn read_after_a_hinted_write_is_stale_until_every_member_has_handed_off() {
         report(&cluster, 1, cluster.wall());
         read().await.unwrap();
     });
+}
+
+#[test]
+fn counted_hints_are_stored_until_the_disk_is_full_and_others_stop_earlier() {
+    for (used_percent, stored) in [(92, (true, true)), (94, (true, false)), (96, (false, false))] {
+        let fs = Arc::new(MemFs::new());
+        fs.set_capacity(Some(100_000));
+        fs.open("other", OpenMode::CreateNew).unwrap().write_at(0, &vec![0; used_percent * 1000]).unwrap();
+        let cluster = cluster_on(&fs);
+        let hints = &cluster.nodes[0].hints;
+
+        let counted = offer(&cluster, hints, 1, hint(&cluster, 0)) == HintOutcome::Accepted;
+        assert_eq!((counted, hints.add(host(1), hint(&cluster, 0))), stored, "{used_percent} %");
+    }
 }

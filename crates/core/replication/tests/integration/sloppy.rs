@@ -179,7 +179,7 @@ fn fallback_that_cannot_store_the_hint_does_not_count() {
     cluster.nodes[3] = cluster.make_node(3, fs.clone());
     dunlin_storage::fs::Fs::open(&*fs, "other", dunlin_storage::fs::OpenMode::CreateNew)
         .unwrap()
-        .write_at(0, &[0; 950])
+        .write_at(0, &[0; 960])
         .unwrap();
     let key = cluster.key_at(&cluster.layout, 3, &[0, 1, 2]);
     cluster.sim.run(async {

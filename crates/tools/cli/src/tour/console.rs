@@ -3,7 +3,8 @@
 use crate::local::{ClusterListing, DIR_VARIABLE, dunlin_command};
 use anyhow::{Context, bail, ensure};
 use dunlin_admin::{ExplainResponse, HintStatusResponse, KeyReplica};
-use dunlin_storage::fs::{Fs, OsFs};
+use dunlin_replication::disk_space::is_nearly_full;
+use dunlin_storage::fs::{Fs, OsFs, Space};
 use dunlin_terminal::outln_or_stop;
 use serde::de::DeserializeOwned;
 use std::path::PathBuf;
@@ -33,16 +34,18 @@ fn clean_command() -> anyhow::Result<Command> {
     Ok(command)
 }
 
-/// Returns a place for temporary files on a disk that is less than 90 % full. On any other, nodes store no hints.
+/// Returns a place for temporary files on a disk that is not nearly full. On any other, nodes store no hints.
 fn temporary_directory() -> anyhow::Result<PathBuf> {
     let has_room = |dir: &PathBuf| {
         let space = OsFs::new(dir).and_then(|fs| fs.space());
-        space.is_ok_and(|space| space.free_bytes > space.total_bytes / 10 + SPARE_BYTES)
+        space.is_ok_and(|space| {
+            !is_nearly_full(Space { free_bytes: space.free_bytes.saturating_sub(SPARE_BYTES), ..space })
+        })
     };
     let found =
         [std::env::temp_dir(), "/dev/shm".into()].into_iter().filter(|dir| dir.is_dir()).find(has_room);
     found.context(
-        "nodes store no hints on a disk that is 90 % full: set TMPDIR to a directory with more free space",
+        "nodes store no hints on a disk that is nearly full: set TMPDIR to a directory with more free space",
     )
 }
 
