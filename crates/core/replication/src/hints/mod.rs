@@ -52,7 +52,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::sync::{Notify, OwnedMutexGuard, Semaphore};
+use tokio::sync::{Notify, Semaphore};
 
 /// Maximum time that a write at ANY waits for the fsync of its hints. That may begin at the write's deadline.
 const SYNC_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -255,7 +255,7 @@ impl HintStore {
     ) -> Vec<HintOutcome> {
         if self.is_space_check_due() {
             let turn = Arc::clone(&self.syncing).lock_owned().await;
-            self.off_worker_in_turn(turn, HintStore::check_disk_space).await;
+            self.off_worker_holding(turn, HintStore::check_disk_space).await;
         }
 
         let failed_count = || self.with_queue(target, |queue| queue.failed_writes).unwrap_or(0);
@@ -270,7 +270,7 @@ impl HintStore {
             // changed.
             let synced = self.targets.lock().get(&target).is_none_or(|t| t.synced >= added);
             let write = move |hints: &HintStore| hints.write_target(target, Durability::Synced);
-            (synced || self.off_worker_in_turn(turn, write).await == Some(true))
+            (synced || self.off_worker_holding(turn, write).await == Some(true))
                 && failed_count() == failed_before
         } else {
             false
@@ -329,14 +329,14 @@ impl HintStore {
         blocking(&*self.runtime, move || work(&hints)).await
     }
 
-    /// Like [`Self::off_worker`], and keeps `turn` until the work ends, even if the caller stops waiting. A hung disk thus
-    /// blocks one thread, not one for each request.
-    async fn off_worker_in_turn<T: Send + 'static>(
+    /// Like [`Self::off_worker`], and keeps `guard` until the work ends, even if the caller stops waiting. A hung disk
+    /// thus blocks one thread for each lock or permit, not one for each request.
+    async fn off_worker_holding<T: Send + 'static>(
         self: &Arc<Self>,
-        turn: OwnedMutexGuard<()>,
+        guard: impl Send + 'static,
         work: impl FnOnce(&HintStore) -> T + Send + 'static,
     ) -> Option<T> {
-        let (result, _turn) = self.off_worker(move |hints| (work(hints), turn)).await?;
+        let (result, _guard) = self.off_worker(move |hints| (work(hints), guard)).await?;
         Some(result)
     }
 

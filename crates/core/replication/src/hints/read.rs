@@ -46,8 +46,6 @@ impl HintStore {
         let read = async {
             let permit = Arc::clone(&self.readers).acquire_owned().await.ok()?;
             let work = move |store: &HintStore| {
-                // The thread keeps the permit if its caller gives up, so that a hung disk blocks only a few.
-                let _permit = permit;
                 let mut reader = HintReader { store, horizon, last: None };
                 let record = match &slice {
                     Some(slice) => reader.slice(&at, slice)?,
@@ -55,7 +53,7 @@ impl HintStore {
                 };
                 io::Result::Ok(record.as_ref().map(RecordBytes::from_record))
             };
-            self.off_worker(work).await
+            self.off_worker_holding(permit, work).await
         };
         let found = timeout(&*self.runtime, wait, read).await.flatten().ok_or(StoreError::Overloaded)?;
         found.map_err(|error| ReplicaRejection::Failed(format!("cannot read a hint: {error}")))
