@@ -31,3 +31,12 @@ pub(crate) fn take_frame<T: DeserializeOwned>(frames: &mut Bytes) -> Option<T> {
     frames.advance(PREFIX_BYTES + length);
     Some(value)
 }
+
+/// Removes a frame that [`take_frame`] has rejected, or all frames if its length is impossible.
+///
+/// The next frame is not searched for, because a client's value may contain bytes that look like one.
+pub(crate) fn skip_frame(frames: &mut Bytes) {
+    let length = (&frames[..]).try_get_u32_le().ok().filter(|length| *length > 0);
+    let end = length.map_or(usize::MAX, |length| PREFIX_BYTES.saturating_add(length as usize));
+    frames.advance(end.min(frames.len()));
+}

@@ -46,6 +46,8 @@ const EXPLAINED: &[(&str, &[&str])] = &[
     ("the disk is full: released the reserved space", DISK),
     ("failed to delete a hint segment file", DISK),
     ("failed to read a hint segment", DISK),
+    // Most hints are not fsynced, so any crash can tear one.
+    ("a hint segment is torn or corrupt", &[]),
     // A failed append can leave part of a batch, which was not acknowledged.
     ("the batch log has a torn or corrupt batch", DISK),
     ("cannot read system/time", &["power-at-operation"]),

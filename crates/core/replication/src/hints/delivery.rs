@@ -5,6 +5,7 @@ use super::intake::is_too_old;
 use super::pending::{HintKey, hint_key, weight};
 use super::queue::{self, HintDeliveryProgress, RunningDelivery};
 use super::routing::SentHintBatch;
+use super::segment::SegmentHints;
 use super::sender::{HintSender, is_leaving};
 use super::target::QueueTarget;
 use crate::core::ReplicationCore;
@@ -84,13 +85,14 @@ struct MergedHints {
 /// only counted.
 fn merge_by_key(
     core: &ReplicationCore,
-    hints: Vec<Hint>,
+    segment: SegmentHints,
     after: Option<HintKey>,
 ) -> BTreeMap<HintKey, MergedHints> {
     let view = core.views.load();
     let mut all: BTreeMap<HintKey, MergedHints> = BTreeMap::new();
-    for (number, hint) in hints.into_iter().enumerate() {
-        let address = hint_key(&hint, number, core.time.bounds.send_delay);
+    for (frame, hint) in segment.hints {
+        // The offset is the same in a retry, even if an earlier hint has become unreadable.
+        let address = hint_key(&hint, frame.start, core.time.bounds.send_delay);
         if after.as_ref().is_some_and(|after| address <= *after) {
             continue;
         }
@@ -176,7 +178,7 @@ impl HintStore {
                 }
             };
 
-            progress.weight = read.iter().map(weight).sum();
+            progress.weight = read.hints.iter().map(|(_, hint)| weight(hint)).sum();
             let mut merged = merge_by_key(core, read, progress.done.take());
             while !merged.is_empty() {
                 if self.is_paused_for(target) {
@@ -276,7 +278,7 @@ impl HintStore {
     fn first_segment(
         &self,
         target: QueueTarget,
-    ) -> std::io::Result<Option<(u64, HintDeliveryProgress, Vec<Hint>)>> {
+    ) -> std::io::Result<Option<(u64, HintDeliveryProgress, SegmentHints)>> {
         let first = {
             // Exclude concurrent writes, which could append to this segment after it has been read.
             let _files = self.is_open.lock();

@@ -5,7 +5,6 @@ use super::HintStore;
 use super::pending::CountedHints;
 use super::queue::{self, HintQueue};
 use super::target::QueueTarget;
-use bytes::Bytes;
 use dunlin_types::Durability;
 
 impl HintStore {
@@ -47,14 +46,14 @@ impl HintStore {
         });
         let Some(((mut open, pending), closed, added)) = taken else { return true };
         // Encoding and I/O run without the `targets` lock, so that new hints can be added meanwhile.
-        let encoded = Bytes::from(pending.encode());
+        let (encoded, frames) = pending.encode();
         // Invariant D1: reads show counted hints, so they are durable before they are indexed.
         let has_counted = pending.counted.count > 0;
         let durability = if has_counted { Durability::Synced } else { durability };
         let synced = closed.into_iter().try_for_each(|mut segment| segment.sync());
         let written = synced.and_then(|()| queue::append(&*self.fs, target, &mut open, &encoded, durability));
         if has_counted && written.is_ok() {
-            self.index.add((target, open.number), open.length - encoded.len() as u64, encoded.clone());
+            self.index.add((target, open.number), open.length - encoded.len() as u64, &frames);
         }
 
         let mut targets = self.targets.lock();

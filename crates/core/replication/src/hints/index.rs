@@ -4,14 +4,15 @@
 //! The files are the only copy, so a read never shows a hint that was delivered, and that no longer holds back purging.
 
 use super::target::QueueTarget;
-use crate::framing::take_frame;
 use crate::message::hints::Hint;
 use bytes::Bytes;
 use dunlin_types::partition::key::{self, ROW, STATICS};
 use dunlin_types::partition::{KeyRange, Slice};
 use dunlin_types::{Hlc, KeyAddress, Record};
 use parking_lot::Mutex;
+use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -63,27 +64,25 @@ impl HintIndex {
         self.bytes.load(Ordering::Relaxed) >= BYTES_MAX
     }
 
-    /// Adds the counted hints among the encoded `frames`, which begin at `offset` in their segment. The rows of a
-    /// bundle become visible together (invariant R5).
-    pub fn add(&self, segment: SegmentId, offset: u64, mut frames: Bytes) {
+    /// Adds the counted hints among `hints`. Each has the bytes of its frame, relative to `offset` in the segment.
+    /// The rows of a bundle become visible together (invariant R5).
+    pub fn add(&self, segment: SegmentId, offset: u64, hints: &[(Range<usize>, impl Borrow<Hint>)]) {
         let mut entries = self.entries.lock();
         let segment = entries.segments.get(&segment).cloned().unwrap_or_else(|| Arc::new(segment));
         entries.segments.insert(Arc::clone(&segment));
 
-        let end = offset + frames.len() as u64;
-        loop {
-            let left = frames.len();
-            let Some(hint) = take_frame::<Hint>(&mut frames) else { break };
+        for (bytes, hint) in hints {
+            let hint: &Hint = hint.borrow();
             if !hint.is_counted {
                 continue;
             }
 
             let frame = Frame {
                 segment: Arc::clone(&segment),
-                offset: end - left as u64,
-                length: left - frames.len(),
+                offset: offset + bytes.start as u64,
+                length: bytes.len(),
             };
-            for (row, record) in rows_of(&hint) {
+            for (row, record) in rows_of(hint) {
                 let of_row = entries.rows.entry(row).or_insert_with_key(|row| {
                     self.bytes.fetch_add(ROW_BYTES + row.key.len(), Ordering::Relaxed);
                     RowHints { frames: Vec::with_capacity(1), written_max: Hlc::default() }
@@ -197,7 +196,6 @@ fn row_address(at: &KeyAddress, suffix: &[u8]) -> RowAddress {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::framing::put_frame;
     use dunlin_types::record::SiblingSet;
     use dunlin_types::{HostId, Key, Micros, TableId, Token};
 
@@ -209,12 +207,12 @@ mod tests {
             let record = Record::Siblings(SiblingSet::default());
             let hint =
                 Hint { created: Micros(1), marks: Default::default(), at: at.clone(), record, is_counted };
-            put_frame(&mut frames, &hint);
+            frames.push((frames.len()..frames.len() + 1, hint));
         }
         let target = QueueTarget::Node(HostId([1; 16]));
         let index = HintIndex::default();
         for number in [1, 2] {
-            index.add((target, number), 0, frames.clone().into());
+            index.add((target, number), 0, &frames);
         }
 
         let (row, found) = index.find_key(&at).unwrap();

@@ -132,8 +132,8 @@ pub struct HintStore {
 }
 
 impl HintStore {
-    /// Opens the hint store and loads the hints left by an earlier run. A corrupt segment is read up to the
-    /// corruption.
+    /// Opens the hint store and loads the hints left by an earlier run. Unreadable ones are logged, and counted as
+    /// dropped.
     ///
     /// # Errors
     ///

@@ -5,6 +5,7 @@ use crate::message::hints::Hint;
 use dunlin_types::{KeyAddress, Micros, Record};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::ops::Range;
 use std::time::Duration;
 
 /// Key by which hints are merged: the address and the period in which they were written, or for a bundle or a counted
@@ -91,13 +92,16 @@ impl PendingHints {
         self.hints.len() as u64
     }
 
-    /// Encodes the hints in segment format.
-    pub(super) fn encode(&self) -> Vec<u8> {
+    /// Encodes the hints in segment format. Also returns each hint with the bytes that its frame takes.
+    pub(super) fn encode(&self) -> (Vec<u8>, Vec<(Range<usize>, &Hint)>) {
         let mut bytes = Vec::with_capacity(usize::try_from(self.bytes).unwrap_or(0));
+        let mut frames = Vec::with_capacity(self.hints.len());
         for hint in self.hints.values() {
+            let start = bytes.len();
             put_frame(&mut bytes, hint);
+            frames.push((start..bytes.len(), hint));
         }
-        bytes
+        (bytes, frames)
     }
 }
 
@@ -148,9 +152,9 @@ mod tests {
         other.add(hint("a", 3, "seven"));
         assert_eq!(alone, other.bytes, "the size estimate is that of the merged hint");
         let mut bytes = segment::header(HostId([9; 16])).to_vec();
-        bytes.extend(pending.encode());
-        let read: Vec<Hint> = segment::read_hints(bytes.into(), HostId([9; 16]));
-        assert_eq!(read[0], Hint { created: Micros(3), ..hint("a", 7, "seven") });
-        assert_eq!(read[1], hint("b", 9, "nine"));
+        bytes.extend(pending.encode().0);
+        let read = segment::read_hints(bytes.into(), HostId([9; 16])).hints;
+        assert_eq!(read[0].1, Hint { created: Micros(3), ..hint("a", 7, "seven") });
+        assert_eq!(read[1].1, hint("b", 9, "nine"));
     }
 }

@@ -2,12 +2,12 @@
 
 use super::index::{Frame, HintIndex};
 use super::pending::{CountedHints, HintKey, PendingHints};
+use super::segment::SegmentHints;
 use super::target::QueueTarget;
 use super::{HintsDropped, segment};
 use crate::bulk::Throughput;
 use crate::framing::take_frame;
 use crate::message::hints::Hint;
-use bytes::Bytes;
 use dunlin_storage::fs::{self, Fs, FsFile, OpenMode};
 use dunlin_types::{Durability, Micros, MonoTime};
 use std::collections::VecDeque;
@@ -124,21 +124,27 @@ impl HintQueue {
             // Segments are created with `CreateNew`, so new numbers must be above all existing ones.
             queue.next_number = queue.next_number.max(number + 1);
 
-            let bytes = Bytes::from(fs::read_file(fs, &path(target, number))?);
-            let hints = segment::read_hints(bytes.clone(), target.host());
-            let Some(oldest) = hints.iter().map(|h| h.created).min() else {
+            let SegmentHints { hints, unreadable } = read(fs, target, number)?;
+            if unreadable > 0 {
+                queue.dropped.corrupt += unreadable;
+                tracing::warn!(
+                    path = path(target, number),
+                    unreadable,
+                    readable = hints.len(),
+                    "a hint segment is torn or corrupt; unless a crash or a failed write cut it short, acknowledged \
+                     writes may have lost a copy: run `nodetool repair`"
+                );
+            }
+            let Some(oldest) = hints.iter().map(|(_, hint)| hint.created).min() else {
                 fs.remove(&path(target, number))?;
                 continue;
             };
 
             let count = hints.len() as u64;
-            let counted = hints.iter().fold(CountedHints::default(), CountedHints::with);
+            let counted =
+                hints.iter().map(|(_, hint)| hint).fold(CountedHints::default(), CountedHints::with);
             if counted.count > 0 {
-                index.add(
-                    (target, number),
-                    segment::HEADER_BYTES as u64,
-                    bytes.slice(segment::HEADER_BYTES..),
-                );
+                index.add((target, number), 0, &hints);
             }
 
             let segment =
@@ -147,7 +153,7 @@ impl HintQueue {
             queue.bytes += segment.bytes;
             queue.segments.push_back(segment);
         }
-        queue.added = queue.count;
+        queue.added = queue.count + queue.dropped.corrupt;
         Ok(queue)
     }
 
@@ -364,11 +370,10 @@ pub(super) fn append(
     Ok(())
 }
 
-/// Reads the hints of a segment, stopping at the first corruption. A missing file has none, so that it does not
-/// block the later segments.
-pub(super) fn read(fs: &dyn Fs, target: QueueTarget, number: u64) -> io::Result<Vec<Hint>> {
+/// Reads the hints of a segment. A missing file has none, so that it does not block the later segments.
+pub(super) fn read(fs: &dyn Fs, target: QueueTarget, number: u64) -> io::Result<SegmentHints> {
     match fs::read_file(fs, &path(target, number)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(SegmentHints::default()),
         bytes => Ok(segment::read_hints(bytes?.into(), target.host())),
     }
 }
@@ -416,7 +421,7 @@ mod tests {
                 is_counted: false,
             });
             let (mut open, pending) = target.take_pending();
-            let encoded = pending.encode();
+            let (encoded, _) = pending.encode();
             append(&fs, host.into(), &mut open, &encoded, Durability::Buffered).unwrap();
             let file = Arc::downgrade(open.file.as_ref().unwrap());
             target.put_open(open, &pending, encoded.len() as u64, 1);

@@ -1,10 +1,11 @@
 //! Hint segment file format (`docs/internals/formats.md`): a header followed by a [frame](crate::framing) for each hint.
 //! Segments are append-only and are deleted as a whole.
 
-use crate::framing::take_frame;
+use crate::framing::{skip_frame, take_frame};
 use crate::message::hints::Hint;
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use dunlin_types::HostId;
+use std::ops::Range;
 
 /// Magic bytes at the start of every segment; the last two are the format version.
 pub const MAGIC: &[u8; 8] = b"DNLHNT01";
@@ -12,24 +13,53 @@ pub const MAGIC: &[u8; 8] = b"DNLHNT01";
 /// Length of the segment header: magic, target host id, and a checksum of both.
 pub const HEADER_BYTES: usize = 28;
 
+/// Offset of the checksum in the header.
+const CHECKSUM_AT: usize = 24;
+
 /// Returns the header of a segment for `target`.
 pub fn header(target: HostId) -> [u8; HEADER_BYTES] {
     let mut bytes = [0; HEADER_BYTES];
     bytes[..8].copy_from_slice(MAGIC);
-    bytes[8..24].copy_from_slice(&target.0);
-    let sum = crc32fast::hash(&bytes[..24]);
-    bytes[24..].copy_from_slice(&sum.to_le_bytes());
+    bytes[8..CHECKSUM_AT].copy_from_slice(&target.0);
+    let sum = crc32fast::hash(&bytes[..CHECKSUM_AT]);
+    bytes[CHECKSUM_AT..].copy_from_slice(&sum.to_le_bytes());
     bytes
 }
 
-/// Returns the hints in a whole segment, up to the first that is torn or corrupt. Returns none unless the segment
-/// starts with a valid header for `target`.
-pub fn read_hints(mut segment: Bytes, target: HostId) -> Vec<Hint> {
-    if !segment.starts_with(&header(target)) {
-        return Vec::new();
+/// Result of decoding a segment.
+#[derive(Debug, Default)]
+pub struct SegmentHints {
+    /// The readable hints, each with the bytes that its frame takes in the file.
+    pub hints: Vec<(Range<usize>, Hint)>,
+    /// Number of torn or corrupt parts. One whose length is unreadable too may have held many hints.
+    pub unreadable: u64,
+}
+
+/// Decodes a whole segment, skipping hints that are torn or corrupt. A segment of another version or target is
+/// unreadable as a whole.
+pub fn read_hints(mut segment: Bytes, target: HostId) -> SegmentHints {
+    let mut found = SegmentHints::default();
+    let length = segment.len();
+    if length <= HEADER_BYTES {
+        return found;
     }
-    segment.advance(HEADER_BYTES);
-    std::iter::from_fn(|| take_frame(&mut segment)).collect()
+
+    // The fields and their checksum each identify the segment, so one of them may be corrupt.
+    let (stored, expected) = (segment.split_to(HEADER_BYTES), header(target));
+    if stored[..CHECKSUM_AT] != expected[..CHECKSUM_AT] && stored[CHECKSUM_AT..] != expected[CHECKSUM_AT..] {
+        return SegmentHints { unreadable: 1, ..found };
+    }
+
+    while !segment.is_empty() {
+        let start = length - segment.len();
+        if let Some(hint) = take_frame(&mut segment) {
+            found.hints.push((start..length - segment.len(), hint));
+        } else {
+            skip_frame(&mut segment);
+            found.unreadable += 1;
+        }
+    }
+    found
 }
 
 #[cfg(test)]
@@ -81,14 +111,14 @@ mod tests {
         #[test]
         fn truncated_segment_yields_a_prefix_of_its_hints(values: Vec<Vec<u8>>, cut: prop::sample::Index) {
             let bytes = segment(&values);
-            let whole: Vec<Hint> = read_hints(bytes.clone().into(), HostId([1; 16]));
+            let whole = read_hints(bytes.clone().into(), HostId([1; 16])).hints;
             prop_assert_eq!(whole.len(), values.len());
-            for (i, (hint, value)) in whole.iter().zip(&values).enumerate() {
+            for (i, ((_, hint), value)) in whole.iter().zip(&values).enumerate() {
                 prop_assert_eq!(hint.created, Micros(i as u64));
                 prop_assert_eq!(&hint.record, &record(value.clone()));
             }
             let end = cut.index(bytes.len() + 1);
-            let torn: Vec<Hint> = read_hints(bytes[..end].to_vec().into(), HostId([1; 16]));
+            let torn = read_hints(bytes[..end].to_vec().into(), HostId([1; 16])).hints;
             prop_assert!(torn.len() <= whole.len());
             prop_assert_eq!(&torn[..], &whole[..torn.len()]);
         }
@@ -96,12 +126,24 @@ mod tests {
         #[test]
         fn bit_flip_never_yields_a_different_hint(values: Vec<Vec<u8>>, at: prop::sample::Index, bit in 0..8u32) {
             let mut bytes = segment(&values);
-            let whole: Vec<Hint> = read_hints(bytes.clone().into(), HostId([1; 16]));
+            let mut intact = read_hints(bytes.clone().into(), HostId([1; 16])).hints;
             let at = at.index(bytes.len());
+            let is_in_length = intact.iter().any(|(frame, _)| (frame.start..frame.start + 4).contains(&at));
+            intact.retain(|(frame, _)| !frame.contains(&at));
+
             bytes[at] ^= 1 << bit;
-            let corrupt: Vec<Hint> = read_hints(bytes.into(), HostId([1; 16]));
-            prop_assert_eq!(&corrupt[..], &whole[..corrupt.len()]);
-            prop_assert!(at >= HEADER_BYTES || corrupt.is_empty());
+            let found = read_hints(bytes.into(), HostId([1; 16]));
+            if is_in_length {
+                intact.retain(|hint| hint.0.end <= at || found.hints.contains(hint));
+            }
+            prop_assert_eq!(found.hints, intact);
+            prop_assert_eq!(found.unreadable > 0, at >= HEADER_BYTES);
         }
+    }
+
+    #[test]
+    fn segment_of_another_target_is_unreadable() {
+        let found = read_hints(segment(&[vec![1]]).into(), HostId([2; 16]));
+        assert_eq!((found.hints.len(), found.unreadable), (0, 1));
     }
 }

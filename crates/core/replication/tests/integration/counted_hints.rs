@@ -1,9 +1,10 @@
 //! Tests of the hints that acknowledge a write in a sloppy keyspace: their limits, reports and delivery.
 
-use crate::hints::{old_hint, start_delivery, wait_delivered};
+use crate::hints::{is_accounted_for, old_hint, start_delivery, wait_delivered};
 use crate::incarnations::set_grace;
 use dunlin_replication::coordinator::{Coordinator, GetRequest};
 use dunlin_replication::handed_off::HandoffReport;
+use dunlin_replication::hints::segment::HEADER_BYTES;
 use dunlin_replication::hints::{HintConfig, HintStore};
 use dunlin_replication::message::hints::{Hint, HintOutcome, HintsPurpose, HintsRequest};
 use dunlin_replication::message::{Envelope, ReplicaRequest, ReplicaResponse};
@@ -57,6 +58,10 @@ fn cluster_on(fs: &Arc<MemFs>) -> RequestTestCluster {
     cluster.nodes[0] = cluster.make_node(0, fs.clone());
     cluster.mark_down(0, &[]);
     cluster
+}
+
+fn segment_paths(fs: &MemFs) -> Vec<String> {
+    fs.files().into_iter().map(|(path, _)| path).filter(|path| path.ends_with(".hints")).collect()
 }
 
 #[test]
@@ -187,4 +192,24 @@ fn counted_hints_are_stored_until_the_disk_is_full_and_others_stop_earlier() {
         let counted = offer(&cluster, hints, 1, hint(&cluster, 0)) == HintOutcome::Accepted;
         assert_eq!((counted, hints.add(host(1), hint(&cluster, 0))), stored, "{used_percent} %");
     }
+}
+
+#[test]
+fn corrupt_hint_is_reported_at_startup_and_later_ones_are_delivered() {
+    let fs = Arc::new(MemFs::new());
+    let cluster = cluster_on(&fs);
+    for age_s in 0..3 {
+        assert_eq!(offer(&cluster, &cluster.nodes[0].hints, 1, hint(&cluster, age_s)), HintOutcome::Accepted);
+    }
+    assert!(fs.flip_bit(&segment_paths(&fs)[0], HEADER_BYTES as u64 + 20, 0));
+
+    let cluster = cluster_on(&Arc::new(fs.fork()));
+    let node = &cluster.nodes[0];
+    assert_eq!((node.hints.counted(), node.hints.stats()[0].dropped.corrupt), (2, 1));
+
+    start_delivery(&cluster, 0);
+    assert!(cluster.sim.run(wait_delivered(node, None, WAIT)));
+    let stats = &node.hints.stats()[0];
+    assert_eq!((stats.delivered, stats.dropped.corrupt), (2, 1));
+    assert!(is_accounted_for(stats));
 }
