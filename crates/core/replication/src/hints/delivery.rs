@@ -203,8 +203,7 @@ impl HintStore {
                 core.runtime.sleep(pause).await;
             }
 
-            let remove =
-                move |queue: &mut queue::HintQueue| Vec::from_iter(queue.remove_first(number, &progress));
+            let remove = move |queue: &mut queue::HintQueue| queue.remove_first(number, &progress);
             self.off_worker(move |hints| hints.remove_segments(target, remove)).await;
         }
     }

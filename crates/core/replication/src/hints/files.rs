@@ -2,23 +2,19 @@
 //! these block on disk I/O.
 
 use super::HintStore;
-use super::pending::CountedHints;
 use super::queue::{self, HintQueue};
 use super::target::QueueTarget;
 use dunlin_types::Durability;
 
 impl HintStore {
-    /// Writes pending hints to their files with the given durability, blocking on disk I/O.
+    /// Writes pending hints to their files with the given durability, and retries failed deletions. Blocks on disk I/O.
     pub fn flush(&self, durability: Durability) {
-        let pending: Vec<QueueTarget> = self
-            .targets
-            .lock()
-            .iter()
-            .filter(|(_, t)| durability == Durability::Synced || t.pending.count() > 0)
-            .map(|(target, _)| *target)
-            .collect();
-        for target in pending {
+        for target in self.targets_with(|queue| durability == Durability::Synced || queue.pending.count() > 0)
+        {
             self.write_target(target, durability);
+        }
+        for target in self.targets_with(|queue| !queue.obsolete.is_empty()) {
+            self.remove_segments(target, |_| ());
         }
         self.check_disk_space();
     }
@@ -79,32 +75,41 @@ impl HintStore {
     pub fn truncate(&self, only: Option<QueueTarget>) -> u64 {
         let selected: Vec<QueueTarget> =
             only.map_or_else(|| self.targets.lock().keys().copied().collect(), |target| vec![target]);
-        selected.into_iter().map(|target| self.remove_segments(target, HintQueue::truncate)).sum()
+        selected.into_iter().filter_map(|target| self.remove_segments(target, HintQueue::truncate)).sum()
     }
 
-    /// Deletes the files of the segments that `remove` takes out of a queue, and whose numbers it returns. Returns the
-    /// number of their counted hints. Blocks on disk I/O.
-    pub(super) fn remove_segments(
+    /// Calls `remove` with a queue, and deletes the files of its obsolete segments. A segment whose deletion fails stays
+    /// obsolete. Returns `None` if there is no such queue, or the store is closed.
+    pub(super) fn remove_segments<T>(
         &self,
         target: QueueTarget,
-        remove: impl FnOnce(&mut HintQueue) -> Vec<u64>,
-    ) -> u64 {
+        remove: impl FnOnce(&mut HintQueue) -> T,
+    ) -> Option<T> {
         let is_open = self.is_open.lock();
         if !*is_open {
-            return 0;
-        }
-        let numbers = self.with_queue(target, remove).unwrap_or_default();
-        self.index.remove_segments(target, &numbers);
-        for number in numbers {
-            queue::remove_file(&*self.fs, target, number);
+            return None;
         }
 
-        // Invariant R16: purging waits for counted hints until no crash can bring them back.
-        let counted = self.with_queue(target, |queue| queue.counted_in_progress.count).unwrap_or(0);
-        if counted > 0 {
-            queue::sync_removals(&*self.fs, target);
-            self.with_queue(target, |queue| queue.counted_in_progress = CountedHints::default());
+        let mut is_failure_logged = self.with_queue(target, |queue| !queue.obsolete.is_empty())?;
+        let (result, obsolete) = self.with_queue(target, |queue| (remove(queue), queue.obsolete.clone()))?;
+        let numbers: Vec<u64> = obsolete.iter().map(|segment| segment.number).collect();
+        self.index.remove_segments(target, &numbers);
+
+        let mut failed = Vec::new();
+        for segment in obsolete {
+            let Err(error) = queue::remove_file(&*self.fs, target, &segment) else { continue };
+            if !is_failure_logged {
+                tracing::warn!(queue = %target, %error, "failed to delete a hint segment file; the deletion will be retried");
+                is_failure_logged = true;
+            }
+            failed.push(segment);
         }
-        counted
+        self.with_queue(target, |queue| queue.obsolete = failed);
+        Some(result)
+    }
+
+    /// Returns the targets whose queues meet a condition.
+    fn targets_with(&self, condition: impl Fn(&HintQueue) -> bool) -> Vec<QueueTarget> {
+        self.targets.lock().iter().filter(|(_, queue)| condition(queue)).map(|(target, _)| *target).collect()
     }
 }

@@ -378,10 +378,11 @@ impl HintStore {
         self.targets.lock().values().map(|t| t.count).sum()
     }
 
-    /// Returns whether the hint service's periodic timer can stop: there are no hints, and no full disk to
-    /// re-check.
+    /// Returns whether the hint service's periodic timer can stop: there are no hints, no files to delete, and no full
+    /// disk to re-check.
     fn is_idle(&self) -> bool {
-        !self.is_disk_nearly_full() && self.count() == 0
+        !self.is_disk_nearly_full()
+            && self.targets.lock().values().all(|queue| queue.count == 0 && queue.obsolete.is_empty())
     }
 
     /// Pauses or resumes delivery to one target, or to all if `only` is `None`. Hints are still stored while

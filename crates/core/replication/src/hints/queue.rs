@@ -16,9 +16,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Metadata of one hint segment file.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct HintSegment {
-    number: u64,
+    pub number: u64,
     count: u64,
     bytes: u64,
     oldest: Micros,
@@ -70,8 +70,10 @@ pub(super) struct HintQueue {
     pub pending: PendingHints,
     /// Oldest creation time of the hints currently being written.
     writing: Option<Micros>,
-    /// Counted hints that are in neither the buffer nor a segment, because their file is being written or deleted.
-    pub counted_in_progress: CountedHints,
+    /// The counted hints among them.
+    counted_writing: CountedHints,
+    /// Segments that were delivered or truncated, until their files are deleted.
+    pub obsolete: Vec<HintSegment>,
     next_number: u64,
     /// Number of hints currently stored, including pending ones.
     pub count: u64,
@@ -165,8 +167,10 @@ impl HintQueue {
 
     /// Returns the totals of the counted hints, in memory and on disk.
     pub(super) fn counted(&self) -> CountedHints {
-        let in_memory = self.pending.counted.plus(self.counted_in_progress);
-        self.segments.iter().map(|segment| segment.counted).fold(in_memory, CountedHints::plus)
+        let in_memory = self.pending.counted.plus(self.counted_writing);
+        // Invariant R16: purging waits for counted hints until no restart can bring them back.
+        let on_disk = self.segments.iter().chain(&self.obsolete);
+        on_disk.map(|segment| segment.counted).fold(in_memory, CountedHints::plus)
     }
 
     /// Returns the time that the running delivery needs for the stored hints, if that is known.
@@ -201,7 +205,7 @@ impl HintQueue {
     pub(super) fn take_pending(&mut self) -> (OpenHintSegment, PendingHints) {
         let pending = std::mem::take(&mut self.pending);
         self.writing = pending.oldest;
-        self.counted_in_progress = pending.counted;
+        self.counted_writing = pending.counted;
         let open = self.open.take().unwrap_or_else(|| {
             self.next_number += 1;
             OpenHintSegment { number: self.next_number - 1, ..OpenHintSegment::default() }
@@ -219,7 +223,7 @@ impl HintQueue {
         segment_bytes: u64,
     ) {
         self.writing = None;
-        let counted = std::mem::take(&mut self.counted_in_progress);
+        let counted = std::mem::take(&mut self.counted_writing);
         if let Some(oldest) = pending.oldest {
             // Replace the size estimate with the actual encoded size.
             self.bytes = (self.bytes + bytes).saturating_sub(pending.bytes);
@@ -266,7 +270,7 @@ impl HintQueue {
     /// Their segment is not appended to again.
     pub(super) fn record_failed_write(&mut self, pending: &PendingHints) {
         self.writing = None;
-        self.counted_in_progress = CountedHints::default();
+        self.counted_writing = CountedHints::default();
         self.count -= pending.count();
         self.bytes = self.bytes.saturating_sub(pending.bytes);
         self.dropped.failed += pending.count();
@@ -290,11 +294,9 @@ impl HintQueue {
         }
     }
 
-    /// Removes the oldest segment after all its readable hints have been processed. Returns its number if it
-    /// was still in the queue; the caller then deletes the file.
-    pub(super) fn remove_first(&mut self, number: u64, progress: &HintDeliveryProgress) -> Option<u64> {
-        let segment = self.segments.pop_front_if(|s| s.number == number)?;
-        self.counted_in_progress = segment.counted;
+    /// Makes the oldest segment obsolete after all its readable hints have been processed, unless it was truncated.
+    pub(super) fn remove_first(&mut self, number: u64, progress: &HintDeliveryProgress) {
+        let Some(segment) = self.segments.pop_front_if(|s| s.number == number) else { return };
         self.count -= segment.count;
         self.bytes = self.bytes.saturating_sub(segment.bytes);
         self.delivered += progress.delivered;
@@ -304,34 +306,36 @@ impl HintQueue {
         // Hints that were written but never processed could not be read back.
         self.dropped.corrupt += segment.count.saturating_sub(progress.total());
         self.unsynced.retain(|closed| closed.number != number);
-        Some(number)
+        self.obsolete.push(segment);
     }
 
-    /// Drops all hints, and returns the numbers of the segments, whose files the caller deletes.
-    pub(super) fn truncate(&mut self) -> Vec<u64> {
+    /// Drops all hints and makes their segments obsolete. Returns how many of the hints were counted.
+    pub(super) fn truncate(&mut self) -> u64 {
         self.dropped.truncated += self.count;
-        self.counted_in_progress = self.counted();
+        let counted = self
+            .segments
+            .iter()
+            .map(|segment| segment.counted)
+            .fold(self.pending.counted, CountedHints::plus);
         self.open = None;
         self.unsynced.clear();
         self.pending = PendingHints::default();
         self.count = 0;
         self.bytes = 0;
-        self.segments.drain(..).map(|segment| segment.number).collect()
+        self.obsolete.extend(self.segments.drain(..));
+        counted.count
     }
 }
 
-/// Deletes a segment file. A failure is only logged: after a restart its hints are delivered again.
-pub(super) fn remove_file(fs: &dyn Fs, target: QueueTarget, number: u64) {
-    if let Err(error) = fs.remove(&path(target, number)) {
-        tracing::warn!(queue = %target, %error, "failed to delete a hint segment file that is no longer needed");
+/// Deletes the file of a segment if it exists, and durably if it has counted hints.
+pub(super) fn remove_file(fs: &dyn Fs, target: QueueTarget, segment: &HintSegment) -> io::Result<()> {
+    let allow_missing =
+        |error: io::Error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) };
+    fs.remove(&path(target, segment.number)).or_else(allow_missing)?;
+    if segment.counted.count > 0 {
+        fs.sync_dir(&directory(target)).or_else(allow_missing)?;
     }
-}
-
-/// Makes the deletions of a queue's files durable. A failure is only logged, as in [`remove_file`].
-pub(super) fn sync_removals(fs: &dyn Fs, target: QueueTarget) {
-    if let Err(error) = fs.sync_dir(&directory(target)) {
-        tracing::warn!(queue = %target, %error, "failed to delete a hint segment file that is no longer needed");
-    }
+    Ok(())
 }
 
 /// Appends encoded hints to the open segment, creating its file if necessary.
@@ -428,7 +432,8 @@ mod tests {
             file
         });
         let (number, progress) = target.first_segment().unwrap();
-        assert_eq!(target.remove_first(number, &progress), Some(number));
+        target.remove_first(number, &progress);
+        assert_eq!(target.obsolete[0].number, number);
         assert_eq!((delivered.strong_count(), next.strong_count()), (0, 1));
         assert_eq!(target.take_unsynced().len(), 1);
     }

@@ -12,7 +12,7 @@ use dunlin_replication::replica::Replica;
 use dunlin_replication::view::View;
 use dunlin_storage::fs::{Fs, OpenMode};
 use dunlin_testcluster::{RequestTestCluster, context, host, member};
-use dunlin_testkit::fs::MemFs;
+use dunlin_testkit::fs::{FsFault, FsOperationKind, MemFs};
 use dunlin_testkit::time::fixed_time;
 use dunlin_types::cluster_time::{TimeBounds, TimeMarks};
 use dunlin_types::{Consistency, ErrorCode, Micros};
@@ -212,4 +212,29 @@ fn corrupt_hint_is_reported_at_startup_and_later_ones_are_delivered() {
     let stats = &node.hints.stats()[0];
     assert_eq!((stats.delivered, stats.dropped.corrupt), (2, 1));
     assert!(is_accounted_for(stats));
+}
+
+#[test]
+fn delivered_hint_holds_back_purging_until_its_file_is_durably_deleted() {
+    for failing in [FsOperationKind::Remove, FsOperationKind::SyncDir] {
+        let fs = Arc::new(MemFs::new());
+        let cluster = cluster_on(&fs);
+        let node = &cluster.nodes[0];
+        let written = cluster.wall();
+        let tomorrow = marks_at(written.after(Duration::from_secs(86_400)));
+        assert_eq!(offer(&cluster, &node.hints, 1, hint(&cluster, 0)), HintOutcome::Accepted);
+
+        let fault = FsFault::Error(std::io::ErrorKind::Other);
+        fs.set_hook(Some(Box::new(move |operation| (operation.kind == failing).then_some(fault))));
+        start_delivery(&cluster, 0);
+        assert!(cluster.sim.run(wait_delivered(node, None, WAIT)));
+        cluster.sim.run(cluster.pause(1000));
+        assert_eq!(node.hints.handoff_report(tomorrow).handed_off, written, "{failing:?}");
+
+        fs.set_hook(None);
+        cluster.sim.run(cluster.pause(1000));
+        assert!(node.hints.handoff_report(tomorrow).handed_off > written);
+        fs.crash(1);
+        assert!(segment_paths(&fs).is_empty());
+    }
 }
