@@ -238,3 +238,32 @@ fn delivered_hint_holds_back_purging_until_its_file_is_durably_deleted() {
         assert!(segment_paths(&fs).is_empty());
     }
 }
+
+#[test]
+fn fallback_rejects_a_hint_for_a_table_that_was_truncated_or_dropped() {
+    let cluster = RequestTestCluster::sloppy(3, 3);
+    let hints = &cluster.nodes[0].hints;
+    // Both statements retire the table's id.
+    cluster.drop_table(0, &cluster.latest);
+
+    assert_eq!(offer(&cluster, hints, 1, hint(&cluster, 0)), HintOutcome::Rejected);
+    assert_eq!(hints.count(), 0);
+}
+
+#[test]
+fn hint_goes_to_the_new_owner_if_all_former_owners_are_being_removed() {
+    let cluster = RequestTestCluster::sloppy(2, 1);
+    let node = &cluster.nodes[0];
+    let key = cluster.key_at(&cluster.layout, 1, &[1]);
+    cluster.mark_down(0, &[1]);
+    cluster.sim.run(cluster.put(0, cluster.write(&key, "v", Consistency::One))).unwrap();
+    assert_eq!(node.hints.counted(), 1);
+
+    let mut parts = cluster.parts(0, &[1]);
+    parts.layouts.push(Arc::new(cluster.layout.next(3, vec![member(0)], vec![host(1)])));
+    node.views.set(View::build(parts, None));
+
+    start_delivery(&cluster, 0);
+    assert!(cluster.sim.run(wait_delivered(node, None, WAIT)));
+    assert_eq!(cluster.stored_values(0, &key), ["v"]);
+}
