@@ -24,6 +24,7 @@ mod pending;
 mod queue;
 mod rate;
 mod read;
+mod reader;
 mod routing;
 pub mod segment;
 mod sender;

@@ -1,6 +1,6 @@
 //! Hint queue of one target: its segment files, its write buffer and its counters.
 
-use super::index::{Frame, HintIndex};
+use super::index::{Frame, HintIndex, SegmentId};
 use super::pending::{CountedHints, HintKey, PendingHints};
 use super::segment::SegmentHints;
 use super::target::QueueTarget;
@@ -382,16 +382,40 @@ pub(super) fn read(fs: &dyn Fs, target: QueueTarget, number: u64) -> io::Result<
     }
 }
 
-/// Reads one hint. Returns `None` if it is corrupt, or if its segment has just been deleted.
-pub(super) fn read_frame(fs: &dyn Fs, frame: &Frame) -> io::Result<Option<Hint>> {
-    let (target, number) = *frame.segment;
-    let file = match fs.open(&path(target, number), OpenMode::Read) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        file => file?,
-    };
-    let mut bytes = vec![0; frame.length];
-    file.read_at(frame.offset, &mut bytes)?;
-    Ok(take_frame(&mut bytes.into()))
+/// Reads single hints from the segment files.
+pub(super) struct FrameReader<'a> {
+    fs: &'a dyn Fs,
+    /// The file that was read last.
+    open: Option<(SegmentId, Arc<dyn FsFile>)>,
+    /// The hint that was read last. Neighbouring rows often share a bundle.
+    last: Option<(Frame, Hint)>,
+}
+
+impl<'a> FrameReader<'a> {
+    pub(super) fn new(fs: &'a dyn Fs) -> Self {
+        FrameReader { fs, open: None, last: None }
+    }
+
+    /// Reads one hint. Returns `None` if it is corrupt, or if its segment has just been deleted.
+    pub(super) fn read(&mut self, frame: &Frame) -> io::Result<Option<&Hint>> {
+        if self.last.as_ref().is_none_or(|(last, _)| last != frame) {
+            let Some(file) = self.file(*frame.segment)? else { return Ok(None) };
+            let mut bytes = vec![0; frame.length];
+            file.read_at(frame.offset, &mut bytes)?;
+            self.last = take_frame(&mut bytes.into()).map(|hint| (frame.clone(), hint));
+        }
+        Ok(self.last.as_ref().map(|(_, hint)| hint))
+    }
+
+    fn file(&mut self, segment: SegmentId) -> io::Result<Option<&dyn FsFile>> {
+        if self.open.as_ref().is_none_or(|(open, _)| *open != segment) {
+            self.open = match self.fs.open(&path(segment.0, segment.1), OpenMode::Read) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+                file => Some((segment, file?)),
+            };
+        }
+        Ok(self.open.as_ref().map(|(_, file)| &**file))
+    }
 }
 
 fn directory(target: QueueTarget) -> String {
