@@ -42,7 +42,8 @@ pub const REVISION: &str = "revision";
 /// Gossip key for the number of hints that the node stores for other nodes, as decimal text.
 pub const HINTS: &str = "hints";
 /// Gossip key for the node's report on its counted hints: the time before which it has none, the number of resets of the
-/// purge horizons, and the number of those hints, as space-separated decimals. Absent if no keyspace was ever sloppy.
+/// purge horizons, the number of those hints, and the time of its last restore, as space-separated decimals.
+/// Absent if no keyspace was ever sloppy.
 pub const HANDED_OFF: &str = "handed_off";
 /// Gossip key for the number of tables that reject writes, or recently did, because flushes or compactions
 /// are behind. Decimal text.

@@ -20,11 +20,13 @@ pub struct HandoffReport {
     pub resets: u64,
     /// Number of the member's counted hints. It lags, so no guarantee depends on it.
     pub counted: u64,
+    /// Time of the member's last restore or rollback, or zero. It discards the counted hints from before then.
+    pub restored: Micros,
 }
 
 impl fmt::Display for HandoffReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {} {}", self.handed_off.0, self.resets, self.counted)
+        write!(f, "{} {} {} {}", self.handed_off.0, self.resets, self.counted, self.restored.0)
     }
 }
 
@@ -33,8 +35,8 @@ impl FromStr for HandoffReport {
 
     fn from_str(text: &str) -> Result<HandoffReport, ()> {
         let numbers: Vec<u64> = text.split(' ').map_while(|number| number.parse().ok()).collect();
-        let [handed_off, resets, counted] = numbers[..] else { return Err(()) };
-        Ok(HandoffReport { handed_off: Micros(handed_off), resets, counted })
+        let [handed_off, resets, counted, restored] = numbers[..] else { return Err(()) };
+        Ok(HandoffReport { handed_off: Micros(handed_off), resets, counted, restored: Micros(restored) })
     }
 }
 
@@ -67,6 +69,16 @@ impl HandoffReports {
         self.by_member.lock().get(&host).is_some_and(|report| report.counted > 0)
     }
 
+    /// Returns the [`HandoffReport::restored`] of each member that has one.
+    pub(crate) fn restore_times(&self) -> BTreeMap<HostId, Micros> {
+        let reports = self.by_member.lock();
+        reports
+            .iter()
+            .map(|(host, report)| (*host, report.restored))
+            .filter(|(_, at)| *at > Micros(0))
+            .collect()
+    }
+
     /// Returns the report of each member; none if no table may have counted hints.
     pub fn all(&self) -> BTreeMap<HostId, HandoffReport> {
         self.by_member.lock().clone()
@@ -86,9 +98,9 @@ mod tests {
 
     #[test]
     fn report_is_read_back_and_other_text_is_rejected() {
-        let report = HandoffReport { handed_off: Micros(7), resets: 1, counted: 3 };
+        let report = HandoffReport { handed_off: Micros(7), resets: 1, counted: 3, restored: Micros(5) };
         assert_eq!(report.to_string().parse(), Ok(report));
-        for text in ["", "7 1", "7 x 3"] {
+        for text in ["", "7 1", "7 x 3 5"] {
             assert_eq!(text.parse::<HandoffReport>(), Err(()));
         }
     }

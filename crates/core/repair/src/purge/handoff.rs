@@ -7,6 +7,7 @@ use super::margin::PurgeMargin;
 use crate::exchange::repairer::Repairer;
 use crate::maintenance::ClusterState;
 use dunlin_replication::core::ReplicationCore;
+use dunlin_replication::handed_off::HandoffReport;
 use dunlin_replication::view::{TableView, View};
 use dunlin_types::{HostId, Micros};
 use std::collections::BTreeMap;
@@ -17,11 +18,15 @@ use std::time::Duration;
 pub(super) fn exchange_reports(repairer: &Repairer, cluster: &dyn ClusterState) {
     let core = repairer.core();
     let view = core.views.load();
-    if !view.tables().any(TableView::may_have_counted_hints) {
-        return core.handoff.set(BTreeMap::new());
-    }
+    let sloppy = view.tables().filter(|table| table.may_have_counted_hints());
+    // One time stands for all tables, so that the report has a fixed size.
+    let restored = core.ranges.read(|states| sloppy.map(|table| states.restores(table.def.id).own).min());
+    let Some(restored) = restored else { return core.handoff.set(BTreeMap::new()) };
 
-    cluster.announce_handoff(repairer.hints().handoff_report(cluster.saved_marks()));
+    cluster.announce_handoff(HandoffReport {
+        restored,
+        ..repairer.hints().handoff_report(cluster.saved_marks())
+    });
 
     // A report from before a reset may lie in the future.
     let resets = core.time.marks().resets;

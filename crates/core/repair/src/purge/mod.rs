@@ -95,6 +95,9 @@ impl TombstonePurger {
             }
         };
 
+        // After a restore, fallback replicas show undone writes until they have this report.
+        exchange_reports(&self.node.repairer, &*cluster);
+
         let mut margin = PurgeMargin::new(core.time.bounds.margin, started);
         let mut paxos = PaxosPurgeLimits::new(margin.length);
         let mut handoff = HandoffPurgeLimits::new(margin.length);

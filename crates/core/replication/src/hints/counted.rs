@@ -70,11 +70,12 @@ impl HintStore {
         outcomes
     }
 
-    /// Returns the report to gossip. The marks must have been `saved` to disk, so that it stays true after a restart.
+    /// Returns the report to gossip, without a restore time. The marks must have been `saved` to disk, so that it
+    /// stays true after a restart.
     pub fn handoff_report(&self, saved: TimeMarks) -> HandoffReport {
         let counted = self.counted_total();
         let handed_off = counted.earliest.into_iter().fold(self.counts_from(saved), Micros::min);
-        HandoffReport { handed_off, resets: saved.resets, counted: counted.count }
+        HandoffReport { handed_off, resets: saved.resets, counted: counted.count, restored: Micros(0) }
     }
 
     /// Returns the number of counted hints for all targets.

@@ -42,7 +42,13 @@ impl HintStore {
         // No horizon passes an undelivered hint (invariant R16). Earlier hints are thus from an old copy of their files,
         // and their values may have been deleted and purged.
         let horizon = horizon.max(core.ranges.read(|states| states.latest_horizon(at.table)));
-        let is_visible = move |_: QueueTarget, hint: &Hint| hint.earliest_date() >= horizon;
+        // A restored owner discards earlier hints, unless its clock was ahead (invariant R14).
+        let mut restored = core.handoff.restore_times();
+        restored.retain(|_, at| !self.time.bounds.is_far_ahead(*at, self.runtime.wall()));
+        let is_visible = move |target: QueueTarget, hint: &Hint| {
+            hint.earliest_date() >= horizon
+                && restored.get(&target.host()).is_none_or(|at| hint.created >= *at)
+        };
 
         let deadline = self.runtime.mono().after(wait);
         let read = async {

@@ -99,7 +99,7 @@ fn report_precedes_every_hint_that_is_stored_or_accepted_later() {
     assert_eq!(offer(&cluster, &hints, 1, late.clone()), HintOutcome::Accepted);
 
     let tomorrow = marks_at(now.after(Duration::from_secs(86_400)));
-    let held = HandoffReport { handed_off: late.created, resets: 0, counted: 1 };
+    let held = HandoffReport { handed_off: late.created, counted: 1, ..HandoffReport::default() };
     assert_eq!(hints.handoff_report(tomorrow), held);
     fs.crash(1);
     let hints = open();

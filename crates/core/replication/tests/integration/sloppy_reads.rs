@@ -425,6 +425,29 @@ fn undelivered_hints_are_found_beyond_the_first_fallback_replicas() {
 }
 
 #[test]
+fn hint_that_the_restore_of_its_owner_has_undone_is_not_read() {
+    let (cluster, request) = hinted_far_along_the_ring();
+    let ring = ring_from(&cluster, &request.mutation.partition);
+    let read_after_restore = |owners: &[usize], at| {
+        for node in &cluster.nodes {
+            let mut reports = node.core.handoff.all();
+            for owner in owners {
+                reports.entry(host(*owner)).or_default().restored = at;
+            }
+            node.core.handoff.set(reports);
+        }
+        values(&cluster.sim.run(read_back(&cluster, ring[3], &request)).unwrap())
+    };
+
+    cluster.sim.run(cluster.pause(1));
+    let (now, hour) = (cluster.wall(), Duration::from_secs(3600));
+    assert_eq!(read_after_restore(&ring[..3], now.before(hour)), ["v"]);
+    assert_eq!(read_after_restore(&ring[..3], now.after(hour)), ["v"], "their clocks were ahead");
+    assert_eq!(read_after_restore(&ring[..1], now), ["v"], "the other owners will accept their hints");
+    assert!(read_after_restore(&ring[..3], now).is_empty());
+}
+
+#[test]
 fn hint_from_before_a_purge_horizon_is_not_read() {
     let (cluster, request) = hinted_far_along_the_ring();
     cluster.sim.run(cluster.pause(1));

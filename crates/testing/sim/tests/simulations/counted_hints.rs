@@ -1,6 +1,7 @@
 //! Tests that a write which only fallback replicas have acknowledged reaches its owners, without a grace period.
 
 use crate::script::{self, Script};
+use dunlin_ranges::RangeEvent;
 use dunlin_sim::options::SimOptions;
 use dunlin_types::Micros;
 
@@ -169,5 +170,19 @@ fn hint_survives_a_step_back_of_all_clocks_and_a_reset() {
 
         // The promises from before the reset would reject every hint for an hour.
         write_to_fallback(&script, "INSERT INTO ks.t (k) VALUES ('a')").await;
+    });
+}
+
+#[test]
+fn write_that_a_restore_of_its_owner_has_undone_is_not_read_before_the_handoff() {
+    run(|script| async move {
+        let fallback = write_to_fallback(&script, INSERT).await;
+        script.sleep(3).await;
+        assert_eq!(script.read(fallback, "ONE").await.as_deref(), Some("new"));
+
+        script.node(script.owners(0)[0]).ranges.apply(script.at().table, RangeEvent::Replaced(script.now()));
+        script.sleep(3).await;
+        assert_eq!(script.read(fallback, "ONE").await, None);
+        assert_eq!(hand_off(&script, fallback).await, None);
     });
 }
