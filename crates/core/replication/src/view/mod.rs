@@ -8,8 +8,10 @@ pub mod current;
 #[cfg(test)]
 mod current_tests;
 pub mod hedge;
+mod keyspace;
 pub mod peer;
 pub(crate) mod replica_set;
+mod table;
 
 // `current` imports these names from here, so that `tests/interleavings.rs` can substitute model-checked
 // versions.
@@ -18,25 +20,23 @@ use arc_swap::{ArcSwap, Guard};
 use crate::message::{Envelope, REVISION, ReplicaRequest};
 use crate::quorum::levels::{CandidateReplicas, QuorumRequirements};
 use crate::quorum::mask::Mask;
-use crate::quorum::speculative_retry::SpeculativeRetry;
 use crate::view::hedge::CenterLatencies;
+use crate::view::keyspace::replication_under;
+pub use crate::view::keyspace::{KeyspaceView, LayoutPlacement};
 use crate::view::peer::PeerNode;
 pub use crate::view::replica_set::ReplicaSet;
+pub use crate::view::table::TableView;
+use crate::view::table::table_views;
 use bytes::Bytes;
 use dunlin_ranges::purge::OwnedVnode;
-use dunlin_ring::{Fence, Layout, LayoutStamp, Placement};
+use dunlin_ring::{Fence, Layout, LayoutStamp};
 use dunlin_types::consistency::majority;
-use dunlin_types::schema::{Replication, Schema};
-use dunlin_types::{
-    Consistency, HostId, KeyspaceDef, NotReadyReason, TableDef, TableId, Token, TokenRange, TokenRanges,
-};
+use dunlin_types::schema::Schema;
+use dunlin_types::{Consistency, HostId, NotReadyReason, TableId, Token, TokenRange};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
-
-/// Maximum length of [`KeyspaceView::retired`].
-const RETIRED_LAYOUTS_MAX: usize = 4;
+use std::sync::Arc;
 
 /// Ring layouts (versions of the token ring) in which a request must meet its consistency level.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,55 +45,6 @@ pub enum CountedLayouts {
     All,
     /// Only the ring layout that serves reads.
     Read,
-}
-
-/// An active ring layout with a keyspace's replica placement in it.
-#[derive(Clone, Debug)]
-pub struct LayoutPlacement {
-    /// One of the ring layouts (versions of the token ring) in effect.
-    pub layout: Arc<Layout>,
-    /// Replicas of the keyspace for each vnode of the ring layout.
-    pub placement: Arc<Placement>,
-}
-
-/// A keyspace with its replica placement in each active ring layout.
-#[derive(Clone, Debug)]
-pub struct KeyspaceView {
-    /// Definition of the keyspace.
-    pub def: KeyspaceDef,
-    /// Placement in each active ring layout, oldest first.
-    pub placements: Vec<LayoutPlacement>,
-    /// Index into `placements` of the ring layout that serves reads.
-    pub read: usize,
-    /// The last few predecessors of the oldest active ring layout, newest first. Only those are known that this node
-    /// has used since it started, and since the definition's replication changed.
-    pub retired: Vec<Arc<Layout>>,
-    /// Vnodes owned by this node, computed lazily. Shared by all tables of the keyspace and all cluster views
-    /// with the same placements.
-    owned: Arc<OnceLock<Vec<OwnedVnode>>>,
-    /// Result of [`KeyspaceView::replica_groups`], shared like `owned`.
-    groups: Arc<OnceLock<Vec<TokenRanges>>>,
-}
-
-/// A table with its keyspace and speculative retry policy.
-#[derive(Clone, Debug)]
-pub struct TableView {
-    /// Definition of the table.
-    pub def: Arc<TableDef>,
-    /// Keyspace that contains the table.
-    pub keyspace: Arc<KeyspaceView>,
-    /// Policy for querying another replica when one is slow.
-    pub speculative_retry: SpeculativeRetry,
-    /// For a Paxos table, the table whose Paxos state it stores.
-    pub base: Option<TableId>,
-}
-
-impl TableView {
-    /// Returns whether acknowledged writes may exist only as hints that never expire. Paxos state and counters have no
-    /// fallback replicas.
-    pub fn may_have_counted_hints(&self) -> bool {
-        self.keyspace.def.may_have_counted_hints() && self.base.is_none() && !self.def.has_counters()
-    }
 }
 
 /// Immutable snapshot of the cluster as seen by this node: ring layouts, schema, replica placement and
@@ -192,7 +143,7 @@ impl View {
                 .filter(|k| k.def.replication == def.replication && k.def.id == def.id);
             keyspaces.insert(def.name.clone(), Arc::new(KeyspaceView::build(def, &layouts, read, old)));
         }
-        let tables = table_views(&schema, &keyspaces, previous);
+        let tables = table_views(&schema, &keyspaces, previous.map(|view| &view.tables));
 
         View {
             me,
@@ -240,7 +191,7 @@ impl View {
 
         View {
             peers: self.peers.values().map(peer).collect(),
-            tables: table_views(&schema, &keyspaces, previous),
+            tables: table_views(&schema, &keyspaces, previous.map(|view| &view.tables)),
             schema,
             keyspaces,
             original: Some(Arc::clone(self)),
@@ -456,88 +407,6 @@ impl View {
     }
 }
 
-impl KeyspaceView {
-    fn build(
-        def: &KeyspaceDef,
-        layouts: &[Arc<Layout>],
-        read: usize,
-        old: Option<&Arc<KeyspaceView>>,
-    ) -> KeyspaceView {
-        // A placement takes a walk of the ring for each vnode, and most new views have the same layouts.
-        let mut placed = Vec::with_capacity(layouts.len());
-        for layout in layouts {
-            let reused = old.and_then(|k| {
-                k.placements.iter().find(|p| {
-                    Arc::ptr_eq(&p.layout, layout) || LayoutStamp::of(&p.layout) == LayoutStamp::of(layout)
-                })
-            });
-            let new = || Arc::new(Placement::new(layout, layout.replication_of(def)));
-            let placement = reused.map_or_else(new, |reused| Arc::clone(&reused.placement));
-            placed.push(LayoutPlacement { layout: Arc::clone(layout), placement });
-        }
-
-        let same = |old: &&Arc<KeyspaceView>| {
-            let placements = |placed: &[LayoutPlacement]| -> Vec<_> {
-                placed.iter().map(|p| Arc::as_ptr(&p.placement)).collect()
-            };
-            placements(&old.placements) == placements(&placed)
-        };
-        let (owned, groups) =
-            old.filter(same).map(|old| (old.owned.clone(), old.groups.clone())).unwrap_or_default();
-
-        let mut known: Vec<&Arc<Layout>> = Vec::new();
-        if let Some(old) = old {
-            known.extend(old.retired.iter().chain(old.placements.iter().map(|placed| &placed.layout)));
-        }
-        let lineage = std::iter::successors(layouts.first(), |child| {
-            known.iter().copied().find(|layout| layout.digest() == child.parent)
-        });
-        let retired = lineage.skip(1).take(RETIRED_LAYOUTS_MAX).cloned().collect();
-        KeyspaceView { def: def.clone(), placements: placed, read, retired, owned, groups }
-    }
-
-    /// Returns the data centres that have a counter shard of their own: none unless the keyspace has replicas in
-    /// several, and then those that have replicas in every active ring layout.
-    pub fn local_shards(&self) -> impl Iterator<Item = &str> {
-        let centers = move |at: usize| {
-            let factors = match replication_under(self.placements.get(at), &self.def) {
-                Replication::NetworkTopology(factors) => Some(factors),
-                Replication::Simple(_) => None,
-            };
-            factors.into_iter().flatten().filter(|(_, factor)| **factor > 0).map(|(name, _)| name.as_str())
-        };
-        let layouts = 0..self.placements.len();
-        let has_several = layouts.clone().any(|at| centers(at).count() > 1);
-        centers(0).filter(move |name| {
-            has_several && layouts.clone().all(|at| centers(at).any(|other| other == *name))
-        })
-    }
-
-    /// Returns whether the current topology change has given a keyspace with one data centre its
-    /// [local shards](Self::local_shards).
-    pub fn is_gaining_shards(&self) -> bool {
-        let Replication::NetworkTopology(factors) = replication_under(self.placements.first(), &self.def)
-        else {
-            return false;
-        };
-        factors.values().filter(|factor| **factor > 0).count() == 1 && self.local_shards().next().is_some()
-    }
-
-    /// Divides the ring into non-empty sets of tokens that have the same replicas in each active ring layout.
-    pub fn replica_groups(&self) -> &[TokenRanges] {
-        self.groups.get_or_init(|| {
-            let Some(LayoutPlacement { layout, .. }) = self.placements.last() else { return Vec::new() };
-            let mut groups = BTreeMap::<Vec<BTreeSet<&HostId>>, Vec<TokenRange>>::new();
-            for range in layout.vnodes.iter().map(|vnode| layout.range_of(vnode)) {
-                let owners =
-                    self.placements.iter().map(|placed| placed.replicas(range.first).iter().collect());
-                groups.entry(owners.collect()).or_default().push(range);
-            }
-            groups.into_values().map(TokenRanges::from).collect()
-        })
-    }
-}
-
 /// Returns a function that gives all nodes of a data centre the same latencies, which continue those of `previous`.
 fn center_latencies(own_center: &str, previous: Option<&View>) -> impl FnMut(&str) -> Arc<CenterLatencies> {
     let previous = previous.filter(|view| view.data_center == own_center);
@@ -575,50 +444,4 @@ fn peer_nodes(
         peers.insert(member.host, Arc::new(peer));
     }
     peers
-}
-
-/// Builds the views of a schema's tables and their Paxos tables, reusing the latency estimates of `previous`.
-fn table_views(
-    schema: &Schema,
-    keyspaces: &BTreeMap<String, Arc<KeyspaceView>>,
-    previous: Option<&View>,
-) -> BTreeMap<TableId, TableView> {
-    let mut keyspace: Option<Arc<KeyspaceView>> = None;
-    let tables = schema.shared_tables().filter_map(|def| {
-        // Tables are ordered by keyspace, so the previous lookup can usually be reused.
-        if keyspace.as_ref().is_none_or(|k| k.def.name != def.keyspace) {
-            keyspace = keyspaces.get(&def.keyspace).cloned();
-        }
-        let speculative_retry = match previous.and_then(|p| p.tables.get(&def.id)) {
-            Some(table) if Arc::ptr_eq(&table.def, def) => table.speculative_retry.clone(),
-            table => {
-                SpeculativeRetry::parse(&def.speculative_retry, table.map(|table| &table.speculative_retry))
-            }
-        };
-        Some((
-            def.id,
-            TableView { def: Arc::clone(def), keyspace: keyspace.clone()?, speculative_retry, base: None },
-        ))
-    });
-
-    let with_paxos_table = |(id, table): (TableId, TableView)| {
-        let known = previous.and_then(|p| p.table(id.paxos())).map(|known| Arc::clone(&known.def));
-        let def = known.or_else(|| table.def.paxos_table().map(Arc::new));
-        let paxos = def.map(|def| (def.id, TableView { def, base: Some(id), ..table.clone() }));
-        paxos.into_iter().chain([(id, table)])
-    };
-    tables.flat_map(with_paxos_table).collect()
-}
-
-/// Returns a keyspace's replication strategy in a ring layout, or the one in its definition if there is no
-/// layout.
-fn replication_under<'a>(placed: Option<&'a LayoutPlacement>, def: &'a KeyspaceDef) -> &'a Replication {
-    placed.map_or(&def.replication, |placed| placed.layout.replication_of(def))
-}
-
-impl LayoutPlacement {
-    /// Returns the replicas of a token in preference order.
-    pub fn replicas(&self, token: Token) -> &[HostId] {
-        self.placement.replicas(self.layout.vnode_of(token))
-    }
 }
