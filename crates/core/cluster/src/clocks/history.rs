@@ -40,6 +40,8 @@ pub(crate) struct ClockHistory {
     pub(crate) marks: TimeMarks,
     /// Highest confirmed time since the last step back; `None` if this node has had none.
     pub(crate) latest: Option<Micros>,
+    /// Offset of the last confirmed time that did not rest on the clock of a lone node.
+    pub(super) checked: Option<i64>,
     /// Number of the last reset for which this node has lowered its horizons.
     pub(crate) prepared_reset: u64,
     /// Offsets from the monotonic clock, each with the monotonic time until which it lasted. Both are ascending.
@@ -154,6 +156,7 @@ impl ClockHistory {
             *offset = offset.saturating_add(origin);
             *until = until.saturating_sub(origin);
         }
+        self.checked = self.checked.map(|offset| offset.saturating_add(origin));
         self.lasting = self.lasting.map(|offset| offset.saturating_add(origin));
         self
     }

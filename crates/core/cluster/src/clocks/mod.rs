@@ -225,6 +225,11 @@ impl ClusterClock {
         if let Some(time) = self.read_confirmed(self.settings().bounds.clock_error) {
             let mono = micros(self.mono());
             history.observe(self.settings(), mono, time);
+            if !self.shared.is_lone.load(Ordering::Relaxed)
+                || self.shared.has_heard_majority.load(Ordering::Relaxed)
+            {
+                history.checked = Some(offset_of(time, mono));
+            }
             if self.may_advance(history.marks) {
                 history.advance(self.settings(), mono, time);
             }
@@ -257,8 +262,11 @@ impl ClusterClock {
 
     /// Sets the history that an earlier process has saved.
     pub(crate) fn set_history(&self, history: ClockHistory) {
-        self.shared.peers.lock().votes.saved =
-            history.latest.map(|time| offset_of(time, micros(self.mono())));
+        {
+            let votes = &mut self.shared.peers.lock().votes;
+            votes.saved = history.latest.map(|time| offset_of(time, micros(self.mono())));
+            votes.checked = history.checked;
+        }
         self.change_history(|present| *present = history);
     }
 

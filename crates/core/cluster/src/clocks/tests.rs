@@ -286,6 +286,28 @@ fn lone_node_keeps_its_time_for_any_uptime_but_has_no_steady_time() {
     }
 }
 
+/// Restarts a node as a lone one whose clock shows `own` after noon.
+fn restart_alone(clocks: &ClusterClock, own: i64) -> (Arc<ManualClockRuntime>, Arc<ClusterClock>) {
+    let (runtime, restarted) = node(own, &[]);
+    restarted.set_history(clocks.history().clone().rebased(micros(clocks.mono())));
+    restarted.set_voters((1..5).map(host).map(ClockVoter::Absent).chain([ClockVoter::Lone]).collect());
+    (runtime, restarted)
+}
+
+#[test]
+fn lone_node_accepts_the_correction_of_its_fast_clock_across_restarts() {
+    let (_, member) = node(0, &[0, 0]);
+    let (runtime, fast) = restart_alone(&member, 5 * HOUR);
+    runtime.mono.store(100 * HOUR as u64, Ordering::Relaxed);
+    let (_, fast) = restart_alone(&fast, 105 * HOUR);
+
+    for (hours, expected) in [(99, false), (100, true), (128, true), (130, false)] {
+        let (_, clocks) = restart_alone(&fast, hours * HOUR);
+        assert_eq!(clocks.time().confirmed().is_some(), expected, "{hours}");
+        assert_eq!(clocks.marks().stepped_back_us > 0, hours == 100, "{hours}");
+    }
+}
+
 #[test]
 fn pause_of_one_machine_is_not_a_step_back() {
     let (_, clocks) = node(0, &[0, 0]);

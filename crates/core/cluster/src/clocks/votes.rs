@@ -52,6 +52,8 @@ pub(super) struct ClockVotes {
     pub(super) readings: BTreeMap<HostId, ClockReading>,
     /// Offset that continues the last saved time as if this node had never been down; `None` if it has saved none.
     pub(super) saved: Option<i64>,
+    /// Like `saved`, but without the downtimes that this node has measured while it was lone.
+    pub(super) checked: Option<i64>,
 }
 
 impl ClockVotes {
@@ -69,8 +71,12 @@ impl ClockVotes {
     /// not heard a majority accepts only a time that its downtime can explain.
     pub(super) fn is_plausible(&self, settings: &ClockSettings, time: i64) -> bool {
         let follows = |saved: i64| {
+            // An earlier lone process may have taken a fast clock for downtime, and saved that time.
+            let earliest = self.checked.map_or(saved, |checked| checked.min(saved));
+            let excess = Duration::from_micros(time.abs_diff(time.clamp(earliest, saved)));
+
             let downtime_max = if time > saved { settings.lone_downtime_max } else { Duration::ZERO };
-            Duration::from_micros(time.abs_diff(saved)) <= downtime_max.max(settings.bounds.clock_error)
+            excess <= downtime_max.max(settings.bounds.clock_error)
         };
         !self.is_lone() || self.has_heard_majority() || self.saved.is_some_and(follows)
     }
