@@ -183,12 +183,12 @@ impl Admission {
         }
     }
 
-    /// Returns (and counts) a rejection if a statement on this connection would be rejected now, so the
+    /// Returns (and counts) a rejection if the whole node is too full for a statement on this connection, so the
     /// caller can skip parsing it.
     pub fn try_shed(&self, connection: u64) -> Option<QueryError> {
         let expected = {
             let mut state = self.state.lock();
-            let expected = state.predict_rejection(connection, self.settings.wait)?;
+            let expected = state.predict_rejection(connection)?;
             state.rejected += 1;
             expected
         };
@@ -303,20 +303,16 @@ impl AdmissionState {
         self.queued.has_room(self.waiting())
     }
 
-    /// Returns the expected wait if the next statement of a connection will probably be rejected. Its class is not
-    /// known yet, so it is taken to be that of the connection's queued statements.
-    fn predict_rejection(&mut self, connection: u64, wait: Duration) -> Option<Duration> {
-        let own = self.classes.iter().position(|class| class.queue.contains(connection));
-        let class = match own {
-            Some(class) => class,
-            None if self.executing.has_room(self.in_flight) || self.can_queue() => return None,
-            None => (0..self.classes.len()).max_by_key(|class| self.classes[*class].queue.waiting())?,
-        };
+    /// Returns the expected wait if the node has room neither to execute nor to queue the next statement of a connection.
+    /// Its class is not known yet, so the limit of one class is no reason to reject it.
+    fn predict_rejection(&mut self, connection: u64) -> Option<Duration> {
+        if self.executing.has_room(self.in_flight) || self.can_queue() {
+            return None;
+        }
 
-        let expected = self.classes[class].queue.expected_wait();
-        let is_full = (expected > wait || !self.can_queue()) && !self.has_capacity(class);
         // If another queue is longer, `acquire` evicts from that one instead of rejecting this statement.
-        (is_full && self.classes[class].queue.longest_above(connection).is_none()).then_some(expected)
+        let fullest = self.classes.iter().map(|class| &class.queue).max_by_key(|queue| queue.waiting())?;
+        fullest.longest_above(connection).is_none().then(|| fullest.expected_wait())
     }
 
     fn release_quotas(&mut self) {

@@ -32,10 +32,6 @@ impl<T> FairQueue<T> {
         self.waiting
     }
 
-    pub(super) fn contains(&self, connection: u64) -> bool {
-        self.queues.contains_key(&connection)
-    }
-
     pub(super) fn push(&mut self, connection: u64) -> oneshot::Receiver<T> {
         let (sender, receiver) = oneshot::channel();
         let queue = self.queues.entry(connection).or_default();

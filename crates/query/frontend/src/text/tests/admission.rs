@@ -229,3 +229,20 @@ fn one_class_cannot_keep_the_whole_queue() {
         assert!(other.await.unwrap());
     });
 }
+
+#[test]
+fn queued_statements_do_not_get_others_of_their_connection_shed() {
+    run(async {
+        let (admission, _) = admission(64, 1, LONG).await;
+        let _slow = take_all(&admission, Consistency::All).await;
+        let shared = Arc::clone(&admission);
+        let _queued = tokio::spawn(async move {
+            shared.acquire(1, StatementClass::of_writes(Consistency::All), LONG).await.is_ok()
+        });
+        run_pending_tasks().await;
+        assert_eq!(admission.stats().waiting, 1);
+
+        assert!(admission.try_shed(1).is_none());
+        assert!(admission.acquire(1, StatementClass::of_writes(Consistency::Quorum), LONG).await.is_ok());
+    });
+}
