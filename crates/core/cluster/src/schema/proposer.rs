@@ -90,7 +90,11 @@ impl SchemaProposer {
             Ok((Some(prepared), agreed))
         });
 
-        let late = || schema_error(ErrorCode::WriteTimeout, "schema change timed out: too few nodes voted");
+        let late = || {
+            let too_few =
+                schema_error(ErrorCode::WriteTimeout, "schema change timed out: too few nodes voted");
+            self.check_own_disk().err().unwrap_or(too_few)
+        };
         let (prepared, (chosen, warning)) =
             agreed.await.unwrap_or_else(|| Err(late())).map_err(|mut error| {
                 let unsure = matches!(error.code, ErrorCode::WriteTimeout | ErrorCode::Unavailable);
@@ -101,19 +105,15 @@ impl SchemaProposer {
                 error
             })?;
 
+        let left = timeout.saturating_sub(self.core.runtime.mono().since(started));
         let here = async {
-            let adopted = self.distributor.apply_schema(chosen.ballot, chosen.schema.since(before)).await;
+            let applied = self.apply_locally(&chosen, before, left).await;
             // Release the proposer lock only now, so that the next change starts from the applied schema.
             drop(prepared);
-            adopted
+            applied
         };
-        let left = timeout.saturating_sub(self.core.runtime.mono().since(started));
         let (here, missing) = futures::join!(here, self.distributor.broadcast_schema(&chosen, before, left));
-        here.map_err(|reason| {
-            let mut error = schema_error(ErrorCode::Internal, reason.to_string());
-            error.applied = Some(WriteApplied::Maybe);
-            error
-        })?;
+        here?;
 
         let mut warnings: Vec<String> = warning.into_iter().collect();
         if !missing.is_empty() {
@@ -125,6 +125,26 @@ impl SchemaProposer {
         }
         self.core.runtime.event("schema_propagated", chosen.schema.stamp_max().0, missing.len() as u64);
         Ok(warnings)
+    }
+
+    /// Applies the committed changes since `base` on this node. After `timeout` that goes on in the background.
+    async fn apply_locally(
+        &self,
+        chosen: &CommittedSchema,
+        base: SchemaStamp,
+        timeout: Duration,
+    ) -> Result<(), Box<ClusterError>> {
+        let applied = self.distributor.apply_schema(chosen.ballot, chosen.schema.since(base));
+        let mut error = match within(&*self.core.runtime, timeout, applied).await {
+            Some(Ok(())) => return Ok(()),
+            Some(Err(reason)) => schema_error(ErrorCode::Internal, reason.to_string()),
+            None => schema_error(
+                ErrorCode::WriteTimeout,
+                "schema change timed out: this node has not saved it yet",
+            ),
+        };
+        error.applied = Some(WriteApplied::Maybe);
+        Err(error)
     }
 
     /// Fails if this node could not apply a change for want of its disk, while another member could.

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
+const CREATE: &str = "CREATE TABLE dunlin.later (key text PRIMARY KEY, value text)";
 
 /// Starts three nodes with the table `dunlin.t`.
 async fn three_nodes() -> (Arc<Hub>, Vec<Arc<Node>>) {
@@ -188,10 +189,9 @@ fn schema_change_passes_a_stalled_node_and_a_join_names_it() {
     run(async {
         let (hub, mut nodes) = three_nodes().await;
         stall_third(&hub, &nodes).await;
-        let create = "CREATE TABLE dunlin.later (key text PRIMARY KEY, value text)";
-        assert!(reply(&nodes[2], create.to_owned()).await.contains("through another node"));
+        assert!(reply(&nodes[2], CREATE.to_owned()).await.contains("through another node"));
         let started = now();
-        assert!(ok(&nodes[0], create).await.contains("has not reached n3"));
+        assert!(ok(&nodes[0], CREATE).await.contains("has not reached n3"));
         ok(&nodes[0], &insert("later", 0, "QUORUM")).await;
         assert!(now().since(started) < SECOND);
 
@@ -206,5 +206,45 @@ fn schema_change_passes_a_stalled_node_and_a_join_names_it() {
         hub.hang_disk(address(3), false);
         until("the join", || is_converged(&nodes, 4)).await;
         ok(&nodes[2], &insert("later", 0, "ALL")).await;
+    });
+}
+
+#[test]
+fn schema_change_waits_for_a_peer_only_until_its_stall_is_known() {
+    run(async {
+        let (hub, nodes) = three_nodes().await;
+        hub.hang_disk(address(3), true);
+        let started = now();
+        assert!(ok(&nodes[0], CREATE).await.contains("has not reached n3"));
+        assert!(now().since(started) < 7 * SECOND, "{:?}", now().since(started));
+    });
+}
+
+#[test]
+fn schema_change_names_the_disk_that_hangs_before_its_proposer_votes() {
+    run(async {
+        let (hub, nodes) = three_nodes().await;
+        hub.hang_disk(address(3), true);
+        let reply = reply(&nodes[2], CREATE.to_owned()).await;
+        assert!(reply.contains("through another node"), "{reply}");
+    });
+}
+
+#[test]
+fn schema_change_ends_if_the_disk_hangs_after_its_proposer_has_voted() {
+    run(async {
+        let (hub, nodes) = three_nodes().await;
+        for i in [2, 3] {
+            hub.pause(address(i), SECOND / 2);
+        }
+        let hang = async {
+            sleep(SECOND / 4).await;
+            hub.hang_disk(address(1), true);
+        };
+        let (reply, ()) = join(reply(&nodes[0], CREATE.to_owned()), hang).await;
+        assert!(reply.contains("has not saved it") && reply.contains("applied=maybe"), "{reply}");
+
+        hub.hang_disk(address(1), false);
+        until("n1 has the table", || nodes[0].view().schema.shared_table("dunlin", "later").is_some()).await;
     });
 }
