@@ -16,6 +16,7 @@ use crate::view::View;
 use crate::view::current::Views;
 use crate::view::hedge::{HedgedOperation, Responsiveness};
 use crate::view::peer::PeerNode;
+use crate::view::takeover::Takeovers;
 use crate::write::large_siblings::LargeSiblingSets;
 use bytes::Bytes;
 use dunlin_ranges::Ranges;
@@ -131,6 +132,7 @@ pub struct ReplicationCore {
     pub response_memory: RecordMemory,
     /// Keys with many or large siblings.
     pub large_siblings: Arc<LargeSiblingSets>,
+    pub(crate) takeovers: Arc<Takeovers>,
     pub(crate) folded_rows: Arc<FoldedRows>,
     pub(crate) detached_dots: Arc<DetachedDots>,
     pub(crate) hint_expiry: Arc<HintExpiry>,
@@ -169,6 +171,7 @@ impl ReplicationCore {
             read_memory: RecordMemory::default(),
             response_memory: RecordMemory::default(),
             large_siblings: Arc::default(),
+            takeovers: Arc::default(),
             folded_rows: Arc::default(),
             detached_dots: Arc::default(),
             hint_expiry: Arc::default(),

@@ -131,6 +131,8 @@ pub enum WaitLimit {
     HedgeDelay,
     /// The replica waits as long as the sender does, unless fallback replicas can take its write.
     Deadline,
+    /// Like `HedgeDelay`, but the other way is slow too, so the replica waits for this many milliseconds if that is longer.
+    Extended(u32),
 }
 
 /// Request to look up a write by its request id.

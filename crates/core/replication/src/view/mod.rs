@@ -12,6 +12,7 @@ mod keyspace;
 pub mod peer;
 pub(crate) mod replica_set;
 mod table;
+pub(crate) mod takeover;
 
 // `current` imports these names from here, so that `tests/interleavings.rs` can substitute model-checked
 // versions.

@@ -27,6 +27,8 @@ pub(super) struct CoordinatorOrder<'a> {
     /// Replicas that have given up, and the time at which the last one did.
     gave_up: Mask,
     gave_up_at: MonoTime,
+    /// Wait limit of a replica that another can replace.
+    limit: WaitLimit,
 }
 
 impl<'a> CoordinatorOrder<'a> {
@@ -77,7 +79,9 @@ impl<'a> CoordinatorOrder<'a> {
         if !view.not_serving.is_empty() && target.has_fallbacks() {
             order.retain(|index| !view.is_stalled(replicas.hosts[*index]));
         }
-        CoordinatorOrder { core, target, order, spare, gave_up: Mask::EMPTY, gave_up_at: now }
+
+        let limit = core.takeovers.extended_wait_ms(now).map_or(WaitLimit::HedgeDelay, WaitLimit::Extended);
+        CoordinatorOrder { core, target, order, spare, gave_up: Mask::EMPTY, gave_up_at: now, limit }
     }
 
     /// Returns the index of the next replica to ask, and how long it should wait for its reads. Silent replicas are
@@ -110,7 +114,7 @@ impl<'a> CoordinatorOrder<'a> {
         let is_replaceable = !self.gave_up.contains(index)
             && self.order.iter().any(|other| self.spare.contains(*other))
             && self.target.tally().possible_with(self.spare);
-        Some((index, if is_replaceable { WaitLimit::HedgeDelay } else { WaitLimit::Deadline }))
+        Some((index, if is_replaceable { self.limit } else { WaitLimit::Deadline }))
     }
 
     /// Returns the position of a remaining replica that responds before it counts as silent.
@@ -136,14 +140,24 @@ impl<'a> CoordinatorOrder<'a> {
         self.order.push(index);
     }
 
-    /// Records that a replica has coordinated the write. If it was quick, those that gave up are slow.
+    /// Records that a replica has coordinated the write. If it was quick, those that gave up are slow. Otherwise
+    /// they gave up in vain.
     pub fn record_success(&self, index: usize) {
         let CoordinatorOrder { core, target, .. } = *self;
-        for host in target.hosts(self.gave_up.without(index)) {
-            let delay = target.hedge_delay(core, target.counted(), HedgedOperation::Write);
-            if core.runtime.mono().since(self.gave_up_at) < delay {
-                core.record_slow(&target.view, host);
-            }
+        let replaced = self.gave_up.without(index);
+        if replaced.is_empty() {
+            return;
+        }
+
+        let now = core.runtime.mono();
+        let took = now.since(self.gave_up_at);
+        if took >= target.hedge_delay(core, target.counted(), HedgedOperation::Write) {
+            return core.takeovers.record_slow(now, took);
+        }
+
+        core.takeovers.record_quick();
+        for host in target.hosts(replaced) {
+            core.record_slow(&target.view, host);
         }
     }
 }

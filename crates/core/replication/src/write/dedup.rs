@@ -137,6 +137,9 @@ impl Coordinator {
 
         let wait = match limit {
             WaitLimit::HedgeDelay => wait.min(self.core.config.speculative_after),
+            WaitLimit::Extended(ms) => {
+                wait.min(self.core.config.speculative_after.max(Duration::from_millis((*ms).into())))
+            }
             WaitLimit::Deadline => wait,
         };
         // A cached id counts only if the stored record covers the write. The read gets half of the time: without

@@ -25,6 +25,7 @@ use dunlin_types::{
     ClusterError, Dot, ErrorCode, Generation, HostId, Micros, MonoTime, Record, TableId, Token,
 };
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Number of hedge delays for which a write at a weak level waits for the disk. It supersedes only what its coordinator
 /// stores, so one slow read should not send successive writes to different replicas.
@@ -181,11 +182,14 @@ impl CoordinatedWrite<'_> {
     }
 
     /// Returns the time until which the write waits for reads from this node and `replicas`. If another replica can take
-    /// over, that is `delays` hedge delays for each row, and at most a quarter of the remaining time.
+    /// over, that is `delays` hedge delays for each row unless extended, and at most a quarter of the remaining time.
     pub fn wait_until(&self, replicas: Mask, delays: u32) -> MonoTime {
-        if self.limit == WaitLimit::Deadline {
-            return self.deadline;
-        }
+        let least = match self.limit {
+            WaitLimit::Deadline => return self.deadline,
+            WaitLimit::HedgeDelay => Duration::ZERO,
+            WaitLimit::Extended(ms) => Duration::from_millis(ms.into()),
+        };
+
         let core = &self.coordinator.core;
         let rows = u32::try_from(self.request.rows.len()).unwrap_or(u32::MAX);
         let wait = self
@@ -193,13 +197,13 @@ impl CoordinatedWrite<'_> {
             .hedge_delay(core, replicas, HedgedOperation::Read)
             .saturating_mul(delays.saturating_mul(rows));
         let now = core.runtime.mono();
-        now.after(wait.min(self.deadline.since(now) / 4))
+        now.after(wait.max(least).min(self.deadline.since(now) / 4))
     }
 
     /// Returns the time until which the write waits for this node's disk. Even the last replica to be asked gives up once
     /// it counts as silent, if fallback replicas can stand in for it.
     fn disk_deadline(&self) -> MonoTime {
-        if self.limit == WaitLimit::Deadline && self.target.has_fallbacks() {
+        if self.limit != WaitLimit::HedgeDelay && self.target.has_fallbacks() {
             let now = self.coordinator.core.runtime.mono();
             return now.after(silence_limit(self.deadline.since(now)));
         }

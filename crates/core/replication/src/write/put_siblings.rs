@@ -210,7 +210,7 @@ fn may_succeed_elsewhere(error: &ClusterError, limit: WaitLimit, target: &Reques
             ErrorCode::Unavailable | ErrorCode::WriteFailure | ErrorCode::NotReady => true,
             ErrorCode::WriteTimeout if target.has_fallbacks() => true,
             // After a full wait no time is left, and another attempt could only make the outcome unknown.
-            ErrorCode::WriteTimeout | ErrorCode::Stale => limit == WaitLimit::HedgeDelay,
+            ErrorCode::WriteTimeout | ErrorCode::Stale => limit != WaitLimit::Deadline,
             _ => false,
         }
 }

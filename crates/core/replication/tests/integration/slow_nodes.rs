@@ -195,3 +195,24 @@ fn write_at_one_keeps_its_coordinator_during_one_slow_read() {
     took(&cluster, cluster.put(0, PutRequest { timeout: Duration::from_secs(2), ..write }));
     assert_eq!(cluster.nodes[0].core.stats.forwarded_writes.load(Ordering::Relaxed), 0);
 }
+
+#[test]
+fn writes_read_one_disk_for_as_long_as_all_are_slow() {
+    for (through, level) in [(0, One), (0, Quorum), (1, One), (1, Quorum)] {
+        let cluster = RequestTestCluster::new(4, 3);
+        let key = cluster.key_at(&cluster.layout, 3, &[1, 2, 3]);
+        let write = PutRequest { timeout: Duration::from_secs(5), ..cluster.blind_write(&key, "v", level) };
+        let disk_reads_of_write = || -> u64 {
+            took(&cluster, cluster.put(through, write.clone()));
+            cluster.nodes.iter().map(|node| node.store.disk_reads.swap(0, Ordering::SeqCst)).sum()
+        };
+
+        (1..4).for_each(|node| slow_disk(&cluster, node, 300));
+        let reads: Vec<u64> = (0..6).map(|_| disk_reads_of_write()).collect();
+        assert!(reads[1] > 1 && reads[2..] == [1; 4], "{level} through n{through}: {reads:?}");
+
+        (2..4).for_each(|node| slow_disk(&cluster, node, 0));
+        cluster.sim.run(cluster.pause(5000));
+        assert!(took(&cluster, cluster.put(through, write.clone())) < 250, "{level} through n{through}");
+    }
+}
