@@ -19,6 +19,7 @@ use dunlin_replication::message::{
     Envelope, MergeReason, MergeRequest, ReplicaRejection, ReplicaRequest, ReplicaResponse,
 };
 use dunlin_replication::replica::store::{StoreError, StoreFuture};
+use dunlin_replication::view::View;
 use dunlin_ring::LayoutStamp;
 use dunlin_testkit::network::LinkState;
 use dunlin_types::record::LwwRecord;
@@ -26,8 +27,8 @@ use dunlin_types::runtime::timeout;
 use dunlin_types::schema::Replication;
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use dunlin_types::{
-    Durability, Key, KeyAddress, Micros, Record, RecordBytes, RecordValue, TableId, Token, TokenRange,
-    TokenRanges,
+    Durability, Key, KeyAddress, Micros, NotReadyReason, Record, RecordBytes, RecordValue, TableId, Token,
+    TokenRange, TokenRanges,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -563,6 +564,26 @@ fn scheduled_repair_converges_all_replicas() {
     }
     assert_eq!(cluster.contents(0).len(), 500);
     assert!(cluster.contents(0) == cluster.contents(1) && cluster.contents(1) == cluster.contents(2));
+}
+
+#[test]
+fn scheduled_repair_skips_a_stalled_peer() {
+    // Only one node of each pair initiates.
+    for (healthy, stalled) in [([0, 1], 2), ([0, 2], 1)] {
+        let cluster = RepairTestCluster::new(3, 3);
+        cluster.put(0, 1, 5);
+        for node in healthy.map(|node| &cluster.nodes[node]) {
+            let mut view = View::clone(&node.views.load());
+            view.not_serving.insert(host(stalled), NotReadyReason::DiskStalled);
+            node.views.set(view);
+
+            let period = 4 * node.core.config.repair.interval.get();
+            cluster.sim.run(timeout(&*node.core.runtime, period, Arc::clone(&node.repairer).run()));
+        }
+
+        assert_eq!(cluster.contents(healthy[1]).len(), 1);
+        assert!(cluster.net.calls.lock().unwrap().iter().all(|(to, _)| *to != address(stalled)));
+    }
 }
 
 #[test]

@@ -2,8 +2,11 @@
 
 use crate::data_centers::{relays, two_centers};
 use crate::hints::start_delivery;
+use crate::slow_nodes::mark_stalled;
 use dunlin_replication::batch::BatchError;
 use dunlin_replication::coordinator::PutRequest;
+use dunlin_replication::message::ReplicaRequest;
+use dunlin_replication::message::hints::BatchLogRequest;
 use dunlin_testcluster::wide_table::{MODES, delete, set};
 use dunlin_testcluster::{EditWrite, RequestTestCluster, member};
 use dunlin_testkit::fs::MemFs;
@@ -325,4 +328,42 @@ fn retry_with_request_ids_is_not_applied_again() {
             assert_eq!(cluster.stored_texts(0), ["later", "later"]);
         });
     }
+}
+
+/// Returns the nodes that were asked to log a batch since the last call.
+fn take_asked_logs(cluster: &RequestTestCluster) -> Vec<usize> {
+    let mut calls = std::mem::take(&mut *cluster.net.calls.lock().unwrap());
+    calls.retain(|(_, call)| matches!(call.request, ReplicaRequest::BatchLog(BatchLogRequest::Store(_))));
+    calls.iter().map(|(to, _)| cluster.node_at(*to).unwrap()).collect()
+}
+
+#[test]
+fn no_further_log_is_asked_once_slow_fsyncs_are_usual() {
+    let cluster = RequestTestCluster::new(5, 3).with_wide_table(LastWriteWins);
+    let machines = || cluster.nodes.iter().map(|node| cluster.net.machine(node.address));
+    let logs_of_batch = || {
+        machines().for_each(|machine| cluster.sim.hang_disk(machine));
+        let resume = async {
+            cluster.pause(80).await;
+            machines().for_each(|machine| cluster.sim.resume_disk(machine));
+        };
+        cluster.sim.run(futures::future::join(put_logged(&cluster, pair(&cluster, "a")), resume)).0.unwrap();
+        take_asked_logs(&cluster).len()
+    };
+
+    let logs: Vec<usize> = (0..12).map(|_| logs_of_batch()).collect();
+    assert_eq!((logs[0], logs[11]), (3, 2), "{logs:?}");
+}
+
+#[test]
+fn replay_copies_no_batch_to_a_stalled_node() {
+    let cluster = RequestTestCluster::wide(Siblings);
+    cluster.sim.run(abandon(&cluster, "a"));
+    take_asked_logs(&cluster);
+
+    mark_stalled(&cluster, 2);
+    start_delivery(&cluster, 0);
+    cluster.sim.run(cluster.pause(REPLAY_MS));
+    assert_eq!(take_asked_logs(&cluster), [1]);
+    assert_eq!(cluster.stored_texts(1), ["a", "a"]);
 }

@@ -2,6 +2,7 @@
 //! storing node leaves.
 
 use crate::hints::{is_accounted_for, start_delivery, wait_delivered};
+use crate::slow_nodes::mark_stalled;
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::hints::QueueTarget::Node;
 use dunlin_replication::message::hints::{Hint, HintOutcome, HintsPurpose, HintsRequest};
@@ -388,4 +389,21 @@ fn leaving_node_delivers_its_hints_or_moves_them_to_another_node() {
         assert!(wait_delivered(&cluster.nodes[holder], None, Duration::from_secs(10)).await);
         assert_eq!(cluster.stored_values(2, &key), ["v"]);
     });
+}
+
+#[test]
+fn leaving_node_moves_no_hint_to_a_stalled_node() {
+    for (stalled, healthy) in [(1, 3), (3, 1)] {
+        let mut cluster = RequestTestCluster::new(4, 3);
+        let key = cluster.key_at(&cluster.layout, 3, &[0, 1, 2]);
+        cluster.mark_down(0, &[2]);
+        cluster.sim.run(cluster.put(0, cluster.write(&key, "v", Consistency::Quorum))).unwrap();
+
+        cluster.layout = Arc::new(cluster.layout.next(3, (1..4).map(member).collect(), Vec::new()));
+        (0..4).for_each(|node| cluster.mark_down(node, &[2]));
+        mark_stalled(&cluster, stalled);
+        start_delivery(&cluster, 0);
+        assert!(cluster.sim.run(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(10))));
+        assert_eq!([stalled, healthy].map(|node| cluster.nodes[node].hints.count()), [0, 1]);
+    }
 }

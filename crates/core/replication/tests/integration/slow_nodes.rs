@@ -1,6 +1,6 @@
 //! Requests beside a node that gossip takes for healthy, but that is slow or lacks links.
 
-use crate::data_centers::two_centers;
+use crate::data_centers::{relays, two_centers};
 use crate::scan::scan;
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::view::View;
@@ -33,6 +33,11 @@ fn change_view(cluster: &RequestTestCluster, change: impl FnOnce(&mut View)) {
     let mut view = View::clone(&cluster.nodes[0].views.load());
     change(&mut view);
     cluster.nodes[0].views.set(view);
+}
+
+/// Tells node 0 that the disk of `node` has stalled.
+pub fn mark_stalled(cluster: &RequestTestCluster, node: usize) {
+    change_view(cluster, |view| view.not_serving.extend([(host(node), NotReadyReason::DiskStalled)]));
 }
 
 fn latest(cluster: &RequestTestCluster, write: PutRequest) -> PutRequest {
@@ -68,7 +73,7 @@ fn no_request_waits_for_a_stalled_disk() {
     for stalled in 0..3 {
         let cluster = RequestTestCluster::new(3, 3);
         slow_disk(&cluster, stalled, 60_000);
-        change_view(&cluster, |view| view.not_serving.extend([(host(stalled), NotReadyReason::DiskStalled)]));
+        mark_stalled(&cluster, stalled);
         let times = every_request(&cluster, "k", 0);
         assert!(times.iter().all(|ms| *ms < 20), "n{stalled}: {times:?}");
     }
@@ -214,5 +219,64 @@ fn writes_read_one_disk_for_as_long_as_all_are_slow() {
         (2..4).for_each(|node| slow_disk(&cluster, node, 0));
         cluster.sim.run(cluster.pause(5000));
         assert!(took(&cluster, cluster.put(through, write.clone())) < 250, "{level} through n{through}");
+    }
+}
+
+#[test]
+fn relay_records_the_request_id_of_a_merge_that_ends_after_its_response() {
+    let cluster = two_centers();
+    let relay = 4;
+    let attempt = |value, level| PutRequest {
+        request_id: Some([1; 16]),
+        ..cluster.blind_write(&key("k"), value, level)
+    };
+    cluster.nodes[relay].store.sync_ms.store(100, Ordering::SeqCst);
+
+    // A direct call after the relay's response would record the id too.
+    let cut_off = async {
+        cluster.pause(10).await;
+        cluster.link(relay, LinkState::Unreachable);
+        cluster.pause(200).await;
+    };
+    cluster.sim.run(futures::future::join(cluster.put(0, attempt("first", EachQuorum)), cut_off)).0.unwrap();
+    assert_eq!(relays(&cluster), [relay]);
+
+    cluster.mark_down(relay, &[0, 1, 2, 3, 5]);
+    took(&cluster, cluster.put(relay, attempt("retry", One)));
+    assert_eq!(cluster.stored_values(relay, &key("k")), ["first"]);
+}
+
+#[test]
+fn request_id_lookup_awaits_a_silent_replica_that_no_fallback_can_replace() {
+    for (nodes, is_strict) in [(2, false), (3, true)] {
+        let cluster = RequestTestCluster::sloppy(nodes, 2);
+        let key = cluster.key_at(&cluster.layout, 2, &[0, 1]);
+        let attempt = |value, level| PutRequest {
+            request_id: Some([1; 16]),
+            is_strict,
+            ..cluster.blind_write(&key, value, level)
+        };
+        cluster.mark_down(1, &[0]);
+        took(&cluster, cluster.put(1, attempt("first", One)));
+
+        let core = &cluster.nodes[0].core;
+        core.record_slow(&core.views.load(), host(1));
+        took(&cluster, cluster.put(0, attempt("retry", Quorum)));
+        assert_eq!(cluster.stored_values(1, &key), ["first"], "{nodes} nodes");
+    }
+}
+
+#[test]
+fn request_id_lookup_blames_a_late_replica_only_if_another_has_responded() {
+    for late in [&[1][..], &[1, 2]] {
+        let cluster = RequestTestCluster::new(3, 3);
+        for node in late {
+            cluster.link(*node, LinkState::Slow(100));
+        }
+        let write = PutRequest { request_id: Some([1; 16]), ..cluster.blind_write(&key("k"), "v", One) };
+        took(&cluster, cluster.put(0, write));
+
+        let core = &cluster.nodes[0].core;
+        assert_eq!(core.is_slow(&core.views.load(), host(1), core.runtime.mono()), late.len() == 1);
     }
 }

@@ -5,8 +5,11 @@ use crate::support::{
     address, config, is_converged, now, ok, sleep, start, start_cluster, three_disks, until, warns,
 };
 use dunlin_node::Node;
+use dunlin_replication::message::hints::{HintsPurpose, HintsRequest};
+use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_server::admin::AdminApi;
 use dunlin_testkit::fs::MemFs;
+use dunlin_types::NotReadyReason;
 use futures::future::{join, join_all};
 use std::sync::Arc;
 use std::time::Duration;
@@ -123,6 +126,25 @@ fn writes_are_rejected_after_a_long_stall_and_arrive_after_it() {
             let select = format!("SELECT * FROM dunlin.t WHERE key = 'k{key}' USING CONSISTENCY ONE");
             assert!(ok(&nodes[2], &select).await.contains("stored"));
         }
+    });
+}
+
+#[test]
+fn hints_are_rejected_after_a_long_stall_whatever_their_timeout() {
+    run(async {
+        let (hub, nodes) = three_nodes().await;
+        hub.hang_disk(address(3), true);
+        ok(&nodes[0], &insert("t", 0, "QUORUM")).await;
+        sleep(2 * nodes[2].time.bounds.timeout + 5 * SECOND).await;
+
+        let request =
+            ReplicaRequest::Hints(HintsRequest { purpose: HintsPurpose::Deliver, hints: Vec::new() });
+        let envelope = Envelope { from: nodes[0].host(), fence: nodes[0].view().fence, request };
+        let response = nodes[2].workers[0].dispatcher.handle(envelope, 3600 * SECOND).await;
+        assert_eq!(
+            response,
+            ReplicaResponse::Rejected(ReplicaRejection::NotServing(NotReadyReason::DiskStalled))
+        );
     });
 }
 
