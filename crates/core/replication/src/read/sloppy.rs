@@ -41,7 +41,9 @@ impl ReadExecutor<'_> {
             match timeout(&*core.runtime, silence, self.run(after)).await {
                 Some(Ok(record)) => return self.with_undelivered(record).await,
                 Some(Err(failure)) => match failure.cause {
-                    FailureCause::TooFewReplies | FailureCause::ContextNotCovered => {}
+                    FailureCause::TooFewReplies
+                    | FailureCause::ContextNotCovered
+                    | FailureCause::RepairFailed => {}
                     _ => return Err(failure),
                 },
                 None => silent = self.fanout.responses.awaited(),
@@ -49,7 +51,7 @@ impl ReadExecutor<'_> {
         }
 
         loop {
-            match boxed(self.await_fallbacks(after, silent)).await {
+            match boxed(self.run_with_fallbacks(after, silent)).await {
                 Err(_) if self.kept.lacks_memory() => boxed(self.restart_with_memory()).await?,
                 result => return result,
             }
@@ -81,12 +83,51 @@ impl ReadExecutor<'_> {
         Ok(GetOutcome { record: merge(record, &hinted)?, fallbacks, has_owner: true })
     }
 
-    /// Reads the full records of all owners that respond, and those of the fallback replicas of the others.
-    async fn await_fallbacks(
+    /// Continues a read that the owners have not completed in time.
+    async fn run_with_fallbacks(
         &mut self,
         after: Option<&Context>,
         silent: Mask,
     ) -> Result<GetOutcome, Box<Failure>> {
+        let ReadExecutor { core, target, .. } = *self;
+        let deadline = self.fanout.deadline;
+        if let Some(found) =
+            self.await_fallbacks(after, Fallbacks::new(core, target, silent, deadline)).await?
+        {
+            return Ok(found);
+        }
+
+        // The owners were only late, so the read keeps its guarantees if it can repair them.
+        if target.has_fallbacks() {
+            match timeout(&*core.runtime, silence_limit(core.remaining(deadline)), self.await_responses())
+                .await
+            {
+                Some(Ok(record)) => return self.with_undelivered(record).await,
+                Some(Err(failure)) if !matches!(failure.cause, FailureCause::RepairFailed) => {
+                    return Err(failure);
+                }
+                _ => {}
+            }
+
+            // An owner with a hung disk responds from memory, but stores no repair.
+            let mut fallbacks = Fallbacks::new(core, target, silent, deadline);
+            fallbacks.ask_all();
+            if let Some(found) = self.await_fallbacks(after, fallbacks).await? {
+                return Ok(found);
+            }
+        }
+
+        let record = self.await_responses().await?;
+        self.with_undelivered(record).await
+    }
+
+    /// Reads the full records of all owners that respond, and those of the fallback replicas of the others. Returns `None`
+    /// if the owners have met the level, and no fallback replica has responded.
+    async fn await_fallbacks(
+        &mut self,
+        after: Option<&Context>,
+        mut fallbacks: Fallbacks<'_, Option<RecordBytes>>,
+    ) -> Result<Option<GetOutcome>, Box<Failure>> {
         let ReadExecutor { coordinator, target, key, slice, .. } = *self;
         let deadline = self.fanout.deadline;
         let mut after = after.cloned().unwrap_or_default();
@@ -97,7 +138,6 @@ impl ReadExecutor<'_> {
             read_on_fallback(coordinator, &target.view, fallback, request, deadline)
         };
 
-        let mut fallbacks = Fallbacks::new(self.core, target, silent, deadline);
         let mut hinted: Vec<RecordBytes> = Vec::new();
         let mut owners = target.readable();
         let record = loop {
@@ -134,12 +174,8 @@ impl ReadExecutor<'_> {
             self.core.local.observe(&view);
         }
         match fallbacks.replaced().count() {
-            // The owners were only late, so the read keeps its guarantees, for which it may have to repair them.
-            0 => {
-                let record = self.await_responses().await?;
-                self.with_undelivered(record).await
-            }
-            fallbacks => self.sloppy_outcome(record, fallbacks),
+            0 => Ok(None),
+            fallbacks => self.sloppy_outcome(record, fallbacks).map(Some),
         }
     }
 

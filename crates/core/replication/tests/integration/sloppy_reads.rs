@@ -105,6 +105,20 @@ fn fallbacks_replace_owners_that_refuse_or_stay_silent() {
 }
 
 #[test]
+fn read_turns_to_fallbacks_if_an_owner_responds_but_cannot_be_repaired() {
+    let (cluster, key) = cluster_of(4);
+    take_down(&cluster, &[1]);
+    let request = PutRequest { timeout: Duration::from_secs(5), ..cluster.write(&key, "v", Quorum) };
+    cluster.sim.run(cluster.put(0, request.clone())).unwrap();
+
+    take_down(&cluster, &[2]);
+    cluster.nodes[1].store.sync_ms.store(60_000, Ordering::SeqCst);
+    let found = cluster.sim.run(read_back(&cluster, 3, &request)).unwrap();
+    assert_eq!(values(&found), ["v"]);
+    assert_eq!(found.fallbacks, 1);
+}
+
+#[test]
 fn write_waits_only_once_if_all_owners_are_silent() {
     let (cluster, key) = cluster_of(6);
     for owner in OWNERS {
