@@ -7,11 +7,11 @@ use dunlin_replication::handed_off::HandoffReport;
 use dunlin_replication::hints::segment::HEADER_BYTES;
 use dunlin_replication::hints::{HintConfig, HintStore};
 use dunlin_replication::message::hints::{Hint, HintOutcome, HintsPurpose, HintsRequest};
-use dunlin_replication::message::{Envelope, ReplicaRequest, ReplicaResponse};
+use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_replication::replica::Replica;
 use dunlin_replication::view::View;
 use dunlin_storage::fs::{Fs, OpenMode};
-use dunlin_testcluster::{RequestTestCluster, context, host, member};
+use dunlin_testcluster::{RequestTestCluster, context, host, member, text_table};
 use dunlin_testkit::fs::{FsFault, FsOperationKind, MemFs};
 use dunlin_testkit::time::fixed_time;
 use dunlin_types::cluster_time::{TimeBounds, TimeMarks};
@@ -40,13 +40,23 @@ fn hint(cluster: &RequestTestCluster, age_s: u64) -> Hint {
 }
 
 /// Asks node 0 to store a hint in `hints`, as a fallback replica for node `target`.
-fn offer(cluster: &RequestTestCluster, hints: &Arc<HintStore>, target: usize, hint: Hint) -> HintOutcome {
+fn call_fallback(
+    cluster: &RequestTestCluster,
+    hints: &Arc<HintStore>,
+    target: usize,
+    hint: Hint,
+) -> ReplicaResponse {
     let node = &cluster.nodes[0];
     let replica = Replica::new(Coordinator::new(node.core.clone(), hints.clone()), node.readiness.clone());
     let request = HintsRequest { purpose: HintsPurpose::Fallback(host(target)), hints: vec![hint] };
     let envelope = Envelope::decode(&node.views.load().encode(ReplicaRequest::Hints(request))).unwrap();
 
-    match cluster.sim.run(replica.finish(replica.start(envelope, WAIT))) {
+    cluster.sim.run(replica.finish(replica.start(envelope, WAIT)))
+}
+
+/// Like [`call_fallback`], and returns the outcome for the hint.
+fn offer(cluster: &RequestTestCluster, hints: &Arc<HintStore>, target: usize, hint: Hint) -> HintOutcome {
+    match call_fallback(cluster, hints, target, hint) {
         ReplicaResponse::Hints(response) => response.outcomes[0],
         other => panic!("{other:?}"),
     }
@@ -246,24 +256,29 @@ fn fallback_rejects_a_hint_for_a_table_that_was_truncated_or_dropped() {
     // Both statements retire the table's id.
     cluster.drop_table(0, &cluster.latest);
 
-    assert_eq!(offer(&cluster, hints, 1, hint(&cluster, 0)), HintOutcome::Rejected);
+    let response = call_fallback(&cluster, hints, 1, hint(&cluster, 0));
+    assert!(matches!(response, ReplicaResponse::Rejected(ReplicaRejection::UnknownTable)), "{response:?}");
     assert_eq!(hints.count(), 0);
 }
 
 #[test]
-fn hint_goes_to_the_new_owner_if_all_former_owners_are_being_removed() {
-    let cluster = RequestTestCluster::sloppy(2, 1);
+fn leaving_node_hands_off_a_hint_whose_former_owners_are_all_being_removed() {
+    let cluster = RequestTestCluster::sloppy(3, 1);
     let node = &cluster.nodes[0];
     let key = cluster.key_at(&cluster.layout, 1, &[1]);
-    cluster.mark_down(0, &[1]);
-    cluster.sim.run(cluster.put(0, cluster.write(&key, "v", Consistency::One))).unwrap();
-    assert_eq!(node.hints.counted(), 1);
+    let mut hint = hint(&cluster, 0);
+    hint.at.token = cluster.layout.token(&text_table(), &key);
+    hint.at.key = key.clone();
+    assert_eq!(offer(&cluster, &node.hints, 1, hint), HintOutcome::Accepted);
 
-    let mut parts = cluster.parts(0, &[1]);
-    parts.layouts.push(Arc::new(cluster.layout.next(3, vec![member(0)], vec![host(1)])));
-    node.views.set(View::build(parts, None));
+    let next = Arc::new(cluster.layout.next(3, vec![member(2)], vec![host(1)]));
+    for index in [0, 2] {
+        let mut parts = cluster.parts(index, &[1]);
+        parts.layouts.push(next.clone());
+        cluster.nodes[index].views.set(View::build(parts, None));
+    }
 
     start_delivery(&cluster, 0);
     assert!(cluster.sim.run(wait_delivered(node, None, WAIT)));
-    assert_eq!(cluster.stored_values(0, &key), ["v"]);
+    assert_eq!(cluster.stored_values(2, &key), ["v"]);
 }
