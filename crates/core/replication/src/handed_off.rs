@@ -69,14 +69,9 @@ impl HandoffReports {
         self.by_member.lock().get(&host).is_some_and(|report| report.counted > 0)
     }
 
-    /// Returns the [`HandoffReport::restored`] of each member that has one.
-    pub(crate) fn restore_times(&self) -> BTreeMap<HostId, Micros> {
-        let reports = self.by_member.lock();
-        reports
-            .iter()
-            .map(|(host, report)| (*host, report.restored))
-            .filter(|(_, at)| *at > Micros(0))
-            .collect()
+    /// Returns the [`HandoffReport::restored`] of a member.
+    pub(crate) fn restored(&self, host: HostId) -> Micros {
+        self.by_member.lock().get(&host).map_or(Micros(0), |report| report.restored)
     }
 
     /// Returns the report of each member; none if no table may have counted hints.

@@ -3,13 +3,12 @@
 use super::HintStore;
 use super::queue::FrameReader;
 use super::reader::HintReader;
-use super::target::QueueTarget;
 use crate::core::ReplicationCore;
 use crate::message::ReplicaRejection;
 use crate::message::hints::{Hint, HintReadRequest};
 use crate::replica::store::StoreError;
 use dunlin_types::runtime::timeout;
-use dunlin_types::{NotReadyReason, RecordBytes};
+use dunlin_types::{KeyAddress, Micros, NotReadyReason, RecordBytes};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,13 +41,8 @@ impl HintStore {
         // No horizon passes an undelivered hint (invariant R16). Earlier hints are thus from an old copy of their files,
         // and their values may have been deleted and purged.
         let horizon = horizon.max(core.ranges.read(|states| states.latest_horizon(at.table)));
-        // A restored owner discards earlier hints, unless its clock was ahead (invariant R14).
-        let mut restored = core.handoff.restore_times();
-        restored.retain(|_, at| !self.time.bounds.is_far_ahead(*at, self.runtime.wall()));
-        let is_visible = move |target: QueueTarget, hint: &Hint| {
-            hint.earliest_date() >= horizon
-                && restored.get(&target.host()).is_none_or(|at| hint.created >= *at)
-        };
+        let restored = all_owners_restored(core, &at);
+        let is_visible = move |hint: &Hint| hint.earliest_date() >= horizon && hint.created >= restored;
 
         let deadline = self.runtime.mono().after(wait);
         let read = async {
@@ -74,4 +68,18 @@ impl HintStore {
             _ => ReplicaRejection::Failed(format!("cannot read a hint: {error}")),
         })
     }
+}
+
+/// Returns the time before which every owner of a key discards hints because of a restore (invariant R14), or zero.
+///
+/// The restore of a hint's target is not enough: the hint may be redirected to another owner, so a deletion must see it.
+fn all_owners_restored(core: &ReplicationCore, at: &KeyAddress) -> Micros {
+    let view = core.views.load();
+    let owners = view.table(at.table).map(|table| view.replicas(table, at.token).hosts).unwrap_or_default();
+    let restored = owners.iter().map(|owner| {
+        let time = core.handoff.restored(*owner);
+        // An owner ignores a time from a clock that was ahead.
+        if core.time.bounds.is_far_ahead(time, core.runtime.wall()) { Micros(0) } else { time }
+    });
+    restored.min().unwrap_or_default()
 }

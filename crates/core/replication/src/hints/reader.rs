@@ -2,7 +2,6 @@
 
 use super::index::{Frame, HintIndex, RowAddress};
 use super::queue::FrameReader;
-use super::target::QueueTarget;
 use crate::message::hints::Hint;
 use bytes::Bytes;
 use dunlin_types::partition::{Cut, Slice, key};
@@ -15,8 +14,8 @@ use std::io;
 pub(super) struct HintReader<'a> {
     pub index: &'a HintIndex,
     pub files: FrameReader<'a>,
-    /// Returns whether the read may show a hint of a queue.
-    pub is_visible: &'a dyn Fn(QueueTarget, &Hint) -> bool,
+    /// Returns whether the read may show a hint.
+    pub is_visible: &'a dyn Fn(&Hint) -> bool,
     /// Returns whether the deadline has passed. The read then fails with [`io::ErrorKind::TimedOut`].
     pub is_late: &'a dyn Fn() -> bool,
 }
@@ -124,8 +123,7 @@ impl HintReader<'_> {
         if (self.is_late)() {
             return Err(io::ErrorKind::TimedOut.into());
         }
-        let Some(hint) = self.files.read(frame)?.filter(|hint| (self.is_visible)(frame.segment.0, hint))
-        else {
+        let Some(hint) = self.files.read(frame)?.filter(|hint| (self.is_visible)(hint)) else {
             return Ok(None);
         };
 
@@ -147,6 +145,7 @@ mod tests {
     use crate::hints::pending::PendingHints;
     use crate::hints::queue::{OpenHintSegment, append};
     use crate::hints::segment::HEADER_BYTES;
+    use crate::hints::target::QueueTarget;
     use dunlin_testkit::fs::{FsOperationKind, MemFs};
     use dunlin_types::record::LwwRecord;
     use dunlin_types::{Durability, HostId, Key, RecordValue, TableId, Token};
@@ -190,7 +189,7 @@ mod tests {
     fn read(fs: &MemFs, index: &HintIndex, hints_max: usize) -> io::Result<Option<Record>> {
         let count = Cell::new(0);
         let is_late = || count.replace(count.get() + 1) >= hints_max;
-        HintReader { index, files: FrameReader::new(fs), is_visible: &|_, _| true, is_late: &is_late }
+        HintReader { index, files: FrameReader::new(fs), is_visible: &|_| true, is_late: &is_late }
             .key(&address())
     }
 

@@ -457,7 +457,15 @@ fn hint_that_the_restore_of_its_owner_has_undone_is_not_read() {
     let (now, hour) = (cluster.wall(), Duration::from_secs(3600));
     assert_eq!(read_after_restore(&ring[..3], now.before(hour)), ["v"]);
     assert_eq!(read_after_restore(&ring[..3], now.after(hour)), ["v"], "their clocks were ahead");
-    assert_eq!(read_after_restore(&ring[..1], now), ["v"], "the other owners will accept their hints");
+
+    for node in &cluster.nodes {
+        node.hints.truncate(Some(host(ring[2]).into()));
+    }
+    assert_eq!(
+        read_after_restore(&ring[..2], now),
+        ["v"],
+        "their hints may be redirected to the third owner"
+    );
     assert!(read_after_restore(&ring[..3], now).is_empty());
 }
 
