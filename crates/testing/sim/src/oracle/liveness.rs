@@ -71,9 +71,10 @@ impl TimedRequest {
         let held = self.time_at_hung_replicas(faults);
         let rule = match self.outcome {
             WriteOutcome::Acknowledged(_) if took <= limit => return Ok(true),
-            WriteOutcome::NotApplied => Rule::FAILED_WITH_HEALTHY_NODES,
+            // Such a write can go to another replica, unless the first has left too little time for that.
+            WriteOutcome::NotApplied if held <= WITH_FALLBACKS_WITHIN => Rule::FAILED_WITH_HEALTHY_NODES,
             _ if held > 0 && took <= held + limit => return Ok(false),
-            WriteOutcome::Unknown => Rule::FAILED_WITH_HEALTHY_NODES,
+            WriteOutcome::NotApplied | WriteOutcome::Unknown => Rule::FAILED_WITH_HEALTHY_NODES,
             WriteOutcome::Acknowledged(_) => Rule::SLOW_WITH_HEALTHY_NODES,
         };
 

@@ -94,6 +94,18 @@ fn stutter_excuses_only_a_write_that_the_replica_had_when_a_pause_began() {
 }
 
 #[test]
+fn write_may_be_refused_if_a_hung_replica_has_used_up_its_time() {
+    let pause = SimFault::Pause { machine: 0, lasts: 4 * SECOND };
+    let refused_at = |end_s: u64| TimedRequest {
+        period: 10 * SECOND..end_s * SECOND,
+        outcome: WriteOutcome::NotApplied,
+        ..forwarded_to(0, 10, None)
+    };
+    assert_eq!(check_under(&refused_at(12), &pause), FAILED);
+    assert_eq!(check_under(&refused_at(14), &pause), EXCUSED);
+}
+
+#[test]
 fn thin_link_excuses_only_the_time_that_a_write_spent_behind_it() {
     let link = SimFault::ThinLink { group: 1, bytes_per_second: 4000, lasts: 20 * SECOND };
     assert_eq!(check_under(&forwarded_to(0, 20, None), &link), EXCUSED);
