@@ -34,8 +34,11 @@ impl HintStore {
                 _ => continue,
             };
             let hint = hint.clone();
-            let _permit = self.readers.acquire().await;
-            match self.off_worker(move |store| store.index.written_max(&hint, is_clustered)).await {
+            let permit = Arc::clone(&self.lookups).acquire_owned().await;
+            match self
+                .off_worker_holding(permit, move |store| store.index.written_max(&hint, is_clustered))
+                .await
+            {
                 Some(found) => written_max = written_max.max(found),
                 None => return (vec![HintOutcome::Rejected; hints.len()], None),
             }

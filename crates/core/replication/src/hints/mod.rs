@@ -121,6 +121,8 @@ pub struct HintStore {
     syncing: Arc<tokio::sync::Mutex<()>>,
     index: HintIndex,
     readers: Arc<Semaphore>,
+    /// Permits to look up timestamps in the index. Writes need them, and must not wait for the `readers` of files.
+    lookups: Arc<Semaphore>,
     intake: HintRateGrants,
     /// Result of the latest check of the disk space. Lock order: after `targets`.
     space: Mutex<Space>,
@@ -170,6 +172,7 @@ impl HintStore {
             syncing: Arc::default(),
             index,
             readers: Arc::new(Semaphore::new(READERS_MAX)),
+            lookups: Arc::new(Semaphore::new(READERS_MAX)),
             backlogs: HintBacklogs::default(),
             intake: HintRateGrants::default(),
             space: Mutex::new(space),
