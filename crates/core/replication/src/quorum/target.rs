@@ -12,6 +12,7 @@ use crate::view::{CountedLayouts, ReplicaSet, TableView, View};
 use dunlin_types::{Consistency, HostId, KeyAddress, MonoTime, TableId, Token};
 use smallvec::SmallVec;
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
@@ -94,14 +95,24 @@ impl RequestTarget {
         self.is_sloppy = self.table.keyspace.def.sloppy_quorum && !self.table.def.has_counters();
     }
 
-    /// Records that the undelivered hints have been read, except on so many `missing` nodes. Each of those may have a
-    /// copy in place of an owner, so the read needs one more owner to overlap the same writes.
-    pub(crate) fn record_hints_read(&mut self, missing: u32) {
+    /// Records that the undelivered hints have been read, except on the `missing` nodes.
+    pub(crate) fn record_hints_read(&mut self, missing: &BTreeSet<HostId>) {
         self.has_read_hints = true;
-        self.is_sloppy &= missing == 0;
-        for need in &mut self.needs {
-            need.required += missing;
+        self.is_sloppy &= missing.is_empty();
+        self.needs = self.needs_without(missing);
+    }
+
+    /// Returns the requirements of a read without the hints of the `missing` nodes. Each may have a copy in place of an
+    /// owner in its data centre, so the read needs one more owner to overlap the same writes.
+    pub(crate) fn needs_without(&self, missing: &BTreeSet<HostId>) -> QuorumRequirements {
+        let mut needs = self.needs.clone();
+        for center in missing.iter().map(|host| self.view.far_center(*host)) {
+            for need in &mut needs {
+                need.required +=
+                    u32::from(self.hosts(need.members).any(|owner| self.view.far_center(owner) == center));
+            }
         }
+        needs
     }
 
     /// Records that so many fallback replicas have responded in a step of the write, such as the read before it.

@@ -24,10 +24,11 @@ use dunlin_types::partition::Slice;
 use dunlin_types::partition::key::STATICS;
 use dunlin_types::runtime::{MaybeReady, boxed};
 use dunlin_types::{
-    ClusterError, Consistency, Context as Seen, ErrorCode, Key, KeyAddress, Micros, MonoTime, Record,
+    ClusterError, Consistency, Context as Seen, ErrorCode, HostId, Key, KeyAddress, Micros, MonoTime, Record,
     RecordBytes, ReplicaOutcome,
 };
 use smallvec::SmallVec;
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -60,11 +61,11 @@ impl Coordinator {
     }
 
     /// Like [`Coordinator::read_key`]. A caller that has [read the hints](RequestTarget::record_hints_read) passes the
-    /// number of `missing_holders`.
+    /// `missing_holders`.
     pub(crate) async fn read_key_with(
         &self,
         request: &GetRequest,
-        missing_holders: Option<u32>,
+        missing_holders: Option<&BTreeSet<HostId>>,
     ) -> Result<GetOutcome, Box<Failure>> {
         check_read_level(request.consistency)?;
         let core = &*self.core;

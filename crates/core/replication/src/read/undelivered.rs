@@ -11,6 +11,7 @@ use crate::quorum::failure::Failure;
 use crate::quorum::fallback::silence_limit;
 use crate::quorum::levels::is_strong;
 use crate::quorum::target::RequestTarget;
+use crate::quorum::tracker::QuorumTally;
 use crate::view::hedge::HedgedOperation;
 use dunlin_types::partition::Slice;
 use dunlin_types::runtime::timeout;
@@ -26,7 +27,7 @@ pub(crate) struct UndeliveredHints {
     /// Number of nodes that had some.
     holders: u32,
     /// Nodes that have reported counted hints, but have not responded.
-    missing: BTreeSet<HostId>,
+    pub missing: BTreeSet<HostId>,
 }
 
 impl UndeliveredHints {
@@ -58,8 +59,15 @@ impl UndeliveredHints {
         }
 
         let silent_at = now.after(silence_limit(left));
+        let late_at = now.after(core.hedge_delay(view, view.me, HedgedOperation::Read)).min(silent_at);
         loop {
-            let until = if found.has_enough_owners(target) { silent_at } else { deadline };
+            let until = if !found.has_enough_owners(target) {
+                deadline
+            } else if found.missing.iter().all(|host| core.is_slow(view, *host, now)) {
+                late_at
+            } else {
+                silent_at
+            };
             match timeout(&*core.runtime, core.remaining(until), reads.next()).await.flatten() {
                 Some((host, Ok(record))) => {
                     found.missing.remove(&host);
@@ -76,25 +84,16 @@ impl UndeliveredHints {
         }
     }
 
-    /// Returns the number of nodes that may have hints, and have not responded.
-    pub fn missing(&self) -> u32 {
-        u32::try_from(self.missing.len()).expect("few holders are asked")
-    }
-
     /// Adds the hints to the result of the read that has followed.
     pub fn add_to(&self, found: GetOutcome) -> Result<GetOutcome, Box<Failure>> {
         let record = merge(found.record, self.record.as_slice())?;
         Ok(GetOutcome { record, fallbacks: found.fallbacks.max(self.holders), has_owner: found.has_owner })
     }
 
-    /// Returns whether the live owners can meet the requirements of [`RequestTarget::record_hints_read`].
+    /// Returns whether the live owners can make up for the missing nodes.
     fn has_enough_owners(&self, target: &RequestTarget) -> bool {
-        let alive = target.replicas.alive;
         self.missing.is_empty()
-            || target
-                .needs
-                .iter()
-                .all(|need| (need.members & alive).count() >= need.required + self.missing())
+            || QuorumTally::new(&target.needs_without(&self.missing)).possible_with(target.replicas.alive)
     }
 
     fn unavailable(&self, target: &RequestTarget) -> Box<ClusterError> {

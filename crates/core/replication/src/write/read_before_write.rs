@@ -254,7 +254,7 @@ impl PriorReader<'_> {
                 target.record_silent();
             }
             if let Some(hints) = &hints {
-                target.record_hints_read(hints.missing());
+                target.record_hints_read(&hints.missing);
             }
 
             let purpose = ReadPurpose::BeforeWrite(read.wanted());
@@ -345,7 +345,7 @@ impl Coordinator {
         let deadline = core.runtime.mono().after(read.timeout);
         let hints = UndeliveredHints::read(self, &target, (&read.key, read.slice.as_ref()), deadline).await?;
         let read = GetRequest { timeout: core.remaining(deadline), ..read.clone() };
-        hints.add_to(self.read_key_with(&read, Some(hints.missing())).await?)
+        hints.add_to(self.read_key_with(&read, Some(&hints.missing)).await?)
     }
 }
 

@@ -4,10 +4,11 @@ use crate::hints::start_delivery;
 use crate::sloppy::{announce_hints, hand_off, take_down};
 use crate::sloppy_reads::{OWNERS, wide_cluster};
 use dunlin_replication::coordinator::PutRequest;
-use dunlin_testcluster::RequestTestCluster;
+use dunlin_replication::handed_off::HandoffReport;
 use dunlin_testcluster::wide_table::{delete, set, suffix};
+use dunlin_testcluster::{EditWrite, RequestTestCluster, host};
 use dunlin_testkit::network::LinkState;
-use dunlin_types::Consistency::{self, All, Any, One, Quorum};
+use dunlin_types::Consistency::{self, All, Any, EachQuorum, One, Quorum};
 use dunlin_types::error::WriteApplied;
 use dunlin_types::mutation::ChangeKind;
 use dunlin_types::{ClusterError, ConflictMode, ErrorCode};
@@ -123,4 +124,37 @@ fn deletion_does_not_need_nodes_that_have_reported_no_hints() {
         }
         scenario.assert_deletes();
     }
+}
+
+#[test]
+fn deletion_waits_briefly_for_a_slow_holder_that_it_does_not_need() {
+    for scenario in Scenario::all(&OWNERS, Quorum).filter(|scenario| !scenario.is_logged) {
+        let cluster = &scenario.cluster;
+        announce_hints(cluster);
+        cluster.link(3, LinkState::RequestLost);
+        cluster.nodes[0].core.record_slow(&cluster.nodes[0].views.load(), host(3));
+
+        let started = cluster.wall();
+        scenario.delete().unwrap();
+        assert!(cluster.wall() < started.after(Duration::from_millis(400)));
+    }
+}
+
+#[test]
+fn deletion_at_each_quorum_tolerates_a_dead_holder_in_each_data_center() {
+    let cluster = RequestTestCluster::over_centers(&["a", "a", "a", "a", "b", "b", "b", "b"], 3, true);
+    let key = cluster.key_owned_by(0);
+    let mut request = cluster.write(&key, "v", All);
+    cluster.sim.run(cluster.put(0, request.clone())).unwrap();
+
+    let others: Vec<usize> = (0..8).filter(|node| cluster.stored_values(*node, &key).is_empty()).collect();
+    assert_eq!(others.len(), 2);
+    let report = HandoffReport { counted: 1, ..Default::default() };
+    for node in &cluster.nodes {
+        node.core.handoff.set(others.iter().map(|other| (host(*other), report)).collect());
+    }
+    take_down(&cluster, &others);
+
+    request.change().kind = ChangeKind::DeleteRow { row: Default::default() };
+    cluster.sim.run(cluster.put(0, PutRequest { consistency: EachQuorum, ..request })).unwrap();
 }
