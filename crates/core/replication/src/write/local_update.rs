@@ -203,11 +203,13 @@ impl CoordinatedWrite<'_> {
     /// Returns the time until which the write waits for this node's disk. Even the last replica to be asked gives up once
     /// it counts as silent, if fallback replicas can stand in for it.
     fn disk_deadline(&self) -> MonoTime {
-        if self.limit != WaitLimit::HedgeDelay && self.target.has_fallbacks() {
-            let now = self.coordinator.core.runtime.mono();
-            return now.after(silence_limit(self.deadline.since(now)));
+        let until =
+            self.wait_until(Mask::EMPTY, if is_strong(self.target.level) { 1 } else { WEAK_HEDGE_DELAYS });
+        if self.limit == WaitLimit::HedgeDelay || !self.target.has_fallbacks() {
+            return until;
         }
-        self.wait_until(Mask::EMPTY, if is_strong(self.target.level) { 1 } else { WEAK_HEDGE_DELAYS })
+        let now = self.coordinator.core.runtime.mono();
+        until.min(now.after(silence_limit(self.deadline.since(now))))
     }
 
     /// Assigns the write its version and applies it to the local replica, after every update of the partition that

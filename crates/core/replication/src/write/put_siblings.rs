@@ -12,6 +12,7 @@ use crate::quorum::failure::{FailureCause, RetryReasons};
 use crate::quorum::responses::Responses;
 use crate::quorum::stale_layout::{LayoutRetry, sync_schema_with};
 use crate::quorum::target::RequestTarget;
+use crate::view::hedge::HedgedOperation;
 use dunlin_transport::Lane;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::boxed;
@@ -107,7 +108,9 @@ impl Coordinator {
                     order.record_success(index);
                     return Attempt::Done(Ok(outcome));
                 }
-                Err(CoordinateError::Failed(error)) if may_succeed_elsewhere(&error, limit, target) => {
+                Err(CoordinateError::Failed(error))
+                    if self.may_try_another(&error, limit, target, deadline) =>
+                {
                     if error.code == ErrorCode::WriteTimeout && limit != WaitLimit::Deadline {
                         order.record_gave_up(index);
                     }
@@ -201,16 +204,27 @@ impl Coordinator {
         }
         Ok(Err(CoordinateError::Failed(error)))
     }
-}
 
-/// Returns whether a replica has applied nothing, for a reason that may lie in its own disk, links or clock.
-fn may_succeed_elsewhere(error: &ClusterError, limit: WaitLimit, target: &RequestTarget) -> bool {
-    error.applied == Some(WriteApplied::No)
-        && match error.code {
-            ErrorCode::Unavailable | ErrorCode::WriteFailure | ErrorCode::NotReady => true,
-            ErrorCode::WriteTimeout if target.has_fallbacks() => true,
-            // After a full wait no time is left, and another attempt could only make the outcome unknown.
-            ErrorCode::WriteTimeout | ErrorCode::Stale => limit != WaitLimit::Deadline,
-            _ => false,
-        }
+    /// Returns whether a replica has applied nothing, for a reason that may lie in its own disk, links or clock.
+    fn may_try_another(
+        &self,
+        error: &ClusterError,
+        limit: WaitLimit,
+        target: &RequestTarget,
+        deadline: MonoTime,
+    ) -> bool {
+        let core = &*self.core;
+        error.applied == Some(WriteApplied::No)
+            && match error.code {
+                ErrorCode::Unavailable | ErrorCode::WriteFailure | ErrorCode::NotReady => true,
+                // After a full wait no time is left, and another attempt could only make the outcome unknown. With
+                // fallback replicas, the limit does not tell whether the wait was a full one.
+                ErrorCode::WriteTimeout if target.has_fallbacks() => {
+                    core.remaining(deadline)
+                        > core.hedge_delay(&target.view, core.me(), HedgedOperation::Read)
+                }
+                ErrorCode::WriteTimeout | ErrorCode::Stale => limit != WaitLimit::Deadline,
+                _ => false,
+            }
+    }
 }
