@@ -132,9 +132,17 @@ fn writes_are_rejected_after_a_long_stall_and_arrive_after_it() {
 #[test]
 fn hints_are_rejected_after_a_long_stall_whatever_their_timeout() {
     run(async {
-        let (hub, nodes) = three_nodes().await;
+        let hub = Arc::new(Hub::default());
+        let config = |i| {
+            let mut config = config(i, 3);
+            // The margin bounds the timeouts that a stall must outlast.
+            config.repair.purge_margin_s = 10;
+            config
+        };
+        let nodes = start_cluster(&hub, &three_disks(), config).await;
+
         hub.hang_disk(address(3), true);
-        ok(&nodes[0], &insert("t", 0, "QUORUM")).await;
+        ok(&nodes[0], &insert("kv", 0, "QUORUM")).await;
         sleep(2 * nodes[2].time.bounds.timeout + 5 * SECOND).await;
 
         let request =
