@@ -128,6 +128,8 @@ impl Coordinator {
             }
         }
 
+        // Without a read, hints would bypass a check that has failed.
+        let has_failed_check = failed.as_ref().is_some_and(|error| error.code != ErrorCode::Unavailable);
         match last {
             // Every live replica is still behind this node's newest layout.
             Some(rejection)
@@ -135,14 +137,7 @@ impl Coordinator {
             {
                 Attempt::Rejected(rejection, reasons)
             }
-            _ if target.has_fallbacks() => {
-                Attempt::Done(boxed(self.put_hinted(request, target, deadline)).await)
-            }
-            // Without a read, hints would bypass a check that has failed.
-            _ if failed.as_ref().is_some_and(|error| error.code != ErrorCode::Unavailable) => {
-                Attempt::Done(Err(self.not_coordinated_error(&responses, failed, None)))
-            }
-            _ if target.level == Consistency::Any => {
+            _ if target.has_fallbacks() || (target.level == Consistency::Any && !has_failed_check) => {
                 Attempt::Done(boxed(self.put_hinted(request, target, deadline)).await)
             }
             last => Attempt::Done(Err(self.not_coordinated_error(&responses, failed, last))),
