@@ -1,6 +1,6 @@
 //! Record of the writes that nodes forward to a coordinating replica, for the checker of liveness.
 
-use super::SimCluster;
+use super::{RecordedForward, SimCluster};
 use crate::oracle::ForwardedWrite;
 use bytes::Bytes;
 use dunlin_replication::message::{Envelope, ReplicaRequest};
@@ -12,13 +12,6 @@ use futures::FutureExt;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-
-/// A forwarded write, with the machine that sent it and the key of its first row.
-pub(super) struct RecordedForward {
-    sender: u32,
-    key: Key,
-    write: ForwardedWrite,
-}
 
 impl SimCluster {
     /// Wraps a transport of machine `sender` to record its forwarded writes, if the run checks liveness.

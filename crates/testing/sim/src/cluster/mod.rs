@@ -32,15 +32,16 @@ use crate::disk::SimDisk;
 use crate::fault::SimFault;
 use crate::native::SimClientPort;
 use crate::options::SimOptions;
+use crate::oracle::ForwardedWrite;
 use crate::random::RandomPurpose;
 use dunlin_check::oracle::{Rule, Violation};
 use dunlin_node::Node;
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::executor::{MachineId, SimWorld};
 use dunlin_testkit::network::Network;
-use dunlin_types::TableId;
 use dunlin_types::random::SeededRng;
 use dunlin_types::time::Nanos;
+use dunlin_types::{Key, TableId};
 use machine::Machine;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -60,7 +61,7 @@ pub struct SimCluster {
     violations: Mutex<Vec<Violation>>,
     layouts: Mutex<inspect::LayoutTracker>,
     /// See [`SimCluster::forwards_since`].
-    forwards: Mutex<Vec<forwards::RecordedForward>>,
+    forwards: Mutex<Vec<RecordedForward>>,
     /// Time at which all faults ended; later node failures are violations.
     healed: Mutex<Option<Nanos>>,
     /// Periods during which a node ran on a rolled-back disk without knowing it; see
@@ -92,6 +93,13 @@ pub struct RunningNode {
     pub process: u32,
     /// Client port of each worker.
     ports: Arc<[Arc<SimClientPort>]>,
+}
+
+/// A forwarded write, with the machine that sent it and the key of its first row.
+struct RecordedForward {
+    sender: u32,
+    key: Key,
+    write: ForwardedWrite,
 }
 
 impl SimCluster {
