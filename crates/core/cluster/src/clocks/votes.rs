@@ -17,7 +17,7 @@ pub(crate) enum ClockVoter {
     Lone,
     /// Another member.
     Peer(HostId),
-    /// A member that is down, while this node serves without a majority. It does not count
+    /// A member that is down or unreachable, while this node serves without a majority. It does not count
     /// until it, or more than half of the members, have been heard.
     Absent(HostId),
 }

@@ -142,6 +142,8 @@ impl Gossiper {
             if due {
                 next_tick = next_tick.after(interval).max(now);
                 self.status.log_clock_skew(false);
+                // The voters also depend on failed contacts, for which no view is published.
+                self.core.clocks.set_voters(self.core.state.lock().clock_voters());
             }
             for address in targets {
                 self.spawn_exchange(address);

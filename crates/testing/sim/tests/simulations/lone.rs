@@ -116,6 +116,28 @@ fn lone_node_with_a_wrong_clock_dates_nothing_until_it_is_corrected() {
     });
 }
 
+#[test]
+fn restarted_node_that_reaches_one_member_has_a_time() {
+    script::run(script::options(5), "'dc1': 5", |script| async move {
+        let cluster = &script.cluster;
+        cluster.crash(0, true);
+        for other in 2..5 {
+            cluster.network.block(cluster.host(0), cluster.host(other));
+            cluster.network.block(cluster.host(other), cluster.host(0));
+        }
+
+        script.start(0).await;
+        script.sleep(10).await;
+
+        assert_eq!(
+            script.node(0).view().alive.len(),
+            5,
+            "that member passes on the heartbeats of the others"
+        );
+        script.execute(0, &insert("a", "expiring", "ONE AND TTL 600")).await;
+    });
+}
+
 /// Starts the other nodes, and waits until the first has detected its rollback and is resynchronised.
 async fn reveal_rollback(script: &Script) {
     start_the_rest(script).await;

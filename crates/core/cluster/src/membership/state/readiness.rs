@@ -182,10 +182,16 @@ impl MembershipState {
         let is_lone = self.lone.is_lone;
         let has_fallen_back =
             is_lone || (self.startup_sync.is_complete && self.startup_sync.majority_since.is_none());
+        // Gossip through a third node shows that a member is up, but carries no reading of its clock.
+        let is_reachable = |host| {
+            self.gossip.is_up(host)
+                && self.address(host).is_none_or(|address| self.contacts.failure(address).is_none())
+        };
+
         let voter = |host| {
             if host == self.me() {
                 if is_lone { ClockVoter::Lone } else { ClockVoter::Own }
-            } else if has_fallen_back && !self.gossip.is_up(host) {
+            } else if has_fallen_back && !is_reachable(host) {
                 ClockVoter::Absent(host)
             } else {
                 ClockVoter::Peer(host)
