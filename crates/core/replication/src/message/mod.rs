@@ -326,6 +326,7 @@ mod tests {
                         value: Some(Bytes::from_static(b"v")),
                         is_partial: false,
                         is_rewrite: false,
+                        deleted_versions: None,
                         expires: Some(Micros(4)),
                         context: Some(context.clone()),
                     }],

@@ -20,6 +20,8 @@ pub struct RowWrite {
     pub is_partial: bool,
     /// Whether the row is deleted before it is written. The value deletes only the columns that the sender knows.
     pub is_rewrite: bool,
+    /// Versions that an upsert supersedes even if its read misses them: the contexts in a batch that also deletes the row.
+    pub deleted_versions: Option<Box<Context>>,
     /// Expiry time of the value, if it has a TTL.
     pub expires: Option<Micros>,
     /// Causal context that the client has read; `None` makes the write an upsert.

@@ -89,6 +89,7 @@ impl<'a> RangeReader<'a> {
                     value: None,
                     is_partial: false,
                     is_rewrite: false,
+                    deleted_versions: None,
                     expires: None,
                     context,
                 });

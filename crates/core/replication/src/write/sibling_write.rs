@@ -49,7 +49,8 @@ impl PutRequest {
         })
     }
 
-    /// Returns the changes of each named row, from the last deletion of a range around it.
+    /// Returns the changes of each named row, with the deletions of ranges around it. Such a deletion replaces the
+    /// changes before it, back to the last one that has a context.
     fn changes_by_row(&self) -> Result<BTreeMap<&Bytes, Vec<&Change>>, Box<ClusterError>> {
         let changes = &self.mutation.changes;
         let mut by_row: BTreeMap<_, _> =
@@ -64,7 +65,8 @@ impl PutRequest {
                 }
                 ChangeKind::DeleteRange(range) => {
                     for (_, of_row) in by_row.iter_mut().filter(|(row, _)| range.contains(row)) {
-                        of_row.clear();
+                        let kept = of_row.iter().rposition(|earlier| earlier.context.is_some());
+                        of_row.truncate(kept.map_or(0, |index| index + 1));
                         of_row.push(change);
                     }
                 }
@@ -74,11 +76,19 @@ impl PutRequest {
     }
 
     fn row_write(&self, key: Key, suffix: &[u8], changes: &[&Change], wall: Micros) -> RowWrite {
-        // One upsert makes the combined write an upsert.
-        let context = changes.iter().try_fold(Context::new(), |mut all, change| {
-            all.join(change.context.as_ref()?);
-            Some(all)
-        });
+        let is_rewrite = changes.iter().any(|change| !matches!(change.kind, ChangeKind::Write { .. }));
+        let mut read = Context::new();
+        for context in changes.iter().filter_map(|change| change.context.as_ref()) {
+            read.join(context);
+        }
+
+        // One upsert makes the combined write an upsert. It may supersede a version that it has not read only after a
+        // deletion, because it would otherwise have to inherit that version's cells.
+        let (context, deleted_versions) = if changes.iter().all(|change| change.context.is_some()) {
+            (Some(read), None)
+        } else {
+            (None, (is_rewrite && !read.is_empty()).then(|| Box::new(read)))
+        };
 
         // The write time is zero until the version is assigned.
         let RecordValue { data: value, expires, .. } = match changes {
@@ -96,8 +106,7 @@ impl PutRequest {
         // Invariant V15: the client may have read a column that this node has not heard of.
         let is_partial =
             context.as_ref().is_some_and(|read| read.last_column() > self.table.columns.last_id());
-        let is_rewrite = changes.iter().any(|change| !matches!(change.kind, ChangeKind::Write { .. }));
-        let write = RowWrite { key, value, is_partial, is_rewrite, expires, context };
+        let write = RowWrite { key, value, is_partial, is_rewrite, deleted_versions, expires, context };
         RowWrite { is_partial: write.omits_columns(&self.table), ..write }
     }
 }

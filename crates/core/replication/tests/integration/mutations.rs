@@ -64,6 +64,28 @@ fn changes_of_one_row_tie_by_timestamp_or_apply_in_order() {
 }
 
 #[test]
+fn batch_that_deletes_a_row_supersedes_its_contexts_on_a_stale_replica() {
+    for deletion in [delete(0..5), ChangeKind::DeleteRow { row: suffix(1) }.into()] {
+        for (is_deletion_last, expected) in [(false, &["new"][..]), (true, &[])] {
+            let cluster = RequestTestCluster::wide(Siblings);
+            cluster.sim.run(async {
+                cluster.mark_down(1, &[0]);
+                let context = cluster.put(1, cluster.mutate("p", [set(1, 2, "old")])).await.unwrap().context;
+
+                let mut changes = [deletion.clone(), Change { context, ..set(1, 1, "new") }];
+                if is_deletion_last {
+                    changes.reverse();
+                }
+                let batch = PutRequest { consistency: Consistency::One, ..cluster.mutate("p", changes) };
+                cluster.put(0, batch).await.unwrap();
+
+                assert_eq!(cluster.partition_texts("p").await, expected);
+            });
+        }
+    }
+}
+
+#[test]
 fn tie_of_client_timestamps_does_not_depend_on_the_coordinator() {
     let cluster = RequestTestCluster::wide(LastWriteWins);
     cluster.sim.run(async {

@@ -147,6 +147,9 @@ impl Versioner<'_> {
             if let Some(versions) = prior.versions {
                 supersedes.to_mut().join(versions.seen());
             }
+            if let Some(deleted) = &row.deleted_versions {
+                supersedes.to_mut().join(deleted);
+            }
             // Invariant V15: the version and its column enter the row's context together.
             let added = last_added_column(value.data.as_deref(), self.table);
             if added > supersedes.last_column() {
@@ -425,6 +428,7 @@ mod tests {
                 value: Some("new".into()),
                 is_partial: false,
                 is_rewrite: false,
+                deleted_versions: None,
                 expires: None,
                 context: Some(Context::new()),
             };
@@ -501,6 +505,7 @@ mod tests {
             value: encode_cells(Micros(0), None, &insert("new")).data,
             is_partial: false,
             is_rewrite: false,
+            deleted_versions: None,
             expires: None,
             context: Some(context.clone()),
         };

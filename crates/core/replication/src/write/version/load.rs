@@ -124,6 +124,7 @@ pub fn supersede_loads(
         value: own.data,
         is_partial: false,
         is_rewrite: false,
+        deleted_versions: None,
         expires: own.expires,
         context: Some(context),
     };
