@@ -29,6 +29,11 @@ pub struct RowWrite {
 }
 
 impl RowWrite {
+    /// Returns the versions that the write supersedes because the client has named them.
+    pub(crate) fn given_context(&self) -> Option<&Context> {
+        self.context.as_ref().or(self.deleted_versions.as_deref())
+    }
+
     /// Returns the columns that the write sets or deletes, in ascending order.
     pub(crate) fn columns(&self) -> impl Iterator<Item = ColumnId> {
         columns_of(self.value.as_deref())

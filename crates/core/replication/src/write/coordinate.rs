@@ -271,7 +271,7 @@ fn write_context(version: Version, record: &Record, row: &RowWrite, table: &Tabl
         Some(set) if is_new_upsert || is_alone(set) => set.seen().clone(),
         // Not the record's context: that covers siblings which the client has not read, and its next write would
         // supersede them.
-        _ => context_with(row.context.as_ref(), mark, value_of(mark, record, row), table),
+        _ => context_with(row.given_context(), mark, value_of(mark, record, row), table),
     }
 }
 

@@ -159,7 +159,7 @@ impl SiblingWrite {
 
     /// Returns the context that the client sent for the last row.
     pub(crate) fn last_context(&self) -> Option<&Context> {
-        self.rows.last()?.context.as_ref()
+        self.rows.last()?.given_context()
     }
 
     /// Returns the siblings of one of the rows in a record under this write's key.

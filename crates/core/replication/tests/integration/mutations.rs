@@ -86,6 +86,26 @@ fn batch_that_deletes_a_row_supersedes_its_contexts_on_a_stale_replica() {
 }
 
 #[test]
+fn retry_of_a_batch_that_deletes_a_row_still_covers_its_contexts() {
+    let cluster = RequestTestCluster::wide(Siblings);
+    cluster.sim.run(async {
+        let read = cluster.put(1, cluster.mutate("p", [set(1, 1, "old")])).await.unwrap().context.unwrap();
+        let changes = [
+            ChangeKind::DeleteRow { row: suffix(1) }.into(),
+            Change { context: Some(read.clone()), ..set(1, 1, "new") },
+        ];
+        let batch = || PutRequest { request_id: Some([7; 16]), ..cluster.mutate("p", changes.clone()) };
+        cluster.put(0, batch()).await.unwrap();
+        let sibling = Change { context: Some(Context::new()), ..set(1, 1, "concurrent") };
+        cluster.put(0, cluster.mutate("p", [sibling])).await.unwrap();
+
+        let retried = cluster.put(0, batch()).await.unwrap().context.unwrap();
+
+        assert!(retried.covers_all(&read));
+    });
+}
+
+#[test]
 fn tie_of_client_timestamps_does_not_depend_on_the_coordinator() {
     let cluster = RequestTestCluster::wide(LastWriteWins);
     cluster.sim.run(async {
