@@ -383,7 +383,7 @@ pub(super) fn read(fs: &dyn Fs, target: QueueTarget, number: u64) -> io::Result<
 }
 
 /// Reads single hints from the segment files.
-pub(super) struct FrameReader<'a> {
+pub(super) struct HintFrameReader<'a> {
     fs: &'a dyn Fs,
     /// The file that was read last.
     open: Option<(SegmentId, Arc<dyn FsFile>)>,
@@ -391,9 +391,9 @@ pub(super) struct FrameReader<'a> {
     last: Option<(Frame, Hint)>,
 }
 
-impl<'a> FrameReader<'a> {
+impl<'a> HintFrameReader<'a> {
     pub(super) fn new(fs: &'a dyn Fs) -> Self {
-        FrameReader { fs, open: None, last: None }
+        HintFrameReader { fs, open: None, last: None }
     }
 
     /// Reads one hint. Returns `None` if it is corrupt, or if its segment has just been deleted.

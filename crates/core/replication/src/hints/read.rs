@@ -1,7 +1,7 @@
 //! Reads of a fallback replica: when it serves them, and which of its counted hints they show.
 
 use super::HintStore;
-use super::queue::FrameReader;
+use super::queue::HintFrameReader;
 use super::reader::HintReader;
 use crate::core::ReplicationCore;
 use crate::message::ReplicaRejection;
@@ -50,7 +50,7 @@ impl HintStore {
             let work = move |store: &HintStore| {
                 let mut reader = HintReader {
                     index: &store.index,
-                    files: FrameReader::new(&*store.fs),
+                    files: HintFrameReader::new(&*store.fs),
                     is_visible: &is_visible,
                     is_late: &|| store.runtime.mono() >= deadline,
                 };

@@ -1,7 +1,7 @@
 //! Merges the counted hints of a key or a slice, which the [index](super::index) finds in the segment files.
 
 use super::index::{Frame, HintIndex, RowAddress};
-use super::queue::FrameReader;
+use super::queue::HintFrameReader;
 use crate::message::hints::Hint;
 use bytes::Bytes;
 use dunlin_types::partition::{Cut, Slice, key};
@@ -13,7 +13,7 @@ use std::io;
 /// State of one read. Its methods block on disk I/O.
 pub(super) struct HintReader<'a> {
     pub index: &'a HintIndex,
-    pub files: FrameReader<'a>,
+    pub files: HintFrameReader<'a>,
     /// Returns whether the read may show a hint.
     pub is_visible: &'a dyn Fn(&Hint) -> bool,
     /// Returns whether the deadline has passed. The read then fails with [`io::ErrorKind::TimedOut`].
@@ -189,7 +189,7 @@ mod tests {
     fn read(fs: &MemFs, index: &HintIndex, hints_max: usize) -> io::Result<Option<Record>> {
         let count = Cell::new(0);
         let is_late = || count.replace(count.get() + 1) >= hints_max;
-        HintReader { index, files: FrameReader::new(fs), is_visible: &|_| true, is_late: &is_late }
+        HintReader { index, files: HintFrameReader::new(fs), is_visible: &|_| true, is_late: &is_late }
             .key(&address())
     }
 
