@@ -74,6 +74,8 @@ struct Readings {
     has_heard_majority: AtomicBool,
     /// Copy of [`ClockVotes::is_lone`].
     is_lone: AtomicBool,
+    /// Copy of [`ClockVotes::is_checked_by_peers`].
+    is_checked_by_peers: AtomicBool,
     started: MonoTime,
     late_start: OnceLock<Micros>,
     /// Signalled when a clock has stepped, so that the other readings may be outdated too.
@@ -128,6 +130,7 @@ impl ClusterClock {
             own: AtomicI64::new(0),
             has_heard_majority: AtomicBool::new(false),
             is_lone: AtomicBool::new(false),
+            is_checked_by_peers: AtomicBool::new(true),
             started: inner.mono(),
             late_start: OnceLock::new(),
             stepped: Notify::new(),
@@ -225,9 +228,7 @@ impl ClusterClock {
         if let Some(time) = self.read_confirmed(self.settings().bounds.clock_error) {
             let mono = micros(self.mono());
             history.observe(self.settings(), mono, time);
-            if !self.shared.is_lone.load(Ordering::Relaxed)
-                || self.shared.has_heard_majority.load(Ordering::Relaxed)
-            {
+            if self.shared.is_checked_by_peers.load(Ordering::Relaxed) {
                 history.checked = Some(offset_of(time, mono));
             }
             if self.may_advance(history.marks) {
@@ -344,6 +345,7 @@ impl ClusterClock {
             peers.votes.majority_span(own, time).filter(|_| peers.votes.is_plausible(self.settings(), time));
         let (low, high) = span.unwrap_or(UNCONFIRMED);
 
+        self.shared.is_checked_by_peers.store(peers.votes.is_checked_by_peers(), Ordering::Relaxed);
         self.shared.is_lone.store(peers.votes.is_lone(), Ordering::Relaxed);
         self.shared.has_heard_majority.store(peers.votes.has_heard_majority(), Ordering::Relaxed);
         self.shared.majority.0.store(low, Ordering::Relaxed);

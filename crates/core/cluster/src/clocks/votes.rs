@@ -78,7 +78,12 @@ impl ClockVotes {
             let downtime_max = if time > saved { settings.lone_downtime_max } else { Duration::ZERO };
             excess <= downtime_max.max(settings.bounds.clock_error)
         };
-        !self.is_lone() || self.has_heard_majority() || self.saved.is_some_and(follows)
+        self.is_checked_by_peers() || self.saved.is_some_and(follows)
+    }
+
+    /// Returns `false` for a lone node that has not heard a majority, which confirms its own time.
+    pub(super) fn is_checked_by_peers(&self) -> bool {
+        !self.is_lone() || self.has_heard_majority()
     }
 
     /// Returns whether a majority of all members has been heard, so that none is excused as absent.

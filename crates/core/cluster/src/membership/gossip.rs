@@ -86,6 +86,15 @@ impl Gossiper {
         self.core.state.lock().gossip.state(host)?.text(key::HANDED_OFF)?.parse().ok()
     }
 
+    /// Updates the clock voters of a node without a majority. They depend on failed contacts, for which no view is
+    /// published.
+    fn update_absent_voters(&self) {
+        let state = self.core.state.lock();
+        if state.serves_without_majority() {
+            self.core.clocks.set_voters(state.clock_voters());
+        }
+    }
+
     /// Runs gossip rounds at the configured interval, and immediately when this node's gossip state changes.
     pub(crate) async fn gossip_loop(self: Arc<Self>) {
         let interval = self.core.settings.gossip_interval;
@@ -142,8 +151,7 @@ impl Gossiper {
             if due {
                 next_tick = next_tick.after(interval).max(now);
                 self.status.log_clock_skew(false);
-                // The voters also depend on failed contacts, for which no view is published.
-                self.core.clocks.set_voters(self.core.state.lock().clock_voters());
+                self.update_absent_voters();
             }
             for address in targets {
                 self.spawn_exchange(address);

@@ -176,12 +176,16 @@ impl MembershipState {
             .then(|| format!("a majority of data center {center}"))
     }
 
+    /// Returns whether this node has begun to serve without having reached a majority of the members.
+    pub(crate) fn serves_without_majority(&self) -> bool {
+        self.lone.is_lone || (self.startup_sync.is_complete && self.startup_sync.majority_since.is_none())
+    }
+
     /// Returns the members whose clocks confirm this node's time: those of its read layout that are not being removed.
     pub(crate) fn clock_voters(&self) -> Vec<ClockVoter> {
         let Some(chain) = &self.chain else { return Vec::new() };
         let is_lone = self.lone.is_lone;
-        let has_fallen_back =
-            is_lone || (self.startup_sync.is_complete && self.startup_sync.majority_since.is_none());
+        let has_fallen_back = self.serves_without_majority();
         // Gossip through a third node shows that a member is up, but carries no reading of its clock.
         let is_reachable = |host| {
             self.gossip.is_up(host)
