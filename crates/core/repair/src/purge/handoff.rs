@@ -7,7 +7,6 @@ use super::margin::PurgeMargin;
 use crate::exchange::repairer::Repairer;
 use crate::maintenance::ClusterState;
 use dunlin_replication::core::ReplicationCore;
-use dunlin_replication::handed_off::HandoffReport;
 use dunlin_replication::view::{TableView, View};
 use dunlin_types::{HostId, Micros};
 use std::collections::BTreeMap;
@@ -23,10 +22,7 @@ pub(super) fn exchange_reports(repairer: &Repairer, cluster: &dyn ClusterState) 
     let restored = core.ranges.read(|states| sloppy.map(|table| states.restores(table.def.id).own).min());
     let Some(restored) = restored else { return core.handoff.set(BTreeMap::new()) };
 
-    cluster.announce_handoff(HandoffReport {
-        restored,
-        ..repairer.hints().handoff_report(cluster.saved_marks())
-    });
+    cluster.announce_handoff(repairer.hints().handoff_report(cluster.saved_marks(), restored));
 
     // A report from before a reset may lie in the future.
     let resets = core.time.marks().resets;

@@ -25,25 +25,25 @@ impl HintStore {
         hints: Vec<Hint>,
     ) -> (Vec<HintOutcome>, Option<Hlc>) {
         let view = core.views.load();
-        let mut written_max = None;
+        let is_latest = |table: &&TableView| table.def.conflicts == ConflictMode::LastWriteWins;
+        if !hints.iter().any(|hint| view.table(hint.at.table).as_ref().is_some_and(is_latest)) {
+            return (self.store_counted(core, target, hints).await, None);
+        }
 
         // Looked up first: afterwards a write would find its own timestamp.
-        for hint in &hints {
-            let is_clustered = match view.table(hint.at.table) {
-                Some(table) if table.def.conflicts == ConflictMode::LastWriteWins => table.def.is_clustered(),
-                _ => continue,
-            };
-            let hint = hint.clone();
-            let permit = Arc::clone(&self.lookups).acquire_owned().await;
-            match self
-                .off_worker_holding(permit, move |store| store.index.written_max(&hint, is_clustered))
-                .await
-            {
-                Some(found) => written_max = written_max.max(found),
-                None => return (vec![HintOutcome::Rejected; hints.len()], None),
-            }
+        let count = hints.len();
+        let look_up = move |store: &HintStore| {
+            let times = hints.iter().filter_map(|hint| {
+                let table = view.table(hint.at.table).filter(is_latest)?;
+                store.index.written_max(hint, table.def.is_clustered())
+            });
+            (times.max(), hints)
+        };
+        let permit = Arc::clone(&self.lookups).acquire_owned().await;
+        match self.off_worker_holding(permit, look_up).await {
+            Some((written_max, hints)) => (self.store_counted(core, target, hints).await, written_max),
+            None => (vec![HintOutcome::Rejected; count], None),
         }
-        (self.store_counted(core, target, hints).await, written_max)
     }
 
     /// Stores hints as a fallback replica for `target`, with the outcomes of [`HintStore::store_synced`]. Rejects them
@@ -73,12 +73,12 @@ impl HintStore {
         outcomes
     }
 
-    /// Returns the report to gossip, without a restore time. The marks must have been `saved` to disk, so that it
+    /// Returns the report to gossip. The marks must have been `saved` to disk, so that it
     /// stays true after a restart.
-    pub fn handoff_report(&self, saved: TimeMarks) -> HandoffReport {
+    pub fn handoff_report(&self, saved: TimeMarks, restored: Micros) -> HandoffReport {
         let counted = self.counted_total();
         let handed_off = counted.earliest.into_iter().fold(self.counts_from(saved), Micros::min);
-        HandoffReport { handed_off, resets: saved.resets, counted: counted.count, restored: Micros(0) }
+        HandoffReport { handed_off, resets: saved.resets, counted: counted.count, restored }
     }
 
     /// Returns the number of counted hints for all targets.

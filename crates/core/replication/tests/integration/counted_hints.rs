@@ -104,19 +104,19 @@ fn report_precedes_every_hint_that_is_stored_or_accepted_later() {
 
     let hints = open();
     let (early, late) = (hint(&cluster, 121), hint(&cluster, 120));
-    assert_eq!(hints.handoff_report(marks_at(now)).handed_off, late.created);
+    assert_eq!(hints.handoff_report(marks_at(now), Micros(0)).handed_off, late.created);
     assert_eq!(offer(&cluster, &hints, 1, early), HintOutcome::Rejected);
     assert_eq!(offer(&cluster, &hints, 1, late.clone()), HintOutcome::Accepted);
 
     let tomorrow = marks_at(now.after(Duration::from_secs(86_400)));
     let held = HandoffReport { handed_off: late.created, counted: 1, ..HandoffReport::default() };
-    assert_eq!(hints.handoff_report(tomorrow), held);
+    assert_eq!(hints.handoff_report(tomorrow, Micros(0)), held);
     fs.crash(1);
     let hints = open();
-    assert_eq!(hints.handoff_report(tomorrow), held);
+    assert_eq!(hints.handoff_report(tomorrow, Micros(0)), held);
 
     hints.truncate(None);
-    assert!(hints.handoff_report(tomorrow).handed_off > now);
+    assert!(hints.handoff_report(tomorrow, Micros(0)).handed_off > now);
     for seed in 0..8 {
         let crashed = fs.fork();
         crashed.crash(seed);
@@ -239,11 +239,11 @@ fn delivered_hint_holds_back_purging_until_its_file_is_durably_deleted() {
         start_delivery(&cluster, 0);
         assert!(cluster.sim.run(wait_delivered(node, None, WAIT)));
         cluster.sim.run(cluster.pause(1000));
-        assert_eq!(node.hints.handoff_report(tomorrow).handed_off, written, "{failing:?}");
+        assert_eq!(node.hints.handoff_report(tomorrow, Micros(0)).handed_off, written, "{failing:?}");
 
         fs.set_hook(None);
         cluster.sim.run(cluster.pause(1000));
-        assert!(node.hints.handoff_report(tomorrow).handed_off > written);
+        assert!(node.hints.handoff_report(tomorrow, Micros(0)).handed_off > written);
         fs.crash(1);
         assert!(segment_paths(&fs).is_empty());
     }
