@@ -584,12 +584,13 @@ fn tree_checkpoint(data: &[u8]) {
 /// Returns a file with two checkpoints of a tree of four leaves, as `docs/internals/formats.md` specifies it.
 fn tree_checkpoint_seeds() -> Vec<Vec<u8>> {
     let frame = |kind: u8, body: &[u8]| [&[0; 8][..], &[kind, body.len() as u8, 0, 0, 0], body].concat();
-    let tree = [&[0][..], &0u64.to_le_bytes(), &u64::MAX.to_le_bytes(), &[2, 0]].concat();
-    let leaf = [&[7; 16][..], &[16, 0, 0]].concat();
+    let baselines = [&[1, 1][..], &[3; 16], &[9, 1]].concat();
+    let tree = [&[0][..], &0u64.to_le_bytes(), &u64::MAX.to_le_bytes(), &[2, 0], &baselines].concat();
+    let leaf = [&[0][..], &[7; 16], &[16, 0, 0]].concat();
     let first = frame(1, &[&tree[..], &[(2 << 2) | 2], &leaf, &leaf, &[(2 << 2) | 1]].concat());
     let second = frame(1, &[&tree[..], &[3 << 2, (1 << 2) | 3], &leaf, &[5]].concat());
     let stamp = frame(2, &[0; 4]);
-    let file = [&b"DTRE\x01\0\0\0"[..], &first, &stamp, &second, &stamp].concat();
+    let file = [&b"DTRE\x02\0\0\0"[..], &first, &stamp, &second, &stamp].concat();
     assert!(fuzzing::checkpoint_file(&file, TableId(1), &TreeCache::new(64)));
     vec![file]
 }

@@ -21,7 +21,8 @@ use dunlin_replication::replica::store::{
     StoreFuture, TokenFn, TokenRecords, UpdateFn, Updated, WriteObserver, read_for_update,
 };
 use dunlin_storage::{
-    BlockPage, ChangeSource, Engine, EngineError, Ingestion, LockedToken, LogPosition, ReadMode, RecordStats,
+    BlockPage, ChangeSource, ChangedTokensPage, ChangedTokensRequest, Engine, EngineError, Ingestion,
+    LockedToken, LogPosition, ReadMode, RecordStats,
 };
 use dunlin_types::partition::Slice;
 use dunlin_types::runtime::{BoxFuture, MaybeReady};
@@ -186,6 +187,15 @@ impl ReplicaStore for StoreHandle {
 
     fn wait_for_changes(&self, table: TableId, scope: &WatchScope, after: u64) -> BoxFuture<'static, ()> {
         Box::pin(self.core.engine.wait_for_changes(table, scope, after))
+    }
+
+    fn applied_position(&self, table: TableId) -> Result<LogPosition, StoreError> {
+        Ok(self.core.engine.applied_position(table)?)
+    }
+
+    fn changed_tokens(&self, request: ChangedTokensRequest) -> StoreFuture<ChangedTokensPage> {
+        let read = move |engine: &Engine, mode| engine.changed_tokens(&request, mode);
+        Box::pin(self.core.reads.run(ReadPriority::Background, read))
     }
 
     fn stored_bytes(&self, table: TableId, ranges: Vec<TokenRange>) -> StoreFuture<Vec<u64>> {

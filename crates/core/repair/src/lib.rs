@@ -3,9 +3,10 @@
 //! read repair only speed it up.
 //!
 //! In an exchange, the initiator sends the roots of all shared ranges of a table in one message. The responder
-//! reports the ranges that differ, and the initiator descends their trees. For each leaf whose labels differ, both
-//! read the sum of its records ([`merkle::tree_cache`]). If the sums differ too, the responder lists keys and
-//! record digests. Only differing records are transferred, and both sides merge them. Small ranges are batched, so
+//! reports the ranges that differ, and the initiator descends their trees. For each leaf whose labels differ
+//! ([`merkle::tree_cache`]), both list the keys and record digests of the tokens that have changed since their last
+//! repair ([`merkle::baselines`]). If those are unknown, they read the sum of its records, and list it if that differs.
+//! Only differing records are transferred, and both sides merge them. Small ranges are batched, so
 //! the duration depends on the amount of difference rather than on the number of tables and vnodes. Equal replicas
 //! cost one small message per peer and table, and one that ends the exchanges of many tables. Any step may fail or
 //! be repeated: merging is idempotent, and the next exchange finds the remaining differences.

@@ -1,12 +1,14 @@
 //! A valid leaf of the Merkle tree cache equals its records, however writes overlap the cache's other users.
 #![allow(clippy::unwrap_used, dead_code)]
 
+#[path = "../src/merkle/cached_leaf.rs"]
+mod cached_leaf;
 #[path = "../src/merkle/cached_tree.rs"]
 mod cached_tree;
 #[path = "../src/merkle/tree_cache.rs"]
 mod tree_cache;
 
-use dunlin_repair::merkle::{chunk_cache, leaf, tree};
+use dunlin_repair::merkle::{baselines, chunk_cache, leaf, tree};
 use dunlin_replication::message::repair::{NodeSum, RangeSums};
 use dunlin_storage::TableObserver;
 use dunlin_testkit::loom_sync::{Mutex, model, spawn};

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use std::io;
 
 /// Magic number and version.
-pub(crate) const HEADER: &[u8; 8] = b"DTRE\x01\0\0\0";
+pub(crate) const HEADER: &[u8; 8] = b"DTRE\x02\0\0\0";
 /// Size of a frame's checksum, kind and length.
 pub(crate) const FRAME_HEADER_BYTES: usize = 13;
 /// Kind of a frame with a piece of the observer's state.

@@ -83,10 +83,10 @@ pub use commit_log::{LogHistory, LogStatistics};
 pub use compaction::CompactionReason;
 pub use compaction::purge::PurgeRule;
 pub use engine::{
-    Backlog, ChangeSource, ChangeWait, ChangesRead, Engine, EngineProgress, EngineProgressCallback,
-    EngineStats, FinishedCompaction, IndexLookup, IndexStats, Ingestion, LockedToken, MaintenanceLane,
-    MaintenanceStep, RecordPin, RecordStats, RunningJob, SstScrubReport, TableContents, TableStats,
-    VectorLookup, VectorRanking, WriteTimeLookup,
+    Backlog, ChangeSource, ChangeWait, ChangedTokensPage, ChangedTokensRequest, ChangesRead, Engine,
+    EngineProgress, EngineProgressCallback, EngineStats, FinishedCompaction, IndexLookup, IndexStats,
+    Ingestion, LockedToken, MaintenanceLane, MaintenanceStep, RecordPin, RecordStats, RunningJob,
+    SstScrubReport, TableContents, TableStats, VectorLookup, VectorRanking, WriteTimeLookup,
 };
 pub use error::EngineError;
 pub use observer::{ObserverState, TableObserver};

@@ -160,6 +160,8 @@ bugs! {
     SumsAlwaysEqual => 9,
     /// A replica adopts the label of a Merkle leaf although the sums differ.
     LabelAdoptedUnchecked => 9,
+    /// A responder reports no changes in a Merkle leaf since the last repair.
+    ChangesOmitted => 9,
     /// The hint of a data centre is delivered only to the relay.
     CenterHintReachesOne => 10,
     /// Hints count as delivered without being sent.

@@ -3,7 +3,7 @@
 /// Names of all buggify points (hooks that force rare paths) in the production code, so that a report can
 /// list those that never triggered. A name is hashed with the seed to decide whether its point is active, so
 /// renaming a point changes the run of a seed.
-pub const BUGGIFY_POINTS: [&str; 38] = [
+pub const BUGGIFY_POINTS: [&str; 39] = [
     // Delays acknowledging a new ring layout.
     "acknowledge_late",
     // Replaces the dots of logged batches with a version vector entry although there are few.
@@ -38,6 +38,8 @@ pub const BUGGIFY_POINTS: [&str; 38] = [
     "relay_early_failover",
     // Has a relay respond without waiting for the other replicas.
     "relay_no_wait",
+    // Compares differing Merkle leaves by their sums although their changes are known.
+    "repair_reads_leaves",
     // Limits a batch of a restore to three records.
     "restore_short_batch",
     // Limits each part of a step of a scan to three records.

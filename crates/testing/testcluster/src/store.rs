@@ -8,8 +8,8 @@ use dunlin_replication::replica::store::{
     StoreError, StoreFuture, TokenFn, TokenRecords, UpdateFn, Updated, WriteObserver, read_for_update,
 };
 use dunlin_storage::{
-    BlockPage, Engine, EngineOptions, Ingestion, LogHistory, ObserverState, PurgeRule, RecordStats,
-    TableObserver,
+    BlockPage, ChangedTokensPage, ChangedTokensRequest, Engine, EngineOptions, Ingestion, LogHistory,
+    LogPosition, ObserverState, PurgeRule, RecordStats, TableObserver,
 };
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::executor::{SimRuntime, SimWorld};
@@ -171,6 +171,11 @@ impl FaultyStore {
                 return records;
             }
         }
+    }
+
+    /// Writes the memtable of a table to an SSTable.
+    pub fn flush(&self, table: TableId) {
+        self.with(table).engine().flush(Some(table)).expect("the disk works");
     }
 
     /// Purges all tombstones of a table.
@@ -354,6 +359,14 @@ impl ReplicaStore for FaultyStore {
             let _ = held.wait_for(|held| held.is_none_or(|prefix| !key.starts_with(prefix.as_bytes()))).await;
             found.await
         }))
+    }
+
+    fn applied_position(&self, table: TableId) -> Result<LogPosition, StoreError> {
+        self.with(table).applied_position(table)
+    }
+
+    fn changed_tokens(&self, request: ChangedTokensRequest) -> StoreFuture<ChangedTokensPage> {
+        self.finish_read(&self.scan_ms, self.with(request.table).changed_tokens(request))
     }
 
     fn stored_bytes(&self, table: TableId, ranges: Vec<TokenRange>) -> StoreFuture<Vec<u64>> {

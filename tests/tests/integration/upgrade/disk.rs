@@ -21,7 +21,7 @@ const MARKERS: [&str; 15] = [
     r"DMAN\x01\x00\x00\x00",
     r"DSNP\x01\x00\x00\x00",
     r"DSST\x01\x00\x00\x00",
-    r"DTRE\x01\x00\x00\x00",
+    r"DTRE\x02\x00\x00\x00",
     "DNLBAT01",
     "DNLHNT01",
     "dunlin held 1",

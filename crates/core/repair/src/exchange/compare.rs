@@ -175,7 +175,8 @@ impl Repairer {
         let ExchangeParams { table, host, purpose, .. } = params;
         let are_old_owners = |range: TokenRange| self.core.views.shares_reads(table, range.first, host);
         let resets = |range: TokenRange| resets_labels(purpose, || are_old_owners(range));
-        let roots = self.reader.roots(hasher, table, &started, &resets).await?;
+        let repair = (purpose == RepairPurpose::Repair).then_some(exchange);
+        let roots = self.reader.roots(hasher, table, &started, &resets, repair).await?;
         let sized = started.into_iter().zip(roots).map(|((range, horizon), (root, leaves_log2))| {
             (RangeRoot { range, horizon, root: Some(root) }, estimated_records(leaves_log2))
         });
@@ -276,6 +277,7 @@ impl Repairer {
             reader: &self.reader,
             hasher,
             peer: &peer,
+            host: params.host,
             is_higher: self.core.me() > params.host,
             table,
             purpose,

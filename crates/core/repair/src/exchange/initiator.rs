@@ -11,7 +11,7 @@ use dunlin_replication::message::repair::{
 };
 use dunlin_replication::replica::store::{StoreError, all_decodable};
 use dunlin_types::runtime::BoxFuture;
-use dunlin_types::{Key, Micros, MonoTime, Position, ScannedRecord, TableId, Token, TokenRange};
+use dunlin_types::{HostId, Key, Micros, MonoTime, Position, ScannedRecord, TableId, Token, TokenRange};
 use futures::future::join;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -101,6 +101,8 @@ pub struct Exchange<'a> {
     pub hasher: &'a RecordHasher,
     /// The remote replica.
     pub peer: &'a dyn ExchangePeer,
+    /// Host id of the peer.
+    pub host: HostId,
     /// Whether this node's host id is higher than the peer's.
     pub is_higher: bool,
     /// Table being repaired.

@@ -1,11 +1,14 @@
 //! Repair exchanges between two replicas.
 //!
-//! `schedule` decides what to repair when. `compare` compares the roots, `narrow` and `sums` descend to the records
-//! that differ, and `initiator` transfers them; `respond` is the other side. `verify` slowly reads all leaves again.
+//! `schedule` decides what to repair when. `compare` compares the roots, and `narrow` descends to the leaves that differ.
+//! `changes`, or else `sums`, selects the tokens that `lists` compares, and `initiator` transfers their records.
+//! `respond` is the other side. `verify` slowly reads all leaves again.
 
+mod changes;
 mod compare;
 pub(crate) mod diff;
 pub(crate) mod initiator;
+mod lists;
 mod narrow;
 pub(crate) mod probe;
 pub(crate) mod repairer;

@@ -37,7 +37,7 @@ pub struct RepairStats {
     pub records_received: AtomicU64,
     /// Bytes of records sent and received, and of blocks received.
     pub bytes: AtomicU64,
-    /// Records read to hash or list them, on either side of an exchange or for rolling verification.
+    /// Records read to hash them, list them or find changes, on either side of an exchange or for rolling verification.
     pub records_read: Arc<AtomicU64>,
     /// Bytes of all requests and responses in the exchanges that this node started.
     pub message_bytes: AtomicU64,

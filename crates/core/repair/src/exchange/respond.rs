@@ -1,7 +1,7 @@
 //! Responder side of a repair exchange.
 
 use crate::merkle::chunk_scan::ChunkScan;
-use crate::merkle::read::{ListBudget, RepairReader};
+use crate::merkle::read::{CONCURRENT_SLICES, ListBudget, RepairReader};
 use crate::merkle::tree::{LEAVES_LOG2_MAX, RecordHasher};
 use bytes::Bytes;
 use dunlin_ranges::RangeEvent;
@@ -9,9 +9,9 @@ use dunlin_ranges::horizon::Purged;
 use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
-    ChunkSummary, DifferingRange, ENDED_MAX, EndedRanges, KeySlice, LEVELS_MAX, MemberTimes, OldRow,
-    PARENTS_MAX, RECORDS_MAX, ROOTS_MAX, ROOTS_RECORDS_MAX, RangeRoot, RangeSums, RepairDigest,
-    RepairPurpose, RepairRequest, RepairResponse, SLICES_MAX, SUMS_MAX, TokenTail,
+    ChunkSummary, DifferingRange, ENDED_MAX, EndedRanges, KeySlice, LEVELS_MAX, MemberTimes, NODES_MAX,
+    OldRow, PARENTS_MAX, RECORDS_MAX, ROOTS_MAX, ROOTS_RECORDS_MAX, RangeNodes, RangeRoot, RangeSums,
+    RepairDigest, RepairPurpose, RepairRequest, RepairResponse, SLICES_MAX, TokenTail,
 };
 use dunlin_replication::replica::store::{StoreError, all_decodable};
 use dunlin_ring::LayoutStamp;
@@ -104,6 +104,18 @@ impl Responder {
                 self.nodes(table, range, horizon, level, down, &parents).await
             }
             RepairRequest::Sums { table, purpose, ranges } => self.sums(table, purpose, &ranges).await,
+            RepairRequest::Changes { table, ranges } => {
+                check_nodes(&ranges)?;
+                let _admitted = self.begin_hashing()?;
+                let changes = self.reader.node_changes(table, from, &ranges).await;
+                changes.map(RepairResponse::Changes).map_err(store_rejection)
+            }
+            RepairRequest::Labels { table, ranges } => {
+                check_nodes(&ranges)?;
+                self.reader.follow_changes(table, ExchangeRole::Responder, &ranges);
+                let confirmed = self.reader.confirm_labels(table, ExchangeRole::Responder, &ranges).await;
+                confirmed.map(RepairResponse::Labels).map_err(store_rejection)
+            }
             RepairRequest::List { table, purpose, slices } => self.lists(table, purpose, slices).await,
             RepairRequest::Fetch { table, purpose, wanted, bytes } => {
                 let tokens = wanted.iter().map(|(token, _)| *token).collect();
@@ -231,7 +243,7 @@ impl Responder {
             }
         }
 
-        let mut roots = self.read_roots(table, purpose, exchange.peer, &wanted).await?.into_iter();
+        let mut roots = self.read_roots(table, purpose, exchange, &wanted).await?.into_iter();
 
         let mut compared = u32::try_from(ranges.len()).unwrap_or(u32::MAX);
         let mut differing = Vec::new();
@@ -259,12 +271,12 @@ impl Responder {
         Ok(RepairResponse::Differ { compared, differing, needs_resync, snapshot, restores, run: self.run })
     }
 
-    /// Returns the root and the depth of the trees of the leading `wanted` ranges, for an exchange with `peer`.
+    /// Returns the root and the depth of the trees of the leading `wanted` ranges, for an exchange.
     async fn read_roots(
         &self,
         table: TableId,
         purpose: RepairPurpose,
-        peer: HostId,
+        exchange: ExchangeId,
         wanted: &[(TokenRange, Micros)],
     ) -> Result<Vec<(RepairDigest, u8)>, ReplicaRejection> {
         if wanted.is_empty() {
@@ -273,9 +285,10 @@ impl Responder {
 
         let (hasher, _permit) = self.begin_hashing()?;
         let resets = |range: TokenRange| {
-            resets_labels(purpose, || self.cluster.shares_reads(table, range.first, peer))
+            resets_labels(purpose, || self.cluster.shares_reads(table, range.first, exchange.peer))
         };
-        self.reader.roots(&hasher, table, wanted, &resets).await.map_err(store_rejection)
+        let repair = (purpose == RepairPurpose::Repair).then_some(exchange);
+        self.reader.roots(&hasher, table, wanted, &resets, repair).await.map_err(store_rejection)
     }
 
     /// Starts the exchange of a range, whose tree must be read afterwards. Returns the horizon of the comparison, what
@@ -353,14 +366,7 @@ impl Responder {
         purpose: RepairPurpose,
         ranges: &[RangeSums],
     ) -> Result<RepairResponse, ReplicaRejection> {
-        ensure(ranges.iter().map(|asked| asked.nodes.len()).sum::<usize>() <= SUMS_MAX)?;
-        for RangeSums { range, level, nodes, .. } in ranges {
-            ensure(range.first <= range.last && *level <= LEAVES_LOG2_MAX)?;
-            ensure(
-                nodes.is_sorted_by(|a, b| a.0 < b.0)
-                    && nodes.last().is_some_and(|last| last.0 >> *level == 0),
-            )?;
-        }
+        check_nodes(ranges)?;
         let (hasher, _permit) = self.begin_hashing()?;
         let sums = self.reader.node_sums(&hasher, table, purpose, ExchangeRole::Responder, ranges).await;
         self.reader.follow_labels(table, ranges);
@@ -397,11 +403,17 @@ impl Responder {
         slices.iter().try_for_each(|slice| self.check_source(table, purpose, slice.tokens))?;
         let mut lists = Vec::new();
         let mut budget = ListBudget::MESSAGE;
-        for slice in slices {
-            let (listed, cut) = self.reader.list(table, slice, &mut budget).await.map_err(store_rejection)?;
-            lists.push(listed);
-            if cut.is_some() {
-                return Ok(RepairResponse::Lists { lists, cut });
+        for slices in slices.chunks(CONCURRENT_SLICES) {
+            let short = self.reader.short_lists(table, slices).await.map_err(store_rejection)?;
+            for (slice, short) in slices.iter().cloned().zip(short) {
+                let (listed, cut) = match short.and_then(|short| budget.admit(short)) {
+                    Some(listed) => (listed, None),
+                    None => self.reader.list(table, slice, &mut budget).await.map_err(store_rejection)?,
+                };
+                lists.push(listed);
+                if cut.is_some() {
+                    return Ok(RepairResponse::Lists { lists, cut });
+                }
             }
         }
         Ok(RepairResponse::Lists { lists, cut: None })
@@ -452,7 +464,7 @@ impl Responder {
     }
 }
 
-/// Records the repair times of the exchanges with `peer` that have ended.
+/// Records the repair times and the baselines of the exchanges with `peer` that have ended.
 pub(super) async fn record_ended(
     reader: &RepairReader,
     peer: HostId,
@@ -466,6 +478,7 @@ pub(super) async fn record_ended(
         let exchange = ExchangeId { peer, side, number };
         for range in ranges {
             reader.ranges.apply(table, RangeEvent::ExchangeEnded(range, exchange));
+            reader.trees.complete_exchange(table, range, exchange);
         }
     }
 }
@@ -490,6 +503,18 @@ pub(super) async fn merge_all(
 /// Returns the approximate size of an entry in a message, in bytes.
 pub(crate) fn entry_bytes(entry: &ScannedRecord) -> usize {
     entry.record.length() + entry.key.as_bytes().len() + 16
+}
+
+/// Rejects a request with too many tree nodes, or with nodes that are out of order or do not exist.
+fn check_nodes<T>(ranges: &[RangeNodes<T>]) -> Result<(), ReplicaRejection> {
+    ensure(ranges.iter().map(|asked| asked.nodes.len()).sum::<usize>() <= NODES_MAX)?;
+    for RangeNodes { range, level, nodes, .. } in ranges {
+        ensure(range.first <= range.last && *level <= LEAVES_LOG2_MAX)?;
+        ensure(
+            nodes.is_sorted_by(|a, b| a.0 < b.0) && nodes.last().is_some_and(|last| last.0 >> *level == 0),
+        )?;
+    }
+    Ok(())
 }
 
 fn ensure(holds: bool) -> Result<(), ReplicaRejection> {

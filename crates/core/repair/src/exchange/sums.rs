@@ -4,14 +4,16 @@
 use super::initiator::{Exchange, RepairError};
 use crate::merkle::tree::LEAF_RECORDS;
 use dunlin_ranges::purge::ExchangeRole;
-use dunlin_replication::message::repair::{NodeSum, RangeSums, RepairRequest, RepairResponse, SUMS_MAX};
+use dunlin_replication::message::repair::{
+    NODES_MAX, NodeSum, RangeNodes, RangeSums, RepairRequest, RepairResponse,
+};
 use dunlin_types::{Micros, TokenRange};
 
 /// Estimated number of records for which one request asks. The closer in time the two replicas read them, the less
 /// likely is a write in between.
-const REQUEST_RECORDS: u64 = SUMS_MAX as u64 * LEAF_RECORDS;
+const REQUEST_RECORDS: u64 = NODES_MAX as u64 * LEAF_RECORDS;
 
-/// A tree node that differs between two replicas. The fields that [`RangeSums`] also has mean the same.
+/// A tree node that differs between two replicas. The fields that [`RangeNodes`] also has mean the same.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DifferingNode {
     pub(super) range: TokenRange,
@@ -37,8 +39,8 @@ impl Exchange<'_> {
         let purpose = self.purpose;
         let mut differing = Vec::new();
         while !nodes.is_empty() {
-            let (asked, rest) = nodes.split_at(request_length(nodes));
-            let mut ranges = by_range(asked);
+            let (asked, rest) = nodes.split_at(request_length(nodes, REQUEST_RECORDS));
+            let mut ranges = by_range(asked.iter().map(|node| (*node, None)));
             let mine =
                 self.reader.node_sums(self.hasher, table, purpose, ExchangeRole::Initiator, &ranges).await?;
             set_sums(&mut ranges, &mine);
@@ -62,29 +64,26 @@ impl Exchange<'_> {
     }
 }
 
-/// Returns the number of leading nodes that fit in one request: at least one.
-fn request_length(nodes: &[DifferingNode]) -> usize {
+/// Returns the number of leading nodes that fit in one request for about `records_max` records: at least one.
+pub(super) fn request_length(nodes: &[DifferingNode], records_max: u64) -> usize {
     let mut records = 0;
-    let fitting = nodes.iter().take_while(|node| {
+    let fitting = nodes.iter().take(NODES_MAX).take_while(|node| {
         records += node.records;
-        records <= REQUEST_RECORDS
+        records <= records_max
     });
     fitting.count().max(1)
 }
 
-/// Groups nodes as a request has them, without sums.
-fn by_range(nodes: &[DifferingNode]) -> Vec<RangeSums> {
-    let of_range = |nodes: &[DifferingNode]| {
-        let DifferingNode { range, horizon, level, leads, .. } = nodes[0];
-        RangeSums {
-            range,
-            horizon,
-            level,
-            leads,
-            nodes: nodes.iter().map(|node| (node.index, None)).collect(),
+/// Groups nodes in token order, each with a value, as a request has them.
+pub(super) fn by_range<T>(nodes: impl Iterator<Item = (DifferingNode, T)>) -> Vec<RangeNodes<T>> {
+    let mut ranges: Vec<RangeNodes<T>> = Vec::new();
+    for (DifferingNode { range, horizon, level, leads, index, .. }, value) in nodes {
+        match ranges.last_mut() {
+            Some(last) if last.range == range => last.nodes.push((index, value)),
+            _ => ranges.push(RangeNodes { range, horizon, level, leads, nodes: vec![(index, value)] }),
         }
-    };
-    nodes.chunk_by(|a, b| a.range == b.range).map(of_range).collect()
+    }
+    ranges
 }
 
 fn set_sums(ranges: &mut [RangeSums], sums: &[Option<NodeSum>]) {

@@ -254,6 +254,7 @@ fn exchange_all(
             reader: &a.reader,
             hasher: &hasher,
             peer: &peer,
+            host: HostId([b.rank; 16]),
             is_higher: a.rank > b.rank,
             table: TABLE,
             purpose,

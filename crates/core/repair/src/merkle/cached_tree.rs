@@ -1,124 +1,12 @@
 //! The cached leaves of one range's Merkle tree, and their encoding in checkpoints.
 
+use super::baselines::Baselines;
+use super::cached_leaf::{CachedLeaf, INVALID, LABELLED, UNCHANGED, VALID};
 use super::leaf::{LeafRead, LeafWrite};
 use super::tree::{HashSum, leaf_of, leaves_log2_max};
-use dunlin_replication::message::repair::RepairDigest;
+use dunlin_replication::message::repair::{LabelPair, RepairDigest};
 use dunlin_types::codec::{ByteReader, DecodeError, put_varint};
 use dunlin_types::{Micros, Token, TokenRange};
-
-/// Kind of a run of leaves that are the same as in the previous checkpoint.
-const UNCHANGED: u64 = 0;
-/// Kind of a run of invalid leaves.
-const INVALID: u64 = 1;
-/// Kind of a run of read leaves whose labels equal their sums.
-const VALID: u64 = 2;
-/// Kind of a run of leaves with other labels.
-const LABELLED: u64 = 3;
-
-/// A leaf in one of three states. A *read* leaf has a [`LeafRead`] and a label, a *written* one only a label, and an
-/// *invalid* one neither, because it is valid for no purge horizon.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct CachedLeaf {
-    /// Meaningless in a written leaf.
-    sum: RepairDigest,
-    /// The sum of an earlier read, on any replica, plus the hashes of the writes since.
-    label: RepairDigest,
-    /// Zero in a written leaf.
-    from: Micros,
-    upto: Micros,
-    /// Number of records at the last read.
-    pub(super) records: u32,
-    /// Number of writes since the last read.
-    pub(super) writes: u32,
-    /// Number of all writes, modulo 2^32. A read that started before the latest one is not cached.
-    pub(super) invalidations: u32,
-}
-
-const _: () = assert!(size_of::<CachedLeaf>() == 64);
-
-impl CachedLeaf {
-    const INVALID: CachedLeaf = CachedLeaf {
-        sum: [0; 16],
-        label: [0; 16],
-        from: Micros(u64::MAX),
-        upto: Micros(0),
-        records: 0,
-        writes: 0,
-        invalidations: 0,
-    };
-
-    /// Returns the leaf with the result of a read, whose sum is also its label.
-    fn with(self, LeafRead { sum, records, from, upto }: LeafRead) -> CachedLeaf {
-        CachedLeaf { sum: sum.digest(), label: sum.digest(), from, upto, records, writes: 0, ..self }
-    }
-
-    fn is_valid(&self) -> bool {
-        self.from <= self.upto
-    }
-
-    fn read(&self) -> LeafRead {
-        LeafRead {
-            sum: HashSum::from_digest(self.sum),
-            records: self.records,
-            from: self.from,
-            upto: self.upto,
-        }
-    }
-
-    /// Returns the leaf's value if it is read, and valid for the purge horizon `horizon`.
-    pub(super) fn at(&self, horizon: Micros) -> Option<LeafRead> {
-        (self.writes == 0 && self.from <= horizon && horizon <= self.upto).then(|| self.read())
-    }
-
-    /// Returns the leaf's label if it is valid for the purge horizon `horizon`. `floor` is the highest horizon so far: a
-    /// write may have been merged after a tombstone below it was purged, and then has another result.
-    pub(super) fn label_at(&self, horizon: Micros, floor: Micros) -> Option<HashSum> {
-        let is_valid =
-            self.from <= horizon && horizon <= self.upto && (self.writes == 0 || floor <= self.upto);
-        is_valid.then(|| HashSum::from_digest(self.label))
-    }
-
-    /// Returns the leaf that covers the tokens of two adjacent ones.
-    fn join(self, other: CachedLeaf) -> CachedLeaf {
-        // An invalid leaf makes the intersection of the two ranges of horizons empty too.
-        let read = self.read().join(other.read());
-        let writes = self.writes.saturating_add(other.writes);
-        if writes > 0 && read.from > Micros(0) {
-            return CachedLeaf::INVALID;
-        }
-        let label = (HashSum::from_digest(self.label) + HashSum::from_digest(other.label)).digest();
-        CachedLeaf { label, writes, ..CachedLeaf::INVALID.with(read) }
-    }
-
-    /// Returns the kind of run in which the leaf is saved.
-    fn kind(&self) -> u64 {
-        if !self.is_valid() {
-            INVALID
-        } else if self.writes == 0 && self.label == self.sum {
-            VALID
-        } else {
-            LABELLED
-        }
-    }
-
-    fn encode_labelled(&self, out: &mut Vec<u8>) {
-        LeafRead { sum: HashSum::from_digest(self.label), ..self.read() }.encode(out);
-        put_varint(out, self.writes.into());
-        if self.writes == 0 {
-            out.extend_from_slice(&self.sum);
-        }
-    }
-
-    fn decode_labelled(&mut self, reader: &mut ByteReader<'_>) -> Result<(), DecodeError> {
-        *self = self.with(LeafRead::decode(reader)?);
-        let bad = reader.error("write count");
-        self.writes = u32::try_from(reader.varint("write count")?).map_err(|_| bad)?;
-        if self.writes == 0 {
-            self.sum = reader.array("sum")?;
-        }
-        Ok(())
-    }
-}
 
 /// The leaves of one tree. Their number is a power of two and only decreases; it is zero after an eviction.
 #[derive(Debug)]
@@ -129,6 +17,7 @@ pub(super) struct CachedTree {
     unsaved: Vec<bool>,
     /// Wall-clock time up to which rolling verification has followed its schedule; zero before it starts.
     pub(super) verified_until: Micros,
+    pub(super) baselines: Baselines,
 }
 
 impl CachedTree {
@@ -136,7 +25,8 @@ impl CachedTree {
     pub(super) fn new(range: TokenRange, leaves_log2: u8) -> CachedTree {
         let count = 1 << leaves_log2;
         let leaves = vec![CachedLeaf::INVALID; count];
-        CachedTree { range, leaves, unsaved: vec![true; count], verified_until: Micros(0) }
+        let unsaved = vec![true; count];
+        CachedTree { range, leaves, unsaved, verified_until: Micros(0), baselines: Baselines::default() }
     }
 
     pub(super) fn leaves(&self) -> &[CachedLeaf] {
@@ -180,6 +70,8 @@ impl CachedTree {
             // The label may count a tombstone that was purged during the read.
             new.label = old.label;
             new.upto = old.upto.min(read.upto);
+        } else {
+            new.generation = self.baselines.generation();
         }
         self.leaves[index] = new;
         self.unsaved[index] = true;
@@ -196,17 +88,26 @@ impl CachedTree {
         is_changed
     }
 
+    /// Gives a leaf the leader's label, if it still has the follower's. Returns whether it did.
+    pub(super) fn replace_label(&mut self, index: usize, labels: LabelPair) -> bool {
+        let leaf = self.leaves.get_mut(index).filter(|leaf| leaf.is_valid() && leaf.label == labels.follower);
+        let Some(leaf) = leaf else { return false };
+        leaf.label = labels.leader;
+        self.unsaved[index] = true;
+        true
+    }
+
     /// Sets the label of each leaf that overlaps `tokens` to its sum, or invalidates the leaf if it is written. Does
     /// nothing unless the tree covers all of `tokens`.
     pub(super) fn reset_labels(&mut self, tokens: TokenRange) {
         let Some((first, last)) = self.index_of(tokens.first).zip(self.index_of(tokens.last)) else { return };
         for index in first..=last {
             let CachedLeaf { sum, writes, invalidations, .. } = self.leaves[index];
-            if writes == 0 {
-                self.adopt(index, sum, sum);
-            } else {
+            if writes > 0 {
                 self.leaves[index] = CachedLeaf { invalidations, ..CachedLeaf::INVALID };
                 self.unsaved[index] = true;
+            } else if self.adopt(index, sum, sum) {
+                self.leaves[index].generation = self.baselines.generation();
             }
         }
     }
@@ -231,6 +132,7 @@ impl CachedTree {
         out.extend_from_slice(&self.range.last.0.to_le_bytes());
         out.push(self.leaves_log2());
         put_varint(out, self.verified_until.0);
+        self.baselines.encode(out);
 
         let kind_of =
             |index: usize| if whole || self.unsaved[index] { self.leaves[index].kind() } else { UNCHANGED };
@@ -239,11 +141,8 @@ impl CachedTree {
             let kind = kind_of(start);
             let length = (start..self.leaves.len()).take_while(|index| kind_of(*index) == kind).count();
             put_varint(out, ((length as u64) << 2) | kind);
-            let run = &self.leaves[start..start + length];
-            match kind {
-                VALID => run.iter().for_each(|leaf| leaf.read().encode(out)),
-                LABELLED => run.iter().for_each(|leaf| leaf.encode_labelled(out)),
-                _ => {}
+            if matches!(kind, VALID | LABELLED) {
+                self.leaves[start..start + length].iter().for_each(|leaf| leaf.encode(out));
             }
             start += length;
         }
@@ -271,6 +170,7 @@ impl CachedTree {
             ..CachedTree::new(range, leaves_log2)
         });
         tree.verified_until = Micros(reader.varint("verification time")?);
+        tree.baselines = Baselines::decode(reader)?;
 
         let mut rest = &mut tree.leaves[..];
         while !rest.is_empty() {
@@ -281,10 +181,11 @@ impl CachedTree {
             match head & 3 {
                 UNCHANGED => {}
                 INVALID => run.fill(CachedLeaf::INVALID),
-                VALID => run
-                    .iter_mut()
-                    .try_for_each(|leaf| LeafRead::decode(reader).map(|read| *leaf = leaf.with(read)))?,
-                _ => run.iter_mut().try_for_each(|leaf| leaf.decode_labelled(reader))?,
+                kind => {
+                    for leaf in run {
+                        *leaf = CachedLeaf::decode(kind, reader)?;
+                    }
+                }
             }
         }
         Ok(tree)

@@ -5,8 +5,10 @@ use super::leaf::LeafRead;
 use super::read::RepairReader;
 use super::tree::{self, HashSum, MerkleTree, RecordHasher};
 use super::tree_cache::TreeReadPlan;
+use dunlin_ranges::purge::ExchangeId;
 use dunlin_replication::message::repair::{KeySlice, ROOTS_RECORDS_MAX, RepairDigest, TokenTail};
 use dunlin_replication::replica::store::StoreError;
+use dunlin_storage::LogPosition;
 use dunlin_types::{Micros, RecordPage, TableId, Token, TokenRange};
 use std::ops::Range;
 
@@ -22,14 +24,17 @@ const YIELD_LEAVES_LOG2: u8 = 10;
 impl RepairReader {
     /// Returns the root and the depth of the Merkle tree of each range at its purge horizon. Leaves out the remaining
     /// ranges once [`ROOTS_RECORDS_MAX`] records have been read. Resets the labels of the ranges for which `resets`
-    /// returns `true`.
+    /// returns `true`. The trees record the start of `repair`, which becomes their baseline if it is completed.
     pub(crate) async fn roots(
         &self,
         hasher: &RecordHasher,
         table: TableId,
         ranges: &[(TokenRange, Micros)],
         resets: &(dyn Fn(TokenRange) -> bool + Sync),
+        repair: Option<ExchangeId>,
     ) -> Result<Vec<(RepairDigest, u8)>, StoreError> {
+        // Invariant R17: taken before any label, so that the exchange covers all writes up to it.
+        let start = repair.zip(self.local.store.applied_position(table).ok());
         let small = self.small_roots(hasher, table, ranges).await;
         let mut roots = Vec::new();
         let mut records = 0;
@@ -42,7 +47,7 @@ impl RepairReader {
             if resets(range) {
                 self.trees.reset_labels(table, range);
             }
-            let (tree, read) = self.tree(hasher, table, range, horizon).await?;
+            let (tree, read) = self.build_tree(hasher, table, range, horizon, start).await?;
             roots.push((tree.root(), tree.leaves_log2()));
             records += read;
 
@@ -115,6 +120,18 @@ impl RepairReader {
         range: TokenRange,
         horizon: Micros,
     ) -> Result<(MerkleTree, u64), StoreError> {
+        self.build_tree(hasher, table, range, horizon, None).await
+    }
+
+    /// Like [`RepairReader::tree`], and records in the cached tree that the exchange `start` compares the result.
+    async fn build_tree(
+        &self,
+        hasher: &RecordHasher,
+        table: TableId,
+        range: TokenRange,
+        horizon: Micros,
+        start: Option<(ExchangeId, LogPosition)>,
+    ) -> Result<(MerkleTree, u64), StoreError> {
         self.trees.seed_labels(hasher);
         let _building = self.trees.build_lock(table, range).lock_owned().await;
         // Register the tree before reading, so that concurrent writes reach its leaves.
@@ -152,8 +169,14 @@ impl RepairReader {
             self.trees.open(table, range, horizon, deeper);
         }
 
-        let labels: Vec<HashSum> =
+        let mut labels: Vec<HashSum> =
             plan.labels().zip(&leaves).map(|(label, leaf)| label.unwrap_or(leaf.sum)).collect();
+        if let Some((exchange, position)) = start {
+            // Invariant R17: verification may have replaced a label since the plan was made.
+            for (label, present) in labels.iter_mut().zip(plan.start_exchange(exchange, position)) {
+                *label = present.unwrap_or(*label);
+            }
+        }
         Ok((MerkleTree::fold(range, &labels), records))
     }
 

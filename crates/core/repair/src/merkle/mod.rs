@@ -1,14 +1,18 @@
 //! Merkle trees of the local replica.
 //!
 //! [`tree`] defines the tree, [`tree_cache`] keeps its labels current as writes arrive, `leaf_scan` reads the leaves
-//! without one, and `node_sums` those whose labels differ. Wide partitions are hashed in chunks ([`chunk_cache`]).
+//! without one. Where labels differ, `node_changes` finds what has changed since the last repair ([`baselines`]), or else
+//! `node_sums` reads the leaves. Wide partitions are hashed in chunks ([`chunk_cache`]).
 
+pub mod baselines;
 pub(crate) mod cached_chunks;
+mod cached_leaf;
 mod cached_tree;
 pub mod chunk_cache;
 pub(crate) mod chunk_scan;
 pub mod leaf;
 pub(crate) mod leaf_scan;
+pub(crate) mod node_changes;
 mod node_sums;
 pub(crate) mod read;
 pub mod tree;

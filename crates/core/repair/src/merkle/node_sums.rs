@@ -35,16 +35,15 @@ impl RepairReader {
         }
         sums.resize(ranges.len(), Vec::new());
 
-        let is_leader =
-            |leads: bool| purpose == RepairPurpose::Repair && leads == (side == ExchangeRole::Initiator);
-        if ranges.iter().any(|asked| is_leader(asked.leads)) {
+        let is_leader = |asked: &RangeSums| purpose == RepairPurpose::Repair && asked.leader() == side;
+        if ranges.iter().any(is_leader) {
             // Invariant R9: a read can see a write that has yet to reach its label. This waits for such writes (S5).
             self.local.store.sync().await?;
         }
 
         let mut nodes = Vec::new();
         for (asked, sums) in ranges.iter().zip(sums) {
-            let labelled = if is_leader(asked.leads) { self.labelled_sums(table, asked) } else { Vec::new() };
+            let labelled = if is_leader(asked) { self.labelled_sums(table, asked) } else { Vec::new() };
             for at in 0..asked.nodes.len() {
                 nodes.push(sums.get(at).map(|sum| {
                     let now = labelled.get(at).copied().flatten().filter(|(now, _)| now == sum);
@@ -119,6 +118,6 @@ impl RepairReader {
 }
 
 /// Returns the leaves that lie `down` levels below a node, which must exist.
-fn below<T>(leaves: &[T], node: u32, down: u8) -> &[T] {
+pub(super) fn below<T>(leaves: &[T], node: u32, down: u8) -> &[T] {
     &leaves[(node as usize) << down..][..1usize << down]
 }

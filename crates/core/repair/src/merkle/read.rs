@@ -16,16 +16,20 @@ use dunlin_replication::replica::local::LocalReplica;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_replication::unfinished_registers::UnfinishedRegisters;
 use dunlin_types::cluster_time::ClusterTime;
+use dunlin_types::codec::DecodeError;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime, timeout};
 use dunlin_types::{
     Hlc, HostId, Key, Micros, Position, Record, RecordPage, ScannedRecord, TableId, TokenRange,
 };
+use futures::future::try_join_all;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Number of records in the first pages of a slice that ends within a token, where the store cannot stop.
 const SHORT_PAGE_RECORDS: usize = 32;
+/// Number of slices whose short lists are read at the same time.
+pub(crate) const CONCURRENT_SLICES: usize = 16;
 
 /// Space that is left in a list of summaries.
 pub(crate) struct ListBudget {
@@ -41,6 +45,17 @@ impl ListBudget {
     pub(crate) fn spend(&mut self, key: Option<&Key>) {
         self.entries = self.entries.saturating_sub(1);
         self.keys_bytes = self.keys_bytes.saturating_sub(key.map_or(0, |key| key.as_bytes().len()));
+    }
+
+    /// Accounts for a whole list and returns it, if space is left afterwards.
+    pub(crate) fn admit(&mut self, listed: Vec<KeySummary>) -> Option<Vec<KeySummary>> {
+        let keys_bytes: usize = listed.iter().map(|summary| summary.key.as_bytes().len()).sum();
+        if listed.len() >= self.entries || keys_bytes >= self.keys_bytes {
+            return None;
+        }
+        self.entries -= listed.len();
+        self.keys_bytes -= keys_bytes;
+        Some(listed)
     }
 
     pub(crate) fn is_spent(&self) -> bool {
@@ -138,6 +153,34 @@ impl RepairReader {
         SlicePages { reader: self, table, rest: Some(slice), first: None, records: 0 }
     }
 
+    /// Lists those of at most [`CONCURRENT_SLICES`] slices that are one token with few records, and returns `None` for
+    /// the others. Such a list takes a seek and little else, so all are read concurrently.
+    pub(crate) async fn short_lists(
+        &self,
+        table: TableId,
+        slices: &[KeySlice],
+    ) -> Result<Vec<Option<Vec<KeySummary>>>, StoreError> {
+        try_join_all(slices.iter().map(|slice| self.short_list(table, slice))).await
+    }
+
+    async fn short_list(
+        &self,
+        table: TableId,
+        slice: &KeySlice,
+    ) -> Result<Option<Vec<KeySummary>>, StoreError> {
+        let KeySlice { tokens, after: None, upto: None, horizon } = *slice else { return Ok(None) };
+        if tokens.first < tokens.last {
+            return Ok(None);
+        }
+        let page = self.page(table, tokens, None, SHORT_PAGE_RECORDS).await?;
+        let pause = self.throttle(&page.entries);
+        // The records may be large, so they are not kept during the pause.
+        let listed: Result<Vec<_>, _> =
+            page.entries.into_iter().map(|entry| summary(entry, horizon)).collect();
+        pause.await;
+        Ok(Some(listed?).filter(|_| !page.more))
+    }
+
     /// Lists summaries of the records of a slice until `budget` is spent. Also returns the position after which
     /// the list was truncated, if it was.
     pub(crate) async fn list(
@@ -158,19 +201,12 @@ impl RepairReader {
                 }
             }
 
-            for ScannedRecord { token, key, record } in page {
-                let view = record.view()?;
-                let is_latest = record.as_slice().starts_with(&[Record::LATEST]);
-                listed.push(KeySummary {
-                    token,
-                    key: key.detached(),
-                    digest: trimmed_digest(&record, horizon)?.0,
-                    purgeable: view.purgeable_at().is_some_and(|at| at < horizon),
-                    old_write: Some(view.written_min).filter(|written| is_latest && *written < horizon),
-                });
-                budget.spend(Some(&key));
+            for entry in page {
+                let position = (entry.token, entry.key.clone());
+                listed.push(summary(entry, horizon)?);
+                budget.spend(Some(&position.1));
                 if budget.is_spent() {
-                    return Ok((listed, Some((token, key))));
+                    return Ok((listed, Some(position)));
                 }
             }
         }
@@ -208,11 +244,22 @@ impl RepairReader {
         after: Option<Position>,
         limit: usize,
     ) -> Result<RecordPage, StoreError> {
+        let page = self.page(table, range, after, limit).await?;
+        self.throttle(&page.entries).await;
+        Ok(page)
+    }
+
+    async fn page(
+        &self,
+        table: TableId,
+        range: TokenRange,
+        after: Option<Position>,
+        limit: usize,
+    ) -> Result<RecordPage, StoreError> {
         let RepairConfig { page_records, page_bytes, .. } = self.config;
         let (records, bytes) = self.foreground.limit_page(self.runtime.mono(), (page_records, page_bytes));
         let page = self.local.store.scan(table, range, after, records.min(limit), bytes).await?;
         self.records_read.fetch_add(page.entries.len() as u64, Ordering::Relaxed);
-        self.throttle(&page.entries).await;
         Ok(page)
     }
 
@@ -220,6 +267,22 @@ impl RepairReader {
     pub(crate) fn throttle(&self, entries: &[ScannedRecord]) -> impl Future<Output = ()> + use<> {
         self.foreground.throttle(&*self.runtime, entries)
     }
+}
+
+/// Returns the summary of a record, as an exchange at the purge horizon `horizon` sees it.
+fn summary(
+    ScannedRecord { token, key, record }: ScannedRecord,
+    horizon: Micros,
+) -> Result<KeySummary, DecodeError> {
+    let view = record.view()?;
+    let is_latest = record.as_slice().starts_with(&[Record::LATEST]);
+    Ok(KeySummary {
+        token,
+        key: key.detached(),
+        digest: trimmed_digest(&record, horizon)?.0,
+        purgeable: view.purgeable_at().is_some_and(|at| at < horizon),
+        old_write: Some(view.written_min).filter(|written| is_latest && *written < horizon),
+    })
 }
 
 /// The records of a [`KeySlice`], page by page.

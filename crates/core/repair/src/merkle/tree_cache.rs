@@ -10,14 +10,17 @@
 //! sums of adjacent leaves.
 
 use super::Mutex;
-use super::cached_tree::{CachedLeaf, CachedTree};
+use super::baselines::Baseline;
+use super::cached_leaf::CachedLeaf;
+use super::cached_tree::CachedTree;
 use super::chunk_cache::{CHUNKS_PART, ChunkCache, STRIPE_BITS, stripe_of};
 use super::leaf::{LeafRead, LeafWrite};
 use super::tree::{HashSum, LEAF_RECORDS, RecordHasher, slice};
-use dunlin_replication::message::repair::{NodeSum, RangeSums};
-use dunlin_storage::{ObserverState, TableObserver};
+use dunlin_ranges::purge::ExchangeId;
+use dunlin_replication::message::repair::{LabelPair, NodeSum, RangeNodes, RangeSums};
+use dunlin_storage::{LogPosition, ObserverState, TableObserver};
 use dunlin_types::codec::{ByteReader, DecodeError};
-use dunlin_types::{KeyRef, Micros, TableId, Token, TokenRange};
+use dunlin_types::{HostId, KeyRef, Micros, TableId, Token, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Bound;
@@ -68,6 +71,29 @@ impl TreeReadPlan {
     /// Returns each leaf's label, or `None` if it has no valid one.
     pub fn labels(&self) -> impl Iterator<Item = Option<HashSum>> {
         self.leaves.iter().map(|leaf| leaf.label_at(self.horizon, self.floor))
+    }
+
+    /// Like [`TreeReadPlan::labels`], without the labels that began in `generation` or later.
+    pub(crate) fn labels_before(&self, generation: u32) -> impl Iterator<Item = Option<HashSum>> {
+        self.labels()
+            .zip(&self.leaves)
+            .map(move |(label, leaf)| label.filter(|_| leaf.generation < generation))
+    }
+
+    /// Returns the tree's baseline with a peer.
+    pub(crate) fn baseline(&self, peer: HostId) -> Option<Baseline> {
+        self.tree.lock().baselines.get(peer)
+    }
+
+    /// Records the start of an exchange that covers the writes up to `position`. Returns the present labels, which that
+    /// exchange must compare. Records and returns none if the tree was folded or evicted.
+    pub(crate) fn start_exchange(&self, exchange: ExchangeId, position: LogPosition) -> Vec<Option<HashSum>> {
+        let mut tree = self.tree.lock();
+        if tree.leaves().len() != self.leaves.len() {
+            return Vec::new();
+        }
+        tree.baselines.start(exchange, position);
+        tree.leaves().iter().map(|leaf| leaf.label_at(self.horizon, self.floor)).collect()
     }
 
     /// Returns each leaf's number of records at its last read, and its number of writes since.
@@ -219,22 +245,54 @@ impl TreeCache {
     /// Gives the leaves that have the same sums as another replica's nodes the labels of those nodes. Returns the number
     /// of labels that changed.
     pub(crate) fn adopt_labels(&self, table: TableId, theirs: &RangeSums) -> u64 {
+        self.change_labels(table, theirs, |tree, leaf, node| match *node {
+            Some(NodeSum { sum, label: Some(label) }) => tree.adopt(leaf, sum, label),
+            _ => false,
+        })
+    }
+
+    /// Gives the leaves that still have the follower's labels those of the leader. Returns their number.
+    pub(crate) fn replace_labels(&self, table: TableId, theirs: &RangeNodes<LabelPair>) -> u64 {
+        self.change_labels(table, theirs, |tree, leaf, labels| tree.replace_label(leaf, *labels))
+    }
+
+    /// Calls `change` for each node, if the nodes are leaves here. Returns how often it has returned `true`.
+    fn change_labels<T>(
+        &self,
+        table: TableId,
+        theirs: &RangeNodes<T>,
+        change: impl Fn(&mut CachedTree, usize, &T) -> bool,
+    ) -> u64 {
         let mut index = self.index.lock();
         let Some(tree) = index.get(table, theirs.range) else { return 0 };
         let mut tree = tree.lock();
-        let mut adopted = 0;
+        let mut changed = 0;
         if tree.leaves_log2() == theirs.level {
-            for &(leaf, node) in &theirs.nodes {
-                if let Some(NodeSum { sum, label: Some(label) }) = node {
-                    adopted += u64::from(tree.adopt(leaf as usize, sum, label));
-                }
+            for (leaf, value) in &theirs.nodes {
+                changed += u64::from(change(&mut tree, *leaf as usize, value));
             }
         }
         drop(tree);
-        if adopted > 0 {
+        if changed > 0 {
             index.unsaved.insert(table);
         }
-        adopted
+        changed
+    }
+
+    /// Makes the start of an exchange the baseline of a range with its peer. The exchange must be complete in that
+    /// range, and durable on both replicas.
+    pub(crate) fn complete_exchange(&self, table: TableId, range: TokenRange, exchange: ExchangeId) {
+        let mut index = self.index.lock();
+        let Some(tree) = index.get(table, range) else { return };
+        let mut tree = tree.lock();
+        // An older baseline that covers the same leaves only costs more reads, so the next flush is early enough.
+        let covered = tree.baselines.get(exchange.peer).map_or(0, |baseline| baseline.generation);
+        let is_due =
+            tree.baselines.complete(exchange) && tree.leaves().iter().any(|leaf| leaf.generation >= covered);
+        drop(tree);
+        if is_due {
+            index.unsaved.insert(table);
+        }
     }
 
     /// Invalidates the leaf that contains `token`, if one is cached.

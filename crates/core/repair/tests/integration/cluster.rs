@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use dunlin_repair::Repairer;
 use dunlin_repair::Responder;
+use dunlin_repair::merkle::tree_cache::TreeCache;
 use dunlin_repair::streaming::source;
 use dunlin_repair::streaming::transfer::{self, TransferError, TransferProgress};
 use dunlin_replication::core::ReplicationCore;
@@ -142,6 +143,11 @@ pub fn text_table() -> TableDef {
 impl RepairTestCluster {
     /// Creates `count` in-memory nodes, of which the first `members` are in the first layout.
     pub fn new(count: usize, members: usize) -> RepairTestCluster {
+        RepairTestCluster::with_leaves(count, members, 1 << 20)
+    }
+
+    /// Like [`RepairTestCluster::new`], for nodes that cache at most `leaves_max` Merkle leaves.
+    pub fn with_leaves(count: usize, members: usize, leaves_max: usize) -> RepairTestCluster {
         let sim = VirtualTime::default();
         let vnodes = VnodeCount::try_from(16).unwrap();
         let initial =
@@ -149,7 +155,8 @@ impl RepairTestCluster {
         let layouts = vec![Arc::new(initial.next(2, (0..members).map(member).collect(), vec![]))];
         let net = RecordingNetwork::new(&sim, 0);
         let schema = schema(&[TABLE]);
-        let nodes = (0..count).map(|i| node(i, &net, view(i, &layouts, &schema, count))).collect();
+        let nodes =
+            (0..count).map(|i| node(i, &net, view(i, &layouts, &schema, count), leaves_max)).collect();
         RepairTestCluster { sim, net, nodes, layouts, schema }
     }
 
@@ -270,9 +277,10 @@ pub fn view(i: usize, layouts: &[Arc<Layout>], schema: &Arc<Schema>, count: usiz
     View::build(parts, None)
 }
 
-fn node(i: usize, net: &RecordingNetwork, view: View) -> RepairClusterNode {
+fn node(i: usize, net: &RecordingNetwork, view: View, leaves_max: usize) -> RepairClusterNode {
     let node = TestClusterNode::start(net, address(i), view, Arc::default(), Generation(1));
-    let repairer = Repairer::new(Arc::clone(&node.core), Arc::default(), Arc::clone(&node.hints));
+    let trees = Arc::new(TreeCache::new(leaves_max));
+    let repairer = Repairer::new(Arc::clone(&node.core), trees, Arc::clone(&node.hints));
     node.store.observe_tables(repairer.trees().clone());
     let (ranges, fs) = (Arc::clone(&node.core.ranges), MemFs::new());
     dunlin_storage::fs::create_dirs(&fs, "system").unwrap();

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)] // Test helper functions may unwrap too.
 
+mod baselines;
 mod cluster;
 mod partitions;
 mod streaming;

@@ -1,5 +1,6 @@
 //! Streaming and resynchronisation of wide partitions.
 
+use super::baselines::{repair, repair_all};
 use super::cluster::{RepairTestCluster, TABLE, host, text_table};
 use super::{purged, resync};
 use bytes::Bytes;
@@ -109,4 +110,27 @@ fn resync_checks_more_rows_than_fit_in_a_list_against_every_owner() {
     purged(&cluster, 2, 10);
     assert_eq!(resync(&cluster, 0).deleted, 8500);
     assert_eq!(cluster.contents(0).values().filter(|record| !record.is_tombstone()).count(), 1500);
+}
+
+#[test]
+fn changes_since_the_last_repair_are_found_in_narrow_and_wide_partitions() {
+    let cluster = clustered(3);
+    let partitions = [(Token(1), 100), (Token(2), 3000)];
+    for node in &cluster.nodes {
+        for (token, rows) in partitions {
+            put_cells(&*node.store, token, 0..rows, 0, 10);
+        }
+        node.store.flush(TABLE);
+    }
+    while repair_all(&cluster) > 0 {}
+
+    for (token, _) in partitions {
+        delete_rows(&*cluster.nodes[0].store, token, 20..30, 11);
+        put_cells(&*cluster.nodes[1].store, token, 50..51, 1, 12);
+    }
+    let (outcome, read) = repair(&cluster, 0, 1);
+    assert_eq!(outcome.leaves_differing, 1);
+    assert!(read < 3000, "{read} records");
+    assert!(cluster.contents(0) == cluster.contents(1));
+    assert_eq!(cluster.contents(1).len(), 3100 - 20 + 2);
 }

@@ -2,6 +2,7 @@
 
 use super::rejection::ReplicaRejection;
 use dunlin_ranges::horizon::{Purged, RestoredTableTimes, TableRestores};
+use dunlin_ranges::purge::ExchangeRole;
 use dunlin_types::{Hlc, Key, Micros, Position, ScannedRecord, TableId, Token, TokenRange};
 use serde::{Deserialize, Serialize};
 
@@ -21,8 +22,10 @@ pub const SLICES_MAX: usize = 256;
 pub const PARENTS_MAX: usize = 64;
 /// Maximum number of tree levels that one [`RepairRequest::Nodes`] descends.
 pub const LEVELS_MAX: u8 = 4;
-/// Maximum number of tree nodes in one [`RepairRequest::Sums`].
-pub const SUMS_MAX: usize = 256;
+/// Maximum number of tree nodes in one [`RepairRequest::Sums`], [`RepairRequest::Changes`] or [`RepairRequest::Labels`].
+pub const NODES_MAX: usize = 256;
+/// Maximum number of tokens in one [`RepairResponse::Changes`].
+pub const CHANGED_MAX: usize = 32_768;
 /// Maximum number of record summaries in one [`RepairResponse::Lists`].
 pub const LISTED_MAX: usize = 4096;
 /// Maximum number of records in one [`RepairRequest::Fetch`] or [`RepairRequest::Store`].
@@ -175,9 +178,27 @@ pub struct NodeSum {
     pub label: Option<RepairDigest>,
 }
 
-/// Nodes of one Merkle tree whose labels differ between two replicas.
+/// What has changed below a Merkle tree node since the last completed repair of two replicas.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct RangeSums {
+pub struct NodeChanges {
+    /// The node's label before the tokens were collected.
+    pub label: RepairDigest,
+    /// Every token in which a record has changed, in any order, and possibly others.
+    pub tokens: Vec<Token>,
+}
+
+/// The labels that a Merkle tree node had on two replicas, before they found its records to be equal.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LabelPair {
+    /// The label to adopt.
+    pub leader: RepairDigest,
+    /// The label to replace.
+    pub follower: RepairDigest,
+}
+
+/// Nodes of one Merkle tree whose labels differ between two replicas, each with a value.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RangeNodes<T> {
     /// Token range that the tree covers.
     pub range: TokenRange,
     /// Purge horizon of the enclosing [`DifferingRange`].
@@ -186,9 +207,19 @@ pub struct RangeSums {
     pub level: u8,
     /// Whether the initiator is the leader: it has the deeper tree, or else the higher host id.
     pub leads: bool,
-    /// Ascending indexes of the nodes within their level, each with the initiator's sum if it has read that.
-    pub nodes: Vec<(u32, Option<NodeSum>)>,
+    /// Ascending indexes of the nodes within their level, each with its value.
+    pub nodes: Vec<(u32, T)>,
 }
+
+impl<T> RangeNodes<T> {
+    /// Returns the side whose labels the other adopts.
+    pub fn leader(&self) -> ExchangeRole {
+        if self.leads { ExchangeRole::Initiator } else { ExchangeRole::Responder }
+    }
+}
+
+/// Tree nodes, each with the initiator's sum if it has read that.
+pub type RangeSums = RangeNodes<Option<NodeSum>>;
 
 /// Ranges of one table whose exchange is complete.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -311,7 +342,7 @@ pub enum RepairRequest {
         table: TableId,
         /// Purpose of the exchange.
         purpose: RepairPurpose,
-        /// The nodes of each range; at most [`SUMS_MAX`] in total.
+        /// The nodes of each range; at most [`NODES_MAX`] in total.
         ranges: Vec<RangeSums>,
     },
     /// Checks that fetched records are still the responder's. Response: `Acknowledged`, or a rejection as stale.
@@ -322,6 +353,21 @@ pub enum RepairRequest {
         purpose: RepairPurpose,
         /// Position and digest of each record; at most [`RECORDS_MAX`].
         records: Vec<(Position, RepairDigest)>,
+    },
+    /// Lists what has changed below tree nodes since the last repair with the initiator. Response: `Changes`.
+    Changes {
+        /// Table being compared.
+        table: TableId,
+        /// The nodes of each range; at most [`NODES_MAX`] in total.
+        ranges: Vec<RangeNodes<()>>,
+    },
+    /// Passes labels on from the leader to the follower, for nodes whose changed tokens have equal records. An
+    /// initiator that leads has confirmed its labels. Response: `Labels`.
+    Labels {
+        /// Table being repaired.
+        table: TableId,
+        /// The nodes of each range; at most [`NODES_MAX`] in total.
+        ranges: Vec<RangeNodes<LabelPair>>,
     },
 }
 
@@ -383,4 +429,8 @@ pub enum RepairResponse {
     Times(MemberTimes),
     /// The responder's sum for each node, in request order; `None` if it has not read that node.
     Sums(Vec<Option<NodeSum>>),
+    /// The responder's changes for each node, in request order; `None` if that node must be compared by its sum.
+    Changes(Vec<Option<NodeChanges>>),
+    /// For each node in request order, whether the responder leads and confirms that it still has its label.
+    Labels(Vec<bool>),
 }

@@ -7,7 +7,9 @@ pub use crate::message::scan::all_decodable;
 
 use crate::message::scan::{IndexStepReply, IndexStepRequest, ScanStepReply, ScanStepRequest};
 use bytes::Bytes;
-use dunlin_storage::{BlockPage, EngineError, Ingestion, RecordStats};
+use dunlin_storage::{
+    BlockPage, ChangedTokensPage, ChangedTokensRequest, EngineError, Ingestion, LogPosition, RecordStats,
+};
 use dunlin_types::codec::DecodeError;
 use dunlin_types::error::{ErrorCode, WriteApplied};
 use dunlin_types::limits::MUTATION_BYTES_MAX;
@@ -431,6 +433,22 @@ pub trait ReplicaStore: Send + Sync {
     /// Waits until `scope` may have changed after the position of a cursor that [`ReplicaStore::changes`] has
     /// just returned, or the table is unknown. Later writes outside the scope do not end the wait.
     fn wait_for_changes(&self, table: TableId, scope: &WatchScope, after: u64) -> BoxFuture<'static, ()>;
+
+    /// Returns a position of the commit log up to which reads and the Merkle trees have seen all writes of a table,
+    /// without waiting for the disk. It is valid after a restart if a later [`ReplicaStore::sync`] has succeeded.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table is unknown.
+    fn applied_position(&self, table: TableId) -> Result<LogPosition, StoreError>;
+
+    /// Returns a page of the tokens whose records have changed after a [`ReplicaStore::applied_position`], durably or
+    /// not. It is a background read like [`ReplicaStore::scan`].
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`ReplicaStore::scan`].
+    fn changed_tokens(&self, request: ChangedTokensRequest) -> StoreFuture<ChangedTokensPage>;
 
     /// Estimates the stored size of each range, in bytes. It is zero only if the range had no record.
     ///

@@ -3,6 +3,7 @@
 mod background;
 mod catalog;
 mod change_page;
+mod changed_tokens;
 mod changes;
 mod checkpoints;
 mod compact;
@@ -40,6 +41,7 @@ mod write_time;
 
 pub use background::MaintenanceLane;
 pub use change_page::ChangeSource;
+pub use changed_tokens::{ChangedTokensPage, ChangedTokensRequest};
 pub use changes::ChangesRead;
 pub use index_build::IndexStats;
 pub use index_lookup::IndexLookup;

@@ -9,10 +9,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 /// Events for which the runs are counted too, because a few runs could account for any total.
-const COUNTED_BY_RUN: [&str; 8] = [
+const COUNTED_BY_RUN: [&str; 10] = [
     "cart served by fallbacks",
+    "changes_differed",
     "disk_stalled",
     "label_adopted",
+    "label_adopted_unread",
     "records_ingested",
     "relay_failed",
     "stream_file_ingested",

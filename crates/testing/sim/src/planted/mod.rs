@@ -222,7 +222,7 @@ fn storage_options(drawn: SimOptions, bug: Bug) -> SimOptions {
             SimOptions { replicas: [3, 0], repair_interval_s: 2, ..with_trees(under(&["power"])) }
         }
         // Hints expire, so that only repair makes the replicas converge.
-        Bug::SumsAlwaysEqual | Bug::LabelAdoptedUnchecked => SimOptions {
+        Bug::SumsAlwaysEqual | Bug::LabelAdoptedUnchecked | Bug::ChangesOmitted => SimOptions {
             replicas: [3, 0],
             gc_grace_s: 0,
             sloppy: false,

@@ -1,4 +1,4 @@
-//! Bugs planted in the messages that move data: streaming, bulk load, relayed writes, and the sums of repair.
+//! Bugs planted in the messages that move data: streaming, bulk load, relayed writes, and the comparisons of repair.
 
 use super::indexes;
 use crate::bug::Bug;
@@ -167,6 +167,11 @@ fn alter_repair(bug: Bug, request: &RepairRequest, reply: &mut RepairResponse) {
                 let label =
                     theirs.and_then(|theirs| theirs.label).filter(|_| bug == Bug::LabelAdoptedUnchecked);
                 *theirs = own.map(|own| NodeSum { sum: own.sum, label });
+            }
+        }
+        (Bug::ChangesOmitted, _, RepairResponse::Changes(nodes)) => {
+            for changes in nodes.iter_mut().flatten() {
+                changes.tokens.clear();
             }
         }
         _ => {}

@@ -11,7 +11,9 @@ use dunlin_replication::replica::store::{
     ClientWrite, DurabilityFuture, IngestCheck, PinGuard, RecordUpdate, ReplicaStore, SnapshotRequest,
     StoreError, StoreFuture, TokenFn, UpdateFn, Updated, WriteObserver,
 };
-use dunlin_storage::{BlockPage, Ingestion, RecordStats};
+use dunlin_storage::{
+    BlockPage, ChangedTokensPage, ChangedTokensRequest, Ingestion, LogPosition, RecordStats,
+};
 use dunlin_transport::{Handler, Incoming, Lane};
 use dunlin_types::partition::Slice;
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
@@ -161,6 +163,14 @@ impl ReplicaStore for ColdStore {
 
     fn sync(&self) -> StoreFuture<()> {
         self.inner.sync()
+    }
+
+    fn applied_position(&self, table: TableId) -> Result<LogPosition, StoreError> {
+        self.inner.applied_position(table)
+    }
+
+    fn changed_tokens(&self, request: ChangedTokensRequest) -> StoreFuture<ChangedTokensPage> {
+        self.inner.changed_tokens(request)
     }
 
     fn stored_bytes(&self, table: TableId, ranges: Vec<TokenRange>) -> StoreFuture<Vec<u64>> {

@@ -193,7 +193,7 @@ pub(super) fn samples(node: &Node, out: &mut SampleWriter<'_>) {
     out.counter("repair_records_sent", "Records sent by repair", &stats.records_sent);
     out.counter("repair_records_received", "Records received by repair", &stats.records_received);
     out.counter("repair_bytes", "Bytes of records transferred by repair", &stats.bytes);
-    out.counter("repair_records_read", "Records that repair read to hash or list them", &*stats.records_read);
+    out.counter("repair_records_read", "Records that repair read to compare them", &*stats.records_read);
     let help = "Bytes of all messages in the repair exchanges that this node started";
     out.counter("repair_message_bytes", help, &stats.message_bytes);
 

@@ -4,9 +4,12 @@ use super::TABLE;
 use crate::merkle::leaf::LeafRead;
 use crate::merkle::tree::{RecordHasher, slice};
 use crate::merkle::tree_cache::TreeCache;
+use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_storage::fs::{Fs, OpenMode, read_file, replace_file};
 use dunlin_storage::snapshot::{self, RESTORED};
-use dunlin_storage::{Engine, EngineError, EngineOptions, ReadMode, TableOptions, scrub_directory};
+use dunlin_storage::{
+    ChangedTokensRequest, Engine, EngineError, EngineOptions, ReadMode, TableOptions, scrub_directory,
+};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::{FsFault, MemFs};
 use dunlin_types::record::LwwRecord;
@@ -128,6 +131,54 @@ fn replay_invalidates_only_the_leaves_written_after_the_checkpoint() {
             node.engine.checkpoint(table).unwrap();
         }
     }
+}
+
+#[test]
+fn baseline_survives_a_crash_and_finds_the_later_writes() {
+    let (fs, node) = checkpointed();
+    let peer = HostId([2; 16]);
+    let exchange = ExchangeId { peer, side: ExchangeRole::Initiator, number: 1 };
+    let plan = |node: &Observed| node.trees.plan(TABLE, RANGES[0], Micros(0)).unwrap();
+    plan(&node).start_exchange(exchange, node.engine.applied_position(TABLE).unwrap());
+    node.trees.complete_exchange(TABLE, RANGES[0], exchange);
+    assert_eq!(node.engine.tables_to_checkpoint(), [TABLE]);
+    // The second label begins after the baseline.
+    node.trees.invalidate_leaf(TABLE, Token(1));
+    node.compute().unwrap();
+    write(&node.engine, 2, 3).unwrap();
+    node.engine.flush(None).unwrap();
+    write(&node.engine, 5, 3).unwrap();
+    node.engine.commit().unwrap();
+    drop(node);
+
+    fs.crash(0);
+    let node = Observed::open(&fs).unwrap();
+    write(&node.engine, 6, 3).unwrap();
+    let baseline = plan(&node).baseline(peer).unwrap();
+    let covered: Vec<_> =
+        plan(&node).labels_before(baseline.generation).map(|label| label.is_some()).collect();
+    assert_eq!(covered, [true, false, true, true, true, true, true, true]);
+
+    let changed = |bytes| {
+        let ranges =
+            vec![TokenRange { first: Token(0), last: Token(3) }, TokenRange { first: Token(5), ..RANGES[0] }];
+        let mut request =
+            ChangedTokensRequest { table: TABLE, since: baseline.position, ranges, after: None, bytes };
+        let (mut tokens, mut entries) = (Vec::new(), 0);
+        loop {
+            let page = node.engine.changed_tokens(&request, ReadMode::Blocking).unwrap();
+            tokens.extend(page.tokens.iter().map(|token| token.0));
+            entries += page.entries;
+            request.after = page.resume;
+            if request.after.is_none() {
+                return (tokens, entries);
+            }
+        }
+    };
+    assert_eq!(changed(usize::MAX), (vec![2, 5, 6], 4), "the first SSTable is not read");
+    node.engine.flush(None).unwrap();
+    node.engine.compact(None).unwrap();
+    assert_eq!(changed(1), (vec![2, 5, 6], 7));
 }
 
 #[test]
