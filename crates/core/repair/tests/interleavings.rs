@@ -5,6 +5,8 @@
 mod cached_leaf;
 #[path = "../src/merkle/cached_tree.rs"]
 mod cached_tree;
+#[path = "../src/merkle/read_plan.rs"]
+mod read_plan;
 #[path = "../src/merkle/tree_cache.rs"]
 mod tree_cache;
 

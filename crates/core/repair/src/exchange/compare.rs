@@ -6,7 +6,7 @@ use super::initiator::{
     RepairOutcome,
 };
 use super::repairer::{ExchangeParams, PairOutcome, Repairer};
-use super::respond::{RepairClusterInfo, record_ended, resets_labels};
+use super::respond::{RepairClusterInfo, record_ended};
 use crate::merkle::tree::{LEAF_RECORDS, LEAVES_LOG2_MAX, RecordHasher};
 use dunlin_ranges::RangeEvent;
 use dunlin_ranges::horizon::RestoredTableTimes;
@@ -172,11 +172,7 @@ impl Repairer {
             started.push((range, horizon));
         }
 
-        let ExchangeParams { table, host, purpose, .. } = params;
-        let are_old_owners = |range: TokenRange| self.core.views.shares_reads(table, range.first, host);
-        let resets = |range: TokenRange| resets_labels(purpose, || are_old_owners(range));
-        let repair = (purpose == RepairPurpose::Repair).then_some(exchange);
-        let roots = self.reader.roots(hasher, table, &started, &resets, repair).await?;
+        let roots = self.reader.roots(hasher, params.table, &started, params.purpose, exchange).await?;
         let sized = started.into_iter().zip(roots).map(|((range, horizon), (root, leaves_log2))| {
             (RangeRoot { range, horizon, root: Some(root) }, estimated_records(leaves_log2))
         });

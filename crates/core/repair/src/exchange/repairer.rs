@@ -282,11 +282,6 @@ impl RepairClusterInfo for Views {
         !view.is_paxos_table(table) && view.is_read_from(table, token, view.me)
     }
 
-    fn shares_reads(&self, table: TableId, token: Token, peer: HostId) -> bool {
-        let view = self.peek();
-        view.is_read_from(table, token, view.me) && view.is_read_from(table, token, peer)
-    }
-
     fn is_vnode(&self, range: TokenRange) -> bool {
         let view = self.peek();
         view.newest_layout().is_some_and(|l| l.range_of(l.vnode_of(range.first)) == range)

@@ -42,22 +42,10 @@ pub trait RepairClusterInfo: Send + Sync {
     /// Returns whether a repair passes purge horizons on to this node for the token. It does not in a Paxos table, which
     /// has no hints, or while the node is streaming, when it lacks data that was not deleted.
     fn adopts_horizons(&self, table: TableId, token: Token) -> bool;
-    /// Returns whether this node and `peer` both own the token in the ring layout that serves reads.
-    fn shares_reads(&self, table: TableId, token: Token, peer: HostId) -> bool;
     /// Returns whether `range` is exactly one vnode.
     fn is_vnode(&self, range: TokenRange) -> bool;
     /// Returns the cluster's partitioner key, or `None` if no ring layout is known yet.
     fn partitioner(&self) -> Option<PartitionerKey>;
-}
-
-/// Returns whether an exchange starts from sums instead of labels, which affects only its cost. A replica that has just
-/// received a range has sums as labels, so any other label would differ. Two old owners have seen the same writes.
-pub(super) fn resets_labels(purpose: RepairPurpose, are_old_owners: impl FnOnce() -> bool) -> bool {
-    match purpose {
-        RepairPurpose::Repair | RepairPurpose::Preview => false,
-        RepairPurpose::Transfer | RepairPurpose::Handover => !are_old_owners(),
-        RepairPurpose::Resync => true,
-    }
 }
 
 /// Serves [`RepairRequest`]s from other replicas.
@@ -284,11 +272,7 @@ impl Responder {
         }
 
         let (hasher, _permit) = self.begin_hashing()?;
-        let resets = |range: TokenRange| {
-            resets_labels(purpose, || self.cluster.shares_reads(table, range.first, exchange.peer))
-        };
-        let repair = (purpose == RepairPurpose::Repair).then_some(exchange);
-        self.reader.roots(&hasher, table, wanted, &resets, repair).await.map_err(store_rejection)
+        self.reader.roots(&hasher, table, wanted, purpose, exchange).await.map_err(store_rejection)
     }
 
     /// Starts the exchange of a range, whose tree must be read afterwards. Returns the horizon of the comparison, what

@@ -61,9 +61,6 @@ impl RepairClusterInfo for FixedClusterInfo {
     fn adopts_horizons(&self, _: TableId, _: Token) -> bool {
         true
     }
-    fn shares_reads(&self, _: TableId, _: Token, _: HostId) -> bool {
-        false
-    }
     fn is_vnode(&self, _: TokenRange) -> bool {
         true
     }

@@ -4,6 +4,7 @@ use super::baselines::decode_generation;
 use super::leaf::LeafRead;
 use super::tree::HashSum;
 use dunlin_replication::message::repair::RepairDigest;
+use dunlin_replication::message::stream::LeafLabel;
 use dunlin_types::Micros;
 use dunlin_types::codec::{ByteReader, DecodeError, put_varint};
 
@@ -24,7 +25,7 @@ pub(super) struct CachedLeaf {
     pub(super) sum: RepairDigest,
     /// The sum of an earlier read, on any replica, plus the hashes of the writes since.
     pub(super) label: RepairDigest,
-    /// Zero in a written leaf.
+    /// Zero in a leaf that has been written to on this node.
     pub(super) from: Micros,
     pub(super) upto: Micros,
     /// Number of records at the last read.
@@ -54,6 +55,11 @@ impl CachedLeaf {
     /// Returns the leaf with the result of a read, whose sum is also its label.
     pub(super) fn with(self, LeafRead { sum, records, from, upto }: LeafRead) -> CachedLeaf {
         CachedLeaf { sum: sum.digest(), label: sum.digest(), from, upto, records, writes: 0, ..self }
+    }
+
+    /// Returns a leaf that has the label of another replica. It counts as written, because its sum is unknown.
+    pub(super) fn unread(LeafLabel { label, records, from, upto }: LeafLabel) -> CachedLeaf {
+        CachedLeaf { label, records, from, upto, writes: 1, ..CachedLeaf::INVALID }
     }
 
     pub(super) fn is_valid(&self) -> bool {

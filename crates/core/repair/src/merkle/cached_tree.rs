@@ -18,15 +18,30 @@ pub(super) struct CachedTree {
     /// Wall-clock time up to which rolling verification has followed its schedule; zero before it starts.
     pub(super) verified_until: Micros,
     pub(super) baselines: Baselines,
+    /// Number of trees that the cache has had before this one.
+    pub(super) number: u64,
+    /// While the labels are those of a source that has yet to confirm them: the number of times that records of the
+    /// range were ingested or removed.
+    pub(super) unconfirmed: Option<u64>,
 }
 
 impl CachedTree {
     /// Creates a tree of invalid leaves.
     pub(super) fn new(range: TokenRange, leaves_log2: u8) -> CachedTree {
-        let count = 1 << leaves_log2;
-        let leaves = vec![CachedLeaf::INVALID; count];
-        let unsaved = vec![true; count];
-        CachedTree { range, leaves, unsaved, verified_until: Micros(0), baselines: Baselines::default() }
+        CachedTree::with_leaves(range, vec![CachedLeaf::INVALID; 1 << leaves_log2])
+    }
+
+    /// Creates a tree of a power of two of leaves.
+    pub(super) fn with_leaves(range: TokenRange, leaves: Vec<CachedLeaf>) -> CachedTree {
+        CachedTree {
+            range,
+            unsaved: vec![true; leaves.len()],
+            leaves,
+            verified_until: Micros(0),
+            baselines: Baselines::default(),
+            number: 0,
+            unconfirmed: None,
+        }
     }
 
     pub(super) fn leaves(&self) -> &[CachedLeaf] {
@@ -110,6 +125,31 @@ impl CachedTree {
                 self.leaves[index].generation = self.baselines.generation();
             }
         }
+    }
+
+    /// Makes an unconfirmed tree usable, and invalidates the leaves whose labels differ from those of `source`. Returns
+    /// the number of the others. Does nothing if `source` has fewer leaves.
+    pub(super) fn confirm(&mut self, mut source: CachedTree) -> u64 {
+        if source.leaves.len() < self.leaves.len() || self.leaves.is_empty() {
+            return 0;
+        }
+        while source.leaves.len() > self.leaves.len() {
+            source.fold();
+        }
+
+        let mut confirmed = 0;
+        for (leaf, theirs) in self.leaves.iter_mut().zip(source.leaves) {
+            // The source may have got, and sent, dead records that its label leaves out.
+            leaf.from = leaf.from.max(theirs.from);
+            leaf.upto = leaf.upto.min(theirs.upto);
+            if leaf.is_valid() && leaf.label == theirs.label {
+                confirmed += 1;
+            } else {
+                *leaf = CachedLeaf { invalidations: leaf.invalidations, ..CachedLeaf::INVALID };
+            }
+        }
+        self.unconfirmed = None;
+        confirmed
     }
 
     /// Halves the number of leaves, unless there is only one.

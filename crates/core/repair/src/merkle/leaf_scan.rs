@@ -6,7 +6,9 @@ use super::read::RepairReader;
 use super::tree::{self, HashSum, MerkleTree, RecordHasher};
 use super::tree_cache::TreeReadPlan;
 use dunlin_ranges::purge::ExchangeId;
-use dunlin_replication::message::repair::{KeySlice, ROOTS_RECORDS_MAX, RepairDigest, TokenTail};
+use dunlin_replication::message::repair::{
+    KeySlice, ROOTS_RECORDS_MAX, RepairDigest, RepairPurpose, TokenTail,
+};
 use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::LogPosition;
 use dunlin_types::{Micros, RecordPage, TableId, Token, TokenRange};
@@ -23,18 +25,19 @@ const YIELD_LEAVES_LOG2: u8 = 10;
 
 impl RepairReader {
     /// Returns the root and the depth of the Merkle tree of each range at its purge horizon. Leaves out the remaining
-    /// ranges once [`ROOTS_RECORDS_MAX`] records have been read. Resets the labels of the ranges for which `resets`
-    /// returns `true`. The trees record the start of `repair`, which becomes their baseline if it is completed.
+    /// ranges once [`ROOTS_RECORDS_MAX`] records have been read. In a repair, the trees record the start of `exchange`,
+    /// which becomes their baseline if it is completed.
     pub(crate) async fn roots(
         &self,
         hasher: &RecordHasher,
         table: TableId,
         ranges: &[(TokenRange, Micros)],
-        resets: &(dyn Fn(TokenRange) -> bool + Sync),
-        repair: Option<ExchangeId>,
+        purpose: RepairPurpose,
+        exchange: ExchangeId,
     ) -> Result<Vec<(RepairDigest, u8)>, StoreError> {
         // Invariant R17: taken before any label, so that the exchange covers all writes up to it.
-        let start = repair.zip(self.local.store.applied_position(table).ok());
+        let position = || self.local.store.applied_position(table).ok();
+        let start = Some(exchange).zip((purpose == RepairPurpose::Repair).then(position).flatten());
         let small = self.small_roots(hasher, table, ranges).await;
         let mut roots = Vec::new();
         let mut records = 0;
@@ -44,7 +47,8 @@ impl RepairReader {
                 continue;
             }
 
-            if resets(range) {
+            // A replica that has lost data has its sums as labels, so any other label would differ.
+            if purpose == RepairPurpose::Resync {
                 self.trees.reset_labels(table, range);
             }
             let (tree, read) = self.build_tree(hasher, table, range, horizon, start).await?;

@@ -9,18 +9,19 @@
 //! Memory is bounded: when there are too many leaves, every tree is folded to half as many by adding up the
 //! sums of adjacent leaves.
 
+pub use super::read_plan::TreeReadPlan;
+
 use super::Mutex;
-use super::baselines::Baseline;
-use super::cached_leaf::CachedLeaf;
 use super::cached_tree::CachedTree;
 use super::chunk_cache::{CHUNKS_PART, ChunkCache, STRIPE_BITS, stripe_of};
 use super::leaf::{LeafRead, LeafWrite};
-use super::tree::{HashSum, LEAF_RECORDS, RecordHasher, slice};
+use super::read_plan::SharedTree;
+use super::tree::{LEAF_RECORDS, RecordHasher, slice};
 use dunlin_ranges::purge::ExchangeId;
 use dunlin_replication::message::repair::{LabelPair, NodeSum, RangeNodes, RangeSums};
-use dunlin_storage::{LogPosition, ObserverState, TableObserver};
+use dunlin_storage::{ObserverState, TableObserver};
 use dunlin_types::codec::{ByteReader, DecodeError};
-use dunlin_types::{HostId, KeyRef, Micros, TableId, Token, TokenRange};
+use dunlin_types::{KeyRef, Micros, TableId, Token, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Bound;
@@ -32,86 +33,6 @@ const LEAVES_MAX: usize = 1 << 20;
 const CHUNK_BYTES_PER_LEAF: usize = 32;
 /// Largest number of foldings that raise the target number of records per leaf.
 const FOLDED_MAX: u8 = 32;
-
-/// Lock order: `TreeCache::index`, a stripe, a tree.
-type SharedTree = Arc<Mutex<CachedTree>>;
-
-/// Read plan for one tree: its leaves at one moment, which tell the ones that must be read and reveal writes
-/// that arrive in the meantime.
-#[derive(Debug)]
-pub struct TreeReadPlan {
-    /// Table of the tree.
-    pub table: TableId,
-    /// Token range of the tree.
-    pub range: TokenRange,
-    /// Purge horizon: records deleted before it are left out.
-    pub horizon: Micros,
-    /// Base-2 logarithm of the number of leaves.
-    pub leaves_log2: u8,
-    /// Highest purge horizon that the range has had; `horizon` unless the caller sets it.
-    pub(crate) floor: Micros,
-    tree: SharedTree,
-    leaves: Vec<CachedLeaf>,
-}
-
-impl TreeReadPlan {
-    fn new(table: TableId, tree: &SharedTree, horizon: Micros) -> TreeReadPlan {
-        let locked = tree.lock();
-        let range = locked.range;
-        let leaves_log2 = locked.leaves_log2();
-        let leaves = locked.leaves().to_vec();
-        TreeReadPlan { table, range, horizon, leaves_log2, floor: horizon, tree: tree.clone(), leaves }
-    }
-
-    /// Returns each leaf's cached value, or `None` if it must be read from the store.
-    pub fn cached(&self) -> impl Iterator<Item = Option<LeafRead>> {
-        self.leaves.iter().map(|leaf| leaf.at(self.horizon))
-    }
-
-    /// Returns each leaf's label, or `None` if it has no valid one.
-    pub fn labels(&self) -> impl Iterator<Item = Option<HashSum>> {
-        self.leaves.iter().map(|leaf| leaf.label_at(self.horizon, self.floor))
-    }
-
-    /// Like [`TreeReadPlan::labels`], without the labels that began in `generation` or later.
-    pub(crate) fn labels_before(&self, generation: u32) -> impl Iterator<Item = Option<HashSum>> {
-        self.labels()
-            .zip(&self.leaves)
-            .map(move |(label, leaf)| label.filter(|_| leaf.generation < generation))
-    }
-
-    /// Returns the tree's baseline with a peer.
-    pub(crate) fn baseline(&self, peer: HostId) -> Option<Baseline> {
-        self.tree.lock().baselines.get(peer)
-    }
-
-    /// Records the start of an exchange that covers the writes up to `position`. Returns the present labels, which that
-    /// exchange must compare. Records and returns none if the tree was folded or evicted.
-    pub(crate) fn start_exchange(&self, exchange: ExchangeId, position: LogPosition) -> Vec<Option<HashSum>> {
-        let mut tree = self.tree.lock();
-        if tree.leaves().len() != self.leaves.len() {
-            return Vec::new();
-        }
-        tree.baselines.start(exchange, position);
-        tree.leaves().iter().map(|leaf| leaf.label_at(self.horizon, self.floor)).collect()
-    }
-
-    /// Returns each leaf's number of records at its last read, and its number of writes since.
-    pub(crate) fn counts(&self) -> impl Iterator<Item = (u32, u32)> {
-        self.leaves.iter().map(|leaf| (leaf.records, leaf.writes))
-    }
-
-    /// Returns whether nothing was written to a leaf since the plan was made, and its tree was neither folded nor
-    /// evicted.
-    pub(crate) fn is_current(&self, leaf: usize) -> bool {
-        self.is_current_in(&self.tree.lock(), leaf)
-    }
-
-    fn is_current_in(&self, tree: &CachedTree, leaf: usize) -> bool {
-        let now = tree.leaves();
-        now.len() == self.leaves.len() && now[leaf].invalidations == self.leaves[leaf].invalidations
-    }
-}
 
 /// Size-bounded cache of Merkle tree leaves, by table and range.
 pub struct TreeCache {
@@ -136,6 +57,8 @@ struct TreeIndex {
     leaves: usize,
     /// Number of times that every tree's leaves were halved to keep the cache within its size limit.
     folded: u8,
+    /// Number of trees that were ever inserted.
+    inserted: u64,
     /// Tables whose trees have changed, other than by writes, since their last checkpoint.
     unsaved: BTreeSet<TableId>,
     /// Locks of the trees that are being built, by table and first token.
@@ -147,8 +70,10 @@ impl TreeIndex {
         self.by_range.range((table, Token(0))..=(table, Token(u64::MAX))).map(|(_, tree)| tree)
     }
 
+    /// Returns the tree of a range, unless it is unconfirmed.
     fn get(&self, table: TableId, range: TokenRange) -> Option<&SharedTree> {
-        self.by_range.get(&(table, range.first)).filter(|(cached, _)| *cached == range).map(|(_, tree)| tree)
+        let (cached, tree) = self.by_range.get(&(table, range.first))?;
+        (*cached == range && tree.lock().unconfirmed.is_none()).then_some(tree)
     }
 
     /// Halves the number of leaves of every tree. Returns `false` if no tree has more than one leaf.
@@ -203,7 +128,7 @@ impl TreeCache {
     /// Returns the target number of records per leaf. It doubles whenever a full cache halves the leaves of
     /// its trees, so that new trees fit too.
     pub fn leaf_records(&self) -> u64 {
-        LEAF_RECORDS << self.index.lock().folded
+        LEAF_RECORDS << self.foldings()
     }
 
     /// Returns which leaves of a range's Merkle tree are cached and which must be read, leaving out records
@@ -229,6 +154,52 @@ impl TreeCache {
         let tree = self.insert(&mut index, table, tree);
         index.unsaved.insert(table);
         TreeReadPlan::new(table, &tree, horizon)
+    }
+
+    /// Like [`TreeCache::open`], for a tree with the labels of a source whose cache has been folded `foldings` times.
+    /// Writes reach the tree, but it is neither returned nor saved before [`TreeCache::confirm`].
+    pub(super) fn open_unconfirmed(
+        &self,
+        table: TableId,
+        mut tree: CachedTree,
+        foldings: u8,
+    ) -> TreeReadPlan {
+        tree.unconfirmed = Some(0);
+        let mut index = self.index.lock();
+        // Otherwise the tree would be rebuilt for having too many records per leaf.
+        index.folded = index.folded.max(foldings.min(FOLDED_MAX));
+        for _ in foldings..index.folded {
+            tree.fold();
+        }
+        TreeReadPlan::new(table, &self.insert(&mut index, table, tree), Micros(0))
+    }
+
+    /// Confirms the leaves of an unconfirmed tree that have the labels of `source`, and returns their number. Does
+    /// nothing unless the engine has reported exactly `pages` ranges of ingested or removed records.
+    pub(super) fn confirm(&self, plan: &TreeReadPlan, pages: u64, source: CachedTree) -> u64 {
+        let mut index = self.index.lock();
+        let mut tree = plan.tree.lock();
+        let confirmed = if tree.unconfirmed == Some(pages) { tree.confirm(source) } else { 0 };
+        if tree.unconfirmed.is_none() {
+            index.unsaved.insert(plan.table);
+        }
+        confirmed
+    }
+
+    /// Evicts a tree if it is still unconfirmed.
+    pub(super) fn abandon(&self, plan: &TreeReadPlan) {
+        let mut index = self.index.lock();
+        let tree = plan.tree.lock();
+        let is_abandoned = tree.unconfirmed.is_some() && !tree.leaves().is_empty();
+        drop(tree);
+        if is_abandoned {
+            self.remove(&mut index, plan.table, plan.range);
+        }
+    }
+
+    /// Returns the number of times that the target number of records per leaf has doubled.
+    pub(crate) fn foldings(&self) -> u8 {
+        self.index.lock().folded
     }
 
     /// Caches a leaf that was read, unless it has been written to since `plan` was made or its tree has been
@@ -387,7 +358,7 @@ impl TreeCache {
         &self.stripes[stripe_of(range.first)..=stripe_of(range.last).max(stripe_of(range.first))]
     }
 
-    fn insert(&self, index: &mut TreeIndex, table: TableId, tree: CachedTree) -> SharedTree {
+    fn insert(&self, index: &mut TreeIndex, table: TableId, mut tree: CachedTree) -> SharedTree {
         let range = tree.range;
         let count = tree.leaves().len();
         self.remove(index, table, range);
@@ -400,6 +371,8 @@ impl TreeCache {
             self.remove(index, table, range);
         }
 
+        tree.number = index.inserted;
+        index.inserted += 1;
         let tree = Arc::new(Mutex::new(tree));
         for stripe in self.stripes_of(range) {
             stripe.0.lock().insert((table, range.first), tree.clone());
@@ -441,7 +414,18 @@ impl TableObserver for TreeCache {
     }
 
     fn removed(&self, table: TableId, range: TokenRange) {
-        self.evict(table, range);
+        self.chunks.evict(table, range);
+        let mut index = self.index.lock();
+        // Invariant R18: this may be a page of the copy that the tree waits for. If not, it is never confirmed.
+        let around = index.by_range.range((table, Token(0))..=(table, range.first)).next_back();
+        if let Some((_, (cached, tree))) = around
+            && cached.contains(range.last)
+            && let Some(reported) = &mut tree.lock().unconfirmed
+        {
+            *reported += 1;
+            return;
+        }
+        self.remove(&mut index, table, range);
     }
 
     fn state(&self, table: TableId) -> ObserverState {
@@ -461,7 +445,7 @@ impl TableObserver for TreeCache {
         drop(index);
         for tree in trees {
             let mut tree = tree.lock();
-            if !tree.leaves().is_empty() {
+            if !tree.leaves().is_empty() && tree.unconfirmed.is_none() {
                 bytes.truncate(1);
                 tree.encode(whole, &mut bytes);
                 drop(tree);

@@ -2,6 +2,7 @@
 
 use super::GainedRange;
 use super::copy_run::{TableCopy, VnodeCopy, share};
+use super::labels::{CopiedTrees, LabelCopy};
 use super::progress::Transfer;
 use crate::exchange::initiator::RepairError;
 use dunlin_replication::message::repair::ROOTS_MAX;
@@ -40,6 +41,7 @@ pub(super) struct RangeCopier<'a> {
     failures: BTreeMap<HostId, SourceFailures>,
     /// Sources that have failed in the current pass.
     failed: Mutex<BTreeSet<HostId>>,
+    trees: CopiedTrees,
 }
 
 /// Returns whether an error of the local store ends a transfer, because another source would not help.
@@ -49,8 +51,8 @@ pub(super) fn is_fatal(error: &StoreError) -> bool {
 
 impl<'a> RangeCopier<'a> {
     pub(super) fn new(transfer: &'a Transfer<'a>) -> RangeCopier<'a> {
-        let (sizes, stored, failures, failed) = Default::default();
-        RangeCopier { transfer, sizes, stored, failures, failed }
+        let (sizes, stored, failures, failed, trees) = Default::default();
+        RangeCopier { transfer, sizes, stored, failures, failed, trees }
     }
 
     /// Makes one pass over the gained ranges, which are sorted by table and token. Returns those of which nothing is
@@ -79,6 +81,8 @@ impl<'a> RangeCopier<'a> {
             self.transfer.core.ranges.saved().await;
             let tables = self.plan(view, unfinished);
             self.copy_tables(&tables).await?;
+            // The rest of an unfinished vnode may come from another source.
+            self.trees.get_mut().clear();
             self.count_failures(tables.values().flatten().map(|vnode| vnode.source));
         }
 
@@ -128,7 +132,8 @@ impl<'a> RangeCopier<'a> {
     }
 
     fn table_copy(&self, table: TableId) -> TableCopy<'_> {
-        TableCopy { transfer: self.transfer, table, failed: &self.failed }
+        let labels = LabelCopy { transfer: self.transfer, table, trees: &self.trees };
+        TableCopy { transfer: self.transfer, table, failed: &self.failed, labels }
     }
 
     /// Asks old owners for the sizes that are not known yet.

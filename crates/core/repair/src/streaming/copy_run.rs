@@ -3,6 +3,7 @@
 //! A vnode is cut into pieces of about one page, so that many pages are in flight although each request needs the
 //! start of its page. A piece counts as pulled once the file that has it is ingested (invariant L12).
 
+use super::labels::LabelCopy;
 use super::progress::Transfer;
 use super::state::is_active;
 use crate::exchange::initiator::{ExchangePeer, RepairError};
@@ -12,7 +13,7 @@ use dunlin_replication::message::stream::{PulledTokens, StreamAction, StreamRequ
 use dunlin_replication::message::{ReplicaRequest, ReplicaResponse};
 use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::{BlockPage, Ingestion};
-use dunlin_types::{HostId, Micros, Position, TableId, Token, TokenRange, TokenRanges};
+use dunlin_types::{HostId, Micros, Position, ScannedRecord, TableId, Token, TokenRange, TokenRanges};
 use futures::future::{join_all, try_join};
 use futures::stream::{FuturesOrdered, StreamExt};
 use parking_lot::Mutex;
@@ -27,6 +28,8 @@ const WINDOW: usize = 8;
 const GROUP_BYTES: u64 = 256 << 20;
 /// Maximum number of pieces into which a range is cut at a time.
 const PIECES_MAX: u64 = 1 << 16;
+/// Size of a vnode from which its Merkle labels are copied too. A smaller one costs less to hash than two more calls.
+const LABELS_BYTES_MIN: u64 = 16 << 10;
 /// Maximum number of attempts at a step while the source or the local store is overloaded.
 const TRIES_MAX: u32 = 200;
 
@@ -57,6 +60,8 @@ struct FetchedPiece<'v> {
     tokens: TokenRange,
     requested: Micros,
     page: BlockPage,
+    /// The records that this node had in the piece before the request, if the labels of the vnode are copied.
+    own: Vec<ScannedRecord>,
 }
 
 /// The pages that were received since the last ingestion.
@@ -68,6 +73,8 @@ struct PendingFile {
     pulled: PulledTokens,
     /// Time of the first request for each vnode, by its first token.
     requested: BTreeMap<Token, Micros>,
+    /// The vnodes whose last pieces are complete, each with its source.
+    finished: Vec<(TokenRange, HostId)>,
 }
 
 /// The copy of one table.
@@ -77,6 +84,7 @@ pub(super) struct TableCopy<'a> {
     pub(super) table: TableId,
     /// Sources that have failed in this pass. No run calls them again, so that the next pass soon replaces them.
     pub(super) failed: &'a Mutex<BTreeSet<HostId>>,
+    pub(super) labels: LabelCopy<'a>,
 }
 
 /// Returns the share of `part` in the `bytes` of the range `whole`.
@@ -108,6 +116,7 @@ impl TableCopy<'_> {
         while !vnodes.is_empty() {
             let (group, later) = vnodes.split_at(group_length(vnodes));
             let gathered = self.gather_group(group).await?;
+            self.labels.begin(self.with_labels(group, &gathered)).await;
             let stretches: Vec<&[VnodeCopy]> =
                 group.split(|vnode| !gathered.sizes.contains_key(&vnode.range.first)).collect();
             for (index, stretch) in stretches.into_iter().enumerate() {
@@ -122,6 +131,17 @@ impl TableCopy<'_> {
             vnodes = later;
         }
         Ok(())
+    }
+
+    /// Returns the vnodes whose labels are to be copied, each with its source: those of which it sends all pages.
+    fn with_labels(self, group: &[VnodeCopy], gathered: &GatheredRanges) -> Vec<(TokenRange, HostId)> {
+        let bytes_min =
+            if self.transfer.core.runtime.buggify("stream_small_labels") { 1 } else { LABELS_BYTES_MIN };
+        let has_labels = |vnode: &&VnodeCopy| {
+            vnode.missing.first() == Some(&vnode.range)
+                && gathered.sizes.get(&vnode.range.first).is_some_and(|size| *size >= bytes_min)
+        };
+        group.iter().filter(has_labels).map(|vnode| (vnode.range, vnode.source)).collect()
     }
 
     async fn gather_group(self, group: &[VnodeCopy]) -> Result<GatheredRanges, RepairError> {
@@ -223,10 +243,11 @@ impl TableCopy<'_> {
         tokens: TokenRange,
         is_empty: bool,
     ) -> Result<FetchedPiece<'_>, RepairError> {
+        let own = self.labels.own_records(vnode.range, tokens).await;
         let requested = self.transfer.core.runtime.wall();
         let page =
             if is_empty { BlockPage::default() } else { self.fetch(vnode.source, tokens, None).await? };
-        Ok(FetchedPiece { vnode, tokens, requested, page })
+        Ok(FetchedPiece { vnode, tokens, requested, page, own })
     }
 
     async fn fetch(
@@ -254,10 +275,11 @@ impl TableCopy<'_> {
     ) -> Result<(), RepairError> {
         let runtime = &self.transfer.core.runtime;
         while let Some(piece) = receiver.recv().await {
-            let FetchedPiece { vnode, tokens, requested, mut page } = piece?;
+            let FetchedPiece { vnode, tokens, requested, mut page, mut own } = piece?;
             file.requested.entry(vnode.range.first).or_insert(requested);
             loop {
                 let resume = page.resume.take();
+                own = self.labels.not_in(&page, own).await;
                 self.append(vnode.source, page, file).await?;
                 if resume.is_none() {
                     break;
@@ -265,12 +287,14 @@ impl TableCopy<'_> {
                 page = self.fetch(vnode.source, tokens, resume).await?;
             }
 
+            self.labels.invalidate(&own);
             file.pulled.add(&gathered.pulled, tokens);
             let estimated = share(vnode.size, tokens, vnode.range);
             self.transfer
                 .report(|progress| progress.bytes_left = progress.bytes_left.saturating_sub(estimated));
             if vnode.missing.last().is_some_and(|part| part.last == tokens.last) {
                 self.transfer.range_copied(self.table, vnode.range);
+                file.finished.push((vnode.range, vnode.source));
                 if vnode.is_relayed {
                     runtime.event("stream_relayed", self.table.0, 1);
                 }
@@ -328,9 +352,9 @@ impl TableCopy<'_> {
         Ok(())
     }
 
-    /// Ingests the file, and then records its pieces as pulled.
+    /// Ingests the file, and then records its pieces as pulled and confirms the labels of its finished vnodes.
     async fn commit(self, file: &mut PendingFile) -> Result<(), RepairError> {
-        let PendingFile { ingestion, pulled, requested } = std::mem::take(file);
+        let PendingFile { ingestion, pulled, requested, mut finished } = std::mem::take(file);
         let Transfer { repairer: Repairer { core, streams, .. }, layout, .. } = *self.transfer;
         let table = self.table;
         if let Some(ingestion) = ingestion {
@@ -344,12 +368,16 @@ impl TableCopy<'_> {
                     })
             };
             let bytes = ingestion.bytes();
+            let pages = ingestion.ranges().to_vec();
             let note = streams.note(core, layout, table, &pulled);
             core.local.store.ingest(ingestion, note, Box::new(check)).await?;
+            self.labels.ingested(&pages);
             core.runtime.event("stream_file_ingested", table.0, bytes);
         }
 
         streams.record(core, layout, table, &pulled);
+        finished.retain(|(_, source)| !self.has_failed(*source));
+        self.labels.confirm(finished).await;
         Ok(())
     }
 

@@ -6,6 +6,7 @@
 mod copy;
 mod copy_run;
 pub mod handover;
+mod labels;
 pub mod lost;
 mod progress;
 pub mod resync;

@@ -8,7 +8,9 @@ use crate::exchange::initiator::{RangeRepairResult, RepairError};
 use crate::exchange::repairer::{ExchangeParams, Repairer};
 use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::message::repair::{ROOTS_MAX, RepairPurpose};
-use dunlin_replication::message::stream::{PulledTokens, StreamAction, StreamRequest, StreamResponse};
+use dunlin_replication::message::stream::{
+    PulledTokens, StreamAction, StreamRequest, StreamResponse, TreeLabels,
+};
 use dunlin_replication::message::{ReplicaRejection, ReplicaResponse};
 use dunlin_replication::replica::store::StoreError;
 use dunlin_replication::view::View;
@@ -38,6 +40,7 @@ pub async fn serve(repairer: &Repairer, request: StreamRequest) -> Result<Replic
     let response = match action {
         StreamAction::Gather { ranges, with } => source.gather(&ranges, with).await?,
         StreamAction::Blocks { range, after, bytes } => source.blocks(range, after, bytes as usize).await?,
+        StreamAction::Labels { range } => source.labels(range).await?,
     };
     Ok(ReplicaResponse::Stream(Box::new(response)))
 }
@@ -94,6 +97,21 @@ impl StreamSource<'_> {
         self.check(&[range])?;
         streams.pace(self.core, page.blocks.len()).await;
         Ok(StreamResponse::Blocks(page))
+    }
+
+    async fn labels(&self, range: TokenRange) -> Result<StreamResponse, ReplicaRejection> {
+        let Repairer { reader, streams, .. } = self.repairer;
+        self.check(&[range])?;
+        // Invariant R18: a page can have a write that has yet to reach its label. This waits for such writes (S5).
+        self.core.local.store.sync().await?;
+        let plan = reader.plan_tree(self.table, range, self.core.ranges.horizon(self.table, range));
+        self.check(&[range])?;
+        let run = *streams.run.get_or_init(|| self.core.runtime.random());
+        Ok(StreamResponse::Labels(plan.map(|plan| TreeLabels {
+            tree: run.wrapping_add(plan.tree_number()),
+            foldings: reader.trees.foldings(),
+            leaves: plan.leaf_labels(),
+        })))
     }
 
     async fn gather(

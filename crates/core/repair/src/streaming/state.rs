@@ -9,7 +9,7 @@ use dunlin_types::codec::stable;
 use dunlin_types::{HostId, MonoTime, TableId, TokenBucket, TokenRange};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
@@ -27,6 +27,8 @@ pub(crate) struct StreamState {
     /// that they run one at a time.
     pub(super) avoided: tokio::sync::Mutex<BTreeMap<HostId, MonoTime>>,
     pub(super) pages: Semaphore,
+    /// Random number that differs after a restart.
+    pub(super) run: OnceLock<u64>,
     bucket: tokio::sync::Mutex<TokenBucket>,
 }
 
@@ -37,6 +39,7 @@ impl Default for StreamState {
             running: Mutex::default(),
             avoided: tokio::sync::Mutex::default(),
             pages: Semaphore::new(PAGES_MAX),
+            run: OnceLock::new(),
             bucket: tokio::sync::Mutex::new(TokenBucket::new(BURST)),
         }
     }

@@ -24,6 +24,7 @@ use dunlin_types::{
     ConflictMode, HostId, Key, KeyRef, KeyspaceDef, Micros, PartitionerKey, Record, RecordValue, TableDef,
     TableId, Token,
 };
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -50,6 +51,8 @@ pub struct SourceFaults {
     /// First token of the requests that it rejects.
     pub fails_from: AtomicU64,
     pub corrupts_pages: AtomicBool,
+    /// Runs before it reads its next page.
+    pub before_page: Mutex<Option<Box<dyn FnOnce() + Send>>>,
     /// A node whose repair requests it rejects.
     pub cut_from: OnceLock<HostId>,
     /// If set, it compares only the first root of each request, as if the ranges were large, and counts the others here.
@@ -66,6 +69,11 @@ impl SourceFaults {
             && range.first.0 >= self.fails_from.load(Ordering::Relaxed)
         {
             return Err(ReplicaRejection::Failed("test".to_owned()));
+        }
+        if matches!(request.action, StreamAction::Blocks { .. })
+            && let Some(hook) = self.before_page.lock().take()
+        {
+            hook();
         }
         let mut response = source::serve(repairer, request).await?;
         if let ReplicaResponse::Stream(response) = &mut response
@@ -140,6 +148,14 @@ pub fn text_table() -> TableDef {
     TableDef::key_value(TABLE, "ks", "t", ConflictMode::LastWriteWins)
 }
 
+pub fn put(store: &FaultyStore, layout: &Layout, key: u32, written: u64) {
+    let value =
+        RecordValue { written: Micros(written), expires: None, data: Some(Bytes::from_static(b"value")) };
+    let record = Record::Latest(LwwRecord::new(host(0), value));
+    let key = Key::new(key.to_be_bytes().to_vec()).unwrap();
+    store.load(KeyRef::new(TABLE, layout.token(&text_table(), &key), &key), &record);
+}
+
 impl RepairTestCluster {
     /// Creates `count` in-memory nodes, of which the first `members` are in the first layout.
     pub fn new(count: usize, members: usize) -> RepairTestCluster {
@@ -169,6 +185,14 @@ impl RepairTestCluster {
         }
     }
 
+    /// Retires the first layout on all nodes.
+    pub fn finish_growth(&mut self) {
+        self.layouts.remove(0);
+        for node in 0..self.nodes.len() {
+            self.refresh_view(node);
+        }
+    }
+
     /// Adds a competing layout with the same version as the second one, but without the last node.
     pub fn propose_again(&mut self) {
         let others = (0..self.nodes.len() - 1).map(member).collect();
@@ -195,12 +219,7 @@ impl RepairTestCluster {
     }
 
     pub fn put(&self, i: usize, key: u32, written: u64) {
-        let value =
-            RecordValue { written: Micros(written), expires: None, data: Some(Bytes::from_static(b"value")) };
-        let record = Record::Latest(LwwRecord::new(host(0), value));
-        let key = Key::new(key.to_be_bytes().to_vec()).unwrap();
-        let token = self.layouts[0].token(&text_table(), &key);
-        self.nodes[i].store.load(KeyRef::new(TABLE, token, &key), &record);
+        put(&self.nodes[i].store, &self.layouts[0], key, written);
     }
 
     pub fn contents(&self, i: usize) -> BTreeMap<RecordPosition, Record> {
@@ -268,7 +287,7 @@ pub fn view(i: usize, layouts: &[Arc<Layout>], schema: &Arc<Schema>, count: usiz
         me: host(i),
         data_center: "dc1".to_owned(),
         layouts: layouts.to_vec(),
-        read_version: 2,
+        read_version: layouts[0].version,
         schema: Arc::clone(schema),
         alive: (0..count).map(host).collect(),
         not_serving: BTreeMap::new(),
@@ -297,6 +316,7 @@ fn node(i: usize, net: &RecordingNetwork, view: View, leaves_max: usize) -> Repa
     let source_faults = Arc::new(SourceFaults {
         fails_from: u64::MAX.into(),
         corrupts_pages: false.into(),
+        before_page: Mutex::default(),
         cut_from: OnceLock::new(),
         skipped_roots: OnceLock::new(),
     });

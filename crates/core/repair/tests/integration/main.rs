@@ -4,6 +4,7 @@
 
 mod baselines;
 mod cluster;
+mod copied_labels;
 mod partitions;
 mod streaming;
 mod tables;

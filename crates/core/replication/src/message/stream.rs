@@ -1,8 +1,9 @@
 //! Messages with which a new owner copies ranges as SSTable blocks. Sent on the `Bulk` lane, and idempotent.
 
+use super::repair::RepairDigest;
 use dunlin_ring::LayoutStamp;
 use dunlin_storage::BlockPage;
-use dunlin_types::{HostId, Position, TableId, TokenRange, TokenRanges};
+use dunlin_types::{HostId, Micros, Position, TableId, TokenRange, TokenRanges};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -37,6 +38,11 @@ pub enum StreamAction {
         /// Approximate maximum size of the page in bytes.
         bytes: u32,
     },
+    /// Reads the labels of a vnode's Merkle tree. They count every write that an earlier page has. Response: `Labels`.
+    Labels {
+        /// The vnode.
+        range: TokenRange,
+    },
 }
 
 /// Response to a [`StreamRequest`].
@@ -52,6 +58,32 @@ pub enum StreamResponse {
     },
     /// Response to `Blocks`.
     Blocks(BlockPage),
+    /// Response to `Labels`; `None` if the source has no tree.
+    Labels(Option<TreeLabels>),
+}
+
+/// The labels of a source's Merkle tree.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TreeLabels {
+    /// Number that differs once the source has restarted or has built the tree anew.
+    pub tree: u64,
+    /// Number of times that the source has doubled its target number of records per leaf.
+    pub foldings: u8,
+    /// The leaves in token order, a power of two of them; `None` for one without a valid label.
+    pub leaves: Vec<Option<LeafLabel>>,
+}
+
+/// The label of a Merkle leaf, and the purge horizons for which it is valid.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LeafLabel {
+    /// Sum of the hashes of records whose merge is the leaf.
+    pub label: RepairDigest,
+    /// Number of records at the leaf's last read.
+    pub records: u32,
+    /// Earliest purge horizon for which the label is valid.
+    pub from: Micros,
+    /// Latest purge horizon for which the label is valid.
+    pub upto: Micros,
 }
 
 /// For each old owner, the tokens in which a replica durably has all that the owner had once it knew the new layout

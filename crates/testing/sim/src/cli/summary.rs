@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 /// Events for which the runs are counted too, because a few runs could account for any total.
-const COUNTED_BY_RUN: [&str; 10] = [
+const COUNTED_BY_RUN: [&str; 11] = [
     "cart served by fallbacks",
     "changes_differed",
     "disk_stalled",
@@ -18,6 +18,7 @@ const COUNTED_BY_RUN: [&str; 10] = [
     "records_ingested",
     "relay_failed",
     "stream_file_ingested",
+    "stream_labels_copied",
     "stream_relayed",
     "stream_resumed",
 ];

@@ -170,7 +170,7 @@ fn same_write_is_repaired_if_only_one_replica_has_purged_its_tombstone() {
 }
 
 #[test]
-fn new_replica_with_the_same_records_needs_one_request() {
+fn resynchronising_replica_with_the_same_records_needs_one_request() {
     let (new, source) = (RepairTestNode::new(1000), replica(1, 5));
     for key in 0..200 {
         put(&source, key, 2);
@@ -178,7 +178,7 @@ fn new_replica_with_the_same_records_needs_one_request() {
     for key in 0..200 {
         put(&new, key, 2);
     }
-    let (outcome, requests) = exchange(&new, &source, RANGE, RepairPurpose::Transfer);
+    let (outcome, requests) = exchange(&new, &source, RANGE, RepairPurpose::Resync);
     assert_eq!((outcome.unwrap(), requests.len()), (RepairOutcome::default(), 1));
     for node in [&new, &source] {
         put(node, 7, 3);
