@@ -3,7 +3,7 @@
 /// Names of all buggify points (hooks that force rare paths) in the production code, so that a report can
 /// list those that never triggered. A name is hashed with the seed to decide whether its point is active, so
 /// renaming a point changes the run of a seed.
-pub const BUGGIFY_POINTS: [&str; 40] = [
+pub const BUGGIFY_POINTS: [&str; 39] = [
     // Delays acknowledging a new ring layout.
     "acknowledge_late",
     // Replaces the dots of logged batches with a version vector entry although there are few.
@@ -74,8 +74,6 @@ pub const BUGGIFY_POINTS: [&str; 40] = [
     "stream_no_gather",
     // Ingests a copied file before it is full.
     "stream_short_file",
-    // Copies the Merkle labels of a vnode however small it is.
-    "stream_small_labels",
     // Delays reporting that streaming has finished.
     "synced_late",
     // Builds the Merkle trees of a table that is small enough to be compared without them.

@@ -28,8 +28,9 @@ const WINDOW: usize = 8;
 const GROUP_BYTES: u64 = 256 << 20;
 /// Maximum number of pieces into which a range is cut at a time.
 const PIECES_MAX: u64 = 1 << 16;
-/// Size of a vnode from which its Merkle labels are copied too. A smaller one costs less to hash than two more calls.
-const LABELS_BYTES_MIN: u64 = 16 << 10;
+/// Divisor of the page size that gives the smallest vnode whose Merkle labels are copied too. A smaller one costs less to
+/// hash than two more calls.
+const LABELS_PAGE_DIVISOR: u64 = 16;
 /// Maximum number of attempts at a step while the source or the local store is overloaded.
 const TRIES_MAX: u32 = 200;
 
@@ -135,11 +136,10 @@ impl TableCopy<'_> {
 
     /// Returns the vnodes whose labels are to be copied, each with its source: those of which it sends all pages.
     fn with_labels(self, group: &[VnodeCopy], gathered: &GatheredRanges) -> Vec<(TokenRange, HostId)> {
-        let bytes_min =
-            if self.transfer.core.runtime.buggify("stream_small_labels") { 1 } else { LABELS_BYTES_MIN };
+        let bytes_min = self.transfer.core.config.repair.stream_page_bytes as u64 / LABELS_PAGE_DIVISOR;
         let has_labels = |vnode: &&VnodeCopy| {
             vnode.missing.first() == Some(&vnode.range)
-                && gathered.sizes.get(&vnode.range.first).is_some_and(|size| *size >= bytes_min)
+                && gathered.sizes.get(&vnode.range.first).is_some_and(|size| *size > bytes_min)
         };
         group.iter().filter(has_labels).map(|vnode| (vnode.range, vnode.source)).collect()
     }
