@@ -30,8 +30,10 @@ pub struct EngineOptions {
     pub memtables_bytes_max: u64,
     /// Uncompressed size of an SSTable block, in bytes.
     pub block_bytes: usize,
-    /// Size of the cache of decompressed blocks.
+    /// Size of the cache of decompressed blocks, indexes and Bloom filters.
     pub block_cache_bytes: u64,
+    /// Maximum number of file descriptors that stay open for reading SSTables. Reads in progress may hold more.
+    pub open_files_max: u64,
     /// Whether to read single blocks with direct I/O, where supported, while the SSTables are larger than the
     /// block cache. Useful if the block cache has most of the memory, because data that only the page cache
     /// would hold is then read from disk every time. Uses one extra file descriptor per SSTable.
@@ -66,6 +68,7 @@ impl Default for EngineOptions {
             memtables_bytes_max: 512 << 20,
             block_bytes: 4096,
             block_cache_bytes: 256 << 20,
+            open_files_max: 16_384,
             direct_reads: false,
             filter_secret: [0; 16],
             slice_tombstone_bytes: 16 << 10,
@@ -184,14 +187,14 @@ pub struct TableOptions {
 /// because the block cache does not accept every block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReadMode {
-    /// Uses the memtables, the block cache, and indexes and filters that are loaded. Makes no system call.
+    /// Uses the memtables, the block cache, and top-level indexes that are loaded. Makes no system call.
     Memory,
-    /// Like [`ReadMode::Memory`], but also reads blocks that are in the page cache, and adds them to the
+    /// Like [`ReadMode::Memory`], but also reads from open files what is in the page cache, and adds it to the
     /// block cache. The kernel may sleep briefly during such a read, so the caller must hold no lock.
     PageCache,
     /// Waits for the disk, and adds the blocks that it reads to the block cache.
     Blocking,
-    /// Waits for the disk, and changes neither the content nor the eviction order of the block cache.
+    /// Waits for the disk, adds only index partitions to the block cache, and does not count as a use of anything in it.
     Background,
 }
 

@@ -294,7 +294,7 @@ pub struct TableSizes {
     pub write_amplification: Option<f64>,
     /// Size of the SSTables that wait to be compacted.
     pub pending_bytes: u64,
-    /// Memory that the SSTables keep outside the block cache.
+    /// Memory of the SSTables' top-level indexes, which the block cache cannot evict.
     pub pinned_bytes: u64,
     /// Reads that the node has coordinated since it started.
     pub reads: u64,

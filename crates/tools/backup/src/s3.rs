@@ -159,8 +159,16 @@ struct ObjectReader {
     fs: ObjectFs,
     name: Path,
     bytes: u64,
-    /// Read-ahead buffer: the offset and contents of the last range fetched.
-    window: Mutex<(u64, bytes::Bytes)>,
+    window: Mutex<ObjectWindow>,
+}
+
+/// Read-ahead buffer of an object.
+#[derive(Default)]
+struct ObjectWindow {
+    offset: u64,
+    bytes: bytes::Bytes,
+    /// Whether the last request was for a range after the buffer, and did not replace it.
+    has_looked_ahead: bool,
 }
 
 impl FsFile for ObjectReader {
@@ -170,15 +178,26 @@ impl FsFile for ObjectReader {
             return Ok(0);
         }
         let mut window = self.window.lock();
-        if offset < window.0 || end > window.0 + window.1.len() as u64 {
-            let name = self.name.clone();
-            let range = offset..self.bytes.min(end.max(offset + READ_AHEAD_BYTES));
-            let read = self.fs.wait(|store| async move { store.get_range(&name, range).await })?;
-            *window = (offset, read);
-        }
-        let from = usize::try_from(offset - window.0).map_err(io::Error::other)?;
+        let window_end = window.offset + window.bytes.len() as u64;
         let length = usize::try_from(end - offset).map_err(io::Error::other)?;
-        let found = window.1.get(from..from + length).ok_or(ErrorKind::UnexpectedEof)?;
+        let fetch = |range| {
+            let name = self.name.clone();
+            self.fs.wait(|store| async move { store.get_range(&name, range).await })
+        };
+
+        let read = if offset > window_end && !window.has_looked_ahead {
+            // A scan of an SSTable reads each index partition before the blocks that precede it.
+            window.has_looked_ahead = true;
+            fetch(offset..end)?
+        } else {
+            if offset < window.offset || end > window_end {
+                let bytes = fetch(offset..self.bytes.min(end.max(offset + READ_AHEAD_BYTES)))?;
+                *window = ObjectWindow { offset, bytes, has_looked_ahead: false };
+            }
+            let from = usize::try_from(offset - window.offset).map_err(io::Error::other)?;
+            window.bytes.slice(from.min(window.bytes.len())..)
+        };
+        let found = read.get(..length).ok_or(ErrorKind::UnexpectedEof)?;
         buffer[..length].copy_from_slice(found);
         Ok(length)
     }

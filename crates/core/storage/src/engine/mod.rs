@@ -68,7 +68,7 @@ use crate::manifest::{self, Catalog, TABLES};
 use crate::memtable::ChunkPool;
 use crate::options::EngineOptions;
 use crate::snapshot::{self, EngineSnapshot};
-use crate::sstable::SstShared;
+use crate::sstable::{FileCache, SstShared};
 use arc_swap::{ArcSwap, Guard};
 use checkpoints::CheckpointRecovery;
 use dunlin_types::record::raw::RecordView;
@@ -159,7 +159,8 @@ impl Engine {
 
         let shared = SstShared::new(options.block_cache_bytes, options.block_bytes);
         let EngineOptions { direct_reads, filter_secret, .. } = options;
-        let shared = Arc::new(SstShared { direct_reads, filter_secret, ..shared });
+        let files = Some(FileCache::new(fs.clone(), options.open_files_max));
+        let shared = Arc::new(SstShared { files, direct_reads, filter_secret, ..shared });
         let chunks = Arc::new(ChunkPool::new(options.memtable_bytes));
 
         // Finish an interrupted restore first. It leaves the log empty.
@@ -331,6 +332,7 @@ impl Engine {
             "a table is dropped before its files are removed"
         );
 
+        table.state().sstables.all().for_each(|sstable| sstable.mark_dropped(table.id));
         file_digests::remove(&*self.fs, &manifest::manifest_path(&table.dir, table.id))?;
         // A table that was never flushed has no files.
         let Some(entries) = if_found(self.fs.list(&table.dir))? else { return Ok(()) };

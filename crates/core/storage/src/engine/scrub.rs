@@ -45,6 +45,8 @@ impl Engine {
         let mut found = Vec::new();
         let mut bytes_done = 0;
         for sstable in state.sstables.all() {
+            // A failure to open the file must not count as corruption.
+            let _open = sstable.hold_open()?;
             let mut verifier = SstVerifier::new(sstable.clone()).with_indexes(state.extractors().into());
             loop {
                 let step = verifier.step(self.options.step_bytes);

@@ -34,12 +34,16 @@ pub struct EngineStats {
     pub checkpoints_failed: u64,
     /// Running flushes and compactions.
     pub running: Vec<RunningJob>,
-    /// Bytes in the block cache.
+    /// Bytes in the block cache, including the top-level indexes.
     pub cache_bytes: u64,
     /// Number of block cache hits.
     pub cache_hits: u64,
     /// Number of blocks read from a file into the block cache.
     pub cache_misses: u64,
+    /// Partitions of indexes and Bloom filters that were read from a file into the block cache.
+    pub index_cache_misses: u64,
+    /// Number of descriptors of SSTables that are kept open.
+    pub open_files: u64,
     /// Number of SSTable lookups avoided by the Bloom filter or token range.
     pub filtered: u64,
     /// Number of SSTable lookups that passed the Bloom filter and searched a block.
@@ -88,7 +92,7 @@ pub struct TableStats {
     pub dead_or_expiring: u64,
     /// Write timestamp of the oldest tombstone in the SSTables; `None` if there is none.
     pub tombstone_oldest: Option<Hlc>,
-    /// Memory used by SSTable indexes and Bloom filters, in bytes.
+    /// Memory of the SSTables' top-level indexes, which the block cache cannot evict, in bytes.
     pub pinned_bytes: u64,
 }
 
@@ -159,9 +163,11 @@ impl Engine {
             compactions_deferred: count(&self.counters.compactions_deferred),
             checkpoints_failed: count(&self.counters.checkpoints_failed),
             running: jobs.report(),
-            cache_bytes: self.shared.cache.bytes(),
+            cache_bytes: self.shared.cache.weight(),
             cache_hits: self.shared.cache.hits.get(),
             cache_misses: self.shared.cache.misses.get(),
+            index_cache_misses: self.shared.index_cache.misses.get(),
+            open_files: self.shared.files.as_ref().map_or(0, |files| files.cache.weight()),
             filtered: self.shared.filtered.get(),
             unfiltered: self.shared.passed.get(),
             corrupt_blocks: count(&self.shared.corrupt),

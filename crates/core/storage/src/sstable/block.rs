@@ -11,7 +11,7 @@
 //! would save nothing more: neighbours in token order are random keys of the table, so any two share only
 //! what all share.
 
-use super::index::separator;
+use super::boundaries::separator;
 use super::search::lower_bound;
 use crate::LogPosition;
 use crate::checksum::{u32_at, u64_at};

@@ -1,76 +1,68 @@
-//! Block cache of decompressed blocks, shared by all SSTables of an engine.
+//! The cache of blocks and index partitions that all SSTables of an engine share, and that of their descriptors.
 //!
-//! The `quick_cache` crate handles eviction and the size limit. In addition, each SSTable has one pin per
-//! block: a direct pointer to the cached block that lets a lookup skip hashing, searching and reference
-//! counting. Invariant: an evicted block is not pinned.
+//! A cached value is in a *slot* of the index that lists it, so a lookup needs no hashing and no search. The
+//! `quick_cache` crate knows only the weights, and decides which slot to empty. Invariant: it has an entry only for a
+//! slot that is full.
 
-use parking_lot::RwLock;
-use quick_cache::sync::Cache;
+use super::counter::ThreadCounter;
+use crate::options::ReadMode;
+use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
 use quick_cache::{Lifecycle, OptionsBuilder, Weighter};
 use std::hash::{BuildHasherDefault, Hasher};
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-/// Block cache key: the SSTable's id within this engine instance, and the block number.
-pub(crate) type BlockId = (u64, u32);
-
-/// One in this many hits that bypass the cache's hash table (see [`Pins`]) is reported to its eviction
-/// policy.
+/// One in this many hits is reported to the eviction policy.
 const HIT_SAMPLE_INTERVAL: u64 = 16;
+/// Memory of a cached value besides its content, in bytes: reference counts, cache entry and hash table slot.
+pub(super) const OVERHEAD_BYTES: u64 = 96;
+/// Number of steps in which reservations take capacity from the cached values.
+const RESERVATION_STEPS: u64 = 64;
+/// Number of these steps that they may take. Reads are slow if no index partition stays in the cache.
+const RESERVATION_STEPS_MAX: u64 = 48;
 
-/// Direct pointers to the cached blocks of one SSTable, indexed by block number.
-pub(crate) struct Pins(Box<[RwLock<Option<Arc<[u8]>>>]>);
+/// The id of some [`CacheSlots`], and the number of one of them.
+type SlotId = (u64, usize);
 
-impl Pins {
-    pub(crate) fn new(blocks: usize) -> Pins {
-        Pins(std::iter::repeat_with(RwLock::default).take(blocks).collect())
-    }
+trait Evict: Send + Sync {
+    fn evict(&self, number: usize);
+}
 
-    pub(crate) fn bytes(&self) -> u64 {
-        size_of_val(&*self.0) as u64
-    }
+#[derive(Clone)]
+struct CacheEntry {
+    weight: u64,
+    slots: Weak<dyn Evict>,
+}
 
-    /// Returns a block if it is pinned, without telling the cache of the access.
-    pub(crate) fn get(&self, number: u32) -> Option<Arc<[u8]>> {
-        self.0.get(number as usize)?.try_read()?.clone()
-    }
+#[derive(Clone)]
+struct ByWeight;
 
-    fn set(&self, number: u32, block: Option<Arc<[u8]>>) {
-        if let Some(pin) = self.0.get(number as usize) {
-            *pin.write() = block;
-        }
+impl Weighter<SlotId, CacheEntry> for ByWeight {
+    fn weight(&self, _: &SlotId, entry: &CacheEntry) -> u64 {
+        entry.weight
     }
 }
 
-/// Cached block, with a reference to its SSTable's direct block pointers ([`Pins`]), so that eviction can
-/// clear its pointer.
+/// Eviction hook that empties the slots after the policy has released its own locks.
 #[derive(Clone)]
-struct CachedBlock {
-    bytes: Arc<[u8]>,
-    pins: Weak<Pins>,
-}
-
-/// Eviction hook that clears the direct pointer ([`Pins`]) to an evicted block, after the cache has released
-/// its own locks.
-#[derive(Clone)]
-struct Unpin;
+struct EmptySlots;
 
 #[derive(Default)]
-struct EvictedBlocks(Vec<(BlockId, Weak<Pins>)>);
+struct EvictedSlots(Vec<(usize, Weak<dyn Evict>)>);
 
-impl Lifecycle<BlockId, CachedBlock> for Unpin {
-    type RequestState = EvictedBlocks;
+impl Lifecycle<SlotId, CacheEntry> for EmptySlots {
+    type RequestState = EvictedSlots;
 
-    fn on_evict(&self, state: &mut EvictedBlocks, id: BlockId, cached: CachedBlock) {
-        state.0.push((id, cached.pins));
+    fn on_evict(&self, state: &mut EvictedSlots, (_, number): SlotId, entry: CacheEntry) {
+        state.0.push((number, entry.slots));
     }
 }
 
-impl Drop for EvictedBlocks {
+impl Drop for EvictedSlots {
     fn drop(&mut self) {
-        for (id, pins) in self.0.drain(..) {
-            if let Some(pins) = pins.upgrade() {
-                pins.set(id.1, None);
+        for (number, slots) in self.0.drain(..) {
+            if let Some(slots) = slots.upgrade() {
+                slots.evict(number);
             }
         }
     }
@@ -90,136 +82,163 @@ impl Hasher for FixedHash {
             self.write_u64(u64::from(byte));
         }
     }
-    fn write_u32(&mut self, n: u32) {
-        self.write_u64(u64::from(n));
+    fn write_usize(&mut self, n: usize) {
+        self.write_u64(n as u64);
     }
     fn write_u64(&mut self, n: u64) {
         self.0 = (self.0.rotate_left(5) ^ n).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 }
 
-/// Memory overhead per cached block: reference counts, cache entry and hash table slot.
-const OVERHEAD_BYTES: u64 = 96;
-
-#[derive(Clone)]
-struct ByBytes;
-
-impl Weighter<BlockId, CachedBlock> for ByBytes {
-    fn weight(&self, _: &BlockId, cached: &CachedBlock) -> u64 {
-        cached.bytes.len() as u64 + OVERHEAD_BYTES
-    }
+struct EvictionPolicy {
+    entries:
+        quick_cache::sync::Cache<SlotId, CacheEntry, ByWeight, BuildHasherDefault<FixedHash>, EmptySlots>,
+    capacity: u64,
+    next_id: AtomicU64,
+    /// Weight of what cannot be evicted.
+    reserved: AtomicU64,
+    /// Highest number of steps that were ever reserved. They are not given back, because `quick_cache` rounds its
+    /// limits down at every change of its capacity.
+    reserved_steps: parking_lot::Mutex<u64>,
 }
 
-pub(crate) struct BlockCache {
-    cache: Cache<BlockId, CachedBlock, ByBytes, BuildHasherDefault<FixedHash>, Unpin>,
+/// Limit on the total weight of the values in some [`CacheSlots`], with counters of their use.
+pub(crate) struct Cache {
+    policy: Arc<EvictionPolicy>,
     pub(crate) hits: ThreadCounter,
     pub(crate) misses: ThreadCounter,
 }
 
-impl BlockCache {
-    /// Creates a cache with a capacity of `bytes`, for blocks of about `block_bytes`.
+impl Cache {
+    /// Creates a cache for values that weigh about `typical_weight` each.
     #[expect(clippy::cast_possible_truncation, reason = "usize has 64 bits")]
-    pub(crate) fn new(bytes: u64, block_bytes: usize) -> BlockCache {
+    pub(crate) fn new(capacity: u64, typical_weight: usize) -> Arc<Cache> {
         let options = OptionsBuilder::new()
             .shards(16)
-            .weight_capacity(bytes)
-            .estimated_items_capacity((bytes / block_bytes.max(1) as u64) as usize)
+            .weight_capacity(capacity)
+            .estimated_items_capacity((capacity / typical_weight.max(1) as u64) as usize)
             .build()
             .expect("both capacities are set");
-        let cache = Cache::with_options(options, ByBytes, BuildHasherDefault::new(), Unpin);
-        BlockCache { cache, hits: ThreadCounter::default(), misses: ThreadCounter::default() }
+        let entries =
+            quick_cache::sync::Cache::with_options(options, ByWeight, BuildHasherDefault::new(), EmptySlots);
+        let (next_id, reserved, reserved_steps) = Default::default();
+        Cache::with_policy(Arc::new(EvictionPolicy { entries, capacity, next_id, reserved, reserved_steps }))
     }
 
-    /// Calls `visitor` with a block if `pins` has a direct pointer to it; otherwise returns `visitor` as the
-    /// error. The block cannot be evicted during the call, so `visitor` must not read from the engine.
+    /// Returns a cache that shares the capacity of this one.
+    pub(crate) fn with_own_counters(&self) -> Arc<Cache> {
+        Cache::with_policy(self.policy.clone())
+    }
+
+    fn with_policy(policy: Arc<EvictionPolicy>) -> Arc<Cache> {
+        Arc::new(Cache { policy, hits: ThreadCounter::default(), misses: ThreadCounter::default() })
+    }
+
+    pub(crate) fn capacity(&self) -> u64 {
+        self.policy.capacity
+    }
+
+    /// Returns the weight of the cached values and of the reservations.
+    pub(crate) fn weight(&self) -> u64 {
+        self.policy.entries.weight() + self.policy.reserved.load(Ordering::Relaxed)
+    }
+
+    /// Counts `weight` against the capacity until the result is dropped, and evicts values to make room.
+    pub(super) fn reserve(&self, weight: u64) -> CacheReservation {
+        let policy = self.policy.clone();
+        let reserved = policy.reserved.fetch_add(weight, Ordering::Relaxed) + weight;
+        let step = policy.capacity / RESERVATION_STEPS;
+        let steps = reserved.div_ceil(step.max(1)).min(RESERVATION_STEPS_MAX);
+
+        let mut highest = policy.reserved_steps.lock();
+        if steps > *highest {
+            *highest = steps;
+            policy.entries.set_capacity(policy.capacity - steps * step);
+        }
+        drop(highest);
+        CacheReservation { policy, weight }
+    }
+}
+
+/// Capacity of a cache that is taken by something that cannot be evicted.
+pub(super) struct CacheReservation {
+    policy: Arc<EvictionPolicy>,
+    pub(super) weight: u64,
+}
+
+impl Drop for CacheReservation {
+    fn drop(&mut self) {
+        self.policy.reserved.fetch_sub(self.weight, Ordering::Relaxed);
+    }
+}
+
+/// Numbered places for cached values. Dropping them removes the values from the cache.
+pub(super) struct CacheSlots<T: ?Sized> {
+    cache: Arc<Cache>,
+    id: u64,
+    slots: Box<[RwLock<Option<Arc<T>>>]>,
+}
+
+impl<T: ?Sized + Send + Sync + 'static> CacheSlots<T> {
+    pub(super) fn new(cache: &Arc<Cache>, count: usize) -> Arc<CacheSlots<T>> {
+        Arc::new(CacheSlots {
+            cache: cache.clone(),
+            id: cache.policy.next_id.fetch_add(1, Ordering::Relaxed),
+            slots: std::iter::repeat_with(RwLock::default).take(count).collect(),
+        })
+    }
+
+    /// Returns the memory of the slots without their values, in bytes.
+    pub(super) fn bytes(&self) -> u64 {
+        (size_of_val(self) + size_of_val(&*self.slots)) as u64
+    }
+
+    /// Returns a value if it is cached, and counts the hit unless the read is a background read. Evictions wait for
+    /// the guard, so its holder must insert nothing into the cache.
     #[inline]
-    pub(crate) fn with_pinned<R, F: FnOnce(&Arc<[u8]>) -> R>(
-        &self,
-        pins: &Pins,
-        id: BlockId,
-        visitor: F,
-    ) -> Result<R, F> {
-        let Some(pin) = pins.0.get(id.1 as usize).and_then(|pin| pin.try_read()) else { return Err(visitor) };
-        let Some(block) = &*pin else { return Err(visitor) };
-        let result = visitor(block);
-        drop(pin);
-        // Pinned hits bypass the cache, so report a sample of them to keep hot blocks from being evicted.
-        if self.hits.add().is_multiple_of(HIT_SAMPLE_INTERVAL) {
-            self.cache.get(&id);
+    pub(super) fn borrow(&self, number: usize, mode: ReadMode) -> Option<MappedRwLockReadGuard<'_, Arc<T>>> {
+        let value = RwLockReadGuard::try_map(self.slots.get(number)?.read(), Option::as_ref).ok()?;
+        if mode != ReadMode::Background && self.cache.hits.add().is_multiple_of(HIT_SAMPLE_INTERVAL) {
+            self.cache.policy.entries.get(&(self.id, number));
         }
-        Ok(result)
+        Some(value)
     }
 
-    pub(crate) fn get(&self, pins: &Arc<Pins>, id: BlockId) -> Option<Arc<[u8]>> {
-        let pinned = pins.get(id.1);
-        if pinned.is_some() {
-            if self.hits.add().is_multiple_of(HIT_SAMPLE_INTERVAL) {
-                self.cache.get(&id);
-            }
-            return pinned;
-        }
-        let cached = self.cache.get(&id)?;
-        self.hits.add();
-        pins.set(id.1, Some(cached.bytes.clone()));
-        if !self.cache.contains_key(&id) {
-            // The block was evicted before it was pinned.
-            pins.set(id.1, None);
-        }
-        Some(cached.bytes)
+    /// Like [`CacheSlots::borrow`], for a value that may be kept after its eviction.
+    #[inline]
+    pub(super) fn get(&self, number: usize, mode: ReadMode) -> Option<Arc<T>> {
+        self.borrow(number, mode).map(|value| value.clone())
     }
 
-    /// Inserts a block into the cache.
+    /// Puts a value into its slot, unless another thread has. It may be evicted at once.
     ///
     /// The miss is counted here, because a read that may not wait is repeated and so misses twice.
-    pub(crate) fn insert(&self, pins: &Arc<Pins>, id: BlockId, bytes: Arc<[u8]>) {
-        self.misses.add();
-        // Pin before inserting, so that any eviction comes after the pin and clears it.
-        pins.set(id.1, Some(bytes.clone()));
-        self.cache.insert(id, CachedBlock { bytes, pins: Arc::downgrade(pins) });
-    }
-
-    pub(crate) fn bytes(&self) -> u64 {
-        self.cache.weight()
-    }
-}
-
-const STRIPES: usize = 128;
-
-#[derive(Default)]
-#[repr(align(64))]
-struct Stripe(AtomicU64);
-
-/// Counter with one stripe per thread, so that counting a read on the fast path needs no locked instruction.
-/// A stripe is never reused. Later threads, such as those that replace idle read threads, share the last one, and do
-/// use such an instruction.
-pub(crate) struct ThreadCounter([Stripe; STRIPES]);
-
-impl Default for ThreadCounter {
-    fn default() -> ThreadCounter {
-        ThreadCounter(std::array::from_fn(|_| Stripe::default()))
-    }
-}
-
-impl ThreadCounter {
-    /// Increments the counter and returns the new value of the calling thread's stripe.
-    #[inline]
-    pub(crate) fn add(&self) -> u64 {
-        static THREADS: AtomicUsize = AtomicUsize::new(0);
-        thread_local!(static STRIPE: usize = THREADS.fetch_add(1, Ordering::Relaxed));
-        let stripe = STRIPE.with(|stripe| *stripe);
-        if stripe >= STRIPES - 1 {
-            return self.0[STRIPES - 1].0.fetch_add(1, Ordering::Relaxed) + 1;
+    pub(super) fn insert(self: &Arc<Self>, number: usize, value: Arc<T>, weight: u64) {
+        self.cache.misses.add();
+        // The slot is filled first, so that any eviction comes later and empties it.
+        match &mut *self.slots[number].write() {
+            Some(_) => return,
+            empty => *empty = Some(value),
         }
-        let part = &self.0[stripe].0;
-        // A separate load and store, not `fetch_add`, to avoid a locked instruction.
-        let count = part.load(Ordering::Relaxed) + 1;
-        part.store(count, Ordering::Relaxed);
-        count
+        let slots = Arc::downgrade(self);
+        self.cache.policy.entries.insert((self.id, number), CacheEntry { weight, slots });
     }
+}
 
-    /// Returns the sum of all stripes.
-    pub(crate) fn get(&self) -> u64 {
-        self.0.iter().map(|stripe| stripe.0.load(Ordering::Relaxed)).sum()
+impl<T: ?Sized + Send + Sync> Evict for CacheSlots<T> {
+    fn evict(&self, number: usize) {
+        // The value is dropped after the lock is released.
+        let _value = self.slots[number].write().take();
+    }
+}
+
+impl<T: ?Sized> Drop for CacheSlots<T> {
+    fn drop(&mut self) {
+        for (number, slot) in self.slots.iter_mut().enumerate() {
+            if slot.get_mut().is_some() {
+                self.cache.policy.entries.remove(&(self.id, number));
+            }
+        }
     }
 }
 
@@ -227,55 +246,53 @@ impl ThreadCounter {
 mod tests {
     use super::*;
 
-    fn block(bytes: usize) -> Arc<[u8]> {
-        vec![0; bytes].into()
+    fn full(slots: &CacheSlots<u8>) -> u64 {
+        slots.slots.iter().filter(|slot| slot.read().is_some()).count() as u64
     }
 
     #[test]
-    fn cache_respects_capacity_and_unpins_evicted_blocks() {
-        let cache = BlockCache::new(1 << 20, 4096);
-        let (pins, block) = (Arc::new(Pins::new(2000)), block(4000));
-        for n in 0..2000 {
-            cache.insert(&pins, (1, n), block.clone());
-            assert!(cache.bytes() <= 1 << 20);
+    fn values_and_reservations_stay_within_the_capacity() {
+        let cache = Cache::new(1 << 20, 4096);
+        let slots = CacheSlots::new(&cache, 2000);
+        for number in 0..2000 {
+            slots.insert(number, Arc::new(0), 4000);
+            assert!(cache.weight() <= 1 << 20);
         }
-        let pinned = pins.0.iter().filter(|pin| pin.read().is_some()).count() as u64;
-        let kept = (0..2000).filter(|&n| cache.get(&pins, (1, n)).is_some()).count() as u64;
-        assert_eq!(cache.bytes(), kept * (block.len() as u64 + OVERHEAD_BYTES));
-        assert!(kept > 200 && pinned == kept, "{kept} kept, {pinned} pinned");
+        let kept = (0..2000).filter(|&number| slots.get(number, ReadMode::Memory).is_some()).count() as u64;
+        assert!(kept > 200 && cache.weight() == kept * 4000, "{kept} kept");
         assert_eq!((cache.hits.get(), cache.misses.get()), (kept, 2000));
+
+        let reservation = cache.reserve(500_000);
+        assert!(full(&slots) > 100 && cache.weight() <= 1 << 20);
+        assert_eq!(cache.weight(), full(&slots) * 4000 + 500_000);
+        drop((slots, reservation));
+        assert_eq!(cache.weight(), 0);
     }
 
     #[test]
-    fn oversized_block_is_not_pinned() {
-        let cache = BlockCache::new(1 << 16, 4096);
-        let pins = Arc::new(Pins::new(1));
-        cache.insert(&pins, (1, 0), block(1 << 17));
-        assert!(cache.get(&pins, (1, 0)).is_none() && cache.bytes() == 0);
+    fn oversized_value_is_not_kept() {
+        let cache = Cache::new(1 << 16, 4096);
+        let slots = CacheSlots::new(&cache, 1);
+        slots.insert(0, Arc::new(0), 1 << 17);
+        assert_eq!((full(&slots), cache.weight()), (0, 0));
     }
 
-    /// No pin outlives its block while threads concurrently read and evict blocks.
     #[test]
-    fn evicted_blocks_are_unpinned_under_contention() {
-        let cache = BlockCache::new(1 << 18, 4096);
-        let (pins, block) = (Arc::new(Pins::new(300)), block(4000));
+    fn every_value_is_counted_under_contention() {
+        let cache = Cache::new(1 << 18, 4096);
+        let slots = CacheSlots::new(&cache, 300);
         std::thread::scope(|scope| {
-            for thread in 0..3u32 {
-                let (cache, pins, block) = (&cache, &pins, &block);
+            for thread in 0..3 {
+                let slots = &slots;
                 scope.spawn(move || {
-                    for n in 0..4000u32 {
-                        let id = (1, n.wrapping_mul(2_654_435_761).wrapping_add(thread) % 300);
-                        if cache.get(pins, id).is_none() {
-                            cache.insert(pins, id, block.clone());
+                    for number in (0..4000usize).map(|n| (n * 2_654_435_761 + thread) % 300) {
+                        if slots.get(number, ReadMode::Blocking).is_none() {
+                            slots.insert(number, Arc::new(0), 4000);
                         }
-                        let _ = cache.with_pinned(pins, id, |bytes| assert_eq!(bytes.len(), block.len()));
                     }
                 });
             }
         });
-        for n in 0..300 {
-            let pinned = pins.0[n].read().is_some();
-            assert!(!pinned || cache.cache.contains_key(&(1, n as u32)), "block {n}");
-        }
+        assert_eq!(cache.weight(), full(&slots) * 4000);
     }
 }

@@ -24,9 +24,8 @@ impl CodeSource for SsTable {
         }
         let Some(stored) = self.secondary_index(query.index) else { return Ok(false) };
 
-        let index = self.index(MODE)?;
-        let wanted =
-            index.find(tokens.first, &[]).unwrap_or(0)..index.last_of(tokens.last).map_or(0, |last| last + 1);
+        let first = self.find_block(tokens.first, Some(&[]), MODE)?.map_or(0, |(_, first)| first);
+        let wanted = first..self.find_block(tokens.last, None, MODE)?.map_or(0, |(_, last)| last + 1);
 
         let mut estimates = Vec::new();
         for segment in &stored.segments {
@@ -34,8 +33,7 @@ impl CodeSource for SsTable {
                 continue;
             }
 
-            let loaded = self.load_segment(segment, MODE)?;
-            let blocks = &loaded.1.blocks;
+            let summary = self.load_segment(segment, MODE)?;
             let block_of = |posting: Posting| segment.data_blocks.start.saturating_add(posting.block.into());
             let place_of = |row: u32| {
                 let posting = Posting::decode(row.to_le_bytes());
@@ -43,12 +41,12 @@ impl CodeSource for SsTable {
                 wanted.contains(&block).then_some(((block as u64) << u16::BITS) | u64::from(posting.entry))
             };
 
-            let before = |end: usize| blocks.partition_point(|block| block_of(block.posting) < end);
-            let (first, end) = (before(wanted.start).saturating_sub(1), before(wanted.end));
-            for (number, block) in blocks.iter().enumerate().take(end).skip(first) {
-                query
-                    .estimate_block(&self.term_block(loaded, number, MODE)?, place_of, &mut estimates)
-                    .ok_or_else(|| self.disable_secondary(block.handle.offset))?;
+            let before =
+                |end: usize| self.count_term_blocks(summary, MODE, |block| block_of(block.posting) < end);
+            for number in before(wanted.start)?.saturating_sub(1)..before(wanted.end)? {
+                self.visit_term_block(summary, number, MODE, |bytes| {
+                    query.estimate_block(bytes, place_of, &mut estimates)
+                })?;
                 visitor(&estimates)?;
             }
         }
@@ -64,8 +62,9 @@ impl CodeSource for SsTable {
         record: &mut Vec<u8>,
     ) -> Result<Option<Token>, EngineError> {
         let (number, entry) = ((place >> u16::BITS) as usize, (place & u64::from(u16::MAX)) as usize);
-        let bytes = self.block(number, MODE)?;
-        let block = Block::parse(&bytes).ok_or_else(|| self.corrupt_block(number))?;
+        let partition = self.partition_of(number, MODE)?;
+        let bytes = self.block(&partition, number, MODE)?;
+        let block = Block::parse(&bytes).ok_or_else(|| self.corrupt_block(&partition, number))?;
         let Some((token, stored)) = block.read_entry(entry, key) else { return Ok(None) };
         stored.clone_into(record);
         Ok(Some(token))

@@ -1,22 +1,20 @@
 //! Ordered cursor over an SSTable.
 
 use super::block::{BlockEntryOffsets, BlockHeader};
+use super::file::Descriptors;
+use super::index::IndexPartition;
 use super::part::SstPart;
+use super::read_ahead::ReadAheadWindow;
 use super::{SsTable, unpacked};
 use crate::LogPosition;
 use crate::cursor::{Cursor, Direction, SeekPosition};
 use crate::error::EngineError;
-use crate::fs::Advice;
 use crate::options::ReadMode;
 use dunlin_types::{Hlc, Token, TokenRange};
 use parking_lot::Mutex;
+use std::ops::Range;
 use std::sync::Arc;
 
-/// Size of the reads of a compaction, and of the range that the kernel fetches ahead of a long scan.
-const READ_AHEAD_BYTES: usize = 256 << 10;
-/// Maximum size of the reads of a scan. What a page reads past its end is read again for the next page, and
-/// the kernel takes a page that is read twice for part of the working set.
-const SCAN_READ_BYTES_MAX: usize = 32 << 10;
 /// Maximum number of blocks that one scan inserts into the cache. More would only evict blocks that other
 /// reads need.
 const CACHE_FILL_BLOCKS_MAX: usize = 64;
@@ -32,17 +30,21 @@ pub(crate) struct SstCursor {
     last: Token,
     direction: Direction,
     /// Blocks still to be read.
-    blocks: Option<std::ops::Range<usize>>,
+    blocks: Option<Range<usize>>,
     policy: BlockReadMode,
     /// Number of blocks that the cursor may still insert into the cache.
     cache_budget: usize,
     /// List of what could not be read; `None` if corruption is an error.
     lost: Option<UnreadableSstRanges>,
+    /// The file, held open while corruption is skipped, so that a failure to open it does not count as a loss.
+    held_open: Option<Arc<Descriptors>>,
+    /// The index partition that was used last: that of the current block, if there is one.
+    partition: Option<Arc<IndexPartition>>,
     source: BlockSource,
     number: usize,
     shape: BlockHeader,
     /// Entries of the current block that are still to be read.
-    entries: std::ops::Range<usize>,
+    entries: Range<usize>,
     /// Index of the current entry in its block.
     entry: usize,
     current: BlockEntryOffsets,
@@ -58,30 +60,9 @@ pub(crate) struct SstCursor {
 enum BlockSource {
     Cached(Arc<[u8]>),
     /// In the read-ahead buffer, `window`.
-    Window(std::ops::Range<usize>),
+    Window(Range<usize>),
     /// In the decompression buffer, `raw`.
     Raw,
-}
-
-/// Read-ahead buffer: a contiguous range of the file.
-struct ReadAheadWindow {
-    bytes: Vec<u8>,
-    /// File offset of the buffer's first byte. `filled` is the number of valid bytes.
-    offset: u64,
-    filled: usize,
-    /// Read-ahead size for the next read, in bytes.
-    ahead: usize,
-    /// File offset up to which the kernel was asked to fetch the data.
-    prefetched: u64,
-}
-
-impl ReadAheadWindow {
-    /// Returns where a range of the file is in the buffer, if the buffer contains it.
-    fn find(&self, offset: u64, length: usize) -> Option<std::ops::Range<usize>> {
-        let start = usize::try_from(offset.checked_sub(self.offset)?).ok()?;
-        let end = start.checked_add(length)?;
-        (end <= self.filled).then_some(start..end)
-    }
 }
 
 /// Block read policy of an SSTable cursor.
@@ -111,7 +92,10 @@ impl SstCursor {
         last: Token,
         policy: BlockReadMode,
     ) -> SstCursor {
-        let ahead = if policy == BlockReadMode::Streamed { READ_AHEAD_BYTES } else { 0 };
+        let window = match policy {
+            BlockReadMode::Streamed => ReadAheadWindow::for_compaction(),
+            _ => ReadAheadWindow::for_scan(!from.key.is_empty()),
+        };
         let blocks = if last < from.token { Some(0..0) } else { None };
         // A scan that resumes after a key has already used its cache budget.
         let fills = policy.mode() != ReadMode::Background && from.key.is_empty();
@@ -126,6 +110,8 @@ impl SstCursor {
             policy,
             cache_budget,
             lost: None,
+            held_open: None,
+            partition: None,
             source: BlockSource::Raw,
             number: 0,
             shape: BlockHeader::default(),
@@ -134,7 +120,7 @@ impl SstCursor {
             current: BlockEntryOffsets::default(),
             key: Vec::new(),
             prefix: 0,
-            window: ReadAheadWindow { bytes: Vec::new(), offset: 0, filled: 0, ahead, prefetched: 0 },
+            window,
             raw: Vec::new(),
         }
     }
@@ -153,7 +139,7 @@ impl SstCursor {
     /// Makes a cursor that bypasses the cache skip corrupt blocks and record them in `lost`.
     pub(crate) fn skip_corruption(mut self, lost: &UnreadableSstRanges) -> SstCursor {
         // Disable read-ahead, so that an unreadable sector loses only its own block.
-        self.window.ahead = 0;
+        self.window = ReadAheadWindow::for_single_blocks();
         self.lost = Some(Arc::clone(lost));
         self
     }
@@ -172,11 +158,7 @@ impl SstCursor {
     }
 
     /// Makes the cursor read `blocks` sequentially, from the entry `entry` of the first.
-    pub(super) fn scan_from(
-        &mut self,
-        blocks: std::ops::Range<usize>,
-        entry: usize,
-    ) -> Result<(), EngineError> {
+    pub(super) fn scan_from(&mut self, blocks: Range<usize>, entry: usize) -> Result<(), EngineError> {
         self.policy = BlockReadMode::Cached(self.policy.mode());
         self.blocks = Some(blocks);
         self.next_block()?;
@@ -188,7 +170,7 @@ impl SstCursor {
     fn bytes(&self) -> &[u8] {
         match &self.source {
             BlockSource::Cached(block) => block,
-            BlockSource::Window(range) => self.window.bytes.get(range.clone()).unwrap_or_default(),
+            BlockSource::Window(range) => self.window.get(range.clone()),
             BlockSource::Raw => &self.raw,
         }
     }
@@ -197,6 +179,9 @@ impl SstCursor {
     fn next_block(&mut self) -> Result<bool, EngineError> {
         let table = self.table.clone();
         if self.blocks.is_none() {
+            if self.lost.is_some() {
+                self.held_open = Some(table.hold_open()?);
+            }
             self.blocks = Some(self.first_blocks(&table)?);
         }
 
@@ -235,14 +220,24 @@ impl SstCursor {
         }
     }
 
-    /// Records an unreadable block as lost, or returns `error` if the cursor does not skip corruption.
+    /// Records an unreadable block or index partition as lost, or returns `error` if the cursor does not skip corruption.
     fn skip_or_fail(&mut self, number: usize, error: EngineError) -> Result<(), EngineError> {
         if self.lost.is_none() {
             // Rewind, so that a retry fails again instead of silently skipping the block.
             self.continue_at(number);
             return Err(error);
         }
-        self.record_loss(self.table.block_range(number));
+
+        let table = self.table.clone();
+        let index = table.index(self.policy.mode())?;
+        match self.partition.as_ref().filter(|partition| partition.blocks.contains(&number)) {
+            Some(partition) => self.record_loss(table.block_range(index, partition, number)),
+            None => {
+                let unreadable = index.partition_of(number);
+                self.record_loss(index.tokens_of(unreadable, table.tokens()));
+                self.continue_at(index.blocks_of(unreadable).end);
+            }
+        }
         Ok(())
     }
 
@@ -255,52 +250,89 @@ impl SstCursor {
     }
 
     /// Returns the blocks between the cursor's bounds.
-    pub(super) fn first_blocks(&mut self, table: &SsTable) -> Result<std::ops::Range<usize>, EngineError> {
+    pub(super) fn first_blocks(&mut self, table: &SsTable) -> Result<Range<usize>, EngineError> {
         let statistics = &table.statistics;
         if self.last < statistics.first || self.from.token > statistics.last {
             return Ok(0..0);
         }
 
-        match table.index(self.policy.mode()) {
-            Ok(index) => {
-                let start = index.find(self.from.token, &self.from.key);
-                let (first, last) = match self.direction {
-                    Direction::Ascending => (start, index.last_of(self.last)),
-                    Direction::Descending => (index.find(self.last, &[]), start),
-                };
-                Ok(first.unwrap_or(0)..last.map_or(0, |last| last + 1))
+        if let Err(error) = table.index(self.policy.mode()) {
+            if self.lost.is_none() {
+                return Err(error);
             }
-            Err(error) if self.lost.is_none() => Err(error),
-            Err(_) => {
-                self.record_loss(table.tokens());
-                Ok(0..0)
-            }
+            self.record_loss(table.tokens());
+            return Ok(0..0);
         }
+
+        // The bound at which the cursor starts comes second, so that its index partition is kept.
+        let key = std::mem::take(&mut self.from.key);
+        let from = (self.from.token, Some(&key[..]));
+        let bounds = match self.direction {
+            Direction::Ascending => (self.locate(table, (self.last, None)), self.locate(table, from)),
+            Direction::Descending => (self.locate(table, (self.last, Some(&[]))), self.locate(table, from)),
+        };
+        self.from.key = key;
+        let (end, start) = (bounds.0?, bounds.1?);
+        Ok(if self.direction == Direction::Ascending { start.start..end.end } else { end.start..start.end })
+    }
+
+    /// Returns the block that [`SsTable::find_block`] does, as a range. If its index partition is unreadable, returns
+    /// all blocks of that, so that the cursor fails only when it gets there.
+    fn locate(
+        &mut self,
+        table: &SsTable,
+        (token, key): (Token, Option<&[u8]>),
+    ) -> Result<Range<usize>, EngineError> {
+        let index = table.index(self.policy.mode())?;
+        if key.is_none() && token >= table.statistics.last {
+            return Ok(index.blocks() - 1..index.blocks());
+        }
+        let Some(number) = index.boundaries.find(token, key) else { return Ok(0..0) };
+        match self.enter_partition(table, number) {
+            Ok(partition) => {
+                let block = partition.find(token, key);
+                Ok(block..block + 1)
+            }
+            Err(EngineError::WouldBlock) => Err(EngineError::WouldBlock),
+            Err(_) => Ok(index.blocks_of(number)),
+        }
+    }
+
+    /// Makes an index partition the cursor's, and returns it.
+    fn enter_partition(&mut self, table: &SsTable, number: usize) -> Result<&IndexPartition, EngineError> {
+        let kept = self.partition.take().filter(|partition| partition.number == number);
+        let partition = kept.map_or_else(|| table.partition(number, self.policy.mode()), Ok)?;
+        Ok(self.partition.insert(partition))
     }
 
     /// Loads a block and makes it the current one.
     fn load_block(&mut self, table: &SsTable, number: usize) -> Result<(), EngineError> {
+        let mode = self.policy.mode();
+        if self.partition.as_ref().is_none_or(|partition| !partition.blocks.contains(&number)) {
+            self.enter_partition(table, table.index(mode)?.partition_of(number))?;
+        }
+        let partition = self.partition.as_deref().expect("the cursor has entered the block's partition");
+        let corrupt = || table.corrupt_block(partition, number);
+
         let whole = match self.policy {
-            BlockReadMode::Cached(mode) => table.cached(number, mode),
-            BlockReadMode::Single(mode) => Some(table.block(number, mode)?),
+            BlockReadMode::Cached(_) => partition.cached_block(number, mode),
+            BlockReadMode::Single(_) => Some(table.block(partition, number, mode)?),
             BlockReadMode::Streamed => None,
         };
         if let Some(block) = whole {
-            self.shape = BlockHeader::parse(&block).ok_or_else(|| table.corrupt_block(number))?;
+            self.shape = BlockHeader::parse(&block).ok_or_else(corrupt)?;
             self.source = BlockSource::Cached(block);
             return Ok(());
         }
 
-        let range = self.read(table, number)?;
-        let offset = self.window.offset + range.start as u64;
-        let corrupt = || table.corrupt_block(number);
-        let stored = self.window.bytes.get(range.clone()).unwrap_or_default();
-        let part = SstPart::check(stored, table.salt(), offset).ok_or_else(corrupt)?;
+        let end = self.blocks.as_ref().map_or(0, |blocks| blocks.end).max(number + 1);
+        let range = self.window.read(table, partition, number..end, mode)?;
+        let stored = self.window.get(range.clone());
+        let part = SstPart::check(stored, table.salt(), partition.offset(number)).ok_or_else(corrupt)?;
 
         if self.cache_budget > 0 {
             self.cache_budget -= 1;
-            let block =
-                unpacked(&part).and_then(|block| table.accept_block(number, block, self.policy.mode()));
+            let block = unpacked(&part).and_then(|block| partition.accept_block(number, block, mode));
             self.source = BlockSource::Cached(block.ok_or_else(corrupt)?);
         } else if let Some(plain) = part.plain() {
             self.source = BlockSource::Window(range.start..range.start + plain.len());
@@ -312,47 +344,6 @@ impl SstCursor {
 
         self.shape = BlockHeader::parse(self.bytes()).ok_or_else(corrupt)?;
         Ok(())
-    }
-
-    /// Reads a stored block into the read-ahead buffer if necessary, and returns its range in the buffer.
-    fn read(&mut self, table: &SsTable, number: usize) -> Result<std::ops::Range<usize>, EngineError> {
-        let index = table.index(self.policy.mode())?;
-        let (offset, length) = index.location(number).ok_or_else(|| table.corrupt_block(number))?;
-        if let Some(range) = self.window.find(offset, length) {
-            return Ok(range);
-        }
-
-        let window = &mut self.window;
-        let last = self.blocks.as_ref().map_or(number, |blocks| blocks.end.saturating_sub(1));
-        let end = index.read_ahead_end(number, last, window.ahead);
-        let filled = usize::try_from(end - offset).map_err(|_| table.corrupt_block(number))?;
-        if window.bytes.len() < filled {
-            window.bytes.resize(filled, 0);
-        }
-        // A failed read must not leave the buffer valid for its old offset.
-        window.filled = 0;
-        table.read_in_mode(offset, &mut window.bytes[..filled], self.policy.mode())?;
-        window.offset = offset;
-        window.filled = filled;
-
-        // A scrub does not read ahead, so that an unreadable block does not take its neighbours with it.
-        if self.lost.is_some() {
-            return Ok(0..length);
-        }
-
-        // Double the read-ahead as the scan continues.
-        let is_streamed = self.policy == BlockReadMode::Streamed;
-        window.ahead = (filled * 2).min(if is_streamed { READ_AHEAD_BYTES } else { SCAN_READ_BYTES_MAX });
-        let is_long = window.ahead >= SCAN_READ_BYTES_MAX || !self.from.key.is_empty();
-        if is_long && self.policy.mode().waits() && window.prefetched < end + READ_AHEAD_BYTES as u64 / 2 {
-            // The file has no kernel readahead, so ask for what follows, up to the end of the range.
-            let offset = window.prefetched.max(end);
-            window.prefetched = index.read_ahead_end(number, last, filled + READ_AHEAD_BYTES);
-            if window.prefetched > offset {
-                table.file.advise(Advice::WillNeed { offset, bytes: window.prefetched - offset });
-            }
-        }
-        Ok(0..length)
     }
 }
 
@@ -368,7 +359,8 @@ impl Cursor for SstCursor {
 
             let Some(place) = self.shape.with_bytes(self.bytes()).entry(next) else {
                 self.entries = 0..0;
-                self.skip_or_fail(self.number, self.table.corrupt_block(self.number))?;
+                let partition = self.partition.as_deref().expect("the current block has a partition");
+                self.skip_or_fail(self.number, self.table.corrupt_block(partition, self.number))?;
                 continue;
             };
             if !(self.from.token..=self.last).contains(&place.token) {
@@ -392,22 +384,36 @@ impl Cursor for SstCursor {
     fn skip(&mut self, to: &[u8], written_max: Hlc) {
         let token = self.current.token;
         let number = self.number;
-        let Ok(index) = self.table.index(ReadMode::Memory) else { return };
+        let (Ok(index), Some(partition)) = (self.table.index(ReadMode::Memory), &self.partition) else {
+            return;
+        };
 
         let is_all_older = self.table.statistics.written_max <= written_max;
-        let may_be_newer = |block: &usize| index.written_max(*block, token).is_none_or(|at| at > written_max);
-        if !is_all_older && may_be_newer(&number) {
+        let may_be_newer = |latest: Option<Hlc>| !is_all_older && latest.is_none_or(|at| at > written_max);
+        let block_may_be_newer = |block: &usize| may_be_newer(partition.written_max(*block, token));
+        if block_may_be_newer(&number) {
             return;
         }
 
-        let Some(target) = index.find(token, to) else { return };
-        let newer = match self.direction {
-            _ if is_all_older => None,
-            Direction::Ascending => (number..=target).find(may_be_newer),
-            Direction::Descending => (target..=number).rfind(may_be_newer),
+        let is_ascending = self.direction == Direction::Ascending;
+        let Some(last_partition) = index.boundaries.find(token, Some(to)) else { return };
+        let target = match last_partition == partition.number {
+            true => partition.find(token, Some(to)),
+            false if is_ascending => partition.blocks.end - 1,
+            false => partition.blocks.start,
         };
-        if let Some(block) = newer {
+        if let Some(block) = first_between(self.direction, number, target, block_may_be_newer) {
             return self.continue_at(block);
+        }
+
+        // No file is read here. The cursor moves to the edge of another partition, and can skip again from there.
+        if last_partition != partition.number {
+            let next = if is_ascending { partition.number + 1 } else { partition.number.saturating_sub(1) };
+            let is_newer = |other: &usize| may_be_newer(index.boundaries.written_max(*other, token));
+            let stop =
+                first_between(self.direction, next, last_partition, is_newer).unwrap_or(last_partition);
+            let blocks = index.blocks_of(stop);
+            return self.continue_at(if is_ascending { blocks.start } else { blocks.end - 1 });
         }
 
         self.from = SeekPosition::at(token, to);
@@ -430,5 +436,18 @@ impl Cursor for SstCursor {
 
     fn changed(&self) -> LogPosition {
         self.table.position_of(&self.shape.with_bytes(self.bytes()), self.entry)
+    }
+}
+
+/// Returns the first number from `from` to `to`, inclusive and in `direction`, that `matches`.
+fn first_between(
+    direction: Direction,
+    from: usize,
+    to: usize,
+    matches: impl Fn(&usize) -> bool,
+) -> Option<usize> {
+    match direction {
+        Direction::Ascending => (from..=to).find(matches),
+        Direction::Descending => (to..=from).rfind(matches),
     }
 }

@@ -1,4 +1,4 @@
-//! SSTable footer: the locations of the index and filter, and the statistics. It is read on open.
+//! SSTable footer: the location of the top-level index, and the statistics. It is read on open.
 
 use super::statistics::SstStatistics;
 use crate::LogPosition;
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 /// Length of the footer, always the last bytes of the file. It suffices if every number has its longest encoding.
 pub(crate) const FOOTER_BYTES: usize = 336;
-const FORMAT: DocumentFormat = DocumentFormat { magic: *b"DSST", version: 1 };
+const FORMAT: DocumentFormat = DocumentFormat { magic: *b"DSST", version: 2 };
 
 /// Offset and stored length of a part of an SSTable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -30,11 +30,9 @@ pub(crate) struct Footer {
     pub(crate) table: TableId,
     pub(crate) sequence: u64,
     pub(crate) salt: u64,
-    /// Location of the index, which follows the data blocks.
+    /// Location of the top-level index, which follows all blocks and index partitions.
     pub(crate) index: BlockHandle,
-    /// Location of the filter, which follows the index.
-    pub(crate) filter: BlockHandle,
-    /// Location of the directory of secondary indexes, between the filter and the footer; empty if there are none.
+    /// Location of the directory of secondary indexes, between the index and the footer; empty if there are none.
     pub(crate) directory: BlockHandle,
     pub(crate) statistics: SstStatistics,
     /// Whether every entry changed at the highest position in the statistics. The blocks of an ingested SSTable have
@@ -57,15 +55,14 @@ impl Footer {
         Footer::fields(FORMAT.verify(bytes, file, offset, what)?, offset).ok_or_else(corrupt)
     }
 
-    /// Decodes the footer's body. Returns `None` unless its fields are consistent and the blocks, index, filter and
+    /// Decodes the footer's body. Returns `None` unless its fields are consistent and the index, directory and
     /// footer are contiguous.
     fn fields(bytes: &[u8], offset: u64) -> Option<Footer> {
         let mut reader = ByteReader::from_slice(bytes);
         let footer: Footer = reader.value("footer").ok()?;
         let padding = &bytes[bytes.len() - reader.remaining()..];
-        let Footer { index, filter, directory, statistics, .. } = footer;
-        let is_valid = [index.end()?, filter.end()?, directory.end()?]
-            == [filter.offset, directory.offset, offset]
+        let Footer { index, directory, statistics, .. } = footer;
+        let is_valid = [index.end()?, directory.end()?] == [directory.offset, offset]
             && statistics.entries > 0
             && statistics.first <= statistics.last
             && statistics.changed_max <= LogPosition::STORED_MAX
@@ -88,8 +85,7 @@ mod tests {
             table: TableId(1),
             sequence: 2,
             salt: 3,
-            index: BlockHandle { offset: 1000, bytes: 10 },
-            filter: BlockHandle { offset: 1010, bytes: 70 },
+            index: BlockHandle { offset: 1000, bytes: 80 },
             directory: BlockHandle { offset: 1080, bytes: 20 },
             statistics,
             has_one_position: true,
@@ -108,8 +104,8 @@ mod tests {
 
     #[test]
     fn longest_footer_fits() {
-        // Three numbers and three handles; the statistics, of which the second has 32 bits; the flag.
-        let longest = stable::encode(&([u64::MAX; 10], u32::MAX, [u64::MAX; 20], true));
+        // Three numbers and two handles; the statistics, of which the second has 32 bits; the flag.
+        let longest = stable::encode(&([u64::MAX; 8], u32::MAX, [u64::MAX; 20], true));
         let footer: Footer = stable::decode(&longest, "footer").unwrap();
         assert_eq!(footer.encode()[HEADER_BYTES..][..longest.len()], longest);
     }

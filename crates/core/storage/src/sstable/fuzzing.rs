@@ -2,13 +2,15 @@
 //! different ways of reading the same data must agree.
 
 use super::block::Block;
+use super::boundaries::Boundaries;
+use super::cache::Cache;
 use super::filter::{Filter, FilterHash};
 use super::footer::{FOOTER_BYTES, Footer};
-use super::index::Index;
+use super::index::{Index, IndexPartition};
 use super::page::{BlockPage, PAGE_SALT};
 use super::part::{SstPart, TRAILER_BYTES, seal_plain};
 use super::partition_filter::PartitionFilter;
-use super::segment::{SegmentSummary, decode_directory, for_each_posting};
+use super::segment::{SegmentSummary, SummaryPartition, decode_directory, for_each_posting};
 use super::verify::SstVerifier;
 use super::{
     BlockReadMode, SECONDARY_INDEX, SsTable, SstCursor, SstPostingCursor, SstShared, UnreadableSstRanges,
@@ -20,7 +22,7 @@ use crate::document::HEADER_BYTES;
 use crate::error::EngineError;
 use crate::fs::{Fs, OpenMode};
 use crate::options::ReadMode;
-use dunlin_types::codec::ByteReader;
+use dunlin_types::codec::{ByteReader, stable};
 use dunlin_types::{TableId, Token};
 use std::sync::Arc;
 
@@ -48,16 +50,27 @@ pub fn block(data: &[u8]) {
     block.first_at(Token(u64::MAX / 3));
 }
 
-/// Fuzzes the index decoder. The first eight bytes give the offset at which the data blocks end.
+/// Fuzzes the decoders of the index. The first four bytes give the length of the top-level index, which its first
+/// partition follows.
 pub fn index(data: &[u8]) {
-    let Some((end, raw)) = data.split_first_chunk::<8>() else { return };
-    let Some(index) = Index::decode(raw, u64::from_le_bytes(*end)) else { return };
-    for i in 0..index.blocks() {
-        let first = index.first(i).expect("a token for each block");
-        assert_eq!(index.find(first, index.separator(i)), Some(i));
-        assert!(index.location(i).is_some());
+    let Some((length, rest)) = data.split_first_chunk::<4>() else { return };
+    let Some((top, raw)) = rest.split_at_checked(u32::from_le_bytes(*length) as usize) else { return };
+    let cache = Cache::new(0, 1);
+    let Some(index) = Index::decode(top, u64::MAX, &cache) else { return };
+    for number in 0..index.handles.len() {
+        let (first, separator) = index.boundaries.start(number).expect("a token for each partition");
+        assert_eq!(index.boundaries.find(first, Some(separator)), Some(number));
+        assert_eq!(index.partition_of(index.blocks_of(number).start), number);
     }
-    index.find(Token(u64::MAX), raw);
+    index.offset_at(u64::MAX);
+
+    let Some(partition) = IndexPartition::decode(raw, &index, 0, &cache) else { return };
+    for block in partition.blocks.clone() {
+        let (first, separator) = partition.start(block).expect("a token for each block");
+        assert_eq!(partition.find(first, Some(separator)), block);
+        assert_eq!(partition.block_at(partition.offset(block)), block);
+    }
+    partition.find(Token(u64::MAX), Some(raw));
 }
 
 /// Fuzzes the decoders of Bloom filters.
@@ -162,24 +175,34 @@ fn resealed(data: &[u8]) -> Vec<u8> {
         part.get(..part.len().checked_sub(TRAILER_BYTES)?)
     };
 
+    let cache = Cache::new(0, 1);
     reseal(footer.directory.offset, footer.directory.bytes);
     let directory = raw(footer.directory).and_then(|raw| decode_directory(raw, footer.index.offset));
     for segment in directory.iter().flatten().flat_map(|index| &index.segments) {
         reseal(segment.summary.offset, segment.summary.bytes);
-        let summary = raw(segment.summary)
-            .and_then(|raw| SegmentSummary::decode(raw, segment.offset..segment.summary.offset));
-        for block in summary.iter().flat_map(|summary| &summary.blocks) {
-            reseal(block.handle.offset, block.handle.bytes);
+        let extent = segment.offset..segment.summary.offset;
+        let summary = raw(segment.summary).and_then(|raw| SegmentSummary::decode(raw, extent, &cache));
+        let Some(summary) = summary else { continue };
+        for (number, listed) in summary.partitions.iter().enumerate() {
+            reseal(listed.handle.offset, listed.handle.bytes);
+            let partition =
+                raw(listed.handle).and_then(|raw| SummaryPartition::decode(raw, &summary, number, &cache));
+            for block in partition.iter().flat_map(|partition| &partition.blocks) {
+                reseal(block.handle.offset, block.handle.bytes);
+            }
         }
     }
 
     reseal(footer.index.offset, footer.index.bytes);
-    reseal(footer.filter.offset, footer.filter.bytes);
-    if let Some(index) = raw(footer.index).and_then(|raw| Index::decode(raw, footer.index.offset)) {
-        for number in 0..index.blocks().min(1000) {
-            if let Some((offset, length)) = index.location(number) {
-                reseal(offset, length as u64);
-            }
+    let index = raw(footer.index).and_then(|raw| Index::decode(raw, footer.index.offset, &cache));
+    let Some(index) = index else { return bytes };
+    for (number, handle) in index.handles.iter().enumerate() {
+        reseal(handle.part.offset, handle.part.bytes);
+        let partition = raw(handle.part).and_then(|raw| IndexPartition::decode(raw, &index, number, &cache));
+        let Some(partition) = partition else { continue };
+        for block in partition.blocks.clone().take(1000) {
+            let (offset, length) = partition.location(block..block + 1);
+            reseal(offset, length as u64);
         }
     }
     bytes
@@ -253,12 +276,14 @@ pub fn pieces(file: &[u8]) -> Option<[Vec<u8>; 5]> {
     let raw = |handle: super::BlockHandle| {
         file.get(handle.offset as usize..(handle.offset + handle.bytes) as usize - TRAILER_BYTES)
     };
-    let index = Index::decode(raw(footer.index)?, footer.index.offset)?;
-    let (_, length) = index.location(0)?;
+    let top = raw(footer.index)?;
+    let partition = raw(Index::decode(top, footer.index.offset, &Cache::new(0, 1))?.handles[0].part)?;
+    let (_, lengths, filter): (Boundaries, Vec<usize>, &[u8]) = stable::decode(partition, "index").ok()?;
+    let length = lengths[0];
     Some([
         file[..length - TRAILER_BYTES].to_vec(),
-        [&footer.index.offset.to_le_bytes(), raw(footer.index)?].concat(),
-        raw(footer.filter)?.to_vec(),
+        [&(top.len() as u32).to_le_bytes(), top, partition].concat(),
+        filter.to_vec(),
         file[..length].to_vec(),
         file[footer_at..].to_vec(),
     ])

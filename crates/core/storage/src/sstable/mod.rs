@@ -1,27 +1,35 @@
 //! SSTables: immutable, block-based files of entries in (token, key) order.
 //!
 //! Opening reads only the footer, which contains the statistics, and the directory of secondary indexes.
-//! The index and Bloom filter are loaded on first use and stay in memory.
+//! The top-level index is loaded on first use and stays in memory. The partitions of the index and Bloom filter are
+//! cached like data blocks.
 //!
 //! Every part is verified when it is read from disk. Corruption does not
 //! prevent the engine from starting; a read that depends on corrupt data fails with an error that names the
 //! file and offset.
 
 mod block;
+mod boundaries;
 mod cache;
 mod code_source;
+mod counter;
 mod cursor;
+mod file;
 mod filter;
 mod footer;
 #[cfg(feature = "testing")]
 pub mod fuzzing;
 mod index;
+mod index_read;
+mod index_writer;
+mod largest;
 mod pack;
 mod page;
 mod part;
 mod partition_filter;
 mod posting_cursor;
 mod read;
+mod read_ahead;
 mod search;
 mod segment;
 mod segment_read;
@@ -32,26 +40,26 @@ mod tests;
 pub(crate) mod verify;
 pub(crate) mod writer;
 
-pub(crate) use cache::BlockCache;
 pub use cursor::UnreadableSstRanges;
 pub(crate) use cursor::{BlockReadMode, SstCursor};
+pub(crate) use file::FileCache;
 pub(crate) use footer::FOOTER_BYTES;
-pub use index::PartitionSize;
+pub use largest::PartitionSize;
 pub use page::{BlockPage, BlockPageBuilder};
 pub(crate) use posting_cursor::SstPostingCursor;
 pub(crate) use statistics::SstStatistics;
 
-use crate::cursor::SeekPosition;
 use crate::error::EngineError;
-use crate::fs::{Advice, Fs, FsFile, OpenMode, if_found};
+use crate::fs::{Fs, if_found};
 use crate::options::ReadMode;
-use cache::{Pins, ThreadCounter};
-use dunlin_types::{TableId, Token, TokenRange};
+use cache::Cache;
+use counter::ThreadCounter;
+use dunlin_types::{TableId, TokenRange};
+use file::{Descriptors, SstHandle};
 use footer::{BlockHandle, Footer};
-use index::Index;
+use index::{Index, IndexPartition};
 use parking_lot::Mutex;
 use part::SstPart;
-use partition_filter::PartitionFilter;
 use segment::{StoredIndex, decode_directory};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -59,35 +67,38 @@ use std::sync::{Arc, OnceLock};
 
 /// Block cache, counters and settings shared by all SSTables of an engine.
 pub(crate) struct SstShared {
-    pub(crate) cache: BlockCache,
+    /// The block cache, with the counters of data blocks and term blocks.
+    pub(crate) cache: Arc<Cache>,
+    /// The same cache, with the counters of index partitions.
+    pub(crate) index_cache: Arc<Cache>,
+    /// Limit on the open descriptors; `None` if all files stay open.
+    pub(crate) files: Option<Arc<FileCache>>,
     /// Number of lookups that a Bloom filter or token range ruled out.
     pub(crate) filtered: ThreadCounter,
     /// Number of lookups that passed the Bloom filter.
     pub(crate) passed: ThreadCounter,
     /// Number of file locations that failed verification.
     pub(crate) corrupt: AtomicU64,
-    /// Number of SSTables and index segments opened so far; the source of the file ids in [`cache::BlockId`].
-    pub(crate) opened: AtomicU64,
     /// Whether blocks are read with direct I/O once the SSTables no longer fit into the block cache.
     pub(crate) direct_reads: bool,
     /// Secret of the Bloom filters of new SSTables.
     pub(crate) filter_secret: [u8; 16],
-    pub(crate) cache_bytes: u64,
     /// Total size of all open SSTables, in bytes.
     pub(crate) file_bytes: AtomicU64,
 }
 
 impl SstShared {
     pub(crate) fn new(cache_bytes: u64, block_bytes: usize) -> SstShared {
+        let cache = Cache::new(cache_bytes, block_bytes);
         SstShared {
-            cache: BlockCache::new(cache_bytes, block_bytes),
+            index_cache: cache.with_own_counters(),
+            cache,
+            files: None,
             filtered: ThreadCounter::default(),
             passed: ThreadCounter::default(),
             corrupt: AtomicU64::new(0),
-            opened: AtomicU64::new(0),
             direct_reads: false,
             filter_secret: [0; 16],
-            cache_bytes,
             file_bytes: AtomicU64::new(0),
         }
     }
@@ -95,24 +106,13 @@ impl SstShared {
     /// Returns whether the SSTables exceed the block cache. Until they do, most misses are for new files that
     /// are still in the page cache.
     fn outgrows_cache(&self) -> bool {
-        self.file_bytes.load(Ordering::Relaxed) > self.cache_bytes
+        self.file_bytes.load(Ordering::Relaxed) > self.cache.capacity()
     }
-}
-
-/// Lazily loaded index, Bloom filter and pointers to the cached blocks of an SSTable.
-struct IndexAndFilter {
-    /// Block index; `None` if it is corrupt, in which case no key can be read.
-    index: Option<Index>,
-    /// Bloom filter; `None` if it is corrupt, in which case every key is assumed to be present.
-    filter: Option<PartitionFilter>,
-    pins: Arc<Pins>,
 }
 
 pub(crate) struct SsTable {
     pub(crate) path: String,
-    file: Arc<dyn FsFile>,
-    /// Direct I/O handle for single-block reads; `None` if disabled or unsupported.
-    direct: Option<Arc<dyn FsFile>>,
+    file: SstHandle,
     pub(crate) file_bytes: u64,
     pub(crate) sequence: u64,
     /// Footer; `None` if it is corrupt, in which case nothing can be read.
@@ -121,11 +121,11 @@ pub(crate) struct SsTable {
     pub(crate) fingerprint: Option<u64>,
     /// If the footer is corrupt, they cover all tokens.
     pub(crate) statistics: SstStatistics,
-    id: u64,
-    parts: OnceLock<IndexAndFilter>,
+    /// Top-level index, once it was read; `None` if it is corrupt, in which case no key can be read.
+    index: OnceLock<Option<Index>>,
     secondary: Vec<StoredIndex>,
     secondary_corrupt: AtomicBool,
-    /// Locked while the index and filter are being loaded.
+    /// Locked while the top-level index is being loaded.
     loading: Mutex<()>,
     /// Number and bytes of the block that a background lookup read last. Garbage collection looks keys up in
     /// order, and would otherwise read a block once for each of its keys.
@@ -147,15 +147,13 @@ impl SsTable {
         shared: &Arc<SstShared>,
     ) -> Result<SsTable, EngineError> {
         let io = |e: std::io::Error| EngineError::io(format!("open {path}"), &e);
-        let file = if_found(fs.open(path, OpenMode::Read)).map_err(io)?;
+        let file = if_found(Descriptors::open(fs, path, shared.direct_reads)).map_err(io)?;
         let file = file.ok_or_else(|| EngineError::corrupt(path, 0, "SSTable is missing"))?;
-        // The kernel's readahead would double the cost of point reads. Cursors read ahead by themselves.
-        file.advise(Advice::Random);
 
-        let file_bytes = file.length().map_err(io)?;
+        let file_bytes = file.buffered.length().map_err(io)?;
         let footer_at = file_bytes.saturating_sub(FOOTER_BYTES as u64);
         let mut bytes = [0; FOOTER_BYTES];
-        let footer = match file.read_at(footer_at, &mut bytes) {
+        let footer = match file.buffered.read_at(footer_at, &mut bytes) {
             Ok(_) => match Footer::decode(&bytes, path, footer_at) {
                 Ok(footer) => Some(footer).filter(|f| f.table == table && f.sequence == sequence),
                 Err(e @ EngineError::Version { .. }) => return Err(e),
@@ -167,20 +165,16 @@ impl SsTable {
             }
         };
 
-        // If the direct handle cannot be opened, the buffered one is used instead.
-        let direct = shared.direct_reads.then(|| fs.open(path, OpenMode::ReadDirect).ok()).flatten();
         shared.file_bytes.fetch_add(file_bytes, Ordering::Relaxed);
         let mut opened = SsTable {
             path: path.to_owned(),
-            file,
-            direct: direct.filter(|file| file.block_bytes() > 0),
+            file: SstHandle::new(file, shared.files.as_ref()),
             file_bytes,
             sequence,
             statistics: footer.map_or_else(SstStatistics::unknown, |footer| footer.statistics),
             footer,
             fingerprint: footer.and(crate::checksum::u64_at(&bytes, 0)),
-            id: shared.opened.fetch_add(1, Ordering::Relaxed),
-            parts: OnceLock::new(),
+            index: OnceLock::new(),
             secondary: Vec::new(),
             secondary_corrupt: AtomicBool::new(false),
             loading: Mutex::new(()),
@@ -195,6 +189,7 @@ impl SsTable {
         }
         match opened.read_directory() {
             Ok(directory) => opened.secondary = directory,
+            Err(error @ EngineError::OutOfFileDescriptors(_)) => return Err(error),
             Err(_) => drop(opened.disable_secondary(footer_at)),
         }
         Ok(opened)
@@ -206,12 +201,26 @@ impl SsTable {
         TokenRange { first: self.statistics.first, last: self.statistics.last }
     }
 
-    /// Returns the memory used by the index, filter and segment summaries, which stay resident once loaded.
+    /// Returns the memory of the top-level indexes that are loaded, which the block cache cannot evict.
     pub(crate) fn pinned_bytes(&self) -> u64 {
-        let Some(parts) = self.parts.get() else { return 0 };
-        let index = parts.index.as_ref().map_or(0, Index::bytes);
-        let secondary: u64 = self.secondary.iter().map(StoredIndex::pinned_bytes).sum();
-        index + secondary + parts.filter.as_ref().map_or(0, PartitionFilter::bytes) + parts.pins.bytes()
+        let index = self.index.get().and_then(Option::as_ref).map_or(0, |index| index.reservation.weight);
+        index + self.secondary.iter().map(StoredIndex::pinned_bytes).sum::<u64>()
+    }
+
+    /// Opens the file if it is closed. No read has to open it until the result is dropped.
+    pub(crate) fn hold_open(&self) -> Result<Arc<Descriptors>, EngineError> {
+        self.file.descriptors(&self.path, ReadMode::Blocking)
+    }
+
+    /// Deletes the file of an SSTable that has left its table. Reads in progress can still use it.
+    pub(crate) fn remove(&self, fs: &dyn Fs) -> std::io::Result<()> {
+        self.file.keep_open(&self.path);
+        fs.remove(&self.path)
+    }
+
+    /// Notes that the SSTable's table is dropped, and the file about to be deleted.
+    pub(crate) fn mark_dropped(&self, table: TableId) {
+        self.file.mark_dropped(table);
     }
 
     /// Returns whether the statistics, and therefore the token range, could be read.
@@ -219,89 +228,23 @@ impl SsTable {
         self.statistics != SstStatistics::unknown()
     }
 
-    /// Returns whether any block, the index, the filter or the footer has failed verification since the file
+    /// Returns whether any block, part of the index, or the footer has failed verification since the file
     /// was opened.
     pub(crate) fn is_corrupt(&self) -> bool {
         self.corrupt.load(Ordering::Relaxed)
-    }
-
-    /// Returns whether the token range and Bloom filter allow an entry with this token, and in the partition of `key` if
-    /// that is given. Also `true` if they are unreadable in this mode, in which case [`SsTable::get_with`] reports any
-    /// error.
-    #[inline]
-    pub(crate) fn may_contain(&self, token: Token, key: Option<&[u8]>, mode: ReadMode) -> bool {
-        let may = self.tokens().contains(token)
-            && self.filter(mode).is_none_or(|filter| filter.may_contain(token, key));
-        let counter = if may { &self.shared.passed } else { &self.shared.filtered };
-        counter.add();
-        may
-    }
-
-    #[inline]
-    fn parts(&self, mode: ReadMode) -> Result<&IndexAndFilter, EngineError> {
-        match self.parts.get() {
-            Some(parts) => Ok(parts),
-            None if mode.waits() => self.load(),
-            // Invariant E3: the read fails instead of skipping the SSTable. They are not even loaded from the page
-            // cache: they can have megabytes, and another thread may be loading them.
-            None => Err(EngineError::WouldBlock),
-        }
-    }
-
-    #[inline]
-    fn filter(&self, mode: ReadMode) -> Option<&PartitionFilter> {
-        self.parts(mode).ok()?.filter.as_ref()
-    }
-
-    #[inline]
-    fn index(&self, mode: ReadMode) -> Result<&Index, EngineError> {
-        self.index_of(self.parts(mode)?)
-    }
-
-    #[inline]
-    fn index_of<'a>(&self, parts: &'a IndexAndFilter) -> Result<&'a Index, EngineError> {
-        parts.index.as_ref().ok_or_else(|| match &self.footer {
-            Some(footer) => self.report_corruption(footer.index.offset, INDEX),
-            None => self.report_corruption(self.file_bytes.saturating_sub(FOOTER_BYTES as u64), FOOTER),
-        })
-    }
-
-    /// Loads the index and filter. Fails if the read fails; a part that fails verification is recorded as
-    /// corrupt instead.
-    #[cold]
-    fn load(&self) -> Result<&IndexAndFilter, EngineError> {
-        let _guard = self.loading.lock();
-        // Another thread may have loaded them while this one waited for the lock.
-        if let Some(parts) = self.parts.get() {
-            return Ok(parts);
-        }
-
-        let mut index = None;
-        let mut filter = None;
-        if let Some(footer) = &self.footer {
-            index = self.decode_part(footer.index, |raw| Index::decode(raw, footer.index.offset))?;
-            if index.is_none() {
-                self.report_corruption(footer.index.offset, INDEX);
-            }
-            filter = self.decode_part(footer.filter, PartitionFilter::decode)?;
-            if filter.is_none() {
-                self.report_corruption(footer.filter.offset, FILTER);
-            }
-        }
-
-        let pins = Arc::new(Pins::new(index.as_ref().map_or(0, Index::blocks)));
-        Ok(self.parts.get_or_init(|| IndexAndFilter { index, filter, pins }))
     }
 
     /// Reads and decodes a part that is stored uncompressed, such as the index. Returns `None` if it is corrupt.
     fn decode_part<T>(
         &self,
         handle: BlockHandle,
+        mode: ReadMode,
         decode: impl FnOnce(&[u8]) -> Option<T>,
     ) -> Result<Option<T>, EngineError> {
         let Ok(length) = usize::try_from(handle.bytes) else { return Ok(None) };
+        self.check_file_access(length, mode)?;
         let mut bytes = vec![0; length];
-        self.read_at(handle.offset, &mut bytes)?;
+        self.read_in_mode(handle.offset, &mut bytes, mode)?;
         Ok(SstPart::check(&bytes, self.salt(), handle.offset).and_then(|part| part.plain()).and_then(decode))
     }
 
@@ -310,8 +253,10 @@ impl SsTable {
         let Some(footer) = self.footer.filter(|footer| footer.directory.bytes > 0) else {
             return Ok(Vec::new());
         };
-        self.decode_part(footer.directory, |raw| decode_directory(raw, footer.index.offset))?
-            .ok_or_else(|| self.disable_secondary(footer.directory.offset))
+        self.decode_part(footer.directory, ReadMode::Blocking, |raw| {
+            decode_directory(raw, footer.index.offset)
+        })?
+        .ok_or_else(|| self.disable_secondary(footer.directory.offset))
     }
 
     fn salt(&self) -> u64 {
@@ -320,40 +265,15 @@ impl SsTable {
 
     /// Fills `bytes` from the file. A short read counts as corruption.
     fn read_at(&self, offset: u64, bytes: &mut [u8]) -> Result<(), EngineError> {
-        match self.file.read_at(offset, bytes) {
+        match self.hold_open()?.buffered.read_at(offset, bytes) {
             Ok(read) if read == bytes.len() => Ok(()),
             Ok(read) => Err(self.report_corruption(offset + read as u64, "unexpected end of file")),
             Err(e) => Err(EngineError::io(format!("read {} at byte {offset}", self.path), &e)),
         }
     }
 
-    /// Returns the start and the last token of the block that lies `fraction` / 2^64 of the way through the
-    /// blocks' bytes.
-    pub(crate) fn block_at(&self, fraction: u64) -> Result<(SeekPosition, Token), EngineError> {
-        let index = self.index(ReadMode::Blocking)?;
-        let number = index.block_at(fraction);
-        let tokens = self.block_range(number);
-        Ok((SeekPosition::at(tokens.first, index.separator(number)), tokens.last))
-    }
-
-    /// Returns the largest partitions with more than one record, largest first.
-    pub(crate) fn largest_partitions(&self, mode: ReadMode) -> Result<&[PartitionSize], EngineError> {
-        Ok(&self.index(mode)?.largest)
-    }
-
-    /// Returns the token range that a block is responsible for.
-    fn block_range(&self, number: usize) -> TokenRange {
-        let SstStatistics { first, last, .. } = self.statistics;
-        let Ok(index) = self.index(ReadMode::Blocking) else { return TokenRange { first, last } };
-        // A token that continues in the next block belongs to both.
-        let gap = u64::from(index.separator(number + 1).is_empty());
-        let next = index.first(number + 1).and_then(|next| next.0.checked_sub(gap));
-        TokenRange { first: index.first(number).unwrap_or(first), last: next.map_or(last, Token) }
-    }
-
-    fn corrupt_block(&self, number: usize) -> EngineError {
-        let place = self.parts.get().and_then(|parts| parts.index.as_ref()?.location(number));
-        self.report_corruption(place.map_or(0, |(offset, _)| offset), "SSTable block")
+    fn corrupt_block(&self, partition: &IndexPartition, block: usize) -> EngineError {
+        self.report_corruption(partition.offset(block), "SSTable block")
     }
 
     /// Marks the SSTable as corrupt and returns the error. Each offset is counted and logged only once.
@@ -393,5 +313,4 @@ fn unpacked(part: &SstPart<'_>) -> Option<Arc<[u8]>> {
 
 const FOOTER: &str = "SSTable footer";
 const INDEX: &str = "SSTable index";
-const FILTER: &str = "SSTable filter";
 const SECONDARY_INDEX: &str = "SSTable secondary index";

@@ -137,38 +137,49 @@ impl BlockPageBuilder {
 
     /// Appends the first of an SSTable's `blocks`, and as many more as fit into `bytes`, as they are stored. Returns
     /// the token and key of the last entry.
-    #[expect(clippy::cast_possible_truncation, reason = "usize has 64 bits")]
     pub(crate) fn copy(
         &mut self,
         sstable: &SsTable,
-        blocks: Range<usize>,
-        bytes: usize,
+        mut blocks: Range<usize>,
+        mut bytes: usize,
     ) -> Result<(Token, Vec<u8>), EngineError> {
         self.end_block();
-        let index = sstable.index(ReadMode::Background)?;
-        let (start, _) = index.location(blocks.start).ok_or_else(|| sstable.corrupt_block(blocks.start))?;
-        let end = index.read_ahead_end(blocks.start, blocks.end - 1, bytes);
-        let mut stored = vec![0; (end - start) as usize];
-        sstable.read_at(start, &mut stored)?;
+        let mut stored = Vec::new();
+        loop {
+            let partition = sstable.partition_of(blocks.start, ReadMode::Background)?;
+            let run = partition.run(blocks.clone(), bytes);
+            let (start, length) = partition.location(run.clone());
+            stored.resize(length, 0);
+            sstable.read_at(start, &mut stored)?;
+            blocks.start = run.end;
+            bytes = bytes.saturating_sub(length);
+            let is_last_run = blocks.is_empty() || bytes == 0 || run.end < partition.blocks.end;
 
-        // Includes room for the lengths, and for the merged blocks that usually end a page.
-        self.out.bytes.reserve(stored.len() + stored.len() / 64 + 4 * self.block_bytes);
-        let mut last = (Token(0), Vec::new());
-        let places = blocks.map_while(|number| Some((number, index.location(number)?)));
-        for (number, (offset, length)) in places.take_while(|(_, (offset, _))| *offset < end) {
-            let part = SstPart::check(&stored[(offset - start) as usize..][..length], sstable.salt(), offset);
-            let part = part.ok_or_else(|| sstable.corrupt_block(number))?;
-            self.append_part(|out| out.append_stored(&part));
-
-            if offset + length as u64 == end {
-                let visited = visit_block(&part, &mut self.buffer, |token, key, _| {
-                    last.0 = token;
-                    key.clone_into(&mut last.1);
-                    Ok(())
-                });
-                visited.map_err(|_| sstable.corrupt_block(number))?;
+            // Includes room for the lengths, and for the merged blocks that usually end a page.
+            self.out.bytes.reserve(length + length / 64 + 4 * self.block_bytes);
+            let mut rest = &stored[..];
+            for number in run.clone() {
+                let corrupt = || sstable.corrupt_block(&partition, number);
+                let (offset, length) = partition.location(number..number + 1);
+                let part =
+                    rest.split_off(..length).and_then(|part| SstPart::check(part, sstable.salt(), offset));
+                let part = part.ok_or_else(corrupt)?;
+                self.append_part(|out| out.append_stored(&part));
+                if is_last_run && number + 1 == run.end {
+                    return self.last_entry(&part).map_err(|_| corrupt());
+                }
             }
         }
+    }
+
+    /// Returns the token and key of a stored block's last entry.
+    fn last_entry(&mut self, part: &SstPart<'_>) -> Result<(Token, Vec<u8>), EngineError> {
+        let mut last = (Token(0), Vec::new());
+        visit_block(part, &mut self.buffer, |token, key, _| {
+            last.0 = token;
+            key.clone_into(&mut last.1);
+            Ok(())
+        })?;
         Ok(last)
     }
 
@@ -195,31 +206,30 @@ impl SsTable {
         &self,
         from: &SeekPosition,
     ) -> Result<Option<(usize, SeekPosition)>, EngineError> {
-        let index = self.index(ReadMode::Background)?;
-        let number = index.find(from.token, &from.key).map_or(0, |number| number + 1);
-        Ok(index.first(number).map(|token| (number, SeekPosition::at(token, index.separator(number)))))
+        let found = self.find_block(from.token, Some(&from.key), ReadMode::Background)?;
+        let number = found.map_or(0, |(_, number)| number + 1);
+        let partition = self.partition_of(number, ReadMode::Background)?;
+        Ok(partition.start(number).map(|(token, separator)| (number, SeekPosition::at(token, separator))))
     }
 
     /// Returns the number of leading blocks that the index shows to have only tokens before `bound`.
     pub(crate) fn blocks_before(&self, bound: Option<Token>) -> Result<usize, EngineError> {
-        let index = self.index(ReadMode::Background)?;
-        let bound = bound.filter(|bound| *bound <= self.statistics.last);
-        Ok(bound.map_or(index.blocks(), |bound| index.find(bound, &[]).unwrap_or(0)))
+        let Some(bound) = bound.filter(|bound| *bound <= self.statistics.last) else {
+            return Ok(self.index(ReadMode::Background)?.blocks());
+        };
+        Ok(self.find_block(bound, Some(&[]), ReadMode::Background)?.map_or(0, |(_, number)| number))
     }
 
     /// Returns the blocks that may have a token of `range`.
     pub(crate) fn blocks_in(&self, range: TokenRange) -> Result<Range<usize>, EngineError> {
-        let last = self.index(ReadMode::Background)?.last_of(range.last);
-        Ok(self.blocks_before(Some(range.first))?..last.map_or(0, |last| last + 1))
+        let last = self.find_block(range.last, None, ReadMode::Background)?;
+        Ok(self.blocks_before(Some(range.first))?..last.map_or(0, |(_, last)| last + 1))
     }
 
     /// Returns the length of the part of the file that has `blocks`.
     pub(crate) fn span_bytes(&self, blocks: &Range<usize>) -> Result<u64, EngineError> {
-        let index = self.index(ReadMode::Background)?;
-        let span = blocks
-            .clone()
-            .next_back()
-            .and_then(|last| index.location(blocks.start).zip(index.location(last)));
-        Ok(span.map_or(0, |((start, _), (offset, length))| offset + length as u64 - start))
+        let Some(last) = blocks.clone().next_back() else { return Ok(0) };
+        let start = self.partition_of(blocks.start, ReadMode::Background)?.offset(blocks.start);
+        Ok(self.partition_of(last, ReadMode::Background)?.offset(blocks.end) - start)
     }
 }

@@ -1,4 +1,4 @@
-//! The Bloom filter of an SSTable's partitions.
+//! The Bloom filter of the partition keys in a run of data blocks.
 //!
 //! A partition is normally represented by its token, so a lookup hashes no key. Clients can craft keys with any token,
 //! however. The filter therefore lists the tokens that several partitions share, and has those partitions by the
@@ -31,7 +31,7 @@ fn partition_hash(secret: PartitionerKey, partition: &[u8]) -> FilterHash {
     FilterHash::new(secret.token(partition))
 }
 
-/// Filter that identifies tokens and keys which are definitely not in an SSTable.
+/// Filter that identifies tokens and keys which are definitely not in a run of data blocks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct PartitionFilter {
     secret: PartitionerKey,
@@ -100,6 +100,11 @@ impl PartitionFilterBuilder {
             self.hashes.push(partition_hash(self.secret, partition));
         }
         partition.clone_into(&mut self.last_partition);
+    }
+
+    /// Returns the approximate size of the filter so far, in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        self.hashes.len() * 2 + size_of_val(&self.shared_tokens[..])
     }
 
     /// Returns the filter for entries whose data blocks occupy `stored` bytes.

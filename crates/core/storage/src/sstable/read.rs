@@ -1,6 +1,7 @@
 //! Reads of an SSTable's blocks from the block cache, the page cache or the disk, as the read mode allows.
 
 use super::block::Block;
+use super::index::IndexPartition;
 use super::part::SstPart;
 use super::{SsTable, unpacked};
 use crate::LogPosition;
@@ -19,7 +20,8 @@ const LARGE_BLOCK_BYTES: usize = 128 << 10;
 
 impl SsTable {
     /// Looks up a key and calls `visitor` with its canonical record, borrowed from the cached block. Returns
-    /// `None` if the key is absent. Call this only if [`SsTable::may_contain`] returned `true`.
+    /// `None` if the key is absent. Call this only if [`SsTable::may_contain`] returned `true`. `visitor` must not read
+    /// from the engine.
     #[inline]
     pub(crate) fn get_with<R>(
         &self,
@@ -33,7 +35,6 @@ impl SsTable {
 
     /// Like [`SsTable::get_with`], and also passes the block that contains the record.
     #[inline]
-    #[expect(clippy::cast_possible_truncation, reason = "an SSTable has fewer than 2^32 blocks")]
     pub(crate) fn get_with_block<R>(
         &self,
         token: Token,
@@ -41,36 +42,44 @@ impl SsTable {
         mode: ReadMode,
         visitor: impl FnOnce(&[u8], &Arc<[u8]>) -> R,
     ) -> Result<Option<R>, EngineError> {
-        let parts = self.parts(mode)?;
-        let Some(number) = self.index_of(parts)?.find(token, key) else { return Ok(None) };
-        let search = |bytes: &Arc<[u8]>| {
+        let index = self.index(mode)?;
+        let Some(number) = index.boundaries.find(token, Some(key)) else { return Ok(None) };
+        let search = |partition: &IndexPartition, block: usize, bytes: &Arc<[u8]>| {
             let found = Block::parse(bytes).and_then(|block| block.find(token, key));
-            let record = found.ok_or_else(|| self.corrupt_block(number))?;
-            Ok::<_, EngineError>(record.map(|record| visitor(record, bytes)))
+            let record = found.ok_or_else(|| self.corrupt_block(partition, block))?;
+            Ok(record.map(|record| visitor(record, bytes)))
         };
-        let pinned = match mode {
-            ReadMode::Background => Err(search),
-            _ => self.shared.cache.with_pinned(&parts.pins, (self.id, number as u32), search),
-        };
-        match pinned {
-            Ok(found) => found,
-            Err(search) => search(&self.block(number, mode)?),
+
+        // If both are cached, no reference count changes.
+        if let Some(partition) = index.cached.borrow(number, mode) {
+            let block = partition.find(token, Some(key));
+            if let Some(bytes) = partition.cached.borrow(block - partition.blocks.start, mode) {
+                return search(&partition, block, &bytes);
+            }
         }
+        let partition = self.partition(number, mode)?;
+        let block = partition.find(token, Some(key));
+        search(&partition, block, &self.block(&partition, block, mode)?)
     }
 
-    /// Returns a block for a point lookup, from the block cache or the file.
-    pub(super) fn block(&self, number: usize, mode: ReadMode) -> Result<Arc<[u8]>, EngineError> {
-        if let Some(block) = self.cached(number, mode) {
+    /// Returns a block of `partition` for a point lookup, from the block cache or the file.
+    pub(super) fn block(
+        &self,
+        partition: &IndexPartition,
+        number: usize,
+        mode: ReadMode,
+    ) -> Result<Arc<[u8]>, EngineError> {
+        if let Some(block) = partition.cached_block(number, mode) {
             return Ok(block);
         }
         if mode != ReadMode::Background {
-            return self.read_block(number, mode);
+            return self.read_block(partition, number, mode);
         }
         let last = self.last_background_block.lock().clone();
         if let Some((_, block)) = last.filter(|(last, _)| *last == number) {
             return Ok(block);
         }
-        let block = self.read_block(number, mode)?;
+        let block = self.read_block(partition, number, mode)?;
         *self.last_background_block.lock() =
             (block.len() <= LARGE_BLOCK_BYTES).then(|| (number, block.clone()));
         Ok(block)
@@ -78,11 +87,14 @@ impl SsTable {
 
     /// Returns the latest write time of a token's entries. Reads only the first of its blocks.
     pub(crate) fn written_max(&self, token: Token, mode: ReadMode) -> Result<Option<Hlc>, EngineError> {
-        let index = self.index(mode)?;
-        let Some(first) = index.find(token, &[]) else { return Ok(None) };
-        let mut latest = (first + 1..).map_while(|block| index.written_max(block, token)).max();
-        let bytes = self.block(first, mode)?;
-        let corrupt = || self.corrupt_block(first);
+        let Some((partition, first)) = self.find_block(token, Some(&[]), mode)? else { return Ok(None) };
+        let in_partition = (first + 1..).map_while(|block| partition.written_max(block, token));
+        let boundaries = &self.index(mode)?.boundaries;
+        let in_later = (partition.number + 1..).map_while(|later| boundaries.written_max(later, token));
+        let mut latest = in_partition.chain(in_later).max();
+
+        let bytes = self.block(&partition, first, mode)?;
+        let corrupt = || self.corrupt_block(&partition, first);
         let block = Block::parse(&bytes).ok_or_else(corrupt)?;
         for i in block.first_at(token)..block.count() {
             let place = block.entry(i).ok_or_else(corrupt)?;
@@ -102,9 +114,11 @@ impl SsTable {
         key: &[u8],
         mode: ReadMode,
     ) -> Result<LogPosition, EngineError> {
-        let Some(number) = self.index(mode)?.find(token, key) else { return Ok(LogPosition(0)) };
-        let bytes = self.block(number, mode)?;
-        let corrupt = || self.corrupt_block(number);
+        let Some((partition, number)) = self.find_block(token, Some(key), mode)? else {
+            return Ok(LogPosition(0));
+        };
+        let bytes = self.block(&partition, number, mode)?;
+        let corrupt = || self.corrupt_block(&partition, number);
         let block = Block::parse(&bytes).ok_or_else(corrupt)?;
         let found = block.find(token, key).ok_or_else(corrupt)?;
         Ok(found.map_or(LogPosition(0), |_| self.position_of(&block, block.seek(token, key))))
@@ -119,25 +133,18 @@ impl SsTable {
         }
     }
 
-    /// Returns a block if it is in the block cache.
-    #[inline]
-    #[expect(clippy::cast_possible_truncation, reason = "an SSTable has fewer than 2^32 blocks")]
-    pub(super) fn cached(&self, number: usize, mode: ReadMode) -> Option<Arc<[u8]>> {
-        let pins = &self.parts.get()?.pins;
-        let number = number as u32;
-        match mode {
-            ReadMode::Background => pins.get(number),
-            _ => self.shared.cache.get(pins, (self.id, number)),
-        }
-    }
-
     /// Reads a block from the file and, if the mode does so, puts it into the cache.
     #[cold]
-    fn read_block(&self, number: usize, mode: ReadMode) -> Result<Arc<[u8]>, EngineError> {
-        let corrupt = || self.corrupt_block(number);
-        let (offset, length) = self.index(mode)?.location(number).ok_or_else(corrupt)?;
+    fn read_block(
+        &self,
+        partition: &IndexPartition,
+        number: usize,
+        mode: ReadMode,
+    ) -> Result<Arc<[u8]>, EngineError> {
+        let (offset, length) = partition.location(number..number + 1);
         let block = self.read_unpacked(offset, length, mode)?;
-        block.and_then(|block| self.accept_block(number, block, mode)).ok_or_else(corrupt)
+        let accepted = block.and_then(|block| partition.accept_block(number, block, mode));
+        accepted.ok_or_else(|| self.corrupt_block(partition, number))
     }
 
     /// Reads, verifies and decompresses a data block or term block. Returns `None` if it is corrupt.
@@ -147,16 +154,16 @@ impl SsTable {
         length: usize,
         mode: ReadMode,
     ) -> Result<Option<Arc<[u8]>>, EngineError> {
-        self.check_file_access(mode)?;
-        if length > LARGE_BLOCK_BYTES && !mode.waits() {
-            return Err(EngineError::WouldBlock);
-        }
+        self.check_file_access(length, mode)?;
 
-        if let Some(file) = self.direct_file().filter(|_| mode.waits()) {
+        if mode.waits()
+            && self.reads_directly()
+            && let Some(file) = &self.hold_open()?.direct
+        {
             let open = |stored: &[u8]| unpacked(&SstPart::check(stored, self.salt(), offset)?);
             // On any failure, fall through to the buffered read below, which reports corruption if there is
             // any.
-            if let Ok(block @ Some(_)) = read_direct(file, offset, length, open) {
+            if let Ok(block @ Some(_)) = read_direct(&**file, offset, length, open) {
                 return Ok(block);
             }
         }
@@ -170,28 +177,17 @@ impl SsTable {
         Ok(if part.plain().is_some() { Some(bytes) } else { unpacked(&part) })
     }
 
-    /// Returns a block that was read from the file, or `None` if the bytes are not a valid block. Inserts it
-    /// into the cache if the mode does so (invariant E3).
-    #[expect(clippy::cast_possible_truncation, reason = "an SSTable has fewer than 2^32 blocks")]
-    pub(super) fn accept_block(&self, number: usize, block: Arc<[u8]>, mode: ReadMode) -> Option<Arc<[u8]>> {
-        Block::parse(&block)?;
-        if mode != ReadMode::Background {
-            self.shared.cache.insert(&self.parts.get()?.pins, (self.id, number as u32), block.clone());
-        }
-        Some(block)
+    /// Returns whether single blocks are currently read with direct I/O.
+    fn reads_directly(&self) -> bool {
+        self.file.has_direct() && self.shared.outgrows_cache()
     }
 
-    /// Returns the direct I/O handle if single blocks are currently read through it.
-    fn direct_file(&self) -> Option<&dyn FsFile> {
-        self.direct.as_deref().filter(|_| self.shared.outgrows_cache())
-    }
-
-    /// Fails with [`EngineError::WouldBlock`] if the mode allows no read of the file.
-    fn check_file_access(&self, mode: ReadMode) -> Result<(), EngineError> {
+    /// Fails with [`EngineError::WouldBlock`] if the mode allows no read of a part with this length.
+    pub(super) fn check_file_access(&self, length: usize, mode: ReadMode) -> Result<(), EngineError> {
         match mode {
             ReadMode::Blocking | ReadMode::Background => Ok(()),
             // A miss makes the kernel fetch the pages, which direct reads exist to avoid.
-            ReadMode::PageCache if self.direct_file().is_none() => Ok(()),
+            ReadMode::PageCache if length <= LARGE_BLOCK_BYTES && !self.reads_directly() => Ok(()),
             ReadMode::PageCache | ReadMode::Memory => Err(EngineError::WouldBlock),
         }
     }
@@ -203,11 +199,12 @@ impl SsTable {
         bytes: &mut [u8],
         mode: ReadMode,
     ) -> Result<(), EngineError> {
-        self.check_file_access(mode)?;
+        self.check_file_access(bytes.len(), mode)?;
         if mode.waits() {
             self.read_at(offset, bytes)
         } else {
-            self.file.read_cached_at(offset, bytes).then_some(()).ok_or(EngineError::WouldBlock)
+            let file = self.file.descriptors(&self.path, mode)?;
+            file.buffered.read_cached_at(offset, bytes).then_some(()).ok_or(EngineError::WouldBlock)
         }
     }
 }

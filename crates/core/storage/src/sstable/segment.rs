@@ -4,11 +4,14 @@
 //! memory. A segment has term blocks, in the format of data blocks with terms as keys and postings as records,
 //! and a summary of them. The directory before the footer lists the segments of all indexes.
 //!
+//! The summary is partitioned like the [block index](super::index). Each partition follows the term blocks that it lists,
+//! has the Bloom filter of their terms, and is cached like a block. Only the list of the partitions stays in memory.
+//!
 //! A vector index has blocks of [codes](crate::codes) in place of term blocks, which the summary lists under
 //! [`CODES_TERM`].
 
 use super::block::Block;
-use super::cache::Pins;
+use super::cache::{Cache, CacheReservation, CacheSlots, OVERHEAD_BYTES};
 use super::filter::{Filter, FilterHash};
 use super::footer::BlockHandle;
 use crate::checksum::checksum;
@@ -26,6 +29,8 @@ pub(super) const TERM_TOKEN: Token = Token(0);
 pub(super) const CODES_TERM: &[u8] = &[];
 /// Maximum number of data blocks per segment.
 pub(super) const SEGMENT_BLOCKS_MAX: usize = 1 << u16::BITS;
+/// Number of term blocks in every partition of a summary but the last.
+pub(super) const SUMMARY_PARTITION_BLOCKS: usize = 16;
 
 /// Location of an entry in the data blocks of a segment.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
@@ -72,7 +77,8 @@ pub(super) fn for_each_posting(
     Some(())
 }
 
-/// First term, first posting and location of a term block. The postings of a term may span several blocks.
+/// First term, first posting and location of a term block, or of a summary partition. The postings of a term may span
+/// several blocks.
 #[derive(Serialize, Deserialize)]
 pub(super) struct TermBlock {
     pub(super) term: Box<[u8]>,
@@ -86,37 +92,90 @@ impl TermBlock {
     }
 }
 
+/// Returns the approximate memory of a list of term blocks, in bytes.
+fn list_bytes(blocks: &[TermBlock]) -> u64 {
+    blocks.iter().map(|block| size_of_val(block) + block.term.len().next_multiple_of(16)).sum::<usize>()
+        as u64
+}
+
 /// The part of a segment that stays in memory.
 pub(super) struct SegmentSummary {
     /// In ascending order; never empty.
-    pub(super) blocks: Vec<TermBlock>,
-    /// Bloom filter of the terms.
-    pub(super) filter: Filter,
-    pub(super) pins: Arc<Pins>,
-    /// Approximate memory in bytes.
-    pub(super) bytes: u64,
+    pub(super) partitions: Box<[TermBlock]>,
+    /// Number of term blocks.
+    pub(super) blocks: usize,
+    /// Offset of the first term block.
+    offset: u64,
+    pub(super) cached: Arc<CacheSlots<SummaryPartition>>,
+    reservation: CacheReservation,
 }
 
 impl SegmentSummary {
+    pub(super) fn encode(partitions: &[TermBlock], blocks: usize) -> Vec<u8> {
+        stable::encode(&(partitions, blocks))
+    }
+
+    /// Decodes a summary, whose partitions go into `cache`. Returns `None` unless it is well-formed, and its partitions
+    /// are in order and end with `extent` of the file.
+    pub(super) fn decode(bytes: &[u8], extent: Range<u64>, cache: &Arc<Cache>) -> Option<SegmentSummary> {
+        let (partitions, blocks): (Box<[TermBlock]>, usize) = stable::decode(bytes, "summary").ok()?;
+        let end = partitions
+            .iter()
+            .try_fold(extent.start, |at, p| p.handle.end().filter(|_| p.handle.offset > at))?;
+        let is_valid = partitions.is_sorted_by(|a, b| a.start() < b.start())
+            && blocks > 0
+            && partitions.len() == blocks.div_ceil(SUMMARY_PARTITION_BLOCKS)
+            && end == extent.end;
+        is_valid.then(|| {
+            let cached = CacheSlots::new(cache, partitions.len());
+            let reservation = cache.reserve(list_bytes(&partitions) + cached.bytes());
+            SegmentSummary { partitions, blocks, offset: extent.start, cached, reservation }
+        })
+    }
+}
+
+/// List of some consecutive term blocks, with the Bloom filter of their terms.
+pub(super) struct SummaryPartition {
+    /// In ascending order; never empty.
+    pub(super) blocks: Box<[TermBlock]>,
+    pub(super) filter: Filter,
+    pub(super) cached: Arc<CacheSlots<[u8]>>,
+}
+
+impl SummaryPartition {
     pub(super) fn encode(blocks: &[TermBlock], filter: &Filter) -> Vec<u8> {
         stable::encode(&(blocks, Bytes::from(filter.encode())))
     }
 
-    /// Returns `None` unless the summary is well-formed, and its blocks are in order and fill `extent` of the file.
-    pub(super) fn decode(bytes: &[u8], extent: Range<u64>) -> Option<SegmentSummary> {
-        let (blocks, filter): (Vec<TermBlock>, &[u8]) = stable::decode(bytes, "summary").ok()?;
+    /// Decodes a partition, whose blocks go into `cache`. Returns `None` unless it is well-formed, agrees with its entry
+    /// `number` in `summary`, and its blocks are in order and fill the file from the previous partition on.
+    pub(super) fn decode(
+        bytes: &[u8],
+        summary: &SegmentSummary,
+        number: usize,
+        cache: &Arc<Cache>,
+    ) -> Option<SummaryPartition> {
+        let (blocks, filter): (Box<[TermBlock]>, &[u8]) = stable::decode(bytes, "summary partition").ok()?;
         let filter = Filter::decode(filter)?;
-        let end =
-            blocks.iter().try_fold(extent.start, |at, b| b.handle.end().filter(|_| b.handle.offset == at))?;
-        let pins = Arc::new(Pins::new(blocks.len()));
-        let bytes = (bytes.len() + size_of_val(&*blocks)) as u64 + pins.bytes();
-        let is_sorted = blocks.is_sorted_by(|a, b| a.start() < b.start());
-        (is_sorted && !blocks.is_empty() && end == extent.end).then_some(SegmentSummary {
-            blocks,
-            filter,
-            pins,
-            bytes,
-        })
+        let listed = &summary.partitions[number];
+        let previous = number.checked_sub(1).and_then(|previous| summary.partitions[previous].handle.end());
+        let start = previous.unwrap_or(summary.offset);
+        let end = blocks.iter().try_fold(start, |at, b| b.handle.end().filter(|_| b.handle.offset == at))?;
+
+        let count = (summary.blocks - number * SUMMARY_PARTITION_BLOCKS).min(SUMMARY_PARTITION_BLOCKS);
+        let is_valid = blocks.len() == count
+            && blocks[0].start() == listed.start()
+            && blocks
+                .iter()
+                .chain(summary.partitions.get(number + 1))
+                .is_sorted_by(|a, b| a.start() < b.start())
+            && end == listed.handle.offset;
+        is_valid.then(|| SummaryPartition { blocks, filter, cached: CacheSlots::new(cache, count) })
+    }
+
+    /// Returns the memory of the partition without its cached blocks, in bytes.
+    pub(super) fn bytes(&self) -> u64 {
+        list_bytes(&self.blocks) + self.filter.bytes() + self.cached.bytes() + OVERHEAD_BYTES
     }
 }
 
@@ -125,11 +184,11 @@ pub(super) struct IndexSegment {
     /// Numbers of the data blocks that the segment indexes.
     pub(super) data_blocks: Range<usize>,
     pub(super) postings: u64,
-    /// Offset of the first term block. The summary follows the last.
+    /// Offset of the first term block. The summary follows the last partition.
     pub(super) offset: u64,
     pub(super) summary: BlockHandle,
-    /// The segment's id in the block cache and its summary, which is loaded on first use.
-    pub(super) loaded: OnceLock<(u64, SegmentSummary)>,
+    /// The summary, which is loaded on first use.
+    pub(super) loaded: OnceLock<SegmentSummary>,
 }
 
 /// One secondary index of an SSTable.
@@ -153,7 +212,7 @@ impl StoredIndex {
         self.segments
             .iter()
             .filter_map(|segment| segment.loaded.get())
-            .map(|(_, summary)| summary.bytes)
+            .map(|summary| summary.reservation.weight)
             .sum()
     }
 

@@ -4,8 +4,12 @@
 //! corrupt: the SSTable counts as having no indexes from then on, and a compaction rebuilds them.
 
 use super::SsTable;
+use super::cache::OVERHEAD_BYTES;
 use super::footer::BlockHandle;
-use super::segment::{IndexSegment, Posting, SegmentSummary, StoredIndex, for_each_posting, term_hash};
+use super::segment::{
+    IndexSegment, Posting, SUMMARY_PARTITION_BLOCKS, SegmentSummary, StoredIndex, SummaryPartition,
+    TermBlock, for_each_posting, term_hash,
+};
 use crate::error::EngineError;
 use crate::options::ReadMode;
 use crate::terms::TermRange;
@@ -43,8 +47,22 @@ impl SsTable {
 
     pub(super) fn read_summary(&self, segment: &IndexSegment) -> Result<SegmentSummary, EngineError> {
         let extent = segment.offset..segment.summary.offset;
-        self.decode_part(segment.summary, |raw| SegmentSummary::decode(raw, extent))?
+        let decode = |raw: &[u8]| SegmentSummary::decode(raw, extent, &self.shared.index_cache);
+        self.decode_part(segment.summary, ReadMode::Blocking, decode)?
             .ok_or_else(|| self.disable_secondary(segment.summary.offset))
+    }
+
+    pub(super) fn read_summary_partition(
+        &self,
+        summary: &SegmentSummary,
+        number: usize,
+        mode: ReadMode,
+    ) -> Result<SummaryPartition, EngineError> {
+        let handle = summary.partitions[number].handle;
+        self.decode_part(handle, mode, |raw| {
+            SummaryPartition::decode(raw, summary, number, &self.shared.cache)
+        })?
+        .ok_or_else(|| self.disable_secondary(handle.offset))
     }
 
     pub(super) fn read_term_block(
@@ -57,22 +75,62 @@ impl SsTable {
         self.read_unpacked(handle.offset, length, mode)?.ok_or_else(corrupt)
     }
 
-    /// Returns a segment's id in the block cache and its summary, which is loaded if necessary.
+    /// Returns a segment's summary, which is loaded if necessary.
     pub(super) fn load_segment<'a>(
         &self,
         segment: &'a IndexSegment,
         mode: ReadMode,
-    ) -> Result<&'a (u64, SegmentSummary), EngineError> {
+    ) -> Result<&'a SegmentSummary, EngineError> {
         match segment.loaded.get() {
             Some(loaded) => Ok(loaded),
             None if mode.waits() => {
                 let summary = self.read_summary(segment)?;
-                Ok(segment
-                    .loaded
-                    .get_or_init(|| (self.shared.opened.fetch_add(1, Ordering::Relaxed), summary)))
+                Ok(segment.loaded.get_or_init(|| summary))
             }
             None => Err(EngineError::WouldBlock),
         }
+    }
+
+    /// Returns a partition of a summary from the block cache, into which it is read if necessary.
+    pub(super) fn summary_partition(
+        &self,
+        summary: &SegmentSummary,
+        number: usize,
+        mode: ReadMode,
+    ) -> Result<Arc<SummaryPartition>, EngineError> {
+        if let Some(partition) = summary.cached.get(number, mode) {
+            return Ok(partition);
+        }
+        let partition = Arc::new(self.read_summary_partition(summary, number, mode)?);
+        summary.cached.insert(number, partition.clone(), partition.bytes());
+        Ok(partition)
+    }
+
+    /// Returns the number of a segment's leading term blocks for which `is_before` holds.
+    pub(super) fn count_term_blocks(
+        &self,
+        summary: &SegmentSummary,
+        mode: ReadMode,
+        is_before: impl Fn(&TermBlock) -> bool,
+    ) -> Result<usize, EngineError> {
+        let Some(number) = summary.partitions.partition_point(&is_before).checked_sub(1) else {
+            return Ok(0);
+        };
+        let partition = self.summary_partition(summary, number, mode)?;
+        Ok(number * SUMMARY_PARTITION_BLOCKS + partition.blocks.partition_point(is_before))
+    }
+
+    /// Returns `false` if a segment's Bloom filter rules out a term.
+    fn may_have_term(
+        &self,
+        summary: &SegmentSummary,
+        term: &[u8],
+        mode: ReadMode,
+    ) -> Result<bool, EngineError> {
+        // This is the partition in which the term's postings end, if it has any.
+        let number = summary.partitions.partition_point(|partition| *partition.term <= *term).checked_sub(1);
+        let Some(number) = number else { return Ok(false) };
+        Ok(self.summary_partition(summary, number, mode)?.filter.may_contain(term_hash(term)))
     }
 
     /// Returns postings of `terms` from `from` on: for one term those in one block, and otherwise all. The
@@ -85,25 +143,26 @@ impl SsTable {
         data_blocks: usize,
         mode: ReadMode,
     ) -> Result<SegmentSearch, EngineError> {
-        let loaded = self.load_segment(segment, mode)?;
+        let summary = self.load_segment(segment, mode)?;
         let first = &terms.start()[..];
         let last = &terms.end()[..];
-        let SegmentSummary { blocks, filter, .. } = &loaded.1;
         let mut postings = Vec::new();
-        if first == last && !filter.may_contain(term_hash(first)) {
+        if first == last && !self.may_have_term(summary, first, mode)? {
             return Ok(SegmentSearch::Found(postings, None));
         }
 
-        let start = blocks.partition_point(|block| block.start() <= (first, from)).saturating_sub(1);
-        let mut numbers = start..blocks.partition_point(|block| *block.term <= *last);
+        let start =
+            self.count_term_blocks(summary, mode, |block| block.start() <= (first, from))?.saturating_sub(1);
+        let mut numbers = start..self.count_term_blocks(summary, mode, |block| *block.term <= *last)?;
         let mut next = None;
         if first == last && numbers.len() > 1 {
             numbers.end = start + 1;
-            next = Some(blocks[start + 1].posting);
+            let partition = self.summary_partition(summary, numbers.end / SUMMARY_PARTITION_BLOCKS, mode)?;
+            next = Some(partition.blocks[numbers.end % SUMMARY_PARTITION_BLOCKS].posting);
         }
 
         if numbers.len() > FEW_TERM_BLOCKS {
-            let expected = segment.postings / blocks.len() as u64 * numbers.len() as u64;
+            let expected = segment.postings / summary.blocks as u64 * numbers.len() as u64;
             if expected >= data_blocks as u64 * SCAN_FROM_POSTINGS_PER_BLOCK {
                 return Ok(SegmentSearch::TooMany);
             }
@@ -114,8 +173,9 @@ impl SsTable {
 
         for number in numbers {
             let add = |_: &[u8], posting| postings.extend((posting >= from).then_some(posting));
-            for_each_posting(&self.term_block(loaded, number, mode)?, first, Some(last), add)
-                .ok_or_else(|| self.disable_secondary(blocks[number].handle.offset))?;
+            self.visit_term_block(summary, number, mode, |bytes| {
+                for_each_posting(bytes, first, Some(last), add)
+            })?;
         }
 
         // Postings ascend only within one term, and an entry may have several of the terms.
@@ -126,24 +186,28 @@ impl SsTable {
         Ok(SegmentSearch::Found(postings, next))
     }
 
-    /// Returns a block of terms or codes from the block cache or the file.
-    pub(super) fn term_block(
+    /// Calls `visitor` with a block of terms or codes from the block cache or the file. It returns `None` if the block
+    /// is malformed.
+    pub(super) fn visit_term_block(
         &self,
-        (id, summary): &(u64, SegmentSummary),
+        summary: &SegmentSummary,
         number: usize,
         mode: ReadMode,
-    ) -> Result<Arc<[u8]>, EngineError> {
-        let handle = summary.blocks[number].handle;
-        let cache = &self.shared.cache;
-        let number = u32::try_from(number).expect("a summary is smaller than 4 GiB");
-        if mode == ReadMode::Background {
-            return summary.pins.get(number).map_or_else(|| self.read_term_block(handle, mode), Ok);
-        }
-        if let Some(block) = cache.get(&summary.pins, (*id, number)) {
-            return Ok(block);
-        }
-        let block = self.read_term_block(handle, mode)?;
-        cache.insert(&summary.pins, (*id, number), block.clone());
-        Ok(block)
+        visitor: impl FnOnce(&[u8]) -> Option<()>,
+    ) -> Result<(), EngineError> {
+        let partition = self.summary_partition(summary, number / SUMMARY_PARTITION_BLOCKS, mode)?;
+        let number = number % SUMMARY_PARTITION_BLOCKS;
+        let handle = partition.blocks[number].handle;
+        let block = match partition.cached.get(number, mode) {
+            Some(block) => block,
+            None => {
+                let block = self.read_term_block(handle, mode)?;
+                if mode != ReadMode::Background {
+                    partition.cached.insert(number, block.clone(), block.len() as u64 + OVERHEAD_BYTES);
+                }
+                block
+            }
+        };
+        visitor(&block).ok_or_else(|| self.disable_secondary(handle.offset))
     }
 }

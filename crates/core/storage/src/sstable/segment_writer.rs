@@ -2,9 +2,11 @@
 
 use super::block::BlockBuilder;
 use super::filter::{Filter, FilterHash};
+use super::footer::BlockHandle;
 use super::part::PartBuffer;
 use super::segment::{
-    CODES_TERM, IndexSegment, Posting, SegmentSummary, StoredIndex, TERM_TOKEN, TermBlock, term_hash,
+    CODES_TERM, IndexSegment, Posting, SUMMARY_PARTITION_BLOCKS, SegmentSummary, StoredIndex,
+    SummaryPartition, TERM_TOKEN, TermBlock, term_hash,
 };
 use crate::LogPosition;
 use crate::codes::CodeWriter;
@@ -33,6 +35,45 @@ impl BufferedPosting {
             0..=16 => self.length.cmp(&other.length),
             _ => self.term(terms).cmp(other.term(terms)),
         })
+    }
+}
+
+/// Builder of the summary of one segment.
+#[derive(Default)]
+struct SummaryWriter {
+    partitions: Vec<TermBlock>,
+    /// The blocks of the open partition, and the hashes of their terms.
+    open: Vec<TermBlock>,
+    hashes: Vec<FilterHash>,
+    blocks: usize,
+}
+
+impl SummaryWriter {
+    /// Adds the block that was just appended to `out`.
+    fn push(&mut self, block: TermBlock, out: &mut PartBuffer) {
+        self.open.push(block);
+        self.blocks += 1;
+        if self.open.len() == SUMMARY_PARTITION_BLOCKS {
+            self.finish_partition(out);
+        }
+    }
+
+    fn finish_partition(&mut self, out: &mut PartBuffer) {
+        if self.open.is_empty() {
+            return;
+        }
+        // A lookup probes every segment of a table, so the filter gets the most bits per term.
+        let filter = Filter::build(&self.hashes, u64::MAX);
+        let handle = out.append_plain(&SummaryPartition::encode(&self.open, &filter));
+        self.partitions.push(TermBlock { handle, ..self.open.swap_remove(0) });
+        self.open.clear();
+        self.hashes.clear();
+    }
+
+    /// Appends the rest of the summary, unless it has no block.
+    fn finish(mut self, out: &mut PartBuffer) -> Option<BlockHandle> {
+        self.finish_partition(out);
+        (self.blocks > 0).then(|| out.append_plain(&SegmentSummary::encode(&self.partitions, self.blocks)))
     }
 }
 
@@ -84,17 +125,12 @@ impl SegmentWriter {
         out: &mut PartBuffer,
     ) {
         let offset = out.offset();
-        let mut hashes = Vec::new();
-        let (blocks, postings) = match self.extractor.similarity() {
-            Some(_) => self.write_codes(out),
-            None => self.write_terms(block_bytes, out, &mut hashes),
+        let mut summary = SummaryWriter::default();
+        let postings = match self.extractor.similarity() {
+            Some(_) => self.write_codes(out, &mut summary),
+            None => self.write_terms(block_bytes, out, &mut summary),
         };
-        if blocks.is_empty() {
-            return;
-        }
-
-        // A lookup probes every segment of a table, so the filter gets the most bits per term.
-        let summary = out.append_plain(&SegmentSummary::encode(&blocks, &Filter::build(&hashes, u64::MAX)));
+        let Some(summary) = summary.finish(out) else { return };
         self.index.segments.push(IndexSegment {
             data_blocks,
             postings: postings as u64,
@@ -104,31 +140,26 @@ impl SegmentWriter {
         });
     }
 
-    /// Writes the blocks of codes. Returns them, and the number of codes.
-    fn write_codes(&mut self, out: &mut PartBuffer) -> (Vec<TermBlock>, usize) {
-        let mut blocks = Vec::new();
+    /// Writes the blocks of codes, and returns the number of codes.
+    fn write_codes(&mut self, out: &mut PartBuffer, summary: &mut SummaryWriter) -> usize {
         let mut count = 0;
         self.code_bytes = 0;
         for block in std::mem::take(&mut self.codes.blocks) {
             count += block.count;
             let posting = Posting::decode(block.first_row.to_le_bytes());
-            blocks.push(TermBlock {
-                term: CODES_TERM.into(),
-                posting,
-                handle: out.append_plain(&block.bytes),
-            });
+            let handle = out.append_plain(&block.bytes);
+            summary.push(TermBlock { term: CODES_TERM.into(), posting, handle }, out);
         }
-        (blocks, count)
+        count
     }
 
-    /// Sorts and writes the postings, and collects the hashes of their terms. Returns the blocks, and the number of
-    /// postings.
+    /// Sorts and writes the postings, and returns their number.
     fn write_terms(
         &mut self,
         block_bytes: usize,
         out: &mut PartBuffer,
-        hashes: &mut Vec<FilterHash>,
-    ) -> (Vec<TermBlock>, usize) {
+        summary: &mut SummaryWriter,
+    ) -> usize {
         let terms = &std::mem::take(&mut self.terms);
         let mut postings = std::mem::take(&mut self.postings);
         // The sort is stable, so the postings of a term stay in order.
@@ -137,7 +168,6 @@ impl SegmentWriter {
 
         let mut rest = &postings[..];
         let mut builder = BlockBuilder::default();
-        let mut blocks = Vec::new();
         let mut raw = Vec::new();
         while let Some(first) = rest.first() {
             while let Some(next) = rest.first() {
@@ -147,7 +177,7 @@ impl SegmentWriter {
                 raw.clear();
                 raw.extend(rest[..count].iter().flat_map(|buffered| buffered.posting.encode()));
                 builder.push(TERM_TOKEN, next.term(terms), &raw, LogPosition(0));
-                hashes.push(term_hash(next.term(terms)));
+                summary.hashes.push(term_hash(next.term(terms)));
                 rest = &rest[count..];
                 if builder.bytes() >= block_bytes {
                     break;
@@ -156,8 +186,8 @@ impl SegmentWriter {
 
             builder.take(&mut raw);
             let handle = out.append_block(&raw);
-            blocks.push(TermBlock { term: first.term(terms).into(), posting: first.posting, handle });
+            summary.push(TermBlock { term: first.term(terms).into(), posting: first.posting, handle }, out);
         }
-        (blocks, postings.len())
+        postings.len()
     }
 }

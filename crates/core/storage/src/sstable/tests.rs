@@ -134,7 +134,7 @@ proptest! {
         let fs = write(&rows, CODECS[codec], block_bytes);
         let table = if direct { open_direct(&fs) } else { open(&fs) };
         let all: Vec<_> = rows.clone().into_iter().collect();
-        prop_assert_eq!(table.pinned_bytes(), 0, "the index and filter must be loaded lazily");
+        prop_assert_eq!(table.pinned_bytes(), 0, "the index must be loaded lazily");
         for round in 0..2 {
             for ((token, key), record) in &rows {
                 let found = get(&table, *token, key).unwrap();
@@ -226,10 +226,11 @@ fn direct_block_read_touches_only_its_sectors() {
     };
     let (stored, direct) = (read(&open_with(&fs, SstShared::new(200, 256))), read(&open_direct(&fs)));
     assert!(stored < direct && direct < stored + 20 * 2 * 512, "{direct} bytes for {stored}");
-    let large_cache = open_with(&fs, SstShared { direct_reads: true, ..SstShared::new(1 << 20, 256) });
+    let large_cache =
+        |direct_reads| open_with(&fs, SstShared { direct_reads, ..SstShared::new(1 << 20, 256) });
     assert_eq!(
-        read(&large_cache),
-        stored,
+        read(&large_cache(true)),
+        read(&large_cache(false)),
         "direct I/O must not be used while the SSTables fit into the block cache"
     );
 }
@@ -290,7 +291,10 @@ fn entry_that_extends_into_the_trailer_of_its_block_is_corrupt() {
     let table = open(&fs);
 
     // The second slot, of 8 bytes, marks the end of the only entry. The checksum stays valid.
-    let mut block = table.block(0, ReadMode::Background).unwrap().to_vec();
+    let mut block = table
+        .block(&table.partition(0, ReadMode::Background).unwrap(), 0, ReadMode::Background)
+        .unwrap()
+        .to_vec();
     block.truncate(block.len() - TRAILER_BYTES);
     block[HEADER_BYTES + 8] += 1;
     let mut sealed = Vec::new();
@@ -306,29 +310,30 @@ fn entry_that_extends_into_the_trailer_of_its_block_is_corrupt() {
 #[test]
 fn invalid_block_is_not_cached() {
     let table = open(&write(&many(), Compression::None, 256));
-    let valid = table.block(0, ReadMode::Background).unwrap();
-    assert!(table.accept_block(0, vec![0; 10].into(), ReadMode::Blocking).is_none());
-    assert!(table.cached(0, ReadMode::Blocking).is_none() && table.shared.cache.bytes() == 0);
-    assert!(table.accept_block(0, valid.clone(), ReadMode::Blocking).is_some());
-    assert_eq!(table.cached(0, ReadMode::Blocking), Some(valid));
+    let partition = table.partition(0, ReadMode::Background).unwrap();
+    let valid = table.block(&partition, 0, ReadMode::Background).unwrap();
+    assert!(partition.accept_block(0, vec![0; 10].into(), ReadMode::Blocking).is_none());
+    assert!(partition.cached_block(0, ReadMode::Blocking).is_none());
+    assert!(partition.accept_block(0, valid.clone(), ReadMode::Blocking).is_some());
+    assert_eq!(partition.cached_block(0, ReadMode::Blocking), Some(valid));
 }
 
 /// A full scan must not evict the blocks that other reads need.
 #[test]
 fn long_scans_do_not_fill_the_cache() {
     let fs = write(&many(), Compression::Lz4, 256);
-    let table = open(&fs);
+    let table = open_with(&fs, SstShared::new(1 << 20, 256));
     let start = || SeekPosition::start_of(Token(0));
     assert_eq!(scan(&table, start(), Token(u64::MAX), true).unwrap().len(), 2000);
-    let kept = table.shared.cache.bytes();
-    assert!(kept > 0 && kept < 40 << 10, "{kept} bytes");
+    assert_eq!(table.shared.cache.misses.get(), 64);
     let ((token, key), _) = scan(&table, start(), Token(u64::MAX), false).unwrap().swap_remove(1000);
     assert_eq!(scan(&table, SeekPosition::after(token, &key), Token(u64::MAX), true).unwrap().len(), 999);
-    assert_eq!(table.shared.cache.bytes(), kept, "a continuation page must not fill the cache");
+    assert_eq!(table.shared.cache.misses.get(), 64, "a continuation page must not fill the cache");
     let reads = || fs.statistics().operations[&FsOperationKind::Read];
     let before = reads();
     assert_eq!(scan(&table, start(), Token(u64::MAX), false).unwrap().len(), 2000);
-    assert_eq!(reads() - before, 1, "a streamed scan must read in large chunks");
+    let partitions = table.index(ReadMode::Memory).unwrap().handles.len() as u64;
+    assert_eq!(reads() - before, partitions, "a streamed scan must read in large chunks");
 }
 
 /// Checks the exact file format of `docs/internals/formats.md`. Compressed files are only read, not compared, so that a
@@ -364,6 +369,14 @@ fn golden_sstables() {
     }
 }
 
+#[test]
+fn golden_sstable_with_several_index_partitions() {
+    let rows = rows_of_one_token().into_iter().take(40).collect();
+    let fs = write(&rows, Compression::None, 100);
+    golden::assert_equal(golden_path(FORMAT, "index-partitions.sst"), read_file(&fs, PATH).unwrap());
+    assert_eq!(open(&fs).index(ReadMode::Blocking).unwrap().handles.len(), 3);
+}
+
 /// Checks the separator keys, the largest partitions and the statistics of partitions.
 #[test]
 fn golden_sstable_of_a_partition() {
@@ -380,7 +393,7 @@ fn golden_sstable_of_a_partition() {
     assert_eq!(verified(&table), []);
     assert_eq!((table.statistics.range_tombstones, table.statistics.static_rows), (1, 1));
     assert_eq!((table.statistics.entries, table.statistics.tokens), (22, 1));
-    assert_eq!(table.index(ReadMode::Blocking).unwrap().separator(1).len(), 5);
+    assert_eq!(table.partition(0, ReadMode::Blocking).unwrap().start(1).unwrap().1.len(), 5);
 }
 
 fn golden_path(format: u32, name: &str) -> String {
@@ -405,6 +418,52 @@ fn records_that_fill_blocks_are_found_among_small_ones_of_their_token() {
         }
         assert!(verified(&table).is_empty());
     }
+}
+
+/// Returns rows of one token, in 100 partitions with the even numbers as keys. Each has the rows 1 to 3.
+fn rows_of_one_token() -> SstTestRows {
+    let row = |n: u8, row: u8| {
+        ((Token(9), vec![0, 1, 2 * n, key::ROW, row]), record(1 + u64::from(n), None, Some(&[n; 80])))
+    };
+    (0..100).flat_map(|n| (1..=3).map(move |number| row(n, number))).collect()
+}
+
+#[test]
+fn token_that_spans_index_partitions_is_filtered_and_has_one_write_time() {
+    let table = open(&write(&rows_of_one_token(), Compression::None, 100));
+    assert!(table.index(ReadMode::Blocking).unwrap().handles.len() > 10);
+    assert_eq!(verified(&table), []);
+    assert_eq!(table.written_max(Token(9), ReadMode::Blocking), Ok(Some(Micros(100))));
+
+    // The prefix of a partition, a row before all of its rows, and one after them.
+    for suffix in [&[][..], &[key::ROW, 0], &[key::ROW, 9]] {
+        let passes =
+            |n: &u8| table.may_contain(Token(9), Some(&[&[0, 1, *n], suffix].concat()), ReadMode::Blocking);
+        assert_eq!((0..200).step_by(2).filter(passes).count(), 100, "{suffix:?}");
+        assert!((1..200).step_by(2).filter(passes).count() < 5, "{suffix:?}");
+    }
+}
+
+#[test]
+fn corrupt_index_partition_loses_only_its_blocks() {
+    let rows = many();
+    let fs = write(&rows, Compression::None, 256);
+    let intact = open(&fs);
+    let index = intact.index(ReadMode::Blocking).unwrap();
+    let tokens = index.tokens_of(3, intact.tokens());
+    assert!(fs.flip_bit(PATH, index.handles[3].part.offset + 5, 1));
+
+    let table = open(&fs);
+    for (token, key) in rows.keys() {
+        assert_eq!(get(&table, *token, key).is_err(), tokens.contains(*token));
+    }
+    assert_eq!(verified(&table).iter().map(|found| found.range).collect::<Vec<_>>(), [Some(tokens)]);
+    let kept: Entries = rows.into_iter().filter(|((token, _), _)| !tokens.contains(*token)).collect();
+    assert!((1800..2000).contains(&kept.len()) && salvage(&table) == (kept, vec![tokens]));
+
+    // A scan that ends in the partition returns what comes before it.
+    let mut cursor = SstCursor::new(table, SeekPosition::start_of(Token(0)), tokens.first, blocks(true));
+    assert_eq!(cursor.advance(), Ok(true));
 }
 
 #[test]

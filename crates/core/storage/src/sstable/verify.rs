@@ -1,12 +1,12 @@
 //! Incremental verification of a whole SSTable.
 
 use super::block::Block;
+use super::cache::Cache;
 use super::footer::{FOOTER_BYTES, Footer};
-use super::index::Index;
+use super::index::{Index, IndexPartition};
 use super::part::SstPart;
-use super::partition_filter::PartitionFilter;
 use super::segment::{CODES_TERM, IndexSegment, Posting, StoredIndex, for_each_posting, term_hash};
-use super::{FILTER, FOOTER, INDEX, SECONDARY_INDEX, SsTable, SstStatistics, unpacked};
+use super::{FOOTER, INDEX, SECONDARY_INDEX, SsTable, SstStatistics, unpacked};
 use crate::checksum::checksum;
 use crate::codes::CodeBlock;
 use crate::error::EngineError;
@@ -34,17 +34,21 @@ pub struct FileCorruption {
 }
 
 impl SsTable {
-    /// Loads the index, filter and segment summaries if necessary. Fails if one of them or the footer is corrupt.
+    /// Reads all partitions of the indexes into the block cache. Fails if one of them, a top-level index or the footer
+    /// is corrupt.
     pub(crate) fn verify_metadata(&self) -> Result<(), EngineError> {
-        self.index(ReadMode::Blocking)?;
+        let mode = ReadMode::Background;
+        for number in 0..self.index(mode)?.handles.len() {
+            self.partition(number, mode)?;
+        }
         self.read_directory()?;
         for segment in self.secondary.iter().flat_map(|index| &index.segments) {
-            self.load_segment(segment, ReadMode::Blocking)?;
+            let summary = self.load_segment(segment, mode)?;
+            for number in 0..summary.partitions.len() {
+                self.summary_partition(summary, number, mode)?;
+            }
         }
-        match (self.filter(ReadMode::Blocking), &self.footer) {
-            (None, Some(footer)) => Err(self.report_corruption(footer.filter.offset, FILTER)),
-            _ => Ok(()),
-        }
+        Ok(())
     }
 }
 
@@ -53,7 +57,8 @@ impl SsTable {
 pub(crate) struct SstVerifier {
     table: Arc<SsTable>,
     index: Option<Index>,
-    filter: Option<PartitionFilter>,
+    /// The index partition of the previous block.
+    partition: Option<IndexPartition>,
     extractors: TermExtractors,
     secondary: Vec<SegmentVerifier>,
     started: bool,
@@ -69,7 +74,7 @@ impl SstVerifier {
         SstVerifier {
             table,
             index: None,
-            filter: None,
+            partition: None,
             extractors: Arc::default(),
             secondary: Vec::new(),
             started: false,
@@ -94,8 +99,7 @@ impl SstVerifier {
 
         let blocks = self.index.as_ref().map_or(0, Index::blocks);
         while done < bytes.max(1) && self.next < blocks {
-            done += self.check_block(self.next);
-            self.next += 1;
+            done += self.check_next();
             if self.next == blocks && self.corruptions.is_empty() && self.statistics != self.table.statistics
             {
                 self.add(self.footer_at(), "SSTable statistics", None);
@@ -154,15 +158,9 @@ impl SstVerifier {
 
         // Continue with the footer that was read at open, which is still valid.
         let Some(footer) = table.footer else { return FOOTER_BYTES as u64 };
-        let decode = |raw: &[u8]| Index::decode(raw, footer.index.offset);
-        self.index = table.decode_part(footer.index, decode).unwrap_or_default();
+        self.index = table.read_index(&Cache::new(0, 1)).unwrap_or_default();
         if self.index.is_none() {
             self.add(footer.index.offset, INDEX, Some(all));
-        }
-
-        self.filter = table.decode_part(footer.filter, PartitionFilter::decode).unwrap_or_default();
-        if self.filter.is_none() {
-            self.add(footer.filter.offset, FILTER, None);
         }
 
         match table.read_directory() {
@@ -171,40 +169,57 @@ impl SstVerifier {
                 .extend(all.into_iter().map(|index| SegmentVerifier::new(index, &self.extractors))),
             Err(_) => self.add_secondary(footer.directory.offset),
         }
-        FOOTER_BYTES as u64 + footer.index.bytes + footer.filter.bytes + footer.directory.bytes
+        FOOTER_BYTES as u64 + footer.index.bytes + footer.directory.bytes
     }
 
-    fn check_block(&mut self, number: usize) -> u64 {
-        let Some((offset, length)) = self.index.as_ref().and_then(|index| index.location(number)) else {
-            return 0;
+    /// Verifies the next block, or first its index partition. Returns the number of bytes read.
+    fn check_next(&mut self) -> u64 {
+        let Some(index) = &self.index else { return 0 };
+        let number = self.next;
+        let Some(partition) = self.partition.take().filter(|partition| partition.blocks.contains(&number))
+        else {
+            let number = index.partition_of(number);
+            let part = index.handles[number].part;
+            self.partition = self.table.read_partition(index, number, ReadMode::Background).ok();
+            if self.partition.is_none() {
+                self.next = index.blocks_of(number).end;
+                self.add(part.offset, INDEX, Some(index.tokens_of(number, self.table.tokens())));
+            }
+            return part.bytes;
         };
+
+        let range = self.table.block_range(index, &partition, number);
+        let (offset, length) = partition.location(number..number + 1);
         let mut bytes = vec![0; length];
         let read = self.table.read_at(offset, &mut bytes).ok();
         let raw = read.and_then(|()| unpacked(&SstPart::check(&bytes, self.table.salt(), offset)?));
-        if raw.and_then(|raw| self.check_entries(number, &raw)).is_none() {
-            let range = self.table.block_range(number);
+        if raw.and_then(|raw| self.check_entries(&partition, number, &raw)).is_none() {
             self.add(offset, "SSTable block", Some(range));
         }
+        self.partition = Some(partition);
+        self.next += 1;
         length as u64
     }
 
     /// Returns `None` if the block is malformed or inconsistent with the index or the filter.
-    fn check_entries(&mut self, number: usize, raw: &[u8]) -> Option<()> {
+    fn check_entries(&mut self, partition: &IndexPartition, number: usize, raw: &[u8]) -> Option<()> {
         let block = Block::check(raw)?;
-        let index = self.index.as_ref()?;
+        let top = &self.index.as_ref()?.boundaries;
         let mut key = Vec::new();
         for i in 0..block.count() {
             let (token, record) = block.read_entry(i, &mut key)?;
-            let filtered = self.filter.as_ref().is_some_and(|f| !f.may_contain(token, Some(&key)));
             // The index is ordered, so this also checks the order of entries in different blocks.
-            let is_indexed =
-                index.find(token, &key) == Some(number) && (i > 0 || index.first(number) == Some(token));
+            let is_indexed = top.find(token, Some(&key)) == Some(partition.number)
+                && partition.find(token, Some(&key)) == number
+                && (i > 0 || partition.start(number)?.0 == token)
+                && partition.filter.may_contain(token, Some(&key));
 
             let written = self.statistics.add(token, &key, record, self.table.position_of(&block, i)).ok()?;
             for index in &mut self.secondary {
                 index.add_entry(&key, record, number, i);
             }
-            if filtered || !is_indexed || index.written_max(number, token).is_some_and(|at| at < written) {
+            let bounds = [partition.written_max(number, token), top.written_max(partition.number, token)];
+            if !is_indexed || bounds.into_iter().flatten().any(|at| at < written) {
                 return None;
             }
         }
@@ -257,26 +272,30 @@ impl SegmentVerifier {
             posting_hash(term, segment.data_blocks.start.saturating_add(block.into()), entry.into())
         };
 
-        for block in &summary.blocks {
-            let mut start = Some(block.start());
-            let bytes = table.read_term_block(block.handle, ReadMode::Background).ok()?;
-            if *block.term == *CODES_TERM {
-                for posting in CodeBlock::parse(&bytes)?.rows().map(|row| Posting::decode(row.to_le_bytes()))
-                {
-                    is_valid &= start.take().is_none_or(|start| start.1 == posting);
-                    self.difference -= hash_of(CODES_TERM, posting);
+        for number in 0..summary.partitions.len() {
+            let partition = table.read_summary_partition(&summary, number, ReadMode::Background).ok()?;
+            for block in &partition.blocks {
+                let mut start = Some(block.start());
+                let bytes = table.read_term_block(block.handle, ReadMode::Background).ok()?;
+                if *block.term == *CODES_TERM {
+                    for posting in
+                        CodeBlock::parse(&bytes)?.rows().map(|row| Posting::decode(row.to_le_bytes()))
+                    {
+                        is_valid &= start.take().is_none_or(|start| start.1 == posting);
+                        self.difference -= hash_of(CODES_TERM, posting);
+                    }
+                    continue;
                 }
-                continue;
-            }
 
-            for_each_posting(&bytes, &[], None, |term, posting| {
-                is_valid &= start.take().is_none_or(|start| start == (term, posting))
-                    && (&previous_term[..], previous) < (term, Some(posting))
-                    && summary.filter.may_contain(term_hash(term));
-                term.clone_into(&mut previous_term);
-                previous = Some(posting);
-                self.difference -= hash_of(term, posting);
-            })?;
+                for_each_posting(&bytes, &[], None, |term, posting| {
+                    is_valid &= start.take().is_none_or(|start| start == (term, posting))
+                        && (&previous_term[..], previous) < (term, Some(posting))
+                        && partition.filter.may_contain(term_hash(term));
+                    term.clone_into(&mut previous_term);
+                    previous = Some(posting);
+                    self.difference -= hash_of(term, posting);
+                })?;
+            }
         }
         is_valid.then_some(())
     }

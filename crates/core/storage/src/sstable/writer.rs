@@ -1,11 +1,11 @@
 //! SSTable writer, which takes entries in (token, key) order.
 
 use super::block::{BlockBuilder, fills_block};
+use super::boundaries::separator;
 use super::footer::{BlockHandle, Footer};
-use super::index::{IndexBuilder, LargestPartitions, separator};
+use super::index_writer::IndexWriter;
 use super::page::{BlockPage, corrupt_page, visit_block};
 use super::part::PartBuffer;
-use super::partition_filter::PartitionFilterBuilder;
 use super::segment::{Posting, SEGMENT_BLOCKS_MAX};
 use super::segment_writer::SegmentWriter;
 use super::statistics::SstStatistics;
@@ -39,9 +39,7 @@ pub(crate) struct SstWriter {
     /// Last key of the finished blocks.
     last_stored_key: Vec<u8>,
     has_one_position: bool,
-    index: IndexBuilder,
-    largest: LargestPartitions,
-    filter: PartitionFilterBuilder,
+    index: IndexWriter,
     statistics: SstStatistics,
     secondary: Vec<SegmentWriter>,
     /// First data block of the segments that `secondary` is collecting.
@@ -77,9 +75,7 @@ impl SstWriter {
             raw: Vec::new(),
             last_stored_key: Vec::new(),
             has_one_position: false,
-            index: IndexBuilder::default(),
-            largest: LargestPartitions::default(),
-            filter: PartitionFilterBuilder::new([0; 16]),
+            index: IndexWriter::new([0; 16]),
             statistics: SstStatistics::new(),
             secondary: Vec::new(),
             segment_start: 0,
@@ -101,7 +97,7 @@ impl SstWriter {
 
     /// Makes a new writer hash with this secret in the Bloom filter.
     pub(crate) fn with_filter_secret(self, secret: [u8; 16]) -> SstWriter {
-        SstWriter { filter: PartitionFilterBuilder::new(secret), ..self }
+        SstWriter { index: IndexWriter::new(secret), ..self }
     }
 
     /// Makes the writer sync only the finished file, as object storage requires: there, a sync ends the upload.
@@ -138,8 +134,8 @@ impl SstWriter {
         if self.block.is_full(self.block_bytes, token, key) {
             self.finish_block(&[])?;
         }
-        if last == Some(token) && self.block.count() == 0 {
-            self.index.continue_token(separator(&self.last_stored_key, key));
+        if self.block.count() == 0 {
+            self.start_block(token, key, record);
         }
 
         let place = (self.block.first().unwrap_or(token), self.block.count());
@@ -170,7 +166,8 @@ impl SstWriter {
             visit_block(part, &mut buffer, |token, key, record| {
                 if entry == 0 {
                     first = token;
-                    self.start_stored_block(token, key)?;
+                    self.check_stored_block(token, key)?;
+                    self.start_block(token, key, record);
                 }
                 if entry > usize::from(u16::MAX) && !self.secondary.is_empty() {
                     return Err(corrupt_page(0, "a block has too many entries for a secondary index"));
@@ -190,15 +187,33 @@ impl SstWriter {
     }
 
     /// Checks that the first entry of a stored block follows the previous block, whose token it may continue.
-    fn start_stored_block(&mut self, token: Token, key: &[u8]) -> Result<(), EngineError> {
-        if self.entries() == 0 || token > self.statistics.last {
-            return Ok(());
-        }
-        if token < self.statistics.last || *key <= *self.last_stored_key {
+    fn check_stored_block(&self, token: Token, key: &[u8]) -> Result<(), EngineError> {
+        if self.entries() > 0 && (token, key) <= (self.statistics.last, &self.last_stored_key[..]) {
             return Err(corrupt_page(0, "a block does not follow the one before it"));
         }
-        self.index.continue_token(separator(&self.last_stored_key, key));
         Ok(())
+    }
+
+    /// Begins a block with this entry. First appends the index partition and the segments that are due, which
+    /// must not come between the blocks of a partition.
+    fn start_block(&mut self, token: Token, key: &[u8], record: &[u8]) {
+        let continues_token = self.entries() > 0 && token == self.statistics.last;
+        let buffered: usize = self.secondary.iter().map(SegmentWriter::bytes).sum();
+        let are_segments_due = buffered as u64 >= self.segment_bytes
+            || self.index.blocks() - self.segment_start == SEGMENT_BLOCKS_MAX;
+
+        if are_segments_due || self.index.is_partition_full(self.block_bytes) {
+            if continues_token {
+                self.index.add_successor(token, key, record);
+            }
+            self.index.finish_partition(&mut self.out);
+        }
+        if are_segments_due {
+            self.finish_segments();
+        }
+        if continues_token {
+            self.index.continue_token(separator(&self.last_stored_key, key));
+        }
     }
 
     /// Gives all entries the same change position, whatever their blocks say. No entry may follow.
@@ -218,31 +233,26 @@ impl SstWriter {
         changed: LogPosition,
         (first, entry): (Token, usize),
     ) -> Result<(), EngineError> {
-        self.filter.add(token, key, record);
         let written = self.statistics.add(token, key, record, changed)?;
-        self.largest.add(token, key, record);
+        self.index.add_entry(token, key, record, written, first);
         for index in &mut self.secondary {
             let narrow =
                 |number| u16::try_from(number).expect("the sizes of segments and blocks are limited");
             let block = narrow(self.index.blocks() - self.segment_start);
             index.push(key, record, Posting { block, entry: narrow(entry) });
         }
-        if first == token {
-            self.index.add_write(written);
-        }
         Ok(())
     }
 
-    /// Writes the last block, index, filter and footer, fsyncs the file and returns its size. The directory
+    /// Writes the last block, the rest of the index and the footer, fsyncs the file and returns its size. The directory
     /// entry is not synced. At least one entry must have been added.
     pub(crate) fn finish(&mut self) -> Result<u64, EngineError> {
         debug_assert!(self.entries() > 0, "an empty SSTable would be read as corrupt");
         self.finish_block(&[])?;
-        let blocks = self.stored_bytes();
+        self.index.finish_partition(&mut self.out);
         self.finish_segments();
 
-        let index = self.out.append_plain(&self.index.encode(self.largest.finish()));
-        let filter = self.out.append_plain(&self.filter.build(blocks).encode());
+        let index = self.index.finish(&mut self.out);
         let mut directory = Vec::new();
         for writer in &self.secondary {
             writer.index.encode(&mut directory);
@@ -254,16 +264,8 @@ impl SstWriter {
         };
 
         let SstWriter { table, sequence, statistics, has_one_position, .. } = *self;
-        let footer = Footer {
-            table,
-            sequence,
-            salt: self.out.salt,
-            index,
-            filter,
-            directory,
-            statistics,
-            has_one_position,
-        };
+        let footer =
+            Footer { table, sequence, salt: self.out.salt, index, directory, statistics, has_one_position };
 
         self.out.bytes.extend_from_slice(&footer.encode());
         self.write_out()?;
@@ -280,15 +282,9 @@ impl SstWriter {
         self.note_block(first, handle)
     }
 
-    /// Adds the block that was just appended to the index, and writes what has become due.
+    /// Adds the block that was just appended to the index, and writes the buffer if it is full.
     fn note_block(&mut self, first: Token, handle: BlockHandle) -> Result<(), EngineError> {
-        self.index.push(first, handle.bytes);
-        let buffered: usize = self.secondary.iter().map(SegmentWriter::bytes).sum();
-        if buffered as u64 >= self.segment_bytes
-            || self.index.blocks() - self.segment_start == SEGMENT_BLOCKS_MAX
-        {
-            self.finish_segments();
-        }
+        self.index.add_block(first, handle.bytes);
         if self.out.bytes.len() >= BUFFER_BYTES {
             let before = self.out.written;
             self.write_out()?;
@@ -304,9 +300,7 @@ impl SstWriter {
         let data_blocks = self.segment_start..self.index.blocks();
         self.segment_start = data_blocks.end;
         for index in &mut self.secondary {
-            let before = self.out.offset();
             index.finish_segment(data_blocks.clone(), self.block_bytes, &mut self.out);
-            self.index.add_gap(self.out.offset() - before);
         }
     }
 

@@ -12,6 +12,7 @@ mod garbage;
 mod golden;
 mod ingest;
 mod large_values;
+mod memory;
 mod model;
 mod partitions;
 mod read_modes;

@@ -42,7 +42,7 @@ fn scan(driver: &EngineDriver, mode: ReadMode) -> Result<u64, EngineError> {
 fn read_that_may_not_wait_fails_instead_of_missing_a_record() {
     let driver = cold(EngineOptions::small());
     let would_block = Err(EngineError::WouldBlock);
-    // The index and the filter are not loaded yet.
+    // The top-level index is not loaded yet.
     assert_eq!(get(&driver, 1, ReadMode::Memory), would_block);
     assert_eq!(get(&driver, 1, ReadMode::PageCache), would_block);
     assert_eq!(scan(&driver, ReadMode::PageCache), Err(EngineError::WouldBlock));

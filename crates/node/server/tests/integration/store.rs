@@ -302,7 +302,7 @@ fn cold_reads_leave_the_calling_thread_and_only_gets_fill_the_block_cache() {
         let wanted = vec![(Token(7), page.entries[0].key.clone())];
         let found = store.read_many(TableId(1), wanted, usize::MAX).await.unwrap();
         assert_eq!(found, [page.entries.first().cloned()]);
-        assert_eq!(store.engine().stats().cache_bytes, 0);
+        assert_eq!(store.engine().stats().cache_misses, 0, "no data block is cached");
 
         assert!(matches!(store.read(at, None), MaybeReady::Pending(_)));
         assert_eq!(store.get(at).await, Ok(Some(record)));

@@ -73,7 +73,7 @@ impl LsmTable {
 
         // Delete while holding the lock: a snapshot must find every file that the manifest lists.
         for input in inputs.iter().filter(|s| !kept.contains(&s.sequence)) {
-            if let Err(error) = context.fs.remove(&input.path) {
+            if let Err(error) = input.remove(context.fs) {
                 tracing::warn!(path = input.path, %error, "failed to remove a compacted SSTable; it will be removed at the next startup");
             }
         }

@@ -4,11 +4,13 @@ use super::{
     PARTITION, TABLE, all_rows, bundle, deletion, open, range, read, row, rows_of, suffix, write,
     write_sstable,
 };
-use dunlin_storage::{EngineError, ReadMode};
+use crate::support::{table_options, tiny};
+use dunlin_storage::{Engine, EngineError, EngineOptions, ReadMode};
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::partition::{Slice, key};
 use dunlin_types::{Durability, KeyRef};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 #[test]
 fn crash_leaves_all_of_a_bundle_or_none() {
@@ -82,7 +84,10 @@ fn bundle_updates_its_pinned_members() {
 
 #[test]
 fn repeated_slice_needs_no_file() {
-    let engine = open(&MemFs::new());
+    // The cache has room for the blocks beside the index.
+    let options = EngineOptions { memtable_bytes: 1 << 20, block_cache_bytes: 64 << 10, ..tiny() };
+    let engine = Engine::open(Arc::new(MemFs::new()), options).expect("open");
+    engine.create_table(TABLE, table_options(TABLE)).expect("create");
     write_sstable(&engine, (0..500).map(|number| row(number, 1)));
     let slice = Slice { rows: 3, ..all_rows(true) };
     assert_eq!(engine.slice(PARTITION, &slice, ReadMode::Memory), Err(EngineError::WouldBlock));

@@ -7,7 +7,8 @@ use crate::support::{EngineTestRng, table_options};
 use dunlin_storage::format::FORMAT;
 use dunlin_storage::fs::read_file;
 use dunlin_storage::{
-    Engine, EngineError, IndexLookup, IndexStats, MaintenanceLane, ReadMode, TableOptions, TermExtractor,
+    Engine, EngineError, EngineOptions, IndexLookup, IndexStats, MaintenanceLane, ReadMode, TableOptions,
+    TermExtractor,
 };
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
@@ -221,6 +222,27 @@ fn terms_with_many_postings_are_found_in_a_memtable_and_an_sstable() {
         assert_eq!(count(&engine, 3), (300, 0));
         assert_eq!(look_up(&engine, request(&(term(0)..=term(9))), 200).0.len(), 300);
         engine.flush(None).unwrap();
+    }
+}
+
+#[test]
+fn postings_are_found_across_the_partitions_of_a_summary() {
+    let fs = MemFs::new();
+    let options = EngineOptions { block_bytes: 64, block_cache_bytes: 8 << 10, ..EngineOptions::small() };
+    let engine = Engine::open(Arc::new(fs), options).unwrap();
+    engine.create_table(TABLE, table_options(TABLE)).unwrap();
+    set_indexes(&engine, &[1]);
+    // One term fills several partitions, and the others have a posting or two.
+    write(&engine, 0, (0..400).map(|row| put(row, 1, Some(vec![101, (row % 120 * 2) as u8]), 1)));
+    engine.flush(None).unwrap();
+    assert!(engine.stats().cache_bytes <= 8 << 10 && corruptions(&engine).is_empty());
+
+    for (first, last) in (0..=u8::MAX).map(|value| (value, value)).chain([(0, 20), (90, 100), (102, 140)]) {
+        let terms = term(first)..=term(last);
+        assert!(
+            look_up(&engine, request(&terms), 50).0 == scan(&engine, request(&terms)),
+            "{first} to {last}"
+        );
     }
 }
 

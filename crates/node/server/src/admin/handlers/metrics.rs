@@ -261,6 +261,9 @@ fn engine(node: &Node, siblings: &SiblingCounts, out: &mut SampleWriter<'_>) {
     out.gauge("block_cache_bytes", "Bytes in the block cache", stats.cache_bytes);
     out.counter("block_cache_hits", "Block reads served from the cache", stats.cache_hits);
     out.counter("block_cache_misses", "Blocks read from a file into the cache", stats.cache_misses);
+    let help = "Partitions of indexes and Bloom filters read from a file into the cache";
+    out.counter("block_cache_index_misses", help, stats.index_cache_misses);
+    out.gauge("sstables_open_files", "File descriptors kept open for reading SSTables", stats.open_files);
 
     super::table_metrics::samples(node, &stats.tables, siblings, out);
 }
