@@ -4,6 +4,7 @@
 
 mod away;
 mod cassandra;
+mod cgroup;
 mod changes;
 mod chart;
 mod cluster;
@@ -14,6 +15,7 @@ mod cost;
 mod data;
 mod data_centers;
 mod database;
+mod dense;
 mod drivers;
 mod engines;
 mod failures;
@@ -53,6 +55,7 @@ enum Benchmark {
     Compare(compare::CompareBench),
     Http(http::HttpBench),
     Cold(cold::ColdBench),
+    Dense(dense::DenseBench),
     Collisions(collisions::CollisionsBench),
     Restart(restart::RestartBench),
     Watch(watch::WatchBench),
@@ -98,6 +101,7 @@ fn run(benchmark: &Benchmark) -> Result<()> {
         Benchmark::Compare(bench) => bench.run(work),
         Benchmark::Http(bench) => bench.run(work),
         Benchmark::Cold(bench) => bench.run(work),
+        Benchmark::Dense(bench) => bench.run(work),
         Benchmark::Collisions(bench) => bench.run(work),
         Benchmark::Restart(bench) => bench.run(work),
         Benchmark::Watch(bench) => bench.run(work),

@@ -53,7 +53,8 @@ pub(crate) fn peak_mib(pid: u32) -> Result<u64> {
     Ok(kibibytes(&format!("/proc/{pid}/status"), "VmHWM")? as u64 >> 10)
 }
 
-/// Returns the processes' traffic with storage devices. `counter` is `read_bytes` or `write_bytes`.
+/// Returns the processes' traffic with storage devices. `counter` is `read_bytes` or `write_bytes`, or `rchar` to include
+/// the page cache.
 pub(crate) fn disk_bytes(pids: &[u32], counter: &str) -> Result<f64> {
     pids.iter().map(|pid| Ok(field(&format!("/proc/{pid}/io"), counter)?.parse::<f64>()?)).sum()
 }

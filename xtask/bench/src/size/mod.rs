@@ -1,6 +1,5 @@
 //! The operation of a cluster whose data is much larger than its memory.
 
-mod cgroup;
 mod client;
 mod nodes;
 mod recorder;

@@ -1,9 +1,9 @@
 //! The measurement of a phase: its time, the CPU time and memory of its processes, and the load beside it.
 
-use super::cgroup::MemoryGroup;
 use super::client::{LoadTotals, run_load};
 use super::report::{COLUMNS, row};
 use super::rows::ExpectedRows;
+use crate::cgroup::MemoryGroup;
 use crate::system::{anonymous_mib, cpu_seconds};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};

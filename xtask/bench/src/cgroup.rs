@@ -9,19 +9,19 @@ use xtask::process::command;
 const MOUNT: &str = "/sys/fs/cgroup";
 
 /// A control group with the memory controller. Dropping it removes it, if its processes have exited.
-pub(super) struct MemoryGroup {
+pub(crate) struct MemoryGroup {
     path: PathBuf,
     is_v2: bool,
 }
 
 impl MemoryGroup {
     /// Creates a group. With a limit, its memory and page cache together are limited, and it cannot use swap space.
-    pub(super) fn create(name: &str, limit_bytes: Option<u64>) -> Result<MemoryGroup> {
+    pub(crate) fn create(name: &str, limit_bytes: Option<u64>) -> Result<MemoryGroup> {
         let create = || -> Result<MemoryGroup> {
             let own = fs::read_to_string("/proc/self/cgroup")?;
             let (parent, is_v2) =
                 parent_of_new_groups(&own).context("this process is in no control group")?;
-            let path = parent.join(format!("dunlin-size.{}.{name}", std::process::id()));
+            let path = parent.join(format!("dunlin-bench.{}.{name}", std::process::id()));
             fs::create_dir(&path).with_context(|| format!("cannot create {}", path.display()))?;
             let group = MemoryGroup { path, is_v2 };
             if let Some(bytes) = limit_bytes {
@@ -47,25 +47,25 @@ impl MemoryGroup {
     }
 
     /// Creates a command whose process enters the group, and then becomes `program`.
-    pub(super) fn command(&self, program: &Path) -> Command {
+    pub(crate) fn command(&self, program: &Path) -> Command {
         let mut shell = command("sh", "-c");
         shell.arg(r#"echo $$ > "$0" && exec "$@""#).arg(self.path.join("cgroup.procs")).arg(program);
         shell
     }
 
     /// Returns the ids of the group's processes.
-    pub(super) fn pids(&self) -> Result<Vec<u32>> {
+    pub(crate) fn pids(&self) -> Result<Vec<u32>> {
         fs::read_to_string(self.path.join("cgroup.procs"))?.lines().map(|pid| Ok(pid.parse()?)).collect()
     }
 
     /// Returns the memory that counts towards the limit, in MiB.
-    pub(super) fn used_mib(&self) -> Result<f64> {
+    pub(crate) fn used_mib(&self) -> Result<f64> {
         let bytes = fs::read_to_string(self.file("memory.usage_in_bytes", "memory.current"))?;
         Ok(bytes.trim().parse::<f64>()? / f64::from(1 << 20))
     }
 
     /// Returns the number of the group's processes that the kernel has killed for lack of memory.
-    pub(super) fn oom_kills(&self) -> Result<u64> {
+    pub(crate) fn oom_kills(&self) -> Result<u64> {
         let events = fs::read_to_string(self.file("memory.oom_control", "memory.events"))?;
         let count = events.lines().find_map(|line| line.strip_prefix("oom_kill "));
         Ok(count.context("the kernel does not count OOM kills")?.parse()?)
