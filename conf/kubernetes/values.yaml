@@ -25,7 +25,7 @@ priorityClassName: ""
 podAnnotations: {}
 
 # A node runs one worker for each requested core. It rejects more than 32, so set config.node.workers if you request
-# more.
+# more. Its caches and buffers follow the memory limit.
 resources:
   requests: { cpu: "1", memory: 2Gi }
   limits: { memory: 2Gi }
@@ -37,10 +37,7 @@ storage:
   className: ""
 
 # Keys of conf/dunlin.toml, by section. Names, addresses and paths are set by the chart.
-config:
-  storage:
-    # Together with memtables and indexes, this fits within a memory limit of 2 GiB.
-    block_cache_size: 512 MiB
+config: {}
 
 # DNS domain of the Kubernetes cluster.
 clusterDomain: cluster.local

@@ -17,6 +17,8 @@ pub struct ReplicationConfig {
     pub tombstone_period_bits: u32,
     /// Minimum number of deleted or expired elements for which a collection is folded.
     pub fold_elements_min: usize,
+    /// Size in bytes of each [memory for large records](crate::load::record_memory).
+    pub record_memory_bytes: usize,
     /// Repair and range transfer settings.
     pub repair: RepairConfig,
 }
@@ -28,6 +30,7 @@ impl Default for ReplicationConfig {
             scan_page_bytes: 1 << 20,
             tombstone_period_bits: dunlin_types::partition::key::PERIOD_BITS,
             fold_elements_min: 64,
+            record_memory_bytes: 256 << 20,
             repair: RepairConfig::default(),
         }
     }

@@ -155,6 +155,7 @@ impl ReplicationCore {
         parts.store.observe(observer.clone());
         let local = LocalReplica::new(parts.store, parts.runtime.clone(), parts.clock.clone());
         let transport = TracingTransport { inner: parts.transport, views: parts.views.clone() };
+        let record_memory_bytes = parts.config.record_memory_bytes;
 
         Arc::new(ReplicationCore {
             runtime: parts.runtime,
@@ -168,8 +169,8 @@ impl ReplicationCore {
             config: parts.config,
             stats: Arc::default(),
             foreground: Arc::default(),
-            read_memory: RecordMemory::default(),
-            response_memory: RecordMemory::default(),
+            read_memory: RecordMemory::new(record_memory_bytes),
+            response_memory: RecordMemory::new(record_memory_bytes),
             large_siblings: Arc::default(),
             takeovers: Arc::default(),
             folded_rows: Arc::default(),

@@ -24,6 +24,9 @@ use std::time::Duration;
 /// Version of the software.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
+/// Highest default of `storage.open_files_max`.
+pub const OPEN_FILES_MAX: u64 = 16_384;
+
 /// Lower bound of the adaptive statement concurrency limit, however high the latency.
 const STATEMENTS_MIN: usize = 64;
 
@@ -40,14 +43,17 @@ pub enum StoreMode {
 /// Returns the storage engine's options.
 pub fn engine(config: &Config, mode: StoreMode) -> EngineOptions {
     let archive_bytes_max = if config.storage.archive { config.storage.archive_size_max.0 } else { 0 };
+    let shares = config.memory_shares();
+    let open_files_max = Some(config.storage.open_files_max).filter(|max| *max > 0);
     match mode {
         StoreMode::Threads => EngineOptions {
             log_segment_bytes: config.storage.log_segment_size.0,
             log_bytes_max: config.storage.log_size_max.0,
             archive_bytes_max,
-            memtable_bytes: config.storage.memtable_size.0,
-            memtables_bytes_max: config.storage.memtables_size_max.0,
-            block_cache_bytes: config.storage.block_cache_size.0,
+            memtable_bytes: shares.memtable.0,
+            memtables_bytes_max: shares.memtables.0,
+            block_cache_bytes: shares.block_cache.0,
+            open_files_max: open_files_max.unwrap_or(OPEN_FILES_MAX),
             direct_reads: config.storage.direct_reads,
             parallel: Threads::available(),
             stopwatch: Some(crate::runtime::stopwatch),
@@ -65,17 +71,21 @@ pub fn threads(config: &Config) -> ThreadOptions {
         read_threads: storage.read_threads,
         compaction_threads: storage.compaction_threads,
         compaction_bytes_per_second: storage.compaction_bytes_per_second.0,
-        flush_every_bytes: storage.memtable_size.0 / 8,
+        flush_every_bytes: config.memory_shares().memtable.0 / 8,
         level0_max: EngineOptions::default().compaction.level0_max,
     }
 }
 
 /// Returns the settings of hinted handoff.
 pub fn hints(config: &Config) -> HintConfig {
+    let shares = config.memory_shares();
     HintConfig {
         window: Duration::from_secs(config.replication.hints_window_s).into(),
         target_bytes_max: config.replication.hints_target_size_max.0.into(),
         rate_bytes: config.replication.hints_rate.0.into(),
+        pending_bytes_max: shares.pending_hints.0,
+        index_bytes_max: shares.hint_index.to_usize(),
+        batch_log_bytes_max: shares.batch_log.to_usize(),
         ..HintConfig::default()
     }
 }
@@ -89,6 +99,7 @@ pub fn replication(config: &Config, mode: StoreMode) -> ReplicationConfig {
     };
     ReplicationConfig {
         speculative_after: Duration::from_millis(config.replication.speculative_after_ms),
+        record_memory_bytes: config.memory_shares().records.to_usize(),
         repair: RepairConfig {
             interval: Duration::from_secs(config.repair.interval_s).into(),
             verify_interval: Duration::from_secs(config.repair.verify_interval_s),
@@ -111,6 +122,7 @@ pub fn clocks(config: &Config) -> ClockSettings {
 /// Returns the limits and timeouts for the clients of a node with `workers`.
 pub fn clients(config: &Config, workers: usize) -> ClientSettings {
     let ceiling = config.limits.statements;
+    let shares = config.memory_shares();
     ClientSettings {
         admission: AdmissionSettings {
             limit: ConcurrencyLimitSettings {
@@ -125,7 +137,8 @@ pub fn clients(config: &Config, workers: usize) -> ClientSettings {
         write_timeout: Duration::from_millis(config.replication.write_timeout_ms).into(),
         workers,
         connections: config.limits.connections,
-        statement_bytes: config.limits.statement_size_max.to_usize(),
+        // A larger statement could never be received, because its buffer grows by doubling.
+        statement_bytes: config.limits.statement_size_max.to_usize().min(shares.input.to_usize() / 2),
         value_bytes: config.limits.value_size_max.to_usize(),
         watch_polls: config.limits.watch_polls,
         receive_timeout: Duration::from_secs(config.client.receive_timeout_s),
@@ -140,9 +153,9 @@ pub fn clients(config: &Config, workers: usize) -> ClientSettings {
         page_bytes: 4 << 20,
         unpaged_bytes: 64 << 20,
         pipeline_in_parallel: 128,
-        input_bytes: 512 << 20,
-        work_bytes: 512 << 20,
-        unsent_bytes: 512 << 20,
+        input_bytes: shares.input.to_usize(),
+        work_bytes: shares.work.to_usize(),
+        unsent_bytes: shares.unsent.to_usize(),
     }
 }
 

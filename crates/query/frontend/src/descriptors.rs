@@ -53,6 +53,11 @@ pub fn admin_connections_max() -> usize {
     usize::try_from((limit - for_clients(limit)) / 4).unwrap_or(usize::MAX)
 }
 
+/// Returns the number of descriptors that SSTables may keep open: half of the share that is reserved under a low limit.
+pub fn sstable_descriptors_max() -> u64 {
+    limit() / RESERVED_DIVISOR / 2
+}
+
 /// Returns the process's soft file descriptor limit.
 fn limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)

@@ -22,8 +22,6 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
 
-/// Total size of the logged batches from which no other is accepted, in bytes. All are kept in memory.
-const BYTES_MAX: usize = 128 << 20;
 /// Time after which a node replays a batch that another node has not removed.
 const REPLAY_DELAY: Duration = Duration::from_secs(10);
 /// Delay between attempts to replay a batch.
@@ -42,6 +40,8 @@ pub struct BatchLog {
     pub stats: BatchLogStats,
     fs: Arc<dyn Fs>,
     runtime: SharedRuntime,
+    /// Total size of the batches from which no other is accepted, in bytes.
+    bytes_max: usize,
     /// Never held during disk I/O, because workers take it.
     state: Mutex<LogState>,
     /// Held during disk I/O; workers never take it. Lock order: before `state`.
@@ -132,7 +132,11 @@ impl LogState {
 
 impl BatchLog {
     /// Opens the log with the batches left by an earlier run. Blocks on disk I/O.
-    pub(crate) fn open(fs: Arc<dyn Fs>, runtime: SharedRuntime) -> io::Result<Arc<BatchLog>> {
+    pub(crate) fn open(
+        fs: Arc<dyn Fs>,
+        runtime: SharedRuntime,
+        bytes_max: usize,
+    ) -> io::Result<Arc<BatchLog>> {
         let mut state = LogState::default();
         for batch in read_batches(&*fs)? {
             let bytes = batch.size();
@@ -143,6 +147,7 @@ impl BatchLog {
             stats: BatchLogStats::default(),
             fs,
             runtime,
+            bytes_max,
             state: Mutex::new(state),
             file: Mutex::default(),
             syncing: Arc::default(),
@@ -185,7 +190,7 @@ impl BatchLog {
 
         let bytes = batch.size();
         let mut state = self.state.lock();
-        if state.bytes >= BYTES_MAX {
+        if state.bytes >= self.bytes_max {
             return Err(ReplicaRejection::Overloaded { retry_after_ms: RETRY_AFTER_MS });
         }
         state.insert(batch, bytes, due);

@@ -16,8 +16,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Size in bytes from which the index is full. That is over a million rows with short keys.
-const BYTES_MAX: usize = 256 << 20;
 /// Estimated size in bytes of the entry of a row, without its key and frames.
 const ROW_BYTES: usize = 128;
 
@@ -59,9 +57,9 @@ struct RowHints {
 }
 
 impl HintIndex {
-    /// Returns whether no further counted hints may be stored.
-    pub fn is_full(&self) -> bool {
-        self.bytes.load(Ordering::Relaxed) >= BYTES_MAX
+    /// Returns the estimated size of the index in bytes.
+    pub fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
     }
 
     /// Adds the counted hints among `hints`. Each has the bytes of its frame, relative to `offset` in the segment.

@@ -7,9 +7,6 @@ use crate::disk_space;
 use crate::message::hints::Hint;
 use dunlin_types::HostId;
 
-/// Maximum size in bytes of the hints, for all targets, that wait in memory to be written.
-const PENDING_BYTES_MAX: u64 = 64 << 20;
-
 impl HintStore {
     /// Returns whether `queue` may take a hint, and otherwise counts it as dropped. All queues together hold `total`
     /// bytes, of which `pending` are not yet written.
@@ -28,13 +25,13 @@ impl HintStore {
         let bytes = if hint.is_counted { queue.counted().bytes } else { queue.bytes };
         let lacks_space = if hint.is_counted { self.is_disk_full() } else { self.is_disk_nearly_full() };
 
-        if lacks_space || pending >= PENDING_BYTES_MAX {
+        if lacks_space || pending >= self.config.pending_bytes_max {
             queue.dropped.disk += 1;
         } else if has_window && u128::from(age) > self.config.window.get().as_micros() {
             queue.dropped.window += 1;
         } else if bytes >= self.config.target_bytes_max.get()
             || total >= self.total_bytes_max
-            || (hint.is_counted && self.index.is_full())
+            || (hint.is_counted && self.index.bytes() >= self.config.index_bytes_max)
         {
             queue.dropped.bytes += 1;
         } else {
@@ -60,7 +57,7 @@ impl HintStore {
         let total: u64 = targets.values().map(|queue| queue.bytes).sum();
         let counted = targets.get(&owner.into()).map_or(0, |queue| queue.counted().bytes);
         !self.is_disk_full()
-            && !self.index.is_full()
+            && self.index.bytes() < self.config.index_bytes_max
             && total < self.total_bytes_max
             && counted < self.config.target_bytes_max.get()
     }

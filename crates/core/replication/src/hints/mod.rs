@@ -69,6 +69,12 @@ pub struct HintConfig {
     pub target_bytes_max: Reloadable<u64>,
     /// Maximum size in bytes of all hints. Capped at a tenth of the disk.
     pub total_bytes_max: u64,
+    /// Maximum size in bytes of the hints, for all targets, that wait in memory to be written.
+    pub pending_bytes_max: u64,
+    /// Size in bytes of the index of counted hints from which no further one is stored. A row takes about 200.
+    pub index_bytes_max: usize,
+    /// Total size in bytes of the logged batches from which no other is accepted. All are kept in memory.
+    pub batch_log_bytes_max: usize,
     /// Size in bytes at which a segment file is closed.
     pub segment_bytes: u64,
     /// Rate in bytes per second at which this node accepts hints, shared among all senders.
@@ -83,6 +89,9 @@ impl Default for HintConfig {
             window: Duration::from_secs(3 * 3600).into(),
             target_bytes_max: (1 << 30).into(),
             total_bytes_max: 16 << 30,
+            pending_bytes_max: 64 << 20,
+            index_bytes_max: 256 << 20,
+            batch_log_bytes_max: 128 << 20,
             segment_bytes: 4 << 20,
             rate_bytes: (16 << 20).into(),
             tick: Duration::from_millis(200),
@@ -161,7 +170,7 @@ impl HintStore {
         let total_bytes_max =
             if tenth == 0 { config.total_bytes_max } else { config.total_bytes_max.min(tenth) };
         let hints = HintStore {
-            batches: BatchLog::open(Arc::clone(&fs), runtime.clone())?,
+            batches: BatchLog::open(Arc::clone(&fs), runtime.clone(), config.batch_log_bytes_max)?,
             fs,
             runtime,
             time,

@@ -246,7 +246,7 @@ impl<'a> ReadExecutor<'a> {
                 },
                 (Err(failure), _) => failure,
             };
-            if !self.kept.lacks_memory() {
+            if !self.core.read_memory.is_lacking(&self.kept) {
                 return Err(failure);
             }
             boxed(self.restart_with_memory()).await?;

@@ -108,7 +108,7 @@ pub(super) async fn gather<C: Call>(
     let mut kept = KeptRecords::default();
     let replies = loop {
         match gather_once(core, targets, deadline, size, &request, &mut kept).await {
-            Err(_) if kept.lacks_memory() => {}
+            Err(_) if core.read_memory.is_lacking(&kept) => {}
             result => break result?,
         }
         core.wait_for_read_memory(&mut kept, deadline).await?;

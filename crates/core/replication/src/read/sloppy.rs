@@ -52,7 +52,9 @@ impl ReadExecutor<'_> {
 
         loop {
             match boxed(self.run_with_fallbacks(after, silent)).await {
-                Err(_) if self.kept.lacks_memory() => boxed(self.restart_with_memory()).await?,
+                Err(_) if self.core.read_memory.is_lacking(&self.kept) => {
+                    boxed(self.restart_with_memory()).await?
+                }
                 result => return result,
             }
         }

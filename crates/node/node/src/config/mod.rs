@@ -3,11 +3,13 @@
 //! `conf/dunlin.toml` documents every key, and a test checks that its values equal the defaults defined here.
 
 mod level;
+mod memory;
 mod sections;
 mod size;
 mod validate;
 
 pub use level::parse_log_levels;
+pub use memory::{MEMORY_MIN, MemoryShares};
 pub use sections::{
     AdminSection, AuditSection, ClientSection, ClusterSection, GossipSection, InternodeSection,
     LimitsSection, LogFormat, LogSection, MetricsSection, NodeSection, RepairSection, ReplicationSection,

@@ -59,6 +59,9 @@ sections! {
         /// Number of workers, the threads that serve requests: 1 to 32, or 0 for three quarters of the cores that
         /// the process may use.
         pub workers: usize = 0,
+        /// Memory that the node may use, from which [its limits follow](super::Config::memory_shares). The server replaces
+        /// 0 by the limit of its control group, or half of the machine's memory if that is less.
+        pub memory: Size = Size(0),
         /// Whether Linux may back the node's memory with transparent huge pages, which trades memory for speed.
         pub huge_pages: bool = false,
         /// Whether the node serves if it reaches too few members after a start.
@@ -143,16 +146,19 @@ sections! {
 
     /// `[storage]`: storage engine settings.
     pub struct StorageSection {
-        /// Size at which a table's memtable is flushed to an SSTable.
-        pub memtable_size: Size = Size::mib(64),
-        /// Total size of all memtables at which writes are rejected.
-        pub memtables_size_max: Size = Size::mib(512),
+        /// Size at which a table's memtable is flushed to an SSTable; 0 derives it from `node.memory`.
+        pub memtable_size: Size = Size(0),
+        /// Total size of all memtables at which writes are rejected; 0 derives it from `node.memory`.
+        pub memtables_size_max: Size = Size(0),
         /// Size of a commit log segment.
         pub log_segment_size: Size = Size::mib(64),
         /// Maximum size of the commit log; tables are flushed to keep it below this size.
         pub log_size_max: Size = Size::mib(512),
-        /// Capacity of the cache of decompressed blocks.
-        pub block_cache_size: Size = Size::mib(256),
+        /// Capacity of the cache of decompressed blocks, indexes and Bloom filters; 0 derives it from `node.memory`.
+        pub block_cache_size: Size = Size(0),
+        /// Maximum number of descriptors that stay open for SSTables. The server replaces 0 by an eighth of the process's
+        /// limit, at most 16,384.
+        pub open_files_max: u64 = 0,
         /// Makes block cache misses bypass the operating system's page cache while the SSTables are larger than
         /// the block cache.
         pub direct_reads: bool = false,

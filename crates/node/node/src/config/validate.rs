@@ -1,7 +1,7 @@
 //! Validation of configuration values.
 
 use super::sections::{WORKERS_MAX, port_of};
-use super::{AdminSection, ClientSection, Config, ConfigError, Size, StorageSection, parse_log_levels};
+use super::{AdminSection, ClientSection, Config, ConfigError, MEMORY_MIN, Size, parse_log_levels};
 use dunlin_types::cluster_time::TimeBounds;
 use dunlin_types::limits;
 use std::net::{IpAddr, SocketAddr};
@@ -91,7 +91,7 @@ impl Config {
         check_numbers(self, &mut found);
         check_times(self, &mut found);
         check_workers(self, &mut found);
-        check_storage(&self.storage, &mut found);
+        check_storage(self, &mut found);
         check_client_exposure(&self.client, &mut found);
         check_client_tls(&self.client, &mut found);
         check_admin_exposure(&self.admin, &mut found);
@@ -207,18 +207,25 @@ fn check_workers(config: &Config, found: &mut InvalidValues) {
     found.require("internode.worker_port", first == 0 || !(first..=last).contains(&main), message);
 }
 
-fn check_storage(storage: &StorageSection, found: &mut InvalidValues) {
+fn check_storage(config: &Config, found: &mut InvalidValues) {
     const KIB: u64 = 1 << 10;
     const GIB: u64 = 1 << 30;
     const TIB: u64 = 1 << 40;
 
+    let Config { node, storage, .. } = config;
+    if (1..MEMORY_MIN.0).contains(&node.memory.0) {
+        // The sizes that follow from it would be reported too.
+        return found.reject("node.memory", format!("must be at least {MEMORY_MIN}, or 0 for the default"));
+    }
+
+    let shares = config.memory_shares();
     for (key, size, min, max) in [
-        ("storage.memtable_size", storage.memtable_size, 64 * KIB, 4 * GIB),
-        ("storage.memtables_size_max", storage.memtables_size_max, 256 * KIB, TIB),
+        ("storage.memtable_size", shares.memtable, 64 * KIB, 4 * GIB),
+        ("storage.memtables_size_max", shares.memtables, 256 * KIB, TIB),
         ("storage.log_segment_size", storage.log_segment_size, MIB, GIB),
         ("storage.log_size_max", storage.log_size_max, 2 * MIB, TIB),
         ("storage.archive_size_max", storage.archive_size_max, MIB, TIB),
-        ("storage.block_cache_size", storage.block_cache_size, MIB, TIB),
+        ("storage.block_cache_size", shares.block_cache, MIB, TIB),
     ] {
         let message = format!("must be {} to {}, not {size}", Size(min), Size(max));
         found.require(key, (min..=max).contains(&size.0), message);
@@ -226,8 +233,8 @@ fn check_storage(storage: &StorageSection, found: &mut InvalidValues) {
 
     let twice = [
         (
-            ("storage.memtables_size_max", storage.memtables_size_max),
-            ("storage.memtable_size", storage.memtable_size),
+            ("storage.memtables_size_max", shares.memtables),
+            ("storage.memtable_size", shares.memtable),
             "one memtable takes writes while another is flushed",
         ),
         (
@@ -240,6 +247,8 @@ fn check_storage(storage: &StorageSection, found: &mut InvalidValues) {
         found.require(key, all.0 / 2 >= one.0, format!("must be at least twice {part} ({one}): {why}"));
     }
 
+    let is_enough = storage.open_files_max == 0 || storage.open_files_max >= 16;
+    found.require("storage.open_files_max", is_enough, "must be at least 16, or 0 for the default");
     found.check_count("storage.read_threads", storage.read_threads as u64, 256);
     found.check_count("storage.compaction_threads", storage.compaction_threads as u64, 64);
 

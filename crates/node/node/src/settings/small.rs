@@ -9,7 +9,7 @@ const CACHE_DIVISOR: u64 = 256;
 
 pub(super) fn engine(config: &Config) -> EngineOptions {
     let small = EngineOptions::small();
-    let block_cache_bytes = small.block_cache_bytes.min(config.storage.block_cache_size.0 / CACHE_DIVISOR);
+    let block_cache_bytes = small.block_cache_bytes.min(config.memory_shares().block_cache.0 / CACHE_DIVISOR);
     EngineOptions { block_cache_bytes, slice_tombstone_bytes: 64, ..small }
 }
 

@@ -87,11 +87,16 @@ fn invalid_values_are_rejected() {
 #[test]
 fn storage_sizes_must_be_consistent() {
     let check = |text: &str, expected: &str| check_error(&format!("[storage]\n{text}\n"), expected);
-    check("memtable_size = 0", "storage.memtable_size: must be 64 KiB to 4 GiB");
-    check("memtable_size = '300 MiB'", "at least twice storage.memtable_size (300 MiB)");
+    check("memtable_size = 1", "storage.memtable_size: must be 64 KiB to 4 GiB");
+    check(
+        "memtable_size = '300 MiB'\nmemtables_size_max = '512 MiB'",
+        "at least twice storage.memtable_size (300 MiB)",
+    );
     check("log_segment_size = '2 GiB'", "storage.log_segment_size: must be 1 MiB to 1 GiB");
     check("log_size_max = '100 MiB'", "at least twice storage.log_segment_size (64 MiB)");
     check("block_cache_size = 7", "storage.block_cache_size: must be 1 MiB");
+    check("open_files_max = 3", "storage.open_files_max: must be at least 16");
+    check_error("[node]\nmemory = '64 MiB'\n", "node.memory: must be at least 128 MiB");
     check("read_threads = 0", "storage.read_threads: must be 1 to 256");
     check("compaction_threads = 0", "storage.compaction_threads: must be 1 to 64");
     check("compaction_bytes_per_second = '10 KiB'", "must be at least 1 MiB, or 0 for no limit");

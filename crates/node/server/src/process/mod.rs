@@ -8,6 +8,7 @@
 
 mod check;
 mod isolation;
+mod memory;
 mod otlp;
 mod resolve;
 mod risks;
@@ -103,6 +104,11 @@ async fn run(file: &Path, mut config: Config, input: InputMode, entry: JoinMode)
     let hangup = SighupHandler::new(file, &config)?;
 
     descriptors::cap_client_connections(&mut config.limits.connections);
+    if config.storage.open_files_max == 0 {
+        config.storage.open_files_max =
+            descriptors::sstable_descriptors_max().clamp(16, settings::OPEN_FILES_MAX);
+    }
+    memory::resolve(&mut config);
     // Collect the host names now, before the addresses are resolved to IP literals.
     config.admin.names = admin::host_names(&config);
     let Some(config) = stop.unless_stopped(resolve::addresses(config)).await else { return Ok(()) };
@@ -312,7 +318,7 @@ fn listen_cql(
     client: SocketAddr,
     tls: Option<SharedAcceptor>,
 ) -> anyhow::Result<Option<ClientListener>> {
-    let native = Arc::new(NativeServices::default());
+    let native = Arc::new(NativeServices::new(node.main().clients.settings.work_bytes / 2));
     let protocol = Protocol::Native(native.clone());
     let Some(listener) = listen_optional(node, OptionalPort::cql(&node.config), client, protocol, tls)?
     else {

@@ -33,7 +33,7 @@ use dunlin_query::ClientServices;
 use dunlin_query::limits::budget::Budget;
 use std::sync::Arc;
 
-/// Memory budget for queued statements across all native connections.
+/// Default memory budget for queued statements across all native connections.
 const WAITING_BYTES: usize = 256 << 20;
 
 /// State shared by all native protocol sessions of a node.
@@ -45,15 +45,20 @@ pub struct NativeServices {
 
 impl Default for NativeServices {
     fn default() -> NativeServices {
-        NativeServices {
-            statements: prepared::PreparedCache::default(),
-            listeners: events::EventListeners::default(),
-            waiting: Arc::new(Budget::new(WAITING_BYTES)),
-        }
+        NativeServices::new(WAITING_BYTES)
     }
 }
 
 impl NativeServices {
+    /// Creates the state, with a memory budget in bytes for the queued statements of all connections.
+    pub fn new(waiting_bytes: usize) -> NativeServices {
+        NativeServices {
+            statements: prepared::PreparedCache::default(),
+            listeners: events::EventListeners::default(),
+            waiting: Arc::new(Budget::new(waiting_bytes)),
+        }
+    }
+
     /// Publishes cluster events to registered connections for as long as the future is polled.
     pub async fn publish_events(self: Arc<Self>, services: Arc<ClientServices>) {
         events::publish(&self.listeners, &services).await;
