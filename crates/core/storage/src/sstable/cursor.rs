@@ -397,11 +397,8 @@ impl Cursor for SstCursor {
 
         let is_ascending = self.direction == Direction::Ascending;
         let Some(last_partition) = index.boundaries.find(token, Some(to)) else { return };
-        let target = match last_partition == partition.number {
-            true => partition.find(token, Some(to)),
-            false if is_ascending => partition.blocks.end - 1,
-            false => partition.blocks.start,
-        };
+        let edge = if is_ascending { partition.blocks.end - 1 } else { partition.blocks.start };
+        let target = if last_partition == partition.number { partition.find(token, Some(to)) } else { edge };
         if let Some(block) = first_between(self.direction, number, target, block_may_be_newer) {
             return self.continue_at(block);
         }

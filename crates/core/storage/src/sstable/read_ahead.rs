@@ -99,10 +99,10 @@ impl ReadAheadWindow {
         }
 
         let index = table.index(mode)?;
-        let is_last_partition = end_block <= partition.blocks.end;
-        let limit = match is_last_partition {
-            true => partition.offset(end_block),
-            false => index.handles[index.partition_of(end_block - 1)].part.offset,
+        let limit = if end_block <= partition.blocks.end {
+            partition.offset(end_block)
+        } else {
+            index.handles[index.partition_of(end_block - 1)].part.offset
         };
         let offset = self.prefetched.max(end);
         self.prefetched = limit.min(end + READ_AHEAD_BYTES as u64);

@@ -118,10 +118,14 @@ fn file_that_cannot_be_opened_is_not_taken_for_corrupt() {
         fs.files().into_iter().map(|(path, _)| path).filter(|path| path.ends_with(".sst")).collect();
     let rename = |from: &str, to: &str| dunlin_storage::fs::Fs::rename(&fs, from, to).expect("rename");
 
-    paths.iter().for_each(|path| rename(path, &format!("{path}.away")));
+    for path in &paths {
+        rename(path, &format!("{path}.away"));
+    }
     let scrub =
         engine.scrub(TABLE, |_| panic!("nothing is lost"), &mut |_| std::ops::ControlFlow::Continue(()));
     assert!(scrub.is_err() && engine.stats().corrupt_blocks == 0);
-    paths.iter().for_each(|path| rename(&format!("{path}.away"), path));
+    for path in &paths {
+        rename(&format!("{path}.away"), path);
+    }
     assert!((0..12).all(|row| is_found(&engine, row)));
 }
