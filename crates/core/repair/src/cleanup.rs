@@ -11,6 +11,7 @@
 use crate::maintenance::{Maintenance, POLL_INTERVAL};
 use dunlin_ranges::{RangeEffects, RangeEvent, RangeStates};
 use dunlin_replication::core::ReplicationCore;
+use dunlin_replication::replica::store::StoreError;
 use dunlin_replication::view::current::Views;
 use dunlin_replication::view::{TableView, View};
 use dunlin_ring::Layout;
@@ -24,6 +25,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::Notify;
 
+/// Pause after a cleanup has run out of disk space, because each attempt may fill the disk for a moment.
+const FULL_DISK_PAUSE: Duration = Duration::from_secs(10);
+
 /// Background task that tracks the owned ranges and deletes the data of the others.
 pub struct Cleanup {
     node: Maintenance,
@@ -32,6 +36,8 @@ pub struct Cleanup {
     /// Gained ranges that have not been checked for old data yet.
     gained: Mutex<Vec<GainedRanges>>,
     ownership_changed: Notify,
+    /// The error of each table's last cleanup, if that failed, and the earliest time of the next attempt.
+    failures: Mutex<BTreeMap<TableId, (StoreError, MonoTime)>>,
 }
 
 /// The views that the state of the ranges reflects.
@@ -53,7 +59,16 @@ impl Cleanup {
             followed: Mutex::new(FollowedViews { view: None, unacknowledged: None, reported }),
             gained: Mutex::default(),
             ownership_changed: Notify::new(),
+            failures: Mutex::default(),
         })
+    }
+
+    /// Returns the tables whose cleanup is due and has failed, each with the last error.
+    pub fn failures(&self) -> Vec<(TableId, StoreError)> {
+        let failures: Vec<_> =
+            self.failures.lock().iter().map(|(id, (error, _))| (*id, error.clone())).collect();
+        let is_due = |table| self.node.core().ranges.read(|states| states.is_cleanup_due(table));
+        failures.into_iter().filter(|(table, _)| is_due(*table)).collect()
     }
 
     /// Takes note of a view that is about to be published. Does not wait for the disk.
@@ -241,8 +256,11 @@ impl Cleanup {
             if !matches!(&view.layouts[..], [layout] if layout.contains(view.me)) || views.is_behind() {
                 continue;
             }
+            self.failures.lock().retain(|table, _| view.table(*table).is_some());
             for table in view.tables().map(|table| table.def.id) {
-                if ranges.read(|states| states.is_cleanup_due(table)) && !views.load().supersedes(&view) {
+                let is_paused = self.failures.lock().get(&table).is_some_and(|(_, at)| runtime.mono() < *at);
+                let is_due = !is_paused && ranges.read(|states| states.is_cleanup_due(table));
+                if is_due && !views.load().supersedes(&view) {
                     self.clean(&view, table).await;
                 }
             }
@@ -273,7 +291,12 @@ impl Cleanup {
         };
         if let Err(error) = self.node.store.run_long(Box::new(job)).await {
             tracing::debug!(%table, %error, "failed to remove data of ranges that this node no longer owns; will retry");
+            let pause =
+                if matches!(error, StoreError::DiskFull(_)) { FULL_DISK_PAUSE } else { Duration::ZERO };
+            self.failures.lock().insert(table, (error, runtime.mono().after(pause)));
+            return;
         }
+        self.failures.lock().remove(&table);
 
         let Some(&had_data) = had_data.get() else { return };
         if had_data {

@@ -22,7 +22,7 @@ pub(crate) const LOCK: &str = "engine.lock";
 /// Path of the catalog, the file that lists the tables.
 pub(crate) const CATALOG: &str = "catalog";
 const CATALOG_FORMAT: DocumentFormat = DocumentFormat { magic: *b"DCAT", version: 1 };
-const MANIFEST_FORMAT: DocumentFormat = DocumentFormat { magic: *b"DMAN", version: 1 };
+const MANIFEST_FORMAT: DocumentFormat = DocumentFormat { magic: *b"DMAN", version: 2 };
 
 /// Content of the catalog file: the entry of every table, by id.
 pub(crate) type Catalog = BTreeMap<TableId, TableCatalogEntry>;
@@ -49,6 +49,8 @@ pub(crate) struct Manifest {
     /// Footer checksum of each SSTable whose footer was readable, by sequence number. These numbers repeat after a
     /// restore, so the name of a file does not identify it.
     pub(crate) fingerprints: BTreeMap<u64, u64>,
+    /// Sorted run of each SSTable, by sequence number, unless the two numbers are equal.
+    pub(crate) runs: BTreeMap<u64, u64>,
     pub(crate) removals: Removals,
     /// Result of [`crate::Engine::ingest_note`].
     pub(crate) note: Vec<u8>,

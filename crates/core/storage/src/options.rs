@@ -110,7 +110,8 @@ impl EngineOptions {
     }
 }
 
-/// Sizes and thresholds for compaction.
+/// Sizes and thresholds for compaction. The SSTables of a sorted run in level 0, which one flush or compaction has
+/// written, count as one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CompactionOptions {
     /// Leveled: minimum number of level 0 SSTables that triggers a compaction.
@@ -126,7 +127,7 @@ pub struct CompactionOptions {
     pub level_base_bytes: u64,
     /// Leveled: maximum size ratio between adjacent levels.
     pub level_factor: u64,
-    /// Leveled: target SSTable size in levels 1 and deeper, in bytes.
+    /// Target SSTable size, in bytes. It is at most 1/256 of the disk, unless that is less than 1 MiB.
     pub file_bytes: u64,
     /// Tiered: minimum number of similarly sized SSTables that triggers a compaction.
     pub inputs_min: usize,
@@ -139,7 +140,8 @@ pub struct CompactionOptions {
     /// Number of a table's immutable memtables awaiting a flush at which writes to it are rejected as
     /// overloaded.
     pub frozen_max: usize,
-    /// Disk space that must remain free after a compaction has written its output, in bytes.
+    /// Disk space that must remain free after a compaction has written its output, in bytes. It is at most 2 % of
+    /// the disk, unless that is less than 4 MiB.
     pub margin_bytes: u64,
 }
 

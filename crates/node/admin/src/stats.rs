@@ -276,7 +276,7 @@ pub struct TableSizes {
     pub compression: Option<String>,
     /// Number of SSTables.
     pub sstables: u64,
-    /// Number of those in level 0.
+    /// Number of sorted runs in level 0.
     pub sstables_level0: u64,
     /// Number of those with a corrupt block.
     pub sstables_corrupt: u64,

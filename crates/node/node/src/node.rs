@@ -96,6 +96,8 @@ pub struct Node {
     pub readiness: Arc<Readiness>,
     /// Task that advances the purge horizons.
     pub purge: Arc<TombstonePurger>,
+    /// Task that deletes the data of ranges that the node no longer owns.
+    pub cleanup: Arc<Cleanup>,
     fs: Arc<dyn Fs>,
     tasks: Mutex<Vec<TaskHandle>>,
     stopped: AtomicBool,
@@ -128,7 +130,8 @@ impl Node {
         let runtime = coordinator.core().runtime.clone();
         let metrics =
             Arc::new(Metrics::new(store.meters(), workers.iter().map(|w| w.metrics.clone()).collect()));
-        let purge = TombstonePurger::new(Maintenance { repairer: repairer.clone(), store: store.clone() });
+        let maintenance = Maintenance { repairer: repairer.clone(), store: store.clone() };
+        let (purge, cleanup) = (TombstonePurger::new(maintenance.clone()), Cleanup::new(maintenance));
         let node = Arc::new(Node {
             config,
             runtime,
@@ -149,6 +152,7 @@ impl Node {
             started,
             readiness,
             purge,
+            cleanup,
             fs,
             tasks: Mutex::new(Vec::new()),
             stopped: AtomicBool::new(false),
@@ -168,8 +172,7 @@ impl Node {
             incarnation = self.identity.actor().generation.0, version = VERSION, "node starting"
         );
 
-        let cleanup = Cleanup::new(self.maintenance());
-        let following = cleanup.clone();
+        let following = self.cleanup.clone();
         // Invariant R3: registered first, because it marks the gained ranges that no request may read.
         self.membership.observe_views(move |view| following.follow(view));
 
@@ -198,7 +201,7 @@ impl Node {
         let recovery =
             dunlin_cas::recovery::run(self.main().clients.proposer.clone(), self.readiness.clone());
         self.spawn_background("paxos-recovery", recovery);
-        self.spawn_background("cleanup", cleanup.run());
+        self.spawn_background("cleanup", self.cleanup.clone().run());
 
         let views = Arc::clone(&self.coordinator().core().views);
         let config = self.config.clone();

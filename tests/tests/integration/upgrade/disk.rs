@@ -18,7 +18,7 @@ use std::process::Command;
 const MARKERS: [&str; 15] = [
     r"DCAT\x01\x00\x00\x00",
     r"DLOG\x01\x00\x00\x00",
-    r"DMAN\x01\x00\x00\x00",
+    r"DMAN\x02\x00\x00\x00",
     r"DSNP\x01\x00\x00\x00",
     r"DSST\x01\x00\x00\x00",
     r"DTRE\x02\x00\x00\x00",

@@ -6,6 +6,7 @@
 //! has less of the last two, and size-tiered compaction (Bigtable, Chang et al. 2006) less of the first.
 //! [Time-window compaction](windows) suits data that expires in the order in which it was written.
 
+pub(crate) mod increment;
 pub(crate) mod leveled;
 mod plan;
 pub(crate) mod purge;

@@ -7,7 +7,8 @@ use dunlin_types::{Token, TokenRange};
 pub(crate) const LEVEL_MAX: u8 = 6;
 
 /// Compaction picker's summary of an SSTable, or of the future output of a running compaction (marked
-/// `busy`).
+/// `busy`). To the picker, the intact SSTables of a sorted run in level 0 are one SSTable, with the first one's
+/// sequence number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct CompactionCandidate {
     pub(crate) sequence: u64,
@@ -28,8 +29,9 @@ pub(crate) struct CompactionCandidate {
     pub(crate) busy: bool,
 }
 
-/// State of an SSTable with respect to the purge horizon, in a table with time windows.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+/// State of an SSTable with respect to the purge horizon, in a table with time windows. A sorted run has the least
+/// state of its SSTables.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) enum SstExpiry {
     /// Some entry may not be purged yet, or the table has no windows.
     #[default]
@@ -41,6 +43,20 @@ pub(crate) enum SstExpiry {
 }
 
 impl CompactionCandidate {
+    /// Returns the summary of this SSTable and the next of its sorted run.
+    pub(crate) fn followed_by(self, next: CompactionCandidate) -> CompactionCandidate {
+        CompactionCandidate {
+            bytes: self.bytes + next.bytes,
+            last: next.last,
+            entries: self.entries + next.entries,
+            purgeable: self.purgeable + next.purgeable,
+            window: self.window.max(next.window),
+            expiry: self.expiry.min(next.expiry),
+            busy: self.busy || next.busy,
+            ..self
+        }
+    }
+
     pub(super) fn is_available(&self) -> bool {
         !self.corrupt && !self.busy
     }
@@ -85,10 +101,22 @@ pub enum CompactionReason {
     Scrub,
 }
 
+impl CompactionReason {
+    /// Returns whether a caller waits for the compaction.
+    pub(crate) fn is_requested(self) -> bool {
+        matches!(self, CompactionReason::Manual | CompactionReason::RangeDelete | CompactionReason::Scrub)
+    }
+
+    /// Returns whether the compaction is of one SSTable, without the rest of its sorted run.
+    pub(crate) fn takes_one_sstable(self) -> bool {
+        matches!(self, CompactionReason::GarbageCollection | CompactionReason::Reindex)
+    }
+}
+
 /// Compaction selected by the picker: its inputs, output level and reason.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct CompactionPlan {
-    /// Sequence numbers of the input SSTables, ascending.
+    /// Sequence numbers of the [candidates](CompactionCandidate) to compact, ascending.
     pub(crate) inputs: Vec<u64>,
     pub(crate) output_level: u8,
     pub(crate) reason: CompactionReason,

@@ -5,6 +5,7 @@ use super::job::BackgroundJob;
 use super::job_part::JobPart;
 use super::job_runner::MaintenanceStep;
 use super::jobs::{BackgroundJobs, FinishedCompaction};
+use super::rewrite::Rewrite;
 use super::table::LsmTable;
 use crate::compaction::windows::purge_delay;
 use crate::compaction::{
@@ -134,27 +135,33 @@ impl Engine {
         table: &Arc<LsmTable>,
         choice: &CompactionPlan,
     ) -> Result<Option<Arc<BackgroundJob>>, EngineError> {
-        let job = BackgroundJob::compaction(table, choice, self.options.compaction.file_bytes);
-        let bytes = job.bytes_total;
+        let job = if choice.trivial_move {
+            Ok(BackgroundJob::trivial_move(table, choice))
+        } else {
+            let mut rewrite = Rewrite::of_plan(table, choice);
+            // Expired SSTables are what frees a full disk.
+            rewrite.is_all_purged =
+                choice.reason == CompactionReason::Expired && !jobs.keeping_expired.contains(&table.id);
+            self.first_increment(rewrite)
+        };
 
-        // A trivial move writes no SSTable, so it needs no free space. Expired SSTables are what frees a full disk.
-        if !choice.trivial_move
-            && (choice.reason != CompactionReason::Expired || jobs.keeping_expired.contains(&table.id))
-            && let Err(error) = self.check_space(bytes)
-        {
-            let EngineError::DiskFull(_) = error else { return Err(error) };
-            // Log and count once per table, not on every retry.
-            if !jobs.deferred.contains(&table.id) {
-                tracing::warn!(dir = table.dir, bytes, %error, "compaction deferred until more disk space is free");
-                jobs.deferred.push(table.id);
-                self.counters.compactions_deferred.fetch_add(1, Ordering::Relaxed);
+        match job {
+            Ok(job) => {
+                jobs.deferred.retain(|id| *id != table.id);
+                jobs.keeping_expired.remove(&table.id);
+                Ok(Some(jobs.add(job)))
             }
-            return Ok(None);
+            Err(error @ EngineError::DiskFull(_)) => {
+                // Log and count once per table, not on every retry.
+                if !jobs.deferred.contains(&table.id) {
+                    tracing::warn!(dir = table.dir, %error, "compaction deferred until more disk space is free");
+                    jobs.deferred.push(table.id);
+                    self.counters.compactions_deferred.fetch_add(1, Ordering::Relaxed);
+                }
+                Ok(None)
+            }
+            Err(error) => Err(error),
         }
-
-        jobs.deferred.retain(|id| *id != table.id);
-        jobs.keeping_expired.remove(&table.id);
-        Ok(Some(jobs.add(job)))
     }
 
     pub(super) fn candidates(&self, table: &LsmTable, jobs: &BackgroundJobs) -> Vec<CompactionCandidate> {
@@ -162,8 +169,10 @@ impl Engine {
         let rule = table.purge_rule();
         let window = table.strategy().window();
         let delay = window.map(purge_delay).unwrap_or_default();
+        // Read after the state, so that they include the remainders and runs that it has.
+        let (reserved, unfinished) = (jobs.reserved(table.id), jobs.unfinished_runs(table.id));
 
-        let candidate = |(level, sstable): (u8, &Arc<SsTable>)| {
+        let candidate = |level: u8, sstable: &Arc<SsTable>| {
             let statistics = &sstable.statistics;
             let range = sstable.tokens();
             let before = rule.as_ref().and_then(|rule| rule.sstable_horizon(range, window.is_some()));
@@ -184,12 +193,18 @@ impl Engine {
                     (true, true) => SstExpiry::Retained,
                 },
                 corrupt: sstable.is_corrupt(),
-                busy: false,
+                busy: reserved.contains(&sstable.sequence) || unfinished.contains(&sstable.run),
             }
         };
 
-        let mut candidates: Vec<_> = state.sstables.iter().map(candidate).collect();
-        jobs.mark_busy(table.id, &mut candidates);
+        let mut candidates = Vec::new();
+        for (level, run) in state.sstables.runs() {
+            let all = run.iter().map(|sstable| candidate(level, sstable));
+            let (single, joined): (Vec<_>, Vec<_>) = all.partition(|c| level > 0 || c.corrupt);
+            candidates.extend(joined.into_iter().reduce(CompactionCandidate::followed_by));
+            candidates.extend(single);
+        }
+        candidates.extend(jobs.future_outputs(table.id));
         candidates
     }
 

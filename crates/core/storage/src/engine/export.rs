@@ -140,10 +140,12 @@ fn find_run(
     bytes_min: u64,
 ) -> Result<Option<BlockRun>, EngineError> {
     let rest = TokenRange { first: from.token, last };
-    let mut sstables: Vec<_> = state.sstables.iter().filter(|(_, s)| s.tokens().overlaps(rest)).collect();
-    // The sort is stable, so the levels above 0 stay in token order.
-    sstables.sort_by_key(|(level, s)| Reverse((*level, if *level == 0 { s.file_bytes } else { 0 })));
-    for (_, sstable) in sstables {
+    let mut runs: Vec<_> = state.sstables.runs().collect();
+    runs.sort_by_cached_key(|(level, run)| {
+        let bytes: u64 = if *level == 0 { run.iter().map(|s| s.file_bytes).sum() } else { 0 };
+        Reverse((*level, bytes))
+    });
+    for sstable in runs.into_iter().flat_map(|(_, run)| run).filter(|s| s.tokens().overlaps(rest)) {
         let next = sstable.block_after(from)?.filter(|(_, start)| start.token <= last);
         let Some((first, start)) = next else { continue };
         // Invariant R4: the search begins with the token's first key, so that it finds range tombstones too.

@@ -31,6 +31,7 @@ use dunlin_types::record::raw::RecordView;
 use dunlin_types::record::trim::trim_dropped;
 use dunlin_types::schema::ColumnId;
 use dunlin_types::{Record, Token};
+use std::sync::Arc;
 
 /// Compaction filter decision for one entry.
 #[derive(PartialEq, Eq, Debug)]
@@ -62,9 +63,13 @@ impl BackgroundJob {
         }
     }
 
-    /// Decides whether this flush or compaction keeps, shortens or drops an entry of its inputs.
-    pub(super) fn filter_entry(&self, entry: EntryRef<'_>) -> Result<FilterDecision, EngineError> {
-        let decision = self.purge_entry(entry)?;
+    /// Decides whether this flush or compaction keeps, shortens or drops an entry that a part has merged from `inputs`.
+    pub(super) fn filter_entry(
+        &self,
+        inputs: &[Arc<SsTable>],
+        entry: EntryRef<'_>,
+    ) -> Result<FilterDecision, EngineError> {
+        let decision = self.purge_entry(inputs, entry)?;
         if decision == FilterDecision::Purged {
             self.assert_purgeable(entry.token, &view(entry.record)?);
         }
@@ -72,7 +77,7 @@ impl BackgroundJob {
         if self.dropped_columns.is_empty() {
             return Ok(decision);
         }
-        remove_dropped(&self.table.state(), |s| self.has_input(s), &self.dropped_columns, entry, decision)
+        remove_dropped(&self.table.state(), |s| contains(inputs, s), &self.dropped_columns, entry, decision)
     }
 
     /// Asserts what every purged record must satisfy, whichever kind of compaction has chosen it.
@@ -85,21 +90,29 @@ impl BackgroundJob {
         );
     }
 
-    fn purge_entry(&self, entry: EntryRef<'_>) -> Result<FilterDecision, EngineError> {
+    fn purge_entry(
+        &self,
+        inputs: &[Arc<SsTable>],
+        entry: EntryRef<'_>,
+    ) -> Result<FilterDecision, EngineError> {
         let rule = self.purge.as_deref();
         if self.has_reason(CompactionReason::GarbageCollection)
-            && let [input] = &self.inputs[..]
+            && let [input] = inputs
         {
             return collect(&self.table.state(), input.sequence, rule, entry);
         }
         let is_exact = self.has_reason(CompactionReason::Expired);
         if is_purgeable(rule, entry)?
-            && !is_needed(&self.table.state(), |s| self.has_input(s), is_exact, entry)?
+            && !is_needed(&self.table.state(), |s| contains(inputs, s), is_exact, entry)?
         {
             return Ok(FilterDecision::Purged);
         }
         Ok(trim(rule, entry))
     }
+}
+
+fn contains(sstables: &[Arc<SsTable>], sequence: u64) -> bool {
+    sstables.iter().any(|sstable| sstable.sequence == sequence)
 }
 
 /// Removes the data of the `dropped` columns from what `decision` keeps of an entry.

@@ -121,7 +121,8 @@ impl Engine {
         // The compaction needs the SSTable of the memtable that was frozen for it. That flush may still be running,
         // or have ended after the candidates were listed.
         let state = table.state();
-        if !state.frozen.is_empty() || state.sstables.len() != candidates.len() {
+        let listed: u64 = candidates.iter().map(|c| c.bytes).sum();
+        if !state.frozen.is_empty() || state.sstables.all().map(|s| s.file_bytes).sum::<u64>() != listed {
             return None;
         }
 

@@ -80,7 +80,7 @@ impl Engine {
                 writer: None,
                 unlisted: None,
                 ranges: Vec::new(),
-                file_bytes: self.options.compaction.file_bytes,
+                file_bytes: self.file_bytes(),
             },
         };
         assert_eq!(file.table.id, table, "the pages of a file belong to one table");
@@ -126,7 +126,7 @@ impl Engine {
         // Ingestions stall before writes do.
         let level0_max = (options.level0_max.saturating_mul(3) / 4).max(options.level0_min);
         table.admit(&CompactionOptions { level0_max, ..options })?;
-        self.check_space(options.file_bytes)
+        self.check_space(self.file_bytes())
     }
 
     /// Adds a file to its table and replaces the table's [note](Engine::ingest_note), in one durable change. The

@@ -1,10 +1,12 @@
 //! Flush and compaction jobs: their inputs, their outputs, and the publication of the outputs.
 //!
 //! When the last part of a job ([`super::job_part`]) has finished, all outputs replace the inputs in one
-//! manifest update.
+//! manifest update. A large compaction is a series of jobs with the same id.
 
+use super::job_progress::JobProgress;
 use super::output::discard;
-use super::state::{FrozenMemtable, WindowCounts};
+use super::rewrite::Rewrite;
+use super::state::FrozenMemtable;
 use super::table::{JobContext, LsmTable};
 use super::version_edit::VersionEdit;
 use crate::LogPosition;
@@ -13,16 +15,12 @@ use crate::compaction::windows::WINDOWS_MAX;
 use crate::compaction::{CompactionPlan, CompactionReason};
 use crate::error::EngineError;
 use crate::manifest::{self, Manifest, Removals};
-use crate::sstable::{SsTable, UnreadableSstRanges};
+use crate::sstable::SsTable;
 use dunlin_types::schema::{ColumnId, TimeWindow};
-use dunlin_types::{Token, TokenRange, TokenRanges};
+use dunlin_types::{TokenRange, TokenRanges};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
-
-/// Maximum number of parts (subcompactions) per job.
-const PARTS_MAX: u64 = 64;
 
 /// Kind of a background job: flush or compaction.
 pub(crate) enum BackgroundJobKind {
@@ -51,25 +49,36 @@ pub(crate) struct BackgroundJob {
     pub(super) dropped_columns: Arc<[ColumnId]>,
     /// Token ranges in which the outputs may lack records of the inputs, apart from purged ones.
     pub(super) removed: Vec<TokenRange>,
-    pub(crate) bytes_total: u64,
-    pub(crate) bytes_done: AtomicU64,
-    pub(crate) cancelled: AtomicBool,
-    /// Number of entries that a scrub has recovered. `lost` holds the token ranges it could not read.
-    pub(crate) entries: AtomicU64,
-    pub(crate) lost: UnreadableSstRanges,
-    /// For a scrub: called with `lost` before the outputs are published.
+    /// Disk space that an increment of a compaction expects to have, in bytes.
+    pub(super) room: u64,
+    /// Whether the inputs exceed the free space, so that the job may have to give up.
+    pub(super) may_not_fit: bool,
+    pub(crate) progress: Arc<JobProgress>,
+    /// For a scrub: called with the unreadable ranges before the outputs are published.
     pub(super) on_loss: Option<LossCallback>,
     /// The parts into which the job is split, until it starts.
     pub(super) parts: Vec<JobPartPlan>,
     pub(super) results: Mutex<JobPartResults>,
 }
 
-/// Input and output level of one part of a job.
+/// Input and output of one part of a job.
 pub(super) struct JobPartPlan {
     pub(super) inputs: Vec<Arc<SsTable>>,
     /// Token ranges left to read, in order.
     pub(super) ranges: VecDeque<TokenRange>,
     pub(super) level: u8,
+    pub(super) output: PartOutput,
+}
+
+/// Role of the SSTables that a part writes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum PartOutput {
+    /// They have merged or flushed records. In level 0 they belong to new sorted runs.
+    New,
+    /// They replace one SSTable of this sorted run.
+    Replacement(u64),
+    /// They replace one SSTable of this sorted run, and are inputs of later increments.
+    Remainder(u64),
 }
 
 /// Accumulated results of the finished parts (subcompactions) of a flush or compaction.
@@ -79,25 +88,45 @@ pub(super) struct JobPartResults {
     pub(super) outputs: Vec<JobOutputFile>,
     /// Highest log position at which a purged entry had changed.
     pub(super) purged: LogPosition,
-    pub(super) error: Option<EngineError>,
+    /// Work of the later increments.
+    pub(super) rest: Option<Rewrite>,
 }
 
 /// Output SSTable that is not in the manifest yet. Its `entries` and `bytes` are zero until it is finished.
 pub(super) struct JobOutputFile {
     pub(super) level: u8,
     pub(super) sequence: u64,
+    pub(super) run: u64,
+    pub(super) is_remainder: bool,
     pub(super) path: String,
     pub(super) entries: u64,
     pub(super) bytes: u64,
 }
 
+impl JobPartPlan {
+    /// Plans to rewrite `ranges` of one SSTable in its level.
+    pub(super) fn of_one(
+        level: u8,
+        input: &Arc<SsTable>,
+        ranges: impl IntoIterator<Item = TokenRange>,
+        output: PartOutput,
+    ) -> JobPartPlan {
+        JobPartPlan { inputs: vec![input.clone()], ranges: ranges.into_iter().collect(), level, output }
+    }
+}
+
 impl BackgroundJob {
-    fn new(table: &Arc<LsmTable>, kind: BackgroundJobKind, inputs: Vec<Arc<SsTable>>) -> BackgroundJob {
+    /// Creates a job without parts.
+    pub(super) fn new(
+        table: &Arc<LsmTable>,
+        kind: BackgroundJobKind,
+        inputs: Vec<Arc<SsTable>>,
+        progress: Arc<JobProgress>,
+    ) -> BackgroundJob {
         BackgroundJob {
             id: 0,
             table: table.clone(),
             kind,
-            bytes_total: inputs.iter().map(|s| s.file_bytes).sum(),
             inputs,
             output_level: 0,
             trivial_move: false,
@@ -105,10 +134,9 @@ impl BackgroundJob {
             window: None,
             dropped_columns: Arc::clone(&table.state().dropped_columns),
             removed: Vec::new(),
-            bytes_done: AtomicU64::new(0),
-            cancelled: AtomicBool::new(false),
-            entries: AtomicU64::new(0),
-            lost: Arc::default(),
+            room: 0,
+            may_not_fit: false,
+            progress,
             on_loss: None,
             parts: Vec::new(),
             results: Mutex::default(),
@@ -117,65 +145,38 @@ impl BackgroundJob {
 
     /// Creates a job that flushes an immutable memtable to level 0.
     pub(super) fn flush(table: &Arc<LsmTable>, frozen: &FrozenMemtable) -> BackgroundJob {
-        let job = BackgroundJob::new(table, BackgroundJobKind::Flush(frozen.clone()), Vec::new());
-        let part = JobPartPlan { inputs: Vec::new(), ranges: [TokenRange::ALL].into(), level: 0 };
+        let progress = JobProgress { bytes_total: frozen.memtable.bytes(), ..JobProgress::default() };
+        let job =
+            BackgroundJob::new(table, BackgroundJobKind::Flush(frozen.clone()), Vec::new(), progress.into());
+        let ranges = [TokenRange::ALL].into();
+        let part = JobPartPlan { inputs: Vec::new(), ranges, level: 0, output: PartOutput::New };
         let window =
             table.state().windows.filter(|counts| counts.used < WINDOWS_MAX).map(|counts| counts.window);
-        BackgroundJob { bytes_total: frozen.memtable.bytes(), parts: vec![part], window, ..job }
+        BackgroundJob { parts: vec![part], window, ..job }
     }
 
-    /// Creates a job that compacts or trivially moves the SSTables of a plan, in parts of about `file_bytes`.
-    pub(super) fn compaction(table: &Arc<LsmTable>, plan: &CompactionPlan, file_bytes: u64) -> BackgroundJob {
-        let state = table.state();
-        let inputs = state.sstables.all().filter(|s| plan.inputs.contains(&s.sequence)).cloned().collect();
-        let mut job = BackgroundJob::new(table, BackgroundJobKind::Compaction(plan.reason), inputs);
-        debug_assert_eq!(job.inputs.len(), plan.inputs.len(), "only running jobs remove SSTables");
-        job.output_level = plan.output_level;
-        job.trivial_move = plan.trivial_move;
-        if plan.trivial_move {
-            return job;
-        }
-
-        job.purge = table.purge_rule();
-        let splits = |counts: &WindowCounts| match plan.reason {
-            CompactionReason::Manual | CompactionReason::SplitByWindow => true,
-            CompactionReason::Expired | CompactionReason::TooManyWindows => false,
-            // At the limit, splitting would undo the merging of windows.
-            _ => counts.used < WINDOWS_MAX,
-        };
-        job.window =
-            state.windows.filter(splits).filter(|_| plan.output_level == 0).map(|counts| counts.window);
-
-        // A level 0 output is not split by token: that would raise the file count that stalls writes.
-        let parts_max = if plan.output_level == 0 { 1 } else { PARTS_MAX };
-        let wanted = job.bytes_total.div_ceil(file_bytes.max(1)).clamp(1, parts_max);
-        let Some((first, last)) = job.token_bounds() else { return job };
-        for range in (TokenRange { first, last }).split(wanted) {
-            let inputs = job.inputs.iter().filter(|s| s.tokens().overlaps(range)).cloned().collect();
-            job.parts.push(JobPartPlan { inputs, ranges: [range].into(), level: plan.output_level });
-        }
-        job
+    /// Creates a job that moves the SSTables of a plan to its level, without rewriting them.
+    pub(super) fn trivial_move(table: &Arc<LsmTable>, plan: &CompactionPlan) -> BackgroundJob {
+        let inputs: Vec<_> = table.state().sstables.inputs_of(plan).into_iter().map(|(_, s)| s).collect();
+        let progress = JobProgress::of(inputs.iter());
+        let job = BackgroundJob::new(table, BackgroundJobKind::Compaction(plan.reason), inputs, progress);
+        BackgroundJob { output_level: plan.output_level, trivial_move: true, ..job }
     }
 
-    /// Creates a job that rewrites each SSTable in its own level, keeping only the entries in the token ranges that
-    /// `kept` returns for it.
-    pub(super) fn rewrite_each<'a>(
+    /// Creates a job that replaces each SSTable with its readable entries.
+    pub(super) fn scrub<'a>(
         table: &Arc<LsmTable>,
-        reason: CompactionReason,
         sstables: impl Iterator<Item = (u8, &'a Arc<SsTable>)>,
-        kept: impl Fn(&SsTable) -> Vec<TokenRange>,
+        on_loss: LossCallback,
     ) -> BackgroundJob {
-        let mut job = BackgroundJob::new(table, BackgroundJobKind::Compaction(reason), Vec::new());
-        for (level, sstable) in sstables {
-            job.inputs.push(sstable.clone());
-            let ranges = VecDeque::from(kept(sstable));
-            // An SSTable with nothing to keep needs no part. It stays an input, so it is still removed.
-            if !ranges.is_empty() {
-                job.bytes_total += sstable.file_bytes;
-                job.parts.push(JobPartPlan { inputs: vec![sstable.clone()], ranges, level });
-            }
-        }
-        job
+        let part = |level, s: &Arc<SsTable>| {
+            JobPartPlan::of_one(level, s, [TokenRange::ALL], PartOutput::Replacement(s.run))
+        };
+        let (inputs, parts): (Vec<_>, _) = sstables.map(|(level, s)| (s.clone(), part(level, s))).unzip();
+        let progress = JobProgress::of(inputs.iter());
+        let kind = BackgroundJobKind::Compaction(CompactionReason::Scrub);
+        let job = BackgroundJob::new(table, kind, inputs, progress);
+        BackgroundJob { parts, removed: vec![TokenRange::ALL], on_loss: Some(on_loss), ..job }
     }
 
     pub(crate) fn is_flush(&self) -> bool {
@@ -187,36 +188,41 @@ impl BackgroundJob {
         matches!(self.kind, BackgroundJobKind::Compaction(own) if own == reason)
     }
 
-    /// Returns the lowest and highest token of the inputs, which also bound the outputs.
-    pub(crate) fn token_bounds(&self) -> Option<(Token, Token)> {
-        let first = self.inputs.iter().map(|s| s.statistics.first).min()?;
-        Some((first, self.inputs.iter().map(|s| s.statistics.last).max()?))
+    /// Returns whether the job is a compaction for which a caller waits.
+    pub(crate) fn is_requested(&self) -> bool {
+        matches!(self.kind, BackgroundJobKind::Compaction(reason) if reason.is_requested())
     }
 
-    pub(crate) fn has_input(&self, sequence: u64) -> bool {
-        self.inputs.iter().any(|s| s.sequence == sequence)
+    pub(super) fn input_bytes(&self) -> u64 {
+        self.inputs.iter().map(|s| s.file_bytes).sum()
     }
 
-    /// Returns the token ranges that a scrub could not read.
-    pub(crate) fn lost_ranges(&self) -> TokenRanges {
-        self.lost.lock().iter().map(|(_, range)| *range).collect()
+    /// Returns the inputs of this increment and of the later ones.
+    pub(super) fn reserved(&self) -> Vec<Arc<SsTable>> {
+        let results = self.results.lock();
+        let later = results.rest.iter().flat_map(|rest| &rest.inputs).map(|(_, sstable)| sstable);
+        self.inputs.iter().chain(later).cloned().collect()
     }
 
-    /// Returns the error that made the job fail, if any.
-    pub(crate) fn error(&self) -> Option<EngineError> {
-        self.results.lock().error.clone()
+    /// Returns the range from the lowest to the highest token of [`BackgroundJob::reserved`]. It also bounds the outputs.
+    pub(crate) fn token_bounds(&self) -> Option<TokenRange> {
+        let bounds = |a: TokenRange, b: TokenRange| TokenRange {
+            first: a.first.min(b.first),
+            last: a.last.max(b.last),
+        };
+        self.reserved().iter().map(|s| s.tokens()).reduce(bounds)
     }
 
     /// Replaces the inputs with the outputs, or deletes the outputs if a part failed. Returns the number of
     /// bytes written.
     pub(crate) fn finish(&self, context: &JobContext<'_>) -> Result<u64, EngineError> {
-        let (outputs, error) = {
+        let outputs = {
             let mut results = self.results.lock();
             assert_eq!(results.parts_left, 0, "a job is published only after all its parts");
-            (std::mem::take(&mut results.outputs), results.error.clone())
+            std::mem::take(&mut results.outputs)
         };
 
-        let prepared = error.map_or_else(|| self.prepare(context, &outputs), Err);
+        let prepared = self.progress.error().map_or_else(|| self.prepare(context, &outputs), Err);
         let is_prepared = prepared.is_ok();
         if let Err(error) = prepared.and_then(|opened| self.publish(context, opened)) {
             // Delete the outputs, unless the manifest may list them despite the error. Then both outputs and
@@ -230,7 +236,7 @@ impl BackgroundJob {
             for output in outputs.iter().filter(is_unlisted) {
                 discard(context.fs, &output.path);
             }
-            return Err(self.results.lock().error.insert(error).clone());
+            return Err(self.progress.error.lock().insert(error).clone());
         }
 
         Ok(outputs.iter().map(|o| o.bytes).sum())
@@ -257,29 +263,38 @@ impl BackgroundJob {
         }
 
         let mut opened = Vec::with_capacity(outputs.len());
-        for JobOutputFile { level, sequence, entries, .. } in outputs {
+        let mut remainders = Vec::new();
+        let bounds = self.token_bounds();
+        for JobOutputFile { level, sequence, run, is_remainder, entries, .. } in outputs {
             // Verify the index, filter and statistics by reading them back before any input is deleted.
-            let sstable = table.open_output(context, *sequence, *entries)?;
+            let mut sstable = table.open_output(context, *sequence, *entries)?;
+            sstable.run = *run;
             // The picker keeps other compactions out of these bounds only. A scrub reads whatever the file has.
             debug_assert!(
                 self.has_reason(CompactionReason::Scrub)
-                    || self.token_bounds().is_none_or(
-                        |(first, last)| first <= sstable.tokens().first && sstable.tokens().last <= last
-                    ),
+                    || bounds.is_none_or(|bounds| {
+                        bounds.contains(sstable.tokens().first) && bounds.contains(sstable.tokens().last)
+                    }),
                 "the outputs of a compaction lie within the bounds of its inputs"
             );
-            opened.push((*level, Arc::new(sstable)));
+            let output = (*level, Arc::new(sstable));
+            remainders.extend(is_remainder.then(|| output.clone()));
+            opened.push(output);
+        }
+        // They are reserved before they are published, so that no other compaction takes them.
+        if let Some(rest) = &mut self.results.lock().rest {
+            rest.add_remainders(remainders);
         }
         if self.trivial_move {
             opened.extend(self.inputs.iter().map(|s| (self.output_level, s.clone())));
         }
 
         assert!(
-            self.on_loss.is_some() || self.lost.lock().is_empty(),
+            self.on_loss.is_some() || self.progress.lost.lock().is_empty(),
             "invariant R7: unreadable ranges are marked before the outputs are published"
         );
         if let Some(on_loss) = &self.on_loss {
-            on_loss(&self.lost_ranges())?;
+            on_loss(&self.progress.lost_ranges())?;
         }
         Ok(opened)
     }
@@ -291,7 +306,7 @@ impl BackgroundJob {
         };
         let purged = self.purge.as_deref();
         let removed = &self.removed[..];
-        let losses = u64::from(!self.lost.lock().is_empty());
+        let losses = u64::from(!self.progress.lost.lock().is_empty());
         let removals = Removals { purged: self.results.lock().purged, losses };
         let edit =
             VersionEdit { outputs, inputs: &self.inputs, flushed, purged, removed, removals, note: &[] };

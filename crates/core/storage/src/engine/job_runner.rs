@@ -4,6 +4,7 @@ use super::Engine;
 use super::job::{BackgroundJob, BackgroundJobKind};
 use super::job_part::JobPart;
 use super::jobs::BackgroundJobs;
+use super::space::no_room;
 use super::table::JobContext;
 use crate::compaction::CompactionReason;
 use crate::error::EngineError;
@@ -46,21 +47,6 @@ pub struct EngineProgress {
 pub type EngineProgressCallback<'a> = &'a mut dyn FnMut(EngineProgress) -> ControlFlow<()>;
 
 impl Engine {
-    /// Checks that `bytes` can be written while leaving the configured free space margin.
-    ///
-    /// # Errors
-    ///
-    /// Fails with [`EngineError::DiskFull`] if they cannot, or if the file system cannot be queried.
-    pub fn check_space(&self, bytes: u64) -> Result<(), EngineError> {
-        let space = self.fs.space().map_err(|e| EngineError::io("query free disk space", &e))?;
-        let needed = bytes.saturating_add(self.options.compaction.margin_bytes);
-        if space.free_bytes >= needed {
-            return Ok(());
-        }
-        let free = space.free_bytes;
-        Err(EngineError::DiskFull(format!("new SSTables need {needed} bytes, but only {free} are free")))
-    }
-
     /// Aborts the long-running calls in progress (flush, compaction, verification) after their current step.
     /// Background work needs no interrupt: it stops when [`Engine::maintenance`] is no longer called.
     pub fn interrupt(&self) {
@@ -84,7 +70,7 @@ impl Engine {
             block_bytes: self.options.block_bytes,
             step_bytes: self.options.step_bytes,
             // Parts are already sized to `file_bytes`. The extra 25% avoids a tiny trailing file.
-            file_bytes: self.options.compaction.file_bytes.saturating_mul(5) / 4,
+            file_bytes: self.file_bytes().saturating_mul(5) / 4,
         }
     }
 
@@ -111,27 +97,28 @@ impl Engine {
         Ok(jobs)
     }
 
-    /// Interrupts a compaction of expired SSTables, which starts without free space, if it keeps many records and has
-    /// reached the margin. It then waits for space like any other.
-    fn check_expired_output(&self, part: &JobPart) -> Result<(), EngineError> {
-        if part.job.has_reason(CompactionReason::Expired)
-            && part.open_bytes() > self.options.compaction.file_bytes / 4
-            && self.check_space(0).is_err()
-        {
-            self.jobs.lock().keeping_expired.insert(part.job.table.id);
-            return Err(EngineError::Interrupted);
+    /// Ends a job that has started without room for all its inputs, if it keeps many records and has reached the margin.
+    /// An automatic compaction then waits for space.
+    fn check_output(&self, part: &JobPart) -> Result<(), EngineError> {
+        let job = &part.job;
+        if !job.may_not_fit || part.written_bytes() <= self.file_bytes() / 4 || self.room()? > 0 {
+            return Ok(());
         }
-        Ok(())
+        if job.has_reason(CompactionReason::Expired) {
+            self.jobs.lock().keeping_expired.insert(job.table.id);
+        }
+        let error = no_room(job.input_bytes(), job.room.min(part.written_bytes()));
+        Err(if job.is_requested() { error } else { EngineError::Interrupted })
     }
 
     /// Runs one step of a queued part of a flush or compaction, then requeues or finishes the part.
     pub(super) fn step_part(&self, mut part: JobPart) -> Result<MaintenanceStep, EngineError> {
         let step = part.step(&self.job_context());
-        let (bytes, result) = match step.and_then(|step| self.check_expired_output(&part).map(|()| step)) {
+        let (bytes, result) = match step.and_then(|step| self.check_output(&part).map(|()| step)) {
             Ok((bytes, false)) => {
                 let mut jobs = self.jobs.lock();
                 // Checked under the lock: `cancel` only collects queued parts, so it has missed this one.
-                if !part.job.cancelled.load(Ordering::Relaxed) {
+                if !part.job.progress.cancelled.load(Ordering::Relaxed) {
                     jobs.put_back(part);
                     self.changed.notify_all();
                     return Ok(MaintenanceStep { worked: true, bytes });
@@ -177,32 +164,29 @@ impl Engine {
         parts.into_iter().try_for_each(|part| self.finish_part(part, Err(EngineError::Interrupted)))
     }
 
-    /// Finishes a flush or compaction that has no work left: installs or discards its output SSTables and
-    /// updates the counters.
+    /// Finishes a flush or an increment of a compaction that has no work left: installs or discards its output SSTables,
+    /// updates the counters, and starts the next increment.
     pub(super) fn finish_job(&self, job: &Arc<BackgroundJob>) -> Result<(), EngineError> {
-        let result = job.finish(&self.job_context());
-        if let Ok(bytes) = &result {
-            let counters = &self.counters;
-            let (jobs, written, written_by_table) = match &job.kind {
-                BackgroundJobKind::Flush(frozen) => {
-                    let before = self.memtable_bytes.fetch_sub(frozen.memtable.bytes(), Ordering::Relaxed);
-                    debug_assert!(before >= frozen.memtable.bytes(), "the total includes each memtable once");
-                    (&counters.flushes, &counters.bytes_flushed, &job.table.bytes_flushed)
-                }
-                BackgroundJobKind::Compaction(_) => {
-                    if !job.trivial_move {
-                        self.jobs.lock().remember(job, *bytes, self.options.stopwatch.map(|now| now()));
-                    }
-                    (&counters.compactions, &counters.bytes_compacted, &job.table.bytes_compacted)
-                }
-            };
-            jobs.fetch_add(1, Ordering::Relaxed);
-            written.fetch_add(*bytes, Ordering::Relaxed);
-            written_by_table.fetch_add(*bytes, Ordering::Relaxed);
-        }
+        let mut job = job.clone();
+        let result = loop {
+            let result = job.finish(&self.job_context());
+            if let Ok(bytes) = result {
+                self.count_output(&job, bytes);
+            }
 
-        self.jobs.lock().remove(job);
-        self.changed.notify_all();
+            // One acquisition of the lock, so that the later inputs stay reserved.
+            let mut jobs = self.jobs.lock();
+            jobs.remove(&job);
+            let next = result.and_then(|bytes| self.continue_job(&mut jobs, &job, bytes));
+            self.changed.notify_all();
+            match next {
+                // A job is normally finished by its last part.
+                Ok(Some(next)) if next.results.lock().parts_left == 0 => job = next,
+                Ok(_) => break Ok(()),
+                Err(error) => break Err(job.progress.error.lock().insert(error).clone()),
+            }
+        };
+
         if self.check_not_dropped(&job.table).is_err() {
             // The table was dropped while the job was running, so the job's files were not removed then.
             if let Err(error) = self.remove_table_files(&job.table) {
@@ -212,7 +196,50 @@ impl Engine {
         }
 
         match result {
-            Ok(_) | Err(EngineError::Interrupted) => Ok(()),
+            Ok(()) | Err(EngineError::Interrupted) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn count_output(&self, job: &BackgroundJob, bytes: u64) {
+        let (written, written_by_table) = match &job.kind {
+            BackgroundJobKind::Flush(frozen) => {
+                let before = self.memtable_bytes.fetch_sub(frozen.memtable.bytes(), Ordering::Relaxed);
+                debug_assert!(before >= frozen.memtable.bytes(), "the total includes each memtable once");
+                (&self.counters.bytes_flushed, &job.table.bytes_flushed)
+            }
+            BackgroundJobKind::Compaction(_) => (&self.counters.bytes_compacted, &job.table.bytes_compacted),
+        };
+        for counter in [written, written_by_table, &job.progress.bytes_written] {
+            counter.fetch_add(bytes, Ordering::Relaxed);
+        }
+    }
+
+    /// Starts and returns the increment after `job`, which has published `written` bytes. If there is none, counts the
+    /// flush or compaction as complete.
+    fn continue_job(
+        &self,
+        jobs: &mut BackgroundJobs,
+        job: &BackgroundJob,
+        written: u64,
+    ) -> Result<Option<Arc<BackgroundJob>>, EngineError> {
+        let rest = job.results.lock().rest.take();
+        let Some(rest) = rest.filter(|rest| !rest.inputs.is_empty()) else {
+            let completed = if job.is_flush() { &self.counters.flushes } else { &self.counters.compactions };
+            completed.fetch_add(1, Ordering::Relaxed);
+            if !job.is_flush() && !job.trivial_move {
+                jobs.remember(job, self.options.stopwatch.map(|now| now()));
+            }
+            return Ok(None);
+        };
+
+        if job.progress.cancelled.load(Ordering::Relaxed) {
+            return Err(EngineError::Interrupted);
+        }
+        match self.next_increment(rest, job, written) {
+            Ok(next) => Ok(Some(jobs.add(next))),
+            // The picker chooses the rest again, and then reports that it waits for space.
+            Err(EngineError::DiskFull(_)) if !job.is_requested() => Err(EngineError::Interrupted),
             Err(error) => Err(error),
         }
     }

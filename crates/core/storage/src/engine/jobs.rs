@@ -3,7 +3,7 @@
 use super::job::{BackgroundJob, BackgroundJobKind};
 use super::job_part::JobPart;
 use crate::compaction::{CompactionCandidate, CompactionReason};
-use dunlin_types::TableId;
+use dunlin_types::{TableId, TokenRange};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -62,7 +62,7 @@ pub(crate) struct BackgroundJobs {
 }
 
 impl BackgroundJobs {
-    /// Starts a job: assigns its id and queues its parts.
+    /// Starts a job: assigns its id, unless it continues a compaction, and queues its parts.
     pub(crate) fn add(&mut self, mut job: BackgroundJob) -> Arc<BackgroundJob> {
         let others = || self.running.iter().filter(|other| Arc::ptr_eq(&other.table, &job.table));
         let collects = |job: &BackgroundJob| job.has_reason(CompactionReason::GarbageCollection);
@@ -74,13 +74,16 @@ impl BackgroundJobs {
             !collects(&job) || !others().any(|other| collects(other)),
             "two garbage collections could each drop an entry because the other's input has it"
         );
+        let reserved = reserved_by(others());
         assert!(
-            !others().any(|other| job.inputs.iter().any(|input| other.has_input(input.sequence))),
+            job.reserved().iter().all(|input| !reserved.contains(&input.sequence)),
             "an SSTable is the input of one job at a time"
         );
 
-        self.last_id += 1;
-        job.id = self.last_id;
+        if job.id == 0 {
+            self.last_id += 1;
+            job.id = self.last_id;
+        }
         let parts = std::mem::take(&mut job.parts);
         job.results.get_mut().parts_left = parts.len();
         let job = Arc::new(job);
@@ -104,7 +107,8 @@ impl BackgroundJobs {
     }
 
     /// Adds a completed compaction to the history.
-    pub(crate) fn remember(&mut self, job: &BackgroundJob, bytes_written: u64, finished_ns: Option<u64>) {
+    pub(crate) fn remember(&mut self, job: &BackgroundJob, finished_ns: Option<u64>) {
+        let bytes_written = job.progress.bytes_written.load(Ordering::Relaxed);
         self.history.push_front(FinishedCompaction { job: status_of(job), bytes_written, finished_ns });
         self.history.truncate(HISTORY_MAX);
     }
@@ -117,32 +121,47 @@ impl BackgroundJobs {
     /// other threads are running stop after their current step.
     pub(crate) fn cancel(&mut self, matches: impl Fn(&BackgroundJob) -> bool) -> Vec<JobPart> {
         for j in self.running.iter().filter(|j| matches(j)) {
-            j.cancelled.store(true, Ordering::Relaxed);
+            j.progress.cancelled.store(true, Ordering::Relaxed);
         }
         std::iter::from_fn(|| self.take(&matches)).collect()
     }
 
-    /// Marks the inputs of the table's running compactions as busy, and adds a busy placeholder for each
-    /// one's output range.
-    pub(crate) fn mark_busy(&self, table: TableId, candidates: &mut Vec<CompactionCandidate>) {
-        for job in self.running.iter().filter(|j| j.table.id == table && !j.is_flush()) {
-            for c in candidates.iter_mut().filter(|c| job.has_input(c.sequence)) {
-                c.busy = true;
-            }
-            candidates.extend(job.token_bounds().map(|(first, last)| CompactionCandidate {
+    fn compactions_of(&self, table: TableId) -> impl Iterator<Item = &Arc<BackgroundJob>> {
+        self.running.iter().filter(move |job| job.table.id == table && !job.is_flush())
+    }
+
+    /// Returns the sequence numbers of the SSTables that the table's running compactions have yet to replace.
+    pub(crate) fn reserved(&self, table: TableId) -> BTreeSet<u64> {
+        reserved_by(self.compactions_of(table))
+    }
+
+    /// Returns the sorted runs that the table's running compactions are writing.
+    pub(crate) fn unfinished_runs(&self, table: TableId) -> BTreeSet<u64> {
+        self.compactions_of(table).flat_map(|job| job.progress.runs.lock().clone().into_values()).collect()
+    }
+
+    /// Returns a busy placeholder for the future output of each running compaction of the table.
+    pub(crate) fn future_outputs(&self, table: TableId) -> impl Iterator<Item = CompactionCandidate> {
+        self.compactions_of(table).filter_map(|job| {
+            let TokenRange { first, last } = job.token_bounds()?;
+            Some(CompactionCandidate {
                 sequence: u64::MAX,
                 level: job.output_level,
                 first,
                 last,
                 busy: true,
                 ..CompactionCandidate::default()
-            }));
-        }
+            })
+        })
     }
 
     pub(crate) fn report(&self) -> Vec<RunningJob> {
         self.running.iter().map(|job| status_of(job)).collect()
     }
+}
+
+fn reserved_by<'a>(jobs: impl Iterator<Item = &'a Arc<BackgroundJob>>) -> BTreeSet<u64> {
+    jobs.flat_map(|job| job.reserved()).map(|sstable| sstable.sequence).collect()
 }
 
 fn status_of(job: &BackgroundJob) -> RunningJob {
@@ -153,9 +172,9 @@ fn status_of(job: &BackgroundJob) -> RunningJob {
             BackgroundJobKind::Flush(_) => None,
             BackgroundJobKind::Compaction(reason) => Some(reason),
         },
-        inputs: job.inputs.len() as u64,
+        inputs: job.progress.inputs,
         output_level: job.output_level,
-        bytes_done: job.bytes_done.load(Ordering::Relaxed).min(job.bytes_total),
-        bytes_total: job.bytes_total,
+        bytes_done: job.progress.bytes_done(),
+        bytes_total: job.progress.bytes_total,
     }
 }

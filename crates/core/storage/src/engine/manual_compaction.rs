@@ -2,22 +2,25 @@
 
 use super::Engine;
 use super::job::BackgroundJob;
+use super::job_progress::JobProgress;
 use super::job_runner::{EngineProgress, EngineProgressCallback, InterruptCount};
 use super::jobs::BackgroundJobs;
+use super::rewrite::Rewrite;
 use super::table::LsmTable;
 use crate::compaction::{CompactionPlan, CompactionReason, LEVEL_MAX};
 use crate::error::EngineError;
-use crate::sstable::SsTable;
 use dunlin_types::schema::Compaction;
-use dunlin_types::{TableId, TokenRanges};
+use dunlin_types::{TableId, Token, TokenRange, TokenRanges};
 use parking_lot::MutexGuard;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+
+/// Number of increments that a cleanup may skip for lack of space before it gives up.
+const SKIPPED_MAX: usize = 16;
 
 impl Engine {
-    /// Runs a full compaction of one table, or of all tables if `table` is `None`, into as few SSTables as
-    /// possible. Memtables are not flushed first. Automatic compactions of the table are cancelled. `on_progress` may
-    /// abort the compaction, which leaves the table's SSTables unchanged.
+    /// Runs a full compaction of one table, or of all tables if `table` is `None`, into one sorted run, or one for
+    /// each time window. Memtables are not flushed first. Automatic compactions of the table are cancelled. It needs free
+    /// space for a few SSTables at a time. If it fails or `on_progress` aborts it, the finished increments stay.
     ///
     /// # Errors
     ///
@@ -42,25 +45,22 @@ impl Engine {
                 }
 
                 let plan = CompactionPlan::rewrite(all, level, CompactionReason::Manual);
-                let job = BackgroundJob::compaction(&table, &plan, self.options.compaction.file_bytes);
-                self.check_space(job.bytes_total)?;
-                Ok(Some(job))
+                self.first_increment(Rewrite::of_plan(&table, &plan)).map(Some)
             })?;
         }
         Ok(())
     }
 
     /// Deletes every entry outside the ranges returned by `keep` that was written before the call, including
-    /// tombstones. Intended for ranges that the node no longer owns. The deletion is atomic across crashes, and
-    /// durable on return.
+    /// tombstones. Intended for ranges that the node no longer owns. The deletion is durable on return.
     ///
     /// `keep` is called after the set of SSTables has been fixed, so its view of range ownership is at least
     /// as recent as every write they contain. If it returns `None`, ownership is unknown and nothing is
     /// deleted. Returns whether `keep` returned ranges.
     ///
     /// SSTables entirely inside the deleted ranges are dropped, and those that straddle a boundary are
-    /// rewritten. All changes are applied in one manifest update, so no older version of a key can reappear
-    /// in between.
+    /// rewritten. That happens in increments, each of which needs free space for a few SSTables. After a crash or an
+    /// error some tokens may be left, but with all their entries, so no older version of a key reappears.
     ///
     /// # Errors
     ///
@@ -78,66 +78,67 @@ impl Engine {
         // Flush first, so that log replay cannot restore the deleted data.
         self.flush(Some(table))?;
         let table = self.table(table)?;
-        self.run_exclusive(&table, interrupts, on_progress, || {
-            let state = table.state();
-            let Some(kept) = keep() else { return Ok(None) };
-            known = true;
+        let mut rest = TokenRange::ALL;
+        let mut outcome = Ok(());
+        for _ in 0..=SKIPPED_MAX {
+            let mut progress = None;
+            let result = self.run_exclusive(&table, interrupts, on_progress, || {
+                let state = table.state();
+                let Some(kept) = keep() else { return Ok(None) };
+                known = true;
+                let rewrite = Rewrite::deleting(&table, &state.sstables, kept.complement().within(rest));
+                progress = Some(rewrite.progress.clone());
+                (!rewrite.inputs.is_empty()).then(|| self.first_increment(rewrite)).transpose()
+            });
 
-            let deleted = kept.complement();
-            let overlapping =
-                state.sstables.iter().filter(|(_, s)| deleted.iter().any(|r| s.tokens().overlaps(*r)));
-            let to_keep = |sstable: &SsTable| kept.within(sstable.tokens()).to_vec();
-            let mut job =
-                BackgroundJob::rewrite_each(&table, CompactionReason::RangeDelete, overlapping, to_keep);
-            if job.inputs.is_empty() {
-                return Ok(None);
-            }
-
-            job.removed = deleted.to_vec();
-            self.check_space(job.bytes_total)?;
-            Ok(Some(job))
-        })?;
+            // A partition that is larger than the free space must not hold up the tokens after it.
+            let is_full = matches!(result, Err(EngineError::DiskFull(_)));
+            outcome = result.map(drop).and(outcome);
+            let failed_until =
+                progress.filter(|_| is_full).and_then(|progress| *progress.failed_until.lock());
+            let Some(next) = failed_until.and_then(|token| token.0.checked_add(1)) else { break };
+            rest.first = Token(next);
+        }
 
         // Invariant V10: pinned records may still have the deleted data.
         self.token_locks.unload(table.id);
-        Ok(known)
+        outcome.map(|()| known)
     }
 
-    /// Cancels the table's automatic compactions, runs the job created by `start` to completion, and returns
-    /// it. The progress callback must not call the engine.
+    /// Cancels the table's automatic compactions, runs the job created by `start` and its later increments to
+    /// completion, and returns their results. The progress callback must not call the engine.
     pub(super) fn run_exclusive(
         &self,
         table: &Arc<LsmTable>,
         interrupts: InterruptCount,
         on_progress: EngineProgressCallback<'_>,
         start: impl FnOnce() -> Result<Option<BackgroundJob>, EngineError>,
-    ) -> Result<Option<Arc<BackgroundJob>>, EngineError> {
+    ) -> Result<Option<Arc<JobProgress>>, EngineError> {
         let mut jobs = self.stop_compactions(table, interrupts)?;
         self.check_not_dropped(table)?;
         let Some(job) = start()? else { return Ok(None) };
         let has_no_parts = job.parts.is_empty();
         let job = jobs.add(job);
+        let (id, progress) = (job.id, job.progress.clone());
 
         // A job is normally finished by its last part, so one without parts must be finished here.
         if has_no_parts {
-            drop(jobs);
-            self.finish_job(&job)?;
-            return Ok(Some(job));
+            MutexGuard::unlocked(&mut jobs, || self.finish_job(&job))?;
         }
+        // Its inputs would occupy the disk for as long as it keeps them open.
+        drop(job);
 
-        while jobs.any(|j| j.id == job.id) {
-            let bytes_done = job.bytes_done.load(Ordering::Relaxed).min(job.bytes_total);
-            let progress =
-                EngineProgress { file: table.dir.clone(), bytes_done, bytes_total: job.bytes_total };
-            if on_progress(progress).is_break() {
-                let rest = jobs.cancel(|j| j.id == job.id);
+        while jobs.any(|j| j.id == id) {
+            let (bytes_done, bytes_total) = (progress.bytes_done(), progress.bytes_total);
+            if on_progress(EngineProgress { file: table.dir.clone(), bytes_done, bytes_total }).is_break() {
+                let rest = jobs.cancel(|j| j.id == id);
                 drop(jobs);
                 return self.finish_cancelled(rest).and(Err(EngineError::Interrupted));
             }
-            match self.step_or_wait(jobs, interrupts, |j| j.id == job.id) {
+            match self.step_or_wait(jobs, interrupts, |j| j.id == id) {
                 Ok(guard) => jobs = guard,
                 Err(error) => {
-                    let rest = self.jobs.lock().cancel(|j| j.id == job.id);
+                    let rest = self.jobs.lock().cancel(|j| j.id == id);
                     self.finish_cancelled(rest)?;
                     return Err(error);
                 }
@@ -145,7 +146,7 @@ impl Engine {
         }
 
         drop(jobs);
-        job.error().map_or(Ok(Some(job)), Err)
+        progress.error().map_or(Ok(Some(progress)), Err)
     }
 
     /// Cancels or waits for the table's compactions and ingestion, and returns the lock that keeps new ones from starting.
@@ -157,9 +158,7 @@ impl Engine {
         let is_compaction = |job: &BackgroundJob| !job.is_flush() && job.table.id == table.id;
         let mut jobs = self.jobs.lock();
         // Another manual job is waited for instead of being cancelled.
-        let manual = [CompactionReason::Manual, CompactionReason::RangeDelete, CompactionReason::Scrub];
-        let is_manual =
-            |job: &BackgroundJob| is_compaction(job) && manual.iter().any(|reason| job.has_reason(*reason));
+        let is_manual = |job: &BackgroundJob| is_compaction(job) && job.is_requested();
 
         loop {
             let cancelled = jobs.cancel(|job| is_compaction(job) && !is_manual(job));

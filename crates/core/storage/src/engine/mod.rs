@@ -9,11 +9,13 @@ mod checkpoints;
 mod compact;
 mod export;
 mod garbage;
+mod increments;
 mod index_build;
 mod index_lookup;
 mod ingest;
 mod job;
 mod job_part;
+mod job_progress;
 mod job_runner;
 mod jobs;
 mod manual_compaction;
@@ -23,12 +25,14 @@ mod partition_head;
 mod read;
 mod recent_changes;
 mod replaced;
+mod rewrite;
 mod sample_schedule;
 mod sampler;
 mod scan;
 mod scrub;
 mod slice;
 mod snapshots;
+mod space;
 mod stale_postings;
 mod state;
 mod stats;
@@ -118,6 +122,8 @@ pub struct Engine {
     snapshots: Mutex<BTreeMap<String, Option<EngineSnapshot>>>,
     /// Total size of all memtables, in bytes.
     memtable_bytes: Padded<AtomicU64>,
+    /// Size of the disk when it was last queried, in bytes.
+    disk_bytes: AtomicU64,
     counters: EngineCounters,
     _lock: Box<dyn LockGuard>,
 }
@@ -190,6 +196,7 @@ impl Engine {
         let archive = (options.archive_bytes_max > 0)
             .then(|| ArchiveSpool::open(fs.clone(), options.archive_bytes_max));
         let archive = archive.transpose().map_err(|e| EngineError::io("open the commit log archive", &e))?;
+        let disk_bytes = AtomicU64::new(fs.space().map_or(u64::MAX, |space| space.total_bytes));
         let engine = Engine {
             fs,
             options,
@@ -207,6 +214,7 @@ impl Engine {
             chunks,
             snapshots: Mutex::default(),
             memtable_bytes: Padded(AtomicU64::new(memtable_bytes)),
+            disk_bytes,
             counters: EngineCounters::default(),
             _lock: lock,
         };

@@ -73,8 +73,7 @@ impl Engine {
         // Make the next pass revisit this table, even if the job cannot start or fails.
         sampler.sampled.remove(&id);
         let mut jobs = self.jobs.lock();
-        let busy =
-            jobs.ingesting.contains(&id) || jobs.any(|job| job.table.id == id && job.has_input(sequence));
+        let busy = jobs.ingesting.contains(&id) || jobs.reserved(id).contains(&sequence);
         // Look the SSTable up again under the lock: a compaction may have moved or replaced it during
         // sampling.
         let Some((output_level, _)) =

@@ -4,13 +4,14 @@
 use super::Engine;
 use super::job::BackgroundJob;
 use super::job_runner::{EngineProgress, EngineProgressCallback};
-use crate::compaction::CompactionReason;
 use crate::error::EngineError;
 use crate::quarantine::quarantine;
 use crate::sstable::SsTable;
 use crate::sstable::verify::{FileCorruption, SstVerifier};
-use dunlin_types::{TableId, TokenRange, TokenRanges};
+use crate::terms::TermExtractors;
+use dunlin_types::{TableId, TokenRanges};
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 
 /// Result of [`Engine::scrub`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -41,13 +42,17 @@ impl Engine {
         let before = self.interrupt_count();
         let state = self.table(table)?.state();
         let bytes_total = state.sstables.all().map(|s| s.file_bytes).sum();
+        let extractors: TermExtractors = state.extractors().into();
+        // An SSTable that is compacted meanwhile is skipped, because it would occupy the disk while it is open.
+        let sstables: Vec<_> = state.sstables.all().map(Arc::downgrade).collect();
+        drop(state);
 
         let mut found = Vec::new();
         let mut bytes_done = 0;
-        for sstable in state.sstables.all() {
+        for sstable in sstables.iter().filter_map(Weak::upgrade) {
             // A failure to open the file must not count as corruption.
             let _open = sstable.hold_open()?;
-            let mut verifier = SstVerifier::new(sstable.clone()).with_indexes(state.extractors().into());
+            let mut verifier = SstVerifier::new(sstable.clone()).with_indexes(extractors.clone());
             loop {
                 let step = verifier.step(self.options.step_bytes);
                 bytes_done += step;
@@ -93,38 +98,33 @@ impl Engine {
         }
 
         let is_corrupt = |s: &SsTable| corrupt.iter().any(|found| found.file == s.path);
-        let job = self.run_exclusive(&table, interrupts, on_progress, || {
+        let progress = self.run_exclusive(&table, interrupts, on_progress, || {
             let state = table.state();
             let inputs = state.sstables.iter().filter(|(_, s)| is_corrupt(s));
-            let job = BackgroundJob::rewrite_each(&table, CompactionReason::Scrub, inputs, |_| {
-                vec![TokenRange::ALL]
-            });
+            let job = BackgroundJob::scrub(&table, inputs, Box::new(on_loss));
             if job.inputs.is_empty() {
                 return Ok(None);
             }
-            self.check_space(job.bytes_total)?;
+            // The originals are kept, so increments would free nothing.
+            self.check_space(job.input_bytes())?;
 
             // Link the originals first: the job deletes its inputs when it finishes.
             for sstable in &job.inputs {
                 let failed = |e| EngineError::io(format!("quarantine {}", sstable.path), &e);
                 scrubbed.quarantined.push(quarantine(&*self.fs, &sstable.path).map_err(failed)?);
             }
-            Ok(Some(BackgroundJob {
-                removed: vec![TokenRange::ALL],
-                on_loss: Some(Box::new(on_loss)),
-                ..job
-            }))
+            Ok(Some(job))
         })?;
 
         // Pinned records and watchers may still have what the scrub has dropped.
-        if let Some(job) = job {
+        if let Some(progress) = progress {
             self.token_locks.unload(table.id);
             if let Some(recent) = table.recent_changes() {
                 recent.wake_all();
             }
-            scrubbed.rewritten = job.inputs.len() as u64;
-            scrubbed.entries = job.entries.load(Ordering::Relaxed);
-            scrubbed.lost = job.lost_ranges();
+            scrubbed.rewritten = progress.inputs;
+            scrubbed.entries = progress.entries.load(Ordering::Relaxed);
+            scrubbed.lost = progress.lost_ranges();
         }
         Ok(scrubbed)
     }

@@ -6,7 +6,7 @@ use crate::cursor::SeekPosition;
 use crate::document;
 use crate::error::EngineError;
 use crate::fs::{OpenMode, create_dirs};
-use crate::manifest::{self, Catalog, Manifest, TableCatalogEntry, join_path};
+use crate::manifest::{self, Catalog, TableCatalogEntry, join_path};
 use crate::snapshot::{self, EngineSnapshot, SnapshotTable, SstFile};
 use dunlin_types::{Micros, Position, TableId, Token, TokenRanges};
 use std::io;
@@ -264,25 +264,21 @@ impl Engine {
         let dir = join_path(root, &table.dir);
         create_dirs(&*self.fs, &dir).map_err(|e| EngineError::io(format!("create {dir}"), &e))?;
 
-        // Its flushed position stays zero, because a restore starts with an empty commit log.
-        let mut manifest = Manifest::default();
         let mut sstables = Vec::new();
-        {
+        let manifest = {
             // Keeps compactions from deleting files while they are being linked.
             let _sstables_guard = table.lock_sstables();
-            manifest.next_sequence = table.next_sequence();
             let state = table.state();
-            for (level, sstable) in state.sstables.iter() {
+            for sstable in state.sstables.all() {
                 let path = manifest::sstable_path(&dir, table.id, sstable.sequence);
                 let link = |e: io::Error| EngineError::io(format!("link {} to {path}", sstable.path), &e);
                 self.fs.hard_link(&sstable.path, &path).map_err(link)?;
-                manifest.sstables.push((sstable.sequence, level));
-                manifest.fingerprints.extend(sstable.fingerprint.map(|sum| (sstable.sequence, sum)));
                 sstables.push((sstable.sequence, sstable.file_bytes));
             }
-        }
+            // Its flushed position stays zero, because a restore starts with an empty commit log.
+            table.manifest_of(state.sstables.iter())
+        };
 
-        manifest.sstables.sort_unstable();
         sstables.sort_unstable();
         // Writing the manifest fsyncs the directory, which also makes the links durable.
         let path = manifest::manifest_path(&dir, table.id);

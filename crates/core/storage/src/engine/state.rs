@@ -1,7 +1,7 @@
 //! What a read sees of a table: its memtables, and its SSTables by level.
 
 use crate::LogPosition;
-use crate::compaction::LEVEL_MAX;
+use crate::compaction::{CompactionPlan, LEVEL_MAX};
 use crate::cursor::{ConcatCursor, Cursor};
 use crate::manifest::Removals;
 use crate::memtable::{Memtable, TokenEntries};
@@ -42,28 +42,30 @@ pub(crate) struct LsmState {
     pub(crate) windows: Option<WindowCounts>,
 }
 
-/// Distribution of the intact SSTables of level 0 over time windows.
+/// Distribution of the intact sorted runs of level 0 over time windows.
 #[derive(Clone, Copy)]
 pub(crate) struct WindowCounts {
     pub(crate) window: TimeWindow,
     /// Number of windows that have an SSTable.
     pub(crate) used: usize,
-    /// Highest number of SSTables in one window.
+    /// Highest number of sorted runs in one window.
     fullest: usize,
 }
 
 impl WindowCounts {
     pub(crate) fn new(window: TimeWindow, sstables: &SstLevels) -> WindowCounts {
         let mut counts: BTreeMap<u64, usize> = BTreeMap::new();
-        for sstable in sstables.intact_level0() {
-            *counts.entry(window.index(sstable.statistics.written_max)).or_default() += 1;
+        for run in sstables.intact_level0() {
+            let intact = run.iter().filter(|s| !s.is_corrupt());
+            let written_max = intact.map(|s| s.statistics.written_max).max().unwrap_or_default();
+            *counts.entry(window.index(written_max)).or_default() += 1;
         }
         WindowCounts { window, used: counts.len(), fullest: counts.into_values().max().unwrap_or(0) }
     }
 }
 
 impl LsmState {
-    /// Returns the number of SSTables that await compaction, which `level0_max` limits.
+    /// Returns the number of sorted runs that await compaction, which `level0_max` limits.
     pub(crate) fn level0_backlog(&self) -> usize {
         match self.windows {
             Some(counts) => counts.fullest.max(counts.used / WINDOWS_PER_SSTABLE),
@@ -91,8 +93,9 @@ impl LsmState {
     /// Returns the table with only the SSTables that `keep` accepts.
     pub(super) fn with_sstables(&self, keep: impl Fn(&SsTable) -> bool) -> LsmState {
         let mut state = self.clone();
-        for level in &mut state.sstables.levels {
-            level.retain(|sstable| keep(sstable));
+        let SstLevels { level0, deeper } = &mut state.sstables;
+        for run in level0.iter_mut().chain(deeper) {
+            run.retain(|sstable| keep(sstable));
         }
         state
     }
@@ -120,76 +123,99 @@ impl LsmState {
     }
 }
 
-/// SSTables of a table, grouped by level. Invariant: in levels 1 and deeper they are disjoint and sorted by
-/// token; level 0 is sorted by sequence number, oldest first.
+/// SSTables that are disjoint and sorted by token.
+pub(crate) type SortedRun = Vec<Arc<SsTable>>;
+
+/// SSTables of a table, grouped into sorted runs.
 #[derive(Clone, Default)]
 pub(crate) struct SstLevels {
-    levels: [Vec<Arc<SsTable>>; LEVEL_MAX as usize + 1],
+    /// The runs of level 0, oldest first.
+    level0: Vec<SortedRun>,
+    /// Levels 1 and deeper, each of which is one run.
+    deeper: [SortedRun; LEVEL_MAX as usize],
 }
 
 impl SstLevels {
-    /// Groups SSTables by level. An SSTable that overlaps another in its level goes to level 0, where overlap
-    /// is allowed. So does one with an unknown token range, which would otherwise displace all others.
+    /// Groups SSTables by level and sorted run. An SSTable that overlaps another in its level goes to level 0, where it
+    /// may have a run of its own. So does one with an unknown token range, which would otherwise displace all others.
     pub(crate) fn new(sstables: impl IntoIterator<Item = (u8, Arc<SsTable>)>) -> SstLevels {
-        let mut levels = SstLevels::default();
-        for (level, sstable) in sstables {
-            let level = if sstable.has_known_range() { level } else { 0 };
-            levels.levels[usize::from(level.min(LEVEL_MAX))].push(sstable);
-        }
+        let mut sorted = Vec::from_iter(sstables);
+        sorted.sort_by_key(|(_, s)| (s.statistics.first, s.sequence));
 
-        let (level0, deeper) = levels.levels.split_at_mut(1);
-        for level in deeper {
-            level.sort_by_key(|s| (s.statistics.first, s.sequence));
-            let mut last: Option<Token> = None;
-            level.retain(|sstable| {
-                let disjoint = last.is_none_or(|last| last < sstable.statistics.first);
-                if disjoint {
-                    last = Some(sstable.statistics.last);
-                } else {
+        let mut deeper: [SortedRun; LEVEL_MAX as usize] = Default::default();
+        let mut level0 = Vec::new();
+        for (level, sstable) in sorted {
+            let index = level.min(LEVEL_MAX).checked_sub(1).filter(|_| sstable.has_known_range());
+            match index.map(|index| &mut deeper[usize::from(index)]) {
+                Some(run) if run.last().is_none_or(|last| precedes(last, &sstable)) => run.push(sstable),
+                Some(_) => {
                     tracing::warn!(
                         file = sstable.path,
                         "SSTable overlaps another in its level; treating it as level 0"
                     );
-                    level0[0].push(sstable.clone());
+                    level0.push(sstable);
                 }
-                disjoint
-            });
+                None => level0.push(sstable),
+            }
         }
 
-        level0[0].sort_by_key(|s| s.sequence);
-        levels
+        // The sort is stable, so each run stays in token order.
+        level0.sort_by_key(|s| s.run);
+        let level0 = level0.chunk_by(|a, b| a.run == b.run && precedes(a, b)).map(<[_]>::to_vec).collect();
+        SstLevels { level0, deeper }
+    }
+
+    /// Iterates over the sorted runs with their levels. Those of the levels above 0 may be empty.
+    pub(crate) fn runs(&self) -> impl Iterator<Item = (u8, &SortedRun)> {
+        self.level0.iter().map(|run| (0, run)).chain((1..).zip(&self.deeper))
     }
 
     /// Iterates over all SSTables with their levels.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u8, &Arc<SsTable>)> {
-        (0u8..).zip(&self.levels).flat_map(|(level, all)| all.iter().map(move |s| (level, s)))
+        self.runs().flat_map(|(level, run)| run.iter().map(move |s| (level, s)))
     }
 
     /// Iterates over all SSTables.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<SsTable>> {
-        self.levels.iter().flatten()
+        self.level0.iter().chain(&self.deeper).flatten()
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.levels.iter().map(Vec::len).sum()
+        self.runs().map(|(_, run)| run.len()).sum()
     }
 
-    pub(crate) fn level0(&self) -> &[Arc<SsTable>] {
-        &self.levels[0]
+    pub(crate) fn level0(&self) -> &[SortedRun] {
+        &self.level0
     }
 
-    pub(crate) fn intact_level0(&self) -> impl Iterator<Item = &Arc<SsTable>> {
-        self.level0().iter().filter(|s| !s.is_corrupt())
+    /// Returns the sorted runs of level 0 that have an SSTable which is not corrupt.
+    pub(crate) fn intact_level0(&self) -> impl Iterator<Item = &SortedRun> {
+        self.level0.iter().filter(|run| run.iter().any(|s| !s.is_corrupt()))
     }
 
-    /// Returns the SSTables whose token range contains `token`: level 0 newest first, then at most one per
-    /// deeper level.
+    /// Returns the SSTables that a plan compacts, with their levels.
+    pub(crate) fn inputs_of(&self, plan: &CompactionPlan) -> Vec<(u8, Arc<SsTable>)> {
+        let is_named = |sstable: &Arc<SsTable>| plan.inputs.binary_search(&sstable.sequence).is_ok();
+        let mut inputs = Vec::new();
+        for (level, run) in self.runs() {
+            let is_whole = level == 0 && !plan.reason.takes_one_sstable() && run.iter().any(is_named);
+            let taken = run.iter().filter(|s| is_named(s) || (is_whole && !s.is_corrupt()));
+            inputs.extend(taken.map(|s| (level, s.clone())));
+        }
+        debug_assert_eq!(
+            inputs.iter().filter(|(_, s)| is_named(s)).count(),
+            plan.inputs.len(),
+            "only running jobs remove SSTables"
+        );
+        inputs
+    }
+
+    /// Returns the SSTables whose token range contains `token`, at most one of each sorted run: level 0 newest first,
+    /// then the deeper levels.
     pub(crate) fn covering(&self, token: Token) -> impl Iterator<Item = &Arc<SsTable>> {
-        let (level0, deeper) = self.levels.split_at(1);
-        let at = move |level: &'_ [Arc<SsTable>]| level.partition_point(|s| s.statistics.last < token);
-        let holds = move |s: &&Arc<SsTable>| s.tokens().contains(token);
-        let deeper = deeper.iter().filter_map(move |level| level.get(at(level)));
-        level0[0].iter().rev().chain(deeper).filter(holds)
+        let runs = self.level0.iter().rev().chain(&self.deeper);
+        let next = runs.filter_map(move |run| run.get(run.partition_point(|s| s.statistics.last < token)));
+        next.filter(move |s| s.statistics.first <= token)
     }
 
     /// Returns those of [`SstLevels::covering`] whose Bloom filter does not rule out `token`, or the partition of
@@ -203,6 +229,11 @@ impl SstLevels {
     ) -> impl Iterator<Item = &Arc<SsTable>> {
         self.covering(token).filter(move |sstable| sstable.may_contain(token, key, mode))
     }
+}
+
+/// Returns whether all tokens of `a` are lower than those of `b`.
+pub(super) fn precedes(a: &SsTable, b: &SsTable) -> bool {
+    a.statistics.last < b.statistics.first
 }
 
 /// Returns cursors that together read all SSTables with tokens in `range`, each through the cursor that `create`
@@ -223,13 +254,12 @@ pub(super) fn sstable_cursors<'a, C: Cursor + 'a>(
         return cursors;
     }
 
-    // Level 0 SSTables may overlap, so each needs its own cursor. Deeper levels need only one each.
-    cursors.extend(sstables.level0().iter().filter(|s| s.tokens().overlaps(range)).map(boxed));
-    for level in &sstables.levels[1..] {
-        let level = &level[level.partition_point(|s| s.statistics.last < first)..];
-        let level = &level[..level.partition_point(|s| s.statistics.first <= last)];
-        if !level.is_empty() {
-            cursors.push(Box::new(ConcatCursor::new(level.iter().map(create))));
+    for (_, run) in sstables.runs() {
+        let run = &run[run.partition_point(|s| s.statistics.last < first)..];
+        match &run[..run.partition_point(|s| s.statistics.first <= last)] {
+            [] => {}
+            [only] => cursors.push(boxed(only)),
+            several => cursors.push(Box::new(ConcatCursor::new(several.iter().map(create)))),
         }
     }
     cursors

@@ -69,7 +69,7 @@ pub struct TableStats {
     pub flushes_pending: u64,
     /// Number of SSTables.
     pub sstables: u64,
-    /// Number of level 0 SSTables, which may overlap. Writes are rejected when there are too many.
+    /// Number of sorted runs in level 0, which may overlap. Writes are rejected when there are too many.
     pub sstables_level0: u64,
     /// Estimated pending compaction bytes.
     pub bytes_pending: u64,

@@ -53,7 +53,7 @@ pub(crate) struct JobContext<'a> {
     pub(crate) shared: &'a Arc<SstShared>,
     pub(crate) block_bytes: usize,
     pub(crate) step_bytes: u64,
-    /// Size in bytes at which an output file in levels 1 and deeper is split.
+    /// Size in bytes at which an output file is split.
     pub(crate) file_bytes: u64,
 }
 
@@ -143,7 +143,9 @@ impl LsmTable {
         let mut sstables = Vec::with_capacity(manifest.sstables.len());
         for &(sequence, level) in &manifest.sstables {
             let path = manifest::sstable_path(&options.dir, id, sequence);
-            sstables.push((level, Arc::new(SsTable::open(fs, &path, id, sequence, shared)?)));
+            let mut sstable = SsTable::open(fs, &path, id, sequence, shared)?;
+            sstable.run = manifest.runs.get(&sequence).copied().unwrap_or(sequence);
+            sstables.push((level, Arc::new(sstable)));
         }
 
         // Invariant R15: a file with the right name may still be another copy than the one that was listed.
@@ -290,7 +292,7 @@ impl LsmTable {
         if state.level0_backlog() < options.level0_max || intact().count() < options.level0_max {
             return Ok(());
         }
-        Err(EngineError::Overloaded { bytes: intact().map(|s| s.file_bytes).sum() })
+        Err(EngineError::Overloaded { bytes: intact().flatten().map(|s| s.file_bytes).sum() })
     }
 
     /// Marks the table as dropped so that it rejects writes. Returns the size of its memtables in bytes.

@@ -115,6 +115,8 @@ pub(crate) struct SsTable {
     file: SstHandle,
     pub(crate) file_bytes: u64,
     pub(crate) sequence: u64,
+    /// Number that the SSTables of a sorted run in level 0 share: the sequence number of the first that was written.
+    pub(crate) run: u64,
     /// Footer; `None` if it is corrupt, in which case nothing can be read.
     footer: Option<Footer>,
     /// Checksum of the footer; `None` if that is corrupt.
@@ -171,6 +173,7 @@ impl SsTable {
             file: SstHandle::new(file, shared.files.as_ref()),
             file_bytes,
             sequence,
+            run: sequence,
             statistics: footer.map_or_else(SstStatistics::unknown, |footer| footer.statistics),
             footer,
             fingerprint: footer.and(crate::checksum::u64_at(&bytes, 0)),

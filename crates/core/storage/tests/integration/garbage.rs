@@ -18,6 +18,8 @@ const HOST: HostId = HostId([9; 16]);
 fn start(strategy: Compaction) -> EngineDriver {
     let mut driver = EngineDriver::new(1, tiny());
     driver.strategy = strategy;
+    // Large enough that an SSTable without its garbage is not mostly metadata.
+    driver.options.compaction.file_bytes = 24 << 10;
     driver.start().expect("open");
     driver
 }

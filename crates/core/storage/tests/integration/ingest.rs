@@ -118,14 +118,15 @@ fn blocks_are_copied_as_stored_unless_they_are_corrupt() {
     let (source, table) = (started(1, 300), TABLES[0]);
     source.engine().flush(None).expect("flush");
     let path = sstables(&source, table).remove(0);
-    let file = read_file(&source.fs, &path).expect("the SSTable");
+    let read = |path: String| read_file(&source.fs, &path).expect("the SSTable");
+    let files: Vec<u8> = sstables(&source, table).into_iter().flat_map(read).collect();
     let pages = export(source.engine(), table, TokenRange::ALL, 2000);
     assert!(pages.len() > 2);
     for page in pages.iter().filter(|page| !page.blocks.is_empty()) {
         // The page's first block, without its length and checksum. One that was encoded again has no positions.
         let length = u32::from_le_bytes(page.blocks[..4].try_into().expect("four bytes")) as usize;
         let block = &page.blocks[4..4 + length - 8];
-        assert!(file.windows(block.len()).any(|stored| stored == block));
+        assert!(files.windows(block.len()).any(|stored| stored == block));
     }
     assert!(source.fs.flip_bit(&path, 100, 3));
     let exported = source.engine().export(table, TokenRange::ALL, None, 2000, &mut drop);

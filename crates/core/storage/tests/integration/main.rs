@@ -20,6 +20,7 @@ mod replaced;
 mod salvage;
 mod scrub;
 mod snapshot;
+mod space;
 mod support;
 mod tables;
 mod updates;

@@ -15,12 +15,18 @@ const TABLE: TableId = TABLES[0];
 const WINDOW: u64 = 1_000_000;
 /// Time to live, in windows.
 const TTL: u64 = 100;
+const MARGIN_BYTES: u64 = 1 << 20;
 
-fn start(strategy: Compaction, margin_bytes: u64) -> EngineDriver {
+fn start(strategy: Compaction) -> EngineDriver {
     let mut driver = EngineDriver::new(1, tiny());
-    (driver.strategy, driver.options.compaction.margin_bytes) = (strategy, margin_bytes);
+    (driver.strategy, driver.options.compaction.margin_bytes) = (strategy, MARGIN_BYTES);
     driver.start().expect("open");
     driver
+}
+
+/// Leaves less free space than the margin, and enough for writes and flushes.
+fn fill_disk(driver: &EngineDriver) {
+    driver.fs.set_capacity(Some(MARGIN_BYTES));
 }
 
 fn sibling(value: RecordValue) -> Record {
@@ -59,7 +65,7 @@ fn windows_expire_without_being_rewritten_despite_late_writes_and_mixed_files() 
     let modes: [fn(RecordValue) -> Record; 2] = [latest, sibling];
     for record in modes {
         // Like an ingested file, this one is in the last level, and has records of every window.
-        let driver = start(Compaction::Leveled, 0);
+        let driver = start(Compaction::Leveled);
         for n in 1_000..1_040 {
             write(&driver, record, n, n % 20);
             if n % 20 == 19 {
@@ -91,7 +97,8 @@ fn windows_expire_without_being_rewritten_despite_late_writes_and_mixed_files() 
 
 #[test]
 fn expired_sstable_waits_for_all_its_tokens_and_needs_no_free_space() {
-    let driver = start(time_windows(WINDOW), u64::MAX);
+    let driver = start(time_windows(WINDOW));
+    fill_disk(&driver);
     for n in 0..30 {
         write(&driver, latest, n, 1);
     }
@@ -104,7 +111,8 @@ fn expired_sstable_waits_for_all_its_tokens_and_needs_no_free_space() {
 
 #[test]
 fn expired_sstables_whose_keys_were_overwritten_wait_for_free_space() {
-    let driver = start(time_windows(WINDOW), u64::MAX);
+    let driver = start(time_windows(WINDOW));
+    fill_disk(&driver);
     for window in [1, 500] {
         for n in 0..400 {
             write(&driver, latest, n, window);
@@ -119,7 +127,7 @@ fn expired_sstables_whose_keys_were_overwritten_wait_for_free_space() {
 
 #[test]
 fn row_with_a_much_longer_ttl_does_not_keep_its_window() {
-    let driver = start(time_windows(WINDOW), 0);
+    let driver = start(time_windows(WINDOW));
     write(&driver, |value| latest(RecordValue { expires: Some(Micros(100_000 * WINDOW)), ..value }), 30, 1);
     for n in 0..30 {
         write(&driver, latest, n, 1);
@@ -134,7 +142,7 @@ fn row_with_a_much_longer_ttl_does_not_keep_its_window() {
 
 #[test]
 fn many_windows_do_not_stall_writes_and_are_merged() {
-    let driver = start(time_windows(WINDOW), 0);
+    let driver = start(time_windows(WINDOW));
     for window in 0..200 {
         write(&driver, latest, window, window);
         driver.engine().flush(None).expect("flush");

@@ -1,12 +1,14 @@
 //! Integration test that a node automatically removes data it no longer owns.
 
 use crate::hub::{Hub, run};
-use crate::support::{config, is_converged, ok, start, start_cluster, stop, stop_all, three_disks, until};
+use crate::support::{
+    config, is_converged, ok, start, start_cluster, stop, stop_all, three_disks, until, warns,
+};
 use dunlin_node::Node;
 use dunlin_node::config::Config;
 use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_testkit::engine::EngineExt;
-use dunlin_testkit::fs::MemFs;
+use dunlin_testkit::fs::{FsFault, FsOperation, FsOperationKind, MemFs};
 use dunlin_types::record::LwwRecord;
 use dunlin_types::{
     Durability, KeyRef, Micros, Record, RecordBytes, RecordValue, TableId, Token, TokenRange,
@@ -45,6 +47,29 @@ async fn write_unowned_record(node: &Node, table: TableId) {
     let record = RecordBytes::from_record(&Record::Latest(LwwRecord::new(node.host(), value)));
     let merged = node.store.merge(KeyRef::new(table, token, "late"), &record, Durability::Synced);
     merged.await.expect("the store accepts the write");
+}
+
+#[test]
+fn status_says_while_a_cleanup_has_no_space() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let nodes: Vec<_> = (1..=3u16)
+            .map(|i| start(&hub, &disks[usize::from(i) - 1], config_without_repair(i), i))
+            .collect();
+        until("three nodes in one layout", || is_converged(&nodes, 3)).await;
+        let table = nodes[0].view().schema.table("dunlin", "kv").expect("the default table").id;
+        disks[0].set_hook(Some(Box::new(|operation: &FsOperation<'_>| {
+            (operation.kind == FsOperationKind::Create && operation.path.ends_with(".sst"))
+                .then_some(FsFault::Error(std::io::ErrorKind::StorageFull))
+        })));
+        write_unowned_record(&nodes[0], table).await;
+        until("the warning", || warns(&nodes[0], "cleanup of dunlin.kv cannot proceed")).await;
+        assert!(warns(&nodes[0], "the disk is full") && warns(&nodes[0], "enlarge the disk"));
+
+        disks[0].set_hook(None);
+        until("the cleanup ends", || keys(&nodes[0], table).1 == 0 && !warns(&nodes[0], "cleanup")).await;
+        stop_all(&nodes).await;
+    });
 }
 
 #[test]

@@ -18,7 +18,7 @@ pub const TABLES: Labels = &[
     ("memtable_bytes", "Memtable data size_bytes"),
     ("reads", "Read count"),
     ("writes", "Write count"),
-    ("sstables_level0", "SSTables in level 0"),
+    ("sstables_level0", "sorted runs in level 0"),
     ("sstables_corrupt", "Corrupt SSTables"),
 ];
 pub const COMPACTIONS: Labels = &[("why", "Compaction type"), ("done_bytes", "Completed_bytes")];

@@ -33,12 +33,10 @@ impl LsmTable {
         sstables.sort_by_key(|(_, s)| s.sequence);
 
         let manifest = Manifest {
-            next_sequence: self.next_sequence.load(Ordering::Relaxed),
             flushed: edit.flushed.map_or(*flushed, |f| f.end.max(*flushed)),
-            sstables: sstables.iter().map(|(level, s)| (s.sequence, *level)).collect(),
-            fingerprints: sstables.iter().filter_map(|(_, s)| Some((s.sequence, s.fingerprint?))).collect(),
             removals: present.removals.followed_by(edit.removals),
             note,
+            ..self.manifest_of(sstables.iter().map(|(level, s)| (*level, s)))
         };
 
         if self.gate.read().dropped {
@@ -78,6 +76,19 @@ impl LsmTable {
             }
         }
         Ok(())
+    }
+
+    /// Returns a manifest that lists `sstables` at their levels, and records no flush, removal or note.
+    pub(crate) fn manifest_of<'a>(&self, sstables: impl Iterator<Item = (u8, &'a Arc<SsTable>)>) -> Manifest {
+        let mut manifest = Manifest { next_sequence: self.next_sequence(), ..Manifest::default() };
+        for (level, sstable) in sstables {
+            let SsTable { sequence, run, fingerprint, .. } = **sstable;
+            manifest.sstables.push((sequence, level));
+            manifest.fingerprints.extend(fingerprint.map(|sum| (sequence, sum)));
+            manifest.runs.extend((run != sequence).then_some((sequence, run)));
+        }
+        manifest.sstables.sort_unstable();
+        manifest
     }
 
     /// Makes readers see `sstables` in place of the present ones and of the `flushed` memtable. Fails if the table was

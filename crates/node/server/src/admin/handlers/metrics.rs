@@ -248,7 +248,7 @@ fn engine(node: &Node, siblings: &SiblingCounts, out: &mut SampleWriter<'_>) {
 
     out.gauge("sstables", "Number of SSTables, over all tables", sum(|t| t.sstables));
     out.gauge("sstable_bytes", "Bytes in SSTables", sum(|t| t.sstable_bytes));
-    out.gauge("sstables_level0", "Level 0 SSTables, over all tables", sum(|t| t.sstables_level0));
+    out.gauge("sstables_level0", "Sorted runs in level 0, over all tables", sum(|t| t.sstables_level0));
     let help = "SSTables with a block that failed its integrity check";
     out.gauge("sstables_corrupt", help, sum(|t| t.sstables_corrupt));
     out.counter("corrupt_blocks", "Blocks that failed their integrity check", stats.corrupt_blocks);

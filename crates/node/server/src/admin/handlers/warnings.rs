@@ -6,6 +6,7 @@ use dunlin_gossip::key;
 use dunlin_local_replica::warnings::{find_corruption, name_of};
 use dunlin_node::Node;
 use dunlin_repair::streaming::resync::AMBIGUOUS_ROWS;
+use dunlin_replication::replica::store::StoreError;
 use dunlin_replication::write::large_siblings::SiblingSetSize;
 use dunlin_ring::too_few_nodes;
 use dunlin_storage::ReadMode;
@@ -37,6 +38,7 @@ pub(super) fn lines(node: &Node) -> Vec<String> {
         replaced_files,
         undone_writes,
         backlog,
+        failed_cleanups,
         orphaned_tables,
         archive,
         hints,
@@ -86,6 +88,22 @@ fn undone_writes(node: &Node) -> Vec<String> {
             "hints for {keyspace}.{table} from before a restore or rollback of all replicas were discarded \
              ({count}): writes at ANY from before the replicas started again are lost, as are those that only \
              fallback replicas had; repeat those that the rollback was not meant to undo; a restart clears this warning"
+        )
+    });
+    lines.collect()
+}
+
+fn failed_cleanups(node: &Node) -> Vec<String> {
+    let view = node.view();
+    let lines = node.cleanup.failures().into_iter().map(|(id, error)| {
+        let (keyspace, table) = name_of(&view, id);
+        let remedy = match error {
+            StoreError::DiskFull(_) => "clear old snapshots (`nodetool listsnapshots`) or enlarge the disk",
+            _ => "check the disk, and run `nodetool scrub` if an SSTable is corrupt",
+        };
+        format!(
+            "cleanup of {keyspace}.{table} cannot proceed, so data that this node no longer owns stays on its disk: \
+             {error}; {remedy}, and it continues by itself"
         )
     });
     lines.collect()
