@@ -138,6 +138,8 @@ bugs! {
     ReadOmitsTombstones => 8,
     /// Replicas omit tombstones from scans.
     ScanOmitsTombstones => 8,
+    /// A trimmed value loses its expiry, so it may be purged before an absent replica has seen it expire.
+    TrimDropsExpiry => 8,
     /// `USING TTL` is ignored.
     TtlIgnored => 8,
     /// A replica's page of a slice lacks the partition's range tombstones.

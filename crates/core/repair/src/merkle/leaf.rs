@@ -5,9 +5,8 @@ use super::tree::{HashSum, RecordHasher};
 use dunlin_replication::message::repair::RepairDigest;
 use dunlin_types::codec::{ByteReader, DecodeError, put_varint};
 use dunlin_types::record::raw::RecordView;
-use dunlin_types::record::trim::{Trimmed, trim_expired};
+use dunlin_types::record::trim::trim_expiring;
 use dunlin_types::{KeyRef, Micros, Record, RecordBytes, ScannedRecord};
-use std::ops::RangeInclusive;
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128_with_seed};
 
 /// Result of reading the records of one Merkle tree leaf.
@@ -61,10 +60,7 @@ impl LeafRead {
         hasher: &RecordHasher,
         horizon: Micros,
     ) -> Result<(), DecodeError> {
-        let (digest, horizons) = trimmed_digest(&entry.record, horizon)?;
-        // The sum is valid only for the horizons at which the record has this digest.
-        self.from = self.from.max(*horizons.start());
-        self.upto = self.upto.min(*horizons.end());
+        let digest = trimmed_digest(&entry.record)?;
         let hash = || hasher.hash(entry.token, &entry.key, digest);
         self.add(entry.record.view()?.purgeable_at(), horizon, hash);
         Ok(())
@@ -132,18 +128,11 @@ impl LeafWrite {
     }
 }
 
-/// Returns a record's digest without the data that expired before `horizon`, and the range of `horizon` values for
-/// which that digest may be cached.
+/// Returns a record's digest without the data of its values that have a TTL.
 ///
-/// Compaction trims expired cells and siblings at a different time on each replica ([`dunlin_types::record::trim`]),
-/// and never beyond the replica's purge horizon. Replicas compare at the later of their horizons, so their
-/// digests agree, and expired data is not streamed back to a replica that has removed it.
-pub(crate) fn trimmed_digest(
-    record: &RecordBytes,
-    horizon: Micros,
-) -> Result<(RepairDigest, RangeInclusive<Micros>), DecodeError> {
-    let Trimmed { record: trimmed, last_expiry, next_expiry } = trim_expired(record.as_slice(), horizon)?;
-    let digest = trimmed.map_or_else(|| record.digest(), |trimmed| RecordBytes::new(trimmed).digest());
-    let from = last_expiry.map_or(Micros(0), |at| Micros(at.0 + 1));
-    Ok((digest, from..=next_expiry.unwrap_or(Micros(u64::MAX))))
+/// Invariant R9: compaction [trims](dunlin_types::record::trim) them at a different time on each replica. That must
+/// neither change a leaf, nor make repair send the data back. Their dots, or write times and expiries, tell them apart.
+pub(crate) fn trimmed_digest(record: &RecordBytes) -> Result<RepairDigest, DecodeError> {
+    let trimmed = trim_expiring(record.as_slice())?;
+    Ok(trimmed.map_or_else(|| record.digest(), |trimmed| RecordBytes::new(trimmed).digest()))
 }

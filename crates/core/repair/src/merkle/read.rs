@@ -279,7 +279,7 @@ fn summary(
     Ok(KeySummary {
         token,
         key: key.detached(),
-        digest: trimmed_digest(&record, horizon)?.0,
+        digest: trimmed_digest(&record)?,
         purgeable: view.purgeable_at().is_some_and(|at| at < horizon),
         old_write: Some(view.written_min).filter(|written| is_latest && *written < horizon),
     })

@@ -1,7 +1,8 @@
 //! The background task that raises the purge limits, and so lets compaction drop tombstones and expired values.
 //!
 //! The rule is in [`dunlin_ranges::purge`]. This task supplies its inputs: the time before which no message
-//! is in flight any more, and the limits of Paxos and of counted hints.
+//! is in flight any more, and the limits of Paxos and of counted hints. By that time alone, it also lets compaction
+//! [trim](dunlin_types::record::trim) expired values.
 
 mod handoff;
 mod margin;
@@ -182,6 +183,9 @@ impl TombstonePurger {
             // Invariant T2: a hint disregards the forward steps of its whole lifetime, so its deletion must too.
             let steady = time.steady_for(lifetime).unwrap_or_default();
             let arrived = steady.before(time.bounds.margin).at_most(arrived);
+            // Trimming needs no repair. The error is ignored, because a table that was dropped needs no time.
+            let expired = arrived.before(Duration::from_secs(table.def.gc_grace_s.into())).cutoff();
+            let _ = self.node.store.engine().set_trim_time(id, expired, lifetime / STEPS);
             let handed_off = handoff.limit(self.node.core(), table);
 
             let owned = view.owned(table);

@@ -436,7 +436,9 @@ fn cell_tombstones(
         if cell.value.data.is_none() || !is_old(written) {
             return None;
         }
-        let is_known = known.find(cell.column, &cell.path).is_some_and(|value| value.data.is_some());
+        // A value that the others have trimmed was not deleted.
+        let is_value = |value: &RecordValue| value.data.is_some() || value.expires.is_some();
+        let is_known = known.find(cell.column, &cell.path).is_some_and(is_value);
         (!is_known).then(|| RowCell { value: RecordValue::tombstone(written), ..cell.clone() })
     };
     let tombstones: Row = row.cells().iter().filter_map(replace).collect();

@@ -17,6 +17,8 @@ pub struct PurgeRule {
     pub(crate) now: Micros,
     /// The purge horizon of each token range. The ranges are sorted and disjoint.
     horizons: Vec<(TokenRange, Micros)>,
+    /// Time before which values must have expired to be trimmed, whatever their horizon.
+    pub(crate) trim_time: Micros,
 }
 
 impl PurgeRule {
@@ -26,14 +28,28 @@ impl PurgeRule {
         let mut horizons: Vec<_> = ranges.into_iter().collect();
         horizons.sort_unstable_by_key(|(range, _)| range.first);
         let disjoint = horizons.windows(2).all(|pair| pair[0].0.last < pair[1].0.first);
-        (disjoint && horizons.iter().all(|(range, _)| range.first <= range.last))
-            .then_some(PurgeRule { now, horizons })
+        (disjoint && horizons.iter().all(|(range, _)| range.first <= range.last)).then_some(PurgeRule {
+            now,
+            horizons,
+            trim_time: Micros(0),
+        })
     }
 
-    /// Returns the record [without the data](dunlin_types::record::trim) that expired before the horizon; `None` if
-    /// it stays as it is.
+    /// Returns a rule that purges nothing, and trims the values that expired before `trim_time`.
+    pub(crate) fn trimming(trim_time: Micros) -> PurgeRule {
+        PurgeRule { trim_time, ..PurgeRule::default() }
+    }
+
+    /// Returns this rule with another trim time.
+    pub(crate) fn with_trim_time(self, trim_time: Micros) -> PurgeRule {
+        PurgeRule { trim_time, ..self }
+    }
+
+    /// Returns the record [without the data](dunlin_types::record::trim) that expired before the trim time or the
+    /// horizon; `None` if it stays as it is.
     pub(crate) fn trim(&self, token: Token, record: &[u8]) -> Option<Bytes> {
-        trim_expired(record, self.horizon(token)?.min(self.now)).ok()?.record
+        let horizon = self.horizon(token).unwrap_or_default().min(self.now);
+        trim_expired(record, horizon.max(self.trim_time)).ok()?
     }
 
     /// Returns the purge horizon of a token: the time before which its tombstones may be purged.

@@ -10,9 +10,10 @@ use crate::LogPosition;
 use crate::compaction::purge::PurgeRule;
 use crate::error::EngineError;
 use crate::observer::ObserverState;
-use dunlin_types::TableId;
+use dunlin_types::{Micros, TableId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 /// Class of background work that a maintenance thread runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -112,6 +113,18 @@ impl Engine {
     /// Fails if the table does not exist.
     pub fn set_purge_rule(&self, table: TableId, rule: PurgeRule) -> Result<(), EngineError> {
         self.table(table)?.set_purge_rule(rule);
+        Ok(())
+    }
+
+    /// Lets compaction [remove the data](dunlin_types::record::trim) of a table's values that expired before `time`,
+    /// even where they may not be purged. A rise by less than `step` is ignored, because each new time has the table's
+    /// SSTables sampled again. The time is not persisted. Does not wait for the disk.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table does not exist.
+    pub fn set_trim_time(&self, table: TableId, time: Micros, step: Duration) -> Result<(), EngineError> {
+        self.table(table)?.set_trim_time(time, step);
         Ok(())
     }
 

@@ -31,7 +31,7 @@ pub(super) struct SampledTableVersion {
     next_sequence: u64,
     sstables: usize,
     last_write: u64,
-    rule_time: Option<Micros>,
+    rule_times: Option<(Micros, Micros)>,
     dropped_columns: usize,
 }
 
@@ -56,7 +56,7 @@ impl Sampler {
                     sstables: state.sstables.len(),
                     // An overwrite does not grow a memtable, so any write to the log counts.
                     last_write: if state.active.is_empty() { 0 } else { log.written().0 },
-                    rule_time: table.purge_rule().map(|rule| rule.now),
+                    rule_times: table.purge_rule().map(|rule| (rule.now, rule.trim_time)),
                     dropped_columns: state.dropped_columns.len(),
                 };
                 self.sampled.insert(table.id, version);

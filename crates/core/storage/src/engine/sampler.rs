@@ -20,6 +20,7 @@ use crate::error::EngineError;
 use crate::options::ReadMode;
 use crate::range_filter::RangeFilter;
 use crate::sstable::{BlockReadMode, SsTable, SstCursor};
+use dunlin_types::Micros;
 use dunlin_types::schema::TimeWindow;
 use std::sync::Arc;
 
@@ -31,6 +32,8 @@ const ENTRIES_MAX: usize = 8;
 const BYTES_MAX: u64 = 16 << 20;
 /// Throttle rate: after a sample, the sampler skips one idle maintenance call per this many bytes read.
 const BYTES_PER_ROUND: u64 = 256 << 10;
+/// Percentage of an SSTable in a time window that must be freed, if it is rewritten before it can be purged.
+const TRIM_PERCENT: u64 = 50;
 /// 2^64 divided by the golden ratio: any run of its multiples is evenly spread over the range of `u64`.
 const GOLDEN_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
@@ -60,12 +63,13 @@ impl Engine {
             return Ok(false);
         };
 
+        let (rule, threshold) =
+            rule_and_threshold(&table, &sstable, self.options.compaction.purge_percent.max(1));
         // Corruption found while sampling is logged and reported in the same way as for a read.
-        let Ok(estimate) = estimate(&table, &sstable, sampler.samples) else { return Ok(false) };
+        let Ok(estimate) = estimate(&table, &sstable, rule, sampler.samples) else { return Ok(false) };
         sampler.samples += BLOCKS_MAX;
         sampler.throttle = estimate.bytes_read / BYTES_PER_ROUND;
 
-        let threshold = self.options.compaction.purge_percent.max(1);
         if estimate.collectable < threshold {
             return Ok(estimate.after_flush >= threshold && table.freeze(&self.log));
         }
@@ -91,16 +95,32 @@ fn find(table: &LsmTable, sequence: u64) -> Option<(u8, Arc<SsTable>)> {
     table.state().sstables.iter().find(|(_, s)| s.sequence == sequence).map(|(level, s)| (level, s.clone()))
 }
 
-/// Returns whether more of an SSTable in a time window is about to expire, so that purging a part now would be wasted.
-/// A few entries with a much longer TTL do not keep the others.
-fn is_left_to_expire(sstable: &SsTable, rule: &PurgeRule, window: TimeWindow) -> bool {
+/// Returns the rule by which to estimate an SSTable's garbage, and the percentage at which to collect that. An SSTable in a
+/// time window that will be purged whole is rewritten only if trimming halves it.
+fn rule_and_threshold(table: &LsmTable, sstable: &SsTable, percent: u64) -> (Option<Arc<PurgeRule>>, u64) {
+    let rule = table.purge_rule();
+    let Some((own, window)) = rule.as_ref().zip(table.strategy().window()) else { return (rule, percent) };
+    let earliest = own.sstable_horizon(sstable.tokens(), true).unwrap_or_default();
+    let latest = own.latest_horizon(sstable.tokens()).unwrap_or_default();
+    if !is_left_to_expire(sstable, window, earliest, latest) {
+        (rule, percent)
+    } else if is_left_to_expire(sstable, window, own.trim_time, own.trim_time) {
+        (None, percent)
+    } else {
+        (Some(Arc::new(PurgeRule::trimming(own.trim_time))), percent.max(TRIM_PERCENT))
+    }
+}
+
+/// Returns whether more of an SSTable in a time window is about to expire, so that removing a part now would be wasted.
+/// A few entries with a much longer TTL do not keep the others. Depending on the token, what was dead before a time
+/// from `earliest` to `latest` may be removed.
+fn is_left_to_expire(sstable: &SsTable, window: TimeWindow, earliest: Micros, latest: Micros) -> bool {
     let statistics = &sstable.statistics;
     let first = statistics.dead_at_min.max(statistics.written_min);
     let last = statistics.dead_at_max.max(statistics.written_max);
     let delay = purge_delay(window);
-    let latest = rule.latest_horizon(sstable.tokens()).unwrap_or_default();
     statistics.dead_or_expiring > statistics.entries / 2
-        && rule.sstable_horizon(sstable.tokens(), true) <= Some(last)
+        && earliest <= last
         && (latest.before(delay) < first || last.before(delay) < latest)
 }
 
@@ -109,13 +129,10 @@ fn is_left_to_expire(sstable: &SsTable, rule: &PurgeRule, window: TimeWindow) ->
 fn estimate(
     table: &LsmTable,
     sstable: &Arc<SsTable>,
+    rule: Option<Arc<PurgeRule>>,
     first_sample: u64,
 ) -> Result<GarbageEstimate, EngineError> {
     let state = table.state();
-    let rule = table
-        .purge_rule()
-        .filter(|rule| state.windows.is_none_or(|counts| !is_left_to_expire(sstable, rule, counts.window)));
-
     let mut sum = GarbageEstimate::default();
     let mut blocks = 0;
     let mut filter = RangeFilter::default();

@@ -26,6 +26,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 /// Table id of the commit log records that reserve a position for an ingested SSTable. No table has it.
 pub(super) const INGESTION_MARKER: TableId = TableId(0);
@@ -346,7 +347,18 @@ impl LsmTable {
     }
 
     pub(crate) fn set_purge_rule(&self, rule: PurgeRule) {
-        *self.purge.lock() = Some(Arc::new(rule));
+        let mut purge = self.purge.lock();
+        let trim_time = purge.as_ref().map_or(Micros(0), |old| old.trim_time);
+        *purge = Some(Arc::new(rule.with_trim_time(trim_time)));
+    }
+
+    /// Sets the trim time of the purge rule, unless that would raise it by less than `step`.
+    pub(crate) fn set_trim_time(&self, time: Micros, step: Duration) {
+        let mut purge = self.purge.lock();
+        let old = purge.as_ref().map_or(Micros(0), |old| old.trim_time);
+        if !(old..old.after(step)).contains(&time) {
+            *purge = Some(Arc::new(purge.as_deref().cloned().unwrap_or_default().with_trim_time(time)));
+        }
     }
 
     /// Returns the purge horizon with which the SSTable `sequence` was written, if it had one.

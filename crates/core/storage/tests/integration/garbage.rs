@@ -105,15 +105,15 @@ fn expired_cells_of_live_rows_are_freed() {
         [Compaction::Leveled, Compaction::Tiered].into_iter().flat_map(|s| [(s, false), (s, true)])
     {
         let driver = start(strategy);
-        let row = |second: RecordValue| {
+        let row_with = |second: Record| {
             let mut row = cell(1, value(10, None, Some("name".into())));
-            row.merge(&cell(2, second));
+            row.merge(&second);
             match row {
                 Record::Latest(row) if in_siblings => sibling(1, row.value),
                 row => row,
             }
         };
-        write_all(&driver, |n| row(value(11, Some(50), large(n))));
+        write_all(&driver, |n| row_with(cell(2, value(11, Some(50), large(n)))));
         let full = flush_and_compact(&driver);
         allow_purge(&driver, 50);
         idle(&driver);
@@ -121,13 +121,9 @@ fn expired_cells_of_live_rows_are_freed() {
         allow_purge(&driver, 51);
         idle(&driver);
         assert!(disk_bytes(&driver) < full / 5, "{strategy:?}, siblings: {in_siblings}");
-        let mut expected = row(value(11, None, None));
-        if !in_siblings {
-            let (path, origin) = (bytes::Bytes::new(), Origin::Node(HOST));
-            let trimmed = RowCell { column: 2, path, origin, value: value(11, Some(50), None) };
-            expected = Record::Latest(LwwRecord::from_row(&Row::from_iter([trimmed])));
-            expected.merge(&cell(1, value(10, None, Some("name".into()))));
-        }
+        let (path, origin) = (bytes::Bytes::new(), Origin::Node(HOST));
+        let trimmed = RowCell { column: 2, path, origin, value: value(11, Some(50), None) };
+        let expected = row_with(Record::Latest(LwwRecord::from_row(&Row::from_iter([trimmed]))));
         assert_eq!(all(driver.engine()).values().filter(|row| **row == expected).count() as u64, KEYS);
     }
 }

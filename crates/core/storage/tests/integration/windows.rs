@@ -1,14 +1,15 @@
 //! Tests of time-window compaction.
 
 use crate::support::{EngineDriver, TABLES, all, key, latest, table_options, time_windows, tiny};
-use dunlin_storage::{MaintenanceLane, PurgeRule, TableOptions};
+use dunlin_storage::{EngineOptions, MaintenanceLane, PurgeRule, TableOptions};
 use dunlin_testkit::engine::EngineExt;
-use dunlin_types::record::SiblingSet;
+use dunlin_types::record::{LwwRecord, SiblingSet};
 use dunlin_types::schema::Compaction;
 use dunlin_types::{
     Actor, Context, Durability, Generation, HostId, KeyRef, Micros, Record, RecordValue, TableId, Token,
     TokenRange,
 };
+use std::time::Duration;
 
 const TABLE: TableId = TABLES[0];
 /// Length of a window, in microseconds.
@@ -36,7 +37,7 @@ fn sibling(value: RecordValue) -> Record {
 }
 
 /// Writes the key `n` in a window.
-fn write(driver: &EngineDriver, record: fn(RecordValue) -> Record, n: u64, window: u64) {
+fn write(driver: &EngineDriver, record: impl Fn(RecordValue) -> Record, n: u64, window: u64) {
     let written = window * WINDOW + n % 10 * WINDOW / 10;
     let expires = Some(Micros(written + TTL * WINDOW));
     let record = record(RecordValue { written: Micros(written), expires, data: Some("value".into()) });
@@ -138,6 +139,46 @@ fn row_with_a_much_longer_ttl_does_not_keep_its_window() {
     assert_eq!(all(driver.engine()).len(), 31);
     purge(&driver, [TTL + 4; 2]);
     assert_eq!(all(driver.engine()).len(), 1);
+}
+
+#[test]
+fn expired_window_is_trimmed_once_without_a_horizon_and_only_if_that_halves_it() {
+    let large = |value| RecordValue { data: Some(vec![7; 500].into()), ..value };
+    let small = |value| RecordValue { data: Some(vec![7; 25].into()), ..value };
+    let cases: [(&dyn Fn(RecordValue) -> Record, bool); 3] = [
+        (&|value| latest(large(value)), true),
+        (&|value| sibling(LwwRecord::new(HostId([9; 16]), large(value)).value), true),
+        (&|value| latest(small(value)), false),
+    ];
+    for (record, is_halved) in cases {
+        let mut driver = EngineDriver::new(1, EngineOptions::small());
+        driver.strategy = time_windows(WINDOW);
+        driver.start().expect("open");
+        for n in 0..30 {
+            write(&driver, record, n, 1);
+        }
+        driver.engine().flush(None).expect("flush");
+        let bytes = || driver.engine().stats().tables[0].sstable_bytes;
+        let trim = |time| {
+            driver.engine().set_trim_time(TABLE, Micros(time), Duration::ZERO).expect("the table");
+            purge(&driver, [0; 2]);
+            driver.engine().stats().bytes_compacted
+        };
+        let before = bytes();
+        assert_eq!(
+            trim((TTL + 1) * WINDOW + WINDOW * 7 / 10),
+            0,
+            "the rest of the window is about to expire"
+        );
+        let written = trim((TTL + 2) * WINDOW);
+        assert!(if is_halved { bytes() < before / 3 } else { written == 0 }, "{} of {before}", bytes());
+        assert_eq!((trim(2 * TTL * WINDOW), all(driver.engine()).len()), (written, 30));
+
+        purge(&driver, [TTL; 2]);
+        assert_eq!(all(driver.engine()).len(), 30, "trimmed values are purged by their expiry");
+        purge(&driver, [TTL + 2; 2]);
+        assert_eq!(sstables(&driver), 0);
+    }
 }
 
 #[test]

@@ -7,7 +7,7 @@ use super::decoded::{LwwRecord, Record};
 use super::encoded::RecordBytes;
 use super::row::{Row, RowCell};
 use super::siblings::SiblingSet;
-use super::trim::trim_expired;
+use super::trim::trim_expiring;
 use super::value::RawValue;
 use crate::schema::{ColumnKind, ConflictMode, TableDef};
 use crate::time::{Hlc, Micros};
@@ -117,7 +117,7 @@ impl FoldRule<'_> {
             *value = row.to_value(value.written, dot.actor.host);
         }
         // The smaller copy of a sibling wins a merge. That must be this one, however far the other is trimmed.
-        let trimmed = trim_expired(&stored, Micros(u64::MAX)).ok()?.record.unwrap_or(stored);
+        let trimmed = trim_expiring(&stored).ok()?.unwrap_or(stored);
         Some(Record::Siblings(set)).filter(|folded| folded.with_bytes(<[u8]>::len) < trimmed.len())
     }
 

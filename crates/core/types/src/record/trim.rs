@@ -1,14 +1,16 @@
-//! Removal of expired data from records that are still live: expired cells of a row, and expired siblings. The
-//! data of [dropped columns](trim_dropped) is removed in the same way.
+//! Removal of the data of expired values, without their versions. The data of [dropped columns](trim_dropped) is
+//! removed in the same way.
 //!
-//! Expired data becomes a tombstone with the same write time (and the same dot). That has these consequences:
+//! An expired value becomes a tombstone with the same write time, origin and expiry (and the same dot). That has these
+//! consequences:
 //!
 //! - The tombstone shadows everything that the expired value did, so nothing older can reappear.
 //! - A trimmed record wins a merge with its untrimmed copy, so replicas that trim at different times converge.
-//! - In a last_write_wins row it keeps the origin and the expiry, and so loses to the tombstones and the later
-//!   expiring values that the value lost to. Trimming one SSTable or replica therefore deletes nothing in another.
+//! - It loses to the tombstones and the later expiring values that the value lost to. Trimming one SSTable or replica
+//!   therefore deletes nothing in another.
+//! - The record can be purged from the same time as before.
 //! - Trimming at one time and then at a later one equals trimming at the later one. Repair therefore compares
-//!   records as trimmed at a common time, whatever each replica has compacted so far.
+//!   records [as they will be in the end](trim_expiring), whatever each replica has compacted so far.
 //!
 //! A cell tombstone stays until its column is written or its row is purged: at most about 40 bytes per
 //! column. The tombstones of elements are [folded](super::fold).
@@ -16,62 +18,59 @@
 use super::decoded::{LwwRecord, Record};
 use super::raw::{floor_max, for_each_value, latest_value};
 use super::row::{RawCell, RawColumn, RawRow, Row, RowCell, is_single_cell};
-use super::value::{Origin, RecordValue};
+use super::value::{Origin, RawValue, RecordValue};
 use crate::codec::DecodeError;
 use crate::schema::ColumnId;
 use crate::time::Micros;
 use bytes::Bytes;
 
-/// Result of replacing a record's expired cells and siblings with tombstones ([`trim_expired`]).
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Trimmed {
-    /// Canonical bytes of the trimmed record; `None` if there was nothing to remove.
-    pub record: Option<Bytes>,
-    /// The latest expiry of the data that was removed.
-    pub last_expiry: Option<Micros>,
-    /// The earliest expiry of the data that remains, after which trimming the record again would remove more.
-    pub next_expiry: Option<Micros>,
-}
-
-/// Replaces the cells that expired before `before` with tombstones. A last_write_wins row with a single cell is
-/// left as it is: it is purged whole.
+/// Replaces the values that expired before `before` with tombstones, and returns the canonical bytes of the result;
+/// `None` if there are no such values.
 ///
 /// # Errors
 ///
 /// Fails if the bytes are not a valid record.
-pub fn trim_expired(bytes: &[u8], before: Micros) -> Result<Trimmed, DecodeError> {
-    let mut trimmed = Trimmed::default();
-    if latest_value(bytes)?.and_then(|value| value.data).is_some_and(is_single_cell) {
-        return Ok(trimmed);
+pub fn trim_expired(bytes: &[u8], before: Micros) -> Result<Option<Bytes>, DecodeError> {
+    // Avoid the full decode, which copies the values, if nothing has expired or the row is a single cell.
+    if earliest_expiry(bytes)?.is_none_or(|at| at >= before) {
+        return Ok(None);
     }
-
-    // Avoid the full decode, which copies the values, if nothing has expired.
-    let next_expiry = earliest_expiry(bytes)?;
-    if next_expiry.is_none_or(|at| at >= before) {
-        return Ok(Trimmed { next_expiry, ..trimmed });
+    if let Some(RawValue { origin, written, expires, data }) = latest_value(bytes)?
+        && data.is_some_and(is_single_cell)
+        && expires > Some(Micros(0))
+    {
+        let value = RecordValue { written, expires, data: Some(Bytes::new()) };
+        return Ok(Some(Record::Latest(LwwRecord { origin, value }).to_bytes()));
     }
 
     let mut record = Record::decode_slice(bytes)?;
     match &mut record {
         Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => {}
         Record::Latest(latest) => {
-            if let Some(row) = trimmed.trim_row(latest.origin, &latest.value, before, true) {
+            if let Some(row) = trim_row(latest.origin, &latest.value, before) {
                 *latest = LwwRecord::from_row(&row);
             }
         }
         Record::Siblings(set) => {
             for (dot, value) in set.values_mut() {
                 let origin = Origin::Node(dot.actor.host);
-                // Invariant V6: the sibling keeps its time and origin, so its encoding only shrinks, and it wins a merge.
-                if let Some(row) = trimmed.trim_row(origin, value, before, false) {
+                // Invariant V6: the sibling keeps its times and origin, so its encoding only shrinks, and it wins a merge.
+                if let Some(row) = trim_row(origin, value, before) {
                     *value = row.to_value(value.written, origin);
                 }
             }
         }
     }
+    Ok(Some(record.to_bytes()).filter(|trimmed| trimmed[..] != *bytes))
+}
 
-    trimmed.record = trimmed.last_expiry.map(|_| record.to_bytes());
-    Ok(trimmed)
+/// Like [`trim_expired`], for all values that have a TTL. The result is the same however far the record was trimmed.
+///
+/// # Errors
+///
+/// Fails if the bytes are not a valid record.
+pub fn trim_expiring(bytes: &[u8]) -> Result<Option<Bytes>, DecodeError> {
+    trim_expired(bytes, Micros(u64::MAX))
 }
 
 /// Removes the values and elements of the `dropped` columns, whose ids must ascend. Returns `None` if the record stays
@@ -133,7 +132,7 @@ fn may_have_dropped(bytes: &[u8], is_dropped: impl Fn(ColumnId) -> bool) -> bool
 pub fn expiry_as_deletion(record: &Record, now: Micros) -> Option<Record> {
     let Record::Latest(latest) = record else {
         let trimmed = record.with_bytes(|bytes| trim_expired(bytes, Micros(now.0.saturating_add(1))));
-        return Record::decode(&trimmed.ok()?.record?).ok();
+        return Record::decode(&trimmed.ok()??).ok();
     };
     let mut stored = RawRow::open(latest.as_raw()).ok()?;
     let cells = std::iter::from_fn(|| stored.next_cell().ok()?);
@@ -159,36 +158,15 @@ fn earliest_expiry(bytes: &[u8]) -> Result<Option<Micros>, DecodeError> {
     Ok(earliest)
 }
 
-impl Trimmed {
-    /// Turns an expired value into a tombstone and returns whether it did.
-    fn trim_value(&mut self, value: &mut RecordValue, before: Micros, keeps_expiry: bool) -> bool {
-        let Some(expires) = value.expires.filter(|_| value.data.is_some()) else { return false };
-        if expires >= before {
-            self.next_expiry = Some(self.next_expiry.map_or(expires, |next| next.min(expires)));
-            return false;
-        }
-        self.last_expiry = self.last_expiry.max(Some(expires));
-        value.expires = keeps_expiry.then_some(expires);
-        value.data = None;
-        true
+/// Returns the row without the data that expired before `before`; `None` if it has none. A corrupt row is left for reads
+/// to report.
+fn trim_row(origin: Origin, value: &RecordValue, before: Micros) -> Option<Row> {
+    let mut row = Row::decode(origin, value).ok()?;
+    let mut is_changed = false;
+    for cell in row.values_mut().filter(|cell| cell.expires.is_some_and(|at| at < before)) {
+        is_changed |= cell.data.take().is_some();
     }
-
-    /// Returns the row without its expired cells; `None` if it has none. A corrupt row is left for reads to
-    /// report. With `keeps_expiry`, the new tombstones have the expiry of their values.
-    fn trim_row(
-        &mut self,
-        origin: Origin,
-        value: &RecordValue,
-        before: Micros,
-        keeps_expiry: bool,
-    ) -> Option<Row> {
-        let mut row = Row::decode(origin, value).ok()?;
-        let mut changed = false;
-        for cell in row.values_mut() {
-            changed |= self.trim_value(cell, before, keeps_expiry);
-        }
-        changed.then_some(row)
-    }
+    is_changed.then_some(row)
 }
 
 #[cfg(test)]
@@ -228,8 +206,12 @@ mod tests {
         Record::Siblings(set)
     }
 
-    fn records(first: &[CellWrite], second: &[CellWrite]) -> [Record; 3] {
+    fn records(first: &[CellWrite], second: &[CellWrite]) -> [Record; 4] {
         [
+            Record::Latest(LwwRecord::new(
+                Origin::Client,
+                value(first[0], vec![1; usize::from(first[0].0)].into()),
+            )),
             Record::Latest(row(first)),
             siblings([first, second].into_iter().map(|writes| row(writes).value)),
             siblings(first.iter().map(|write| {
@@ -240,7 +222,7 @@ mod tests {
 
     fn trim(record: &Record, before: u64) -> Record {
         let trimmed = trim_expired(&record.to_bytes(), Micros(before)).unwrap();
-        trimmed.record.map_or_else(|| record.clone(), |bytes| Record::decode(&bytes).unwrap())
+        trimmed.map_or_else(|| record.clone(), |bytes| Record::decode(&bytes).unwrap())
     }
 
     /// Returns the data that a reader sees, by column.
@@ -250,6 +232,7 @@ mod tests {
             (0..4).map(|column| row.cell(column, now).and_then(|cell| cell.data.clone())).collect::<Vec<_>>()
         };
         let mut shown: Vec<_> = record.visible(now).into_iter().map(cells).collect();
+        shown.retain(|row| row.iter().any(Option::is_some));
         shown.dedup();
         shown
     }
@@ -324,9 +307,7 @@ mod tests {
         }
 
         #[test]
-        fn trimming_commutes_with_merging(mut a in writes(), b in writes(), before in 5u64..13) {
-            // Another column, because a row with a single cell is not trimmed.
-            a.push((4, 1, None));
+        fn trimming_commutes_with_merging(a in writes(), b in writes(), before in 5u64..13) {
             let (a, b) = (Record::Latest(row(&a)), Record::Latest(row(&b)));
             let (mut untrimmed, mut trimmed) = (a.clone(), trim(&a, before));
             untrimmed.merge(&b);
@@ -355,16 +336,34 @@ mod tests {
         }
 
         #[test]
-        fn trim_result_is_constant_between_the_reported_expiries(a in writes(), b in writes(), before in 5u64..13) {
+        fn trimming_changes_neither_what_repair_compares_nor_when_a_record_is_purged(
+            a in writes(),
+            b in writes(),
+            before in 5u64..13,
+        ) {
             for record in records(&a, &b) {
-                let trimmed = trim_expired(&record.to_bytes(), Micros(before)).unwrap();
-                for other in 5..13 {
-                    let within = trimmed.last_expiry.is_none_or(|at| at.0 < other)
-                        && trimmed.next_expiry.is_none_or(|at| other <= at.0);
-                    prop_assert_eq!(trim(&record, other) == trim(&record, before), within);
-                }
+                let trimmed = trim(&record, before);
+                let compared = |record: &Record| trim(&without(record, &[1, 3]), u64::MAX);
+                prop_assert_eq!(compared(&trimmed), compared(&record));
+                let times = |record: &Record| {
+                    let view = RecordBytes::from_record(record).view().unwrap();
+                    (view.purgeable_at(), view.oldest_deletion)
+                };
+                prop_assert_eq!(times(&trimmed), times(&record));
             }
         }
+    }
+
+    #[test]
+    fn single_cell_is_trimmed_to_the_canonical_short_form() {
+        let record = LwwRecord::new(Origin::Client, value((1, 5, Some(6)), "data".into()));
+        let row = trim_row(record.origin, &record.value, Micros(7)).unwrap();
+        assert!(
+            row.cells().iter().all(|cell| (cell.value.expires, &cell.value.data) == (Some(Micros(6)), &None))
+        );
+        let Record::Latest(trimmed) = trim(&Record::Latest(record), 7) else { panic!("not a row") };
+        assert_eq!((&trimmed, trimmed.value.data_bytes()), (&LwwRecord::from_row(&row), 0));
+        assert_eq!(trimmed.to_row().unwrap(), row);
     }
 
     #[test]

@@ -126,6 +126,12 @@ impl<'a> RawValue<'a> {
         self.data.is_some() && self.expires.is_none_or(|at| at > now)
     }
 
+    /// Returns whether this is a tombstone other than a [trimmed](super::trim) value.
+    #[inline]
+    pub fn is_deletion(&self) -> bool {
+        self.data.is_none() && self.expires.is_none()
+    }
+
     /// Returns the time from which the grace period of a cell counts, unless its write time is later; `None` if it stays
     /// live. A [trimmed](super::trim) value keeps that of its expiry.
     #[inline]
@@ -143,8 +149,7 @@ impl<'a> RawValue<'a> {
     /// and expiry, so it loses to a value that expires later, as it did before it was trimmed.
     #[inline]
     pub(super) fn rank(self) -> impl Ord + 'a {
-        let is_deletion = self.data.is_none() && self.expires.is_none();
-        (self.written, is_deletion, self.origin, self.expires, self.data.is_none(), self.data)
+        (self.written, self.is_deletion(), self.origin, self.expires, self.data.is_none(), self.data)
     }
 
     /// Appends the write time, expiry and payload.

@@ -101,7 +101,7 @@ proptest! {
 
     #[test]
     fn trimmed_row_wins_a_merge(a in encoded()) {
-        if let Some(trimmed) = trim_expired(a.as_slice(), Micros(10)).unwrap().record.map(RecordBytes::new) {
+        if let Some(trimmed) = trim_expired(a.as_slice(), Micros(10)).unwrap().map(RecordBytes::new) {
             prop_assert_eq!(joined(&a, &trimmed), trimmed);
         }
     }

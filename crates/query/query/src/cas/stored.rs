@@ -55,7 +55,7 @@ impl<'a> StoredRows<'a> {
 
     fn has_live_row(&self) -> bool {
         let mut rows = self.suffixes().filter_map(|suffix| self.record(suffix));
-        rows.any(|row| !row.visible(self.now).is_empty())
+        rows.any(|row| row.combined_row(self.now).is_ok_and(|row| row.is_visible(self.now)))
     }
 
     /// Returns the live siblings of a row, as a read by the same client shows them.

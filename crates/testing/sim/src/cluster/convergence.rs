@@ -328,7 +328,7 @@ async fn equal_records(
             let bytes = record.as_ref().map(Record::to_bytes).unwrap_or_default();
             // Replicas trim expired cells and siblings at different times.
             let trimmed = trim_expired(&bytes, Micros(purge_before));
-            let bytes = trimmed.ok().and_then(|trimmed| trimmed.record).unwrap_or(bytes);
+            let bytes = trimmed.ok().flatten().unwrap_or(bytes);
             match &mut first {
                 Some((_, _, their_bytes)) if *their_bytes == bytes => {}
                 // Repair does not reconcile purgeable records: the replica that retains an expired value need

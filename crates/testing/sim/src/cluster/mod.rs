@@ -6,6 +6,7 @@ mod clocks;
 mod convergence;
 mod corruption;
 mod duplicate_node;
+mod expiry;
 mod forwards;
 mod inject;
 mod inspect;
@@ -271,7 +272,8 @@ impl SimCluster {
     pub fn compact(&self, machine: u32, table: Option<TableId>) {
         let Some(running) = self.running(machine) else { return };
         let engine = running.node.store.engine();
-        match engine.flush(table).and_then(|()| engine.compact(table)) {
+        let compact = || engine.flush(table).and_then(|()| engine.compact(table));
+        match self.check_expiries_around(&running.node, table, compact) {
             Ok(()) => self.world.trace_event("compacted", &[u64::from(machine)]),
             Err(error) => tracing::info!(machine, %error, "flush or compaction failed"),
         }

@@ -229,6 +229,11 @@ fn storage_options(drawn: SimOptions, bug: Bug) -> SimOptions {
             repair_interval_s: 5,
             ..with_trees(under(&["isolate"]))
         },
+        Bug::TrimDropsExpiry => SimOptions {
+            mode: TableMode::LastWriteWins,
+            expiring: 0.5,
+            ..with_fast_purge(under(&["isolate", "compact"]))
+        },
         Bug::LiveColumnTrimmed => {
             SimOptions { mode: TableMode::LastWriteWins, keys: 64, ..under(&["compact"]) }
         }

@@ -10,9 +10,13 @@ use dunlin_replication::view::View;
 use dunlin_storage::fs::Fs;
 use dunlin_storage::fuzzing::reseal_log;
 use dunlin_storage::snapshot::RESTORED;
-use dunlin_storage::{Engine, EngineOptions, PurgeRule, TableOptions, file_digests};
+use dunlin_storage::{Engine, EngineOptions, PurgeRule, ReadMode, TableOptions, file_digests};
 use dunlin_testkit::fs::MemFs;
-use dunlin_types::{Micros, NotReadyReason, TableDef, TokenRange};
+use dunlin_types::record::LwwRecord;
+use dunlin_types::record::row::{Row, RowCell};
+use dunlin_types::{
+    Durability, KeyRef, Micros, NotReadyReason, Record, RecordValue, TableDef, TableId, TokenRange,
+};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -104,6 +108,24 @@ pub fn purge_by_age(node: &Node, table: &TableDef, now: Micros) {
     if let Some(rule) = PurgeRule::new(now, [(TokenRange::ALL, of_age)]) {
         // A table that was dropped meanwhile needs no rule.
         let _ = node.store.engine().set_purge_rule(table.id, rule);
+    }
+}
+
+/// Replaces the trimmed values in a table's records with deletions, for [`Bug::TrimDropsExpiry`].
+pub fn drop_expiries(engine: &Engine, table: TableId) {
+    let deletion = |cell: &RowCell| {
+        let expires = cell.value.expires.filter(|_| cell.value.data.is_some());
+        RowCell { value: RecordValue { expires, ..cell.value.clone() }, ..cell.clone() }
+    };
+    let without_expiries = |row: Row| row.cells().iter().map(deletion).collect::<Row>();
+    let page = engine.scan(table, TokenRange::ALL, None, usize::MAX, usize::MAX, ReadMode::Background);
+    for entry in page.into_iter().flat_map(|(page, _)| page.entries) {
+        let Ok(Record::Latest(latest)) = entry.record.decode() else { continue };
+        let Ok(row) = latest.to_row().map(without_expiries) else { continue };
+        let (at, record) =
+            (KeyRef::new(table, entry.token, &entry.key), Record::Latest(LwwRecord::from_row(&row)));
+        // A failure leaves the record as it was.
+        let _ = engine.merge(at, &record, Durability::Buffered);
     }
 }
 

@@ -109,6 +109,9 @@ impl Scenario {
             ConvergedTable::wait_for(cluster, COLLECTIONS_TABLE).await?;
             operator().compare_final_scans().await?;
         }
+        if cluster.options.expiring > 0.0 {
+            cluster.wait_until_trimmed(HEAL_WITHIN).await?;
+        }
         if cluster.options.indexes.is_some() {
             cluster.check_stored_indexes(KEYSPACE, &workload.created_indexes(), HEAL_WITHIN).await?;
         }

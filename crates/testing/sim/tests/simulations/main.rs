@@ -11,6 +11,7 @@ mod counted_hints;
 mod deadlock;
 mod determinism;
 mod disk;
+mod expiry;
 mod horizons;
 mod large;
 mod lone;

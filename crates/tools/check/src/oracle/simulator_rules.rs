@@ -17,6 +17,10 @@ impl Rule {
     pub const UPDATES_REORDERED: Rule = Rule::new(7, "UpdatesReordered");
     /// A write to one cell of a row brought back another cell that had been deleted.
     pub const CELL_RESTORED: Rule = Rule::new(8, "CellRestored");
+    /// A compaction changed the expiry of a value, or the time from which its record may be purged.
+    pub const EXPIRY_CHANGED: Rule = Rule::new(8, "ExpiryChanged");
+    /// A replica keeps the data of a value long after it has expired, in spite of compactions.
+    pub const EXPIRED_DATA_KEPT: Rule = Rule::new(8, "ExpiredDataKept");
     /// Replicas still differ after all faults have ended and repair has had time to run.
     pub const DIVERGENCE: Rule = Rule::new(9, "Divergence");
     /// A Merkle tree leaf that a node takes for valid differs from the node's records.

@@ -74,13 +74,11 @@ fn replicas_compare_equal_whether_or_not_expired_cells_are_trimmed() {
     };
     let mut row = cell(1, None);
     row.merge(&cell(2, Some(20)));
-    let trimmed = trim_expired(&row.to_bytes(), Micros(30)).unwrap().record.unwrap();
+    let trimmed = trim_expired(&row.to_bytes(), Micros(30)).unwrap().unwrap();
     let (a, b, key) = (RepairTestNode::new(8), RepairTestNode::new(8), Key::new("k").unwrap());
     for (node, record) in [(&a, RecordBytes::from_record(&row)), (&b, RecordBytes::new(trimmed))] {
         run(node.store.merge(KeyRef::new(TABLE, RANGE.first, &key), &record, Durability::Synced)).unwrap();
     }
-    b.purged(30);
-    // The first replica caches its tree at horizon 0, where the cell still counts.
     assert_eq!(exchange(&a, &b, RANGE, RepairPurpose::Repair).0, Ok(RepairOutcome::default()));
     // A real difference in the same leaf moves only its own record.
     b.put(RANGE.first.0, 1, 40);

@@ -227,9 +227,12 @@ impl Row {
                 cells.extend_from_slice(of_column);
                 continue;
             }
-            let values = of_column.iter().filter(|cell| cell.value.data.is_some());
-            let last = values.map(|cell| cell.value.expires).max_by_key(|at| (at.is_none(), *at));
-            let value = RecordValue { written, expires: last.flatten(), data: last.map(|_| Bytes::new()) };
+            let values =
+                of_column.iter().map(|cell| cell.as_raw().value).filter(|value| !value.is_deletion());
+            let last =
+                values.max_by_key(|value| (value.expires.is_none(), value.expires, value.data.is_some()));
+            let (expires, data) = last.map_or((None, None), |last| (last.expires, last.data));
+            let value = RecordValue { written, expires, data: data.map(|_| Bytes::new()) };
             cells.push(RowCell { column, path: Bytes::new(), origin, value });
         }
         Row { deleted: self.deleted, cells, folded: self.folded.clone() }
@@ -308,7 +311,8 @@ mod tests {
             prop_assert_eq!(&Row::decode(kept.origin, &kept.value).unwrap(), &all, "{:?}", kept);
             for now in (0..10).map(Micros) {
                 let shows = kept.value.visible(now).is_some();
-                prop_assert_eq!(shows, all.is_visible(now), "at {}: {:?}", now.0, all);
+                let is_unexpired = |cell: &RowCell| cell.value.expires.is_some_and(|at| at > now);
+                prop_assert_eq!(shows, all.is_visible(now) || all.cells.iter().any(is_unexpired), "at {}: {:?}", now.0, all);
             }
         }
 

@@ -1,7 +1,7 @@
 //! The canonical encoding of rows, as described in `docs/internals/formats.md`.
 
 use super::folded::FoldedRanges;
-use super::raw::{FIRST_COLUMN, ORIGIN_FOLLOWS, ORIGIN_OF_RECORD, RawCell, flags, header};
+use super::raw::{FIRST_COLUMN, ORIGIN_FOLLOWS, ORIGIN_OF_RECORD, RawCell, flags, header, short_cell};
 use crate::codec::{put_bytes, put_varint};
 use crate::record::value::{Origin, RawValue, RecordValue};
 use crate::schema::MARKER;
@@ -95,7 +95,7 @@ fn encode_short(cells: &[impl AsRawCell], record: RawValue<'_>) -> Option<Record
     let [marker, only] = cells else { return None };
     let [marker, only] = [marker, only].map(AsRawCell::as_raw);
     let data = only.value.data;
-    let write = RawValue { expires: data.and(record.expires), data, ..record };
+    let write = short_cell(record, data);
     let is_short = marker
         == RawCell { column: MARKER, path: &[], value: RawValue { data: data.map(|_| &[][..]), ..write } }
         && only.key() == (FIRST_COLUMN, &[][..])
@@ -226,9 +226,9 @@ fn estimate_size(cells: &[impl AsRawCell]) -> usize {
     cells.iter().map(|cell| size(cell.as_raw())).sum()
 }
 
-/// Returns the time from which no cell is live, or `None` if some cell never expires.
+/// Returns the latest expiry of a value, even a trimmed one; zero if there is no value, and `None` if one never expires.
 fn last_expiry(cells: &[impl AsRawCell]) -> Option<Micros> {
-    let with_data = cells.iter().map(|cell| cell.as_raw().value).filter(|value| value.data.is_some());
-    let last = with_data.map(|value| value.expires.unwrap_or(Micros(u64::MAX))).max();
+    let values = cells.iter().map(|cell| cell.as_raw().value).filter(|value| !value.is_deletion());
+    let last = values.map(|value| value.expires.unwrap_or(Micros(u64::MAX))).max();
     Some(last.unwrap_or_default()).filter(|last| *last < Micros(u64::MAX))
 }

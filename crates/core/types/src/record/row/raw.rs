@@ -11,7 +11,7 @@ use crate::time::{Hlc, Micros};
 ///
 /// Most rows of a key-value table have just the marker and [`FIRST_COLUMN`], both from the write of the record. Such
 /// a row has a *short form*: [`header::SINGLE_CELL`] and the data of that column, or no bytes at all if both cells
-/// are tombstones. Invariant V4: the form depends only on the cells, never on the definition of the table.
+/// are tombstones or trimmed. Invariant V4: the form depends only on the cells, never on the definition of the table.
 pub(super) mod header {
     /// The row has no row tombstone.
     pub const NO_TOMBSTONE: u8 = 0;
@@ -61,6 +61,14 @@ pub fn is_single_cell(row: &[u8]) -> bool {
 pub fn single_cell(row: RawValue<'_>) -> Option<RawCell<'_>> {
     let [header::SINGLE_CELL, data @ ..] = row.data? else { return None };
     Some(RawCell { column: FIRST_COLUMN, path: &[], value: RawValue { data: Some(data), ..row } })
+}
+
+/// Returns the cell with `data` of a row in the short form. Without data it is a trimmed value, or a deletion if the
+/// record has the expiry zero.
+#[inline(always)]
+pub(super) fn short_cell<'a>(record: RawValue<'_>, data: Option<&'a [u8]>) -> RawValue<'a> {
+    let expires = record.expires.filter(|at| data.is_some() || *at > Micros(0));
+    RawValue { origin: record.origin, written: record.written, expires, data }
 }
 
 /// Borrowed view of a cell.
@@ -285,7 +293,7 @@ impl<'a> RawRow<'a> {
         let data = self.record.data.and_then(|payload| payload.get(1..));
         let (column, data) =
             if self.remaining == 0 { (FIRST_COLUMN, data) } else { (MARKER, data.map(|_| &[][..])) };
-        (column, RawColumn::Cell(RawValue { expires: data.and(self.record.expires), data, ..self.record }))
+        (column, RawColumn::Cell(short_cell(self.record, data)))
     }
 
     /// Returns the next cell in order of column and path; `None` at the end of the row.

@@ -214,7 +214,7 @@ mod tests {
             sibling_rows(&set, NOW).iter().map(live).collect()
         };
         assert_eq!(columns(&both), [[0, 1], [3, 4]]);
-        let trimmed = trim_expired(both.as_slice(), Micros(21)).unwrap().record.unwrap();
+        let trimmed = trim_expired(both.as_slice(), Micros(21)).unwrap().unwrap();
         both.join(&RecordBytes::new(trimmed)).unwrap();
         assert_eq!(columns(&both), [vec![0, 1], vec![3]]);
     }

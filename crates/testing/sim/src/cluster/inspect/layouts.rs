@@ -4,12 +4,14 @@
 use super::layout_tracker::{RequiredTransfer, StoredRecords};
 use crate::cluster::stored::range_deleted_at;
 use crate::cluster::{RunningNode, SimCluster};
+use bytes::Bytes;
 use dunlin_check::oracle::Rule;
 use dunlin_replication::view::{LayoutPlacement, View};
 use dunlin_ring::{LayoutStamp, Member};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_types::consistency::majority;
 use dunlin_types::record::BundleMember;
+use dunlin_types::record::trim::trim_expiring;
 use dunlin_types::{HostId as NodeId, Key, KeyRef, Record};
 use std::collections::BTreeMap;
 
@@ -129,7 +131,8 @@ impl SimCluster {
                 && found.as_ref().is_none_or(|found| {
                     let mut joined = found.record.clone();
                     joined.merge(&held);
-                    joined != found.record
+                    // Replicas trim expired values at different times.
+                    without_expiring_data(&joined) != without_expiring_data(&found.record)
                 })
         };
         let lacked = required.held.iter().flatten().filter(lacks).count();
@@ -143,6 +146,11 @@ impl SimCluster {
             self.report_violation(Rule::OWNER_MISSING_DATA, message);
         }
     }
+}
+
+fn without_expiring_data(record: &Record) -> Bytes {
+    let bytes = record.to_bytes();
+    trim_expiring(&bytes).ok().flatten().unwrap_or(bytes)
 }
 
 /// Returns the properties of a member that determine which replicas it holds.
