@@ -3,6 +3,7 @@
 use super::support::{Records, TABLE, contents, joined, latest, merge, open, parts};
 use dunlin_replication::message::ReplicaRequest;
 use dunlin_replication::message::restore::IngestRequest;
+use dunlin_replication::write::record_batch::RecordBatch;
 use dunlin_storage::fuzzing::sstable::resealed_page;
 use dunlin_storage::{BlockPage, BlockPageBuilder, Engine, EngineError, TermExtractor};
 use dunlin_testcluster::RequestTestCluster;
@@ -12,7 +13,7 @@ use dunlin_types::partition::KeyRange;
 use dunlin_types::partition::key::{PERIOD_BITS, ROW, storage_key};
 use dunlin_types::record::RangeTombstones;
 use dunlin_types::schema::{Compression, IndexId};
-use dunlin_types::{Durability, Key, KeyRef, Micros, Record, Token, TokenRange};
+use dunlin_types::{Consistency, Durability, Key, KeyRef, Micros, Record, Token, TokenRange};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -151,7 +152,12 @@ pub fn batch(data: &[u8]) {
     for (key, record) in &records {
         merge(&mut expected, cluster.layout.token(table, key), key.as_bytes(), record.clone());
     }
-    assert_eq!(cluster.sim.run(cluster.nodes[0].coordinator.ingest(table, Arc::new(records))), Ok(()));
+    let batch = RecordBatch::parse(&cluster.layout, table, RecordBatch::encode(&records));
+    let batch = Arc::new(batch.expect("the records fit the table"));
+    assert_eq!(
+        cluster.sim.run(cluster.nodes[0].coordinator.ingest(table, &batch, Consistency::All)),
+        Ok(None)
+    );
     for node in &cluster.nodes {
         let stored = node.store.contents(table.id).into_iter();
         let stored: Records =

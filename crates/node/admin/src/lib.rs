@@ -17,6 +17,7 @@ mod clocks;
 pub mod endpoint;
 #[cfg(feature = "http")]
 pub mod http;
+mod load_batch;
 mod node;
 pub mod params;
 mod placement;
@@ -29,6 +30,7 @@ mod traffic;
 
 pub use changes::*;
 pub use clocks::*;
+pub use load_batch::*;
 pub use node::*;
 pub use placement::*;
 pub use requests::*;

@@ -192,14 +192,11 @@ pub struct DefineParams {
     pub of: Option<String>,
     /// Lineage of that table, in hexadecimal. With it, names that the table got after a `TRUNCATE` are accepted too.
     pub lineage: Option<String>,
+    /// Consistency level of the restore, at which a table is searched for rows; QUORUM if absent.
+    pub consistency: Option<String>,
 }
 
-/// Size in bytes at which a batch of a restore or load ends. Each owner ingests its share of a batch as one SSTable.
-pub const LOAD_BATCH_BYTES: usize = 32 << 20;
-/// Number of records at which such a batch ends.
-pub const LOAD_BATCH_RECORDS: usize = 200_000;
-
-/// Merges the records in the body: keys and encoded records, each prefixed with its length as a varint.
+/// Merges the records in the body, which is that of a [`LoadBatch`](crate::LoadBatch).
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct LoadParams {
     /// The table to write to, as `KEYSPACE.TABLE`.
@@ -216,6 +213,8 @@ pub struct LoadParams {
     /// Time at which the restore or load began, in microseconds since the Unix epoch. With it, the request fails if the
     /// table may have purged the tombstone of a later deletion.
     pub started_us: Option<u64>,
+    /// Consistency level of the write; QUORUM if absent.
+    pub consistency: Option<String>,
 }
 
 /// Asks how to sort records for a table, and where to send them. It needs the admin token, because the response has the
@@ -224,6 +223,8 @@ pub struct LoadParams {
 pub struct LoadTargetParams {
     /// The table, as `KEYSPACE.TABLE`.
     pub table: String,
+    /// Consistency level of the restore or load, at which the table is searched for rows; QUORUM if absent.
+    pub consistency: Option<String>,
 }
 
 /// Requests or aborts a topology change.

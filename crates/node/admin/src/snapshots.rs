@@ -94,7 +94,7 @@ pub struct RestoreResult {
     pub table: String,
     /// Number of rows written, not counting deleted ones.
     pub rows: u64,
-    /// Nodes whose snapshots were not used, and options in which the table differs from the snapshot's.
+    /// Nodes whose snapshots were not used or that missed rows, and options in which the table differs from the snapshot's.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }
@@ -107,6 +107,8 @@ pub struct LoadResponse {
     pub records: usize,
     /// Reason why they were written one by one, instead of being ingested as SSTables.
     pub fallback: Option<String>,
+    /// Reason why an owner that the level did not need may lack them until it is repaired.
+    pub missed: Option<String>,
 }
 
 /// Response to `loadtarget`.

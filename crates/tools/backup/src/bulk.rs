@@ -12,8 +12,8 @@ use anyhow::Context;
 use bytes::Bytes;
 use dunlin_admin::client::{AdminClient, InvalidAdminRequest};
 use dunlin_admin::{
-    InfoResponse, LOAD_BATCH_BYTES, LOAD_BATCH_RECORDS, LoadParams, LoadResponse, LoadTargetParams,
-    LoadTargetResponse, endpoint as api,
+    InfoResponse, LoadBatch, LoadParams, LoadResponse, LoadTargetParams, LoadTargetResponse, endpoint as api,
+    missed_rows_warning,
 };
 use dunlin_ring::Partitioner;
 use dunlin_storage::EngineError;
@@ -21,8 +21,7 @@ use dunlin_storage::archive::SortedRecords;
 use dunlin_storage::fs::Fs;
 use dunlin_terminal::{ProgressReporter, errln};
 use dunlin_transport::codec;
-use dunlin_types::codec::put_bytes;
-use dunlin_types::{KeyspaceDef, Micros, PartitionerKey, TableDef, Token};
+use dunlin_types::{Consistency, KeyspaceDef, Micros, PartitionerKey, TableDef, Token};
 use futures::future::join_all;
 use futures::{StreamExt, stream};
 use std::cell::{Cell, RefCell};
@@ -67,13 +66,18 @@ pub struct BulkLoader<'a> {
     info: InfoResponse,
     /// Admin addresses of the others.
     peers: Vec<String>,
+    /// The request for the table's definition.
+    target: LoadTargetParams,
     space: &'a SortSpace,
     keys_sent: Cell<u64>,
     has_fallen_back: Cell<bool>,
+    has_missed: Cell<bool>,
+    /// Time at which a failed request was last reported.
+    failure_reported: Cell<Option<Instant>>,
 }
 
 impl<'a> BulkLoader<'a> {
-    /// Asks `node` about a table, which is given as `KEYSPACE.TABLE`.
+    /// Asks `node` about a table, which is given as `KEYSPACE.TABLE`, and will be written at `level`.
     ///
     /// # Errors
     ///
@@ -81,12 +85,14 @@ impl<'a> BulkLoader<'a> {
     pub async fn new(
         node: &'a AdminOptions,
         table: &str,
+        level: Consistency,
         space: &'a SortSpace,
     ) -> anyhow::Result<BulkLoader<'a>> {
         let mut client = node.connect().await?;
         let info = client.call(api::Info, &()).await?.read()?;
+        let request = LoadTargetParams { table: table.to_owned(), consistency: Some(level.to_string()) };
         let LoadTargetResponse { holds_rows, time_us, nodes, target } =
-            load_target(&mut client, table).await?;
+            load_target(&mut client, &request).await?;
         let (partitioner, secret, keyspace, table) = codec::decode(&Bytes::from(target))
             .context("cannot decode the table's definition: use the `dunlin` of the nodes' version")?;
 
@@ -99,9 +105,12 @@ impl<'a> BulkLoader<'a> {
             node,
             info,
             peers: nodes,
+            target: request,
             space,
             keys_sent: Cell::new(0),
             has_fallen_back: Cell::new(false),
+            has_missed: Cell::new(false),
+            failure_reported: Cell::new(None),
         })
     }
 
@@ -110,7 +119,7 @@ impl<'a> BulkLoader<'a> {
         self.info.cluster_id.as_deref().unwrap_or_default()
     }
 
-    /// Returns the number of keys that all their owners have acknowledged.
+    /// Returns the number of keys that have been written.
     pub fn keys_sent(&self) -> u64 {
         self.keys_sent.get()
     }
@@ -138,7 +147,7 @@ impl<'a> BulkLoader<'a> {
     ) -> anyhow::Result<Option<LoadPosition>> {
         let (records, mut position, bytes) = pass.finish();
         // Only now, because a node closes a connection that is idle for long.
-        let clients = self.connect(&request.table, bytes >= PARALLEL_FROM_BYTES).await?;
+        let clients = self.connect(bytes >= PARALLEL_FROM_BYTES).await?;
         let in_flight = clients.len();
         let idle = &RefCell::new(clients);
 
@@ -148,11 +157,11 @@ impl<'a> BulkLoader<'a> {
         let reader = std::thread::Builder::new().name("load".to_owned());
         let reader = reader.spawn(move || read_batches(&*fs, records, from, &batches))?;
 
-        let send = |batch: RecordBatch| async move {
+        let send = |batch: LoadBatch| async move {
             let mut client = idle.borrow_mut().pop_front().expect("each batch in flight has a client");
             let sent = self.send_batch(&mut client, request, batch.body.into()).await;
             idle.borrow_mut().push_back(client);
-            sent.map(|()| (batch.count, batch.token))
+            sent.map(|()| batch.token)
         };
         // The results keep the order of the batches, so the position passes none that is missing.
         let mut results = stream::poll_fn(|context| ready.poll_recv(context)).map(send).buffered(in_flight);
@@ -160,9 +169,8 @@ impl<'a> BulkLoader<'a> {
         let mut saved = Instant::now();
         let mut progress = ProgressReporter::start();
         while let Some(result) = results.next().await {
-            let (count, token) = result.inspect_err(|_| _ = save(position))?;
+            let token = result.inspect_err(|_| _ = save(position))?;
             position.token = token;
-            self.keys_sent.set(self.keys_sent() + count);
             let text = format!("{}: sending, {} keys", request.table, self.keys_sent());
             progress.show(&text, Some(token as f64 / u64::MAX as f64));
             if saved.elapsed() >= CHECKPOINT_INTERVAL {
@@ -183,14 +191,14 @@ impl<'a> BulkLoader<'a> {
     }
 
     /// Connects to the named node and, with `in_parallel`, to the others that accept batches.
-    async fn connect(&self, table: &str, in_parallel: bool) -> anyhow::Result<VecDeque<BatchConnection>> {
+    async fn connect(&self, in_parallel: bool) -> anyhow::Result<VecDeque<BatchConnection>> {
         let to_named = |client: AdminClient| BatchConnection { client, peer: None, is_diverted: false };
         let first = to_named(self.node.connect().await?);
         let info = &self.info;
         if !in_parallel {
             return Ok([first].into());
         }
-        let try_peer = |address: String| self.connect_peer(address, table);
+        let try_peer = |address: String| self.connect_peer(address);
         let peers = join_all(self.peers.iter().take(NODES_MAX - 1).cloned().map(try_peer)).await;
         let mut clients: BTreeMap<_, _> = peers.into_iter().flatten().collect();
         clients.insert(info.host_id.clone(), first);
@@ -208,12 +216,12 @@ impl<'a> BulkLoader<'a> {
     }
 
     /// Connects to another node, and returns its host id too. Returns `None` unless it accepts batches.
-    async fn connect_peer(&self, address: String, table: &str) -> Option<(String, BatchConnection)> {
+    async fn connect_peer(&self, address: String) -> Option<(String, BatchConnection)> {
         let options = AdminOptions { host: Some(address), ..self.node.clone() };
         let mut client = options.connect().await.ok()?;
         // A loopback address leads to another node than the member.
         let peer = client.call(api::Info, &()).await.ok()?.read().ok()?;
-        load_target(&mut client, table).await.ok()?;
+        load_target(&mut client, &self.target).await.ok()?;
         Some((peer.host_id, BatchConnection { client, peer: options.host, is_diverted: false }))
     }
 
@@ -227,13 +235,13 @@ impl<'a> BulkLoader<'a> {
     ) -> anyhow::Result<()> {
         if connection.is_diverted
             && let Some(address) = connection.peer.clone()
-            && let Some((_, own)) = self.connect_peer(address, &request.table).await
+            && let Some((_, own)) = self.connect_peer(address).await
         {
             *connection = own;
         }
 
         let mut until = None;
-        let LoadResponse { fallback, .. } = loop {
+        let response = loop {
             // Resending is safe even if the batch was applied, because records keep their versions.
             let error = match connection.client.upload(api::Load, request, body.clone()).await {
                 Ok(reply) => break reply.read()?,
@@ -249,33 +257,48 @@ impl<'a> BulkLoader<'a> {
                 return Err(self.node.connect().await.err().unwrap_or(error));
             }
 
+            self.report_failure(&error);
             tokio::time::sleep(RETRY_DELAY).await;
             if let Ok(connected) = self.node.connect().await {
                 (connection.client, connection.is_diverted) = (connected, true);
             }
         };
 
+        self.record_response(response);
+        Ok(())
+    }
+
+    /// Counts the records that a node has written, and reports its warnings once.
+    fn record_response(&self, LoadResponse { records, fallback, missed }: LoadResponse) {
+        let table = &self.target.table;
+        self.keys_sent.set(self.keys_sent() + records as u64);
         if let Some(reason) = fallback
             && !self.has_fallen_back.replace(true)
         {
-            errln!("{}: rows are written one by one, which is slower: {reason}", request.table);
+            errln!("{table}: rows are written one by one, which is slower: {reason}");
         }
-        Ok(())
+        if let Some(reason) = missed
+            && !self.has_missed.replace(true)
+        {
+            errln!("{table}: {}", missed_rows_warning(&reason));
+        }
+    }
+
+    /// Says why a request is about to be repeated, at most once in `RETRY_TIMEOUT`.
+    fn report_failure(&self, error: &anyhow::Error) {
+        if self.failure_reported.get().is_none_or(|at| at.elapsed() >= RETRY_TIMEOUT) {
+            self.failure_reported.set(Some(Instant::now()));
+            errln!("{}: retrying for up to {} s: {error:#}", self.target.table, RETRY_TIMEOUT.as_secs());
+        }
     }
 }
 
-async fn load_target(client: &mut AdminClient, table: &str) -> anyhow::Result<LoadTargetResponse> {
+async fn load_target(
+    client: &mut AdminClient,
+    request: &LoadTargetParams,
+) -> anyhow::Result<LoadTargetResponse> {
     // As an upload, because the search for a row may pass many tombstones.
-    client.upload(api::LoadTarget, &LoadTargetParams { table: table.to_owned() }, Bytes::new()).await?.read()
-}
-
-/// A batch of records encoded for the admin API's load endpoint.
-#[derive(Default)]
-struct RecordBatch {
-    body: Vec<u8>,
-    count: u64,
-    /// Token of the last record in the batch.
-    token: u64,
+    client.upload(api::LoadTarget, request, Bytes::new()).await?.read()
 }
 
 /// Reads the sorted records, starting at token `from`, and sends them to the channel in batches.
@@ -283,28 +306,17 @@ fn read_batches(
     fs: &dyn Fs,
     records: SortedRecords,
     from: Token,
-    batches: &mpsc::Sender<RecordBatch>,
+    batches: &mpsc::Sender<LoadBatch>,
 ) -> anyhow::Result<()> {
-    let mut batch = RecordBatch::default();
+    let mut batch = LoadBatch::default();
     // A closed channel means that sending has failed, which reports its own error.
     let gone = |_| EngineError::Interrupted;
 
     let read = records.visit(fs, from, &mut |token, key, record| {
-        // SSTables that share a token overlap, so a partition is cut only if it would double the batch.
-        let factor: usize = if token.0 == batch.token { 2 } else { 1 };
-        if batch.body.len() / factor >= LOAD_BATCH_BYTES
-            || batch.count as usize / factor >= LOAD_BATCH_RECORDS
-        {
+        if batch.is_full(token) {
             batches.blocking_send(std::mem::take(&mut batch)).map_err(gone)?;
         }
-
-        if batch.body.is_empty() {
-            // Includes room for the record that ends the batch, because growing would copy it all.
-            batch.body.reserve(LOAD_BATCH_BYTES + LOAD_BATCH_BYTES / 16);
-        }
-        put_bytes(&mut batch.body, key);
-        put_bytes(&mut batch.body, unwrap_record(record)?);
-        (batch.count, batch.token) = (batch.count + 1, token.0);
+        batch.push(token, key, unwrap_record(record)?);
         Ok(())
     });
     read.context("cannot read the temporary files")?;

@@ -91,7 +91,9 @@ impl RestoreRun<'_> {
     ) -> anyhow::Result<u64> {
         let mut count = 0;
         if !table.files.is_empty() {
-            let loader = BulkLoader::new(&self.options.node, &table.name, self.space).await?;
+            let loader =
+                BulkLoader::new(&self.options.node, &table.name, self.options.consistency, self.space)
+                    .await?;
             checkpoint.begin(loader.time, loader.holds_rows);
             self.save_checkpoint(table, &checkpoint)?;
 
@@ -102,6 +104,7 @@ impl RestoreRun<'_> {
                 was_empty: false,
                 into: checkpoint.id.clone(),
                 started_us: (!self.options.merge).then_some(checkpoint.started_us),
+                consistency: Some(self.options.consistency.to_string()),
             };
 
             let mut next = Some(checkpoint.position);

@@ -2,6 +2,8 @@
 
 use clap::Args;
 use dunlin_admin::client::{AdminClient, AdminCredentials, admin_address};
+use dunlin_admin::parse_load_level;
+use dunlin_types::Consistency;
 
 /// Parses the value of `--until` into microseconds since the Unix epoch; `latest` gives `u64::MAX`.
 fn parse_restore_time(text: &str) -> Result<u64, String> {
@@ -57,6 +59,10 @@ pub struct RestoreOptions {
     /// reappear
     #[arg(long, requires = "partial")]
     pub include_stale: bool,
+    /// Consistency level at which the rows are written. Every replica that is up gets them, and repair brings them to
+    /// the others
+    #[arg(long, value_name = "LEVEL", default_value = "QUORUM", value_parser = parse_load_level)]
+    pub consistency: Consistency,
     #[allow(missing_docs, reason = "clap takes the help from the fields of the flattened type")]
     #[command(flatten)]
     pub node: AdminOptions,

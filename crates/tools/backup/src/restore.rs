@@ -263,7 +263,8 @@ impl RestoreRun<'_> {
         // The statement is the body, because a URL has at most 64 KiB.
         let lineage = of.and_then(|of| of.lineage.clone());
         let of = of.map(|of| of.id.clone());
-        let request = DefineParams { statement: None, for_rows: has_rows, of, lineage };
+        let consistency = Some(self.options.consistency.to_string());
+        let request = DefineParams { statement: None, for_rows: has_rows, of, lineage, consistency };
         let reply = self.admin.upload(api::Define, &request, statement.to_owned().into()).await?;
         read_definition(&reply)
     }

@@ -60,11 +60,11 @@ impl SortSpace {
 pub struct LoadPosition {
     /// Number of passes before the current one.
     pub pass: u64,
-    /// Start of the current pass in the input. Everything before it is on all its owners.
+    /// Start of the current pass in the input. Everything before it has been written.
     pub from: u64,
     /// Exclusive end of that pass, if it ends before the input does.
     pub to: Option<u64>,
-    /// Token of the destination below which the records of that pass are on all their owners.
+    /// Token of the destination below which the records of that pass have been written.
     pub token: u64,
 }
 

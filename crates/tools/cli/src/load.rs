@@ -5,14 +5,14 @@ use crate::copy::{self, CopyColumn, CopyProgress, CopyStatement, EncodedLine, Li
 use crate::sort_directory::{SortArgs, SortDirectory};
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
-use dunlin_admin::LoadParams;
+use dunlin_admin::{LoadParams, parse_load_level};
 use dunlin_backup::{AdminOptions, BulkLoader, LoadPosition};
 use dunlin_client::{ColumnSchema, TableName, TableSchema};
 use dunlin_query::load::record_in_pass;
 use dunlin_terminal::{CheckpointFile, errln, outln, printable};
 use dunlin_types::display::format_count;
 use dunlin_types::schema::ColumnDef;
-use dunlin_types::{Micros, TableDef};
+use dunlin_types::{Consistency, Micros, TableDef};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -47,6 +47,10 @@ pub struct LoadArgs {
     /// load began
     #[arg(long)]
     merge: bool,
+    /// Consistency level at which the rows are written. Every replica that is up gets them, and repair brings them to
+    /// the others
+    #[arg(long, value_name = "LEVEL", default_value = "QUORUM", value_parser = parse_load_level)]
+    consistency: Consistency,
     /// File that records the progress until the load is complete [default: the file's name with .load appended]
     #[arg(long, value_name = "FILE")]
     checkpoint: Option<PathBuf>,
@@ -162,7 +166,7 @@ pub async fn run(args: LoadArgs) -> anyhow::Result<ExitCode> {
     let directory = SortDirectory::create(&args.sort)?;
     let table =
         format!("{}.{}", statement.table.keyspace.as_deref().unwrap_or("dunlin"), statement.table.table);
-    let loader = BulkLoader::new(&args.node, &table, &directory.space).await?;
+    let loader = BulkLoader::new(&args.node, &table, args.consistency, &directory.space).await?;
 
     let mut lines = RecordReader::new(file, &statement.format);
     let rejects = CopyProgress::start(&statement)?;
@@ -182,6 +186,7 @@ pub async fn run(args: LoadArgs) -> anyhow::Result<ExitCode> {
         was_empty: !checkpoint.merge && !loader.holds_rows,
         into: checkpoint.table.clone(),
         started_us,
+        consistency: Some(args.consistency.to_string()),
     };
 
     let start = checkpoint.position;

@@ -19,6 +19,8 @@ use std::time::Duration;
 
 /// Maximum time for which a batch is sent to its owners, and so for which an SSTable waits for its next part.
 pub(crate) const INGEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// Reason for which an owner that archives its commit log ingests nothing.
+pub(crate) const ARCHIVING: &str = "storage.archive is enabled";
 /// Number of SSTables that wait for a part, from which no further one is begun.
 const OPEN_FILES_MAX: usize = 32;
 
@@ -81,7 +83,7 @@ impl OpenIngestions {
         let IngestRequest { table, made, file: id, part, is_last, pages } = request;
         let store = &core.local.store;
         if store.is_archiving() {
-            return Err(ReplicaRejection::Failed("storage.archive is enabled".to_owned()));
+            return Err(ReplicaRejection::Failed(ARCHIVING.to_owned()));
         }
 
         let mut file = self.take((from, table, id, part))?;

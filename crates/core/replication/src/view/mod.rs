@@ -253,6 +253,16 @@ impl View {
         host == self.me || self.alive.contains(&host)
     }
 
+    /// Returns a sentence about `host` if it is down, or gossip says that it is cut off from this node.
+    pub fn why_unreachable(&self, host: HostId) -> Option<String> {
+        if !self.is_alive(host) {
+            return Some(format!("{} is down", self.name_of(host)));
+        }
+        let is_cut_off =
+            [(host, self.me), (self.me, host)].iter().any(|link| self.broken_links.contains(link));
+        is_cut_off.then(|| format!("{} is cut off from {}", self.name_of(host), self.name_of(self.me)))
+    }
+
     /// Returns whether `host`, which may be this node, reports that its disk has stalled.
     #[inline]
     pub fn is_stalled(&self, host: HostId) -> bool {

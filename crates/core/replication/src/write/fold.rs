@@ -86,47 +86,53 @@ impl Coordinator {
 
     /// Like [`Coordinator::restore_record`], for a record of another table, whose folds know nothing of this one's
     /// elements. Returns `false` if a fold of either row could hide an element of the other. Nothing is then written,
-    /// unless that fold began or that element was added during the call.
+    /// unless that fold began or that element was added during the call. Unless `level` needs every replica, the record
+    /// is written without its folded ranges, as if the tombstones that they replace had been purged.
     ///
     /// # Errors
     ///
-    /// Also fails if the stored row cannot be read at `level`. A folded record needs all replicas, whatever `level` is.
+    /// Also fails if the stored row cannot be read at `level`.
     pub async fn restore_foreign_record(
         &self,
         table: &TableDef,
         key: Key,
-        record: Record,
+        mut record: Record,
         level: Consistency,
         timeout: Duration,
     ) -> Result<bool, Box<ClusterError>> {
         let has_floor = record.with_bytes(floor_max).is_some();
-        let Some(row) =
+        let Some(mut row) =
             latest_row(&record).filter(|row| has_floor || row.cells().iter().any(RowCell::adds_element))
         else {
             return self.restore_record(table, key, record, level, timeout).await.map(|()| true);
         };
 
         let target = self.target(self.core.views.load(), table, &key, level)?;
-        // Invariant R12: any replica may be the only one with an element that the folded ranges would hide. With fewer
-        // nodes than replicas ALL is never met, but a lower level may need every node.
-        let needs_all = target.needs.iter().any(|need| need.required as usize >= target.replicas.hosts.len());
-        let level = if has_floor && !needs_all { Consistency::All } else { level };
-
         let def = Arc::clone(&target.table.def);
         let read = GetRequest::new(&def, key.clone(), level, timeout);
         let stored = self.read_stored_row(&read).await?;
         let now = self.core.time.for_read();
-        let conflicts_with =
-            |other: &Row| row.loses_elements_to(other, now) || other.loses_elements_to(&row, now);
-        if conflicts_with(&stored) {
+        let conflict = |a: &Row, b: &Row| a.loses_elements_to(b, now) || b.loses_elements_to(a, now);
+        if conflict(&row, &stored) {
             return Ok(false);
+        }
+
+        // Invariant R12: any replica may be the only one with an element that the folded ranges would hide. With fewer
+        // nodes than replicas ALL is never met, but a lower level may need every node.
+        let needs_all = target.needs.iter().any(|need| need.required as usize >= target.replicas.hosts.len());
+        if has_floor && !needs_all {
+            row.clear_folds();
+            if row == Row::default() {
+                return Ok(true);
+            }
+            record = Record::Latest(LwwRecord::from_row(&row));
         }
 
         // As in a fold, the floors precede the ranges, and a second read finds the elements that were acknowledged
         // before them (invariant R12). The cells go with the floors, so that a fold up to those keeps them.
         if let Some(announcement) = cells_and_floors(table, &row) {
             self.restore_record(table, key.clone(), announcement, level, timeout).await?;
-            if conflicts_with(&self.read_stored_row(&read).await?) {
+            if conflict(&row, &self.read_stored_row(&read).await?) {
                 return Ok(false);
             }
         }

@@ -10,7 +10,7 @@
 //! | to a `siblings` table | `put`, `put_siblings`; then on a replica `coordinate`, `local_update`, `version`, `replicate` |
 //! | in a logged batch | [`crate::batch`], `version`, `replicate` |
 //! | decided by Paxos | `conditional`, `version`, `replicate` |
-//! | restored or loaded | `ingest`, which sends SSTable blocks; or else `put`, `replicate` |
+//! | restored or loaded | `record_batch`, and `ingest`, which sends SSTable blocks; or else `put`, `replicate` |
 //!
 //! Before `version`, a write with a request id is looked up in `dedup`, and one that depends on the stored row reads
 //! it in `read_before_write`. In a `siblings` table, `range_delete` turns a range into deletions of its rows. In
@@ -37,6 +37,7 @@ pub(crate) mod put_latest;
 pub(crate) mod put_siblings;
 pub(crate) mod range_delete;
 pub(crate) mod read_before_write;
+pub mod record_batch;
 pub(crate) mod replicate;
 pub(crate) mod sibling_write;
 pub mod stragglers;

@@ -167,33 +167,30 @@ fn restore_from_another_table_fails_if_a_fold_would_hide_an_element() {
     });
 }
 
+/// Restores a folded row from another table at QUORUM, and returns the row that the first node then stores.
+async fn restore_folded_row(cluster: &RequestTestCluster) -> Row {
+    let (node, table) = (&cluster.nodes[0], &*cluster.rows);
+    let key = table.storage_key(&key("p"), &suffix(1)).unwrap();
+    let (level, timeout) = (Consistency::Quorum, Duration::from_secs(5));
+    let restored =
+        node.coordinator.restore_foreign_record(table, key.clone(), folded_row(table), level, timeout);
+    assert!(restored.await.unwrap());
+    cluster.pause(100).await;
+    let at = KeyRef::new(table.id, cluster.layout.token(table, &key), key.as_bytes());
+    latest_row(&node.core.local.read(at, None).await.unwrap().unwrap().decode().unwrap()).unwrap()
+}
+
 #[test]
-fn restore_of_a_folded_row_from_another_table_needs_all_replicas() {
+fn row_from_another_table_loses_its_folded_ranges_unless_all_replicas_are_read() {
     let cluster = RequestTestCluster::new(3, 3).with_wide_table(ConflictMode::LastWriteWins);
-    let table = &*cluster.rows;
     cluster.mark_down(0, &[2]);
-    cluster.sim.run(async {
-        let (coordinator, timeout) = (&cluster.nodes[0].coordinator, Duration::from_secs(5));
-        let key = table.storage_key(&key("p"), &suffix(1)).unwrap();
-        for (record, is_restored) in [(folded_row(table), false), (row(&[(3, 4, true)]), true)] {
-            let restored =
-                coordinator.restore_foreign_record(table, key.clone(), record, Consistency::Quorum, timeout);
-            assert_eq!(restored.await.ok(), is_restored.then_some(true));
-        }
-    });
+    let stored = cluster.sim.run(restore_folded_row(&cluster));
+    assert_eq!(Some(stored), latest_row(&row(&[(1, 1, true)])));
 }
 
 #[test]
 fn folded_row_from_another_table_is_restored_with_fewer_nodes_than_replicas() {
     let cluster = RequestTestCluster::new(2, 3).with_wide_table(ConflictMode::LastWriteWins);
-    let table = &*cluster.rows;
-    cluster.sim.run(async {
-        let (coordinator, timeout) = (&cluster.nodes[0].coordinator, Duration::from_secs(5));
-        let key = table.storage_key(&key("p"), &suffix(1)).unwrap();
-        for (level, is_restored) in [(Consistency::One, false), (Consistency::Quorum, true)] {
-            let restored =
-                coordinator.restore_foreign_record(table, key.clone(), folded_row(table), level, timeout);
-            assert_eq!(restored.await.ok(), is_restored.then_some(true));
-        }
-    });
+    let stored = cluster.sim.run(restore_folded_row(&cluster));
+    assert_eq!(Some(stored), latest_row(&folded_row(&cluster.rows)));
 }

@@ -160,18 +160,23 @@ impl AdminClient {
         self.call_within(endpoint, request, Bytes::new(), PROGRESS_TIMEOUT).await
     }
 
-    /// Sends a request with a body.
+    /// Sends a request with a body, and probes the node's liveness while it waits.
     ///
     /// # Errors
     ///
-    /// As [`AdminClient::call`].
+    /// As [`AdminClient::call`], and if the node stops responding to probes.
     pub async fn upload<E: Endpoint>(
         &mut self,
         endpoint: E,
         request: &E::Request,
         body: Bytes,
     ) -> AdminResult<E::Response> {
-        self.call_within(endpoint, request, body, UPLOAD_TIMEOUT).await
+        let (at, tls) = (self.address.clone(), self.tls.clone());
+        tokio::select! {
+            biased;
+            done = self.call_within(endpoint, request, body, UPLOAD_TIMEOUT) => done,
+            error = wait_until_unresponsive(&at, tls.as_ref()) => Err(error),
+        }
     }
 
     /// Sends a POST request for a long operation and waits for it to finish, showing `progress` and probing

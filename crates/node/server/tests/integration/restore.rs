@@ -7,9 +7,11 @@ use crate::support::{
 };
 use dunlin_node::Node;
 use dunlin_node::maintenance::restore::{
-    LoadSource, RestoreParams, RestoreWriteError, TableRestore, load_records,
+    BatchWriter, LoadSource, PurgeCheck, RestoreCalls, RestoreParams, RestoreWriteError, TableRestore,
+    load_records,
 };
 use dunlin_ranges::RangeEvent;
+use dunlin_replication::write::record_batch::RecordBatch;
 use dunlin_server::AdminApi;
 use dunlin_storage::fs::{Fs, create_dirs, read_file, replace_file};
 use dunlin_testkit::fs::MemFs;
@@ -17,20 +19,21 @@ use dunlin_types::limits::SIBLINGS_MAX;
 use dunlin_types::record::row::encode_cells;
 use dunlin_types::record::{LwwRecord, SiblingSet};
 use dunlin_types::{
-    Actor, Context, Dot, Generation, HostId, Key, Micros, Record, ScannedRecord, TableId, TokenRange,
+    Actor, Consistency, Context, Dot, Generation, HostId, Key, Micros, Record, ScannedRecord, TableId,
+    TokenRange,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-const ROWS: usize = 20;
+pub const ROWS: usize = 20;
 
-fn table_id(node: &Node) -> TableId {
+pub fn table_id(node: &Node) -> TableId {
     node.view().schema.table("dunlin", "t").expect("the table").id
 }
 
 /// Creates `dunlin.t`, with the rows 0 and 1 in each of `ROWS / 2` partitions.
-async fn fill(node: &Node, options: &str) {
+pub async fn fill(node: &Node, options: &str) {
     ok(node, &format!("CREATE TABLE dunlin.t (p int, c int, v text, PRIMARY KEY (p, c)) {options}")).await;
     for row in 0..ROWS {
         let (p, c) = (row / 2, row % 2);
@@ -40,20 +43,20 @@ async fn fill(node: &Node, options: &str) {
 }
 
 /// Runs `TRUNCATE` or `DROP TABLE`, waits until `nodes` have their automatic snapshots, and returns the name.
-async fn remove(nodes: &[Arc<Node>], verb: &str) -> String {
+pub async fn remove(nodes: &[Arc<Node>], verb: &str) -> String {
     let table = table_id(&nodes[0]);
     ok(&nodes[0], &format!("{verb} dunlin.t")).await;
     until("the snapshots", || nodes.iter().all(|n| !n.store.engine().tables().contains(&table))).await;
     format!("dropped-dunlin.t-{table}")
 }
 
-async fn snapshot(node: &Arc<Node>) {
+pub async fn snapshot(node: &Arc<Node>) {
     let api = AdminApi::new(node.clone(), None, None);
     post(&api, "snapshot", &params(&[("name", "by-hand")])).await.expect("a snapshot");
 }
 
 /// Restores `dunlin.t` through `node`, and returns the finished task as text, or the rejection.
-async fn restore(node: &Arc<Node>, name: &str, flags: &[&str]) -> Result<String, String> {
+pub async fn restore(node: &Arc<Node>, name: &str, flags: &[&str]) -> Result<String, String> {
     let api = AdminApi::new(node.clone(), None, None);
     let mut pairs = vec![("name", name), ("table", "dunlin.t")];
     pairs.extend(flags.iter().map(|flag| (*flag, "true")));
@@ -65,13 +68,13 @@ async fn restore(node: &Arc<Node>, name: &str, flags: &[&str]) -> Result<String,
     if task["error"].is_null() { Ok(task.to_string()) } else { Err(task["error"].to_string()) }
 }
 
-async fn assert_rows(node: &Node, rows: usize) {
+pub async fn assert_rows(node: &Node, rows: usize) {
     let reply = ok(node, "SELECT COUNT(*) FROM dunlin.t USING CONSISTENCY QUORUM").await;
     assert!(reply.contains(&format!("ROW\t{rows}\n")), "{reply}");
 }
 
 /// Returns the records of `dunlin.t` on one replica.
-async fn stored(node: &Node) -> Vec<ScannedRecord> {
+pub async fn stored(node: &Node) -> Vec<ScannedRecord> {
     let (store, mut all, mut after) = (&node.coordinator().core().local.store, Vec::new(), None);
     loop {
         let page = store.scan(table_id(node), TokenRange::ALL, after, 1000, 1 << 20).await.expect("a page");
@@ -83,19 +86,35 @@ async fn stored(node: &Node) -> Vec<ScannedRecord> {
     }
 }
 
-async fn stored_records(node: &Node) -> Vec<(Key, Record)> {
+pub async fn stored_records(node: &Node) -> Vec<(Key, Record)> {
     let decode = |entry: ScannedRecord| (entry.key, entry.record.decode().expect("a record"));
     stored(node).await.into_iter().map(decode).collect()
 }
 
-/// Loads a batch into `dunlin.t` as `dunlin load --merge` does, and returns the reason if it was not ingested.
-async fn load_batch(node: &Node, records: Vec<(Key, Record)>) -> Result<Option<String>, RestoreWriteError> {
-    let table = node.view().schema.shared_table("dunlin", "t").cloned().expect("the table");
-    let source = LoadSource::File { collections: &[], was_empty: false };
-    load_records(node.coordinator().clone(), node.store.clone(), &table, source, records, None).await
+pub fn calls_of(node: &Node) -> RestoreCalls {
+    RestoreCalls { coordinator: node.coordinator().clone(), store: node.store.clone() }
 }
 
-fn sstables(node: &Node) -> u64 {
+/// Returns a writer to `dunlin.t`, which checks that no tombstone from after `started` is purged.
+pub fn writer(node: &Node, level: Consistency, started: Option<Micros>) -> BatchWriter {
+    let table = node.view().schema.shared_table("dunlin", "t").cloned().expect("the table");
+    BatchWriter::new(calls_of(node), table, None, level, started.map(PurgeCheck::of_load))
+}
+
+/// Loads a batch as `dunlin load --merge` does, and returns the reason if it was not ingested.
+pub async fn load(
+    writer: &BatchWriter,
+    records: &[(Key, Record)],
+) -> Result<Option<String>, RestoreWriteError> {
+    let source = LoadSource::File { collections: &[], was_empty: false };
+    load_records(writer, source, RecordBatch::encode(records)).await.map(|_| writer.fallback())
+}
+
+async fn load_batch(node: &Node, records: Vec<(Key, Record)>) -> Result<Option<String>, RestoreWriteError> {
+    load(&writer(node, Consistency::All, None), &records).await
+}
+
+pub fn sstables(node: &Node) -> u64 {
     let (id, tables) = (table_id(node), node.store.engine().stats().tables);
     tables.iter().find(|stats| stats.table == id).expect("the table").sstables
 }
@@ -149,8 +168,8 @@ fn batch_of_several_requests_becomes_one_sstable() {
             let key = Key::new(format!("k{}", number % 5)).expect("a key");
             (key, Record::Latest(LwwRecord::new(nodes[0].host(), value)))
         };
-        let records = Arc::new((0..10).map(record).collect());
-        nodes[0].coordinator().ingest(&table, records).await.expect("all owners are up");
+        let fallback = load_batch(&nodes[0], (0..10).map(record).collect()).await;
+        assert_eq!(fallback.expect("all owners are up"), None);
         for node in &nodes {
             let written = |entry: &ScannedRecord| entry.record.decode().expect("a record").written_max().0;
             let mut times: Vec<u64> = stored(node).await.iter().map(written).collect();
@@ -322,8 +341,7 @@ fn restore_stops_if_a_later_deletion_is_purged_after_its_start() {
         fill(&nodes[0], "").await;
         let name = remove(&nodes, "TRUNCATE").await;
         let request = RestoreParams { name, table: "dunlin.t".to_owned(), ..RestoreParams::default() };
-        let (coordinator, store) = (nodes[0].coordinator().clone(), nodes[0].store.clone());
-        let prepared = TableRestore::prepare(coordinator, store, &request).await.expect("nothing is purged");
+        let prepared = TableRestore::prepare(calls_of(&nodes[0]), &request).await.expect("nothing is purged");
         ok(&nodes[0], "ALTER TABLE dunlin.t WITH gc_grace_seconds = 0").await;
         ok(&nodes[0], "DELETE FROM dunlin.t USING CONSISTENCY ALL WHERE p = 2").await;
         sleep(Duration::from_secs(20)).await;
@@ -342,10 +360,9 @@ fn batch_of_a_backup_is_rejected_once_a_deletion_since_its_start_may_be_purged()
         let nodes = start_cluster(&hub, &disks, fast_purge_config).await;
         fill(&nodes[0], "WITH gc_grace_seconds = 0").await;
         let records = stored_records(&nodes[0]).await;
-        let table = nodes[0].view().schema.shared_table("dunlin", "t").cloned().expect("the table");
-        let load = |started| {
-            let (coordinator, store) = (nodes[0].coordinator().clone(), nodes[0].store.clone());
-            load_records(coordinator, store, &table, LoadSource::Table(table.id), records.clone(), started)
+        let load = async |started| {
+            let body = RecordBatch::encode(&records);
+            load_records(&writer(&nodes[0], Consistency::Quorum, started), LoadSource::Backup, body).await
         };
         let started = Some(nodes[0].runtime.wall());
         load(started).await.expect("nothing is purged");
@@ -374,11 +391,8 @@ fn check_of_a_batch_holds_purging_off_for_the_margin_however_often_the_table_is_
         let latest =
             || nodes.iter().map(|node| node.ranges.read(|states| states.latest_horizon(table.id))).max();
         sleep(Duration::from_secs(20)).await;
-        let (coordinator, store) = (nodes[0].coordinator().clone(), nodes[0].store.clone());
         let (records, started) = (stored_records(&nodes[0]).await, Some(nodes[0].runtime.wall()));
-        load_records(coordinator, store, &table, LoadSource::Table(table.id), records, started)
-            .await
-            .expect("a load");
+        load(&writer(&nodes[0], Consistency::Quorum, started), &records).await.expect("a load");
         let held = latest();
         sleep(Duration::from_secs(7)).await;
         assert_eq!(latest(), held);
@@ -401,9 +415,8 @@ fn restore_writes_nothing_while_most_owners_do_not_report_their_horizons() {
         until("two are down", || nodes[0].view().alive.len() == 1).await;
         let (name, table) = ("by-hand".to_owned(), "dunlin.t".to_owned());
         let request = RestoreParams { name, table, allow_missing_nodes: true, ..RestoreParams::default() };
-        let (coordinator, store) = (nodes[0].coordinator().clone(), nodes[0].store.clone());
         let prepared =
-            TableRestore::prepare(coordinator, store, &request).await.expect("one part is accepted");
+            TableRestore::prepare(calls_of(&nodes[0]), &request).await.expect("one part is accepted");
         let into = nodes[0].view().schema.shared_table("dunlin", "t").cloned().expect("the table");
         let rejected = prepared.run(&into, |_| {}).await.expect_err("one of three");
         assert!(rejected.contains("cannot check whether") && rejected.contains("is down"), "{rejected}");

@@ -1,8 +1,8 @@
 //! The table that is moved at the end of a run: its bulk load, and the later writes that spread its rows over
 //! memtables and SSTables.
 //!
-//! Invariants: every owner has all rows of an acknowledged load, a watcher receives them, and sending the load again
-//! hides no later write.
+//! Invariants: every owner has all rows of an acknowledged load or, if the load says that one has missed some, gets them
+//! by repair. A watcher receives them, and sending the load again hides no later write.
 
 use super::client::SimClient;
 use super::statement::time_windows;
@@ -10,10 +10,11 @@ use crate::bug::Bug;
 use crate::cluster::{ConvergedRecords, OUTAGES};
 use crate::values::changed;
 use dunlin_check::oracle::{Rule, TableMode, Violation};
-use dunlin_node::maintenance::restore::{ingest_records, write_records};
+use dunlin_node::maintenance::restore::{BatchWriter, LoadSource, RestoreCalls, load_records};
 use dunlin_query::load::RowEncoder;
 use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_replication::view::View;
+use dunlin_replication::write::record_batch::RecordBatch;
 use dunlin_types::consistency::majority;
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use dunlin_types::{BoundValue, Consistency, Durability, Key, KeyRef, Micros, Record, RecordBytes, TableDef};
@@ -87,7 +88,10 @@ impl<'a> MovedTable<'a> {
                 cluster.interrupt(victim, outage, lasts).await;
             }
         };
-        join(self.load(&records), interruption).await.0?;
+        if join(self.load(&records, Consistency::Quorum), interruption).await.0? {
+            let converged = cluster.wait_until_converged(SETTLE_WITHIN, ("moved", "t")).await;
+            converged.map_err(|why| Violation { rule: why.rule, message: why.message })?;
+        }
         let expected: ConvergedRecords =
             records.iter().map(|(key, record)| (key.clone(), Some(record.clone()))).collect();
         let view = self.client.healthy_view().await?;
@@ -103,7 +107,7 @@ impl<'a> MovedTable<'a> {
         if cluster.options.planted == Some(Bug::LoadRetryNewTime) {
             records = self.encode(&rows).await?;
         }
-        self.load(&records).await?;
+        self.load(&records, Consistency::All).await?;
         let select = format!("SELECT v FROM moved.t WHERE k = 1 AND c = 0 {AT_ALL};");
         let found = self.client.query_until_done(None, &select).await?;
         // A repeated update may have left equal siblings.
@@ -131,18 +135,19 @@ impl<'a> MovedTable<'a> {
         records.map(Arc::new).map_err(|error| not_healed(&format!("a row cannot be encoded: {error}")))
     }
 
-    /// Sends the records to random nodes until one acknowledges them, as `dunlin load` does.
-    async fn load(&mut self, records: &LoadedRecords) -> Result<(), Violation> {
+    /// Sends the records to random nodes until one acknowledges them, as `dunlin load` does. Returns whether an owner
+    /// has missed some.
+    async fn load(&mut self, records: &LoadedRecords, level: Consistency) -> Result<bool, Violation> {
         let (cluster, deadline) = (self.client.cluster.clone(), self.client.now() + SETTLE_WITHIN);
         loop {
             let loading = cluster.running(self.client.ready_machine(&[])).map(|running| {
-                let (coordinator, def, records) =
-                    (running.node.coordinator().clone(), self.def.clone(), records.clone());
+                let (coordinator, store) = (running.node.coordinator().clone(), running.node.store.clone());
+                let calls = RestoreCalls { coordinator, store };
+                let (def, body) = (self.def.clone(), RecordBatch::encode(records));
                 self.client.run_in_process(&running, 0, async move {
-                    if ingest_records(&coordinator, &def, None, records.clone()).await.is_ok() {
-                        return Ok(());
-                    }
-                    write_records(&coordinator, &def, None, &records, Consistency::All).await
+                    let writer = BatchWriter::new(calls, def, None, level, None);
+                    let source = LoadSource::File { collections: &[], was_empty: true };
+                    load_records(&writer, source, body).await.map(|_| writer.missed().is_some())
                 })
             });
             let outcome = match loading {
@@ -150,7 +155,7 @@ impl<'a> MovedTable<'a> {
                 None => None,
             };
             match outcome {
-                Some(Ok(())) => return Ok(()),
+                Some(Ok(has_missed)) => return Ok(has_missed),
                 _ if self.client.now() > deadline => {
                     return Err(not_healed(&format!("the load failed: {outcome:?}")));
                 }

@@ -6,7 +6,7 @@
 use super::client::SimClient;
 use super::topology::simple;
 use dunlin_check::oracle::{Rule, Violation};
-use dunlin_node::maintenance::restore::{RestoreParams, TableRestore};
+use dunlin_node::maintenance::restore::{RestoreCalls, RestoreParams, TableRestore};
 use dunlin_types::TableId;
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use futures::future::{join, try_join_all};
@@ -158,8 +158,8 @@ impl SimClient {
         let (name, table) = (format!("dropped-emptied.t-{id}"), "emptied.t".to_owned());
         let params = RestoreParams { name, table, ..RestoreParams::default() };
         let restore = async move {
-            let restore = TableRestore::prepare(coordinator, store, &params).await?;
-            restore.run(&into, |_| {}).await
+            let restore = TableRestore::prepare(RestoreCalls { coordinator, store }, &params).await?;
+            Ok(restore.run(&into, |_| {}).await?.rows)
         };
         self.run_in_process(&running, 0, restore).await.ok_or("no response")?
     }

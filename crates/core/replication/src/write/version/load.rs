@@ -83,7 +83,7 @@ pub fn replaced_loads(loaded: &Record) -> Option<Actor> {
 }
 
 /// Returns the record that writes a `loaded` row over the siblings of other loads in `stored`, as an `INSERT` would.
-/// Those of clients stay. `stored` must be read from all replicas. `collections` are the multi-cell columns of the file,
+/// Those of clients stay. `stored` must be read from all replicas that respond. `collections` are the multi-cell columns of the file,
 /// in ascending order.
 ///
 /// # Errors

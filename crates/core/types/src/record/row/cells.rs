@@ -151,6 +151,11 @@ impl Row {
         self.folded.0.merge(&FoldedRanges::floor(column, to).0);
     }
 
+    /// Removes the folded ranges and the floors. The row then no longer hides the elements that were folded.
+    pub fn clear_folds(&mut self) {
+        self.folded = FoldedRanges::default();
+    }
+
     /// Inherits the deletion time of an earlier row, and its cells that this row does not have. The cells of
     /// this row must have been written later than everything in `earlier`.
     pub fn fill_from(&mut self, earlier: Row) {

@@ -1,16 +1,19 @@
 //! A bulk load into a `siblings` table that holds rows: reads the stored rows that a batch must supersede or inherit
 //! from, or that have no room for another sibling.
 
-use super::write::{RestoreWriteError, STEP_TIMEOUT, STOPPING, stored_keys};
+use super::calls::STEP_TIMEOUT;
+use super::error::RestoreWriteError;
+use super::write::BatchWriter;
 use dunlin_admin::LOAD_BATCH_BYTES;
 use dunlin_query::pacer::Pacer;
-use dunlin_replication::coordinator::{Coordinator, GetRequest};
+use dunlin_replication::coordinator::GetRequest;
 use dunlin_replication::write::large_siblings::SiblingSetSize;
+use dunlin_replication::write::record_batch::RecordBatch;
 use dunlin_replication::write::{is_load, replaced_loads, supersede_loads};
 use dunlin_types::limits::{SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
 use dunlin_types::runtime::blocking;
 use dunlin_types::schema::ColumnId;
-use dunlin_types::{Actor, Consistency, Key, Micros, Record, ScannedRecord, TableDef};
+use dunlin_types::{Actor, Key, Micros, Record, ScannedRecord, TableDef};
 use futures::future::try_join_all;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,78 +21,83 @@ use std::sync::Arc;
 /// Maximum number of stored rows that are read concurrently.
 const READS_IN_PARALLEL: usize = 32;
 
-/// The records of a batch that have not been compared with the stored rows yet.
+/// A bulk load that compares its records with the stored rows.
 pub(super) struct SiblingLoad<'a> {
-    coordinator: &'a Coordinator,
-    table: &'a Arc<TableDef>,
+    writer: &'a BatchWriter,
     /// The multi-cell columns of the file, in ascending order.
     collections: &'a [ColumnId],
-    records: std::vec::IntoIter<(Key, Record)>,
-    /// Keys whose stored rows must be read; `None` for all, if the table could not be scanned.
-    to_read: Option<BTreeSet<Key>>,
 }
 
 impl<'a> SiblingLoad<'a> {
-    /// Scans the batch's span of tokens for the rows that must be read.
-    pub async fn new(
-        coordinator: &'a Coordinator,
-        table: &'a Arc<TableDef>,
-        collections: &'a [ColumnId],
-        records: Vec<(Key, Record)>,
-    ) -> Result<SiblingLoad<'a>, RestoreWriteError> {
-        let records = Arc::new(records);
-        let all = Arc::clone(&records);
-        let replaced_by_all = move || all.iter().map(|(_, record)| replaced_loads(record)).min().flatten();
-        let replaced = blocking(&*coordinator.core().runtime, replaced_by_all).await;
-        let replaced = replaced.ok_or_else(|| RestoreWriteError::Unacknowledged(STOPPING.to_owned()))?;
-
-        let now = coordinator.core().runtime.wall();
-        let is_wanted =
-            move |entry: &ScannedRecord| replaced.is_none_or(|replaced| needs_read(entry, replaced, now));
-        let to_read = stored_keys(coordinator, table, Arc::clone(&records), is_wanted).await.ok();
-        let records = Arc::unwrap_or_clone(records).into_iter();
-        Ok(SiblingLoad { coordinator, table, collections, records, to_read })
+    pub fn new(writer: &'a BatchWriter, collections: &'a [ColumnId]) -> SiblingLoad<'a> {
+        SiblingLoad { writer, collections }
     }
 
-    /// Returns the next records to write, or `None` after the last. These are all, unless inherited cells add more than
-    /// the size of a batch.
-    pub async fn next_records(&mut self) -> Result<Option<Vec<(Key, Record)>>, RestoreWriteError> {
+    /// Writes a batch, in several parts if inherited cells add more than the size of a batch.
+    pub async fn write(&self, batch: &Arc<RecordBatch>) -> Result<(), RestoreWriteError> {
+        let to_read = self.keys_to_read(batch).await?;
         let pacer = Pacer::default();
-        let mut ready = Vec::new();
-        let mut added_bytes = 0;
-        while self.records.len() > 0 && added_bytes < LOAD_BATCH_BYTES {
-            let start = ready.len();
-            ready.extend(self.records.by_ref().take(READS_IN_PARALLEL));
-
-            let mut reads = Vec::new();
-            for (key, record) in &mut ready[start..] {
-                pacer.start_key(&*self.coordinator.core().runtime).await;
-                if self.to_read.as_ref().is_none_or(|keys| keys.contains(key)) {
-                    reads.push(self.supersede_stored(key, record));
+        let mut records = batch.decoded().peekable();
+        while records.peek().is_some() {
+            let mut body = Vec::new();
+            let mut added_bytes = 0;
+            while records.peek().is_some() && added_bytes < LOAD_BATCH_BYTES {
+                let mut group = Vec::new();
+                for next in records.by_ref().take(READS_IN_PARALLEL) {
+                    let (key, record, _) = next.map_err(RestoreWriteError::Incompatible)?;
+                    group.push((key, record));
                 }
+
+                let mut reads = Vec::new();
+                for (key, record) in &mut group {
+                    pacer.start_key(self.writer.runtime()).await;
+                    if to_read.as_ref().is_none_or(|keys| keys.contains(key.as_bytes())) {
+                        reads.push(self.supersede_stored(key, record));
+                    }
+                }
+                added_bytes += try_join_all(reads).await?.iter().sum::<usize>();
+                body.push(RecordBatch::encode(&group));
             }
-            added_bytes += try_join_all(reads).await?.iter().sum::<usize>();
+
+            let body = blocking(self.writer.runtime(), move || body.concat()).await;
+            let part = self.writer.parse(body.ok_or_else(RestoreWriteError::stopping)?.into()).await?;
+            self.writer.write(&part).await?;
         }
-        Ok((!ready.is_empty()).then_some(ready))
+        Ok(())
+    }
+
+    /// Scans the batch's span of tokens for the rows that must be read. Returns `None` for all, if the scan fails.
+    async fn keys_to_read(
+        &self,
+        batch: &Arc<RecordBatch>,
+    ) -> Result<Option<BTreeSet<Vec<u8>>>, RestoreWriteError> {
+        let all = Arc::clone(batch);
+        let replaced_by_all = move || all.decoded().map(|next| replaced_loads(&next.ok()?.1)).min().flatten();
+        let replaced = blocking(self.writer.runtime(), replaced_by_all).await;
+        let replaced = replaced.ok_or_else(RestoreWriteError::stopping)?;
+
+        let now = self.writer.runtime().wall();
+        let is_wanted =
+            move |entry: &ScannedRecord| replaced.is_none_or(|replaced| needs_read(entry, replaced, now));
+        Ok(self.writer.stored_keys(batch, is_wanted).await.ok())
     }
 
     /// Makes `record` supersede the earlier loads of its key. Returns about how many bytes that adds to it.
     async fn supersede_stored(&self, key: &Key, record: &mut Record) -> Result<usize, RestoreWriteError> {
-        let read = GetRequest::new(self.table, key.clone(), Consistency::All, STEP_TIMEOUT);
-        let found = self
-            .coordinator
-            .get(&read)
-            .await
-            .map_err(|error| RestoreWriteError::Unacknowledged(error.message))?;
+        let BatchWriter { calls, table, levels, .. } = self.writer;
+        let read = |level| async move {
+            Ok(calls.coordinator.get(&GetRequest::new(table, key.clone(), level, STEP_TIMEOUT)).await?)
+        };
+        let found = levels.run(read).await?;
         let Some(found) = found.record else { return Ok(0) };
         let mut stored = found.decode().map_err(|error| self.rejected(key, &error.to_string()))?;
         let Record::Siblings(set) = &stored else { return Ok(0) };
 
         let bytes_before = record.approximate_size();
-        *record = supersede_loads(self.table, self.collections, key, record, set)
+        *record = supersede_loads(table, self.collections, key, record, set)
             .map_err(|reason| self.rejected(key, &reason))?;
 
-        let now = self.coordinator.core().runtime.wall();
+        let now = self.writer.runtime().wall();
         if is_full(&stored, now) {
             let siblings = SiblingSetSize::of(&stored, now).siblings;
             stored.merge(record);
@@ -105,7 +113,7 @@ impl<'a> SiblingLoad<'a> {
     }
 
     fn rejected(&self, key: &Key, reason: &str) -> RestoreWriteError {
-        let TableDef { keyspace, name, .. } = &**self.table;
+        let TableDef { keyspace, name, .. } = &*self.writer.table;
         let key = key.as_bytes().escape_ascii();
         RestoreWriteError::Incompatible(format!(
             "cannot load the row with the stored key \"{key}\" into {keyspace}.{name}: {reason}"

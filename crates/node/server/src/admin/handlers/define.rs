@@ -3,7 +3,7 @@
 use super::work::failed;
 use crate::admin::AdminError;
 use dunlin_admin::params::required;
-use dunlin_admin::{DefineParams, DefineResponse, SnapshotRole};
+use dunlin_admin::{DefineParams, DefineResponse, SnapshotRole, parse_load_level};
 use dunlin_cluster::schema::check_data_centers;
 use dunlin_cql::operation::{RoleChange, SchemaChange, TypeChange};
 use dunlin_cql::schema::describe;
@@ -55,10 +55,11 @@ pub(super) async fn define(
             for (parameter, id) in [("of", &params.of), ("lineage", &params.lineage)] {
                 origin.extend(id.as_deref().map(|id| table_id(parameter, id)).transpose()?);
             }
+            let level = load_level(params.consistency.as_deref())?;
             let time_us = start_time(node).await?.0;
             let (table, warning) = create_table(node, requested, &origin).await?;
             let id = table.id.to_string();
-            Ok(DefineResponse { id, holds_rows: holds_rows(node, table).await?, time_us, warning })
+            Ok(DefineResponse { id, holds_rows: holds_rows(node, table, level).await?, time_us, warning })
         }
         _ => Err(not_a_definition(statement)),
     }
@@ -70,6 +71,11 @@ pub(super) async fn start_time(node: &Node) -> Result<Micros, AdminError> {
     let core = node.coordinator().core();
     let time = wait_for_time(core, "a restore or load", Consistency::All, TIME_TIMEOUT).await;
     time.map_err(|error| AdminError::Conflict(error.message))
+}
+
+/// Parses the consistency level of a restore or load.
+pub(super) fn load_level(text: Option<&str>) -> Result<Consistency, AdminError> {
+    text.map_or(Ok(Consistency::Quorum), parse_load_level).map_err(AdminError::BadRequest)
 }
 
 /// Parses the table id in a request parameter.
@@ -397,8 +403,24 @@ fn can_hold(table: &TableDef, source: &TableDef) -> bool {
     table.columns.last_id() >= source.columns.last_id() && shape(table) == shape(source)
 }
 
-/// Returns whether a table has a live row.
-pub(super) async fn holds_rows(node: &Node, table: Arc<TableDef>) -> Result<bool, AdminError> {
+/// Returns whether a table has a live row, for a restore or load at `level`.
+pub(super) async fn holds_rows(
+    node: &Node,
+    table: Arc<TableDef>,
+    level: Consistency,
+) -> Result<bool, AdminError> {
+    // A replica that is being resynchronised accepts writes, but serves no reads.
+    let consistency = if level == Consistency::All { Consistency::Quorum } else { level };
+    let failed = |reason: &str| {
+        let view = node.view();
+        let absent = view.peers.keys().filter_map(|host| view.why_unreachable(*host));
+        let reasons = absent.fold(reason.to_owned(), |all, next| format!("{all}; {next}"));
+        AdminError::Conflict(format!(
+            "cannot check whether {}.{} holds rows: {reasons}. Start or reconnect the replicas that are missing, or \
+             choose a lower --consistency",
+            table.keyspace, table.name
+        ))
+    };
     let mut after = None;
     loop {
         let step = ScanRequest {
@@ -407,10 +429,10 @@ pub(super) async fn holds_rows(node: &Node, table: Arc<TableDef>) -> Result<bool
             after,
             limit: SCAN_PAGE_ENTRIES,
             filter: None,
-            consistency: Consistency::Quorum,
+            consistency,
             timeout: SCAN_TIMEOUT,
         };
-        let page = node.coordinator().scan(step).await.map_err(|e| AdminError::Conflict(e.message))?;
+        let page = node.coordinator().scan(step).await.map_err(|error| failed(&error.message))?;
 
         let now = node.runtime.wall();
         for entry in &page.entries {

@@ -5,22 +5,21 @@
 
 use super::define;
 use super::tasks::OperatorTasks;
-use super::work::off_worker;
 use crate::admin::AdminError;
 use bytes::Bytes;
 use dunlin_admin::{
     LoadParams, LoadResponse, LoadTargetParams, LoadTargetResponse, RestoreParams, RestoreResult, TaskStatus,
-    endpoint as api,
+    endpoint as api, missed_rows_warning,
 };
 use dunlin_node::Node;
 use dunlin_node::maintenance::restore::{
-    LoadSource, RestoreWriteError, TableRestore, check_record_kind, load_records, replaced_error,
+    BatchWriter, LoadSource, PurgeCheck, RestoreCalls, RestoreWriteError, RestoredRows, TableRestore,
+    load_records, replaced_error,
 };
 use dunlin_replication::view::View;
 use dunlin_transport::codec;
-use dunlin_types::codec::{ByteReader, DecodeError};
 use dunlin_types::schema::ColumnId;
-use dunlin_types::{Key, Micros, Record, TableDef};
+use dunlin_types::{Micros, TableDef};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -42,14 +41,19 @@ async fn restore_table(
     params: RestoreParams,
     report: Box<dyn Fn(f64) + Send + Sync>,
 ) -> Result<RestoreResult, String> {
-    let restore = TableRestore::prepare(node.coordinator().clone(), node.store.clone(), &params).await?;
+    let restore = TableRestore::prepare(calls_of(&node), &params).await?;
     let defined = define::table(&node, restore.definition(), &restore.origin()).await;
     let (target, differences) = defined.map_err(|error| error.to_string())?;
-    let warning = restore.warning.clone().into_iter().chain(differences).reduce(|a, b| format!("{a}; {b}"));
-    let rows = restore.run(&target, report).await?;
+    let RestoredRows { rows, missed } = restore.run(&target, report).await?;
+    let warnings = [restore.warning, differences, missed.as_deref().map(missed_rows_warning)];
+    let warning = warnings.into_iter().flatten().reduce(|a, b| format!("{a}; {b}"));
     let RestoreParams { name, table, .. } = params;
     tracing::info!(table, snapshot = name, rows, warning, "restored rows from a snapshot");
     Ok(RestoreResult { restored: name, table, rows, warning })
+}
+
+fn calls_of(node: &Node) -> RestoreCalls {
+    RestoreCalls { coordinator: node.coordinator().clone(), store: node.store.clone() }
 }
 
 fn find_table(view: &View, name: &str) -> Result<Arc<TableDef>, AdminError> {
@@ -74,8 +78,10 @@ pub(super) async fn load_target(
             nodes.push(member.admin.to_string());
         }
     }
+    let level = define::load_level(params.consistency.as_deref())?;
     let time_us = define::start_time(node).await?.0;
-    Ok(LoadTargetResponse { holds_rows: define::holds_rows(node, table).await?, time_us, nodes, target })
+    let holds_rows = define::holds_rows(node, table, level).await?;
+    Ok(LoadTargetResponse { holds_rows, time_us, nodes, target })
 }
 
 /// Handles `load`: writes the records of a backup or a bulk load to their current owners.
@@ -85,11 +91,20 @@ pub(super) async fn load(
     params: &LoadParams,
     body: Bytes,
 ) -> Result<LoadResponse, AdminError> {
-    let LoadParams { table: name, of, collections, was_empty, into, started_us } = params;
+    let writer = batch_writer(node, params)?;
+    let collections = params.collections.as_deref().map(column_ids).transpose()?.unwrap_or_default();
+    let source = match params.of {
+        Some(_) => LoadSource::Backup,
+        None => LoadSource::File { collections: &collections, was_empty: params.was_empty },
+    };
+    let records = load_records(&writer, source, body).await?;
+    Ok(LoadResponse { records, fallback: writer.fallback(), missed: writer.missed() })
+}
+
+fn batch_writer(node: &Node, params: &LoadParams) -> Result<BatchWriter, AdminError> {
+    let LoadParams { table: name, of, into, started_us, consistency, .. } = params;
     let of = of.as_deref().map(|of| define::table_id("of", of)).transpose()?;
-    let collections = collections.as_deref().map(column_ids).transpose()?.unwrap_or_default();
-    let source =
-        of.map_or(LoadSource::File { collections: &collections, was_empty: *was_empty }, LoadSource::Table);
+    let level = define::load_level(consistency.as_deref())?;
 
     // A table that was truncated or created again since the load began has another id.
     let into = define::table_id("into", into)?;
@@ -97,17 +112,15 @@ pub(super) async fn load(
     if table.id != into {
         return Err(AdminError::BadRequest(replaced_error(name)));
     }
+    Ok(BatchWriter::new(calls_of(node), table, of, level, started_us.map(Micros).map(PurgeCheck::of_load)))
+}
 
-    let def = Arc::clone(&table);
-    let records = off_worker(node, move |_| decode_records(&def, &body)).await?;
-
-    let coordinator = node.coordinator().clone();
-    let count = records.len();
-    match load_records(coordinator, node.store.clone(), &table, source, records, started_us.map(Micros)).await
-    {
-        Ok(fallback) => Ok(LoadResponse { records: count, fallback }),
-        Err(RestoreWriteError::Unacknowledged(message)) => Err(AdminError::Conflict(message)),
-        Err(RestoreWriteError::Incompatible(message)) => Err(AdminError::BadRequest(message)),
+impl From<RestoreWriteError> for AdminError {
+    fn from(error: RestoreWriteError) -> AdminError {
+        match error {
+            RestoreWriteError::Unacknowledged(message) => AdminError::Conflict(message),
+            RestoreWriteError::Incompatible(message) => AdminError::BadRequest(message),
+        }
     }
 }
 
@@ -116,19 +129,4 @@ fn column_ids(list: &str) -> Result<Vec<ColumnId>, AdminError> {
     let ids: Result<BTreeSet<_>, _> = list.split(',').map(str::parse).collect();
     ids.map(Vec::from_iter)
         .map_err(|_| AdminError::BadRequest("collections must be column ids, separated by commas".to_owned()))
-}
-
-/// Decodes the body of `load` into records of `table`.
-fn decode_records(table: &TableDef, body: &Bytes) -> Result<Vec<(Key, Record)>, AdminError> {
-    let mut reader = ByteReader::new(body);
-    let mut records = Vec::new();
-    let malformed = |e: DecodeError| AdminError::BadRequest(format!("malformed request body: {e}"));
-    while reader.remaining() > 0 {
-        let key = reader.bytes("key").map_err(malformed)?;
-        let key = Key::new(key).map_err(|e| AdminError::BadRequest(e.to_string()))?;
-        let record = Record::decode(&reader.bytes("record").map_err(malformed)?).map_err(malformed)?;
-        check_record_kind(table, &record).map_err(AdminError::BadRequest)?;
-        records.push((key, record));
-    }
-    Ok(records)
 }

@@ -1,0 +1,118 @@
+//! Restores and bulk loads while a replica is down or damaged.
+
+use crate::hub::{Hub, run};
+use crate::restore::{
+    ROWS, assert_rows, fill, load, remove, sstables, stored, stored_records, table_id, writer,
+};
+use crate::support::{
+    config, fast_purge_config, is_converged, ok, sleep, start, start_cluster, stop, stop_all, three_disks,
+    until,
+};
+use dunlin_node::Node;
+use dunlin_ranges::RangeEvent;
+use dunlin_types::{Consistency, TokenRange};
+use std::sync::Arc;
+use std::time::Duration;
+
+async fn stop_last(nodes: &mut Vec<Arc<Node>>) {
+    stop(nodes.pop().expect("a node")).await;
+    until("it is down", || nodes.iter().all(|node| node.view().alive.len() == nodes.len())).await;
+}
+
+#[test]
+fn replica_that_was_down_gets_the_loaded_rows_and_the_later_deletions_by_repair() {
+    for (mode, archives) in [("siblings", false), ("last_write_wins", false), ("last_write_wins", true)] {
+        run(async {
+            let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+            let configure = |i| {
+                let mut config = fast_purge_config(i);
+                config.storage.archive = archives;
+                config
+            };
+            let mut nodes = start_cluster(&hub, &disks, configure).await;
+            fill(&nodes[0], &format!("WITH conflicts = '{mode}' AND gc_grace_seconds = 0")).await;
+            let records = stored_records(&nodes[0]).await;
+            remove(&nodes, "TRUNCATE").await;
+            stop_last(&mut nodes).await;
+
+            let started = Some(nodes[0].runtime.wall());
+            let rejected = load(&writer(&nodes[0], Consistency::All, started), &records).await;
+            let rejected = rejected.expect_err("a replica is down").to_string();
+            assert!(rejected.contains("at ALL: n3 is down. Start"), "{rejected}");
+            let writer = writer(&nodes[0], Consistency::Quorum, started);
+            let fallback = load(&writer, &records).await.expect("a quorum is up");
+            assert_eq!((fallback.is_some(), sstables(&nodes[1])), (archives, u64::from(!archives)), "{mode}");
+            assert!(writer.missed().is_some_and(|reason| reason.contains("n3")), "{:?}", writer.missed());
+            assert_rows(&nodes[1], ROWS).await;
+
+            ok(&nodes[0], "DELETE FROM dunlin.t USING CONSISTENCY QUORUM WHERE p = 2").await;
+            sleep(Duration::from_secs(20)).await;
+            nodes.push(start(&hub, &disks[2], configure(3), 3));
+            until("it is back", || is_converged(&nodes, 3)).await;
+            sleep(Duration::from_secs(30)).await;
+            let now = nodes[2].runtime.wall();
+            let records = stored_records(&nodes[2]).await;
+            let live = records.iter().filter(|(_, record)| !record.visible(now).is_empty());
+            assert_eq!(live.count(), ROWS - 2, "{mode}");
+            assert_rows(&nodes[2], ROWS - 2).await;
+            stop_all(&nodes).await;
+        });
+    }
+}
+
+#[test]
+fn load_without_a_quorum_names_the_nodes_and_writes_nothing() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let mut nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
+        fill(&nodes[0], "WITH conflicts = 'last_write_wins'").await;
+        let records = stored_records(&nodes[0]).await;
+        remove(&nodes, "TRUNCATE").await;
+        stop_last(&mut nodes).await;
+        stop_last(&mut nodes).await;
+
+        for started in [None, Some(nodes[0].runtime.wall())] {
+            let rejected = load(&writer(&nodes[0], Consistency::Quorum, started), &records).await;
+            let rejected = rejected.expect_err("one of three").to_string();
+            assert!(rejected.contains("n2 is down") && rejected.contains("n3 is down"), "{rejected}");
+            assert_eq!(stored(&nodes[0]).await, []);
+        }
+        load(&writer(&nodes[0], Consistency::One, None), &records).await.expect("one is up");
+        assert_eq!(stored_records(&nodes[0]).await, records);
+        stop_all(&nodes).await;
+    });
+}
+
+#[test]
+fn quorum_ingests_a_batch_beside_an_owner_that_has_lost_its_range() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
+        fill(&nodes[0], "WITH conflicts = 'last_write_wins'").await;
+        let records = stored_records(&nodes[0]).await;
+        remove(&nodes, "TRUNCATE").await;
+        nodes[2].ranges.apply(table_id(&nodes[2]), RangeEvent::Corrupted(&[TokenRange::ALL]));
+        let writer = writer(&nodes[2], Consistency::Quorum, None);
+        assert_eq!(load(&writer, &records).await.expect("two are healthy"), None);
+        assert!(writer.missed().is_some_and(|reason| reason.contains("n3 did not ingest")));
+        assert_rows(&nodes[0], ROWS).await;
+        stop_all(&nodes).await;
+    });
+}
+
+#[test]
+fn later_deletion_that_was_purged_stops_a_load_although_a_replica_is_down() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let mut nodes = start_cluster(&hub, &disks, fast_purge_config).await;
+        fill(&nodes[0], "WITH conflicts = 'last_write_wins' AND gc_grace_seconds = 0").await;
+        let (records, started) = (stored_records(&nodes[0]).await, Some(nodes[0].runtime.wall()));
+        ok(&nodes[0], "DELETE FROM dunlin.t USING CONSISTENCY ALL WHERE p = 2").await;
+        sleep(Duration::from_secs(20)).await;
+        stop_last(&mut nodes).await;
+        let rejected = load(&writer(&nodes[0], Consistency::Quorum, started), &records).await;
+        assert!(rejected.expect_err("the tombstone may be purged").to_string().contains("--merge"));
+        assert_rows(&nodes[0], ROWS - 2).await;
+        stop_all(&nodes).await;
+    });
+}
