@@ -135,7 +135,7 @@ spec:
           resources: {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:
             - { name: data, mountPath: /var/lib/dunlin }
-            # A restore sorts here.
+            # A bulk load sorts here.
             - { name: temporary, mountPath: /var/tmp }
             - { name: config, mountPath: /etc/dunlin/config, readOnly: true }
             - { name: logins, mountPath: /etc/dunlin/logins, readOnly: true }

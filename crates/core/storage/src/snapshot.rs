@@ -9,7 +9,7 @@ mod restore;
 
 pub use crate::sstable::UnreadableSstRanges;
 pub(crate) use files::visit_with;
-pub use files::{SstFile, visit};
+pub use files::{SstFile, SstMerge, SstOutline, visit};
 pub use restore::{HINTS, mark_restored, restore, restore_times};
 pub(crate) use restore::{REPLACED, finish, resume};
 

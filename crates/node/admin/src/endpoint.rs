@@ -2,6 +2,7 @@
 //! and the types of a command from here.
 
 use crate::changes::{LayoutResponse, PlanResponse, StagedResponse};
+use crate::load_files::LoadFilesResponse;
 use crate::node::*;
 use crate::placement::{EndpointsResponse, ExplainResponse, RingResponse, SstablesResponse};
 use crate::requests::*;
@@ -150,7 +151,7 @@ endpoints! {
     Repair: GET(Sensitive) "repair?id", TaskParams => RepairStatus;
     Repairs: GET(Sensitive) "repair", () => RepairList;
 
-    // Snapshots and backups. The last three have a body.
+    // Snapshots and backups. The last four have a body.
     Snapshots: GET(Public) "listsnapshots", () => SnapshotList;
     Snapshot: POST "snapshot", SnapshotParams => SnapshotSummary;
     SnapshotCluster: POST "snapshot?cluster=true", SnapshotParams => ClusterSnapshot;
@@ -160,6 +161,7 @@ endpoints! {
     LoadTarget: POST "loadtarget", LoadTargetParams => LoadTargetResponse;
     Define: POST "define", DefineParams => DefineResponse;
     Load: POST "load", LoadParams => LoadResponse;
+    LoadFiles: POST "loadfiles", LoadParams => LoadFilesResponse;
     LoadRole: POST "loadrole", () => DefineResponse;
 }
 

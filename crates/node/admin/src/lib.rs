@@ -18,6 +18,7 @@ pub mod endpoint;
 #[cfg(feature = "http")]
 pub mod http;
 mod load_batch;
+mod load_files;
 mod node;
 pub mod params;
 mod placement;
@@ -31,6 +32,7 @@ mod traffic;
 pub use changes::*;
 pub use clocks::*;
 pub use load_batch::*;
+pub use load_files::*;
 pub use node::*;
 pub use placement::*;
 pub use requests::*;

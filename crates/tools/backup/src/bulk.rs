@@ -35,11 +35,11 @@ const PARALLEL_FROM_BYTES: u64 = 4 << 20;
 /// Maximum number of nodes that get batches. Each has one batch at a time.
 const NODES_MAX: usize = 16;
 /// How long a failing batch is retried.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay between two attempts to send a batch.
-const RETRY_DELAY: Duration = Duration::from_millis(500);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Interval between two checkpoints.
-const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A connection that carries one batch at a time.
 struct BatchConnection {
@@ -201,7 +201,7 @@ impl<'a> BulkLoader<'a> {
         let try_peer = |address: String| self.connect_peer(address);
         let peers = join_all(self.peers.iter().take(NODES_MAX - 1).cloned().map(try_peer)).await;
         let mut clients: BTreeMap<_, _> = peers.into_iter().flatten().collect();
-        clients.insert(info.host_id.clone(), first);
+        clients.insert(info.name.clone(), first);
         let mut clients: VecDeque<_> = clients.into_values().collect();
         if clients.len() == 1 {
             if !self.peers.is_empty() {
@@ -215,14 +215,31 @@ impl<'a> BulkLoader<'a> {
         Ok(clients)
     }
 
-    /// Connects to another node, and returns its host id too. Returns `None` unless it accepts batches.
+    /// Returns the named node and, with `others`, those that accept batches, by their names.
+    pub(crate) async fn reachable_nodes(&self, others: bool) -> BTreeMap<String, AdminOptions> {
+        let peers = self.peers.iter().filter(|_| others).map(|address| self.connect_peer(address.clone()));
+        let address = |(name, to): (String, BatchConnection)| {
+            (name, AdminOptions { host: to.peer, ..self.node.clone() })
+        };
+        let mut nodes: BTreeMap<_, _> = join_all(peers).await.into_iter().flatten().map(address).collect();
+        nodes.insert(self.info.name.clone(), self.node.clone());
+        if others && nodes.len() <= self.peers.len() {
+            let names = Vec::from_iter(nodes.keys().cloned()).join(", ");
+            errln!(
+                "the backup is read only by {names}: no other node is reachable at its admin address and accepts the token"
+            );
+        }
+        nodes
+    }
+
+    /// Connects to another node, and returns its name too. Returns `None` unless it accepts batches.
     async fn connect_peer(&self, address: String) -> Option<(String, BatchConnection)> {
         let options = AdminOptions { host: Some(address), ..self.node.clone() };
         let mut client = options.connect().await.ok()?;
         // A loopback address leads to another node than the member.
         let peer = client.call(api::Info, &()).await.ok()?.read().ok()?;
         load_target(&mut client, &self.target).await.ok()?;
-        Some((peer.host_id, BatchConnection { client, peer: options.host, is_diverted: false }))
+        Some((peer.name, BatchConnection { client, peer: options.host, is_diverted: false }))
     }
 
     /// Sends a batch, and repeats it through the named node for up to `RETRY_TIMEOUT`, because a node may be briefly
@@ -269,7 +286,7 @@ impl<'a> BulkLoader<'a> {
     }
 
     /// Counts the records that a node has written, and reports its warnings once.
-    fn record_response(&self, LoadResponse { records, fallback, missed }: LoadResponse) {
+    pub(crate) fn record_response(&self, LoadResponse { records, fallback, missed }: LoadResponse) {
         let table = &self.target.table;
         self.keys_sent.set(self.keys_sent() + records as u64);
         if let Some(reason) = fallback
@@ -285,7 +302,7 @@ impl<'a> BulkLoader<'a> {
     }
 
     /// Says why a request is about to be repeated, at most once in `RETRY_TIMEOUT`.
-    fn report_failure(&self, error: &anyhow::Error) {
+    pub(crate) fn report_failure(&self, error: &anyhow::Error) {
         if self.failure_reported.get().is_none_or(|at| at.elapsed() >= RETRY_TIMEOUT) {
             self.failure_reported.set(Some(Instant::now()));
             errln!("{}: retrying for up to {} s: {error:#}", self.target.table, RETRY_TIMEOUT.as_secs());

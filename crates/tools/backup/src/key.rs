@@ -14,9 +14,15 @@ type EncryptionLayer = Arc<dyn Fn(Arc<dyn Fs>) -> Arc<dyn Fs> + Send + Sync>;
 /// Without the feature `encryption`, parsing always fails.
 #[derive(Clone)]
 pub struct BackupKey {
-    /// 16 hexadecimal digits that identify the key without revealing it.
     pub(crate) id: String,
     pub(crate) encrypt: EncryptionLayer,
+}
+
+impl BackupKey {
+    /// Returns 16 hexadecimal digits that identify the key without revealing it.
+    pub fn id(&self) -> &str {
+        &self.id
+    }
 }
 
 impl FromStr for BackupKey {

@@ -5,7 +5,8 @@
 //! [`prune`] maintain the store, and [`restore()`] loads the data of all nodes into a running cluster. Each
 //! operation writes its results to standard output, and warnings and progress to standard error.
 //!
-//! A restore sorts its records in a [`SortSpace`], and sends them with a [`BulkLoader`]. So does `dunlin load`.
+//! A restore has the nodes read the store in parallel. If they cannot, it sorts the records in a [`SortSpace`], and sends
+//! them with a [`BulkLoader`]. So does `dunlin load`.
 //!
 //! With a [`BackupKey`], every file of a store is encrypted. That needs the feature `encryption`, and stores at `s3://`
 //! URLs need the feature `s3`. Both are on by default.
@@ -29,12 +30,14 @@ mod maintenance;
 mod object_storage;
 mod options;
 mod output;
+mod parallel;
 mod probe;
 mod restore;
 #[cfg(feature = "s3")]
 mod s3;
 #[cfg(feature = "s3")]
 mod s3_settings;
+mod slices;
 mod sort;
 mod sstables;
 mod store;

@@ -1,7 +1,8 @@
-//! Restore loader: merges a table's records from the SSTables of a backup, and passes them to a [`BulkLoader`].
+//! Restores one table: on the nodes, or else by merging its SSTables here and passing the records to a [`BulkLoader`].
 
 use crate::bulk::BulkLoader;
 use crate::options::RestoreOptions;
+use crate::parallel::{ParallelRestore, UNREADABLE, warn_of_corruption};
 use crate::sort::{LoadPosition, SortPass, SortSpace};
 use crate::store::BackupStore;
 use anyhow::Context;
@@ -13,7 +14,8 @@ use dunlin_storage::snapshot::{self, SstFile, UnreadableSstRanges};
 use dunlin_terminal::errln;
 use dunlin_types::{Key, Micros, Token};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
@@ -75,6 +77,8 @@ pub struct RestoreRun<'a> {
     pub admin: AdminClient,
     /// Whether checkpoints are saved. The store may be read-only; the restore then runs without them.
     pub has_checkpoints: bool,
+    /// Names of the nodes that have failed to read the backup.
+    pub unable: RefCell<BTreeSet<String>>,
 }
 
 impl RestoreRun<'_> {
@@ -107,11 +111,15 @@ impl RestoreRun<'_> {
                 consistency: Some(self.options.consistency.to_string()),
             };
 
-            let mut next = Some(checkpoint.position);
+            let start = checkpoint.position;
             let mut save = |position: LoadPosition| {
                 checkpoint.position = position;
                 self.save_checkpoint(table, &checkpoint)
             };
+            let mut next = Some(start);
+            if !self.options.read_locally {
+                next = self.restore_on_nodes(table, (&loader, &request), start, &mut save).await?;
+            }
             while let Some(position) = next {
                 let mut pass = loader.begin_pass(position)?;
                 self.read_pass(table, Token(position.from), &mut pass)?;
@@ -123,6 +131,32 @@ impl RestoreRun<'_> {
         checkpoint.done = true;
         self.save_checkpoint(table, &checkpoint)?;
         Ok(count)
+    }
+
+    /// Has the nodes restore a table from `start`. Returns the position from which they cannot read it, if there is one.
+    async fn restore_on_nodes(
+        &self,
+        table: &RestoreTable,
+        (loader, request): (&BulkLoader<'_>, &LoadParams),
+        start: LoadPosition,
+        save: &mut dyn FnMut(LoadPosition) -> anyhow::Result<()>,
+    ) -> anyhow::Result<Option<LoadPosition>> {
+        // The rest of `start` describes a pass that was sorted here, and holds only as long as that begins there.
+        let position = |Token(from)| {
+            if from == start.from { start } else { LoadPosition { from, ..LoadPosition::default() } }
+        };
+        let was_able = self.unable.borrow().is_empty();
+        let RestoreRun { store, options, unable, .. } = self;
+        let restore = ParallelRestore { store, options, loader, request, unable };
+        let rest = restore.run(&table.files, Token(start.from), &mut |token| save(position(token))).await?;
+        if rest.is_some() && was_able {
+            errln!(
+                "this command reads the backup itself, which is slower. For all nodes to read it in parallel, each needs \
+                 the directory under the same path, or the AWS_ variables in its environment, and the key in \
+                 DUNLIN_BACKUP_KEY_FILE if the backup is encrypted"
+            );
+        }
+        Ok(rest.map(position))
     }
 
     /// Adds the merged records from the token `from` to a pass, until it ends. That is between two tokens, so the range
@@ -141,12 +175,8 @@ impl RestoreRun<'_> {
             if has_room? { read } else { Ok(()) }
         })?;
         for (path, range) in lost.iter().flat_map(|lost| lost.lock().clone()) {
-            errln!(
-                "{path} is corrupt: rows or tombstones of {} with tokens {} to {} may be missing",
-                table.name,
-                range.first.signed(),
-                range.last.signed()
-            );
+            let [first, last] = [range.first, range.last].map(|token| token.signed().to_string());
+            warn_of_corruption(&table.name, &path, &first, &last);
         }
         Ok(())
     }
@@ -189,10 +219,7 @@ fn read_chunks(
         Ok(())
     });
 
-    read.context(
-        "cannot read the whole backup: `dunlin backup verify` lists all problems, and --partial restores the \
-         readable data",
-    )?;
+    read.context(UNREADABLE)?;
     Ok(send(chunk)?)
 }
 

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use dunlin_admin::client::{AdminClient, AdminCredentials, admin_address};
-use dunlin_admin::parse_load_level;
+use dunlin_admin::{RESTORE_JOBS_MAX, parse_load_level};
 use dunlin_types::Consistency;
 
 /// Parses the value of `--until` into microseconds since the Unix epoch; `latest` gives `u64::MAX`.
@@ -63,6 +63,12 @@ pub struct RestoreOptions {
     /// the others
     #[arg(long, value_name = "LEVEL", default_value = "QUORUM", value_parser = parse_load_level)]
     pub consistency: Consistency,
+    /// Number of slices of the backup that each node restores at once, from 1 to 8. Each takes a core
+    #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=i64::from(RESTORE_JOBS_MAX)))]
+    pub jobs: u8,
+    /// Read and sort all rows on this machine, as the command does if no node can read the backup store
+    #[arg(long, conflicts_with = "jobs")]
+    pub read_locally: bool,
     #[allow(missing_docs, reason = "clap takes the help from the fields of the flattened type")]
     #[command(flatten)]
     pub node: AdminOptions,

@@ -67,7 +67,8 @@ pub async fn restore(store: &BackupStore, options: &RestoreOptions, space: &Sort
     let mut snapshot_times: SnapshotTimes =
         parts.iter().map(|part| (part.of.host_id.clone(), part.created_us)).collect();
     let roles = roles_to_restore(options, schema);
-    let mut run = RestoreRun { store, options, space, admin, has_checkpoints: false };
+    let mut run =
+        RestoreRun { store, options, space, admin, has_checkpoints: false, unable: Default::default() };
 
     let load = async {
         if let Some(forward) = &forward {

@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, mpsc};
 use tokio::runtime::{Builder, Handle};
+use tokio::sync::oneshot;
 
 /// Read-ahead size in bytes; amortises the high fixed cost of a request.
 const READ_AHEAD_BYTES: u64 = 1 << 20;
@@ -39,6 +40,8 @@ pub struct ObjectFs {
     store: Arc<dyn ObjectStore>,
     runtime: Handle,
     prefix: String,
+    /// Ends the runtime thread when the last clone is dropped.
+    _running: Arc<oneshot::Sender<()>>,
 }
 
 impl ObjectFs {
@@ -64,11 +67,11 @@ impl ObjectFs {
     fn with_store(store: Arc<dyn ObjectStore>, prefix: &str) -> io::Result<ObjectFs> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
-        // Use a dedicated thread that lives as long as the process: callers block, and may be tasks of
-        // another runtime.
-        let run = move || runtime.block_on(std::future::pending::<()>());
+        // Use a dedicated thread: callers block, and may be tasks of another runtime.
+        let (running, dropped) = oneshot::channel::<()>();
+        let run = move || _ = runtime.block_on(dropped);
         std::thread::Builder::new().name("objects".to_owned()).spawn(run)?;
-        Ok(ObjectFs { store, runtime: handle, prefix: prefix.to_owned() })
+        Ok(ObjectFs { store, runtime: handle, prefix: prefix.to_owned(), _running: Arc::new(running) })
     }
 
     fn name(&self, path: &str) -> io::Result<Path> {

@@ -81,6 +81,34 @@ impl BackupStore {
         BackupStore { fs: Arc::new(fs), objects: None, location, key_id: None }.with_key(key)
     }
 
+    /// Returns the location under which a node finds the store; `None` if it has no absolute path in UTF-8.
+    pub(crate) fn location_for_nodes(&self) -> Option<String> {
+        if self.objects.is_some() {
+            return Some(self.location.clone());
+        }
+        std::path::absolute(&self.location).ok()?.into_os_string().into_string().ok()
+    }
+
+    /// Returns the files of the store at `location`, from which a node restores a slice. Reads and creates nothing.
+    ///
+    /// # Errors
+    ///
+    /// Fails unless the location is the absolute path of a directory, or a valid S3 URL.
+    pub fn open_for_node(location: &str, key: Option<BackupKey>) -> anyhow::Result<Arc<dyn Fs>> {
+        let path = Path::new(location);
+        let fs: Arc<dyn Fs> = if location.starts_with(S3_SCHEME) {
+            open_s3(location)?
+        } else if path.is_absolute() && path.is_dir() {
+            Arc::new(OsFs::new(path)?)
+        } else {
+            bail!("it is not a directory on this machine");
+        };
+        Ok(match key {
+            Some(key) => (key.encrypt)(fs),
+            None => fs,
+        })
+    }
+
     /// Encrypts all access to the store with `key`, if there is one.
     ///
     /// # Errors

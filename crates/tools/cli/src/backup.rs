@@ -4,19 +4,20 @@ use crate::sort_directory::{SortArgs, SortDirectory};
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use dunlin_backup::{AdminOptions, BackupKey, BackupStore, RestoreOptions};
+use dunlin_storage::fs::Fs;
 use dunlin_terminal::{errln, or_variable};
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum number of bytes read from a key file. A post-quantum one has its long public key in a comment.
 const KEY_FILE_BYTES_MAX: u64 = 8192;
+/// Environment variable that names the key file, for the commands and for a node.
+const KEY_FILE_VARIABLE: &str = "DUNLIN_BACKUP_KEY_FILE";
 
 fn read_key(path: &Path) -> anyhow::Result<BackupKey> {
-    if let Some(warning) = dunlin_server::process::readable_by_others("the backup key", path) {
-        errln!("warning: {warning}");
-    }
     let read = || -> anyhow::Result<BackupKey> {
         let mut bytes = Vec::new();
         std::fs::File::open(path)?.take(KEY_FILE_BYTES_MAX).read_to_end(&mut bytes)?;
@@ -25,13 +26,37 @@ fn read_key(path: &Path) -> anyhow::Result<BackupKey> {
     read().with_context(|| format!("cannot use the key file {}", path.display()))
 }
 
+/// Opens a backup store for the node in this process, with the credentials and the key that its environment names.
+///
+/// # Errors
+///
+/// Fails with the reason if the store cannot be opened, or the node does not have the key with this id.
+pub fn open_on_node(location: &str, key_id: Option<&str>) -> Result<Arc<dyn Fs>, String> {
+    let open = || {
+        let read = |id| {
+            let path = or_variable::<PathBuf>(None, KEY_FILE_VARIABLE)?;
+            let path =
+                path.with_context(|| format!("the backup is encrypted, and {KEY_FILE_VARIABLE} is not set"))?;
+            let key = read_key(&path)?;
+            anyhow::ensure!(key.id() == id, "{} has another key than the backup", path.display());
+            Ok(key)
+        };
+        BackupStore::open_for_node(location, key_id.map(read).transpose()?)
+    };
+    open().map_err(|error: anyhow::Error| format!("{error:#}"))
+}
+
 /// Runs a `dunlin backup` subcommand.
 ///
 /// # Errors
 ///
 /// Fails if the key cannot be read, the backup store cannot be opened, or the subcommand fails.
 pub async fn run(args: BackupArgs) -> anyhow::Result<ExitCode> {
-    let key_file = or_variable(args.key_file, "DUNLIN_BACKUP_KEY_FILE")?;
+    let key_file = or_variable(args.key_file, KEY_FILE_VARIABLE)?;
+    let exposed = |path| dunlin_server::process::readable_by_others("the backup key", path);
+    if let Some(warning) = key_file.as_deref().and_then(exposed) {
+        errln!("warning: {warning}");
+    }
     let key = key_file.as_deref().map(read_key).transpose()?;
     let open = |url: &str| BackupStore::open(url, key.clone());
     match args.command {
@@ -120,7 +145,7 @@ pub enum BackupCommand {
         from: String,
     },
     /// Restore a backup into a running cluster of any size. Missing keyspaces, tables and roles are created.
-    /// To resume an interrupted restore, run the same command again
+    /// The nodes that can read the backup store do so in parallel. To resume an interrupted restore, run the same command again
     Restore {
         #[command(flatten)]
         options: RestoreOptions,

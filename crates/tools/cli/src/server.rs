@@ -6,6 +6,7 @@ use dunlin_server::process::{ConfigReport, InputMode};
 use dunlin_terminal::{errln, explain, outln, printable};
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::Arc;
 
 /// Runs a node until it is asked to shut down. A node failure is printed and reported as a failure status.
 pub fn run(args: &ConfigArgs) -> ExitCode {
@@ -20,7 +21,7 @@ pub fn run(args: &ConfigArgs) -> ExitCode {
         (false, false) => InputMode::Ignored,
     };
 
-    match dunlin_server::process::serve(&args.config, input, entry) {
+    match dunlin_server::process::serve(&args.config, input, entry, Arc::new(crate::backup::open_on_node)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             errln!("dunlin server: {}", explain(&error));

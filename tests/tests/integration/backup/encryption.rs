@@ -1,6 +1,6 @@
 //! Every backup subcommand with an encrypted store.
 
-use super::{ARCHIVING, backup_err, backup_ok, rows, run};
+use super::{ARCHIVING, backup, backup_err, backup_ok, rows, run, succeeded};
 use dunlin_tests::cluster::{LocalCluster, RawTextConnection, wait_until};
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -52,11 +52,23 @@ fn encrypted_backup_reveals_nothing_and_is_restored_with_its_key() {
     assert!(with_key(&["list", "--from", &store]).starts_with("second"));
     assert!(with_key(&["verify", "second", "--from", &store]).contains("is valid"));
     let table = ["--table", "dunlin.t", "--as", "dunlin.restored"];
-    with_key(
-        &[&["restore", "second", "--from", &store, "--host", &host, "--until", "latest"][..], &table]
-            .concat(),
-    );
-    assert_eq!(rows(&mut connection, "restored"), rows(&mut connection, "t"));
+    let restore = |host: &str| {
+        let restore = ["restore", "second", "--from", &store, "--host", host, "--until", "latest"];
+        let args = [&restore[..], &table, &["--key-file", &key]].concat();
+        let output = backup(&args);
+        succeeded(&args, &output);
+        String::from_utf8_lossy(&output.stderr).into_owned()
+    };
+    // The key is never sent, so only a node that has it reads the backup.
+    let warnings = restore(&host);
+    assert!(warnings.contains("n1 cannot read the backup") && warnings.contains("KEY_FILE"), "{warnings}");
+    let expected = rows(&mut connection, "t");
+    assert_eq!(rows(&mut connection, "restored"), expected);
+    let other = LocalCluster::start_with(&dir.path().join("other"), 1, &[("DUNLIN_BACKUP_KEY_FILE", &key)]);
+    let warnings = restore(&format!("127.0.0.1:{}", other.admin_port(1)));
+    assert!(!warnings.contains("cannot read"), "{warnings}");
+    let mut connection = RawTextConnection::open(other.client(1)).expect("node 1 accepts");
+    assert_eq!(rows(&mut connection, "restored"), expected);
 
     let sstable = files(&Path::new(&store).join("sstables")).pop().expect("an SSTable");
     let mut bytes = std::fs::read(&sstable).expect("a file");

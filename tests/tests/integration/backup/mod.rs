@@ -6,6 +6,8 @@ mod encryption;
 mod load;
 mod load_histories;
 mod object_storage;
+#[cfg(target_os = "linux")]
+mod parallel;
 mod partitions;
 
 use dunlin_tests::binaries::binaries;
@@ -192,7 +194,8 @@ fn lost_cluster_is_restored_onto_a_different_number_of_nodes() {
     backup_ok(&["verify", "monday", "--from", store]);
     assert!(backup_ok(&["prune", "--keep", "1", "--from", store]).contains("removed monday"));
     // In several passes.
-    let output = backup_ok(&["restore", "tuesday", "--from", store, "--host", &host, "--sort-bytes", "5000"]);
+    let restore = ["restore", "tuesday", "--from", store, "--host", &host];
+    let output = backup_ok(&[&restore[..], &["--read-locally", "--sort-bytes", "5000"]].concat());
     assert!(output.contains(&format!("shop.people: {KEYS} keys")), "{output}");
     let mut connection = RawTextConnection::open(fresh.client(1)).expect("node 1 accepts");
     run(&mut connection, "CONSISTENCY ALL");
@@ -209,18 +212,19 @@ fn lost_cluster_is_restored_onto_a_different_number_of_nodes() {
     assert_locked_restore_is_refused(&checkpoint, &["restore", "tuesday", "--from", store, "--host", &host]);
     // If the backup's parts differ from those in the checkpoint, the restore starts over.
     let (half, parts) = (1_u64 << 63, snapshots_of(store, "tuesday"));
-    for (position, parts, expected) in [
-        (json!({ "pass": 0, "from": half, "token": 0 }), parts.clone(), KEYS / 4..KEYS * 3 / 4),
-        (json!({ "pass": 0, "from": 0, "to": half, "token": half }), parts, KEYS * 5 / 8..KEYS * 7 / 8),
-        (json!({ "pass": 0, "from": half, "token": half }), json!({}), KEYS..KEYS + 1),
+    let in_pass = json!({ "pass": 0, "from": 0, "to": half, "token": half });
+    for (position, parts, option, expected) in [
+        (json!({ "pass": 0, "from": half, "token": 0 }), parts.clone(), "--jobs=1", KEYS / 4..KEYS * 3 / 4),
+        (in_pass.clone(), parts.clone(), "--read-locally", KEYS * 5 / 8..KEYS * 7 / 8),
+        (in_pass, parts, "--jobs=1", KEYS..KEYS + 1),
+        (json!({ "pass": 0, "from": half, "token": half }), json!({}), "--jobs=1", KEYS..KEYS + 1),
     ] {
         // No purge horizon is later than that start.
         let reached = json!({
             "id": id, "started_us": i64::MAX, "has_begun": true, "position": position, "done": false, "parts": parts
         });
         std::fs::write(&checkpoint, reached.to_string()).expect("a file");
-        let output =
-            backup_ok(&["restore", "tuesday", "--from", store, "--host", &host, "--table", "shop.people"]);
+        let output = backup_ok(&[&restore[..], &["--table", "shop.people", option]].concat());
         let rest: usize = output.split(' ').nth(1).and_then(|count| count.parse().ok()).expect("a count");
         assert!(expected.contains(&rest) && !checkpoint.exists(), "{output}");
     }

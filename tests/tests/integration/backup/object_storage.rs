@@ -97,7 +97,7 @@ fn drill(dir: &Path, endpoint: &str, trust: (&str, &str)) {
     let environment =
         [("AWS_ACCESS_KEY_ID", KEY), ("AWS_SECRET_ACCESS_KEY", SECRET), ("AWS_ENDPOINT", endpoint), trust];
     let done = |args: &[&str]| succeeded(args, &backup_with(&environment, args));
-    let cluster = LocalCluster::start_with(&dir.join("cluster"), 2, ARCHIVING);
+    let cluster = LocalCluster::start_with(&dir.join("cluster"), 2, &[ARCHIVING, &environment].concat());
     let hosts = [1, 2].map(|node| format!("127.0.0.1:{}", cluster.admin_port(node)));
     let mut connection = RawTextConnection::open(cluster.client(1)).expect("node 1 accepts");
     fill(&mut connection);
@@ -121,7 +121,9 @@ fn drill(dir: &Path, endpoint: &str, trust: (&str, &str)) {
     assert!(listed.starts_with("tuesday") && listed.trim_end().ends_with("n1 n2"), "{listed}");
     done(&["verify", "tuesday", "--from", STORE]);
     let restore = ["restore", "tuesday", "--from", STORE, "--host", &hosts[1], "--table", "shop.orders"];
-    done(&restore);
+    let output = backup_with(&environment, &restore);
+    succeeded(&restore, &output);
+    assert!(!String::from_utf8_lossy(&output.stderr).contains("cannot read"), "{output:?}");
     assert_eq!(rows(&mut connection, "shop.orders"), orders);
     done(&[&restore[..], &["--as", "shop.later", "--until", "latest"]].concat());
     assert_eq!(rows(&mut connection, "shop.later"), later);

@@ -24,8 +24,6 @@ const QUIET_SECONDS: f64 = 20.0;
 const MISSED_EVERY: usize = 100 * WRITTEN_EVERY as usize;
 /// Number of rows of the table that the load uses beside a restore, which needs its own table to be empty.
 const LIVE_ROWS: u64 = 100_000;
-/// Size of one pass of a restore. By default it would need temporary space for the whole table.
-const SORT_BYTES: u64 = 512 << 20;
 
 /// The inputs of a run.
 pub(super) struct SizeScenario<'a> {
@@ -153,8 +151,7 @@ impl SizeScenario<'_> {
         live.write_csv(&csv)?;
         nodes.load(&csv)?;
         nodes.phase("restore onto a new cluster", FIRST, |nodes| {
-            let mut restore = nodes.dunlin(1, &format!("backup restore all --sort-bytes {SORT_BYTES}"));
-            restore.arg("--sort-dir").arg(self.work).arg("--from").arg(self.backups).run()
+            nodes.dunlin(1, "backup restore all").arg("--from").arg(self.backups).run()
         })?;
         nodes.phase("verify every row at ALL", FIRST, |nodes| {
             verify_all(self.rows, &nodes.hosts(FIRST), "ALL", backed_up)

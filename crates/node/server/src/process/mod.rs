@@ -18,6 +18,7 @@ mod workers;
 
 pub use check::{ConfigReport, check};
 pub use dunlin_frontend::descriptors::raise_descriptors;
+pub use dunlin_node::maintenance::restore::OpenBackupStore;
 pub use risks::readable_by_others;
 pub use signals::InputMode;
 
@@ -31,6 +32,7 @@ use dunlin_frontend::http::OriginPolicy;
 use dunlin_frontend::native::NativeServices;
 use dunlin_frontend::{ClientListener, Protocol, SharedAcceptor, descriptors};
 use dunlin_node::config::Config;
+use dunlin_node::maintenance::restore::BackupAccess;
 use dunlin_node::runtime::run_worker;
 use dunlin_node::settings::OptionalPort;
 use dunlin_node::{Node, NodeParts, settings};
@@ -57,13 +59,19 @@ const REJECT_AFTER: Duration = Duration::from_secs(2);
 
 /// Runs a node until SIGTERM or SIGINT, then shuts it down cleanly.
 ///
-/// `entry` says how the node enters a cluster if it is not yet a member.
+/// `entry` says how the node enters a cluster if it is not yet a member. With `open_backup` it reads its share of a
+/// restore.
 ///
 /// # Errors
 ///
 /// Fails, with a message for the operator, if the configuration is invalid or the log, runtime, ports or node
 /// cannot be started.
-pub fn serve(file: &Path, input: InputMode, entry: JoinMode) -> anyhow::Result<()> {
+pub fn serve(
+    file: &Path,
+    input: InputMode,
+    entry: JoinMode,
+    open_backup: Arc<OpenBackupStore>,
+) -> anyhow::Result<()> {
     let config = crate::config::load(file)?;
     log::start(&config.log)?;
     abort_on_panic();
@@ -73,7 +81,10 @@ pub fn serve(file: &Path, input: InputMode, entry: JoinMode) -> anyhow::Result<(
         .build()
         .context("cannot start the tokio runtime")?;
     let mut done = Ok(());
-    run_worker(&tokio, pin!(async { done = run(file, config, input, entry).await }));
+    run_worker(
+        &tokio,
+        pin!(async { done = run(file, config, input, entry, BackupAccess::new(open_backup)).await }),
+    );
     // Do not wait for tasks that have been aborted.
     tokio.shutdown_background();
     log::flush();
@@ -94,7 +105,13 @@ fn abort_on_panic() {
     }));
 }
 
-async fn run(file: &Path, mut config: Config, input: InputMode, entry: JoinMode) -> anyhow::Result<()> {
+async fn run(
+    file: &Path,
+    mut config: Config,
+    input: InputMode,
+    entry: JoinMode,
+    backups: BackupAccess,
+) -> anyhow::Result<()> {
     for note in config.warnings() {
         tracing::info!("{}: {note}", file.display());
     }
@@ -113,7 +130,8 @@ async fn run(file: &Path, mut config: Config, input: InputMode, entry: JoinMode)
     config.admin.names = admin::host_names(&config);
     let Some(config) = stop.unless_stopped(resolve::addresses(config)).await else { return Ok(()) };
 
-    let server = Server::start_with(config?, entry, blocked.as_ref())?;
+    let mut server = Server::start_with(config?, entry, blocked.as_ref())?;
+    server.backups = Some(backups);
     // Checked after the start, which creates the data directory.
     let config = &server.node.config;
     for warning in risks::of_settings(config) {
@@ -157,6 +175,7 @@ pub struct Server {
     guard: Arc<AdminGuard>,
     audit: Arc<AuditWriter>,
     workers: WorkerThreads,
+    backups: Option<BackupAccess>,
 }
 
 impl Server {
@@ -245,14 +264,16 @@ impl Server {
             guard,
             audit,
             workers,
+            backups: None,
         })
     }
 
     /// Serves until `stop` completes or an operator requests a shutdown, then drains the clients and stops
     /// the node.
     pub async fn serve_until(self, stop: impl Future<Output = ()>) {
-        let Server { node, cql_addr, listeners, admin, metrics, guard, audit, workers, .. } = self;
+        let Server { node, cql_addr, listeners, admin, metrics, guard, audit, workers, backups, .. } = self;
         let mut admin_api = AdminApi::new(node.clone(), workers.runtimes.clone(), workers.transports.clone());
+        admin_api.backups = backups;
         admin_api.sibling_counts = sibling_counts::start(&node);
         let native = listeners.iter().find(|listener| Some(listener.local_addr()) == cql_addr);
         admin_api.native_port = native.map(|native| Arc::downgrade(&native.port)).unwrap_or_default();

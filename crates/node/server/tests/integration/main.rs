@@ -26,6 +26,7 @@ mod purge;
 mod replace;
 mod replicas;
 mod restore;
+mod restore_files;
 mod restore_quorum;
 mod role_limits;
 mod roles;

@@ -3,11 +3,14 @@
 //! | module | source of the records |
 //! |---|---|
 //! | `snapshots` | the snapshots of all members, typically to undo a `DROP` or `TRUNCATE` |
+//! | `backup` | a slice of a backup, which the node reads from the backup store |
 //! | `load` | a batch that `dunlin load` or `dunlin backup restore` has sent |
 //!
 //! All of them write through a [`BatchWriter`].
 
+mod backup;
 mod calls;
+mod checked_files;
 mod error;
 mod levels;
 mod load;
@@ -18,6 +21,7 @@ mod sibling_load;
 mod snapshots;
 mod write;
 
+pub use backup::{BackupAccess, OpenBackupStore};
 pub use calls::RestoreCalls;
 pub use dunlin_admin::RestoreParams;
 pub use error::{RestoreWriteError, replaced_error};

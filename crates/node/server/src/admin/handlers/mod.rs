@@ -40,6 +40,7 @@ use dunlin_admin::{
 };
 use dunlin_frontend::ClientPort;
 use dunlin_node::Node;
+use dunlin_node::maintenance::restore::BackupAccess;
 use dunlin_node::runtime::TokioRuntime;
 use dunlin_transport::quic::QuicTransport;
 use dunlin_types::runtime::BoxFuture;
@@ -62,6 +63,8 @@ pub struct AdminApi {
     pub(crate) native_port: Weak<ClientPort>,
     /// Conflicts in each table, for the metrics; empty in tests.
     pub(crate) sibling_counts: Arc<SiblingCounts>,
+    /// The means to read backup stores; `None` in tests.
+    pub(crate) backups: Option<BackupAccess>,
     repairs: Arc<Repairs>,
     tasks: Arc<OperatorTasks>,
     /// Notified when an operator requests a shutdown.
@@ -81,6 +84,7 @@ impl AdminApi {
             transports: transports.into_iter().collect(),
             native_port: Weak::new(),
             sibling_counts: Arc::default(),
+            backups: None,
             repairs: Arc::default(),
             tasks: Arc::default(),
             stop: Arc::default(),
@@ -339,6 +343,9 @@ impl AdminRoutes {
             )
             .run(api::LoadTarget, |a, table, _| async move { restore::load_target(&a.node, &table).await })
             .run(api::Load, |a, table, body| async move { restore::load(&a.node, &table, body).await })
+            .run(api::LoadFiles, |a, table, body| async move {
+                restore::load_files(&a.node, a.backups.as_ref(), &table, body).await
+            })
             .run(api::LoadRole, |a, (), body| async move { define::role(&a.node, &body).await })
     }
 }

@@ -5,16 +5,17 @@
 
 use super::define;
 use super::tasks::OperatorTasks;
+use super::work::off_worker;
 use crate::admin::AdminError;
 use bytes::Bytes;
 use dunlin_admin::{
-    LoadParams, LoadResponse, LoadTargetParams, LoadTargetResponse, RestoreParams, RestoreResult, TaskStatus,
-    endpoint as api, missed_rows_warning,
+    LoadFilesResponse, LoadParams, LoadResponse, LoadTargetParams, LoadTargetResponse, RestoreParams,
+    RestoreResult, TaskStatus, endpoint as api, missed_rows_warning,
 };
 use dunlin_node::Node;
 use dunlin_node::maintenance::restore::{
-    BatchWriter, LoadSource, PurgeCheck, RestoreCalls, RestoreWriteError, RestoredRows, TableRestore,
-    load_records, replaced_error,
+    BackupAccess, BatchWriter, LoadSource, PurgeCheck, RestoreCalls, RestoreWriteError, RestoredRows,
+    TableRestore, load_records, replaced_error,
 };
 use dunlin_replication::view::View;
 use dunlin_transport::codec;
@@ -99,6 +100,23 @@ pub(super) async fn load(
     };
     let records = load_records(&writer, source, body).await?;
     Ok(LoadResponse { records, fallback: writer.fallback(), missed: writer.missed() })
+}
+
+/// Handles `loadfiles`: reads a slice of a backup, and writes its records as [`load`] does.
+pub(super) async fn load_files(
+    node: &Arc<Node>,
+    backups: Option<&BackupAccess>,
+    params: &LoadParams,
+    body: Bytes,
+) -> Result<LoadFilesResponse, AdminError> {
+    let writer = batch_writer(node, params)?;
+    let malformed = |error| AdminError::BadRequest(format!("malformed request body: {error}"));
+    let slice = off_worker(node, move |_| serde_json::from_slice(&body).map_err(malformed)).await?;
+    let Some(backups) = backups else {
+        let unreadable = Some("it runs in a program that reads no backups".to_owned());
+        return Ok(LoadFilesResponse { unreadable, ..LoadFilesResponse::default() });
+    };
+    Ok(backups.restore(&writer, slice).await?)
 }
 
 fn batch_writer(node: &Node, params: &LoadParams) -> Result<BatchWriter, AdminError> {

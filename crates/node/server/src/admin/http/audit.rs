@@ -5,7 +5,7 @@ use axum::extract::{Request, State};
 use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
-use dunlin_admin::endpoint::{Endpoint as _, Load, PREFIX};
+use dunlin_admin::endpoint::{Endpoint as _, Load, LoadFiles, PREFIX};
 use dunlin_cql::syntax::redact::REDACTED_BYTES_MAX;
 use dunlin_query::QueryError;
 use dunlin_query::tracking::audit::{AuditCategory, AuditLog, AuditRecord, AuditStream};
@@ -36,9 +36,9 @@ pub(super) async fn record(
 
     let is_selected = request.method() == Method::POST && log.records(AuditCategory::Admin);
     let mut pending = is_selected.then(|| log.begin(record.clone()));
-    // A bulk load has any number of batches.
+    // A bulk load or a restore has any number of batches.
     if let Some(pending) = &mut pending
-        && request.uri().path().strip_prefix(PREFIX) == Some(Load::PATH)
+        && matches!(request.uri().path().strip_prefix(PREFIX), Some(Load::PATH | LoadFiles::PATH))
     {
         pending.stream = AuditStream::Data;
     }

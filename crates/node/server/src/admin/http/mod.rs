@@ -46,7 +46,7 @@ use axum::routing::get;
 use axum::{Extension, Json, Router};
 use bytes::Bytes;
 use dunlin_admin::endpoint::{
-    Access, Define, Endpoint as _, Info, Load, LoadRole, PREFIX, Ring, Status, Version,
+    Access, Define, Endpoint as _, Info, Load, LoadFiles, LoadRole, PREFIX, Ring, Status, Version,
 };
 use dunlin_admin::params::Params;
 use dunlin_types::limits::MESSAGE_BYTES_MAX;
@@ -68,7 +68,7 @@ const QUERIES_MAX: usize = 4;
 /// The queries that report a node's health, and need no disk.
 const STATUS_QUERIES: [&str; 4] = [Status::PATH, Info::PATH, Version::PATH, Ring::PATH];
 /// The endpoints that have a body. That of any other request is not read.
-const UPLOADS: [&str; 3] = [Define::PATH, Load::PATH, LoadRole::PATH];
+const UPLOADS: [&str; 4] = [Define::PATH, Load::PATH, LoadFiles::PATH, LoadRole::PATH];
 /// Maximum size of the body of an upload.
 const RECORDS_BYTES_MAX: usize = MESSAGE_BYTES_MAX;
 /// The challenge that makes a browser ask for the admin token.

@@ -33,8 +33,8 @@ const LEVELS: &[(Access, &str)] = &[
         Change,
         "join replace decommission removenode abort config setlogginglevel reloadcerts disablelogins hints drain stopdaemon \
          tpstats flush compact verify scrub cleanup cancel repair repair?cancel=true snapshot \
-         snapshot?cluster=true clearsnapshot restore loadtarget define load loadrole binary autocompaction \
-         cancelquery recordbackup resethorizons",
+         snapshot?cluster=true clearsnapshot restore loadtarget define load loadfiles loadrole binary \
+         autocompaction cancelquery recordbackup resethorizons",
     ),
 ];
 
