@@ -209,6 +209,7 @@ pub struct Dispatcher {
     pub(crate) repair: Arc<Responder>,
     pub(crate) repairer: Arc<Repairer>,
     pub(crate) store: Arc<StoreHandle>,
+    pub(crate) restore: restore::RestoreCalls,
     /// This node's part in a reset of the purge horizons.
     pub reset: reset::ResetMember,
 }
@@ -248,7 +249,7 @@ impl Dispatcher {
     /// Passes a request to its receiver. Only merges and reads start without a future of their own (invariant E5).
     #[inline]
     fn start(&self, envelope: Envelope, timeout: Duration) -> StartedRequest<'_> {
-        let Dispatcher { core, replica, proposer, watch, repair, repairer, store, reset } = self;
+        let Dispatcher { core, replica, proposer, watch, repair, repairer, store, restore, reset } = self;
         let sender = (envelope.from, envelope.fence);
 
         // Until the stall has far outlasted its timeout, a write waits: the disk may only be slow, and the consistency
@@ -290,7 +291,7 @@ impl Dispatcher {
             ReplicaRequest::Repair(request) => boxed(repair.serve(core, sender, request)),
             ReplicaRequest::Stream(request) => boxed(source::serve(repairer, *request)),
             ReplicaRequest::Restore(request) => boxed(async move {
-                Ok(ReplicaResponse::Restore(restore::serve(core, store, *request).await.map(Box::new)))
+                Ok(ReplicaResponse::Restore(restore::serve(restore, *request).await.map(Box::new)))
             }),
             ReplicaRequest::Reset(step) => {
                 boxed(async move { Ok(ReplicaResponse::Reset(reset.take(step).await)) })

@@ -3,7 +3,7 @@
 /// Names of all buggify points (hooks that force rare paths) in the production code, so that a report can
 /// list those that never triggered. A name is hashed with the seed to decide whether its point is active, so
 /// renaming a point changes the run of a seed.
-pub const BUGGIFY_POINTS: [&str; 39] = [
+pub const BUGGIFY_POINTS: [&str; 40] = [
     // Delays acknowledging a new ring layout.
     "acknowledge_late",
     // Replaces the dots of logged batches with a version vector entry although there are few.
@@ -42,6 +42,8 @@ pub const BUGGIFY_POINTS: [&str; 39] = [
     "repair_reads_leaves",
     // Limits a batch of a restore to three records.
     "restore_short_batch",
+    // Cuts a restore from snapshots into a slice for each member, however small it is.
+    "restore_small_slices",
     // Limits each part of a step of a scan to three records.
     "scan_short_step",
     // Merges a step of a scan on the coordinator without comparing digests first.

@@ -89,7 +89,7 @@ pub enum ReplicaRequest {
     Watch(Box<watch::WatchMessage>),
     /// Executes one step of a query that uses an index.
     IndexStep(Box<scan::IndexStepRequest>),
-    /// Reads from the node's snapshots.
+    /// Reads from the node's snapshots, or restores a slice of those of all members.
     Restore(Box<restore::RestoreRequest>),
     /// Has the replica execute a request and pass it on to others. If this is rejected, it has done neither.
     Relay(Box<relay::RelayRequest>),

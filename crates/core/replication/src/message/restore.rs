@@ -1,8 +1,8 @@
-//! Messages by which one node reads the snapshots of all members, and has the owners of records ingest them.
+//! Messages by which a node merges the snapshots of all members, and has the owners of records ingest them.
 
 use bytes::Bytes;
 use dunlin_storage::BlockPage;
-use dunlin_types::{Micros, Position, RecordPage, TableId, TokenRange};
+use dunlin_types::{HostId, Micros, Position, RecordPage, TableId, TokenRange};
 use serde::{Deserialize, Serialize};
 
 /// Request to read from a member's snapshots.
@@ -20,6 +20,30 @@ pub enum RestoreRequest {
     Page(RestorePageRequest),
     /// Asks for the latest purge horizon of a table, which is given as `KEYSPACE.TABLE`. Holds back purging like `Parts`.
     Horizon(String),
+    /// Has the member merge the first records of a slice, and write them to their owners. Idempotent.
+    Merge(SnapshotSlice),
+}
+
+/// A token range of a table in the snapshots of all members.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct SnapshotSlice {
+    /// The member that stores each part, and the request for its first page.
+    pub parts: Vec<(HostId, RestorePageRequest)>,
+    /// Position of the first record to write, if that may be within a partition.
+    pub from: Option<Position>,
+    /// The time after which the table must not have purged a tombstone, and what happened then.
+    pub purge_check: Option<(Micros, String)>,
+}
+
+/// The records of a [`SnapshotSlice`] that a member has written.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub struct MergedSlice {
+    /// Number of live rows among them.
+    pub rows: u64,
+    /// Position of the next record, if any remain.
+    pub next: Option<Position>,
+    /// Reason why an owner may lack them until it is repaired, if one may.
+    pub missed: Option<String>,
 }
 
 /// Request for a page of a table in a snapshot.
@@ -53,6 +77,8 @@ pub enum RestoreReply {
     Page(RecordPage),
     /// Response to `Horizon`; zero if there is none.
     Horizon(Micros),
+    /// Response to `Merge`, or the reason why no member can write the slice.
+    Merged(Result<MergedSlice, String>),
 }
 
 /// One table in one node's snapshot.
@@ -64,6 +90,8 @@ pub struct StoredSnapshotPart {
     pub table: TableId,
     /// Statements that create the table.
     pub definition: String,
+    /// Size of the table's SSTables in bytes.
+    pub bytes: u64,
     /// Time of the snapshot.
     pub created: Micros,
     /// Whether the snapshot may have been taken from rolled-back data.

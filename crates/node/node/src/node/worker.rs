@@ -4,6 +4,7 @@ use super::parts::{NodeParts, WorkerParts};
 use super::startup::LocalData;
 use crate::handler::{Dispatcher, NodeHandler};
 use crate::maintenance::reset::ResetMember;
+use crate::maintenance::restore::RestoreCalls;
 use crate::observability::metrics::RequestMetrics;
 use crate::settings;
 use dunlin_cluster::Membership;
@@ -100,6 +101,7 @@ impl Worker {
                     clocks: local.clocks.clone(),
                 },
                 store: local.store.clone(),
+                restore: RestoreCalls { coordinator: coordinator.clone(), store: local.store.clone() },
             };
             let handler = Arc::new(NodeHandler::new(
                 membership.clone(),

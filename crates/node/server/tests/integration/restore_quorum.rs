@@ -2,7 +2,7 @@
 
 use crate::hub::{Hub, run};
 use crate::restore::{
-    ROWS, assert_rows, fill, load, remove, sstables, stored, stored_records, table_id, writer,
+    ROWS, assert_rows, fill, load, remove, restore, sstables, stored, stored_records, table_id, writer,
 };
 use crate::support::{
     config, fast_purge_config, is_converged, ok, sleep, start, start_cluster, stop, stop_all, three_disks,
@@ -10,6 +10,7 @@ use crate::support::{
 };
 use dunlin_node::Node;
 use dunlin_ranges::RangeEvent;
+use dunlin_storage::fs::{Fs, read_file, replace_file};
 use dunlin_types::{Consistency, TokenRange};
 use std::sync::Arc;
 use std::time::Duration;
@@ -113,6 +114,61 @@ fn later_deletion_that_was_purged_stops_a_load_although_a_replica_is_down() {
         let rejected = load(&writer(&nodes[0], Consistency::Quorum, started), &records).await;
         assert!(rejected.expect_err("the tombstone may be purged").to_string().contains("--merge"));
         assert_rows(&nodes[0], ROWS - 2).await;
+        stop_all(&nodes).await;
+    });
+}
+
+/// Fills `dunlin.t` with enough data for three slices, and truncates it. Returns the snapshot and the number of rows.
+async fn truncate_large_table(nodes: &[Arc<Node>]) -> (String, usize) {
+    fill(&nodes[0], "WITH compression = 'none'").await;
+    let value = "v".repeat(40_000);
+    for p in 100..130 {
+        let insert =
+            format!("INSERT INTO dunlin.t (p, c, v) VALUES ({p}, 0, '{value}') USING CONSISTENCY ALL");
+        ok(&nodes[0], &insert).await;
+    }
+    (remove(nodes, "TRUNCATE").await, ROWS + 30)
+}
+
+#[test]
+fn every_member_merges_a_slice_of_the_snapshots() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
+        let (name, rows) = truncate_large_table(&nodes).await;
+        let task = restore(&nodes[0], &name, &[]).await.expect("all parts");
+        assert!(task.contains(&format!("\"rows\":{rows},")) && !task.contains("warning"), "{task}");
+        for node in &nodes {
+            assert_eq!((stored(node).await.len(), sstables(node)), (rows, 3));
+        }
+        stop_all(&nodes).await;
+    });
+}
+
+#[test]
+fn undo_goes_on_without_a_corrupt_snapshot_unless_it_is_needed() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
+        let (name, rows) = truncate_large_table(&nodes).await;
+        let corrupt = |index: usize| {
+            let snapshots = nodes[index].store.engine().snapshots().expect("a list");
+            for (file, _) in snapshots[0].tables[0].files(&format!("snapshots/{name}")) {
+                let disk: &dyn Fs = &disks[index];
+                let mut bytes = read_file(disk, &file.path).expect("a file");
+                let middle = bytes.len() / 2;
+                bytes[middle] ^= 1;
+                replace_file(disk, &file.path, &bytes).expect("a file");
+            }
+        };
+
+        corrupt(2);
+        let task = restore(&nodes[0], &name, &[]).await.expect("two of three suffice");
+        assert!(task.contains("cannot read snapshot") && task.contains("n3"), "{task}");
+        assert_rows(&nodes[0], rows).await;
+        corrupt(1);
+        let rejected = restore(&nodes[0], &name, &[]).await.expect_err("one of three");
+        assert!(rejected.contains("clearsnapshot"), "{rejected}");
         stop_all(&nodes).await;
     });
 }

@@ -3,6 +3,7 @@
 //! Invariant D12: the node reads only SSTables whose footers the caller has read, and its response does not tell a file
 //! that is missing from one that differs.
 
+use super::calls::SLICE_TIME;
 use super::checked_files::{CheckedFiles, sstable_of};
 use super::error::RestoreWriteError;
 use super::write::BatchWriter;
@@ -16,8 +17,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Time after which a request begins no further batch.
-const REQUEST_TIME: Duration = Duration::from_secs(20);
 /// Maximum time to open the store and its first file. Without credentials, a client of S3 searches for them for minutes.
 const ACCESS_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum time to open the other files, or to read a batch.
@@ -74,7 +73,7 @@ impl BackupAccess {
         };
 
         let runtime = writer.runtime();
-        let until = runtime.mono().after(REQUEST_TIME);
+        let until = runtime.mono().after(SLICE_TIME);
         let mut records = 0;
         let mut next = reader.position();
         while next.is_some() && (records == 0 || runtime.mono() < until) {

@@ -14,6 +14,10 @@ use std::time::Duration;
 
 /// Timeout for a member's response, and for reading or writing one record.
 pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time after which a request to restore a slice begins no further batch.
+pub(super) const SLICE_TIME: Duration = Duration::from_secs(20);
+/// Timeout for the response to such a request, whose last batch may be written one by one.
+const SLICE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A node's means to read snapshots and write records.
 #[derive(Clone)]
@@ -38,8 +42,10 @@ impl RestoreCalls {
             let peer = view.peers.get(&host).ok_or_else(|| format!("{node} has left the cluster"))?;
             // Batches may fill the bulk lane.
             let lane = if matches!(request, RestoreRequest::Horizon(_)) { Lane::Request } else { Lane::Bulk };
+            let limit =
+                if matches!(request, RestoreRequest::Merge(_)) { SLICE_TIMEOUT } else { STEP_TIMEOUT };
             let body = view.encode(ReplicaRequest::Restore(Box::new(request)));
-            match decode_response(core.transport.call(peer.address, lane, body, STEP_TIMEOUT).await) {
+            match decode_response(core.transport.call(peer.address, lane, body, limit).await) {
                 Ok(ReplicaResponse::Restore(reply)) => reply.map(|reply| *reply),
                 Ok(ReplicaResponse::Rejected(rejection)) => Err(rejection.to_string()),
                 Ok(_) => Err("unexpected response".to_owned()),

@@ -2,7 +2,7 @@
 //!
 //! | module | source of the records |
 //! |---|---|
-//! | `snapshots` | the snapshots of all members, typically to undo a `DROP` or `TRUNCATE` |
+//! | `snapshots`, `snapshot_slice` | the snapshots of all members, typically to undo a `DROP` or `TRUNCATE` |
 //! | `backup` | a slice of a backup, which the node reads from the backup store |
 //! | `load` | a batch that `dunlin load` or `dunlin backup restore` has sent |
 //!
@@ -18,6 +18,7 @@ mod parts;
 mod purge_check;
 mod serve;
 mod sibling_load;
+mod snapshot_slice;
 mod snapshots;
 mod write;
 
@@ -27,6 +28,6 @@ pub use dunlin_admin::RestoreParams;
 pub use error::{RestoreWriteError, replaced_error};
 pub use load::{LoadSource, load_records};
 pub use purge_check::PurgeCheck;
-pub(crate) use serve::serve;
+pub(crate) use snapshot_slice::serve;
 pub use snapshots::{RestoredRows, TableRestore};
 pub use write::BatchWriter;

@@ -186,6 +186,7 @@ mod tests {
             snapshot: "s".to_owned(),
             table: TableId(1),
             definition: String::new(),
+            bytes: 0,
             created,
             is_stale: false,
             metadata: bytes::Bytes::new(),

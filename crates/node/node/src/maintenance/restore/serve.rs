@@ -13,8 +13,8 @@ use dunlin_types::{Key, Micros, RecordBytes, RecordPage, ScannedRecord, TokenRan
 /// Maximum size of a page in bytes, apart from its last record.
 const PAGE_BYTES_MAX: u32 = 1 << 20;
 
-/// Executes a request, which may come from this node.
-pub(crate) async fn serve(
+/// Executes a request other than `Merge`. It may come from this node.
+pub(super) async fn serve(
     core: &ReplicationCore,
     store: &StoreHandle,
     request: RestoreRequest,
@@ -28,6 +28,7 @@ pub(crate) async fn serve(
         RestoreRequest::Horizon(table) => {
             return Ok(RestoreReply::Horizon(hold_back_purging(core, &table).unwrap_or_default()));
         }
+        RestoreRequest::Merge(_) => return Err("a slice cannot be read from one snapshot".to_owned()),
         RestoreRequest::Page(request) => {
             // A tombstone must not be purged before the restored row that it deletes has arrived.
             core.ranges.apply(request.into, RangeEvent::Invalidated(&[TokenRange::ALL]));
@@ -58,6 +59,7 @@ fn find_parts(engine: &Engine, name: &str, table: &str) -> Result<Vec<StoredSnap
                 snapshot: snapshot.name.clone(),
                 table: kept.table,
                 definition: engine.snapshot_table_definition(&snapshot.name, kept.table)?,
+                bytes: kept.bytes(),
                 created: snapshot.created,
                 is_stale: engine.is_snapshot_stale(&snapshot.name)?,
                 metadata: metadata.clone().into(),

@@ -1,31 +1,32 @@
 //! Restore of one table from the snapshots of all members, typically to undo a `DROP` or `TRUNCATE`.
 //!
-//! Invariant D7: one node merges the snapshots, and then writes each key once. A value is therefore never written
-//! without the tombstone that another replica had for it, and a restore that was interrupted can be repeated.
+//! Invariant D7: one node merges all copies of a key, and then writes it once. A value is therefore never written without
+//! the tombstone that another replica had for it, and a restore that was interrupted can be repeated. The members do that
+//! in parallel, each for another slice of the ring.
 
 use super::calls::RestoreCalls;
-use super::error::RestoreWriteError;
-use super::levels::lacks_nodes;
+use super::error::{RestoreWriteError, replaced_error};
 use super::parts::{RestorePart, RestoreParts};
 use super::purge_check::PurgeCheck;
-use super::write::BatchWriter;
-use dunlin_admin::{LoadBatch, RestoreParams, SnapshotMetadata};
-use dunlin_replication::message::restore::{RestorePageRequest, RestoreReply, RestoreRequest};
-use dunlin_storage::RangeFilter;
-use dunlin_types::{Consistency, HostId, Micros, Record, ScannedRecord, TableDef, TableId};
-use futures::future::join_all;
+use super::snapshot_slice::{SliceError, merge_slice};
+use dunlin_admin::{RestoreParams, SnapshotMetadata, missed_rows_warning, slice_count};
+use dunlin_replication::message::restore::{
+    MergedSlice, RestorePageRequest, RestoreReply, RestoreRequest, SnapshotSlice,
+};
+use dunlin_types::{HostId, Micros, Position, TableDef, TableId, TokenRange, TokenRanges};
+use futures::StreamExt;
+use futures::future::{Either, join_all, select};
+use futures::stream::FuturesUnordered;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::pin::pin;
 use std::time::Duration;
 
-/// Maximum number of attempts to read a page or to write a batch.
-const ATTEMPTS_MAX: u32 = 20;
-/// Delay between two such attempts.
-const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Approximate maximum size of the pages of all parts together, in bytes.
 const PAGES_BYTES_MAX: u32 = 32 << 20;
-/// Number of records that are merged without yielding.
-const RECORDS_PER_YIELD: u64 = 256;
+/// Maximum number of slices.
+const SLICES_MAX: u64 = 1 << 20;
+/// Interval at which a member that has a slice is checked for being up.
+const LIVENESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A restore whose snapshots have been found and checked.
 pub struct TableRestore {
@@ -38,12 +39,12 @@ pub struct TableRestore {
 }
 
 /// The result of a [`TableRestore`].
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct RestoredRows {
     /// Number of live rows written.
     pub rows: u64,
-    /// Reason why an owner may lack rows until it is repaired, if one may.
-    pub missed: Option<String>,
+    /// Warnings for the operator about snapshots that could not be read, and owners that lack rows.
+    pub warnings: Vec<String>,
 }
 
 /// The members' descriptions of their snapshots.
@@ -54,14 +55,6 @@ struct FoundRestoreParts {
     horizon: Micros,
     /// The members that did not respond, with the reasons.
     silent: BTreeMap<HostId, String>,
-}
-
-/// The unread records of one part.
-struct RestorePartReader {
-    server: HostId,
-    entries: VecDeque<ScannedRecord>,
-    /// Request for the next page; `None` after the last.
-    next: Option<RestorePageRequest>,
 }
 
 impl TableRestore {
@@ -134,55 +127,150 @@ impl TableRestore {
     ///
     /// # Errors
     ///
-    /// Fails if a snapshot cannot be read, too few replicas accept a record, or the table has meanwhile purged
-    /// tombstones that are newer than the snapshots, or too few owners respond to rule that out. Some records may have
-    /// been written.
-    pub async fn run(&self, into: &TableDef, report: impl Fn(f64) + Send) -> Result<RestoredRows, String> {
-        let core = self.calls.coordinator.core();
-        // With fewer nodes than replicas, a quorum may never be up.
-        let level =
-            if lacks_nodes(&core.views.load(), into) { Consistency::One } else { Consistency::Quorum };
-        let (from, check) = (Some(self.parts.all[0].stored.table), self.purge_check.clone());
-        let writer = BatchWriter::new(self.calls.clone(), Arc::new(into.clone()), from, level, check);
-        let mut readers = self.readers(into.id);
+    /// Fails if a snapshot that is needed cannot be read, too few replicas accept a record, or the table has meanwhile
+    /// purged tombstones that are newer than the snapshots, or too few owners respond to rule that out. Some records may
+    /// have been written.
+    pub async fn run(mut self, into: &TableDef, report: impl Fn(f64) + Send) -> Result<RestoredRows, String> {
+        let calls = &self.calls.clone();
+        let me = calls.coordinator.core().me();
+        let mut idle = self.members_to_merge();
+        let mut failed = Vec::new();
+        let mut pending: VecDeque<_> =
+            self.ranges(idle.len()).into_iter().map(|range| (range, None)).collect();
+        let total = pending.len();
+        // The slices that a member has failed to write. This node takes them, and finds out why.
+        let mut returned = VecDeque::new();
+        let mut running = FuturesUnordered::new();
+        let mut restored = RestoredRows::default();
+        let mut missed = None;
 
-        // A row must not rely on a range tombstone that only another part has: that may be purged before it arrives.
-        let mut filter = RangeFilter::default();
-        let mut batch = LoadBatch::default();
-        let mut rows = 0;
-        let now = core.runtime.wall();
-        let is_short = core.runtime.buggify("restore_short_batch");
+        loop {
+            idle.retain(|&host| {
+                let own = if host == me { returned.pop_front() } else { None };
+                let Some((range, from)) = own.or_else(|| pending.pop_front()) else { return true };
+                let slice = self.slice(into.id, range, Option::clone(&from));
+                running.push(async move { (host, range, from, merge_on(calls, host, slice).await) });
+                false
+            });
+            let Some((host, range, from, outcome)) = running.next().await else { break };
 
-        while let Some(ScannedRecord { token, key, record }) = next_merged(&self.calls, &mut readers).await? {
-            let left = filter.apply(key.as_bytes(), record.as_slice()).map_err(|error| error.to_string())?;
-            let Some(left) = left else { continue };
-            let record = Record::decode_slice(left).map_err(|error| error.to_string())?;
-            rows += u64::from(!record.visible(now).is_empty());
-
-            if batch.is_full(token) || is_short && batch.count == 3 {
-                write_batch(&writer, std::mem::take(&mut batch)).await?;
-                report(token.0 as f64 / u64::MAX as f64);
+            match outcome {
+                Ok(merged) => {
+                    restored.rows += merged.rows;
+                    missed = missed.or(merged.missed);
+                    pending
+                        .extend(merged.next.map(|next| (TokenRange { first: next.0, ..range }, Some(next))));
+                    idle.push(host);
+                    report(1.0 - (pending.len() + returned.len() + running.len()) as f64 / total as f64);
+                    continue;
+                }
+                Err(SliceError::Write(RestoreWriteError::Incompatible(reason))) => return Err(reason),
+                Err(SliceError::Write(RestoreWriteError::Unacknowledged(_))) if host != me => {
+                    failed.push(host)
+                }
+                Err(SliceError::Write(error)) => return Err(self.write_error(into, &error)),
+                Err(SliceError::Unreadable { server, snapshot, reason }) => {
+                    restored.warnings.push(self.give_up_part(server, &snapshot, &reason)?);
+                    // The others may have failed at the same part.
+                    idle.extend(failed.drain(..).chain([host]));
+                }
             }
-            batch.push(token, key.as_bytes(), left);
-            if batch.count.is_multiple_of(RECORDS_PER_YIELD) {
-                core.runtime.yield_now().await;
+            returned.push_back((range, from));
+        }
+
+        assert!(
+            pending.is_empty() && returned.is_empty(),
+            "invariant D7: this node takes the slices that no other has written"
+        );
+        restored.warnings.extend(missed.as_deref().map(missed_rows_warning));
+        Ok(restored)
+    }
+
+    /// Returns this node, and the other members of its data centre that serve.
+    fn members_to_merge(&self) -> Vec<HostId> {
+        let view = self.calls.coordinator.core().views.load();
+        let serves = |host: &HostId| {
+            view.is_alive(*host) && !view.not_serving.contains_key(host) && view.far_center(*host).is_none()
+        };
+        let others = view.peers.keys().copied().filter(|host| *host != view.me).filter(serves);
+        std::iter::once(view.me).chain(others).collect()
+    }
+
+    /// Cuts the ring into the ranges of slices for this number of members.
+    fn ranges(&self, members: usize) -> Vec<TokenRange> {
+        let bytes = self.parts.all.iter().map(|part| part.stored.bytes).fold(0, u64::saturating_add);
+        let is_split = self.calls.coordinator.core().runtime.buggify("restore_small_slices");
+        TokenRange::ALL.split(if is_split {
+            members as u64
+        } else {
+            slice_count(bytes, members).min(SLICES_MAX)
+        })
+    }
+
+    fn slice(&self, into: TableId, range: TokenRange, from: Option<Position>) -> SnapshotSlice {
+        let parts: Vec<&RestorePart> =
+            self.parts.all.iter().filter(|part| part.trusted.overlaps(range)).collect();
+        let bytes = PAGES_BYTES_MAX / u32::try_from(parts.len().max(1)).unwrap_or(u32::MAX);
+        let first_page = |part: &RestorePart| {
+            let (snapshot, table) = (part.stored.snapshot.clone(), part.stored.table);
+            let ranges = part.trusted.within(range).to_vec();
+            (part.server, RestorePageRequest { snapshot, table, into, ranges, after: None, bytes })
+        };
+        let purge_check = self.purge_check.clone().map(|check| (check.since, check.event));
+        SnapshotSlice { parts: parts.into_iter().map(first_page).collect(), from, purge_check }
+    }
+
+    /// Reads no more of a part. Returns the warning for that, or the error if the others are not complete without it.
+    fn give_up_part(&mut self, server: HostId, snapshot: &str, reason: &str) -> Result<String, String> {
+        for part in
+            self.parts.all.iter_mut().filter(|part| part.server == server && part.stored.snapshot == snapshot)
+        {
+            part.trusted = TokenRanges::default();
+        }
+        let unreadable = format!("cannot read snapshot {snapshot}: {reason}");
+        if self.parts.is_complete() {
+            return Ok(format!("{unreadable}. Writes that reached no other node may not be restored"));
+        }
+        Err(format!(
+            "{unreadable}. Repeat the restore; if that node's snapshot is corrupt, first delete it there with `nodetool \
+             clearsnapshot`"
+        ))
+    }
+
+    fn write_error(&self, into: &TableDef, error: &RestoreWriteError) -> String {
+        if self.calls.coordinator.core().views.load().table(into.id).is_none() {
+            return replaced_error(&format!("{}.{}", into.keyspace, into.name));
+        }
+        format!("{error}. Some rows may have been written: repeat the restore")
+    }
+}
+
+/// Has a member merge a slice, and waits for as long as it is up. Only this node finds a part unreadable, because another
+/// may just be cut off from it.
+async fn merge_on(
+    calls: &RestoreCalls,
+    host: HostId,
+    slice: SnapshotSlice,
+) -> Result<MergedSlice, SliceError> {
+    let core = calls.coordinator.core();
+    if host == core.me() {
+        return merge_slice(calls, slice).await;
+    }
+    let gone = async {
+        loop {
+            core.runtime.sleep(LIVENESS_INTERVAL).await;
+            if let Some(reason) = core.views.load().why_unreachable(host) {
+                return Err(reason);
             }
         }
-        write_batch(&writer, batch).await?;
-        Ok(RestoredRows { rows, missed: writer.missed() })
-    }
-
-    fn readers(&self, into: TableId) -> Vec<RestorePartReader> {
-        let bytes = PAGES_BYTES_MAX / u32::try_from(self.parts.all.len()).unwrap_or(u32::MAX);
-        let reader = |part: &RestorePart| {
-            let snapshot = part.stored.snapshot.clone();
-            let table = part.stored.table;
-            let ranges = part.trusted.to_vec();
-            let next = Some(RestorePageRequest { snapshot, table, into, ranges, after: None, bytes });
-            RestorePartReader { server: part.server, entries: VecDeque::new(), next }
-        };
-        self.parts.all.iter().filter(|part| !part.trusted.is_empty()).map(reader).collect()
-    }
+    };
+    let call = calls.call(host, RestoreRequest::Merge(slice));
+    let (Either::Left((reply, _)) | Either::Right((reply, _))) = select(pin!(call), pin!(gone)).await;
+    let merged = match reply {
+        Ok(RestoreReply::Merged(merged)) => merged.map_err(RestoreWriteError::Incompatible),
+        other => Err(RestoreWriteError::Unacknowledged(other.err().unwrap_or_default())),
+    };
+    merged.map_err(SliceError::Write)
 }
 
 async fn find_parts(calls: &RestoreCalls, name: &str, table: &str) -> Result<FoundRestoreParts, String> {
@@ -216,65 +304,4 @@ async fn find_parts(calls: &RestoreCalls, name: &str, table: &str) -> Result<Fou
         }
     }
     Ok(found)
-}
-
-/// Returns the next key of any part, with the merged records of all parts.
-async fn next_merged(
-    calls: &RestoreCalls,
-    readers: &mut [RestorePartReader],
-) -> Result<Option<ScannedRecord>, String> {
-    for reader in readers.iter_mut() {
-        if reader.entries.is_empty() && reader.next.is_some() {
-            read_page(calls, reader).await?;
-        }
-    }
-    let heads = readers.iter().filter_map(|reader| reader.entries.front());
-    let Some(mut merged) = heads.min_by(|a, b| (a.token, &a.key).cmp(&(b.token, &b.key))).cloned() else {
-        return Ok(None);
-    };
-    for reader in readers {
-        if reader.entries.front().is_some_and(|head| head.token == merged.token && head.key == merged.key)
-            && let Some(head) = reader.entries.pop_front()
-        {
-            merged.record.join(&head.record).map_err(|error| error.to_string())?;
-        }
-    }
-    Ok(Some(merged))
-}
-
-async fn read_page(calls: &RestoreCalls, reader: &mut RestorePartReader) -> Result<(), String> {
-    let Some(request) = reader.next.take() else { return Ok(()) };
-    let core = calls.coordinator.core();
-    let mut reason = String::new();
-    for _ in 0..ATTEMPTS_MAX {
-        match calls.call(reader.server, RestoreRequest::Page(request.clone())).await {
-            Ok(RestoreReply::Page(page)) => {
-                let after = page.last_position().filter(|_| page.more);
-                reader.next = after.is_some().then_some(RestorePageRequest { after, ..request });
-                reader.entries = page.entries.into();
-                return Ok(());
-            }
-            other => reason = other.err().unwrap_or_default(),
-        }
-        core.runtime.sleep(RETRY_DELAY).await;
-    }
-    Err(format!(
-        "cannot read snapshot {}: {reason}. Repeat the restore; if that node's snapshot is corrupt, first delete it \
-             there with `nodetool clearsnapshot`",
-        request.snapshot
-    ))
-}
-
-/// Writes a batch, and repeats that for a while if too few owners respond.
-async fn write_batch(writer: &BatchWriter, batch: LoadBatch) -> Result<(), String> {
-    let batch = writer.parse(batch.body.into()).await.map_err(|error| error.to_string())?;
-    let mut reason = String::new();
-    for _ in 0..ATTEMPTS_MAX {
-        match writer.write(&batch).await {
-            Err(RestoreWriteError::Unacknowledged(error)) => reason = error,
-            written => return written.map_err(|error| error.to_string()),
-        }
-        writer.runtime().sleep(RETRY_DELAY).await;
-    }
-    Err(format!("{reason}. Some rows may have been written: repeat the restore"))
 }

@@ -10,7 +10,7 @@ use crate::admin::AdminError;
 use bytes::Bytes;
 use dunlin_admin::{
     LoadFilesResponse, LoadParams, LoadResponse, LoadTargetParams, LoadTargetResponse, RestoreParams,
-    RestoreResult, TaskStatus, endpoint as api, missed_rows_warning,
+    RestoreResult, TaskStatus, endpoint as api,
 };
 use dunlin_node::Node;
 use dunlin_node::maintenance::restore::{
@@ -45,9 +45,9 @@ async fn restore_table(
     let restore = TableRestore::prepare(calls_of(&node), &params).await?;
     let defined = define::table(&node, restore.definition(), &restore.origin()).await;
     let (target, differences) = defined.map_err(|error| error.to_string())?;
-    let RestoredRows { rows, missed } = restore.run(&target, report).await?;
-    let warnings = [restore.warning, differences, missed.as_deref().map(missed_rows_warning)];
-    let warning = warnings.into_iter().flatten().reduce(|a, b| format!("{a}; {b}"));
+    let unused = restore.warning.clone();
+    let RestoredRows { rows, warnings } = restore.run(&target, report).await?;
+    let warning = unused.into_iter().chain(differences).chain(warnings).reduce(|a, b| format!("{a}; {b}"));
     let RestoreParams { name, table, .. } = params;
     tracing::info!(table, snapshot = name, rows, warning, "restored rows from a snapshot");
     Ok(RestoreResult { restored: name, table, rows, warning })
