@@ -29,6 +29,8 @@ use std::sync::{Arc, OnceLock, Weak};
 
 /// Maximum number of leaves that a node caches.
 const LEAVES_MAX: usize = 1 << 20;
+/// Memory of a cached leaf, in bytes.
+const LEAF_BYTES: usize = 65;
 /// Memory for the chunks of wide partitions, in bytes for each leaf that may be cached.
 const CHUNK_BYTES_PER_LEAF: usize = 32;
 /// Largest number of foldings that raise the target number of records per leaf.
@@ -94,7 +96,7 @@ impl TreeIndex {
 }
 
 impl Default for TreeCache {
-    /// Creates the cache of a node, whose leaves take at most 65 MiB, and its chunks 32 MiB.
+    /// Creates the largest cache, whose leaves take at most 65 MiB, and its chunks 32 MiB.
     fn default() -> TreeCache {
         TreeCache::new(LEAVES_MAX)
     }
@@ -112,6 +114,11 @@ impl TreeCache {
         let stripes = (0..1 << STRIPE_BITS).map(|_| TreeStripe::default()).collect();
         let chunks = ChunkCache::new(leaves_max.saturating_mul(CHUNK_BYTES_PER_LEAF));
         TreeCache { leaves_max, index: Mutex::default(), stripes, chunks, label_seed: OnceLock::new() }
+    }
+
+    /// Creates a cache whose leaves and chunks take at most about `bytes` bytes. It has no use for more than 97 MiB.
+    pub fn with_bytes(bytes: usize) -> TreeCache {
+        TreeCache::new((bytes / (LEAF_BYTES + CHUNK_BYTES_PER_LEAF)).min(LEAVES_MAX))
     }
 
     /// Makes labels depend on the cluster's secret. Must be called before trees are restored or opened, or else their

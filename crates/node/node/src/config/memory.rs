@@ -33,6 +33,8 @@ pub struct MemoryShares {
     pub hint_index: Size,
     /// The batch log.
     pub batch_log: Size,
+    /// The Merkle trees, with the chunks of wide partitions.
+    pub trees: Size,
 }
 
 impl Config {
@@ -57,6 +59,7 @@ impl Config {
             pending_hints: share(2, 64),
             hint_index: share(2, 256),
             batch_log: share(1, 128),
+            trees: share(1, 97),
         }
     }
 }
@@ -64,7 +67,7 @@ impl Config {
 impl MemoryShares {
     /// Returns the memory in use if every component is at its limit.
     pub fn total(&self) -> Size {
-        let storage = self.block_cache.0 + self.memtables.0 + self.memtable.0;
+        let storage = self.block_cache.0 + self.memtables.0 + self.memtable.0 + self.trees.0;
         let requests = 3 * self.input.0 + self.work.0 * 3 / 2 + self.unsent.0 + 2 * self.records.0;
         Size(storage + requests + self.pending_hints.0 + self.hint_index.0 + self.batch_log.0)
     }

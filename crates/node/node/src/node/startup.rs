@@ -64,7 +64,7 @@ impl LocalData {
         let runtime = &parts.workers[0].runtime;
         let dir = &config.node.data_dir;
 
-        let trees = Arc::new(TreeCache::default());
+        let trees = Arc::new(TreeCache::with_bytes(config.memory_shares().trees.to_usize()));
         let mut options = settings::engine(config, parts.store_mode);
         options.observer = Some(trees.clone());
 
