@@ -228,12 +228,12 @@ groups:
           runbook_url: docs/operating/alerts.md#dunlinlongpolls
 
       - alert: DunlinStoreBehind
-        expr: dunlin_flushes_pending > 2
+        expr: dunlin_flushes_pending > 2 or rate(dunlin_backpressure_wait_seconds_total[5m]) > 1
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "Memtable flushes on {{ $labels.instance }} are falling behind"
-          description: "{{ $value }} memtables are waiting for a flush, and the backlog has lasted 15 minutes. Writes are rejected when the memtables are full."
+          summary: "Flushes or compactions on {{ $labels.instance }} are falling behind"
+          description: "The backlog has lasted 15 minutes. Writes are delayed, and rejected if they cannot wait."
           runbook_url: docs/operating/alerts.md#dunlinstorebehind
 
       - alert: DunlinFewDescriptors

@@ -45,7 +45,7 @@ pub const HINTS: &str = "hints";
 /// purge horizons, the number of those hints, and the time of its last restore, as space-separated decimals.
 /// Absent if no keyspace was ever sloppy.
 pub const HANDED_OFF: &str = "handed_off";
-/// Gossip key for the number of tables that reject writes, or recently did, because flushes or compactions
+/// Gossip key for the number of tables that delay writes, or recently did, because flushes or compactions
 /// are behind. Decimal text.
 pub const BACKLOG: &str = "backlog";
 /// Gossip key that is present if the node has `client.superuser_file`, and therefore keeps logins turned on.

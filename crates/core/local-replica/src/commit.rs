@@ -1,12 +1,12 @@
 //! The state that all workers share, and group commit: writes enter the commit log, and wait until it is durable.
 
+use crate::backpressure::Backpressure;
 use crate::commit_queue::CommitQueue;
 use crate::disk::Disk;
 use crate::large::LargeRecords;
 use crate::read_pool::{ReadPool, ThreadSource};
 use crate::row_sizes::RowSizes;
 use crate::stall::{Progress, StallMonitor};
-use crate::warnings::BacklogMonitor;
 use arc_swap::ArcSwap;
 use dunlin_ranges::Ranges;
 use dunlin_replication::load::latencies::{BOUNDS_US, seconds};
@@ -38,7 +38,7 @@ pub(crate) struct StoreCore {
     pub(crate) meters: Meters,
     pub(crate) large: LargeRecords,
     pub(crate) row_sizes: RowSizes,
-    pub(crate) backlog: BacklogMonitor,
+    pub(crate) backpressure: Arc<Backpressure>,
     /// Moving average of recent commit log sync durations.
     pub(crate) sync_time: Average,
     /// Time of the last check for tables that are no longer watched.
@@ -59,6 +59,7 @@ impl StoreCore {
         StoreCore {
             reads: ReadPool::new(Arc::clone(&engine), runtime.clone(), thread_source, read_threads),
             row_sizes: RowSizes::new(runtime.clone()),
+            backpressure: Arc::new(Backpressure::new(Arc::clone(&engine))),
             engine,
             runtime,
             ranges,
@@ -67,7 +68,6 @@ impl StoreCore {
             queues: ArcSwap::default(),
             meters: Meters::default(),
             large: LargeRecords::default(),
-            backlog: BacklogMonitor::default(),
             sync_time: Average::default(),
             unwatched_released_at: Mutex::new(MonoTime(0)),
             observer: OnceLock::new(),

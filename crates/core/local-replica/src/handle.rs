@@ -1,12 +1,12 @@
 //! A worker's handle on the store, which is the same in production and in the simulator. Only the
 //! [`StoreDriver`] behind it differs.
 
+use crate::backpressure::Backpressure;
 use crate::commit::{Meters, StoreCore};
 use crate::commit_queue::CommitQueue;
 use crate::jobs::EngineJob;
 use crate::large::LargeRecords;
 use crate::read_pool::ReadPool;
-use crate::warnings::BacklogMonitor;
 use dunlin_replication::replica::store::{ReplicaStore, StoreError, StoreFuture};
 use dunlin_storage::Engine;
 use dunlin_storage::fs::Space;
@@ -70,6 +70,8 @@ impl Drop for StoreBackground {
 pub struct StoreHandle {
     pub(crate) core: Arc<StoreCore>,
     pub(crate) queue: Arc<CommitQueue>,
+    /// The runtime of this handle's worker.
+    pub(crate) runtime: SharedRuntime,
     background: Arc<StoreBackground>,
 }
 
@@ -96,7 +98,7 @@ impl StoreHandle {
             runtime.spawn("store-commit", Box::pin(request_commits(runtime.clone(), Arc::clone(&queue)))),
         ];
         background.tasks.lock().extend(tasks);
-        Arc::new(StoreHandle { core: Arc::clone(core), queue, background })
+        Arc::new(StoreHandle { core: Arc::clone(core), queue, runtime: runtime.clone(), background })
     }
 
     /// Returns a handle on this store for another worker, which has this runtime. The store itself serves the
@@ -185,9 +187,9 @@ impl StoreHandle {
         *self.core.disk.space.lock()
     }
 
-    /// Returns the monitor of flush and compaction backlogs.
-    pub fn backlog(&self) -> &BacklogMonitor {
-        &self.core.backlog
+    /// Returns the delayed writes of all workers.
+    pub fn backpressure(&self) -> &Backpressure {
+        &self.core.backpressure
     }
 
     /// Returns the keys that may have large siblings.

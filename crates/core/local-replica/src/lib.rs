@@ -9,6 +9,7 @@
 
 #![cfg_attr(not(test), warn(clippy::cast_possible_truncation))]
 
+mod backpressure;
 mod commit;
 mod commit_queue;
 mod disk;
@@ -40,6 +41,7 @@ mod tests;
 mod threaded;
 mod waiters;
 pub mod warnings;
+mod write_rate;
 
 use dunlin_storage::TableOptions;
 use dunlin_types::TableDef;
@@ -52,6 +54,7 @@ use {
     std::{sync::atomic, thread},
 };
 
+pub use backpressure::{Backpressure, BackpressureStats};
 pub use commit::Meters;
 pub use disk::Disk;
 pub use filter::term_extractors;

@@ -23,15 +23,18 @@ pub(super) struct StoreLoad {
     pub(super) sync: Duration,
     /// Highest level 0 SSTable count of any table, as a percentage of the limit at which writes are rejected.
     pub(super) level0_percent: u64,
+    /// Whether writes are waiting for flushes or compactions.
+    pub(super) delays_writes: bool,
 }
 
 impl StoreLoad {
     /// Returns the compaction rate for this load as a percentage of the configured rate, or `None` for
     /// unlimited.
     fn percent(&self) -> Option<u64> {
-        // Rejected writes are worse than slow writes, so a compaction backlog takes priority.
+        // A backlog slows writes down more than compaction does, so it takes priority.
         match self.level0_percent {
             75.. => return None,
+            50.. if self.delays_writes => return None,
             50.. => return Some(200),
             _ => {}
         }
@@ -82,7 +85,8 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
-    const IDLE: StoreLoad = StoreLoad { waiting: 0, sync: Duration::ZERO, level0_percent: 0 };
+    const IDLE: StoreLoad =
+        StoreLoad { waiting: 0, sync: Duration::ZERO, level0_percent: 0, delays_writes: false };
 
     #[test]
     fn rate_adapts_to_load() {
@@ -98,7 +102,7 @@ mod tests {
             (5_000, slow, 75, None),
             (0, Duration::ZERO, 100, None),
         ] {
-            let load = StoreLoad { waiting, sync, level0_percent };
+            let load = StoreLoad { waiting, sync, level0_percent, ..IDLE };
             assert_eq!(load.percent(), expected, "{load:?}");
         }
     }
@@ -132,6 +136,8 @@ mod tests {
             (64 * MIB, StoreLoad { waiting: 1_000, ..IDLE }, 32),
             (64 * MIB, StoreLoad { level0_percent: 60, ..IDLE }, 128),
             (64 * MIB, StoreLoad { level0_percent: 90, ..IDLE }, 800),
+            (64 * MIB, StoreLoad { level0_percent: 60, delays_writes: true, ..IDLE }, 800),
+            (64 * MIB, StoreLoad { delays_writes: true, ..IDLE }, 64),
             (0, IDLE, 800),
         ] {
             let found = speed(rate, quick, load);

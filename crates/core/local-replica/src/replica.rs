@@ -39,6 +39,8 @@ use std::time::Duration;
 
 /// Longest time for which the simulator delays an update after its record was read, in microseconds.
 const SLOW_PIN_US: u64 = 200_000;
+/// Longest time for which the simulator delays a write as if compaction were behind, in microseconds.
+const DELAY_US: u64 = 80_000;
 /// Maximum number of a table's records and a step's parts together with which a scan may run on a worker.
 const SHORT_SCAN_ITEMS: u64 = 320;
 /// Maximum size in bytes of a table whose scan may run on a worker.
@@ -297,6 +299,14 @@ impl ReplicaStore for StoreHandle {
         }
         let delay = runtime.sleep(Duration::from_micros(runtime.below(SLOW_PIN_US)));
         MaybeReady::Pending(Box::pin(async move { futures::future::join(pinned, delay).await.0 }))
+    }
+
+    fn delay_write(&self, table: TableId, bytes: usize) -> Option<StoreFuture<()>> {
+        let runtime = &self.runtime;
+        if cfg!(feature = "testing") && runtime.buggify("store_delays_write") {
+            return Some(Box::pin(runtime.sleep(Duration::from_micros(runtime.below(DELAY_US))).map(Ok)));
+        }
+        self.core.backpressure.delay(runtime, table, bytes)
     }
 
     fn merge(&self, at: KeyRef<'_>, record: &RecordBytes, durability: Durability) -> StoreFuture<()> {

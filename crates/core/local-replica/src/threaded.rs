@@ -195,6 +195,7 @@ impl ThreadedDriver {
             waiting: self.core.waiting(),
             sync: self.core.sync_time.get(),
             level0_percent: (level0 * 100 / self.options.level0_max.max(1)) as u64,
+            delays_writes: self.core.backpressure.stats().waiting > 0,
         }
     }
 

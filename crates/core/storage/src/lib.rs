@@ -84,8 +84,8 @@ pub use compaction::CompactionReason;
 pub use compaction::purge::PurgeRule;
 pub use engine::{
     Backlog, ChangeSource, ChangeWait, ChangedTokensPage, ChangedTokensRequest, ChangesRead, Engine,
-    EngineProgress, EngineProgressCallback, EngineStats, FinishedCompaction, IndexLookup, IndexStats,
-    Ingestion, LockedToken, MaintenanceLane, MaintenanceStep, RecordPin, RecordStats, RunningJob,
+    EngineProgress, EngineProgressCallback, EngineStats, FinishedCompaction, Headroom, IndexLookup,
+    IndexStats, Ingestion, LockedToken, MaintenanceLane, MaintenanceStep, RecordPin, RecordStats, RunningJob,
     SstScrubReport, TableContents, TableStats, VectorLookup, VectorRanking, WriteTimeLookup,
 };
 pub use error::EngineError;

@@ -22,7 +22,7 @@ use anyhow::Context as _;
 use dunlin_cluster::Membership;
 use dunlin_cluster::clocks::ClusterClock;
 use dunlin_cluster::identity::Identity;
-use dunlin_local_replica::warnings::find_corruption;
+use dunlin_local_replica::warnings::{backlogs, find_corruption};
 use dunlin_local_replica::{StoreHandle, run_job};
 use dunlin_query::limits::admission::AdmissionStats;
 use dunlin_ranges::{RangeEvent, RangeFile, RangeStates, Ranges};
@@ -53,6 +53,8 @@ use std::time::Duration;
 
 /// Interval of the periodic status report, which includes gossiping the node's data size.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval at which compaction backlogs are announced and noticed.
+const BACKLOG_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A running node.
 pub struct Node {
@@ -422,7 +424,28 @@ struct StatusReporter {
 
 impl StatusReporter {
     async fn run(self) {
-        futures::future::join(self.rotate_statistics(), self.report()).await;
+        futures::future::join3(self.rotate_statistics(), self.report(), self.share_backlogs()).await;
+    }
+
+    /// Announces this node's compaction backlog, and tells admission control whether any node has one. That must not
+    /// wait for the disk either.
+    async fn share_backlogs(&self) {
+        let core = &self.cores[0];
+        let gossiper = self.membership.gossiper();
+        let mut announced = 0;
+        loop {
+            let behind = backlogs(&self.store, &core.views.load(), core.runtime.mono());
+            if announced == 0 {
+                for line in &behind {
+                    tracing::warn!("{line}");
+                }
+            }
+            if std::mem::replace(&mut announced, behind.len()) != behind.len() {
+                gossiper.announce_backlog(behind.len());
+            }
+            core.foreground.set_backpressure(!behind.is_empty() || gossiper.has_peer_with_backlog());
+            core.runtime.sleep(BACKLOG_INTERVAL).await;
+        }
     }
 
     /// Advances the windows of the request statistics. Unlike a report, this goes on while the disk has stalled.
@@ -440,7 +463,6 @@ impl StatusReporter {
     async fn report(&self) {
         // Number of corrupt SSTables already logged, by table.
         let mut logged: BTreeMap<TableId, usize> = BTreeMap::new();
-        let mut was_behind = false;
         let core = &self.cores[0];
 
         loop {
@@ -454,14 +476,6 @@ impl StatusReporter {
             let is_full =
                 matches!(self.store.check_client_write(ClientWrite::Value), Err(StoreError::DiskFull(_)));
 
-            let behind = self.store.backlog().warnings(self.store.engine(), &view, core.runtime.mono());
-            // Warn only when the backlog first appears, not on every iteration.
-            if !std::mem::replace(&mut was_behind, !behind.is_empty()) {
-                for line in &behind {
-                    tracing::warn!("{line}");
-                }
-            }
-
             let job = move |engine: &Engine| {
                 let found = (load_bytes(engine), find_corruption(engine, &view));
                 let mut all = engine.snapshots().unwrap_or_default();
@@ -473,7 +487,7 @@ impl StatusReporter {
             let (load, corruption) = run_job(&self.store, job).await.ok().unzip();
 
             if let Some(load) = load {
-                self.membership.gossiper().announce_load(load, self.hints.count(), behind.len());
+                self.membership.gossiper().announce_load(load, self.hints.count());
             }
             for corruption in corruption.into_iter().flatten() {
                 let files = corruption.files.len();

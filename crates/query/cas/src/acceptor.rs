@@ -13,6 +13,7 @@
 
 use dunlin_paxos::acceptor::{Preempted, accept, is_stored, may_be_lost, prepare};
 use dunlin_replication::core::ReplicationCore;
+use dunlin_replication::load::backpressure::{await_turn, turn_deadline};
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::paxos::{
     CLOSING_BATCH_MAX, PaxosAction, PaxosRequest, PaxosResponse, PaxosVote,
@@ -27,7 +28,7 @@ use dunlin_types::paxos::{Ballot, ReceiptId};
 use dunlin_types::record::raw::{RecordView, check};
 use dunlin_types::record::{PaxosRecord, RawChanges, Receipt};
 use dunlin_types::runtime::{MaybeReady, boxed, timeout};
-use dunlin_types::{Durability, HostId, KeyRef, Micros, MonoTime, NotReadyReason, Record};
+use dunlin_types::{Durability, HostId, KeyRef, Micros, MonoTime, NotReadyReason, Record, TableId};
 use futures::future::try_join_all;
 
 /// Maximum number of receipts for which one step waits for the disk at a time.
@@ -61,7 +62,29 @@ pub async fn serve(
     request: &PaxosRequest,
     deadline: MonoTime,
 ) -> Result<PaxosResponse, ReplicaRejection> {
+    // Only new changes wait. A delay of the other steps would hold up serial reads, and what is already decided.
+    if let PaxosAction::Accept { proposal, is_recovery: false } = &request.action {
+        let bytes = proposal.summary().accepted.pending.rows.len();
+        if bytes > 0 {
+            await_turns(core, request.at.table, bytes, deadline).await?;
+        }
+    }
     begin_step(core, sender, request, deadline).await?.finish().await
+}
+
+/// Waits while this replica delays a change of `bytes`, which is written to the table and to its Paxos state.
+pub(crate) async fn await_turns(
+    core: &ReplicationCore,
+    table: TableId,
+    bytes: usize,
+    deadline: MonoTime,
+) -> Result<(), StoreError> {
+    let turns = [table, table.paxos()].map(|table| core.local.store.delay_write(table, bytes));
+    if turns.iter().any(Option::is_some) {
+        let until = turn_deadline(core, deadline);
+        boxed(try_join_all(turns.into_iter().flatten().map(|turn| await_turn(core, turn, until)))).await?;
+    }
+    Ok(())
 }
 
 /// Executes the steps that close ballots of another node's proposers, without waiting for the commit log. A step that

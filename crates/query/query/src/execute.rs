@@ -2,7 +2,7 @@
 
 use crate::diagnostics::{self, StatementDiagnostics};
 use crate::error::QueryError;
-use crate::limits::admission::AdmissionPermit;
+use crate::limits::admission::{AdmissionPermit, QueueWait};
 use crate::limits::role_limits::StatementCost;
 use crate::limits::statement_class::StatementClass;
 use crate::logins::AuthenticatedUser;
@@ -19,6 +19,7 @@ use dunlin_cql::Operation;
 use dunlin_cql::operation::authorization::requirements;
 use dunlin_cql::operation::{Partitions, SelectOperation};
 use dunlin_cql::syntax::statement::RoleListing;
+use dunlin_replication::load::backpressure::delay_max;
 use dunlin_replication::trace::within;
 use dunlin_types::mutation::ChangeKind;
 use dunlin_types::runtime::boxed;
@@ -117,7 +118,7 @@ async fn dispatch(
 
     let operation = &mut prepared.operation;
     let login = prepared.login.as_deref();
-    let wait = timeout_of(services, operation).map_or(prepared.wait, |timeout| prepared.wait.min(*timeout));
+    let wait = queue_wait(services, operation, prepared.wait);
     let class = StatementClass::of(operation, &services.coordinator.core().views.peek());
     let permit = services.admission.acquire(prepared.session, class, wait).await;
     // Taken after admission: if queueing counted as latency, a lower limit would lower itself further.
@@ -209,6 +210,19 @@ fn static_result(operation: &Operation) -> Option<QueryResult> {
         Operation::ShowVersion => Some(QueryResult::Version(env!("CARGO_PKG_VERSION"))),
         _ => None,
     }
+}
+
+/// Returns how long a statement may wait for admission. While replicas delay writes, a queue of writes is no sign of
+/// overload, so they may wait here for as long as on a replica.
+fn queue_wait(services: &ClientServices, operation: &mut Operation, usual: Duration) -> QueueWait {
+    let timeout = timeout_of(services, operation).copied();
+    let is_write = matches!(operation, Operation::Write(_) | Operation::Batch(_));
+    if is_write && services.coordinator.core().foreground.has_backpressure() {
+        let max = delay_max(timeout.unwrap_or_else(|| services.write_timeout(None)));
+        // The recent pace predicts little: it jumps whenever a flush or compaction ends.
+        return QueueWait { max, expected_max: Duration::MAX };
+    }
+    timeout.map_or(usual, |timeout| usual.min(timeout)).into()
 }
 
 /// Returns the operation's timeout, if it has one. Fills in the default for single-key operations that

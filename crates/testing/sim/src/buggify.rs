@@ -60,6 +60,8 @@ pub const BUGGIFY_POINTS: [&str; 40] = [
     "spread_late",
     // Delays handling the remaining replica responses of a write.
     "spread_linger_delay",
+    // Delays a write, as if compaction were behind.
+    "store_delays_write",
     // Slows a commit log fsync.
     "store_slow_sync",
     // Stalls a commit log fsync.

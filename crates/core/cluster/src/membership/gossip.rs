@@ -71,14 +71,24 @@ impl Gossiper {
         state.live_members().into_iter().filter_map(announced).collect()
     }
 
-    /// Announces this node's data size, pending hint count and number of tables with a compaction backlog
-    /// through gossip.
-    pub fn announce_load(&self, load_bytes: u64, hints: u64, tables_behind: usize) {
+    /// Announces this node's data size and pending hint count through gossip.
+    pub fn announce_load(&self, load_bytes: u64, hints: u64) {
         self.core.update_state(|state| {
             state.gossip.set(key::LOAD, load_bytes.to_string());
             state.gossip.set(key::HINTS, hints.to_string());
-            state.gossip.set(key::BACKLOG, tables_behind.to_string());
         });
+    }
+
+    /// Announces through gossip how many of this node's tables have a compaction backlog.
+    pub fn announce_backlog(&self, tables: usize) {
+        self.core.update_state(|state| state.gossip.set(key::BACKLOG, tables.to_string()));
+    }
+
+    /// Returns whether a live peer has announced a compaction backlog.
+    pub fn has_peer_with_backlog(&self) -> bool {
+        let state = self.core.state.lock();
+        let mut live = state.gossip.peers().filter(|peer| peer.up);
+        live.any(|peer| peer.state.text(key::BACKLOG).is_some_and(|tables| tables != "0"))
     }
 
     /// Returns a node's last known report on its counted hints.

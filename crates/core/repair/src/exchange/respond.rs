@@ -24,10 +24,13 @@ use dunlin_types::{
 use futures::future::{join, join_all};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Maximum number of concurrent tree requests; further ones are rejected as overloaded.
 const READS_MAX: usize = 32;
+/// Longest pause after a batch of records, while flushes or compactions are behind. The next batch ages meanwhile.
+const BACKLOG_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Retry delay suggested to an initiator that is rejected as overloaded.
 const RETRY_AFTER_MS: u32 = 200;
 
@@ -474,7 +477,9 @@ pub(super) async fn merge_all(
     table: TableId,
     entries: Vec<ScannedRecord>,
 ) -> Result<(), StoreError> {
-    let pause = reader.throttle(&entries);
+    let bytes = entries.iter().map(entry_bytes).sum();
+    let pause =
+        join(reader.throttle(&entries), reader.local.pause_after_write(table, bytes, BACKLOG_PAUSE_MAX));
     let merges = entries.into_iter().map(|entry| {
         let at = KeyRef::new(table, entry.token, &entry.key);
         let durable = reader.local.merge(at, &entry.record, Durability::Synced);

@@ -10,10 +10,14 @@ use crate::replica::store::{ClientWrite, StoreError};
 use crate::view::View;
 use dunlin_ranges::horizon::{DeferredWrite, PurgeTime, WriteAdmission};
 use dunlin_ring::Fence;
-use dunlin_types::{Durability, HostId, RecordBytes, TokenRange};
+use dunlin_types::{Durability, HostId, RecordBytes, TableId, TokenRange};
 use futures::future::join_all;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Longest pause after a batch of hints, while flushes or compactions are behind.
+const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 impl HintStore {
     /// Applies a batch of hints from another node to the local replica, or stores them for later delivery to
@@ -84,12 +88,23 @@ pub(super) async fn apply_locally(
     // Hints go to the owners in every layout that the sender knows, so a sender that lacks a layout must
     // catch up first.
     core.views.check(&view, sender, Fence::check_write)?;
+    let mut written: BTreeMap<TableId, u64> = BTreeMap::new();
+    for hint in &hints {
+        *written.entry(hint.at.table).or_default() += weight(hint);
+    }
+
     let outcomes = join_all(hints.into_iter().map(|hint| apply(core, &view, hint))).await;
     // Invariant S3: the layouts are checked again after the store was written.
     let now = core.views.load();
     if now.fence.newest != view.fence.newest {
         core.views.check(&now, sender, Fence::check_write)?;
     }
+
+    // The late response slows the sender down.
+    let pause = |(table, bytes)| {
+        core.local.pause_after_write(table, usize::try_from(bytes).unwrap_or(usize::MAX), PAUSE_MAX)
+    };
+    join_all(written.into_iter().map(pause)).await;
     Ok(outcomes)
 }
 

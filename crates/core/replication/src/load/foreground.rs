@@ -8,7 +8,7 @@ use dunlin_types::striped::{Padded, StripedCounter};
 use dunlin_types::{Key, MonoTime, ScannedRecord, TableId};
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Fixed cost of one record for throttling, in bytes, added to its size.
@@ -39,6 +39,7 @@ struct NodeLoad {
     /// Number of workers besides the first.
     other_workers: AtomicU32,
     throttle: Padded<Mutex<BackgroundThrottle>>,
+    has_backpressure: AtomicBool,
 }
 
 impl ForegroundLoad {
@@ -51,6 +52,17 @@ impl ForegroundLoad {
     /// Returns the number of requests that all workers of this node are coordinating.
     pub fn in_flight(&self) -> u64 {
         self.node.in_flight.sum()
+    }
+
+    /// Returns whether some live node, which may be this one, has recently delayed writes.
+    #[inline]
+    pub fn has_backpressure(&self) -> bool {
+        self.node.has_backpressure.load(Ordering::Relaxed)
+    }
+
+    /// Sets [`ForegroundLoad::has_backpressure`] for all workers.
+    pub fn set_backpressure(&self, has_backpressure: bool) {
+        self.node.has_backpressure.store(has_backpressure, Ordering::Relaxed);
     }
 
     /// Records the latency of a request that this worker has just coordinated or served for another node.

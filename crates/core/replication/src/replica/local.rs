@@ -25,7 +25,7 @@ use std::sync::Arc;
 pub struct LocalReplica {
     /// The underlying store.
     pub store: Arc<dyn ReplicaStore>,
-    runtime: SharedRuntime,
+    pub(crate) runtime: SharedRuntime,
     clock: Arc<HlcClock>,
     /// Follows the write times of `siblings` records, and dates only writes to such tables.
     siblings_clock: Arc<HlcClock>,

@@ -11,6 +11,7 @@ pub mod store;
 
 use crate::coordinator::Coordinator;
 use crate::core::{ReplicationCore, count};
+use crate::load::backpressure::{await_turn, delay_max};
 use crate::load::record_memory::{KeptRecords, UNIT_BYTES};
 use crate::message::hints::BatchLogRequest;
 use crate::message::rows::added_cells;
@@ -24,7 +25,7 @@ use crate::readiness::Readiness;
 use crate::replica::checks::{admit_merge, check_read, check_write, is_witness};
 use crate::replica::ingest::OpenIngestions;
 use crate::replica::local::later_write;
-use crate::replica::store::{DurabilityFuture, StoreError};
+use crate::replica::store::{DurabilityFuture, StoreError, StoreFuture};
 use crate::write::local_update::CoordinateError;
 use bytes::Bytes;
 use dunlin_ring::{Fence, LayoutStamp};
@@ -122,7 +123,10 @@ impl Replica {
     pub fn start(&self, envelope: Envelope, timeout: Duration) -> StartedRequest<'_> {
         let sender = (envelope.from, envelope.fence);
         let started = match envelope.request {
-            ReplicaRequest::Merge(request) => self.merge(sender, request),
+            ReplicaRequest::Merge(request) => match self.core.local.delay_merge(&request) {
+                None => self.merge(sender, request),
+                Some(turn) => Ok(self.merge_in_turn(sender, request, turn, timeout)),
+            },
             ReplicaRequest::Read(request) => self.read(sender, request, timeout),
             request => Ok(StartedRequest::Other(boxed(self.handle_other(sender, request, timeout)))),
         };
@@ -283,6 +287,21 @@ impl Replica {
     /// Returns a time shortly before the sender times out, so that it receives the detailed error.
     pub fn forwarded_deadline(&self, timeout: Duration) -> MonoTime {
         self.core.runtime.mono().after(timeout - (timeout / 10).min(Duration::from_millis(50)))
+    }
+
+    /// Starts a merge that must wait. All its checks follow the wait.
+    fn merge_in_turn(
+        &self,
+        sender: (HostId, Fence),
+        request: MergeRequest,
+        turn: StoreFuture<()>,
+        timeout: Duration,
+    ) -> StartedRequest<'_> {
+        let until = self.core.runtime.mono().after(delay_max(timeout));
+        StartedRequest::Other(boxed(async move {
+            await_turn(&self.core, turn, until).await?;
+            Ok(self.finish(self.merge(sender, request)?).await)
+        }))
     }
 
     fn merge(

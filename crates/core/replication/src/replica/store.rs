@@ -333,6 +333,15 @@ pub trait ReplicaStore: Send + Sync {
     /// Fails if the disk is too full for this kind of write.
     fn check_client_write(&self, write: ClientWrite) -> Result<(), StoreError>;
 
+    /// Takes a turn for a write of about `bytes` to a table, and returns the wait for it. Returns `None` if the write may be
+    /// applied now, as always unless flushes or compactions are behind. Turns come in the order of the calls, and dropping
+    /// the future gives one up. It has no timeout, and fails with [`StoreError::Overloaded`] if too many writes are waiting.
+    ///
+    /// The writes themselves never wait. Without this call, they are rejected once the backlog reaches its limit.
+    fn delay_write(&self, _table: TableId, _bytes: usize) -> Option<StoreFuture<()>> {
+        None
+    }
+
     /// Returns a lower bound of the time for which some work has waited for the disk without any progress. It is
     /// zero on a healthy disk, however busy. Does not block.
     fn disk_wait(&self) -> Duration {

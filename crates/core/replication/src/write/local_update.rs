@@ -1,20 +1,22 @@
 //! The read-modify-write of the coordinating replica's own record, which gives a `siblings` write its version.
 //!
-//! It is one synchronous step under the token's mutex. If the record is not in memory, or an earlier update of
-//! the partition is waiting, the write first waits in [`super::update_queue`] and is then admitted again.
+//! It is one synchronous step under the token's mutex. If the record is not in memory, the store delays writes, or an
+//! earlier update of the partition is waiting, the write first waits in [`super::update_queue`] and is then admitted again.
 
 use super::read_before_write::PriorState;
 use super::sibling_write::PerRow;
 use super::version::{Author, LocalRangeState, Versioner};
+use crate::config::RETRY_AFTER_MS;
 use crate::coordinator::{Coordinator, WriteTime};
 use crate::core::{ReplicationCore, count};
+use crate::load::backpressure::{await_turn, turn_deadline};
 use crate::message::{IdempotentWrite, KnownWrite, ReplicaRejection, SiblingWrite, WaitLimit, WriteMark};
-use crate::quorum::errors::{not_applied, not_started_error, write_error};
+use crate::quorum::errors::{not_applied, not_started_error, overloaded, write_error};
 use crate::quorum::fallback::silence_limit;
 use crate::quorum::levels::is_strong;
 use crate::quorum::mask::Mask;
 use crate::quorum::target::RequestTarget;
-use crate::replica::store::{ClientWrite, RecordUpdate, StoreError, Updated};
+use crate::replica::store::{ClientWrite, RecordUpdate, StoreError, StoreFuture, Updated};
 use crate::view::hedge::HedgedOperation;
 use crate::view::{TableView, View};
 use bytes::Bytes;
@@ -22,7 +24,7 @@ use dunlin_ring::Fence;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{boxed, timeout};
 use dunlin_types::{
-    ClusterError, Dot, ErrorCode, Generation, HostId, Micros, MonoTime, Record, TableId, Token,
+    ClusterError, Consistency, Dot, ErrorCode, Generation, HostId, Micros, MonoTime, Record, TableId, Token,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -213,37 +215,42 @@ impl CoordinatedWrite<'_> {
     }
 
     /// Assigns the write its version and applies it to the local replica, after every update of the partition that
-    /// this worker began earlier. Completes at once if the record is in memory and no such update is waiting.
-    /// If the future is dropped while it waits, nothing is applied.
+    /// this worker began earlier. Completes at once if the record is in memory, the store does not delay the write, and no
+    /// such update is waiting. If the future is dropped while it waits, nothing is applied.
     pub async fn update_locally(
         &mut self,
         observed: &Observed,
     ) -> Result<(Updated, Version), CoordinateError> {
         let number = self.coordinator.updates.begin();
+        let turn = self.coordinator.core.local.store.delay_write(self.request.table, self.request.bytes());
         // Invariant V11: an update queues behind any that waits.
-        let is_first = !self.coordinator.updates.is_waiting(self.partition_key());
-        if is_first && let Some(applied) = self.try_update(observed, number)? {
+        let may_try = turn.is_none() && !self.coordinator.updates.is_waiting(self.partition_key());
+        if may_try && let Some(applied) = self.try_update(observed, number)? {
             return Ok(applied);
         }
-        boxed(self.update_in_turn(observed, number, is_first)).await
+        boxed(self.update_in_turn(observed, number, turn, may_try)).await
     }
 
     /// Queues the update with this number and applies it when its turn has come and its record is in memory.
-    /// `has_missed` says that the record is known not to be.
+    /// `turn` is the store's delay, and `has_missed` says that the record is known not to be in memory.
     async fn update_in_turn(
         &mut self,
         observed: &Observed,
         number: u64,
+        turn: Option<StoreFuture<()>>,
         mut has_missed: bool,
     ) -> Result<(Updated, Version), CoordinateError> {
         let CoordinatedWrite { coordinator, request, .. } = *self;
         let core = &*coordinator.core;
-        let deadline = self.disk_deadline();
         let Some(place) = coordinator.updates.join(self.partition_key(), number) else {
             return Err(self.update_error(StoreError::Overloaded));
         };
         core.runtime.event("update_queued", self.target.token.0, number);
+        if let Some(turn) = turn {
+            self.wait_for_store(turn).await?;
+        }
 
+        let deadline = self.disk_deadline();
         let attempts = async {
             place.reach_front().await;
             let mut pinned_rows = 0;
@@ -276,6 +283,26 @@ impl CoordinatedWrite<'_> {
             }
             let message = "the write timed out while the key's siblings were read from disk";
             Err(not_applied(ErrorCode::WriteTimeout, message, request.consistency).into())
+        })
+    }
+
+    /// Waits while the store delays the write, for as long as it would wait for the disk.
+    async fn wait_for_store(&self, turn: StoreFuture<()>) -> Result<(), CoordinateError> {
+        let core = &*self.coordinator.core;
+        let level = self.request.consistency;
+        let until = self.disk_deadline().min(turn_deadline(core, self.deadline));
+        let Err(error) = await_turn(core, turn, until).await else { return Ok(()) };
+
+        let message =
+            "the write could not be admitted in time: check `nodetool status` for a compaction backlog";
+        Err(if level == Consistency::Any || self.target.has_fallbacks() {
+            // Hints can take the write if no replica does.
+            self.update_error(error)
+        } else if self.limit == WaitLimit::Deadline {
+            overloaded(message, level, RETRY_AFTER_MS).into()
+        } else {
+            // As after a slow read, the next replica is asked, and perhaps this one again.
+            not_applied(ErrorCode::WriteTimeout, message, level).into()
         })
     }
 

@@ -3,30 +3,38 @@
 
 use crate::hints::QueueTarget;
 use crate::quorum::mask::Mask;
-use crate::quorum::responses::Responses;
+use crate::quorum::responses::{Responses, is_success};
 use crate::view::View;
-use dunlin_types::HostId;
+use dunlin_types::{HostId, ReplicaOutcome};
 use smallvec::SmallVec;
 
 /// The replicas that have missed a write or may still miss it, and have no hint yet.
 pub struct MissedReplicas {
     failed: Mask,
     awaited: Mask,
+    /// Replicas that were overloaded. Only then does this node store a hint for itself: its disk still works.
+    overloaded: Mask,
 }
 
 impl MissedReplicas {
     /// Starts from the outcomes so far. Replicas that were not called and have no outcome get no hint.
     #[inline]
     pub fn new(responses: &Responses<'_>) -> MissedReplicas {
-        MissedReplicas { failed: responses.tally().failed(), awaited: responses.awaited() }
+        let failed = responses.tally().failed();
+        let is_overloaded = |index: &usize| responses.outcomes[*index] == Some(ReplicaOutcome::Overloaded);
+        let overloaded = failed.indexes().filter(is_overloaded).collect();
+        MissedReplicas { failed, awaited: responses.awaited(), overloaded }
     }
 
     /// Records the end of the call to a replica.
     #[inline]
-    pub fn record(&mut self, index: usize, is_stored: bool) {
+    pub fn record(&mut self, index: usize, outcome: ReplicaOutcome) {
         self.awaited.remove(index);
-        if !is_stored {
+        if !is_success(outcome) {
             self.failed.insert(index);
+        }
+        if outcome == ReplicaOutcome::Overloaded {
+            self.overloaded.insert(index);
         }
     }
 
@@ -54,8 +62,9 @@ impl MissedReplicas {
             }
         }
 
-        let nodes = due.indexes().map(|index| hosts[index]).filter(|host| *host != view.me);
-        targets.extend(nodes.map(QueueTarget::Node));
+        let nodes =
+            due.indexes().filter(|index| hosts[*index] != view.me || self.overloaded.contains(*index));
+        targets.extend(nodes.map(|index| QueueTarget::Node(hosts[index])));
         targets
     }
 }

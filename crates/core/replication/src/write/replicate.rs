@@ -204,7 +204,9 @@ impl<'a> WriteFanout<'a> {
 
         // Write locally last, so that the remote calls are in flight during the local fsync.
         if let Some(own) = own {
-            let merge = || PendingWrite::merge(&self.coordinator.core, &self.write, self.compares_locally);
+            let core = &self.coordinator.core;
+            let merge =
+                || PendingWrite::merge_in_turn(core, &self.write, self.compares_locally, self.deadline);
             fanout.add(own, durable.map_or_else(merge, PendingWrite::Local), now);
         }
 
@@ -245,7 +247,7 @@ impl<'a> WriteFanout<'a> {
         let source = self.hint_source();
         background_calls.finish(fanout, move |worker, index, outcome| {
             copies.add(outcome);
-            missed.record(index, is_success(outcome));
+            missed.record(index, outcome);
             let RequestTarget { view, replicas, .. } = &*source.target;
             missed.store_due(view, &replicas.hosts, |target| source.store(&worker.hints, target));
         });

@@ -130,6 +130,11 @@ fn combine(table: &TableDef, suffix: &[u8], changes: &[&Change], wall: Micros) -
 }
 
 impl SiblingWrite {
+    /// Returns the size of the keys and values in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.rows.iter().map(|row| row.key.as_bytes().len() + row.value.as_ref().map_or(0, Bytes::len)).sum()
+    }
+
     /// Returns the key under which the write is stored. One from another node must be [valid](Self::is_valid).
     pub(crate) fn key(&self) -> &Key {
         self.prefix.as_ref().unwrap_or_else(|| &self.rows[0].key)

@@ -2,6 +2,7 @@
 
 use crate::coordinator::Coordinator;
 use crate::core::ReplicationCore;
+use crate::load::backpressure::{await_turn, turn_deadline};
 use crate::message::hints::{Hint, HintOutcome, HintsPurpose, HintsRequest};
 use crate::message::{MergeRequest, ReplicaRejection, ReplicaRequest, ReplicaResponse, RequestRef};
 use crate::quorum::calls::{Call, CallResult, ReplicaError};
@@ -33,8 +34,8 @@ pub enum Acknowledgement {
 pub enum PendingWrite {
     /// A write to the local replica.
     Local(DurabilityFuture),
-    /// A write to the local replica, with a read of the timestamp that it had.
-    Compared(BoxFuture<'static, CallResult<Acknowledgement>>),
+    /// A write to the local replica that also waits for its turn, or reads the timestamp that the replica had.
+    Compound(BoxFuture<'static, CallResult<Acknowledgement>>),
     /// A write that the local replica has not admitted.
     Rejected(Box<ReplicaRejection>),
     /// A hint for the replica, on its fallback.
@@ -42,9 +43,28 @@ pub enum PendingWrite {
 }
 
 impl PendingWrite {
+    /// Like [`PendingWrite::merge`], but first waits while the local replica delays writes.
+    #[inline]
+    pub(crate) fn merge_in_turn(
+        core: &Arc<ReplicationCore>,
+        request: &MergeRequest,
+        compares: bool,
+        deadline: MonoTime,
+    ) -> PendingWrite {
+        let Some(turn) = core.local.delay_merge(request) else {
+            return PendingWrite::merge(core, request, compares);
+        };
+        let until = turn_deadline(core, deadline);
+        let (core, request) = (Arc::clone(core), request.clone());
+        PendingWrite::Compound(Box::pin(async move {
+            await_turn(&core, turn, until).await.map_err(|error| ReplicaError::Rejected(error.into()))?;
+            PendingWrite::merge(&core, &request, compares).await
+        }))
+    }
+
     /// Merges a record into the local replica, with the checks that any other replica makes. The stored timestamp is
     /// read only if it `compares`.
-    pub(crate) fn merge(core: &ReplicationCore, request: &MergeRequest, compares: bool) -> PendingWrite {
+    fn merge(core: &ReplicationCore, request: &MergeRequest, compares: bool) -> PendingWrite {
         match admit_merge(core, request) {
             Ok(times) => {
                 let floor_needed_before = core.floor_needed_before(request, &times);
@@ -53,7 +73,7 @@ impl PendingWrite {
                     .then(|| core.local.store.written_since(request.at.borrowed(), times.written_min));
                 let merged = core.local.merge_request(request, &times, floor_needed_before);
                 let Some(stored) = stored else { return PendingWrite::Local(merged) };
-                PendingWrite::Compared(Box::pin(async move {
+                PendingWrite::Compound(Box::pin(async move {
                     PendingWrite::Local(merged).await?;
                     // Never `Overloaded`, which would mean that nothing was applied.
                     let superseded_by = later_write(stored.await)
@@ -75,7 +95,7 @@ impl Future for PendingWrite {
             PendingWrite::Local(durable) => (durable.as_mut().poll(context))
                 .map_ok(|()| Acknowledgement::Merged { superseded_by: None })
                 .map_err(|error| ReplicaError::Rejected(error.into())),
-            PendingWrite::Compared(write) => write.as_mut().poll(context),
+            PendingWrite::Compound(write) => write.as_mut().poll(context),
             PendingWrite::Rejected(why) => Poll::Ready(Err(ReplicaError::Rejected((**why).clone()))),
             PendingWrite::Fallback(stored) => stored
                 .as_mut()

@@ -1,6 +1,7 @@
 //! The storage engine: a set of LSM tables that share one commit log.
 
 mod background;
+mod backlog;
 mod catalog;
 mod change_page;
 mod changed_tokens;
@@ -44,6 +45,7 @@ mod write;
 mod write_time;
 
 pub use background::MaintenanceLane;
+pub use backlog::{Backlog, Headroom};
 pub use change_page::ChangeSource;
 pub use changed_tokens::{ChangedTokensPage, ChangedTokensRequest};
 pub use changes::ChangesRead;
@@ -55,7 +57,7 @@ pub use jobs::{FinishedCompaction, RunningJob};
 pub use recent_changes::ChangeWait;
 pub use scan::{RecordStats, TableContents};
 pub use scrub::SstScrubReport;
-pub use stats::{Backlog, EngineStats, TableStats};
+pub use stats::{EngineStats, TableStats};
 pub use vector_lookup::{VectorLookup, VectorRanking};
 pub use write::{LockedToken, RecordPin};
 pub use write_time::WriteTimeLookup;

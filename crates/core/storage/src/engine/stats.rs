@@ -96,41 +96,7 @@ pub struct TableStats {
     pub pinned_bytes: u64,
 }
 
-/// Flush and compaction backlog of one table.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Backlog {
-    /// Table id.
-    pub table: TableId,
-    /// Number of level 0 SSTables awaiting compaction.
-    pub sstables: usize,
-    /// Number of level 0 SSTables at which writes are rejected.
-    pub sstables_max: usize,
-    /// Number of immutable memtables awaiting a flush.
-    pub memtables: usize,
-    /// Whether a write would be rejected now.
-    pub is_rejecting: bool,
-    /// Writes rejected since the engine was opened.
-    pub writes_rejected: u64,
-}
-
 impl Engine {
-    /// Returns the backlog of every table. Does not wait for the disk.
-    pub fn backlog(&self) -> Vec<Backlog> {
-        let tables = self.tables.load();
-        let backlogs = tables.values().map(|table| {
-            let state = table.state();
-            Backlog {
-                table: table.id,
-                sstables: state.sstables.intact_level0().count().min(state.level0_backlog()),
-                sstables_max: self.options.compaction.level0_max,
-                memtables: state.frozen.len(),
-                is_rejecting: self.check_backlog(table).is_err(),
-                writes_rejected: table.writes_rejected.load(Ordering::Relaxed),
-            }
-        });
-        backlogs.collect()
-    }
-
     /// Returns the highest level 0 SSTable count of any table, or of any of its time windows. Much cheaper than
     /// [`Engine::stats`].
     pub fn max_level0_sstables(&self) -> usize {

@@ -104,8 +104,6 @@ pub(crate) struct LsmTable {
     pub(super) is_replaced: AtomicBool,
     pub(crate) bytes_flushed: AtomicU64,
     pub(crate) bytes_compacted: AtomicU64,
-    /// Writes rejected since the start because flushes or compactions were behind.
-    pub(crate) writes_rejected: AtomicU64,
     pub(crate) stale_postings: StalePostings,
     pub(super) ingestions: TableIngestions,
     /// Held shared from the log append until the write is in the memtable, and exclusively to freeze the
@@ -200,7 +198,6 @@ impl LsmTable {
             is_replaced: AtomicBool::new(false),
             bytes_flushed: AtomicU64::new(0),
             bytes_compacted: AtomicU64::new(0),
-            writes_rejected: AtomicU64::new(0),
             stale_postings: StalePostings::default(),
             ingestions: TableIngestions {
                 note: Mutex::new(manifest.note.clone().into()),

@@ -187,9 +187,7 @@ impl Engine {
     ) -> Result<LogPosition, EngineError> {
         let tables = self.tables.load();
         let table = tables.get(&at.table).ok_or(EngineError::UnknownTable(at.table))?;
-        self.check_backlog(table).inspect_err(|_| {
-            table.writes_rejected.fetch_add(1, Ordering::Relaxed);
-        })?;
+        self.check_backlog(table)?;
 
         // Checked and decoded first, because nothing may fail after the write.
         let mut for_pins = Vec::new();
@@ -211,8 +209,9 @@ impl Engine {
         Ok(position)
     }
 
-    /// Rejects a write, before anything is applied, while flushes or compactions are too far behind.
-    pub(super) fn check_backlog(&self, table: &LsmTable) -> Result<(), EngineError> {
+    /// Rejects a write, before anything is applied, while flushes or compactions are too far behind. Callers avoid that by
+    /// slowing down as [`Engine::backlog`] grows.
+    fn check_backlog(&self, table: &LsmTable) -> Result<(), EngineError> {
         let bytes = self.memtable_bytes.load(Ordering::Relaxed);
         if bytes >= self.options.memtables_bytes_max {
             return Err(EngineError::Overloaded { bytes });

@@ -4,6 +4,7 @@
 #![allow(clippy::disallowed_methods)]
 
 mod access;
+mod backpressure;
 mod cleanup;
 mod client_tls;
 mod corruption;

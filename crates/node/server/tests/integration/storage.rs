@@ -111,7 +111,7 @@ fn a_missing_sstable_is_resynchronised_from_the_other_replicas() {
 }
 
 #[test]
-fn a_backlog_rejects_writes_and_shows_in_the_status_of_every_node() {
+fn a_backlog_that_does_not_end_rejects_writes_and_shows_in_the_status_of_every_node() {
     run_in_real_time(async {
         let hub = Arc::new(Hub::default());
         let small = |i| {
@@ -132,7 +132,7 @@ fn a_backlog_rejects_writes_and_shows_in_the_status_of_every_node() {
         });
         let insert = |k| {
             format!(
-                "INSERT INTO dunlin.t (k, v) VALUES ({k}, '{}') USING CONSISTENCY ALL",
+                "INSERT INTO dunlin.t (k, v) VALUES ({k}, '{}') USING CONSISTENCY ALL AND TIMEOUT 1s",
                 "v".repeat(3 << 20)
             )
         };

@@ -386,7 +386,7 @@ impl CommittedRows {
         let mut missed = MissedReplicas::new(&fanout.responses);
         missed.store_due(&self.view, &self.hosts, |target| self.store_hint(&worker.hints, target));
         worker.finish(fanout, move |worker, index, outcome| {
-            missed.record(index, outcome == ReplicaOutcome::Ok);
+            missed.record(index, outcome);
             missed.store_due(&self.view, &self.hosts, |target| self.store_hint(&worker.hints, target));
         });
     }

@@ -7,6 +7,7 @@ use super::Proposer;
 use super::partition::PartitionProposer;
 use super::queue::{Enqueued, QUEUED_MAX, Submission};
 use super::voters::PartitionVoters;
+use crate::acceptor::await_turns;
 use dunlin_replication::config::RETRY_AFTER_MS;
 use dunlin_replication::core::{CallError, count, decode_response};
 use dunlin_replication::load::hot_keys::KeyAccess;
@@ -201,6 +202,12 @@ impl Proposer {
     /// Has this node's proposer decide an operation. Once that has failed, no new proposal will contain it.
     async fn submit(self: &Arc<Self>, request: Arc<ProposeRequest>, deadline: MonoTime) -> ProposeResult {
         let core = &*self.core;
+        // The proposer's own votes do not wait, so the statement does, while it can still fail with `applied=no`.
+        if let Some(write) = request.operation.write() {
+            let admitted = await_turns(core, request.table, write.statement.len(), deadline).await;
+            admitted.map_err(|error| rejection_error(&error.into(), Consistency::Serial))?;
+        }
+
         let (submission, result) = Submission::new(request, deadline, trace::current());
         self.enqueue(&submission)?;
 

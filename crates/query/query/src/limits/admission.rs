@@ -32,6 +32,21 @@ pub struct AdmissionSettings {
     pub wait: Duration,
 }
 
+/// Limits on the time for which a statement waits for its permit.
+#[derive(Clone, Copy, Debug)]
+pub struct QueueWait {
+    /// Time after which it is rejected.
+    pub max: Duration,
+    /// Expected wait above which it is rejected at once.
+    pub expected_max: Duration,
+}
+
+impl From<Duration> for QueueWait {
+    fn from(max: Duration) -> QueueWait {
+        QueueWait { max, expected_max: max }
+    }
+}
+
 /// Admission control statistics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct AdmissionStats {
@@ -132,14 +147,15 @@ impl Admission {
     ///
     /// # Errors
     ///
-    /// Fails with `OVERLOADED` if the queues are full, the expected or actual wait exceeds `wait`, or the statement
+    /// Fails with `OVERLOADED` if the queues are full, the expected or actual wait is too long, or the statement
     /// is evicted in favour of another connection.
     pub async fn acquire(
         self: &Arc<Self>,
         connection: u64,
         class: StatementClass,
-        wait: Duration,
+        wait: impl Into<QueueWait>,
     ) -> AdmissionResult {
+        let QueueWait { max: wait, expected_max } = wait.into();
         let (class, granted) = {
             let mut state = self.state.lock();
             let class = state.index_of(class, &self.settings);
@@ -150,10 +166,10 @@ impl Admission {
             }
 
             let expected = state.classes[class].queue.expected_wait();
-            if expected > wait || !state.can_queue() {
+            if expected > expected_max || !state.can_queue() {
                 state.rejected += 1;
                 // Without eviction, one pipelining connection could fill the queue and lock out all others.
-                let victim = state.class_to_evict_from(class, connection, expected <= wait);
+                let victim = state.class_to_evict_from(class, connection, expected <= expected_max);
                 let Some(evicted) = victim.and_then(|victim| state.classes[victim].queue.evict()) else {
                     drop(state);
                     return Err(self.rejection(expected));

@@ -273,6 +273,15 @@ fn store(node: &Node, out: &mut SampleWriter<'_>) {
     let view = node.view();
 
     out.gauge("store_waiting", "Writes and reads waiting for a commit log fsync", node.store.waiting());
+    let backpressure = node.store.backpressure().stats();
+    out.gauge("backpressure_waiting", "Writes waiting for flushes or compactions", backpressure.waiting);
+    let help = "Writes that flushes or compactions kept from being applied at once";
+    out.counter("backpressure_delayed", help, backpressure.delayed);
+    let help = "Delayed writes that were not applied, because their time ran out or too many were waiting";
+    out.counter("backpressure_rejected", help, backpressure.rejected);
+    let help = "Total time that writes have waited for flushes or compactions";
+    out.counter("backpressure_wait_seconds", help, backpressure.waited.as_secs_f64());
+
     out.gauge("snapshot_bytes", "Bytes of SSTables in snapshots", &*node.snapshot_bytes);
     let help = "Time for which some work has waited for the disk without any progress";
     out.gauge("disk_wait_seconds", help, node.store.disk_wait().as_secs_f64());

@@ -3,7 +3,7 @@
 use super::work::age_s;
 use dunlin_cluster::message::announced_revision;
 use dunlin_gossip::key;
-use dunlin_local_replica::warnings::{find_corruption, name_of};
+use dunlin_local_replica::warnings::{backlogs, find_corruption, name_of};
 use dunlin_node::Node;
 use dunlin_repair::streaming::resync::AMBIGUOUS_ROWS;
 use dunlin_replication::replica::store::StoreError;
@@ -247,14 +247,11 @@ fn corrupt_or_lost_data(node: &Node) -> Vec<String> {
 
 /// Warns about tables whose flushes or compactions are behind, on this and other nodes.
 fn backlog(node: &Node) -> Vec<String> {
-    let own = node.store.backlog().warnings(node.store.engine(), &node.view(), node.runtime.mono());
+    let own = backlogs(&node.store, &node.view(), node.runtime.mono());
     let others = node.membership.status().nodes().into_iter().filter(|n| n.up && n.host != node.host());
     let behind = others.filter(|n| n.value(key::BACKLOG).is_some_and(|tables| tables != "0"));
-    let line = |name| {
-        format!(
-            "compaction backlog on {name}: it rejects writes as OVERLOADED; run `nodetool status` on that node"
-        )
-    };
+    let line =
+        |name| format!("compaction backlog on {name}: it delays writes; run `nodetool status` on that node");
     own.into_iter().chain(behind.map(|n| line(n.name))).collect()
 }
 
