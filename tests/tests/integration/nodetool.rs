@@ -105,6 +105,7 @@ fn reloadable_settings_change_at_runtime_and_others_are_rejected() {
         ("replication.hints_rate", "9 MiB"),
         ("repair.interval_s", "1"),
         ("repair.stream_rate", "50 MiB"),
+        ("repair.stream_rate_min", "20 MiB"),
         ("tracing.probability", "0.5"),
         ("audit.categories", "write"),
         ("audit.keyspaces", "hr"),

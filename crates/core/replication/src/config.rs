@@ -57,6 +57,8 @@ pub struct RepairConfig {
     pub stream_page_bytes: usize,
     /// Maximum number of bytes per second that this node sends and receives as blocks. Zero is no limit.
     pub stream_rate: Reloadable<u64>,
+    /// Number of bytes per second that those blocks may use however slow the requests of clients are.
+    pub stream_rate_min: Reloadable<u64>,
 }
 
 impl Default for RepairConfig {
@@ -70,6 +72,7 @@ impl Default for RepairConfig {
             verify_interval: Duration::from_secs(7 * 24 * 3600),
             stream_page_bytes: 256 << 10,
             stream_rate: 0.into(),
+            stream_rate_min: 0.into(),
         }
     }
 }

@@ -104,6 +104,7 @@ pub fn replication(config: &Config, mode: StoreMode) -> ReplicationConfig {
             interval: Duration::from_secs(config.repair.interval_s).into(),
             verify_interval: Duration::from_secs(config.repair.verify_interval_s),
             stream_rate: config.repair.stream_rate.0.into(),
+            stream_rate_min: config.repair.stream_rate_min.0.into(),
             ..defaults.repair
         },
         ..defaults

@@ -141,7 +141,7 @@ impl RepairReader {
         let request = ChangedTokensRequest { table, since, ranges, after, bytes };
         let page = self.local.store.changed_tokens(request).await?;
         self.records_read.fetch_add(page.entries, Ordering::Relaxed);
-        self.foreground.throttle_bytes(&*self.runtime, page.bytes).await;
+        self.foreground.throttle_bytes(&*self.runtime, page.bytes, 0).await;
         Ok(page)
     }
 

@@ -103,7 +103,7 @@ impl StreamState {
     /// would delay every change of the rate.
     pub(super) async fn pace(&self, core: &ReplicationCore, bytes: usize) {
         let mut bucket = self.bucket.lock().await;
-        core.foreground.throttle_bytes(&*core.runtime, bytes).await;
+        core.foreground.throttle_bytes(&*core.runtime, bytes, core.config.repair.stream_rate_min.get()).await;
         keep_rate(core, &mut bucket, bytes).await;
     }
 

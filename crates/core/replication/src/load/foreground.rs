@@ -94,12 +94,23 @@ impl ForegroundLoad {
         entries: &[ScannedRecord],
     ) -> impl Future<Output = ()> + use<> {
         let weight = entries.iter().map(|entry| entry.record.length() + RECORD_WEIGHT).sum();
-        self.throttle_bytes(runtime, weight)
+        self.throttle_bytes(runtime, weight, 0)
     }
 
-    /// Like [`ForegroundLoad::throttle`], for data whose records are not handled one by one.
-    pub fn throttle_bytes(&self, runtime: &dyn Runtime, bytes: usize) -> impl Future<Output = ()> + use<> {
-        let pause = self.node.throttle.lock().charge(runtime.mono(), bytes).map(|pause| runtime.sleep(pause));
+    /// Like [`ForegroundLoad::throttle`], for data whose records are not handled one by one. It may use at least
+    /// `rate_min` bytes per second.
+    pub fn throttle_bytes(
+        &self,
+        runtime: &dyn Runtime,
+        bytes: usize,
+        rate_min: u64,
+    ) -> impl Future<Output = ()> + use<> {
+        let pause = self
+            .node
+            .throttle
+            .lock()
+            .charge(runtime.mono(), bytes, rate_min)
+            .map(|pause| runtime.sleep(pause));
         async move {
             if let Some(pause) = pause {
                 pause.await;

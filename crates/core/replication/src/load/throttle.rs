@@ -23,7 +23,7 @@ const CHUNK_BYTES: usize = 32 << 10;
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// Time for which clients count as active after the last response.
 const ACTIVE_FOR: Duration = Duration::from_secs(1);
-/// Time after the last pause from which latencies give the baseline. In shorter gaps of a topology change, requests
+/// Time after the last background work from which latencies give the baseline. In shorter gaps of a topology change, requests
 /// are still slowed down by the work of other nodes.
 const BASELINE_AFTER: Duration = Duration::from_secs(10);
 /// Length of the window over which request latencies are evaluated.
@@ -36,9 +36,11 @@ const SLOW_MIN: Duration = Duration::from_millis(3);
 const SLOW_SHARE: f64 = 0.01;
 /// Relative change of the rate per window and unit of that share: 5 % up after a window without slow requests.
 const GAIN: f64 = 5.0;
-/// Time after which the baseline is measured anew if even the minimum rate has left too many requests slow. The
-/// cause is then something else, such as more clients, and must not slow down a transfer until it ends.
-const BASELINE_STALE_AFTER: Duration = Duration::from_secs(20);
+/// Length of the period after which the baseline is reviewed.
+const REVIEW_EVERY: Duration = Duration::from_secs(20);
+/// Time near the minimum rate, within that period, from which the baseline is too low. Slow requests then have another
+/// cause, such as more clients or recurring flushes, which must not slow down a transfer until it ends.
+const NEAR_MINIMUM_MAX: Duration = Duration::from_secs(8);
 /// Time after which a node without a baseline takes its latency at the initial rate as one. A joining node has never
 /// served requests without streaming.
 const FIRST_BASELINE_AFTER: Duration = Duration::from_secs(2);
@@ -49,14 +51,17 @@ pub(crate) struct BackgroundThrottle {
     bucket: TokenBucket,
     /// End time of the most recent pause.
     paused_until: Option<MonoTime>,
+    /// End of the last window that had a pause, or more work than the minimum rate allows.
+    worked_at: Option<MonoTime>,
     /// Completion time of the most recent client request.
     last_request: Option<MonoTime>,
     /// Running estimate of the 99th percentile of request latency.
     tail: Quantile,
     /// The 99th percentile without background work; `None` until it has been measured.
     baseline: Option<Duration>,
-    /// Last time at which the rate was well above its minimum, or the baseline was measured.
-    baseline_confirmed: MonoTime,
+    /// The highest 99th percentile that other causes have recently produced. Unlike the baseline, it outlasts quiet moments.
+    tolerated: Duration,
+    period: ReviewPeriod,
     window: ThrottleWindow,
 }
 
@@ -65,6 +70,22 @@ struct ThrottleWindow {
     began: MonoTime,
     requests: u32,
     slow: u32,
+    /// Bytes of background work.
+    bytes: u64,
+}
+
+#[derive(Default)]
+struct ReviewPeriod {
+    began: MonoTime,
+    /// Time for which the rate was near its minimum, and the highest 99th percentile in that time.
+    near_minimum: Duration,
+    tail_max: Duration,
+}
+
+impl ReviewPeriod {
+    fn new(began: MonoTime) -> ReviewPeriod {
+        ReviewPeriod { began, ..ReviewPeriod::default() }
+    }
 }
 
 impl Default for BackgroundThrottle {
@@ -74,10 +95,12 @@ impl Default for BackgroundThrottle {
             // Pauses end up to one timer tick late, which must not lower the rate.
             bucket: TokenBucket::new(PAUSE_MIN),
             paused_until: None,
+            worked_at: None,
             last_request: None,
             tail: Quantile::new(0.99),
             baseline: None,
-            baseline_confirmed: MonoTime::default(),
+            tolerated: Duration::ZERO,
+            period: ReviewPeriod::default(),
             window: ThrottleWindow::default(),
         }
     }
@@ -89,7 +112,7 @@ impl BackgroundThrottle {
         if !is_recent(self.last_request.replace(now), now) {
             self.window = ThrottleWindow { began: now, ..ThrottleWindow::default() };
             if self.baseline.is_none() {
-                self.baseline_confirmed = now;
+                self.period = ReviewPeriod::new(now);
             }
         }
         self.tail.observe(took);
@@ -101,7 +124,7 @@ impl BackgroundThrottle {
     }
 
     fn slow_threshold(&self) -> Duration {
-        SLOW_MIN.max(self.baseline.unwrap_or_default() * SLOW_FACTOR)
+        SLOW_MIN.max(self.baseline.unwrap_or_default().max(self.tolerated) * SLOW_FACTOR)
     }
 
     #[expect(clippy::cast_possible_truncation, reason = "drops the fraction")]
@@ -109,10 +132,17 @@ impl BackgroundThrottle {
         let window =
             std::mem::replace(&mut self.window, ThrottleWindow { began: now, ..ThrottleWindow::default() });
         let tail = self.tail.estimate();
+        let length = now.since(window.began);
+        let was_paused = self.paused_until > Some(window.began);
+        // Work that the machines limit before the rate does is never paused.
+        if was_paused || window.bytes as f64 >= RATE_MIN as f64 * length.as_secs_f64() {
+            self.worked_at = Some(now);
+        }
         // No background work ran recently, so this window gives the baseline latency.
-        if self.paused_until.is_none_or(|at| now.since(at) >= BASELINE_AFTER) {
+        if self.worked_at.is_none_or(|at| now.since(at) >= BASELINE_AFTER) {
             self.baseline = tail;
-            self.baseline_confirmed = now;
+            self.tolerated = Duration::ZERO;
+            self.period = ReviewPeriod::new(now);
             self.rate = RATE_INITIAL;
             return;
         }
@@ -121,20 +151,40 @@ impl BackgroundThrottle {
         let slow_share = f64::from(window.slow) / f64::from(window.requests);
         let factor = (1.0 + GAIN * (SLOW_SHARE - slow_share)).max(0.5);
         // Raise the rate only if it actually limited work in this window.
-        if factor < 1.0 || self.paused_until > Some(window.began) {
+        if factor < 1.0 || was_paused {
             let rate_min = if self.baseline.is_some() { RATE_MIN } else { RATE_INITIAL };
             self.rate = ((self.rate as f64 * factor) as u64).clamp(rate_min, RATE_MAX);
         }
 
-        let (low_rate, stale_after) = match self.baseline {
-            Some(_) => (2 * RATE_MIN, BASELINE_STALE_AFTER),
-            None => (RATE_INITIAL, FIRST_BASELINE_AFTER),
-        };
-        if self.rate > low_rate {
-            self.baseline_confirmed = now;
-        } else if now.since(self.baseline_confirmed) >= stale_after {
-            self.baseline = tail;
-            self.baseline_confirmed = now;
+        self.review_baseline(now, length);
+    }
+
+    /// Raises the baseline after a window of this length, if it keeps the rate low for no benefit.
+    fn review_baseline(&mut self, now: MonoTime, length: Duration) {
+        let tail = self.tail.estimate();
+        let period = &mut self.period;
+        if self.baseline.is_none() {
+            if self.rate > RATE_INITIAL {
+                period.began = now;
+            } else if now.since(period.began) >= FIRST_BASELINE_AFTER {
+                self.baseline = tail;
+                period.began = now;
+            }
+            return;
+        }
+
+        if self.rate <= RATE_MIN * 3 / 2 {
+            period.near_minimum += length;
+            period.tail_max = period.tail_max.max(tail.unwrap_or_default());
+        }
+        if now.since(period.began) >= REVIEW_EVERY {
+            if period.near_minimum >= NEAR_MINIMUM_MAX {
+                self.baseline = tail;
+                self.tolerated = period.tail_max;
+            } else {
+                self.tolerated = self.tolerated * 3 / 4;
+            }
+            *period = ReviewPeriod::new(now);
         }
     }
 
@@ -145,12 +195,13 @@ impl BackgroundThrottle {
     }
 
     /// Deducts `bytes` of completed background work from the rate budget, and returns how long to pause, if
-    /// at all.
-    pub fn charge(&mut self, now: MonoTime, bytes: usize) -> Option<Duration> {
+    /// at all. The work may use at least `rate_min` bytes per second.
+    pub fn charge(&mut self, now: MonoTime, bytes: usize, rate_min: u64) -> Option<Duration> {
         if !is_recent(self.last_request, now) {
             return None;
         }
-        let cost = Duration::from_secs_f64(bytes as f64 / self.rate as f64);
+        self.window.bytes += bytes as u64;
+        let cost = Duration::from_secs_f64(bytes as f64 / self.rate.max(rate_min) as f64);
         self.bucket.charge(now, cost);
         let pause = Some(self.bucket.delay(now)).filter(|rest| *rest >= PAUSE_MIN)?;
         self.paused_until = Some(now.after(pause));
@@ -185,7 +236,7 @@ mod tests {
             for at in woken.iter_mut().filter(|at| **at <= now) {
                 let bytes = throttle.chunk_bytes(now);
                 while *at <= now {
-                    *at = now.after(throttle.charge(now, bytes).unwrap_or_default());
+                    *at = now.after(throttle.charge(now, bytes, 0).unwrap_or_default());
                     moved += if ms >= seconds * 750 { bytes as u64 } else { 0 };
                 }
             }
@@ -197,13 +248,13 @@ mod tests {
     fn no_throttling_without_clients() {
         let mut throttle = BackgroundThrottle::default();
         assert_eq!(
-            (throttle.chunk_bytes(MonoTime(1)), throttle.charge(MonoTime(1), 1 << 30)),
+            (throttle.chunk_bytes(MonoTime(1)), throttle.charge(MonoTime(1), 1 << 30, 0)),
             (usize::MAX, None)
         );
         throttle.observe(MonoTime(0), MS);
-        assert_eq!(throttle.charge(MonoTime(0), 6 << 20), Some(250 * MS));
+        assert_eq!(throttle.charge(MonoTime(0), 6 << 20, 0), Some(250 * MS));
         assert_eq!(
-            throttle.charge(MonoTime(0).after(ACTIVE_FOR), 1 << 30),
+            throttle.charge(MonoTime(0).after(ACTIVE_FOR), 1 << 30, 0),
             None,
             "clients are no longer active"
         );
@@ -242,6 +293,39 @@ mod tests {
         let rate = run(&mut throttle, 16, 4, |_| 6 * MS);
         assert!(rate.abs_diff(RATE_MIN / MIB) <= 1, "{rate}");
         assert!(run(&mut throttle, 40, 4, |_| 6 * MS) > 900);
+    }
+
+    #[test]
+    fn recurring_slow_spells_with_another_cause_do_not_hold_the_rate_down() {
+        for spell_ms in [2000, 5000] {
+            let (mut throttle, requests) = (BackgroundThrottle::default(), std::cell::Cell::new(0));
+            run(&mut throttle, 5, 0, |_| 2 * MS);
+            let rate = run(&mut throttle, 120, 1, |_| {
+                MS * if requests.replace(requests.get() + 1) / spell_ms % 2 == 0 { 8 } else { 2 }
+            });
+            assert!(rate > 300, "spells of {spell_ms} ms: {rate}");
+        }
+    }
+
+    #[test]
+    fn transfer_at_the_speed_of_the_machines_is_not_throttled_again() {
+        let mut throttle = BackgroundThrottle::default();
+        run(&mut throttle, 5, 0, |_| 2 * MS);
+        run(&mut throttle, 10, 1, |_| 2 * MS);
+        let mut now = throttle.last_request.unwrap();
+        for ms in 0..30_000 {
+            now = now.after(MS);
+            throttle.observe(now, 2 * MS);
+            let pause = throttle.charge(now, 256 << 10, 0);
+            assert!(ms < 10 || pause.is_none(), "{pause:?} after {ms} ms");
+        }
+    }
+
+    #[test]
+    fn minimum_of_the_caller_overrides_a_lower_rate() {
+        let mut throttle = BackgroundThrottle::default();
+        throttle.observe(MonoTime(0), MS);
+        assert_eq!(throttle.charge(MonoTime(0), 25 << 20, 100 * MIB), Some(250 * MS));
     }
 
     #[test]

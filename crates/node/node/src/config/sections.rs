@@ -213,6 +213,8 @@ sections! {
         /// Maximum rate at which this node sends and receives the data of a topology change, in bytes per second; 0
         /// is no fixed limit. Reduced under client load.
         pub stream_rate: Size = Size(0),
+        /// Rate below which client load does not reduce that, in bytes per second. Less than 4 MiB has no effect.
+        pub stream_rate_min: Size = Size::mib(4),
     }
 
     /// `[gossip]`: membership and failure detection. All nodes should use the same values.

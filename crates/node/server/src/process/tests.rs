@@ -110,6 +110,7 @@ const KEYS: &[(&str, &str, KeyEffect)] = &[
     ("repair.clock_step_hold_s", "700", Settings),
     ("repair.verify_interval_s", "7", Settings),
     ("repair.stream_rate", "'7 MiB'", Settings),
+    ("repair.stream_rate_min", "'7 MiB'", Settings),
     ("gossip.interval_ms", "300", Settings),
     ("gossip.phi_threshold", "7.0", Settings),
     ("limits.connections", "7", Settings),

@@ -13,6 +13,9 @@ use dunlin_ring::{ChangeSubject, Layout, LayoutChain, ReplicationOverride, Stage
 use dunlin_types::{HostId, NotReadyReason};
 use std::sync::Arc;
 
+/// Remaining time of streaming from which the status says how to shorten it, in seconds.
+const SLOW_STREAMING_S: u64 = 6 * 3600;
+
 /// Returns the pending topology changes and their progress; empty if there are none.
 pub(super) fn transition(node: &Node) -> Transition {
     transition_in(&node.membership.status().topology(), &node.view()).unwrap_or_default()
@@ -207,7 +210,14 @@ fn describe_progress(progress: &StreamingStatus) -> String {
     let left = progress.bytes_left.zip(progress.eta_s).map_or_else(String::new, |(bytes, eta_s)| {
         format!(", about {} and {eta_s} s left", ByteSize(bytes).display().iec())
     });
-    format!("{node} is streaming data: {ranges_copied} of {ranges} ranges, {size} at {rate}/s{left}")
+    let remedy = progress.eta_s.filter(|eta_s| *eta_s >= SLOW_STREAMING_S).map_or_else(String::new, |eta_s| {
+        format!(
+            "; that is {} hours: unless disks, network or repair.stream_rate are the limit, streaming yields to \
+             clients, and `nodetool --all config set repair.stream_rate_min RATE` speeds it up",
+            eta_s / 3600
+        )
+    });
+    format!("{node} is streaming data: {ranges_copied} of {ranges} ranges, {size} at {rate}/s{left}{remedy}")
 }
 
 /// Writes the metrics of pending topology changes and streaming progress.
@@ -260,5 +270,7 @@ mod tests {
             line(20, 80, 2),
             "n4 is streaming data: 20 of 100 ranges, 20.0 MiB at 2.0 MiB/s, about 80.0 MiB and 40 s left"
         );
+        let slow = line(20, 2 << 20, 4);
+        assert!(slow.contains("that is 145 hours") && slow.contains("repair.stream_rate_min"), "{slow}");
     }
 }
