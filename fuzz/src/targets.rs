@@ -42,7 +42,7 @@ use dunlin_replication::message::{
     Envelope, IdempotentWrite, MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRequest,
     ReplicaResponse, RequestIdLookup, ScanReplicaRequest, WaitLimit, WriteMark,
 };
-use dunlin_ring::{Fence, LayoutChain};
+use dunlin_ring::{ClusterFacts, Fence, LayoutChain};
 use dunlin_storage::{TableObserver, fuzzing};
 use dunlin_testkit::engine_fuzzing;
 use dunlin_testkit::fs::MemFs;
@@ -220,10 +220,9 @@ fn layout_chain(data: &[u8]) {
     // A node operates on the chains that it decodes, so that must not panic either.
     let mut merged = chain.clone();
     merged.merge(&chain);
-    for host in chain.required(chain.newest()) {
-        merged.acknowledge(host);
-        merged.advance(host);
-        merged.layouts_of(host);
+    let facts = ClusterFacts { live: chain.voters().collect(), is_overdue: true, ..ClusterFacts::default() };
+    if let Some((_, next)) = chain.next_decision(&facts) {
+        merged.merge(&next);
     }
     assert!(LayoutChain::decode(&merged.encode()).is_ok(), "the modified chain must decode");
 }

@@ -13,7 +13,7 @@ from random import Random
 
 from tests.chaos.checker import Step
 from tests.chaos.network import block_worker_ports, cut, relay
-from tests.support.cluster import ROOT, run, wait_until
+from tests.support.cluster import ROOT, TIMEOUT, run, wait_until
 
 # By name: the approximate duration in seconds, the required tool, and `inject(cluster, random, note)`.
 FAULTS = {}
@@ -274,3 +274,26 @@ def clock_jump(cluster, random, note):
         wait_skew_measured(node, observer, seconds)
         time.sleep(1)
     cluster.restart(node)
+
+
+def ring_change(cluster, random, note):
+    """Adds a node and decommissions it again, while a member is down. Needs three replicas of every keyspace."""
+    absent, observer = random.sample(cluster.nodes, 2)
+    note(f"kill -9 of {absent}")
+    absent.kill()
+    wait_marked_down(absent, observer)
+
+    new = cluster.add()
+    note(f"{new} joins")
+    new.start()
+    new.wait_ready()
+    # A node that regains a range before it has cleaned it up needs all its other owners.
+    for node in cluster.nodes:
+        if node is not absent:
+            node.nodetool("--timeout", TIMEOUT, "wait", "joined")
+            node.nodetool("cleanup")
+    note(f"{new} is decommissioned")
+    cluster.decommission(new)
+
+    note(f"{absent} is started")
+    absent.start()

@@ -20,7 +20,7 @@ from tests.support.cluster import SMALL_STORE, Cluster, add_workers_option, bina
 def main():
     parser = argparse.ArgumentParser(prog="python3 -m tests.chaos.run", description=__doc__)
     parser.add_argument(
-        "faults", nargs="*", metavar="FAULT", help=f"default: all of {', '.join(faults.FAULTS)}, outage"
+        "faults", nargs="*", metavar="FAULT", help=f"default: all of {', '.join(faults.FAULTS)}, outage, ring-change"
     )
     parser.add_argument("--seed", type=int, default=1, help="determines order, victims and severity")
     parser.add_argument(
@@ -51,6 +51,8 @@ def main():
         if args.docker or not 2 <= args.far < args.nodes:
             parser.error("--far must be at least 2 and less than --nodes, and excludes --docker")
         known = {name: fault for name, fault in known.items() if name not in far.EXCLUDED} | far.FAULTS
+    elif not args.docker and args.nodes > 3:
+        known["ring-change"] = (30, None, faults.ring_change)
     if not args.docker:
         isolate()
     os.environ.pop("DUNLIN_NODE__WORKERS", None)

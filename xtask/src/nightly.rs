@@ -211,6 +211,7 @@ fn chaos_script(line: &str) -> Result<()> {
 
 fn chaos() -> Result<()> {
     chaos_script("run --nodes 3 --clients 4 --workers 8")?;
+    chaos_script("run --nodes 5 --clients 4 ring-change")?;
     chaos_script("run --nodes 5 --far 2 --clients 4")?;
     // A shared runner is too slow for the default limit, so this checks only that no statement fails.
     chaos_script("failover --clients 24 --limit 60")

@@ -8,8 +8,8 @@
 //! |---|---|
 //! | `discovery` | finds the cluster, or creates it |
 //! | `membership` | the core and its state; runs gossip, sends and receives membership requests, reports on the cluster |
-//! | `layout` | stages topology changes, saves the chain, sends it to peers, and streams the ranges of a new layout |
-//! | `schema` | agrees on schema changes and distributes them |
+//! | `layout` | stages topology changes and proposes their steps, saves the chain, sends it to peers, and streams the ranges of a new layout |
+//! | `schema` | agrees on changes of the schema and the ring, and distributes the schema |
 //! | `rollback` | detects a rollback: a data directory that was replaced by an older copy |
 //!
 //! All of this code also runs in the simulator.

@@ -29,10 +29,14 @@ pub enum MembershipMessage {
     /// Delta of the sender's committed schema. The response is another `Schema`, sent after the receiver has
     /// applied the delta.
     Schema(SchemaMessage),
-    /// Requests a Paxos vote on a schema change. The response is `Voted`.
+    /// Requests a Paxos vote on a change of the schema or the ring. The response is `Voted`.
     Vote(VoteRequest),
-    /// Response to `Vote`, sent once the vote is durable.
-    Voted(Vote),
+    /// Response to `Vote`, sent once the vote is durable, and whether the voter was rolled back.
+    Voted(Vote, bool),
+    /// Asks for the latest epoch of the ring that the receiver has saved or voted for. The response is `Epoch`.
+    AskEpoch,
+    /// Response to `AskEpoch`, with the sender's host id.
+    Epoch(HostId, u64),
     /// Empty response.
     Done,
     /// The request was rejected.
@@ -108,6 +112,8 @@ pub struct SchemaMessage {
     pub from: HostId,
     /// Cluster id of the sender.
     pub cluster: Option<ClusterId>,
+    /// The sender's epoch of the ring. The receiver must have saved it before it applies the schema.
+    pub epoch: u64,
     /// Paxos ballot under which the sender's schema is known to be committed.
     pub ballot: Ballot,
     /// Version of the sender's schema.
@@ -117,8 +123,8 @@ pub struct SchemaMessage {
     /// Changes in the sender's schema since `base`.
     #[serde(with = "schema_json")]
     pub delta: Schema,
-    /// In a response: whether the sender has accepted a newer schema proposal whose outcome it does not know
-    /// yet.
+    /// In a response: whether the sender has accepted a proposal whose outcome it does not know yet, or lacks the
+    /// schema of its epoch.
     pub undecided_vote: bool,
 }
 

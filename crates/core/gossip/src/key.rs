@@ -56,6 +56,11 @@ pub const SUPERUSER_FILE: &str = "superuser_file";
 /// progress.
 pub const COPYING: &str = "copying";
 
+/// Gossip key for the node's part in topology changes: the epoch of the ring that it has saved, the layout version for
+/// which it has streamed, whether it is failing to, and the epochs up to which it has made up for missed gains and missed
+/// handovers, as space-separated decimals.
+pub const PROGRESS: &str = "ring_progress";
+
 /// Gossip key that is non-empty while the node refetches lost data from other replicas. The value is
 /// `pending` if the loss affects only ranges that the node is gaining in a topology change. With any other
 /// value, the node does not count as a complete source for other replicas.

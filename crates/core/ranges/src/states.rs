@@ -22,10 +22,12 @@ pub enum RangeEvent<'a> {
     /// The node owns these ranges in a view that is about to be published. The function tells, without the disk,
     /// whether the table may have records in a range. Gained ranges that may have some become unverified.
     Owned(&'a Arc<TokenRanges>, &'a dyn Fn(TokenRange) -> bool),
-    /// The other owners of these ranges may not have counted this node, because it or they did not know a layout.
+    /// The other owners of these ranges may not have counted this node, because it has skipped layouts.
     Released(&'a TokenRanges),
     /// The ranges of one [`RangeEffects::unverified`] were checked, and the second ones had old data. They are lost.
     Verified(&'a TokenRanges, &'a [TokenRange]),
+    /// The node has gained these ranges in a change that went on without it. It lacks their data, so they are lost.
+    NotStreamed(&'a [TokenRange]),
     /// The table was dropped, and its files are gone.
     Dropped,
 
@@ -157,6 +159,10 @@ impl RangeStates {
             RangeEvent::Verified(checked, old) => {
                 self.trust.remove_unverified(table, checked);
                 have_limits_changed = self.lose(table, old);
+                effects.has_trust_changed = true;
+            }
+            RangeEvent::NotStreamed(ranges) => {
+                have_limits_changed = self.lose(table, ranges);
                 effects.has_trust_changed = true;
             }
             RangeEvent::Dropped => self.ownership.remove(table),

@@ -1,7 +1,8 @@
 //! Which of this replica's data can be trusted.
 //!
 //! - A range is *lost* if the replica lacks fsynced data there, because a corrupt SSTable was scrubbed or the data
-//!   directory was rolled back, or if it has old data from an earlier ownership. It may then lack tombstones whose
+//!   directory was rolled back, if it has old data from an earlier ownership, or if it was absent
+//!   when it gained the range. It may then lack tombstones whose
 //!   values it still has. It serves no reads, counts only as a witness (invariant L9) and is sent to no peer until it has
 //!   been resynchronised (`docs/reference/semantics.md`, "Durability"). It still accepts writes.
 //! - A range is *unverified* while the node finds out whether it has old data there. It is not served meanwhile, but

@@ -1,7 +1,7 @@
 //! Cleanup: deletes the data of ranges that this node no longer owns, and finds old data in those that it gains.
 //!
 //! Ranges that the node does not own are emptied as soon as no topology change is in progress; streaming for an
-//! aborted change leaves such data too. A range is deleted only after each of its owners has confirmed that it stores
+//! aborted change leaves such data too. A range is deleted only after a majority of its owners has confirmed that it stores
 //! the range ([`CleanupPlan`]), so one without an owner is never deleted.
 //!
 //! Each view is examined before it is published, and so without the disk: a gained range that may contain old data
@@ -14,7 +14,6 @@ use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_replication::view::current::Views;
 use dunlin_replication::view::{TableView, View};
-use dunlin_ring::Layout;
 use dunlin_storage::{Engine, EngineError, TableContents};
 use dunlin_types::runtime::blocking;
 use dunlin_types::{MonoTime, TableId, TokenRange, TokenRanges};
@@ -42,10 +41,10 @@ pub struct Cleanup {
 
 /// The views that the state of the ranges reflects.
 struct FollowedViews {
-    /// Last view with new layouts or a new schema.
+    /// Last view with new layouts, other missed transfers or a new schema.
     view: Option<Arc<View>>,
-    /// The last view if some member has not acknowledged its newest layout, and the time at which that is overdue.
-    unacknowledged: Option<(Arc<View>, MonoTime)>,
+    /// For each table, the epoch up to which this process has marked its missed gains as lost.
+    marked: BTreeMap<TableId, u64>,
     /// Time at which the writes to unowned ranges were last reported.
     reported: MonoTime,
 }
@@ -56,7 +55,7 @@ impl Cleanup {
         let reported = node.core().runtime.mono();
         Arc::new(Cleanup {
             node,
-            followed: Mutex::new(FollowedViews { view: None, unacknowledged: None, reported }),
+            followed: Mutex::new(FollowedViews { view: None, marked: BTreeMap::new(), reported }),
             gained: Mutex::default(),
             ownership_changed: Notify::new(),
             failures: Mutex::default(),
@@ -73,78 +72,61 @@ impl Cleanup {
 
     /// Takes note of a view that is about to be published. Does not wait for the disk.
     ///
-    /// Invariant S4: gained ranges that may contain old data are unverified on return, before any worker can serve
-    /// them.
+    /// Invariant S4: gained ranges that may contain old data are unverified on return, and those that were not streamed
+    /// are lost, before any worker can serve them.
     pub fn follow(&self, view: &Arc<View>) {
-        let ReplicationCore { runtime, time, .. } = self.node.core();
         let mut followed = self.followed.lock();
-        // After a process pause, an overdue layout or acknowledgement may arrive before the periodic check.
+        // After a process pause, an overdue layout may arrive before the periodic check.
         self.report_unowned_writes(&mut followed, true);
-        self.release_unacknowledged(&mut followed);
 
-        // A node that starts does not know for how long it has waited.
-        let delay = if followed.view.is_some() { time.bounds.layout_delay } else { Duration::ZERO };
-        let is_same = |old: &Arc<View>| !view.supersedes(old) && Arc::ptr_eq(&view.schema, &old.schema);
-        if !followed.view.as_ref().is_some_and(is_same) {
-            followed.view = Some(Arc::clone(view));
-            // Ownership is unknown until the layout and schema are known. A node that is outside the cluster,
-            // temporarily or permanently, owns nothing; it keeps its data, which counts as old if the node returns.
-            if view.newest_layout().is_some() && view.tables().next().is_some() {
-                self.release_in_skipped_layouts(view);
-                self.update_owned_ranges(view);
-            }
-        }
-
-        let earlier = followed.unacknowledged.take();
-        if !view.unacknowledged.is_empty() {
-            let due = earlier.map_or_else(|| runtime.mono().after(delay), |(_, due)| due);
-            followed.unacknowledged = Some((Arc::clone(view), due));
-            self.release_unacknowledged(&mut followed);
-        }
-    }
-
-    /// Invariant R3: an old owner that does not know the new layout purges without regard to this node. Whenever its
-    /// acknowledgement is overdue, its ranges are therefore gained anew, and what they have received counts as old data.
-    fn release_unacknowledged(&self, followed: &mut FollowedViews) {
-        let ReplicationCore { runtime, time, ranges, .. } = self.node.core();
-        let now = runtime.mono();
-        let Some((view, due)) = followed.unacknowledged.as_mut().filter(|(_, due)| *due <= now) else {
-            return;
+        let is_same = |old: &Arc<View>| {
+            !view.supersedes(old) && view.missed == old.missed && Arc::ptr_eq(&view.schema, &old.schema)
         };
-        *due = now.after(time.bounds.layout_delay);
-
-        let mut has_released = false;
-        for table in view.tables() {
-            let is_trusted = |range: &TokenRange| ranges.may_serve(table.def.id, *range);
-            let overdue: TokenRanges = view.unacknowledged_gains(table).filter(is_trusted).collect();
-            if !overdue.is_empty() {
-                ranges.apply(table.def.id, RangeEvent::Released(&overdue));
-                has_released = true;
-            }
+        if followed.view.as_ref().is_some_and(is_same) {
+            return;
         }
+        followed.view = Some(Arc::clone(view));
 
-        if has_released {
+        // Ownership is unknown until the layout and schema are known. A node that is outside the cluster,
+        // temporarily or permanently, owns nothing; it keeps its data, which counts as old if the node returns.
+        if view.newest_layout().is_some() && view.tables().next().is_some() {
+            self.release_gains_of_new_layout(view);
+            self.mark_missed_gains(&mut followed.marked, view);
             self.update_owned_ranges(view);
         }
     }
 
-    /// If layouts were both retired and added since the previous view, one that this node never saw may have given a
-    /// range to other nodes. A range then stays held only if a layout of both views assigns it to this node. At a
-    /// start, the previous view is the one for which the held ranges were saved.
-    fn release_in_skipped_layouts(&self, view: &View) {
-        let old = self.node.core().ranges.read(RangeStates::held_layouts);
-        let lasted = |layout: &Arc<Layout>| old.contains(&layout.digest());
-        let lasting = view.layouts.iter().filter(|layout| lasted(layout)).count();
-        if lasting == view.layouts.len() || lasting == old.len() {
+    /// Invariant R3: whatever the node stores in a range that it is gaining in a layout that is new to it, is old data.
+    /// It may seem to have owned the range all along, if it has skipped the epochs in which it did not. At a start, the
+    /// previous layouts are those for which the held ranges were saved.
+    fn release_gains_of_new_layout(&self, view: &View) {
+        let ranges = &self.node.core().ranges;
+        let [_, new] = &view.layouts[..] else { return };
+        if ranges.read(RangeStates::held_layouts).contains(&new.digest()) {
             return;
         }
         for table in view.tables() {
-            let placed = || table.keyspace.placements.iter().filter(|placed| lasted(&placed.layout));
-            let is_held =
-                |range: &TokenRange| placed().any(|placed| placed.replicas(range.first).contains(&view.me));
-            let held: TokenRanges =
-                view.owned(table).iter().map(|vnode| vnode.range).filter(is_held).collect();
-            self.node.core().ranges.apply(table.def.id, RangeEvent::Released(&held.complement()));
+            let is_gained = |range: &TokenRange| {
+                !table.keyspace.placements[0].replicas(range.first).contains(&view.me)
+                    && !view.must_hand_over(table, range.first)
+            };
+            let gained: TokenRanges =
+                view.owned(table).iter().map(|vnode| vnode.range).filter(is_gained).collect();
+            if !gained.is_empty() {
+                ranges.apply(table.def.id, RangeEvent::Released(&gained));
+            }
+        }
+    }
+
+    /// Invariant L13: marks the ranges as lost that this node has gained while it was absent.
+    fn mark_missed_gains(&self, marked: &mut BTreeMap<TableId, u64>, view: &View) {
+        let Some(missed) = view.missed.gains.get(&view.me) else { return marked.clear() };
+        for table in view.tables() {
+            let (id, ranges) = (table.def.id, missed.of(&table.keyspace.def));
+            if !ranges.is_empty() && marked.insert(id, missed.epoch) != Some(missed.epoch) {
+                self.node.repairer.discard(id, ranges, RangeEvent::NotStreamed(ranges));
+                self.node.core().runtime.event("missed_gain_marked", id.0, missed.epoch);
+            }
         }
     }
 
@@ -241,9 +223,7 @@ impl Cleanup {
         let core = self.node.core();
         loop {
             core.runtime.sleep(POLL_INTERVAL).await;
-            let mut followed = self.followed.lock();
-            self.report_unowned_writes(&mut followed, core.views.is_behind());
-            self.release_unacknowledged(&mut followed);
+            self.report_unowned_writes(&mut self.followed.lock(), core.views.is_behind());
         }
     }
 
@@ -392,7 +372,7 @@ impl CleanupPlan {
     }
 }
 
-/// Returns the ranges of a table that this node owns in any active layout.
+/// Returns the ranges of a table that this node owns in any active layout, or has yet to hand over.
 fn owned_ranges(view: &View, table: &TableView) -> TokenRanges {
     view.owned(table).iter().map(|vnode| vnode.range).collect()
 }

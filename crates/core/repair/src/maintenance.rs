@@ -21,6 +21,10 @@ pub trait ClusterState: Send + Sync {
     /// Returns whether this node has the cluster's current layouts and schema.
     fn has_caught_up(&self) -> bool;
 
+    /// Asks the members, and returns whether they confirm that this node knew the latest decision on the ring when it
+    /// asked. Returns `false` if too few respond.
+    fn confirm_epoch(&self) -> BoxFuture<'_, bool>;
+
     /// Returns whether lost ranges must not be resynchronised yet, because their last intact replica is being
     /// removed, and no operator has accepted that.
     fn lacks_resync_source(&self, table: TableId, lost: &TokenRanges) -> bool;

@@ -23,8 +23,9 @@ pub(crate) struct HintExpiry {
 struct Observation {
     /// Version of the schema, which has the grace periods.
     schema: SchemaStamp,
-    /// The active ring layouts and their number. A former owner may have handed a write to any of the others.
-    layouts: (Fence, usize),
+    /// The active ring layouts, their number, and that of the members with missed handovers. A former owner may have
+    /// handed a write to any of the others.
+    layouts: (Fence, usize, usize),
     /// Steady time that had been reached.
     expired: Micros,
     /// Confirmed time of the observation.
@@ -37,7 +38,7 @@ impl HintExpiry {
     /// the ring layouts of `view`.
     pub fn observe(&self, view: &View, table: &TableView, expired: Micros, now: Micros) -> Micros {
         let schema = view.schema.version();
-        let layouts = (view.fence, view.layouts.len());
+        let layouts = (view.fence, view.layouts.len(), view.missed.handovers.len());
 
         let last = if table.may_have_counted_hints() { &self.handed_off } else { &self.expired };
         let mut last = last.lock();

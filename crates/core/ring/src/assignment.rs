@@ -118,7 +118,7 @@ fn assign_round_robin(members: &[Member], targets: &[usize], q: usize) -> Vec<us
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{ChangeSubject, Layout, LayoutChain, StagedChange};
+    use crate::{ChangeSubject, ClusterFacts, Layout, LayoutChain, StagedChange};
     use dunlin_types::schema::{KeyspaceDef, Replication};
     use dunlin_types::{ClusterId, PartitionerKey};
     use std::cell::Cell;
@@ -180,10 +180,10 @@ mod tests {
             assert_eq!(chain.blocked_changes(&keyspaces).len(), 1);
         }
         let live: BTreeSet<HostId> = (1..=8).map(|n| member(n).host).collect();
-        assert!(!chain.propose(member(2).host, &live, &keyspaces));
         assert_eq!(SEARCHES.get(), 0);
 
-        assert!(chain.propose(me, &live, &keyspaces));
+        let facts = ClusterFacts { live, keyspaces: keyspaces.to_vec(), ..ClusterFacts::default() };
+        let (_, chain) = chain.next_decision(&facts).unwrap();
         assert_eq!(chain.newest().members.len(), 8);
         assert_eq!(SEARCHES.get(), 1);
     }

@@ -7,6 +7,7 @@
 
 use crate::layout::Layout;
 use serde::{Deserialize, Serialize};
+use std::cmp::Ordering;
 
 /// Compact identifier of a ring layout: its version and a prefix of its digest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
@@ -40,8 +41,9 @@ impl LayoutStamp {
 /// // A replica that knows layout 5 rejects a write that was sent only to the owners in layout 4.
 /// assert_eq!(ahead.check_write(behind), Err(FenceMismatch::SenderStale));
 /// assert_eq!(behind.check_write(ahead), Ok(()));
-/// // Both nodes still read from layout 4, so reads are served.
-/// assert_eq!(ahead.check_read(behind), Ok(()));
+/// // It rejects such a read too, which could miss the writes that only the owners in layout 5 have.
+/// assert_eq!(ahead.check_read(behind), Err(FenceMismatch::SenderStale));
+/// assert_eq!(behind.check_read(ahead), Ok(()));
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Fence {
@@ -71,7 +73,7 @@ impl Fence {
     /// owners would then miss the write.
     pub fn check_write(self, sender: Fence) -> Result<(), FenceMismatch> {
         // Invariant L2: the sender must have written to the replicas that this node may read from.
-        // Layouts with equal versions but different digests compete, and may have different owners.
+        // Equal versions have different digests only if nodes return whose removal was forced.
         if sender.newest.version > self.newest.version || sender.newest == self.newest {
             Ok(())
         } else {
@@ -99,14 +101,16 @@ impl Fence {
     ///
     /// # Errors
     ///
-    /// Returns [`FenceMismatch::SenderStale`] if the sender reads from an older layout than the replica and
-    /// could miss writes, and [`FenceMismatch::ReplicaBehind`] if it reads from a layout that the replica
-    /// does not know and may lack writes for.
+    /// Returns [`FenceMismatch::SenderStale`] if the sender has missed a decision, and so could miss writes, and
+    /// [`FenceMismatch::ReplicaBehind`] if it reads from a later layout. The replica then does not know yet whether
+    /// it has the data of that layout.
     pub fn check_read(self, sender: Fence) -> Result<(), FenceMismatch> {
-        if sender.read < self.read {
-            return Err(FenceMismatch::SenderStale);
+        self.check_write(sender)?;
+        match sender.read.cmp(&self.read) {
+            Ordering::Less => Err(FenceMismatch::SenderStale),
+            Ordering::Equal => Ok(()),
+            Ordering::Greater => Err(FenceMismatch::ReplicaBehind),
         }
-        if sender.read > self.newest.version { Err(FenceMismatch::ReplicaBehind) } else { Ok(()) }
     }
 }
 
@@ -122,11 +126,11 @@ mod tests {
             (Ok(()), Err(FenceMismatch::SenderStale), Err(FenceMismatch::ReplicaBehind));
         for (sender, takes, makes, serves) in [
             (mine, ok, ok, ok),
-            (fence(5, 1, 5), ok, ok, ok),
-            (fence(5, 2, 4), stale, stale, ok),
-            (fence(4, 1, 4), stale, stale, ok),
-            (fence(4, 1, 3), stale, stale, stale),
-            (fence(6, 1, 5), ok, behind, ok),
+            (fence(5, 1, 5), ok, ok, behind),
+            (fence(5, 1, 3), ok, ok, stale),
+            (fence(5, 2, 4), stale, stale, stale),
+            (fence(4, 1, 4), stale, stale, stale),
+            (fence(6, 1, 4), ok, behind, ok),
             (fence(6, 1, 6), ok, behind, behind),
         ] {
             let found =

@@ -69,8 +69,7 @@ pub struct Layout {
     pub vnodes: VnodeCount,
     /// Members, sorted by host.
     pub members: Vec<Member>,
-    /// Members of the previous ring layout that an operator removed as dead. The topology change to this
-    /// layout does not wait for them.
+    /// Members of the previous ring layout that an operator removed as dead. Their data is given up.
     pub removed: Vec<HostId>,
     /// Replication settings changed by `ALTER KEYSPACE`, which take precedence over the keyspace definitions.
     pub altered: AlteredKeyspaces,
@@ -158,6 +157,11 @@ impl Layout {
         let owners = assign(&self.inherited_owners(&replaced), &members, self.vnodes);
         Layout { version, parent: self.digest, members, removed, altered, owners, ..self.clone() }
             .with_digest()
+    }
+
+    /// Derives a layout with the same members and owners, and a later version.
+    pub(crate) fn with_version(&self, version: u64) -> Layout {
+        Layout { version, parent: self.digest, removed: Vec::new(), ..self.clone() }.with_digest()
     }
 
     /// Returns each vnode's owner, or the host that replaces it and so inherits its vnodes.
@@ -360,7 +364,7 @@ pub(crate) struct LayoutSpec {
 }
 
 impl LayoutSpec {
-    pub(crate) fn unchanged(layout: &Layout) -> LayoutSpec {
+    fn unchanged(layout: &Layout) -> LayoutSpec {
         let members = layout.members.clone();
         let altered = layout.altered.clone();
         LayoutSpec { members, removed: Vec::new(), altered, replaced: BTreeMap::new() }

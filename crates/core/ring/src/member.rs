@@ -46,10 +46,4 @@ impl Member {
             _ => None,
         }
     }
-
-    /// Returns whether this member equals `before` apart from its addresses.
-    pub(crate) fn differs_only_in_addresses(&self, before: &Member) -> bool {
-        let Member { internode, client, admin, .. } = *before;
-        Member { internode, client, admin, ..self.clone() } == *before
-    }
 }

@@ -9,6 +9,7 @@ use crate::layout::{Layout, LayoutSpec};
 use crate::member::{Member, MemberConflict};
 use changes::{Changes, Ranked};
 use dunlin_types::HostId;
+use dunlin_types::consistency::majority;
 use dunlin_types::schema::KeyspaceDef;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +22,7 @@ pub enum StagedChange {
     Join(Member),
     /// The host is decommissioned: it hands over its data, and the topology change waits for it.
     Leave,
-    /// An operator removes the host as dead; the topology change does not wait for it.
+    /// An operator removes the host as dead, and gives up its data.
     Remove,
     /// Like `Remove`, but allowed even if no majority remains, in which case the other side of a network
     /// partition could do the same. The operator guarantees that the removed nodes are permanently gone.
@@ -235,8 +236,7 @@ impl Staging {
 
     /// Returns the name or address conflict that prevents `newcomer` from joining alongside `member`.
     ///
-    /// Uses the address that the member announced last, because a layout adopts an address change only when
-    /// all members are up.
+    /// Uses the address that the member announced last, which no layout may have adopted yet.
     pub(crate) fn conflict(&self, newcomer: &Member, member: &Member) -> Option<MemberConflict> {
         match self.change(member.host) {
             Some(StagedChange::Join(moved)) => newcomer.conflict_with(moved),
@@ -374,10 +374,7 @@ impl Staging {
     ///   lower host id joins.
     /// - Removals apply if a majority remains or they are forced.
     /// - Replacements apply if a majority remains, the old host is down and the new one is up.
-    /// - Address-only updates wait until all members are up; peers learn the new address through gossip
-    ///   meanwhile.
-    /// - Replication changes also wait until all members are up, because a key's only new replica could be a
-    ///   node that is down.
+    /// - Replication changes wait for the removals, which go on even if a node that is down takes a quorum away.
     fn apply_pending(
         &self,
         layout: &Layout,
@@ -398,7 +395,6 @@ impl Staging {
             layout.members.iter().map(|m| (m.host, m.clone())).collect();
         let mut removed = Vec::new();
         let mut replaced = BTreeMap::new();
-        let all_live = layout.members.iter().all(|m| live.contains(&m.host));
         for (host, change) in pending() {
             let has_no_conflict = |newcomer: &Member| {
                 let mut others =
@@ -411,14 +407,10 @@ impl Staging {
             };
 
             match change {
-                StagedChange::Join(member) if live.contains(&host) => {
-                    let joins = match layout.member(host) {
-                        Some(before) => all_live || !member.differs_only_in_addresses(before),
-                        None => has_no_conflict(member),
-                    };
-                    if joins {
-                        members.insert(host, member.clone());
-                    }
+                StagedChange::Join(member)
+                    if live.contains(&host) && (layout.contains(host) || has_no_conflict(member)) =>
+                {
+                    members.insert(host, member.clone());
                 }
                 StagedChange::Leave if live.contains(&host) => {
                     members.remove(&host);
@@ -442,7 +434,7 @@ impl Staging {
         let members: Vec<Member> = members.into_values().collect();
         let mut altered = layout.altered.clone();
         for (name, wanted) in self.pending_keyspaces(layout) {
-            if all_live && !excluded.contains(&ChangeSubject::Keyspace(name.to_owned())) {
+            if removed.is_empty() && !excluded.contains(&ChangeSubject::Keyspace(name.to_owned())) {
                 altered.insert(name.to_owned(), wanted.clone());
             }
         }
@@ -465,19 +457,10 @@ impl Staging {
     }
 }
 
-/// Returns whether a majority of the members remains after the removals: more than half, or exactly half
-/// including the lowest host id. Any two such sets intersect, so at most one side of a network partition can
-/// remove the other.
+/// Returns whether a majority of the members remains after the removals, so that they can be agreed on.
 pub(crate) fn leaves_majority(layout: &Layout, removed: &[HostId]) -> bool {
-    let members = layout.members.len();
     let remaining = layout.members.iter().filter(|m| !removed.contains(&m.host)).count();
-    match (remaining * 2).cmp(&members) {
-        std::cmp::Ordering::Greater => true,
-        std::cmp::Ordering::Equal => {
-            layout.members.first().is_some_and(|lowest| !removed.contains(&lowest.host))
-        }
-        std::cmp::Ordering::Less => false,
-    }
+    remaining >= majority(layout.members.len())
 }
 
 /// Permission (`--accept-data-loss`) for the change staged for a host to lose data of one keyspace, for one cause.

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 pub struct Transition {
     /// Pending topology changes.
     pub changes: Vec<TopologyChange>,
-    /// Names of down or stalled nodes that must come back or be removed before the topology changes can continue.
+    /// Names of down, stalled or failing nodes that must come back or be removed before the topology changes can continue.
     pub waits_for: Vec<String>,
     /// Progress of each node that is streaming, or has streamed, data for the topology changes.
     pub copying: Vec<StreamingStatus>,
@@ -167,8 +167,8 @@ pub struct LayoutResponse {
     pub layouts: Vec<LayoutEntry>,
     /// Pending changes of nodes.
     pub staged: Vec<StagedNodeChange>,
-    /// Each member's progress through the layouts.
-    pub watermarks: Vec<NodeWatermarks>,
+    /// Each member's part in topology changes, as it last reported.
+    pub progress: Vec<NodeProgress>,
     /// The other fields, which are absent until the node belongs to a cluster.
     #[serde(flatten)]
     pub chain: Option<ChainProgress>,
@@ -178,6 +178,8 @@ pub struct LayoutResponse {
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ChainProgress {
+    /// Number of decisions on the ring so far.
+    pub epoch: u64,
     /// Version of the last completed layout.
     pub completed: u64,
     /// Version of the layout that reads use.
@@ -226,20 +228,20 @@ pub struct StagedReplication {
     pub replication: String,
 }
 
-/// The newest layout version for which a node has reached each step of a topology change.
+/// One member's part in topology changes.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct NodeWatermarks {
+pub struct NodeProgress {
     /// Node name.
     pub node: String,
-    /// It sends its writes to that layout.
-    pub ack: u64,
-    /// It has the data that it owns there.
-    pub sync: u64,
-    /// It reads from that layout.
-    pub sync_ack: u64,
-    /// It has committed to that layout.
-    pub commit: u64,
+    /// The epoch that it has saved.
+    pub epoch: u64,
+    /// Whether it has streamed its data for the change in progress.
+    pub streamed: bool,
+    /// Whether it is unable to, so that the change goes on without it if there are quorums.
+    pub failing: bool,
+    /// Whether it was absent from a change, and has not made up for that yet.
+    pub behind: bool,
 }
 
 /// The vnodes that one node gains.

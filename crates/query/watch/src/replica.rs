@@ -58,8 +58,6 @@ impl WatchReplica {
             let Some((table, tokens)) = range else { return Ok(Vec::new()) };
             let view = core.views.peek();
             core.views.check(&view, sender, Fence::check_read)?;
-            // The sender ignores the changes of tokens that this node owns in none of the sender's layouts.
-            core.views.check(&view, sender, Fence::check_write)?;
             self.withheld_ranges(sender.1, table, tokens)
         };
         let before = check()?;

@@ -4,8 +4,6 @@
 /// list those that never triggered. A name is hashed with the seed to decide whether its point is active, so
 /// renaming a point changes the run of a seed.
 pub const BUGGIFY_POINTS: [&str; 40] = [
-    // Delays acknowledging a new ring layout.
-    "acknowledge_late",
     // Replaces the dots of logged batches with a version vector entry although there are few.
     "batch_dots_replaced_early",
     // Replays a logged batch without waiting for its coordinator to remove it.

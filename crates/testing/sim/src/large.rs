@@ -9,15 +9,15 @@ use dunlin_check::oracle::{Rule, TableMode, Violation};
 use dunlin_testkit::network::{NetworkConditions, NetworkStatistics};
 use dunlin_types::Consistency;
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 /// Possible numbers of nodes. The number of a machine must fit in the last byte of its address.
 pub const LARGE_NODES: RangeInclusive<i64> = 10..=250;
 /// Number of nodes that form the cluster.
 const FIRST_NODES: u32 = 3;
-/// Number of nodes that join when the cluster is large already.
-const LAST_NODES: u32 = 5;
+/// Number of nodes that join while a member loses power.
+const LATE_NODES: u32 = 5;
 /// Time limit for the cluster to converge after a step.
 const CONVERGE_WITHIN: Nanos = 120 * SECOND;
 /// Duration of the step without a fault.
@@ -103,12 +103,20 @@ impl LargeRun {
         let cluster = self.cluster.clone();
         let nodes = cluster.options.nodes + cluster.options.joiners;
         let join = |machine: u32| cluster.inject(SimFault::Join { machine });
-        (FIRST_NODES..nodes - LAST_NODES).for_each(join);
-        self.converge("all but five nodes join at once").await?;
+        let before_growth = nodes - nodes / 10;
+        (FIRST_NODES..before_growth - LATE_NODES).for_each(join);
+        self.converge("most nodes join at once").await?;
 
-        (nodes - LAST_NODES..nodes).for_each(join);
+        (before_growth - LATE_NODES..before_growth).for_each(join);
         cluster.inject(SimFault::Power { machine: FIRST_NODES, lasts: 2 * SECOND });
         self.converge("five nodes join, and a member loses power for 2 s").await?;
+
+        let absent = self.without_common_range(before_growth);
+        cluster.kill_and_wait(&absent).await;
+        (before_growth..nodes).for_each(join);
+        self.await_joins(before_growth..nodes).await?;
+        absent.into_iter().for_each(|machine| cluster.start(machine));
+        self.converge("the absent members return").await?;
 
         cluster.world.sleep(QUIET_FOR).await;
         self.converge("no fault").await?;
@@ -127,6 +135,33 @@ impl LargeRun {
 
         cluster.inject(SimFault::Replace { machine: nodes / 2, by: nodes / 2 });
         self.converge("a node loses its disk, and is replaced").await
+    }
+
+    /// Returns two of the first `machines` that share no range. In a small cluster there may be only one.
+    fn without_common_range(&self, machines: u32) -> Vec<u32> {
+        let Some(first) = self.cluster.running(FIRST_NODES) else { return Vec::new() };
+        let view = first.node.view();
+        let is_apart = |other: &u32| {
+            let host = self.cluster.running(*other).map(|running| running.node.host());
+            let mut owned = view.tables().flat_map(|table| view.owned(table));
+            host.is_some_and(|host| owned.all(|vnode| !vnode.peers.contains(&host)))
+        };
+        [FIRST_NODES].into_iter().chain((FIRST_NODES + 1..machines).find(is_apart)).collect()
+    }
+
+    /// Ends the step when the nodes on these machines have joined.
+    async fn await_joins(&mut self, machines: Range<u32>) -> Result<(), Violation> {
+        let (name, world) = ("a tenth of the nodes joins while members are down", self.cluster.world.clone());
+        let deadline = world.now() + CONVERGE_WITHIN;
+        while let Some(machine) = machines.clone().find(|machine| !self.cluster.is_ready(*machine)) {
+            if world.now() > deadline {
+                let message = format!("{name}: n{} is not ready", machine + 1);
+                return Err(Violation { rule: Rule::NOT_HEALED, message });
+            }
+            world.sleep(100 * MILLISECOND).await;
+        }
+        self.end_step(name);
+        Ok(())
     }
 
     /// Kills nodes, and ends the step when all others have marked them down.

@@ -192,6 +192,7 @@ impl RequestTestCluster {
                 .map_or_else(|| "dc".to_owned(), |m| m.data_center.clone()),
             layouts: vec![Arc::clone(&self.layout)],
             read_version: self.layout.version,
+            missed: Default::default(),
             schema: Arc::clone(&self.schema),
             alive: (0..16).filter(|i| !down.contains(i)).map(host).collect::<BTreeSet<_>>(),
             not_serving: BTreeMap::new(),

@@ -92,7 +92,7 @@ pub enum NodetoolCommand {
     Gossipinfo,
     /// Show which nodes can reach each other, and any links that are broken in one or both directions
     Failuredetector,
-    /// Show the active layouts, staged changes and each member's watermarks
+    /// Show the active layouts, staged changes and each member's progress
     Layout,
     /// Show a key's replicas and why they were chosen, what each stores (versions, tombstones, whether it is
     /// behind), pending hints, and when the key's range was last repaired

@@ -141,7 +141,7 @@ fn check_ring(fs: &OsFs, metadata: &SnapshotMetadata, name: &str) -> anyhow::Res
     })?;
     // Use the read layout: an incomplete change can still be aborted, and if it continues, it streams the
     // restored data.
-    let layout = chain.read_layout(metadata.host_id.parse().map_err(anyhow::Error::msg)?);
+    let layout = chain.read_layout();
     Ok(metadata.check_ring(name, layout.version, &layout.ownership_digest())?)
 }
 

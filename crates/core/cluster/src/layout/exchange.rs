@@ -3,6 +3,7 @@
 use crate::data_directory::check_ring_settings;
 use crate::discovery::ADDRESSES_MAX;
 use crate::error::{ExchangeError, MetadataError};
+use crate::layout::store;
 use crate::membership::shared::MembershipCore;
 use crate::message::{ChainMessage, MembershipMessage};
 use dunlin_ring::LayoutChain;
@@ -88,19 +89,43 @@ pub(crate) async fn merge_chain(
 /// Exchanges chains with the node at `address`.
 pub(crate) async fn fetch_chain(core: &Arc<MembershipCore>, address: SocketAddr) {
     let message = MembershipMessage::Chain(chain_message(core));
-    let reports = core.views.report_count();
     let Some(MembershipMessage::Chain(response)) = core.send_request(address, &message).await else { return };
-    if let Some(chain) = &response.chain {
-        core.views.lower_report(response.from, chain.newest().version, reports);
-    }
     if let Err(reason) = merge_chain(core, response, true).await {
         core.contacts.log_rejection(address, &reason);
     }
 }
 
-/// Returns the time to add between two broadcasts, and between two gossip rounds that changes cause. During a topology
-/// change, each member's progress changes the chain, whose size grows with the cluster. The delay grows likewise, which
-/// bounds the bytes that a node sends per second.
+/// Fetches the chain of the node at `address`, unless this node has saved `epoch` or a later one. Returns whether it has
+/// afterwards.
+pub(crate) async fn fetch_epoch(core: &Arc<MembershipCore>, address: SocketAddr, epoch: u64) -> bool {
+    if core.epoch() < epoch && !core.is_disk_stalled() {
+        fetch_chain(core, address).await;
+        store::wait_until_saved(core).await;
+    }
+    core.epoch() >= epoch
+}
+
+/// Makes a chain known on which the voters have just agreed. If that fails, they find it among their votes.
+pub(crate) async fn publish_decision(core: &Arc<MembershipCore>, decided: &LayoutChain) {
+    if decided.completed().contains(core.me()) {
+        core.update_state(|state| state.draft().map(|chain| chain.merge(decided)));
+        return store::wait_until_saved(core).await;
+    }
+
+    // A node that leaves learns of that only from one that stays. It may be stopped at once, and without its vote the
+    // others might not find the decision again.
+    let message =
+        MembershipMessage::Chain(ChainMessage { chain: Some(decided.clone()), ..chain_message(core) });
+    let mut members = core.state.lock().live_members();
+    members.retain(|(host, _)| decided.completed().contains(*host));
+    let calls =
+        members.iter().take(BROADCAST_PEERS_MAX).map(|(_, address)| core.send_request(*address, &message));
+    futures::future::join_all(calls).await;
+}
+
+/// Returns the time to add between two broadcasts, and between two gossip rounds that changes cause. The size of a chain
+/// and the number of progress reports grow with the cluster. The delay grows likewise, which bounds the bytes that a node
+/// sends per second.
 pub(crate) fn throttle_delay(core: &MembershipCore) -> Duration {
     let further = core.state.lock().live_members().len().saturating_sub(BROADCAST_PEERS_MAX);
     DELAY_PER_PEER * u32::try_from(further).unwrap_or(u32::MAX)

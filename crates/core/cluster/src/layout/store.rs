@@ -63,19 +63,14 @@ pub(crate) async fn save_loop(core: Arc<MembershipCore>) {
         let chain = draft.clone();
         let ranges = core.state.lock().ranges.clone();
 
-        // The draft may have overdue acknowledgements. A start could not tell, so their ranges are given up first.
-        core.repeat_view();
         // Invariant R3: the held ranges on disk are at most one chain behind, so a start knows what was given up.
         let save = move || ranges.save_file(&*fs, RangeFile::Held).and_then(|()| LAYOUTS.save(&*fs, &chain));
         match core.run_blocking(move || Ok(save()?)).await {
             // Changes made to the draft during the write are saved in the next iteration.
             Ok(()) => core.update_state(|state| {
                 debug_assert!(
-                    state
-                        .chain
-                        .as_ref()
-                        .is_some_and(|saved| saved.completed().version <= draft.completed().version),
-                    "invariant D4: a layout that was acknowledged as completed stays so"
+                    state.chain.as_ref().is_some_and(|saved| saved.epoch() <= draft.epoch()),
+                    "invariant D4: the saved epoch never falls"
                 );
                 state.chain = Some(draft);
             }),
@@ -90,8 +85,7 @@ pub(crate) async fn save_loop(core: Arc<MembershipCore>) {
                 // for it.
                 core.draft_ended.notify_waiters();
                 core.runtime.sleep(RETRY).await;
-                // The empty update reconciles the state, which redoes this node's steps from the
-                // discarded draft.
+                // The empty update reconciles the state, which stages this node's own request again.
                 core.update_state(|_| ());
             }
         }

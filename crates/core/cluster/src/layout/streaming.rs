@@ -1,18 +1,15 @@
 //! Streaming of the token ranges that this node gains in a topology change.
 
-use crate::layout::store;
 use crate::membership::shared::MembershipCore;
 use crate::membership::state::MembershipState;
-use crate::schema::distributor::SchemaDistributor;
-use crate::schema::keyspaces_with_tables;
-use crate::schema::proposer::SchemaProposer;
 use dunlin_gossip::key;
 use dunlin_repair::Repairer;
-use dunlin_repair::streaming::transfer::{TransferError, TransferProgress, sync_layout};
+use dunlin_repair::streaming::transfer::{
+    FAILING_AFTER, TransferError, TransferProgress, are_gains_trusted, sync_layout,
+};
 use dunlin_replication::bulk::Throughput;
-use dunlin_replication::message::ReplicaRequest;
-use dunlin_ring::{Layout, LayoutDigest, LayoutStamp};
-use dunlin_transport::Lane;
+use dunlin_replication::replica::store::StoreError;
+use dunlin_ring::{Layout, LayoutStamp};
 use dunlin_types::MonoTime;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -23,8 +20,8 @@ use std::time::Duration;
 
 /// Delay before restarting a failed range transfer.
 const RETRY: Duration = Duration::from_millis(500);
-/// Time for which a node that has finished streaming waits for the others to show that they are up.
-const PING_TIMEOUT: Duration = Duration::from_secs(1);
+/// Interval at which a node that has streamed checks whether it counts for the quorums of the change.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval at which streaming progress is announced through gossip.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -88,12 +85,10 @@ impl FromStr for StreamProgress {
     }
 }
 
-/// Streams the token ranges that this node gains in a topology change, then records that it has finished so
+/// Streams the token ranges that this node gains in a topology change, then reports that it has finished so
 /// that the change can complete.
 pub struct RangeStreamer {
     core: Arc<MembershipCore>,
-    proposer: Arc<SchemaProposer>,
-    distributor: Arc<SchemaDistributor>,
     /// Performs the range transfers. Set after construction, because the repairer itself depends on the
     /// membership service.
     pub(crate) repairer: OnceLock<Arc<Repairer>>,
@@ -101,15 +96,9 @@ pub struct RangeStreamer {
 }
 
 impl RangeStreamer {
-    pub(crate) fn new(
-        core: &Arc<MembershipCore>,
-        proposer: &Arc<SchemaProposer>,
-        distributor: &Arc<SchemaDistributor>,
-    ) -> Arc<RangeStreamer> {
+    pub(crate) fn new(core: &Arc<MembershipCore>) -> Arc<RangeStreamer> {
         Arc::new(RangeStreamer {
             core: core.clone(),
-            proposer: proposer.clone(),
-            distributor: distributor.clone(),
             repairer: OnceLock::default(),
             progress: Mutex::default(),
         })
@@ -120,51 +109,64 @@ impl RangeStreamer {
         self.progress.lock().clone()
     }
 
-    async fn sync(self: Arc<Self>, layout: Arc<Layout>) {
-        let version = layout.version;
-        tracing::info!(version, "streaming data for the new ring layout");
-
-        // Wait for a running schema proposal: a change agreed under the old layouts alone must be applied
-        // before they are retired.
-        self.proposer.wait_for_proposal().await;
-        self.exchange_schemas(&layout).await;
-
-        if !self.stream(&layout).await {
-            return;
-        }
+    /// Streams for `layout`, and then keeps this node's report up to date until the task is aborted.
+    async fn sync(self: Arc<Self>, repairer: Arc<Repairer>, layout: Arc<Layout>) {
+        let runtime = &self.core.runtime;
+        tracing::info!(version = layout.version, "streaming data for the new ring layout");
+        self.stream(&repairer, &layout).await;
+        *self.progress.lock() = None;
 
         // Invariant R16: purging waits only for the counted hints of members. A leaving node accepts no new ones.
-        let has_counted_hints = || self.repairer.get().is_some_and(|repairer| repairer.hints().counted() > 0);
-        while !layout.contains(self.core.me()) && has_counted_hints() {
-            self.core.runtime.sleep(RETRY).await;
+        while !layout.contains(self.core.me()) && repairer.hints().counted() > 0 {
+            runtime.sleep(RETRY).await;
+        }
+        if runtime.buggify("synced_late") {
+            runtime.sleep(Duration::from_millis(700)).await;
         }
 
-        // The proposer may not have known about a keyspace. Once it does, it replaces the layout, which
-        // cancels this task.
-        while self.loses_data(&layout) {
-            self.core.runtime.sleep(RETRY).await;
+        // Invariant R3: a replica that has lost data, or may have been rolled back, does not count for the quorums.
+        let mut counted_at = runtime.mono();
+        loop {
+            let is_checked = self.core.state.lock().is_rollback_checked();
+            let counts = is_checked && are_gains_trusted(repairer.core(), LayoutStamp::of(&layout));
+            if counts {
+                counted_at = runtime.mono();
+            }
+            self.report(
+                if counts { layout.version } else { 0 },
+                runtime.mono().since(counted_at) >= FAILING_AFTER,
+            );
+            runtime.sleep(CHECK_INTERVAL).await;
         }
-        if self.core.runtime.buggify("synced_late") {
-            self.core.runtime.sleep(Duration::from_millis(700)).await;
-        }
-        while self.lacks_quorum().await {
-            self.core.runtime.sleep(RETRY).await;
-        }
-
-        self.core.runtime.event("layout_synced", version, self.core.me().short());
-        self.mark_synced(&layout.digest()).await;
     }
 
-    /// Streams the data for `layout`, and retries until that succeeds. Returns `false` if the node has not started.
-    async fn stream(&self, layout: &Layout) -> bool {
+    /// Gossips the version of the layout for which this node has streamed, and whether it is failing to.
+    fn report(&self, streamed: u64, is_failing: bool) {
+        let own = self.core.state.lock().progress;
+        if (own.streamed, own.is_failing) == (streamed, is_failing) {
+            return;
+        }
+        if streamed > 0 {
+            self.core.runtime.event("layout_synced", streamed, self.core.me().short());
+        }
+        self.core.update_state(|state| {
+            (state.progress.streamed, state.progress.is_failing) = (streamed, is_failing)
+        });
+    }
+
+    /// Streams the data for `layout`, and retries until that succeeds.
+    async fn stream(&self, repairer: &Repairer, layout: &Layout) {
         let version = layout.version;
         let lost: BTreeSet<_> = layout.removed.iter().copied().collect();
+        // Invariant L1: that schema has every table that may have writes under the old layout alone.
+        self.core.views.wait_until(|_| self.core.state.lock().has_schema_of_epoch()).await;
+
         loop {
-            let Some(repairer) = self.repairer.get() else { return false };
             let started = self.core.runtime.mono();
             let last_announced = Mutex::new((started, StreamProgress::default(), Throughput::default()));
             let progress = |p: &TransferProgress| {
                 *self.progress.lock() = Some((started, p.clone()));
+                self.report(0, p.is_failing);
                 let now = self.core.runtime.mono();
                 let (at, last, mut throughput) = *last_announced.lock();
                 if last.is_outdated(p, now.since(at)) {
@@ -187,46 +189,15 @@ impl RangeStreamer {
                         bytes = done.outcome.bytes,
                         "finished streaming data for the new ring layout"
                     );
-                    return true;
+                    return;
                 }
                 // The next layout starts its own task.
                 Err(TransferError::Superseded(_)) => {}
-                Err(error) => tracing::warn!(version, %error, "streaming failed; retrying"),
-            }
-            self.core.runtime.sleep(RETRY).await;
-        }
-    }
-
-    /// Invariant L1: learns of every table that was written to before the members acknowledged `layout`, which would
-    /// otherwise not be streamed. Gossip cannot tell: it lags, and after a restart it shows no member as up.
-    async fn exchange_schemas(&self, layout: &Layout) {
-        let members: Vec<_> =
-            self.core.state.lock().chain.iter().flat_map(|chain| chain.required(layout)).collect();
-        let exchange = |host| async move {
-            let is_excused = || self.core.views.peek().excused.contains(&host);
-            while host != self.core.me()
-                && !is_excused()
-                && !self.distributor.exchange_schema_with(host).await
-            {
-                self.core.runtime.sleep(RETRY).await;
-            }
-        };
-        futures::future::join_all(members.into_iter().map(exchange)).await;
-    }
-
-    async fn mark_synced(&self, digest: &LayoutDigest) {
-        // If the chain cannot be saved, the draft and its sync mark are discarded, so repeat until the mark
-        // is durable.
-        loop {
-            self.core.update_state(|state| {
-                let me = state.me();
-                if let Some(chain) = state.draft() {
-                    chain.set_synced(me, digest);
+                Err(error) => {
+                    tracing::warn!(version, %error, "streaming failed; retrying");
+                    // A full disk is waited for: going on would leave its ranges with one replica less indefinitely.
+                    self.report(0, matches!(error, TransferError::Store(StoreError::ReadOnly(_))));
                 }
-            });
-            store::wait_until_saved(&self.core).await;
-            if self.core.state.lock().layout_to_sync().is_none_or(|layout| layout.digest() != *digest) {
-                return;
             }
             self.core.runtime.sleep(RETRY).await;
         }
@@ -238,39 +209,9 @@ impl RangeStreamer {
         self.core.update_state(|state| state.gossip.set(key::COPYING, progress.to_string()));
     }
 
-    /// Invariant L10: returns whether the nodes that respond now lack a quorum in the proposed ring layout. Once the last
-    /// node has synced, it cannot be withdrawn, and the failure detector may not have noticed yet.
-    ///
-    /// Unlike in the choice of a replica for a request, a rejection counts as a response. A new owner rejects pings
-    /// until it has joined. And a layout is withdrawn only for a node that gossip shows as down, so a wait for one that
-    /// is up but does not serve could last indefinitely.
-    async fn lacks_quorum(&self) -> bool {
-        let Some(repairer) = self.repairer.get() else { return false };
-        let core = repairer.core();
-        let view = self.core.views.load();
-        let mut calls = Vec::new();
-        for peer in view.peers.values() {
-            if peer.host != view.me && view.is_alive(peer.host) {
-                let call = core.call(peer, Lane::Request, view.encode(ReplicaRequest::Ping), PING_TIMEOUT);
-                calls.push(async move { call.await.is_ok().then_some(peer.host) });
-            }
-        }
-        let responses = futures::future::join_all(calls).await;
-        let live: BTreeSet<_> = responses.into_iter().flatten().chain([view.me]).collect();
-        let state = self.core.state.lock();
-        let keyspaces = keyspaces_with_tables(&state.schema);
-        state.chain.as_ref().is_some_and(|chain| chain.lacks_quorum(&live, &keyspaces))
-    }
-
-    /// Returns whether the proposed ring layout would lose data without an operator having accepted the loss.
-    fn loses_data(&self, candidate: &Layout) -> bool {
-        let state = self.core.state.lock();
-        let keyspaces = keyspaces_with_tables(&state.schema);
-        state.chain.as_ref().is_some_and(|chain| !chain.unaccepted_loss(candidate, &keyspaces).is_empty())
-    }
-
     /// Implements [`SyncControl::follow_chain`](crate::membership::shared::SyncControl::follow_chain).
     pub(crate) fn follow_chain(self: &Arc<Self>, state: &mut MembershipState) {
+        let Some(repairer) = self.repairer.get() else { return };
         let wanted = state.layout_to_sync().filter(|_| !state.stopping).cloned();
         if wanted.as_ref().map(|layout| layout.digest()) == state.syncing.as_ref().map(|(digest, _)| *digest)
         {
@@ -284,7 +225,10 @@ impl RangeStreamer {
         let nothing_yet = TransferProgress { version: layout.version, ..TransferProgress::default() };
         *self.progress.lock() = Some((self.core.runtime.mono(), nothing_yet));
         let digest = layout.digest();
-        let task = self.core.runtime.spawn("transfer", Box::pin(Arc::clone(self).sync(layout)));
+        let task = self
+            .core
+            .runtime
+            .spawn("transfer", Box::pin(Arc::clone(self).sync(Arc::clone(repairer), layout)));
         state.syncing = Some((digest, task));
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::layout::exchange;
 use crate::membership::shared::MembershipCore;
+use crate::membership::state::MembershipState;
 use crate::membership::status::ClusterStatus;
 use crate::rollback::gate::TrafficGate;
 use crate::schema::distributor::SchemaDistributor;
@@ -143,13 +144,7 @@ impl Gossiper {
                     state.gossip.choose_peers(&*self.core.runtime)
                 };
                 chosen.extend(state.startup_sync_targets());
-                for peer in self.core.views.peers_ahead() {
-                    match state.status(peer) {
-                        // It may never respond again.
-                        "left" => self.core.views.lower_report(peer, 0, u64::MAX),
-                        _ => chosen.extend(state.address(peer)),
-                    }
-                }
+                chosen.extend(self.take_progress_target(state));
                 if reads_clocks || announces_stall {
                     chosen.extend(state.live_members().into_iter().map(|(_, address)| address));
                 }
@@ -184,6 +179,22 @@ impl Gossiper {
         }
     }
 
+    /// Returns the address of the first proposer, if it has not been sent this node's latest progress in a topology
+    /// change. Each step would otherwise wait for several rounds of gossip.
+    fn take_progress_target(&self, state: &mut MembershipState) -> Option<SocketAddr> {
+        if !std::mem::take(&mut state.is_progress_unsent) {
+            return None;
+        }
+        let first = state.chain.as_ref()?.proposers(&state.gossip.live()).next()?;
+        let address = state.address(first).filter(|_| first != state.me())?;
+        // An exchange that is in progress may have sent the earlier report.
+        if self.core.contacts.exchanging.lock().contains(&address) {
+            state.is_progress_unsent = true;
+            self.core.gossip_now.notify_one();
+        }
+        Some(address)
+    }
+
     /// Starts a gossip exchange in its own task, unless one with that address is in progress.
     fn spawn_exchange(self: &Arc<Self>, address: SocketAddr) {
         if !self.core.contacts.exchanging.lock().insert(address) {
@@ -201,8 +212,7 @@ impl Gossiper {
     }
 
     /// Fetches a peer's chain and schema if its gossiped digests differ from this node's, or if this node is
-    /// starting and has not compared them with that peer yet. Also fetches the chain of a peer that was last seen with
-    /// a newer ring layout, which it may have dropped since.
+    /// starting and has not compared them with that peer yet.
     pub(crate) fn reconcile_with(self: &Arc<Self>, peer: HostId) {
         self.gate.report_progress(peer);
         let (chain, schema, address) = {
@@ -217,7 +227,6 @@ impl Gossiper {
             (differs(key::CHAIN_DIGEST), differs(key::SCHEMA_DIGEST), state.address(peer))
         };
 
-        let chain = chain || self.core.views.peers_ahead().contains(&peer);
         if let Some(address) = address
             && (chain || schema)
         {
@@ -240,12 +249,11 @@ impl Gossiper {
         }
         let this = Arc::clone(self);
         let task = async move {
-            // Fetch the schema first: a node may follow a layout only once it has the tables.
-            if schema {
-                this.distributor.exchange_schema(address).await;
-            }
             if chain {
                 exchange::fetch_chain(&this.core, address).await;
+            }
+            if schema {
+                this.distributor.exchange_schema(address).await;
             }
             this.core.contacts.fetching.lock().remove(&address);
         };

@@ -5,6 +5,7 @@ use crate::discovery::ADDRESSES_MAX;
 use crate::error::ExchangeError;
 use crate::layout::exchange;
 use crate::message::{ChainMessage, MembershipMessage, MembershipRejection, gossiped_value};
+use crate::schema::acceptor::{VoteRequest, epoch_of};
 use dunlin_gossip::{GossipRejection, Syn, key};
 use dunlin_transport::Incoming;
 use dunlin_types::MonoTime;
@@ -59,21 +60,40 @@ impl Membership {
             MembershipMessage::Chain(message) => self.exchange_chain(message, name).await,
             MembershipMessage::Schema(message) => {
                 self.core.state.lock().admit(message.from, name, None)?;
-                self.distributor.handle_schema(message).await.map(MembershipMessage::Schema)
+                self.distributor
+                    .handle_schema(message, incoming.peer_addr)
+                    .await
+                    .map(MembershipMessage::Schema)
             }
-            MembershipMessage::Vote(request) => {
-                self.core.state.lock().admit(request.from, name, None)?;
-                self.proposer.vote(request).await.map(MembershipMessage::Voted)
+            MembershipMessage::Vote(request) => self.handle_vote(request, incoming).await,
+            MembershipMessage::AskEpoch => {
+                Ok(MembershipMessage::Epoch(self.me(), self.proposer.rounds.latest_epoch().await?))
             }
             MembershipMessage::History(request) => self.rollback.handle_history(name, &request),
             MembershipMessage::Progress(from, report) => self.rollback.handle_progress(name, from, report),
             MembershipMessage::SynAck(..)
-            | MembershipMessage::Voted(_)
+            | MembershipMessage::Voted(..)
+            | MembershipMessage::Epoch(..)
             | MembershipMessage::Done
             | MembershipMessage::Rejected(_) => {
                 ExchangeError::conflict("received a response message as a request")
             }
         }
+    }
+
+    /// Votes on a proposal, once this node has its epoch, and the proposer has not shown that it was rolled back.
+    async fn handle_vote(
+        &self,
+        request: VoteRequest,
+        incoming: &Incoming,
+    ) -> Result<MembershipMessage, ExchangeError> {
+        self.core.state.lock().admit(request.from, &incoming.peer_name, None)?;
+        if !self.gate.is_sender_verified(&incoming.peer_name) && !self.gate.verify_sender(incoming).await {
+            return ExchangeError::conflict("the check for a rolled-back data directory is not complete");
+        }
+        exchange::fetch_epoch(&self.core, incoming.peer_addr, epoch_of(request.ballot)).await;
+        let (vote, is_rolled_back) = self.proposer.rounds.vote(request).await?;
+        Ok(MembershipMessage::Voted(vote, is_rolled_back))
     }
 
     /// Responds to the first message of a gossip exchange, if its sender is admitted.

@@ -15,9 +15,10 @@ pub(crate) mod time_keeper;
 use crate::data_directory::ClusterFiles;
 use crate::discovery::bootstrap::Bootstrap;
 use crate::error::MembershipError;
+use crate::layout::decider::RingDecider;
 use crate::layout::streaming::RangeStreamer;
 use crate::layout::topology::Topology;
-use crate::layout::{exchange, store};
+use crate::layout::{catch_up, exchange, store};
 use crate::message::MembershipMessage;
 use crate::rollback::detector::RollbackDetector;
 use crate::rollback::gate::TrafficGate;
@@ -96,7 +97,7 @@ impl Membership {
                 gate: gate.clone(),
                 status: status.clone(),
             }),
-            streamer: RangeStreamer::new(&core, &proposer, &distributor),
+            streamer: RangeStreamer::new(&core),
             core,
             status,
             rollback,
@@ -110,13 +111,15 @@ impl Membership {
 
     /// Starts gossip and the other background tasks. `repairer` streams data during topology changes.
     pub fn start(&self, repairer: Arc<Repairer>) {
-        let _ = self.streamer.repairer.set(repairer);
+        let _ = self.streamer.repairer.set(repairer.clone());
         let mut tasks = self.tasks.lock();
         let mut spawn = |name, task: BoxFuture<'static, ()>| tasks.push(self.core.runtime.spawn(name, task));
 
         spawn("gossip", Box::pin(self.gossiper.clone().gossip_loop()));
         spawn("layouts", Box::pin(exchange::broadcast_loop(self.core.clone())));
         spawn("layouts-disk", Box::pin(store::save_loop(self.core.clone())));
+        spawn("decisions", Box::pin(RingDecider::new(&self.core, &self.proposer).run()));
+        spawn("catch-up", Box::pin(catch_up::catch_up_loop(self.core.clone(), repairer)));
         spawn("runs-disk", Box::pin(self.rollback.clone().save_runs_loop()));
         spawn("seeds", Box::pin(self.gossiper.clone().resolve_seeds_loop()));
         spawn("votes", Box::pin(self.proposer.clone().resolve_undecided_votes()));
@@ -180,7 +183,7 @@ impl Membership {
 
     /// Calls `observer` with the current view, and with each later one before any request can see it. It runs
     /// under the membership state lock, so it must neither wait for the disk nor call membership. A node has
-    /// one observer; later ones are ignored. The current view is repeated before each save of the chain.
+    /// one observer; later ones are ignored.
     pub fn observe_views(&self, observer: impl Fn(&Arc<View>) + Send + Sync + 'static) {
         self.core.set_view_observer(Box::new(observer));
     }
@@ -231,6 +234,10 @@ impl Membership {
 impl ClusterState for Membership {
     fn has_caught_up(&self) -> bool {
         self.status().has_caught_up()
+    }
+
+    fn confirm_epoch(&self) -> BoxFuture<'_, bool> {
+        Box::pin(self.proposer.rounds.confirm_epoch())
     }
 
     fn lacks_resync_source(&self, table: TableId, lost: &TokenRanges) -> bool {

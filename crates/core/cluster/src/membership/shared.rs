@@ -2,7 +2,7 @@
 //! requests to peers.
 //!
 //! Every event (a message, a timer tick, an operator command) modifies the state through
-//! [`MembershipCore::update_state`], which then advances the layout chain, rebuilds the view and wakes the
+//! [`MembershipCore::update_state`], which then rebuilds the view and wakes the
 //! components that have work.
 
 use crate::clocks::ClusterClock;
@@ -25,7 +25,7 @@ use dunlin_paxos::Ballot;
 use dunlin_replication::readiness::Readiness;
 use dunlin_replication::view::View;
 use dunlin_replication::view::current::{PeerSync, Views};
-use dunlin_ring::{LayoutChain, Member};
+use dunlin_ring::{LayoutChain, Member, MemberProgress};
 use dunlin_storage::fs::Fs;
 use dunlin_storage::snapshot::{RESTORED, mark_restored, mark_stale};
 use dunlin_transport::{Lane, Transport};
@@ -85,6 +85,8 @@ pub(crate) struct MembershipCore {
     pub(crate) gossip_now: Notify,
     /// Signalled when a changed chain has been saved and must be pushed to peers.
     pub(crate) broadcast_now: Notify,
+    /// Signalled when a decision on the ring may have become due.
+    pub(crate) decide_now: Notify,
     /// Signalled when the chain was modified and must be saved.
     pub(crate) save_now: Notify,
     /// Signalled when the modifications of the chain have been saved or discarded.
@@ -123,7 +125,7 @@ impl MembershipCore {
 
         let seeds = Arc::new(Seeds::new(parts.resolver, parts.seeds));
         let contacts = Arc::new(Contacts::default());
-        let undecided_vote = acceptor.undecided_vote().is_some();
+        let undecided_vote = acceptor.undecided_vote(chain.as_ref().map_or(0, LayoutChain::epoch)).is_some();
         let mut state = MembershipState {
             gossip,
             chain,
@@ -134,6 +136,8 @@ impl MembershipCore {
             join_request: JoinRequest { mode: settings.join_mode.clone(), ..JoinRequest::default() },
             loss_check: LossCheck::default(),
             syncing: None,
+            progress: MemberProgress::default(),
+            is_progress_unsent: false,
             down_peers: BTreeMap::new(),
             stopping: false,
             readiness: readiness.clone(),
@@ -168,6 +172,7 @@ impl MembershipCore {
             verified: Arc::default(),
             gossip_now: Notify::new(),
             broadcast_now: Notify::new(),
+            decide_now: Notify::new(),
             save_now: Notify::new(),
             draft_ended: Notify::new(),
             entering: Arc::default(),
@@ -182,14 +187,8 @@ impl MembershipCore {
         self.view_observer.get_or_init(|| observer)(&self.views.load());
     }
 
-    /// Passes the current view to its observer again.
-    pub(crate) fn repeat_view(&self) {
-        let _state = self.state.lock();
-        self.view_observer.get().inspect(|observer| observer(&self.views.load()));
-    }
-
-    /// Applies `change` to the membership state under its lock, takes any topology change steps that are now
-    /// due, publishes a new snapshot (view) for requests if needed, and wakes the background tasks that have
+    /// Applies `change` to the membership state under its lock,
+    /// publishes a new snapshot (view) for requests if needed, and wakes the background tasks that have
     /// work.
     pub(crate) fn update_state<T>(&self, change: impl FnOnce(&mut MembershipState) -> T) -> T {
         let (result, effects) = {
@@ -226,6 +225,9 @@ impl MembershipCore {
         if effects.save_chain {
             self.save_now.notify_one();
         }
+        if effects.decide_now {
+            self.decide_now.notify_one();
+        }
         if effects.broadcast_chain {
             self.broadcast_now.notify_one();
         }
@@ -256,6 +258,11 @@ impl MembershipCore {
     /// Returns a copy of the saved chain, or `None` if this node has no cluster yet.
     pub(crate) fn chain(&self) -> Option<LayoutChain> {
         self.state.lock().chain.clone()
+    }
+
+    /// Returns the epoch of the saved chain; zero if this node has no cluster yet.
+    pub(crate) fn epoch(&self) -> u64 {
+        self.state.lock().chain.as_ref().map_or(0, LayoutChain::epoch)
     }
 
     /// Returns the committed schema that this node has applied.

@@ -1,11 +1,11 @@
 //! Tests of the order in which a change of the membership state becomes visible to other workers, of the
-//! layouts under which a node votes, and of the time of a rollback.
+//! epoch in which a node votes, and of the time of a rollback.
 
 use crate::clocks::ClusterClock;
 use crate::error::MetadataError;
 use crate::identity::Identity;
 use crate::membership::shared::{MembershipCore, rollback_time};
-use crate::schema::acceptor::{SchemaAcceptor, Vote, VoteRequest};
+use crate::schema::acceptor::{SchemaAcceptor, Vote, VoteRequest, first_round};
 use crate::schema::distributor::SchemaDistributor;
 use crate::schema::proposer::SchemaProposer;
 use crate::{JoinMode, MembershipParts, MembershipSettings, NameResolver, RunLog, SchemaSink};
@@ -13,7 +13,7 @@ use bytes::Bytes;
 use dunlin_paxos::Ballot;
 use dunlin_ranges::{RangeStates, Ranges, StoredRanges};
 use dunlin_replication::view::View;
-use dunlin_ring::{Layout, LayoutChain, LayoutStamp, Member, Partitioner, VnodeCount};
+use dunlin_ring::{ClusterFacts, Layout, LayoutChain, Member, Partitioner, StagedChange, VnodeCount};
 use dunlin_storage::fs::{Fs, create_dirs};
 use dunlin_storage::{Engine, EngineOptions};
 use dunlin_testkit::fs::MemFs;
@@ -191,26 +191,27 @@ fn sole_member_is_not_ready_while_it_would_reject_reads() {
     assert_eq!(reasons(&core), []);
 }
 
-/// A removed node may have proposed candidates of any version on the layout that its removal has retired.
+/// The voters of an earlier epoch may have left the cluster, and those of a later one are unknown.
 #[test]
-fn node_votes_only_under_its_own_newest_layout() {
+fn node_votes_only_in_its_own_epoch() {
     let (core, from, cluster) = (new_node(), HostId([0xff; 16]), ClusterId([1; 16]));
     observe_join(&core, &[], |_| ());
-    core.update_state(|state| state.gossip.set_cluster(cluster));
+    core.update_state(|state| {
+        state.gossip.set_cluster(cluster);
+        let chain = state.chain.as_mut().unwrap();
+        chain.stage(from, from, StagedChange::Join(member(from, 2))).unwrap();
+        let facts = ClusterFacts { live: [core.me(), from].into(), ..ClusterFacts::default() };
+        *chain = chain.next_decision(&facts).unwrap().1;
+    });
     let distributor = SchemaDistributor::new(&core, SchemaAcceptor::open(core.fs.clone()).unwrap());
     let proposer = SchemaProposer::new(&core, &distributor);
-    let (ballot, base) = (Ballot { round: 1, host: from }, Schema::default().version());
-    let vote = |newest| {
-        let request = VoteRequest { from, cluster: Some(cluster), newest, ballot, base, proposal: None };
-        run(proposer.vote(request)).unwrap()
+    let vote = |epoch| {
+        let (ballot, base) = (Ballot { round: first_round(epoch), host: from }, Schema::default().version());
+        run(proposer.rounds.vote(VoteRequest { from, cluster: Some(cluster), ballot, base, proposal: None }))
     };
-    let mine = core.views.load().fence.newest;
-    for version in [mine.version - 1, mine.version, mine.version + 1] {
-        let response = vote(LayoutStamp { version, digest: !mine.digest });
-        assert!(matches!(response, Vote::StaleLayout(stamp) if stamp == mine), "{version}: {response:?}");
-    }
-    assert_eq!(core.views.peers_ahead(), [from], "the proposer's chain is fetched");
-    assert!(matches!(vote(mine), Vote::Promised { .. }));
+    assert!(matches!(vote(0), Ok((Vote::LaterEpoch, false))));
+    assert!(vote(2).unwrap_err().to_string().contains("has not saved the latest ring"));
+    assert!(matches!(vote(1), Ok((Vote::Promised { .. }, false))));
 }
 
 #[test]

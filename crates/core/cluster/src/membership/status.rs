@@ -6,9 +6,10 @@ use crate::membership::shared::MembershipCore;
 use crate::membership::state::MembershipState;
 use crate::membership::state::loss_check::BlockedChangeReport;
 use dunlin_gossip::{UnreachablePeer, key};
-use dunlin_ring::LayoutChain;
+use dunlin_ring::{LayoutChain, MemberProgress};
 use dunlin_types::consistency::majority;
 use dunlin_types::{Backoff, ClusterId, HostId, MonoTime, NotReadyReason, TableId, TokenRanges};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,6 +59,8 @@ pub struct TopologySnapshot {
     pub nodes: Vec<ObservedNode>,
     /// The chain, or `None` if this node is not part of a cluster yet.
     pub chain: Option<LayoutChain>,
+    /// Each node's last known report on its part in topology changes.
+    pub progress: BTreeMap<HostId, MemberProgress>,
     /// Staged changes that are blocked because they would lose data.
     pub blocked: Vec<BlockedChangeReport>,
 }
@@ -81,6 +84,7 @@ impl ClusterStatus {
         TopologySnapshot {
             nodes: self.observe_nodes(&state, &skews),
             chain: state.chain.clone(),
+            progress: state.progress_of_nodes(),
             blocked: state.loss_check.blocked.clone(),
         }
     }
@@ -184,8 +188,8 @@ impl ClusterStatus {
             !state.readiness.reasons().contains_key(&NotReadyReason::Starting) && !state.is_lone(state.me())
         };
 
-        // The removal of a dead majority waits for this check, and until then no schema vote can be resolved.
-        let dead = &chain.excused_members() | &chain.newest().removed.iter().copied().collect();
+        // The removal of a dead majority waits for this check.
+        let dead = &chain.newest().removed;
         let can_vote = voters.iter().filter(|m| !dead.contains(&m.host)).count() >= majority(voters.len());
         let committed = &state.startup_sync.committed_schema;
         let is_exempt = |h| h == state.me() || dead.contains(&h) || (!can_vote && committed.contains(&h));

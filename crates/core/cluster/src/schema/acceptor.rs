@@ -1,4 +1,4 @@
-//! Paxos acceptor for schema changes: stores this node's votes and the committed schema in `system/schema`.
+//! Paxos acceptor for changes of the schema and the ring: stores this node's votes and the committed schema in `system/schema`.
 //!
 //! Members agree on each change by running Paxos on a single register whose next value is derived from the
 //! previous one (CASPaxos, Rystsov 2018). A proposer picks a ballot and requests two votes from all members:
@@ -12,7 +12,7 @@
 
 use dunlin_paxos::acceptor::Promise;
 use dunlin_paxos::{Ballot, Preempted};
-use dunlin_ring::LayoutStamp;
+use dunlin_ring::LayoutChain;
 use dunlin_storage::file_digests;
 use dunlin_storage::fs::{Fs, OpenMode, read_file, replace_file};
 use dunlin_storage::state_file::{self, corrupt};
@@ -24,24 +24,32 @@ use std::sync::Arc;
 
 /// Path of the file.
 pub(crate) const FILE: &str = "system/schema";
-const HEAD: &str = "dunlin schema 1\n";
+const HEAD: &str = "dunlin schema 2\n";
 /// Rewrite threshold: the file is rewritten once the appended entries exceed both this size and the size of
 /// its initial schema.
 const REWRITE_THRESHOLD_BYTES: u64 = 256 << 10;
 /// Number of hexadecimal digits in a line's checksum.
 const SUM_DIGITS: usize = 32;
 
-/// Paxos prepare or accept request for a schema change.
+/// Returns the lowest round of a ballot in an epoch of the ring. The epoch is the upper half of a round, so a vote in one
+/// epoch rejects all ballots of the earlier ones.
+pub(crate) fn first_round(epoch: u64) -> u64 {
+    (epoch << 32) + 1
+}
+
+/// Returns the epoch of the ring that a ballot belongs to.
+pub(crate) fn epoch_of(ballot: Ballot) -> u64 {
+    ballot.round >> 32
+}
+
+/// Paxos prepare or accept request for a change of the schema or the ring.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct VoteRequest {
     /// Host id of the proposer.
     pub from: HostId,
     /// Cluster id of the proposer.
     pub cluster: Option<ClusterId>,
-    /// Newest ring layout known to the proposer, which determines the voters. A member that has another one
-    /// rejects the request.
-    pub newest: LayoutStamp,
-    /// Ballot of this attempt.
+    /// Ballot of this attempt. It includes the epoch, which determines the voters.
     pub ballot: Ballot,
     /// Committed schema version to which the deltas in `proposal` and in the response are relative.
     pub base: SchemaStamp,
@@ -49,12 +57,14 @@ pub struct VoteRequest {
     pub proposal: Option<SchemaProposal>,
 }
 
-/// Schema proposed in a Paxos accept request.
+/// Value proposed in a Paxos accept request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SchemaProposal {
     /// Schema changes since the request's base version.
     #[serde(with = "schema_json")]
     pub delta: Schema,
+    /// The chain of the next epoch, if the proposal is a decision on the ring. `delta` is then empty.
+    pub chain: Option<LayoutChain>,
     /// Ballot that is promised along with the accept, so that the same proposer's next change can skip the
     /// prepare phase.
     pub next: Ballot,
@@ -72,6 +82,8 @@ pub enum Vote {
         /// Changes in the acceptor's latest schema since the request's base version.
         #[serde(with = "schema_json")]
         delta: Schema,
+        /// The chain of that proposal, if it is a decision on the ring.
+        chain: Option<LayoutChain>,
     },
     /// The acceptor has accepted the proposal.
     Accepted,
@@ -80,8 +92,8 @@ pub enum Vote {
     /// Rejected: the acceptor lacks the schema version that the proposal is a delta from; contains the
     /// version that it has.
     Behind(SchemaStamp),
-    /// Rejected: the proposer's or the acceptor's list of voters is outdated; contains the acceptor's newest layout.
-    StaleLayout(LayoutStamp),
+    /// Rejected: the acceptor knows that the ballot's epoch has ended.
+    LaterEpoch,
 }
 
 /// Serialises a schema within a message as JSON text. Column types nest, and unlike the binary decoder, the JSON
@@ -108,6 +120,7 @@ enum AcceptorEntry {
         ballot: Ballot,
         next: Ballot,
         news: Schema,
+        chain: Option<LayoutChain>,
     },
     /// A committed change. `news` is a delta on the previously committed schema.
     Choose {
@@ -121,6 +134,7 @@ struct SchemaVotes {
     promised: Ballot,
     accepted: Ballot,
     proposal: Arc<Schema>,
+    proposed_chain: Option<LayoutChain>,
     chosen: Ballot,
     schema: Arc<Schema>,
 }
@@ -143,7 +157,8 @@ impl SchemaVotes {
         };
         match entry {
             AcceptorEntry::Promise(ballot) => self.promised = *ballot,
-            AcceptorEntry::Accept { ballot, next, news } => {
+            AcceptorEntry::Accept { ballot, next, news, chain } => {
+                self.proposed_chain.clone_from(chain);
                 self.promised = *next;
                 self.accepted = *ballot;
                 self.proposal = with(&self.schema, news);
@@ -155,13 +170,21 @@ impl SchemaVotes {
         }
     }
 
-    /// Returns the last accepted or the committed schema, whichever has the higher ballot.
-    fn latest(&self) -> (Ballot, &Arc<Schema>) {
-        if self.accepted > self.chosen {
-            (self.accepted, &self.proposal)
+    /// Returns whether the accepted proposal may still be chosen in `epoch`, or has been without this node's knowledge.
+    /// One of an earlier epoch is either part of the schema with which `epoch` began, or void.
+    fn is_open(&self, epoch: u64) -> bool {
+        self.accepted > self.chosen && epoch_of(self.accepted) >= epoch
+    }
+
+    /// Returns the response to a prepare request of `epoch`: the accepted proposal if it is open, or else the committed
+    /// schema.
+    fn promise(&self, epoch: u64, base: SchemaStamp) -> Vote {
+        let (latest, schema, chain) = if self.is_open(epoch) {
+            (self.accepted, &self.proposal, self.proposed_chain.clone())
         } else {
-            (self.chosen, &self.schema)
-        }
+            (self.chosen, &self.schema, None)
+        };
+        Vote::Promised { latest, version: schema.version(), delta: schema.since(base), chain }
     }
 
     /// Returns the content that the file's digest covers: the version of the committed schema, if there is one. The
@@ -175,9 +198,10 @@ impl SchemaVotes {
     /// Returns the two entries that reproduce this state in a rewritten file.
     fn to_entries(&self) -> [AcceptorEntry; 2] {
         let news = self.proposal.since(self.schema.version());
+        let chain = self.proposed_chain.clone();
         [
             AcceptorEntry::Choose { ballot: self.chosen, news: (*self.schema).clone() },
-            AcceptorEntry::Accept { ballot: self.accepted, next: self.promised, news },
+            AcceptorEntry::Accept { ballot: self.accepted, next: self.promised, news, chain },
         ]
     }
 }
@@ -262,11 +286,17 @@ impl SchemaAcceptor {
         self.votes.chosen
     }
 
-    /// Returns the ballot of an accepted proposal whose outcome this node does not know. The change may
-    /// already have been reported to a client as committed.
-    pub(crate) fn undecided_vote(&self) -> Option<Ballot> {
-        let SchemaVotes { accepted, chosen, proposal, schema, .. } = &self.votes;
-        (accepted > chosen && proposal.version() != schema.version()).then_some(*accepted)
+    /// Returns the ballot of an accepted proposal whose outcome this node does not know, given its `epoch`. The change
+    /// may already have been reported to a client as committed.
+    pub(crate) fn undecided_vote(&self, epoch: u64) -> Option<Ballot> {
+        let SchemaVotes { accepted, proposal, proposed_chain, schema, .. } = &self.votes;
+        let is_change = proposed_chain.is_some() || proposal.version() != schema.version();
+        (is_change && self.votes.is_open(epoch)).then_some(*accepted)
+    }
+
+    /// Returns the epoch that the accepted proposal would start, or zero if it is no open decision on the ring.
+    pub(crate) fn accepted_epoch(&self) -> u64 {
+        self.votes.proposed_chain.as_ref().filter(|_| self.votes.is_open(0)).map_or(0, LayoutChain::epoch)
     }
 
     /// Returns the highest promised or committed ballot. Lower ballots are rejected.
@@ -275,7 +305,7 @@ impl SchemaAcceptor {
     }
 
     /// Votes on a Paxos prepare or accept request, returning only once the vote is durable. The caller must
-    /// check that the request's ring layout is current.
+    /// check that the ballot's epoch is its own.
     pub(crate) fn vote(&mut self, request: &VoteRequest) -> io::Result<Vote> {
         let VoteRequest { ballot, base, .. } = *request;
         let promise = Promise(self.promised());
@@ -285,14 +315,19 @@ impl SchemaAcceptor {
             }
             self.write(AcceptorEntry::Promise(ballot))?;
             assert!(self.written.is_some(), "invariant D4: a promise is durable before it is sent");
-            let (latest, schema) = self.votes.latest();
-            return Ok(Vote::Promised { latest, version: schema.version(), delta: schema.since(base) });
+            return Ok(self.votes.promise(epoch_of(ballot), base));
         };
 
         // `next` replaces the promise, so it must not be lower.
         if proposal.next < ballot {
             let reason = "the next ballot of a schema proposal is lower than its own";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
+        }
+        if proposal.chain.as_ref().is_some_and(|chain| chain.epoch() != epoch_of(ballot) + 1) {
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                "the proposed ring does not start the next epoch",
+            ));
         }
         if let Err(Preempted(promised)) = promise.check_accept(ballot) {
             return Ok(Vote::Preempted(promised));
@@ -304,7 +339,8 @@ impl SchemaAcceptor {
             return Ok(Vote::Behind(version));
         }
 
-        self.write(AcceptorEntry::Accept { ballot, next: proposal.next, news: proposal.delta.clone() })?;
+        let SchemaProposal { delta: news, chain, next } = proposal.clone();
+        self.write(AcceptorEntry::Accept { ballot, next, news, chain })?;
         assert!(
             self.written.is_some() && self.votes.accepted == ballot,
             "invariant D4: a vote is durable before it is sent"

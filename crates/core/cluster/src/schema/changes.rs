@@ -68,7 +68,7 @@ impl SchemaChanges {
             SchemaChange::AlterKeyspace { from, to, sets_replication: true }
                 if from.replication != to.replication || self.is_altering(&from) =>
             {
-                Electorate::of(&view).check(&view)?;
+                Electorate::of(self.core.chain(), &view)?;
                 self.alter_replication(from, to, timeout).await
             }
             change => self.proposer.commit_definition(change, if_needed, timeout).await,
@@ -158,7 +158,7 @@ impl SchemaChanges {
             .await
             .is_none()
         {
-            warnings.push(pending_replication_warning(&name, &self.core.views.load()));
+            warnings.push(pending_replication_warning(&name, &self.core));
         }
         Ok(warnings)
     }
@@ -209,14 +209,15 @@ fn definition_updates(view: &View) -> impl Iterator<Item = SchemaChange> + '_ {
 }
 
 /// Returns the client's warning for a replication change of keyspace `name` that has not taken effect yet.
-fn pending_replication_warning(name: &str, view: &View) -> String {
-    let members = view.newest_layout().into_iter().flat_map(|layout| &layout.members);
-    let down: Vec<&str> =
-        members.filter(|m| !view.is_alive(m.host)).map(|member| member.name.as_str()).collect();
+fn pending_replication_warning(name: &str, core: &MembershipCore) -> String {
+    let view = core.views.load();
+    let awaited =
+        core.chain().map(|chain| chain.waits_for(&view.alive, &keyspaces_with_tables(&view.schema)));
+    let down: Vec<String> = awaited.into_iter().flatten().map(|host| view.name_of(host)).collect();
     let now = if down.is_empty() {
         "its data is being streamed".to_owned()
     } else {
-        format!("its data will be streamed once every node is up (down: {})", down.join(", "))
+        format!("the change is waiting for nodes that are down: {}", down.join(", "))
     };
 
     format!(

@@ -1,6 +1,7 @@
 //! Application of committed schemas on this node, and their propagation to peers that have an older schema.
 
 use crate::error::{ExchangeError, MetadataError};
+use crate::layout::exchange;
 use crate::membership::shared::{CommittedSchema, MembershipCore};
 use crate::membership::state::schema_digest;
 use crate::message::{MembershipMessage, SchemaMessage};
@@ -46,6 +47,12 @@ impl SchemaDistributor {
     ) -> Result<T, MetadataError> {
         let acceptor = self.acceptor.clone();
         self.core.run_blocking(move || work(&mut acceptor.lock())).await
+    }
+
+    /// Returns the ballot of a proposal that this node has accepted, and whose outcome it does not know.
+    pub(crate) async fn undecided_vote(&self) -> Result<Option<Ballot>, MetadataError> {
+        let epoch = self.core.epoch();
+        self.with_acceptor(move |acceptor| Ok(acceptor.undecided_vote(epoch))).await
     }
 
     /// Applies a committed schema delta: persists it, creates its tables, then makes it visible to requests.
@@ -159,7 +166,7 @@ impl SchemaDistributor {
             let from = response.from;
             let theirs = response.version;
             if theirs > version
-                && let Err(reason) = self.receive_schema(&response).await
+                && let Err(reason) = self.receive_schema(&response, address).await
             {
                 self.core.contacts.log_rejection(address, &reason);
                 return None;
@@ -186,6 +193,7 @@ impl SchemaDistributor {
         SchemaMessage {
             from: self.core.me(),
             cluster: self.core.cluster(),
+            epoch: self.core.epoch(),
             ballot: *ballot,
             version: schema.version(),
             base,
@@ -198,17 +206,23 @@ impl SchemaDistributor {
     pub(crate) async fn handle_schema(
         self: &Arc<Self>,
         message: SchemaMessage,
+        from: SocketAddr,
     ) -> Result<SchemaMessage, ExchangeError> {
         let theirs = message.version;
-        self.receive_schema(&message).await?;
+        self.receive_schema(&message, from).await?;
         // Requests wait for this response, and the acceptor for the disk. To assume an open vote is always safe.
         let open_vote = self.core.is_disk_stalled()
-            || self.with_acceptor(|acceptor| Ok(acceptor.undecided_vote().is_some())).await?;
+            || self.undecided_vote().await?.is_some()
+            || !self.core.state.lock().has_schema_of_epoch();
         Ok(SchemaMessage { undecided_vote: open_vote, ..self.schema_message(&self.core.committed(), theirs) })
     }
 
     /// Applies a peer's schema delta, unless it is not newer or is based on a version that this node lacks.
-    async fn receive_schema(self: &Arc<Self>, message: &SchemaMessage) -> Result<(), ExchangeError> {
+    async fn receive_schema(
+        self: &Arc<Self>,
+        message: &SchemaMessage,
+        from: SocketAddr,
+    ) -> Result<(), ExchangeError> {
         let version = {
             let state = self.core.state.lock();
             if message.cluster.is_none() || message.cluster != state.gossip.cluster() {
@@ -223,6 +237,12 @@ impl SchemaDistributor {
         // Peers offer the change again and again, and each copy would wait in memory, with a request behind it.
         if self.core.is_disk_stalled() {
             return ExchangeError::conflict("the disk has stalled, so the schema change is applied later");
+        }
+        // Invariant L1: a table that was created during a topology change is written only under both of its layouts.
+        if !exchange::fetch_epoch(&self.core, from, message.epoch).await {
+            return ExchangeError::conflict(
+                "this node has not saved the latest ring yet, so the schema change is applied later",
+            );
         }
         Ok(self.apply_schema(message.ballot, message.delta.clone()).await?)
     }

@@ -1,68 +1,71 @@
-//! The voters on a schema change and their quorums.
+//! The voters of an epoch and their quorums.
 
 use dunlin_paxos::Quorum;
 use dunlin_replication::view::View;
-use dunlin_ring::{Layout, LayoutStamp};
+use dunlin_ring::LayoutChain;
+use dunlin_types::consistency::majority;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::{ClusterError, ErrorCode, HostId, ReplicaOutcome};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::Arc;
 
-/// Voters on a schema change. A quorum is a majority of the members of each ring layout in effect (old and
-/// new during a topology change). Members that are being removed count: they may be alive across a partition,
-/// and one of them may have cast the deciding vote on a change.
+/// Voters on a change of the schema or the ring: the members of the last completed ring layout. Members that are being
+/// removed count: they may be alive across a partition, and one of them may have cast the deciding vote on a change.
 pub(crate) struct Electorate {
-    pub(crate) newest: LayoutStamp,
-    pub(crate) layouts: Vec<BTreeSet<HostId>>,
+    pub(crate) chain: LayoutChain,
     /// Live voters and their addresses, excluding this node.
     pub(crate) live: Vec<(HostId, SocketAddr)>,
 }
 
-impl Quorum<HostId> for Electorate {
+/// The quorums of an electorate in one phase of Paxos.
+pub(crate) struct PhaseQuorum<'a> {
+    pub(crate) electorate: &'a Electorate,
+    /// The voters that have responded that they were rolled back.
+    pub(crate) rolled_back: BTreeSet<HostId>,
+}
+
+impl Quorum<HostId> for PhaseQuorum<'_> {
     fn has_quorum(&self, votes: impl Fn(&HostId) -> bool) -> bool {
-        self.layouts.iter().all(|layout| layout.iter().filter(|host| votes(host)).count() > layout.len() / 2)
+        self.electorate.chain.is_quorum(|host| votes(&host), |host| self.rolled_back.contains(&host))
     }
 }
 
 impl Electorate {
-    pub(crate) fn of(view: &View) -> Electorate {
-        let voters = |layout: &Arc<Layout>| layout.members.iter().map(|member| member.host).collect();
-        let layouts: Vec<BTreeSet<HostId>> = view.layouts.iter().map(voters).collect();
-        let others: BTreeSet<HostId> = layouts.iter().flatten().copied().filter(|h| *h != view.me).collect();
-        let live = others.into_iter().filter(|host| view.is_alive(*host));
-        let live = live.filter_map(|host| Some((host, view.peers.get(&host)?.address))).collect();
-        Electorate { newest: view.fence.newest, layouts, live }
-    }
-
-    /// Checks that enough voters are up to form a quorum.
-    #[expect(clippy::cast_possible_truncation, reason = "a number of nodes")]
-    pub(crate) fn check(&self, view: &View) -> Result<(), Box<ClusterError>> {
-        if self.layouts.is_empty() {
+    /// Returns the voters in the epoch of `chain`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this node has no cluster, or the voters that are up in `view` are no quorum.
+    pub(crate) fn of(chain: Option<LayoutChain>, view: &View) -> Result<Electorate, Box<ClusterError>> {
+        let Some(chain) = chain else {
             return Err(schema_error(ErrorCode::NotReady, "this node is not part of a cluster yet"));
+        };
+        if !chain.is_quorum(|host| view.is_alive(host), |_| false) {
+            return Err(no_quorum(&chain, view));
         }
-        let up = |host: &HostId| view.is_alive(*host);
-        if self.has_quorum(up) {
-            return Ok(());
-        }
-
-        let short = self.layouts.iter().find(|l| l.iter().filter(|h| up(h)).count() <= l.len() / 2);
-        let voters = short.into_iter().flatten();
-        let mut down: Vec<String> = voters.clone().filter(|h| !up(h)).map(|h| view.name_of(*h)).collect();
-        down.sort_unstable();
-        let message = format!(
-            "a schema change needs a majority of the cluster's nodes; down: {}. Start them, or remove \
-             permanently lost nodes (nodetool removenode) and wait for the removal to finish",
-            down.join(", ")
-        );
-
-        let mut error = schema_error(ErrorCode::Unavailable, message);
-        error.alive = voters.clone().filter(|h| up(h)).count() as u32;
-        error.required = voters.clone().count() as u32 / 2 + 1;
-        let outcome = |h: &HostId| if up(h) { ReplicaOutcome::NotAsked } else { ReplicaOutcome::Down };
-        error.replicas = voters.map(|h| (view.name_of(*h), outcome(h))).collect();
-        Err(error)
+        let live = chain.voters().filter(|host| *host != view.me && view.is_alive(*host));
+        let live = live.filter_map(|host| Some((host, view.peers.get(&host)?.address))).collect();
+        Ok(Electorate { chain, live })
     }
+}
+
+#[expect(clippy::cast_possible_truncation, reason = "a number of nodes")]
+fn no_quorum(chain: &LayoutChain, view: &View) -> Box<ClusterError> {
+    let mut down: Vec<String> =
+        chain.voters().filter(|h| !view.is_alive(*h)).map(|h| view.name_of(h)).collect();
+    down.sort_unstable();
+    let message = format!(
+        "a schema change needs a majority of the cluster's nodes; down: {}. Start them, or remove \
+         permanently lost nodes (nodetool removenode) and wait for the removal to finish",
+        down.join(", ")
+    );
+
+    let mut error = schema_error(ErrorCode::Unavailable, message);
+    error.alive = (chain.voters().count() - down.len()) as u32;
+    error.required = majority(chain.voters().count()) as u32;
+    let outcome = |host| if view.is_alive(host) { ReplicaOutcome::NotAsked } else { ReplicaOutcome::Down };
+    error.replicas = chain.voters().map(|host| (view.name_of(host), outcome(host))).collect();
+    error
 }
 
 /// Returns the error for a schema change that was certainly not applied.

@@ -1,6 +1,8 @@
-//! Consensus on the schema: a majority of the members agrees on each change (`proposer`, `acceptor`), and the
+//! Consensus on the schema: a majority of the members agrees on each change (`proposer`, `rounds`, `acceptor`), and the
 //! result is applied and sent to all nodes (`distributor`). [`SchemaChanges`](crate::SchemaChanges) is the entry
 //! point, and [`dunlin_cql::schema`] computes the effect of a change.
+//!
+//! The decisions on the ring go through the same register, so each is ordered with the schema changes.
 //!
 //! This file has the check of a keyspace's data centers against the ring.
 
@@ -9,6 +11,7 @@ pub(crate) mod changes;
 pub(crate) mod distributor;
 mod electorate;
 pub(crate) mod proposer;
+pub(crate) mod rounds;
 
 use dunlin_cql::operation::SchemaChange;
 use dunlin_ring::Layout;

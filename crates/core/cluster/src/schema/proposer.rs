@@ -1,24 +1,20 @@
-//! Paxos proposer for schema changes: a majority of the members agrees on one change at a time, which is then
-//! applied on every live node. The voting side is [`crate::schema::acceptor`].
+//! Paxos proposer for changes of the schema and the ring: a majority of the members agrees on one change at a time, which
+//! is then applied on every live node. The phases are in [`crate::schema::rounds`].
 
-use crate::error::{ExchangeError, MetadataError};
 use crate::membership::shared::{CommittedSchema, MembershipCore};
-use crate::message::MembershipMessage;
-use crate::schema::acceptor::{SchemaAcceptor, SchemaProposal, Vote, VoteRequest};
 use crate::schema::distributor::SchemaDistributor;
 use crate::schema::electorate::{Electorate, schema_error};
+use crate::schema::rounds::{ProposedValue, VotingRounds};
 use dunlin_cql::operation::SchemaChange;
 use dunlin_cql::schema::{self, SchemaOutcome};
-use dunlin_paxos::{Ballot, Phase, Preempted, Quorum, next_ballot};
-use dunlin_ring::LayoutStamp;
+use dunlin_paxos::Ballot;
+use dunlin_ring::LayoutChain;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::timeout as within;
 use dunlin_types::schema::{Schema, SchemaStamp};
-use dunlin_types::{Backoff, ClusterError, ErrorCode, HostId, Micros, TableId};
-use futures::stream::{FuturesUnordered, StreamExt};
-use std::net::SocketAddr;
+use dunlin_types::{Backoff, ClusterError, ErrorCode, Micros, TableId};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// Interval at which this node checks whether a proposal that it accepted has been committed.
@@ -32,17 +28,16 @@ const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(10), max: Dura
 /// prepare phase.
 #[derive(Debug)]
 struct PreparedBallot {
-    newest: LayoutStamp,
+    epoch: u64,
     ballot: Ballot,
     schema: Arc<Schema>,
 }
 
-/// Runs Paxos on schema changes, and casts this node's votes.
+/// Runs Paxos on changes of the schema and the ring.
 pub(crate) struct SchemaProposer {
     core: Arc<MembershipCore>,
     distributor: Arc<SchemaDistributor>,
-    /// Highest Paxos ballot round seen so far.
-    highest_round: AtomicU64,
+    pub(crate) rounds: VotingRounds,
     /// Serialises this node's schema proposals, and stores the promise that lets the next one skip the
     /// prepare phase.
     proposing: tokio::sync::Mutex<Option<PreparedBallot>>,
@@ -56,7 +51,7 @@ impl SchemaProposer {
         Arc::new(SchemaProposer {
             core: core.clone(),
             distributor: distributor.clone(),
-            highest_round: AtomicU64::new(distributor.acceptor.lock().promised().round),
+            rounds: VotingRounds::new(core, distributor),
             proposing: tokio::sync::Mutex::default(),
         })
     }
@@ -127,6 +122,57 @@ impl SchemaProposer {
         Ok(warnings)
     }
 
+    /// Makes one attempt to commit `next`, a decision on this node's chain and schema. Returns whether it was chosen. That
+    /// fails if either has changed meanwhile, and the decision must then be made again.
+    pub(crate) async fn commit_chain(&self, next: LayoutChain) -> bool {
+        let mut prepared = self.proposing.lock().await;
+        let Ok(electorate) = Electorate::of(self.core.chain(), &self.core.views.load()) else { return false };
+        let current = self.core.committed();
+        if electorate.chain.epoch() + 1 != next.epoch() || current.schema.version() != next.schema_version() {
+            return false;
+        }
+
+        let Some((ballot, latest)) = self.promise(prepared.take(), &electorate, &current).await else {
+            return false;
+        };
+        if latest.version() != next.schema_version() {
+            self.complete_latest(&mut prepared).await;
+            return false;
+        }
+        self.rounds.commit_chain(&electorate, ballot, &next).await
+    }
+
+    /// Returns a ballot that a quorum has promised, and the latest accepted schema. A `stored` promise is usable only if
+    /// neither the epoch nor the schema has changed since.
+    async fn promise(
+        &self,
+        stored: Option<PreparedBallot>,
+        electorate: &Electorate,
+        current: &CommittedSchema,
+    ) -> Option<(Ballot, Arc<Schema>)> {
+        let now = (electorate.chain.epoch(), current.schema.version());
+        match stored.filter(|promise| (promise.epoch, promise.schema.version()) == now) {
+            Some(promise) => Some((promise.ballot, promise.schema)),
+            None => self.rounds.prepare(electorate, current).await,
+        }
+    }
+
+    /// Commits and applies the most recently accepted proposal.
+    async fn complete_latest(&self, prepared: &mut Option<PreparedBallot>) {
+        let before = self.core.committed().schema.version();
+        let proposed = AtomicBool::new(false);
+        let agreed = self.run_consensus(prepared, None, false, &proposed);
+        if let Some(Ok((chosen, _))) = within(&*self.core.runtime, UNDECIDED_VOTE_INTERVAL * 10, agreed).await
+            && let Err(reason) =
+                self.distributor.apply_schema(chosen.ballot, chosen.schema.since(before)).await
+        {
+            tracing::error!(
+                reason = reason.to_string(),
+                "cannot apply a committed schema change on this node"
+            );
+        }
+    }
+
     /// Applies the committed changes since `base` on this node. After `timeout` that goes on in the background.
     async fn apply_locally(
         &self,
@@ -162,8 +208,7 @@ impl SchemaProposer {
     pub(crate) async fn resolve_undecided_votes(self: Arc<Self>) {
         let mut seen = None;
         loop {
-            let Ok(open) = self.distributor.with_acceptor(|acceptor| Ok(acceptor.undecided_vote())).await
-            else {
+            let Ok(open) = self.distributor.undecided_vote().await else {
                 self.core.runtime.sleep(RETRY).await;
                 continue;
             };
@@ -172,20 +217,7 @@ impl SchemaProposer {
             // A vote is normally decided quickly, so intervene only at startup or if it is still open one
             // interval later.
             if open.is_some() && (is_starting || open == seen) {
-                let before = self.core.committed().schema.version();
-                let mut prepared = self.proposing.lock().await;
-                let proposed = AtomicBool::new(false);
-                let agreed = self.run_consensus(&mut prepared, None, false, &proposed);
-                if let Some(Ok((chosen, _))) =
-                    within(&*self.core.runtime, UNDECIDED_VOTE_INTERVAL * 10, agreed).await
-                    && let Err(reason) =
-                        self.distributor.apply_schema(chosen.ballot, chosen.schema.since(before)).await
-                {
-                    tracing::error!(
-                        reason = reason.to_string(),
-                        "cannot apply a committed schema change on this node"
-                    );
-                }
+                self.complete_latest(&mut *self.proposing.lock().await).await;
             } else if open.is_none() && is_starting {
                 self.core.update_state(|state| state.startup_sync.undecided_vote = false);
                 continue;
@@ -208,22 +240,19 @@ impl SchemaProposer {
         let me = self.core.me();
         let mut stamps: Vec<SchemaStamp> = Vec::new();
         let mut retries = 0;
+        let mut first_epoch = None;
         loop {
-            let view = self.core.views.load();
-            let electorate = Electorate::of(&view);
-            electorate.check(&view)?;
-
+            let electorate = Electorate::of(self.core.chain(), &self.core.views.load())?;
+            let epoch = electorate.chain.epoch();
             let current = self.core.committed();
             let version = current.schema.version();
-            // A stored promise is usable only if neither the layout nor the schema has changed since.
-            let reusable = prepared.take().filter(|promise| {
-                change.is_some() && promise.newest == electorate.newest && promise.schema.version() == version
-            });
-            let promise = match reusable {
-                Some(promise) => Some((promise.ballot, promise.schema)),
-                None => self.prepare(&electorate, &current).await,
-            };
+            // The proposal that was to be completed has ended its epoch, or is void.
+            if change.is_none() && *first_epoch.get_or_insert(epoch) != epoch {
+                return Ok((current, None));
+            }
 
+            let stored = prepared.take().filter(|_| change.is_some());
+            let promise = self.promise(stored, &electorate, &current).await;
             if let Some((ballot, latest)) = promise {
                 let clock = self.core.clock.tick(self.core.runtime.wall()).0.max(latest.stamp_max().0 + 1);
                 let stamp = (Micros(clock), me);
@@ -245,21 +274,15 @@ impl SchemaProposer {
                 }
 
                 // A value read in the prepare phase may not be committed yet; the accept phase commits it.
-                let round = self.collect_votes(&electorate, ballot, version, Some(&next)).await;
-                // If the layout changed meanwhile, retry: the members of the new layout must accept the
-                // schema too.
-                if round.is_some() && self.core.views.load().fence.newest == electorate.newest {
+                let proposal = Some(ProposedValue::Schema(&next));
+                if self.rounds.collect_votes(&electorate, ballot, version, proposal).await.is_some() {
                     if let Some(table) = recovered.filter(|_| next.version() == stamp) {
                         tracing::warn!(%table, "the new table matches stored data whose definition was lost: the data is \
                              available again");
                     }
 
                     let chosen = CommittedSchema { ballot, schema: next.clone() };
-                    *prepared = Some(PreparedBallot {
-                        newest: electorate.newest,
-                        ballot: ballot.next(me),
-                        schema: next,
-                    });
+                    *prepared = Some(PreparedBallot { epoch, ballot: ballot.next(me), schema: next });
                     if response.is_err() {
                         drop(self.distributor.apply_schema(ballot, chosen.schema.since(version)).await);
                     }
@@ -314,135 +337,5 @@ impl SchemaProposer {
             _ => None,
         };
         (orphaned.map_or_else(|| self.core.runtime.random(), |table| table.0), orphaned)
-    }
-
-    /// Runs the Paxos prepare phase with a new ballot. Returns the ballot and the latest accepted schema, or
-    /// `None` without a quorum of promises.
-    async fn prepare(
-        &self,
-        electorate: &Electorate,
-        current: &CommittedSchema,
-    ) -> Option<(Ballot, Arc<Schema>)> {
-        let ballot =
-            next_ballot(self.core.me(), current.ballot, self.highest_round.load(Ordering::Relaxed) + 1);
-        let votes = self.collect_votes(electorate, ballot, current.schema.version(), None).await?;
-        let promised = votes.into_iter().filter_map(|(_, vote)| match vote {
-            Vote::Promised { latest, version, delta: news } => Some((latest, version, news)),
-            _ => None,
-        });
-        // Paxos requires building on the value with the highest ballot: it may already be committed.
-        let latest = promised.max_by_key(|(latest, version, _)| (*latest, *version));
-        let mut schema = current.schema.clone();
-        if let Some((_, _, news)) = latest {
-            Arc::make_mut(&mut schema).merge(&news);
-        }
-        Some((ballot, schema))
-    }
-
-    /// Runs one Paxos phase: prepare if `next` is `None`, otherwise accept of `next`, sent as a delta from
-    /// `version`. Returns `None` without a quorum.
-    async fn collect_votes(
-        &self,
-        electorate: &Electorate,
-        ballot: Ballot,
-        version: SchemaStamp,
-        next: Option<&Arc<Schema>>,
-    ) -> Option<Vec<(HostId, Vote)>> {
-        let me = self.core.me();
-        // Never reuse this ballot, or the following one that is promised along with it.
-        self.highest_round.fetch_max(ballot.round + 1, Ordering::Relaxed);
-
-        let cluster = self.core.cluster();
-        let request = |base: SchemaStamp| VoteRequest {
-            from: me,
-            cluster,
-            newest: electorate.newest,
-            ballot,
-            base,
-            proposal: next.map(|next| SchemaProposal { delta: next.since(base), next: ballot.next(me) }),
-        };
-        let request = &request;
-        let request_vote =
-            |host, address| async move { (host, self.request_vote(address, version, request).await) };
-
-        let others = electorate.live.iter().map(|(host, address)| (*host, Some(*address)));
-        let mut calls: FuturesUnordered<_> = std::iter::once((me, None))
-            .chain(others)
-            .map(|(host, address)| request_vote(host, address))
-            .collect();
-
-        let mut phase = Phase::new(me);
-        while let Some((host, vote)) = calls.next().await {
-            match vote {
-                Some(Vote::Preempted(promised)) => phase.record(host, Err(Preempted(promised))),
-                Some(Vote::StaleLayout(stamp)) => self.core.views.report(host, stamp),
-                Some(vote) => phase.record(host, Ok(vote)),
-                None => {}
-            }
-            if let Some(competing) = phase.preempted_by() {
-                // Lets the next attempt start above the competing ballot.
-                self.highest_round.fetch_max(competing.round, Ordering::Relaxed);
-            }
-
-            if phase.has_succeeded(electorate) {
-                let granted = phase.into_granted();
-                assert!(
-                    electorate.has_quorum(|host| granted.iter().any(|(voter, _)| voter == host)),
-                    "invariant L6: a majority of every active layout has voted"
-                );
-                return Some(granted);
-            }
-        }
-        None
-    }
-
-    /// Asks the voter at `address`, or else this node, for its vote. `request` builds the request for a base version.
-    async fn request_vote(
-        &self,
-        address: Option<SocketAddr>,
-        mut base: SchemaStamp,
-        request: impl Fn(SchemaStamp) -> VoteRequest,
-    ) -> Option<Vote> {
-        // A voter that lacks the base version is asked once more, with a delta from the version it has.
-        for _ in 0..2 {
-            let vote = match address {
-                None => self.vote(request(base)).await.ok(),
-                Some(address) => {
-                    match self.core.send_request(address, &MembershipMessage::Vote(request(base))).await {
-                        Some(MembershipMessage::Voted(vote)) => Some(vote),
-                        _ => None,
-                    }
-                }
-            };
-            match vote {
-                Some(Vote::Behind(older)) => base = older,
-                vote => return vote,
-            }
-        }
-        None
-    }
-
-    /// Casts this node's Paxos vote on a schema change. A request made under another ring layout than this node's
-    /// newest gets `StaleLayout`, because its quorum may not be a majority of the members.
-    pub(crate) async fn vote(&self, request: VoteRequest) -> Result<Vote, ExchangeError> {
-        if request.cluster.is_none() || request.cluster != self.core.cluster() {
-            return ExchangeError::conflict("vote request from a different cluster");
-        }
-        let mine = self.core.views.load().fence.newest;
-        // Invariant L6: a higher version is no exception. It may be that of a dropped candidate on a retired layout.
-        if request.newest != mine {
-            if request.newest.version > mine.version {
-                self.core.views.report(request.from, request.newest);
-            }
-            return Ok(Vote::StaleLayout(mine));
-        }
-        self.highest_round.fetch_max(request.ballot.round, Ordering::Relaxed);
-        let vote = move |acceptor: &mut SchemaAcceptor| acceptor.vote(&request).map_err(MetadataError::Vote);
-        Ok(self.distributor.with_acceptor(vote).await?)
-    }
-
-    /// Waits until the schema change that this node is proposing, if any, has succeeded or failed.
-    pub(crate) async fn wait_for_proposal(&self) {
-        drop(self.proposing.lock().await);
     }
 }

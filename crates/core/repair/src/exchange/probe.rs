@@ -10,6 +10,7 @@ use dunlin_replication::message::repair::{
     MemberTimes, ROOTS_MAX, RangeRoot, RepairPurpose, RepairRequest, RepairResponse,
 };
 use dunlin_replication::view::View;
+use dunlin_types::consistency::majority;
 use dunlin_types::runtime::timeout;
 use dunlin_types::{HostId, Micros, TableId, TokenRange, TokenRanges};
 use futures::future::join_all;
@@ -24,38 +25,34 @@ const TIMES_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) type PeerRestores = BTreeMap<HostId, (Option<RestoredTableTimes>, Micros)>;
 
 impl Repairer {
-    /// Asks the current owners of `vnodes` whether they have the data, and returns the ranges that not every
-    /// owner confirms, in input order.
+    /// Asks the current owners of `vnodes` whether they have the data, and returns the ranges that no
+    /// majority confirms, in input order.
     ///
     /// Invariant L5: a completed layout only shows that the owners once finished streaming, so they are queried again now. An
     /// owner confirms a range if it responds under the initiator's layout or a later one and the range does not
     /// need resynchronisation. No records are compared or sent, because the former owner's data is stale and may
     /// include values that have since been deleted and purged.
     ///
-    /// A vnode is unconfirmed if it has no owner, or if an owner is down or does not respond.
+    /// A vnode without an owner is unconfirmed.
     pub async fn unconfirmed_ranges(
         &self,
         view: &View,
         table: TableId,
         vnodes: &[TokenRange],
     ) -> Vec<TokenRange> {
-        let Some(placed) = view.table(table) else { return vnodes.to_vec() };
+        let placed = view.table(table).and_then(|table| table.keyspace.placements.last());
+        let Some(placed) = placed else { return vnodes.to_vec() };
         // `view` may be as old as the last change of ownership, or from a start, when all peers count as down.
         let current = self.core.views.load();
 
-        let mut unconfirmed = BTreeSet::new();
         let mut by_owner: BTreeMap<HostId, Vec<TokenRange>> = BTreeMap::new();
         for range in vnodes {
-            let owners = view.other_owners(placed, range.first);
-            if owners.is_empty() || owners.iter().any(|owner| !current.is_alive(*owner)) {
-                unconfirmed.insert(range.first);
-                continue;
-            }
-            for owner in owners {
-                by_owner.entry(owner).or_default().push(*range);
+            for owner in placed.replicas(range.first).iter().filter(|owner| current.is_alive(**owner)) {
+                by_owner.entry(*owner).or_default().push(*range);
             }
         }
 
+        let mut confirmed = BTreeSet::new();
         for (host, ranges) in by_owner {
             let params = ExchangeParams {
                 table,
@@ -66,12 +63,19 @@ impl Repairer {
             let lacking = self.lost_ranges_of_peer(params, &ranges).await;
             let lacking = lacking.unwrap_or_else(|error| {
                 tracing::debug!(peer = %host, %table, %error, "a current owner did not confirm that it has the ranges that this node gave up");
-                ranges
+                ranges.clone()
             });
-            unconfirmed.extend(lacking.iter().map(|range| range.first));
+            let lacking = TokenRanges::from(lacking);
+            let intact = ranges.iter().filter(|range| !lacking.overlaps(**range));
+            confirmed.extend(intact.map(|range| (range.first, host)));
         }
 
-        vnodes.iter().copied().filter(|range| unconfirmed.contains(&range.first)).collect()
+        let is_unconfirmed = |range: &TokenRange| {
+            let owners = placed.replicas(range.first);
+            let confirming = owners.iter().filter(|owner| confirmed.contains(&(range.first, **owner)));
+            confirming.count() < majority(owners.len())
+        };
+        vnodes.iter().copied().filter(is_unconfirmed).collect()
     }
 
     /// Invariant R2: returns the owner with the oldest snapshot, if a range has no intact owner, and the owners were

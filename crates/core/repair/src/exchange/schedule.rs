@@ -73,11 +73,11 @@ struct RequestedRepair {
 }
 
 /// Returns each node that shares ranges of a table with this node, with the shared ranges. Owners in any
-/// active ring layout count, since writes go to all of them.
+/// active ring layout count, since writes go to all of them. Former owners that have yet to hand over do not.
 pub fn co_replicas(view: &View, table: &TableView) -> BTreeMap<HostId, Vec<TokenRange>> {
     let mut shared: BTreeMap<HostId, Vec<TokenRange>> = BTreeMap::new();
     for OwnedVnode { range, peers } in view.owned(table) {
-        for host in peers {
+        for host in peers.iter().filter(|host| view.owns(table, range.first, **host)) {
             shared.entry(*host).or_default().push(*range);
         }
     }
@@ -88,13 +88,14 @@ pub fn co_replicas(view: &View, table: &TableView) -> BTreeMap<HostId, Vec<Token
 /// send a node that is still streaming the same data again, as records. Paxos state is streamed as records anyway.
 fn repair_peers(view: &View, table: &TableView) -> BTreeMap<HostId, Vec<TokenRange>> {
     let mut shared = co_replicas(view, table);
-    if table.base.is_none() {
-        shared.retain(|peer, ranges| {
-            let is_read_from = |range: &TokenRange, host| view.is_read_from(table.def.id, range.first, host);
-            ranges.retain(|range| is_read_from(range, view.me) && is_read_from(range, *peer));
-            !ranges.is_empty()
-        });
-    }
+    let takes_part = |range: &TokenRange, host| match table.base {
+        None => view.is_read_from(table.def.id, range.first, host),
+        Some(_) => view.owns(table, range.first, host),
+    };
+    shared.retain(|peer, ranges| {
+        ranges.retain(|range| takes_part(range, view.me) && takes_part(range, *peer));
+        !ranges.is_empty()
+    });
     shared
 }
 

@@ -206,11 +206,14 @@ impl TombstonePurger {
         }
         *self.coverage.lock() = coverage;
 
+        // Invariant R19: a change may have begun without this node, and its new owners need the tombstones.
+        if steps.is_empty() || !cluster.confirm_epoch().await {
+            return;
+        }
+
         // Invariant R1: the repairs counted above depend on what the peers had stored. Their reports are saved first,
         // so that a rollback to before those repairs is detected.
-        if !steps.is_empty()
-            && let Err(error) = cluster.save_runs().await
-        {
+        if let Err(error) = cluster.save_runs().await {
             tracing::warn!(
                 %error,
                 "failed to write system/runs (the history that detects rolled-back nodes): tombstones are \

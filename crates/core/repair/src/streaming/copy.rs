@@ -103,7 +103,7 @@ impl<'a> RangeCopier<'a> {
         for gains in gains.chunk_by(|a, b| a.table == b.table) {
             let pulled = repairer.streams.pulled(core, layout, gains[0].table);
             for gain in gains {
-                // An owner that only moves to another data centre has most of the data.
+                // A continuing owner has most of the data.
                 let is_copied = !view.is_paxos_table(gain.table)
                     && !view.is_read_from(gain.table, gain.range.first, view.me)
                     && !self.stored.contains(&(gain.table, gain.range.first))

@@ -4,28 +4,26 @@
 //! ([`super::transfer`]), which need not include that replica, and after the old layout retires the replica
 //! is no longer repaired. The losing node therefore compares the range with one owner of the new layout while
 //! it still owns it, and sends what that owner lacks. A continuing owner is preferred, because its data is
-//! mostly equal. The layout needs this node's acknowledgement to complete in any case.
+//! mostly equal.
 //!
-//! If a keyspace's replication factor is reduced, no node pulls, and this replica may be one of two that
-//! acknowledged a QUORUM write while another owner was down. In that case every remaining owner is sent what
-//! it lacks. The same holds for local quorums if only this node's data centre gets fewer replicas. Under
-//! `SimpleStrategy`, where that would make any join wait for an owner that is down, it is done only for Paxos.
+//! A majority of one or two old owners is all of them. The new owners then pull the range from this node, and are sent
+//! nothing.
 //!
-//! A majority of one or two old owners is all of them. Every owner that gains the range then pulls it from this node,
-//! and is sent nothing.
+//! A change goes on without a node that is down or failing. That node then hands its ranges over later
+//! ([`hand_over_missed`]), and no tombstone is purged in them meanwhile.
 //!
 //! The losing replica cannot gain unique data afterwards: once it knows the new layout it rejects writes and
 //! hints sent without it, and all others go to the owners in both layouts.
 
+use super::owner_changes;
 use super::progress::Transfer;
-use super::{OwnershipChange, ownership_changes};
 use crate::exchange::initiator::RangeRepairResult;
-use crate::exchange::repairer::ExchangeParams;
+use crate::exchange::repairer::{ExchangeParams, Repairer};
+use crate::maintenance::POLL_INTERVAL;
 use dunlin_replication::message::repair::RepairPurpose;
 use dunlin_replication::view::View;
-use dunlin_ring::{Layout, LayoutStamp};
+use dunlin_ring::{LayoutStamp, OwnerChange};
 use dunlin_types::consistency::majority;
-use dunlin_types::schema::Replication;
 use dunlin_types::{HostId, TableId, Token, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,58 +34,73 @@ pub struct LostOwnership {
     pub table: TableId,
     /// Token range of the vnode.
     pub range: TokenRange,
-    /// Other owners of the range in the new ring layout that may not pull it from this node, continuing owners first.
+    /// Owners of the range in the new ring layout, continuing ones first. One of them must receive this node's data.
     pub new_owners: Vec<HostId>,
-    /// Number of new owners that must receive this node's data.
-    pub copies: usize,
 }
 
-/// Returns the ranges that this node owns in the ring layout that serves reads but not, or in another data centre, in
-/// `layout`.
+/// Returns the ranges that this node owns in the ring layout that serves reads but not in `layout`, and that the new
+/// owners may not pull from it.
 pub fn losses(view: &View, layout: LayoutStamp) -> Vec<LostOwnership> {
-    let has_local_quorums = |id: TableId, layout: &Layout| {
-        view.table(id).is_some_and(|table| {
-            let uses_paxos = table.base.is_some() || table.def.has_paxos_table;
-            uses_paxos
-                || matches!(layout.replication_of(&table.keyspace.def), Replication::NetworkTopology(_))
-        })
+    let is_lost = |OwnerChange { before, after, .. }: &OwnerChange<'_>| {
+        before.contains(&view.me) && !after.contains(&view.me) && majority(before.len()) < before.len()
     };
-
-    ownership_changes(view, layout)
-        .filter(|change| change.before.contains(&view.me) && !change.stays(view.me))
-        .map(|OwnershipChange { table, range, before, after: mut new_owners, old, new }| {
-            new_owners.retain(|owner| *owner != view.me);
+    owner_changes(view, layout)
+        .filter(|(_, change)| is_lost(change) && !change.after.is_empty())
+        .map(|(table, OwnerChange { range, before, after, .. })| {
+            let mut new_owners = after.to_vec();
             new_owners.sort_by_key(|owner| !before.contains(owner));
-            let local = |owners: &[HostId], layout: &Layout| {
-                owners
-                    .iter()
-                    .filter(|owner| layout.data_center_of(**owner) == old.data_center_of(view.me))
-                    .count()
-            };
-            let shrinks = new_owners.len() < before.len()
-                || ((has_local_quorums(table, &old) || has_local_quorums(table, &new))
-                    && local(&new_owners, &new) < local(&before, &old));
-
-            // If a majority is all of the old owners, every added owner pulls the range from this node anyway
-            // (invariant L3).
-            if majority(before.len()) == before.len() {
-                new_owners.retain(|owner| before.contains(owner));
-            }
-            let copies = if shrinks { new_owners.len() } else { new_owners.len().min(1) };
-            LostOwnership { table, range, new_owners, copies }
+            LostOwnership { table: table.def.id, range, new_owners }
         })
         .collect()
+}
+
+/// Hands over the ranges that this node has lost while it was absent, as `view` lists them. Returns `true` once an
+/// owner of each has their data durably, and `false` if the layouts, the missed transfers or the schema change first.
+/// Waits indefinitely for owners that are down, and for the resynchronisation of ranges in which this node has lost
+/// data. Cancel-safe and idempotent.
+///
+/// `view` must have a single layout. During a change, the receiver may have handed the range over itself.
+pub async fn hand_over_missed(repairer: &Repairer, view: &View) -> bool {
+    debug_assert_eq!(view.layouts.len(), 1, "invariant L3: a late handover goes to a lasting owner");
+    let mut losses = Vec::new();
+    for table in view.tables() {
+        for range in view.owned(table).iter().map(|vnode| vnode.range) {
+            let new_owners = table.keyspace.placements[0].replicas(range.first).to_vec();
+            if !new_owners.is_empty() && !new_owners.contains(&view.me) {
+                losses.push(LostOwnership { table: table.def.id, range, new_owners });
+            }
+        }
+    }
+
+    let (core, removed) = (repairer.core(), BTreeSet::new());
+    let transfer = Transfer::new(repairer, view.fence.newest, &removed, &|_| {});
+    let mut handover = Handover::default();
+    let is_current = |now: &View| {
+        !now.supersedes(view) && now.missed == view.missed && now.schema.version() == view.schema.version()
+    };
+    loop {
+        handover.advance(&transfer, &core.views.load(), &losses).await;
+        transfer.end_pass();
+        if !is_current(&core.views.peek()) {
+            return false;
+        }
+        if handover.waiting_for(&losses).is_empty() {
+            return true;
+        }
+        core.runtime.sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Progress of pushing the ranges that this node loses in a new ring layout to their new owners.
 #[derive(Default)]
 pub(crate) struct Handover {
-    done: BTreeSet<(TableId, Token, HostId)>,
+    /// The ranges that a new owner has received.
+    done: BTreeSet<(TableId, Token)>,
     failures: BTreeMap<HostId, u32>,
 }
 
 impl Handover {
-    /// Pushes the data of ranges that this node is losing to those new owners that are up and still need it.
+    /// Pushes the data of ranges that this node is losing to a new owner that is up.
     /// After a failure, the next call prefers the owners that have failed least often.
     pub(super) async fn advance(&mut self, transfer: &Transfer<'_>, view: &View, losses: &[LostOwnership]) {
         let version = transfer.layout.version;
@@ -97,11 +110,8 @@ impl Handover {
                 !loss.new_owners.contains(&view.me),
                 "invariant L3: a range is handed to other nodes"
             );
-            let left =
-                loss.new_owners.iter().filter(|owner| view.is_alive(**owner) && !self.has(loss, owner));
-            let mut left: Vec<&HostId> = left.collect();
-            left.sort_by_key(|owner| self.failures.get(owner));
-            for owner in left.into_iter().take(loss.copies - self.copies(loss)) {
+            let live = loss.new_owners.iter().filter(|owner| view.is_alive(**owner));
+            if let Some(owner) = live.min_by_key(|owner| self.failures.get(owner)) {
                 work.entry((*owner, loss.table)).or_default().push(loss.range);
             }
         }
@@ -111,7 +121,7 @@ impl Handover {
             let mut finished = |done: RangeRepairResult| {
                 // An owner rejects records while its ring or schema differs from this node's.
                 if done.outcome.records_rejected == 0 {
-                    sent.push((table, done.range.first, owner));
+                    sent.push((table, done.range.first));
                 }
             };
             let params =
@@ -119,10 +129,12 @@ impl Handover {
             let result = transfer.repairer.compare(params, &ranges, None, &mut finished).await;
 
             // After an error, the owner may not have fsynced these ranges.
-            if result.is_ok() {
+            let is_complete = result.is_ok() && sent.len() == ranges.len();
+            if result.is_ok() && !sent.is_empty() {
                 self.done.extend(sent);
+                transfer.note_advance();
             }
-            if !result.as_ref().is_ok_and(|sent| sent.outcome.records_rejected == 0) {
+            if !is_complete {
                 *self.failures.entry(owner).or_default() += 1;
             }
             match result.map(|sent| sent.outcome.records_sent) {
@@ -133,23 +145,14 @@ impl Handover {
         }
     }
 
-    fn has(&self, loss: &LostOwnership, owner: &HostId) -> bool {
-        self.done.contains(&(loss.table, loss.range.first, *owner))
-    }
-
-    fn copies(&self, loss: &LostOwnership) -> usize {
-        loss.new_owners.iter().filter(|owner| self.has(loss, owner)).count()
-    }
-
-    /// Returns whether enough new owners have received a range that this node is losing. A range in which
-    /// this node has lost data is not sent until that data has been refetched from other replicas.
+    /// Returns whether a new owner has received a range that this node is losing. A range in which this node has lost
+    /// data is not sent until that data has been refetched from other replicas.
     fn is_done(&self, loss: &LostOwnership) -> bool {
-        self.copies(loss) >= loss.copies
+        self.done.contains(&(loss.table, loss.range.first))
     }
 
-    /// Returns the new owners that have not yet received a range whose handover is unfinished.
+    /// Returns the new owners of the ranges whose handover is unfinished.
     pub(crate) fn waiting_for(&self, losses: &[LostOwnership]) -> BTreeSet<HostId> {
-        let left = losses.iter().filter(|loss| !self.is_done(loss));
-        left.flat_map(|loss| loss.new_owners.iter().filter(|owner| !self.has(loss, owner)).copied()).collect()
+        losses.iter().filter(|loss| !self.is_done(loss)).flat_map(|loss| &loss.new_owners).copied().collect()
     }
 }

@@ -86,13 +86,6 @@ impl ResyncTask<'_> {
         self.snapshots.lock().retain(|table, _| marks.contains_key(table));
 
         for (table, mark) in marks {
-            // Invariant R3: an old owner that does not know this node could purge the tombstone of a value that is fetched now.
-            let awaits_acknowledgement =
-                |placed| view.unacknowledged_gains(placed).any(|range| mark.ranges.overlaps(range));
-            if view.table(table).is_some_and(awaits_acknowledgement) {
-                continue;
-            }
-
             if views.load().is_paxos_table(table) && !self.cleared.contains_key(&table) {
                 if !self.delete_proposals(table, &mark).await {
                     continue;

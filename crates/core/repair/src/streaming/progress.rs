@@ -15,6 +15,9 @@ const WARN_AFTER: Duration = Duration::from_secs(10);
 /// Minimum time between two warnings of a transfer.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
+/// Time without any progress after which a transfer that cannot finish counts as failing.
+pub const FAILING_AFTER: Duration = Duration::from_secs(10);
+
 /// Progress of a range transfer.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct TransferProgress {
@@ -35,6 +38,8 @@ pub struct TransferProgress {
     pub waiting_for: BTreeSet<HostId>,
     /// The latest failure, with the node at fault. Cleared by a pass over the ranges in which nothing fails.
     pub last_error: Option<String>,
+    /// Whether failures or lost data have kept the transfer from any progress for [`FAILING_AFTER`].
+    pub is_failing: bool,
 }
 
 /// The failures of consecutive passes.
@@ -55,6 +60,8 @@ pub(super) struct Transfer<'a> {
     /// Ranges received from at least one node.
     pub(super) copied: Mutex<BTreeSet<(TableId, Token)>>,
     streak: Mutex<Option<FailureStreak>>,
+    /// Time at which data was last received or handed over.
+    advanced: Mutex<MonoTime>,
     on_progress: &'a (dyn Fn(&TransferProgress) + Send + Sync),
 }
 
@@ -67,7 +74,9 @@ impl<'a> Transfer<'a> {
     ) -> Transfer<'a> {
         let progress = Mutex::new(TransferProgress { version: layout.version, ..Default::default() });
         let (copied, streak) = Default::default();
-        Transfer { repairer, core: &repairer.core, layout, lost, progress, copied, streak, on_progress }
+        let core = &repairer.core;
+        let advanced = Mutex::new(core.runtime.mono());
+        Transfer { repairer, core, layout, lost, progress, copied, streak, advanced, on_progress }
     }
 
     /// Reports a failure of `peer`, or of this node if that is `None`.
@@ -103,9 +112,28 @@ impl<'a> Transfer<'a> {
         }
     }
 
+    /// Records progress that no counter shows.
+    pub(super) fn note_advance(&self) {
+        *self.advanced.lock() = self.core.runtime.mono();
+    }
+
+    /// Decides after a pass whether the transfer is failing. One that only waits for nodes that are down is not.
+    pub(super) fn check_failing(&self) {
+        let is_stuck = self.core.runtime.mono().since(*self.advanced.lock()) >= FAILING_AFTER;
+        self.report(|progress| {
+            let has_fault = progress.last_error.is_some() || !self.core.ranges.is_all_trusted();
+            progress.is_failing = is_stuck && has_fault && !progress.waiting_for.is_empty();
+        });
+    }
+
     pub(super) fn report(&self, change: impl FnOnce(&mut TransferProgress)) {
         let mut progress = self.progress.lock();
+        let before = (progress.ranges_done, progress.outcome.bytes);
         change(&mut progress);
+        if progress.ranges_done > before.0 || progress.outcome.bytes > before.1 {
+            progress.is_failing = false;
+            self.note_advance();
+        }
         // Only this transfer takes the lock, and the callback has no access to it.
         (self.on_progress)(&progress);
     }

@@ -100,7 +100,7 @@ pub async fn resync(
     // Skip nodes that an operator is removing: data that only they had is abandoned, and their removal
     // may be waiting for this replica.
     let removed = |host: &HostId| view.layouts.iter().any(|layout| layout.removed.contains(host));
-    shared.retain(|host, ranges| !ranges.is_empty() && !removed(host) && !view.excused.contains(host));
+    shared.retain(|host, ranges| !ranges.is_empty() && !removed(host));
 
     let mut restores = PeerRestores::new();
     check_snapshots(repairer, &view, table, &shared, &mut restores).await?;

@@ -1,46 +1,44 @@
-//! Range transfer: streams the data of the ranges that a node gains in a new ring layout.
+//! Range transfer: pulls the ranges that a node owns in a new ring layout, and whose owners change.
 //!
-//! Guarantee: afterwards, a quorum read under the new layout sees every write acknowledged at QUORUM under
-//! the old layout (which reads still use).
+//! Guarantee: afterwards, this node has every write acknowledged at QUORUM under the old layout alone. A continuing
+//! owner pulls too, so that the change can do without a new owner that is down ([`dunlin_ring::transition`]).
 //!
 //! - Writes made under both layouts reach this node directly. Only writes made under the old layout alone
 //!   must be fetched, and each was acknowledged by a majority of the old owners.
 //! - This node pulls each range from all old owners that are up, and from at least a majority, so at least
-//!   one source acknowledged the write.
+//!   one source acknowledged the write. A continuing owner is one of its own sources.
 //! - A source responds only once it knows the new layout (`layout` in [`RepairRequest`]). From then on it
 //!   acknowledges no write sent without that layout, because a replica checks the sender's layout both before
 //!   merging and before acknowledging. The write was therefore stored before the source read its data for the
 //!   response. It is also in its leaf's label by then (invariant R9), so old owners may compare labels.
-//! - A read quorum of the new layout contains either a node that pulled the range, or only old owners, whose
-//!   quorum intersects the write's.
 //! - LOCAL_QUORUM needs the same within this node's data centre, so a majority of the old owners there is
 //!   pulled from too. A write at a lower level keeps its previous guarantee: it arrives with any pulled
 //!   replica that has it, or with the next repair.
 //! - A table that this node does not know yet cannot be pulled. Each source therefore lists its tables first,
 //!   after it knows the new layout. A table created later is written only under the new layout.
 //!
-//! A node that loses ranges hands over their data before it reports being in sync ([`super::handover`]).
+//! A node that loses ranges hands over their data before it reports that it has streamed ([`super::handover`]).
 //!
 //! A range is first copied as SSTable blocks from one source, which has just pulled it from the other old owners
 //! ([`super::source`]). That counts as a pull from each of them. The owners that the source has missed are then pulled
 //! from by a one-way repair exchange, as is all Paxos state. Those exchanges run with all owners concurrently, each
 //! range with one of them at a time.
 
-pub use super::progress::TransferProgress;
+pub use super::progress::{FAILING_AFTER, TransferProgress};
 
 use super::copy::{RangeCopier, is_fatal};
 use super::handover::{Handover, losses};
 use super::progress::Transfer;
 use super::state::is_active;
-use super::{GainedRange, OwnershipChange, ownership_changes};
+use super::{GainedRange, owner_changes};
 use crate::exchange::initiator::{ExchangePeer, RangeRepairResult, RepairError};
 use crate::exchange::repairer::{ExchangeParams, Repairer};
+use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
 use dunlin_replication::message::stream::PulledTokens;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_replication::view::View;
-use dunlin_ring::LayoutStamp;
-use dunlin_types::consistency::majority;
+use dunlin_ring::{LayoutStamp, OwnerChange, missing_from_majority};
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{HostId, TableId, Token, TokenRange, TokenRanges};
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -65,22 +63,37 @@ pub enum TransferError {
     Store(StoreError),
 }
 
-/// Returns the ranges that this node owns in `layout` but not, or in another data centre, in the ring layout that
-/// serves reads.
+/// Returns the ranges that this node owns in `layout`, and that have other owners in the ring layout that serves reads.
 pub fn gains(view: &View, layout: LayoutStamp) -> Vec<GainedRange> {
-    ownership_changes(view, layout)
-        .filter(|change| change.after.contains(&view.me) && !change.stays(view.me))
-        .map(|OwnershipChange { table, range, before: mut owners, mut after, old, new }| {
+    let gained = owner_changes(view, layout).filter(|(_, change)| change.after.contains(&view.me));
+    gained
+        .map(|(table, change)| {
+            let OwnerChange { range, before, after, new, .. } = change;
+            let (mut owners, mut local_owners) = (before.to_vec(), change.local_sources(view.me));
+
+            let is_removed = |owner: &HostId| new.removed.contains(owner);
+            if view.keyspaces_without_quorum.contains(&table.def.keyspace)
+                && before.iter().any(is_removed)
+                && before.iter().any(|owner| view.is_alive(*owner) && !is_removed(owner))
+            {
+                owners.retain(|owner| view.is_alive(*owner));
+                local_owners.retain(|owner| view.is_alive(*owner));
+            }
+
             let center = new.data_center_of(view.me);
-            after.retain(|owner| !owners.contains(owner) && new.data_center_of(*owner) == center);
-            owners.retain(|owner| *owner != view.me);
-            let local_owners: Vec<HostId> =
-                owners.iter().copied().filter(|owner| old.data_center_of(*owner) == center).collect();
-            let relay =
-                first_receiver(after, range).filter(|first| *first != view.me && local_owners.is_empty());
-            GainedRange { table, range, owners, local_owners, relay }
+            let is_added_here =
+                |owner: &HostId| !before.contains(owner) && new.data_center_of(*owner) == center;
+            let first = first_receiver(after.iter().copied().filter(is_added_here).collect(), range);
+            let relay = first.filter(|first| *first != view.me && local_owners.is_empty());
+            GainedRange { table: table.def.id, range, owners, local_owners, relay }
         })
         .collect()
+}
+
+/// Invariant R3: returns whether this node may serve all its [`gains`]. Otherwise it does not count for their quorums.
+pub fn are_gains_trusted(core: &ReplicationCore, layout: LayoutStamp) -> bool {
+    core.ranges.is_all_trusted()
+        || gains(&core.views.load(), layout).iter().all(|gain| core.ranges.may_serve(gain.table, gain.range))
 }
 
 /// Returns the one of a data centre's new owners that fetches a range from another data centre. Each does so for a
@@ -92,33 +105,31 @@ fn first_receiver(mut owners: Vec<HostId>, range: TokenRange) -> Option<HostId> 
     owners.get(index as usize).copied()
 }
 
-/// Completed pulls, as (table, first token of the range, source).
-#[derive(Clone, Default)]
-struct CompletedPulls(BTreeSet<(TableId, Token, HostId)>);
+/// The pulls that the node `me` has completed.
+#[derive(Clone)]
+struct CompletedPulls {
+    me: HostId,
+    /// The table, the first token of the range, and the source.
+    pulls: BTreeSet<(TableId, Token, HostId)>,
+}
 
 impl CompletedPulls {
+    fn new(me: HostId) -> CompletedPulls {
+        CompletedPulls { me, pulls: BTreeSet::new() }
+    }
+
     fn contains(&self, gain: &GainedRange, owner: HostId) -> bool {
-        self.0.contains(&(gain.table, gain.range.first, owner))
+        owner == self.me || self.pulls.contains(&(gain.table, gain.range.first, owner))
     }
 
-    /// Returns the old owners in `among` that a range must still be pulled from; none once a majority has
-    /// been. Owners that an operator declared `lost` are excluded; if the rest are fewer than a majority, all
-    /// of them are required.
-    fn needed(&self, gain: &GainedRange, among: &[HostId], lost: &BTreeSet<HostId>) -> Vec<HostId> {
-        let remaining = among.iter().filter(|h| !lost.contains(*h));
-        let (done, missing): (Vec<HostId>, Vec<HostId>) =
-            remaining.copied().partition(|h| self.contains(gain, *h));
-        let required = majority(among.len()).min(done.len() + missing.len());
-        if done.len() >= required { Vec::new() } else { missing }
-    }
-
+    /// Returns the old owners that a range must still be pulled from; none once a majority has been. Owners that an
+    /// operator declared `lost` are excluded; if the rest are fewer than a majority, all of them are required.
     fn missing(&self, gain: &GainedRange, lost: &BTreeSet<HostId>) -> BTreeSet<HostId> {
-        let mut missing = self.needed(gain, &gain.owners, lost);
+        let of = |owners: &Vec<HostId>| {
+            missing_from_majority(owners, |owner| lost.contains(&owner), |owner| self.contains(gain, owner))
+        };
         // A LOCAL_QUORUM write may have reached only a majority of the old owners in this data centre.
-        if !gain.local_owners.is_empty() {
-            missing.extend(self.needed(gain, &gain.local_owners, lost));
-        }
-        missing.into_iter().collect()
+        [&gain.owners, &gain.local_owners].into_iter().flat_map(of).collect()
     }
 }
 
@@ -164,7 +175,7 @@ impl Transfer<'_> {
             }
 
             let pulls = assignments.into_iter().map(|(source, gains)| {
-                requested.0.extend(gains.iter().map(|gain| (gain.table, gain.range.first, source)));
+                requested.pulls.extend(gains.iter().map(|gain| (gain.table, gain.range.first, source)));
                 async move {
                     let mut done = Vec::new();
                     let result = self.pull(view, gains, source, &mut done).await;
@@ -175,7 +186,7 @@ impl Transfer<'_> {
 
             while let Some((source, done, result)) = pulls.next().await {
                 // Ranges completed before a failure are kept, so that a retry does not pull them again.
-                pulled.0.extend(done.into_iter().map(|(table, first)| (table, first, source)));
+                pulled.pulls.extend(done.into_iter().map(|(table, first)| (table, first, source)));
                 self.recompute(gains, pulled);
                 match result {
                     Ok(()) => drop(failures.remove(&source)),
@@ -278,8 +289,7 @@ impl Transfer<'_> {
 /// them, and hands over the ranges that it loses. Waits indefinitely for required owners that are down.
 /// `lost` are members being removed, whose data an operator has abandoned. Cancel-safe and idempotent.
 ///
-/// On success the node may announce that it has finished streaming (the `sync` watermark) for exactly this
-/// layout. (Several layouts may share a version.)
+/// On success the node may report that it has streamed for this layout, as long as [`are_gains_trusted`].
 ///
 /// # Errors
 ///
@@ -293,7 +303,7 @@ pub async fn sync_layout(
 ) -> Result<TransferProgress, TransferError> {
     let core = repairer.core();
     let version = layout.version;
-    let mut pulled = CompletedPulls::default();
+    let mut pulled = CompletedPulls::new(core.me());
     let mut handover = Handover::default();
     let mut failures: BTreeMap<HostId, u32> = BTreeMap::new();
     let transfer = Transfer::new(repairer, layout, lost, on_progress);
@@ -318,6 +328,7 @@ pub async fn sync_layout(
         transfer.end_pass();
         transfer.recompute(&gains, &pulled);
         transfer.report(|progress| progress.waiting_for.extend(handover.waiting_for(&losses)));
+        transfer.check_failing();
         let state = transfer.progress.lock().clone();
 
         // A majority suffices for QUORUM, but a write at a lower level may exist only on a source that
@@ -376,7 +387,8 @@ mod tests {
 
     /// Checks which owners are still needed after pulling from `done`, with `lost` declared lost.
     fn check(gain: &GainedRange, done: &[u64], lost: &[u64], expected: &[u64]) {
-        let pulled = CompletedPulls(done.iter().map(|i| (gain.table, gain.range.first, host(*i))).collect());
+        let pulls = done.iter().map(|i| (gain.table, gain.range.first, host(*i))).collect();
+        let pulled = CompletedPulls { me: host(9), pulls };
         let lost: BTreeSet<HostId> = lost.iter().map(|i| host(*i)).collect();
         let expected: BTreeSet<HostId> = expected.iter().map(|i| host(*i)).collect();
         assert_eq!(pulled.missing(gain, &lost), expected, "done {done:?}, lost {lost:?}");
@@ -391,6 +403,8 @@ mod tests {
         check(&gain(&[1], &[1]), &[], &[], &[1]);
         check(&gain(&[1, 2], &[1, 2]), &[1], &[], &[2]);
         check(&gain(&[], &[]), &[], &[], &[]);
+        check(&gain(&[1, 2, 9], &[]), &[], &[], &[1, 2]);
+        check(&gain(&[1, 2, 9], &[]), &[2], &[], &[]);
     }
 
     #[test]
@@ -408,14 +422,14 @@ mod tests {
         let gains: Vec<GainedRange> =
             ranges.map(|range| GainedRange { range, ..gain(&[1, 2, 3], &[]) }).collect();
         let sources = [host(1), host(2), host(3)].into();
-        let mut requested = CompletedPulls::default();
+        let mut requested = CompletedPulls::new(host(9));
         for round in 0..3 {
             let assignments = assign_sources(&gains, &requested, &sources);
             let each: Vec<usize> = assignments.values().map(Vec::len).collect();
             assert_eq!(each.iter().sum::<usize>(), 9);
             assert!(round > 0 || each == [3, 3, 3], "{each:?}");
             for (source, gains) in assignments {
-                requested.0.extend(gains.iter().map(|gain| (gain.table, gain.range.first, source)));
+                requested.pulls.extend(gains.iter().map(|gain| (gain.table, gain.range.first, source)));
             }
         }
         assert!(assign_sources(&gains, &requested, &sources).is_empty());

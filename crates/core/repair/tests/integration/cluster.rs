@@ -193,18 +193,6 @@ impl RepairTestCluster {
         }
     }
 
-    /// Adds a competing layout with the same version as the second one, but without the last node.
-    pub fn propose_again(&mut self) {
-        let others = (0..self.nodes.len() - 1).map(member).collect();
-        let other = Arc::new(self.layouts[0].next(self.layouts[1].version, others, vec![]));
-        self.layouts.push(other);
-        let mut seen = self.layouts.clone();
-        seen[1..].sort_by_key(|layout| layout.digest());
-        for i in 0..self.nodes.len() {
-            self.nodes[i].views.set(view(i, &seen, &self.schema, self.nodes.len()));
-        }
-    }
-
     /// Changes the keyspace's replication in all layouts.
     pub fn set_replication(&mut self, replication: Replication) {
         let keyspace = KeyspaceDef { replication, ..self.schema.keyspaces().next().unwrap().clone() };
@@ -288,6 +276,7 @@ pub fn view(i: usize, layouts: &[Arc<Layout>], schema: &Arc<Schema>, count: usiz
         data_center: "dc1".to_owned(),
         layouts: layouts.to_vec(),
         read_version: layouts[0].version,
+        missed: Default::default(),
         schema: Arc::clone(schema),
         alive: (0..count).map(host).collect(),
         not_serving: BTreeMap::new(),

@@ -322,16 +322,6 @@ fn resync_skips_an_owner_that_the_next_layout_removes() {
 }
 
 #[test]
-fn resync_skips_an_owner_whose_removal_waits_for_the_current_change() {
-    let cluster = RepairTestCluster::new(3, 3);
-    cluster.set_down(2);
-    let mut view = view(0, &cluster.layouts, &schema(&[TABLE]), 3);
-    view.excused.insert(host(2));
-    cluster.nodes[0].views.set(view);
-    assert_eq!(resync(&cluster, 0).peers, 1);
-}
-
-#[test]
 fn replica_that_lost_data_accepts_a_handover() {
     // The first node loses ranges, and all their new owners need resynchronisation.
     let mut cluster = RepairTestCluster::new(4, 3);
@@ -342,8 +332,14 @@ fn replica_that_lost_data_accepts_a_handover() {
     for node in &cluster.nodes[1..] {
         node.store.needs_resync.store(true, Ordering::Relaxed);
     }
-    let progress = cluster.sync(0).unwrap();
-    assert!(progress.waiting_for.is_empty(), "{progress:?}");
+    // It cannot pull the ranges that it keeps, so it does not finish.
+    let (repairer, none) = (&cluster.nodes[0].repairer, BTreeSet::new());
+    let sync = transfer::sync_layout(repairer, LayoutStamp::of(&cluster.layouts[1]), &none, &|_| {});
+    assert!(cluster.sim.run(timeout(&*repairer.core().runtime, Duration::from_secs(5), sync)).is_none());
+    let received: BTreeSet<_> = (1..4).flat_map(|i| cluster.contents(i).into_keys()).collect();
+    let mut lost = cluster.contents(0);
+    lost.retain(|(token, _), _| !cluster.owners(1, *token).contains(&host(0)));
+    assert!(!lost.is_empty() && lost.keys().all(|key| received.contains(key)));
 }
 
 #[test]
@@ -405,8 +401,8 @@ fn a_new_node_gets_every_write_that_a_majority_has() {
     cluster.assert_complete(4, 2000);
     // Repeating the transfer finds nothing to fetch.
     assert_eq!(cluster.sync(4).unwrap().outcome.records_received, 0);
-    // A node that gained nothing finishes immediately.
-    assert_eq!(cluster.sync(0).map(|p| p.outcome.records_received), Ok(0));
+    // A continuing owner fetches what it lacks, too.
+    assert!(cluster.sync(0).unwrap().outcome.records_received > 0);
 }
 
 #[test]
@@ -464,19 +460,6 @@ fn transfer_waits_for_a_table_known_only_to_the_owners() {
     cluster.sim.after(OUTAGE, Box::new(move || mine.set(newer)));
     cluster.sync(3).unwrap();
     assert!(cluster.sim.now() >= OUTAGE);
-}
-
-#[test]
-fn transfer_syncs_the_requested_one_of_two_layouts_with_the_same_version() {
-    // The member count determines which of the two layouts has the higher digest.
-    for nodes in 5..9 {
-        let mut cluster = RepairTestCluster::new(nodes, 3);
-        cluster.write_at_majorities(600);
-        cluster.grow(&[]);
-        cluster.propose_again();
-        cluster.sync(nodes - 1).unwrap();
-        cluster.assert_complete(nodes - 1, 600);
-    }
 }
 
 #[test]

@@ -65,7 +65,7 @@ pub(super) struct ReplicaReport {
 /// Replica rejections of one request that a retry with a newer ring layout or schema may resolve.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RetryReasons {
-    /// Replica that reported a ring layout unknown to this node, and that layout's version and digest.
+    /// Replica that knows a later decision on the ring than this node, and its newest layout.
     pub(super) newer: Option<(HostId, LayoutStamp)>,
     /// Whether a replica has an older ring layout or schema than this node.
     pub(super) behind: bool,
@@ -79,16 +79,12 @@ impl RetryReasons {
     /// Records the rejection by `host` of a request sent under `view`.
     pub fn record(&mut self, view: &View, host: HostId, rejection: &ReplicaRejection) {
         match rejection {
-            ReplicaRejection::StaleLayout(stamp) | ReplicaRejection::NotOwner(stamp) => {
-                // The replica may lack this node's newest layout, or know that it was dropped. With the same
-                // layout, the nodes must differ in their schema.
-                if view.is_ahead_of(*stamp) || *stamp == view.fence.newest {
-                    self.behind = true;
-                } else {
-                    self.newer = Some((host, *stamp));
-                }
+            ReplicaRejection::StaleLayout(stamp) => self.newer = Some((host, *stamp)),
+            ReplicaRejection::NotOwner(stamp) if *stamp > view.fence.newest => {
+                self.newer = Some((host, *stamp))
             }
-            ReplicaRejection::Behind(_) => self.behind = true,
+            // A replica that is no owner in the same layout has another schema, or has seen the change finish.
+            ReplicaRejection::NotOwner(_) | ReplicaRejection::Behind(_) => self.behind = true,
             ReplicaRejection::StaleCopy => self.stale_copy = true,
             ReplicaRejection::UnknownTable => self.unknown = Some(host),
             _ => {}

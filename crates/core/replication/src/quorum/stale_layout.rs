@@ -88,9 +88,7 @@ impl<'a> LayoutRetry<'a> {
 
         // Reporting the stamp makes the server fetch the peer's layouts, which produces the awaited view.
         views.report(peer, stamp);
-        // If the peer turns out to have dropped that layout, no such view comes.
-        let is_dropped = || stamp.version > old.fence.newest.version && !views.peers_ahead().contains(&peer);
-        let newer = std::pin::pin!(views.wait_until(|view| view.supersedes(old) || is_dropped()));
+        let newer = std::pin::pin!(views.wait_until(|view| view.supersedes(old)));
         tokio::select! {
             biased;
             view = newer => Some(view),

@@ -60,9 +60,7 @@ pub fn check_read(
     core.views.check(view, (from, fence), Fence::check_read)?;
     let table = view.table(table).ok_or(ReplicaRejection::UnknownTable)?;
 
-    // Check ownership in layouts that the sender knows, so that a replacement node does not respond for
-    // the dead node whose address it took over.
-    if tokens.iter().all(|token| view.owns_for(fence.newest, table, *token, core.me())) {
+    if tokens.iter().all(|token| view.owns(table, *token, core.me())) {
         Ok(())
     } else if fence.newest.version > mine.version {
         // This node may own the tokens in a layout that it has not received yet.

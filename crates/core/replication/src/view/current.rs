@@ -3,9 +3,6 @@
 //! A node has one current [`View`] (invariant S2), so that no worker acts on an older one than another has seen. Each
 //! worker but the first uses an equal copy of it, so that requests on different workers update no common
 //! reference count. Every read compares the copy with the current view, and renews it if that has changed.
-//!
-//! The newest ring layout version of a node can fall, when a candidate is dropped, and a later candidate can have the
-//! same version. That a peer has a newer layout therefore holds only until the peer responds otherwise.
 
 use super::{ArcSwap, Guard};
 use crate::message::ReplicaRejection;
@@ -13,9 +10,8 @@ use crate::view::View;
 use dunlin_ring::{Fence, FenceMismatch, LayoutStamp};
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{ClusterError, HostId, TableId};
-use parking_lot::Mutex;
-use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Notify;
 
 /// Callbacks for synchronising with a peer that has a different ring layout or schema.
@@ -55,16 +51,8 @@ struct Published {
     current: ArcSwap<View>,
     changed: Notify,
     peer_sync: Arc<dyn PeerSync>,
-    reports: Mutex<Reports>,
-}
-
-/// What [`Views::report`] has recorded.
-#[derive(Default)]
-struct Reports {
-    count: u64,
-    /// Each peer's highest ring layout version, and the number of its last report. An entry is removed when this node
-    /// reads from that version or a later one.
-    by_peer: BTreeMap<HostId, (u64, u64)>,
+    /// Highest ring layout version that a peer was [reported](Views::report) with.
+    reported: AtomicU64,
 }
 
 impl Views {
@@ -74,7 +62,7 @@ impl Views {
             current: ArcSwap::from_pointee(view),
             changed: Notify::new(),
             peer_sync,
-            reports: Mutex::default(),
+            reported: AtomicU64::new(0),
         };
         Views { node: Arc::new(node), copy: None }
     }
@@ -87,10 +75,7 @@ impl Views {
 
     /// Publishes a new cluster view and wakes all waiting tasks.
     pub fn set(&self, view: impl Into<Arc<View>>) {
-        let view: Arc<View> = view.into();
-        let read = view.fence.read;
-        self.node.current.store(view);
-        self.node.reports.lock().by_peer.retain(|_, (version, _)| *version > read);
+        self.node.current.store(view.into());
         self.node.changed.notify_waiters();
     }
 
@@ -114,12 +99,12 @@ impl Views {
     }
 
     /// Compares the ring layouts under which a peer sent a request with those in `view`, using one of the
-    /// rules in [`dunlin_ring::fence`]. If the peer has a newer layout, also has the server fetch it.
+    /// rules in [`dunlin_ring::fence`]. If the peer knows a later decision, also has the server fetch it.
     ///
     /// # Errors
     ///
-    /// Fails with `StaleLayout` if the rule finds the sender outdated or its newest layout was dropped, or with
-    /// `Behind` if the rule finds this node outdated.
+    /// Fails with `StaleLayout` if the rule finds the sender outdated, or with `Behind` if it finds this node
+    /// outdated.
     pub fn check(
         &self,
         view: &View,
@@ -127,12 +112,8 @@ impl Views {
         rule: impl FnOnce(Fence, Fence) -> Result<(), FenceMismatch>,
     ) -> Result<(), ReplicaRejection> {
         let mine = view.fence.newest;
-        if fence.newest.version > mine.version {
+        if fence.newest.version > mine.version || fence.read > view.fence.read {
             self.report(peer, fence.newest);
-            // Invariant L2: the candidates on a retired layout were dropped, however high their versions are.
-            if view.layouts.first().is_some_and(|base| fence.read < base.version) {
-                return Err(ReplicaRejection::StaleLayout(mine));
-            }
         }
 
         rule(view.fence, fence).map_err(|why| match why {
@@ -141,39 +122,11 @@ impl Views {
         })
     }
 
-    /// Reports that a peer has a ring layout unknown to this node, so that the server fetches it.
+    /// Reports that a peer, whose newest ring layout is `stamp`, knows a later decision than this node, so that the
+    /// server fetches it.
     pub fn report(&self, peer: HostId, stamp: LayoutStamp) {
-        {
-            let Reports { count, by_peer } = &mut *self.node.reports.lock();
-            *count += 1;
-            let (version, number) = by_peer.entry(peer).or_default();
-            *version = stamp.version.max(*version);
-            *number = *count;
-        }
+        self.node.reported.fetch_max(stamp.version, Ordering::SeqCst);
         self.node.peer_sync.on_newer_layout(peer, stamp);
-    }
-
-    /// Returns the number of calls of [`Views::report`] so far.
-    pub fn report_count(&self) -> u64 {
-        self.node.reports.lock().count
-    }
-
-    /// Records that a peer has no ring layout above version `newest`, according to its response to a request that was
-    /// sent after [`Views::report_count`] had returned `count`. Has no effect if the peer was reported since, because
-    /// that report may be more recent than the response.
-    pub fn lower_report(&self, peer: HostId, newest: u64, count: u64) {
-        match self.node.reports.lock().by_peer.get_mut(&peer) {
-            Some((version, number)) if *number <= count && *version > newest => *version = newest,
-            _ => return,
-        }
-        self.node.changed.notify_waiters();
-    }
-
-    /// Returns the peers that were last seen with a newer ring layout than the current cluster view's.
-    pub fn peers_ahead(&self) -> Vec<HostId> {
-        let mine = self.peek().fence.newest.version;
-        let reports = self.node.reports.lock();
-        reports.by_peer.iter().filter(|(_, (version, _))| *version > mine).map(|(peer, _)| *peer).collect()
     }
 
     /// Returns the callbacks for synchronising with a peer.
@@ -181,15 +134,14 @@ impl Views {
         &*self.node.peer_sync
     }
 
-    /// Returns whether a [peer is ahead](Views::peers_ahead). Writes made under its ring layout may already be stored
-    /// here.
+    /// Returns whether a peer was seen with a newer ring layout. Writes made under it may already be stored here.
     pub fn is_behind(&self) -> bool {
         let mine = self.peek().fence.newest.version;
-        self.node.reports.lock().by_peer.values().any(|(version, _)| *version > mine)
+        self.node.reported.load(Ordering::SeqCst) > mine
     }
 
     /// Waits until the current cluster view satisfies `condition`, and returns it. Has no timeout; the caller
-    /// must apply one. The condition is also tested again when a report is lowered. Cancel-safe.
+    /// must apply one. Cancel-safe.
     pub async fn wait_until(&self, condition: impl Fn(&View) -> bool) -> Arc<View> {
         loop {
             // Register for notification before loading the view, so that no change in between is missed.

@@ -12,6 +12,7 @@ fn view(revision: u32) -> View {
         data_center: "dc1".to_owned(),
         layouts: Vec::new(),
         read_version: 0,
+        missed: Default::default(),
         schema: Arc::default(),
         alive: Default::default(),
         not_serving: Default::default(),
@@ -45,30 +46,15 @@ fn view_of_layout(version: u64) -> View {
 }
 
 #[test]
-fn node_is_behind_until_every_reported_peer_has_dropped_its_layout() {
-    let (views, one, other) = (Views::new(view_of_layout(5)), HostId([2; 16]), HostId([3; 16]));
-    views.report(one, stamp(5));
-    views.report(other, stamp(5));
-    assert!(!views.is_behind());
-    views.set(view_of_layout(4));
-    assert_eq!(views.peers_ahead(), [one, other]);
-    views.lower_report(one, 4, views.report_count());
-    views.lower_report(other, 5, views.report_count());
-    assert_eq!((views.is_behind(), views.peers_ahead()), (true, vec![other]));
-    views.lower_report(other, 4, views.report_count());
-    assert!(!views.is_behind());
-}
-
-#[test]
-fn only_a_response_to_a_later_request_lowers_a_report() {
+fn node_is_behind_until_it_has_the_highest_reported_layout() {
     let (views, peer) = (Views::new(view_of_layout(4)), HostId([2; 16]));
-    views.report(peer, stamp(5));
-    let count = views.report_count();
-    // The peer responds with version 4, and then learns of another layout with version 5.
-    views.report(peer, LayoutStamp { version: 5, digest: 1 });
-    views.lower_report(peer, 4, count);
-    assert!(views.is_behind());
-    // A delayed message.
     views.report(peer, stamp(4));
+    assert!(!views.is_behind());
+    views.report(peer, stamp(6));
+    // A delayed message.
+    views.report(peer, stamp(5));
+    views.set(view_of_layout(5));
     assert!(views.is_behind());
+    views.set(view_of_layout(6));
+    assert!(!views.is_behind());
 }

@@ -30,7 +30,7 @@ pub use crate::view::table::TableView;
 use crate::view::table::table_views;
 use bytes::Bytes;
 use dunlin_ranges::purge::OwnedVnode;
-use dunlin_ring::{Fence, Layout, LayoutStamp};
+use dunlin_ring::{Fence, Layout, LayoutStamp, MissedTransfers};
 use dunlin_types::consistency::majority;
 use dunlin_types::schema::Schema;
 use dunlin_types::{Consistency, HostId, NotReadyReason, TableId, Token, TokenRange};
@@ -56,7 +56,7 @@ pub struct View {
     pub me: HostId,
     /// This node's data centre in the newest ring layout that has it, or else the configured one.
     pub data_center: String,
-    /// Ring layouts (versions of the token ring) in effect, oldest first: several during a topology change,
+    /// Ring layouts (versions of the token ring) in effect, oldest first: two during a topology change,
     /// none until the node has joined a cluster.
     pub layouts: Vec<Arc<Layout>>,
     /// Index into `layouts` of the ring layout that serves reads.
@@ -76,10 +76,11 @@ pub struct View {
     pub has_far_peers: bool,
     /// Highest protocol [`REVISION`] that all members support.
     pub revision: u32,
-    /// Members that an operator is removing, but that no layout can exclude until the current change is complete.
-    pub excused: BTreeSet<HostId>,
-    /// Members that may not know the newest ring layout yet, except those that it removes.
-    pub unacknowledged: BTreeSet<HostId>,
+    /// What the members that were absent from topology changes have yet to do.
+    pub missed: Arc<MissedTransfers>,
+    /// Keyspaces in which an operator has accepted that the ranges of a removed node are streamed from whichever owners
+    /// are up.
+    pub keyspaces_without_quorum: BTreeSet<String>,
     /// Whether the newest ring layout is a proposed one, for which this node has finished streaming.
     pub has_streamed: bool,
     /// Pairs of nodes of which the first gossips that it receives nothing from the second.
@@ -108,6 +109,8 @@ pub struct ViewParts {
     pub layouts: Vec<Arc<Layout>>,
     /// Version of the ring layout that serves reads; must be one of `layouts`.
     pub read_version: u64,
+    /// What the members that were absent from topology changes have yet to do.
+    pub missed: Arc<MissedTransfers>,
     /// Current schema.
     pub schema: Arc<Schema>,
     /// Nodes believed to be up.
@@ -122,8 +125,7 @@ impl View {
     /// Builds a cluster view, reusing placements and latency estimates from `previous` where they are still
     /// valid.
     pub fn build(parts: ViewParts, previous: Option<&View>) -> View {
-        let ViewParts { me, data_center, layouts, read_version, schema, mut alive, not_serving, addresses } =
-            parts;
+        let ViewParts { me, data_center, layouts, read_version, missed, schema, mut alive, .. } = parts;
         alive.insert(me);
         let read = layouts.iter().position(|l| l.version == read_version).unwrap_or(0);
         let fence = Fence {
@@ -134,7 +136,7 @@ impl View {
         // A changed setting takes effect with the layout that has it.
         let newest = layouts.iter().rev().find_map(|layout| layout.data_center_of(me));
         let data_center = newest.map_or(data_center, str::to_owned);
-        let peers = peer_nodes(&layouts, &addresses, &data_center, previous);
+        let peers = peer_nodes(&layouts, &parts.addresses, &data_center, previous);
         let has_far_peers = peers.values().any(|peer| peer.data_center != data_center);
 
         let mut keyspaces = BTreeMap::new();
@@ -142,7 +144,11 @@ impl View {
             let old = previous
                 .and_then(|p| p.keyspaces.get(&def.name))
                 .filter(|k| k.def.replication == def.replication && k.def.id == def.id);
-            keyspaces.insert(def.name.clone(), Arc::new(KeyspaceView::build(def, &layouts, read, old)));
+            let mut keyspace = KeyspaceView::build(def, &layouts, read, old);
+            if previous.is_some_and(|view| view.missed != missed) {
+                keyspace.owned = Arc::default();
+            }
+            keyspaces.insert(def.name.clone(), Arc::new(keyspace));
         }
         let tables = table_views(&schema, &keyspaces, previous.map(|view| &view.tables));
 
@@ -154,12 +160,12 @@ impl View {
             fence,
             schema,
             alive,
-            not_serving,
+            not_serving: parts.not_serving,
             peers,
             has_far_peers,
             revision: REVISION,
-            excused: BTreeSet::new(),
-            unacknowledged: BTreeSet::new(),
+            missed,
+            keyspaces_without_quorum: BTreeSet::new(),
             broken_links: BTreeSet::new(),
             has_streamed: false,
             is_lone: false,
@@ -229,13 +235,6 @@ impl View {
     /// or the one that serves reads, have changed.
     pub fn supersedes(&self, old: &View) -> bool {
         self.fence != old.fence || self.layouts.len() != old.layouts.len()
-    }
-
-    /// Returns whether a node whose newest ring layout is `newest` is behind this cluster view, that is,
-    /// `newest` is active here but is not the newest. (Of two layouts with the same version, the one with the
-    /// higher digest is newer.)
-    pub fn is_ahead_of(&self, newest: LayoutStamp) -> bool {
-        newest != self.fence.newest && self.layouts.iter().any(|layout| LayoutStamp::of(layout) == newest)
     }
 
     /// Returns the ring layout that serves reads, or `None` until the node has joined a cluster.
@@ -313,19 +312,36 @@ impl View {
         ReplicaSet::of(layouts, table.keyspace.read, |host| self.is_alive(host))
     }
 
-    /// Returns the other owners of a token in any active ring layout. Unlike [`View::replicas`], it never
-    /// omits an owner, because purging tombstones requires repair against all of them.
+    /// Returns the other nodes whose data counts for a token: its owners in any active ring layout, and the former
+    /// owners that have yet to hand it over. Unlike [`View::replicas`], it never omits an owner, because purging
+    /// tombstones requires repair against all of them.
     pub fn other_owners(&self, table: &TableView, token: Token) -> BTreeSet<HostId> {
         let owners = table.keyspace.placements.iter().flat_map(|placed| placed.replicas(token));
-        owners.copied().filter(|host| *host != self.me).collect()
+        owners.copied().chain(self.former_owners(table, token)).filter(|host| *host != self.me).collect()
     }
 
-    /// Returns the vnodes of a table that this node owns, sorted by token.
+    /// Returns the former owners of a token that have yet to hand it over (invariant L3).
+    pub fn former_owners<'a>(
+        &'a self,
+        table: &'a TableView,
+        token: Token,
+    ) -> impl Iterator<Item = HostId> + 'a {
+        self.missed.former_owners(&table.keyspace.def, token)
+    }
+
+    /// Returns whether this node has yet to hand over a token that it no longer owns, or did not own for a time.
+    pub fn must_hand_over(&self, table: &TableView, token: Token) -> bool {
+        self.missed.handovers.get(&self.me).is_some_and(|missed| missed.contains(&table.keyspace.def, token))
+    }
+
+    /// Returns the vnodes of a table that this node owns or has yet to hand over, sorted by token.
     pub fn owned<'a>(&self, table: &'a TableView) -> &'a [OwnedVnode] {
         table.keyspace.owned.get_or_init(|| {
             let Some(layout) = self.newest_layout() else { return Vec::new() };
             let ranges = layout.vnodes.iter().map(|vnode| layout.range_of(vnode));
-            let mine = ranges.filter(|range| self.owns(table, range.first, self.me));
+            let mine = ranges.filter(|range| {
+                self.owns(table, range.first, self.me) || self.must_hand_over(table, range.first)
+            });
             let vnode =
                 |range: TokenRange| OwnedVnode { range, peers: self.other_owners(table, range.first) };
             mine.map(vnode).collect()
@@ -335,15 +351,6 @@ impl View {
     /// Returns whether `host` owns the token in any active ring layout.
     pub fn owns(&self, table: &TableView, token: Token, host: HostId) -> bool {
         table.keyspace.placements.iter().any(|placed| placed.replicas(token).contains(&host))
-    }
-
-    /// Like [`View::owns`], but ignores the ring layouts that a node whose newest layout is `newest` cannot
-    /// know yet.
-    pub fn owns_for(&self, newest: LayoutStamp, table: &TableView, token: Token, host: HostId) -> bool {
-        let is_known = |placed: &&LayoutPlacement| {
-            placed.layout.version < newest.version || LayoutStamp::of(&placed.layout) == newest
-        };
-        table.keyspace.placements.iter().filter(is_known).any(|placed| placed.replicas(token).contains(&host))
     }
 
     /// Returns whether `host` is currently read from for the token: it is an owner in the ring layout that
@@ -366,16 +373,6 @@ impl View {
     pub(crate) fn has_streamed_token(&self, table: TableId, token: Token) -> bool {
         let newest = self.table(table).and_then(|table| table.keyspace.placements.last());
         self.has_streamed && newest.is_some_and(|placed| placed.replicas(token).contains(&self.me))
-    }
-
-    /// Returns the vnodes that this node is gaining, and of which an old owner may not know that yet.
-    pub fn unacknowledged_gains(&self, table: &TableView) -> impl Iterator<Item = TokenRange> {
-        self.owned(table).iter().map(|vnode| vnode.range).filter(move |range| {
-            let old_owners = table.keyspace.placements[0].replicas(range.first);
-            old_owners.iter().any(|owner| self.unacknowledged.contains(owner))
-                && !old_owners.contains(&self.me)
-                && !self.is_read_from(table.def.id, range.first, self.me)
-        })
     }
 
     /// Returns the quorum requirements of `level` for the given replicas. Local levels are counted in `data_center`, or

@@ -84,7 +84,6 @@ impl ReplicaSet {
 mod tests {
     use super::*;
 
-    /// Gossip can merge more candidate ring layouts than any single proposer would create.
     #[test]
     fn layout_whose_owners_do_not_fit_gets_an_empty_mask() {
         let hosts: Vec<HostId> = (0..=140).map(|number| HostId([number; 16])).collect();

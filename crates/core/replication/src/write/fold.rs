@@ -165,7 +165,8 @@ impl Coordinator {
         let replicas = view.replicas(view.table(table.id)?, range.first);
         let is_up = replicas.alive == replicas.all()
             && (table.conflicts == ConflictMode::Siblings || BatchPeers::of_all_members(&view).is_some());
-        (view.layouts.len() == 1 && is_up).then_some(())
+        let has_former_owner = view.former_owners(view.table(table.id)?, range.first).next().is_some();
+        (view.layouts.len() == 1 && !has_former_owner && is_up).then_some(())
     }
 
     /// Returns `None` unless all members confirm that no logged batch may still add an element in `scope`.

@@ -358,6 +358,7 @@ fn leaving_node_delivers_its_hints_or_moves_them_to_another_node() {
             data_center: "dc".into(),
             layouts: vec![Arc::clone(&left)],
             read_version: 3,
+            missed: Default::default(),
             schema: Arc::clone(&cluster.schema),
             alive: (0..4).filter(|i| !down.contains(i)).map(host).collect(),
             not_serving: BTreeMap::new(),

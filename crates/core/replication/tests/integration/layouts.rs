@@ -107,7 +107,8 @@ fn coordinator_that_never_catches_up_fails_the_write() {
     activate_both(&cluster, &next, &[1, 2, 3]);
     cluster.sim.run(async {
         let error = cluster.put(0, cluster.write(&key, "v", Consistency::Quorum)).await.unwrap_err();
-        assert!(matches!(error.code, ErrorCode::WriteFailure | ErrorCode::WriteTimeout), "{error}");
+        assert_eq!(error.code, ErrorCode::NotReady, "{error}");
+        assert!((0..4).all(|node| cluster.stored_values(node, &key).is_empty()));
     });
 }
 
@@ -179,118 +180,6 @@ fn write_with_a_stale_layout_does_not_wait_for_an_unresponsive_replica() {
         let write = cluster.put(0, cluster.write(&key, "v", Consistency::Quorum));
         let (outcome, ()) = futures::join!(write, learn);
         outcome.unwrap();
-    });
-}
-
-/// Returns the layout that aborts the change of [`joining`].
-fn aborting(cluster: &RequestTestCluster) -> Arc<Layout> {
-    Arc::new(cluster.layout.next(4, (0..3).map(member).collect(), Vec::new()))
-}
-
-#[test]
-fn write_is_retried_when_the_replicas_have_dropped_their_newer_layout() {
-    let (cluster, next, key) = joining();
-    let abort = aborting(&cluster);
-    activate_both(&cluster, &next, &[0]);
-    for node in 1..4 {
-        cluster.set_layouts(node, &[&cluster.layout, &next, &abort], 2);
-    }
-    cluster.sim.run(async {
-        let learn = async {
-            cluster.pause(100).await;
-            activate_both(&cluster, &next, &[1, 2, 3]);
-            let views = &cluster.nodes[0].views;
-            assert!(views.is_behind());
-            for node in 1..4 {
-                views.lower_report(host(node), 3, views.report_count());
-            }
-        };
-        let (outcome, ()) = futures::join!(cluster.put(0, cluster.write(&key, "v", Consistency::All)), learn);
-        outcome.unwrap();
-    });
-}
-
-#[test]
-fn read_under_a_dropped_layout_is_retried() {
-    let (cluster, next, key) = joining();
-    cluster.sim.run(async {
-        cluster.put(0, cluster.write(&key, "v", Consistency::All)).await.unwrap();
-        cluster.set_layouts(0, &[&cluster.layout, &next, &aborting(&cluster)], 2);
-        let commit = |node| cluster.set_layouts(node, &[&cluster.layout, &next], 3);
-        (1..4).for_each(commit);
-        let learn = async {
-            cluster.pause(100).await;
-            commit(0);
-        };
-        let (found, ()) = futures::join!(cluster.get(0, cluster.read(&key, Consistency::All)), learn);
-        assert_eq!(dunlin_testcluster::visible_values(found.unwrap()), ["v"]);
-    });
-}
-
-#[test]
-fn write_under_a_dropped_candidate_on_a_retired_layout_is_rejected() {
-    let (cluster, next, key) = joining();
-    cluster.set_layouts(0, &[&cluster.layout, &next, &aborting(&cluster)], 2);
-    for node in 1..4 {
-        cluster.set_layouts(node, &[&next], 3);
-    }
-    cluster.sim.run(async {
-        cluster.put(0, cluster.write(&key, "v", Consistency::Quorum)).await.unwrap_err();
-        assert!((1..4).all(|node| cluster.stored_values(node, &key).is_empty()));
-    });
-}
-
-/// Simulates two proposers after a network partition: returns two layouts with the same version, the second
-/// with the higher digest.
-fn proposed_twice() -> (RequestTestCluster, [Arc<Layout>; 2]) {
-    let cluster = RequestTestCluster::with_joiners(3, 5, 3);
-    let joined = |joiner| {
-        let members = [0, 1, 2, joiner].into_iter().map(member).collect();
-        Arc::new(cluster.layout.next(3, members, Vec::new()))
-    };
-    let mut proposed = [joined(3), joined(4)];
-    proposed.sort_by_key(|layout| layout.digest());
-    (cluster, proposed)
-}
-
-#[test]
-fn write_waits_for_a_replica_that_has_only_one_of_two_proposals() {
-    for table in 0..2 {
-        let (cluster, [lower, higher]) = proposed_twice();
-        let all = [&cluster.layout, &lower, &higher];
-        cluster.set_layouts(0, &all, 2);
-        for node in [1, 2, 3, 4] {
-            cluster.set_layouts(node, &[&cluster.layout, &lower], 2);
-        }
-        cluster.sim.run(async {
-            let learn = async {
-                cluster.pause(100).await;
-                for node in 1..5 {
-                    cluster.set_layouts(node, &all, 2);
-                }
-            };
-            let mut write = cluster.write(&dunlin_testcluster::key("k"), "v", Consistency::Quorum);
-            if table == 1 {
-                write.table = Arc::clone(&cluster.latest);
-            }
-            let (outcome, ()) = futures::join!(cluster.put(0, write), learn);
-            outcome.unwrap();
-        });
-    }
-}
-
-#[test]
-fn replica_with_only_one_of_two_proposals_does_not_invalidate_a_quorum() {
-    let (cluster, [lower, higher]) = proposed_twice();
-    let all = [&cluster.layout, &lower, &higher];
-    for node in 0..5 {
-        cluster.set_layouts(node, &all, 2);
-    }
-    let key = cluster.key_at(&higher, 3, &[0, 1, 2]);
-    cluster.set_layouts(1, &[&cluster.layout, &lower], 2);
-    cluster.link(2, LinkState::Slow(20));
-    cluster.sim.run(async {
-        cluster.put(0, cluster.write(&key, "v", Consistency::Quorum)).await.unwrap();
     });
 }
 

@@ -1,13 +1,39 @@
 //! Binary encoding of a [`LayoutChain`], used for its digest, on disk and between nodes.
 
-use super::{EncodedChain, LayoutChain};
+use super::{DecidedRing, EPOCH_MAX, EncodedChain, LayoutChain};
 use crate::layout::{Layout, LayoutError};
 use bytes::Bytes;
 use dunlin_types::codec::{ByteReader, stable};
 use std::sync::{Arc, OnceLock};
 
 /// Format version, stored in the first byte.
-const FORMAT: u8 = 1;
+const FORMAT: u8 = 2;
+
+impl DecidedRing {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let DecidedRing { epoch, schema, layouts, is_switched, missed } = self;
+        let layouts: Vec<_> = layouts.iter().map(|layout| Bytes::from(layout.encode())).collect();
+        stable::encode(&(epoch, schema, layouts, is_switched, missed))
+    }
+
+    fn check(&self) -> Result<(), LayoutError> {
+        let wrong = |what| Err(LayoutError::Chain(what));
+        let ring =
+            |layout: &Layout| (layout.cluster, layout.vnodes, layout.partitioner, layout.partitioner_key);
+        match &self.layouts[..] {
+            [_] if !self.is_switched => {}
+            [old, new]
+                if new.parent == old.digest() && new.version > old.version && ring(new) == ring(old) => {}
+            _ => return wrong("the layouts are not those of one topology change"),
+        }
+
+        // The next decision must not overflow a number.
+        if self.epoch > EPOCH_MAX || self.layouts.iter().any(|layout| layout.version == u64::MAX) {
+            return wrong("the epoch or a version is too high");
+        }
+        Ok(())
+    }
+}
 
 impl LayoutChain {
     /// Returns the canonical encoding, in which equal chains have equal bytes.
@@ -17,16 +43,10 @@ impl LayoutChain {
 
     fn encoded(&self) -> &EncodedChain {
         self.encoded.get_or_init(|| {
-            let bytes = self.encode_parts();
+            let bytes = [&[FORMAT][..], &self.decided.encode(), &stable::encode(&self.staging)].concat();
             let digest = *blake3::hash(&bytes).as_bytes();
             EncodedChain(bytes.into(), digest)
         })
-    }
-
-    fn encode_parts(&self) -> Vec<u8> {
-        let LayoutChain { base, candidates, staging, watermarks, abandoned, .. } = self;
-        let candidates: Vec<_> = candidates.iter().map(|candidate| Bytes::from(candidate.encode())).collect();
-        stable::encode(&(FORMAT, Bytes::from(base.encode()), candidates, staging, watermarks, abandoned))
     }
 
     /// Decodes the output of [`LayoutChain::encode`] and checks its invariants. Never panics.
@@ -41,57 +61,29 @@ impl LayoutChain {
             return Err(LayoutError::Chain("unknown format"));
         }
 
-        let (base, candidates): (&[u8], Vec<&[u8]>) = reader.value("chain: layouts")?;
-        let layout = |bytes: &[u8]| Layout::decode(bytes).map(Arc::new);
-        let mut chain = LayoutChain {
-            base: layout(base)?,
-            candidates: candidates.into_iter().map(layout).collect::<Result<_, _>>()?,
-            staging: reader.value("chain: staged changes")?,
-            watermarks: reader.value("chain: watermarks")?,
-            abandoned: reader.value("chain: abandoned candidates")?,
-            active: Vec::new(),
-            encoded: OnceLock::new(),
+        let (epoch, schema) = reader.value("chain: epoch")?;
+        let layouts: Vec<&[u8]> = reader.value("chain: layouts")?;
+        let layouts = layouts.into_iter().map(|bytes| Layout::decode(bytes).map(Arc::new));
+        let decided = DecidedRing {
+            epoch,
+            schema,
+            layouts: layouts.collect::<Result<_, _>>()?,
+            is_switched: reader.value("chain: switch")?,
+            missed: reader.value("chain: missed transfers")?,
         };
+        let staging = reader.value("chain: staged changes")?;
         reader.finish("chain: end")?;
 
-        chain.check()?;
+        decided.check()?;
+        let chain = LayoutChain { decided, staging, encoded: OnceLock::new() };
+        if !chain.staging.is_valid() {
+            return Err(LayoutError::Chain("a staged change has an invalid timestamp or host"));
+        }
         // Maps and sets accept their keys in any order and repeatedly, and numbers in a longer form.
-        if chain.encode_parts()[..] != *bytes {
+        if chain.encoded().0 != *bytes {
             return Err(LayoutError::Chain("entries are out of order, repeated or overlong"));
         }
-
-        chain.refresh();
         Ok(chain)
-    }
-
-    /// Checks the invariants of a decoded chain. The candidates are not limited to `CANDIDATES_MAX`: merging can exceed
-    /// it, and a node must be able to read back what it wrote.
-    fn check(&self) -> Result<(), LayoutError> {
-        let LayoutChain { base, candidates, staging, watermarks, abandoned, .. } = self;
-        let wrong = |what| Err(LayoutError::Chain(what));
-        let ring =
-            |layout: &Layout| (layout.cluster, layout.vnodes, layout.partitioner, layout.partitioner_key);
-        let follows =
-            |c: &Layout| c.parent == base.digest() && c.version > base.version && ring(c) == ring(base);
-
-        if !candidates.iter().all(|candidate| follows(candidate)) {
-            return wrong("a proposed ring does not follow the current one");
-        }
-        // `merge` searches the candidates by binary search, so it depends on this order.
-        if !candidates.is_sorted_by(|a, b| (a.version, a.digest()) < (b.version, b.digest())) {
-            return wrong("proposed layouts are out of order");
-        }
-        if candidates.iter().any(|candidate| abandoned.contains(&candidate.digest())) {
-            return wrong("an abandoned ring proposal is still listed");
-        }
-
-        if !staging.is_valid() {
-            return wrong("a staged change has an invalid timestamp or host");
-        }
-        if !watermarks.values().all(|marks| marks.base == base.digest() && marks.is_valid()) {
-            return wrong("topology change progress is out of order or belongs to another ring");
-        }
-        Ok(())
     }
 
     /// Returns the BLAKE3 hash of the canonical encoding. Nodes gossip it, and exchange their ring layouts
@@ -103,11 +95,7 @@ impl LayoutChain {
 
 impl PartialEq for LayoutChain {
     fn eq(&self, other: &LayoutChain) -> bool {
-        self.base == other.base
-            && self.candidates == other.candidates
-            && self.abandoned == other.abandoned
-            && self.staging == other.staging
-            && self.watermarks == other.watermarks
+        self.decided == other.decided && self.staging == other.staging
     }
 }
 

@@ -3,9 +3,9 @@
 //!
 //! [`crate::data_loss`] is applied at three points. An operator command is rejected when it is staged
 //! ([`LayoutChain::stage_checked`]). Changes staged on different nodes, or by a node's configuration, are
-//! first combined at the proposer, which leaves out those that would lose data; they stay staged as
-//! [`BlockedChange`]s. Because the proposer's schema may be stale, each member checks the candidate again
-//! before it reports that it has synced ([`LayoutChain::unaccepted_loss`]).
+//! first combined when a change begins, which leaves out those that would lose data; they stay staged as
+//! [`BlockedChange`]s. A keyspace may be created while the data is streamed, so the check is repeated before the
+//! switch.
 
 use super::LayoutChain;
 use crate::data_loss::{ChangeTarget, DataLoss, LossCause, data_loss};
@@ -88,7 +88,50 @@ impl LayoutChain {
         !dead.is_empty()
             && !left.is_empty()
             && left.iter().all(|host| resyncing.contains(host))
-            && !self.staging.accepts(&self.base, def, LossCause::StaleSource, holders)
+            && !self.staging.accepts(self.completed(), def, LossCause::StaleSource, holders)
+    }
+
+    /// Returns the names of the `keyspaces` in which an operator has accepted that the ranges of a removed node are
+    /// streamed from whichever owners are up, although these may lack acknowledged writes.
+    pub fn keyspaces_without_quorum(&self, keyspaces: &[KeyspaceDef]) -> BTreeSet<String> {
+        let dead: Vec<HostId> = self.voters().filter(|host| self.staging.is_declared_dead(*host)).collect();
+        let is_accepted =
+            |def: &&KeyspaceDef| self.staging.accepts(self.completed(), def, LossCause::StaleSource, &dead);
+        keyspaces.iter().filter(is_accepted).map(|def| def.name.clone()).collect()
+    }
+
+    /// Returns the data that the change to `layout` would lose, excluding losses that an operator has accepted.
+    pub(super) fn unaccepted_loss(&self, layout: &Layout, keyspaces: &[KeyspaceDef]) -> Vec<DataLoss> {
+        self.staging.unaccepted_loss(self.completed(), &ChangeTarget::of(layout), keyspaces)
+    }
+
+    /// Returns whether the layout of the change in progress is obsolete: it includes an aborted change, depends on a
+    /// host that an operator is removing, has a replication setting that is no longer wanted, or would lose data.
+    pub(super) fn is_superseded(&self, new: &Layout, keyspaces: &[KeyspaceDef]) -> bool {
+        let old = self.completed();
+        let is_to_join = |host| match self.staging.change(host) {
+            Some(StagedChange::Join(_)) => true,
+            Some(change) if change.ends_membership() => false,
+            _ => self.replacement_target(host).is_some(),
+        };
+        let mut joined = new.members.iter().filter(|m| !old.contains(m.host));
+        let aborted_join = joined.any(|m| !is_to_join(m.host));
+
+        let mut departing = old.members.iter().filter(|m| !new.contains(m.host));
+        let aborted_leave =
+            departing.any(|m| !self.staging.change(m.host).is_some_and(StagedChange::ends_membership));
+
+        let removed =
+            self.voters().any(|host| self.staging.is_declared_dead(host) && !new.removed.contains(&host));
+
+        let mut altered = new.altered.iter().filter(|(name, now)| old.altered.get(*name) != Some(now));
+        let replication_changed = altered.any(|(name, now)| self.staging.keyspace(name) != Some(now));
+
+        aborted_join
+            || aborted_leave
+            || removed
+            || replication_changed
+            || !self.unaccepted_loss(new, keyspaces).is_empty()
     }
 
     /// Checks that the staged removal or replacement of `host` leaves every range a complete replica to
@@ -115,9 +158,9 @@ impl LayoutChain {
             self.staging_mut().accept(by, host, def, LossCause::StaleSource);
         }
         // Marking every member as removed makes `data_loss` call the filter for every range.
-        let members: Vec<HostId> = self.base.members.iter().map(|member| member.host).collect();
-        let after = ChangeTarget { removed: &members, ..ChangeTarget::of(&self.base) };
-        let mut losses = data_loss(&self.base, &after, keyspaces, |def, _, holders| {
+        let members: Vec<HostId> = self.completed().members.iter().map(|member| member.host).collect();
+        let after = ChangeTarget { removed: &members, ..ChangeTarget::of(self.completed()) };
+        let mut losses = data_loss(self.completed(), &after, keyspaces, |def, _, holders| {
             !holders.contains(&host) || !self.has_stale_source(def, holders, resyncing)
         });
         for loss in &mut losses {
@@ -126,11 +169,12 @@ impl LayoutChain {
         if losses.is_empty() { Ok(()) } else { Err(StageError::DataLoss(losses)) }
     }
 
-    /// Returns the ring layout that [`Self::propose`] will build from the staged changes if the hosts in
-    /// `live` are up. It uses the same code as the proposer, so the preview is exact.
+    /// Returns the ring layout that [`Self::next_decision`] will build from the staged changes if the hosts in
+    /// `live` are up. It uses the same code as that, so the preview is exact.
     pub fn preview(&self, live: &BTreeSet<HostId>, keyspaces: &[KeyspaceDef]) -> LayoutPreview {
         let before = self.preview_start(keyspaces);
-        let (after, blocked) = self.staging.apply_safe_changes(before, self.next_version(), live, keyspaces);
+        let (after, blocked) =
+            self.staging.apply_safe_changes(before, self.newest().version + 1, live, keyspaces);
         let after = after.map_or_else(|| Arc::clone(before), Arc::new);
         LayoutPreview { before: Arc::clone(before), after, blocked }
     }
@@ -148,10 +192,11 @@ impl LayoutChain {
 
     fn preview_start(&self, keyspaces: &[KeyspaceDef]) -> &Arc<Layout> {
         let newest = self.newest();
-        if self.in_transition() && self.is_superseded(newest, keyspaces) { &self.base } else { newest }
+        let is_dropped = self.layout_to_stream().is_some() && self.is_superseded(newest, keyspaces);
+        if is_dropped { self.completed() } else { newest }
     }
 
-    fn eventually_live(&self) -> BTreeSet<HostId> {
+    pub(super) fn eventually_live(&self) -> BTreeSet<HostId> {
         let members = self.write_layouts().iter().flat_map(|layout| &layout.members);
         let mut live: BTreeSet<HostId> = members.map(|member| member.host).collect();
         for (host, change) in self.pending_changes() {

@@ -25,13 +25,13 @@ impl LayoutChain {
             self.check_joining_node(member, None)?;
         }
         let is_node_request = matches!(change, StagedChange::Join(_) | StagedChange::Replace(_));
-        if is_node_request && self.staging.pending(&self.base).any(|(h, c)| h == host && *c == change) {
+        if is_node_request && self.staging.pending(self.completed()).any(|(h, c)| h == host && *c == change) {
             return Ok(false);
         }
 
         match &change {
             StagedChange::Join(member) => {
-                if !self.in_transition() && self.base.member(host) == Some(member) {
+                if !self.in_transition() && self.completed().member(host) == Some(member) {
                     return Ok(false);
                 }
             }
@@ -40,7 +40,7 @@ impl LayoutChain {
                 self.check_joining_node(newcomer, Some(host))?;
             }
             StagedChange::Leave | StagedChange::Remove | StagedChange::ForceRemove => {
-                if !self.active.iter().any(|l| l.contains(host)) {
+                if !self.write_layouts().iter().any(|l| l.contains(host)) {
                     if change == StagedChange::Leave {
                         return Err(StageError::NotMember(host));
                     }
@@ -63,12 +63,12 @@ impl LayoutChain {
     fn check_member_remains_without(&self, host: HostId) -> Result<(), StageError> {
         let departing: BTreeSet<HostId> = self
             .staging
-            .pending(&self.base)
+            .pending(self.completed())
             .filter(|(_, c)| c.ends_membership())
             .map(|(h, _)| h)
             .chain([host])
             .collect();
-        if self.base.members.iter().all(|m| departing.contains(&m.host)) {
+        if self.completed().members.iter().all(|m| departing.contains(&m.host)) {
             return Err(StageError::LastMember(host));
         }
         Ok(())
@@ -77,7 +77,7 @@ impl LayoutChain {
     /// Stages a new replication setting for a keyspace on behalf of node `by`. Requesting the current setting
     /// cancels any pending change instead. Returns `false` if nothing changed.
     pub fn stage_keyspace(&mut self, by: HostId, def: &KeyspaceDef, wanted: Replication) -> bool {
-        if *self.base.replication_of(def) == wanted {
+        if *self.completed().replication_of(def) == wanted {
             return self.abort_keyspace(&def.name);
         }
         let change = ReplicationOverride { id: def.id, replication: wanted };
@@ -103,10 +103,10 @@ impl LayoutChain {
     /// Fails if `dead` is not a member, `newcomer` is already a member, another node is already replacing
     /// `dead`, or no majority would remain.
     pub fn check_replacement(&self, newcomer: HostId, dead: HostId) -> Result<(), StageError> {
-        if !self.base.contains(dead) {
+        if !self.completed().contains(dead) {
             return Err(StageError::NotMember(dead));
         }
-        if self.base.contains(newcomer) {
+        if self.completed().contains(newcomer) {
             return Err(StageError::IsMember(newcomer));
         }
         match self.pending_changes().find(|(host, _)| *host == dead) {
@@ -125,12 +125,12 @@ impl LayoutChain {
     /// Returns [`StageError::NoMajority`] otherwise.
     pub fn check_majority_without(&self, host: HostId) -> Result<(), StageError> {
         let pending_removals =
-            self.staging.pending(&self.base).filter(|(h, c)| c.declares_dead() && *h != host);
+            self.staging.pending(self.completed()).filter(|(h, c)| c.declares_dead() && *h != host);
         let removed: Vec<HostId> = pending_removals.map(|(h, _)| h).chain([host]).collect();
-        if leaves_majority(&self.base, &removed) {
+        if leaves_majority(self.completed(), &removed) {
             Ok(())
         } else {
-            Err(StageError::NoMajority { removed: removed.len(), members: self.base.members.len() })
+            Err(StageError::NoMajority { removed: removed.len(), members: self.completed().members.len() })
         }
     }
 
@@ -138,10 +138,10 @@ impl LayoutChain {
     /// replacement's address is checked only when the candidate is built, because that check depends on which
     /// nodes are up.
     fn check_joining_node(&self, newcomer: &Member, replaced: Option<HostId>) -> Result<(), StageError> {
-        if self.active.iter().any(|layout| layout.contains(newcomer.host)) {
+        if self.write_layouts().iter().any(|layout| layout.contains(newcomer.host)) {
             return Ok(());
         }
-        let members = self.active.iter().flat_map(|layout| &layout.members);
+        let members = self.write_layouts().iter().flat_map(|layout| &layout.members);
         let mut others = members.filter(|member| Some(member.host) != replaced);
         let counts = |shared: &MemberConflict| *shared == MemberConflict::Name || replaced.is_none();
         let taken = others.find_map(|m| Some((self.staging.conflict(newcomer, m).filter(counts)?, m)));
@@ -155,13 +155,13 @@ impl LayoutChain {
     }
 
     /// Cancels every staged membership change for `host` that this node has seen, even if a proposed ring
-    /// layout already includes it. The next proposal then replaces that layout, unless it completes first.
+    /// layout already includes it. That layout is then dropped, unless reads switch to it first.
     ///
     /// # Errors
     ///
     /// Returns [`StageError::NothingStaged`] if no change is pending for `host`.
     pub fn abort(&mut self, host: HostId) -> Result<(), StageError> {
-        if !self.staging.pending(&self.base).any(|(h, _)| h == host) {
+        if !self.staging.pending(self.completed()).any(|(h, _)| h == host) {
             return Err(StageError::NothingStaged(host));
         }
         self.staging_mut().cancel(host);

@@ -1,15 +1,16 @@
 //! Tests of the layout and chain encodings: round trips, and rejection of input that no node would write.
 
+use crate::chain::cluster::decide;
 use crate::ring::{bootstrap, grow, keyspace, member};
 use bytes::Bytes;
+use dunlin_ring::chain::EPOCH_MAX;
 use dunlin_ring::layout::MEMBERS_MAX;
 use dunlin_ring::{
     Layout, LayoutChain, Member, Partitioner, ReplicationOverride, StagedChange, Vnode, VnodeCount,
-    Watermarks,
 };
 use dunlin_types::codec::stable;
-use dunlin_types::schema::Replication;
-use dunlin_types::{ClusterId, HostId, PartitionerKey};
+use dunlin_types::schema::{Replication, SchemaStamp};
+use dunlin_types::{ClusterId, Hlc, HostId, PartitionerKey};
 use std::collections::BTreeSet;
 
 fn layout_decodes(layout: &Layout) -> bool {
@@ -85,10 +86,16 @@ fn member_count_is_limited_to_members_max() {
     }
 }
 
-/// Builder for encoded chains, including invalid ones. Each host id and digest is one repeated byte.
+/// Builder for encoded chains, including invalid ones. Each host id is one repeated byte.
 #[derive(Default)]
 struct RawChain {
-    candidates: Vec<Layout>,
+    epoch: u64,
+    schema: SchemaStamp,
+    /// The layouts after the completed one.
+    later: Vec<Layout>,
+    is_switched: bool,
+    /// The hosts that have missed gains.
+    gains: Vec<u8>,
     /// Observed stamps, as (host, timestamp).
     observed: Vec<(u8, u64)>,
     /// Staged changes, as (timestamp, host); each host stages its own change.
@@ -97,57 +104,55 @@ struct RawChain {
     change: Option<StagedChange>,
     /// A host that is listed without any staged change.
     without_change: Option<u8>,
-    /// Watermarks, as (host, revision, acknowledged version, synced version).
-    watermarks: Vec<(u8, u64, u8, u8)>,
-    /// Base of the watermarks, if it is not that of the chain.
-    other_base: Option<u8>,
-    abandoned: Vec<u8>,
 }
 
 impl RawChain {
     fn read(&self) -> Option<LayoutChain> {
-        let base = bootstrap(4);
-        let candidates: Vec<_> = self.candidates.iter().map(Layout::encode).collect();
+        let layouts: Vec<_> = [&bootstrap(4)].into_iter().chain(&self.later).map(Layout::encode).collect();
+        // Each entry has an epoch and no keyspaces, and there are no missed handovers.
+        let missed = (Vec::from_iter(self.gains.iter().map(|&host| ([host; 16], 1u64, 0u8))), 0u8);
         let observed: Vec<_> = self.observed.iter().map(|&(host, stamp)| ([host; 16], stamp)).collect();
         let change = self.change.as_ref().unwrap_or(&StagedChange::Leave);
         let staged = self.staged.iter().map(|&(stamp, host)| ([host; 16], vec![(stamp, [host; 16], change)]));
         let staged: Vec<_> = staged.chain(self.without_change.map(|host| ([host; 16], Vec::new()))).collect();
         // No observed stamps and no staged changes for keyspaces, nor for accepted losses.
         let staging = (observed, staged, [0u8; 4]);
-        let start = Watermarks::at(1, self.other_base.map_or(base.digest(), |digest| [digest; 32]));
-        let watermarks = self.watermarks.iter().map(|&(host, revision, ack, sync)| {
-            (
-                [host; 16],
-                Watermarks { revision, ack: ack.into(), ack_digest: [0; 32], sync: sync.into(), ..start },
-            )
-        });
-        let watermarks: Vec<_> = watermarks.collect();
-        let abandoned: Vec<_> = self.abandoned.iter().map(|&digest| [digest; 32]).collect();
-        let parts = (1u8, base.encode(), candidates, staging, watermarks, abandoned);
+        let parts = (2u8, self.epoch, self.schema, layouts, self.is_switched, missed, staging);
         LayoutChain::decode(&stable::encode(&parts)).ok()
     }
 }
 
 #[test]
-fn candidates_must_be_unique_sorted_successors_of_the_base() {
-    let reads = |candidates: &[Layout]| {
-        RawChain { candidates: candidates.to_vec(), ..RawChain::default() }.read().is_some()
+fn layouts_must_be_those_of_one_change() {
+    let reads = |later: &[Layout], is_switched| {
+        RawChain { later: later.to_vec(), is_switched, ..RawChain::default() }.read().is_some()
     };
-    let (next, after) =
-        (grow(&bootstrap(4), [2]), changed(&grow(&bootstrap(4), [3]), |layout| layout.version = 3));
-    assert!(reads(&[next.clone(), after.clone()]));
-    assert!(!reads(&[after, next.clone()]) && !reads(&[next.clone(), next.clone()]));
-    let changes: [fn(&mut Layout); 4] = [
+    let next = grow(&bootstrap(4), [2]);
+    assert!(reads(&[], false) && !reads(&[], true));
+    assert!(reads(std::slice::from_ref(&next), false) && reads(std::slice::from_ref(&next), true));
+    assert!(!reads(&[next.clone(), grow(&next, [3])], false));
+    let changes: [fn(&mut Layout); 5] = [
         |layout| layout.parent = [9; 32],
         |layout| layout.version = 1,
+        |layout| layout.version = u64::MAX,
         |layout| layout.cluster = ClusterId([9; 16]),
         |layout| layout.partitioner_key = PartitionerKey([9; 16]),
     ];
-    assert!(changes.into_iter().all(|change| !reads(&[changed(&next, change)])));
+    assert!(changes.into_iter().all(|change| !reads(&[changed(&next, change)], false)));
 }
 
 #[test]
-fn stamps_and_watermarks_must_be_sorted_and_below_the_maximum() {
+fn no_decision_follows_the_highest_epoch() {
+    assert!(RawChain { epoch: EPOCH_MAX + 1, ..RawChain::default() }.read().is_none());
+    for (epoch, is_due) in [(EPOCH_MAX - 1, true), (EPOCH_MAX, false)] {
+        let (mut chain, host) = (RawChain { epoch, ..RawChain::default() }.read().unwrap(), member(2).host);
+        chain.stage(host, host, StagedChange::Join(member(2))).unwrap();
+        assert_eq!(decide(&mut chain, &[member(1).host, host].into(), &[]).is_some(), is_due);
+    }
+}
+
+#[test]
+fn stamps_and_hosts_must_be_sorted_and_below_the_maximum() {
     let staging = |heard: &[_], staged: &[_]| {
         RawChain { observed: heard.to_vec(), staged: staged.to_vec(), ..RawChain::default() }.read().is_some()
     };
@@ -155,13 +160,9 @@ fn stamps_and_watermarks_must_be_sorted_and_below_the_maximum() {
     assert!(!staging(&[(1, 5), (1, 6)], &[]) && !staging(&[(1, 0)], &[]) && !staging(&[(1, u64::MAX)], &[]));
     assert!(!staging(&[(1, 5)], &[(5, 1), (5, 1)]) && !staging(&[(1, 5)], &[(6, 1)]));
     assert!(!staging(&[(1, 5)], &[(0, 1)]));
-    let marks = |marks: &[_]| RawChain { watermarks: marks.to_vec(), ..RawChain::default() }.read().is_some();
-    assert!(marks(&[(1, 1, 2, 1), (2, 1, 2, 2)]));
-    assert!(!marks(&[(1, 1, 2, 1); 2]) && !marks(&[(1, u64::MAX, 2, 1)]) && !marks(&[(1, 1, 2, 3)]));
-    assert!(RawChain { abandoned: vec![1, 1], ..RawChain::default() }.read().is_none());
+    let gains = |hosts: &[u8]| RawChain { gains: hosts.to_vec(), ..RawChain::default() }.read().is_some();
+    assert!(gains(&[1, 2]) && !gains(&[2, 1]) && !gains(&[1, 1]));
     assert!(RawChain { without_change: Some(1), ..RawChain::default() }.read().is_none());
-    let foreign = RawChain { watermarks: vec![(1, 1, 2, 1)], other_base: Some(9), ..RawChain::default() };
-    assert!(foreign.read().is_none());
 }
 
 #[test]
@@ -180,10 +181,12 @@ fn host_joins_as_itself_and_is_replaced_by_another() {
 fn chains_that_differ_in_any_part_are_not_equal() {
     let mut chains = [
         RawChain::default(),
-        RawChain { candidates: vec![grow(&bootstrap(4), [2])], ..RawChain::default() },
+        RawChain { later: vec![grow(&bootstrap(4), [2])], ..RawChain::default() },
+        RawChain { later: vec![grow(&bootstrap(4), [2])], is_switched: true, ..RawChain::default() },
         RawChain { observed: vec![(1, 5)], ..RawChain::default() },
-        RawChain { watermarks: vec![(1, 1, 2, 1)], ..RawChain::default() },
-        RawChain { abandoned: vec![1, 2], ..RawChain::default() },
+        RawChain { epoch: 1, ..RawChain::default() },
+        RawChain { schema: (Hlc::default(), member(1).host), ..RawChain::default() },
+        RawChain { gains: vec![1], ..RawChain::default() },
     ]
     .map(|parts| parts.read().unwrap())
     .to_vec();

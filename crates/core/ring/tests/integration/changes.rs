@@ -1,26 +1,24 @@
 //! Tests of single changes: when they are staged, applied or withdrawn, and whether they affect ownership.
 
+use crate::chain::cluster::{decide, settle};
 use crate::data_loss::{cluster, host, in_center, node};
 use crate::ring::keyspace;
-use dunlin_ring::{LayoutChain, Member, StageError, StagedChange, Staging};
+use dunlin_ring::{Decision, LayoutChain, Member, StageError, StagedChange, Staging};
 use dunlin_types::HostId;
 use dunlin_types::schema::KeyspaceDef;
 use dunlin_types::schema::Replication::{self, NetworkTopology, Simple};
 use std::collections::BTreeSet;
-
-/// The lowest host id among nodes 1 to 7 belongs to this node.
-const PROPOSER: u64 = 5;
 
 /// Returns nodes 1 to 9, except `down`.
 fn all_but(down: &[u64]) -> BTreeSet<HostId> {
     (1..=9).filter(|number| !down.contains(number)).map(host).collect()
 }
 
-/// Returns a chain of seven nodes in which a keyspace's change from `old` to `new` has been proposed.
+/// Returns a chain of seven nodes in which a keyspace's change from `old` to `new` has begun.
 fn altering(old: Replication, new: Replication) -> (LayoutChain, [KeyspaceDef; 1]) {
     let (mut chain, keyspaces) = (cluster(7), [KeyspaceDef { replication: old, ..keyspace(1) }]);
     chain.stage_keyspace(host(1), &keyspaces[0], new);
-    assert!(chain.propose(host(PROPOSER), &all_but(&[]), &keyspaces));
+    assert_eq!(decide(&mut chain, &all_but(&[]), &keyspaces), Some(Decision::Begin));
     (chain, keyspaces)
 }
 
@@ -34,19 +32,23 @@ fn replication_change_is_withdrawn_only_if_that_restores_a_quorum_lost_to_a_down
         (Simple(3), Simple(15), false, "all nodes together are no quorum"),
     ] {
         let (mut chain, keyspaces) = altering(old, new.clone());
-        assert_eq!(chain.withdraw(host(PROPOSER), &all_but(&[3]), &keyspaces), is_withdrawn, "{case}");
+        let decision = decide(&mut chain, &all_but(&[3]), &keyspaces);
+        assert_eq!(decision == Some(Decision::Withdraw), is_withdrawn, "{case}");
         assert_eq!(chain.staging().keyspace("ks").unwrap().replication, new, "the change stays staged");
     }
 }
 
 #[test]
-fn only_the_proposer_withdraws_and_not_while_a_removal_is_pending() {
+fn removal_goes_ahead_of_a_replication_change_that_lacks_a_quorum() {
     let ((mut chain, keyspaces), live) = (altering(Simple(3), Simple(2)), all_but(&[3]));
-    assert!(!chain.withdraw(host(1), &live, &keyspaces));
     chain.stage(host(1), host(3), StagedChange::Remove).unwrap();
-    assert!(!chain.withdraw(host(PROPOSER), &live, &keyspaces));
-    chain.abort(host(3)).unwrap();
-    assert!(chain.withdraw(host(PROPOSER), &live, &keyspaces));
+    assert_eq!(decide(&mut chain, &live, &keyspaces), Some(Decision::Abort));
+    assert_eq!(decide(&mut chain, &live, &keyspaces), Some(Decision::Begin));
+    assert_eq!(chain.newest().removed, [host(3)]);
+    assert_eq!(*chain.newest().replication_of(&keyspaces[0]), Simple(3));
+
+    settle(&mut chain, &live, &keyspaces);
+    assert_eq!(*chain.completed().replication_of(&keyspaces[0]), Simple(2));
 }
 
 #[test]

@@ -1,9 +1,11 @@
 //! Tests that no layout drops the last replica of a range unless an operator accepted the loss.
 
+use crate::chain::cluster::{decide, settle};
+use crate::chain::decisions::staged;
 use crate::ring::{bootstrap_with, join, keyspace, member_in};
 use dunlin_ring::{
-    ChangeSubject, DataLoss, Layout, LayoutChain, LayoutPreview, LossCause, Member, Placement, StageError,
-    StagedChange,
+    ChangeSubject, DataLoss, Decision, Layout, LayoutChain, LayoutPreview, LossCause, Member, Placement,
+    StageError, StagedChange,
 };
 use dunlin_types::HostId;
 use dunlin_types::schema::{KeyspaceDef, Replication};
@@ -51,16 +53,7 @@ fn stage_as_operator(
 /// Runs the protocol to completion on nodes 1 to 9, except `down`. All nodes share one chain.
 fn converge(chain: &mut LayoutChain, keyspaces: &[KeyspaceDef], down: &[u64]) {
     let live: BTreeSet<HostId> = (1..=9).filter(|number| !down.contains(number)).map(host).collect();
-    for _ in 0..12 {
-        for &me in &live {
-            chain.propose(me, &live, keyspaces);
-            chain.acknowledge(me);
-            if let Some(digest) = chain.candidate_to_sync(me).map(|layout| layout.digest()) {
-                chain.set_synced(me, &digest);
-            }
-            chain.advance(me);
-        }
-    }
+    settle(chain, &live, keyspaces);
 }
 
 fn blocked(chain: &LayoutChain, keyspaces: &[KeyspaceDef]) -> Vec<ChangeSubject> {
@@ -169,34 +162,27 @@ fn an_acceptance_covers_one_change_of_one_host() {
 }
 
 #[test]
-fn a_candidate_that_was_proposed_under_a_stale_schema_is_replaced() {
+fn a_change_is_aborted_if_a_new_keyspace_would_lose_data() {
     let (mut chain, keyspaces) = (cluster(5), in_dc2(1));
     let live: BTreeSet<HostId> = (1..=5).map(host).collect();
     chain.stage(host(5), host(5), StagedChange::Leave).unwrap();
-    assert!(chain.propose(*live.first().unwrap(), &live, &[]));
-    assert_eq!(chain.unaccepted_loss(chain.newest(), &keyspaces).len(), 1);
-    converge(&mut chain, &keyspaces, &[]);
+    assert_eq!(decide(&mut chain, &live, &[]), Some(Decision::Begin));
+    assert_eq!(settle(&mut chain, &live, &keyspaces), [Decision::Abort]);
     assert!(!chain.in_transition() && chain.completed().contains(host(5)));
 }
 
-/// A member that had moved on to the layout without the removal must be able to return and finish.
+/// An abort withdraws the acceptance of a loss, which matters only before the switch.
 #[test]
-fn an_abort_does_not_hold_back_a_layout_that_a_member_has_committed_to() {
+fn an_abort_does_not_hold_back_a_change_that_has_switched() {
     let (mut chain, keyspaces) = (cluster(3), [keyspace(1)]);
-    let live = [host(1), host(2)];
+    let live = [host(1), host(2)].into();
     stage_as_operator(&mut chain, (3, StagedChange::Remove), &keyspaces, &["ks"]).unwrap();
-    assert!(live.iter().any(|me| chain.propose(*me, &live.into(), &keyspaces)));
-    let candidate = chain.newest().clone();
-    assert!(live.iter().all(|me| chain.acknowledge(*me)));
-    assert!(live.iter().all(|me| chain.set_synced(*me, &candidate.digest())));
-    assert!(chain.advance(host(1)));
-
-    let mut committed = chain.clone();
-    assert!(committed.advance(host(2)) && committed.watermarks(host(2)).commitment().is_some());
-    chain.abort(host(3)).unwrap();
-    assert_eq!(chain.unaccepted_loss(&candidate, &keyspaces).len(), 1, "the abort withdrew the acceptance");
-    chain.merge(&committed);
-    assert_eq!(chain.unaccepted_loss(&candidate, &keyspaces), []);
+    for (reached, after_abort) in [(Decision::Begin, Decision::Abort), (Decision::Switch, Decision::Finish)] {
+        assert_eq!(decide(&mut chain, &live, &keyspaces), Some(reached));
+        let mut aborted = chain.clone();
+        aborted.abort(host(3)).unwrap();
+        assert_eq!(settle(&mut aborted, &live, &keyspaces), [after_abort]);
+    }
 }
 
 /// Returns whether a range loses its data, from the replicas of every vnode in both layouts.
@@ -254,15 +240,15 @@ fn removal_is_rejected_while_all_remaining_replicas_are_resynchronising() {
 }
 
 #[test]
-fn member_is_unacknowledged_until_it_acknowledges_the_proposed_layout() {
-    let (mut chain, keyspaces) = (cluster(3), [keyspace(2)]);
-    stage_as_operator(&mut chain, (3, StagedChange::Leave), &keyspaces, &[]).unwrap();
-    let mut waiting = BTreeSet::from([1, 2, 3].map(host));
-    assert!(waiting.iter().any(|me| chain.propose(*me, &waiting, &keyspaces)));
-    while let Some(me) = waiting.pop_first() {
-        chain.acknowledge(me);
-        assert_eq!(chain.unacknowledged(), waiting);
-    }
+fn removal_waits_for_a_second_replica_unless_the_loss_is_accepted() {
+    let (mut chain, keyspaces) = (staged(5, 3, StagedChange::Remove), [keyspace(3)]);
+    let live = [1, 4, 5].map(host).into();
+    assert!(chain.keyspaces_without_quorum(&keyspaces).is_empty());
+    assert_eq!(chain.waits_for(&live, &keyspaces), [host(2)].into());
+
+    chain.check_sources((host(1), host(3)), &[], &keyspaces, &["ks".to_owned()]).unwrap();
+    assert_eq!(chain.keyspaces_without_quorum(&keyspaces), ["ks".to_owned()].into());
+    assert_eq!(chain.waits_for(&live, &keyspaces), [].into());
 }
 
 #[test]

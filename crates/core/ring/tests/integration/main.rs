@@ -10,4 +10,6 @@ mod changes;
 mod data_loss;
 mod preview;
 mod ring;
+mod search;
+mod voter_model;
 mod walk;

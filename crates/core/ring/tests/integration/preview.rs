@@ -1,9 +1,9 @@
 //! Tests that layout previews match the layouts that are later proposed.
 
+use crate::chain::cluster::decide;
 use crate::ring;
-
 use crate::ring::{bootstrap_with, join, member, member_in};
-use dunlin_ring::{LayoutChain, LayoutPreview, Member, Placement, StagedChange, rack_distribution};
+use dunlin_ring::{Decision, LayoutChain, LayoutPreview, Member, Placement, StagedChange, rack_distribution};
 use dunlin_types::HostId;
 use dunlin_types::schema::Replication;
 use std::collections::BTreeSet;
@@ -18,12 +18,11 @@ fn hosts(chain: &LayoutChain) -> BTreeSet<HostId> {
     chain.newest().members.iter().map(|m| m.host).collect()
 }
 
-/// Asserts that the first live member proposes exactly the previewed layout.
+/// Asserts that a change begins with exactly the previewed layout.
 fn check(mut chain: LayoutChain, live: &BTreeSet<HostId>) -> LayoutChain {
     let LayoutPreview { before, after, .. } = chain.preview(live, &[]);
     assert_eq!(before.digest(), chain.completed().digest());
-    let me = *live.iter().next().unwrap();
-    assert_eq!(chain.propose(me, live, &[]), before != after);
+    assert_eq!(decide(&mut chain, live, &[]), (before != after).then_some(Decision::Begin));
     assert_eq!(chain.newest().digest(), after.digest());
     chain
 }
@@ -47,7 +46,7 @@ fn every_change_matches_its_preview() {
 }
 
 #[test]
-fn change_staged_during_a_transition_follows_the_current_candidate() {
+fn change_staged_during_a_transition_follows_the_change_in_progress() {
     let mut chain = six();
     let mut live = hosts(&chain);
     let (me, last) = (*live.first().unwrap(), *live.last().unwrap());
@@ -64,8 +63,9 @@ fn change_staged_during_a_transition_follows_the_current_candidate() {
     chain.stage(me, last, StagedChange::Remove).unwrap();
     let LayoutPreview { before, after, .. } = chain.preview(&live, &[]);
     assert_eq!(before.digest(), chain.completed().digest());
-    assert!(chain.propose(me, &live, &[]));
-    assert_eq!(chain.newest().digest(), after.digest());
+    assert_eq!(decide(&mut chain, &live, &[]), Some(Decision::Abort));
+    // The abort takes a version, so the digests differ.
+    assert_eq!(check(chain, &live).newest().ownership_digest(), after.ownership_digest());
 }
 
 #[test]

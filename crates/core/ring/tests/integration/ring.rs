@@ -141,8 +141,7 @@ pub fn moves(old: &Layout, new: &Layout, replication: &Replication) -> Vec<Move>
     moves_between(old, &Placement::new(old, replication), &Placement::new(new, replication))
 }
 
-/// Returns the fence of the view that node `me` builds from its chain.
-pub fn fence(chain: &LayoutChain, me: HostId) -> Fence {
-    let newest = LayoutStamp::of(chain.layouts_of(me).last().unwrap());
-    Fence { newest, read: chain.read_layout(me).version }
+/// Returns the fence of a node that has `chain`.
+pub fn fence(chain: &LayoutChain) -> Fence {
+    Fence { newest: LayoutStamp::of(chain.newest()), read: chain.read_layout().version }
 }

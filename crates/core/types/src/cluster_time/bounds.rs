@@ -28,8 +28,7 @@ pub struct TimeBounds {
     pub repair_delay: Duration,
     /// Age up to which a record that was read from one replica may be merged into another: three quarters.
     pub copy_age: Duration,
-    /// Time for which a new owner trusts a record while it waits for its ring layout, and again while it waits for the
-    /// old owners to acknowledge that: one eighth.
+    /// Time for which a new owner trusts a record while it waits for its ring layout: one eighth.
     pub layout_delay: Duration,
     /// Largest error of a confirmed time, and largest change of it that is not a step: one quarter, within 2 to 60 s.
     pub clock_error: Duration,

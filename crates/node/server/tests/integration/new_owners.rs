@@ -1,5 +1,4 @@
-//! Integration tests that a new owner resurrects nothing that the old owners purged before they knew of it, and
-//! misses no table.
+//! Integration tests that a new owner resurrects nothing that was deleted while it was absent, and misses no table.
 
 use crate::hub::{Hub, run};
 use crate::outdated_schema::fail_schema_writes;
@@ -37,8 +36,8 @@ async fn propose_third_replica(proposer: &Arc<Node>, then: impl Future<Output = 
     tokio::select! { biased; () = proposed => {}, () = alter => {} }
 }
 
-/// Three nodes, of which only the proposer knows the layout that makes it the third replica of a row. It has that row.
-struct UnknownOwner {
+/// Three nodes, of which the proposer was cut off as soon as it became the third replica of a row. It has that row.
+struct AbsentOwner {
     hub: Arc<Hub>,
     old_owners: Vec<Arc<Node>>,
     /// The proposer's number and disk.
@@ -48,9 +47,9 @@ struct UnknownOwner {
     key: u32,
 }
 
-impl UnknownOwner {
+impl AbsentOwner {
     /// Also returns the proposer, which is disconnected.
-    async fn new() -> (UnknownOwner, Arc<Node>) {
+    async fn new() -> (AbsentOwner, Arc<Node>) {
         let (hub, disks) = (Arc::new(Hub::default()), three_disks());
         let mut nodes = start_cluster(&hub, &disks, fast_purge_config).await;
         let index = (0..3).min_by_key(|index| nodes[*index].host()).expect("three nodes");
@@ -69,23 +68,24 @@ impl UnknownOwner {
         let insert = format!("INSERT INTO ks.t (k, v) VALUES ({key}, 'v') USING CONSISTENCY ONE");
         propose_third_replica(&proposer, async { drop(proposer.session().execute(&insert).await) }).await;
         assert_eq!(entries(&proposer, table), 1, "the new owner has the row");
-        (UnknownOwner { hub, old_owners: nodes, number, disk: disks[index].clone(), table, key }, proposer)
+        (AbsentOwner { hub, old_owners: nodes, number, disk: disks[index].clone(), table, key }, proposer)
     }
 
-    /// Deletes the row on the old owners, and waits until they have purged the tombstone.
-    async fn delete_and_purge(&self) {
-        sleep(Duration::from_millis(10)).await;
-        let delete = format!("DELETE FROM ks.t USING CONSISTENCY ALL WHERE k = {}", self.key);
+    /// Deletes the row on the old owners, once they have completed the change.
+    async fn delete(&self) {
+        let has_missed = |node: &Arc<Node>| node.view().layouts.len() == 1 && !node.view().missed.is_empty();
+        until("the change is complete", || self.old_owners.iter().all(has_missed)).await;
+        let delete = format!("DELETE FROM ks.t USING CONSISTENCY QUORUM WHERE k = {}", self.key);
         ok(&self.old_owners[0], &delete).await;
-        wait_until_purged(&self.old_owners, self.table).await;
-        assert!(self.old_owners.iter().all(|node| node.view().layouts.len() == 1));
     }
 
-    /// Completes the topology change, and checks that the row stays deleted.
+    /// Lets the proposer catch up, and checks that the row stays deleted.
     async fn reconnect_and_check(self, proposer: Arc<Node>) {
         self.hub.cut(address(self.number), false);
         let nodes = [self.old_owners, vec![proposer]].concat();
-        until("the change is complete", || is_converged(&nodes, 3)).await;
+        let has_caught_up = || nodes[2].view().missed.is_empty() && nodes[2].ranges.is_all_trusted();
+        until("the node has caught up", || is_converged(&nodes, 3) && has_caught_up()).await;
+        wait_until_purged(&nodes, self.table).await;
         let reply = ok(&nodes[2], "SELECT COUNT(*) FROM ks.t USING CONSISTENCY ALL").await;
         assert!(reply.contains("ROW\t0\n"), "{reply}");
         stop_all(&nodes).await;
@@ -95,8 +95,8 @@ impl UnknownOwner {
 #[test]
 fn new_owner_behind_a_partition_resurrects_nothing() {
     run(async {
-        let (cluster, proposer) = UnknownOwner::new().await;
-        cluster.delete_and_purge().await;
+        let (cluster, proposer) = AbsentOwner::new().await;
+        cluster.delete().await;
         cluster.reconnect_and_check(proposer).await;
     });
 }
@@ -104,12 +104,10 @@ fn new_owner_behind_a_partition_resurrects_nothing() {
 #[test]
 fn new_owner_that_was_down_resurrects_nothing() {
     run(async {
-        let (cluster, proposer) = UnknownOwner::new().await;
-        assert!(proposer.ranges.is_all_trusted(), "the acknowledgements are not overdue yet");
+        let (cluster, proposer) = AbsentOwner::new().await;
         stop(proposer).await;
-        cluster.delete_and_purge().await;
+        cluster.delete().await;
         let proposer = start(&cluster.hub, &cluster.disk, fast_purge_config(cluster.number), cluster.number);
-        assert!(!proposer.ranges.is_all_trusted());
         cluster.reconnect_and_check(proposer).await;
     });
 }
@@ -117,10 +115,9 @@ fn new_owner_that_was_down_resurrects_nothing() {
 #[test]
 fn new_owner_that_was_paused_resurrects_nothing() {
     run(async {
-        let (cluster, proposer) = UnknownOwner::new().await;
+        let (cluster, proposer) = AbsentOwner::new().await;
         cluster.hub.pause(address(cluster.number), Duration::from_secs(20));
-        cluster.delete_and_purge().await;
-        assert!(proposer.ranges.is_all_trusted(), "the process is still paused");
+        cluster.delete().await;
         cluster.reconnect_and_check(proposer).await;
     });
 }
@@ -180,8 +177,7 @@ async fn join_without_the_schema(restarts: bool) {
     }
     let mut joining = start(&hub, &disks[2], config(3, 1), 3);
     fail_schema_writes(&disks[2]);
-    until("the layout", || joining.view().layouts.len() == 2 && joining.view().unacknowledged.is_empty())
-        .await;
+    until("the layout", || joining.view().layouts.len() == 2).await;
     assert!(joining.view().schema.table("ks", "t").is_none());
     if restarts {
         stop(joining).await;

@@ -409,27 +409,18 @@ fn joining_owner_votes_without_its_old_data_while_another_owner_is_down() {
 }
 
 #[test]
-fn move_to_another_data_centre_waits_for_every_owner_only_with_paxos() {
-    let cluster = CasCluster::new(RequestTestCluster::with_joiners(3, 4, 3), ConflictMode::LastWriteWins);
-    let next =
-        Arc::new(cluster.layout.next(3, vec![member(1), member(2), member_in("other", 3)], Vec::new()));
-    cluster.set_layouts(0, &[&cluster.layout, &next], 2);
-    let view = cluster.nodes[0].views.load();
-    let losses = losses(&view, view.fence.newest);
-    let copies = |table| losses.iter().find(|loss| loss.table == table).unwrap().copies;
-    assert_eq!([cluster.latest.id, cluster.rows.id, cluster.rows.id.paxos()].map(copies), [1, 3, 3]);
-}
-
-#[test]
-fn shrinking_data_centre_hands_plain_tables_over_to_every_owner() {
+fn every_remaining_owner_pulls_when_a_data_centre_shrinks() {
     let members = ["a", "a", "b", "b"].into_iter().enumerate().map(|(node, center)| member_in(center, node));
     let members: Vec<_> = members.collect();
     let factors = Replication::NetworkTopology([("a".to_owned(), 2), ("b".to_owned(), 2)].into());
     let cluster = RequestTestCluster::build(members.clone(), 3, factors, false);
     let next = Arc::new(cluster.layout.next(3, members[1..].to_vec(), Vec::new()));
-    cluster.set_layouts(0, &[&cluster.layout, &next], 2);
-    let view = cluster.nodes[0].views.load();
-    assert_eq!(losses(&view, view.fence.newest)[0].copies, 3);
+    for (node, local_owners) in [(1, 2), (2, 0)] {
+        cluster.set_layouts(node, &[&cluster.layout, &next], 2);
+        let view = cluster.nodes[node].views.load();
+        let gain = &gains(&view, view.fence.newest)[0];
+        assert_eq!((gain.owners.len(), gain.local_owners.len()), (4, local_owners));
+    }
 }
 
 #[test]
@@ -442,10 +433,10 @@ fn owner_that_moves_to_another_data_centre_counts_in_each_layout_by_its_name_the
         cluster.set_layouts(node, &[&cluster.layout, &next], 2);
     }
     let view = cluster.nodes[0].views.load();
-    assert_eq!(losses(&view, view.fence.newest)[0].copies, 3);
+    assert!(losses(&view, view.fence.newest).is_empty(), "it keeps its data");
     assert_eq!(gains(&view, view.fence.newest)[0].local_owners.len(), 3);
     let view = cluster.nodes[1].views.load();
-    assert!(gains(&view, view.fence.newest).is_empty());
+    assert_eq!(gains(&view, view.fence.newest)[0].local_owners.len(), 3);
     let table = view.table(cluster.rows.id).unwrap();
     let target = RequestTarget::of_read(Arc::clone(&view), table.clone(), Token(0), Consistency::LocalQuorum);
     let needs = Vec::from_iter(target.needs.iter().map(|need| (need.members.count(), need.required)));

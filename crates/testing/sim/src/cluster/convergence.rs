@@ -224,6 +224,10 @@ impl SimCluster {
                     format!("{name} does not see these nodes as up: {}", missing.join(", ")),
                 );
             }
+            if !view.missed.is_empty() {
+                let message = format!("{name} knows of members that have missed transfers: {:?}", view.missed);
+                return not_converged(Rule::NOT_HEALED, message);
+            }
             let versions: Vec<u64> = view.layouts.iter().map(|layout| layout.version).collect();
             let [layout] = &view.layouts[..] else {
                 return not_converged(

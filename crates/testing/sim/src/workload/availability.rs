@@ -16,6 +16,8 @@ const USING: &str = "USING CONSISTENCY QUORUM AND TIMEOUT 10s";
 const COMPLETE_WITHIN: Nanos = 120 * SECOND;
 /// Time for which a node's outage or return may go unnoticed.
 const NOTICED_WITHIN: Nanos = 20 * SECOND;
+/// Time in which former owners empty their ranges. One that regains a range before that needs all its other owners.
+const CLEANED_UP_WITHIN: Nanos = 5 * SECOND;
 /// Maximum number of outages during one change.
 const OUTAGES_MAX: usize = 3;
 /// Number of keys in each table.
@@ -76,7 +78,11 @@ impl SimClient {
         if client.client.rng.chance(if cluster.options.replicas[1] > 0 { 0.6 } else { 0.3 }) {
             return client.move_node().await;
         }
-        client.change_during_outages().await?;
+        if client.client.rng.chance(0.4) {
+            client.change_without_a_member().await?;
+        } else {
+            client.change_during_outages().await?;
+        }
         cluster.abort_all_changes().await.map(drop).map_err(violation)
     }
 }
@@ -158,6 +164,41 @@ impl QuorumClient {
             cluster.world.sleep(100 * MILLISECOND).await;
         }
         Ok(())
+    }
+
+    /// Takes a member down, completes several changes without it, and brings it back.
+    async fn change_without_a_member(&mut self) -> Result<(), Violation> {
+        let cluster = self.client.cluster.clone();
+        cluster.wait_until_healthy(COMPLETE_WITHIN).await.map_err(violation)?;
+        cluster.world.sleep(CLEANED_UP_WITHIN).await;
+        let machines = self.ready_machines();
+        let (victim, outage) = (self.client.rng.pick(&machines), self.client.rng.pick(&OUTAGES));
+        let Some(host) = cluster.begin_outage(victim, outage) else { return Ok(()) };
+        self.avoided.push(victim);
+        let is_known = || cluster.running_except(victim).iter().all(|other| !other.node.view().is_alive(host));
+        self.wait_until(NOTICED_WITHIN, is_known).await;
+
+        for factor in [4, 3] {
+            self.replicate(factor).await?;
+            self.await_factor(factor).await?;
+            cluster.world.sleep(CLEANED_UP_WITHIN).await;
+        }
+        // A machine that starts now would not be isolated from the victim.
+        if outage != Outage::Isolation {
+            cluster.join_spare();
+            let spare = cluster.len() - 1;
+            if !self.wait_until(COMPLETE_WITHIN, || cluster.is_ready(spare)).await {
+                let message = "a join did not complete while one member was down".to_owned();
+                return Err(Violation { rule: Rule::NOT_HEALED, message });
+            }
+        }
+        self.use_keys(KEYS / 4).await?;
+        cluster.world.trace_event("ring changed without a member", &[]);
+
+        cluster.end_outage(victim, outage);
+        cluster.wait_until_healthy(COMPLETE_WITHIN).await.map_err(violation)?;
+        self.avoided.pop();
+        self.use_keys(KEYS / 2).await
     }
 
     /// Starts a change, and takes one node after another down while it lasts.
@@ -248,11 +289,10 @@ impl QuorumClient {
             let placed = view.keyspace("up").map_or(&[][..], |keyspace| &keyspace.placements[..]);
             placed.iter().all(|placed| placed.replicas(Token(0)).len() >= 3)
         };
-        // Invariant L10: the change is withdrawn, unless all nodes have synced.
+        // Invariant L10: the change is withdrawn, unless reads have switched.
         let is_made = |running: &RunningNode| {
             let Some(chain) = running.node.membership.chain() else { return false };
-            !chain.in_transition()
-                || chain.watermarks(running.node.host()).sync_ack_max > chain.completed().version
+            !chain.in_transition() || chain.is_switched()
         };
         let is_withdrawn =
             self.wait_until(5 * SECOND, || cluster.running_except(down).iter().all(has_three)).await;

@@ -2,6 +2,7 @@
 //!
 //! `cargo test` ignores those of many runs. `cargo xtask check` runs them on an optimised build, for every change.
 
+mod absent;
 mod availability;
 mod clocks;
 mod collections;

@@ -4,7 +4,6 @@
 use crate::script;
 use dunlin_check::oracle::TableMode;
 use dunlin_replication::message::ReplicaRequest;
-use dunlin_ring::LayoutStamp;
 use dunlin_sim::cli::run_all;
 use dunlin_sim::cluster::SimCluster;
 use dunlin_sim::fault::SimFault;
@@ -153,27 +152,6 @@ fn restarted_nodes_serve_while_the_other_data_center_is_down() {
     });
     assert_eq!(world.run(200 * SECOND, || done.load(Ordering::Relaxed)), SimStopReason::Done);
     cluster.close();
-}
-
-#[test]
-fn cleanup_resumes_after_a_peer_has_dropped_its_newer_layout() {
-    script::run(script::options(3), "'dc1': 3", |script| async move {
-        script.execute(0, "UPDATE ks.t USING CONSISTENCY ALL SET v = 'x' WHERE k = 'a'").await;
-        let (table, peer) = (script.at().table, script.node(0).host());
-        let views = [1, 2].map(|machine| script.node(machine).coordinator().core().views.clone());
-        // The peer is down, so the first attempts to fetch its layouts fail.
-        script.cluster.crash(0, true);
-        for views in &views {
-            views.report(peer, LayoutStamp { version: 100, digest: 0 });
-        }
-        script.sleep(10).await;
-        assert!(views.iter().all(|views| views.is_behind()));
-        script.start(0).await;
-        script.wait_until_healthy().await;
-        script.alter("'dc1': 1").await;
-        let copies = || (0..3).map(|machine| script.records(machine, table)).sum::<u64>();
-        script.until("only the owner has the row", || copies() == 1).await;
-    });
 }
 
 #[test]

@@ -139,14 +139,10 @@ impl MembershipState {
         [own].into_iter().chain(members).chain(others).collect()
     }
 
-    /// Invariant R3: returns whether this node may let a topology change advance to the point where previous owners
-    /// drop their data. It may not while it needs them to refetch lost data, or while a live member has not yet
-    /// confirmed that this node's data directory was not rolled back.
-    pub(crate) fn may_advance(&self) -> bool {
-        let me = self.me();
-        let is_checked = |host| host == me || !self.gossip.is_up(host) || self.rollback.is_verified(host);
-        let has_committed = self.chain.as_ref().is_some_and(|c| c.watermarks(me).commitment().is_some());
-        has_committed
-            || (self.ranges.is_all_trusted() && self.members().all(|member| is_checked(member.host)))
+    /// Returns whether every member that this node reaches has confirmed that its data directory was not rolled back.
+    pub(crate) fn is_rollback_checked(&self) -> bool {
+        let is_checked =
+            |host| host == self.me() || self.rollback.is_verified(host) || !self.is_reachable(host);
+        self.members().all(|member| is_checked(member.host))
     }
 }

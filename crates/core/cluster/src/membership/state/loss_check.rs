@@ -61,37 +61,27 @@ pub(crate) struct LossCheck {
     pub(crate) blocked: Vec<BlockedChangeReport>,
     /// Newest ring layout, staged changes and schema version that `blocked` was computed from.
     pub(crate) blocked_for: Option<(LayoutDigest, Arc<Staging>, SchemaStamp)>,
-    /// Inputs with which the last attempt to propose a ring layout did nothing: the [`LayoutChain`] digest,
-    /// the live hosts, the schema version and whether the node had started.
-    pub(crate) idle_for: Option<([u8; 32], BTreeSet<HostId>, SchemaStamp, bool)>,
+    /// The nodes that the changes wait for, with the digest of the chain, the usable hosts and the schema version that
+    /// they were computed from.
+    awaited: Option<(AwaitedInputs, BTreeSet<HostId>)>,
 }
 
+type AwaitedInputs = ([u8; 32], BTreeSet<HostId>, SchemaStamp);
+
 impl LossCheck {
-    /// Proposes the next ring layout ([`LayoutChain::propose`]) and returns whether it did. Skips the costly
-    /// data loss check if the last attempt with the same inputs proposed nothing.
-    ///
-    /// A node that `has_started` knows who is down, and may also [withdraw](LayoutChain::withdraw) a layout.
-    pub(crate) fn propose(
+    /// Returns [`LayoutChain::waits_for`], which is computed only if its inputs have changed.
+    pub(crate) fn waits_for(
         &mut self,
-        chain: &mut LayoutChain,
-        me: HostId,
+        chain: &LayoutChain,
         live: BTreeSet<HostId>,
         schema: &Schema,
-        has_started: bool,
-    ) -> bool {
-        let inputs = (chain.digest(), live, schema.version(), has_started);
-        if self.idle_for.as_ref() == Some(&inputs) {
-            return false;
-        }
-        let keyspaces = keyspaces_with_tables(schema);
-        let mut proposed = chain.propose(me, &inputs.1, &keyspaces);
-        if has_started && chain.withdraw(me, &inputs.1, &keyspaces) {
-            tracing::info!(
-                "topology change withdrawn: QUORUM requests need a node that is down. It starts again when all are up"
-            );
-            proposed = true;
-        }
-        self.idle_for = (!proposed).then_some(inputs);
-        proposed
+    ) -> BTreeSet<HostId> {
+        let inputs = (chain.digest(), live, schema.version());
+        self.awaited.take_if(|(known, _)| *known != inputs);
+        let compute = || {
+            let awaited = chain.waits_for(&inputs.1, &keyspaces_with_tables(schema));
+            (inputs, awaited)
+        };
+        self.awaited.get_or_insert_with(compute).1.clone()
     }
 }

@@ -18,6 +18,7 @@ use crate::discovery::seeds::Seeds;
 use crate::membership::contacts::Contacts;
 use crate::message::common_revision;
 use crate::rollback::RollbackState;
+use crate::schema::keyspaces_with_tables;
 use bytes::Bytes;
 use down_log::DownPeer;
 use dunlin_gossip::{Gossip, GossipPeer, key};
@@ -25,7 +26,7 @@ use dunlin_paxos::Ballot;
 use dunlin_ranges::Ranges;
 use dunlin_replication::readiness::Readiness;
 use dunlin_replication::view::{View, ViewParts};
-use dunlin_ring::{Layout, LayoutChain, LayoutDigest, Member, StagedChange};
+use dunlin_ring::{Layout, LayoutChain, LayoutDigest, Member, MemberProgress, StagedChange};
 use dunlin_types::runtime::TaskHandle;
 use dunlin_types::schema::{Schema, SchemaStamp};
 use dunlin_types::{HostId, MonoTime, NotReadyReason};
@@ -55,6 +56,10 @@ pub(crate) struct MembershipState {
     pub(crate) loss_check: LossCheck,
     /// Task that streams data for a topology change, with the digest of the target ring layout.
     pub(crate) syncing: Option<(LayoutDigest, TaskHandle)>,
+    /// This node's part in topology changes, which it gossips.
+    pub(crate) progress: MemberProgress,
+    /// Whether that has changed since it was last sent to the first proposer.
+    pub(crate) is_progress_unsent: bool,
     /// Peers that went down since startup.
     pub(crate) down_peers: BTreeMap<HostId, DownPeer>,
     pub(crate) stopping: bool,
@@ -145,9 +150,31 @@ impl MembershipState {
         self.gossip.text(host, key::NOT_READY_REASONS)?.split(' ').find_map(NotReadyReason::from_name)
     }
 
-    /// Returns the ring layout for which this node has yet to record on disk that it has finished streaming.
+    /// Returns the ring layout for which this node is to stream now.
     pub(crate) fn layout_to_sync(&self) -> Option<&Arc<Layout>> {
-        self.chain.as_ref()?.candidate_to_sync(self.me())
+        let (chain, me) = (self.chain.as_ref()?, self.me());
+        let takes_part = |new: &&Arc<Layout>| {
+            new.contains(me) || (chain.completed().contains(me) && !new.removed.contains(&me))
+        };
+        chain.layout_to_stream().filter(takes_part)
+    }
+
+    /// Returns whether this node has the schema with which its epoch began, or a later one.
+    pub(crate) fn has_schema_of_epoch(&self) -> bool {
+        self.chain.as_ref().is_some_and(|chain| self.schema.version() >= chain.schema_version())
+    }
+
+    /// Returns each node's last known report on its part in topology changes.
+    pub(crate) fn progress_of_nodes(&self) -> BTreeMap<HostId, MemberProgress> {
+        let report = |host| Some((host, self.gossip.state(host)?.text(key::PROGRESS)?.parse().ok()?));
+        self.known_hosts().into_iter().filter_map(report).collect()
+    }
+
+    /// Returns whether a peer is up, and this node's last request to it has not failed. Gossip through a third node
+    /// shows only the first.
+    pub(crate) fn is_reachable(&self, host: HostId) -> bool {
+        self.gossip.is_up(host)
+            && self.address(host).is_none_or(|address| self.contacts.failure(address).is_none())
     }
 
     /// Returns whether every member is up.
@@ -170,8 +197,8 @@ impl MembershipState {
         let mut read_version = 0;
         let mut alive = self.gossip.live();
         if let Some(chain) = &self.chain {
-            read_version = chain.read_layout(me).version;
-            layouts = chain.layouts_of(me);
+            read_version = chain.read_layout().version;
+            layouts = chain.write_layouts().to_vec();
             // Never send requests to a node removed as dead, even if gossip still shows it up: another node
             // may have its address.
             alive.retain(|host| !chain.newest().removed.contains(host));
@@ -182,6 +209,7 @@ impl MembershipState {
             data_center: self.member.data_center.clone(),
             layouts,
             read_version,
+            missed: self.chain.as_ref().map(|chain| Arc::clone(chain.missed())).unwrap_or_default(),
             schema: Arc::clone(&self.schema),
             alive,
             not_serving: self
@@ -196,16 +224,16 @@ impl MembershipState {
         let mut view = View::build(parts, previous);
         let announced = view.peers.keys().chain([&me]).map(|host| self.gossip.text(*host, key::REVISION));
         view.revision = common_revision(announced);
-        view.excused = self.chain.as_ref().map(LayoutChain::excused_members).unwrap_or_default();
-        view.unacknowledged = self.chain.as_ref().map(LayoutChain::unacknowledged).unwrap_or_default();
+        if let Some(chain) = self.chain.as_ref().filter(|chain| chain.in_transition()) {
+            view.keyspaces_without_quorum =
+                chain.keyspaces_without_quorum(&keyspaces_with_tables(&self.schema));
+            view.has_streamed = self.progress.streamed == chain.newest().version;
+        }
 
         // A change of this node's own report builds no new view. Its requests notice those links themselves.
         for &host in view.alive.iter().filter(|host| **host != me) {
             let unheard = self.gossip.unreachable_peers(host).into_iter().map(|(peer, _)| (host, peer.host));
             view.broken_links.extend(unheard.filter(|(_, peer)| view.alive.contains(peer)));
-        }
-        if let (Some(chain), [_, .., proposed]) = (&self.chain, &view.layouts[..]) {
-            view.has_streamed = chain.watermarks(me).synced(&proposed.digest());
         }
         view.is_lone = self.lone.is_lone;
         view.actor_salt = self.lone.actor_salt;

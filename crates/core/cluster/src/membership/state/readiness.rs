@@ -6,9 +6,8 @@
 //! members to form a majority, itself included. It then has everything that a majority had when the sync
 //! started. It then stays ready until the process exits.
 //!
-//! The members are those of this node's read layout. That layout cannot be retired without this node's
-//! acknowledgement, so any schema change that reached a majority of every active layout is known to at least
-//! one synced member.
+//! The members are the voters of this node's epoch. Any later change of the schema or the ring has the vote of at
+//! least one synced member, which then reports the change or an undecided vote.
 //!
 //! A majority may be unreachable for hours, for example when one of two data centers is down. Nodes that kept
 //! running continue to serve, and a restart must not prevent that. After a bounded wait a node therefore
@@ -25,6 +24,7 @@ use dunlin_ring::{ChangeSubject, Layout, Member};
 use dunlin_types::consistency::majority;
 use dunlin_types::runtime::Runtime;
 use dunlin_types::{HostId, MonoTime, NotReadyReason, TableId, Token, TokenRange, TokenRanges};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -95,7 +95,7 @@ impl MembershipState {
     fn not_ready_reason(&mut self, runtime: &dyn Runtime) -> Option<(NotReadyReason, String)> {
         let me = self.me();
         let layout =
-            self.chain.as_ref().map(|chain| chain.read_layout(me)).filter(|layout| layout.contains(me));
+            self.chain.as_ref().map(|chain| chain.read_layout()).filter(|layout| layout.contains(me));
         let Some(layout) = layout.cloned() else {
             return Some(match self.status(me) {
                 "left" => (NotReadyReason::Left, LEFT.to_owned()),
@@ -107,11 +107,12 @@ impl MembershipState {
             return None;
         }
 
+        let voters = self.chain.as_ref()?.completed().clone();
         let undecided_vote = || {
             let why = "it is querying a majority of the members for the outcome of the last schema change";
             self.startup_sync.undecided_vote.then(|| why.to_owned())
         };
-        let mut why = undecided_vote().or_else(|| self.pending_sync_reason(&layout, runtime));
+        let mut why = undecided_vote().or_else(|| self.pending_sync_reason(&voters, runtime));
         if (self.startup_sync.undecided_vote || self.startup_sync.majority_since.is_none())
             && let Some(synced_with) = self.fallback(&layout, runtime.mono())
         {
@@ -186,26 +187,21 @@ impl MembershipState {
         let Some(chain) = &self.chain else { return Vec::new() };
         let is_lone = self.lone.is_lone;
         let has_fallen_back = self.serves_without_majority();
-        // Gossip through a third node shows that a member is up, but carries no reading of its clock.
-        let is_reachable = |host| {
-            self.gossip.is_up(host)
-                && self.address(host).is_none_or(|address| self.contacts.failure(address).is_none())
-        };
 
         let voter = |host| {
             if host == self.me() {
                 if is_lone { ClockVoter::Lone } else { ClockVoter::Own }
-            } else if has_fallen_back && !is_reachable(host) {
+            } else if has_fallen_back && !self.is_reachable(host) {
                 ClockVoter::Absent(host)
             } else {
                 ClockVoter::Peer(host)
             }
         };
-        let members = chain.read_layout(self.me()).members.iter().map(|member| member.host);
+        let members = chain.read_layout().members.iter().map(|member| member.host);
         members.filter(|host| !chain.newest().removed.contains(host)).map(voter).collect()
     }
 
-    fn why_not_joined(&self) -> String {
+    fn why_not_joined(&mut self) -> String {
         let own = ChangeSubject::Host(self.own_change());
         if let Some(blocked) = self.loss_check.blocked.iter().find(|blocked| blocked.subject == own) {
             return format!("it cannot join, because {}", blocked.reason);
@@ -213,19 +209,27 @@ impl MembershipState {
         if let Some(error) = &self.join_request.error {
             return format!("it cannot join: {error}");
         }
-        let is_stalled = |host| {
-            self.gossip.is_up(host) && self.not_ready_reason_of(host) == Some(NotReadyReason::DiskStalled)
-        };
-        if let Some(member) = self.members().find(|member| is_stalled(member.host)) {
+
+        let (stalled, usable): (BTreeSet<HostId>, BTreeSet<HostId>) = (self.gossip.live().into_iter())
+            .partition(|host| self.not_ready_reason_of(*host) == Some(NotReadyReason::DiskStalled));
+        let awaited = self.chain.as_ref().map(|chain| self.loss_check.waits_for(chain, usable, &self.schema));
+        let awaited = awaited.into_iter().flatten();
+        let awaited: Vec<&Member> =
+            awaited.filter_map(|host| self.members().find(|m| m.host == host)).collect();
+        if let Some(member) = awaited.iter().find(|member| stalled.contains(&member.host)) {
             return format!("it is waiting for {}, whose disk has stalled", member.name);
         }
-        match self.unreachable().join(", ") {
-            missing if missing.is_empty() => "it is streaming its share of the data".to_owned(),
-            missing => format!(
-                "all members must be up for a node to join; no response from {missing}. Start them, or \
-                 remove permanently lost nodes (nodetool removenode)"
-            ),
+        if awaited.is_empty() {
+            return "it is streaming its share of the data".to_owned();
         }
+
+        let missing =
+            awaited.iter().map(|member| self.describe_member(member)).chain(self.seeds.unresolved());
+        format!(
+            "a join needs a majority of the members, and of the replicas of each range that moves; no response from {}. \
+             Start them, or remove permanently lost nodes (nodetool removenode)",
+            Vec::from_iter(missing).join(", ")
+        )
     }
 
     /// Returns the reason why this node is isolated, or `None` if it reaches another member or is the only
@@ -348,12 +352,11 @@ impl MembershipState {
     }
 
     /// Returns whether this node lost data only in ranges that it does not replicate under the last completed
-    /// ring layout. Such a loss does not make it a stale replica: a topology change cannot complete before
-    /// the node has refetched the data, unless the node has already committed to it (see
-    /// [`MembershipState::may_advance`]), in which case this returns `false`.
+    /// ring layout. Such a loss does not make it a stale replica: the node does not count for the quorums of a
+    /// topology change before it has refetched the data. Returns `false` once reads have switched.
     fn only_pending_ranges_are_lost(&self, view: &View) -> bool {
         let Some(chain) = &self.chain else { return false };
-        if self.ranges.is_everything_lost() || chain.watermarks(view.me).commitment().is_some() {
+        if self.ranges.is_everything_lost() || chain.is_switched() {
             return false;
         }
         let completed = chain.completed().digest();

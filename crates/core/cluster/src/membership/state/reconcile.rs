@@ -1,5 +1,5 @@
-//! The step that follows every change of the membership state: processes gossip events, takes the topology
-//! change steps that are due, and returns the side effects to carry out.
+//! The step that follows every change of the membership state: processes gossip events, announces this
+//! node's state, and returns the side effects to carry out.
 
 use super::down_log::{DownPeer, LivenessChange, LivenessChangeKind};
 use super::loss_check::BlockedChangeReport;
@@ -21,6 +21,8 @@ pub(crate) struct Effects {
     pub(crate) save_chain: bool,
     /// Whether a newly saved chain must be pushed to peers.
     pub(crate) broadcast_chain: bool,
+    /// Whether a decision on the ring may have become due.
+    pub(crate) decide_now: bool,
     /// Whether this node's gossip values changed, so that a round should start immediately.
     pub(crate) gossip_now: bool,
     /// Peers that went down or came up, to be logged.
@@ -31,15 +33,14 @@ pub(crate) struct Effects {
 }
 
 impl MembershipState {
-    /// Processes gossip events, takes the topology change steps that are due on this node, and returns the
-    /// resulting side effects.
+    /// Processes gossip events, announces this node's state, and returns the resulting side effects.
     pub(crate) fn reconcile(&mut self, previous: &View, runtime: &dyn Runtime) -> Effects {
         let mut effects = Effects::default();
         let mut changed = self.process_gossip_events(runtime, &mut effects);
         if self.stopping {
             self.discard_draft();
         } else {
-            self.advance_chain(runtime);
+            self.request_own_change();
             self.remove_departed_nodes();
         }
 
@@ -58,6 +59,7 @@ impl MembershipState {
             && self.gossip.set(key::CHAIN_DIGEST, Bytes::copy_from_slice(&digest))
         {
             effects.broadcast_chain = true;
+            self.log_decisions(previous);
             effects.gossip_now = true;
             changed = true;
         }
@@ -69,6 +71,11 @@ impl MembershipState {
             changed = true;
         }
 
+        if self.announce_progress(previous) {
+            effects.gossip_now = true;
+            changed = true;
+        }
+
         self.find_blocked_changes();
         if self.update_readiness(runtime) {
             effects.gossip_now = true;
@@ -76,6 +83,7 @@ impl MembershipState {
         }
 
         if changed {
+            effects.decide_now = true;
             // While stopping, the status must remain the shutdown announcement.
             if !self.stopping {
                 let status = self.status(self.me());
@@ -87,62 +95,46 @@ impl MembershipState {
         effects
     }
 
-    /// Takes this node's due steps in a topology change: requests its own join, then proposes, acknowledges
-    /// or completes the next ring layout.
-    fn advance_chain(&mut self, runtime: &dyn Runtime) {
-        let me = self.me();
+    /// Stages this node's join, or the change of its addresses, location or weight.
+    fn request_own_change(&mut self) {
         // Fast path for nearly every message: avoid cloning the chain when there is nothing to do.
         if self.draft.is_none() && self.chain.as_ref().is_some_and(|chain| self.is_idle(chain)) {
             self.join_request.idle_chain = self.chain.as_ref().map(LayoutChain::digest);
-            (self.join_request.error, self.join_request.debouncer) = Default::default();
+            self.join_request.error = None;
             return;
         }
-
-        let live = self.gossip.live();
-        let may_advance = self.may_advance();
         self.draft();
         self.stage_join_request();
-        let waits_for_members = self.draft.as_ref().is_some_and(|chain| self.waits_for_members(chain));
-        let Some(chain) = &mut self.draft else { return };
+    }
 
-        let waiting = if chain.in_transition() { 0 } else { chain.pending_changes().count() };
-        let load = self.gossip.state(me).and_then(|own| own.text(key::LOAD)?.parse().ok()).unwrap_or(0);
-        let debouncing = self.join_request.debouncer.should_wait(waiting, load, runtime.mono());
-        if !debouncing
-            && (!waits_for_members || runtime.buggify("propose_early"))
-            && !runtime.buggify("propose_late")
-            && self.loss_check.propose(chain, me, live, &self.schema, self.startup_sync.is_complete)
-        {
-            let newest = chain.newest();
-            tracing::info!(
-                version = newest.version,
-                members = newest.members.len(),
-                "topology change started: proposed a new ring layout"
-            );
-            runtime.event("layout_proposed", newest.version, me.short());
+    /// Gossips this node's part in topology changes, and returns whether that has changed.
+    fn announce_progress(&mut self, previous: &View) -> bool {
+        let Some(chain) = &self.chain else { return false };
+        if self.has_schema_of_epoch() {
+            self.progress.epoch = chain.epoch();
         }
+        // A failure to stream says nothing about the next layout.
+        if chain.newest().version != previous.fence.newest.version {
+            self.progress.is_failing = false;
+        }
+        let has_changed = self.gossip.set(key::PROGRESS, self.progress.to_string());
+        self.is_progress_unsent |= has_changed && !chain.is_settled();
+        has_changed
+    }
 
-        if !runtime.buggify("acknowledge_late") && chain.acknowledge(me) {
-            let ack = chain.watermarks(me).ack;
-            tracing::info!(
-                version = ack,
-                "acknowledged a new ring layout: writes now also go to its replicas"
-            );
-            runtime.event("layout_acknowledged", ack, me.short());
+    /// Logs the decisions on the ring that this node has learned of since the `previous` view.
+    fn log_decisions(&self, previous: &View) {
+        let Some(chain) = self.chain.as_ref().filter(|_| !previous.layouts.is_empty()) else { return };
+        let (version, members) = (chain.newest().version, chain.newest().members.len());
+        if chain.completed().version != previous.layouts[0].version {
+            let version = chain.completed().version;
+            tracing::info!(version, members, "topology change has ended: one ring layout is in effect");
         }
-
-        let completed = chain.completed().version;
-        // Invariant R3: no layout change completes while this node has a replica that lost data.
-        while may_advance && chain.advance(me) {
-            runtime.event("layout_advanced", chain.completed().version, me.short());
+        if chain.in_transition() && version != previous.fence.newest.version {
+            tracing::info!(version, members, "topology change has begun: writes also go to the new replicas");
         }
-        let layout = chain.completed();
-        if layout.version != completed {
-            tracing::info!(
-                version = layout.version,
-                members = layout.members.len(),
-                "topology change is complete: the new ring layout has replaced the old one"
-            );
+        if chain.is_switched() && version != previous.fence.read {
+            tracing::info!(version, "reads have switched to the new replicas");
         }
     }
 
@@ -211,6 +203,7 @@ impl MembershipState {
                 }
                 // These are the gossip values that the view depends on.
                 GossipEvent::Changed(_, name) => {
+                    effects.decide_now |= [key::PROGRESS, key::CHAIN_DIGEST].contains(&name.as_str());
                     changed |= [key::INTERNODE, key::NOT_READY_REASONS, key::REVISION, key::UNREACHABLE]
                         .contains(&name.as_str())
                 }
@@ -239,23 +232,5 @@ impl MembershipState {
             tracing::warn!(reason, "topology change is blocked because it would lose data");
         }
         check.blocked = blocked;
-    }
-
-    /// Returns whether the staged changes of `chain` wait for a member that is down or has not received them.
-    ///
-    /// A ring layout cannot complete while a member is down, but requests need a quorum of its owners as soon as it
-    /// is proposed. The failure detector takes seconds, so the proposer waits until every member has announced the
-    /// change.
-    ///
-    /// Removals and replacements never wait, because the dead node may hold up requests and resynchronisation.
-    /// Neither does the successor of a change in progress, so that an abort takes effect while a member is down.
-    pub(super) fn waits_for_members(&self, chain: &LayoutChain) -> bool {
-        if chain.in_transition() || chain.pending_changes().any(|(_, change)| change.declares_dead()) {
-            return false;
-        }
-        // The draft may be ahead of the digest that this node gossips.
-        let has_chain =
-            |host| self.gossip.is_up(host) && self.announces(host, key::CHAIN_DIGEST, &chain.digest());
-        !chain.completed().members.iter().all(|member| member.host == self.me() || has_chain(member.host))
     }
 }

@@ -100,12 +100,12 @@ impl PaxosCluster {
         }
         let mut base = present.base.version();
         let vote = loop {
-            let proposal = present
-                .next
-                .as_ref()
-                .map(|next| SchemaProposal { delta: next.since(base), next: ballot.next(me) });
-            let newest = LayoutStamp::default();
-            let request = VoteRequest { from: me, cluster: None, newest, ballot, base, proposal };
+            let proposal = present.next.as_ref().map(|next| SchemaProposal {
+                delta: next.since(base),
+                chain: None,
+                next: ballot.next(me),
+            });
+            let request = VoteRequest { from: me, cluster: None, ballot, base, proposal };
             match self.nodes[to].vote(&request).unwrap() {
                 Vote::Behind(older) => base = older,
                 vote => break vote,
@@ -113,7 +113,7 @@ impl PaxosCluster {
         };
         let mine = &mut self.attempts[from];
         match vote {
-            Vote::Promised { latest, version, delta: news } => {
+            Vote::Promised { latest, version, delta: news, .. } => {
                 mine.votes.insert(to, true);
                 if mine.latest.as_ref().is_none_or(|(b, v, _)| (*b, *v) < (latest, version)) {
                     mine.latest = Some((latest, version, news));
@@ -258,7 +258,6 @@ fn proposal_that_would_lower_the_promise_is_an_error() {
     let request = |proposal| VoteRequest {
         from: host(0),
         cluster: None,
-        newest: LayoutStamp::default(),
         ballot,
         base: Schema::default().version(),
         proposal,
@@ -266,7 +265,28 @@ fn proposal_that_would_lower_the_promise_is_an_error() {
     let mut acceptor = open(&MemFs::new());
     acceptor.vote(&request(None)).unwrap();
 
-    let proposal = SchemaProposal { delta: Schema::default(), next: Ballot { round: 4, ..ballot } };
+    let proposal =
+        SchemaProposal { delta: Schema::default(), chain: None, next: Ballot { round: 4, ..ballot } };
     assert_eq!(acceptor.vote(&request(Some(proposal))).unwrap_err().kind(), io::ErrorKind::InvalidInput);
     assert_eq!(acceptor.promised(), ballot);
+}
+
+#[test]
+fn proposal_is_void_in_a_later_epoch() {
+    let base = Schema::default().version();
+    let request = |epoch, round: u64, proposal| {
+        let ballot = Ballot { round: first_round(epoch) + round, host: host(0) };
+        VoteRequest { from: host(0), cluster: None, ballot, base, proposal }
+    };
+    let delta = with_keyspace(&Schema::default(), "k", host(0));
+    let proposal = SchemaProposal { delta: delta.clone(), chain: None, next: request(3, 1, None).ballot };
+    let mut acceptor = open(&MemFs::new());
+    acceptor.vote(&request(3, 0, Some(proposal))).unwrap();
+    assert!(acceptor.undecided_vote(3).is_some() && acceptor.undecided_vote(4).is_none());
+
+    for (epoch, expected) in [(3, delta.version()), (4, base)] {
+        let vote = acceptor.vote(&request(epoch, 5, None)).unwrap();
+        assert!(matches!(vote, Vote::Promised { version, .. } if version == expected), "{vote:?}");
+    }
+    assert!(matches!(acceptor.vote(&request(3, 9, None)).unwrap(), Vote::Preempted(_)));
 }

@@ -1,18 +1,57 @@
 //! A cluster of layout chains that tests step manually.
 
 use crate::ring::{bootstrap, grow, member};
-use dunlin_ring::{LayoutChain, StagedChange};
+use dunlin_ring::{ClusterFacts, Decision, LayoutChain, MemberProgress, StagedChange};
 use dunlin_types::HostId;
-use dunlin_types::schema::Replication;
-use std::collections::BTreeSet;
+use dunlin_types::schema::{KeyspaceDef, Replication};
+use std::collections::{BTreeMap, BTreeSet};
 
 pub const THREE: Replication = Replication::Simple(3);
+
+/// Returns the report of a node that has done all that `chain` asks of it.
+pub fn progress(chain: &LayoutChain) -> MemberProgress {
+    let (epoch, streamed) = (chain.epoch(), chain.newest().version);
+    MemberProgress { epoch, streamed, is_failing: false, gains_marked: epoch, handed_over: epoch }
+}
+
+/// Returns the facts of a cluster whose `live` nodes have done all that `chain` asks of them.
+pub fn facts(chain: &LayoutChain, live: &BTreeSet<HostId>, keyspaces: &[KeyspaceDef]) -> ClusterFacts {
+    let progress = live.iter().map(|host| (*host, progress(chain))).collect();
+    ClusterFacts { live: live.clone(), progress, keyspaces: keyspaces.to_vec(), ..ClusterFacts::default() }
+}
+
+/// Makes the decision that is due according to `facts`, if any.
+pub fn decide_on(chain: &mut LayoutChain, facts: &ClusterFacts) -> Option<Decision> {
+    let (decision, next) = chain.next_decision(facts)?;
+    assert!(chain.merge(&next));
+    Some(decision)
+}
+
+/// Makes the decision that is due once the `live` nodes have done their part, if any.
+pub fn decide(
+    chain: &mut LayoutChain,
+    live: &BTreeSet<HostId>,
+    keyspaces: &[KeyspaceDef],
+) -> Option<Decision> {
+    decide_on(chain, &facts(chain, live, keyspaces))
+}
+
+/// Makes decisions until none is due, and returns them. Panics after 20.
+pub fn settle(chain: &mut LayoutChain, live: &BTreeSet<HostId>, keyspaces: &[KeyspaceDef]) -> Vec<Decision> {
+    let decisions: Vec<_> = std::iter::from_fn(|| decide(chain, live, keyspaces)).take(20).collect();
+    assert!(decisions.len() < 20, "the decisions never end: {decisions:?}");
+    decisions
+}
 
 /// Test cluster in which each node holds a layout chain and is stepped manually.
 pub struct ChainCluster {
     pub hosts: Vec<HostId>,
     pub chains: Vec<LayoutChain>,
     pub down: BTreeSet<usize>,
+    pub keyspaces: Vec<KeyspaceDef>,
+    progress: BTreeMap<HostId, MemberProgress>,
+    /// The result of the last decision, which stands in for the Paxos register.
+    decided: LayoutChain,
 }
 
 impl ChainCluster {
@@ -22,8 +61,11 @@ impl ChainCluster {
         let chain = LayoutChain::bootstrap(if members > 1 { grow(&first, 2..=members) } else { first });
         ChainCluster {
             hosts: (1..=nodes).map(|n| member(n).host).collect(),
-            chains: vec![chain; nodes as usize],
+            chains: vec![chain.clone(); nodes as usize],
             down: BTreeSet::new(),
+            keyspaces: Vec::new(),
+            progress: BTreeMap::new(),
+            decided: chain,
         }
     }
 
@@ -42,16 +84,24 @@ impl ChainCluster {
         (0..self.hosts.len()).filter(|n| !self.down.contains(n)).map(|n| self.hosts[n]).collect()
     }
 
-    /// Runs one protocol step on a single node and returns whether its chain changed.
+    /// Has a node do its part and then propose a decision, if it can. Returns whether anything changed.
     pub fn step(&mut self, node: usize, live: &BTreeSet<HostId>) -> bool {
-        let me = self.hosts[node];
-        let chain = &mut self.chains[node];
-        let mut changed = chain.propose(me, live, &[]) | chain.acknowledge(me);
-        if let Some(candidate) = chain.candidate_to_sync(me) {
-            let digest = candidate.digest();
-            changed |= chain.set_synced(me, &digest);
+        let (me, chain) = (self.hosts[node], &mut self.chains[node]);
+        let has_reported = self.progress.insert(me, progress(chain)) != Some(progress(chain));
+        let is_proposer = chain.proposers(live).any(|host| host == me);
+        if !is_proposer || !chain.is_quorum(|host| live.contains(&host), |_| false) {
+            return has_reported;
         }
-        changed | chain.advance(me)
+        if chain.epoch() < self.decided.epoch() {
+            return chain.merge(&self.decided);
+        }
+
+        let facts = ClusterFacts { progress: self.progress.clone(), ..facts(chain, live, &self.keyspaces) };
+        let has_decided = decide_on(chain, &facts).is_some();
+        if has_decided {
+            self.decided = chain.clone();
+        }
+        has_reported || has_decided
     }
 
     pub fn exchange(&mut self, a: usize, b: usize) -> bool {

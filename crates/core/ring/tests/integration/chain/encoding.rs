@@ -1,58 +1,30 @@
-//! Encoding of large chains, and the golden file.
+//! Caching of the encoding, and the golden file.
 
-use crate::ring::{bootstrap_with, member};
+use crate::chain::cluster::{decide_on, facts, settle};
+use crate::ring::{bootstrap_with, grow, keyspace, member};
 use bytes::Bytes;
-use dunlin_ring::{ChangeSubject, LayoutChain, StagedChange};
+use dunlin_ring::{ChangeSubject, ClusterFacts, Decision, LayoutChain, StagedChange};
 use dunlin_testkit::golden;
-use dunlin_types::schema::{KeyspaceDef, Replication};
-use std::collections::BTreeSet;
+use dunlin_types::Hlc;
+use dunlin_types::schema::KeyspaceDef;
 use std::sync::Arc;
 
-/// Each side of a partitioned cluster may have proposed a different candidate.
-#[test]
-fn merged_chain_with_many_candidates_round_trips() {
-    let first_member = member(1);
-    let (me, alone) = (first_member.host, LayoutChain::bootstrap(bootstrap_with(8, first_member)));
-    let mut merged = alone.clone();
-    for number in 2..102 {
-        let newcomer = member(number);
-        let (host, mut other) = (newcomer.host, alone.clone());
-        other.stage(host, host, StagedChange::Join(newcomer)).unwrap();
-        assert!(other.propose(me, &[me, host].into(), &[]));
-        merged.merge(&other);
-    }
-    assert!(merged.write_layouts().len() > 100);
-    assert_eq!(LayoutChain::decode(&merged.encode()), Ok(merged));
-}
-
-/// The chain has a candidate, a staged join, and a staged removal with an accepted loss.
+/// The chain has missed transfers, a change in progress, a staged join, and a staged removal with an accepted loss.
 #[test]
 fn chain_equals_the_golden_file() {
-    let [me, dead, newcomer] = [1, 2, 3].map(|number| member(number).host);
-    let mut chain = LayoutChain::bootstrap(bootstrap_with(8, member(1)));
-    chain.stage(dead, dead, StagedChange::Join(member(2))).unwrap();
-    assert!(chain.propose(me, &BTreeSet::from([me, dead]), &[]));
-    for host in [me, dead].repeat(4) {
-        chain.acknowledge(host);
-        if let Some(digest) = chain.candidate_to_sync(host).map(|layout| layout.digest()) {
-            chain.set_synced(host, &digest);
-        }
-        chain.advance(host);
-    }
-    let name = "ks".to_owned();
-    let replication = Replication::Simple(1);
-    let keyspaces = [KeyspaceDef {
-        name: name.clone(),
-        replication,
-        sloppy_quorum: false,
-        was_sloppy: false,
-        durable_writes: true,
-        id: 7,
-    }];
+    let [me, dead, absent, joined, newcomer] = [1, 2, 3, 4, 5].map(|number| member(number).host);
+    let mut chain = LayoutChain::bootstrap(grow(&bootstrap_with(8, member(1)), [2, 3]));
+    chain.stage(joined, joined, StagedChange::Join(member(4))).unwrap();
+    settle(&mut chain, &[me, dead, joined].into(), &[keyspace(3)]);
+
+    let keyspaces = [keyspace(3), KeyspaceDef { name: "single".into(), ..keyspace(1) }];
     let remove = |chain: &mut LayoutChain| chain.stage(me, dead, StagedChange::ForceRemove);
-    chain.stage_checked(me, &ChangeSubject::Host(dead), &keyspaces, &[name], remove).unwrap();
-    chain.stage(newcomer, newcomer, StagedChange::Join(member(3))).unwrap();
-    assert!(chain.propose(me, &BTreeSet::from([me]), &keyspaces));
+    chain.stage_checked(me, &ChangeSubject::Host(dead), &keyspaces, &["single".into()], remove).unwrap();
+    chain.stage(newcomer, newcomer, StagedChange::Join(member(5))).unwrap();
+    let facts =
+        ClusterFacts { schema: (Hlc::default(), me), ..facts(&chain, &[me, joined].into(), &keyspaces) };
+    assert_eq!(decide_on(&mut chain, &facts), Some(Decision::Begin));
+    assert!(chain.missed().handovers.contains_key(&absent));
 
     golden::assert_equal(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/chain"), chain.encode());
     assert_eq!(LayoutChain::decode(&chain.encode()), Ok(chain));

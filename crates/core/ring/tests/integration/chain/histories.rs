@@ -1,6 +1,6 @@
 //! Properties of random histories: convergence, merge laws and encoding.
 
-use crate::chain::cluster::ChainCluster;
+use crate::chain::cluster::{ChainCluster, decide};
 use crate::ring::{keyspace, member};
 use dunlin_ring::{LayoutChain, StagedChange};
 use dunlin_types::schema::Replication;
@@ -31,6 +31,7 @@ fn chain_action() -> impl Strategy<Value = ChainAction> {
 /// Returns a cluster of five nodes, three of them members, after running `history`.
 fn after(history: &[ChainAction]) -> ChainCluster {
     let mut cluster = ChainCluster::new(5, 3);
+    cluster.keyspaces = vec![keyspace(3)];
     for action in history {
         apply(&mut cluster, action);
     }
@@ -50,7 +51,7 @@ fn apply(cluster: &mut ChainCluster, action: &ChainAction) {
         }
         ChainAction::Replicate(at, copies) => {
             let (by, wanted) = (cluster.hosts[*at], Replication::Simple(*copies));
-            cluster.chains[*at].stage_keyspace(by, &keyspace(1), wanted);
+            cluster.chains[*at].stage_keyspace(by, &keyspace(3), wanted);
         }
         ChainAction::Abort(at, host) => {
             let _ = cluster.chains[*at].abort(cluster.hosts[*host]);
@@ -134,8 +135,7 @@ proptest! {
             // A corrupt chain that still decodes must be usable without a panic.
             let mut other = other;
             other.merge(&chain);
-            other.acknowledge(member(1).host);
-            other.advance(member(1).host);
+            decide(&mut other, &(1..=5).map(|number| member(number).host).collect(), &[]);
         }
     }
 }

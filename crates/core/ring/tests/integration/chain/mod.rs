@@ -1,13 +1,15 @@
 //! Tests of the layout chain: scenarios, merge laws, and convergence of random histories.
 
-mod cluster;
+pub mod cluster;
+pub mod decisions;
 mod encoding;
 mod histories;
-mod rivals;
+mod missed;
+mod voters;
 
 use crate::ring::{fence, keyspace, member, moves};
 use cluster::{ChainCluster, THREE};
-use dunlin_ring::{FenceMismatch, LayoutChain, Member, StageError, StagedChange};
+use dunlin_ring::{FenceMismatch, Member, StageError, StagedChange};
 use dunlin_types::schema::Replication;
 
 #[test]
@@ -25,56 +27,11 @@ fn many_nodes_join_in_one_step() {
 }
 
 #[test]
-fn writes_go_to_both_layouts_until_all_have_synced() {
-    let mut cluster = ChainCluster::new(2, 1);
-    cluster.join(1);
-    cluster.exchange(0, 1);
-    let (live, [me, joining]) = (cluster.live(), [cluster.hosts[0], cluster.hosts[1]]);
-    assert!(cluster.chains[0].propose(me, &live, &[]));
-    assert!(!cluster.chains[0].propose(me, &live, &[]), "one change at a time");
-    assert_eq!(cluster.chains[0].write_layouts().len(), 2);
-    assert!(cluster.chains[0].acknowledge(me));
-    assert_eq!(cluster.chains[0].candidate_to_sync(me), None, "the joining node has not acknowledged yet");
-    cluster.exchange(0, 1);
-    assert!(cluster.chains[1].acknowledge(joining));
-    let candidate = cluster.chains[1].candidate_to_sync(joining).unwrap();
-    let moves = moves(cluster.chains[1].completed(), candidate, &THREE);
-    assert_eq!(moves.len(), 16, "the joining node streams every vnode");
-    assert!(moves.iter().all(|m| m.from == [me] && m.to == joining));
-    let digest = cluster.chains[1].newest().digest();
-    assert!(cluster.chains[1].set_synced(joining, &digest));
-    assert!(!cluster.chains[1].advance(joining), "the first node has not reported that it synced");
-    assert_eq!(cluster.chains[1].read_layout(joining).version, 1);
-    cluster.exchange(0, 1);
-    assert_eq!(cluster.chains[0].candidate_to_sync(me).unwrap().digest(), digest);
-    assert!(cluster.chains[0].set_synced(me, &digest) && cluster.chains[0].advance(me));
-    assert_eq!(cluster.chains[0].read_layout(me).version, 1, "the joining node has not sync-acked yet");
-    cluster.exchange(0, 1);
-    assert!(cluster.chains[1].advance(joining));
-    assert_eq!(cluster.chains[1].read_layout(joining).version, 2);
-    assert_eq!(
-        cluster.chains[1].write_layouts().len(),
-        2,
-        "the first node may still read from the old layout"
-    );
-    cluster.converge();
-    cluster.assert_members(&[0, 1]);
-    assert_eq!(cluster.chains[0].write_layouts().len(), 1);
-}
-
-#[test]
 fn a_joining_node_that_dies_can_be_aborted_and_come_back() {
     let mut cluster = ChainCluster::new(4, 3);
     cluster.join(3);
     cluster.exchange(0, 3);
     cluster.step(0, &cluster.live());
-    cluster.step(2, &cluster.live());
-    let live = cluster.live();
-    for node in 0..3 {
-        cluster.exchange(3, node);
-        cluster.step(node, &live);
-    }
-    assert!(cluster.chains.iter().any(LayoutChain::in_transition));
     cluster.down.insert(3);
     cluster.converge();
     assert!(cluster.chains[0].in_transition(), "the change must wait for the joining node");
@@ -92,130 +49,22 @@ fn a_joining_node_that_dies_can_be_aborted_and_come_back() {
 }
 
 #[test]
-fn change_that_takes_a_quorum_away_is_withdrawn_until_all_are_up() {
-    for (nodes, copies, is_withdrawn) in [(3, 3, true), (4, 3, false), (3, 5, false)] {
-        let mut cluster = ChainCluster::new(nodes, nodes);
-        let (keyspaces, proposer) = ([keyspace(copies)], cluster.chains[0].completed().members[0].host);
-        let at = cluster.hosts.iter().position(|host| *host == proposer).unwrap();
-        let (leaving, down) = ((at + 1) % 3, (at + 2) % 3);
-        let (all, leaver) = (cluster.live(), cluster.hosts[leaving]);
-        cluster.chains[at].stage(proposer, leaver, StagedChange::Leave).unwrap();
-        assert!(cluster.chains[at].propose(proposer, &all, &keyspaces));
-        assert!(!cluster.chains[at].withdraw(proposer, &all, &keyspaces));
-        cluster.down.insert(down);
-        let live = cluster.live();
-        assert_eq!(cluster.chains[at].withdraw(proposer, &live, &keyspaces), is_withdrawn);
-        cluster.converge();
-        assert!(!cluster.chains[at].withdraw(proposer, &live, &keyspaces));
-        let layouts = cluster.chains[leaving].write_layouts();
-        assert_eq!(layouts.iter().all(|layout| layout.contains(leaver)), is_withdrawn);
-        cluster.down.clear();
-        cluster.converge();
-        cluster.assert_members(&Vec::from_iter((0..nodes as usize).filter(|node| *node != leaving)));
-    }
-}
-
-#[test]
-fn committed_change_does_not_wait_for_its_quorum() {
-    let mut cluster = ChainCluster::new(3, 3);
-    let (all, keyspaces) = (cluster.live(), [keyspace(3)]);
-    let chain = &mut cluster.chains[0];
-    let hosts = [0, 1, 2].map(|at| chain.completed().members[at].host);
-    let [proposer, leaver, _] = hosts;
-    chain.stage(proposer, leaver, StagedChange::Leave).unwrap();
-    assert!(chain.propose(proposer, &all, &keyspaces));
-    let candidate = chain.newest().digest();
-    assert!(hosts.iter().all(|host| chain.acknowledge(*host)));
-    assert!(hosts.iter().all(|host| chain.set_synced(*host, &candidate)));
-    assert!(chain.lacks_quorum(&[proposer, leaver].into(), &keyspaces));
-    // The last of them commits. A node that had moved on to a withdrawal now has to report `sync` again.
-    assert!(hosts.iter().all(|host| chain.advance(*host)));
-    assert!(chain.in_transition());
-    assert!(!chain.lacks_quorum(&[proposer, leaver].into(), &keyspaces));
-}
-
-#[test]
 fn dead_node_can_be_removed_during_a_change() {
     let mut cluster = ChainCluster::new(4, 3);
     cluster.down.insert(2);
     cluster.join(3);
-    cluster.converge();
-    assert!(cluster.chains[0].in_transition(), "the change must wait for the dead member");
+    cluster.exchange(0, 3);
+    cluster.step(0, &cluster.live());
+    assert!(cluster.chains[0].in_transition());
     let by = cluster.hosts[0];
     assert_eq!(cluster.chains[0].stage(by, cluster.hosts[2], StagedChange::Remove), Ok(true));
     cluster.converge();
     cluster.assert_members(&[0, 1, 3]);
-    let [known, removed] = [0, 2].map(|at| fence(&cluster.chains[at], cluster.hosts[at]));
+    let [known, removed] = [0, 2].map(|at| fence(&cluster.chains[at]));
     assert_eq!(known.check_write(removed), Err(FenceMismatch::SenderStale));
     cluster.down.clear();
     cluster.converge();
     cluster.assert_members(&[0, 1, 3]);
-}
-
-#[test]
-fn removing_a_member_that_died_before_committing_unblocks_the_layout() {
-    let mut cluster = ChainCluster::new(4, 3);
-    cluster.join(3);
-    let live = cluster.live();
-    let committed = |cluster: &ChainCluster, node: usize| {
-        let chain = &cluster.chains[node];
-        chain.read_layout(cluster.hosts[node]).contains(cluster.hosts[3])
-    };
-    // Node 2 sync-acks and then goes silent.
-    let is_silent = |cluster: &ChainCluster| {
-        let (chain, host) = (&cluster.chains[2], cluster.hosts[2]);
-        chain.in_transition() && chain.watermarks(host).sync_acked(&chain.newest().digest())
-    };
-    'steps: for _ in 0..100 {
-        for node in [2, 0, 1, 3] {
-            if node != 2 || !is_silent(&cluster) {
-                cluster.step(node, &live);
-            }
-            for other in (0..4).filter(|other| *other != node) {
-                cluster.exchange(node, other);
-            }
-            if (0..4).all(|node| node == 2 || committed(&cluster, node)) {
-                break 'steps;
-            }
-        }
-    }
-    assert!((0..4).all(|node| committed(&cluster, node) == (node != 2)));
-    cluster.down.insert(2);
-    cluster.converge();
-    assert!(
-        cluster.chains[0].in_transition(),
-        "the change must wait for the dead member until it is removed"
-    );
-    let (by, gone) = (cluster.hosts[1], cluster.hosts[2]);
-    assert!(cluster.chains[1].excused_members().is_empty());
-    cluster.chains[1].stage(by, gone, StagedChange::Remove).unwrap();
-    assert_eq!(cluster.chains[1].excused_members(), [gone].into());
-    cluster.converge();
-    for node in [0, 1, 3] {
-        let chain = &cluster.chains[node];
-        assert!(!chain.in_transition() && !chain.completed().contains(gone));
-        assert!(chain.completed().contains(cluster.hosts[3]));
-    }
-}
-
-#[test]
-fn forced_removal_of_a_majority_that_died_before_committing_unblocks_the_layout() {
-    let cluster = ChainCluster::new(3, 3);
-    let (me, other, leaving) = (cluster.hosts[0], cluster.hosts[1], cluster.hosts[2]);
-    let (hosts, mut chain) = ([other, leaving, me], cluster.chains[0].clone());
-    chain.stage(leaving, leaving, StagedChange::Leave).unwrap();
-    assert!(hosts.iter().any(|host| chain.propose(*host, &hosts.into(), &[])));
-    let candidate = chain.newest().digest();
-    assert!(hosts.iter().all(|host| chain.acknowledge(*host)));
-    assert!(hosts.iter().all(|host| chain.set_synced(*host, &candidate)));
-    // Only the last node to advance sees every sync-ack, and commits.
-    assert!(hosts.iter().all(|host| chain.advance(*host)));
-    chain.stage(me, other, StagedChange::Remove).unwrap();
-    chain.stage(me, leaving, StagedChange::ForceRemove).unwrap();
-    assert!(!chain.advance(me), "without a majority, every removal must be forced");
-    chain.stage(me, other, StagedChange::ForceRemove).unwrap();
-    assert!(chain.advance(me));
-    assert_eq!(chain.completed().digest(), candidate);
 }
 
 #[test]
@@ -227,8 +76,9 @@ fn leave_completes_or_can_be_aborted() {
     cluster.assert_members(&[0, 2]);
     let mut cluster = ChainCluster::new(3, 3);
     cluster.chains[1].stage(leaving, leaving, StagedChange::Leave).unwrap();
+    cluster.step(1, &cluster.live());
+    cluster.exchange(0, 1);
     cluster.down.insert(2);
-    cluster.converge();
     assert!(cluster.chains[0].in_transition());
     cluster.chains[0].abort(leaving).unwrap();
     cluster.converge();
@@ -249,23 +99,20 @@ fn leave_completes_or_can_be_aborted() {
 }
 
 #[test]
-fn partition_completes_one_candidate_and_applies_the_other_changes_next() {
-    // Two sides of a network partition, with one node joining on each.
-    let mut cluster = ChainCluster::new(4, 2);
-    cluster.join(2);
+fn only_the_majority_side_of_a_partition_begins_a_change() {
+    // One node joins on each side.
+    let mut cluster = ChainCluster::new(5, 3);
     cluster.join(3);
-    cluster.exchange(0, 2);
-    cluster.exchange(1, 3);
-    for (side, node) in [(0, 0), (0, 2), (1, 1), (1, 3)] {
-        let live = [cluster.hosts[side], cluster.hosts[side + 2]].into_iter().collect();
-        cluster.step(node, &live);
-        cluster.exchange(side, side + 2);
-        cluster.step(node, &live);
-    }
-    assert!(cluster.chains[0].in_transition() && cluster.chains[1].in_transition());
-    assert_ne!(cluster.chains[0].newest().digest(), cluster.chains[1].newest().digest());
+    cluster.join(4);
+    cluster.down = [0, 1, 3].into();
+    cluster.converge();
+    assert_eq!(cluster.chains[2].epoch(), 0);
+    cluster.down = [2, 4].into();
     cluster.converge();
     cluster.assert_members(&[0, 1, 2, 3]);
+    cluster.down.clear();
+    cluster.converge();
+    cluster.assert_members(&[0, 1, 2, 3, 4]);
     assert_eq!(cluster.chains[0].completed().version, 4);
 }
 
@@ -320,7 +167,7 @@ fn only_one_of_two_nodes_with_the_same_name_or_address_joins() {
 }
 
 #[test]
-fn address_change_is_deferred_while_a_member_is_down() {
+fn address_changes_while_a_member_is_down() {
     let mut cluster = ChainCluster::new(3, 3);
     let mut moved = member(1);
     moved.internode = "10.9.9.9:7000".parse().unwrap();
@@ -328,7 +175,7 @@ fn address_change_is_deferred_while_a_member_is_down() {
     cluster.down.insert(2);
     assert_eq!(cluster.chains[0].stage(host, host, StagedChange::Join(moved.clone())), Ok(true));
     cluster.converge();
-    assert!(!cluster.chains[0].in_transition() && !cluster.chains[1].in_transition());
+    assert_eq!(cluster.chains[1].completed().member(host), Some(&moved));
     cluster.down.clear();
     cluster.converge();
     assert_eq!(cluster.chains[2].completed().member(host), Some(&moved));
@@ -421,8 +268,8 @@ fn removals_that_leave_no_majority_wait() {
     }
     cluster.exchange(0, 1);
     for node in [0, 1] {
-        let live = [cluster.hosts[node]].into_iter().collect();
-        assert!(!cluster.chains[node].propose(cluster.hosts[node], &live, &[]), "node {node} alone");
+        let is_alone = |host| host == cluster.hosts[node];
+        assert!(!cluster.chains[node].is_quorum(is_alone, |_| false), "node {node} alone");
     }
     cluster.converge();
     cluster.assert_members(&[0, 1, 2]);
@@ -431,6 +278,22 @@ fn removals_that_leave_no_majority_wait() {
     }
     cluster.converge();
     cluster.assert_members(&[1, 2]);
+}
+
+#[test]
+fn change_in_progress_completes_although_every_voter_is_being_removed() {
+    let mut cluster = ChainCluster::new(4, 3);
+    cluster.join(3);
+    cluster.exchange(0, 3);
+    cluster.step(0, &cluster.live());
+    for (by, gone) in [(0, 1), (1, 2), (2, 0)] {
+        cluster.remove(by, gone);
+    }
+    for (a, b) in [(0, 1), (1, 2), (0, 1)] {
+        cluster.exchange(a, b);
+    }
+    cluster.converge();
+    cluster.assert_members(&[0, 1, 2, 3]);
 }
 
 /// Returns a four-member cluster whose last member is dead. Its removal is staged at node 0 and has reached
@@ -505,11 +368,11 @@ fn repeated_replication_change_survives_a_concurrent_abort() {
 }
 
 #[test]
-fn a_member_has_nothing_to_join_and_nothing_to_acknowledge() {
+fn a_member_has_nothing_to_join() {
     let mut cluster = ChainCluster::new(3, 3);
     let (me, chain) = (cluster.hosts[1], &mut cluster.chains[1]);
     assert_eq!(chain.stage(me, me, StagedChange::Join(member(2))), Ok(false));
-    assert!(!StagedChange::Join(member(2)).ends_membership() && !chain.acknowledge(me));
+    assert!(!StagedChange::Join(member(2)).ends_membership() && chain.is_settled());
 }
 
 #[test]

@@ -1,217 +1,142 @@
-//! Initial states for the model checker, and the tests that explore them.
+//! The scenarios that the model explores, and the planted faults that it must detect.
 
-use crate::chain_model::{Aborted, Model, ModelState, RemovalRequests, VNODES, hashed};
-use crate::ring::{bootstrap_with, join, keyspace, member};
-use dunlin_ring::{LayoutChain, StagedChange};
-use dunlin_types::HostId;
-use dunlin_types::schema::Replication;
-use std::sync::Arc;
+use super::Request::{self, Abort, Join, Leave, Remove, Replace, Replicate};
+use super::Scenario;
+use super::completion::needed_nodes;
+use super::history::{Epoch, all_epochs};
+use super::replicas::{Fault, LOST_WRITE, Level, Replicas, STALE_READ, State};
+use super::view::VnodeView;
+use crate::search::{has, nodes_of, search};
+use dunlin_ring::Decision;
+use dunlin_types::schema::Replication::{self, NetworkTopology, Simple};
+use std::collections::BTreeSet;
 
-/// Builds the initial state: nodes `0..members` form a completed layout, and the others know its chain. Each
-/// node stages its changes locally.
-fn start(nodes: u64, members: u64, staged: &[(usize, usize, StagedChange)]) -> (ModelState, Vec<HostId>) {
-    let mut all: Vec<_> = (1..=nodes).map(member).collect();
-    all.sort_by_key(|m| m.host);
-    let hosts: Vec<HostId> = all.iter().map(|m| m.host).collect();
-    let layout = join(&bootstrap_with(VNODES as u32, all[0].clone()), all[1..members as usize].to_vec());
-    let chain = LayoutChain::bootstrap(layout);
-    let completed = [(chain.completed().version, Arc::clone(chain.completed()))].into_iter().collect();
-    let mut chains = vec![chain; nodes as usize];
-    for (at, subject, change) in staged {
-        let change = match change {
-            StagedChange::Join(_) => StagedChange::Join(all[*subject].clone()),
-            StagedChange::Replace(_) => StagedChange::Replace(all[*at].clone()),
-            other => other.clone(),
+const LEVELS: [Level; 3] = [Level::One, Level::Quorum, Level::All];
+
+fn one_center(nodes: usize, members: usize, copies: u32, requests: &[Request]) -> Scenario {
+    Scenario::new(&vec!["dc1"; nodes], members, Simple(copies), requests)
+}
+
+fn in_centers(dc1: u32, dc2: u32) -> Replication {
+    NetworkTopology([("dc1".into(), dc1), ("dc2".into(), dc2)].into())
+}
+
+/// Explores the vnodes whose owners change, and returns the number of states or the first violation. Of vnodes in which
+/// like nodes merely swap their parts, it takes one.
+fn explore(scenario: &Scenario, tree: &[Epoch], level: Level, fault: Option<Fault>) -> Result<usize, String> {
+    let mut explored = BTreeSet::new();
+    let mut states = 0;
+    for vnode in tree[0].chain.completed().vnodes.iter() {
+        let views: Vec<_> = tree.iter().map(|epoch| VnodeView::new(scenario, &epoch.chain, vnode)).collect();
+        let owners: Vec<_> = views.iter().map(VnodeView::newest_owners).collect();
+        let part_of = |node: usize| {
+            let is_owner: Vec<bool> = owners.iter().map(|owners| has(*owners, node)).collect();
+            (is_owner, &scenario.nodes[node].data_center, has(scenario.given_up(), node))
         };
-        chains[*at].stage(hosts[*at], hosts[*subject], change).unwrap();
+        let mut parts: Vec<_> = nodes_of(scenario.all()).map(part_of).collect();
+        parts.sort();
+
+        if owners.iter().any(|later| *later != owners[0]) && explored.insert(parts) {
+            let model = Replicas { scenario, tree, views: &views, level, fault };
+            states += search(&model, State::default())
+                .map_err(|violation| format!("{violation} at {level:?}, first owners {:#b}", owners[0]))?;
+        }
     }
-    let chains = chains.into_iter().map(hashed).collect();
-    let (acked, synced, sync_acked) = Default::default();
-    let asked = RemovalRequests { observed: vec![0; hosts.len()], ..RemovalRequests::default() };
-    let world =
-        ModelState { chains, proposals: 0, aborts: 0, removals: asked, acked, synced, sync_acked, completed };
-    (world, hosts)
+    Ok(states)
 }
 
-fn explore(
-    start: (ModelState, Vec<HostId>),
-    proposals_max: usize,
-    abort: Option<Aborted>,
-    states_max: usize,
-) -> Model {
-    explore_removals(start, proposals_max, abort, None, states_max)
-}
-
-fn explore_removals(
-    (mut world, hosts): (ModelState, Vec<HostId>),
-    proposals_max: usize,
-    abort: Option<Aborted>,
-    dead: Option<usize>,
-    states_max: usize,
-) -> Model {
-    let aborts_max = usize::from(abort.is_some());
-    world.removals.all = u8::from(dead.is_some());
-    world.removals.observed[0] = world.removals.all;
-    let (completions, owners, sound, routed, cache) = Default::default();
-    let mut model = Model {
-        hosts,
-        proposals_max,
-        aborts_max,
-        abort,
-        dead,
-        states: 0,
-        completions,
-        owners,
-        sound,
-        routed,
-        cache,
-    };
-    model.explore(world, states_max);
-    println!("{} states, {} layouts completed", model.states, model.completions.len());
-    model
-}
-
-/// Stages a weight change at node 1.
-fn reweigh((mut world, hosts): (ModelState, Vec<HostId>)) -> (ModelState, Vec<HostId>) {
-    let mut chain = world.chains[1].chain.clone();
-    let mut heavier = chain.completed().member(hosts[1]).unwrap().clone();
-    heavier.weight = 3;
-    chain.stage(hosts[1], hosts[1], StagedChange::Join(heavier)).unwrap();
-    world.chains[1] = hashed(chain);
-    (world, hosts)
-}
-
-/// Stages an address change for `node`, as after a restart at a new address.
-fn relocate((mut world, hosts): (ModelState, Vec<HostId>), node: usize) -> (ModelState, Vec<HostId>) {
-    let mut chain = world.chains[node].chain.clone();
-    let mut moved = chain.completed().member(hosts[node]).unwrap().clone();
-    moved.internode.set_port(7001);
-    chain.stage(hosts[node], hosts[node], StagedChange::Join(moved)).unwrap();
-    world.chains[node] = hashed(chain);
-    (world, hosts)
-}
-
-/// Stages a change of the keyspace's replication factor to `copies` at `node`.
-fn replicate(
-    (mut world, hosts): (ModelState, Vec<HostId>),
-    node: usize,
-    copies: u32,
-) -> (ModelState, Vec<HostId>) {
-    let mut chain = world.chains[node].chain.clone();
-    assert!(chain.stage_keyspace(hosts[node], &keyspace(0), Replication::Simple(copies)));
-    world.chains[node] = hashed(chain);
-    (world, hosts)
-}
-
-fn a_join() -> StagedChange {
-    StagedChange::Join(member(1))
+/// Checks the invariants at each of the `levels`, and that the changes complete without any node but the `needed`.
+fn check(scenario: &Scenario, levels: &[Level], needed: &[usize]) {
+    let tree = all_epochs(scenario);
+    assert!(tree.iter().flat_map(|epoch| &epoch.branches).any(|branch| branch.decision == Decision::Finish));
+    for level in levels {
+        let states = explore(scenario, &tree, *level, None).unwrap_or_else(|violation| panic!("{violation}"));
+        println!("{:?}, {level:?}: {} epochs, {states} states", scenario.requests, tree.len());
+        assert!(states > 0, "no vnode changes its owners");
+    }
+    assert_eq!(Vec::from_iter(nodes_of(needed_nodes(scenario, &tree))), needed);
 }
 
 #[test]
-fn concurrent_leave_and_weight_change() {
-    let model = explore(reweigh(start(2, 2, &[(0, 1, StagedChange::Leave)])), 4, None, 100_000);
-    assert!(model.completions.len() >= 3, "each of the two must be able to complete");
+fn node_joins_or_is_aborted() {
+    check(&one_center(4, 3, 3, &[Join(3), Abort(3)]), &LEVELS, &[3]);
 }
 
 #[test]
-fn concurrent_join_and_weight_change() {
-    let model = explore(reweigh(start(3, 2, &[(0, 2, a_join())])), 2, None, 100_000);
-    assert!(model.completions.len() >= 3, "each of the two must be able to complete");
+fn node_is_decommissioned_or_aborted() {
+    check(&one_center(4, 4, 3, &[Leave(3), Abort(3)]), &LEVELS, &[3]);
+}
+
+/// The replaced node may be alive and unaware of it. Both other replicas are needed, as either may lack a write.
+#[test]
+fn node_is_replaced_or_aborted() {
+    check(&one_center(4, 3, 3, &[Replace { dead: 2, by: 3 }, Abort(2)]), &LEVELS, &[0, 1, 3]);
 }
 
 #[test]
-#[ignore = "slow: run by `cargo xtask nightly`"]
-fn concurrent_replication_factor_changes() {
-    let start = replicate(replicate(start(3, 3, &[]), 0, 1), 2, 3);
-    let model = explore(start, 2, None, 400_000);
-    assert!(model.completions.len() >= 3, "each of the two must be able to complete");
+fn node_is_removed_or_aborted() {
+    for copies in [2, 3] {
+        check(&one_center(4, 4, copies, &[Remove(3), Abort(3)]), &LEVELS, &[0, 1, 2]);
+    }
 }
 
 #[test]
-fn replication_factor_increases_during_a_join() {
-    let model = explore(replicate(start(3, 2, &[(0, 2, a_join())]), 1, 2), 2, None, 400_000);
-    assert!(model.completions.len() >= 3, "each of the two must be able to complete");
+fn node_is_removed_during_a_join() {
+    check(&one_center(4, 3, 3, &[Join(3), Remove(2)]), &[Level::One, Level::Quorum], &[0, 1, 3]);
 }
 
 #[test]
-fn a_join_is_aborted_while_it_runs() {
-    let model = explore(start(3, 2, &[(0, 2, a_join())]), 2, Some(Aborted::Of(2)), 100_000);
-    assert!(model.completions.len() >= 3, "must be able to complete both with and without the join");
+fn ranges_are_regained_when_a_new_node_leaves_again() {
+    check(&one_center(4, 3, 3, &[Join(3), Leave(3)]), &LEVELS, &[3]);
+}
+
+/// Each node is the only owner of some vnode at the lower factor.
+#[test]
+fn replication_factor_rises_and_falls() {
+    for (first, second) in [(1, 3), (3, 1), (2, 3), (3, 2)] {
+        let requests = [Replicate(Simple(second)), Replicate(Simple(first))];
+        check(&one_center(3, 3, first, &requests), &LEVELS, &[0, 1, 2]);
+    }
 }
 
 #[test]
-fn a_leave_is_aborted_while_it_runs() {
-    let model = explore(start(3, 3, &[(1, 1, StagedChange::Leave)]), 2, Some(Aborted::Of(1)), 400_000);
-    assert!(model.completions.len() >= 3, "must be able to complete both with and without the node");
+fn replication_factor_changes_without_any_one_member() {
+    for (before, after) in [(3, 4), (4, 3)] {
+        let scenario = Scenario { begins_max: 1, ..one_center(4, 4, before, &[Replicate(Simple(after))]) };
+        check(&scenario, &LEVELS, &[]);
+    }
 }
 
 #[test]
-fn replication_change_is_aborted_while_it_runs() {
-    let model = explore(replicate(start(2, 2, &[]), 1, 2), 2, Some(Aborted::Replication), 100_000);
-    assert!(
-        model.completions.len() >= 3,
-        "must be able to complete both with and without the replication change"
-    );
+fn node_joins_one_of_two_data_centers() {
+    let centers = ["dc1", "dc1", "dc1", "dc2", "dc2", "dc1"];
+    let scenario = Scenario { begins_max: 1, ..Scenario::new(&centers, 5, in_centers(3, 2), &[Join(5)]) };
+    check(&scenario, &[Level::LocalQuorum(0b10_0111)], &[5]);
+}
+
+/// The other data centre alone has a majority of the old owners.
+#[test]
+fn replication_factor_rises_in_one_of_two_data_centers() {
+    let (centers, requests) = (["dc1", "dc1", "dc1", "dc2", "dc2"], [Replicate(in_centers(3, 2))]);
+    let scenario = Scenario { begins_max: 1, ..Scenario::new(&centers, 5, in_centers(1, 2), &requests) };
+    check(&scenario, &[Level::LocalQuorum(0b0_0111), Level::Quorum], &[0, 1, 2]);
 }
 
 #[test]
-#[ignore = "slow: run by `cargo xtask nightly`"]
-fn two_members_remove_each_other() {
-    let removals = [(0, 2, StagedChange::Remove), (2, 0, StagedChange::Remove)];
-    let model = explore(start(3, 3, &removals), 2, None, 100_000);
-    assert!(model.completions.len() >= 3, "each of the two must be able to complete");
-}
-
-#[test]
-#[ignore = "slow: run by `cargo xtask nightly`"]
-fn one_member_removes_another_that_changes_its_weight() {
-    let model = explore(reweigh(start(3, 3, &[(0, 1, StagedChange::Remove)])), 2, None, 100_000);
-    assert!(model.completions.len() >= 3, "each of the two must be able to complete");
-}
-
-/// The two remaining nodes may be on different sides of a partition.
-#[test]
-#[ignore = "slow: run by `cargo xtask nightly`"]
-fn removal_is_aborted_and_requested_again() {
-    let start = start(3, 3, &[(0, 2, StagedChange::Remove)]);
-    let model = explore_removals(start, 2, Some(Aborted::Of(2)), Some(2), 400_000);
-    assert!(model.completions.len() >= 3, "must be able to complete both with and without the node");
-}
-
-fn a_replacement() -> StagedChange {
-    StagedChange::Replace(member(1))
-}
-
-/// The replaced node may still be alive and unaware of its replacement.
-#[test]
-fn a_dead_node_is_replaced() {
-    let model = explore(start(4, 3, &[(3, 1, a_replacement())]), 1, None, 100_000);
-    assert!(model.completions.len() >= 2, "the replacement must be able to complete");
-}
-
-#[test]
-#[ignore = "slow: run by `cargo xtask nightly`"]
-fn two_new_nodes_replace_one() {
-    let both = [(2, 1, a_replacement()), (3, 1, a_replacement())];
-    let model = explore(start(4, 2, &both), 1, None, 400_000);
-    assert!(model.completions.len() >= 3, "each of the two must be able to complete");
-}
-
-#[test]
-fn a_replacement_is_aborted_while_it_runs() {
-    let model = explore(start(3, 2, &[(2, 1, a_replacement())]), 2, Some(Aborted::Of(1)), 400_000);
-    assert!(model.completions.len() >= 2, "must be able to complete with or without the new node");
-}
-
-#[test]
-fn a_node_moves_while_another_joins() {
-    let model = explore(relocate(start(3, 2, &[(0, 2, a_join())]), 1), 2, None, 400_000);
-    assert!(model.completions.len() >= 3, "each of the two must be able to complete");
-}
-
-/// With three replicas on four nodes, the removed node's writes could land on replicas that no read consults.
-#[test]
-fn removed_node_is_unaware_of_its_removal() {
-    let model = explore(start(4, 4, &[(1, 0, StagedChange::Remove)]), 1, None, 400_000);
-    assert!(model.completions.len() >= 2, "the removal must be able to complete");
+fn planted_faults_are_detected() {
+    let join = Scenario { begins_max: 1, ..one_center(4, 3, 3, &[Join(3)]) };
+    let leave = Scenario { begins_max: 1, ..one_center(4, 4, 3, &[Leave(3)]) };
+    for (scenario, fault, level, invariant) in [
+        (&leave, Fault::OneSource, Level::Quorum, STALE_READ),
+        (&join, Fault::SwitchOnMinority, Level::Quorum, STALE_READ),
+        (&join, Fault::EarlyFinish, Level::Quorum, STALE_READ),
+        (&join, Fault::LenientReadFence, Level::Quorum, STALE_READ),
+        (&join, Fault::CleansUpBehind, Level::Quorum, STALE_READ),
+        (&join, Fault::FormerOwnerForgotten, Level::One, LOST_WRITE),
+        (&leave, Fault::MissedGainServed, Level::All, STALE_READ),
+    ] {
+        let found = explore(scenario, &all_epochs(scenario), level, Some(fault));
+        println!("{fault:?}: {found:?}");
+        assert!(found.is_err_and(|violation| violation.starts_with(invariant)), "{fault:?} at {level:?}");
+    }
 }

@@ -3,15 +3,16 @@
 
 use bytesize::ByteSize;
 use dunlin_admin::{StreamingStatus, TopologyChange, Transition};
+use dunlin_cluster::schema::keyspaces_with_tables;
 use dunlin_cluster::{BlockedChangeReport, StreamProgress, TopologySnapshot};
 use dunlin_cql::schema::describe;
 use dunlin_gossip::key;
 use dunlin_node::Node;
 use dunlin_node::observability::metrics::SampleWriter;
 use dunlin_replication::view::View;
-use dunlin_ring::{ChangeSubject, Layout, LayoutChain, ReplicationOverride, StagedChange};
-use dunlin_types::{HostId, NotReadyReason};
-use std::sync::Arc;
+use dunlin_ring::{ChangeSubject, LayoutChain, ReplicationOverride, StagedChange};
+use dunlin_types::HostId;
+use std::collections::BTreeSet;
 
 /// Remaining time of streaming from which the status says how to shorten it, in seconds.
 const SLOW_STREAMING_S: u64 = 6 * 3600;
@@ -35,7 +36,7 @@ pub(super) fn transition_in(topology: &TopologySnapshot, view: &View) -> Option<
             change.blocked = Some(reason.clone());
         }
     }
-    if changes.is_empty() && !is_moving(chain, view) {
+    if changes.is_empty() && !chain.in_transition() {
         return None;
     }
     let seen = topology.nodes.iter().filter(|n| n.up);
@@ -43,20 +44,9 @@ pub(super) fn transition_in(topology: &TopologySnapshot, view: &View) -> Option<
         let progress = n.value(key::COPYING)?.parse().ok()?;
         Some(streaming_status(n.name.clone(), progress)).filter(|copying| copying.ranges > 0)
     });
-    Some(Transition { waits_for: waits_for(chain, view), copying: copying.collect(), changes })
-}
-
-/// Returns whether a topology change is moving data: some ring layout that receives writes differs in
-/// members, owners or replication from the last completed one. False if all that remains is for every node to
-/// learn that a change was aborted.
-fn is_moving(chain: &LayoutChain, view: &View) -> bool {
-    let old = chain.completed();
-    let differs = |new: &Arc<Layout>| {
-        let mut keyspaces = view.schema.keyspaces();
-        (&new.members, new.owners()) != (&old.members, old.owners())
-            || keyspaces.any(|def| new.replication_of(def) != old.replication_of(def))
-    };
-    chain.write_layouts().iter().any(differs)
+    let failing = topology.progress.iter().filter(|(_, progress)| progress.is_failing).map(|(host, _)| *host);
+    let waits_for = waits_for(chain, view, &failing.collect());
+    Some(Transition { waits_for, copying: copying.collect(), changes })
 }
 
 /// Returns the topology changes that have not completed yet.
@@ -105,25 +95,23 @@ fn missing_majority(chain: &LayoutChain, host: HostId, change: &StagedChange, vi
     })
 }
 
-/// Returns the sorted names of the members that a topology change must wait for: those that are down or have a
-/// stalled disk, and are not being removed.
-pub(super) fn waits_for(chain: &LayoutChain, view: &View) -> Vec<String> {
-    let removed = |host| {
-        let change = chain.pending_changes().find(|(changed, _)| *changed == host);
-        change.is_some_and(|(_, change)| change.declares_dead())
+/// Returns the sorted names of the nodes that the pending changes cannot do without, and that are down, have a stalled
+/// disk, or are `failing` to stream.
+pub(super) fn waits_for(chain: &LayoutChain, view: &View, failing: &BTreeSet<HostId>) -> Vec<String> {
+    let usable = view.alive.iter().filter(|host| !view.is_stalled(**host) && !failing.contains(host));
+    let awaited = chain.waits_for(&usable.copied().collect(), &keyspaces_with_tables(&view.schema));
+    // A node whose join has not begun is in no layout.
+    let name = |host| {
+        let mut joining = chain.pending_changes().filter_map(|(_, change)| match change {
+            StagedChange::Join(member) | StagedChange::Replace(member) => Some(member),
+            _ => None,
+        });
+        joining
+            .find(|member| member.host == host)
+            .map_or_else(|| view.name_of(host), |member| member.name.clone())
     };
-    // A join that was withdrawn is in no layout.
-    let joining = chain.pending_changes().filter_map(|(_, change)| match change {
-        StagedChange::Join(member) => Some(member),
-        _ => None,
-    });
-    let members = chain.write_layouts().iter().flat_map(|layout| &layout.members).chain(joining);
-    let is_unavailable = |host| !view.is_alive(host) || view.is_stalled(host);
-    let mut down: Vec<String> =
-        members.filter(|m| is_unavailable(m.host) && !removed(m.host)).map(|m| m.name.clone()).collect();
-    down.sort_unstable();
-    down.dedup();
-    down
+    let names: BTreeSet<String> = awaited.into_iter().map(name).collect();
+    names.into_iter().collect()
 }
 
 fn streaming_status(node: String, progress: StreamProgress) -> StreamingStatus {
@@ -147,7 +135,6 @@ pub(super) fn warnings(node: &Node) -> Vec<String> {
     let topology = node.membership.status().topology();
     let view = node.view();
     let Transition { changes, waits_for, copying } = transition_in(&topology, &view).unwrap_or_default();
-    let is_active = topology.chain.as_ref().is_some_and(|chain| is_moving(chain, &view));
 
     let mut lines: Vec<String> = changes
         .iter()
@@ -166,42 +153,74 @@ pub(super) fn warnings(node: &Node) -> Vec<String> {
         })
         .collect();
 
-    let is_stalled = |name: &String| {
-        topology
-            .nodes
-            .iter()
-            .any(|n| n.name == *name && n.up && n.not_ready == Some(NotReadyReason::DiskStalled))
-    };
-    let (stalled, down): (Vec<_>, Vec<_>) = waits_for.into_iter().partition(is_stalled);
-    lines.extend(stalled.iter().map(|name| {
-        format!("the change is waiting for {name}, whose disk has stalled: mend the disk, or stop and remove the node")
-    }));
-
-    if !down.is_empty() {
-        let names = down.join(", ");
-        lines.push(if changes.is_empty() {
-            format!(
-                "a change was aborted after its data had been fully streamed, so it can only finish once \
-                 {names} is up: start the node again, or remove it (nodetool removenode)"
-            )
-        } else if is_active {
-            format!(
-                "the change is waiting for {names}: start the node again, or remove it (nodetool \
-                 removenode)"
-            )
-        } else {
-            format!(
-                "the change was withdrawn or has not started, so requests use only the current owners. It \
-                 is waiting for {names}, and then starts by itself: start the node again, cancel the change \
-                 (nodetool abort), or remove a member that will not return (nodetool removenode)"
-            )
-        });
+    if let Some(chain) = &topology.chain {
+        lines.extend(describe_waits(&topology, chain, &view, waits_for));
+        lines.extend(describe_missed(chain, &view));
     }
-
     lines.extend(
         copying.iter().filter(|progress| progress.ranges_done < progress.ranges).map(describe_progress),
     );
     lines
+}
+
+/// Describes the nodes that the pending changes wait for, each with its remedy.
+fn describe_waits(
+    topology: &TopologySnapshot,
+    chain: &LayoutChain,
+    view: &View,
+    names: Vec<String>,
+) -> Vec<String> {
+    let mut lines = Vec::new();
+    let mut down = Vec::new();
+    for name in names {
+        match topology.nodes.iter().find(|node| node.name == name && node.up) {
+            None => down.push(name),
+            Some(node) if view.is_stalled(node.host) => lines.push(format!(
+                "the change is waiting for {name}, whose disk has stalled: mend the disk, or stop and remove the node"
+            )),
+            Some(_) => lines.push(format!(
+                "the change is waiting for {name}, which cannot stream, because its data is corrupt or being \
+                 resynchronised, or it cannot reach its sources: run `nodetool status` and `nodetool layout` there"
+            )),
+        }
+    }
+
+    if down.is_empty() {
+        return lines;
+    }
+    let names = down.join(", ");
+    if !chain.in_transition() {
+        lines.push(format!(
+            "the change was withdrawn or has not started, so requests use only the current owners. It is waiting for \
+             {names}, and then starts by itself: start the node again, cancel the change (nodetool abort), or remove \
+             a member that will not return (nodetool removenode)"
+        ));
+    } else {
+        let accept = ", or repeat the removal or replacement with --accept-data-loss to give up the writes that only \
+                      these nodes have";
+        let accept = if chain.newest().removed.is_empty() { "" } else { accept };
+        lines.push(format!(
+            "the change is waiting for {names}: start the node again, or remove it (nodetool removenode){accept}"
+        ));
+    }
+    lines
+}
+
+/// Describes the members that were absent from a change, and have yet to hand over their former ranges.
+fn describe_missed(chain: &LayoutChain, view: &View) -> Vec<String> {
+    let describe = |host: &HostId| {
+        let name = view.name_of(*host);
+        let remedy = if view.is_alive(*host) {
+            "it does so when no change is in progress; if this persists, run `nodetool status` there"
+        } else {
+            "start it, or remove it (nodetool removenode)"
+        };
+        format!(
+            "{name} was absent from a topology change, and no tombstones are purged in its former ranges until it has \
+             handed them over: {remedy}"
+        )
+    };
+    chain.missed().handovers.keys().map(describe).collect()
 }
 
 fn describe_progress(progress: &StreamingStatus) -> String {

@@ -19,7 +19,7 @@ use dunlin_ring::{
 };
 use dunlin_types::HostId;
 use dunlin_types::schema::{KeyspaceDef, Replication};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Handles `plan`. Without a change, reports on the changes that are already requested or running.
 pub(super) fn plan(node: &Node, params: &PlanParams) -> Result<PlanResponse, AdminError> {
@@ -51,7 +51,10 @@ pub(super) fn plan(node: &Node, params: &PlanParams) -> Result<PlanResponse, Adm
             short
         }
     }));
-    obstacles.extend(changes::waits_for(&chain, &view).into_iter().map(|name| {
+    let awaited = changes::waits_for(&chain, &view, &BTreeSet::new());
+    // The nodes that a dry run adds do not exist yet.
+    let is_member = |name: &String| view.peers.values().any(|peer| peer.name == *name);
+    obstacles.extend(awaited.into_iter().filter(is_member).map(|name| {
         if view.peers.values().any(|peer| peer.name == name && view.is_stalled(peer.host)) {
             return format!("the disk of {name} has stalled: the change waits until it responds");
         }

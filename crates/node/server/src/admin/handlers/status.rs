@@ -4,7 +4,7 @@ use crate::admin::AdminError;
 use data_encoding::HEXLOWER;
 use dunlin_admin::{
     ChainProgress, ClusterDescription, EndpointsResponse, GossipEntry, GossipInfo, InfoResponse, KeyParams,
-    LayoutEntry, LayoutResponse, LayoutSummary, LocalStreaming, NodeStatusEntry, NodeVersion, NodeWatermarks,
+    LayoutEntry, LayoutResponse, LayoutSummary, LocalStreaming, NodeProgress, NodeStatusEntry, NodeVersion,
     ReplicaEndpoint, RingResponse, RingVnode, SstablesResponse, StagedNodeChange, StagedReplication,
     StatusResponse, VersionResponse, VnodeGain,
 };
@@ -16,7 +16,7 @@ use dunlin_node::observability::keys::KeyArgument;
 use dunlin_node::settings::VERSION;
 use dunlin_node::{Node, load_bytes};
 use dunlin_replication::view::View;
-use dunlin_ring::{Layout, Placement, Watermarks, moves_between};
+use dunlin_ring::{Layout, MemberProgress, Placement, moves_between};
 use dunlin_types::schema::{ColumnDef, Replication};
 use dunlin_types::{HostId, TableDef, Token};
 use std::collections::{BTreeMap, BTreeSet};
@@ -90,8 +90,7 @@ fn status_with(node: &Node, replicas: &[Vec<HostId>]) -> StatusResponse {
 
     let version = view.newest_layout().map_or(0, |l| l.version);
     let transition = super::changes::transition_in(&topology, &view);
-    // Without a transition, further layouts only wait for every node to learn that a change was aborted.
-    let active = if transition.is_some() { view.layouts.len() } else { view.layouts.len().min(1) };
+    let active = view.layouts.len();
 
     StatusResponse {
         nodes,
@@ -230,7 +229,8 @@ pub(super) fn gossip_info(node: &Node) -> GossipInfo {
 /// Handles `nodetool layout`: the ring versions in effect, the requested topology changes, and each node's
 /// progress in them.
 pub(super) fn layout(node: &Node) -> LayoutResponse {
-    let Some(chain) = node.membership.chain() else { return LayoutResponse::default() };
+    let topology = node.membership.status().topology();
+    let Some(chain) = &topology.chain else { return LayoutResponse::default() };
     let view = node.view();
 
     let layouts = chain.write_layouts().iter().map(|layout| LayoutEntry {
@@ -250,9 +250,16 @@ pub(super) fn layout(node: &Node) -> LayoutResponse {
 
     let hosts: BTreeSet<HostId> =
         chain.write_layouts().iter().flat_map(|l| l.members.iter().map(|m| m.host)).collect();
-    let watermarks = hosts.into_iter().map(|host| {
-        let Watermarks { ack, sync, sync_ack, commit, .. } = chain.watermarks(host);
-        NodeWatermarks { node: view.name_of(host), ack, sync, sync_ack, commit }
+    let progress = hosts.into_iter().map(|host| {
+        let MemberProgress { epoch, streamed, is_failing, .. } =
+            topology.progress.get(&host).copied().unwrap_or_default();
+        NodeProgress {
+            node: view.name_of(host),
+            epoch,
+            streamed: chain.in_transition() && streamed == chain.newest().version,
+            failing: chain.in_transition() && is_failing,
+            behind: chain.missed().gains.contains_key(&host) || chain.missed().handovers.contains_key(&host),
+        }
     });
 
     let copying = node.membership.streamer().sync_progress().map(|(started, transfer)| LocalStreaming {
@@ -270,13 +277,14 @@ pub(super) fn layout(node: &Node) -> LayoutResponse {
     LayoutResponse {
         layouts: layouts.collect(),
         staged: staged.collect(),
-        watermarks: watermarks.collect(),
+        progress: progress.collect(),
         chain: Some(ChainProgress {
+            epoch: chain.epoch(),
             completed: chain.completed().version,
-            reads_from: chain.read_layout(node.host()).version,
+            reads_from: chain.read_layout().version,
             in_transition: chain.in_transition(),
             altered: altered.collect(),
-            moves: moves(node, &chain).into_iter().map(|(to, vnodes)| VnodeGain { to, vnodes }).collect(),
+            moves: moves(node, chain).into_iter().map(|(to, vnodes)| VnodeGain { to, vnodes }).collect(),
             copying,
         }),
     }

@@ -12,7 +12,7 @@ use dunlin_testkit::engine::EngineExt;
 use dunlin_types::consistency::majority;
 use dunlin_types::record::BundleMember;
 use dunlin_types::record::trim::trim_expiring;
-use dunlin_types::{HostId as NodeId, Key, KeyRef, Record};
+use dunlin_types::{HostId as NodeId, Key, KeyRef, Record, TokenRange};
 use std::collections::BTreeMap;
 
 impl SimCluster {
@@ -28,7 +28,9 @@ impl SimCluster {
             match layouts.complete.insert(complete.version, complete.clone()) {
                 None => {
                     let required = layouts.required.insert(LayoutStamp::of(complete), Vec::new());
-                    for required in required.iter().flatten() {
+                    // An owner that was absent gets its data later, and serves none until then.
+                    let was_present = |one: &&RequiredTransfer| !view.missed.gains.contains_key(&one.new_owner);
+                    for required in required.iter().flatten().filter(was_present) {
                         self.inspect_new_owner(nodes, required, complete.version);
                     }
                 }
@@ -118,6 +120,9 @@ impl SimCluster {
         let Some(new_owner) = find(nodes, required.new_owner).filter(|_| self.disks_lost() == 0) else {
             return;
         };
+        if !new_owner.node.ranges.may_serve(required.table, TokenRange::single(required.token)) {
+            return;
+        }
         let Ok(found) =
             new_owner.node.store.engine().get(KeyRef::new(required.table, required.token, &required.key))
         else {

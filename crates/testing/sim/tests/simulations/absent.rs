@@ -1,0 +1,176 @@
+//! Tests of topology changes that go on without a member, and of that member's return.
+
+use crate::script::{self, Script};
+use dunlin_replication::message::ReplicaRequest;
+use dunlin_sim::cluster::RunningNode;
+use dunlin_sim::fault::SimFault;
+use dunlin_sim::options::SimOptions;
+use dunlin_types::{KeyRef, TableId};
+
+/// Number of keys that the tests write. Each node owns some of them.
+const KEYS: usize = 24;
+
+async fn write_keys(script: &Script, machine: u32, value: &str) {
+    for key in 0..KEYS {
+        let update = format!("UPDATE ks.t USING CONSISTENCY QUORUM SET v = '{value}' WHERE k = 'k{key}'");
+        script.execute(machine, &update).await;
+    }
+}
+
+async fn assert_keys(script: &Script, machine: u32, level: &str, value: &str) {
+    for key in 0..KEYS {
+        let select = format!("SELECT v FROM ks.t WHERE k = 'k{key}' USING CONSISTENCY {level}");
+        let reply = script.execute(machine, &select).await;
+        assert!(reply.contains(&format!("ROW\t'{value}'")), "k{key} on machine {machine}: {reply}");
+    }
+}
+
+/// Waits until every running node has completed all changes, and has this number of members.
+async fn await_members(script: &Script, members: usize) {
+    let is_done = |running: &RunningNode| {
+        running.node.membership.chain().is_some_and(|chain| {
+            let staged = chain.pending_changes().count() + chain.pending_keyspaces().count();
+            staged == 0 && !chain.in_transition() && chain.completed().members.len() == members
+        })
+    };
+    script.until("the change is complete", || script.cluster.running_all().iter().all(is_done)).await;
+    // Cleanup empties the ranges that the next change may give back.
+    script.sleep(3).await;
+}
+
+fn pause_hints(script: &Script) {
+    for running in script.cluster.running_all() {
+        running.node.hints.set_paused(None, true);
+    }
+}
+
+#[test]
+fn member_returns_after_a_join_and_a_decommission() {
+    let options = SimOptions { joiners: 1, repair_interval_s: 0, ..script::options(6) };
+    script::run(options, "'dc1': 3", |script| async move {
+        write_keys(&script, 0, "old").await;
+        let absent = script.cluster.kill_and_wait(&[5]).await[0].1;
+        pause_hints(&script);
+        write_keys(&script, 0, "new").await;
+
+        script.cluster.inject(SimFault::Join { machine: 6 });
+        await_members(&script, 7).await;
+        assert_keys(&script, 6, "QUORUM", "new").await;
+
+        script.cluster.decommission_at_once(&[4], &[]).await;
+        await_members(&script, 6).await;
+        assert_keys(&script, 0, "QUORUM", "new").await;
+        let missed = script.node(0).view().missed.clone();
+        assert!(missed.gains.contains_key(&absent) && missed.handovers.contains_key(&absent), "{missed:?}");
+        script.cluster.crash(4, false);
+
+        // It has no key of its gained ranges, and old values of the others.
+        script.start(5).await;
+        script.until("the member serves", || script.cluster.is_ready(5)).await;
+        assert_keys(&script, 5, "QUORUM", "new").await;
+        script.until("nothing is missed", || script.node(0).view().missed.is_empty()).await;
+        script.until("it has resynchronised", || script.node(5).ranges.untrusted().is_empty()).await;
+        assert_keys(&script, 5, "ALL", "new").await;
+    });
+}
+
+#[test]
+fn dead_node_is_replaced_while_a_member_without_its_ranges_is_down() {
+    let options = SimOptions { replicas: [3, 3], ..script::options(6) };
+    // The odd machines are in the other data centre.
+    script::run(options, "'dc1': 3", |script| async move {
+        write_keys(&script, 0, "v").await;
+        script.cluster.kill_and_wait(&[1]).await;
+        script.cluster.replace_by_spare(2, &[]).await;
+        script.until("the new node serves", || script.cluster.is_ready(6)).await;
+        await_members(&script, 6).await;
+        assert_keys(&script, 6, "QUORUM", "v").await;
+    });
+}
+
+#[test]
+fn data_center_that_lost_its_only_replica_pulls_from_the_other() {
+    let options = SimOptions { replicas: [3, 3], ..script::options(6) };
+    script::run(options, "'dc1': 3, 'dc2': 1", |script| async move {
+        write_keys(&script, 0, "v").await;
+        script.cluster.kill_and_wait(&[2]).await;
+        script.cluster.remove_at_once(&[1], &[]).await;
+        await_members(&script, 5).await;
+        assert_keys(&script, 3, "LOCAL_ONE", "v").await;
+    });
+}
+
+#[test]
+fn change_waits_for_a_majority_of_the_members() {
+    script::run(SimOptions { joiners: 1, ..script::options(4) }, "'dc1': 1", |script| async move {
+        script.cluster.kill_and_wait(&[2, 3]).await;
+        let epoch = || script.node(0).membership.chain().unwrap().epoch();
+        let before = epoch();
+        script.cluster.inject(SimFault::Join { machine: 4 });
+        script.sleep(30).await;
+        assert_eq!(epoch(), before);
+
+        script.start(2).await;
+        script.start(3).await;
+        await_members(&script, 5).await;
+    });
+}
+
+/// Stores the row on the last of four owners alone, and takes that owner down. Lowers the replication factor, so that it loses
+/// the row's range while it is absent. Returns the machine and the table.
+async fn lose_range_with_the_only_copy(script: &Script) -> (u32, TableId) {
+    script.alter("'dc1': 4").await;
+    await_members(script, 5).await;
+    let (at, former) = (script.at(), script.owners(0)[3]);
+    script.store(former, KeyRef::new(at.table, at.token, &at.key), &script::row("only", script.now())).await;
+    script.cluster.kill_and_wait(&[former]).await;
+
+    let operator = (former + 1) % 5;
+    let lower = "ALTER KEYSPACE ks WITH replication = {'class': 'NetworkTopologyStrategy', 'dc1': 3}";
+    script.execute(operator, lower).await;
+    await_members(script, 5).await;
+    assert_eq!(script.read(operator, "ALL").await, None);
+    (former, at.table)
+}
+
+#[test]
+fn returning_member_hands_over_a_write_that_only_it_has() {
+    script::run(SimOptions { repair_interval_s: 0, ..script::options(5) }, "'dc1': 3", |script| async move {
+        let (former, table) = lose_range_with_the_only_copy(&script).await;
+
+        // The range is kept for as long as the handover fails.
+        script.set_filter(|envelope| !matches!(envelope.request, ReplicaRequest::Repair(..)));
+        script.start(former).await;
+        script.sleep(20).await;
+        assert_eq!(script.records(former, table), 1);
+
+        script.set_filter(|_| true);
+        script.until("it has cleaned up", || script.records(former, table) == 0).await;
+        assert_eq!(script.read(former, "ALL").await.as_deref(), Some("only"));
+    });
+}
+
+#[test]
+fn tombstone_is_kept_until_an_absent_former_owner_has_handed_over() {
+    script::run(script::options(5), "'dc1': 3", |script| async move {
+        script.execute(0, "UPDATE ks.t USING CONSISTENCY ALL SET v = 'x' WHERE k = 'a'").await;
+        script.alter("'dc1': 4").await;
+        await_members(&script, 5).await;
+        let (table, owners) = (script.at().table, script.owners(0));
+        let (owner, former) = (owners[0], owners[3]);
+        script.cluster.kill_and_wait(&[former]).await;
+
+        let lower = "ALTER KEYSPACE ks WITH replication = {'class': 'NetworkTopologyStrategy', 'dc1': 3}";
+        script.execute(owner, lower).await;
+        await_members(&script, 5).await;
+        script.execute(owner, "DELETE FROM ks.t USING CONSISTENCY ALL WHERE k = 'a'").await;
+        script.sleep(40).await;
+        script.cluster.compact(owner, Some(table));
+        script.sleep(5).await;
+        assert_eq!(script.records(owner, table), 1);
+
+        script.start(former).await;
+        assert!(script.is_purged_within(table, 120).await);
+        assert_eq!(script.read(former, "ALL").await, None);
+    });
+}
