@@ -198,7 +198,8 @@ pub(crate) fn check_ring_settings(
     chain: &LayoutChain,
 ) -> Result<(), MembershipError> {
     let layout = chain.completed();
-    if layout.vnodes.get() != vnodes {
+    // The configuration need not follow a doubling.
+    if !(0..=layout.doublings).any(|doublings| layout.vnodes.get() >> doublings == vnodes) {
         return Err(MembershipError::Vnodes { configured: vnodes, actual: layout.vnodes.get() });
     }
     if layout.partitioner != partitioner {

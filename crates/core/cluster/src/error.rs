@@ -24,8 +24,8 @@ pub enum MembershipError {
     Mismatch(&'static str),
     /// The configured number of vnodes differs from the cluster's.
     #[error(
-        "cluster.vnodes is {configured}, but this cluster was created with {actual}, which cannot be \
-         changed: set cluster.vnodes = {actual}"
+        "cluster.vnodes is {configured}, but this cluster has {actual}, which only `nodetool vnodes double` \
+         changes: set cluster.vnodes = {actual}"
     )]
     Vnodes {
         /// Number of vnodes in the configuration.

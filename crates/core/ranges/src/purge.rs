@@ -80,6 +80,16 @@ impl VnodeState {
         }
     }
 
+    /// Returns states for `part` and for the tokens before and after it. Invariants R13 and P7: each keeps the horizon and
+    /// the floor. Repair times hold for every token, so they stay too.
+    fn split_at(&self, part: TokenRange) -> impl Iterator<Item = VnodeState> {
+        let TokenRange { first, last } = self.range;
+        let before = (first < part.first).then(|| TokenRange { first, last: Token(part.first.0 - 1) });
+        let after = (part.last < last).then(|| TokenRange { first: Token(part.last.0 + 1), last });
+        let ranges = [before, Some(part), after].into_iter().flatten();
+        ranges.map(|range| VnodeState { range, running: Vec::new(), ..self.clone() })
+    }
+
     /// Returns the purge limit. Invariant R13: nothing is purged beyond the horizon on disk.
     fn limit(&self) -> Micros {
         self.allowed.min(self.saved)
@@ -248,21 +258,25 @@ impl PurgeState {
     }
 
     pub(super) fn inherit(&mut self, table: TableId, range: TokenRange, horizon: Micros) {
-        if horizon > self.horizon(table, range)
-            && let Some(vnode) = self.entry(table, range)
-        {
-            vnode.horizon = horizon;
-            self.highest = self.highest.max(horizon);
-            self.status = SaveStatus::Unsaved;
+        for part in self.parts(table, range) {
+            if horizon > self.horizon(table, part)
+                && let Some(vnode) = self.entry(table, part)
+            {
+                vnode.horizon = horizon;
+                self.highest = self.highest.max(horizon);
+                self.status = SaveStatus::Unsaved;
+            }
         }
     }
 
     pub(super) fn inherit_floor(&mut self, table: TableId, range: TokenRange, floor: Micros) {
-        if floor > self.floor(table, range)
-            && let Some(vnode) = self.entry(table, range)
-        {
-            vnode.raise_floor(floor);
-            self.status = SaveStatus::Unsaved;
+        for part in self.parts(table, range) {
+            if floor > self.floor(table, part)
+                && let Some(vnode) = self.entry(table, part)
+            {
+                vnode.raise_floor(floor);
+                self.status = SaveStatus::Unsaved;
+            }
         }
     }
 
@@ -398,7 +412,7 @@ impl PurgeState {
     }
 
     pub(super) fn horizon(&self, table: TableId, range: TokenRange) -> Micros {
-        self.get(table, range).map_or(Micros(0), |vnode| vnode.horizon)
+        self.touching(table, range).map(|vnode| vnode.horizon).max().unwrap_or_default()
     }
 
     pub(super) fn latest_horizon(&self, table: TableId) -> Micros {
@@ -406,7 +420,7 @@ impl PurgeState {
     }
 
     pub(super) fn floor(&self, table: TableId, range: TokenRange) -> Micros {
-        self.get(table, range).map_or(Micros(0), VnodeState::floor)
+        self.touching(table, range).map(VnodeState::floor).max().unwrap_or_default()
     }
 
     /// Returns whether a tombstone of this date may have been purged, or may be soon.
@@ -442,15 +456,41 @@ impl PurgeState {
         backwards.map(|(_, vnode)| vnode).take_while(move |vnode| vnode.range.last >= range.first)
     }
 
-    fn entry(&mut self, table: TableId, range: TokenRange) -> Option<&mut VnodeState> {
-        if self.vnode_count >= VNODES_MAX && self.get(table, range).is_none() {
-            return None;
+    /// Like [`PurgeState::overlapping`], for reading. The states may be from before or after a doubling of the vnodes, and
+    /// so have other bounds than `range`.
+    fn touching(&self, table: TableId, range: TokenRange) -> impl Iterator<Item = &VnodeState> {
+        let vnodes = self.tables.get(&table).into_iter();
+        let backwards = vnodes.flat_map(move |vnodes| vnodes.range(..=range.last).rev());
+        backwards.map(|(_, vnode)| vnode).take_while(move |vnode| vnode.range.last >= range.first)
+    }
+
+    /// Cuts `range` at the bounds of the states. There are several parts only if it is a vnode from before a doubling.
+    fn parts(&self, table: TableId, range: TokenRange) -> Vec<TokenRange> {
+        let mut starts = BTreeSet::from([range.first]);
+        for vnode in self.touching(table, range) {
+            let bounds = [Some(vnode.range.first), vnode.range.last.0.checked_add(1).map(Token)];
+            starts.extend(bounds.into_iter().flatten().filter(|start| range.contains(*start)));
         }
-        let vnode = self.tables.entry(table).or_default().entry(range.first).or_insert_with(|| {
-            self.vnode_count += 1;
-            VnodeState::new(range)
-        });
-        // An entry with the same start but a different end describes another range and must not be reused.
-        Some(vnode).filter(|vnode| vnode.range == range)
+        let lasts = starts.iter().skip(1).map(|next| Token(next.0 - 1)).chain([range.last]);
+        starts.iter().zip(lasts).map(|(&first, last)| TokenRange { first, last }).collect()
+    }
+
+    /// Returns the state of a vnode, and creates it or splits it off if necessary. Returns `None` if there are too many,
+    /// or `range` has been split already.
+    fn entry(&mut self, table: TableId, range: TokenRange) -> Option<&mut VnodeState> {
+        if self.get(table, range).is_none() {
+            let touched = self.touching(table, range).next().cloned();
+            let state = touched.clone().unwrap_or_else(|| VnodeState::new(range));
+            let is_covered = state.range.contains(range.first) && state.range.contains(range.last);
+            if self.vnode_count >= VNODES_MAX || !is_covered {
+                return None;
+            }
+            self.vnode_count -= usize::from(touched.is_some());
+            for part in state.split_at(range) {
+                self.tables.entry(table).or_default().insert(part.range.first, part);
+                self.vnode_count += 1;
+            }
+        }
+        self.tables.get_mut(&table)?.get_mut(&range.first)
     }
 }

@@ -67,12 +67,15 @@ pub struct Layout {
     pub partitioner_key: PartitionerKey,
     /// Number of vnodes in the ring.
     pub vnodes: VnodeCount,
+    /// Number of times that the vnodes have been [doubled](Layout::with_doubled_vnodes).
+    pub doublings: u8,
     /// Members, sorted by host.
     pub members: Vec<Member>,
     /// Members of the previous ring layout that an operator removed as dead. Their data is given up.
     pub removed: Vec<HostId>,
     /// Replication settings changed by `ALTER KEYSPACE`, which take precedence over the keyspace definitions.
     pub altered: AlteredKeyspaces,
+    /// The owners in the order of the walk. See [`Layout::position_of`].
     owners: Vec<u16>,
     digest: LayoutDigest,
 }
@@ -113,6 +116,7 @@ impl Layout {
             partitioner: Partitioner::SipHash,
             partitioner_key,
             vnodes,
+            doublings: 0,
             members: vec![first_member],
             removed: Vec::new(),
             altered: AlteredKeyspaces::new(),
@@ -164,6 +168,31 @@ impl Layout {
         Layout { version, parent: self.digest, removed: Vec::new(), ..self.clone() }.with_digest()
     }
 
+    /// Derives the next layout, in which every vnode is split in two. Each token keeps its replicas, in their order. The
+    /// next change of the members shares the vnodes out anew.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the ring has the largest number of vnodes already.
+    pub fn with_doubled_vnodes(&self) -> Result<Layout, BadVnodeCount> {
+        let vnodes = VnodeCount::try_from(2 * self.vnodes.get())?;
+        let (doublings, owners) = (self.doublings + 1, self.owners.repeat(2));
+        Ok(Layout { vnodes, doublings, owners, ..self.with_version(self.version + 1) }.with_digest())
+    }
+
+    /// Returns the index in [`Layout::owners`] at which the walk for a vnode starts.
+    ///
+    /// A doubling repeats that list, and the second half of each vnode starts in the repetition. If the two halves were
+    /// neighbours in the walk, a node that got one would become a replica of about twice as many vnodes as others.
+    pub(crate) fn position_of(&self, vnode: Vnode) -> usize {
+        let (mut position, mut length) = (vnode.0 >> self.doublings, self.vnodes.get() >> self.doublings);
+        for half in (0..self.doublings).rev() {
+            position += (vnode.0 >> half & 1) * length;
+            length *= 2;
+        }
+        position as usize
+    }
+
     /// Returns each vnode's owner, or the host that replaces it and so inherits its vnodes.
     pub(crate) fn inherited_owners(&self, replaced: &BTreeMap<HostId, HostId>) -> Vec<HostId> {
         let owners = self.owners.iter().map(|&owner| self.members[usize::from(owner)].host);
@@ -187,7 +216,8 @@ impl Layout {
         blake3::hash(&stable::encode(&(locations, &self.owners, &self.altered))).to_hex()[..32].to_owned()
     }
 
-    /// Returns each vnode's owner as an index into `members`.
+    /// Returns the owners of the vnodes as indexes into `members`, in the order of the walk that selects replicas. That is
+    /// the order of the tokens, unless the vnodes have been doubled.
     pub fn owners(&self) -> &[u16] {
         &self.owners
     }
@@ -198,7 +228,8 @@ impl Layout {
     ///
     /// Panics if the vnode is out of range.
     pub fn owner(&self, vnode: Vnode) -> HostId {
-        self.members[usize::from(self.owners[vnode.0 as usize])].host
+        assert!(vnode.0 < self.vnodes.get(), "vnode {vnode} is out of range");
+        self.members[usize::from(self.owners[self.position_of(vnode)])].host
     }
 
     /// Returns the member with the given host id.
@@ -246,13 +277,14 @@ impl Layout {
     /// Returns the replicas of a token in preference order. The list is shorter than the replication factor
     /// if there are too few nodes. For many lookups, build a [`crate::Placement`] once instead.
     pub fn replicas(&self, token: Token, replication: &Replication) -> Vec<HostId> {
-        self.hosts(&Walker::new(&self.members, &self.owners, replication).replicas(self.vnode_of(token)))
+        let start = self.position_of(self.vnode_of(token));
+        self.hosts(&Walker::new(&self.members, &self.owners, replication).replicas(start))
     }
 
     /// Iterates over the members that own vnodes, in ring order starting at `token`. The iterator is lazy and
     /// stops once every member has been yielded.
     pub fn walk(&self, token: Token) -> impl Iterator<Item = HostId> + '_ {
-        let start = self.vnode_of(token).0 as usize;
+        let start = self.position_of(self.vnode_of(token));
         let mut seen = vec![false; self.members.len()];
         let mut left = self.members.len();
         let mut steps = 0..self.owners.len();
@@ -276,7 +308,8 @@ impl Layout {
     pub fn encode(&self) -> Vec<u8> {
         let Layout { version, parent, cluster, cluster_name, partitioner, partitioner_key, .. } = self;
         let identity = (version, parent, cluster, cluster_name, partitioner, partitioner_key);
-        stable::encode(&(FORMAT, identity, &self.members, &self.removed, &self.owners, &self.altered))
+        let owners = (&self.owners, self.doublings);
+        stable::encode(&(FORMAT, identity, &self.members, &self.removed, owners, &self.altered))
     }
 
     /// Decodes a layout and checks its invariants. Never panics.
@@ -293,7 +326,7 @@ impl Layout {
         let (version, parent, cluster, cluster_name, partitioner, partitioner_key) =
             reader.value("layout")?;
         let (members, removed) = reader.value("layout: members")?;
-        let owners: Vec<u16> = reader.value("layout: owners")?;
+        let (owners, doublings): (Vec<u16>, u8) = reader.value("layout: owners")?;
         let altered = reader.value("layout: altered keyspaces")?;
         reader.finish("layout: end")?;
 
@@ -306,6 +339,7 @@ impl Layout {
             partitioner,
             partitioner_key,
             vnodes,
+            doublings,
             members,
             removed,
             altered,
@@ -320,6 +354,9 @@ impl Layout {
         let wrong = |what| Err(LayoutError::Inconsistent(what));
         if self.version == 0 {
             return wrong("version 0");
+        }
+        if u32::from(self.doublings) > self.vnodes.get().ilog2() {
+            return wrong("too few vnodes for the number of doublings");
         }
         if self.members.is_empty() || self.members.len() > MEMBERS_MAX {
             return wrong("member count is zero or too large");
@@ -338,7 +375,7 @@ impl Layout {
 }
 
 /// Format version, stored in the first byte.
-const FORMAT: u8 = 1;
+const FORMAT: u8 = 2;
 
 impl PartialEq for Layout {
     fn eq(&self, other: &Layout) -> bool {

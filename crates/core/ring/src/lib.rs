@@ -73,4 +73,4 @@ pub use placement::{Move, Placement, RackDistribution, moves_between, rack_distr
 pub use progress::MemberProgress;
 pub use staging::{BlockedChange, ChangeSubject, StageError, StagedChange, Staging};
 pub use transition::{OwnerChange, missing_from_majority};
-pub use vnode::{Vnode, VnodeCount};
+pub use vnode::{BadVnodeCount, Vnode, VnodeCount};

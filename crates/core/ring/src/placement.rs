@@ -49,7 +49,7 @@ impl Placement {
         let mut hosts = Vec::new();
         let mut starts = vec![0];
         for vnode in layout.vnodes.iter() {
-            let replicas = walker.replicas(vnode);
+            let replicas = walker.replicas(layout.position_of(vnode));
             debug_assert!(
                 (1..replicas.len()).all(|at| !replicas[..at].contains(&replicas[at])),
                 "a node counts only once toward a quorum"

@@ -5,7 +5,6 @@
 //! data centre. The preference order is the order in which the walk selects the nodes.
 
 use crate::member::Member;
-use crate::vnode::Vnode;
 use dunlin_types::schema::Replication;
 use std::collections::BTreeMap;
 
@@ -70,12 +69,11 @@ impl<'a> Walker<'a> {
         Walker { owners, locations, wanted, rack_members }
     }
 
-    /// Returns a vnode's replicas in preference order, as indexes into the ring layout's member list.
-    pub(crate) fn replicas(&self, vnode: Vnode) -> Vec<u16> {
+    /// Returns the replicas of the vnode at position `start` in preference order, as indexes into the ring layout's member list.
+    pub(crate) fn replicas(&self, start: usize) -> Vec<u16> {
         let mut left = self.wanted.clone();
         let mut found: Vec<u16> = Vec::with_capacity(left.iter().sum());
         let owners = self.owners;
-        let start = vnode.0 as usize;
         let mut pass = 0;
         while left.iter().any(|&n| n > 0) {
             // Each pass may use every rack once more.

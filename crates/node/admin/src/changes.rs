@@ -69,6 +69,14 @@ pub struct StreamingStatus {
     pub eta_s: Option<u64>,
 }
 
+/// Response to `doublevnodes`.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VnodesResponse {
+    /// Number of vnodes that the ring has now.
+    pub vnodes: u32,
+}
+
 /// Response to `decommission`, `removenode` and `abort`. The change starts, or is aborted, in the background.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

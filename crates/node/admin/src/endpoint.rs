@@ -1,7 +1,7 @@
 //! The endpoints of the admin API. The node's router and every client take the path, the method, the access level
 //! and the types of a command from here.
 
-use crate::changes::{LayoutResponse, PlanResponse, StagedResponse};
+use crate::changes::{LayoutResponse, PlanResponse, StagedResponse, VnodesResponse};
 use crate::load_files::LoadFilesResponse;
 use crate::node::*;
 use crate::placement::{EndpointsResponse, ExplainResponse, RingResponse, SstablesResponse};
@@ -100,6 +100,7 @@ endpoints! {
     Decommission: POST "decommission", ChangeParams => StagedResponse;
     RemoveNode: POST "removenode", ChangeParams => StagedResponse;
     Abort: POST "abort", ChangeParams => StagedResponse;
+    DoubleVnodes: POST "doublevnodes", () => VnodesResponse;
 
     // The node. The whole configuration has the sections and keys of the configuration file.
     Info: GET(Public) "info", () => InfoResponse;

@@ -73,6 +73,8 @@ pub enum SimFault {
     ClockDrift { machine: u32, ppm: i64 },
     /// A new node joins.
     Join { machine: u32 },
+    /// An operator doubles the vnodes.
+    DoubleVnodes { machine: u32 },
     /// A node is decommissioned.
     Leave { machine: u32 },
     /// A machine and its disk are lost permanently; an operator removes its node from the cluster.
@@ -148,6 +150,7 @@ pub fn plan(options: &SimOptions) -> Vec<PlannedFault> {
     } else {
         [plan_random_faults(options), plan_worker_ports(options), plan_gray_failures(options)].concat()
     };
+    planned.extend(plan_doubling(options));
     planned.sort_by_key(|planned| planned.at);
     planned
 }
@@ -240,6 +243,16 @@ fn plan_lone_restart(options: &SimOptions, planned: &[PlannedFault]) -> Option<P
 
     let is_enabled = options.has_fault("isolate") || options.planted == Some(Bug::LoneClockConfirmed);
     planned.iter().find_map(isolation).filter(|_| is_enabled && !options.gentle)
+}
+
+/// Doubles the vnodes in a third of the runs that have joins.
+fn plan_doubling(options: &SimOptions) -> Option<PlannedFault> {
+    let mut rng = SeededRng::new(options.seed, RandomPurpose::Doubling);
+    let is_enabled = options.has_fault("join") && options.faults > 0 && options.planted.is_none();
+    (is_enabled && rng.below(3) == 0).then(|| {
+        let (at, machine) = (rng.below(options.duration), rng.below(u64::from(options.nodes)) as u32);
+        PlannedFault { at, fault: SimFault::DoubleVnodes { machine } }
+    })
 }
 
 /// Moves a partial rollback, so that its part is put back within `duration`.

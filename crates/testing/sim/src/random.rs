@@ -64,6 +64,8 @@ pub enum RandomPurpose {
     AvailabilityFocus,
     /// Decision whether such a run has a lone node, and its restart.
     LoneNode,
+    /// Decision whether the vnodes are doubled, and when.
+    Doubling,
 }
 
 impl From<RandomPurpose> for u64 {
@@ -100,6 +102,7 @@ impl From<RandomPurpose> for u64 {
             RandomPurpose::SloppyPurging => (55, 0),
             RandomPurpose::AvailabilityFocus => (56, 0),
             RandomPurpose::LoneNode => (57, 0),
+            RandomPurpose::Doubling => (58, 0),
         };
         kind << 32 | u64::from(number)
     }

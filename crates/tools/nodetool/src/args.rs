@@ -313,6 +313,11 @@ pub enum NodetoolCommand {
         #[arg(value_name = "NODE|KEYSPACE")]
         host_id: String,
     },
+    /// Change the number of vnodes in the ring
+    Vnodes {
+        /// What to do
+        action: VnodesAction,
+    },
     /// Wait until no topology change is staged or in progress, or until this node reaches the given state;
     /// exit status 1 if --timeout expires
     Wait {
@@ -364,6 +369,13 @@ pub struct SelftestArgs {
     /// Log in as this user, who must be allowed to create keyspaces, with the password in DUNLIN_PASSWORD
     #[arg(long, value_name = "NAME")]
     pub user: Option<String>,
+}
+
+/// Change to the number of vnodes.
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub enum VnodesAction {
+    /// Split every vnode in two, without moving data; cannot be undone
+    Double,
 }
 
 /// Arguments of every topology change.

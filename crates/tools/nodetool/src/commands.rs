@@ -1,6 +1,8 @@
 //! The endpoint that each subcommand calls, and the way in which its response is shown.
 
-use crate::args::{ConfigCommand, ControlCommand, HintsCommand, NodetoolCli, NodetoolCommand as Command};
+use crate::args::{
+    ConfigCommand, ControlCommand, HintsCommand, NodetoolCli, NodetoolCommand as Command, VnodesAction,
+};
 use crate::render::{self, CommandReport as Report, names, placement, status, storage, traffic};
 use crate::session::NodeSession;
 use crate::{change, controls, hints, indexes, selftest, tasks, wait};
@@ -189,6 +191,9 @@ async fn operate(cli: &NodetoolCli, node: &mut NodeSession) -> anyhow::Result<Re
         Command::Drain => Report::fields(node.run(api::Drain, &()).await?),
         Command::Stopdaemon => wait::stop(node, &cli.address()?).await?,
         Command::Wait { goal: Some(goal) } => wait::run(node, *goal).await?,
+        Command::Vnodes { action: VnodesAction::Double } => {
+            Report::fields(node.admin.call(api::DoubleVnodes, &()).await?)
+        }
         other => change::run(node, other).await?,
     })
 }

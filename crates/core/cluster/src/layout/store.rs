@@ -49,6 +49,18 @@ pub enum OperateError {
     /// Several nodes have this name; contains their host ids too.
     #[error("several nodes are named {0:?}; specify the host id: {ids}", ids = .1.join(" or "))]
     AmbiguousName(String, Vec<String>),
+    /// The vnodes cannot be doubled while data is streamed.
+    #[error("a topology change is in progress: run `nodetool wait`, and then this command again")]
+    Changing,
+    /// The vnodes cannot be doubled again.
+    #[error("the ring has {0} vnodes, which is the most that it can have")]
+    MostVnodes(u32),
+    /// The members did not agree on a doubling in time.
+    #[error(
+        "no majority of the members has confirmed the doubling, which may still take effect: start the nodes that are \
+         down, and repeat the command only if `nodetool describecluster` then still shows {0} vnodes"
+    )]
+    NotDecided(u32),
     /// The topology change is invalid or would lose data.
     #[error(transparent)]
     Stage(#[from] StageError),

@@ -1,8 +1,9 @@
-//! Operator commands that change the topology: join, replace, decommission, remove and abort.
+//! Operator commands that change the topology: join, replace, decommission, remove, abort, and the doubling of vnodes.
 
 use crate::layout::store::{self, OperateError};
 use crate::membership::shared::MembershipCore;
 use crate::membership::state::join_request::JoinMode;
+use crate::schema::proposer::SchemaProposer;
 use dunlin_replication::view::View;
 use dunlin_ring::{ChangeSubject, StageError, StagedChange};
 use dunlin_types::HostId;
@@ -14,10 +15,15 @@ use std::time::Duration;
 /// Maximum time for which `--accept-data-loss` on a new node waits for the cluster's ring and schema, which
 /// are needed to compute the loss.
 const CLUSTER_STATE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum time for the members to agree on a doubling of the vnodes.
+const DOUBLING_TIMEOUT: Duration = Duration::from_secs(5);
+/// Pause between two attempts at that.
+const DOUBLING_RETRY: Duration = Duration::from_millis(200);
 
 /// Stages and cancels topology changes.
 pub struct Topology {
     pub(crate) core: Arc<MembershipCore>,
+    pub(crate) proposer: Arc<SchemaProposer>,
 }
 
 impl Topology {
@@ -133,6 +139,40 @@ impl Topology {
         } else {
             Err(OperateError::NotAltered(keyspace.to_owned()))
         }
+    }
+
+    /// Doubles the vnodes of the ring, and returns their new number once a majority of the members has agreed. No data
+    /// moves. Concurrent calls count as one.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this node is not a member, a change is in progress, or the ring has the most vnodes. After
+    /// [`OperateError::NotDecided`] the doubling may still take effect.
+    pub async fn double_vnodes(&self) -> Result<u32, OperateError> {
+        let core = &self.core;
+        let chain = || {
+            core.chain().filter(|chain| chain.completed().contains(core.me())).ok_or(OperateError::NoCluster)
+        };
+        let before = chain()?.completed().vnodes.get();
+
+        let attempts = async {
+            loop {
+                let chain = chain()?;
+                if chain.completed().vnodes.get() > before {
+                    return Ok(chain.completed().vnodes.get());
+                }
+                if chain.in_transition() {
+                    return Err(OperateError::Changing);
+                }
+                let next = chain.with_doubled_vnodes(core.committed().schema.version());
+                if self.proposer.commit_chain(next.ok_or(OperateError::MostVnodes(before))?).await {
+                    tracing::info!(vnodes = 2 * before, "the vnodes were doubled");
+                    return Ok(2 * before);
+                }
+                core.runtime.sleep(DOUBLING_RETRY).await;
+            }
+        };
+        timeout(&*core.runtime, DOUBLING_TIMEOUT, attempts).await.ok_or(OperateError::NotDecided(before))?
     }
 
     async fn stage(

@@ -89,7 +89,7 @@ impl Membership {
         let gate = TrafficGate::new(&core, &rollback);
 
         Membership {
-            topology: Topology { core: core.clone() },
+            topology: Topology { core: core.clone(), proposer: proposer.clone() },
             schema: SchemaChanges::new(&core, &proposer),
             gossiper: Arc::new(Gossiper {
                 core: core.clone(),

@@ -31,6 +31,24 @@ fn gained_range_is_checked_unless_it_or_the_whole_table_was_empty() {
 }
 
 #[test]
+fn both_halves_of_a_vnode_keep_its_horizon_and_floor() {
+    let (node, halves) = (TestNode::new(), [range(10, 14), range(15, 19)]);
+    let purged = |node: &TestNode| {
+        halves.map(|half| (node.ranges.horizon(TABLE, half).0, node.ranges.floor(TABLE, half).0))
+    };
+    node.apply(RangeEvent::HorizonInherited(RANGE, Micros(5)));
+    node.apply(RangeEvent::FloorInherited(RANGE, Micros(7)));
+    assert_eq!(purged(&node.reopen(LastRun::Unclean)), [(5, 7), (5, 7)], "the file is from before the split");
+
+    node.apply(RangeEvent::HorizonInherited(halves[1], Micros(6)));
+    assert_eq!(purged(&node.reopen(LastRun::Unclean)), [(5, 7), (6, 7)]);
+
+    // A resynchronisation may have begun before the split.
+    node.apply(RangeEvent::HorizonInherited(RANGE, Micros(9)));
+    assert_eq!(purged(&node.reopen(LastRun::Unclean)), [(9, 9), (9, 9)]);
+}
+
+#[test]
 fn gains_are_verified_in_any_order() {
     let mut states = RangeStates::default();
     let gains = [&[][..], &[RANGE][..], &[RANGE, OTHER_RANGE][..]].map(|owned| own(&mut states, owned, true));

@@ -173,9 +173,10 @@ impl Repairer {
             // that must be retained.
             let view = self.core.views.load();
             let owned: &[OwnedVnode] = view.table(table).map_or(&[], |table| view.owned(table));
+            // A range from before a doubling of the vnodes may be owned in part.
             let is_owned = |range: TokenRange| {
                 let at = owned.partition_point(|vnode| vnode.range.last < range.first);
-                owned.get(at).is_some_and(|vnode| vnode.range.first <= range.first)
+                owned.get(at).is_some_and(|vnode| vnode.range.first <= range.last)
             };
 
             trees.retain(table, is_owned);

@@ -18,8 +18,9 @@ impl DecidedRing {
 
     fn check(&self) -> Result<(), LayoutError> {
         let wrong = |what| Err(LayoutError::Chain(what));
-        let ring =
-            |layout: &Layout| (layout.cluster, layout.vnodes, layout.partitioner, layout.partitioner_key);
+        let ring = |layout: &Layout| {
+            (layout.cluster, layout.vnodes, layout.doublings, layout.partitioner, layout.partitioner_key)
+        };
         match &self.layouts[..] {
             [_] if !self.is_switched => {}
             [old, new]

@@ -58,10 +58,7 @@ impl LayoutChain {
         if self.epoch() == EPOCH_MAX {
             return None;
         }
-        let mut next = self.clone();
-        next.encoded.take();
-        next.decided.epoch += 1;
-        next.decided.schema = facts.schema;
+        let mut next = self.next_epoch(facts.schema);
 
         let decision = match self.write_layouts() {
             // Members report the epoch of the switch, so no other decision may come between it and the finish.
@@ -78,6 +75,25 @@ impl LayoutChain {
         Arc::make_mut(&mut next.decided.missed)
             .prune(&facts.keyspaces, |host| old.contains(host) || newest.contains(host));
         Some((decision, next))
+    }
+
+    /// Returns the proposal that [doubles the vnodes](Layout::with_doubled_vnodes), on this version of the schema. No data
+    /// moves, so one decision suffices. Returns `None` during a change, or if the vnodes cannot be doubled again.
+    pub fn with_doubled_vnodes(&self, schema: SchemaStamp) -> Option<LayoutChain> {
+        if self.in_transition() || self.epoch() == EPOCH_MAX {
+            return None;
+        }
+        let mut next = self.next_epoch(schema);
+        next.decided.layouts = vec![Arc::new(self.completed().with_doubled_vnodes().ok()?)];
+        Some(next)
+    }
+
+    fn next_epoch(&self, schema: SchemaStamp) -> LayoutChain {
+        let mut next = self.clone();
+        next.encoded.take();
+        next.decided.epoch += 1;
+        next.decided.schema = schema;
+        next
     }
 
     /// Returns the layout with the staged changes that can take effect now.

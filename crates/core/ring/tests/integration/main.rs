@@ -8,6 +8,7 @@ mod chain;
 mod chain_model;
 mod changes;
 mod data_loss;
+mod doubling;
 mod preview;
 mod ring;
 mod search;

@@ -81,12 +81,14 @@ impl WatchRound<'_> {
         let mut hosts = BTreeSet::new();
 
         for vnode in (base.vnode_of(range.first).0..=base.vnode_of(range.last).0).map(Vnode) {
+            // Earlier layouts may have fewer vnodes.
+            let replicas =
+                |at: usize| placed[at].1.replicas(placed[at].0.vnode_of(base.range_of(vnode).first));
             let owns = |at: usize, host: HostId| {
-                let (layout, placement) = &placed[at];
-                placement.replicas(vnode).contains(&host) && layout.member(host).is_some_and(is_followed)
+                replicas(at).contains(&host) && placed[at].0.member(host).is_some_and(is_followed)
             };
 
-            let mut owners = placed[0].1.replicas(vnode).to_vec();
+            let mut owners = replicas(0).to_vec();
             owners.retain(|host| owns(0, *host));
             let count = owners.len();
             owners.retain(|host| (1..placed.len()).all(|at| owns(at, *host)));

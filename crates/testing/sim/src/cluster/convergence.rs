@@ -225,7 +225,8 @@ impl SimCluster {
                 );
             }
             if !view.missed.is_empty() {
-                let message = format!("{name} knows of members that have missed transfers: {:?}", view.missed);
+                let message =
+                    format!("{name} knows of members that have missed transfers: {:?}", view.missed);
                 return not_converged(Rule::NOT_HEALED, message);
             }
             let versions: Vec<u64> = view.layouts.iter().map(|layout| layout.version).collect();

@@ -128,6 +128,7 @@ impl SimCluster {
             }
             ref clock if clock.skews_clocks() => self.inject_clock_fault(clock),
             SimFault::Join { machine } => self.start(machine),
+            SimFault::DoubleVnodes { machine } => self.double_vnodes(machine),
             SimFault::Leave { machine } => self.decommission(machine),
             SimFault::Remove { machine } => self.lose_machine(machine),
             SimFault::Wipe { machine } => self.wipe(machine),
@@ -317,6 +318,7 @@ fn coverage_name(fault: &SimFault) -> &'static str {
         SimFault::ClockAtStart { .. } => "fault clock-at-start",
         SimFault::ClockDrift { .. } => "fault clock-drift",
         SimFault::Join { .. } => "fault join",
+        SimFault::DoubleVnodes { .. } => "fault double-vnodes",
         SimFault::Leave { .. } => "fault leave",
         SimFault::Remove { .. } => "fault remove",
         SimFault::Wipe { .. } => "fault wipe",

@@ -32,6 +32,19 @@ impl SimCluster {
         }
     }
 
+    /// Has a node double the vnodes, if it is running.
+    pub(super) fn double_vnodes(&self, machine: u32) {
+        let Some(running) = self.running(machine) else { return };
+        let (world, membership) = (self.world.clone(), running.node.membership.clone());
+        let command = async move {
+            match membership.topology().double_vnodes().await {
+                Ok(vnodes) => world.trace_event("vnodes doubled", &[u64::from(vnodes)]),
+                Err(error) => tracing::info!(machine, %error, "the vnodes were not doubled"),
+            }
+        };
+        self.world.spawn(running.host, "operator", Box::pin(command));
+    }
+
     /// Restarts a node with a different data center, rack and weight.
     pub fn reconfigure(self: &Arc<Self>, machine: u32, site: Site) {
         *self.machine(machine).site.lock() = Some(site);

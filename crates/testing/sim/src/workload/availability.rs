@@ -175,7 +175,8 @@ impl QuorumClient {
         let (victim, outage) = (self.client.rng.pick(&machines), self.client.rng.pick(&OUTAGES));
         let Some(host) = cluster.begin_outage(victim, outage) else { return Ok(()) };
         self.avoided.push(victim);
-        let is_known = || cluster.running_except(victim).iter().all(|other| !other.node.view().is_alive(host));
+        let is_known =
+            || cluster.running_except(victim).iter().all(|other| !other.node.view().is_alive(host));
         self.wait_until(NOTICED_WITHIN, is_known).await;
 
         for factor in [4, 3] {

@@ -21,7 +21,7 @@ async fn assert_keys(script: &Script, machine: u32, level: &str, value: &str) {
     for key in 0..KEYS {
         let select = format!("SELECT v FROM ks.t WHERE k = 'k{key}' USING CONSISTENCY {level}");
         let reply = script.execute(machine, &select).await;
-        assert!(reply.contains(&format!("ROW\t'{value}'")), "k{key} on machine {machine}: {reply}");
+        assert!(reply.contains(&format!("ROW\t{value}\n")), "k{key} on machine {machine}: {reply}");
     }
 }
 
@@ -97,6 +97,32 @@ fn data_center_that_lost_its_only_replica_pulls_from_the_other() {
         script.cluster.remove_at_once(&[1], &[]).await;
         await_members(&script, 5).await;
         assert_keys(&script, 3, "LOCAL_ONE", "v").await;
+    });
+}
+
+#[test]
+fn vnodes_are_doubled_without_a_member_and_keep_their_floors() {
+    script::run(SimOptions { joiners: 1, ..script::options(4) }, "'dc1': 3", |script| async move {
+        write_keys(&script, 0, "v").await;
+        script.create_paxos_table().await;
+        let owners = script.owners(0);
+        script
+            .until("the owners have floors", || owners.iter().all(|owner| script.floor(*owner).0 > 0))
+            .await;
+        let floors: Vec<_> = owners.iter().map(|owner| script.floor(*owner)).collect();
+
+        script.cluster.kill_and_wait(&[3]).await;
+        for vnodes in [32, 64] {
+            assert_eq!(script.node(0).membership.topology().double_vnodes().await.unwrap(), vnodes);
+        }
+        script.restart_all().await;
+        assert_eq!(script.node(3).view().layouts[0].vnodes.get(), 64);
+        assert_eq!(script.owners(0), owners);
+        assert!(owners.iter().zip(floors).all(|(owner, floor)| script.floor(*owner) >= floor));
+
+        script.cluster.inject(SimFault::Join { machine: 4 });
+        await_members(&script, 5).await;
+        assert_keys(&script, 4, "ALL", "v").await;
     });
 }
 

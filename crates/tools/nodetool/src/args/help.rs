@@ -15,7 +15,7 @@ const GROUPS: [(&str, &str); 5] = [
         "explain getendpoints getsstables hints listpendinghints pausehandoff resumehandoff truncatehints \
          repair tombstones",
     ),
-    ("Topology commands", "plan join replace decommission removenode wait abort"),
+    ("Topology commands", "plan join replace decommission removenode wait abort vnodes"),
     (
         "Storage and snapshot commands",
         "tablestats indexes compactionstats compactionhistory disableautocompaction enableautocompaction \

@@ -27,6 +27,7 @@ fn arguments_for(subcommand: &str) -> Option<&'static [&'static str]> {
         "disableautocompaction" | "enableautocompaction" | "statusautocompaction" | "truncatehints" => &[],
         "getcompactionthroughput" | "getstreamthroughput" | "pausehandoff" | "resumehandoff" => &[],
         "setcompactionthroughput" | "setstreamthroughput" => &["64"],
+        "vnodes" => &["double"],
         "describering" => &["shop"],
         "hints" | "hints list" | "hints wait" | "hints pause" | "hints resume" | "hints truncate" => &[],
         "join" | "plan join" | "tasks" | "clientstats" | "paxosstats" | "toppartitions"

@@ -10,9 +10,13 @@ use dunlin_gossip::key;
 use dunlin_node::Node;
 use dunlin_node::observability::metrics::SampleWriter;
 use dunlin_replication::view::View;
-use dunlin_ring::{ChangeSubject, LayoutChain, ReplicationOverride, StagedChange};
+use dunlin_ring::{ChangeSubject, Layout, LayoutChain, ReplicationOverride, StagedChange};
 use dunlin_types::HostId;
+use dunlin_types::limits::VNODES_MAX;
 use std::collections::BTreeSet;
+
+/// Mean number of vnodes for each member below which a doubling is due.
+const VNODES_PER_MEMBER_MIN: usize = 5;
 
 /// Remaining time of streaming from which the status says how to shorten it, in seconds.
 const SLOW_STREAMING_S: u64 = 6 * 3600;
@@ -156,6 +160,7 @@ pub(super) fn warnings(node: &Node) -> Vec<String> {
     if let Some(chain) = &topology.chain {
         lines.extend(describe_waits(&topology, chain, &view, waits_for));
         lines.extend(describe_missed(chain, &view));
+        lines.extend(describe_too_few_vnodes(chain.newest()));
     }
     lines.extend(
         copying.iter().filter(|progress| progress.ranges_done < progress.ranges).map(describe_progress),
@@ -221,6 +226,17 @@ fn describe_missed(chain: &LayoutChain, view: &View) -> Vec<String> {
         )
     };
     chain.missed().handovers.keys().map(describe).collect()
+}
+
+/// Advises a doubling if the rounding to whole vnodes can make one member's share a fifth larger than another's.
+fn describe_too_few_vnodes(layout: &Layout) -> Option<String> {
+    let (vnodes, members) = (layout.vnodes.get(), layout.members.len());
+    (vnodes < VNODES_MAX && vnodes as usize / members < VNODES_PER_MEMBER_MIN).then(|| {
+        format!(
+            "{members} members share only {vnodes} vnodes, so their loads can differ by more than a fifth: run \
+             `nodetool vnodes double`, which moves no data"
+        )
+    })
 }
 
 fn describe_progress(progress: &StreamingStatus) -> String {

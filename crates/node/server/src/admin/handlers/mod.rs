@@ -290,6 +290,7 @@ impl AdminRoutes {
             )
             .run(api::RemoveNode, |a, change, _| async move { topology::remove(&a.node, &change).await })
             .run(api::Abort, |a, change, _| async move { topology::abort(&a.node, &change).await })
+            .run(api::DoubleVnodes, |a, (), _| async move { topology::double_vnodes(&a.node).await })
             .run(api::SetSetting, |a, change, _| async move { config::set(&a.node, &change) })
             .run(api::SetLoggingLevel, |a, level, _| async move { config::set_logging_level(&a.node, level) })
             .run(api::DisableLogins, |a, (), _| async move { config::disable_logins(&a.node).await })

@@ -5,7 +5,7 @@ use super::counted_hints::removal_warning;
 use super::{plan, work};
 use crate::admin::AdminError;
 use dunlin_admin::params::required;
-use dunlin_admin::{ChangeParams, StagedResponse};
+use dunlin_admin::{ChangeParams, StagedResponse, VnodesResponse};
 use dunlin_cluster::{OperateError, accept_flag};
 use dunlin_node::Node;
 use dunlin_ring::{StageError, StagedChange};
@@ -82,6 +82,12 @@ pub(super) async fn abort(node: &Node, params: &ChangeParams) -> Result<StagedRe
     }
     let host = work::host(node, name)?;
     staged(name_of(node, host), Some(host), node.membership.topology().abort_change(host).await)
+}
+
+/// Handles `doublevnodes`: splits every vnode in two.
+pub(super) async fn double_vnodes(node: &Node) -> Result<VnodesResponse, AdminError> {
+    let vnodes = node.membership.topology().double_vnodes().await.map_err(AdminError::conflict)?;
+    Ok(VnodesResponse { vnodes })
 }
 
 /// Returns the name of a node, which need not be a member, or its host id if it is unknown.

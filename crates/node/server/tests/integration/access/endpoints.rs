@@ -34,7 +34,7 @@ const LEVELS: &[(Access, &str)] = &[
         "join replace decommission removenode abort config setlogginglevel reloadcerts disablelogins hints drain stopdaemon \
          tpstats flush compact verify scrub cleanup cancel repair repair?cancel=true snapshot \
          snapshot?cluster=true clearsnapshot restore loadtarget define load loadfiles loadrole binary \
-         autocompaction cancelquery recordbackup resethorizons",
+         autocompaction cancelquery recordbackup resethorizons doublevnodes",
     ),
 ];
 

@@ -29,7 +29,8 @@ impl SimCluster {
                 None => {
                     let required = layouts.required.insert(LayoutStamp::of(complete), Vec::new());
                     // An owner that was absent gets its data later, and serves none until then.
-                    let was_present = |one: &&RequiredTransfer| !view.missed.gains.contains_key(&one.new_owner);
+                    let was_present =
+                        |one: &&RequiredTransfer| !view.missed.gains.contains_key(&one.new_owner);
                     for required in required.iter().flatten().filter(was_present) {
                         self.inspect_new_owner(nodes, required, complete.version);
                     }
@@ -72,8 +73,9 @@ impl SimCluster {
             let is_in_place =
                 |member: &Member| later.layout.member(member.host).map(place) == Some(place(member));
             first.layout.members.iter().all(is_in_place)
-                && first.layout.vnodes.iter().all(|vnode| {
-                    let (old, new) = (first.placement.replicas(vnode), later.placement.replicas(vnode));
+                && later.layout.vnodes.iter().all(|vnode| {
+                    let token = later.layout.range_of(vnode).first;
+                    let (old, new) = (first.replicas(token), later.replicas(token));
                     let left = old.iter().filter(|host| !new.contains(host)).count();
                     left <= usize::from(may_join && old.len() > 1)
                         && new
