@@ -64,7 +64,7 @@ def is_known(program, *arguments):
 
 
 def unknown_commands():
-    # In formats.md, `dunlin schema 1` and the like are the first lines of files.
+    # In formats.md, `dunlin schema 2` and the like are the first lines of files.
     commands = [
         (page, command)
         for page in PAGES_WITH_COMMANDS

@@ -20,7 +20,7 @@ const MARKERS: [&str; 15] = [
     r"DLOG\x01\x00\x00\x00",
     r"DMAN\x02\x00\x00\x00",
     r"DSNP\x01\x00\x00\x00",
-    r"DSST\x01\x00\x00\x00",
+    r"DSST\x02\x00\x00\x00",
     r"DTRE\x02\x00\x00\x00",
     "DNLBAT01",
     "DNLHNT01",
@@ -29,7 +29,7 @@ const MARKERS: [&str; 15] = [
     "dunlin repaired 1",
     "dunlin requests 1",
     "dunlin runs 1",
-    "dunlin schema 1",
+    "dunlin schema 2",
     "dunlin time 1",
 ];
 
