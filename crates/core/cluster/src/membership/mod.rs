@@ -145,9 +145,6 @@ impl Membership {
         self.abort();
         let (shutdown_ack, peers) = {
             let mut state = self.core.state.lock();
-            if let Some((_, task)) = state.syncing.take() {
-                task.abort();
-            }
             (state.gossip.announce_shutdown(), state.live_members())
         };
 
@@ -168,8 +165,9 @@ impl Membership {
         let mut state = self.core.state.lock();
         state.stopping = true;
         state.discard_draft();
+        let streaming = state.syncing.take().map(|(_, task)| task);
         drop(state);
-        for task in self.tasks.lock().drain(..) {
+        for task in self.tasks.lock().drain(..).chain(streaming) {
             task.abort();
         }
         self.core.draft_ended.notify_waiters();
