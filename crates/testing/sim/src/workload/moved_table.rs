@@ -88,7 +88,10 @@ impl<'a> MovedTable<'a> {
                 cluster.interrupt(victim, outage, lasts).await;
             }
         };
-        if join(self.load(&records, Consistency::Quorum), interruption).await.0? {
+        // Only repair brings an absent owner the rows.
+        let is_repaired = (1..SETTLE_WITHIN / SECOND / 4).contains(&cluster.options.repair_interval_s);
+        let level = if is_repaired { Consistency::Quorum } else { Consistency::All };
+        if join(self.load(&records, level), interruption).await.0? {
             let converged = cluster.wait_until_converged(SETTLE_WITHIN, ("moved", "t")).await;
             converged.map_err(|why| Violation { rule: why.rule, message: why.message })?;
         }

@@ -80,6 +80,9 @@ impl SimClient {
         self.begin_move(&change).await?;
         let is_truncated = self.disturb_move(def.id, version).await?;
         if let Some(after) = self.wait_for_layout(version).await?.filter(|_| !is_truncated) {
+            if !after.missed.is_empty() {
+                self.healthy_view().await?;
+            }
             let now = cluster.lowest_floors(&after, def.id);
             let lowered =
                 now.iter().find(|(first, floor)| floors.get(*first).is_some_and(|old| old > *floor));
