@@ -71,12 +71,13 @@ impl AbsentOwner {
         (AbsentOwner { hub, old_owners: nodes, number, disk: disks[index].clone(), table, key }, proposer)
     }
 
-    /// Deletes the row on the old owners, once they have completed the change.
+    /// Deletes the row on the old owners, and gives them the time to purge it.
     async fn delete(&self) {
-        let has_missed = |node: &Arc<Node>| node.view().layouts.len() == 1 && !node.view().missed.is_empty();
-        until("the change is complete", || self.old_owners.iter().all(has_missed)).await;
+        let knows_layout = |node: &Arc<Node>| node.view().layouts.len() == 2;
+        until("the old owners have found the decision", || self.old_owners.iter().all(knows_layout)).await;
         let delete = format!("DELETE FROM ks.t USING CONSISTENCY QUORUM WHERE k = {}", self.key);
         ok(&self.old_owners[0], &delete).await;
+        sleep(Duration::from_secs(15)).await;
     }
 
     /// Lets the proposer catch up, and checks that the row stays deleted.

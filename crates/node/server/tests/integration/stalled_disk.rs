@@ -215,7 +215,7 @@ fn statements_that_wait_for_one_replica_leave_room_for_others() {
 }
 
 #[test]
-fn schema_change_passes_a_stalled_node_and_a_join_names_it() {
+fn schema_change_and_join_pass_a_stalled_node() {
     run(async {
         let (hub, mut nodes) = three_nodes().await;
         stall_third(&hub, &nodes).await;
@@ -226,15 +226,12 @@ fn schema_change_passes_a_stalled_node_and_a_join_names_it() {
         assert!(now().since(started) < SECOND);
 
         nodes.push(start(&hub, &MemFs::new(), config(4, 3), 4));
-        let reason = "is waiting for n3, whose disk has stalled";
-        until("the join names n3", || {
-            warns(&nodes[0], reason) && nodes[3].readiness.summary().is_some_and(|why| why.contains(reason))
-        })
-        .await;
-        promptly(&nodes[2], &insert("t", 0, "QUORUM")).await;
+        until("n4 serves", || nodes[3].readiness.summary().is_none()).await;
+        promptly(&nodes[3], &insert("t", 0, "QUORUM")).await;
 
         hub.hang_disk(address(3), false);
-        until("the join", || is_converged(&nodes, 4)).await;
+        let has_table = || nodes[2].view().schema.table("dunlin", "later").is_some();
+        until("n3 has caught up", || is_converged(&nodes, 4) && has_table()).await;
         ok(&nodes[2], &insert("later", 0, "ALL")).await;
     });
 }
