@@ -32,7 +32,7 @@ impl MissedRanges {
     }
 }
 
-/// What the members that were absent from topology changes have yet to do. A member has no entry if that is nothing.
+/// The transfers that members have missed, and not yet made up for. A member without any has no entry.
 ///
 /// Each change adds to the entries, so a member that returns needs none of the layouts in between, and the size does
 /// not grow with their number.

@@ -115,7 +115,9 @@ impl LargeRun {
         cluster.kill_and_wait(&absent).await;
         (before_growth..nodes).for_each(join);
         self.await_joins(before_growth..nodes).await?;
-        absent.into_iter().for_each(|machine| cluster.start(machine));
+        for machine in absent {
+            cluster.start(machine);
+        }
         self.converge("the absent members return").await?;
 
         cluster.world.sleep(QUIET_FOR).await;

@@ -227,7 +227,7 @@ impl ParallelRestore<'_> {
     }
 }
 
-/// What a node has done with a slice.
+/// The result of a node's work on a slice.
 enum SliceOutcome {
     /// It has written the records, except those from this token and key.
     Written(Option<(Token, Vec<u8>)>),

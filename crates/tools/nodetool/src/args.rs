@@ -315,7 +315,7 @@ pub enum NodetoolCommand {
     },
     /// Change the number of vnodes in the ring
     Vnodes {
-        /// What to do
+        /// The change to make
         action: VnodesAction,
     },
     /// Wait until no topology change is staged or in progress, or until this node reaches the given state;

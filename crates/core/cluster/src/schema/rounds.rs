@@ -73,7 +73,7 @@ impl VotingRounds {
             }
             // A voter accepts a chain only when it has committed its schema.
             Some(chain) if version < chain.schema_version() => {
-                drop(self.distributor.exchange_schema_with(host).await)
+                self.distributor.exchange_schema_with(host).await;
             }
             Some(chain) => _ = self.commit_chain(electorate, ballot, &chain).await,
         }

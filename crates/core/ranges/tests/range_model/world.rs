@@ -131,7 +131,7 @@ enum Phase {
     DataChanged,
 }
 
-/// What a crash discards.
+/// The state that a crash discards.
 #[derive(Clone, Hash, Default)]
 struct Process {
     states: RangeStates,

@@ -4,7 +4,7 @@ use crate::message::scan::{IndexStepReply, IndexStepRequest, ScanStepReply, Scan
 use crate::message::{MergeReason, MergeRequest, ScanReplicaRequest};
 use crate::replica::floor::AddedElements;
 use crate::replica::store::{
-    ClientWrite, DurabilityFuture, PinGuard, ReplicaStore, SnapshotRequest, StoreError,
+    ClientWrite, DurabilityFuture, PinGuard, ReplicaStore, SnapshotRequest, StoreError, StoreFuture,
 };
 use crate::trace::local_span;
 use dunlin_types::cluster_time::Confirmed;
@@ -12,13 +12,18 @@ use dunlin_types::partition::Slice;
 use dunlin_types::record::RawBundle;
 use dunlin_types::record::raw::{RecordView, latest_value};
 use dunlin_types::record::row::RawRow;
-use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
+use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime, timeout};
 use dunlin_types::{
     Durability, Hlc, HlcClock, KeyRef, Micros, RecordBytes, RecordPage, TableDef, TableId, TokenRange,
 };
 use futures::FutureExt;
 use futures::future::try_join_all;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// Size in bytes of the pieces in which background work takes its turns. It thus gets the share of one client, and no
+/// client waits behind a whole batch.
+const PIECE_BYTES: usize = 16 << 10;
 
 /// The local store, wrapped to observe the times of writes and to record trace spans.
 #[derive(Clone)]
@@ -40,6 +45,31 @@ impl LocalReplica {
     /// Returns the same replica for another worker, which has its own runtime and handle on the store.
     pub(crate) fn for_worker(&self, store: Arc<dyn ReplicaStore>, runtime: SharedRuntime) -> LocalReplica {
         LocalReplica { store, runtime, ..self.clone() }
+    }
+
+    /// Returns the wait for the turn of a merge, unless it may be applied now. A repair never waits, because a read or a
+    /// decision of Paxos depends on it.
+    #[inline]
+    pub(crate) fn delay_merge(&self, request: &MergeRequest) -> Option<StoreFuture<()>> {
+        if request.reason == MergeReason::Repair {
+            return None;
+        }
+        self.store.delay_write(request.at.table, request.at.key.as_bytes().len() + request.record.length())
+    }
+
+    /// Pauses background work that has just written `bytes` to a table, until the table's rate covers them, and for at most
+    /// `limit`. A pause before the write would outdate the checks of its age. Cancel-safe.
+    pub async fn pause_after_write(&self, table: TableId, bytes: usize, limit: Duration) {
+        let runtime = &*self.runtime;
+        let end = runtime.mono().after(limit);
+        for done in (0..bytes).step_by(PIECE_BYTES) {
+            let Some(turn) = self.store.delay_write(table, PIECE_BYTES.min(bytes - done)) else { continue };
+            match timeout(runtime, end.since(runtime.mono()), turn).await {
+                Some(Ok(())) => {}
+                Some(Err(_)) => return runtime.sleep(end.since(runtime.mono())).await,
+                None => return,
+            }
+        }
     }
 
     /// Returns the time of a write to a `siblings` table: later than the [observed](LocalReplica::observe) records.

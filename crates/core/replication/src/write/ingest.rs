@@ -36,7 +36,7 @@ const CHANGING: &str = "the topology is changing";
 
 /// Reason why an owner has not ingested its share, as a sentence about that owner.
 enum ShareError {
-    /// It is down, cut off or damaged.
+    /// It is down, cut off, or has lost data.
     Absent(String),
     /// It is healthy, and may accept the records one by one.
     Declined(String),

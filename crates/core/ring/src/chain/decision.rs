@@ -28,7 +28,7 @@ pub enum Decision {
     CatchUp,
 }
 
-/// What a node knows about the cluster when it proposes a decision.
+/// The state of the cluster as a node knows it when it proposes a decision.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct ClusterFacts {
     /// The nodes that are up, including those that want to join.

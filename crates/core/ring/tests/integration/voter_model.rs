@@ -66,7 +66,7 @@ fn is_prefix(earlier: Schema, later: Schema) -> bool {
     later & ((earlier + 1).next_power_of_two() - 1) == earlier
 }
 
-/// What the model needs of a layout chain.
+/// The parts of a layout chain that the model needs.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 struct Chain {
     ring: Ring,

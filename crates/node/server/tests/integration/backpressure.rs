@@ -51,7 +51,7 @@ async fn with_slow_disks<T>(hub: &Hub, nodes: &[u16], work: impl Future<Output =
 fn insert(table: &str, key: usize, suffix: &str) -> String {
     let mut value = String::new();
     for _ in 0..256 {
-        write!(value, "{:016x}", environment().runtime.below(u64::MAX)).unwrap();
+        write!(value, "{:016x}", environment().runtime.below(u64::MAX)).expect("a string accepts any text");
     }
     format!("INSERT INTO dunlin.{table} (key, value) VALUES ('k{key}', '{value}') {suffix}")
 }

@@ -1,4 +1,4 @@
-//! Restores and bulk loads while a replica is down or damaged.
+//! Restores and bulk loads while a replica is down or has corrupt data.
 
 use crate::hub::{Hub, run};
 use crate::restore::{

@@ -1,4 +1,4 @@
-//! What the nodes do with one write to one vnode, and the invariants.
+//! The steps of the nodes for one write to one vnode, and the invariants.
 //!
 //! A node that lags can still do all that it could do after catching up. It therefore adopts a later epoch only as
 //! part of a step or a response that needs it. Likewise, further copies of the write cannot violate an invariant, so

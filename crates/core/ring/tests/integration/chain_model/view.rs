@@ -1,4 +1,4 @@
-//! What a node that knows one epoch derives from it for one vnode.
+//! The view of one vnode in one epoch.
 
 use super::{NODES_MAX, Scenario};
 use crate::ring::fence;

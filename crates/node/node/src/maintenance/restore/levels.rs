@@ -15,7 +15,7 @@ pub(super) struct DescendingLevels {
     levels: Vec<Consistency>,
     /// Position of the first level that has not failed.
     current: AtomicUsize,
-    /// Why the first level failed, if it has.
+    /// The reason why the first level failed, if it has.
     pub failure: OnceLock<String>,
 }
 

@@ -23,7 +23,7 @@ const STRAGGLER_WAIT: Duration = Duration::from_secs(1);
 pub struct PurgeCheck {
     /// That time.
     pub since: Micros,
-    /// What happened then, as in "rows that were deleted after ...".
+    /// The event at that time, as in "rows that were deleted after ...".
     pub event: String,
 }
 

@@ -5,7 +5,7 @@ use dunlin_cql::Statement;
 use dunlin_cql::syntax::statement::RoleStatement;
 use std::collections::BTreeSet;
 
-/// What a caller needs in order to run a statement.
+/// The permission that a caller needs in order to run a statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
     Nothing,
@@ -16,7 +16,7 @@ pub enum Need {
 }
 use Need::{Grants, Login, Nothing, Superuser};
 
-/// What `admin` creates for each caller.
+/// The objects that `admin` creates for each caller.
 pub const OBJECTS: &[&str] = &[
     "CREATE KEYSPACE $ WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1}",
     "CREATE TABLE $.t (k int PRIMARY KEY, v text) WITH conflicts = 'last_write_wins'",

@@ -126,7 +126,7 @@ pub struct ElementRead {
     pub completed: Nanos,
     /// Whether all faults had ended and the replicas had converged.
     pub is_converged: bool,
-    /// What the query returned.
+    /// The result of the query.
     pub result: ElementResult,
 }
 
