@@ -150,7 +150,6 @@ impl SimCluster {
         self.crash(machine, true);
         self.mark_data_lost(machine);
         self.disk(machine).fs().restore(&image.disk);
-        self.layouts.lock().rolled_back.insert(machine);
         // A volume snapshot contains only what would survive a power loss.
         self.disk(machine).lose_power();
         self.world.trace_event("disk rolled back", &[u64::from(machine)]);

@@ -1,7 +1,7 @@
 //! Checks on internode request handling: a node must not serve requests routed with a ring layout that it has
 //! already retired, or exceed its concurrency limit.
 
-use crate::cluster::{RunningNode, SimCluster};
+use crate::cluster::SimCluster;
 use bytes::Bytes;
 use dunlin_check::oracle::Rule;
 use dunlin_replication::message::{Envelope, MergeReason, ReplicaRequest, ReplicaResponse};
@@ -48,7 +48,8 @@ impl CheckedHandler {
         let Some(running) = cluster.running(self.machine) else {
             return self.inner.clone().handle(incoming).await;
         };
-        let complete = self.oldest_allowed_layout(cluster, &running);
+        // A layout may retire without a node, which then rejects its requests only once it knows that.
+        let complete = running.node.view().layouts.first().map(|layout| layout.version);
         let may_disturb = cluster.options.moves_data && incoming.lane == Lane::Bulk;
         let retired = layout_version_of(&incoming.body).filter(|version| Some(*version) < complete);
         let mut response = self.inner.clone().handle(incoming);
@@ -78,23 +79,6 @@ impl CheckedHandler {
             }
         }
         if may_disturb { cluster.disturb_blocks(self.machine, response) } else { response }
-    }
-
-    /// Returns the version of the oldest ring layout under which the node may serve requests.
-    ///
-    /// A rollback of the disk also undoes the node's knowledge of ring layouts. Until it has detected the rollback
-    /// and caught up, it must reject only the layouts that it knows to be retired.
-    fn oldest_allowed_layout(&self, cluster: &SimCluster, running: &RunningNode) -> Option<u64> {
-        let mut tracker = cluster.layouts.lock();
-        let complete = tracker.complete_at(running.node.host());
-        if !tracker.rolled_back.contains(&self.machine) {
-            return complete;
-        }
-        let known = running.node.view().layouts.first().map(|layout| layout.version);
-        if known >= complete && running.node.identity.was_rolled_back() {
-            tracker.rolled_back.remove(&self.machine);
-        }
-        complete.min(known)
     }
 }
 

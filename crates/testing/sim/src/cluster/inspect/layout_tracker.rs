@@ -3,7 +3,7 @@
 use dunlin_replication::view::LayoutPlacement;
 use dunlin_ring::{Layout, LayoutStamp};
 use dunlin_types::{HostId as NodeId, Key, Record, TableId, Token};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Ring layouts (versions of the token ring) observed during a run, and the data that nodes gaining ranges in
@@ -23,8 +23,6 @@ pub(in crate::cluster) struct LayoutTracker {
     pub has_changed: bool,
     /// Replicas of the workload's keyspace in every ring layout that was seen since.
     pub(super) placements: BTreeMap<LayoutStamp, LayoutPlacement>,
-    /// Machines whose disk was rolled back, and whose node may not have learned the later ring layouts again.
-    pub rolled_back: BTreeSet<u32>,
 }
 
 /// For each key, the record that each node stored durably.
@@ -38,12 +36,4 @@ pub(super) struct RequiredTransfer {
     pub(super) key: Key,
     /// Record that each former owner stored durably before streaming began, if one was observed.
     pub(super) held: Vec<Option<Record>>,
-}
-
-impl LayoutTracker {
-    /// Returns the version of the newest ring layout that lists `node` and whose topology change has
-    /// finished. The node must no longer serve requests routed with older versions.
-    pub fn complete_at(&self, node: NodeId) -> Option<u64> {
-        self.complete.values().rev().find(|layout| layout.contains(node)).map(|layout| layout.version)
-    }
 }
