@@ -11,7 +11,8 @@ use crate::support::{
 use dunlin_node::Node;
 use dunlin_ranges::RangeEvent;
 use dunlin_storage::fs::{Fs, read_file, replace_file};
-use dunlin_types::{Consistency, TokenRange};
+use dunlin_types::record::SiblingSet;
+use dunlin_types::{Actor, Consistency, Context, Dot, Generation, HostId, Record, TokenRange};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -80,6 +81,35 @@ fn load_without_a_quorum_names_the_nodes_and_writes_nothing() {
         }
         load(&writer(&nodes[0], Consistency::One, None), &records).await.expect("one is up");
         assert_eq!(stored_records(&nodes[0]).await, records);
+        stop_all(&nodes).await;
+    });
+}
+
+#[test]
+fn load_needs_all_replicas_of_a_row_that_a_later_load_has_written() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let mut nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
+        fill(&nodes[0], "WITH conflicts = 'siblings'").await;
+        let (key, Record::Siblings(set)) = stored_records(&nodes[0]).await.remove(0) else {
+            panic!("the table keeps siblings")
+        };
+        let host = HostId::from_words(u64::from_be_bytes(*b"load...."), table_id(&nodes[0]).0);
+        let row_of_load = |time| {
+            let dot = Dot { actor: Actor { host, generation: Generation(time) }, counter: 1 };
+            let set = SiblingSet::detached(&Context::new(), dot, set.values()[0].1.clone());
+            [(key.clone(), Record::Siblings(set))]
+        };
+        stop_last(&mut nodes).await;
+
+        let writer = writer(&nodes[0], Consistency::Quorum, None);
+        load(&writer, &row_of_load(2)).await.expect("a quorum is up");
+        let rejected =
+            load(&writer, &row_of_load(1)).await.expect_err("n3 may have another value").to_string();
+        assert!(rejected.contains("a later load"), "{rejected}");
+        for time in [2, 3] {
+            load(&writer, &row_of_load(time)).await.expect("no later load has written the row");
+        }
         stop_all(&nodes).await;
     });
 }

@@ -28,6 +28,11 @@ impl DescendingLevels {
         DescendingLevels { levels, current: AtomicUsize::new(0), failure: OnceLock::new() }
     }
 
+    /// Returns the level that includes all replicas.
+    pub fn highest(&self) -> Consistency {
+        self.levels[0]
+    }
+
     /// Runs an idempotent operation at the highest level at which enough replicas respond.
     pub async fn run<T, F: Future<Output = Result<T, RestoreWriteError>>>(
         &self,

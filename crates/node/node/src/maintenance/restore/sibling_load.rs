@@ -13,7 +13,7 @@ use dunlin_replication::write::{is_load, replaced_loads, supersede_loads};
 use dunlin_types::limits::{SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
 use dunlin_types::runtime::blocking;
 use dunlin_types::schema::ColumnId;
-use dunlin_types::{Actor, Key, Micros, Record, ScannedRecord, TableDef};
+use dunlin_types::{Actor, Consistency, Key, Micros, Record, ScannedRecord, TableDef};
 use futures::future::try_join_all;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -84,13 +84,16 @@ impl<'a> SiblingLoad<'a> {
 
     /// Makes `record` supersede the earlier loads of its key. Returns about how many bytes that adds to it.
     async fn supersede_stored(&self, key: &Key, record: &mut Record) -> Result<usize, RestoreWriteError> {
-        let BatchWriter { calls, table, levels, .. } = self.writer;
-        let read = |level| async move {
-            Ok(calls.coordinator.get(&GetRequest::new(table, key.clone(), level, STEP_TIMEOUT)).await?)
-        };
-        let found = levels.run(read).await?;
-        let Some(found) = found.record else { return Ok(0) };
-        let mut stored = found.decode().map_err(|error| self.rejected(key, &error.to_string()))?;
+        let BatchWriter { table, levels, .. } = self.writer;
+        let mut stored = levels.run(|level| self.read(key, level)).await?;
+        // Invariant V1: an earlier attempt may have left this dot on one replica, without the cells of the later load.
+        if levels.failure.get().is_some() && stored.as_ref().is_some_and(|row| has_later_load(row, record)) {
+            stored = self.read(key, levels.highest()).await.map_err(|error| {
+                let advice = "a later load has written the same rows, so this one needs all their replicas";
+                RestoreWriteError::Unacknowledged(format!("{advice}: {error}"))
+            })?;
+        }
+        let Some(mut stored) = stored else { return Ok(0) };
         let Record::Siblings(set) = &stored else { return Ok(0) };
 
         let bytes_before = record.approximate_size();
@@ -112,6 +115,13 @@ impl<'a> SiblingLoad<'a> {
         Ok(record.approximate_size().saturating_sub(bytes_before))
     }
 
+    async fn read(&self, key: &Key, level: Consistency) -> Result<Option<Record>, RestoreWriteError> {
+        let BatchWriter { calls, table, .. } = self.writer;
+        let found = calls.coordinator.get(&GetRequest::new(table, key.clone(), level, STEP_TIMEOUT)).await?;
+        let stored = found.record.map(|record| record.decode()).transpose();
+        stored.map_err(|error| self.rejected(key, &error.to_string()))
+    }
+
     fn rejected(&self, key: &Key, reason: &str) -> RestoreWriteError {
         let TableDef { keyspace, name, .. } = &*self.writer.table;
         let key = key.as_bytes().escape_ascii();
@@ -126,6 +136,14 @@ fn needs_read(entry: &ScannedRecord, replaced: Actor, now: Micros) -> bool {
     let Ok(stored @ Record::Siblings(set)) = &entry.record.decode() else { return true };
     let mut loads = set.values().iter().map(|(dot, _)| dot.actor).filter(|actor| is_load(*actor));
     is_full(stored, now) || loads.any(|actor| actor.host != replaced.host || actor > replaced)
+}
+
+/// Returns whether a stored row lacks the write of a `loaded` one, and has that of a load which began later.
+fn has_later_load(stored: &Record, loaded: &Record) -> bool {
+    let (Record::Siblings(stored), Record::Siblings(loaded)) = (stored, loaded) else { return false };
+    let mut loads = stored.values().iter().map(|(dot, _)| dot.actor).filter(|actor| is_load(*actor));
+    let own = loaded.values().first().map(|(dot, _)| *dot).filter(|dot| !stored.seen().covers(*dot));
+    own.is_some_and(|own| loads.any(|actor| actor.generation > own.actor.generation))
 }
 
 fn is_full(record: &Record, now: Micros) -> bool {
