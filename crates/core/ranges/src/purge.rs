@@ -219,7 +219,9 @@ impl PurgeState {
     }
 
     pub(super) fn end_exchange(&mut self, table: TableId, range: TokenRange, exchange: ExchangeId) {
-        let Some(vnode) = self.overlapping(table, range).find(|vnode| vnode.range == range) else { return };
+        let Some(vnode) = self.overlapping_mut(table, range).find(|vnode| vnode.range == range) else {
+            return;
+        };
         let Some(at) = vnode.running.iter().position(|(running, _)| *running == exchange) else { return };
         // The stored start time is used because a late tombstone may have lowered it during the exchange.
         let (_, since) = vnode.running.swap_remove(at);
@@ -230,7 +232,7 @@ impl PurgeState {
 
     /// Invariant R8: lowers all times of the token's vnode to the write time of a late tombstone.
     pub(super) fn lower_to(&mut self, table: TableId, token: Token, written: Hlc) -> bool {
-        let Some(vnode) = self.overlapping(table, TokenRange::single(token)).next() else {
+        let Some(vnode) = self.overlapping_mut(table, TokenRange::single(token)).next() else {
             return false;
         };
         // A running exchange may already have read past this key, so it proves nothing for the tombstone.
@@ -249,7 +251,7 @@ impl PurgeState {
     pub(super) fn invalidate(&mut self, table: TableId, ranges: &[TokenRange]) -> bool {
         let mut had_limit = false;
         for range in ranges {
-            for vnode in self.overlapping(table, *range) {
+            for vnode in self.overlapping_mut(table, *range) {
                 had_limit |= vnode.limit() > Micros(0);
                 vnode.invalidate();
             }
@@ -285,7 +287,7 @@ impl PurgeState {
         if !time.is_future(self.latest) {
             return;
         }
-        for vnode in self.overlapping(table, TokenRange::ALL) {
+        for vnode in self.overlapping_mut(table, TokenRange::ALL) {
             vnode.repair_times.retain(|_, at| !time.is_future(at));
             vnode.running.retain(|(_, at)| !time.is_future(*at));
         }
@@ -412,7 +414,7 @@ impl PurgeState {
     }
 
     pub(super) fn horizon(&self, table: TableId, range: TokenRange) -> Micros {
-        self.touching(table, range).map(|vnode| vnode.horizon).max().unwrap_or_default()
+        self.overlapping(table, range).map(|vnode| vnode.horizon).max().unwrap_or_default()
     }
 
     pub(super) fn latest_horizon(&self, table: TableId) -> Micros {
@@ -420,7 +422,7 @@ impl PurgeState {
     }
 
     pub(super) fn floor(&self, table: TableId, range: TokenRange) -> Micros {
-        self.touching(table, range).map(VnodeState::floor).max().unwrap_or_default()
+        self.overlapping(table, range).map(VnodeState::floor).max().unwrap_or_default()
     }
 
     /// Returns whether a tombstone of this date may have been purged, or may be soon.
@@ -445,20 +447,23 @@ impl PurgeState {
     }
 
     fn containing(&self, table: TableId, token: Token) -> Option<&VnodeState> {
-        let (_, vnode) = self.tables.get(&table)?.range(..=token).next_back()?;
-        Some(vnode).filter(|vnode| vnode.range.contains(token))
+        self.overlapping(table, TokenRange::single(token)).next()
     }
 
-    fn overlapping(&mut self, table: TableId, range: TokenRange) -> impl Iterator<Item = &mut VnodeState> {
+    fn overlapping_mut(
+        &mut self,
+        table: TableId,
+        range: TokenRange,
+    ) -> impl Iterator<Item = &mut VnodeState> {
         // Vnodes are disjoint, so those that overlap `range` are the last that start up to its end.
         let vnodes = self.tables.get_mut(&table).into_iter();
         let backwards = vnodes.flat_map(move |vnodes| vnodes.range_mut(..=range.last).rev());
         backwards.map(|(_, vnode)| vnode).take_while(move |vnode| vnode.range.last >= range.first)
     }
 
-    /// Like [`PurgeState::overlapping`], for reading. The states may be from before or after a doubling of the vnodes, and
-    /// so have other bounds than `range`.
-    fn touching(&self, table: TableId, range: TokenRange) -> impl Iterator<Item = &VnodeState> {
+    /// Returns the states that overlap `range`. They may be from before or after a doubling of the vnodes, and so
+    /// have other bounds than `range`.
+    fn overlapping(&self, table: TableId, range: TokenRange) -> impl Iterator<Item = &VnodeState> {
         let vnodes = self.tables.get(&table).into_iter();
         let backwards = vnodes.flat_map(move |vnodes| vnodes.range(..=range.last).rev());
         backwards.map(|(_, vnode)| vnode).take_while(move |vnode| vnode.range.last >= range.first)
@@ -467,7 +472,7 @@ impl PurgeState {
     /// Cuts `range` at the bounds of the states. There are several parts only if it is a vnode from before a doubling.
     fn parts(&self, table: TableId, range: TokenRange) -> Vec<TokenRange> {
         let mut starts = BTreeSet::from([range.first]);
-        for vnode in self.touching(table, range) {
+        for vnode in self.overlapping(table, range) {
             let bounds = [Some(vnode.range.first), vnode.range.last.0.checked_add(1).map(Token)];
             starts.extend(bounds.into_iter().flatten().filter(|start| range.contains(*start)));
         }
@@ -479,7 +484,7 @@ impl PurgeState {
     /// or `range` has been split already.
     fn entry(&mut self, table: TableId, range: TokenRange) -> Option<&mut VnodeState> {
         if self.get(table, range).is_none() {
-            let touched = self.touching(table, range).next().cloned();
+            let touched = self.overlapping(table, range).next().cloned();
             let state = touched.clone().unwrap_or_else(|| VnodeState::new(range));
             let is_covered = state.range.contains(range.first) && state.range.contains(range.last);
             if self.vnode_count >= VNODES_MAX || !is_covered {

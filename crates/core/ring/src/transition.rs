@@ -133,14 +133,22 @@ impl<'a> LayoutTransition<'a> {
         })
     }
 
+    fn missing_members(
+        &self,
+        is_lost: impl Fn(HostId) -> bool,
+        is_counted: impl Fn(HostId) -> bool,
+    ) -> BTreeSet<HostId> {
+        let members: Vec<HostId> = self.new.members.iter().map(|member| member.host).collect();
+        BTreeSet::from_iter(missing_from_majority(&members, is_lost, is_counted))
+    }
+
     /// Returns the hosts that are missing from a majority of the new members, or of a group of new owners.
     pub(crate) fn missing_owners(
         &self,
         is_lost: impl Fn(HostId) -> bool,
         is_counted: impl Fn(HostId) -> bool,
     ) -> BTreeSet<HostId> {
-        let members: Vec<HostId> = self.new.members.iter().map(|member| member.host).collect();
-        let mut missing = BTreeSet::from_iter(missing_from_majority(&members, &is_lost, &is_counted));
+        let mut missing = self.missing_members(&is_lost, &is_counted);
         for (before, after) in self.placements.values() {
             for change in OwnerChange::between((self.old, before), (self.new, after)) {
                 for group in change.new_groups() {
@@ -177,9 +185,7 @@ impl<'a> LayoutTransition<'a> {
     /// Invariant L10: returns the nodes that are down, and without which requests or schema changes have a quorum in
     /// the old layout but not in the new one. Requests need one in both, so the change would make them fail.
     pub(crate) fn missing_from_quorums(&self, live: &BTreeSet<HostId>) -> BTreeSet<HostId> {
-        let members: Vec<HostId> = self.new.members.iter().map(|member| member.host).collect();
-        let mut missing =
-            BTreeSet::from_iter(missing_from_majority(&members, |_| false, |host| live.contains(&host)));
+        let mut missing = self.missing_members(|_| false, |host| live.contains(&host));
 
         for ((old, new), (sources, owners)) in &self.placements {
             let named = match old {

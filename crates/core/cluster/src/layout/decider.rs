@@ -11,8 +11,8 @@ use crate::schema::proposer::SchemaProposer;
 use dunlin_gossip::key;
 use dunlin_repair::streaming::transfer::FAILING_AFTER;
 use dunlin_ring::{ClusterFacts, Decision, LayoutChain};
+use dunlin_types::MonoTime;
 use dunlin_types::runtime::timeout;
-use dunlin_types::{MonoTime, NotReadyReason};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -105,10 +105,11 @@ impl RingDecider {
         chain: &LayoutChain,
         now: MonoTime,
     ) -> Option<ClusterFacts> {
-        let is_stalled = |host| state.not_ready_reason_of(host) == Some(NotReadyReason::DiskStalled);
         let live = state.gossip.live();
-        let turn =
-            chain.proposers(&live).filter(|host| !is_stalled(*host)).position(|host| host == state.me())?;
+        let turn = chain
+            .proposers(&live)
+            .filter(|host| !state.is_stalled(*host))
+            .position(|host| host == state.me())?;
         if now.since(self.examined) < TURN_DELAY * u32::try_from(turn).unwrap_or(u32::MAX) {
             return None;
         }
@@ -121,7 +122,7 @@ impl RingDecider {
 
         let mut progress = state.progress_of_nodes();
         for (host, report) in &mut progress {
-            report.is_failing |= is_stalled(*host);
+            report.is_failing |= state.is_stalled(*host);
         }
 
         let is_overdue = now.since(self.seen.1) >= FAILING_AFTER;
@@ -150,7 +151,7 @@ fn is_unconfirmed(state: &MembershipState, chain: &LayoutChain) -> bool {
     let is_silent = |host| {
         state.gossip.is_up(host)
             && !state.announces(host, key::CHAIN_DIGEST, &chain.digest())
-            && state.not_ready_reason_of(host) != Some(NotReadyReason::DiskStalled)
+            && !state.is_stalled(host)
     };
     !chain.pending_changes().any(|(_, change)| change.declares_dead()) && chain.voters().any(is_silent)
 }

@@ -9,7 +9,7 @@ use dunlin_gossip::{UnreachablePeer, key};
 use dunlin_ring::{LayoutChain, MemberProgress};
 use dunlin_types::consistency::majority;
 use dunlin_types::{Backoff, ClusterId, HostId, MonoTime, NotReadyReason, TableId, TokenRanges};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,6 +61,8 @@ pub struct TopologySnapshot {
     pub chain: Option<LayoutChain>,
     /// Each node's last known report on its part in topology changes.
     pub progress: BTreeMap<HostId, MemberProgress>,
+    /// The nodes that the pending changes cannot do without, and that are down, have a stalled disk, or fail to stream.
+    pub awaited: BTreeSet<HostId>,
     /// Staged changes that are blocked because they would lose data.
     pub blocked: Vec<BlockedChangeReport>,
 }
@@ -80,8 +82,9 @@ impl ClusterStatus {
     /// Returns all known nodes together with the topology changes that determine their states.
     pub fn topology(&self) -> TopologySnapshot {
         let (skews, _) = self.skews();
-        let state = self.core.state.lock();
+        let mut state = self.core.state.lock();
         TopologySnapshot {
+            awaited: state.awaited_nodes(),
             nodes: self.observe_nodes(&state, &skews),
             chain: state.chain.clone(),
             progress: state.progress_of_nodes(),

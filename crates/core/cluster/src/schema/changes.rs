@@ -211,13 +211,12 @@ fn definition_updates(view: &View) -> impl Iterator<Item = SchemaChange> + '_ {
 /// Returns the client's warning for a replication change of keyspace `name` that has not taken effect yet.
 fn pending_replication_warning(name: &str, core: &MembershipCore) -> String {
     let view = core.views.load();
-    let awaited =
-        core.chain().map(|chain| chain.waits_for(&view.alive, &keyspaces_with_tables(&view.schema)));
-    let down: Vec<String> = awaited.into_iter().flatten().map(|host| view.name_of(host)).collect();
+    let awaited = core.state.lock().awaited_nodes();
+    let down: Vec<String> = awaited.into_iter().map(|host| view.name_of(host)).collect();
     let now = if down.is_empty() {
         "its data is being streamed".to_owned()
     } else {
-        format!("the change is waiting for nodes that are down: {}", down.join(", "))
+        format!("the change is waiting for nodes that are down or failing: {}", down.join(", "))
     };
 
     format!(

@@ -91,7 +91,10 @@ fn old_replicas_serve_while_a_node_is_down_and_the_change_can_be_reverted() {
         until("n4 is marked down", || nodes[..3].iter().all(|node| node.view().alive.len() == 3)).await;
         let reply = nodes[0].session().execute(&format!("ALTER KEYSPACE ks WITH {}", replication(1))).await;
         assert_eq!(reply.code(), None);
-        assert!(reply.warnings.concat().contains("waiting for nodes that are down: n4"), "{reply:?}");
+        assert!(
+            reply.warnings.concat().contains("waiting for nodes that are down or failing: n4"),
+            "{reply:?}"
+        );
         all_rows(&nodes[1], "QUORUM", "while the fourth node is missing").await;
         ok(&nodes[2], "INSERT INTO ks.t (k, v) VALUES ('new', 'v')").await;
         ok(&nodes[1], &format!("ALTER KEYSPACE ks WITH {}", replication(3))).await;

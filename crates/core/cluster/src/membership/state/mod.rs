@@ -150,6 +150,24 @@ impl MembershipState {
         self.gossip.text(host, key::NOT_READY_REASONS)?.split(' ').find_map(NotReadyReason::from_name)
     }
 
+    /// Returns whether a node gossips that its disk has stalled.
+    pub(crate) fn is_stalled(&self, host: HostId) -> bool {
+        self.not_ready_reason_of(host) == Some(NotReadyReason::DiskStalled)
+    }
+
+    /// Returns the nodes that the pending changes cannot do without, and that are down, have a stalled disk, or fail to
+    /// stream.
+    pub(crate) fn awaited_nodes(&mut self) -> BTreeSet<HostId> {
+        let Some(chain) = self.chain.as_ref().filter(|chain| !chain.is_settled()) else {
+            return BTreeSet::new();
+        };
+        let progress = self.progress_of_nodes();
+        let mut usable = self.gossip.live();
+        usable
+            .retain(|host| !self.is_stalled(*host) && !progress.get(host).is_some_and(|own| own.is_failing));
+        self.loss_check.waits_for(chain, usable, &self.schema)
+    }
+
     /// Returns the ring layout for which this node is to stream now.
     pub(crate) fn layout_to_sync(&self) -> Option<&Arc<Layout>> {
         let (chain, me) = (self.chain.as_ref()?, self.me());

@@ -24,7 +24,6 @@ use dunlin_ring::{ChangeSubject, Layout, Member};
 use dunlin_types::consistency::majority;
 use dunlin_types::runtime::Runtime;
 use dunlin_types::{HostId, MonoTime, NotReadyReason, TableId, Token, TokenRange, TokenRanges};
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -210,21 +209,30 @@ impl MembershipState {
             return format!("it cannot join: {error}");
         }
 
-        let (stalled, usable): (BTreeSet<HostId>, BTreeSet<HostId>) = (self.gossip.live().into_iter())
-            .partition(|host| self.not_ready_reason_of(*host) == Some(NotReadyReason::DiskStalled));
-        let awaited = self.chain.as_ref().map(|chain| self.loss_check.waits_for(chain, usable, &self.schema));
-        let awaited = awaited.into_iter().flatten();
+        let awaited = self.awaited_nodes().into_iter();
         let awaited: Vec<&Member> =
             awaited.filter_map(|host| self.members().find(|m| m.host == host)).collect();
-        if let Some(member) = awaited.iter().find(|member| stalled.contains(&member.host)) {
+        if let Some(member) =
+            awaited.iter().find(|member| self.gossip.is_up(member.host) && self.is_stalled(member.host))
+        {
             return format!("it is waiting for {}, whose disk has stalled", member.name);
         }
-        if awaited.is_empty() {
+        // This node's own failures are in its log and its status.
+        if let Some(member) = awaited.iter().find(|m| m.host != self.me() && self.gossip.is_up(m.host)) {
+            return format!(
+                "it is waiting for {}, which cannot stream (run `nodetool status` there)",
+                member.name
+            );
+        }
+        if awaited.iter().all(|member| member.host == self.me()) {
             return "it is streaming its share of the data".to_owned();
         }
 
-        let missing =
-            awaited.iter().map(|member| self.describe_member(member)).chain(self.seeds.unresolved());
+        let missing = awaited
+            .iter()
+            .filter(|member| member.host != self.me())
+            .map(|member| self.describe_member(member))
+            .chain(self.seeds.unresolved());
         format!(
             "a join needs a majority of the members, and of the replicas of each range that moves; no response from {}. \
              Start them, or remove permanently lost nodes (nodetool removenode)",

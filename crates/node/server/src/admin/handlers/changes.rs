@@ -3,7 +3,6 @@
 
 use bytesize::ByteSize;
 use dunlin_admin::{StreamingStatus, TopologyChange, Transition};
-use dunlin_cluster::schema::keyspaces_with_tables;
 use dunlin_cluster::{BlockedChangeReport, StreamProgress, TopologySnapshot};
 use dunlin_cql::schema::describe;
 use dunlin_gossip::key;
@@ -48,8 +47,7 @@ pub(super) fn transition_in(topology: &TopologySnapshot, view: &View) -> Option<
         let progress = n.value(key::COPYING)?.parse().ok()?;
         Some(streaming_status(n.name.clone(), progress)).filter(|copying| copying.ranges > 0)
     });
-    let failing = topology.progress.iter().filter(|(_, progress)| progress.is_failing).map(|(host, _)| *host);
-    let waits_for = waits_for(chain, view, &failing.collect());
+    let waits_for = names_of(&topology.awaited, chain, view);
     Some(Transition { waits_for, copying: copying.collect(), changes })
 }
 
@@ -99,11 +97,8 @@ fn missing_majority(chain: &LayoutChain, host: HostId, change: &StagedChange, vi
     })
 }
 
-/// Returns the sorted names of the nodes that the pending changes cannot do without, and that are down, have a stalled
-/// disk, or are `failing` to stream.
-pub(super) fn waits_for(chain: &LayoutChain, view: &View, failing: &BTreeSet<HostId>) -> Vec<String> {
-    let usable = view.alive.iter().filter(|host| !view.is_stalled(**host) && !failing.contains(host));
-    let awaited = chain.waits_for(&usable.copied().collect(), &keyspaces_with_tables(&view.schema));
+/// Returns the sorted names of members and of nodes that want to join.
+fn names_of(hosts: &BTreeSet<HostId>, chain: &LayoutChain, view: &View) -> Vec<String> {
     // A node whose join has not begun is in no layout.
     let name = |host| {
         let mut joining = chain.pending_changes().filter_map(|(_, change)| match change {
@@ -114,7 +109,7 @@ pub(super) fn waits_for(chain: &LayoutChain, view: &View, failing: &BTreeSet<Hos
             .find(|member| member.host == host)
             .map_or_else(|| view.name_of(host), |member| member.name.clone())
     };
-    let names: BTreeSet<String> = awaited.into_iter().map(name).collect();
+    let names: BTreeSet<String> = hosts.iter().copied().map(name).collect();
     names.into_iter().collect()
 }
 

@@ -19,7 +19,7 @@ use dunlin_ring::{
 };
 use dunlin_types::HostId;
 use dunlin_types::schema::{KeyspaceDef, Replication};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// Handles `plan`. Without a change, reports on the changes that are already requested or running.
 pub(super) fn plan(node: &Node, params: &PlanParams) -> Result<PlanResponse, AdminError> {
@@ -51,11 +51,13 @@ pub(super) fn plan(node: &Node, params: &PlanParams) -> Result<PlanResponse, Adm
             short
         }
     }));
-    let awaited = changes::waits_for(&chain, &view, &BTreeSet::new());
+    let usable = view.alive.iter().copied().filter(|host| !view.is_stalled(*host)).collect();
+    let awaited = chain.waits_for(&usable, &keyspaces_with_tables(&view.schema));
     // The nodes that a dry run adds do not exist yet.
-    let is_member = |name: &String| view.peers.values().any(|peer| peer.name == *name);
-    obstacles.extend(awaited.into_iter().filter(is_member).map(|name| {
-        if view.peers.values().any(|peer| peer.name == name && view.is_stalled(peer.host)) {
+    let awaited: BTreeMap<&str, HostId> =
+        awaited.iter().filter_map(|host| view.peers.get(host)).map(|peer| (&*peer.name, peer.host)).collect();
+    obstacles.extend(awaited.into_iter().map(|(name, host)| {
+        if view.is_stalled(host) {
             return format!("the disk of {name} has stalled: the change waits until it responds");
         }
         format!("{name} is down: the change waits until it is up or removed (nodetool removenode {name})")
