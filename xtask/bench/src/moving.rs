@@ -1,7 +1,7 @@
-//! The filling of new replicas, beside the old one and across a slow link.
+//! The filling of new replicas: beside the old one, while a member is down, and across a slow link.
 
 use crate::cluster::BenchCluster;
-use crate::data::{copy_seconds, megabytes};
+use crate::data::{copy_seconds, load_csv, megabytes};
 use crate::data_centers::{add_far, start_near};
 use crate::link::SlowLink;
 use crate::load::{RunningLoad, generator, unix_ms};
@@ -9,6 +9,7 @@ use crate::native_load::NativeLoad;
 use crate::stats::table_header;
 use crate::system::{cpu_time, disk_bytes};
 use anyhow::{Result, ensure};
+use rustix::process::Signal;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use xtask::build;
@@ -20,8 +21,10 @@ const MIB: f64 = 1_048_576.0;
 const NEAR: &str = "'class': 'NetworkTopologyStrategy', 'near': 1";
 /// Number of nodes behind the slow link.
 const FAR_NODES: usize = 3;
-/// Size of the values that cross the slow link.
-const FAR_VALUE_BYTES: u32 = 1000;
+/// Number of members of the cluster that a node joins.
+const MEMBERS: usize = 6;
+/// Size of the values that cross the slow link, or that a joining node receives.
+const VALUE_BYTES: u32 = 1000;
 
 /// Measure how fast a second node receives a full replica: without clients, and beside one that reads
 ///
@@ -40,6 +43,16 @@ pub struct GrowBench {
     /// Also measure Cassandra's `nodetool rebuild`, unthrottled (needs Java 17 and Maven)
     #[arg(long)]
     cassandra: bool,
+}
+
+/// Measure the time that a node takes to join six members with three replicas: with all up, and with one down
+///
+/// Each join has a new cluster. Fails if a row is missing afterwards.
+#[derive(clap::Args)]
+pub struct JoinBench {
+    /// Number of rows, with values of 1,000 bytes
+    #[arg(long, default_value_t = 1_000_000)]
+    rows: usize,
 }
 
 /// Measure a data centre of three nodes 50 ms away: filling it beside a client, and writes with and without loss
@@ -119,6 +132,44 @@ impl GrowBench {
     }
 }
 
+impl JoinBench {
+    /// Runs the benchmark.
+    pub(crate) fn run(&self, work: &Path) -> Result<()> {
+        let (all_up, one_down) = (self.join_seconds(work, false)?, self.join_seconds(work, true)?);
+        println!("{}", table_header("all up (s) | one down (s) | ratio"));
+        println!("| {all_up:.1} | {one_down:.1} | {:.2} |", one_down / all_up);
+        Ok(())
+    }
+
+    /// Returns the time from the start of the new node until it has joined.
+    fn join_seconds(&self, work: &Path, is_one_down: bool) -> Result<f64> {
+        let mut cluster = BenchCluster::start(&build::release()?, work, MEMBERS)?;
+        load_csv(&cluster, &work.join("rows.csv"), 0..self.rows, VALUE_BYTES as usize)?;
+        cluster.nodetool_on_all("hints wait")?;
+        cluster.nodetool_on_all("flush")?;
+        cluster.nodetool_on_all("compact")?;
+        if is_one_down {
+            cluster.stop_node(MEMBERS, Signal::KILL)?;
+            cluster.wait_for_members(1, MEMBERS - 1)?;
+        }
+        command("sync", "").run()?;
+
+        let seconds = timed(|| {
+            cluster.add_node(MEMBERS + 1, "")?;
+            cluster.wait_ready(MEMBERS + 1)?;
+            cluster.nodetool(MEMBERS + 1, "wait joined").read()
+        })?;
+        let count =
+            cluster.execute("SELECT count(*) FROM dunlin.kv USING CONSISTENCY QUORUM AND TIMEOUT 100s")?;
+        ensure!(
+            count.split_whitespace().any(|word| word.parse() == Ok(self.rows)),
+            "rows are missing: {count}"
+        );
+        cluster.remove()?;
+        Ok(seconds)
+    }
+}
+
 impl WanBench {
     /// Runs the benchmark.
     pub(crate) fn run(&self, work: &Path) -> Result<()> {
@@ -126,9 +177,9 @@ impl WanBench {
         let mut cluster = start_near(&build::release()?, work, 1, &[])?;
         let link = SlowLink::start(&cluster, 1, 1 + FAR_NODES, Duration::from_millis(25), self.mbit)?;
         add_far(&mut cluster, FAR_NODES)?;
-        fill_near(&cluster, "moved", self.rows, FAR_VALUE_BYTES)?;
+        fill_near(&cluster, "moved", self.rows, VALUE_BYTES)?;
         println!("{}", table_header("measurement | result | bytes on the link for each byte"));
-        let (bytes, before) = (f64::from(self.rows) * f64::from(FAR_VALUE_BYTES), link.sent_bytes());
+        let (bytes, before) = (f64::from(self.rows) * f64::from(VALUE_BYTES), link.sent_bytes());
         let (seconds, slowdown) = beside_reader(&cluster, || replicate(&cluster, "moved", FAR_NODES))?;
         println!(
             "| filling the far data centre | {:.1} MiB/s; the client's p99 ÷ before: {slowdown:.1} | {:.2} |",
@@ -145,7 +196,7 @@ impl WanBench {
     fn write_rate(&self, cluster: &BenchCluster, link: &SlowLink, loss_percent: f64) -> Result<f64> {
         link.set_loss(loss_percent);
         let options = format!(
-            "--data-center near --one --ignore-errors --clients 16 --blob-bytes {FAR_VALUE_BYTES} --values {} \
+            "--data-center near --one --ignore-errors --clients 16 --blob-bytes {VALUE_BYTES} --values {} \
              --seconds {}",
             self.rows, self.seconds
         );
@@ -153,7 +204,7 @@ impl WanBench {
         let result = load.run(&options, &insert("moved"))?;
         let behind = seconds_until_quiet(cluster, link)?;
         let rate = result.requests() / (result.seconds + behind);
-        let carried = (link.sent_bytes() - before) / result.requests() / f64::from(FAR_VALUE_BYTES);
+        let carried = (link.sent_bytes() - before) / result.requests() / f64::from(VALUE_BYTES);
         println!(
             "| writes with {loss_percent} % loss | {rate:.0}/s, caught up after {behind:.0} s | {carried:.2} |"
         );
