@@ -287,11 +287,7 @@ def ring_change(cluster, random, note):
     note(f"{new} joins")
     new.start()
     new.wait_ready()
-    # A node that regains a range before it has cleaned it up needs all its other owners.
-    for node in cluster.nodes:
-        if node is not absent:
-            node.nodetool("--timeout", TIMEOUT, "wait", "joined")
-            node.nodetool("cleanup")
+    new.nodetool("--timeout", TIMEOUT, "wait", "joined")
     note(f"{new} is decommissioned")
     cluster.decommission(new)
 

@@ -53,7 +53,7 @@ pub enum RangeEvent<'a> {
     ScrubStarted,
     /// The scrub has ended, whether or not it succeeded.
     ScrubEnded,
-    /// The ranges of this mark were resynchronised from all their current owners, or their table was dropped.
+    /// The ranges of this mark were resynchronised, or their table was dropped. It may be a [part](LostMark::part).
     Resynced(&'a LostMark),
 
     /// A repair exchange for a vnode started at this hybrid clock time, and has not read the replica yet. It replaces

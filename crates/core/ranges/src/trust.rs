@@ -1,9 +1,8 @@
 //! Which of this replica's data can be trusted.
 //!
 //! - A range is *lost* if the replica lacks fsynced data there, because a corrupt SSTable was scrubbed or the data
-//!   directory was rolled back, if it has old data from an earlier ownership, or if it was absent
-//!   when it gained the range. It may then lack tombstones whose
-//!   values it still has. It serves no reads, counts only as a witness (invariant L9) and is sent to no peer until it has
+//!   directory was rolled back, if it has old data from an earlier ownership, or if it was absent when it gained the
+//!   range. It may then lack tombstones whose values it still has. It serves no reads, counts only as a witness (invariant L9) and is sent to no peer until it has
 //!   been resynchronised (`docs/reference/semantics.md`, "Durability"). It still accepts writes.
 //! - A range is *unverified* while the node finds out whether it has old data there. It is not served meanwhile, but
 //!   is neither saved nor resynchronised.
@@ -36,6 +35,19 @@ pub struct LostMark {
     number: u64,
 }
 
+impl LostMark {
+    /// Returns the mark of the same loss for those of its ranges that are in `ranges`.
+    #[must_use]
+    pub fn part(&self, ranges: &TokenRanges) -> LostMark {
+        LostMark { ranges: self.ranges.intersection(ranges), number: self.number }
+    }
+
+    /// Returns whether this mark is `earlier`, or what is left of it, so that nothing was lost in between.
+    pub fn is_part_of(&self, earlier: &LostMark) -> bool {
+        self.number == earlier.number && self.ranges.without(&earlier.ranges).is_empty()
+    }
+}
+
 /// The data that must not be served.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct UntrustedRanges {
@@ -62,19 +74,23 @@ impl UntrustedRanges {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct Loss {
     mark: LostMark,
-    /// Whether they have been resynchronised. They stay lost until the file no longer lists them.
-    is_resynced: bool,
-    /// Whether the file lists them or, once they are resynchronised, no longer does.
+    /// Those that have been resynchronised. They stay lost until the file no longer lists them.
+    resynced: TokenRanges,
+    /// Whether the file lists exactly the others.
     status: SaveStatus,
 }
 
 impl Loss {
+    fn new(mark: LostMark, status: SaveStatus) -> Loss {
+        Loss { mark, resynced: TokenRanges::default(), status }
+    }
+
     fn is_unrecorded(&self) -> bool {
-        !self.is_resynced && self.status != SaveStatus::Saved
+        self.resynced.is_empty() && self.status != SaveStatus::Saved
     }
 
     fn needs_resync(&self) -> bool {
-        !self.is_resynced && self.status == SaveStatus::Saved
+        self.resynced.is_empty() && self.status == SaveStatus::Saved
     }
 }
 
@@ -107,11 +123,7 @@ pub(super) struct Trust {
 
 impl Trust {
     pub(super) fn new(LostRanges { ranges: lost, restores }: LostRanges, is_rolled_back: bool) -> Trust {
-        let loss = |ranges| Loss {
-            mark: LostMark { ranges, number: 0 },
-            is_resynced: false,
-            status: SaveStatus::Saved,
-        };
+        let loss = |ranges| Loss::new(LostMark { ranges, number: 0 }, SaveStatus::Saved);
         Trust {
             lost: lost.into_iter().map(|(table, ranges)| (table, loss(ranges))).collect(),
             rollback: is_rolled_back.then_some(Rollback::SchemaOutdated),
@@ -125,7 +137,7 @@ impl Trust {
         let ranges = union(self.lost(table), ranges, LOST_RANGES_MAX);
         self.marks += 1;
         let mark = LostMark { ranges: ranges.clone(), number: self.marks };
-        self.lost.insert(table, Loss { mark, is_resynced: false, status: SaveStatus::Unsaved });
+        self.lost.insert(table, Loss::new(mark, SaveStatus::Unsaved));
         ranges
     }
 
@@ -186,29 +198,29 @@ impl Trust {
 
     /// Records a resynchronisation, unless more data was lost since its mark was taken. Returns whether it did.
     pub(super) fn resync(&mut self, table: TableId, mark: &LostMark) -> bool {
-        let is_current = |loss: &&mut Loss| loss.mark == *mark && !self.scrubbing.contains(&table);
+        let is_current = |loss: &&mut Loss| {
+            !mark.ranges.is_empty() && mark.is_part_of(&loss.mark) && !self.scrubbing.contains(&table)
+        };
         let Some(loss) = self.lost.get_mut(&table).filter(is_current) else { return false };
         assert!(!loss.is_unrecorded(), "invariant R2: a loss is on disk before it is resynchronised");
-        loss.is_resynced = true;
+        loss.resynced = loss.resynced.iter().chain(mark.ranges.iter()).copied().collect();
         loss.status = SaveStatus::Unsaved;
         true
     }
 
-    /// Returns the lost ranges to write. Those of a resynchronised table stay in the file until `may_clear` it.
+    /// Returns the lost ranges to write. Resynchronised ones stay in the file until `may_clear` their table.
     pub(super) fn begin_save(&mut self, may_clear: impl Fn(TableId) -> bool) -> LostRanges {
         let mut listed = RangesByTable::new();
         for (table, loss) in &mut self.lost {
-            if loss.is_resynced && may_clear(*table) {
+            let ranges = if loss.resynced.is_empty() || may_clear(*table) {
                 loss.status.begin();
-                continue;
-            }
-            if loss.is_resynced {
-                // An earlier write that left the table out may have failed.
-                loss.status = SaveStatus::Unsaved;
+                loss.mark.ranges.without(&loss.resynced)
             } else {
-                loss.status.begin();
-            }
-            listed.insert(*table, loss.mark.ranges.clone());
+                // An earlier write that left them out may have failed.
+                loss.status = SaveStatus::Unsaved;
+                loss.mark.ranges.clone()
+            };
+            listed.extend((!ranges.is_empty()).then_some((*table, ranges)));
         }
         self.restores_status.begin();
         let snapshot = self.restores.snapshot.filter(|_| !listed.is_empty());
@@ -217,8 +229,13 @@ impl Trust {
 
     pub(super) fn end_save(&mut self) {
         self.restores_status.end();
-        self.lost.values_mut().for_each(|loss| loss.status.end());
-        self.lost.retain(|_, loss| !(loss.is_resynced && loss.status == SaveStatus::Saved));
+        self.lost.retain(|_, loss| {
+            loss.status.end();
+            if loss.status == SaveStatus::Saved {
+                loss.mark.ranges = loss.mark.ranges.without(&std::mem::take(&mut loss.resynced));
+            }
+            !loss.mark.ranges.is_empty()
+        });
         if self.lost.is_empty() && self.rollback.is_none() {
             self.restores.snapshot = None;
         }

@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Longest time for which a proposer waits for the votes of one round.
+pub const ROUND_TIMEOUT_MAX: Duration = Duration::from_secs(10);
+
 const HASH_BYTES: u8 = 16;
 const PREFIX_BYTES: usize = 2 + HASH_BYTES as usize;
 const RECEIPT_SUFFIX_BYTES: usize = 18;

@@ -64,6 +64,12 @@ impl TokenRanges {
         outside.iter().chain(other.iter()).copied().collect::<TokenRanges>().complement()
     }
 
+    /// Returns the tokens that are in both sets.
+    #[must_use]
+    pub fn intersection(&self, other: &TokenRanges) -> TokenRanges {
+        self.without(&other.complement())
+    }
+
     /// Returns the intersection of this set with `range`.
     pub fn within(&self, range: TokenRange) -> TokenRanges {
         let from = self.0.partition_point(|own| own.last < range.first);

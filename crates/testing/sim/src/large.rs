@@ -111,10 +111,6 @@ impl LargeRun {
         cluster.inject(SimFault::Power { machine: FIRST_NODES, lasts: 2 * SECOND });
         self.converge("five nodes join, and a member loses power for 2 s").await?;
 
-        // Cleanup runs meanwhile. A node that regained a range before it would need all the other owners.
-        cluster.world.sleep(QUIET_FOR).await;
-        self.converge("no fault").await?;
-
         let absent = self.without_common_range(before_growth);
         cluster.kill_and_wait(&absent).await;
         (before_growth..nodes).for_each(join);
@@ -123,6 +119,9 @@ impl LargeRun {
             cluster.start(machine);
         }
         self.converge("the absent members return").await?;
+
+        cluster.world.sleep(QUIET_FOR).await;
+        self.converge("no fault").await?;
 
         let killed: Vec<u32> = (0..nodes).step_by(10).collect();
         self.kill(&killed).await?;

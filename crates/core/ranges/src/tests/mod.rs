@@ -347,6 +347,20 @@ fn lost_ranges_are_rejected_until_resynced_and_survive_a_restart() {
 }
 
 #[test]
+fn part_of_a_loss_is_resynchronised_and_the_rest_stays_lost() {
+    let node = TestNode::new();
+    node.apply(RangeEvent::Corrupted(&[RANGE, range(30, 39)]));
+    let mark = node.mark();
+    node.apply(RangeEvent::Resynced(&mark.part(&RANGE.into())));
+    assert!(node.ranges.may_serve(TABLE, RANGE) && node.mark().is_part_of(&mark));
+    assert_eq!(node.reopen(LastRun::Unclean).ranges.untrusted()[&TABLE], range(30, 39).into());
+
+    node.apply(RangeEvent::Corrupted(&[range(30, 39)]));
+    node.apply(RangeEvent::Resynced(&mark.part(&range(30, 39).into())));
+    assert!(!node.ranges.may_serve(TABLE, range(30, 39)), "it was lost again since that mark");
+}
+
+#[test]
 fn unverified_ranges_are_rejected_but_neither_stored_nor_resynced() {
     let node = TestNode::new();
     let gained = Arc::new(TokenRanges::from(RANGE));

@@ -144,7 +144,7 @@ impl Repairer {
         let own = ranges.read(|states| states.restores(table)).own;
         let held = ranges.read(RangeStates::held).remove(&table);
         let Some(held) = held.filter(|_| own > Micros(0)) else { return Ok(()) };
-        let mut rest = held.without(&lost.complement());
+        let mut rest = held.intersection(lost);
 
         // Each range takes the time of the first entry that has it.
         let mut owners = vec![(own, TokenRanges::from(TokenRange::ALL))];

@@ -67,8 +67,8 @@ struct ResyncTask<'a> {
     node: &'a Maintenance,
     cluster: &'a dyn ClusterState,
     describe: Arc<dyn Fn(TableId) -> Bytes + Send + Sync>,
-    /// The marks for which the proposals of Paxos tables have been deleted.
-    cleared: BTreeMap<TableId, LostMark>,
+    /// The marks for which the proposals of Paxos tables have been deleted, and the times of that.
+    cleared: BTreeMap<TableId, (LostMark, MonoTime)>,
     /// The last snapshot of each lost table.
     snapshots: Arc<Mutex<BTreeMap<TableId, ResyncSnapshot>>>,
 }
@@ -79,10 +79,11 @@ type ResyncSnapshot = ((LostMark, u64), String);
 impl ResyncTask<'_> {
     /// Makes one attempt to resynchronise each table's lost ranges.
     async fn resync_tables(&mut self, view: &View) {
-        let ReplicationCore { views, ranges, .. } = self.node.core();
+        let ReplicationCore { runtime, views, ranges, .. } = self.node.core();
         let marks = ranges.read(RangeStates::marks);
-        let lost_since = self.node.core().runtime.mono();
-        self.cleared.retain(|table, mark| marks.get(table) == Some(mark));
+        let started = runtime.mono();
+        self.cleared
+            .retain(|table, (cleared, _)| marks.get(table).is_some_and(|mark| mark.is_part_of(cleared)));
         self.snapshots.lock().retain(|table, _| marks.contains_key(table));
 
         for (table, mark) in marks {
@@ -90,12 +91,15 @@ impl ResyncTask<'_> {
                 if !self.delete_proposals(table, &mark).await {
                     continue;
                 }
-                self.cleared.insert(table, mark.clone());
+                self.cleared.insert(table, (mark.clone(), runtime.mono()));
             }
 
+            let lost_since = self.cleared.get(&table).map_or(started, |(_, at)| *at);
             // Invariant R2: if the layouts have changed, the new owners must be consulted too.
-            if self.resync_table(table, &mark, lost_since).await && !views.load().supersedes(view) {
-                ranges.apply(table, RangeEvent::Resynced(&mark));
+            if let Some(done) = self.resync_table(table, &mark, lost_since).await
+                && !views.load().supersedes(view)
+            {
+                ranges.apply(table, RangeEvent::Resynced(&mark.part(&done)));
                 ranges.request_save();
             }
         }
@@ -138,7 +142,10 @@ impl ResyncTask<'_> {
     /// suffices unless it was removed, more ranges were lost since, or backdated writes may have been forgotten.
     fn keep_snapshot(&self, table: TableId, mark: &LostMark) -> StoreFuture<()> {
         let state = (mark.clone(), self.node.core().ranges.read(RangeStates::backdated_rotations));
-        let last = self.snapshots.lock().get(&table).filter(|last| last.0 == state).cloned();
+        let suffices = |((taken_for, rotations), _): &&ResyncSnapshot| {
+            mark.is_part_of(taken_for) && *rotations == state.1
+        };
+        let last = self.snapshots.lock().get(&table).filter(suffices).cloned();
         let node = self.node.clone();
         let describe = self.describe.clone();
         let snapshots = self.snapshots.clone();
@@ -167,16 +174,22 @@ impl ResyncTask<'_> {
         })
     }
 
-    async fn resync_table(&self, table: TableId, mark: &LostMark, lost_since: MonoTime) -> bool {
+    /// Returns the ranges that were resynchronised, if there are any.
+    async fn resync_table(
+        &self,
+        table: TableId,
+        mark: &LostMark,
+        lost_since: MonoTime,
+    ) -> Option<TokenRanges> {
         let ReplicationCore { runtime, views, ranges, .. } = self.node.core();
         let view = views.load();
         // The schema is persisted before the engine creates a table, so a table missing from it was dropped.
         let Some(def) = view.table(table).map(|table| &table.def) else {
             // Invariant D7: the loss is kept until the automatic snapshot has recorded it.
-            return !ranges.read(RangeStates::held).contains_key(&table);
+            return (!ranges.read(RangeStates::held).contains_key(&table)).then(|| mark.ranges.clone());
         };
         if self.cluster.lacks_resync_source(table, &mark.ranges) {
-            return false;
+            return None;
         }
 
         let keep_snapshot = || self.keep_snapshot(table, mark);
@@ -184,21 +197,25 @@ impl ResyncTask<'_> {
         let is_complete = done.is_ok() && !views.load().supersedes(&view);
         runtime.event("resync", table.0, u64::from(is_complete));
 
-        match done {
+        match &done {
             Ok(_) if !is_complete => {}
+            Ok(done) if done.ranges != mark.ranges => tracing::info!(
+                keyspace = %def.keyspace, table = %def.name, records = done.outcome.records_received,
+                deleted = done.deleted, "some stale ranges were resynchronised; the others wait for replicas that are down"
+            ),
             Ok(done) if done.peers == 0 => tracing::info!(
                 keyspace = %def.keyspace, table = %def.name,
                 "local data needed resynchronisation, but this node no longer owns it or has its only replica"
             ),
             Ok(done) => tracing::info!(
                 keyspace = %def.keyspace, table = %def.name, records = done.outcome.records_received,
-                deleted = done.deleted, "stale data was resynchronised from every other replica"
+                deleted = done.deleted, "stale data was resynchronised from the other replicas"
             ),
             Err(error) => tracing::debug!(
                 keyspace = %def.keyspace, table = %def.name, %error, "failed to refetch lost data; will retry"
             ),
         }
-        is_complete
+        done.ok().filter(|_| is_complete).map(|done| done.ranges)
     }
 }
 

@@ -10,6 +10,7 @@ mod labels;
 pub mod lost;
 mod progress;
 pub mod resync;
+mod resync_sources;
 pub mod source;
 pub(crate) mod state;
 pub mod transfer;

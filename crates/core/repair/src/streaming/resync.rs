@@ -14,6 +14,8 @@
 //! made the replica forget. One that reached no other node cannot be told from a deleted value, so the caller takes a
 //! snapshot before anything is deleted.
 //!
+//! A witness needs only a majority of the owners, and each vnode waits only for its own (`resync_sources`).
+//!
 //! Owners that lost data themselves send their records to such a replica, but are not evidence of what was
 //! deleted.
 //!
@@ -21,6 +23,7 @@
 //! exchange with one owner finds the candidates, which are checked as they are listed, so that memory does not
 //! grow with their number.
 
+use super::resync_sources::ResyncSources;
 use crate::exchange::initiator::{
     ExchangePeer, LackingHandler, RangeRepairResult, RepairError, RepairOutcome,
 };
@@ -34,6 +37,7 @@ use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairRe
 use dunlin_replication::replica::backdated::write_times;
 use dunlin_replication::replica::store::{StoreError, StoreFuture};
 use dunlin_replication::view::View;
+use dunlin_types::paxos::ROUND_TIMEOUT_MAX;
 use dunlin_types::record::row::{Row, RowCell};
 use dunlin_types::record::{LwwRecord, SiblingSet};
 use dunlin_types::runtime::BoxFuture;
@@ -47,8 +51,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Statistics of a resync, in which a replica refetches lost data from the other owners.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ResyncOutcome {
+    /// The lost ranges that were resynchronised. The others wait for an owner that is down.
+    pub ranges: TokenRanges,
     /// Number of other owners that were compared with.
     pub peers: u64,
     /// Statistics of the records received.
@@ -74,16 +80,17 @@ struct DeletionEvidence {
     purged: Purged,
 }
 
-/// Refetches the vnodes of a table that overlap `lost` from all their other owners, and deletes the local
-/// values whose tombstones those owners have already purged. Afterwards the replica is fully usable.
-/// A Paxos table must have no old proposals with changes. `lost_since` is a time at which the ranges were already
-/// marked as lost. A deletion may wait until half the purge margin after it, for backdated writes in flight.
+/// Refetches the vnodes of a table that overlap `lost`, as far as enough of their other owners are up, and deletes the
+/// local values whose tombstones those owners have already purged. Afterwards these vnodes are fully usable.
+///
+/// `lost_since` is a time at which the ranges were already marked as lost. A deletion may wait until half the purge margin
+/// after it, for backdated writes in flight. A Paxos table must have had no old proposals with changes since that time.
 /// `before_deletion` is awaited before each batch of deletions.
 ///
 /// # Errors
 ///
-/// Fails if an owner is down, an exchange, a local write or `before_deletion` fails, or more backdated writes arrive
-/// than can be remembered. The ranges then still need resynchronisation, and the call may be repeated.
+/// Fails if no vnode has enough owners, an exchange, a local write or `before_deletion` fails, or more backdated writes
+/// arrive than can be remembered. All ranges then still need resynchronisation, and the call may be repeated.
 pub async fn resync(
     repairer: &Repairer,
     table: TableId,
@@ -93,45 +100,38 @@ pub async fn resync(
 ) -> Result<ResyncOutcome, RepairError> {
     let _permit = repairer.exchanges.acquire().await.expect("the semaphore is never closed");
     let view = repairer.core.views.load();
-    let mut shared = view.table(table).map(|t| co_replicas(&view, t)).unwrap_or_default();
-    for ranges in shared.values_mut() {
-        ranges.retain(|range| lost.overlaps(*range));
-    }
-    // Skip nodes that an operator is removing: data that only they had is abandoned, and their removal
-    // may be waiting for this replica.
-    let removed = |host: &HostId| view.layouts.iter().any(|layout| layout.removed.contains(host));
-    shared.retain(|host, ranges| !ranges.is_empty() && !removed(host));
+    let placed = view.table(table).ok_or(StoreError::UnknownTable(table))?;
+    // Invariant P7: until its round has ended, a vote that this replica has lost may exist only on the proposer.
+    let allows_majority =
+        !view.is_paxos_table(table) || repairer.core.runtime.mono().since(lost_since) > ROUND_TIMEOUT_MAX;
+    let sources = ResyncSources { view: &view, table: placed, allows_majority };
+
+    let vnodes = view.owned(placed).iter().map(|vnode| vnode.range).filter(|range| lost.overlaps(*range));
+    let (ready, mut waiting): (Vec<_>, Vec<_>) =
+        vnodes.partition(|range| sources.are_enough(*range, |_| true));
+    let mut shared = co_replicas(&view, placed);
+    shared.retain(|host, ranges| {
+        ranges.retain(|range| ready.binary_search_by_key(&range.first, |ready| ready.first).is_ok());
+        !ranges.is_empty() && sources.is_usable(*host)
+    });
 
     let mut restores = PeerRestores::new();
     check_snapshots(repairer, &view, table, &shared, &mut restores).await?;
-    repairer.record_common_restores(table, lost, &shared, &mut restores).await?;
+    let with_all: TokenRanges = ready.iter().copied().filter(|range| sources.has_all(*range)).collect();
+    repairer.record_common_restores(table, &lost.intersection(&with_all), &shared, &mut restores).await?;
 
     let mut result = ResyncOutcome { peers: shared.len() as u64, ..ResyncOutcome::default() };
-    let mut evidence: BTreeMap<Token, (TokenRange, DeletionEvidence)> = BTreeMap::new();
-    // Repeat, because records fetched from the last owner have not been compared with the first.
-    for _ in 0..PASSES_MAX {
-        evidence.clear();
-        let before = result.outcome.records_received;
-        for (&host, ranges) in &shared {
-            let params = ExchangeParams { table, host, layout: 0, purpose: RepairPurpose::Resync };
-            let mut finished = |done: RangeRepairResult| {
-                result.outcome.add(done.outcome);
-                if !done.needs_resync {
-                    let (_, found) = evidence
-                        .entry(done.range.first)
-                        .or_insert_with(|| (done.range, DeletionEvidence::default()));
-                    found.intact_owners.insert(host, done.lacking);
-                    found.purged = found.purged.union(done.purged);
-                }
-            };
-            repairer.compare(params, ranges, None, &mut finished).await?;
-            if view.is_paxos_table(table) {
-                repairer.inherit_purged(params, ranges).await?;
-            }
+    let mut evidence = fetch(repairer, table, &shared, &mut result.outcome).await?;
+    for range in ready {
+        let found = evidence.get(&range.first).map(|(_, found)| &found.intact_owners);
+        if !sources.are_enough(range, |host| found.is_some_and(|intact| intact.contains_key(&host))) {
+            evidence.remove(&range.first);
+            waiting.push(range);
         }
-        if result.outcome.records_received == before {
-            break;
-        }
+    }
+    result.ranges = lost.without(&waiting.into_iter().collect());
+    if result.ranges.is_empty() {
+        return Err(RepairError::Rejected(ReplicaRejection::Failed("too few owners are up".to_owned())));
     }
 
     evidence.retain(|_, (_, found)| found.purged.floor > Micros(0));
@@ -158,6 +158,43 @@ pub async fn resync(
         repairer.core.runtime.event("resync_deleted", table.0, result.deleted);
     }
     Ok(result)
+}
+
+/// Fetches the `shared` ranges from each host, and adds that to `outcome`. Returns the evidence for each vnode that has
+/// an intact owner, by its first token.
+async fn fetch(
+    repairer: &Repairer,
+    table: TableId,
+    shared: &BTreeMap<HostId, Vec<TokenRange>>,
+    outcome: &mut RepairOutcome,
+) -> Result<BTreeMap<Token, (TokenRange, DeletionEvidence)>, RepairError> {
+    let mut evidence = BTreeMap::new();
+    // Repeat, because records fetched from the last owner have not been compared with the first.
+    for _ in 0..PASSES_MAX {
+        evidence.clear();
+        let before = outcome.records_received;
+        for (&host, ranges) in shared {
+            let params = ExchangeParams { table, host, layout: 0, purpose: RepairPurpose::Resync };
+            let mut finished = |done: RangeRepairResult| {
+                outcome.add(done.outcome);
+                if !done.needs_resync {
+                    let (_, found) = evidence
+                        .entry(done.range.first)
+                        .or_insert_with(|| (done.range, DeletionEvidence::default()));
+                    found.intact_owners.insert(host, done.lacking);
+                    found.purged = found.purged.union(done.purged);
+                }
+            };
+            repairer.compare(params, ranges, None, &mut finished).await?;
+            if repairer.core.views.peek().is_paxos_table(table) {
+                repairer.inherit_purged(params, ranges).await?;
+            }
+        }
+        if outcome.records_received == before {
+            break;
+        }
+    }
+    Ok(evidence)
 }
 
 /// Returns the time from which no backdated write from before `since` is still in flight. That is the present,

@@ -19,7 +19,7 @@ use dunlin_replication::paxos_table::purge_floor;
 use dunlin_replication::quorum::errors::not_applied;
 use dunlin_replication::trace;
 use dunlin_replication::write::confirmed_time::check_horizons;
-use dunlin_types::paxos::PaxosScope;
+use dunlin_types::paxos::{PaxosScope, ROUND_TIMEOUT_MAX};
 use dunlin_types::record::{PartitionChanges, PaxosRecord};
 use dunlin_types::runtime::boxed;
 use dunlin_types::{Backoff, ClusterError, ErrorCode, Micros, MonoTime, RecordBytes};
@@ -29,9 +29,8 @@ use std::time::Duration;
 
 /// Maximum number of operations in a batch.
 const BATCH_OPERATIONS_MAX: usize = 256;
-/// Bounds of a round's timeout, which is otherwise the longest of its operations.
+/// Lower bound of a round's timeout, which is otherwise the longest of its operations.
 const ROUND_TIMEOUT_MIN: Duration = Duration::from_secs(1);
-const ROUND_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 /// Random part of the pause after a preemption.
 const PREEMPTION_BACKOFF: Backoff =
     Backoff { initial: Duration::from_millis(1), max: Duration::from_millis(100) };

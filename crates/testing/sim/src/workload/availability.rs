@@ -16,8 +16,6 @@ const USING: &str = "USING CONSISTENCY QUORUM AND TIMEOUT 10s";
 const COMPLETE_WITHIN: Nanos = 120 * SECOND;
 /// Time for which a node's outage or return may go unnoticed.
 const NOTICED_WITHIN: Nanos = 20 * SECOND;
-/// Time in which former owners empty their ranges. One that regains a range before that needs all its other owners.
-const CLEANED_UP_WITHIN: Nanos = 5 * SECOND;
 /// Maximum number of outages during one change.
 const OUTAGES_MAX: usize = 3;
 /// Number of keys in each table.
@@ -170,7 +168,6 @@ impl QuorumClient {
     async fn change_without_a_member(&mut self) -> Result<(), Violation> {
         let cluster = self.client.cluster.clone();
         cluster.wait_until_healthy(COMPLETE_WITHIN).await.map_err(violation)?;
-        cluster.world.sleep(CLEANED_UP_WITHIN).await;
         let machines = self.ready_machines();
         let (victim, outage) = (self.client.rng.pick(&machines), self.client.rng.pick(&OUTAGES));
         let Some(host) = cluster.begin_outage(victim, outage) else { return Ok(()) };
@@ -182,7 +179,6 @@ impl QuorumClient {
         for factor in [4, 3] {
             self.replicate(factor).await?;
             self.await_factor(factor).await?;
-            cluster.world.sleep(CLEANED_UP_WITHIN).await;
         }
         // A machine that starts now would not be isolated from the victim.
         if outage != Outage::Isolation {

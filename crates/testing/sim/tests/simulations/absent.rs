@@ -1,11 +1,14 @@
 //! Tests of topology changes that go on without a member, and of that member's return.
 
 use crate::script::{self, Script};
+use dunlin_ranges::RangeEvent;
 use dunlin_replication::message::ReplicaRequest;
+use dunlin_replication::message::repair::{RepairPurpose, RepairRequest};
 use dunlin_sim::cluster::RunningNode;
 use dunlin_sim::fault::SimFault;
 use dunlin_sim::options::SimOptions;
-use dunlin_types::{KeyRef, TableId};
+use dunlin_testkit::engine::EngineExt;
+use dunlin_types::{KeyAddress, KeyRef, TableId, TokenRange};
 
 /// Number of keys that the tests write. Each node owns some of them.
 const KEYS: usize = 24;
@@ -34,8 +37,6 @@ async fn await_members(script: &Script, members: usize) {
         })
     };
     script.until("the change is complete", || script.cluster.running_all().iter().all(is_done)).await;
-    // Cleanup empties the ranges that the next change may give back.
-    script.sleep(3).await;
 }
 
 fn pause_hints(script: &Script) {
@@ -55,6 +56,7 @@ fn member_returns_after_a_join_and_a_decommission() {
 
         script.cluster.inject(SimFault::Join { machine: 6 });
         await_members(&script, 7).await;
+        script.until("the new node serves", || script.cluster.is_ready(6)).await;
         assert_keys(&script, 6, "QUORUM", "new").await;
 
         script.cluster.decommission_at_once(&[4], &[]).await;
@@ -71,6 +73,73 @@ fn member_returns_after_a_join_and_a_decommission() {
         script.until("nothing is missed", || script.node(0).view().missed.is_empty()).await;
         script.until("it has resynchronised", || script.node(5).ranges.untrusted().is_empty()).await;
         assert_keys(&script, 5, "ALL", "new").await;
+    });
+}
+
+#[test]
+fn range_is_regained_with_old_data_while_a_member_is_down() {
+    script::run(script::options(5), "'dc1': 4", |script| async move {
+        script.create_paxos_table().await;
+        write_keys(&script, 0, "old").await;
+        script.execute(0, "UPDATE ks.t USING CONSISTENCY ALL SET v = 'x' WHERE k = 'a' IF v = null").await;
+        let (table, owners) = (script.at().table, script.owners(0));
+        let (owner, absent, former) = (owners[0], owners[1], owners[3]);
+        let alter = |factor| {
+            format!(
+                "ALTER KEYSPACE ks WITH replication = {{'class': 'NetworkTopologyStrategy', 'dc1': {factor}}}"
+            )
+        };
+
+        // Cleanup deletes nothing unless the owners confirm it.
+        script.set_filter(|envelope| {
+            let ReplicaRequest::Repair(request) = &envelope.request else { return true };
+            !matches!(request, RepairRequest::Roots { purpose: RepairPurpose::Preview, .. })
+        });
+        script.execute(owner, &alter(3)).await;
+        await_members(&script, 5).await;
+        script.execute(owner, "DELETE FROM ks.t USING CONSISTENCY ALL WHERE k = 'a'").await;
+        let (at, has_row) = (script.at(), |machine: u32, at: &KeyAddress| {
+            script.node(machine).store.engine().get(at.borrowed()).unwrap().is_some()
+        });
+        while owners[..3].iter().any(|machine| has_row(*machine, &at)) {
+            owners[..3].iter().for_each(|machine| script.cluster.compact(*machine, Some(table)));
+            script.sleep(5).await;
+        }
+        script.cluster.kill_and_wait(&[absent]).await;
+        assert!(has_row(former, &at));
+
+        let resyncs = script.node(former).ranges.resyncs();
+        script.execute(owner, &alter(4)).await;
+        script.until("the change has begun", || script.node(former).view().layouts.len() == 2).await;
+        script.set_filter(|_| true);
+        await_members(&script, 5).await;
+        assert!(script.node(former).ranges.resyncs() > resyncs);
+        assert_eq!(script.read(former, "QUORUM").await, None);
+        assert_keys(&script, former, "QUORUM", "old").await;
+    });
+}
+
+#[test]
+fn lost_ranges_wait_only_for_their_own_owners() {
+    script::run(script::options(6), "'dc1': 3", |script| async move {
+        write_keys(&script, 0, "v").await;
+        let (node, table) = (script.node(0), script.at().table);
+        let view = node.view();
+        let vnodes = view.owned(view.table(table).unwrap());
+        let is_peer = |machine: &u32| vnodes[0].peers.contains(&script.node(*machine).host());
+        let machine = script.machines().into_iter().find(is_peer).unwrap();
+        let absent = script.cluster.kill_and_wait(&[machine]).await[0].1;
+
+        node.ranges.apply(table, RangeEvent::Corrupted(&[TokenRange::ALL]));
+        node.ranges.saved().await;
+        script.sleep(10).await;
+        assert!(vnodes.iter().any(|vnode| !vnode.peers.contains(&absent)));
+        for vnode in vnodes {
+            assert_eq!(node.ranges.may_serve(table, vnode.range), !vnode.peers.contains(&absent));
+        }
+
+        script.start(machine).await;
+        script.until("it has resynchronised", || node.ranges.is_all_trusted()).await;
     });
 }
 

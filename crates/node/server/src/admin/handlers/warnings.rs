@@ -224,18 +224,20 @@ fn corrupt_or_lost_data(node: &Node) -> Vec<String> {
         }
         format!(
             "data of {keyspace}.{table} was lost on this node, or is stale after a topology change: it is \
-             being fetched from the other replicas, all of which must be up; until then they serve its reads"
+             being fetched from the other replicas, and each range waits for those of them that are down; until then \
+             they serve its reads"
         )
     });
 
     let peers = node.membership.status().nodes().into_iter().filter(|peer| peer.host != node.host());
-    let peers = peers.filter(|peer| peer.value(key::RESYNCING).is_some_and(|value| !value.is_empty())).map(|peer| {
-        format!(
-            "{} is resynchronising lost data, which requires all other replicas to be up; topology changes \
-             wait for it (run `nodetool status` on that node for details)",
-            peer.name
-        )
-    });
+    let peers =
+        peers.filter(|peer| peer.value(key::RESYNCING).is_some_and(|value| !value.is_empty())).map(|peer| {
+            format!(
+                "{} is resynchronising lost data, for which the other replicas must be up; topology changes \
+             may wait for it (run `nodetool status` on that node for details)",
+                peer.name
+            )
+        });
 
     find_corruption(node.store.engine(), &view)
         .iter()
