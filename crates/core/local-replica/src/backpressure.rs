@@ -15,8 +15,10 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Maximum number of waiting writes. It is below the 4,096 calls that a peer may have in flight, which reads need too.
+/// Number of waiting writes from which further ones are rejected. It is below the 4,096 calls that a peer may have in flight, which reads need too.
 const WAITING_MAX: usize = 3072;
+/// A table may always have `1 / RESERVED_SHARE` of the limits on waiting writes, so that no other table can take them all.
+const RESERVED_SHARE: usize = 16;
 /// Approximate size of a memtable entry without its record, in bytes.
 const ENTRY_BYTES: usize = 64;
 /// Bounds of the sleep after which a write looks at the backlog again. The lower one is the resolution of timers.
@@ -58,6 +60,7 @@ struct BackpressureState {
 struct TableQueue {
     rate: WriteRate,
     waiting: usize,
+    waiting_bytes: usize,
     /// Last time at which a write had to wait.
     delayed_at: Option<MonoTime>,
 }
@@ -99,7 +102,7 @@ impl Backpressure {
     ) -> Option<StoreFuture<()>> {
         let now = runtime.mono();
         let BackpressureState { tables, waiting_bytes, stats } = &mut *self.state.lock();
-        let new = || TableQueue { rate: WriteRate::new(now), waiting: 0, delayed_at: None };
+        let new = || TableQueue { rate: WriteRate::new(now), waiting: 0, waiting_bytes: 0, delayed_at: None };
         let queue = tables.entry(table).or_insert_with(new);
         queue.rate.update(now, backlog, queue.waiting > 0);
         let turn = queue.rate.take_turn(bytes);
@@ -107,12 +110,17 @@ impl Backpressure {
 
         stats.delayed += 1;
         // The bound on their size follows the memory of the memtables, which they are about to enter.
-        if stats.waiting >= WAITING_MAX || *waiting_bytes as u64 >= backlog.memory.threshold {
-            queue.rate.cancel(bytes);
+        let is_full =
+            |writes: usize, bytes: usize| writes >= WAITING_MAX || bytes as u64 >= backlog.memory.threshold;
+        if is_full(stats.waiting, *waiting_bytes)
+            && is_full(queue.waiting * RESERVED_SHARE, queue.waiting_bytes * RESERVED_SHARE)
+        {
+            queue.rate.cancel(turn, bytes);
             stats.rejected += 1;
             return Some(Box::pin(ready(Err(StoreError::Overloaded))));
         }
         queue.waiting += 1;
+        queue.waiting_bytes += bytes;
         stats.waiting += 1;
         *waiting_bytes += bytes;
 
@@ -182,11 +190,12 @@ impl Drop for WaitingWrite {
         let BackpressureState { tables, waiting_bytes, stats } = &mut *self.backpressure.state.lock();
         let queue = tables.get_mut(&self.table).expect("a table with waiting writes is kept");
         queue.waiting -= 1;
+        queue.waiting_bytes -= self.bytes;
         stats.waiting -= 1;
         *waiting_bytes -= self.bytes;
         stats.waited += waited;
         if !self.is_admitted {
-            queue.rate.cancel(self.bytes);
+            queue.rate.cancel(self.turn, self.bytes);
             stats.rejected += 1;
         }
     }

@@ -90,9 +90,14 @@ impl WriteRate {
         turn
     }
 
-    /// Takes back the bytes of a write that has left before its turn.
-    pub(crate) fn cancel(&mut self, bytes: usize) {
-        self.allowed += bytes as f64;
+    /// Takes back the bytes of a write that has left before its turn. The last write just shortens the queue. Any other has
+    /// usually run out of time at its head, and lets those behind it advance.
+    pub(crate) fn cancel(&mut self, turn: Turn, bytes: usize) {
+        if turn.0 + bytes as f64 >= self.requested {
+            self.requested = turn.0;
+        } else {
+            self.allowed += bytes as f64;
+        }
     }
 
     /// Returns the time until a turn comes at the present rate, or `None` if it has come.
@@ -199,10 +204,26 @@ mod tests {
         let seconds = |rate: &WriteRate, turn| rate.wait_for(turn).map(|wait| wait.as_secs_f64());
         assert_eq!([first, second, third].map(|turn| seconds(&rate, turn)), [None, Some(1.0), Some(2.0)]);
 
-        rate.cancel(48 << 20);
+        rate.cancel(second, 48 << 20);
         assert_eq!(seconds(&rate, third), Some(1.0));
         rate.update(now, &backlog(24 * MEMTABLE), true);
         assert_eq!(seconds(&rate, third), None);
+    }
+
+    #[test]
+    fn rejected_writes_neither_admit_earlier_ones_nor_delay_later_ones() {
+        let mut rate = WriteRate::new(MonoTime(0));
+        rate.update(MonoTime(0), &backlog(36 * MEMTABLE), false);
+        let [_, waiting] = [48 << 20; 2].map(|bytes| rate.take_turn(bytes));
+        for _ in 0..100 {
+            let rejected = rate.take_turn(48 << 20);
+            rate.cancel(rejected, 48 << 20);
+        }
+        let later = rate.take_turn(1);
+        assert_eq!(
+            [waiting, later].map(|turn| rate.wait_for(turn)),
+            [1, 2].map(|s| Some(Duration::from_secs(s)))
+        );
     }
 
     #[test]

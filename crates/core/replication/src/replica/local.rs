@@ -48,10 +48,10 @@ impl LocalReplica {
     }
 
     /// Returns the wait for the turn of a merge, unless it may be applied now. A repair never waits, because a read or a
-    /// decision of Paxos depends on it.
+    /// decision of Paxos depends on it. A client's retry, which has a request id, does.
     #[inline]
     pub(crate) fn delay_merge(&self, request: &MergeRequest) -> Option<StoreFuture<()>> {
-        if request.reason == MergeReason::Repair {
+        if request.reason == MergeReason::Repair && request.idempotent.is_none() {
             return None;
         }
         self.store.delay_write(request.at.table, request.at.key.as_bytes().len() + request.record.length())
