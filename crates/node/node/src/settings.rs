@@ -138,8 +138,7 @@ pub fn clients(config: &Config, workers: usize) -> ClientSettings {
         write_timeout: Duration::from_millis(config.replication.write_timeout_ms).into(),
         workers,
         connections: config.limits.connections,
-        // A larger statement could never be received, because its buffer grows by doubling.
-        statement_bytes: config.limits.statement_size_max.to_usize().min(shares.input.to_usize() / 2),
+        statement_bytes: config.statement_size_max().to_usize(),
         value_bytes: config.limits.value_size_max.to_usize(),
         watch_polls: config.limits.watch_polls,
         receive_timeout: Duration::from_secs(config.client.receive_timeout_s),

@@ -62,6 +62,12 @@ impl Config {
             trees: share(1, 97),
         }
     }
+
+    /// Returns `limits.statement_size_max`, or less if the memory for received statements does not suffice. The buffer
+    /// of a statement grows by doubling.
+    pub fn statement_size_max(&self) -> Size {
+        self.limits.statement_size_max.min(Size(self.memory_shares().input.0 / 2))
+    }
 }
 
 impl MemoryShares {

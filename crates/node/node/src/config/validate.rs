@@ -121,6 +121,13 @@ impl Config {
                 "limits.statement_size_max is {statement}, so no value can reach the {value} allowed by \
                  limits.value_size_max"
             ));
+        } else if self.statement_size_max() < value {
+            notes.push(format!(
+                "node.memory limits a statement to {} and a result to {}, so this node cannot write or return the \
+                 largest values and rows",
+                self.statement_size_max(),
+                self.memory_shares().work
+            ));
         }
 
         if self.log.level.eq_ignore_ascii_case("off") {
