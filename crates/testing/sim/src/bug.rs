@@ -124,6 +124,8 @@ bugs! {
     UpdateSkipsQueue => 7,
     /// Tombstones are purged by age alone, even if some replicas have not received them.
     PurgedEarly => 8,
+    /// Tombstones are purged although a former owner that was absent has yet to hand over its older values.
+    FormerOwnerForgotten => 8,
     /// A deletion without a context is acknowledged although no owner has told it what to delete.
     BlindDeleteAcknowledged => 8,
     /// The receiver of a hint does not learn its age, so only the sender's present grace period limits that.

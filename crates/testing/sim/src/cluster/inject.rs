@@ -20,7 +20,10 @@ const COMPACTION_INTERVAL: Nanos = SECOND;
 impl SimCluster {
     /// Schedules the planned faults, each at its offset from now.
     pub fn schedule_faults(self: &Arc<Self>, plan: &[PlannedFault]) {
-        if matches!(self.options.planted, Some(Bug::PurgedEarly | Bug::PaxosStatePurgedEarly)) {
+        if matches!(
+            self.options.planted,
+            Some(Bug::PurgedEarly | Bug::PaxosStatePurgedEarly | Bug::FormerOwnerForgotten)
+        ) {
             self.world.spawn_on_driver("premature tombstone purge", self.clone().purge_early());
         }
         if self.options.cold_data {
@@ -32,15 +35,21 @@ impl SimCluster {
     }
 
     /// Periodically makes every storage engine purge tombstones by age alone, for [`Bug::PurgedEarly`]. For
-    /// [`Bug::PaxosStatePurgedEarly`], it does so only in Paxos tables, and compacts them.
+    /// [`Bug::PaxosStatePurgedEarly`], it does so only in Paxos tables, and compacts them. For
+    /// [`Bug::FormerOwnerForgotten`], it only disregards the former owners.
     async fn purge_early(self: Arc<Self>) {
         let is_paxos = self.options.planted == Some(Bug::PaxosStatePurgedEarly);
         loop {
             for running in self.running_all() {
                 let now = Micros(self.world.wall_micros(running.host));
                 for table in running.node.view().tables().filter(|table| table.base.is_some() == is_paxos) {
-                    planted::node::purge_by_age(&running.node, &table.def, now);
-                    if is_paxos {
+                    let compacts = if self.options.planted == Some(Bug::FormerOwnerForgotten) {
+                        planted::node::purge_without_former_owners(&running.node, table, now)
+                    } else {
+                        planted::node::purge_by_age(&running.node, &table.def, now);
+                        is_paxos
+                    };
+                    if compacts {
                         self.compact(running.host.0 - 1, Some(table.def.id));
                     }
                 }

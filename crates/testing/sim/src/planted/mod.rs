@@ -56,6 +56,7 @@ pub fn options(seed: u64, bug: Bug) -> SimOptions {
         Bug::StreamingTruncated => {
             SimOptions { joiners: 2, gc_grace_s: LONG_GC_GRACE_S, buffered: 0.0, ..under(&["join"]) }
         }
+        Bug::FormerOwnerForgotten => absent_member_options(&drawn),
         Bug::FenceIgnored => {
             SimOptions { joiners: 2, ..under(&["join", "leave", "cut", "one-way", "delay"]) }
         }
@@ -105,6 +106,12 @@ fn sloppy_options(drawn: SimOptions, bug: Bug) -> SimOptions {
         _ => SimOptions { mode: TableMode::Siblings, ..drawn.focused_on_availability() },
     };
     SimOptions { replicas: [1, 0], sloppy: true, ..options }
+}
+
+/// Returns options under which nodes join while a member is absent, and tombstones are purged before it returns.
+fn absent_member_options(drawn: &SimOptions) -> SimOptions {
+    let options = with_fast_purge(with_faults(drawn, &["join", "isolate", "kill"]));
+    SimOptions { nodes: 5, joiners: 2, expiring: 0.0, ..options }
 }
 
 /// Returns options under which writes are forwarded while one replica is silent.
@@ -229,11 +236,7 @@ fn storage_options(drawn: SimOptions, bug: Bug) -> SimOptions {
             repair_interval_s: 5,
             ..with_trees(under(&["isolate"]))
         },
-        Bug::TrimDropsExpiry => SimOptions {
-            mode: TableMode::LastWriteWins,
-            expiring: 0.5,
-            ..with_fast_purge(under(&["isolate", "compact"]))
-        },
+        Bug::TrimDropsExpiry => expiring_element_options(under(&["compact"])),
         Bug::LiveColumnTrimmed => {
             SimOptions { mode: TableMode::LastWriteWins, keys: 64, ..under(&["compact"]) }
         }
@@ -453,6 +456,12 @@ fn collection_options(options: SimOptions) -> SimOptions {
         ..with_fast_purge(options)
     };
     SimOptions { clients: 0, duration: options.duration, ..options.with_collections() }
+}
+
+/// Adjusts run options so that elements of collections expire and are trimmed, and repair is too rare to let them be purged.
+fn expiring_element_options(options: SimOptions) -> SimOptions {
+    let options = SimOptions { mode: TableMode::LastWriteWins, faults: 12, ..with_fast_purge(options) };
+    SimOptions { expiring: 0.5, repair_interval_s: 20, ..options.with_collections() }
 }
 
 /// Adjusts run options so that only the named kinds of fault are injected.

@@ -2,11 +2,13 @@
 //! engine.
 
 use crate::bug::Bug;
+use bytes::Bytes;
 use dunlin_local_replica::table_options;
 use dunlin_node::Node;
 use dunlin_node::config::{Config, Size};
 use dunlin_ranges::RangeEvent;
-use dunlin_replication::view::View;
+use dunlin_ranges::purge::OwnedVnode;
+use dunlin_replication::view::{TableView, View};
 use dunlin_storage::fs::Fs;
 use dunlin_storage::fuzzing::reseal_log;
 use dunlin_storage::snapshot::RESTORED;
@@ -111,11 +113,27 @@ pub fn purge_by_age(node: &Node, table: &TableDef, now: Micros) {
     }
 }
 
+/// Makes a node's storage engine purge the tombstones that the present owners have, in the ranges with a former owner.
+/// Returns whether there are any such ranges.
+pub fn purge_without_former_owners(node: &Node, table: &TableView, now: Micros) -> bool {
+    let view = node.view();
+    let limit = |vnode: &OwnedVnode| {
+        view.former_owners(table, vnode.range.first).next()?;
+        let present = vnode.peers.iter().copied().filter(|host| view.owns(table, vnode.range.first, *host));
+        let repaired =
+            node.ranges.read(|states| states.repaired_at(table.def.id, vnode.range, &present.collect()));
+        Some((vnode.range, repaired.ok()?.min(now)))
+    };
+    let rule = PurgeRule::new(now, view.owned(table).iter().filter_map(limit));
+    rule.is_some_and(|rule| node.store.engine().set_purge_rule(table.def.id, rule).is_ok())
+}
+
 /// Replaces the trimmed values in a table's records with deletions, for [`Bug::TrimDropsExpiry`].
 pub fn drop_expiries(engine: &Engine, table: TableId) {
     let deletion = |cell: &RowCell| {
-        let expires = cell.value.expires.filter(|_| cell.value.data.is_some());
-        RowCell { value: RecordValue { expires, ..cell.value.clone() }, ..cell.clone() }
+        let is_trimmed = cell.value.expires.is_some() && cell.value.data.as_ref().is_none_or(Bytes::is_empty);
+        let value = if is_trimmed { RecordValue::tombstone(cell.value.written) } else { cell.value.clone() };
+        RowCell { value, ..cell.clone() }
     };
     let without_expiries = |row: Row| row.cells().iter().map(deletion).collect::<Row>();
     let page = engine.scan(table, TokenRange::ALL, None, usize::MAX, usize::MAX, ReadMode::Background);

@@ -180,8 +180,8 @@ impl QuorumClient {
             self.replicate(factor).await?;
             self.await_factor(factor).await?;
         }
-        // A machine that starts now would not be isolated from the victim.
-        if outage != Outage::Isolation {
+        // A machine that starts now would not be isolated from the victim. The default keyspace needs its quorums too.
+        if outage != Outage::Isolation && cluster.options.replication_factor() >= 3 {
             cluster.join_spare();
             let spare = cluster.len() - 1;
             if !self.wait_until(COMPLETE_WITHIN, || cluster.is_ready(spare)).await {

@@ -137,6 +137,13 @@ impl SimClient {
         cluster.start(late);
         cluster.world.sleep(MILLISECOND).await;
         self.settle().await?;
+        // Until the next gossip round, the node may still have the others' reports that they do not hear it.
+        let deadline = self.now() + SETTLE_WITHIN;
+        while self.now() < deadline
+            && cluster.running_all().iter().any(|on| !on.node.view().broken_links.is_empty())
+        {
+            cluster.world.sleep(100 * MILLISECOND).await;
+        }
         self.undo(late, id)
             .await
             .map_err(|why| violation(Rule::NOT_HEALED, format!("the undo failed: {why}")))?;

@@ -138,6 +138,7 @@ caught! {
     detects_differing_sums_taken_for_equal: Bug::SumsAlwaysEqual,
     detects_label_adopted_despite_differing_sums: Bug::LabelAdoptedUnchecked,
     detects_omitted_changes_of_a_leaf: Bug::ChangesOmitted,
+    detects_purge_that_forgets_a_former_owner: Bug::FormerOwnerForgotten,
     detects_trimmed_value_without_expiry: Bug::TrimDropsExpiry,
     detects_trimmed_live_column: Bug::LiveColumnTrimmed,
 }
