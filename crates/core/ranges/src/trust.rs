@@ -70,10 +70,21 @@ impl UntrustedRanges {
     }
 }
 
+/// The reason why ranges count as lost.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum LossCause {
+    /// They may lack data that this replica has stored.
+    Damaged,
+    /// The node has gained them with old data, or without streaming.
+    Gained,
+}
+
 /// The lost ranges of one table.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct Loss {
     mark: LostMark,
+    /// Those that lack nothing which this replica has stored, because it has only gained them. A restart forgets that.
+    gained: TokenRanges,
     /// Those that have been resynchronised. They stay lost until the file no longer lists them.
     resynced: TokenRanges,
     /// Whether the file lists exactly the others.
@@ -82,7 +93,7 @@ struct Loss {
 
 impl Loss {
     fn new(mark: LostMark, status: SaveStatus) -> Loss {
-        Loss { mark, resynced: TokenRanges::default(), status }
+        Loss { mark, gained: TokenRanges::default(), resynced: TokenRanges::default(), status }
     }
 
     fn is_unrecorded(&self) -> bool {
@@ -133,11 +144,16 @@ impl Trust {
     }
 
     /// Adds lost ranges, and returns all lost ranges of the table.
-    pub(super) fn add_lost(&mut self, table: TableId, ranges: &[TokenRange]) -> TokenRanges {
-        let ranges = union(self.lost(table), ranges, LOST_RANGES_MAX);
+    pub(super) fn add_lost(&mut self, table: TableId, added: &[TokenRange], cause: LossCause) -> TokenRanges {
+        let mut damaged = TokenRanges::from(self.lost(table).to_vec()).without(&self.gained(table));
+        if cause == LossCause::Damaged {
+            damaged = union(&damaged, added, LOST_RANGES_MAX);
+        }
+        let ranges = union(self.lost(table), added, LOST_RANGES_MAX);
+        let gained = ranges.without(&damaged);
         self.marks += 1;
         let mark = LostMark { ranges: ranges.clone(), number: self.marks };
-        self.lost.insert(table, Loss::new(mark, SaveStatus::Unsaved));
+        self.lost.insert(table, Loss { gained, ..Loss::new(mark, SaveStatus::Unsaved) });
         ranges
     }
 
@@ -264,6 +280,10 @@ impl Trust {
 
     pub(super) fn lost(&self, table: TableId) -> &[TokenRange] {
         self.lost.get(&table).map_or(&[], |loss| &loss.mark.ranges)
+    }
+
+    pub(super) fn gained(&self, table: TableId) -> TokenRanges {
+        self.lost.get(&table).map(|loss| loss.gained.intersection(&loss.mark.ranges)).unwrap_or_default()
     }
 
     pub(super) fn untrusted(&self) -> UntrustedRanges {

@@ -124,7 +124,11 @@ impl Cleanup {
         for table in view.tables() {
             let (id, ranges) = (table.def.id, missed.of(&table.keyspace.def));
             if !ranges.is_empty() && marked.insert(id, missed.epoch) != Some(missed.epoch) {
-                self.node.repairer.discard(id, ranges, RangeEvent::NotStreamed(ranges));
+                // Invariant S1: `Repairer::discard` has a preemption point, and the caller holds locks.
+                for range in ranges {
+                    self.node.repairer.trees().evict(id, *range);
+                }
+                self.node.core().ranges.apply(id, RangeEvent::NotStreamed(ranges));
                 self.node.core().runtime.event("missed_gain_marked", id.0, missed.epoch);
             }
         }

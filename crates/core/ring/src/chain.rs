@@ -257,6 +257,14 @@ impl LayoutChain {
             && (remaining.len() >= needed || dead.iter().all(is_forced))
     }
 
+    /// Returns whether a node with this version of the schema must wait for that of the epoch. It need not if an operator
+    /// has forced the removal of most voters, because only they may have had it.
+    pub fn awaits_schema(&self, version: SchemaStamp) -> bool {
+        let is_remaining = |host: &HostId| self.staging.change(*host) != Some(&StagedChange::ForceRemove);
+        version < self.schema_version()
+            && self.voters().filter(is_remaining).count() >= majority(self.voters().count())
+    }
+
     /// Merges a peer's chain into `self`, and returns whether anything changed. Commutative, associative and
     /// idempotent. State from another cluster is ignored.
     ///

@@ -13,6 +13,8 @@ pub struct MemberProgress {
     pub streamed: u64,
     /// Whether the node has been unable to do so for some time, so that a change should not wait for it.
     pub is_failing: bool,
+    /// Whether it has no room for the ranges that it gains. A change waits for it all the same.
+    pub is_out_of_space: bool,
     /// Epoch up to which the node has marked its [missed gains](crate::MissedTransfers::gains) as lost.
     pub gains_marked: u64,
     /// Epoch up to which the node has made up for its [missed handovers](crate::MissedTransfers::handovers).
@@ -22,8 +24,10 @@ pub struct MemberProgress {
 /// Formats the fields as space-separated decimals.
 impl fmt::Display for MemberProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let MemberProgress { epoch, streamed, is_failing, gains_marked, handed_over } = *self;
-        write!(f, "{epoch} {streamed} {} {gains_marked} {handed_over}", u8::from(is_failing))
+        let MemberProgress { epoch, streamed, is_failing, is_out_of_space, gains_marked, handed_over } =
+            *self;
+        let [failing, full] = [is_failing, is_out_of_space].map(u8::from);
+        write!(f, "{epoch} {streamed} {failing} {full} {gains_marked} {handed_over}")
     }
 }
 
@@ -32,8 +36,15 @@ impl FromStr for MemberProgress {
 
     fn from_str(text: &str) -> Result<MemberProgress, ()> {
         let numbers: Vec<u64> = text.split(' ').map_while(|number| number.parse().ok()).collect();
-        let [epoch, streamed, failing, gains_marked, handed_over] = numbers[..] else { return Err(()) };
-        Ok(MemberProgress { epoch, streamed, is_failing: failing != 0, gains_marked, handed_over })
+        let [epoch, streamed, failing, full, gains_marked, handed_over] = numbers[..] else { return Err(()) };
+        Ok(MemberProgress {
+            epoch,
+            streamed,
+            is_failing: failing != 0,
+            is_out_of_space: full != 0,
+            gains_marked,
+            handed_over,
+        })
     }
 }
 
@@ -43,9 +54,15 @@ mod tests {
 
     #[test]
     fn progress_round_trips_and_a_short_text_is_rejected() {
-        let progress =
-            MemberProgress { epoch: 9, streamed: 4, is_failing: true, gains_marked: 7, handed_over: 2 };
+        let progress = MemberProgress {
+            epoch: 9,
+            streamed: 4,
+            is_failing: true,
+            is_out_of_space: false,
+            gains_marked: 7,
+            handed_over: 2,
+        };
         assert_eq!(progress.to_string().parse(), Ok(progress));
-        assert_eq!("9 4 1 7".parse::<MemberProgress>(), Err(()));
+        assert_eq!("9 4 1 0 7".parse::<MemberProgress>(), Err(()));
     }
 }

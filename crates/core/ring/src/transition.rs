@@ -1,7 +1,8 @@
 //! The effect of a topology change on each vnode, and the quorums that the change needs.
 //!
 //! Reads may switch to the new layout once, for each vnode whose owners change, a majority of the new owners have each
-//! pulled it from a majority of the old owners. The same must hold within each data centre whose owners change. The
+//! pulled it from a majority of the old owners. The same must hold within each data centre whose owners change,
+//! unless the keyspace has `SimpleStrategy`: a data centre then has one or two owners by chance, and could spare none. The
 //! sources reject writes under the old layout alone, and one of them has each such write that was acknowledged. Every
 //! quorum of the new layout then includes an owner that has it too. Cassandra's CEP-21 has a similar barrier.
 
@@ -25,20 +26,25 @@ pub struct OwnerChange<'a> {
     pub before: &'a [HostId],
     /// Owners in `new`.
     pub after: &'a [HostId],
+    /// Whether the replication counts owners by data centre in either layout.
+    has_local_quorums: bool,
 }
 
 impl<'a> OwnerChange<'a> {
-    /// Returns the vnodes whose owners change, in ring order, given a keyspace's placement in each layout.
+    /// Returns the vnodes whose owners change, in ring order, given a keyspace's replication and placement in each layout.
     pub fn between(
+        replications: (&Replication, &Replication),
         (old, before): (&'a Layout, &'a Placement),
         (new, after): (&'a Layout, &'a Placement),
-    ) -> impl Iterator<Item = OwnerChange<'a>> {
+    ) -> impl Iterator<Item = OwnerChange<'a>> + use<'a> {
+        let has_local_quorums = !matches!(replications, (Replication::Simple(_), Replication::Simple(_)));
         let change = move |vnode| OwnerChange {
             range: new.range_of(vnode),
             old,
             new,
             before: before.replicas(vnode),
             after: after.replicas(vnode),
+            has_local_quorums,
         };
         new.vnodes.iter().map(change).filter(|change| change.changed_centers().next().is_some())
     }
@@ -54,15 +60,20 @@ impl<'a> OwnerChange<'a> {
     /// Returns the old owners in the data centre of the new owner `host`, if the owners there change. It must pull from
     /// a majority of these, besides one of all old owners.
     pub fn local_sources(&self, host: HostId) -> Vec<HostId> {
-        let center = self.changed_centers().find(|center| Some(*center) == self.new.data_center_of(host));
+        let center =
+            self.centers_with_quorums().find(|center| Some(*center) == self.new.data_center_of(host));
         center.map_or_else(Vec::new, |center| within(self.old, self.before, center))
     }
 
     /// Returns the groups of new owners of which a majority must have pulled: all, and those of each data centre
     /// whose owners change.
     pub fn new_groups(&self) -> impl Iterator<Item = Vec<HostId>> {
-        let local = self.changed_centers().map(|center| within(self.new, self.after, center));
+        let local = self.centers_with_quorums().map(|center| within(self.new, self.after, center));
         std::iter::once(self.after.to_vec()).chain(local)
+    }
+
+    fn centers_with_quorums(&self) -> impl Iterator<Item = &'a str> {
+        self.changed_centers().filter(|_| self.has_local_quorums)
     }
 
     /// Returns the data centres that lose or gain an owner. One may be repeated.
@@ -120,8 +131,9 @@ impl<'a> LayoutTransition<'a> {
 
     /// Returns the vnodes of a keyspace whose owners change.
     pub(crate) fn changes_of(&self, def: &'a KeyspaceDef) -> impl Iterator<Item = OwnerChange<'_>> {
-        let (before, after) = &self.placements[&(self.old.replication_of(def), self.new.replication_of(def))];
-        OwnerChange::between((self.old, before), (self.new, after))
+        let replications = (self.old.replication_of(def), self.new.replication_of(def));
+        let (before, after) = &self.placements[&replications];
+        OwnerChange::between(replications, (self.old, before), (self.new, after))
     }
 
     /// Returns the nodes that the change is about: those that join, leave or move to another data centre.
@@ -149,8 +161,8 @@ impl<'a> LayoutTransition<'a> {
         is_counted: impl Fn(HostId) -> bool,
     ) -> BTreeSet<HostId> {
         let mut missing = self.missing_members(&is_lost, &is_counted);
-        for (before, after) in self.placements.values() {
-            for change in OwnerChange::between((self.old, before), (self.new, after)) {
+        for (replications, (before, after)) in &self.placements {
+            for change in OwnerChange::between(*replications, (self.old, before), (self.new, after)) {
                 for group in change.new_groups() {
                     missing.extend(missing_from_majority(&group, &is_lost, &is_counted));
                 }

@@ -5,15 +5,17 @@ use crate::membership::state::MembershipState;
 use dunlin_gossip::key;
 use dunlin_repair::Repairer;
 use dunlin_repair::streaming::transfer::{
-    FAILING_AFTER, TransferError, TransferProgress, are_gains_trusted, sync_layout,
+    FAILING_AFTER, TransferError, TransferProgress, are_gains_trusted, gains, sync_layout,
 };
 use dunlin_replication::bulk::Throughput;
 use dunlin_replication::replica::store::StoreError;
-use dunlin_ring::{Layout, LayoutStamp};
+use dunlin_ring::{Layout, LayoutStamp, MemberProgress};
 use dunlin_types::MonoTime;
+use dunlin_types::runtime::timeout;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::fmt;
+use std::pin::pin;
 use std::str::FromStr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -85,6 +87,15 @@ impl FromStr for StreamProgress {
     }
 }
 
+/// The reason why a node cannot stream.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Obstacle {
+    /// The change may go on without the node.
+    Failure,
+    /// The change waits, because it would leave the node's new ranges with one replica less indefinitely.
+    NoSpace,
+}
+
 /// Streams the token ranges that this node gains in a topology change, then reports that it has finished so
 /// that the change can complete.
 pub struct RangeStreamer {
@@ -113,7 +124,8 @@ impl RangeStreamer {
     async fn sync(self: Arc<Self>, repairer: Arc<Repairer>, layout: Arc<Layout>) {
         let runtime = &self.core.runtime;
         tracing::info!(version = layout.version, "streaming data for the new ring layout");
-        self.stream(&repairer, &layout).await;
+        let (stream, watch) = (pin!(self.stream(&repairer, &layout)), pin!(self.report_unsaved(&repairer)));
+        futures::future::select(stream, watch).await;
         *self.progress.lock() = None;
 
         // Invariant R16: purging waits only for the counted hints of members. A leaving node accepts no new ones.
@@ -132,26 +144,36 @@ impl RangeStreamer {
             if counts {
                 counted_at = runtime.mono();
             }
-            self.report(
-                if counts { layout.version } else { 0 },
-                runtime.mono().since(counted_at) >= FAILING_AFTER,
-            );
+            let is_failing = runtime.mono().since(counted_at) >= FAILING_AFTER;
+            self.report(if counts { layout.version } else { 0 }, is_failing.then_some(Obstacle::Failure));
             runtime.sleep(CHECK_INTERVAL).await;
         }
     }
 
-    /// Gossips the version of the layout for which this node has streamed, and whether it is failing to.
-    fn report(&self, streamed: u64, is_failing: bool) {
+    /// Reports a failure while the state of the ranges cannot be saved, which the transfer waits for. Never returns.
+    async fn report_unsaved(&self, repairer: &Repairer) {
+        let runtime = &*self.core.runtime;
+        loop {
+            runtime.sleep(RETRY).await;
+            if timeout(runtime, FAILING_AFTER, repairer.core().ranges.saved()).await.is_none() {
+                self.report(0, Some(Obstacle::Failure));
+            }
+        }
+    }
+
+    /// Gossips the version of the layout for which this node has streamed, and what keeps it from doing so.
+    fn report(&self, streamed: u64, obstacle: Option<Obstacle>) {
+        let is_failing = obstacle == Some(Obstacle::Failure);
+        let is_out_of_space = obstacle == Some(Obstacle::NoSpace);
+        let updated = |own| MemberProgress { streamed, is_failing, is_out_of_space, ..own };
         let own = self.core.state.lock().progress;
-        if (own.streamed, own.is_failing) == (streamed, is_failing) {
+        if updated(own) == own {
             return;
         }
         if streamed > 0 {
             self.core.runtime.event("layout_synced", streamed, self.core.me().short());
         }
-        self.core.update_state(|state| {
-            (state.progress.streamed, state.progress.is_failing) = (streamed, is_failing)
-        });
+        self.core.update_state(|state| state.progress = updated(state.progress));
     }
 
     /// Streams the data for `layout`, and retries until that succeeds.
@@ -161,12 +183,15 @@ impl RangeStreamer {
         // Invariant L1: that schema has every table that may have writes under the old layout alone.
         self.core.views.wait_until(|_| self.core.state.lock().has_schema_of_epoch()).await;
 
+        let mut obstacle = None;
         loop {
             let started = self.core.runtime.mono();
             let last_announced = Mutex::new((started, StreamProgress::default(), Throughput::default()));
             let progress = |p: &TransferProgress| {
                 *self.progress.lock() = Some((started, p.clone()));
-                self.report(0, p.is_failing);
+                // The obstacle of the last attempt counts until this one has received data.
+                let earlier = obstacle.filter(|_| p.outcome.bytes == 0);
+                self.report(0, earlier.or(p.is_failing.then_some(Obstacle::Failure)));
                 let now = self.core.runtime.mono();
                 let (at, last, mut throughput) = *last_announced.lock();
                 if last.is_outdated(p, now.since(at)) {
@@ -195,8 +220,13 @@ impl RangeStreamer {
                 Err(TransferError::Superseded(_)) => {}
                 Err(error) => {
                     tracing::warn!(version, %error, "streaming failed; retrying");
-                    // A full disk is waited for: going on would leave its ranges with one replica less indefinitely.
-                    self.report(0, matches!(error, TransferError::Store(StoreError::ReadOnly(_))));
+                    let gains = gains(&self.core.views.load(), LayoutStamp::of(layout));
+                    let needs_space = gains.iter().any(|gain| !gain.owners.contains(&self.core.me()));
+                    obstacle = Some(match error {
+                        TransferError::Store(StoreError::DiskFull(_)) if needs_space => Obstacle::NoSpace,
+                        _ => Obstacle::Failure,
+                    });
+                    self.report(0, obstacle);
                 }
             }
             self.core.runtime.sleep(RETRY).await;

@@ -361,6 +361,16 @@ fn part_of_a_loss_is_resynchronised_and_the_rest_stays_lost() {
 }
 
 #[test]
+fn missed_gain_counts_as_damaged_if_it_also_is_and_after_a_restart() {
+    let node = TestNode::new();
+    node.apply(RangeEvent::Corrupted(&[range(30, 39)]));
+    node.apply(RangeEvent::NotStreamed(&[range(30, 59)]));
+    node.apply(RangeEvent::Corrupted(&[range(50, 69)]));
+    assert_eq!(node.ranges.read(|states| states.lost_gains(TABLE)), range(40, 49).into());
+    assert!(node.reopen(LastRun::Unclean).ranges.read(|states| states.lost_gains(TABLE)).is_empty());
+}
+
+#[test]
 fn unverified_ranges_are_rejected_but_neither_stored_nor_resynced() {
     let node = TestNode::new();
     let gained = Arc::new(TokenRanges::from(RANGE));

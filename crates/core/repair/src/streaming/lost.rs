@@ -194,7 +194,11 @@ impl ResyncTask<'_> {
 
         let keep_snapshot = || self.keep_snapshot(table, mark);
         let done = resync(&self.node.repairer, table, &mark.ranges, lost_since, &keep_snapshot).await;
-        let is_complete = done.is_ok() && !views.load().supersedes(&view);
+        // Invariant R2: under later layouts, this node may be no witness, and its sources may have cleaned up.
+        let needs_current_layouts = done.as_ref().is_ok_and(|done| done.has_skipped_owner);
+        let is_complete = done.is_ok()
+            && (!needs_current_layouts || self.cluster.confirm_epoch().await)
+            && !views.load().supersedes(&view);
         runtime.event("resync", table.0, u64::from(is_complete));
 
         match &done {

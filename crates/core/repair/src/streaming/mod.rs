@@ -28,7 +28,7 @@ pub struct GainedRange {
     pub range: TokenRange,
     /// Owners of the range in the ring layout that serves reads. This node may be one of them.
     pub owners: Vec<HostId>,
-    /// The subset of `owners` that this layout has in this node's new data centre, if the owners there change.
+    /// The subset of `owners` that this layout has in this node's new data centre, if that needs a quorum of its own.
     pub local_owners: Vec<HostId>,
     /// Another new owner in this node's data centre to copy the range from, if no old owner is there.
     pub relay: Option<HostId>,
@@ -40,7 +40,9 @@ fn owner_changes(view: &View, layout: LayoutStamp) -> impl Iterator<Item = (&Tab
         let placed = &table.keyspace.placements;
         let new = placed.iter().find(|placed| LayoutStamp::of(&placed.layout) == layout);
         let changes = placed.get(view.read).zip(new).into_iter().flat_map(|(old, new)| {
-            OwnerChange::between((&old.layout, &old.placement), (&new.layout, &new.placement))
+            let def = &table.keyspace.def;
+            let replications = (old.layout.replication_of(def), new.layout.replication_of(def));
+            OwnerChange::between(replications, (&old.layout, &old.placement), (&new.layout, &new.placement))
         });
         changes.map(move |change| (table, change))
     })

@@ -14,7 +14,7 @@
 //! made the replica forget. One that reached no other node cannot be told from a deleted value, so the caller takes a
 //! snapshot before anything is deleted.
 //!
-//! A witness needs only a majority of the owners, and each vnode waits only for its own (`resync_sources`).
+//! Each vnode waits only for its own owners, and in some cases only for a majority of them (`resync_sources`).
 //!
 //! Owners that lost data themselves send their records to such a replica, but are not evidence of what was
 //! deleted.
@@ -37,7 +37,6 @@ use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairRe
 use dunlin_replication::replica::backdated::write_times;
 use dunlin_replication::replica::store::{StoreError, StoreFuture};
 use dunlin_replication::view::View;
-use dunlin_types::paxos::ROUND_TIMEOUT_MAX;
 use dunlin_types::record::row::{Row, RowCell};
 use dunlin_types::record::{LwwRecord, SiblingSet};
 use dunlin_types::runtime::BoxFuture;
@@ -55,6 +54,8 @@ use std::time::Duration;
 pub struct ResyncOutcome {
     /// The lost ranges that were resynchronised. The others wait for an owner that is down.
     pub ranges: TokenRanges,
+    /// Whether an owner of one of them was left out. The result then counts only if the layouts are still current.
+    pub has_skipped_owner: bool,
     /// Number of other owners that were compared with.
     pub peers: u64,
     /// Statistics of the records received.
@@ -101,37 +102,50 @@ pub async fn resync(
     let _permit = repairer.exchanges.acquire().await.expect("the semaphore is never closed");
     let view = repairer.core.views.load();
     let placed = view.table(table).ok_or(StoreError::UnknownTable(table))?;
-    // Invariant P7: until its round has ended, a vote that this replica has lost may exist only on the proposer.
-    let allows_majority =
-        !view.is_paxos_table(table) || repairer.core.runtime.mono().since(lost_since) > ROUND_TIMEOUT_MAX;
-    let sources = ResyncSources { view: &view, table: placed, allows_majority };
+    let mut sources = ResyncSources::new(&repairer.core, &view, placed, lost_since);
 
+    // An owner that fails, for example because its data is corrupt, holds up only the vnodes that need it.
+    let mut result = ResyncOutcome::default();
+    let mut last_error = RepairError::Rejected(ReplicaRejection::Failed("too few owners are up".to_owned()));
     let vnodes = view.owned(placed).iter().map(|vnode| vnode.range).filter(|range| lost.overlaps(*range));
-    let (ready, mut waiting): (Vec<_>, Vec<_>) =
-        vnodes.partition(|range| sources.are_enough(*range, |_| true));
-    let mut shared = co_replicas(&view, placed);
-    shared.retain(|host, ranges| {
-        ranges.retain(|range| ready.binary_search_by_key(&range.first, |ready| ready.first).is_ok());
-        !ranges.is_empty() && sources.is_usable(*host)
-    });
+    let mut evidence = loop {
+        let ready: TokenRanges =
+            vnodes.clone().filter(|range| sources.are_enough(*range, |_| true)).collect();
+        let mut shared = co_replicas(&view, placed);
+        shared.retain(|host, ranges| {
+            ranges.retain(|range| ready.overlaps(*range));
+            !ranges.is_empty() && sources.is_usable(*host)
+        });
+        result.peers = shared.len() as u64;
 
-    let mut restores = PeerRestores::new();
-    check_snapshots(repairer, &view, table, &shared, &mut restores).await?;
-    let with_all: TokenRanges = ready.iter().copied().filter(|range| sources.has_all(*range)).collect();
-    repairer.record_common_restores(table, &lost.intersection(&with_all), &shared, &mut restores).await?;
+        let mut restores = PeerRestores::new();
+        check_snapshots(repairer, &view, table, &shared, &mut restores).await?;
+        let with_all: TokenRanges = vnodes.clone().filter(|range| sources.has_all(*range)).collect();
+        repairer.record_common_restores(table, &lost.intersection(&with_all), &shared, &mut restores).await?;
 
-    let mut result = ResyncOutcome { peers: shared.len() as u64, ..ResyncOutcome::default() };
-    let mut evidence = fetch(repairer, table, &shared, &mut result.outcome).await?;
-    for range in ready {
+        match fetch(repairer, table, &shared, &mut result.outcome).await {
+            Ok(evidence) => break evidence,
+            Err((_, error @ RepairError::Store(_))) => return Err(error),
+            Err((host, error)) => {
+                sources.failed.insert(host);
+                last_error = error;
+            }
+        }
+    };
+
+    let mut waiting = Vec::new();
+    for range in vnodes {
         let found = evidence.get(&range.first).map(|(_, found)| &found.intact_owners);
-        if !sources.are_enough(range, |host| found.is_some_and(|intact| intact.contains_key(&host))) {
+        if sources.are_enough(range, |host| found.is_some_and(|intact| intact.contains_key(&host))) {
+            result.has_skipped_owner |= !sources.has_all(range);
+        } else {
             evidence.remove(&range.first);
             waiting.push(range);
         }
     }
     result.ranges = lost.without(&waiting.into_iter().collect());
     if result.ranges.is_empty() {
-        return Err(RepairError::Rejected(ReplicaRejection::Failed("too few owners are up".to_owned())));
+        return Err(last_error);
     }
 
     evidence.retain(|_, (_, found)| found.purged.floor > Micros(0));
@@ -161,13 +175,13 @@ pub async fn resync(
 }
 
 /// Fetches the `shared` ranges from each host, and adds that to `outcome`. Returns the evidence for each vnode that has
-/// an intact owner, by its first token.
+/// an intact owner, by its first token, or the first error with its host.
 async fn fetch(
     repairer: &Repairer,
     table: TableId,
     shared: &BTreeMap<HostId, Vec<TokenRange>>,
     outcome: &mut RepairOutcome,
-) -> Result<BTreeMap<Token, (TokenRange, DeletionEvidence)>, RepairError> {
+) -> Result<BTreeMap<Token, (TokenRange, DeletionEvidence)>, (HostId, RepairError)> {
     let mut evidence = BTreeMap::new();
     // Repeat, because records fetched from the last owner have not been compared with the first.
     for _ in 0..PASSES_MAX {
@@ -185,9 +199,9 @@ async fn fetch(
                     found.purged = found.purged.union(done.purged);
                 }
             };
-            repairer.compare(params, ranges, None, &mut finished).await?;
+            repairer.compare(params, ranges, None, &mut finished).await.map_err(|error| (host, error))?;
             if repairer.core.views.peek().is_paxos_table(table) {
-                repairer.inherit_purged(params, ranges).await?;
+                repairer.inherit_purged(params, ranges).await.map_err(|error| (host, error))?;
             }
         }
         if outcome.records_received == before {

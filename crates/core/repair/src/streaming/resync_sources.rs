@@ -1,25 +1,52 @@
 //! The owners that a lost vnode must be resynchronised from (invariant R2).
 //!
-//! An owner that serves reads may have acknowledged a write together with any other owner, so it needs them all. A
-//! witness (invariant L9) needs only what a transfer needs: every acknowledged write is also on a quorum of the layout that
-//! serves reads. A topology change therefore does not wait for a member that is down because a new owner has old data.
+//! A replica that lost data may have acknowledged a write together with any other owner, so it needs them all. In two
+//! cases a majority of the owners that serve reads suffices, and so a member that is down holds up nothing:
+//!
+//! - The replica is a witness (invariant L9). Every write that it has acknowledged is also on a quorum of those owners.
+//! - It has only gained the vnode, and so still has all that it has acknowledged. It then counts for the majority.
 
+use dunlin_ranges::RangeStates;
+use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::view::{TableView, View};
 use dunlin_ring::missing_from_majority;
-use dunlin_types::{HostId, TokenRange};
+use dunlin_types::paxos::ROUND_TIMEOUT_MAX;
+use dunlin_types::schema::Replication;
+use dunlin_types::{HostId, MonoTime, TokenRange, TokenRanges};
+use std::collections::BTreeSet;
 
-/// The other owners of a table's vnodes, in one view.
+/// The other owners of a table's vnodes, in one attempt.
 pub(super) struct ResyncSources<'a> {
-    pub(super) view: &'a View,
-    pub(super) table: &'a TableView,
-    /// Whether a witness may leave out an owner yet.
-    pub(super) allows_majority: bool,
+    view: &'a View,
+    table: &'a TableView,
+    /// The ranges in which this replica may lack what it has acknowledged.
+    damaged: TokenRanges,
+    /// Whether an owner may be left out yet.
+    allows_majority: bool,
+    /// The hosts with which an exchange has failed.
+    pub(super) failed: BTreeSet<HostId>,
 }
 
-impl ResyncSources<'_> {
+impl<'a> ResyncSources<'a> {
+    /// Creates the sources of a table whose ranges were already lost at the time `lost_since`.
+    pub(super) fn new(
+        core: &ReplicationCore,
+        view: &'a View,
+        table: &'a TableView,
+        lost_since: MonoTime,
+    ) -> ResyncSources<'a> {
+        // Invariant P7: a Paxos table has deleted its votes. Until a round has ended, only its proposer may have one.
+        let is_paxos = table.base.is_some();
+        let gained = |states: &RangeStates| states.lost_gains(table.def.id);
+        let gained = if is_paxos { TokenRanges::default() } else { core.ranges.read(gained) };
+        let allows_majority = !is_paxos || core.runtime.mono().since(lost_since) > ROUND_TIMEOUT_MAX;
+        ResyncSources { view, table, damaged: gained.complement(), allows_majority, failed: BTreeSet::new() }
+    }
+
     /// Returns whether a host can be asked now.
     pub(super) fn is_usable(&self, host: HostId) -> bool {
-        !self.is_removed(host) && self.view.why_unreachable(host).is_none() && !self.view.is_stalled(host)
+        let is_up = self.view.why_unreachable(host).is_none() && !self.view.is_stalled(host);
+        is_up && !self.is_removed(host) && !self.failed.contains(&host)
     }
 
     /// Returns whether every other owner of a vnode is usable, apart from those that an operator is removing. Data that
@@ -35,19 +62,27 @@ impl ResyncSources<'_> {
         self.has_all(vnode) || (self.allows_majority && self.has_majority(vnode, is_intact))
     }
 
-    /// Returns whether this node is a witness, and can read a majority of the owners that serve reads: of all, and of
-    /// those in its data centre.
+    /// Returns whether a majority of the owners that serve reads suffices, and is there: of all, and of those in this
+    /// node's data centre, if the replication counts them.
     fn has_majority(&self, vnode: TokenRange, is_intact: impl Fn(HostId) -> bool) -> bool {
         let Some(read) = self.table.keyspace.placements.get(self.table.keyspace.read) else { return false };
-        let owners = read.replicas(vnode.first);
-        let is_local = |host: &HostId| read.layout.data_center_of(*host) == Some(&*self.view.data_center);
-        let local: Vec<HostId> = owners.iter().copied().filter(is_local).collect();
+        let (me, owners) = (self.view.me, read.replicas(vnode.first));
+        if owners.contains(&me) && self.damaged.overlaps(vnode) {
+            return false;
+        }
 
-        let is_counted = |host| self.is_usable(host) && is_intact(host);
-        let is_met = |group: &[HostId]| {
-            missing_from_majority(group, |host| self.is_removed(host), is_counted).is_empty()
+        let is_local = |host: &HostId| read.layout.data_center_of(*host) == Some(&*self.view.data_center);
+        let local: Vec<HostId> = match read.layout.replication_of(&self.table.keyspace.def) {
+            Replication::Simple(_) => Vec::new(),
+            Replication::NetworkTopology(_) => owners.iter().copied().filter(is_local).collect(),
         };
-        !owners.contains(&self.view.me) && is_met(owners) && is_met(&local)
+        let is_source = |host| host != me && self.is_usable(host) && is_intact(host);
+        let is_met = |group: &[HostId]| {
+            missing_from_majority(group, |host| self.is_removed(host), |host| host == me || is_source(host))
+                .is_empty()
+        };
+        // Only another owner can tell what was deleted.
+        owners.iter().any(|host| is_source(*host)) && is_met(owners) && is_met(&local)
     }
 
     fn is_removed(&self, host: HostId) -> bool {

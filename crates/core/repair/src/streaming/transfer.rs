@@ -84,7 +84,8 @@ pub fn gains(view: &View, layout: LayoutStamp) -> Vec<GainedRange> {
             let is_added_here =
                 |owner: &HostId| !before.contains(owner) && new.data_center_of(*owner) == center;
             let first = first_receiver(after.iter().copied().filter(is_added_here).collect(), range);
-            let relay = first.filter(|first| *first != view.me && local_owners.is_empty());
+            let is_here = |owner: &HostId| change.old.data_center_of(*owner) == center;
+            let relay = first.filter(|first| *first != view.me && !owners.iter().any(is_here));
             GainedRange { table: table.def.id, range, owners, local_owners, relay }
         })
         .collect()

@@ -308,6 +308,18 @@ fn resync_fails_if_an_owner_is_unreachable() {
 }
 
 #[test]
+fn replica_that_has_only_gained_its_ranges_does_without_an_owner_that_fails() {
+    let cluster = RepairTestCluster::new(3, 3);
+    cluster.set_down(2);
+    cluster.nodes[0].core.ranges.apply(TABLE, RangeEvent::NotStreamed(&[TokenRange::ALL]));
+    let done = resync(&cluster, 0);
+    assert_eq!((done.ranges, done.peers, done.has_skipped_owner), (TokenRange::ALL.into(), 1, true));
+
+    cluster.set_down(1);
+    assert!(try_resync(&cluster, 0).is_err());
+}
+
+#[test]
 fn resync_skips_an_owner_that_the_next_layout_removes() {
     let mut cluster = RepairTestCluster::new(3, 3);
     cluster.set_down(2);

@@ -77,6 +77,24 @@ fn member_returns_after_a_join_and_a_decommission() {
 }
 
 #[test]
+fn returning_member_serves_its_new_ranges_while_another_is_down() {
+    script::run(SimOptions { repair_interval_s: 0, ..script::options(5) }, "'dc1': 3", |script| async move {
+        let absent = script.cluster.kill_and_wait(&[4]).await[0].1;
+        pause_hints(&script);
+        write_keys(&script, 0, "v").await;
+        script.alter("'dc1': 4").await;
+        await_members(&script, 5).await;
+        assert!(script.node(0).view().missed.gains.contains_key(&absent));
+
+        script.cluster.kill_and_wait(&[3]).await;
+        script.start(4).await;
+        script.until("the member serves", || script.cluster.is_ready(4)).await;
+        script.until("it has resynchronised", || script.node(4).ranges.is_all_trusted()).await;
+        assert_keys(&script, 4, "QUORUM", "v").await;
+    });
+}
+
+#[test]
 fn range_is_regained_with_old_data_while_a_member_is_down() {
     script::run(script::options(5), "'dc1': 4", |script| async move {
         script.create_paxos_table().await;
@@ -154,6 +172,17 @@ fn dead_node_is_replaced_while_a_member_without_its_ranges_is_down() {
         script.until("the new node serves", || script.cluster.is_ready(6)).await;
         await_members(&script, 6).await;
         assert_keys(&script, 6, "QUORUM", "v").await;
+    });
+}
+
+#[test]
+fn keyspace_with_simple_strategy_needs_no_quorum_within_a_data_center() {
+    // The default keyspace has four replicas, and so one to three in a data centre.
+    let options = SimOptions { replicas: [2, 2], joiners: 1, ..script::options(6) };
+    script::run(options, "'dc1': 3", |script| async move {
+        script.cluster.kill_and_wait(&[1]).await;
+        script.cluster.inject(SimFault::Join { machine: 6 });
+        await_members(&script, 7).await;
     });
 }
 

@@ -165,7 +165,11 @@ impl MembershipState {
         let mut usable = self.gossip.live();
         usable
             .retain(|host| !self.is_stalled(*host) && !progress.get(host).is_some_and(|own| own.is_failing));
-        self.loss_check.waits_for(chain, usable, &self.schema)
+        let is_full = |host: &HostId| progress.get(host).is_some_and(|own| own.is_out_of_space);
+        let full: Vec<HostId> = usable.iter().copied().filter(is_full).collect();
+        let mut awaited = self.loss_check.waits_for(chain, usable, &self.schema);
+        awaited.extend(full.into_iter().filter(|_| chain.layout_to_stream().is_some()));
+        awaited
     }
 
     /// Returns the ring layout for which this node is to stream now.
@@ -179,7 +183,7 @@ impl MembershipState {
 
     /// Returns whether this node has the schema with which its epoch began, or a later one.
     pub(crate) fn has_schema_of_epoch(&self) -> bool {
-        self.chain.as_ref().is_some_and(|chain| self.schema.version() >= chain.schema_version())
+        self.chain.as_ref().is_some_and(|chain| !chain.awaits_schema(self.schema.version()))
     }
 
     /// Returns each node's last known report on its part in topology changes.

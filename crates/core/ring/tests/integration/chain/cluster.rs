@@ -11,7 +11,7 @@ pub const THREE: Replication = Replication::Simple(3);
 /// Returns the report of a node that has done all that `chain` asks of it.
 pub fn progress(chain: &LayoutChain) -> MemberProgress {
     let (epoch, streamed) = (chain.epoch(), chain.newest().version);
-    MemberProgress { epoch, streamed, is_failing: false, gains_marked: epoch, handed_over: epoch }
+    MemberProgress { epoch, streamed, gains_marked: epoch, handed_over: epoch, ..MemberProgress::default() }
 }
 
 /// Returns the facts of a cluster whose `live` nodes have done all that `chain` asks of them.

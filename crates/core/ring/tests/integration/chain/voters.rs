@@ -5,6 +5,8 @@ use crate::chain::decisions::{host, hosts, staged};
 use crate::ring::{keyspace, member};
 use dunlin_ring::Decision::{Begin, Finish, Switch};
 use dunlin_ring::{LayoutChain, StagedChange};
+use dunlin_types::Micros;
+use dunlin_types::schema::SchemaStamp;
 use std::collections::BTreeSet;
 
 fn is_quorum(chain: &LayoutChain, voted: &[u64], rolled_back: &[u64]) -> bool {
@@ -42,6 +44,15 @@ fn minority_is_a_quorum_only_if_every_removal_is_forced() {
 
     assert_eq!(settle(&mut chain, &hosts(1..=2), &[keyspace(5)]), [Begin, Switch, Finish]);
     assert_eq!(BTreeSet::from_iter(chain.voters()), hosts(1..=2));
+}
+
+#[test]
+fn schema_of_the_epoch_is_given_up_with_a_majority_of_the_voters() {
+    let (older, schema) = (SchemaStamp::default(), (Micros(1), host(3)));
+    let mut chain = staged(3, 3, StagedChange::ForceRemove).with_doubled_vnodes(schema).unwrap();
+    assert!(chain.awaits_schema(older) && !chain.awaits_schema(schema));
+    chain.stage(host(1), host(2), StagedChange::ForceRemove).unwrap();
+    assert!(!chain.awaits_schema(older));
 }
 
 #[test]

@@ -134,6 +134,7 @@ pub(super) fn facts(
             epoch: reported(reports.know_epoch, chain.epoch()),
             streamed: reported(reports.streamed, chain.newest().version),
             is_failing: has(failing, node),
+            is_out_of_space: false,
             gains_marked: reported(reports.gains_marked, chain.epoch()),
             handed_over: reported(reports.handed_over, chain.epoch()),
         }

@@ -42,7 +42,8 @@ impl VnodeView {
         let owners: Vec<NodeSet> = placements.iter().map(owners_in).collect();
 
         let change = chain.layout_to_stream().and_then(|new| {
-            OwnerChange::between((chain.completed(), &placements[0]), (new, &placements[1]))
+            let replications = (chain.completed().replication_of(def), new.replication_of(def));
+            OwnerChange::between(replications, (chain.completed(), &placements[0]), (new, &placements[1]))
                 .find(|change| change.range == range)
         });
         let sources_of = |host: HostId| match change.filter(|change| change.after.contains(&host)) {

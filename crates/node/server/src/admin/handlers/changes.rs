@@ -178,6 +178,12 @@ fn describe_waits(
             Some(node) if view.is_stalled(node.host) => lines.push(format!(
                 "the change is waiting for {name}, whose disk has stalled: mend the disk, or stop and remove the node"
             )),
+            Some(node) if topology.progress.get(&node.host).is_some_and(|own| own.is_out_of_space) => {
+                lines.push(format!(
+                    "the change is waiting for {name}, which has no room for its new ranges: free disk space there, or \
+                     cancel the change (nodetool abort)"
+                ));
+            }
             Some(_) => lines.push(format!(
                 "the change is waiting for {name}, which cannot stream, because its data is corrupt or being \
                  resynchronised, or it cannot reach its sources: run `nodetool status` and `nodetool layout` there"
