@@ -59,7 +59,7 @@ fn holders_take_turns_with_rising_fencing_tokens() {
 #[test]
 fn command_ends_with_its_holder() {
     let node = ServerProcess::plain();
-    let waits_for_input = "echo started; read -r line; echo survived";
+    let waits_for_input = "trap 'echo forwarded; read -r line; echo survived; exit' USR1; echo started; while sleep 0.1; do :; done";
     for (options, script, signal, expected) in [
         ("a", WITH_CHILD, Signal::TERM, 143),
         ("a --wait 0", WITH_CHILD, Signal::KILL, -1),
@@ -68,6 +68,11 @@ fn command_ends_with_its_holder() {
     ] {
         let (mut holder, _) = hold(&node, options, script);
         let _open_input = holder.stdin.take();
+        if script == waits_for_input {
+            // The holder forwards signals only after it has told its watchdog of the command.
+            kill_process(Pid::from_child(&holder), Signal::USR1).unwrap();
+            assert_eq!(first_line(holder.stdout.as_mut()), "forwarded");
+        }
         kill_process(Pid::from_child(&holder), signal).unwrap();
         assert_eq!(finish(holder), (expected, String::new(), String::new()), "{options}");
     }
