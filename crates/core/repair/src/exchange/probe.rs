@@ -166,7 +166,7 @@ impl Repairer {
     }
 
     /// Returns a peer's entry in `known`, and asks the peer if there is none. `ranges` must not be empty.
-    async fn restore_of_peer(
+    pub(crate) async fn restore_of_peer(
         &self,
         table: TableId,
         host: HostId,

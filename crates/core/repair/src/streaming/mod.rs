@@ -9,6 +9,7 @@ pub mod handover;
 mod labels;
 pub mod lost;
 mod progress;
+mod redelete;
 pub mod resync;
 mod resync_sources;
 pub mod source;

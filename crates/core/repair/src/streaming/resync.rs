@@ -19,10 +19,11 @@
 //! Owners that lost data themselves send their records to such a replica, but are not evidence of what was
 //! deleted.
 //!
-//! Records, or parts of records, found to be deleted are deleted again locally ([`redelete`]). A last
+//! Records, or parts of records, found to be deleted are deleted again locally (`redelete`). A last
 //! exchange with one owner finds the candidates, which are checked as they are listed, so that memory does not
 //! grow with their number.
 
+use super::redelete::{has_missing_write, redelete};
 use super::resync_sources::ResyncSources;
 use crate::exchange::initiator::{
     ExchangePeer, LackingHandler, RangeRepairResult, RepairError, RepairOutcome,
@@ -34,18 +35,15 @@ use dunlin_ranges::horizon::Purged;
 use dunlin_ranges::{BackdatedWrite, RangeStates};
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
-use dunlin_replication::replica::backdated::write_times;
 use dunlin_replication::replica::store::{StoreError, StoreFuture};
 use dunlin_replication::view::View;
-use dunlin_types::record::row::{Row, RowCell};
-use dunlin_types::record::{LwwRecord, SiblingSet};
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{
-    Dot, Durability, HostId, KeyRef, Micros, MonoTime, Position, Record, RecordBytes, RecordValue,
-    ScannedRecord, TableId, Token, TokenRange, TokenRanges,
+    Dot, Durability, HostId, KeyRef, Micros, MonoTime, Position, Record, RecordBytes, ScannedRecord, TableId,
+    Token, TokenRange, TokenRanges,
 };
 use futures::future::try_join_all;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -118,12 +116,18 @@ pub async fn resync(
         });
         result.peers = shared.len() as u64;
 
-        let mut restores = PeerRestores::new();
-        check_snapshots(repairer, &view, table, &shared, &mut restores).await?;
-        let with_all: TokenRanges = vnodes.clone().filter(|range| sources.has_all(*range)).collect();
-        repairer.record_common_restores(table, &lost.intersection(&with_all), &shared, &mut restores).await?;
-
-        match fetch(repairer, table, &shared, &mut result.outcome).await {
+        let fetched = match probe_restores(repairer, table, &shared).await {
+            Ok(mut restores) => {
+                check_snapshots(repairer, &view, table, &shared, &mut restores).await?;
+                let with_all = vnodes.clone().filter(|range| sources.has_all(*range)).collect();
+                repairer
+                    .record_common_restores(table, &lost.intersection(&with_all), &shared, &mut restores)
+                    .await?;
+                fetch(repairer, table, &shared, &mut result.outcome).await
+            }
+            Err(failure) => Err(failure),
+        };
+        match fetched {
             Ok(evidence) => break evidence,
             Err((_, error @ RepairError::Store(_))) => return Err(error),
             Err((host, error)) => {
@@ -172,6 +176,19 @@ pub async fn resync(
         repairer.core.runtime.event("resync_deleted", table.0, result.deleted);
     }
     Ok(result)
+}
+
+/// Asks each host for the restores of a table. Returns the first error with its host.
+async fn probe_restores(
+    repairer: &Repairer,
+    table: TableId,
+    shared: &BTreeMap<HostId, Vec<TokenRange>>,
+) -> Result<PeerRestores, (HostId, RepairError)> {
+    let mut restores = PeerRestores::new();
+    for (&host, ranges) in shared {
+        repairer.restore_of_peer(table, host, ranges, &mut restores).await.map_err(|error| (host, error))?;
+    }
+    Ok(restores)
 }
 
 /// Fetches the `shared` ranges from each host, and adds that to `outcome`. Returns the evidence for each vnode that has
@@ -410,194 +427,5 @@ impl DeletionCheck<'_> {
             tracing::error!(table = core.views.peek().name_of_table(self.table), "{AMBIGUOUS_ROWS}");
         }
         Err(RepairError::Rejected(ReplicaRejection::Failed(AMBIGUOUS_ROWS.to_owned())))
-    }
-}
-
-/// Returns whether `mine` is live, and has a part with a write time that `is_selected` and that `theirs` lacks.
-fn has_missing_write(mine: &Record, theirs: Option<&Record>, is_selected: impl Fn(Micros) -> bool) -> bool {
-    let mut merged = mine.clone();
-    theirs.inspect(|theirs| merged.merge(theirs));
-    let known = BTreeSet::from_iter(theirs.into_iter().flat_map(write_times));
-    !merged.is_tombstone()
-        && write_times(&merged).into_iter().any(|written| is_selected(written) && !known.contains(&written))
-}
-
-/// Returns a record that deletes the parts of `mine` that are missing from `theirs` and whose write time
-/// `is_old`, or `None` if there are none.
-///
-/// `theirs` is the merged record of all replicas that have not lost data. The tombstones carry the timestamps of
-/// the data they delete, so a newer write is unaffected.
-///
-/// A key may have been rewritten since its tombstone was purged. The new version does not supersede the old
-/// one, so the old sibling, or the old cells of a row, must be deleted even though the key exists.
-fn redelete(
-    mut mine: Record,
-    theirs: Option<&Record>,
-    is_old: &dyn Fn(Micros) -> bool,
-    new_dot: impl FnOnce() -> Dot,
-) -> Option<Record> {
-    theirs.inspect(|theirs| mine.merge(theirs));
-    let written = mine.written_max();
-    if mine.is_tombstone() {
-        return None;
-    }
-
-    let tombstone = RecordValue::tombstone(written);
-    let is_all_deleted = theirs.is_none() && is_old(written) && write_times(&mine).into_iter().all(is_old);
-    match mine {
-        // This replica may lack writes that its own incarnation coordinated, so the tombstone covers only the
-        // versions that are present.
-        Record::Siblings(set) if is_all_deleted => {
-            Some(Record::Siblings(SiblingSet::detached(set.seen(), new_dot(), tombstone)))
-        }
-        Record::Siblings(set) => without_siblings(set, theirs, is_old),
-        Record::Latest(latest) if is_all_deleted => {
-            Some(Record::Latest(LwwRecord { value: tombstone, ..latest }))
-        }
-        Record::Latest(latest) => cell_tombstones(&latest, theirs, is_old),
-        Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => None,
-    }
-}
-
-fn without_siblings(
-    mut set: SiblingSet,
-    theirs: Option<&Record>,
-    is_old: &dyn Fn(Micros) -> bool,
-) -> Option<Record> {
-    let is_known = |dot: Dot| matches!(theirs, Some(Record::Siblings(theirs)) if theirs.seen().covers(dot));
-    let deleted = set.values().iter().filter(|(dot, value)| is_old(value.written) && !is_known(*dot));
-    let deleted: Vec<Dot> = deleted.map(|(dot, _)| *dot).collect();
-    set.supersede(|dot| deleted.contains(&dot));
-    (!deleted.is_empty()).then_some(Record::Siblings(set))
-}
-
-fn cell_tombstones(
-    mine: &LwwRecord,
-    theirs: Option<&Record>,
-    is_old: &dyn Fn(Micros) -> bool,
-) -> Option<Record> {
-    let row = mine.to_row().ok()?;
-    let known = match theirs {
-        Some(Record::Latest(theirs)) => theirs.to_row().ok()?,
-        _ => Row::default(),
-    };
-
-    let replace = |cell: &RowCell| {
-        let written = cell.value.written;
-        if cell.value.data.is_none() || !is_old(written) {
-            return None;
-        }
-        // A value that the others have trimmed was not deleted.
-        let is_value = |value: &RecordValue| value.data.is_some() || value.expires.is_some();
-        let is_known = known.find(cell.column, &cell.path).is_some_and(is_value);
-        (!is_known).then(|| RowCell { value: RecordValue::tombstone(written), ..cell.clone() })
-    };
-    let tombstones: Row = row.cells().iter().filter_map(replace).collect();
-    (!tombstones.cells().is_empty()).then(|| Record::Latest(LwwRecord::from_row(&tombstones)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use dunlin_types::record::Origin;
-    use dunlin_types::{Actor, Context, Generation, HostId};
-
-    const HORIZON: Micros = Micros(100);
-
-    fn dot(host: u8) -> Dot {
-        Dot { actor: Actor { host: HostId([host; 16]), generation: Generation(1) }, counter: 1 }
-    }
-
-    fn sibling(host: u8, written: u64) -> Record {
-        let value = RecordValue { written: Micros(written), expires: None, data: Some(vec![host].into()) };
-        Record::Siblings(SiblingSet::detached(&Context::new(), dot(host), value))
-    }
-
-    fn cell(column: u16, written: u64) -> Record {
-        let data = Some(Row::encode_write([(column, Some("v".into()))].into_iter()));
-        Record::Latest(LwwRecord::row(
-            HostId([1; 16]),
-            &RecordValue { written: Micros(written), expires: None, data },
-        ))
-    }
-
-    fn merged(records: &[Record]) -> Record {
-        let mut all = records[0].clone();
-        for record in records {
-            all.merge(record);
-        }
-        all
-    }
-
-    /// Returns the replica's record after it has resynchronised.
-    fn resynced(mine: &[Record], theirs: &[Record]) -> Record {
-        let known = (!theirs.is_empty()).then(|| merged(theirs));
-        let is_old = |written: Micros| written < HORIZON;
-        let deletion = redelete(merged(mine), known.as_ref(), &is_old, || dot(9));
-        merged(&[mine, theirs, deletion.as_slice()].concat())
-    }
-
-    #[test]
-    fn old_sibling_is_deleted_although_the_key_was_rewritten() {
-        let (deleted, kept, rewritten, only_here) =
-            (sibling(1, 5), sibling(2, 6), sibling(3, 200), sibling(4, 150));
-        let after = resynced(&[deleted.clone(), kept.clone(), only_here], &[kept, rewritten]);
-        let shown: Vec<u8> = after.visible(Micros(300)).iter().map(|v| v.data.as_ref().unwrap()[0]).collect();
-        assert_eq!(shown.into_iter().collect::<BTreeSet<_>>(), [2, 3, 4].into());
-        assert!(resynced(&[deleted], &[]).is_tombstone());
-    }
-
-    #[test]
-    fn old_elements_are_deleted_one_by_one() {
-        let element = |path: &'static str, written| {
-            let value = RecordValue { written: Micros(written), expires: None, data: Some("".into()) };
-            let cell = RowCell { column: 1, path: path.into(), origin: Origin::Client, value };
-            Record::Latest(LwwRecord::from_row(&Row::from_iter([cell])))
-        };
-        let mine = [element("kept", 5), element("purged", 6), element("new", 150)];
-        let Record::Latest(after) = resynced(&mine, &mine[..1]) else { panic!("not a row") };
-        let mut row = after.to_row().unwrap();
-        row.retain(|cell| cell.value.data.is_some());
-        assert_eq!(row.cells().iter().map(|cell| &cell.path).collect::<Vec<_>>(), ["kept", "new"]);
-    }
-
-    #[test]
-    fn write_is_missing_unless_the_others_have_it_or_a_later_one() {
-        let is_missing =
-            |mine: &Record, theirs| has_missing_write(mine, theirs, |written| written >= HORIZON);
-        let records = [cell(1, 200), sibling(1, 200)];
-        for mine in &records {
-            assert!(is_missing(mine, None) && !is_missing(mine, Some(mine)));
-        }
-
-        let [earlier, later] = [150, 250].map(|written| cell(1, written));
-        assert!(is_missing(&records[0], Some(&earlier)) && !is_missing(&records[0], Some(&later)));
-        assert!(!is_missing(&cell(1, 5), None));
-    }
-
-    #[test]
-    fn row_written_with_timestamp_zero_is_deleted() {
-        assert!(resynced(&[cell(1, 0)], &[]).is_tombstone());
-    }
-
-    #[test]
-    fn old_cell_of_an_added_column_is_deleted_although_the_others_have_a_single_cell() {
-        let value = RecordValue { written: Micros(50), expires: None, data: Some("v".into()) };
-        let single = Record::Latest(LwwRecord::new(HostId([1; 16]), value));
-        let Record::Latest(after) = resynced(&[cell(900, 5)], &[single]) else { panic!("not a row") };
-        let row = after.to_row().unwrap();
-        assert_eq!([1, 900].map(|column| row.cell(column, Micros(300)).is_some()), [true, false]);
-    }
-
-    #[test]
-    fn old_cells_are_deleted_although_the_row_was_rewritten() {
-        let Record::Latest(after) =
-            resynced(&[cell(1, 5), cell(2, 6), cell(4, 150)], &[cell(2, 6), cell(3, 200)])
-        else {
-            panic!("merging rows yields a row")
-        };
-        let row = Row::decode(after.origin, &after.value).unwrap();
-        let shown: Vec<u16> = (1..=4).filter(|column| row.cell(*column, Micros(300)).is_some()).collect();
-        assert_eq!(shown, [2, 3, 4]);
     }
 }

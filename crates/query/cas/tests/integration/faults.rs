@@ -434,9 +434,9 @@ fn owner_that_moves_to_another_data_centre_counts_in_each_layout_by_its_name_the
     }
     let view = cluster.nodes[0].views.load();
     assert!(losses(&view, view.fence.newest).is_empty(), "it keeps its data");
-    assert_eq!(gains(&view, view.fence.newest)[0].local_owners.len(), 3);
+    assert_eq!(gains(&view, view.fence.newest)[0].owners.len(), 4, "it pulls from the others");
     let view = cluster.nodes[1].views.load();
-    assert_eq!(gains(&view, view.fence.newest)[0].local_owners.len(), 3);
+    assert_eq!(gains(&view, view.fence.newest)[0].owners.len(), 4, "they pull from it");
     let table = view.table(cluster.rows.id).unwrap();
     let target = RequestTarget::of_read(Arc::clone(&view), table.clone(), Token(0), Consistency::LocalQuorum);
     let needs = Vec::from_iter(target.needs.iter().map(|need| (need.members.count(), need.required)));
