@@ -79,6 +79,9 @@ struct DeletionEvidence {
     purged: Purged,
 }
 
+/// The evidence for each vnode that has an intact owner, by its first token.
+type EvidenceByVnode = BTreeMap<Token, (TokenRange, DeletionEvidence)>;
+
 /// Refetches the vnodes of a table that overlap `lost`, as far as enough of their other owners are up, and deletes the
 /// local values whose tombstones those owners have already purged. Afterwards these vnodes are fully usable.
 ///
@@ -154,28 +157,39 @@ pub async fn resync(
 
     evidence.retain(|_, (_, found)| found.purged.floor > Micros(0));
     // The old proposals of a Paxos table are gone already, and its other records do no harm.
-    if view.is_paxos_table(table) || evidence.is_empty() {
-        return Ok(result);
+    if !view.is_paxos_table(table) && !evidence.is_empty() {
+        result.deleted = delete_purged(repairer, table, evidence, lost_since, before_deletion).await?;
     }
+    Ok(result)
+}
 
+/// Deletes what the `evidence` shows to be purged, and returns the number of records of which all or part was deleted.
+async fn delete_purged(
+    repairer: &Repairer,
+    table: TableId,
+    evidence: EvidenceByVnode,
+    lost_since: MonoTime,
+    before_deletion: &(dyn Fn() -> StoreFuture<()> + Sync),
+) -> Result<u64, RepairError> {
     let rotations = repairer.core.ranges.read(RangeStates::backdated_rotations);
     let remembered_since = if rotations == 0 { lost_since } else { repairer.core.runtime.mono() };
     let settled = backdated_settled(repairer, remembered_since).await;
+    let mut total = 0;
     for (range, evidence) in evidence.into_values() {
         let purged = evidence.purged;
         let deleted = AtomicU64::new(0);
         let check = DeletionCheck { repairer, table, evidence, settled, rotations, before_deletion, deleted };
-        result.deleted += check.run(range).await?;
+        total += check.run(range).await?;
         // This replica now lacks what the owners purged, and must report that horizon when another
         // replica resynchronises from it.
         repairer.core().ranges.inherit(table, range, purged);
     }
 
     repairer.ambiguous_tables.lock().remove(&table);
-    if result.deleted > 0 {
-        repairer.core.runtime.event("resync_deleted", table.0, result.deleted);
+    if total > 0 {
+        repairer.core.runtime.event("resync_deleted", table.0, total);
     }
-    Ok(result)
+    Ok(total)
 }
 
 /// Asks each host for the restores of a table. Returns the first error with its host.
@@ -191,14 +205,13 @@ async fn probe_restores(
     Ok(restores)
 }
 
-/// Fetches the `shared` ranges from each host, and adds that to `outcome`. Returns the evidence for each vnode that has
-/// an intact owner, by its first token, or the first error with its host.
+/// Fetches the `shared` ranges from each host, and adds that to `outcome`. Returns the first error with its host.
 async fn fetch(
     repairer: &Repairer,
     table: TableId,
     shared: &BTreeMap<HostId, Vec<TokenRange>>,
     outcome: &mut RepairOutcome,
-) -> Result<BTreeMap<Token, (TokenRange, DeletionEvidence)>, (HostId, RepairError)> {
+) -> Result<EvidenceByVnode, (HostId, RepairError)> {
     let mut evidence = BTreeMap::new();
     // Repeat, because records fetched from the last owner have not been compared with the first.
     for _ in 0..PASSES_MAX {
