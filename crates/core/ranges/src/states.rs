@@ -10,7 +10,7 @@ use super::horizon::{
 };
 use super::ownership::{Ownership, UnownedData};
 use super::purge::{ExchangeId, OwnedVnode, PurgeLimits, PurgeState, VnodeRepairStatus};
-use super::trust::{IncompleteRanges, LossCause, LostMark, Rollback, Trust, UntrustedRanges};
+use super::trust::{IncompleteRanges, LostMark, LostRangeCause, Rollback, Trust, UntrustedRanges};
 use dunlin_types::cluster_time::Steady;
 use dunlin_types::{Hlc, HostId, Micros, TableId, Token, TokenRange, TokenRanges};
 use std::collections::{BTreeMap, BTreeSet};
@@ -158,11 +158,11 @@ impl RangeStates {
             RangeEvent::Released(ranges) => self.ownership.release(table, ranges),
             RangeEvent::Verified(checked, old) => {
                 self.trust.remove_unverified(table, checked);
-                have_limits_changed = self.lose(table, old, LossCause::Gained);
+                have_limits_changed = self.lose(table, old, LostRangeCause::Gained);
                 effects.has_trust_changed = true;
             }
             RangeEvent::NotStreamed(ranges) => {
-                have_limits_changed = self.lose(table, ranges, LossCause::Gained);
+                have_limits_changed = self.lose(table, ranges, LostRangeCause::Gained);
                 effects.has_trust_changed = true;
             }
             RangeEvent::Dropped => self.ownership.remove(table),
@@ -176,7 +176,7 @@ impl RangeStates {
             RangeEvent::UnownedWrite => self.ownership.update_unowned(table, |_| UnownedData::Possible),
             RangeEvent::Corrupted(ranges) => {
                 self.trust.add_incomplete(table, ranges);
-                have_limits_changed = self.lose(table, ranges, LossCause::Damaged);
+                have_limits_changed = self.lose(table, ranges, LostRangeCause::Damaged);
                 effects.has_trust_changed = true;
             }
             RangeEvent::Backdated(write) => self.backdated.add(table, write),
@@ -484,7 +484,7 @@ impl RangeStates {
     }
 
     /// Adds lost ranges, whose earlier repairs prove nothing any more. Returns whether a purge limit has changed.
-    fn lose(&mut self, table: TableId, ranges: &[TokenRange], cause: LossCause) -> bool {
+    fn lose(&mut self, table: TableId, ranges: &[TokenRange], cause: LostRangeCause) -> bool {
         !ranges.is_empty() && self.purge.invalidate(table, &self.trust.add_lost(table, ranges, cause))
     }
 
@@ -492,7 +492,7 @@ impl RangeStates {
         let mut effects = RangeEffects { has_trust_changed: true, ..RangeEffects::default() };
         for table in tables {
             effects.limits.extend(
-                self.lose(*table, &[TokenRange::ALL], LossCause::Damaged).then(|| self.limits(*table)),
+                self.lose(*table, &[TokenRange::ALL], LostRangeCause::Damaged).then(|| self.limits(*table)),
             );
         }
         effects

@@ -72,7 +72,7 @@ impl UntrustedRanges {
 
 /// The reason why ranges count as lost.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum LossCause {
+pub(super) enum LostRangeCause {
     /// They may lack data that this replica has stored.
     Damaged,
     /// The node has gained them with old data, or without streaming.
@@ -144,9 +144,14 @@ impl Trust {
     }
 
     /// Adds lost ranges, and returns all lost ranges of the table.
-    pub(super) fn add_lost(&mut self, table: TableId, added: &[TokenRange], cause: LossCause) -> TokenRanges {
+    pub(super) fn add_lost(
+        &mut self,
+        table: TableId,
+        added: &[TokenRange],
+        cause: LostRangeCause,
+    ) -> TokenRanges {
         let mut damaged = TokenRanges::from(self.lost(table).to_vec()).without(&self.gained(table));
-        if cause == LossCause::Damaged {
+        if cause == LostRangeCause::Damaged {
             damaged = union(&damaged, added, LOST_RANGES_MAX);
         }
         let ranges = union(self.lost(table), added, LOST_RANGES_MAX);
