@@ -176,7 +176,7 @@ impl RangeStates {
             RangeEvent::UnownedWrite => self.ownership.update_unowned(table, |_| UnownedData::Possible),
             RangeEvent::Corrupted(ranges) => {
                 self.trust.add_incomplete(table, ranges);
-                have_limits_changed = self.lose(table, ranges, LostRangeCause::Damaged);
+                have_limits_changed = self.lose(table, ranges, LostRangeCause::MissingData);
                 effects.has_trust_changed = true;
             }
             RangeEvent::Backdated(write) => self.backdated.add(table, write),
@@ -492,7 +492,8 @@ impl RangeStates {
         let mut effects = RangeEffects { has_trust_changed: true, ..RangeEffects::default() };
         for table in tables {
             effects.limits.extend(
-                self.lose(*table, &[TokenRange::ALL], LostRangeCause::Damaged).then(|| self.limits(*table)),
+                self.lose(*table, &[TokenRange::ALL], LostRangeCause::MissingData)
+                    .then(|| self.limits(*table)),
             );
         }
         effects

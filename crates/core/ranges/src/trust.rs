@@ -74,7 +74,7 @@ impl UntrustedRanges {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum LostRangeCause {
     /// They may lack data that this replica has stored.
-    Damaged,
+    MissingData,
     /// The node has gained them with old data, or without streaming.
     Gained,
 }
@@ -150,12 +150,12 @@ impl Trust {
         added: &[TokenRange],
         cause: LostRangeCause,
     ) -> TokenRanges {
-        let mut damaged = TokenRanges::from(self.lost(table).to_vec()).without(&self.gained(table));
-        if cause == LostRangeCause::Damaged {
-            damaged = union(&damaged, added, LOST_RANGES_MAX);
+        let mut missing = TokenRanges::from(self.lost(table).to_vec()).without(&self.gained(table));
+        if cause == LostRangeCause::MissingData {
+            missing = union(&missing, added, LOST_RANGES_MAX);
         }
         let ranges = union(self.lost(table), added, LOST_RANGES_MAX);
-        let gained = ranges.without(&damaged);
+        let gained = ranges.without(&missing);
         self.marks += 1;
         let mark = LostMark { ranges: ranges.clone(), number: self.marks };
         self.lost.insert(table, Loss { gained, ..Loss::new(mark, SaveStatus::Unsaved) });

@@ -361,7 +361,7 @@ fn part_of_a_loss_is_resynchronised_and_the_rest_stays_lost() {
 }
 
 #[test]
-fn missed_gain_counts_as_damaged_if_it_also_is_and_after_a_restart() {
+fn missed_gain_counts_as_missing_data_if_it_is_corrupt_and_after_a_restart() {
     let node = TestNode::new();
     node.apply(RangeEvent::Corrupted(&[range(30, 39)]));
     node.apply(RangeEvent::NotStreamed(&[range(30, 59)]));

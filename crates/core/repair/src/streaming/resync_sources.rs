@@ -20,7 +20,7 @@ pub(super) struct ResyncSources<'a> {
     view: &'a View,
     table: &'a TableView,
     /// The ranges in which this replica may lack what it has acknowledged.
-    damaged: TokenRanges,
+    missing: TokenRanges,
     /// Whether an owner may be left out yet.
     allows_majority: bool,
     /// The hosts with which an exchange has failed.
@@ -40,7 +40,7 @@ impl<'a> ResyncSources<'a> {
         let gained = |states: &RangeStates| states.lost_gains(table.def.id);
         let gained = if is_paxos { TokenRanges::default() } else { core.ranges.read(gained) };
         let allows_majority = !is_paxos || core.runtime.mono().since(lost_since) > ROUND_TIMEOUT_MAX;
-        ResyncSources { view, table, damaged: gained.complement(), allows_majority, failed: BTreeSet::new() }
+        ResyncSources { view, table, missing: gained.complement(), allows_majority, failed: BTreeSet::new() }
     }
 
     /// Returns whether a host can be asked now.
@@ -67,7 +67,7 @@ impl<'a> ResyncSources<'a> {
     fn has_majority(&self, vnode: TokenRange, is_intact: impl Fn(HostId) -> bool) -> bool {
         let Some(read) = self.table.keyspace.placements.get(self.table.keyspace.read) else { return false };
         let (me, owners) = (self.view.me, read.replicas(vnode.first));
-        if owners.contains(&me) && self.damaged.overlaps(vnode) {
+        if owners.contains(&me) && self.missing.overlaps(vnode) {
             return false;
         }
 
