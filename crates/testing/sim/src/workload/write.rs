@@ -124,7 +124,7 @@ impl SimClient {
             (None, None, _) => Basis::Upsert,
         };
         let buffered = self.rng.chance(options.buffered) && matches!(basis, Basis::Context(_));
-        let may_expire = matches!(class, KeyClass::ContextualDeleted | KeyClass::Mixed);
+        let may_expire = class != KeyClass::Contextual;
         let ttl_s =
             (may_expire && !is_delete && self.rng.chance(options.expiring)).then(|| self.rng.between(1, 8));
         let timeout_ms = self.rng.pick(&TIMEOUTS_MS);
