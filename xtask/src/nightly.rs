@@ -67,6 +67,7 @@ pub(crate) fn run(args: &NightlyArgs) -> Result<()> {
         ("simulation-paxos", &|| simulate(args, "sweep --tables paxos", args.seeds / 5)),
         ("simulation-watch", &|| simulate(args, "sweep --tables watch", args.seeds / 5)),
         ("simulation-availability", &|| simulate(args, "sweep --tables availability", args.seeds)),
+        ("simulation-topology", &|| simulate(args, "sweep --tables topology", args.seeds / 5)),
         ("simulation-indexes", &|| simulate(args, "sweep --tables indexes", args.seeds / 5)),
     ])
 }

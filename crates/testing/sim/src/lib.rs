@@ -28,5 +28,6 @@ pub mod real;
 mod repair_cost;
 pub mod run;
 pub mod table_options;
+mod topology_options;
 mod values;
 pub mod workload;

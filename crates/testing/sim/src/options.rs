@@ -4,7 +4,9 @@
 use crate::bug::Bug;
 use crate::fault_kinds::{DATA_LOSS_KINDS, KINDS, WORKER_PORTS};
 use crate::random::RandomPurpose;
-use crate::table_options::{SimCollections, SimConditions, SimFocus, SimIndexes, SimTableOptions};
+use crate::table_options::{
+    SimAbsence, SimCollections, SimConditions, SimFocus, SimIndexes, SimTableOptions,
+};
 use dunlin_check::oracle::{ReplicationFactors, TableMode};
 use dunlin_ring::Partitioner;
 use dunlin_testkit::network::NetworkConditions;
@@ -62,8 +64,10 @@ pub struct SimOptions {
     pub watchers: usize,
     /// The secondary indexes, if the run has any.
     pub indexes: Option<SimIndexes>,
-    /// Further options of a run that has little else than watchers, indexes or carts.
+    /// Further options of a run that has little else than watchers, indexes, carts or topology changes.
     pub focus: Option<SimFocus>,
+    /// The changes that the run makes without one member. They decide how long it lasts, instead of `duration`.
+    pub absence: Option<SimAbsence>,
     /// Number of vnodes in the ring.
     pub vnodes: u32,
     /// Interval in which anti-entropy repair covers all data once, in seconds; 0 disables it.
@@ -215,6 +219,7 @@ impl SimOptions {
             watchers: 0,
             indexes: None,
             focus: None,
+            absence: None,
             vnodes: rng.pick(&[16, 32, 64]),
             repair_interval_s: rng.pick(&[5, 10, 20]) * u64::from(!hints_only),
             clients: rng.between(2, 7) as u32,
@@ -355,7 +360,7 @@ impl SimOptions {
         self.partitioner == Partitioner::Murmur3 && self.seed % 5 == 2
     }
 
-    /// Returns whether the run is one of the short ones that test only Paxos, watchers, indexes or availability.
+    /// Returns whether the run is one of the short ones that test only Paxos, watchers, indexes, availability or topology.
     pub fn is_short(&self) -> bool {
         !self.has_main_table() || self.focus.is_some()
     }
@@ -380,9 +385,9 @@ impl SimOptions {
         if self.replicas[1] == 0 { 0 } else { machine as usize % 2 }
     }
 
-    /// Returns whether any enabled fault kind destroys fsynced data.
+    /// Returns whether any enabled fault kind or topology change may destroy fsynced data.
     pub fn loses_disks(&self) -> bool {
-        DATA_LOSS_KINDS.iter().any(|kind| self.has_fault(kind))
+        self.absence.is_some() || DATA_LOSS_KINDS.iter().any(|kind| self.has_fault(kind))
     }
 
     /// Returns whether the run searches vectors. It must be one in which QUORUM reads see the last acknowledged write.
@@ -419,7 +424,7 @@ impl SimOptions {
         let cold = if self.cold_data { ", cold data" } else { "" };
         let kinds: Vec<&str> = self.fault_kinds.iter().map(|kind| KINDS[*kind]).collect();
         format!(
-            "{} nodes + {} joining, {:?} workers, seeds {:?}, RF {:?}, {:?}{}, {} vnodes by {}, {} clients ({:?}) on {} keys, {} s{profile}{sloppy}{cold}{colliding}, {} faults of [{}], {:?}, collections {:?}, conditions {:?}, {} watchers, indexes {:?}, focus {:?}, grace period {} s",
+            "{} nodes + {} joining, {:?} workers, seeds {:?}, RF {:?}, {:?}{}, {} vnodes by {}, {} clients ({:?}) on {} keys, {} s{profile}{sloppy}{cold}{colliding}, {} faults of [{}], {:?}, collections {:?}, conditions {:?}, {} watchers, indexes {:?}, focus {:?}, absence {:?}, grace period {} s",
             self.nodes,
             self.joiners,
             self.workers,
@@ -441,6 +446,7 @@ impl SimOptions {
             self.watchers,
             self.indexes,
             self.focus,
+            self.absence,
             self.gc_grace_s
         )
     }

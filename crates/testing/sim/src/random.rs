@@ -66,6 +66,8 @@ pub enum RandomPurpose {
     LoneNode,
     /// Decision whether the vnodes are doubled, and when.
     Doubling,
+    /// Options of a short run with an absent member.
+    TopologyFocus,
 }
 
 impl From<RandomPurpose> for u64 {
@@ -103,6 +105,7 @@ impl From<RandomPurpose> for u64 {
             RandomPurpose::AvailabilityFocus => (56, 0),
             RandomPurpose::LoneNode => (57, 0),
             RandomPurpose::Doubling => (58, 0),
+            RandomPurpose::TopologyFocus => (59, 0),
         };
         kind << 32 | u64::from(number)
     }

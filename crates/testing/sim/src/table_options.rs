@@ -143,6 +143,36 @@ pub struct SimFocus {
     pub topology_change: Option<&'static str>,
 }
 
+/// A change of the ring that an operator makes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SimRingChange {
+    /// A new node joins.
+    Join,
+    /// A node is decommissioned.
+    Leave,
+    /// A machine is lost, and its node is removed.
+    Remove,
+    /// A disk is lost, and its node is replaced.
+    Replace,
+    /// The workload's keyspace gets this replication factor.
+    Factor(u32),
+    /// The vnodes are doubled.
+    Double,
+}
+
+/// The absence of one member, which is down or cut off, and the changes that it misses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SimAbsence {
+    /// Machine of the member.
+    pub machine: u32,
+    /// Changes that must complete without it, one after the other.
+    pub changes: [SimRingChange; 2],
+    /// Number of those changes after which the vnodes are doubled, if they are.
+    pub doubles_after: Option<usize>,
+    /// A change that is requested just before the member returns, and may need it.
+    pub change_at_return: Option<SimRingChange>,
+}
+
 /// Replacement for the [`SimTableOptions`] that a seed draws.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum TablePreset {
@@ -164,6 +194,8 @@ pub enum TablePreset {
     Indexes,
     /// Shopping carts that must stay available under outages and gray failures, in a very short run.
     Availability,
+    /// Several topology changes while a member is absent, and its return, in a short run.
+    Topology,
 }
 
 impl TablePreset {
@@ -187,6 +219,7 @@ impl TablePreset {
             | TablePreset::Conditions
             | TablePreset::Watch
             | TablePreset::Availability
+            | TablePreset::Topology
             | TablePreset::Indexes => SimTableOptions::draw(seed),
             TablePreset::Clustered => {
                 SimTableOptions { clustering: Some(SimClustering::draw(seed)), ..SimTableOptions::draw(seed) }

@@ -9,10 +9,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 /// Events for which the runs are counted too, because a few runs could account for any total.
-const COUNTED_BY_RUN: [&str; 11] = [
+const COUNTED_BY_RUN: [&str; 12] = [
     "cart served by fallbacks",
     "changes_differed",
     "disk_stalled",
+    "floor checked after a doubling",
     "label_adopted",
     "label_adopted_unread",
     "records_ingested",
@@ -119,8 +120,10 @@ impl fmt::Display for Summary {
         writeln!(f, "errors:{}", list(self.of(is_code)))?;
         writeln!(f, "watchers:{}", list(self.of(|what| what.starts_with("watch"))))?;
         writeln!(f, "indexes:{}", list(self.of(|what| what.starts_with("index"))))?;
+        writeln!(f, "with a member absent:{}", list(self.of(|what| what.starts_with("absence"))))?;
         let is_listed = |what: &str| {
-            is_code(what) || ["fault ", "watch", "index"].iter().any(|group| what.starts_with(group))
+            is_code(what)
+                || ["fault ", "watch", "index", "absence"].iter().any(|group| what.starts_with(group))
         };
         writeln!(f, "events:{}", list(self.of(|what| !is_listed(what))))
     }

@@ -101,7 +101,10 @@ impl SimCluster {
     }
 
     fn memberships_except(&self, machine: u32) -> Vec<Arc<Membership>> {
-        let others = self.active_machines().into_iter().filter(|other| *other != machine);
+        // A member that is cut off accepts a removal, but cannot pass it on.
+        let absent = self.options.absence.map(|absence| absence.machine);
+        let others =
+            self.active_machines().into_iter().filter(|other| *other != machine && Some(*other) != absent);
         others.filter_map(|number| Some(self.running(number)?.node.membership.clone())).collect()
     }
 

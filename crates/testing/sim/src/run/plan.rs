@@ -70,6 +70,7 @@ impl SimPlan {
         let options = SimOptions::draw_for_table(seed, None, preset.options(seed));
         let options = match preset {
             TablePreset::Availability => return SimPlan::for_availability(options),
+            TablePreset::Topology => return SimPlan::from_options(options.focused_on_topology()),
             TablePreset::Collections => options.with_collections(),
             TablePreset::Conditions => options.with_conditions(),
             TablePreset::Paxos => options.with_only_conditions(),

@@ -89,7 +89,7 @@ impl Scenario {
         world.set_buggify(cluster.options.buggify);
         self.start_clients(&workload);
         cluster.set_statement_fault_handler(self.statement_fault_handler(&workload));
-        self.inject_faults(faults).await?;
+        self.inject_faults(&workload, faults).await?;
         cluster.heal();
         cluster.inspect_labels();
         if cluster.options.conditions.is_some_and(|table| table.topology_change.is_some()) {
@@ -142,12 +142,20 @@ impl Scenario {
     }
 
     /// Injects the run's faults, and returns when they are to end.
-    async fn inject_faults(&self, faults: &[PlannedFault]) -> Result<(), Violation> {
+    async fn inject_faults(
+        &self,
+        workload: &Arc<Workload>,
+        faults: &[PlannedFault],
+    ) -> Result<(), Violation> {
         if self.cluster.options.is_large {
             let mut large = LargeRun::new(&self.cluster);
             let played = large.play().await;
             self.findings.lock().steps = large.steps;
             return played;
+        }
+        if let Some(absence) = self.cluster.options.absence {
+            let operator = SimClient::new(self.cluster.clone(), workload.clone(), workload.next_client());
+            return operator.change_during_absence(absence, faults).await;
         }
         self.cluster.schedule_faults(faults);
         self.cluster.world.sleep(self.cluster.options.duration).await;

@@ -1,6 +1,7 @@
 //! Simulated workload: each client executes statements sequentially on randomly chosen nodes and records them
 //! in the history.
 
+mod absence;
 mod ahead;
 mod alter;
 mod availability;

@@ -75,6 +75,20 @@ fn indexes_are_changed_used_and_inspected_deterministically() {
 }
 
 #[test]
+#[ignore = "slow: run by `cargo xtask check`"]
+fn topology_changes_complete_without_a_member_deterministically() {
+    let report = |seed| run(&SimPlan::from_preset(seed, TablePreset::Topology));
+    let reports: Vec<_> = (1..9).map(report).collect();
+    for report in &reports {
+        assert_eq!(report.violations, []);
+    }
+    for event in ["absence: join completed", "absence: vnodes doubled", "absence: removal completed"] {
+        assert!(reports.iter().any(|report| report.coverage.contains_key(event)), "{event}");
+    }
+    assert_eq!(report(1).hash, reports[0].hash);
+}
+
+#[test]
 fn authenticated_native_drivers_are_checked_and_deterministic() {
     check_native_drivers(SimOptions { duration: 10 * SECOND, faults: 4, ..SimOptions::draw(5000, None) });
 }

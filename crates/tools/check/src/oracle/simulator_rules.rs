@@ -35,11 +35,15 @@ impl Rule {
     pub const LAYOUTS_FORKED: Rule = Rule::new(12, "LayoutsForked");
     /// A topology change finished, but a range's new owner lacks data that the previous owners held.
     pub const OWNER_MISSING_DATA: Rule = Rule::new(12, "OwnerMissingData");
+    /// The purge floor of a token fell on a node that had saved it, and has owned the token since.
+    pub const FLOOR_LOWERED: Rule = Rule::new(12, "FloorLowered");
     /// A replica served a read or write that was routed with a ring layout that a finished topology change
     /// had replaced.
     pub const SERVED_RETIRED: Rule = Rule::new(12, "ServedRetired");
     /// A QUORUM request failed during a topology change or a `TRUNCATE`, although a quorum was up.
     pub const FAILED_WITH_QUORUM_UP: Rule = Rule::new(12, "FailedWithQuorumUp");
+    /// A topology change did not complete while a member was absent, although it had its quorums.
+    pub const CHANGE_STALLED: Rule = Rule::new(12, "ChangeStalled");
     /// Several clients each got a response saying that they had created the same table.
     pub const SEVERAL_TABLES: Rule = Rule::new(14, "SeveralTables");
     /// A node panicked.

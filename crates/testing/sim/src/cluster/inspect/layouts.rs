@@ -7,13 +7,14 @@ use crate::cluster::{RunningNode, SimCluster};
 use bytes::Bytes;
 use dunlin_check::oracle::Rule;
 use dunlin_replication::view::{LayoutPlacement, View};
-use dunlin_ring::{LayoutStamp, Member};
+use dunlin_ring::{Layout, LayoutStamp, Member};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_types::consistency::majority;
 use dunlin_types::record::BundleMember;
 use dunlin_types::record::trim::trim_expiring;
 use dunlin_types::{HostId as NodeId, Key, KeyRef, Record, TokenRange};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 impl SimCluster {
     pub(super) fn inspect_layouts(&self, nodes: &[RunningNode]) {
@@ -43,6 +44,15 @@ impl SimCluster {
                 Some(_) => {}
             }
         }
+    }
+
+    /// Returns the latest layout that any node has completed, and a running node that has; `None` if there is none.
+    pub(crate) fn latest_completed(&self) -> Option<(RunningNode, Arc<Layout>)> {
+        let layout = self.layouts.lock().complete.values().next_back()?.clone();
+        let has_completed = |running: &RunningNode| {
+            running.node.view().layouts.first().is_some_and(|own| own.version == layout.version)
+        };
+        Some((self.running_all().into_iter().find(has_completed)?, layout))
     }
 
     /// Notes whether the ring's members or their places have changed since the workload's table was created.
