@@ -192,6 +192,8 @@ bugs! {
     ResumeSkipsPiece => 12,
     /// A new owner does not inherit the purge horizons of its sources.
     HorizonNotInherited => 12,
+    /// After a doubling of the vnodes, the second half of each loses its purge horizon and floor.
+    HalfLosesFloor => 12,
     /// A node of a new data centre takes the ranges that its relay has not copied yet for empty.
     RelayNotAwaited => 12,
     /// An owner acknowledges a load without its last page.

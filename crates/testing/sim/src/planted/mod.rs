@@ -57,6 +57,7 @@ pub fn options(seed: u64, bug: Bug) -> SimOptions {
             SimOptions { joiners: 2, gc_grace_s: LONG_GC_GRACE_S, buffered: 0.0, ..under(&["join"]) }
         }
         Bug::FormerOwnerForgotten => absent_member_options(&drawn),
+        Bug::HalfLosesFloor => SimOptions { gc_grace_s: 0, ..drawn.focused_on_topology() },
         Bug::FenceIgnored => {
             SimOptions { joiners: 2, ..under(&["join", "leave", "cut", "one-way", "delay"]) }
         }

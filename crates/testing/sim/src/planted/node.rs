@@ -80,7 +80,7 @@ pub fn conceal_log_corruption(planted: Option<Bug>, fs: &MemFs) -> bool {
 }
 
 /// Just before a node receives a client statement, alters its state if [`Bug::ServesEarly`],
-/// [`Bug::DeletedRowsIndexed`], [`Bug::LiveColumnTrimmed`] or [`Bug::DotsReused`] is planted.
+/// [`Bug::DeletedRowsIndexed`], [`Bug::LiveColumnTrimmed`], [`Bug::HalfLosesFloor`] or [`Bug::DotsReused`] is planted.
 pub fn before_statement(planted: Option<Bug>, node: &Node) {
     let is_not_alone =
         |view: Arc<View>| view.peers.keys().any(|host| *host != view.me && view.is_alive(*host));
@@ -98,9 +98,23 @@ pub fn before_statement(planted: Option<Bug>, node: &Node) {
         let _ =
             node.store.engine().create_table(def.id, TableOptions { dropped_columns, ..table_options(def) });
     }
+    if planted == Some(Bug::HalfLosesFloor) {
+        forget_second_halves(node);
+    }
     let dots = &node.coordinator().core().dots;
     if planted == Some(Bug::DotsReused) && dots.load(Ordering::Relaxed) >= DOTS_MAX {
         dots.store(0, Ordering::Relaxed);
+    }
+}
+
+/// Discards the purge state of the second half of each vnode that a doubling has split.
+fn forget_second_halves(node: &Node) {
+    let view = node.view();
+    let Some(layout) = view.layouts.first().filter(|layout| layout.doublings > 0) else { return };
+    let halves: Vec<_> =
+        layout.vnodes.iter().skip(1).step_by(2).map(|vnode| layout.range_of(vnode)).collect();
+    for table in view.tables() {
+        node.ranges.apply(table.def.id, RangeEvent::Pruned(&|range| !halves.contains(&range), &|_| true));
     }
 }
 

@@ -127,6 +127,7 @@ caught! {
     detects_ingested_corrupt_block: Bug::IngestsCorruptBlock,
     detects_skipped_page: Bug::RejectedPageSkipped,
     detects_horizon_that_is_not_inherited: Bug::HorizonNotInherited,
+    detects_half_of_a_vnode_without_its_floor: Bug::HalfLosesFloor,
     detects_unindexed_ingested_file: Bug::IngestedFileUnindexed,
     detects_load_without_its_last_page: Bug::IngestDropsPage,
     detects_load_that_no_watcher_receives: Bug::IngestionUnreported,

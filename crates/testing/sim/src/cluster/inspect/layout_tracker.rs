@@ -2,7 +2,7 @@
 
 use dunlin_replication::view::LayoutPlacement;
 use dunlin_ring::{Layout, LayoutStamp};
-use dunlin_types::{HostId as NodeId, Key, Record, TableId, Token};
+use dunlin_types::{HostId as NodeId, Key, Micros, Record, TableId, Token, TokenRange};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -23,6 +23,16 @@ pub(in crate::cluster) struct LayoutTracker {
     pub has_changed: bool,
     /// Replicas of the workload's keyspace in every ring layout that was seen since.
     pub(super) placements: BTreeMap<LayoutStamp, LayoutPlacement>,
+    /// The purge floors that each node was last seen to have on disk.
+    pub(super) floors: BTreeMap<(NodeId, TableId), SavedFloors>,
+}
+
+/// The purge floors of one table on one node.
+pub(super) struct SavedFloors {
+    /// The node's last completed layout.
+    pub(super) layout: Arc<Layout>,
+    /// The vnodes that it owns in that layout, in ring order, with their floors.
+    pub(super) vnodes: Vec<(TokenRange, Micros)>,
 }
 
 /// For each key, the record that each node stored durably.

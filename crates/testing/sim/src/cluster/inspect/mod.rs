@@ -2,6 +2,7 @@
 //! (oracles 9, 12 and 14 in `docs/evidence/simulation.md`).
 
 mod calls;
+mod floors;
 mod layout_tracker;
 mod layouts;
 mod queues;
@@ -36,6 +37,7 @@ impl SimCluster {
             if round % INSPECTIONS_PER_SAMPLE == 0 {
                 self.sample_stored_records(&nodes, table, &keys);
                 self.inspect_horizons();
+                self.inspect_floors(&nodes);
                 self.inspect_lone_nodes(&nodes);
             }
             for running in nodes {
