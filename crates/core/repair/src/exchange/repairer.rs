@@ -154,12 +154,19 @@ impl Repairer {
 
     /// Discards the cached Merkle trees of `ranges`, and then applies `event`, which discards their repair times. An
     /// exchange that starts after the event must not find the old trees.
+    ///
+    /// Invariant S1: this has a preemption point, so the caller must hold no lock.
     pub fn discard(&self, table: TableId, ranges: &[TokenRange], event: RangeEvent<'_>) {
+        self.evict_trees(table, ranges);
+        self.core.runtime.preemption_point("trees_discarded");
+        self.core.ranges.apply(table, event);
+    }
+
+    /// Evicts the cached Merkle trees of `ranges`. Unlike [`Repairer::discard`], it may be called under a lock.
+    pub(crate) fn evict_trees(&self, table: TableId, ranges: &[TokenRange]) {
         for range in ranges {
             self.reader.trees.evict(table, *range);
         }
-        self.core.runtime.preemption_point("trees_discarded");
-        self.core.ranges.apply(table, event);
     }
 
     /// Discards the cached trees and repair times of dropped tables and of vnodes that this node no longer
