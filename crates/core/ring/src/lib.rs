@@ -70,7 +70,7 @@ pub use member::Member;
 pub use missed::{MissedRanges, MissedTransfers};
 pub use partitioner::Partitioner;
 pub use placement::{Move, Placement, RackDistribution, moves_between, rack_distribution, too_few_nodes};
-pub use progress::MemberProgress;
+pub use progress::{MemberProgress, Obstacle};
 pub use staging::{BlockedChange, ChangeSubject, StageError, StagedChange, Staging};
 pub use transition::{OwnerChange, missing_from_majority};
 pub use vnode::{BadVnodeCount, Vnode, VnodeCount};

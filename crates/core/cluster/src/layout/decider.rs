@@ -120,11 +120,6 @@ impl RingDecider {
             return None;
         }
 
-        let mut progress = state.progress_of_nodes();
-        for (host, report) in &mut progress {
-            report.is_failing |= state.is_stalled(*host);
-        }
-
         let is_overdue = now.since(self.seen.1) >= FAILING_AFTER;
         let waiting = if chain.in_transition() { 0 } else { chain.pending_changes().count() };
         let load = state.gossip.state(state.me()).and_then(|own| own.text(key::LOAD)?.parse().ok());
@@ -134,7 +129,7 @@ impl RingDecider {
         let keyspaces = keyspaces_with_tables(&state.schema);
         Some(ClusterFacts {
             live,
-            progress,
+            progress: state.effective_progress(),
             keyspaces,
             schema: state.schema.version(),
             is_overdue,

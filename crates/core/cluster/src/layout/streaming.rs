@@ -9,7 +9,7 @@ use dunlin_repair::streaming::transfer::{
 };
 use dunlin_replication::bulk::Throughput;
 use dunlin_replication::replica::store::StoreError;
-use dunlin_ring::{Layout, LayoutStamp, MemberProgress};
+use dunlin_ring::{Layout, LayoutStamp, MemberProgress, Obstacle};
 use dunlin_types::MonoTime;
 use dunlin_types::runtime::timeout;
 use parking_lot::Mutex;
@@ -87,15 +87,6 @@ impl FromStr for StreamProgress {
     }
 }
 
-/// The reason why a node cannot stream.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Obstacle {
-    /// The change may go on without the node.
-    Failure,
-    /// The change waits, because it would leave the node's new ranges with one replica less indefinitely.
-    NoSpace,
-}
-
 /// Streams the token ranges that this node gains in a topology change, then reports that it has finished so
 /// that the change can complete.
 pub struct RangeStreamer {
@@ -163,9 +154,7 @@ impl RangeStreamer {
 
     /// Gossips the version of the layout for which this node has streamed, and what keeps it from doing so.
     fn report(&self, streamed: u64, obstacle: Option<Obstacle>) {
-        let is_failing = obstacle == Some(Obstacle::Failure);
-        let is_out_of_space = obstacle == Some(Obstacle::NoSpace);
-        let updated = |own| MemberProgress { streamed, is_failing, is_out_of_space, ..own };
+        let updated = |own| MemberProgress { streamed, obstacle, ..own };
         let own = self.core.state.lock().progress;
         if updated(own) == own {
             return;

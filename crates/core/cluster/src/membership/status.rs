@@ -61,7 +61,8 @@ pub struct TopologySnapshot {
     pub chain: Option<LayoutChain>,
     /// Each node's last known report on its part in topology changes.
     pub progress: BTreeMap<HostId, MemberProgress>,
-    /// The nodes that the pending changes cannot do without, and that are down, have a stalled disk, or fail to stream.
+    /// The nodes that hold up the pending changes: those without room for their new ranges, and those that the changes
+    /// cannot do without and that are down, have a stalled disk, or fail to stream.
     pub awaited: BTreeSet<HostId>,
     /// Staged changes that are blocked because they would lose data.
     pub blocked: Vec<BlockedChangeReport>,

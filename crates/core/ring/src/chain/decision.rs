@@ -168,7 +168,7 @@ impl LayoutChain {
             let progress = facts.progress_of(host);
             facts.live.contains(&host)
                 && !self.staging.is_declared_dead(host)
-                && !progress.is_failing
+                && !progress.is_failing()
                 && (progress.epoch >= self.epoch() || !facts.is_overdue)
         };
         let members = self.write_layouts().iter().flat_map(|layout| &layout.members);

@@ -26,7 +26,7 @@ use dunlin_paxos::Ballot;
 use dunlin_ranges::Ranges;
 use dunlin_replication::readiness::Readiness;
 use dunlin_replication::view::{View, ViewParts};
-use dunlin_ring::{Layout, LayoutChain, LayoutDigest, Member, MemberProgress, StagedChange};
+use dunlin_ring::{Layout, LayoutChain, LayoutDigest, Member, MemberProgress, Obstacle, StagedChange};
 use dunlin_types::runtime::TaskHandle;
 use dunlin_types::schema::{Schema, SchemaStamp};
 use dunlin_types::{HostId, MonoTime, NotReadyReason};
@@ -155,17 +155,16 @@ impl MembershipState {
         self.not_ready_reason_of(host) == Some(NotReadyReason::DiskStalled)
     }
 
-    /// Returns the nodes that the pending changes cannot do without, and that are down, have a stalled disk, or fail to
-    /// stream.
+    /// Returns the nodes that hold up the pending changes: those without room for their new ranges, and those that the changes
+    /// cannot do without and that are down, have a stalled disk, or fail to stream.
     pub(crate) fn awaited_nodes(&mut self) -> BTreeSet<HostId> {
         let Some(chain) = self.chain.as_ref().filter(|chain| !chain.is_settled()) else {
             return BTreeSet::new();
         };
-        let progress = self.progress_of_nodes();
+        let progress = self.effective_progress();
         let mut usable = self.gossip.live();
-        usable
-            .retain(|host| !self.is_stalled(*host) && !progress.get(host).is_some_and(|own| own.is_failing));
-        let is_full = |host: &HostId| progress.get(host).is_some_and(|own| own.is_out_of_space);
+        usable.retain(|host| !progress.get(host).is_some_and(MemberProgress::is_failing));
+        let is_full = |host: &HostId| progress.get(host).is_some_and(MemberProgress::is_out_of_space);
         let full: Vec<HostId> = usable.iter().copied().filter(is_full).collect();
         let mut awaited = self.loss_check.waits_for(chain, usable, &self.schema);
         awaited.extend(full.into_iter().filter(|_| chain.layout_to_stream().is_some()));
@@ -190,6 +189,15 @@ impl MembershipState {
     pub(crate) fn progress_of_nodes(&self) -> BTreeMap<HostId, MemberProgress> {
         let report = |host| Some((host, self.gossip.state(host)?.text(key::PROGRESS)?.parse().ok()?));
         self.known_hosts().into_iter().filter_map(report).collect()
+    }
+
+    /// Returns the reports as topology changes treat them: a node whose disk has stalled is failing, whatever it reports.
+    pub(crate) fn effective_progress(&self) -> BTreeMap<HostId, MemberProgress> {
+        let mut progress = self.progress_of_nodes();
+        for (_, report) in progress.iter_mut().filter(|(host, _)| self.is_stalled(**host)) {
+            report.obstacle = Some(Obstacle::Failure);
+        }
+        progress
     }
 
     /// Returns whether a peer is up, and this node's last request to it has not failed. Gossip through a third node

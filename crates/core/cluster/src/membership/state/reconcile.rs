@@ -113,9 +113,9 @@ impl MembershipState {
         if self.has_schema_of_epoch() {
             self.progress.epoch = chain.epoch();
         }
-        // A failure to stream says nothing about the next layout.
+        // An obstacle to streaming says nothing about the next layout.
         if chain.newest().version != previous.fence.newest.version {
-            self.progress.is_failing = false;
+            self.progress.obstacle = None;
         }
         let has_changed = self.gossip.set(key::PROGRESS, self.progress.to_string());
         self.is_progress_unsent |= has_changed && !chain.is_settled();

@@ -3,7 +3,7 @@
 use crate::chain::cluster::{decide, decide_on, facts, progress, settle};
 use crate::ring::{bootstrap, grow, keyspace, member};
 use dunlin_ring::Decision::{Abort, Begin, Finish, Switch, Withdraw};
-use dunlin_ring::{ClusterFacts, LayoutChain, MemberProgress, StagedChange};
+use dunlin_ring::{ClusterFacts, LayoutChain, MemberProgress, Obstacle, StagedChange};
 use dunlin_types::{Hlc, HostId};
 use std::collections::BTreeSet;
 
@@ -69,11 +69,13 @@ fn abort_returns_to_the_old_owners_under_a_new_version() {
 fn switch_waits_for_a_live_member_unless_it_is_failing_or_overdue() {
     let chain = joining();
     let (behind, streaming) = (MemberProgress::default(), MemberProgress { streamed: 0, ..progress(&chain) });
+    let hindered_by = |obstacle| MemberProgress { obstacle: Some(obstacle), ..streaming };
     for (report, is_overdue, expected, case) in [
         (behind, false, None, "it may still learn of the change"),
         (behind, true, Some(Switch), "it has not learned of the change in time"),
         (streaming, true, None, "streaming has no time limit"),
-        (MemberProgress { is_failing: true, ..streaming }, false, Some(Switch), "it cannot stream"),
+        (hindered_by(Obstacle::Failure), false, Some(Switch), "it cannot stream"),
+        (hindered_by(Obstacle::NoSpace), true, None, "its ranges would lack a replica indefinitely"),
     ] {
         let mut facts = ClusterFacts { is_overdue, ..facts(&chain, &hosts(1..=4), &[keyspace(3)]) };
         facts.progress.insert(host(3), report);
@@ -86,7 +88,7 @@ fn switch_needs_the_joining_node_and_a_majority_of_the_new_owners() {
     let chain = joining();
     for failing in [&[4][..], &[2, 3]] {
         let mut facts = ClusterFacts { is_overdue: true, ..facts(&chain, &hosts(1..=4), &[keyspace(3)]) };
-        let report = MemberProgress { is_failing: true, ..MemberProgress::default() };
+        let report = MemberProgress { obstacle: Some(Obstacle::Failure), ..MemberProgress::default() };
         facts.progress.extend(failing.iter().map(|number| (host(*number), report)));
         assert_eq!(decide_on(&mut chain.clone(), &facts), None, "{failing:?}");
     }

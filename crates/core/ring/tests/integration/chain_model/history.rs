@@ -2,7 +2,7 @@
 
 use super::Scenario;
 use crate::search::{NodeSet, has, is_subset, subsets};
-use dunlin_ring::{ClusterFacts, Decision, LayoutChain, MemberProgress};
+use dunlin_ring::{ClusterFacts, Decision, LayoutChain, MemberProgress, Obstacle};
 
 /// The nodes whose reports have reached a proposer.
 #[derive(Clone, Copy, Default)]
@@ -133,8 +133,7 @@ pub(super) fn facts(
         MemberProgress {
             epoch: reported(reports.know_epoch, chain.epoch()),
             streamed: reported(reports.streamed, chain.newest().version),
-            is_failing: has(failing, node),
-            is_out_of_space: false,
+            obstacle: has(failing, node).then_some(Obstacle::Failure),
             gains_marked: reported(reports.gains_marked, chain.epoch()),
             handed_over: reported(reports.handed_over, chain.epoch()),
         }

@@ -9,7 +9,7 @@ use dunlin_gossip::key;
 use dunlin_node::Node;
 use dunlin_node::observability::metrics::SampleWriter;
 use dunlin_replication::view::View;
-use dunlin_ring::{ChangeSubject, Layout, LayoutChain, ReplicationOverride, StagedChange};
+use dunlin_ring::{ChangeSubject, Layout, LayoutChain, MemberProgress, ReplicationOverride, StagedChange};
 use dunlin_types::HostId;
 use dunlin_types::limits::VNODES_MAX;
 use std::collections::BTreeSet;
@@ -178,7 +178,7 @@ fn describe_waits(
             Some(node) if view.is_stalled(node.host) => lines.push(format!(
                 "the change is waiting for {name}, whose disk has stalled: mend the disk, or stop and remove the node"
             )),
-            Some(node) if topology.progress.get(&node.host).is_some_and(|own| own.is_out_of_space) => {
+            Some(node) if topology.progress.get(&node.host).is_some_and(MemberProgress::is_out_of_space) => {
                 lines.push(format!(
                     "the change is waiting for {name}, which has no room for its new ranges: free disk space there, or \
                      cancel the change (nodetool abort)"

@@ -16,7 +16,7 @@ use dunlin_node::observability::keys::KeyArgument;
 use dunlin_node::settings::VERSION;
 use dunlin_node::{Node, load_bytes};
 use dunlin_replication::view::View;
-use dunlin_ring::{Layout, MemberProgress, Placement, moves_between};
+use dunlin_ring::{Layout, Placement, moves_between};
 use dunlin_types::schema::{ColumnDef, Replication};
 use dunlin_types::{HostId, TableDef, Token};
 use std::collections::{BTreeMap, BTreeSet};
@@ -251,13 +251,12 @@ pub(super) fn layout(node: &Node) -> LayoutResponse {
     let hosts: BTreeSet<HostId> =
         chain.write_layouts().iter().flat_map(|l| l.members.iter().map(|m| m.host)).collect();
     let progress = hosts.into_iter().map(|host| {
-        let MemberProgress { epoch, streamed, is_failing, .. } =
-            topology.progress.get(&host).copied().unwrap_or_default();
+        let report = topology.progress.get(&host).copied().unwrap_or_default();
         NodeProgress {
             node: view.name_of(host),
-            epoch,
-            streamed: chain.in_transition() && streamed == chain.newest().version,
-            failing: chain.in_transition() && is_failing,
+            epoch: report.epoch,
+            streamed: chain.in_transition() && report.streamed == chain.newest().version,
+            failing: chain.in_transition() && report.is_failing(),
             behind: chain.missed().gains.contains_key(&host) || chain.missed().handovers.contains_key(&host),
         }
     });
