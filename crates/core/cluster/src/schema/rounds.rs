@@ -15,7 +15,6 @@ use dunlin_ring::LayoutChain;
 use dunlin_types::HostId;
 use dunlin_types::consistency::majority;
 use dunlin_types::schema::{Schema, SchemaStamp};
-use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -93,13 +92,7 @@ impl VotingRounds {
         let is_chosen =
             self.collect_votes(electorate, ballot, next.schema_version(), proposal).await.is_some();
         if is_chosen {
-            // Invariant L6: the next epoch starts from this schema, and a node that leaves may be stopped at once.
-            if !next.completed().contains(self.core.me()) {
-                let staying = electorate.chain.newest().members.iter().map(|member| member.host);
-                let live = staying.filter(|host| self.core.views.peek().is_alive(*host));
-                join_all(live.map(|host| self.distributor.exchange_schema_with(host))).await;
-            }
-            exchange::publish_decision(&self.core, next).await;
+            exchange::publish_decision(&self.core, &self.distributor, next).await;
         }
         is_chosen
     }
