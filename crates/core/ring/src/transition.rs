@@ -37,7 +37,7 @@ impl<'a> OwnerChange<'a> {
         (old, before): (&'a Layout, &'a Placement),
         (new, after): (&'a Layout, &'a Placement),
     ) -> impl Iterator<Item = OwnerChange<'a>> + use<'a> {
-        let has_local_quorums = !matches!(replications, (Replication::Simple(_), Replication::Simple(_)));
+        let has_local_quorums = has_local_quorums(replications.0) || has_local_quorums(replications.1);
         let change = move |vnode| OwnerChange {
             range: new.range_of(vnode),
             old,
@@ -87,6 +87,21 @@ impl<'a> OwnerChange<'a> {
         };
         centers(self.old, self.before).chain(centers(self.new, self.after))
     }
+}
+
+/// Returns the `owners` of a keyspace's vnode that form a quorum of their own in the data centre `center`. With
+/// `SimpleStrategy` there are none. [`OwnerChange::local_sources`] is the counterpart for a vnode that moves.
+pub fn local_group(layout: &Layout, keyspace: &KeyspaceDef, owners: &[HostId], center: &str) -> Vec<HostId> {
+    if has_local_quorums(layout.replication_of(keyspace)) {
+        within(layout, owners, center)
+    } else {
+        Vec::new()
+    }
+}
+
+/// Returns whether a replication counts owners by data centre.
+fn has_local_quorums(replication: &Replication) -> bool {
+    matches!(replication, Replication::NetworkTopology(_))
 }
 
 fn within(layout: &Layout, owners: &[HostId], center: &str) -> Vec<HostId> {

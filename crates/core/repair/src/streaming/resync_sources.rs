@@ -9,9 +9,8 @@
 use dunlin_ranges::RangeStates;
 use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::view::{TableView, View};
-use dunlin_ring::missing_from_majority;
+use dunlin_ring::transition::{local_group, missing_from_majority};
 use dunlin_types::paxos::ROUND_TIMEOUT_MAX;
-use dunlin_types::schema::Replication;
 use dunlin_types::{HostId, MonoTime, TokenRange, TokenRanges};
 use std::collections::BTreeSet;
 
@@ -71,11 +70,7 @@ impl<'a> ResyncSources<'a> {
             return false;
         }
 
-        let is_local = |host: &HostId| read.layout.data_center_of(*host) == Some(&*self.view.data_center);
-        let local: Vec<HostId> = match read.layout.replication_of(&self.table.keyspace.def) {
-            Replication::Simple(_) => Vec::new(),
-            Replication::NetworkTopology(_) => owners.iter().copied().filter(is_local).collect(),
-        };
+        let local = local_group(&read.layout, &self.table.keyspace.def, owners, &self.view.data_center);
         let is_source = |host| host != me && self.is_usable(host) && is_intact(host);
         let is_met = |group: &[HostId]| {
             missing_from_majority(group, |host| self.is_removed(host), |host| host == me || is_source(host))
