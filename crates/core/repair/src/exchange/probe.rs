@@ -20,12 +20,19 @@ use std::time::Duration;
 /// Time for which a member is asked for its times.
 const TIMES_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the peers that were asked so far have reported about a table: the times of its restored snapshot, and the
-/// time of its last restore (zero if there was none).
-pub(crate) type PeerRestores = BTreeMap<HostId, (Option<RestoredTableTimes>, Micros)>;
+/// What a peer has reported about the restores of a table.
+pub(crate) struct PeerRestore<'a> {
+    host: HostId,
+    /// This node's lost ranges that the peer owns too.
+    shared: &'a [TokenRange],
+    /// The times of its restored snapshot.
+    snapshot: Option<RestoredTableTimes>,
+    /// The time of its last restore; zero if there was none.
+    restored: Micros,
+}
 
 impl Repairer {
-    /// Asks the current owners of `vnodes` whether they have the data, and returns the ranges that no
+    /// Asks the owners that serve reads of `vnodes` whether they have the data, and returns the ranges that no
     /// majority confirms, in input order.
     ///
     /// Invariant L5: a completed layout only shows that the owners once finished streaming, so they are queried again now. An
@@ -40,7 +47,7 @@ impl Repairer {
         table: TableId,
         vnodes: &[TokenRange],
     ) -> Vec<TokenRange> {
-        let placed = view.table(table).and_then(|table| table.keyspace.placements.last());
+        let placed = view.table(table).and_then(|table| table.keyspace.placements.get(view.read));
         let Some(placed) = placed else { return vnodes.to_vec() };
         // `view` may be as old as the last change of ownership, or from a start, when all peers count as down.
         let current = self.core.views.load();
@@ -80,17 +87,16 @@ impl Repairer {
 
     /// Invariant R2: returns the owner with the oldest snapshot, if a range has no intact owner, and the owners were
     /// restored from snapshots further apart than a tombstone is kept. The newer ones may then lack the tombstones
-    /// of values in that snapshot. `shared` has this node's lost ranges by peer, at least one for each.
+    /// of values in that snapshot.
     pub(crate) async fn find_outdated_snapshot(
         &self,
         view: &View,
         table: TableId,
-        shared: &BTreeMap<HostId, Vec<TokenRange>>,
-        known: &mut PeerRestores,
+        peers: &[PeerRestore<'_>],
     ) -> Result<Option<HostId>, RepairError> {
         let own = self.core.ranges.read(|states| states.restored_table(table)).map(|at| (at, view.me));
         // A node that has lost data in another way would merge the snapshots of two peers too.
-        let may_merge = !view.is_paxos_table(table) && shared.len() + usize::from(own.is_some()) > 1;
+        let may_merge = !view.is_paxos_table(table) && peers.len() + usize::from(own.is_some()) > 1;
         let Some(placed) = view.table(table).filter(|_| may_merge) else { return Ok(None) };
 
         let kept = self.core.time.bounds.tombstone_life(placed.def.gc_grace_s);
@@ -105,10 +111,7 @@ impl Repairer {
 
         let params = |host| ExchangeParams { table, host, layout: 0, purpose: RepairPurpose::Preview };
         let mut restored = Vec::from_iter(own);
-        for (&host, ranges) in shared {
-            let (snapshot, _) = self.restore_of_peer(table, host, ranges, known).await?;
-            restored.extend(snapshot.map(|at| (at, host)));
-        }
+        restored.extend(peers.iter().filter_map(|peer| Some((peer.snapshot?, peer.host))));
         if outdated(&restored).is_none() {
             return Ok(None);
         }
@@ -116,11 +119,11 @@ impl Repairer {
         // The snapshots are too far apart, but that matters only in a range without an intact owner.
         let mut snapshots = BTreeMap::new();
         let mut intact = BTreeSet::new();
-        for (&host, ranges) in shared {
-            let lost = self.lost_ranges_of_peer(params(host), ranges).await?;
+        for peer in peers {
+            let lost = self.lost_ranges_of_peer(params(peer.host), peer.shared).await?;
             let lost: BTreeSet<_> = lost.iter().map(|range| range.first).collect();
-            let theirs = restored.iter().copied().find(|(_, owner)| *owner == host);
-            for first in ranges.iter().map(|range| range.first) {
+            let theirs = peer.snapshot.map(|at| (at, peer.host));
+            for first in peer.shared.iter().map(|range| range.first) {
                 snapshots.entry(first).or_insert_with(|| Vec::from_iter(own)).extend(theirs);
                 intact.extend((!lost.contains(&first)).then_some(first));
             }
@@ -132,26 +135,22 @@ impl Repairer {
     }
 
     /// Invariant R14: records, for the `lost` ranges whose owners were all restored, the earliest of their restore
-    /// times. `shared` has those ranges by peer, at least one for each.
-    pub(crate) async fn record_common_restores(
+    /// times.
+    pub(crate) fn record_common_restores(
         &self,
         table: TableId,
         lost: &TokenRanges,
-        shared: &BTreeMap<HostId, Vec<TokenRange>>,
-        known: &mut PeerRestores,
-    ) -> Result<(), RepairError> {
+        peers: &[PeerRestore<'_>],
+    ) {
         let ranges = &self.core.ranges;
         let own = ranges.read(|states| states.restores(table)).own;
         let held = ranges.read(RangeStates::held).remove(&table);
-        let Some(held) = held.filter(|_| own > Micros(0)) else { return Ok(()) };
+        let Some(held) = held.filter(|_| own > Micros(0)) else { return };
         let mut rest = held.intersection(lost);
 
         // Each range takes the time of the first entry that has it.
         let mut owners = vec![(own, TokenRanges::from(TokenRange::ALL))];
-        for (&host, theirs) in shared {
-            let (_, restored) = self.restore_of_peer(table, host, theirs, known).await?;
-            owners.push((restored, TokenRanges::from(theirs.clone())));
-        }
+        owners.extend(peers.iter().map(|peer| (peer.restored, TokenRanges::from(peer.shared.to_vec()))));
 
         owners.sort_by_key(|(at, _)| *at);
         for (at, owned) in owners {
@@ -162,24 +161,23 @@ impl Repairer {
             }
             rest = later;
         }
-        Ok(())
     }
 
-    /// Returns a peer's entry in `known`, and asks the peer if there is none. `ranges` must not be empty.
-    pub(crate) async fn restore_of_peer(
+    /// Asks each peer for the restores of a table. `shared` has this node's lost ranges by peer, at least one for each.
+    /// Returns the first error with its host.
+    pub(crate) async fn probe_restores<'a>(
         &self,
         table: TableId,
-        host: HostId,
-        ranges: &[TokenRange],
-        known: &mut PeerRestores,
-    ) -> Result<(Option<RestoredTableTimes>, Micros), RepairError> {
-        if let Some(times) = known.get(&host) {
-            return Ok(*times);
+        shared: &'a BTreeMap<HostId, Vec<TokenRange>>,
+    ) -> Result<Vec<PeerRestore<'a>>, (HostId, RepairError)> {
+        let mut peers = Vec::new();
+        for (&host, ranges) in shared {
+            let params = ExchangeParams { table, host, layout: 0, purpose: RepairPurpose::Preview };
+            let RootsComparison { snapshot, restored, .. } =
+                self.probe(params, &ranges[..1]).await.map_err(|error| (host, error))?;
+            peers.push(PeerRestore { host, shared: ranges, snapshot, restored });
         }
-        let params = ExchangeParams { table, host, layout: 0, purpose: RepairPurpose::Preview };
-        let RootsComparison { snapshot, restored, .. } = self.probe(params, &ranges[..1]).await?;
-        known.insert(host, (snapshot, restored));
-        Ok((snapshot, restored))
+        Ok(peers)
     }
 
     /// Returns the ranges in which the peer reports that it has lost data.

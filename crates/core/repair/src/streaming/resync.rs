@@ -28,7 +28,7 @@ use super::resync_sources::ResyncSources;
 use crate::exchange::initiator::{
     ExchangePeer, LackingHandler, RangeRepairResult, RepairError, RepairOutcome,
 };
-use crate::exchange::probe::PeerRestores;
+use crate::exchange::probe::PeerRestore;
 use crate::exchange::repairer::{ExchangeParams, Repairer};
 use crate::exchange::schedule::co_replicas;
 use dunlin_ranges::horizon::Purged;
@@ -119,13 +119,11 @@ pub async fn resync(
         });
         result.peers = shared.len() as u64;
 
-        let fetched = match probe_restores(repairer, table, &shared).await {
-            Ok(mut restores) => {
-                check_snapshots(repairer, &view, table, &shared, &mut restores).await?;
+        let fetched = match repairer.probe_restores(table, &shared).await {
+            Ok(restores) => {
+                check_snapshots(repairer, &view, table, &restores).await?;
                 let with_all = vnodes.clone().filter(|range| sources.has_all(*range)).collect();
-                repairer
-                    .record_common_restores(table, &lost.intersection(&with_all), &shared, &mut restores)
-                    .await?;
+                repairer.record_common_restores(table, &lost.intersection(&with_all), &restores);
                 fetch(repairer, table, &shared, &mut result.outcome).await
             }
             Err(failure) => Err(failure),
@@ -192,19 +190,6 @@ async fn delete_purged(
     Ok(total)
 }
 
-/// Asks each host for the restores of a table. Returns the first error with its host.
-async fn probe_restores(
-    repairer: &Repairer,
-    table: TableId,
-    shared: &BTreeMap<HostId, Vec<TokenRange>>,
-) -> Result<PeerRestores, (HostId, RepairError)> {
-    let mut restores = PeerRestores::new();
-    for (&host, ranges) in shared {
-        repairer.restore_of_peer(table, host, ranges, &mut restores).await.map_err(|error| (host, error))?;
-    }
-    Ok(restores)
-}
-
 /// Fetches the `shared` ranges from each host, and adds that to `outcome`. Returns the first error with its host.
 async fn fetch(
     repairer: &Repairer,
@@ -258,10 +243,9 @@ async fn check_snapshots(
     repairer: &Repairer,
     view: &View,
     table: TableId,
-    shared: &BTreeMap<HostId, Vec<TokenRange>>,
-    restores: &mut PeerRestores,
+    restores: &[PeerRestore<'_>],
 ) -> Result<(), RepairError> {
-    let outdated = repairer.find_outdated_snapshot(view, table, shared, restores).await;
+    let outdated = repairer.find_outdated_snapshot(view, table, restores).await;
     let mut reported = repairer.outdated_snapshots.lock();
     reported.remove(&table);
     let Some(host) = outdated? else { return Ok(()) };
