@@ -1,11 +1,13 @@
-//! Integration tests of faults while a node joins or leaves the cluster.
+//! Integration tests of faults during topology changes.
 
 use crate::hub::{Hub, run};
 use crate::support::{
-    NoNameResolver, address, config, is_converged, ok, sleep, start, start_cluster, start_to_bootstrap, stop,
-    stop_all, three_disks, until,
+    NoNameResolver, address, config, is_converged, ok, replicas, sleep, start, start_cluster,
+    start_to_bootstrap, stop, stop_all, three_disks, until, warns,
 };
+use dunlin_node::Node;
 use dunlin_node::config::Config;
+use dunlin_repair::streaming::transfer::FAILING_AFTER;
 use dunlin_testkit::fs::{FsFault, FsOperationKind, MemFs};
 use dunlin_types::TokenRange;
 use std::io::ErrorKind;
@@ -72,6 +74,67 @@ fn join_completes_whichever_save_of_the_layouts_fails() {
             failed += 1;
         }
         assert!(failed >= 3, "a member saves at least its acknowledgement, sync and commit");
+    });
+}
+
+/// Starts a cluster with some rows in a keyspace `ks` that has three replicas.
+async fn start_with_rows(disks: &[MemFs]) -> Vec<Arc<Node>> {
+    let nodes = start_cluster(&Arc::new(Hub::default()), disks, without_repair).await;
+    ok(&nodes[0], &format!("CREATE KEYSPACE ks {}", replicas(3))).await;
+    ok(&nodes[0], "CREATE TABLE ks.t (k int PRIMARY KEY, v int)").await;
+    for key in 0..30 {
+        ok(&nodes[0], &format!("INSERT INTO ks.t (k, v) VALUES ({key}, 0)")).await;
+    }
+    nodes
+}
+
+/// Makes writes to the files whose path `matches` fail.
+fn fail_writes(disk: &MemFs, error: ErrorKind, matches: fn(&str) -> bool) {
+    disk.set_hook(Some(Box::new(move |operation| {
+        let fails = operation.kind == FsOperationKind::Write && matches(operation.path);
+        fails.then_some(FsFault::Error(error))
+    })));
+}
+
+#[test]
+fn change_goes_on_without_a_member_that_cannot_save_its_ranges() {
+    run(async {
+        let disks = [(); 4].map(|()| MemFs::new());
+        let nodes = start_with_rows(&disks).await;
+        fail_writes(&disks[2], ErrorKind::Other, |path| path.starts_with("system/held"));
+
+        ok(&nodes[0], &format!("ALTER KEYSPACE ks {}", replicas(4))).await;
+        until("the change completes without node 3", || {
+            let view = nodes[0].view();
+            view.layouts.len() == 1 && view.missed.gains.contains_key(&nodes[2].host())
+        })
+        .await;
+
+        disks[2].set_hook(None);
+        until("node 3 catches up", || nodes[0].view().missed.is_empty() && nodes[2].ranges.is_all_trusted())
+            .await;
+        stop_all(&nodes).await;
+    });
+}
+
+#[test]
+fn change_waits_for_a_member_without_room_and_names_it() {
+    run(async {
+        let disks = [(); 4].map(|()| MemFs::new());
+        let nodes = start_with_rows(&disks).await;
+        fail_writes(&disks[2], ErrorKind::StorageFull, |path| path.contains(".sst"));
+
+        ok(&nodes[0], &format!("ALTER KEYSPACE ks {}", replicas(4))).await;
+        let is_named = || warns(&nodes[0], "waiting for n3, which has no room");
+        until("node 3 is named", is_named).await;
+        sleep(2 * FAILING_AFTER).await;
+        until("the change still waits, although the others are a quorum", is_named).await;
+
+        nodes[0].membership.topology().abort_replication("ks").await.expect("reads have not switched");
+        let report = || nodes[0].membership.status().topology().progress[&nodes[2].host()];
+        until("the obstacle ends with its change", || report().obstacle.is_none()).await;
+        disks[2].set_hook(None);
+        stop_all(&nodes).await;
     });
 }
 
