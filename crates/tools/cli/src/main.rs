@@ -46,6 +46,9 @@ fn main() -> ExitCode {
     if arguments.first().is_some_and(|name| Path::new(name).ends_with("nodetool")) {
         return dunlin_nodetool::main(arguments);
     }
+    if arguments.first().is_some_and(|name| name == lock::launcher::NAME) {
+        return lock::launcher::main(&arguments);
+    }
 
     let cli: DunlinCli = match dunlin_terminal::parse(&arguments, |error| advice(error, &arguments)) {
         Ok(cli) => cli,

@@ -1,5 +1,6 @@
 //! `dunlin lock`: runs a command while it holds a lease. Its own exit statuses are those of `timeout` in GNU coreutils.
 
+pub mod launcher;
 mod supervisor;
 
 use crate::settings::{ConnectArgs, Settings};
@@ -9,12 +10,10 @@ use clap::Args;
 use dunlin_client::{Client, ClientError, Lease, LeaseError, TableName};
 use dunlin_terminal::{errln, parse_seconds};
 use std::ffi::OsString;
-use std::io::ErrorKind;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
 use supervisor::CommandSupervisor;
-use tokio::process::Command;
 
 /// Exit status if another holder kept the lock for the whole wait.
 const STILL_HELD: u8 = 124;
@@ -88,18 +87,10 @@ async fn acquire(client: &Client, args: &LockArgs) -> Result<Lease, LeaseError> 
 
 /// Runs the command until it exits or the lease is lost, and returns its exit status.
 async fn run_command(lease: &Lease, args: &LockArgs) -> anyhow::Result<u8> {
-    let (program, arguments) = args.command.split_first().context("there is no command")?;
-    let mut command = Command::new(program);
-    command.args(arguments).env("DUNLIN_FENCING_TOKEN", lease.fencing_token().to_string());
-
     let supervisor = CommandSupervisor::new(args.foreground).await.context("cannot start /bin/sh")?;
-    let mut running = match supervisor.spawn(command).await {
-        Ok(running) => running,
-        Err(error) => {
-            errln!("dunlin: cannot run {}: {error}", program.display());
-            return Ok(if error.kind() == ErrorKind::NotFound { NOT_FOUND } else { NOT_STARTED });
-        }
-    };
+    let token = ("DUNLIN_FENCING_TOKEN", lease.fencing_token().to_string());
+    let mut running =
+        supervisor.spawn(&args.command, token).await.context("cannot start the command's launcher")?;
 
     let outcome = lease.hold(running.wait()).await;
     running.stop().await;

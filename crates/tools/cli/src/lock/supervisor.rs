@@ -4,8 +4,10 @@
 //! watchdog leads a process group, which the command joins so that its children are stopped too. Only the terminal's
 //! foreground group can read from the terminal, so a *foreground* command stays in the group of this process.
 
+use super::launcher::StartBarrier;
 use crate::signals::{Signals, hangups_are_ignored};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use std::ffi::OsString;
 use std::io;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -54,8 +56,16 @@ impl CommandSupervisor {
         Ok(CommandSupervisor { signals, watchdog, is_foreground })
     }
 
-    /// Starts the command, which inherits the standard streams.
-    pub async fn spawn(mut self, mut command: Command) -> io::Result<SupervisedCommand> {
+    /// Starts the command with one more environment variable. It inherits the standard streams, and runs only once the
+    /// watchdog can kill it. If it cannot be run, its process says so and exits.
+    pub async fn spawn(
+        mut self,
+        command: &[OsString],
+        (variable, value): (&str, String),
+    ) -> io::Result<SupervisedCommand> {
+        let barrier = StartBarrier::new()?;
+        let mut command = Command::from(barrier.launcher(command)?);
+        command.env(variable, value);
         if !self.is_foreground {
             command.process_group(Pid::as_raw(pid(&self.watchdog)));
         }
@@ -64,6 +74,7 @@ impl CommandSupervisor {
         let own_group = pid(&child);
         let line = format!("{}\n", Pid::as_raw(own_group));
         self.watchdog.stdin.as_mut().expect("the input is piped").write_all(line.as_bytes()).await?;
+        barrier.release()?;
         Ok(SupervisedCommand { supervisor: self, child, own_group })
     }
 }

@@ -4,6 +4,7 @@ use crate::scripted::{check, command, outcome};
 use crate::served::ServerProcess;
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader, Read};
+use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
 /// A script whose child process prints a line when it has started, and another only if it is not stopped.
@@ -59,7 +60,7 @@ fn holders_take_turns_with_rising_fencing_tokens() {
 #[test]
 fn command_ends_with_its_holder() {
     let node = ServerProcess::plain();
-    let waits_for_input = "trap 'echo forwarded; read -r line; echo survived; exit' USR1; echo started; while sleep 0.1; do :; done";
+    let waits_for_input = "echo started; read -r line; echo survived";
     for (options, script, signal, expected) in [
         ("a", WITH_CHILD, Signal::TERM, 143),
         ("a --wait 0", WITH_CHILD, Signal::KILL, -1),
@@ -68,14 +69,27 @@ fn command_ends_with_its_holder() {
     ] {
         let (mut holder, _) = hold(&node, options, script);
         let _open_input = holder.stdin.take();
-        if script == waits_for_input {
-            // The holder forwards signals only after it has told its watchdog of the command.
-            kill_process(Pid::from_child(&holder), Signal::USR1).unwrap();
-            assert_eq!(first_line(holder.stdout.as_mut()), "forwarded");
-        }
         kill_process(Pid::from_child(&holder), signal).unwrap();
         assert_eq!(finish(holder), (expected, String::new(), String::new()), "{options}");
     }
+}
+
+#[test]
+fn foreground_command_ends_with_a_holder_that_is_killed_at_its_start() {
+    let node = ServerProcess::plain();
+    let script = "kill -KILL $PPID; sleep 10 > /dev/null 2>&1; echo survived";
+    for attempt in 0..10 {
+        let holder = lock(&node, &format!("job{attempt} --foreground"), script).spawn().unwrap();
+        assert_eq!(finish(holder), (-1, String::new(), String::new()));
+    }
+}
+
+#[test]
+fn command_does_not_run_if_its_holder_dies_before_the_watchdog_knows_it() {
+    // `output` closes the pipe, as the holder's death would.
+    let mut launcher = command(&["/dev/fd/0", "echo", "ran"]);
+    let output = launcher.arg0("dunlin-lock-launcher").stdin(Stdio::piped()).output().unwrap();
+    assert_eq!(outcome(&output), (125, String::new(), String::new()));
 }
 
 #[test]
