@@ -35,7 +35,10 @@ impl Engine {
     /// Fails on an I/O error, such as a full disk, or on corrupt input. Call again later.
     pub fn maintenance(&self, lane: MaintenanceLane) -> Result<MaintenanceStep, EngineError> {
         if lane != MaintenanceLane::Compaction {
-            self.remove_abandoned_files();
+            for table in self.tables.load_full().values() {
+                self.remove_abandoned_files(table);
+                table.remove_obsolete(&*self.fs);
+            }
             // Early, because flushes and log housekeeping are skipped while the log is closed.
             if self.log.resume()? {
                 return Ok(MaintenanceStep::WORKED);

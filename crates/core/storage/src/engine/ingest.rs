@@ -238,13 +238,11 @@ impl Engine {
         table.ingestions.note.lock().clone()
     }
 
-    /// Removes the files of the ingestions that were dropped.
-    pub(super) fn remove_abandoned_files(&self) {
-        for table in self.tables.load_full().values() {
-            let abandoned = std::mem::take(&mut *table.ingestions.abandoned.lock());
-            for sequence in abandoned {
-                discard(&*self.fs, &manifest::sstable_path(&table.dir, table.id, sequence));
-            }
+    /// Removes the files of a table's ingestions that were dropped.
+    pub(super) fn remove_abandoned_files(&self, table: &LsmTable) {
+        let abandoned = std::mem::take(&mut *table.ingestions.abandoned.lock());
+        for sequence in abandoned {
+            discard(&*self.fs, &manifest::sstable_path(&table.dir, table.id, sequence));
         }
     }
 }

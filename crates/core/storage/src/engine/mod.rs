@@ -342,7 +342,8 @@ impl Engine {
             "a table is dropped before its files are removed"
         );
 
-        table.state().sstables.all().for_each(|sstable| sstable.mark_dropped(table.id));
+        let obsolete = std::mem::take(&mut *table.obsolete.lock());
+        table.state().sstables.all().chain(&obsolete).for_each(|sstable| sstable.mark_dropped(table.id));
         file_digests::remove(&*self.fs, &manifest::manifest_path(&table.dir, table.id))?;
         // A table that was never flushed has no files.
         let Some(entries) = if_found(self.fs.list(&table.dir))? else { return Ok(()) };

@@ -106,6 +106,8 @@ pub(crate) struct LsmTable {
     pub(crate) bytes_compacted: AtomicU64,
     pub(crate) stale_postings: StalePostings,
     pub(super) ingestions: TableIngestions,
+    /// SSTables that have left the table, and whose files remain for the reads in progress. Lock order: after `flushed`.
+    pub(super) obsolete: Mutex<Vec<Arc<SsTable>>>,
     /// Held shared from the log append until the write is in the memtable, and exclusively to freeze the
     /// memtable. This guarantees that a frozen memtable contains exactly the writes logged before the freeze.
     gate: Padded<RwLock<TableWriteGate>>,
@@ -199,6 +201,7 @@ impl LsmTable {
             bytes_flushed: AtomicU64::new(0),
             bytes_compacted: AtomicU64::new(0),
             stale_postings: StalePostings::default(),
+            obsolete: Mutex::default(),
             ingestions: TableIngestions {
                 note: Mutex::new(manifest.note.clone().into()),
                 ..Default::default()

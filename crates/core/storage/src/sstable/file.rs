@@ -99,10 +99,10 @@ impl SstHandle {
         }
     }
 
-    /// Keeps the file open for the reads in progress, because it is about to be deleted. If that takes too many
-    /// descriptors, these reads may fail.
-    pub(super) fn keep_open(&self, path: &str) {
-        let SstHandle::Cached(file) = self else { return };
+    /// Keeps the file open for the reads in progress, so that it can be deleted. Returns `false` if it cannot be
+    /// opened, or too many files are kept open.
+    pub(super) fn keep_open(&self, path: &str) -> bool {
+        let SstHandle::Cached(file) = self else { return true };
         let FileCache { cache, deleted, .. } = &*file.files;
         if deleted.load(Ordering::Relaxed) < cache.capacity().max(DELETED_OPEN_MIN)
             && let Ok(descriptors) = self.descriptors(path, ReadMode::Blocking)
@@ -110,6 +110,7 @@ impl SstHandle {
         {
             deleted.fetch_add(1, Ordering::Relaxed);
         }
+        file.kept.get().is_some()
     }
 
     /// Makes reads that find the file deleted report that `table` does not exist.

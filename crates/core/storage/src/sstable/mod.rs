@@ -216,10 +216,16 @@ impl SsTable {
         self.file.descriptors(&self.path, ReadMode::Blocking)
     }
 
-    /// Deletes the file of an SSTable that has left its table. Reads in progress can still use it.
-    pub(crate) fn remove(&self, fs: &dyn Fs) -> std::io::Result<()> {
-        self.file.keep_open(&self.path);
-        fs.remove(&self.path)
+    /// Deletes the file of an SSTable that has left its table. Returns `false`, and does nothing, if a read may be in
+    /// progress for which the file cannot be kept open. A failed deletion is only logged.
+    pub(crate) fn try_remove(self: &Arc<Self>, fs: &dyn Fs) -> bool {
+        if Arc::strong_count(self) > 1 && !self.file.keep_open(&self.path) {
+            return false;
+        }
+        if let Err(error) = fs.remove(&self.path) {
+            tracing::warn!(path = self.path, %error, "failed to remove a compacted SSTable; it will be removed at the next startup");
+        }
+        true
     }
 
     /// Notes that the SSTable's table is dropped, and the file about to be deleted.

@@ -1,7 +1,7 @@
 //! The memory and the file descriptors of SSTables do not grow with the data.
 
 use crate::support::{EngineTestRng, TABLES, latest, table_options};
-use dunlin_storage::{Engine, EngineError, EngineOptions, ReadMode};
+use dunlin_storage::{Engine, EngineError, EngineOptions, MaintenanceLane, ReadMode};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::{Durability, KeyRef, Micros, RecordValue, TableId, Token, TokenRange};
@@ -96,6 +96,30 @@ fn read_in_progress_outlives_the_deletion_of_its_closed_files() {
     for lookup in lookups {
         assert_eq!(lookup.finish(b"key", ReadMode::Blocking), Ok(Some(Micros(1))));
     }
+}
+
+#[test]
+fn files_that_cannot_all_stay_open_are_deleted_after_their_reads() {
+    let fs = MemFs::new();
+    let engine =
+        open(&fs, EngineOptions { open_files_max: 3, block_cache_bytes: 0, ..EngineOptions::default() });
+    let sstable_files = || fs.files().iter().filter(|(path, _)| path.ends_with(".sst")).count() as u64;
+    let mut lookups = Vec::new();
+    for row in 0..300 {
+        flush_rows(&engine, row..row + 1, 10);
+        lookups.push(engine.written_since(at(row), Micros(1)).expect("begin"));
+        if row % 10 == 9 {
+            engine.compact(None).expect("compact");
+        }
+    }
+    engine.maintenance(MaintenanceLane::Flush).expect("maintenance");
+    assert!(sstable_files() > engine.stats().tables[0].sstables);
+
+    for lookup in lookups {
+        assert_eq!(lookup.finish(b"key", ReadMode::Blocking), Ok(Some(Micros(1))));
+    }
+    engine.maintenance(MaintenanceLane::Flush).expect("maintenance");
+    assert_eq!(sstable_files(), engine.stats().tables[0].sstables);
 }
 
 #[test]

@@ -8,6 +8,7 @@ use crate::compaction::purge::PurgeRule;
 use crate::engine::state::{FrozenMemtable, LsmState, SstLevels, WindowCounts};
 use crate::engine::version_edit::VersionEdit;
 use crate::error::EngineError;
+use crate::fs::Fs;
 use crate::manifest::{self, Manifest, Removals};
 use crate::observer::{ObserverState, TableObserver};
 use crate::sstable::SsTable;
@@ -71,11 +72,16 @@ impl LsmTable {
 
         // Delete while holding the lock: a snapshot must find every file that the manifest lists.
         for input in inputs.iter().filter(|s| !kept.contains(&s.sequence)) {
-            if let Err(error) = input.remove(context.fs) {
-                tracing::warn!(path = input.path, %error, "failed to remove a compacted SSTable; it will be removed at the next startup");
+            if !input.try_remove(context.fs) {
+                self.obsolete.lock().push(input.clone());
             }
         }
         Ok(())
+    }
+
+    /// Deletes the files of the SSTables that have left the table, except those that a read may have to open again.
+    pub(crate) fn remove_obsolete(&self, fs: &dyn Fs) {
+        self.obsolete.lock().retain(|sstable| !sstable.try_remove(fs));
     }
 
     /// Returns a manifest that lists `sstables` at their levels, and records no flush, removal or note.
