@@ -15,10 +15,13 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Number of waiting writes from which further ones are rejected. It is below the 4,096 calls that a peer may have in flight, which reads need too.
+/// Number of waiting writes from which only the reserve is left. With that, they stay below the 4,096 calls that a peer may
+/// have in flight, which reads need too.
 const WAITING_MAX: usize = 3072;
-/// A table may always have `1 / RESERVED_SHARE` of the limits on waiting writes, so that no other table can take them all.
-const RESERVED_SHARE: usize = 16;
+/// Size of the reserve, in percent of the limits on waiting writes. It keeps one table from taking all places.
+const RESERVE_PERCENT: u64 = 20;
+/// Percentage of those limits below which a table may use the reserve.
+const SHORT_QUEUE_PERCENT: u64 = 5;
 /// Approximate size of a memtable entry without its record, in bytes.
 const ENTRY_BYTES: usize = 64;
 /// Bounds of the sleep after which a write looks at the backlog again. The lower one is the resolution of timers.
@@ -53,14 +56,44 @@ pub struct Backpressure {
 struct BackpressureState {
     /// The tables that were behind recently.
     tables: BTreeMap<TableId, TableQueue>,
-    waiting_bytes: usize,
+    waiting: QueueSize,
+    /// The totals, without the number of waiting writes.
     stats: BackpressureStats,
+}
+
+/// The number and the size of the waiting writes of a table or node.
+#[derive(Clone, Copy, Default)]
+struct QueueSize {
+    writes: usize,
+    bytes: usize,
+}
+
+impl QueueSize {
+    fn add(&mut self, bytes: usize) {
+        self.writes += 1;
+        self.bytes += bytes;
+    }
+
+    fn remove(&mut self, bytes: usize) {
+        self.writes -= 1;
+        self.bytes -= bytes;
+    }
+
+    /// Returns the larger of its shares of [`WAITING_MAX`] and of `bytes_max`, in percent.
+    fn percent(self, bytes_max: u64) -> u64 {
+        ((self.writes * 100 / WAITING_MAX) as u64).max(self.bytes as u64 * 100 / bytes_max.max(1))
+    }
+}
+
+/// Returns whether another write to a table may wait.
+fn has_room(node: QueueSize, table: QueueSize, bytes_max: u64) -> bool {
+    let reserve = if table.percent(bytes_max) < SHORT_QUEUE_PERCENT { RESERVE_PERCENT } else { 0 };
+    node.percent(bytes_max) < 100 + reserve
 }
 
 struct TableQueue {
     rate: WriteRate,
-    waiting: usize,
-    waiting_bytes: usize,
+    waiting: QueueSize,
     /// Last time at which a write had to wait.
     delayed_at: Option<MonoTime>,
 }
@@ -101,28 +134,23 @@ impl Backpressure {
         backlog: &Backlog,
     ) -> Option<StoreFuture<()>> {
         let now = runtime.mono();
-        let BackpressureState { tables, waiting_bytes, stats } = &mut *self.state.lock();
-        let new = || TableQueue { rate: WriteRate::new(now), waiting: 0, waiting_bytes: 0, delayed_at: None };
+        let BackpressureState { tables, waiting, stats } = &mut *self.state.lock();
+        let new =
+            || TableQueue { rate: WriteRate::new(now), waiting: QueueSize::default(), delayed_at: None };
         let queue = tables.entry(table).or_insert_with(new);
-        queue.rate.update(now, backlog, queue.waiting > 0);
+        queue.rate.update(now, backlog, queue.waiting.writes > 0);
         let turn = queue.rate.take_turn(bytes);
         let wait = queue.wait_for(turn, now)?;
 
         stats.delayed += 1;
         // The bound on their size follows the memory of the memtables, which they are about to enter.
-        let is_full =
-            |writes: usize, bytes: usize| writes >= WAITING_MAX || bytes as u64 >= backlog.memory.threshold;
-        if is_full(stats.waiting, *waiting_bytes)
-            && is_full(queue.waiting * RESERVED_SHARE, queue.waiting_bytes * RESERVED_SHARE)
-        {
+        if !has_room(*waiting, queue.waiting, backlog.memory.threshold) {
             queue.rate.cancel(turn, bytes);
             stats.rejected += 1;
             return Some(Box::pin(ready(Err(StoreError::Overloaded))));
         }
-        queue.waiting += 1;
-        queue.waiting_bytes += bytes;
-        stats.waiting += 1;
-        *waiting_bytes += bytes;
+        queue.waiting.add(bytes);
+        waiting.add(bytes);
 
         let write = WaitingWrite {
             backpressure: Arc::clone(self),
@@ -138,14 +166,16 @@ impl Backpressure {
 
     /// Returns the present statistics.
     pub fn stats(&self) -> BackpressureStats {
-        self.state.lock().stats
+        let state = self.state.lock();
+        BackpressureStats { waiting: state.waiting.writes, ..state.stats }
     }
 
     /// Returns the tables that have delayed a write in the last minute. Also frees the state of those that have long caught
     /// up, so it must be called now and then.
     pub fn delayed_tables(&self, now: MonoTime) -> Vec<TableId> {
         let tables = &mut self.state.lock().tables;
-        tables.retain(|_, queue| queue.waiting > 0 || now.since(queue.rate.updated()) < FORGOTTEN_AFTER);
+        tables
+            .retain(|_, queue| queue.waiting.writes > 0 || now.since(queue.rate.updated()) < FORGOTTEN_AFTER);
         let is_recent = |queue: &TableQueue| queue.delayed_at.is_some_and(|at| now.since(at) < REPORTED_FOR);
         tables.iter().filter(|(_, queue)| is_recent(queue)).map(|(table, _)| *table).collect()
     }
@@ -187,16 +217,47 @@ impl WaitingWrite {
 impl Drop for WaitingWrite {
     fn drop(&mut self) {
         let waited = self.runtime.mono().since(self.since);
-        let BackpressureState { tables, waiting_bytes, stats } = &mut *self.backpressure.state.lock();
+        let BackpressureState { tables, waiting, stats } = &mut *self.backpressure.state.lock();
         let queue = tables.get_mut(&self.table).expect("a table with waiting writes is kept");
-        queue.waiting -= 1;
-        queue.waiting_bytes -= self.bytes;
-        stats.waiting -= 1;
-        *waiting_bytes -= self.bytes;
+        queue.waiting.remove(self.bytes);
+        waiting.remove(self.bytes);
         stats.waited += waited;
         if !self.is_admitted {
             queue.rate.cancel(self.turn, self.bytes);
             stats.rejected += 1;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BYTES_MAX: u64 = 100 << 20;
+
+    /// Lets 100 tables in turn queue as many writes of `bytes` as they may. Returns the sizes of all queues, and of each.
+    fn fill(bytes: usize) -> (QueueSize, Vec<QueueSize>) {
+        let mut node = QueueSize::default();
+        let mut tables = vec![QueueSize::default(); 100];
+        for table in &mut tables {
+            while has_room(node, *table, BYTES_MAX) {
+                table.add(bytes);
+                node.add(bytes);
+            }
+        }
+        (node, tables)
+    }
+
+    #[test]
+    fn table_that_is_far_behind_leaves_room_for_others() {
+        let (_, tables) = fill(100);
+        assert_eq!(tables[0].writes, WAITING_MAX);
+        assert!(tables[1..=4].iter().all(|table| table.writes > 100));
+    }
+
+    #[test]
+    fn waiting_writes_are_bounded_for_any_number_of_tables() {
+        assert!(fill(100).0.writes < 4096);
+        assert_eq!(fill(1 << 20).0.bytes, 120 << 20);
     }
 }
