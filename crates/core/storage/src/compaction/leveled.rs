@@ -118,10 +118,16 @@ impl<'a> LeveledPicker<'a> {
     }
 
     /// Picks a compaction of level 0 into the base level, or within level 0 while it is small compared with the
-    /// data it overlaps.
+    /// data it overlaps, or that data is being compacted.
     fn choose_level0(&self) -> Option<CompactionPlan> {
         let CompactionOptions { level0_min, level0_max, .. } = *self.options;
         let Level0 { available, below, small } = self.level0(level0_min)?;
+        let Some(below) = below else {
+            // A cleanup or a full compaction may keep the base level for hours. A short wait is not worth a rewrite.
+            let inputs = tiered::level0_inputs(&available, self.options);
+            let inputs = inputs.filter(|_| available.len() >= level0_max / 4)?;
+            return Some(CompactionPlan::rewrite(inputs, 0, CompactionReason::IntraLevel0));
+        };
         if small && let Some(choice) = self.intra_level0(&available, level0_min.div_ceil(2)) {
             return Some(choice);
         }
@@ -130,7 +136,7 @@ impl<'a> LeveledPicker<'a> {
         if small && available.len() < (2 * level0_min).min(level0_max / 2) {
             return None;
         }
-        Some(plan(&available, &below?, self.targets.base, CompactionReason::Level0))
+        Some(plan(&available, &below, self.targets.base, CompactionReason::Level0))
     }
 
     /// Picks a level 0 compaction for a table that receives no writes. Two SSTables are enough, because every

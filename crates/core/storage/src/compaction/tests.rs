@@ -81,6 +81,14 @@ fn level_0_is_first_compacted_into_bottommost_level() {
 }
 
 #[test]
+fn level_0_is_compacted_within_itself_while_the_base_level_stays_busy() {
+    let with_flushes = |count| [flushed(count, 60), vec![busy(sst(100, 6, 90, 0, 1_000))]].concat();
+    check("a short wait", Compaction::Leveled, &with_flushes(11), None);
+    let expected = (&[0, 1, 2, 3, 4, 5][..], 0, CompactionReason::IntraLevel0, false);
+    check("a quarter of the limit", Compaction::Leveled, &with_flushes(12), Some(expected));
+}
+
+#[test]
 fn level_0_compaction_includes_overlapping_sstables() {
     let check = |what, more: &[CompactionCandidate], expected| {
         let level0 = (0..4).map(|i| sst(i, 0, 60, 100, 500));

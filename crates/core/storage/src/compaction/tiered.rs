@@ -18,10 +18,16 @@ pub(super) fn choose(
     let available: Vec<&CompactionCandidate> = candidates.iter().filter(|c| c.is_available()).collect();
     let level0: Vec<&CompactionCandidate> = available.iter().copied().filter(|c| c.level == 0).collect();
     let due = if level0_bytes >= bytes - level0_bytes { &available[..] } else { &[] };
-    let inputs = tier(&level0, options.inputs_min, options)
-        .or_else(|| smallest_near_stall(&level0, options))
-        .or_else(|| tier(due, options.inputs_min, options))?;
+    let inputs = level0_inputs(&level0, options).or_else(|| tier(due, options.inputs_min, options))?;
     Some(CompactionPlan::rewrite(inputs, 0, CompactionReason::Tier))
+}
+
+/// Returns the sequence numbers of the level 0 SSTables that are due to be merged with each other.
+pub(super) fn level0_inputs(
+    available: &[&CompactionCandidate],
+    options: &CompactionOptions,
+) -> Option<Vec<u64>> {
+    tier(available, options.inputs_min, options).or_else(|| smallest_near_stall(available, options))
 }
 
 /// Fallback when no tier is full: picks the smallest SSTables if there are so many that writes would soon be

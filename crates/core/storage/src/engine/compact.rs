@@ -71,9 +71,9 @@ impl Engine {
         };
 
         // Continue running compactions first, unless a table is near a write stall and needs a level 0
-        // compaction.
+        // compaction. A requested one may take hours, and has its caller's thread, so new ones come before it.
         if !tables.first().is_some_and(|t| near_stall(t, &jobs))
-            && let Some(part) = jobs.take(is_compaction)
+            && let Some(part) = jobs.take(|job| is_compaction(job) && !job.is_requested())
         {
             return Ok(NextCompaction::Part(part));
         }
