@@ -33,8 +33,10 @@ pub enum RangeEvent<'a> {
 
     /// A cleanup of the ranges that the node does not own has started ([`RangeStates::is_cleanup_due`]).
     CleanupStarted,
-    /// A cleanup is about to delete these ranges.
+    /// A cleanup is about to delete these ranges. They are not resynchronised until [`RangeEvent::DeletionEnded`].
     Deleting(&'a [TokenRange]),
+    /// The cleanup deletes nothing more, whether or not it succeeded.
+    DeletionEnded,
     /// The cleanup has deleted everything that the node does not own.
     CleanupEnded,
     /// A delayed write has reached a range that the node does not own.
@@ -168,10 +170,12 @@ impl RangeStates {
             RangeEvent::Dropped => self.ownership.remove(table),
             RangeEvent::CleanupStarted => self.ownership.update_unowned(table, |_| UnownedData::Cleaning),
             RangeEvent::Deleting(ranges) => {
+                self.trust.deleting.insert(table, ranges.iter().copied().collect());
                 self.trust.add_incomplete(table, ranges);
                 have_limits_changed = self.purge.invalidate(table, ranges);
                 effects.has_trust_changed = true;
             }
+            RangeEvent::DeletionEnded => _ = self.trust.deleting.remove(&table),
             RangeEvent::CleanupEnded => self.ownership.update_unowned(table, UnownedData::after_cleanup),
             RangeEvent::UnownedWrite => self.ownership.update_unowned(table, |_| UnownedData::Possible),
             RangeEvent::Corrupted(ranges) => {

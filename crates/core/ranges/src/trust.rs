@@ -122,6 +122,8 @@ pub(super) struct Trust {
     marks: u64,
     /// Tables from which a scrub is dropping data.
     scrubbing: BTreeSet<TableId>,
+    /// Ranges that a cleanup is deleting. The node may have gained them again since it began.
+    pub(super) deleting: RangesByTable,
     /// One entry for each time that ranges were gained, because each has a check of its own.
     unverified: Vec<(TableId, TokenRanges)>,
     pub(super) incomplete: IncompleteRanges,
@@ -280,7 +282,12 @@ impl Trust {
 
     pub(super) fn marks(&self) -> BTreeMap<TableId, LostMark> {
         let due = self.lost.iter().filter(|(_, loss)| loss.needs_resync() && self.rollback.is_none());
-        due.map(|(table, loss)| (*table, loss.mark.clone())).collect()
+        // Invariant R3: a resynchronisation fetches no record that the replica has, even if it is about to be deleted.
+        let marks = due.map(|(table, loss)| match self.deleting.get(table) {
+            Some(deleting) => (*table, loss.mark.part(&deleting.complement())),
+            None => (*table, loss.mark.clone()),
+        });
+        marks.filter(|(_, mark)| !mark.ranges.is_empty()).collect()
     }
 
     pub(super) fn lost(&self, table: TableId) -> &[TokenRange] {

@@ -1,6 +1,6 @@
 //! Cleanup: deletes the data of ranges that this node no longer owns, and finds old data in those that it gains.
 //!
-//! Ranges that the node does not own are emptied as soon as no topology change is in progress; streaming for an
+//! Ranges that the node does not own in any active layout are emptied; streaming for an
 //! aborted change leaves such data too. A range is deleted only after a majority of its owners has confirmed that it stores
 //! the range ([`CleanupPlan`]), so one without an owner is never deleted.
 //!
@@ -8,16 +8,20 @@
 //! is unverified at once. One loop finds out whether it does. Another one deletes data, and may have to queue behind
 //! other long-running work.
 
+mod plan;
+
+pub use plan::CleanupPlan;
+
 use crate::maintenance::{Maintenance, POLL_INTERVAL};
 use dunlin_ranges::{RangeEffects, RangeEvent, RangeStates};
 use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::replica::store::StoreError;
-use dunlin_replication::view::current::Views;
-use dunlin_replication::view::{TableView, View};
+use dunlin_replication::view::View;
 use dunlin_storage::{Engine, EngineError, TableContents};
 use dunlin_types::runtime::blocking;
 use dunlin_types::{MonoTime, TableId, TokenRange, TokenRanges};
 use parking_lot::Mutex;
+use plan::owned_ranges;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::{Arc, OnceLock};
@@ -26,6 +30,8 @@ use tokio::sync::Notify;
 
 /// Pause after a cleanup has run out of disk space, because each attempt may fill the disk for a moment.
 const FULL_DISK_PAUSE: Duration = Duration::from_secs(10);
+/// Longest pause after another failure.
+const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(300);
 
 /// Background task that tracks the owned ranges and deletes the data of the others.
 pub struct Cleanup {
@@ -35,8 +41,26 @@ pub struct Cleanup {
     /// Gained ranges that have not been checked for old data yet.
     gained: Mutex<Vec<GainedRanges>>,
     ownership_changed: Notify,
-    /// The error of each table's last cleanup, if that failed, and the earliest time of the next attempt.
-    failures: Mutex<BTreeMap<TableId, (StoreError, MonoTime)>>,
+    /// The tables whose last cleanup has failed.
+    failures: Mutex<BTreeMap<TableId, CleanupFailure>>,
+}
+
+/// The last error of a table's cleanup, and the times of its first and last failure in a row.
+struct CleanupFailure {
+    error: StoreError,
+    first: MonoTime,
+    last: MonoTime,
+}
+
+impl CleanupFailure {
+    /// Returns the earliest time of the next attempt. The pauses double, because each attempt flushes the table and cancels
+    /// its compactions, and a corrupt SSTable fails them all.
+    fn retry_at(&self) -> MonoTime {
+        self.last.after(match self.error {
+            StoreError::DiskFull(_) => FULL_DISK_PAUSE,
+            _ => self.last.since(self.first).min(FAILURE_PAUSE_MAX),
+        })
+    }
 }
 
 /// The views that the state of the ranges reflects.
@@ -65,7 +89,7 @@ impl Cleanup {
     /// Returns the tables whose cleanup is due and has failed, each with the last error.
     pub fn failures(&self) -> Vec<(TableId, StoreError)> {
         let failures: Vec<_> =
-            self.failures.lock().iter().map(|(id, (error, _))| (*id, error.clone())).collect();
+            self.failures.lock().iter().map(|(id, failure)| (*id, failure.error.clone())).collect();
         let is_due = |table| self.node.core().ranges.read(|states| states.is_cleanup_due(table));
         failures.into_iter().filter(|(table, _)| is_due(*table)).collect()
     }
@@ -125,9 +149,7 @@ impl Cleanup {
             let (id, ranges) = (table.def.id, missed.of(&table.keyspace.def));
             if !ranges.is_empty() && marked.insert(id, missed.epoch) != Some(missed.epoch) {
                 // Invariant S1: `Repairer::discard` has a preemption point, and the caller holds locks.
-                for range in ranges {
-                    self.node.repairer.trees().evict(id, *range);
-                }
+                self.node.repairer.evict_trees(id, ranges);
                 self.node.core().ranges.apply(id, RangeEvent::NotStreamed(ranges));
                 self.node.core().runtime.event("missed_gain_marked", id.0, missed.epoch);
             }
@@ -236,13 +258,15 @@ impl Cleanup {
         loop {
             runtime.sleep(POLL_INTERVAL).await;
             let Some(view) = self.followed.lock().view.clone() else { continue };
-            // Ownership is not final during a topology change, and a newer layout may assign a range to this node again.
-            if !matches!(&view.layouts[..], [layout] if layout.contains(view.me)) || views.is_behind() {
+            // A topology change is no obstacle, because it may need the space. A newer layout may assign a range to this
+            // node again.
+            if !view.read_layout().is_some_and(|layout| layout.contains(view.me)) || views.is_behind() {
                 continue;
             }
             self.failures.lock().retain(|table, _| view.table(*table).is_some());
             for table in view.tables().map(|table| table.def.id) {
-                let is_paused = self.failures.lock().get(&table).is_some_and(|(_, at)| runtime.mono() < *at);
+                let retry_at = self.failures.lock().get(&table).map(CleanupFailure::retry_at);
+                let is_paused = retry_at.is_some_and(|at| runtime.mono() < at);
                 let is_due = !is_paused && ranges.read(|states| states.is_cleanup_due(table));
                 if is_due && !views.load().supersedes(&view) {
                     self.clean(&view, table).await;
@@ -258,31 +282,23 @@ impl Cleanup {
 
         let had_data = Arc::new(OnceLock::new());
         let job = {
-            let plan = Arc::clone(&plan);
-            let views = Arc::clone(views);
-            let had_data = Arc::clone(&had_data);
+            let (plan, had_data) = (Arc::clone(&plan), Arc::clone(&had_data));
             move |engine: &Engine| -> Result<(), EngineError> {
-                // Ownership may have changed while the job was queued.
-                let Some(kept) = plan.keep(&views) else { return Ok(()) };
-                let contents = engine.contents(table)?;
-                let any = kept.complement().into_iter().any(|run| contents.has_records(run));
-                drop(contents);
-                if !any || engine.cleanup(table, &|| plan.keep(&views), &mut |_| ControlFlow::Continue(()))? {
-                    let _ = had_data.set(any);
-                }
+                let _ = had_data.set(plan.run(engine, &mut |_| ControlFlow::Continue(()))?);
                 Ok(())
             }
         };
         if let Err(error) = self.node.store.run_long(Box::new(job)).await {
             tracing::debug!(%table, %error, "failed to remove data of ranges that this node no longer owns; will retry");
-            let pause =
-                if matches!(error, StoreError::DiskFull(_)) { FULL_DISK_PAUSE } else { Duration::ZERO };
-            self.failures.lock().insert(table, (error, runtime.mono().after(pause)));
+            let now = runtime.mono();
+            let mut failures = self.failures.lock();
+            let first = failures.get(&table).map_or(now, |failure| failure.first);
+            failures.insert(table, CleanupFailure { error, first, last: now });
             return;
         }
         self.failures.lock().remove(&table);
 
-        let Some(&had_data) = had_data.get() else { return };
+        let Some(&Some(had_data)) = had_data.get() else { return };
         if had_data {
             self.node.repairer.invalidate(table, &plan.ranges);
             runtime.event("unowned_data_removed", table.0, 0);
@@ -326,59 +342,6 @@ impl GainedRanges {
         };
         self.ranges.iter().copied().filter(is_old).collect()
     }
-}
-
-/// Ranges of one table that cleanup may delete: those that this node does not own, except where the owners
-/// have not confirmed that they store them.
-pub struct CleanupPlan {
-    /// The view in which the owners confirmed that they store the ranges.
-    view: Arc<View>,
-    ranges: TokenRanges,
-    /// Number of vnodes that this node no longer owns but keeps, because their owners have not confirmed that
-    /// they store them.
-    pub unconfirmed: usize,
-}
-
-impl CleanupPlan {
-    /// Plans the cleanup of a table: for every vnode that this node stores but no longer owns, asks the
-    /// owners to confirm that they store it. Returns `None` if `view` has no ring yet or there is no such table.
-    pub async fn prepare(node: &Maintenance, view: &Arc<View>, table: TableId) -> Option<CleanupPlan> {
-        let layout = Arc::clone(view.newest_layout()?);
-        let owned = owned_ranges(view, view.table(table)?);
-        let unowned = owned.complement();
-
-        let contents = node.store.engine().contents(table).ok()?;
-        let runs = unowned.clone();
-        let find_stored = move || -> Vec<TokenRange> {
-            let with_data: TokenRanges = runs.into_iter().filter(|run| contents.has_records(*run)).collect();
-            let vnodes = layout.vnodes.iter().map(|vnode| layout.range_of(vnode));
-            vnodes.filter(|range| with_data.overlaps(*range) && contents.has_records(*range)).collect()
-        };
-        let stored = blocking(&*node.core().runtime, find_stored).await?;
-
-        let unconfirmed = node.repairer.unconfirmed_ranges(view, table, &stored).await;
-        let ranges = unowned.without(&unconfirmed.iter().copied().collect());
-        assert!(
-            !unconfirmed.iter().chain(owned.iter()).any(|range| ranges.overlaps(*range)),
-            "invariant L5: cleanup must keep the owned and the unconfirmed ranges"
-        );
-
-        if unconfirmed.len() < stored.len() {
-            node.repairer.discard(table, &ranges, RangeEvent::Deleting(&ranges));
-        }
-        Some(CleanupPlan { view: Arc::clone(view), ranges, unconfirmed: unconfirmed.len() })
-    }
-
-    /// Returns the token ranges that cleanup must not delete; `None` if ownership may have changed since this
-    /// plan was made.
-    pub fn keep(&self, views: &Views) -> Option<TokenRanges> {
-        (!views.is_behind() && !views.load().supersedes(&self.view)).then(|| self.ranges.complement())
-    }
-}
-
-/// Returns the ranges of a table that this node owns in any active layout, or has yet to hand over.
-fn owned_ranges(view: &View, table: &TableView) -> TokenRanges {
-    view.owned(table).iter().map(|vnode| vnode.range).collect()
 }
 
 #[cfg(test)]

@@ -92,6 +92,7 @@ fn model_fails_without_any_one_rule() {
         (Rule::HorizonIsSavedBeforeLossIsCleared, SCRUB, "P7"),
         (Rule::LossIsSavedBeforeRangeIsHeld, OWNERSHIP, "R2"),
         (Rule::UnownedWriteRepeatsCleanup, OWNERSHIP, "R2"),
+        (Rule::ResyncWaitsForCleanup, OWNERSHIP, "R2"),
         (Rule::LossIsSavedBeforeMarkerIsRemoved, ROLLBACK, "R2"),
         (Rule::HintIsAdmitted, HINTS, "R14"),
         (Rule::HintWaitsForResync, LOST_HINTS, "R14"),

@@ -73,6 +73,7 @@ pub enum Rule {
     HorizonIsSavedBeforeLossIsCleared,
     LossIsSavedBeforeRangeIsHeld,
     UnownedWriteRepeatsCleanup,
+    ResyncWaitsForCleanup,
     LossIsSavedBeforeMarkerIsRemoved,
     HintIsAdmitted,
     HintWaitsForResync,
@@ -89,9 +90,9 @@ pub enum Step {
     Verify,
     Scrub,
     MergeHint,
+    Cleanup,
     Resync,
     // The steps above are all that a node needs to recover.
-    Cleanup,
     Prune,
     EndRepair,
     AllowPurge,
@@ -119,7 +120,7 @@ use Step::*;
 #[rustfmt::skip]
 pub const STEPS: [Step; 30] = [
     BeginWrite(0), BeginWrite(1), BeginWrite(2), BeginWrite(3), Persist, EndWrite, CatchUp, Verify, Scrub, MergeHint,
-    Resync, Cleanup, Prune, EndRepair, AllowPurge, Reset, FailWrite, Crash, CleanRestart, RollBack, ChangeLayout,
+    Cleanup, Resync, Prune, EndRepair, AllowPurge, Reset, FailWrite, Crash, CleanRestart, RollBack, ChangeLayout,
     UnownedWrite, FindCorruption, StartRepair, WriteTombstone, ComputePurge, ClockBack, AdmitHint(0), AdmitHint(1),
     AdmitHint(2),
 ];
@@ -147,6 +148,8 @@ struct Process {
     scrub: Option<Phase>,
     resync: Option<(Phase, LostMark)>,
     cleanup: Option<Phase>,
+    /// If the layouts have changed during the cleanup: whether it had data left to delete.
+    outdated_cleanup: Option<bool>,
     /// Whether the running exchange has read the tombstone.
     repair: Option<bool>,
     /// The limit that the purger has computed and not applied yet.
@@ -465,8 +468,10 @@ impl World {
 
     fn change_layout(&mut self) {
         self.is_owned = !self.is_owned;
-        // The tasks give up when the layouts change.
-        self.process.cleanup = None;
+        // The tasks give up when the layouts change, but a cleanup may first finish an increment.
+        if self.process.cleanup.is_some() {
+            self.process.outdated_cleanup.get_or_insert(self.has_data);
+        }
         self.process.resync = None;
         self.follow_view();
         if self.is_owned && !self.has(Rule::LossIsSavedBeforeRangeIsHeld) {
@@ -490,16 +495,24 @@ impl World {
         self.process.cleanup = match self.process.cleanup {
             None => {
                 self.apply(RangeEvent::CleanupStarted);
-                self.apply(RangeEvent::Deleting(&[RANGE]));
+                self.apply_if(Rule::ResyncWaitsForCleanup, RangeEvent::Deleting(&[RANGE]));
                 Some(Phase::Announced)
             }
             Some(Phase::Announced) => {
-                [self.has_data, self.is_stale, self.is_tombstone_needed] = [false; 3];
-                self.purged = Micros(0);
+                if let Some(had_data) = self.process.outdated_cleanup {
+                    // It deletes only the SSTables with which it began.
+                    self.is_stale |= had_data;
+                } else {
+                    [self.has_data, self.is_stale, self.is_tombstone_needed] = [false; 3];
+                    self.purged = Micros(0);
+                }
                 Some(Phase::DataChanged)
             }
             Some(Phase::DataChanged) => {
-                self.apply(RangeEvent::CleanupEnded);
+                self.apply(RangeEvent::DeletionEnded);
+                if self.process.outdated_cleanup.take().is_none() {
+                    self.apply(RangeEvent::CleanupEnded);
+                }
                 None
             }
         }

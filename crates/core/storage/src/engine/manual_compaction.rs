@@ -60,7 +60,8 @@ impl Engine {
     ///
     /// SSTables entirely inside the deleted ranges are dropped, and those that straddle a boundary are
     /// rewritten. That happens in increments, each of which needs free space for a few SSTables. After a crash or an
-    /// error some tokens may be left, but with all their entries, so no older version of a key reappears.
+    /// error some tokens may be left, but with all their entries, so no older version of a key reappears. Nothing is deleted
+    /// after the call has returned.
     ///
     /// # Errors
     ///
@@ -131,22 +132,26 @@ impl Engine {
         while jobs.any(|j| j.id == id) {
             let (bytes_done, bytes_total) = (progress.bytes_done(), progress.bytes_total);
             if on_progress(EngineProgress { file: table.dir.clone(), bytes_done, bytes_total }).is_break() {
-                let rest = jobs.cancel(|j| j.id == id);
-                drop(jobs);
-                return self.finish_cancelled(rest).and(Err(EngineError::Interrupted));
+                return self.abort_job(jobs, id).and(Err(EngineError::Interrupted));
             }
             match self.step_or_wait(jobs, interrupts, |j| j.id == id) {
                 Ok(guard) => jobs = guard,
-                Err(error) => {
-                    let rest = self.jobs.lock().cancel(|j| j.id == id);
-                    self.finish_cancelled(rest)?;
-                    return Err(error);
-                }
+                Err(error) => return self.abort_job(self.jobs.lock(), id).and(Err(error)),
             }
         }
 
         drop(jobs);
         progress.error().map_or(Ok(Some(progress)), Err)
+    }
+
+    /// Cancels a job, and waits for the threads that are in one of its steps. They could still publish an increment.
+    fn abort_job(&self, mut jobs: MutexGuard<'_, BackgroundJobs>, id: u64) -> Result<(), EngineError> {
+        let queued = jobs.cancel(|job| job.id == id);
+        MutexGuard::unlocked(&mut jobs, || self.finish_cancelled(queued))?;
+        while jobs.any(|job| job.id == id) {
+            self.changed.wait(&mut jobs);
+        }
+        Ok(())
     }
 
     /// Cancels or waits for the table's compactions and ingestion, and returns the lock that keeps new ones from starting.

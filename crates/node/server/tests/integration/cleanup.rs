@@ -2,7 +2,8 @@
 
 use crate::hub::{Hub, run};
 use crate::support::{
-    config, is_converged, ok, start, start_cluster, stop, stop_all, three_disks, until, warns,
+    config, is_converged, ok, replicas, sleep, start, start_cluster, stop, stop_all, three_disks, until,
+    warns,
 };
 use dunlin_node::Node;
 use dunlin_node::config::Config;
@@ -15,6 +16,8 @@ use dunlin_types::{
 };
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 const KEYS: usize = 200;
 
@@ -68,6 +71,61 @@ fn status_says_while_a_cleanup_has_no_space() {
 
         disks[0].set_hook(None);
         until("the cleanup ends", || keys(&nodes[0], table).1 == 0 && !warns(&nodes[0], "cleanup")).await;
+        stop_all(&nodes).await;
+    });
+}
+
+#[test]
+fn cleanup_that_keeps_failing_is_tried_less_and_less_often() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let nodes = start_cluster(&hub, &disks, config_without_repair).await;
+        let table = nodes[0].view().schema.table("dunlin", "kv").expect("the default table").id;
+        for i in 0..KEYS {
+            ok(&nodes[0], &format!("INSERT INTO dunlin.kv (key, value) VALUES ('{i}', 'v')")).await;
+        }
+        write_unowned_record(&nodes[0], table).await;
+        nodes[0].store.engine().flush(None).expect("flush");
+
+        let attempts = Arc::new(AtomicUsize::new(0));
+        let counted = Arc::clone(&attempts);
+        disks[0].set_hook(Some(Box::new(move |operation: &FsOperation<'_>| {
+            let fails = operation.kind == FsOperationKind::Create && operation.path.ends_with(".sst");
+            counted.fetch_add(fails.into(), Ordering::Relaxed);
+            fails.then_some(FsFault::Error(std::io::ErrorKind::Other))
+        })));
+        sleep(Duration::from_secs(30)).await;
+        assert!((2..=7).contains(&attempts.load(Ordering::Relaxed)), "{attempts:?}");
+
+        disks[0].set_hook(None);
+        until("the cleanup ends", || keys(&nodes[0], table).1 == 0).await;
+        stop_all(&nodes).await;
+    });
+}
+
+#[test]
+fn cleanup_does_not_wait_for_a_topology_change() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let nodes = start_cluster(&hub, &disks, config_without_repair).await;
+        let table = nodes[0].view().schema.table("dunlin", "kv").expect("the default table").id;
+        ok(&nodes[0], &format!("CREATE KEYSPACE ks {}", replicas(2))).await;
+        ok(&nodes[0], "CREATE TABLE ks.t (k int PRIMARY KEY)").await;
+        for key in 0..30 {
+            ok(&nodes[0], &format!("INSERT INTO ks.t (k) VALUES ({key})")).await;
+        }
+        disks[0].set_hook(Some(Box::new(|operation: &FsOperation<'_>| {
+            let is_streamed = operation.path.contains("/ks/") && operation.path.ends_with(".sst");
+            (operation.kind == FsOperationKind::Write && is_streamed)
+                .then_some(FsFault::Error(std::io::ErrorKind::StorageFull))
+        })));
+        ok(&nodes[0], &format!("ALTER KEYSPACE ks {}", replicas(3))).await;
+        until("the change waits", || warns(&nodes[0], "which has no room")).await;
+
+        write_unowned_record(&nodes[0], table).await;
+        until("the record is removed", || keys(&nodes[0], table).1 == 0).await;
+        assert_eq!(nodes[0].view().layouts.len(), 2);
+        disks[0].set_hook(None);
         stop_all(&nodes).await;
     });
 }

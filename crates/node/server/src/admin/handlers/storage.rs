@@ -161,13 +161,13 @@ pub(super) async fn cleanup(
     scope: &TableScope,
 ) -> Result<TaskStatus, AdminError> {
     let tables = task_tables(node, scope).await?;
-    if node.membership.chain().is_none_or(|chain| chain.in_transition()) {
-        let message =
-            "a topology change is in progress: run cleanup when `nodetool layout` shows in_transition false";
-        return Err(AdminError::conflict(message));
+    let view = node.view();
+    if !view.read_layout().is_some_and(|layout| layout.contains(view.me)) {
+        return Err(AdminError::conflict(
+            "this node is not a member of the ring, and keeps its data until it has joined",
+        ));
     }
 
-    let view = node.view();
     let mut removals = Vec::new();
     for TaskTable { id, name, .. } in &tables {
         let removal = CleanupPlan::prepare(&node.maintenance(), &view, *id).await;
@@ -178,10 +178,7 @@ pub(super) async fn cleanup(
     let work: TaskBody<_> = Box::new(move |engine, _, report| {
         let mut cleaned = 0;
         for (table, name, removal) in &removals {
-            // Evaluated when the engine needs it, because the layout may have changed while the task was
-            // queued.
-            let keep = || weak.upgrade().and_then(|node| removal.keep(node.membership.views()));
-            cleaned += usize::from(engine.cleanup(*table, &keep, &mut |step| report(name, step))?);
+            cleaned += usize::from(removal.run(engine, &mut |step| report(name, step))?.is_some());
             if let Some(node) = weak.upgrade() {
                 node.repairer.invalidate(*table, &[TokenRange::ALL]);
             }
