@@ -5,6 +5,7 @@
 //! every deletion that was acknowledged at QUORUM.
 
 use dunlin_replication::message::restore::StoredSnapshotPart;
+use dunlin_types::schema::Replication;
 use dunlin_types::snapshot::{
     SnapshotConflictKind, SnapshotMember, SnapshotMetadata, SnapshotTableDef, find_conflicts,
 };
@@ -62,6 +63,8 @@ pub(super) struct RestoreParts {
     missing: Vec<SnapshotMember>,
     /// Whether the parts are from different rings.
     has_mixed_layouts: bool,
+    /// The replication of the table's keyspace, if that still exists.
+    pub replication: Option<Replication>,
 }
 
 impl RestoreParts {
@@ -97,7 +100,7 @@ impl RestoreParts {
         for at in too_old {
             all[at].trusted = TokenRanges::default();
         }
-        Some(RestoreParts { all, taken, missing, has_mixed_layouts })
+        Some(RestoreParts { all, taken, missing, has_mixed_layouts, replication: None })
     }
 
     /// Describes the nodes whose data is not restored; `None` if all of it is. `absence` says, by host id, why a
@@ -129,7 +132,24 @@ impl RestoreParts {
         }
     }
 
-    /// Returns whether every token has a trusted part, and lacks no more replicas than it has in any data centre. A
+    /// Returns the group in which the replicas of a data centre are counted. `SimpleStrategy` has one for all.
+    fn group<'a>(&self, data_center: &'a str) -> &'a str {
+        if matches!(self.replication, Some(Replication::Simple(_))) { "" } else { data_center }
+    }
+
+    /// Returns whether a group may have had replicas. Its parts tell, or else the keyspace.
+    fn has_replicas(&self, group: &str) -> bool {
+        let mut local = self.all.iter().filter(|part| self.group(part.data_center()) == group).peekable();
+        match &self.replication {
+            _ if local.peek().is_some() => local.any(|part| !part.held.is_empty()),
+            Some(Replication::NetworkTopology(factors)) => {
+                factors.get(group).is_some_and(|factor| *factor > 0)
+            }
+            _ => true,
+        }
+    }
+
+    /// Returns whether every token has a trusted part, and lacks no more replicas than it has in any group. A
     /// missing member counts as a replica of every token, because its ranges are not known.
     pub fn is_complete(&self) -> bool {
         // A new owner's part may be unfinished, so it cannot stand in for another.
@@ -139,19 +159,18 @@ impl RestoreParts {
         }
         let mut lacking: BTreeMap<&str, i64> = BTreeMap::new();
         for member in &self.missing {
-            let local = || self.all.iter().filter(|part| part.data_center() == member.data_center);
-            let has_replicas = local().next().is_none() || local().any(|part| !part.held.is_empty());
-            *lacking.entry(&member.data_center).or_default() += i64::from(has_replicas);
+            let group = self.group(&member.data_center);
+            *lacking.entry(group).or_default() += i64::from(self.has_replicas(group));
         }
-        let centers: Vec<&str> = self.all.iter().map(RestorePart::data_center).collect();
+        let groups: Vec<&str> = self.all.iter().map(|part| self.group(part.data_center())).collect();
         let ranges = self.all.iter().flat_map(|part| part.held.iter().chain(part.trusted.iter()));
         let starts: BTreeSet<u64> =
             ranges.flat_map(|range| [range.first.0, range.last.0.saturating_add(1)]).chain([0]).collect();
         starts.into_iter().all(|token| {
             let at = TokenRange::single(Token(token));
             let mut surplus = lacking.clone();
-            for (part, center) in self.all.iter().zip(&centers).filter(|(part, _)| part.held.overlaps(at)) {
-                *surplus.entry(center).or_default() += if part.trusted.overlaps(at) { -1 } else { 1 };
+            for (part, group) in self.all.iter().zip(&groups).filter(|(part, _)| part.held.overlaps(at)) {
+                *surplus.entry(group).or_default() += if part.trusted.overlaps(at) { -1 } else { 1 };
             }
             surplus.values().all(|more| *more <= 0) && self.all.iter().any(|part| part.trusted.overlaps(at))
         })
@@ -210,6 +229,23 @@ mod tests {
         let mut outsider = part(0, 1, &[]);
         outsider.about.members.clear();
         assert!(RestoreParts::select(vec![outsider]).is_none());
+    }
+
+    #[test]
+    fn missing_data_centre_is_needed_only_if_it_has_a_replication_factor() {
+        let is_complete = |replication| {
+            let mut parts = vec![part(0, 1, &[]), part(1, 1, &[])];
+            for part in &mut parts {
+                part.about.members[2].data_center = "far".to_owned();
+            }
+            RestoreParts { replication, ..RestoreParts::select(parts).unwrap() }.is_complete()
+        };
+        let with_far =
+            |factor| Replication::NetworkTopology([(String::new(), 2), ("far".to_owned(), factor)].into());
+        assert!(is_complete(Some(Replication::Simple(3))));
+        assert!(is_complete(Some(with_far(0))));
+        assert!(!is_complete(Some(with_far(1))));
+        assert!(!is_complete(None));
     }
 
     #[test]

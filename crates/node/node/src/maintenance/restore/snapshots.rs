@@ -74,6 +74,8 @@ impl TableRestore {
             )
         })?;
         let view = calls.coordinator.core().views.load();
+        let keyspace = table.split_once('.').and_then(|(keyspace, _)| view.schema.keyspace(keyspace));
+        parts.replication = keyspace.map(|keyspace| keyspace.replication.clone());
         let lacking = parts.lacking(name, |id| {
             let host = view.peers.keys().find(|host| host.to_string() == id)?;
             Some(
