@@ -21,6 +21,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const ACCESS_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum time to open the other files, or to read a batch.
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
+/// Least time for which a request begins further batches. The command shows progress only when a request ends.
+const SLICE_TIME_MIN: Duration = Duration::from_secs(2);
+/// Multiple of the time to open a slice for which a request lasts, because the next one must open it again.
+const OPEN_TIME_FACTOR: u32 = 20;
 /// The only reason that a caller gets if the node does not see the files that it has named.
 const NO_ACCESS: &str = "it does not see the same files, as its log explains";
 
@@ -49,7 +53,7 @@ impl BackupAccess {
         BackupAccess { open, jobs: Arc::new(Semaphore::new(RESTORE_JOBS_MAX.into())) }
     }
 
-    /// Writes the first records of a slice: at least one batch, and further ones for 20 s. Idempotent.
+    /// Writes the first records of a slice: at least one batch, and further ones for 2 to 20 s. Idempotent.
     ///
     /// # Errors
     ///
@@ -65,6 +69,8 @@ impl BackupAccess {
         let permit = permit.map_err(busy).map_err(RestoreWriteError::Unacknowledged)?;
         let unreadable = |reason| Ok(LoadFilesResponse { unreadable: Some(reason), ..Default::default() });
 
+        let runtime = writer.runtime();
+        let began = runtime.mono();
         let location = slice.location.clone();
         let lost = slice.skip_corrupt.then(UnreadableSstRanges::default);
         let mut reader = match self.open_slice(writer, slice, lost.clone(), permit).await {
@@ -72,8 +78,8 @@ impl BackupAccess {
             Err(reason) => return unreadable(reason),
         };
 
-        let runtime = writer.runtime();
-        let until = runtime.mono().after(SLICE_TIME);
+        let opened = runtime.mono();
+        let until = opened.after((opened.since(began) * OPEN_TIME_FACTOR).clamp(SLICE_TIME_MIN, SLICE_TIME));
         let mut records = 0;
         let mut next = reader.position();
         while next.is_some() && (records == 0 || runtime.mono() < until) {
