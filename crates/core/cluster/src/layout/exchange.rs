@@ -6,10 +6,8 @@ use crate::error::{ExchangeError, MetadataError};
 use crate::layout::store;
 use crate::membership::shared::MembershipCore;
 use crate::message::{ChainMessage, MembershipMessage};
-use crate::schema::distributor::SchemaDistributor;
 use dunlin_ring::LayoutChain;
 use dunlin_types::runtime::timeout;
-use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,7 +17,7 @@ use std::time::Duration;
 const BROADCAST_INTERVAL: Duration = Duration::from_millis(2);
 /// Maximum number of peers to which a changed chain is pushed at once. Other peers get it from those, or see the new
 /// digest in gossip and fetch it.
-const BROADCAST_PEERS_MAX: usize = 7;
+pub(crate) const BROADCAST_PEERS_MAX: usize = 7;
 /// Increase of [`throttle_delay`] for each live peer beyond [`BROADCAST_PEERS_MAX`].
 const DELAY_PER_PEER: Duration = Duration::from_micros(500);
 /// Time for which a broadcast waits for the responses.
@@ -105,30 +103,6 @@ pub(crate) async fn fetch_epoch(core: &Arc<MembershipCore>, address: SocketAddr,
         store::wait_until_saved(core).await;
     }
     core.epoch() >= epoch
-}
-
-/// Makes a chain known on which the voters have just agreed. If that fails, they find it among their votes.
-pub(crate) async fn publish_decision(
-    core: &Arc<MembershipCore>,
-    distributor: &Arc<SchemaDistributor>,
-    decided: &LayoutChain,
-) {
-    if decided.completed().contains(core.me()) {
-        core.update_state(|state| state.draft().map(|chain| chain.merge(decided)));
-        return store::wait_until_saved(core).await;
-    }
-
-    // A node that leaves learns of that only from one that stays. It may be stopped at once, and without its vote the
-    // others might not find the decision again.
-    let mut members = core.state.lock().live_members();
-    members.retain(|(host, _)| decided.completed().contains(*host));
-    members.truncate(BROADCAST_PEERS_MAX);
-
-    // Invariant L6: the next epoch starts from this node's schema, so that goes first.
-    join_all(members.iter().map(|(_, address)| distributor.exchange_schema(*address))).await;
-    let message =
-        MembershipMessage::Chain(ChainMessage { chain: Some(decided.clone()), ..chain_message(core) });
-    join_all(members.iter().map(|(_, address)| core.send_request(*address, &message))).await;
 }
 
 /// Returns the time to add between two broadcasts, and between two gossip rounds that changes cause. The size of a chain

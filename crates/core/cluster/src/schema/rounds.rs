@@ -4,9 +4,9 @@
 //! ends when a proposal with the next chain is chosen. Such a proposal never changes the schema.
 
 use crate::error::{ExchangeError, MetadataError};
-use crate::layout::exchange;
+use crate::layout::{exchange, store};
 use crate::membership::shared::{CommittedSchema, MembershipCore};
-use crate::message::MembershipMessage;
+use crate::message::{ChainMessage, MembershipMessage};
 use crate::schema::acceptor::{SchemaAcceptor, SchemaProposal, Vote, VoteRequest, epoch_of, first_round};
 use crate::schema::distributor::SchemaDistributor;
 use crate::schema::electorate::{Electorate, PhaseQuorum};
@@ -15,6 +15,7 @@ use dunlin_ring::LayoutChain;
 use dunlin_types::HostId;
 use dunlin_types::consistency::majority;
 use dunlin_types::schema::{Schema, SchemaStamp};
+use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -92,9 +93,32 @@ impl VotingRounds {
         let is_chosen =
             self.collect_votes(electorate, ballot, next.schema_version(), proposal).await.is_some();
         if is_chosen {
-            exchange::publish_decision(&self.core, &self.distributor, next).await;
+            self.publish_decision(next).await;
         }
         is_chosen
+    }
+
+    /// Makes a chain known on which the voters have just agreed. If that fails, they find it among their votes.
+    async fn publish_decision(&self, decided: &LayoutChain) {
+        let VotingRounds { core, distributor, .. } = self;
+        if decided.completed().contains(core.me()) {
+            core.update_state(|state| state.draft().map(|chain| chain.merge(decided)));
+            return store::wait_until_saved(core).await;
+        }
+
+        // A node that leaves learns of that only from one that stays. It may be stopped at once, and without its vote the
+        // others might not find the decision again.
+        let mut members = core.state.lock().live_members();
+        members.retain(|(host, _)| decided.completed().contains(*host));
+        members.truncate(exchange::BROADCAST_PEERS_MAX);
+
+        // Invariant L6: the next epoch starts from this node's schema, so that goes first.
+        join_all(members.iter().map(|(_, address)| distributor.exchange_schema(*address))).await;
+        let message = MembershipMessage::Chain(ChainMessage {
+            chain: Some(decided.clone()),
+            ..exchange::chain_message(core)
+        });
+        join_all(members.iter().map(|(_, address)| core.send_request(*address, &message))).await;
     }
 
     /// Runs one phase: prepare if `next` is `None`, otherwise accept of `next`, which is based on the committed schema

@@ -3,7 +3,7 @@
 //! Safe Rust can run no code between `fork` and `exec`, and a shell would alter the environment. So the new process first
 //! runs this executable, as the launcher. That waits for a byte from a pipe, and then replaces itself with the command.
 
-use super::{FAILED, NOT_FOUND, NOT_STARTED};
+use super::status::{FAILED, NOT_FOUND, NOT_STARTED};
 use dunlin_terminal::errln;
 use rustix::io::{FdFlags, fcntl_setfd};
 use std::ffi::OsString;

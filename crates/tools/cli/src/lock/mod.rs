@@ -1,7 +1,10 @@
-//! `dunlin lock`: runs a command while it holds a lease. Its own exit statuses are those of `timeout` in GNU coreutils.
+//! `dunlin lock`: runs a command while it holds a lease.
 
 pub mod launcher;
+mod status;
 mod supervisor;
+
+pub use status::FAILED;
 
 use crate::settings::{ConnectArgs, Settings};
 use crate::table_client::TIMEOUT;
@@ -9,20 +12,12 @@ use anyhow::Context as _;
 use clap::Args;
 use dunlin_client::{Client, ClientError, Lease, LeaseError, TableName};
 use dunlin_terminal::{errln, parse_seconds};
+use status::STILL_HELD;
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
 use supervisor::CommandSupervisor;
-
-/// Exit status if another holder kept the lock for the whole wait.
-const STILL_HELD: u8 = 124;
-/// Exit status if the lock was lost, or `dunlin lock` itself failed.
-pub const FAILED: u8 = 125;
-/// Exit status if the command exists, but cannot be started.
-const NOT_STARTED: u8 = 126;
-/// Exit status if the command does not exist.
-const NOT_FOUND: u8 = 127;
 
 /// The default table of locks.
 const LOCKS_TABLE: &str = "dunlin.locks";
