@@ -60,6 +60,9 @@ const COLUMNS: Actor = Actor { host: HostId(*b"columns.\0\0\0\0\0\0\0\0"), gener
 /// Actor whose version vector entry is the time of [`Context::note_hinted`]. No dot has it. It is stored, and must not change.
 const HINTED: Actor = Actor { host: HostId(*b"hinted..\0\0\0\0\0\0\0\0"), generation: Generation(1) };
 
+/// Actor whose version vector entry counts the calls of [`Context::note_expiry`]. No dot has it. It is stored, and must not change.
+const EXPIRED: Actor = Actor { host: HostId(*b"expired.\0\0\0\0\0\0\0\0"), generation: Generation(1) };
+
 /// Causal context: a set of writes to one key, stored as a version vector (all writes of an actor up to a
 /// counter) plus intervals of dots above it.
 ///
@@ -130,6 +133,11 @@ impl Context {
     pub fn take_hinted(&mut self) -> Option<Micros> {
         let at = self.vector.binary_search_by_key(&HINTED, |e| e.0).ok()?;
         Some(Micros(self.vector.remove(at).1))
+    }
+
+    /// Notes that a further value of a covered write was [deleted as expired](crate::record::trim::expiry_as_deletion).
+    pub fn note_expiry(&mut self) {
+        self.advance(EXPIRED, self.counter(EXPIRED).saturating_add(1));
     }
 
     /// Returns whether the context covers the write `dot`.

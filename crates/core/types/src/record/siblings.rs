@@ -87,6 +87,11 @@ impl SiblingSet {
         self.seen.note_hinted(time);
     }
 
+    /// Like [`Context::note_expiry`], for the context of this set.
+    pub(super) fn note_expiry(&mut self) {
+        self.seen.note_expiry();
+    }
+
     /// Shrinks the version vector by replacing the entries of `last` and of all earlier starts of its host
     /// with one entry that covers all their writes. Does nothing if a sibling written by one of them remains.
     /// See [`Context::close`].

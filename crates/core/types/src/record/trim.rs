@@ -129,10 +129,15 @@ fn may_have_dropped(bytes: &[u8], is_dropped: impl Fn(ColumnId) -> bool) -> bool
 
 /// Returns a record that makes the expiry of the cells that have expired at `now` independent of clocks: merged into
 /// `record`, it trims them. It does not hide a renewal that `record` has missed. Returns `None` if there are none.
+///
+/// Invariant P6: repair and streaming must pass this on, although they disregard what compaction has trimmed. Siblings
+/// therefore note it in their context, and the tombstone of a last-write-wins cell expires a microsecond later.
 pub fn expiry_as_deletion(record: &Record, now: Micros) -> Option<Record> {
     let Record::Latest(latest) = record else {
         let trimmed = record.with_bytes(|bytes| trim_expired(bytes, Micros(now.0.saturating_add(1))));
-        return Record::decode(&trimmed.ok()??).ok();
+        let Record::Siblings(mut set) = Record::decode(&trimmed.ok()??).ok()? else { return None };
+        set.note_expiry();
+        return Some(Record::Siblings(set));
     };
     let mut stored = RawRow::open(latest.as_raw()).ok()?;
     let cells = std::iter::from_fn(|| stored.next_cell().ok()?);
@@ -141,7 +146,11 @@ pub fn expiry_as_deletion(record: &Record, now: Micros) -> Option<Record> {
         column,
         path: Bytes::copy_from_slice(path),
         origin: value.origin,
-        value: RecordValue { written: value.written, expires: value.expires, data: None },
+        value: RecordValue {
+            written: value.written,
+            expires: value.expires.map(|at| Micros(at.0.saturating_add(1))),
+            data: None,
+        },
     });
     let row: Row = tombstones.collect();
     (!row.cells().is_empty()).then(|| Record::Latest(LwwRecord::from_row(&row)))
@@ -324,6 +333,18 @@ mod tests {
                 }
                 prop_assert_eq!(read(&merged, Micros(1)), read(&record, now));
                 prop_assert_eq!(expiry_as_deletion(&merged, now), None);
+            }
+        }
+
+        #[test]
+        fn repair_tells_an_expiry_that_a_condition_has_seen_from_trimming(a in writes(), b in writes(), now in 5u64..13) {
+            let compared = |record: &Record| trim(record, u64::MAX);
+            for record in records(&a, &b) {
+                let Some(deletion) = expiry_as_deletion(&record, Micros(now)) else { continue };
+                let deleted = compared(&merged(&record, &deletion));
+                prop_assert_ne!(&deleted, &compared(&record));
+                // Compaction may trim an SSTable that lacks the deletion.
+                prop_assert_eq!(deleted, compared(&merged(&compared(&record), &deletion)));
             }
         }
 

@@ -322,6 +322,6 @@ fn cell_that_was_seen_expired_is_purged_by_its_expiry() {
         expired.value.expires = Some(at(9_000_000));
         let deletion = expiry_as_deletion(&record([expired]), at(9_000_000)).unwrap();
         let view = RecordBytes::from_record(&deletion).view().unwrap();
-        assert_eq!(view.purgeable_at(), Some(at(9_000_000)));
+        assert_eq!(view.purgeable_at(), Some(at(9_000_001)));
     }
 }

@@ -67,10 +67,11 @@ impl<'a> ClockDescriber<'a> {
     }
 
     fn vector(&self, seen: &Context) -> Vec<ClockEntry> {
-        // A context keeps these two notes as entries of its vector, but they stand for no writes.
+        // A context keeps these notes as entries of its vector, but they stand for no writes.
         let mut notes = Context::new();
         notes.note_column(1);
         notes.note_hinted(Micros(1));
+        notes.note_expiry();
         let writers = seen.vector().iter().filter(|(actor, _)| notes.counter(*actor) == 0);
 
         let entry = |actor, first, last| ClockEntry {
