@@ -101,7 +101,8 @@ pub fn with_shared_input<T>(input: &Bytes, deserialise: impl FnOnce() -> T) -> T
 }
 
 /// Like [`share_or_copy`], for the buffer of the current [`with_shared_input`].
-pub(crate) fn share_input(part: &[u8]) -> Bytes {
+#[inline]
+pub fn share_input(part: &[u8]) -> Bytes {
     INPUT.with_borrow(|input| share_or_copy(part, input))
 }
 
@@ -269,7 +270,7 @@ impl<'a> ByteReader<'a> {
     /// # Errors
     ///
     /// Fails if the length is invalid or exceeds the remaining input.
-    #[inline]
+    #[inline(always)]
     pub fn slice(&mut self, what: &'static str) -> Result<&'a [u8], DecodeError> {
         let length = self.count(1, what)?;
         let slice = &self.bytes[self.offset..self.offset + length];

@@ -14,7 +14,6 @@ pub const ROUND_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 
 const HASH_BYTES: u8 = 16;
 const PREFIX_BYTES: usize = 2 + HASH_BYTES as usize;
-const RECEIPT_SUFFIX_BYTES: usize = 18;
 const CLIENT_TAG: u8 = 0;
 const SERVER_TAG: u8 = 1;
 
@@ -31,6 +30,22 @@ pub struct Ballot {
 impl Ballot {
     /// Ballot that is lower than any ballot a proposer uses.
     pub const NONE: Ballot = Ballot { round: 0, host: HostId::NONE };
+
+    /// Length of a ballot's [encoding](Self::to_bytes).
+    pub const BYTES: usize = 24;
+
+    /// Returns the round in big-endian bytes, and then the host. These bytes sort as ballots do.
+    #[inline]
+    pub fn to_bytes(self) -> [u8; Ballot::BYTES] {
+        concat(&self.round.to_be_bytes(), &self.host.0)
+    }
+
+    /// Reverses [`Self::to_bytes`].
+    #[inline]
+    pub fn from_bytes(bytes: [u8; Ballot::BYTES]) -> Ballot {
+        let [a, b, c, d, e, f, g, h, host @ ..] = bytes;
+        Ballot { round: u64::from_be_bytes([a, b, c, d, e, f, g, h]), host: HostId(host) }
+    }
 
     /// Returns the ballot of `host` for the following round.
     pub fn next(self, host: HostId) -> Ballot {
@@ -152,6 +167,9 @@ pub enum ReceiptId {
 }
 
 impl ReceiptId {
+    /// Length of a [suffix](Self::suffix).
+    pub const SUFFIX_BYTES: usize = 18;
+
     /// Returns the id as 16 bytes, which do not say who chose it.
     pub fn to_request_id(self) -> [u8; 16] {
         match self {
@@ -165,12 +183,14 @@ impl ReceiptId {
         if let ReceiptId::Server { issued, .. } = self { Some(issued) } else { None }
     }
 
-    pub(crate) fn suffix(self) -> [u8; RECEIPT_SUFFIX_BYTES] {
+    /// Returns the key suffix of the receipt in its register.
+    pub fn suffix(self) -> [u8; ReceiptId::SUFFIX_BYTES] {
         let tag = if self.issued().is_some() { SERVER_TAG } else { CLIENT_TAG };
         concat(&[ROW, tag], &self.to_request_id())
     }
 
-    pub(crate) fn from_suffix(suffix: &[u8]) -> Option<ReceiptId> {
+    /// Reverses [`Self::suffix`]; `None` for the suffix of any other record.
+    pub fn from_suffix(suffix: &[u8]) -> Option<ReceiptId> {
         match suffix {
             [ROW, CLIENT_TAG, id @ ..] => id.try_into().ok().map(ReceiptId::Client),
             [ROW, SERVER_TAG, id @ ..] => {
@@ -187,35 +207,37 @@ impl ReceiptId {
 ///
 /// Each register is a [partition](crate::partition::key) under the token of the partition that it orders. Its static
 /// row is the acceptor's state, and its rows are receipts.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
-pub struct RegisterKey([u8; HASH_BYTES as usize]);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct RegisterKey(pub [u8; HASH_BYTES as usize]);
 
 /// Returns the key of a partition's register. It is a hash, because a partition key of the maximum length
 /// would leave no space for a request id.
 pub fn register_key(partition: &[u8], scope: &PaxosScope) -> RegisterKey {
-    let mut hasher = blake3::Hasher::new();
     let name = scope.name().as_bytes();
-    hasher.update(&(name.len() as u64).to_be_bytes()).update(name).update(partition);
-    RegisterKey(*hasher.finalize().as_bytes().first_chunk().expect("a BLAKE3 hash has 32 bytes"))
+    let hash = blake3::hash(&[&(name.len() as u64).to_be_bytes(), name, partition].concat());
+    RegisterKey(*hash.as_bytes().first_chunk().expect("a BLAKE3 hash has 32 bytes"))
 }
 
 impl RegisterKey {
     /// Returns the prefix of the register's storage keys, which addresses a bundle of receipts.
+    #[inline]
     pub fn prefix(self) -> [u8; PREFIX_BYTES] {
         concat(&[0, HASH_BYTES], &self.0)
     }
 
     /// Returns the storage key of the acceptor's state.
+    #[inline]
     pub fn state(self) -> [u8; PREFIX_BYTES + 1] {
         concat(&self.prefix(), &[STATICS])
     }
 
     /// Returns the storage key of a receipt.
-    pub fn receipt(self, id: &ReceiptId) -> [u8; PREFIX_BYTES + RECEIPT_SUFFIX_BYTES] {
+    pub fn receipt(self, id: &ReceiptId) -> [u8; PREFIX_BYTES + ReceiptId::SUFFIX_BYTES] {
         concat(&self.prefix(), &id.suffix())
     }
 }
 
+#[inline]
 fn concat<const A: usize, const B: usize, const SUM: usize>(first: &[u8; A], second: &[u8; B]) -> [u8; SUM] {
     const { assert!(A + B == SUM) };
     let mut both = [0; SUM];

@@ -34,7 +34,9 @@ fn opaque(of_type: &str) -> Vec<u8> {
     match of_type.trim_end_matches('>').rsplit("::").next() {
         Some("LayoutChain") => std::fs::read(golden("../../crates/core/ring/tests/golden/chain")).unwrap(),
         Some("Record" | "RecordBytes") => b"\x02sixteen byte id.\x01\x07\x02\x01v".to_vec(),
-        Some("PaxosRecord") => b"\x06\0\0\0\0\0\0\0\x07sixteen byte id.".to_vec(),
+        // `message/paxos_codec` tests the other actions and responses.
+        Some("PaxosRequest") => b"table id8 bytes.\x01ksixteen byte key\0\x03\x01\0\0".to_vec(),
+        Some("PaxosResponse") => b"\0\0\0\0\0\0\0\0\x07sixteen byte id.".to_vec(),
         _ => b"bytes".to_vec(),
     }
 }

@@ -5,6 +5,7 @@
 
 pub mod hints;
 pub mod paxos;
+mod paxos_codec;
 mod rejection;
 pub mod relay;
 pub mod repair;

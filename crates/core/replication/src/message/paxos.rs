@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 pub const CLOSING_BATCH_MAX: usize = 64;
 
 /// Request for one step of an acceptor. Safe to repeat.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug)]
 pub struct PaxosRequest {
     /// Address in the base table: of the partition's prefix, or of its row without clustering columns.
     pub at: KeyAddress,
@@ -28,7 +28,7 @@ pub struct PaxosRequest {
 }
 
 /// Operation of an acceptor on its register.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug)]
 pub enum PaxosAction {
     /// Promises a ballot.
     Prepare(Ballot),
@@ -45,7 +45,7 @@ pub enum PaxosAction {
 }
 
 /// The rows and receipts that waiting statements need.
-#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Default)]
 pub struct PaxosReads {
     /// Slices of the partition; `None` reads the row of a table without clustering columns.
     pub rows: SmallVec<[Option<Slice>; 1]>,
@@ -70,7 +70,7 @@ impl PaxosReads {
 }
 
 /// Response to a [`PaxosRequest`]. In either case, the committed changes of an `Accept` are durable.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug)]
 pub enum PaxosResponse {
     /// The acceptor has promised, accepted or read.
     Granted(PaxosVote),
@@ -79,7 +79,7 @@ pub enum PaxosResponse {
 }
 
 /// A granted vote, with the results of its reads.
-#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Default)]
 pub struct PaxosVote {
     /// The acceptor's state before the step; the default for an `Accept`.
     pub state: PaxosRecord,

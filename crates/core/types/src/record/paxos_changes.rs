@@ -6,7 +6,7 @@ use super::paxos_state::{PaxosRecord, RawChanges};
 use super::raw::{RecordView, latest_value, put_single_cell_record};
 use super::row::RawRow;
 use super::value::{Origin, RawValue};
-use crate::codec::{DecodeError, stable};
+use crate::codec::{DecodeError, put_varint, stable};
 use crate::key::Key;
 use crate::paxos::{ChangeSet, PaxosScope, Proposal, ReceiptId};
 use crate::schema::MARKER;
@@ -125,7 +125,9 @@ impl Receipt {
     fn encode(&self, out: &mut Vec<u8>, payload: &mut Vec<u8>) {
         let stored_at = self.written.max(self.id.issued().unwrap_or_default());
         payload.clear();
-        stable::append(payload, &(stored_at.0 - self.written.0, self.fingerprint, &self.outcome));
+        put_varint(payload, stored_at.0 - self.written.0);
+        payload.extend_from_slice(&self.fingerprint);
+        stable::append(payload, &self.outcome);
         out.clear();
         let expires = Some(self.expires);
         let cell = RawValue { origin: Origin::Client, written: stored_at, expires, data: Some(payload) };
