@@ -33,6 +33,11 @@ impl MergedRecord {
         self.merged.as_deref().or(self.first.as_deref())
     }
 
+    #[inline]
+    pub(super) fn is_paxos_state(&self) -> bool {
+        matches!(self.current(), Some([Record::PAXOS, ..]))
+    }
+
     pub(super) fn add(&mut self, record: &[u8], file: &str) -> Result<(), EngineError> {
         match (&mut self.merged, &self.first) {
             (Some(joined), _) => merge_into(joined, record, &mut self.scratch, file)?,

@@ -96,18 +96,14 @@ pub(crate) fn lookup(
     key: &[u8],
     mode: ReadMode,
 ) -> Result<(Option<Bytes>, LogPosition), EngineError> {
-    let mut head = match split_member(key) {
-        Some((prefix, row)) => {
-            Some(PartitionHead::new(token, prefix, WantedRows::One(row)).with_sstables(state, mode)?)
-        }
-        None => None,
-    };
+    let mut head =
+        split_member(key).map(|(prefix, row)| PartitionHead::new(token, prefix, WantedRows::One(row)));
 
     let mut found = MergedRecord::default();
     for shard in state.memtables().filter_map(|memtable| memtable.lock(token)) {
         let Some(entries) = shard.entries(token) else { continue };
         found.add_memtable(&entries, key)?;
-        if let Some(head) = &mut head {
+        if let Some(head) = head.as_mut().filter(|_| !found.is_paxos_state()) {
             head.add_memtable(&entries)?;
         }
     }
@@ -115,9 +111,15 @@ pub(crate) fn lookup(
         found.add_sstable(sstable, token, key, mode)?;
     }
 
+    // No range tombstone covers an acceptor's state, which every step of Paxos reads.
+    let is_coverable = !found.is_paxos_state();
     let position = found.position;
     let record = found.into_bytes();
-    if let Some((head, stored)) = head.as_ref().zip(record.as_ref()) {
+    if is_coverable
+        && let Some(stored) = &record
+        && let Some(head) = head
+    {
+        let head = head.with_sstables(state, mode)?;
         let visible = head.filter().apply(key, stored)?.map(|visible| share_or_copy(visible, stored));
         return Ok((visible, position.max(head.position)));
     }
