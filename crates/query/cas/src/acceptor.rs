@@ -303,24 +303,25 @@ impl AcceptorStep<'_> {
         self.vote.as_ref().err().map(|preempted| preempted.0)
     }
 
-    /// Waits until the step's writes are durable, and reads what was requested.
+    /// Waits until the step's writes are durable, and reads what was requested. Must be called only once.
     ///
     /// # Errors
     ///
     /// Fails if durability cannot be confirmed, a read fails or misses the deadline, or the request would no
     /// longer be admitted. The vote remains stored, but must not be counted.
-    pub async fn finish(mut self) -> Result<PaxosResponse, ReplicaRejection> {
+    pub async fn finish(&mut self) -> Result<PaxosResponse, ReplicaRejection> {
         self.complete_vote().await?;
         // Invariant P2: the layouts and lost ranges must still allow the vote.
         self.admit_again()?;
 
-        if self.is_withheld
-            && let Ok(vote) = &mut self.vote
-        {
-            let rows = self.request.reads.rows.iter().map(|_| None).collect();
-            *vote = PaxosVote { rows, ..PaxosVote::default() };
-        }
-        Ok(self.vote.map_or_else(|Preempted(by)| PaxosResponse::Preempted(by), PaxosResponse::Granted))
+        Ok(match &mut self.vote {
+            Err(Preempted(by)) => PaxosResponse::Preempted(*by),
+            Ok(_) if self.is_withheld => {
+                let rows = self.request.reads.rows.iter().map(|_| None).collect();
+                PaxosResponse::Granted(PaxosVote { rows, ..PaxosVote::default() })
+            }
+            Ok(vote) => PaxosResponse::Granted(std::mem::take(vote)),
+        })
     }
 
     async fn complete_vote(&mut self) -> Result<(), StoreError> {

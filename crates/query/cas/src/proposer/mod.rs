@@ -1,8 +1,9 @@
 //! The proposer's side of Paxos.
 //!
 //! An operation starts in `statements`, on the node that received it. `route` sends it to a replica, which
-//! puts it in the `queue` of its partition. That queue's task (`partition`) alternates between a `round` of votes and
+//! puts it in the `queue` of its partition. That queue's proposer (`partition`) alternates between a `round` of votes and
 //! the `evaluation` of the operations for which the round has read. `closing` sends the last proposal of each ballot.
+//! All proposers of a worker run in its `worker_loop`.
 
 mod closing;
 mod evaluation;
@@ -12,7 +13,9 @@ mod read_plan;
 mod round;
 mod route;
 mod statements;
+mod timer;
 mod voters;
+mod worker_loop;
 
 use crate::request::CasEvaluator;
 use closing::ClosingQueues;
@@ -24,6 +27,7 @@ use parking_lot::Mutex;
 use queue::ProposalQueues;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use worker_loop::ProposerLoop;
 
 /// Executes the conditional statements and serial reads of one worker, and those that other nodes forward to it.
 #[repr(align(128))]
@@ -33,6 +37,7 @@ pub struct Proposer {
     evaluator: Arc<dyn CasEvaluator>,
     /// Shared by all workers, so that they do not preempt each other.
     queues: Arc<ProposalQueues>,
+    worker_loop: Arc<ProposerLoop>,
     closing: Arc<ClosingQueues>,
     /// The last ring layout under which this worker has used a new local shard, and when it first did.
     new_shards: Mutex<(LayoutStamp, MonoTime)>,
@@ -58,6 +63,7 @@ impl Proposer {
     ) -> Arc<Proposer> {
         Arc::new(Proposer {
             core: coordinator.core().clone(),
+            worker_loop: ProposerLoop::new(coordinator.core().runtime.clone()),
             closing: ClosingQueues::new(Arc::clone(&coordinator.background_calls)),
             coordinator,
             evaluator,

@@ -1,4 +1,4 @@
-//! The proposer of one register: a task that runs while operations wait for it.
+//! The proposer of one register, which runs while operations wait for it.
 //!
 //! It keeps its ballot for as long as operations arrive. Each round reads for one batch, decides the previous
 //! one, and commits the one before that. If the ballot is preempted, all of them start again, and their receipts
@@ -9,6 +9,7 @@ use super::evaluation::BatchEvaluation;
 use super::queue::Submission;
 use super::read_plan::{QuorumReads, ReadPlan};
 use super::round::{BallotError, PaxosRound};
+use super::timer::RoundTimer;
 use super::voters::{PartitionVoters, corrupt};
 use dunlin_paxos::{Ballot, ChangeSet, NextProposal, next_ballot};
 use dunlin_replication::core::count;
@@ -46,6 +47,7 @@ type Evaluated = (Arc<Submission>, ProposeOutcome);
 pub(super) struct PartitionProposer {
     proposer: Arc<Proposer>,
     voters: PartitionVoters,
+    timer: RoundTimer,
     /// Operations that were taken from the node's queue.
     waiting: VecDeque<Arc<Submission>>,
     /// Those for which the current round reads.
@@ -71,6 +73,7 @@ impl PartitionProposer {
         PartitionProposer {
             proposer,
             voters,
+            timer: RoundTimer::default(),
             waiting: VecDeque::new(),
             reading: Vec::new(),
             deciding: Vec::new(),
@@ -96,7 +99,7 @@ impl PartitionProposer {
 
             assert!(self.operations().next().is_none(), "invariant P4: an idle proposer owes no result");
             self.proposer.core.runtime.preemption_point("paxos_proposer_idle");
-            if self.proposer.queues.remove_if_empty(self.voters.register) {
+            if self.proposer.queues.remove_if_empty(self.voters.register()) {
                 return;
             }
         }
@@ -208,8 +211,8 @@ impl PartitionProposer {
     /// yet may then have a tombstone from the future, which all others have purged.
     fn floor_ahead(&self, reads: &PaxosReads) -> Option<Micros> {
         let core = &*self.proposer.core;
-        let register = self.voters.register;
-        let floor = self.is_dated_by_rows(reads).then(|| purge_floor(core, register.table, register.token));
+        let target = &self.voters.target;
+        let floor = self.is_dated_by_rows(reads).then(|| purge_floor(core, target.table_id(), target.token));
         floor.filter(|floor| *floor > core.runtime.wall())
     }
 
@@ -225,7 +228,8 @@ impl PartitionProposer {
         if remaining.is_empty() {
             return Ok(());
         }
-        PaxosRound::new(&self.proposer, &self.voters, request, self.deadline())?.close(remaining).await
+        let deadline = self.deadline(self.proposer.core.runtime.mono());
+        PaxosRound::new(&self.proposer, &self.voters, request, deadline)?.close(remaining).await
     }
 
     async fn round(
@@ -236,9 +240,11 @@ impl PartitionProposer {
         let runtime = &self.proposer.core.runtime;
         let started = runtime.mono();
         let trace = self.operations().find_map(|next| next.trace.clone());
-        let round = PaxosRound::new(&self.proposer, &self.voters, request, self.deadline())?;
         let hears_all = self.floor_ahead(&request.reads).is_some();
-        let votes = trace::within(trace.as_ref(), std::pin::pin!(round.run(committed, hears_all))).await;
+        let mut round = PaxosRound::new(&self.proposer, &self.voters, request, self.deadline(started))?;
+        let run = round.run(committed, hears_all, &mut self.timer);
+        let result = trace::within(trace.as_ref(), std::pin::pin!(run)).await;
+        let votes = result.map(|()| round.into_votes());
         debug_assert!(
             votes.is_err() || self.voters.own_index(self.voters.proposers()).is_some(),
             "invariant P3: only an owner in the layout that serves reads proposes"
@@ -263,17 +269,17 @@ impl PartitionProposer {
             "invariant P4: a batch is evaluated only after the previous one was decided"
         );
 
-        let purgeable_before = self.proposer.coordinator.purgeable_before(self.voters.table());
         // Invariant P6: the first change must also supersede what a replica that has not voted may still have.
         let is_known = next.has_version() || votes.len() == self.voters.target.replicas.hosts.len();
         let unheard = self.floor_ahead(&reads).filter(|_| !is_known).unwrap_or_default();
-        let mut state = QuorumReads::new(reads, votes, purgeable_before).map_err(corrupt)?;
+        let mut state = QuorumReads::new(reads, votes, || self.purgeable_before()).map_err(corrupt)?;
         state.written = state.written.max(unheard);
 
         // Any later quorum will do: it has every change that has left the register.
         while let Some(page) = state.next_page() {
             let request = self.voters.request(PaxosAction::Read, page);
-            state.add_page(&boxed(self.round(&request, None)).await?).map_err(corrupt)?;
+            let votes = boxed(self.round(&request, None)).await?;
+            state.add_page(&votes, || self.purgeable_before()).map_err(corrupt)?;
         }
 
         let mut batch =
@@ -296,6 +302,10 @@ impl PartitionProposer {
             self.waiting.push_front(later);
         }
         Ok(batch.finish().map_err(corrupt)?)
+    }
+
+    fn purgeable_before(&self) -> Micros {
+        self.proposer.coordinator.purgeable_before(self.voters.table())
     }
 
     /// Completes the operations that an accepted proposal has committed or decided.
@@ -352,7 +362,7 @@ impl PartitionProposer {
     }
 
     fn take_queued(&mut self) {
-        self.proposer.queues.take(self.voters.register, &mut self.waiting, BATCH_OPERATIONS_MAX);
+        self.proposer.queues.take(self.voters.register(), &mut self.waiting, BATCH_OPERATIONS_MAX);
         if !self.waiting.is_empty() {
             let now = self.proposer.core.runtime.mono();
             self.waiting.retain(|submission| submission.is_awaited(now));
@@ -402,8 +412,8 @@ impl PartitionProposer {
         self.committing.iter().chain(&self.deciding).map(|(submission, _)| submission).chain(&self.reading)
     }
 
-    fn deadline(&self) -> MonoTime {
-        let now = self.proposer.core.runtime.mono();
+    /// Returns the deadline of a round that starts `now`.
+    fn deadline(&self, now: MonoTime) -> MonoTime {
         let latest = self.operations().map(|submission| submission.deadline).max().unwrap_or(now);
         now.after(latest.since(now).clamp(ROUND_TIMEOUT_MIN, ROUND_TIMEOUT_MAX))
     }

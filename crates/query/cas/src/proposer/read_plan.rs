@@ -87,8 +87,6 @@ pub(super) struct QuorumReads {
     pub receipts: Vec<Receipt>,
     /// Latest write time in the partition, if it was requested.
     pub written: Micros,
-    /// The purge horizon.
-    purgeable_before: Micros,
     /// The slices that were not read to their end.
     cuts: Vec<(Slice, Cut)>,
     /// Rows that the writes need and that were not read yet.
@@ -99,21 +97,24 @@ pub(super) struct QuorumReads {
 }
 
 impl QuorumReads {
-    /// Merges votes that each have a result for every slice of `reads`.
+    /// Merges votes that each have a result for every slice of `reads`. `purgeable_before` returns the purge horizon,
+    /// which is needed only if they differ.
     pub fn new(
         reads: PaxosReads,
         votes: Vec<PaxosVote>,
-        purgeable_before: Micros,
+        purgeable_before: impl Fn() -> Micros,
     ) -> Result<QuorumReads, DecodeError> {
         debug_assert!(
             votes.iter().all(|vote| vote.rows.len() == reads.rows.len()),
             "a round counts only complete votes"
         );
 
-        let mut all = QuorumReads { purgeable_before, ..QuorumReads::default() };
+        let mut all = QuorumReads::default();
         let of_writes = reads.rows.len().checked_sub(1).filter(|_| !reads.receipts.is_empty());
         for (index, slice) in reads.rows.into_iter().enumerate() {
-            let Some((slice, cut)) = slice.zip(all.merge_slice(index, &votes)?) else { continue };
+            let Some((slice, cut)) = slice.zip(all.merge_slice(index, &votes, &purgeable_before)?) else {
+                continue;
+            };
             if Some(index) == of_writes {
                 all.unread = cut.remaining(&slice.ranges);
             } else {
@@ -128,14 +129,19 @@ impl QuorumReads {
         Ok(all)
     }
 
-    fn merge_slice(&mut self, index: usize, votes: &[PaxosVote]) -> Result<Option<Cut>, DecodeError> {
+    fn merge_slice(
+        &mut self,
+        index: usize,
+        votes: &[PaxosVote],
+        purgeable_before: impl Fn() -> Micros,
+    ) -> Result<Option<Cut>, DecodeError> {
         let records = || votes.iter().map(|vote| vote.rows[index].as_ref());
         let Some(first) = records().flatten().next() else { return Ok(None) };
         let mut merged = first.clone();
         records().flatten().filter(|other| *other != first).try_for_each(|other| merged.join(other))?;
 
         if records().any(|own| own != Some(&merged))
-            && let Some(needed) = without_obsolete(&merged, records().flatten(), self.purgeable_before)
+            && let Some(needed) = without_obsolete(&merged, records().flatten(), purgeable_before())
         {
             records().try_for_each(|own| self.repairs.merge_encoded(needed.missing_from(own).as_ref()))?;
         }
@@ -155,10 +161,15 @@ impl QuorumReads {
         Some(PaxosReads { rows: [Some(slice)].into(), ..PaxosReads::default() })
     }
 
-    pub fn add_page(&mut self, votes: &[PaxosVote]) -> Result<(), DecodeError> {
+    pub fn add_page(
+        &mut self,
+        votes: &[PaxosVote],
+        purgeable_before: impl Fn() -> Micros,
+    ) -> Result<(), DecodeError> {
         self.pages += 1;
         self.bytes += votes.iter().flat_map(|vote| &vote.rows[0]).map(RecordBytes::length).max().unwrap_or(0);
-        self.unread = self.merge_slice(0, votes)?.map(|cut| cut.remaining(&self.unread)).unwrap_or_default();
+        let cut = self.merge_slice(0, votes, purgeable_before)?;
+        self.unread = cut.map(|cut| cut.remaining(&self.unread)).unwrap_or_default();
         Ok(())
     }
 

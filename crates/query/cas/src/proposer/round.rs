@@ -5,6 +5,7 @@
 //! Egalitarian Parliaments").
 
 use super::Proposer;
+use super::timer::RoundTimer;
 use super::voters::PartitionVoters;
 use crate::acceptor::{AcceptorStep, begin_step};
 use dunlin_paxos::{Ballot, ChangeSet, Phase, Preempted};
@@ -65,8 +66,6 @@ pub(super) struct PaxosRound<'a> {
     proposer: &'a Proposer,
     voters: &'a PartitionVoters,
     request: &'a PaxosRequest,
-    /// Time from which the age of hints counts.
-    started: Micros,
     own: usize,
     phase: Phase<usize, PaxosVote>,
     fanout: Fanout<'a, PaxosRequest>,
@@ -93,37 +92,31 @@ impl<'a> PaxosRound<'a> {
         }
 
         count(&proposer.stats.rounds);
-        Ok(PaxosRound {
-            proposer,
-            voters,
-            request,
-            started: proposer.core.runtime.wall(),
-            own,
-            phase: Phase::new(own),
-            fanout,
-        })
+        Ok(PaxosRound { proposer, voters, request, own, phase: Phase::new(own), fanout })
     }
 
-    /// Returns the votes of a quorum that includes this node. `committed` are the rows that the request commits;
-    /// replicas that do not vote get them as a write, and those that miss them get a hint. With `hears_all`, the votes
-    /// of the other live voters are included if they come soon.
+    /// Succeeds once a quorum that includes this node has granted the request. `committed` are the rows that the request
+    /// commits; replicas that do not vote get them as a write, and those that miss them get a hint. With `hears_all`, it
+    /// waits a little for the other live voters.
     pub async fn run(
-        mut self,
+        &mut self,
         committed: Option<&RecordBytes>,
         hears_all: bool,
-    ) -> Result<Vec<PaxosVote>, BallotError> {
+        timer: &mut RoundTimer,
+    ) -> Result<(), BallotError> {
         let core = &*self.proposer.core;
         let voters = self.voters;
         let resyncs = core.ranges.resyncs();
+        let committed = committed.map(|rows| (rows, core.runtime.wall()));
 
-        let own_vote = self.vote_locally().await?;
-        self.collect_votes(own_vote, if hears_all { Mask::EMPTY } else { self.spare_voters() }).await;
+        let mut own_vote = self.vote_locally().await?;
+        self.collect_votes(&mut own_vote, hears_all, timer).await;
         if hears_all && self.phase.has_succeeded(voters) {
             self.collect_remaining_votes().await;
         }
         self.finish_in_background(committed);
 
-        if let Err(error) = check_may_vote(core, voters.register.table, voters.register.token) {
+        if let Err(error) = check_may_vote(core, voters.table().id, voters.target.token) {
             return Err(self.own_rejection(error.into()));
         }
         // This node may have lost its vote, and been resynchronised before the others received the request.
@@ -139,11 +132,16 @@ impl<'a> PaxosRound<'a> {
                 && self.fanout.responses.tally().done().contains(self.own),
             "invariant P3: a round needs this node's vote and a majority in every active layout"
         );
-        Ok(self.phase.into_granted().into_iter().map(|(_, vote)| vote).collect())
+        Ok(())
+    }
+
+    /// Returns the votes that granted the request.
+    pub fn into_votes(self) -> Vec<PaxosVote> {
+        self.phase.into_granted().into_iter().map(|(_, vote)| vote).collect()
     }
 
     /// Stores this node's vote on a proposal that closes the ballot, and queues it for those of `replicas` that are up.
-    pub async fn close(mut self, replicas: Mask) -> Result<(), BallotError> {
+    pub async fn close(&mut self, replicas: Mask) -> Result<(), BallotError> {
         drop(self.vote_locally().await?);
         let target = &self.voters.target;
         for peer in target.peers(replicas & target.replicas.alive) {
@@ -162,12 +160,8 @@ impl<'a> PaxosRound<'a> {
         step.preempted_by().map_or(Ok(step), |ballot| Err(BallotError::Outdated(ballot)))
     }
 
-    fn send_to(&mut self, replicas: Mask) {
-        self.fanout.send(replicas, self.request, self.proposer.core.runtime.mono());
-    }
-
     /// Returns the live voters that get the request only if the others do not grant it soon.
-    fn spare_voters(&self) -> Mask {
+    fn spare_voters(&self, now: MonoTime) -> Mask {
         let concerns_all = match &self.request.action {
             PaxosAction::Accept { proposal, .. } => {
                 let proposal = proposal.summary().accepted;
@@ -181,7 +175,7 @@ impl<'a> PaxosRound<'a> {
 
         let quorum = self.voters.fastest_quorum();
         let is_thrifty = self.proposer.queues.running() >= BUSY_PROPOSERS
-            || self.has_just_voted(quorum)
+            || self.has_just_voted(quorum, now)
             || self.proposer.core.runtime.buggify("paxos_thrifty_round");
         if is_thrifty {
             self.voters.members & self.voters.target.replicas.alive & !quorum
@@ -192,30 +186,34 @@ impl<'a> PaxosRound<'a> {
 
     /// Returns whether the other replicas in `quorum` are expected to vote before the spare voters are asked. That is
     /// never assumed with several data centres, between which a round trip can take longer.
-    fn has_just_voted(&self, quorum: Mask) -> bool {
+    fn has_just_voted(&self, quorum: Mask, now: MonoTime) -> bool {
         let target = &self.voters.target;
-        let now = self.proposer.core.runtime.mono();
         let is_recent = |vote: MonoTime| vote != MonoTime::default() && now.since(vote) < EARLY_VOTE_LIFETIME;
         !target.view.has_far_peers
             && target.peers(quorum).all(|peer| is_recent(peer.health.last_early_vote()))
     }
 
-    /// Waits until the round has succeeded or failed. The `spare` voters are asked once another has failed or is slow.
-    async fn collect_votes(&mut self, own_vote: AcceptorStep<'_>, mut spare: Mask) {
+    /// Sends the request, and waits until the round has succeeded or failed. Spare voters are asked once another has failed
+    /// or is slow.
+    async fn collect_votes(
+        &mut self,
+        own_vote: &mut AcceptorStep<'_>,
+        hears_all: bool,
+        timer: &mut RoundTimer,
+    ) {
         let core = &*self.proposer.core;
         let mut own_vote = std::pin::pin!(own_vote.finish().fuse());
         let sent = core.runtime.mono();
-        self.fanout.send(self.voters.members & !spare, self.request, sent);
+        let mut spare = if hears_all { Mask::EMPTY } else { self.spare_voters(sent) };
+        let asked = self.voters.members & !spare;
+        self.fanout.send(asked, self.request, sent);
         let mut first_vote = None;
-        let mut timer = core.runtime.sleep(if spare.is_empty() {
-            core.remaining(self.fanout.deadline)
-        } else {
+        let mut wait_end = self.fanout.deadline;
+        if !spare.is_empty() {
             // Half, so that a statement with several rounds still ends within about one hedge delay.
-            let delay =
-                self.voters.target.hedge_delay(core, self.voters.members & !spare, HedgedOperation::Write)
-                    / 2;
-            delay.min(core.remaining(self.fanout.deadline) / 4)
-        });
+            let delay = self.voters.target.hedge_delay(core, asked, HedgedOperation::Write) / 2;
+            wait_end = sent.after(delay.min(self.fanout.deadline.since(sent) / 4));
+        }
 
         // One preemption ends the round: the remaining voters may be down.
         while !self.phase.has_succeeded(self.voters)
@@ -239,20 +237,21 @@ impl<'a> PaxosRound<'a> {
                     let vote = vote_in(core, &self.voters.target, response);
                     let has_failed = vote.is_none();
                     if let Some((index, vote)) = vote {
-                        first_vote.get_or_insert_with(|| core.runtime.mono());
+                        let now = core.runtime.mono();
+                        first_vote.get_or_insert(now);
                         if spare.is_empty() {
-                            self.note_if_early(index);
+                            self.note_if_early(index, now);
                         }
                         self.record_vote(index, vote);
                     }
                     has_failed
                 }
-                () = &mut timer => if spare.is_empty() { return } else { true },
+                () = timer.wait_until(&*core.runtime, wait_end) => if spare.is_empty() { return } else { true },
             };
 
             if needs_spare && !spare.is_empty() {
-                self.send_to(std::mem::take(&mut spare));
-                timer = core.runtime.sleep(core.remaining(self.fanout.deadline));
+                self.fanout.send(std::mem::take(&mut spare), self.request, core.runtime.mono());
+                wait_end = self.fanout.deadline;
             }
         }
     }
@@ -281,10 +280,9 @@ impl<'a> PaxosRound<'a> {
     }
 
     /// Prefers a voter in later rounds if this one still needed its response.
-    fn note_if_early(&self, index: usize) {
+    fn note_if_early(&self, index: usize, now: MonoTime) {
         let tally = self.fanout.responses.tally();
         if !tally.possible_with(tally.done().without(index).with(self.own)) {
-            let now = self.proposer.core.runtime.mono();
             for peer in self.voters.target.peers(Mask::single(index)) {
                 peer.health.record_early_vote(now);
             }
@@ -321,16 +319,17 @@ impl<'a> PaxosRound<'a> {
         }
     }
 
-    /// Lets the outstanding calls finish, and sees to it that every replica gets the `committed` rows or a hint.
-    fn finish_in_background(&mut self, committed: Option<&RecordBytes>) {
+    /// Lets the outstanding calls finish, and sees to it that every replica gets the `committed` rows or a hint. Its age
+    /// counts from the given time.
+    fn finish_in_background(&mut self, committed: Option<(&RecordBytes, Micros)>) {
         let worker = &self.proposer.coordinator.background_calls;
         let target = &self.voters.target;
-        let Some(rows) = committed else { return worker.finish(&mut self.fanout, |_, _, _| {}) };
+        let Some((rows, started)) = committed else { return worker.finish(&mut self.fanout, |_, _, _| {}) };
 
         let commit = CommittedRows {
             at: self.request.at.clone(),
             rows: rows.clone(),
-            started: self.started,
+            started,
             view: Arc::clone(&target.view),
             hosts: target.replicas.hosts.clone(),
         };
@@ -338,11 +337,11 @@ impl<'a> PaxosRound<'a> {
         let non_voters = target.replicas.alive & !self.voters.members;
         if !non_voters.is_empty() {
             let mut writes = Fanout::new(&self.proposer.core, target, self.fanout.deadline);
-            let write = MergeRequest::repair(commit.at.clone(), rows.clone(), self.started);
+            let write = MergeRequest::repair(commit.at.clone(), rows.clone(), started);
             writes.send(non_voters, &write, self.proposer.core.runtime.mono());
             commit.clone().finish(worker, &mut writes);
             if self.voters.table().has_counters() {
-                self.share_receipts(non_voters);
+                self.share_receipts(non_voters, started);
             }
         }
 
@@ -351,7 +350,7 @@ impl<'a> PaxosRound<'a> {
 
     /// Sends the committed receipts to replicas outside the scope, so that their shards recognise a retry. Those that
     /// miss them get them by repair.
-    fn share_receipts(&self, replicas: Mask) {
+    fn share_receipts(&self, replicas: Mask, started: Micros) {
         let PaxosRequest { at, receipts, action, .. } = self.request;
         let PaxosAction::Accept { proposal, .. } = action else { return };
         let committed = proposal.summary().accepted.committed.receipts;
@@ -359,7 +358,7 @@ impl<'a> PaxosRound<'a> {
             && let Ok(key) = Key::new(receipts.prefix().to_vec())
         {
             let at = KeyAddress { table: at.table.paxos(), token: at.token, key };
-            let write = MergeRequest::repair(at, RecordBytes::new(committed.to_vec().into()), self.started);
+            let write = MergeRequest::repair(at, RecordBytes::new(committed.to_vec().into()), started);
             let mut writes = Fanout::new(&self.proposer.core, &self.voters.target, self.fanout.deadline);
             writes.send(replicas, &write, self.proposer.core.runtime.mono());
             self.proposer.coordinator.background_calls.finish(&mut writes, |_, _, _| {});

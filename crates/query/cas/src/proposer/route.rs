@@ -28,7 +28,7 @@ use dunlin_ring::Fence;
 use dunlin_transport::Lane;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::paxos::PaxosScope;
-use dunlin_types::runtime::{BoxFuture, boxed, timeout};
+use dunlin_types::runtime::{BoxFuture, boxed, boxed_in_place, timeout};
 use dunlin_types::{ClusterError, Consistency, ErrorCode, HostId, MonoTime};
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -241,10 +241,10 @@ impl Proposer {
             return Err(not_applied(ErrorCode::Internal, "the serial read has an invalid slice", level));
         }
 
-        match self.queues.push(voters.register, Arc::clone(submission)) {
+        match self.queues.push(voters.register(), Arc::clone(submission)) {
             Enqueued::First => {
                 let proposer = PartitionProposer::new(Arc::clone(self), voters);
-                drop(core.runtime.spawn("paxos-proposer", Box::pin(proposer.run())));
+                self.worker_loop.add(boxed_in_place(|| proposer.run()));
             }
             Enqueued::Contended => {
                 count(&self.stats.contended);

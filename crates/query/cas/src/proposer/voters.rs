@@ -12,7 +12,7 @@ use dunlin_types::codec::DecodeError;
 use dunlin_types::paxos::{PaxosScope, RegisterKey, register_key};
 use dunlin_types::{ClusterError, Consistency, ErrorCode, Key, SerialConsistency, TableDef, TableId};
 use std::cmp::Reverse;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// A register with its acceptors. A quorum is a majority of those in its scope, in every active ring layout.
 pub(super) struct PartitionVoters {
@@ -24,8 +24,8 @@ pub(super) struct PartitionVoters {
     /// Storage key of the only row, or the partition's prefix.
     pub key: Key,
     pub scope: PaxosScope,
-    pub register: RegisterId,
-    receipts: RegisterKey,
+    /// Keys of the register and of the one with its receipts. A node that only forwards a statement needs neither.
+    register_keys: OnceLock<[RegisterKey; 2]>,
 }
 
 impl PartitionVoters {
@@ -85,14 +85,7 @@ impl PartitionVoters {
             return Err(not_applied(ErrorCode::Invalid, message, level));
         };
         let key = table.def.storage_key(&partition, &[]).map_err(|_| key_too_large(level))?;
-
-        // Each shard of a counter has its own register. Elsewhere the scopes share one, so that SERIAL and
-        // LOCAL_SERIAL can be mixed within one data centre.
-        let receipts = register_key(partition.as_bytes(), &PaxosScope::Global);
-        let is_local_shard = table.def.has_counters() && scope != PaxosScope::Global;
-        let shard = if is_local_shard { register_key(partition.as_bytes(), &scope) } else { receipts };
         let token = layout.token(&table.def, &key);
-        let register = RegisterId { token, table: id, key: shard };
 
         let mut target = RequestTarget::of_read(view, table, token, level);
         if level.is_local() {
@@ -103,16 +96,31 @@ impl PartitionVoters {
             "invariant P3: any two quorums of a layout intersect"
         );
         let members = target.counted();
-        Ok(PartitionVoters { members, target, partition, key, scope, register, receipts })
+        Ok(PartitionVoters { members, target, partition, key, scope, register_keys: OnceLock::new() })
     }
 
     /// Returns the voters of the same register in another view or scope.
     pub fn renewed(&self, view: Arc<View>, scope: &PaxosScope) -> Result<PartitionVoters, Box<ClusterError>> {
-        PartitionVoters::new(view, self.register.table, self.partition.clone(), scope.clone())
+        PartitionVoters::new(view, self.table().id, self.partition.clone(), scope.clone())
     }
 
     pub fn table(&self) -> &Arc<TableDef> {
         &self.target.table.def
+    }
+
+    pub fn register(&self) -> RegisterId {
+        RegisterId { token: self.target.token, table: self.table().id, key: self.register_keys()[0] }
+    }
+
+    fn register_keys(&self) -> &[RegisterKey; 2] {
+        // Each shard of a counter has its own register. Elsewhere the scopes share one, so that SERIAL and
+        // LOCAL_SERIAL can be mixed within one data centre.
+        self.register_keys.get_or_init(|| {
+            let partition = self.partition.as_bytes();
+            let receipts = register_key(partition, &PaxosScope::Global);
+            let is_local_shard = self.table().has_counters() && self.scope != PaxosScope::Global;
+            [if is_local_shard { register_key(partition, &self.scope) } else { receipts }, receipts]
+        })
     }
 
     /// Returns the voters that may propose: the owners in the layout that serves reads. A replica that has
@@ -153,7 +161,8 @@ impl PartitionVoters {
 
     pub fn request(&self, action: PaxosAction, reads: PaxosReads) -> PaxosRequest {
         let at = self.target.address(self.key.clone());
-        PaxosRequest { at, register: self.register.key, receipts: self.receipts, action, reads }
+        let [register, receipts] = *self.register_keys();
+        PaxosRequest { at, register, receipts, action, reads }
     }
 
     /// Returns the error for an operation whose deadline has passed.

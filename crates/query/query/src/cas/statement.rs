@@ -89,16 +89,13 @@ impl CasStatement {
     /// Returns the encoding, and a fingerprint that ignores the `generated` columns.
     pub(super) fn encode(mut self, generated: &BTreeSet<ColumnId>) -> (Bytes, [u8; 16]) {
         let encoded = codec::encode(&self);
-        let mut hasher = blake3::Hasher::new();
-        let mut fingerprint = [0; 16];
-        if generated.is_empty() {
-            hasher.update(&encoded);
+        let hash = if generated.is_empty() {
+            blake3::hash(&encoded)
         } else {
             self.retain_columns(|column| !generated.contains(&column));
-            hasher.update(&codec::encode(&(self, generated)));
-        }
-        hasher.finalize_xof().fill(&mut fingerprint);
-        (encoded, fingerprint)
+            blake3::hash(&codec::encode(&(self, generated)))
+        };
+        (encoded, *hash.as_bytes().first_chunk().expect("a BLAKE3 hash has 32 bytes"))
     }
 
     fn retain_columns(&mut self, keep: impl Fn(ColumnId) -> bool) {
