@@ -10,6 +10,7 @@ use crate::message::{MergeRequest, ReplicaResponse};
 use crate::replica::local::LocalReplica;
 use crate::replica::observer::RangeObserver;
 use crate::replica::store::ReplicaStore;
+use crate::timers::Timers;
 use crate::trace::{TraceSessions, TracingTransport};
 use crate::unfinished_registers::UnfinishedRegisters;
 use crate::view::View;
@@ -132,6 +133,7 @@ pub struct ReplicationCore {
     pub response_memory: RecordMemory,
     /// Keys with many or large siblings.
     pub large_siblings: Arc<LargeSiblingSets>,
+    pub(crate) timers: Arc<Timers>,
     pub(crate) takeovers: Arc<Takeovers>,
     pub(crate) folded_rows: Arc<FoldedRows>,
     pub(crate) detached_dots: Arc<DetachedDots>,
@@ -158,6 +160,7 @@ impl ReplicationCore {
         let record_memory_bytes = parts.config.record_memory_bytes;
 
         Arc::new(ReplicationCore {
+            timers: Timers::new(parts.runtime.clone()),
             runtime: parts.runtime,
             time: parts.time,
             views: parts.views,
@@ -196,6 +199,7 @@ impl ReplicationCore {
         Arc::new(ReplicationCore {
             transport: TracingTransport { inner: transport, views: views.clone() },
             local: self.local.for_worker(store, runtime.clone()),
+            timers: Timers::new(runtime.clone()),
             runtime,
             views,
             stats: Arc::default(),

@@ -47,6 +47,7 @@ pub mod quorum;
 pub mod read;
 pub mod readiness;
 pub mod replica;
+mod timers;
 pub mod trace;
 pub mod unfinished_registers;
 pub mod view;

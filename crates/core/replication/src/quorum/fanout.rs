@@ -14,7 +14,6 @@ use super::target::RequestTarget;
 use crate::core::ReplicationCore;
 use crate::view::View;
 use bytes::Bytes;
-use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{HostId, MonoTime, ReplicaOutcome};
 use futures::FutureExt;
 use smallvec::SmallVec;
@@ -310,10 +309,10 @@ fn observe<C: Call>(
 /// Waits for the `next` response of a fanout, or for `timer`. Cancel-safe.
 pub fn or_timer<T>(
     mut next: impl Future<Output = Option<T>> + Unpin,
-    timer: &mut BoxFuture<'static, ()>,
+    timer: &mut (impl Future<Output = ()> + Unpin),
 ) -> impl Future<Output = Event<T>> {
     poll_fn(move |context| match next.poll_unpin(context) {
         Poll::Ready(response) => Poll::Ready(response.map_or(Event::Idle, Event::Response)),
-        Poll::Pending => timer.as_mut().poll(context).map(|()| Event::Timer),
+        Poll::Pending => timer.poll_unpin(context).map(|()| Event::Timer),
     })
 }

@@ -99,7 +99,7 @@ impl Quantile {
     /// Adds a sample. Concurrent calls may lose samples, which is acceptable for an estimate.
     #[expect(clippy::cast_possible_truncation, reason = "drops the fraction")]
     pub(crate) fn observe(&self, took: Duration) {
-        let sample = took.as_nanos() as f64;
+        let sample = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX) as f64;
         let old = self.nanos.load(Ordering::Relaxed) as f64;
         let new = match old {
             0.0 => sample * 2.0,

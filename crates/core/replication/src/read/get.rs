@@ -238,7 +238,7 @@ impl<'a> ReadExecutor<'a> {
         let covered = after.filter(|seen| !seen.is_empty());
         let record = loop {
             self.send_initial_requests(after.is_some());
-            let failure = match (self.await_responses().await, covered) {
+            let failure = match (self.await_responses(self.started).await, covered) {
                 (Ok(record), None) => break record,
                 (Ok(record), Some(after)) => match boxed(self.await_context(record, after)).await {
                     Ok(record) => break record,
@@ -313,10 +313,15 @@ impl<'a> ReadExecutor<'a> {
         }
     }
 
-    /// Waits until the consistency level is met, and repairs replicas that differ.
-    pub(super) async fn await_responses(&mut self) -> Result<Option<RecordBytes>, Box<Failure>> {
+    /// Waits until the consistency level is met, and repairs replicas that differ. The delay of a speculative retry counts
+    /// from `since`.
+    pub(super) async fn await_responses(
+        &mut self,
+        since: MonoTime,
+    ) -> Result<Option<RecordBytes>, Box<Failure>> {
         let speculative_delay = self.target.table.speculative_retry.delay(self.core.config.speculative_after);
-        let mut timer = self.core.runtime.sleep(speculative_delay.min(self.retry_delay_max()));
+        let timers = &self.core.timers;
+        let mut timer = timers.at(since.after(speculative_delay.min(self.retry_delay_max())));
 
         loop {
             match self.step() {
@@ -349,7 +354,7 @@ impl<'a> ReadExecutor<'a> {
                     }
                     self.fanout.penalize(speculative_delay);
                     let wait = self.speculate().min(left);
-                    timer = self.core.runtime.sleep(wait);
+                    timer = timers.at(self.core.runtime.mono().after(wait));
                 }
             }
         }

@@ -101,8 +101,8 @@ impl ReadExecutor<'_> {
 
         // The owners were only late, so the read keeps its guarantees if it can repair them.
         if target.has_fallbacks() {
-            match timeout(&*core.runtime, silence_limit(core.remaining(deadline)), self.await_responses())
-                .await
+            let now = core.runtime.mono();
+            match timeout(&*core.runtime, silence_limit(deadline.since(now)), self.await_responses(now)).await
             {
                 Some(Ok(record)) => return self.with_undelivered(record).await,
                 Some(Err(failure)) if !matches!(failure.cause, FailureCause::RepairFailed) => {
@@ -119,7 +119,7 @@ impl ReadExecutor<'_> {
             }
         }
 
-        let record = self.await_responses().await?;
+        let record = self.await_responses(core.runtime.mono()).await?;
         self.with_undelivered(record).await
     }
 

@@ -22,6 +22,7 @@ use crate::quorum::stale_layout::LayoutRetry;
 use crate::quorum::target::RequestTarget;
 use crate::quorum::tracker::QuorumProgress;
 use crate::replica::store::DurabilityFuture;
+use crate::timers::Timer;
 use crate::view::View;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{BoxFuture, boxed};
@@ -115,7 +116,7 @@ impl<'a> WriteFanout<'a> {
         let mut superseded_by = None;
         let mut now = core.runtime.mono();
         // One timer serves all rounds, so that a layout change does not extend the client's timeout.
-        let mut timer = core.runtime.sleep(self.deadline.since(now));
+        let mut timer = core.timers.at(self.deadline);
 
         // The layouts may have changed during the local write; the current ones apply.
         if self.target.is_layout_stale(core) {
@@ -332,7 +333,7 @@ impl WriteRound<'_> {
 
     /// Waits for acknowledgements, and returns whether they meet the consistency level. Even if they no longer
     /// can, outstanding calls may reveal a newer layout or improve the error.
-    async fn wait(&mut self, timer: &mut BoxFuture<'static, ()>) -> bool {
+    async fn wait(&mut self, timer: &mut Timer<'_>) -> bool {
         while self.fanout.responses.progress() != QuorumProgress::Enough {
             // The write must be resent under the newer layout, so do not wait for slow replicas.
             if self.fanout.retry.has_newer_layout() {
