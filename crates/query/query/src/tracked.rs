@@ -170,7 +170,7 @@ fn records_rejection(services: &ClientServices, error: &QueryError) -> bool {
 }
 
 fn is_selected(services: &ClientServices, client: &ConnectedClient, record: &AuditRecord) -> bool {
-    services.audit.filter.load().selects(record, || client.details.lock().keyspace.clone())
+    services.audit.filter().selects(record, || client.details.lock().keyspace.clone())
 }
 
 fn record_of(

@@ -3,7 +3,6 @@
 use crate::observability::log;
 use dunlin_node::config::{Config, ConfigError, Size, nearest};
 use dunlin_node::{Node, settings};
-use std::sync::Arc;
 use std::time::Duration;
 use toml::de::{DeTable, DeValue};
 
@@ -140,7 +139,7 @@ const RELOADABLE: &[(&str, fn(&Node, &Config))] = &[
 ];
 
 fn set_audit_filter(node: &Node, new: &Config) {
-    node.main().clients.audit.filter.store(Arc::new(settings::audit_filter(new)));
+    node.main().clients.audit.set_filter(settings::audit_filter(new));
 }
 
 /// Returns the names of the reloadable keys.
@@ -162,7 +161,7 @@ pub(crate) fn effective_config(node: &Node, mut config: Config) -> Config {
     config.repair.stream_rate = Size(node.repairer.core().config.repair.stream_rate.get());
     config.repair.stream_rate_min = Size(node.repairer.core().config.repair.stream_rate_min.get());
     config.tracing.probability = node.main().clients.settings.trace_probability.get();
-    let audit = node.main().clients.audit.filter.load();
+    let audit = node.main().clients.audit.filter();
     config.audit.categories.clone_from(&audit.categories);
     config.audit.keyspaces.clone_from(&audit.keyspaces);
     config.audit.roles.clone_from(&audit.roles);

@@ -14,7 +14,6 @@ use dunlin_types::{ErrorCode, MonoTime};
 use parking_lot::Mutex;
 use serde::Serialize;
 use slab::Slab;
-use smallvec::SmallVec;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
@@ -43,8 +42,8 @@ pub struct StatementTimes {
 pub struct RunningEntry {
     /// A number that no other statement of the connection has had.
     pub sequence: u64,
-    /// The start of its text, in UTF-8.
-    text: SmallVec<[u8; TEXT_BYTES_MAX]>,
+    /// The start of its text.
+    text: String,
     received: MonoTime,
     planned: MonoTime,
     /// Time at which it began to execute; `None` while it is queued.
@@ -59,7 +58,7 @@ impl RunningEntry {
     /// Returns the start of the statement, redacted.
     pub fn statement(&self) -> String {
         let ellipsis = if self.text.len() + 4 > TEXT_BYTES_MAX { " ..." } else { "" };
-        redact(&(String::from_utf8_lossy(&self.text).into_owned() + ellipsis))
+        redact(&(self.text.clone() + ellipsis))
     }
 
     /// Returns whether the statement can be cancelled now.
@@ -90,7 +89,14 @@ impl RunningEntry {
 
 /// The statements that one connection has in progress. Its pipeline limit bounds their number.
 #[derive(Clone, Debug, Default)]
-pub struct RunningStatements(Arc<Mutex<Slab<RunningEntry>>>);
+pub struct RunningStatements(Arc<Mutex<RunningList>>);
+
+#[derive(Debug, Default)]
+struct RunningList {
+    entries: Slab<RunningEntry>,
+    /// The buffers for the text that finished statements have left.
+    spare_texts: Vec<String>,
+}
 
 impl RunningStatements {
     /// Lists a statement that has parsed, until the returned guard is dropped.
@@ -110,9 +116,13 @@ impl RunningStatements {
             Some(Operation::Session(_) | Operation::Use(_) | Operation::Help(_) | Operation::ShowVersion)
         );
 
-        let slot = self.0.lock().insert(RunningEntry {
+        let mut list = self.0.lock();
+        let mut start = list.spare_texts.pop().unwrap_or_else(|| String::with_capacity(TEXT_BYTES_MAX));
+        start.clear();
+        start.push_str(&text[..text.floor_char_boundary(TEXT_BYTES_MAX)]);
+        let slot = list.entries.insert(RunningEntry {
             sequence,
-            text: SmallVec::from_slice(&text.as_bytes()[..text.floor_char_boundary(TEXT_BYTES_MAX)]),
+            text: start,
             received,
             planned,
             admitted: skips_admission.then_some(planned),
@@ -124,13 +134,13 @@ impl RunningStatements {
     }
 
     pub(crate) fn snapshot(&self) -> Vec<RunningEntry> {
-        self.0.lock().iter().map(|(_, entry)| entry.clone()).collect()
+        self.0.lock().entries.iter().map(|(_, entry)| entry.clone()).collect()
     }
 
     /// Cancels a statement if that is safe, and returns whether it was. Returns `None` if it is not in progress.
     pub(crate) fn cancel(&self, sequence: u64) -> Option<bool> {
-        let mut entries = self.0.lock();
-        let (_, entry) = entries.iter_mut().find(|(_, entry)| entry.sequence == sequence)?;
+        let mut list = self.0.lock();
+        let (_, entry) = list.entries.iter_mut().find(|(_, entry)| entry.sequence == sequence)?;
         entry.is_cancelled |= entry.is_cancellable();
         if let Some(waker) = &entry.waker {
             waker.wake_by_ref();
@@ -154,13 +164,13 @@ impl RunningGuard {
     /// Fails with `CANCELLED` if it must not execute. That error takes precedence over `OVERLOADED`, which drivers
     /// retry.
     pub fn admit(&self, at: MonoTime) -> Result<(), QueryError> {
-        let entry = &mut self.list.0.lock()[self.slot];
+        let entry = &mut self.list.0.lock().entries[self.slot];
         entry.admitted = Some(at);
         entry.check()
     }
 
     pub(crate) fn entry(&self) -> RunningEntry {
-        self.list.0.lock()[self.slot].clone()
+        self.list.0.lock().entries[self.slot].clone()
     }
 
     /// Returns the statement's list and slot for [`interruptible`], if it may be interrupted.
@@ -171,10 +181,11 @@ impl RunningGuard {
 
 impl Drop for RunningGuard {
     fn drop(&mut self) {
-        let mut entries = self.list.0.lock();
-        entries.remove(self.slot);
-        if entries.is_empty() && entries.capacity() > IDLE_SLOTS_MAX {
-            *entries = Slab::new();
+        let mut list = self.list.0.lock();
+        let entry = list.entries.remove(self.slot);
+        list.spare_texts.push(entry.text);
+        if list.entries.is_empty() && list.entries.capacity() > IDLE_SLOTS_MAX {
+            *list = RunningList::default();
         }
     }
 }
@@ -190,7 +201,7 @@ pub(crate) fn interruptible<T>(
         let Some((list, slot)) = &interruption else { return work.as_mut().poll(context) };
         let began = runtime.mono();
         let polled = work.as_mut().poll(context);
-        let entry = &mut list.0.lock()[*slot];
+        let entry = &mut list.0.lock().entries[*slot];
         entry.computing = entry.computing.map(|time| time + runtime.mono().since(began));
         if let Err(cancelled) = entry.check() {
             return Poll::Ready(Err(cancelled));

@@ -11,7 +11,6 @@ use dunlin_types::runtime::reschedule;
 use futures::FutureExt as _;
 use futures::future::join;
 use serde_json::Value;
-use std::sync::Arc;
 use std::time::Duration;
 
 const INSERT: &str = "INSERT INTO kv (key, value) VALUES ('a', 'b')";
@@ -20,7 +19,7 @@ pub fn select(node: &TestNode, categories: &[AuditCategory], keyspaces: &[&str],
     let owned = |names: &[&str]| names.iter().map(ToString::to_string).collect();
     let filter =
         AuditFilter { categories: categories.to_vec(), keyspaces: owned(keyspaces), roles: owned(roles) };
-    node.services.audit.filter.store(Arc::new(filter));
+    node.services.audit.set_filter(filter);
 }
 
 fn records(node: &TestNode, stream: AuditStream) -> Vec<Value> {

@@ -14,7 +14,7 @@ use dunlin_types::runtime::SharedRuntime;
 use parking_lot::Mutex;
 use serde::Serialize;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 /// Maximum size of the lines that one stream has queued, in bytes.
 const QUEUE_BYTES_MAX: usize = 8 << 20;
@@ -31,7 +31,11 @@ pub struct QueuedRecords {
 /// The audit log of a node, shared by its workers.
 pub struct AuditLog {
     /// The selection in effect.
-    pub filter: ArcSwap<AuditFilter>,
+    filter: ArcSwap<AuditFilter>,
+    /// The categories of `filter`, one bit each, which every statement checks.
+    categories: AtomicU8,
+    /// Held while both are replaced.
+    replacing: Mutex<()>,
     /// Number of records that were lost to a full queue or a failed write.
     pub lost: AtomicU64,
     runtime: SharedRuntime,
@@ -45,17 +49,39 @@ struct TimedRecord<'r, R> {
     record: &'r R,
 }
 
+fn category_bits(filter: &AuditFilter) -> u8 {
+    filter.categories.iter().fold(0, |bits, category| bits | 1 << *category as u8)
+}
+
 impl AuditLog {
     /// Creates an empty log, whose records are dated by `runtime`.
     pub fn new(runtime: SharedRuntime, filter: AuditFilter) -> Arc<AuditLog> {
-        let filter = ArcSwap::from_pointee(filter);
-        Arc::new(AuditLog { filter, lost: AtomicU64::new(0), runtime, queues: Default::default() })
+        Arc::new(AuditLog {
+            categories: AtomicU8::new(category_bits(&filter)),
+            filter: ArcSwap::from_pointee(filter),
+            replacing: Mutex::default(),
+            lost: AtomicU64::new(0),
+            runtime,
+            queues: Default::default(),
+        })
+    }
+
+    /// Returns the selection in effect.
+    pub fn filter(&self) -> Arc<AuditFilter> {
+        self.filter.load_full()
+    }
+
+    /// Replaces the selection.
+    pub fn set_filter(&self, filter: AuditFilter) {
+        let _replacing = self.replacing.lock();
+        self.categories.store(category_bits(&filter), Ordering::Relaxed);
+        self.filter.store(Arc::new(filter));
     }
 
     /// Returns whether a category is selected.
     #[inline]
     pub fn records(&self, category: AuditCategory) -> bool {
-        self.filter.load().categories.contains(&category)
+        self.categories.load(Ordering::Relaxed) & 1 << category as u8 != 0
     }
 
     /// Encodes a struct or map as a line that starts with the current time. Times have one length, so lines sort by
