@@ -6,10 +6,16 @@ use crate::wire::{put_int, put_short, put_short_bytes, put_short_count, put_stri
 use bytes::Bytes;
 use dunlin_types::ColumnSpec;
 use dunlin_types::schema::CLASS_PACKAGE;
+use std::sync::OnceLock;
 
 pub use dunlin_types::schema::ColumnType;
 
-/// Column metadata of a result or of a statement's bind markers. All columns belong to one table.
+/// Maximum size in bytes of an encoding of columns that is kept. Each use of a user type is spelled out, so an encoding
+/// can be far larger than the columns.
+const KEPT_BYTES_MAX: usize = 1024;
+
+/// Column metadata of a result or of a statement's bind markers. All columns belong to one table. The fields must not
+/// be changed, because the encoding of the first response is kept for later ones.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ColumnSpecs {
     /// The table's keyspace.
@@ -18,6 +24,17 @@ pub struct ColumnSpecs {
     pub table: String,
     /// The columns, in wire order.
     pub columns: Vec<ColumnSpec>,
+    encodings: KeptEncodings,
+}
+
+/// The encoded names and types for each protocol version in which they were sent. Comparisons ignore them.
+#[derive(Clone, Eq, Debug, Default)]
+struct KeptEncodings([OnceLock<Box<[u8]>>; ProtocolVersion::ALL.len()]);
+
+impl PartialEq for KeptEncodings {
+    fn eq(&self, _: &KeptEncodings) -> bool {
+        true
+    }
 }
 
 /// Flag bits of the `<metadata>` part of a native protocol result.
@@ -49,7 +66,12 @@ impl ColumnSpecs {
         columns: impl IntoIterator<Item = (N, ColumnType)>,
     ) -> ColumnSpecs {
         let columns = columns.into_iter().map(|(name, ty)| ColumnSpec { name: name.into(), ty });
-        ColumnSpecs { keyspace: keyspace.to_owned(), table: table.to_owned(), columns: columns.collect() }
+        ColumnSpecs {
+            keyspace: keyspace.to_owned(),
+            table: table.to_owned(),
+            columns: columns.collect(),
+            encodings: KeptEncodings::default(),
+        }
     }
 
     /// Appends the `<metadata>` of a `Rows` result. `page` is the paging state of the next page.
@@ -107,11 +129,20 @@ impl ColumnSpecs {
         if self.columns.is_empty() {
             return;
         }
+        let kept = &self.encodings.0[usize::from(version.number() - ProtocolVersion::V3.number())];
+        if let Some(encoding) = kept.get() {
+            return out.extend_from_slice(encoding);
+        }
+
+        let start = out.len();
         put_string(out, &self.keyspace);
         put_string(out, &self.table);
         for column in &self.columns {
             put_string(out, &column.name);
             put_type(out, &column.ty, version);
+        }
+        if out.len() - start <= KEPT_BYTES_MAX {
+            kept.get_or_init(|| out[start..].into());
         }
     }
 }
@@ -187,6 +218,25 @@ fn put_type(out: &mut Vec<u8>, ty: &ColumnType, version: ProtocolVersion) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn columns_are_sent_alike_each_time_in_each_version() {
+        for name in ["a".to_owned(), "a".repeat(KEPT_BYTES_MAX)] {
+            let new =
+                || ColumnSpecs::new("k", "t", [(&*name, ColumnType::Date), ("b", ColumnType::Duration)]);
+            let reused = new();
+            for version in ProtocolVersion::ALL.repeat(2) {
+                let [first, later] = [&new(), &reused].map(|specs| {
+                    let mut out = vec![7];
+                    specs.put(&mut out, RowsMetadata::Listed, None, version);
+                    out
+                });
+                assert_eq!(first, later);
+            }
+            assert_eq!(reused, new());
+            assert_eq!(reused.encodings.0[0].get().is_some(), name.len() == 1);
+        }
+    }
     use dunlin_types::schema::{FieldDef, UserType, VectorType};
     use std::sync::Arc;
 

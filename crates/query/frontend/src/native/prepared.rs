@@ -142,7 +142,7 @@ fn check_metadata_size(markers: &[ColumnSpec], columns: &[ColumnSpec]) -> Result
 }
 
 fn specs(keyspace: &str, table: &str, columns: &[ColumnSpec]) -> ColumnSpecs {
-    ColumnSpecs { keyspace: keyspace.to_owned(), table: table.to_owned(), columns: columns.to_vec() }
+    ColumnSpecs::new(keyspace, table, columns.iter().map(|column| (&column.name, column.ty.clone())))
 }
 
 /// A cached prepared statement.
