@@ -115,7 +115,7 @@ pub(crate) trait Codec: Send {
     fn start_request(&mut self, state: &mut ConnectionState) -> impl Future<Output = ControlFlow<()>> + Send;
 
     /// Polls the requests in flight and appends the responses that are due to the output. Ready if anything
-    /// progressed.
+    /// progressed. Between [`Codec::start_request`] and the next read or wait, the driver always calls this.
     fn poll_requests(&mut self, state: &mut ConnectionState, context: &mut Context<'_>) -> Poll<()>;
 
     /// Returns whether [`Codec::poll_requests`] may have work for which nothing will wake the task.

@@ -11,6 +11,7 @@
 mod codec;
 pub mod descriptors;
 mod driver;
+mod future_set;
 pub mod http;
 mod listener;
 pub mod native;

@@ -88,22 +88,24 @@ impl OutputBuffer {
 
     /// Like [`OutputBuffer::put`], with the choice that [`SegmentEncoder::put`] offers.
     pub fn put_frame(&mut self, is_separate: bool, write: impl FnOnce(&mut Vec<u8>)) {
-        let mut chunk = self.chunks.pop_back_if(|last| last.len() < CHUNK_BYTES).unwrap_or_default();
+        let chunk = match self.chunks.back_mut() {
+            Some(last) if last.len() < CHUNK_BYTES => last,
+            _ => self.chunks.push_back_mut(Vec::new()),
+        };
         let before = chunk.len();
         if let Some(segments) = &mut self.segments {
-            segments.put(&mut chunk, is_separate, write);
+            segments.put(chunk, is_separate, write);
             if chunk.len() >= CHUNK_BYTES {
-                segments.finish(&mut chunk);
+                segments.finish(chunk);
             }
         } else {
-            write(&mut chunk);
+            write(chunk);
         }
         // Compressing a segment can make the chunk shorter than it was.
         self.unsent = self.unsent + chunk.len() - before;
         // A compressed response leaves behind the capacity of its uncompressed form, which the budget does
         // not count.
         chunk.shrink_to(2 * chunk.len().max(CHUNK_BYTES));
-        self.chunks.push_back(chunk);
     }
 
     /// Writes as much as the stream accepts now and returns the byte count. If bytes remain, the task is

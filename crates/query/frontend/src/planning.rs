@@ -13,7 +13,7 @@ pub(crate) async fn plan_large(
     text: &str,
     bytes: usize,
     plan: impl FnOnce(&str, &Meter<'_>) -> Result<Operation, QueryError> + Send + 'static,
-) -> Result<(Operation, RequestBudget), QueryError> {
+) -> Result<(Box<Operation>, RequestBudget), QueryError> {
     let mut budget = RequestBudget::of_large(services, bytes)?;
     let text = text.to_owned();
     let runtime = services.runtime();
@@ -22,7 +22,7 @@ pub(crate) async fn plan_large(
     let work = move || {
         let operation = budget.plan_large(&services, [text.as_str()], |meter| plan(&text, meter))?;
         budget.release_tree(&services, &operation);
-        Ok((operation, budget))
+        Ok((Box::new(operation), budget))
     };
     blocking(&**runtime, work).await.ok_or_else(QueryError::stopping)?
 }

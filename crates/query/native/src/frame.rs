@@ -197,7 +197,7 @@ pub fn put(
     debug_assert_eq!(flags & flags::COMPRESSED, 0, "only this function decides whether to compress");
     let start = out.len();
     // Reserve the header now and fill it in once the body length is known.
-    out.resize(start + HEADER_BYTES, 0);
+    out.extend_from_slice(&[0; HEADER_BYTES]);
     write(out);
 
     let body = start + HEADER_BYTES;

@@ -10,6 +10,8 @@ use dunlin_types::{BoundValue, Consistency};
 /// Maximum number of values in all statements of a batch. Limits memory use: a null takes four bytes on the
 /// wire, less if compressed, and ten times as much once decoded.
 pub const BATCH_VALUES_MAX: usize = 1 << 18;
+/// Maximum number of values for which memory is reserved before they have been read.
+const VALUES_RESERVED_MAX: usize = 32;
 
 /// A message from a native protocol client to the server.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,7 +27,7 @@ pub enum NativeRequest {
         /// The statement and its bound values.
         statement: RequestStatement,
         /// Consistency level and paging options.
-        parameters: Parameters,
+        parameters: Box<Parameters>,
     },
     /// `PREPARE`: prepares a statement.
     Prepare {
@@ -41,7 +43,7 @@ pub enum NativeRequest {
         /// Logged, unlogged or counter batch.
         kind: BatchKind,
         /// Consistency level and timestamp for all statements.
-        parameters: Parameters,
+        parameters: Box<Parameters>,
     },
     /// `REGISTER`: subscribes to events of these types.
     Register(Vec<String>),
@@ -136,8 +138,10 @@ impl DecodedRequest {
         };
         let bytes = body.len();
         let mut body = BodyReader::new(body);
-        let payload = if frame.flags & flags::PAYLOAD != 0 { body.bytes_map("payload")? } else { Vec::new() };
-        let parameters = Parameters { payload, ..Parameters::default() };
+        let mut parameters = Box::<Parameters>::default();
+        if frame.flags & flags::PAYLOAD != 0 {
+            parameters.payload = body.bytes_map("payload")?;
+        }
         let request = RequestDecoder { body, version: format.version(), parameters }.request(frame.opcode)?;
         Ok(DecodedRequest { request, tracing: frame.flags & flags::TRACING != 0, bytes })
     }
@@ -164,7 +168,7 @@ struct RequestDecoder {
     body: BodyReader,
     version: ProtocolVersion,
     /// The parameters that have been read so far.
-    parameters: Parameters,
+    parameters: Box<Parameters>,
 }
 
 impl RequestDecoder {
@@ -184,7 +188,8 @@ impl RequestDecoder {
     fn prepare(mut self) -> Result<NativeRequest, Malformed> {
         let text = self.body.long_string("statement")?;
         let flags = if self.version >= ProtocolVersion::V5 { self.body.int("flags")? } else { 0 };
-        Ok(NativeRequest::Prepare { text, keyspace: self.keyspace(flags & PREPARE_KEYSPACE != 0)? })
+        let keyspace = if flags & PREPARE_KEYSPACE != 0 { self.keyspace()? } else { None };
+        Ok(NativeRequest::Prepare { text, keyspace })
     }
 
     fn query(mut self, is_prepared: bool) -> RequestResult<NativeRequest> {
@@ -200,7 +205,9 @@ impl RequestDecoder {
 
         let mut values = Vec::new();
         if has(query::VALUES) {
-            for _ in 0..self.body.short("values")? {
+            let count = self.body.short("values")?;
+            values = Vec::with_capacity(usize::from(count).min(VALUES_RESERVED_MAX));
+            for _ in 0..count {
                 if has(query::NAMES) {
                     self.parameters.names.push(self.body.string("value name")?);
                 }
@@ -217,8 +224,11 @@ impl RequestDecoder {
             self.parameters.page = self.body.bytes("paging state")?;
         }
 
-        let statement = RequestStatement { query, values };
-        Ok(NativeRequest::Query { statement, parameters: self.finish(level, flags)? })
+        self.finish(level, flags)?;
+        Ok(NativeRequest::Query {
+            statement: RequestStatement { query, values },
+            parameters: self.parameters,
+        })
     }
 
     fn batch(mut self) -> RequestResult<NativeRequest> {
@@ -250,7 +260,8 @@ impl RequestDecoder {
 
         let level = self.body.short("consistency")?;
         let flags = self.flags()?;
-        Ok(NativeRequest::Batch { statements, kind, parameters: self.finish(level, flags)? })
+        self.finish(level, flags)?;
+        Ok(NativeRequest::Batch { statements, kind, parameters: self.parameters })
     }
 
     fn query_or_id(&mut self, is_prepared: bool) -> Result<QueryOrId, Malformed> {
@@ -268,9 +279,8 @@ impl RequestDecoder {
         }
     }
 
-    fn keyspace(&mut self, is_present: bool) -> Result<Option<String>, Malformed> {
-        let name = is_present.then(|| self.body.string("keyspace")).transpose()?;
-        Ok(name.filter(|name| !name.is_empty()))
+    fn keyspace(&mut self) -> Result<Option<String>, Malformed> {
+        Ok(Some(self.body.string("keyspace")?).filter(|name| !name.is_empty()))
     }
 
     fn value(&mut self) -> Result<BoundValue, Malformed> {
@@ -281,21 +291,24 @@ impl RequestDecoder {
         })
     }
 
-    /// Reads the trailing fields that `QUERY`, `EXECUTE` and `BATCH` share, and returns all parameters.
-    fn finish(mut self, level: u16, flags: i32) -> RequestResult<Parameters> {
+    /// Reads the trailing fields that `QUERY`, `EXECUTE` and `BATCH` share.
+    fn finish(&mut self, level: u16, flags: i32) -> RequestResult<()> {
         if flags & query::SERIAL != 0 {
             self.parameters.serial = Some(consistency(self.body.short("serial consistency")?)?);
         }
         if flags & query::TIMESTAMP != 0 {
             self.parameters.timestamp = Some(self.body.long("timestamp")?);
         }
-        self.parameters.keyspace = self.keyspace(flags & query::KEYSPACE != 0)?;
+        if flags & query::KEYSPACE != 0 {
+            self.parameters.keyspace = self.keyspace()?;
+        }
         if flags & query::NOW_IN_SECONDS != 0 {
             return Err(NativeError::invalid(
                 "now_in_seconds is not supported: values expire by the clocks of the nodes, so do not set it",
             ));
         }
-        Ok(Parameters { consistency: consistency(level)?, ..self.parameters })
+        self.parameters.consistency = consistency(level)?;
+        Ok(())
     }
 }
 
@@ -338,7 +351,7 @@ mod tests {
         };
         let values = vec![BoundValue::Value(Bytes::from_static(&[9])), BoundValue::Unset];
         let statement = RequestStatement { query: QueryOrId::Text("x".to_owned()), values };
-        assert_eq!(read(7, &body), Ok(NativeRequest::Query { statement, parameters }));
+        assert_eq!(read(7, &body), Ok(NativeRequest::Query { statement, parameters: parameters.into() }));
         for end in 0..body.len() {
             assert_eq!(read(7, &body[..end]).unwrap_err().kind, NativeErrorKind::Protocol, "{end} bytes");
         }
@@ -413,14 +426,14 @@ mod tests {
             Ok(NativeRequest::Batch {
                 statements: vec![],
                 kind: BatchKind::Logged,
-                parameters: parameters.clone()
+                parameters: parameters.clone().into()
             })
         );
         let statement = RequestStatement { query: QueryOrId::Prepared("i".into()), values: vec![] };
         let parameters = Parameters { result_id: Some("r".into()), skips_metadata: true, ..parameters };
         assert_eq!(
             read(opcode::EXECUTE, b"\0\x01i\0\x01r\0\x01\0\0\0\x82\0\x01k"),
-            Ok(NativeRequest::Query { statement, parameters })
+            Ok(NativeRequest::Query { statement, parameters: parameters.into() })
         );
         let with_time = read(opcode::QUERY, b"\0\0\0\x01x\0\x01\0\0\x01\0\0\0\0\x09");
         assert_eq!(with_time.unwrap_err().kind, NativeErrorKind::Invalid);

@@ -214,7 +214,9 @@ impl NativeResponse {
         let payload_flag = if is_v3 || extras.payload.is_empty() { 0 } else { flags::PAYLOAD };
         frame::put(out, (stream, self.opcode(), warning_flag | tracing_flag | payload_flag), format, |out| {
             // The protocol fixes this order: trace id, warnings, custom payload, body.
-            out.extend(extras.trace.iter().flatten());
+            if let Some(trace) = &extras.trace {
+                out.extend_from_slice(trace);
+            }
             if warning_flag != 0 {
                 put_string_list(out, &extras.warnings);
             }

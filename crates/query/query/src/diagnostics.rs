@@ -16,6 +16,8 @@ pub const LONE_WARNING: &str = "this is a lone node: it has not reached a majori
 pub(crate) struct StatementDiagnostics {
     /// Start of the statement, from which trace lines are timed.
     started: MonoTime,
+    /// End of the statement, if the clock has been read for it already.
+    pub ended: Option<MonoTime>,
     /// Trace lines; `None` if tracing is off.
     pub lines: Option<Vec<TraceLine>>,
     pub warnings: Vec<String>,
@@ -25,7 +27,13 @@ pub(crate) struct StatementDiagnostics {
 
 impl StatementDiagnostics {
     pub fn new(started: MonoTime, tracing: bool) -> StatementDiagnostics {
-        StatementDiagnostics { started, lines: tracing.then(Vec::new), warnings: Vec::new(), fallbacks: 0 }
+        StatementDiagnostics {
+            started,
+            ended: None,
+            lines: tracing.then(Vec::new),
+            warnings: Vec::new(),
+            fallbacks: 0,
+        }
     }
 
     /// Adds a trace line; calls `text` only if tracing is on.

@@ -3,7 +3,7 @@
 use crate::diagnostics::{self, StatementDiagnostics};
 use crate::error::QueryError;
 use crate::limits::admission::{AdmissionPermit, QueueWait};
-use crate::limits::role_limits::StatementCost;
+use crate::limits::role_limits::{RoleLimiter, StatementCost};
 use crate::limits::statement_class::StatementClass;
 use crate::logins::AuthenticatedUser;
 use crate::request_budget::Metering;
@@ -58,7 +58,7 @@ pub async fn run(
     diagnostics.trace(services, || "response ready".to_owned());
 
     access.tombstones = prepared.budget.tombstones();
-    let took = services.runtime().mono().since(started);
+    let took = diagnostics.ended.unwrap_or_else(|| services.runtime().mono()).since(started);
     services.backend.observe(name, consistency, took, code, &access);
     prepared.tracked.finish(
         services,
@@ -111,15 +111,15 @@ async fn dispatch(
     // The statement was planned under a schema that may have changed, and the node may be draining.
     services.runtime().preemption_point("statement_planned");
     services.check_serving()?;
-    if services.coordinator.core().views.peek().is_lone {
-        diagnostics.warnings.push(diagnostics::LONE_WARNING.to_owned());
+    let (mut class, limiter) = check_statement(services, prepared, diagnostics)?;
+    if let Some(limiter) = limiter {
+        boxed(wait_for_role(services, prepared, limiter)).await?;
+        class = StatementClass::of(&prepared.operation, &services.view());
     }
-    check_role(services, prepared).await?;
 
-    let operation = &mut prepared.operation;
+    let operation = &mut *prepared.operation;
     let login = prepared.login.as_deref();
     let wait = queue_wait(services, operation, prepared.wait);
-    let class = StatementClass::of(operation, &services.coordinator.core().views.peek());
     let permit = services.admission.acquire(prepared.session, class, wait).await;
     // Taken after admission: if queueing counted as latency, a lower limit would lower itself further.
     let started = services.runtime().mono();
@@ -175,28 +175,43 @@ async fn dispatch(
     if matches!(code, None | Some(ErrorCode::WriteTimeout | ErrorCode::ReadTimeout)) {
         let now = services.runtime().mono();
         permit.record_latency(now, now.since(started));
+        diagnostics.ended = Some(now);
     }
     outcome
 }
 
-/// Checks the permissions of the statement's role, and waits for its limits. Both precede admission, so that a
-/// statement that may not run takes no permit or place in the queue.
-async fn check_role(services: &ClientServices, prepared: &mut PlannedStatement) -> Result<(), QueryError> {
-    let login = prepared.login.as_deref();
-    services.authorize(login, || requirements(&prepared.operation))?;
-    let limiters = &services.role_limiters;
-    let views = &services.coordinator.core().views;
-    let limiter = login.and_then(|login| limiters.limiter(&login.name, &views.peek().schema));
-    if let Some(limiter) = limiter {
-        let cost = StatementCost::of(&prepared.operation);
-        let turn = boxed(limiters.wait_for_turn(&**services.runtime(), limiter, cost, &prepared.client));
-        let turn = turn.await;
-        if turn.is_err() {
-            // The statement leaves the queue here, and may have been cancelled in it.
-            prepared.tracked.running.admit(services.runtime().mono())?;
-        }
-        prepared.budget.role = Some(Box::new(turn?));
+/// Checks the permissions of the statement's role under the current view. Returns the statement's class, and the
+/// limiter of its role if that has limits.
+fn check_statement(
+    services: &ClientServices,
+    prepared: &PlannedStatement,
+    diagnostics: &mut StatementDiagnostics,
+) -> Result<(StatementClass, Option<Arc<RoleLimiter>>), QueryError> {
+    let view = services.coordinator.core().views.peek();
+    if view.is_lone {
+        diagnostics.warnings.push(diagnostics::LONE_WARNING.to_owned());
     }
+    let login = prepared.login.as_deref();
+    services.authorize_under(&view.schema, login, || requirements(&prepared.operation))?;
+    let limiter = login.and_then(|login| services.role_limiters.limiter(&login.name, &view.schema));
+    Ok((StatementClass::of(&prepared.operation, &view), limiter))
+}
+
+/// Waits for the limits of the statement's role. Like the check of its permissions this precedes admission, so that a
+/// statement that may not run takes no permit or place in the queue.
+async fn wait_for_role(
+    services: &ClientServices,
+    prepared: &mut PlannedStatement,
+    limiter: Arc<RoleLimiter>,
+) -> Result<(), QueryError> {
+    let runtime = &**services.runtime();
+    let cost = StatementCost::of(&prepared.operation);
+    let turn = services.role_limiters.wait_for_turn(runtime, limiter, cost, &prepared.client).await;
+    if turn.is_err() {
+        // The statement leaves the queue here, and may have been cancelled in it.
+        prepared.tracked.running.admit(runtime.mono())?;
+    }
+    prepared.budget.role = Some(Box::new(turn?));
     Ok(())
 }
 

@@ -64,8 +64,13 @@ impl AuthenticatedUser {
 impl ClientServices {
     /// Returns whether clients must log in.
     pub fn requires_login(&self) -> bool {
-        let view = self.coordinator.core().views.peek();
-        self.superuser.get().is_some() || view.schema.requires_logins()
+        self.requires_login_under(&self.coordinator.core().views.peek().schema)
+    }
+
+    /// Returns whether clients must log in while the node has this schema.
+    #[inline]
+    pub fn requires_login_under(&self, schema: &Schema) -> bool {
+        self.superuser.get().is_some() || schema.requires_logins()
     }
 
     /// Returns whether a statement that was authorised comes from a known user. The roles outlast a period without logins,
@@ -220,10 +225,33 @@ impl ClientServices {
         login: Option<&AuthenticatedUser>,
         needs: impl FnOnce() -> Vec<AuthRequirement>,
     ) -> Result<(), QueryError> {
-        if !self.requires_login() {
+        self.authorize_under(&self.coordinator.core().views.peek().schema, login, needs)
+    }
+
+    /// Like [`ClientServices::authorize`], under a schema that the node had after the request arrived.
+    ///
+    /// # Errors
+    ///
+    /// As for [`ClientServices::authorize`].
+    #[inline]
+    pub fn authorize_under(
+        &self,
+        schema: &Schema,
+        login: Option<&AuthenticatedUser>,
+        needs: impl FnOnce() -> Vec<AuthRequirement>,
+    ) -> Result<(), QueryError> {
+        if !self.requires_login_under(schema) {
             return Ok(());
         }
-        let needs = needs();
+        self.check_permissions(schema, login, &needs())
+    }
+
+    fn check_permissions(
+        &self,
+        schema: &Schema,
+        login: Option<&AuthenticatedUser>,
+        needs: &[AuthRequirement],
+    ) -> Result<(), QueryError> {
         if needs.is_empty() {
             return Ok(());
         }
@@ -231,10 +259,9 @@ impl ClientServices {
             let message = "log in first: LOGIN 'user' 'password'";
             return Err(QueryError::not_applied(ErrorCode::Unauthenticated, message));
         };
-        let view = self.coordinator.core().views.peek();
         // Only the superuser from the configuration has no role, and it has every permission.
-        let Some(role) = self.current_role(login, &view.schema)? else { return Ok(()) };
-        check_requirements(&view.schema, role, &needs)
+        let Some(role) = self.current_role(login, schema)? else { return Ok(()) };
+        check_requirements(schema, role, needs)
             .map_err(|message| QueryError::not_applied(ErrorCode::Unauthorized, message))
     }
 }

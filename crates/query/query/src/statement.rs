@@ -9,15 +9,15 @@ use dunlin_cql::Operation;
 use dunlin_types::mutation::{Change, ChangeKind};
 use dunlin_types::runtime::Runtime;
 use dunlin_types::{Key, MonoTime, TableDef};
-use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 use uuid::Uuid;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// A parsed and planned statement.
 pub struct PlannedStatement {
-    /// The planned operation.
-    pub operation: Operation,
+    /// The planned operation. It is large, so it stays where planning has put it (invariant E5).
+    pub operation: Box<Operation>,
     /// Time at which the statement was received.
     pub started: MonoTime,
     /// Id of the statement's session.
@@ -43,7 +43,7 @@ impl PlannedStatement {
         session: u64,
         login: Option<Arc<AuthenticatedUser>>,
         texts: impl Iterator<Item = &'t str> + Clone,
-        (operation, budget): (Operation, RequestBudget),
+        (operation, budget): (Box<Operation>, RequestBudget),
         started: MonoTime,
     ) -> PlannedStatement {
         PlannedStatement {
@@ -61,7 +61,7 @@ impl PlannedStatement {
     /// Returns whether the statement may run concurrently with others, because it touches at most one partition
     /// and no other state.
     pub fn is_concurrent(&self) -> bool {
-        match &self.operation {
+        match &*self.operation {
             Operation::Write(_) | Operation::Help(_) | Operation::ShowVersion | Operation::Nothing => true,
             Operation::Select(select) => select.single_partition().is_some(),
             _ => false,
@@ -70,7 +70,7 @@ impl PlannedStatement {
 
     /// Returns whether the statement is a read that may run for any length of time.
     pub fn is_unbounded(&self) -> bool {
-        match &self.operation {
+        match &*self.operation {
             Operation::Select(select) => {
                 select.is_unbounded() || select.page_rows.is_none() && !select.is_single_row
             }
@@ -81,7 +81,7 @@ impl PlannedStatement {
     /// Gives a conditional statement or counter write a request id if it has none and accepts one, so that an error
     /// can name the id for a retry. The ids are UUIDs of version 7, which keeps their receipts in time order.
     pub fn ensure_request_id(&mut self, runtime: &dyn Runtime) {
-        let writes = match &mut self.operation {
+        let writes = match &mut *self.operation {
             Operation::Write(write) => std::slice::from_mut(write),
             Operation::Batch(batch) => &mut batch.writes,
             _ => return,
@@ -101,7 +101,7 @@ impl PlannedStatement {
 
     /// Returns the one partition that the statement touches, and the row if it writes just one.
     pub fn touched(&self) -> Option<TouchedKey> {
-        match &self.operation {
+        match &*self.operation {
             Operation::Select(select) => {
                 let partition = key_hash(&select.table, select.single_partition()?);
                 Some(TouchedKey { partition, row: None, is_unordered: false })
@@ -147,19 +147,11 @@ impl TouchedKey {
 /// for a table without clustering columns.
 pub fn row_hash(partition: u64, change: &Change) -> Option<u64> {
     let (ChangeKind::Write { row, .. } | ChangeKind::DeleteRow { row }) = &change.kind else { return None };
-    (!row.is_empty()).then(|| {
-        let mut hasher = DefaultHasher::new();
-        hasher.write_u64(partition);
-        hasher.write(row);
-        hasher.finish()
-    })
+    (!row.is_empty()).then(|| xxh3_64_with_seed(row, partition))
 }
 
 /// Hashes a table and a partition key, for ordering the statements of a connection. A collision only delays a
 /// statement. The hash outlasts a `TRUNCATE`, so that a statement that is run again keeps its place.
 pub fn key_hash(table: &TableDef, key: &Key) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    hasher.write_u64(table.lineage.0);
-    hasher.write(key.as_bytes());
-    hasher.finish()
+    xxh3_64_with_seed(key.as_bytes(), table.lineage.0)
 }

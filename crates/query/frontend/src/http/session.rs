@@ -212,7 +212,7 @@ impl RequestExecutor {
         self.compute(is_long, move || encode(&result, body)).await
     }
 
-    async fn plan(&self, statement: &BoundStatement) -> Result<(Operation, RequestBudget), QueryError> {
+    async fn plan(&self, statement: &BoundStatement) -> Result<(Box<Operation>, RequestBudget), QueryError> {
         let HttpSession { services, client, .. } = &*self.session;
         let BoundStatement { text, values } = statement;
         let schema = Arc::clone(&services.view().schema);
@@ -227,7 +227,7 @@ impl RequestExecutor {
             let budget = RequestBudget::default();
             let operation = Metering::new(services, client, &budget)
                 .plan(statement.bytes(), |meter| plan.bind(values, &schema, &self.state, meter))?;
-            return Ok((operation, budget));
+            return Ok((Box::new(operation), budget));
         }
 
         let values = values.clone();

@@ -6,6 +6,7 @@ use super::order::AccessedKeys;
 use super::outcome::RequestOutcome;
 use super::reply::{ResponseEnvelope, failure};
 use super::session::NativeSession;
+use super::turn::Turn;
 use crate::codec::{Codec, ConnectionState, PartialRequest, RECEIVE_BUDGET_EXHAUSTED};
 use crate::driver::ConnectionDriver;
 use crate::output::UNSENT_BUDGET_EXHAUSTED;
@@ -13,13 +14,13 @@ use crate::receive_budget::ReceiveBudget;
 use crate::stream::ClientStream;
 use bytes::BytesMut;
 use dunlin_native::response::{NativeErrorKind, NativeEvent};
-use dunlin_native::{NativeFrame, NativeFrameError, NativeResponse};
+use dunlin_native::{FrameFormat, NativeFrameError, NativeResponse};
 use dunlin_types::ErrorCode;
 use dunlin_types::runtime::{BoxFuture, Tagged};
 use futures::FutureExt;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
@@ -56,6 +57,7 @@ impl<S: ClientStream> NativeConnection<S> {
         let state = ConnectionState::new(Arc::clone(services), Arc::clone(&session.client));
         let codec = NativeCodec {
             input: NativeInput::new(receiving),
+            turn: None,
             planning: None,
             in_flight: InFlightRequests::new(services.settings.pipeline_in_parallel),
             events: None,
@@ -70,6 +72,8 @@ impl<S: ClientStream> NativeConnection<S> {
 pub(crate) struct NativeCodec {
     session: NativeSession,
     input: NativeInput,
+    /// Present from the first request that is taken until the running ones are polled.
+    turn: Option<Turn>,
     /// The pending parsing and planning of a large statement, or read of the schema, tagged with its stream id. No
     /// later request is accepted until it ends.
     planning: Option<Tagged<i16, RequestOutcome>>,
@@ -104,9 +108,18 @@ impl Codec for NativeCodec {
     }
 
     async fn start_request(&mut self, state: &mut ConnectionState) -> ControlFlow<()> {
-        let bytes_max = self.session.max_request_bytes();
+        let turn = self.turn.get_or_insert_with(|| Turn::begin(&state.services));
+        let bytes_max = self.session.max_request_bytes(turn);
         match self.input.take(&mut self.session.format, bytes_max) {
-            Ok(Some(NativeInputItem::Frame(frame))) => self.handle_frame(state, frame),
+            Ok(Some(NativeInputItem::Frame(frame))) => {
+                debug_assert!(
+                    self.planning.is_none(),
+                    "invariant V14: the keys of an earlier statement are unknown"
+                );
+                let stream = frame.stream;
+                let outcome = self.session.handle_frame(turn, frame);
+                self.accept(state, stream, outcome);
+            }
             Ok(Some(NativeInputItem::OutOfMemory(stream))) => {
                 self.reject(state, stream, RECEIVE_BUDGET_EXHAUSTED)
             }
@@ -118,6 +131,7 @@ impl Codec for NativeCodec {
     }
 
     fn poll_requests(&mut self, state: &mut ConnectionState, context: &mut Context<'_>) -> Poll<()> {
+        self.turn = None;
         let mut progress = Poll::Pending;
         while let Some(planning) = &mut self.planning
             && let Poll::Ready((stream, outcome)) = planning.poll_unpin(context)
@@ -131,15 +145,15 @@ impl Codec for NativeCodec {
         if state.has_output_capacity() && self.in_flight.can_advance() {
             self.in_flight.advance(state.services.runtime().mono());
         }
-        while let Poll::Ready(Some((stream, response))) = self.in_flight.poll_next(context) {
-            self.put(state, stream, &response);
+        let responded = self.in_flight.poll(context, |stream, response| {
+            put(state, self.session.format, stream, response);
+            // The driver yields, and then polls again.
+            if state.client.pacer.is_due() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+        if responded.is_ready() {
             // A long queue of requests that complete immediately must not delay other connections.
             state.must_yield |= self.in_flight.can_advance();
             progress = Poll::Ready(());
-            // The driver yields, and then polls again.
-            if state.client.pacer.is_due() {
-                break;
-            }
         }
 
         while let Some(events) = &mut self.events
@@ -177,17 +191,15 @@ impl Codec for NativeCodec {
     }
 
     fn poll_discard(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        while ready!(self.in_flight.poll_next(context)).is_some() {}
-        Poll::Ready(())
+        let _ = self.in_flight.poll(context, |_, _| ControlFlow::Continue(()));
+        if self.in_flight.is_running() { Poll::Pending } else { Poll::Ready(()) }
     }
 }
 
 impl NativeCodec {
-    fn handle_frame(&mut self, state: &mut ConnectionState, frame: NativeFrame) {
-        debug_assert!(self.planning.is_none(), "invariant V14: the keys of an earlier statement are unknown");
-        let stream = frame.stream;
+    /// Dispatches the outcome of a new request, and applies its changes of the session to the connection.
+    fn accept(&mut self, state: &mut ConnectionState, stream: i16, outcome: RequestOutcome) {
         state.timeouts.end_request();
-        let outcome = self.session.handle_frame(frame);
         self.dispatch(state, stream, outcome);
         // The response to `STARTUP` is the last frame outside a segment.
         if !self.input.has_segments()
@@ -210,20 +222,20 @@ impl NativeCodec {
                 }
             }
             RequestOutcome::Running(response) => {
-                self.submit(state, Tagged { tag: (stream, AccessedKeys::default()), future: response }, 0);
+                self.submit(state, InFlightRequest { stream, access: AccessedKeys::default(), response }, 0);
             }
             RequestOutcome::Planning(planning) => {
                 self.planning = Some(Tagged { tag: stream, future: planning })
             }
             RequestOutcome::Data { response, access, bytes } => {
-                self.submit(state, Tagged { tag: (stream, access), future: response }, bytes);
+                self.submit(state, InFlightRequest { stream, access, response }, bytes);
             }
         }
     }
 
     /// Starts, queues or rejects a request. `bytes` is the memory charged if it has to be queued.
     fn submit(&mut self, state: &mut ConnectionState, request: InFlightRequest, bytes: usize) {
-        let (stream, ref access) = request.tag;
+        let InFlightRequest { stream, ref access, .. } = request;
         if self.in_flight.len() >= IN_FLIGHT_MAX {
             self.reject(state, stream, "too many requests are in flight on this connection");
         } else if !self.in_flight.has_to_wait(access) {
@@ -242,16 +254,7 @@ impl NativeCodec {
     }
 
     fn put(&self, state: &mut ConnectionState, stream: i16, response: &ResponseEnvelope) {
-        // A write's response is never replaced: it has been applied, and `OVERLOADED` makes drivers resend.
-        if let NativeResponse::Rows(rows) = &response.message
-            && !response.is_write
-            && !state.output.reserve(rows.cell_bytes)
-        {
-            return self.reject(state, stream, UNSENT_BUDGET_EXHAUSTED);
-        }
-        state.output.put_frame(response.message.needs_separate_segment(), |out| {
-            response.message.put(out, stream, &response.extras, self.session.format);
-        });
+        put(state, self.session.format, stream, response);
     }
 
     fn put_event(&self, state: &mut ConnectionState, event: NativeEvent) {
@@ -263,11 +266,8 @@ impl NativeCodec {
         }
     }
 
-    /// Responds with `OVERLOADED`. Use it only for requests that changed nothing, because drivers resend
-    /// them.
     fn reject(&self, state: &mut ConnectionState, stream: i16, why: &str) {
-        state.services.backend.record_rejection(ErrorCode::Overloaded);
-        self.put(state, stream, &failure(NativeErrorKind::Overloaded, why));
+        reject(state, self.session.format, stream, why);
     }
 
     /// Sends a framing error to the client and closes the connection, since no further frame can be read.
@@ -279,4 +279,23 @@ impl NativeCodec {
         self.put(state, error.stream(), &failure(kind, error.to_string()));
         state.close();
     }
+}
+
+fn put(state: &mut ConnectionState, format: FrameFormat, stream: i16, response: &ResponseEnvelope) {
+    // A write's response is never replaced: it has been applied, and `OVERLOADED` makes drivers resend.
+    if let NativeResponse::Rows(rows) = &response.message
+        && !response.is_write
+        && !state.output.reserve(rows.cell_bytes)
+    {
+        return reject(state, format, stream, UNSENT_BUDGET_EXHAUSTED);
+    }
+    state.output.put_frame(response.message.needs_separate_segment(), |out| {
+        response.message.put(out, stream, &response.extras, format);
+    });
+}
+
+/// Responds with `OVERLOADED`. Use it only for requests that changed nothing, because drivers resend them.
+fn reject(state: &mut ConnectionState, format: FrameFormat, stream: i16, why: &str) {
+    state.services.backend.record_rejection(ErrorCode::Overloaded);
+    put(state, format, stream, &failure(NativeErrorKind::Overloaded, why));
 }

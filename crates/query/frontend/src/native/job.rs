@@ -87,7 +87,7 @@ pub(super) fn texts_of(request: &NativeRequest) -> Vec<&str> {
 /// A request with everything needed to parse and plan it, so that this can run on any thread.
 pub(super) struct PlanningJob {
     pub statements: JobStatements,
-    pub parameters: Parameters,
+    pub parameters: Box<Parameters>,
     pub state: SessionState,
     /// Time at which the request was received.
     pub started: MonoTime,

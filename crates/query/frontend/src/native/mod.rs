@@ -23,6 +23,7 @@ pub(crate) mod session;
 mod statement_id;
 #[cfg(test)]
 mod tests;
+mod turn;
 
 #[cfg(feature = "testing")]
 pub use input::frames_in_segments;

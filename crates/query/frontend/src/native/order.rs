@@ -9,9 +9,9 @@ use dunlin_cql::operation::{ListChange, WriteOperation};
 use dunlin_query::statement::{key_hash, row_hash};
 use dunlin_types::mutation::{Change, ChangeKind, ElementChange, ElementOperation};
 use dunlin_types::schema::ConflictMode;
+use hashbrown::hash_map::{Entry, HashMap};
 use smallvec::SmallVec;
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque, btree_map};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 /// Maximum number of elements that a change holds one by one. With more, it holds the whole row.
@@ -52,11 +52,11 @@ impl AccessedKeys {
     pub(super) fn of(operation: &Operation) -> Option<AccessedKeys> {
         let writes = match operation {
             Operation::Select(select) => {
-                let keys = select.partitions.keys().iter().map(|key| key_hash(&select.table, key));
-                return Some(AccessedKeys::new(
-                    true,
-                    keys.map(|key| (key, AccessMode::ReadOrPaxos)).collect(),
-                ));
+                let mut keys = AccessKeys::new();
+                for key in select.partitions.keys() {
+                    keys.push((key_hash(&select.table, key), AccessMode::ReadOrPaxos));
+                }
+                return Some(AccessedKeys::new(true, keys));
             }
             Operation::Write(write) => std::slice::from_ref(write),
             Operation::Batch(batch) => &batch.writes,
@@ -102,9 +102,11 @@ impl AccessedKeys {
     }
 
     fn new(is_read: bool, mut keys: AccessKeys) -> AccessedKeys {
-        // If hashes collide, the exclusive mode stays.
-        keys.sort_unstable_by_key(|&(key, mode)| (key, mode != AccessMode::Write));
-        keys.dedup_by_key(|(key, _)| *key);
+        if keys.len() > 1 {
+            // If hashes collide, the exclusive mode stays.
+            keys.sort_unstable_by_key(|&(key, mode)| (key, mode != AccessMode::Write));
+            keys.dedup_by_key(|(key, _)| *key);
+        }
         AccessedKeys { is_read, keys }
     }
 
@@ -134,7 +136,8 @@ fn element_hash(row: u64, element: &ElementChange) -> u64 {
 /// Delays statements (`T`) until earlier statements on their keys have finished. Every key's queue is FIFO,
 /// so statements with several keys cannot deadlock.
 pub(super) struct KeyOrder<T> {
-    keys: BTreeMap<u64, KeyQueue>,
+    /// Never iterated, because its order is random.
+    keys: HashMap<u64, KeyQueue>,
     /// Blocked statements by arrival number, each with the number of keys that it still waits for.
     blocked: BTreeMap<u64, (T, usize)>,
     arrivals: u64,
@@ -157,7 +160,7 @@ impl KeyQueue {
 
 impl<T> KeyOrder<T> {
     pub fn new() -> KeyOrder<T> {
-        KeyOrder { keys: BTreeMap::new(), blocked: BTreeMap::new(), arrivals: 0 }
+        KeyOrder { keys: HashMap::new(), blocked: BTreeMap::new(), arrivals: 0 }
     }
 
     /// Returns the number of blocked statements.
@@ -202,9 +205,8 @@ impl<T> KeyOrder<T> {
         waits_on
     }
 
-    /// Releases the keys of a statement that has ended, and returns the statements that may start now.
-    pub fn finish(&mut self, access: &AccessedKeys) -> Vec<T> {
-        let mut released = Vec::new();
+    /// Releases the keys of a statement that has ended, and passes those that may start now to `release`.
+    pub fn finish(&mut self, access: &AccessedKeys, mut release: impl FnMut(T)) {
         for (key, mode) in &access.keys {
             let Entry::Occupied(mut entry) = self.keys.entry(*key) else { continue };
             let queue = entry.get_mut();
@@ -220,10 +222,10 @@ impl<T> KeyOrder<T> {
             {
                 queue.waiting.pop_front();
                 (queue.mode, queue.holders) = (mode, queue.holders + 1);
-                let Entry::Occupied(mut blocked) = self.blocked.entry(number) else { continue };
+                let btree_map::Entry::Occupied(mut blocked) = self.blocked.entry(number) else { continue };
                 blocked.get_mut().1 -= 1;
                 if blocked.get().1 == 0 {
-                    released.push(blocked.remove().0);
+                    release(blocked.remove().0);
                 }
             }
             if queue.holders == 0 {
@@ -236,7 +238,11 @@ impl<T> KeyOrder<T> {
             !self.keys.is_empty() || self.blocked.is_empty(),
             "a blocked statement waits for a key"
         );
-        released
+    }
+
+    /// Frees memory that an idle connection does not need.
+    pub fn shrink(&mut self) {
+        self.keys.shrink_to_fit();
     }
 }
 
@@ -350,7 +356,7 @@ mod tests {
                     unfinished.insert(number, access);
                 } else if !running.is_empty() {
                     let done = running.swap_remove(pick.map_or(0, |pick| pick.index(running.len())));
-                    running.extend(order.finish(&unfinished.remove(&done).unwrap()));
+                    order.finish(&unfinished.remove(&done).unwrap(), |next| running.push(next));
                 }
                 for (number, access) in &unfinished {
                     let waits = unfinished.range(..number).any(|(_, earlier)| conflict(earlier, access));

@@ -26,9 +26,9 @@ pub(super) enum NativePlan {
     /// A `SELECT` from a system table, and its result columns.
     System(Box<InMemoryQuery>, Arc<ColumnSpecs>),
     /// A `DESCRIBE` statement.
-    Describe(Describe),
+    Describe(Box<Describe>),
     /// A cluster operation, and the format of its response.
-    Run(Operation, ResponseFormat),
+    Run(Box<Operation>, ResponseFormat),
 }
 
 /// Plans one execution of a statement.
@@ -72,7 +72,7 @@ fn plan_other(
     });
     match planned? {
         Operation::Use(keyspace) => Ok(NativePlan::Use(keyspace)),
-        Operation::Describe(what) => Ok(NativePlan::Describe(what)),
+        Operation::Describe(what) => Ok(NativePlan::Describe(Box::new(what))),
         Operation::Session(_) => Err(invalid(
             "this session statement is available only in the text protocol: use the corresponding driver setting",
         )),
@@ -94,12 +94,14 @@ fn created_object(statement: &Parsed, keyspace: &str) -> Option<(String, String)
 }
 
 /// Returns the plan that runs an operation with these result columns, from the request's paging state.
+#[inline]
 pub(super) fn run(
-    mut operation: Operation,
+    operation: Operation,
     parameters: &Parameters,
     columns: Option<Arc<ColumnSpecs>>,
 ) -> NativePlan {
-    match (&mut operation, parameters.page.as_deref().map(String::from_utf8_lossy)) {
+    let mut operation = Box::new(operation);
+    match (&mut *operation, parameters.page.as_deref().map(String::from_utf8_lossy)) {
         (Operation::Select(select), Some(page)) => select.page = Some(page.into_owned()),
         // Drivers resend the original `SINCE` with each page.
         (Operation::Watch(watch), Some(page)) => watch.since = Some(Since::Token(page.into_owned())),
@@ -136,7 +138,7 @@ fn response_format(operation: &Operation, shape: ResponseFormat) -> ResponseForm
         }
         Operation::SetRole { .. } => ResponseFormat { writes: true, ..shape },
         Operation::Schema(change) | Operation::SchemaIfNeeded(change) => {
-            ResponseFormat { writes: true, schema: schema_change_notice(change), ..shape }
+            ResponseFormat { writes: true, schema: schema_change_notice(change).map(Box::new), ..shape }
         }
         _ => shape,
     }

@@ -14,7 +14,7 @@ use dunlin_types::striped::Striped;
 use dunlin_types::{ColumnSpec, ErrorCode, TableDef};
 use lru::LruCache;
 use parking_lot::Mutex;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 /// Maximum size of the prepared statement cache in bytes. The least recently used statements are evicted
 /// first.
@@ -165,8 +165,14 @@ pub(super) struct PreparedCache {
 
 /// Statements of at most `BYTES` bytes in all; the least recently used are evicted first.
 struct Lru<const BYTES: usize> {
-    by_id: LruCache<Bytes, Arc<CachedStatement>>,
+    by_id: LruCache<Bytes, LruEntry>,
     bytes: usize,
+}
+
+struct LruEntry {
+    statement: Arc<CachedStatement>,
+    /// The last schema that was found to have the very table definitions of the statement.
+    checked: Weak<Schema>,
 }
 
 impl<const BYTES: usize> Default for Lru<BYTES> {
@@ -215,19 +221,21 @@ impl PreparedCache {
 
     /// Returns a worker's copy of the statement with this id, unless its bind markers or result columns have
     /// changed.
-    pub fn get(&self, worker: usize, id: &Bytes, schema: &Schema) -> Option<Arc<CachedStatement>> {
-        let copies = self.workers.get(worker);
-        let copy = copies.lock().get(id);
-        if let Some(copy) = copy.filter(|copy| copy.is_current(schema, Arc::ptr_eq)) {
-            return Some(copy);
-        }
+    pub fn get(&self, worker: usize, id: &Bytes, schema: &Arc<Schema>) -> Option<Arc<CachedStatement>> {
+        let copy = self.workers.get(worker).lock().get_current(id, schema);
+        copy.or_else(|| self.copy_for(worker, id, schema))
+    }
+
+    /// Compiles the node's statement for a worker, unless it is of a kind that workers share.
+    #[cold]
+    fn copy_for(&self, worker: usize, id: &Bytes, schema: &Schema) -> Option<Arc<CachedStatement>> {
         let shared = self.node.lock().get(id)?;
         if shared.text.len() > COPIED_TEXT_BYTES_MAX || shared.compiled.data().is_none() {
             return shared.is_current(schema, Arc::eq).then_some(shared);
         }
         let copy = Arc::new(shared.copy(schema)?);
         // Copy the id: it may be a slice that keeps a large request's buffer alive.
-        copies.lock().add(Bytes::copy_from_slice(id), Arc::clone(&copy));
+        self.workers.get(worker).lock().add(Bytes::copy_from_slice(id), Arc::clone(&copy));
         Some(copy)
     }
 }
@@ -240,17 +248,27 @@ impl<const BYTES: usize> Lru<BYTES> {
         while self.bytes > BYTES
             && let Some((_, oldest)) = self.by_id.pop_lru()
         {
-            self.bytes -= oldest.bytes();
+            self.bytes -= oldest.statement.bytes();
         }
-        self.by_id.put(id, statement);
+        self.by_id.put(id, LruEntry { statement, checked: Weak::new() });
     }
 
     fn get(&mut self, id: &Bytes) -> Option<Arc<CachedStatement>> {
-        self.by_id.get(id).cloned()
+        self.by_id.get(id).map(|entry| Arc::clone(&entry.statement))
+    }
+
+    /// Returns a statement if it was compiled for the table definitions in `schema`. They are compared once for each
+    /// schema.
+    fn get_current(&mut self, id: &Bytes, schema: &Arc<Schema>) -> Option<Arc<CachedStatement>> {
+        let LruEntry { statement, checked } = self.by_id.get_mut(id)?;
+        if !std::ptr::eq(checked.as_ptr(), Arc::as_ptr(schema)) {
+            *checked = statement.is_current(schema, Arc::ptr_eq).then(|| Arc::downgrade(schema))?;
+        }
+        Some(Arc::clone(statement))
     }
 
     fn remove(&mut self, id: &Bytes) {
-        self.bytes -= self.by_id.pop(id).map_or(0, |statement| statement.bytes());
+        self.bytes -= self.by_id.pop(id).map_or(0, |entry| entry.statement.bytes());
     }
 }
 
@@ -267,7 +285,7 @@ mod tests {
 
     #[test]
     fn statement_prepared_on_one_worker_is_copied_once_by_each() {
-        let (cache, schema, id) = (PreparedCache::default(), Schema::default(), Bytes::from("id"));
+        let (cache, schema, id) = (PreparedCache::default(), Arc::default(), Bytes::from("id"));
         assert!(cache.get(1, &id, &schema).is_none());
         cache.add(0, id.clone(), statement(BATCH.to_owned()));
         let [first, second, again] = [0, 1, 1].map(|worker| cache.get(worker, &id, &schema).unwrap());

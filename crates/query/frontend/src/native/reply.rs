@@ -43,7 +43,7 @@ pub(super) struct ResponseFormat {
     /// Whether the statement is a write that returns its causal context as a row.
     pub returns_context: bool,
     /// Schema change to report on success.
-    pub schema: Option<response::SchemaChangeNotice>,
+    pub schema: Option<Box<response::SchemaChangeNotice>>,
     /// Whether the client requested paging.
     pub is_paged: bool,
     /// Whether only the causal context is selected. An absent key then gets a row too, since it also has a
@@ -146,7 +146,7 @@ impl ResponseFormat {
 
     fn done(&self, context: Option<&str>) -> NativeResponse {
         if let Some(change) = &self.schema {
-            return NativeResponse::SchemaChange(change.clone());
+            return NativeResponse::SchemaChange((**change).clone());
         }
         if !self.returns_context {
             return NativeResponse::Void;

@@ -10,6 +10,7 @@ use super::reply::{
     ResponseEnvelope, ResponseFormat, error_response, failure_reasons, native_error, rows_response,
 };
 use super::statement_id::{SentColumns, StatementAliases, accepts_values_of, id_of};
+use super::turn::Turn;
 use super::{NativeServices, describe};
 use crate::codec::LONG_BYTES;
 use bytes::Bytes;
@@ -58,6 +59,7 @@ pub struct NativeSession {
     pub(super) native: Arc<NativeServices>,
     /// Default keyspace, set by `USE`.
     keyspace: String,
+    sources: FunctionSources,
     /// Session id, used for fair queueing in admission control.
     number: u64,
     /// Identity and statistics of the session's client.
@@ -88,6 +90,7 @@ impl NativeSession {
     pub fn new(services: Arc<ClientServices>, native: Arc<NativeServices>) -> NativeSession {
         let number = services.stats.sessions.fetch_add(1, Ordering::Relaxed);
         NativeSession {
+            sources: FunctionSources::new(services.runtime().clone(), services.time().clone()),
             services,
             native,
             keyspace: String::new(),
@@ -131,27 +134,28 @@ impl NativeSession {
     }
 
     /// Returns the maximum request size in bytes, which is lower until the client has logged in.
-    pub fn max_request_bytes(&self) -> usize {
+    pub fn max_request_bytes(&self, turn: &Turn) -> usize {
         let bytes = self.services.settings.statement_bytes;
-        let is_unauthenticated = self.user().is_none() && self.services.requires_login();
+        let is_unauthenticated = self.user().is_none() && self.services.requires_login_under(&turn.schema);
         if is_unauthenticated { bytes.min(UNAUTHENTICATED_BYTES_MAX) } else { bytes }
     }
 
     /// Decodes a request frame and either responds to it or returns the work to run.
-    pub fn handle_frame(&mut self, frame: NativeFrame) -> RequestOutcome {
-        self.handle_request(frame).unwrap_or_else(|error| NativeResponse::Error(error).into())
+    pub fn handle_frame(&mut self, turn: &Turn, frame: NativeFrame) -> RequestOutcome {
+        self.handle_request(turn, frame).unwrap_or_else(|error| NativeResponse::Error(error).into())
     }
 
-    fn handle_request(&mut self, frame: NativeFrame) -> Result<RequestOutcome, NativeError> {
+    fn handle_request(&mut self, turn: &Turn, frame: NativeFrame) -> Result<RequestOutcome, NativeError> {
         let DecodedRequest { request, tracing, bytes } =
-            DecodedRequest::read(frame, self.format, self.max_request_bytes())?;
+            DecodedRequest::read(frame, self.format, self.max_request_bytes(turn))?;
 
         let is_handshake = matches!(request, NativeRequest::Startup(_) | NativeRequest::Options);
         if !is_handshake && !self.is_started {
             return Err(NativeError::protocol("unexpected request: the connection must begin with STARTUP"));
         }
         if !is_handshake && !matches!(request, NativeRequest::AuthResponse(_)) {
-            let authorized = self.services.authorize(self.user(), || vec![AuthRequirement::Login]);
+            let authorized =
+                self.services.authorize_under(&turn.schema, self.user(), || vec![AuthRequirement::Login]);
             authorized.map_err(|error| self.rejection(texts_of(&request), error))?;
         }
 
@@ -164,15 +168,15 @@ impl NativeSession {
                 self.registered.extend(EVENTS.into_iter().filter(is_requested));
                 Ok(NativeResponse::Ready.into())
             }
-            NativeRequest::Prepare { text, keyspace } => self.prepare(text, keyspace, bytes),
+            NativeRequest::Prepare { text, keyspace } => self.prepare(turn, text, keyspace, bytes),
             NativeRequest::Query { statement, parameters } => {
                 let assumes_columns = parameters.skips_metadata && parameters.result_id.is_none();
-                let statement = self.resolve(statement, assumes_columns)?;
-                self.run(JobStatements::Single(statement), parameters, tracing, bytes)
+                let statement = self.resolve(turn, statement, assumes_columns)?;
+                self.run(turn, JobStatements::Single(statement), parameters, tracing, bytes)
             }
             NativeRequest::Batch { statements, kind, parameters } => {
-                let statements = self.resolve_batch(statements)?;
-                self.run(JobStatements::Batch { statements, kind }, parameters, tracing, bytes)
+                let statements = self.resolve_batch(turn, statements)?;
+                self.run(turn, JobStatements::Batch { statements, kind }, parameters, tracing, bytes)
             }
         }
     }
@@ -254,11 +258,13 @@ impl NativeSession {
     /// cached and does not identify, so it must have got the current ones on this connection.
     fn lookup_prepared(
         &self,
+        turn: &Turn,
         id: &Bytes,
         assumes_columns: bool,
     ) -> Result<Arc<CachedStatement>, NativeError> {
-        let schema = &self.services.coordinator.core().views.peek().schema;
-        let cached = self.native.statements.get(self.services.worker, &self.aliases.resolve(id), schema);
+        let target = self.aliases.resolve(id);
+        let cached =
+            self.native.statements.get(self.services.worker, target.as_ref().unwrap_or(id), &turn.schema);
         cached.filter(|cached| !assumes_columns || self.sent_columns.are_current(id, cached)).ok_or_else(|| {
             // A driver that ignores the new id would otherwise loop forever between PREPARE and EXECUTE.
             if !self.aliases.note_unknown(id) {
@@ -272,22 +278,29 @@ impl NativeSession {
 
     fn resolve(
         &self,
+        turn: &Turn,
         RequestStatement { query, values }: RequestStatement,
         assumes_columns: bool,
     ) -> Result<JobStatement, NativeError> {
         let text = match query {
             QueryOrId::Text(text) => StatementSource::Text(text),
-            QueryOrId::Prepared(id) => StatementSource::Prepared(self.lookup_prepared(&id, assumes_columns)?),
+            QueryOrId::Prepared(id) => {
+                StatementSource::Prepared(self.lookup_prepared(turn, &id, assumes_columns)?)
+            }
         };
         Ok(JobStatement { text, values })
     }
 
-    fn resolve_batch(&self, statements: Vec<RequestStatement>) -> Result<Vec<JobStatement>, NativeError> {
+    fn resolve_batch(
+        &self,
+        turn: &Turn,
+        statements: Vec<RequestStatement>,
+    ) -> Result<Vec<JobStatement>, NativeError> {
         if statements.len() > KEYS_PER_STATEMENT_MAX {
             let message = format!("too many statements in batch: the maximum is {KEYS_PER_STATEMENT_MAX}");
             return Err(NativeError::invalid(message));
         }
-        statements.into_iter().map(|statement| self.resolve(statement, false)).collect()
+        statements.into_iter().map(|statement| self.resolve(turn, statement, false)).collect()
     }
 
     fn state(&self, parameters: &Parameters) -> SessionState {
@@ -300,15 +313,13 @@ impl NativeSession {
             tracing: false,
             protocol: ClientProtocol::Native,
             value_bytes_max: self.services.settings.value_bytes,
-            sources: Some(FunctionSources::new(
-                self.services.runtime().clone(),
-                self.services.time().clone(),
-            )),
+            sources: Some(self.sources.clone()),
         }
     }
 
     fn prepare(
         &self,
+        turn: &Turn,
         text: String,
         keyspace: Option<String>,
         bytes: usize,
@@ -319,7 +330,7 @@ impl NativeSession {
         }
 
         let state = self.state(&Parameters { keyspace, ..Parameters::default() });
-        let schema = Arc::clone(&self.services.coordinator.core().views.peek().schema);
+        let schema = Arc::clone(&turn.schema);
 
         if bytes < LONG_BYTES {
             let prepared = Metering::new(&self.services, &self.client, &RequestBudget::default())
@@ -370,13 +381,13 @@ impl NativeSession {
 
     fn run(
         &mut self,
+        turn: &Turn,
         statements: JobStatements,
-        parameters: Parameters,
+        parameters: Box<Parameters>,
         tracing: bool,
         bytes: usize,
     ) -> Result<RequestOutcome, NativeError> {
         let services = &self.services;
-        let started = services.runtime().mono();
         services.stats.statements.fetch_add(1, Ordering::Relaxed);
         self.client.count_statement();
 
@@ -391,12 +402,12 @@ impl NativeSession {
         }
 
         let state = self.state(&parameters);
-        let job = PlanningJob { statements, parameters, state, started, tracing, bytes };
+        let job = PlanningJob { statements, parameters, state, started: turn.began, tracing, bytes };
 
         if bytes < LONG_BYTES {
             let budget = RequestBudget::default();
             let planned = Metering::new(services, &self.client, &budget)
-                .plan(bytes, |meter| job.work(&services.coordinator.core().views.peek().schema, meter));
+                .plan(bytes, |meter| job.work(&turn.schema, meter));
             if let Ok(NativePlan::Use(keyspace)) = planned {
                 self.keyspace.clone_from(&keyspace);
                 self.client.details.lock().keyspace.clone_from(&keyspace);
@@ -472,8 +483,7 @@ impl NativeSession {
         let services = Arc::clone(&self.services);
         let client = Arc::clone(&self.client);
         let mut tracked = TrackedStatement::begin(&services, &client, statements.texts(), None, started);
-        let text = statements.texts().next().unwrap_or_default();
-        let traced = tracing.then(|| (self.user().map(|user| user.name.clone()), text.to_owned()));
+        let traced = tracing.then(|| self.traced(statements));
 
         Box::pin(async move {
             let line = |text: &str| {
@@ -514,17 +524,16 @@ impl NativeSession {
         system::read(&self.services, query, self.user(), |rows| rows_response(columns, rows).into()).await
     }
 
-    /// Not an `async fn`, whose future would hold the operation twice.
+    /// Not an `async fn`, whose future would hold its arguments twice.
     #[inline(always)]
     fn execute(
         &self,
         &PlanningJob { ref statements, started, tracing, .. }: &PlanningJob,
         budget: RequestBudget,
-        operation: Operation,
+        operation: Box<Operation>,
         shape: ResponseFormat,
     ) -> impl Future<Output = ResponseEnvelope> + use<> {
         let services = Arc::clone(&self.services);
-        let name = self.user().filter(|_| tracing).map(|user| user.name.clone());
         let login = self.user.get().cloned();
         let mut prepared = PlannedStatement::begin(
             &services,
@@ -538,7 +547,7 @@ impl NativeSession {
         // The native protocol has no retry-after delay: many drivers send a rejected request straight to the next node, and
         // tools abort. So queue for up to half the write timeout, leaving the rest for execution.
         prepared.wait = services.settings.write_timeout.get() / 2;
-        let text = statements.texts().next().filter(|_| tracing).unwrap_or_default().to_owned();
+        let traced = tracing.then(|| Box::new(self.traced(statements)));
 
         async move {
             let QueryResponse { outcome, fallbacks, mut warnings, trace } =
@@ -550,9 +559,15 @@ impl NativeSession {
             let reasons = outcome.as_ref().err().map(|error| failure_reasons(&services, error));
             let mut response = shape.to_response(outcome, reasons.unwrap_or_default());
             response.extras.warnings = warnings;
-            response.extras.trace = tracing.then(|| store_trace(&services, started, name, &text, trace));
+            response.extras.trace =
+                traced.map(|traced| store_trace(&services, started, traced.0, &traced.1, trace));
             response
         }
+    }
+
+    /// Returns the user and the text with which the trace of a request is stored.
+    fn traced(&self, statements: &JobStatements) -> (Option<String>, String) {
+        (self.user().map(|user| user.name.clone()), statements.texts().next().unwrap_or_default().to_owned())
     }
 }
 

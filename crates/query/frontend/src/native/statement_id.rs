@@ -130,11 +130,11 @@ struct Alias {
 }
 
 impl StatementAliases {
-    /// Translates an id sent by the driver to the statement's id in the node's cache.
-    pub fn resolve(&self, id: &Bytes) -> Bytes {
+    /// Translates an id sent by the driver to the statement's id in the node's cache, if it is an alias.
+    pub fn resolve(&self, id: &Bytes) -> Option<Bytes> {
         let aliases = self.0.lock();
         let alias = id.first_chunk().and_then(|text| aliases.get(text)).filter(|alias| alias.held == id);
-        alias.map_or(id, |alias| &alias.target).clone()
+        alias.map(|alias| alias.target.clone())
     }
 
     /// Records that the driver sent an unknown prepared statement id, so that preparing the statement again
@@ -223,10 +223,10 @@ mod tests {
         let aliases = StatementAliases::default();
         assert!(aliases.note_unknown(&held));
         assert_eq!(aliases.on_prepared(&id(1), |_| false), held);
-        assert_eq!(aliases.resolve(&held), id(1));
+        assert_eq!(aliases.resolve(&held), Some(id(1)));
         assert!(aliases.note_unknown(&held));
         assert_eq!(aliases.on_prepared(&id(2), |_| false), id(2));
-        assert_eq!(aliases.resolve(&held), id(1));
+        assert_eq!(aliases.resolve(&held), Some(id(1)));
     }
 
     #[test]

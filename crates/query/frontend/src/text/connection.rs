@@ -1,6 +1,6 @@
 //! The text protocol's codec: takes statements from the input and writes their replies in order.
 //!
-//! A single pending statement is executed inline in the connection's task, without allocating for it.
+//! A single pending statement is executed inline in the connection's task.
 //! Pipelined statements on different keys run concurrently, still in this task. A statement that changes the
 //! session, the schema or many keys waits until all earlier statements have been replied to.
 
@@ -8,7 +8,7 @@ use super::input::{InputFrame, TextInput};
 use super::pipeline::Pipeline;
 use super::reply::{WRITE_TIME_FIELD, error_reply};
 use super::session::TextSession;
-use crate::codec::{BACKLOG_BYTES, Codec, ConnectionState, PartialRequest};
+use crate::codec::{BACKLOG_BYTES, Codec, ConnectionState, LONG_BYTES, PartialRequest};
 use crate::driver::ConnectionDriver;
 use crate::output::UNSENT_BUDGET_EXHAUSTED;
 use crate::receive_budget::ReceiveBudget;
@@ -66,7 +66,7 @@ pub(crate) struct TextCodec {
     input: TextInput,
     pipeline: Pipeline,
     /// A parsed statement that must wait for earlier statements to finish.
-    blocked: Option<PlannedStatement>,
+    blocked: Option<Box<PlannedStatement>>,
     /// The pipeline has a statement that must run alone.
     is_exclusive: bool,
     /// The node is stopping.
@@ -204,7 +204,7 @@ impl Codec for TextCodec {
 impl TextCodec {
     /// Takes and parses the next statement from the input. An invalid or rejected statement gets its error
     /// reply here.
-    async fn take_statement(&mut self, state: &mut ConnectionState) -> Option<PlannedStatement> {
+    async fn take_statement(&mut self, state: &mut ConnectionState) -> Option<Box<PlannedStatement>> {
         let Some(frame) = self.input.take() else {
             state.starved = true;
             if !state.reading {
@@ -219,7 +219,10 @@ impl TextCodec {
                 let prepared = match self.input.text(length) {
                     Ok(text) => match self.session.shed(text) {
                         Some(rejected) => Err(rejected),
-                        None => prepare(&self.session, text, &mut self.pipeline, state).await,
+                        None if text.len() < LONG_BYTES => {
+                            self.session.prepare_small(text)
+                        }
+                        None => boxed(prepare_large(&self.session, text, &mut self.pipeline, state)).await,
                     },
                     Err(error) => Err(error.into()),
                 };
@@ -265,15 +268,15 @@ impl TextCodec {
     }
 }
 
-/// Parses and plans a statement. Earlier statements go on while a large one is planned on another thread, because other
+/// Parses and plans a large statement on another thread. Earlier statements go on meanwhile, because other
 /// connections may be waiting for the memory of their records (invariant E7).
-async fn prepare(
+async fn prepare_large(
     session: &TextSession,
     text: &str,
     pipeline: &mut Pipeline,
     state: &mut ConnectionState,
-) -> Result<PlannedStatement, QueryError> {
-    let mut planning = pin!(session.prepare(text));
+) -> Result<Box<PlannedStatement>, QueryError> {
+    let mut planning = pin!(session.prepare_large(text));
     poll_fn(|context| {
         let planned = planning.as_mut().poll(context);
         if planned.is_pending() {

@@ -1,12 +1,12 @@
 //! Pipelined statements of one connection: different keys run concurrently, and replies are sent in request
 //! order.
 
+use crate::future_set::FutureSet;
 use dunlin_cql::CqlReply;
 use dunlin_query::statement::TouchedKey;
-use dunlin_types::runtime::{BoxFuture, Tagged};
-use futures::stream::{FuturesUnordered, Stream};
+use dunlin_types::runtime::BoxFuture;
 use std::collections::VecDeque;
-use std::pin::Pin;
+use std::ops::ControlFlow;
 use std::task::{Context, Poll};
 
 /// A connection's in-flight statements and unsent replies, oldest first.
@@ -16,7 +16,7 @@ pub(super) struct Pipeline {
     /// Sequence number of the oldest statement whose reply has not been taken yet.
     first: u64,
     /// Running statements, tagged with their sequence numbers.
-    running: FuturesUnordered<Tagged<u64, CqlReply>>,
+    running: FutureSet<u64, CqlReply>,
     /// Key hash and sequence number of each running statement that touches a key. Short enough for a linear
     /// search.
     keys: Vec<(TouchedKey, u64)>,
@@ -62,7 +62,7 @@ impl Pipeline {
         let number = self.first + self.slots.len() as u64;
         self.slots.push_back(None);
         self.keys.extend(touched.map(|key| (key, number)));
-        self.running.push(Tagged { tag: number, future: reply });
+        self.running.push(number, reply);
     }
 
     /// Polls the running statements. Ready if at least one completed; pending otherwise, even if none is
@@ -74,8 +74,7 @@ impl Pipeline {
         context: &mut Context<'_>,
         mut admit: impl FnMut(CqlReply, usize) -> CqlReply,
     ) -> Poll<()> {
-        let mut done = false;
-        while let Poll::Ready(Some((number, reply))) = Pin::new(&mut self.running).poll_next(context) {
+        self.running.poll(context, |&number, reply| {
             if let Some(at) = self.keys.iter().position(|(_, of)| *of == number) {
                 self.keys.swap_remove(at);
             }
@@ -84,9 +83,8 @@ impl Pipeline {
             let slot = usize::try_from(number - self.first).ok().and_then(|slot| self.slots.get_mut(slot));
             let earlier = slot.expect("a slot stays until its reply is taken").replace(reply);
             debug_assert!(earlier.is_none(), "a statement has one reply");
-            done = true;
-        }
-        if done { Poll::Ready(()) } else { Poll::Pending }
+            ControlFlow::Continue(())
+        })
     }
 
     /// Returns whether the next reply in request order is ready.

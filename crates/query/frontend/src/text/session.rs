@@ -12,10 +12,10 @@ use dunlin_query::logins::AuthenticatedUser;
 use dunlin_query::tracked::audit_unplanned;
 use dunlin_query::tracking::connected::ConnectedClient;
 use dunlin_query::{ClientServices, Metering, PlannedStatement, QueryError, RequestBudget, execute};
-use dunlin_types::ErrorCode;
 use dunlin_types::runtime::boxed;
 use dunlin_types::schema::Schema;
 use dunlin_types::schema::role::Secret;
+use dunlin_types::{ErrorCode, MonoTime};
 use std::iter::once;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -68,6 +68,9 @@ impl TextSession {
     /// Returns an overload error if admission control would reject the statement, so that it need not be
     /// parsed. Inspects only its first keyword.
     pub fn shed(&self, text: &str) -> Option<QueryError> {
+        if !self.services.admission.is_full() {
+            return None;
+        }
         let keyword = text.trim_start().split(|c: char| !c.is_ascii_alphabetic()).next().unwrap_or_default();
         let is_data_statement = DATA_KEYWORDS.iter().any(|w| w.eq_ignore_ascii_case(keyword));
         if !is_data_statement || self.services.backend.readiness().not_ready_reason().is_some() {
@@ -89,79 +92,104 @@ impl TextSession {
         self.client.count_statement();
     }
 
-    /// Parses and plans a statement against the current schema. Large statements are parsed off the node's
-    /// event-loop thread.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if the statement is invalid, the client must log in first, the memory for large
-    /// statements is exhausted, or the node is stopping.
-    pub async fn prepare(&self, text: &str) -> Result<PlannedStatement, QueryError> {
-        let started = self.services.runtime().mono();
-        self.count();
-        if let Some(rejection) = self.reject_unauthenticated(text) {
-            return Err(self.audited(text, rejection));
+    /// Parses and plans a statement of less than [`LONG_BYTES`] against the current schema. Fails if it is invalid, or
+    /// the client must log in first.
+    pub(super) fn prepare_small(
+        &self,
+        text: &str,
+    ) -> Result<Box<PlannedStatement>, QueryError> {
+        let schema = &self.services.coordinator.core().views.peek().schema;
+        let started = self.receive(text, schema)?;
+        let budget = RequestBudget::default();
+        if let Some(operation) = self.plan_cached(text, schema, &budget) {
+            return Ok(self.begin(text, (operation, budget), started));
         }
 
-        let planned = if text.len() < LONG_BYTES {
-            let view = self.services.coordinator.core().views.peek();
-            self.plan_cached(text, &view.schema).map_or_else(|| self.plan_small(text, &view.schema), Ok)
-        } else {
-            boxed(self.plan_large(text)).await
-        };
-        let planned = planned.map_err(|error| self.audited(text, self.services.planning_error(error)))?;
+        drop(budget);
+        let planned = self.plan_small(text, schema).map_err(|error| self.planning_error(text, error))?;
+        Ok(self.begin(text, planned, started))
+    }
 
-        let TextSession { services, client, number, login, .. } = self;
-        Ok(PlannedStatement::begin(services, client, *number, login.clone(), once(text), planned, started))
+    /// Like [`TextSession::prepare_small`], for a longer statement, which is parsed off the worker's thread. Also fails
+    /// if the memory for large statements is exhausted, or the node is stopping.
+    pub(super) async fn prepare_large(&self, text: &str) -> Result<Box<PlannedStatement>, QueryError> {
+        let schema = Arc::clone(&self.services.view().schema);
+        let started = self.receive(text, &schema)?;
+        let state = self.state.clone();
+        let planned = plan_large(&self.services, text, text.len(), move |text, meter| {
+            parse_and_plan(text, &schema, &state, meter)
+        });
+        let planned = planned.await.map_err(|error| self.planning_error(text, error))?;
+        Ok(self.begin(text, planned, started))
+    }
+
+    /// Counts a statement and returns its time of arrival. Fails if the client must log in first.
+    fn receive(&self, text: &str, schema: &Schema) -> Result<MonoTime, QueryError> {
+        let started = self.services.runtime().mono();
+        self.count();
+        match self.services.authorize_under(schema, self.login.as_deref(), || vec![AuthRequirement::Login]) {
+            Err(rejection) if self.needs_login(text) => Err(self.audited(text, rejection)),
+            _ => Ok(started),
+        }
+    }
+
+    /// Returns whether a statement reveals anything about the cluster, including its schema.
+    fn needs_login(&self, text: &str) -> bool {
+        // Plan against an empty schema, so that the outcome cannot reveal which tables exist.
+        text.len() >= LONG_BYTES
+            || !self
+                .plan_small(text, &Schema::default())
+                .is_ok_and(|(operation, _)| requirements(&operation).is_empty())
     }
 
     /// Binds a statement's literals to the worker's plan of its shape. Returns `None` if there can be no such plan, or
     /// the statement has an error.
     #[inline]
-    fn plan_cached(&self, text: &str, schema: &Arc<Schema>) -> Option<(Operation, RequestBudget)> {
+    fn plan_cached(
+        &self,
+        text: &str,
+        schema: &Arc<Schema>,
+        budget: &RequestBudget,
+    ) -> Option<Box<Operation>> {
         let shape = StatementShape::of(text, &self.state)?;
         let plan = self.services.plans.lock().get(&shape, schema)?;
-        let budget = RequestBudget::default();
-        let operation = Metering::new(&self.services, &self.client, &budget)
-            .plan(text.len(), |meter| shape.bind(&plan, schema, meter))?;
-        Some((operation, budget))
+        Metering::new(&self.services, &self.client, budget)
+            .plan(text.len(), |meter| shape.bind(&plan, schema, meter).map(Box::new))
     }
 
-    fn plan_small(&self, text: &str, schema: &Schema) -> Result<(Operation, RequestBudget), QueryError> {
+    fn plan_small(&self, text: &str, schema: &Schema) -> Result<(Box<Operation>, RequestBudget), QueryError> {
         let budget = RequestBudget::default();
         let operation = Metering::new(&self.services, &self.client, &budget)
             .plan(text.len(), |meter| parse_and_plan(text, schema, &self.state, meter))?;
-        Ok((operation, budget))
+        Ok((Box::new(operation), budget))
     }
 
-    async fn plan_large(&self, text: &str) -> Result<(Operation, RequestBudget), QueryError> {
-        let state = self.state.clone();
-        let schema = Arc::clone(&self.services.view().schema);
-        plan_large(&self.services, text, text.len(), move |text, meter| {
-            parse_and_plan(text, &schema, &state, meter)
-        })
-        .await
+    fn planning_error(&self, text: &str, error: QueryError) -> QueryError {
+        self.audited(text, self.services.planning_error(error))
     }
 
-    /// Rejects statements that reveal anything about the cluster, including its schema, unless the session
-    /// has a valid login.
-    fn reject_unauthenticated(&self, text: &str) -> Option<QueryError> {
-        if self.login.as_ref().is_some_and(|login| !self.services.is_revoked(login)) {
-            return None;
-        }
-        let rejection =
-            self.services.authorize(self.login.as_deref(), || vec![AuthRequirement::Login]).err()?;
-        // Plan against an empty schema, so that the outcome cannot reveal which tables exist.
-        let needs_no_login = text.len() < LONG_BYTES
-            && self
-                .plan_small(text, &Schema::default())
-                .is_ok_and(|(operation, _)| requirements(&operation).is_empty());
-        if needs_no_login { None } else { Some(rejection) }
+    /// Begins to track a statement. It is boxed, because it changes hands several times before it runs.
+    fn begin(
+        &self,
+        text: &str,
+        planned: (Box<Operation>, RequestBudget),
+        started: MonoTime,
+    ) -> Box<PlannedStatement> {
+        let TextSession { services, client, number, login, .. } = self;
+        Box::new(PlannedStatement::begin(
+            services,
+            client,
+            *number,
+            login.clone(),
+            once(text),
+            planned,
+            started,
+        ))
     }
 
     /// Executes a parsed and planned statement, including one that changes the session.
-    pub async fn run(&mut self, prepared: PlannedStatement) -> CqlReply {
-        match prepared.operation {
+    pub async fn run(&mut self, prepared: Box<PlannedStatement>) -> CqlReply {
+        match *prepared.operation {
             Operation::Use(keyspace) => {
                 self.client.details.lock().keyspace.clone_from(&keyspace);
                 self.state.keyspace = keyspace;
@@ -191,7 +219,10 @@ impl TextSession {
     /// Returns a future that executes a statement without borrowing the session. The statement must not be
     /// one that changes the session.
     #[inline(always)]
-    pub fn start(&self, mut prepared: PlannedStatement) -> impl Future<Output = CqlReply> + Send + 'static {
+    pub fn start(
+        &self,
+        mut prepared: Box<PlannedStatement>,
+    ) -> impl Future<Output = CqlReply> + Send + 'static {
         let services = Arc::clone(&self.services);
         let tracing = self.state.tracing;
         async move {
@@ -273,6 +304,19 @@ fn parse_and_plan(
 
 #[cfg(any(test, feature = "testing"))]
 impl TextSession {
+    /// Parses and plans one statement of any size.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the statement is invalid, the client must log in first, the memory for large
+    /// statements is exhausted, or the node is stopping.
+    pub async fn prepare(&self, text: &str) -> Result<Box<PlannedStatement>, QueryError> {
+        if text.len() < LONG_BYTES {
+            return self.prepare_small(text);
+        }
+        self.prepare_large(text).await
+    }
+
     /// Executes one statement; a trailing `;` is allowed. Not cancel-safe: a write may still be applied after
     /// the future is dropped.
     pub async fn execute(&mut self, text: &str) -> CqlReply {

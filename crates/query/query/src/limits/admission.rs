@@ -199,6 +199,11 @@ impl Admission {
         }
     }
 
+    /// Returns whether the node has room neither to execute nor to queue a statement.
+    pub fn is_full(&self) -> bool {
+        self.state.lock().is_full()
+    }
+
     /// Returns (and counts) a rejection if the whole node is too full for a statement on this connection, so the
     /// caller can skip parsing it.
     pub fn try_shed(&self, connection: u64) -> Option<QueryError> {
@@ -319,10 +324,14 @@ impl AdmissionState {
         self.queued.has_room(self.waiting())
     }
 
+    fn is_full(&mut self) -> bool {
+        !self.executing.has_room(self.in_flight) && !self.can_queue()
+    }
+
     /// Returns the expected wait if the node has room neither to execute nor to queue the next statement of a connection.
     /// Its class is not known yet, so the limit of one class is no reason to reject it.
     fn predict_rejection(&mut self, connection: u64) -> Option<Duration> {
-        if self.executing.has_room(self.in_flight) || self.can_queue() {
+        if !self.is_full() {
             return None;
         }
 

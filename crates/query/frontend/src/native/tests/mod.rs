@@ -20,6 +20,7 @@ use super::NativeServices;
 use super::outcome::RequestOutcome;
 use super::reply::ResponseEnvelope;
 use super::session::NativeSession;
+use super::turn::Turn;
 use crate::text::tests::types::example;
 use crate::text::tests::{SUPERUSER_PASSWORD, TestNode, audit, run};
 use bytes::{Buf, Bytes};
@@ -97,9 +98,12 @@ impl NativeTestClient {
         client
     }
 
+    fn handle_frame(&mut self, frame: NativeFrame) -> RequestOutcome {
+        self.session.handle_frame(&Turn::begin(&self.session.services), frame)
+    }
+
     async fn request(&mut self, opcode: u8, body: Vec<u8>) -> ResponseEnvelope {
-        self.session
-            .handle_frame(NativeFrame { flags: 0, stream: 1, opcode, body: body.into() })
+        self.handle_frame(NativeFrame { flags: 0, stream: 1, opcode, body: body.into() })
             .into_response()
             .await
     }
@@ -552,7 +556,7 @@ fn driver_logs_in_and_is_limited_to_role_permissions() {
         put_bytes(&mut body, Some(b"ALTER ROLE ann WITH PASSWORD = 'secret'"));
         TestParameters::default().put(&mut body);
         let traced =
-            admin.session.handle_frame(NativeFrame { flags: 2, stream: 1, opcode: QUERY, body: body.into() });
+            admin.handle_frame(NativeFrame { flags: 2, stream: 1, opcode: QUERY, body: body.into() });
         let RequestOutcome::Running(response) = traced else {
             panic!("expected the request to run asynchronously")
         };

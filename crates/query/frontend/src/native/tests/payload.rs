@@ -22,7 +22,6 @@ pub(super) async fn query_with_payload(
     put_bytes(&mut body, Some(statement.as_bytes()));
     TestParameters::default().put(&mut body);
     client
-        .session
         .handle_frame(NativeFrame { flags: flags::PAYLOAD, stream: 1, opcode: QUERY, body: body.into() })
         .into_response()
         .await

@@ -112,12 +112,8 @@ fn large_request_is_checked_against_schema_at_planning_time() {
         let mut body = Vec::new();
         put_short_bytes(&mut body, &client.prepare(&format!("{INSERT}{}", " ".repeat(20_000))).await.id);
         TestParameters { values: VALUE, ..TestParameters::default() }.put(&mut body);
-        let taken = client.session.handle_frame(NativeFrame {
-            flags: 0,
-            stream: 1,
-            opcode: EXECUTE,
-            body: body.into(),
-        });
+        let taken =
+            client.handle_frame(NativeFrame { flags: 0, stream: 1, opcode: EXECUTE, body: body.into() });
         recreate(&mut client, "double").await;
         assert_eq!(failure(taken.into_response().await).0, NativeErrorKind::Invalid);
     });

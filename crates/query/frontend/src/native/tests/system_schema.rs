@@ -120,7 +120,7 @@ fn reads_of_system_tables_and_descriptions_are_traced() {
             put_bytes(&mut body, Some(statement.as_bytes()));
             TestParameters::default().put(&mut body);
             let frame = NativeFrame { flags: 2, stream: 1, opcode: QUERY, body: body.into() };
-            let id = client.session.handle_frame(frame).into_response().await.extras.trace.unwrap();
+            let id = client.handle_frame(frame).into_response().await.extras.trace.unwrap();
             let id = uuid::Uuid::from_bytes(id);
             let events = format!("SELECT activity FROM system_traces.events WHERE session_id = {id}");
             assert_eq!(client.rows(&events, TestParameters::default()).await.count, 2);

@@ -80,7 +80,7 @@ fn reads_and_pages_continue_in_the_emptied_table() {
         for mode in MODES {
             let (node, mut shell) = filled(mode).await;
             let mut first = shell.session.prepare("SELECT v FROM t WHERE p = 1").await.unwrap();
-            let dunlin_cql::Operation::Select(select) = &mut first.operation else { panic!("not a read") };
+            let dunlin_cql::Operation::Select(select) = &mut *first.operation else { panic!("not a read") };
             select.page_rows = Some(1);
             let first = execute::run(&node.services, &mut first, false).await.outcome;
             let Ok(QueryResult::Rows(first)) = first else { panic!("{first:?}") };
@@ -104,7 +104,8 @@ fn statements_on_one_row_keep_their_order() {
     run(async {
         let (_node, mut shell) = filled("siblings").await;
         let write = "UPDATE t SET v = 1 WHERE p = 1 AND c = 1";
-        let touched = |planned: Result<PlannedStatement, QueryError>| planned.unwrap().touched().unwrap();
+        let touched =
+            |planned: Result<Box<PlannedStatement>, QueryError>| planned.unwrap().touched().unwrap();
         let before = touched(shell.session.prepare(write).await);
         succeed(&mut shell, "TRUNCATE t").await;
         assert!(before.overlaps(touched(shell.session.prepare(write).await)));
