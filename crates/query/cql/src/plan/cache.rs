@@ -9,9 +9,10 @@ use super::planner::SessionState;
 use super::prepared::PreparedStatement;
 use crate::meter::Meter;
 use crate::operation::Operation;
-use crate::syntax::lexer::{Lexer, TokenKind};
+use crate::syntax::lexer::{Lexer, TokenKind, token_start, tokens};
 use crate::syntax::literal::Literal;
 use crate::syntax::parser::{parse, parse_with_markers};
+use crate::syntax::splitter::LiteralStarts;
 use crate::value::value_bytes;
 use dunlin_types::BoundValue;
 use dunlin_types::schema::Schema;
@@ -29,63 +30,75 @@ const BYTES_PER_SHAPE_BYTE: usize = 64;
 /// Size in bytes that is counted for each result column, because `*` can stand for many.
 const BYTES_PER_COLUMN: usize = 256;
 
+/// Byte that precedes the text of a shape and each of its markers. It does not occur in UTF-8.
+const SEPARATOR: u8 = 0xff;
+
 /// A statement of the text protocol, split into its literals and the rest.
 #[derive(Debug)]
 pub struct StatementShape<'a> {
     text: &'a str,
     session: &'a SessionState,
-    /// The session's keyspace, a space, and the text with a marker for each literal. A marker is named after the kind
+    /// The session's keyspace, and the text with a marker for each literal. A marker is a letter for the kind
     /// of its literal, on which the validity of the syntax depends.
-    key: String,
+    key: Vec<u8>,
     literals: SmallVec<[Literal; 4]>,
 }
 
 impl<'a> StatementShape<'a> {
-    /// Splits a `SELECT`, `INSERT`, `UPDATE` or `DELETE`. Returns `None` for any other text, and for a statement that
-    /// is long or has brackets, braces or bind markers.
-    pub fn of(text: &'a str, session: &'a SessionState) -> Option<StatementShape<'a>> {
+    /// Splits a `SELECT`, `INSERT`, `UPDATE` or `DELETE` at the literals that the splitter has noted. Returns `None` for
+    /// any other text, and for a statement that is long or has brackets, braces or bind markers.
+    #[inline]
+    pub fn of(
+        text: &'a str,
+        starts: &LiteralStarts,
+        session: &'a SessionState,
+    ) -> Option<StatementShape<'a>> {
+        let key = is_data_statement(text).then(|| Vec::with_capacity(256))?;
+        let mut shape = StatementShape { text, session, key, literals: SmallVec::new() };
+        shape.split(starts).map(|()| shape)
+    }
+
+    fn split(&mut self, starts: &LiteralStarts) -> Option<()> {
+        let StatementShape { text, session, key, literals } = self;
+        key.extend_from_slice(session.keyspace.as_bytes());
+        key.push(SEPARATOR);
         let mut lexer = Lexer::new(text);
-        let TokenKind::Word(first) = lexer.next_token().ok()?.kind else { return None };
-        if !["SELECT", "INSERT", "UPDATE", "DELETE"].iter().any(|word| word.eq_ignore_ascii_case(first)) {
-            return None;
-        }
+        let (mut copied, mut lexed) = (0, 0);
 
-        let mut key = String::with_capacity(256);
-        key.extend([session.keyspace.as_str(), " "]);
-        let mut literals = SmallVec::<[Literal; 4]>::new();
-        let mut copied = 0;
-        let mut follows_request = false;
-
-        while key.len() <= SHAPE_BYTES_MAX {
+        for start in starts.within(text)? {
+            if start < lexed {
+                continue;
+            }
+            lexer.seek(token_start(text, start, lexed));
             let token = lexer.next_token().ok()?;
-            let is_request =
-                matches!(token.kind, TokenKind::Word(word) if word.eq_ignore_ascii_case("REQUEST"));
-            let is_request_id = std::mem::replace(&mut follows_request, is_request);
+            lexed = token.end;
 
+            let before = &text[copied..token.start];
             let (marker, literal) = match token.kind {
                 // Only this option accepts a UUID in quotes.
-                TokenKind::Text(id) if is_request_id && id.len() == 36 => {
-                    (":u ", Literal::Uuid(Uuid::parse_str(&id).ok()?))
+                TokenKind::Text(id) if id.len() == 36 && ends_with_request(before) => {
+                    (b'u', Literal::Uuid(Uuid::parse_str(&id).ok()?))
                 }
-                TokenKind::Text(string) => (":s ", Literal::Text(string.into_owned())),
-                TokenKind::Blob(bytes) => (":b ", Literal::Blob(bytes)),
-                TokenKind::Integer(n) => (":i ", Literal::Integer(n)),
-                TokenKind::Number(number) => (":n ", Literal::Number(number.to_owned())),
-                TokenKind::Uuid(id) => (":u ", Literal::Uuid(id)),
+                TokenKind::Text(string) => (b's', Literal::Text(string.into_owned())),
+                TokenKind::Blob(bytes) => (b'b', Literal::Blob(bytes)),
+                TokenKind::Integer(n) => (b'i', Literal::Integer(n)),
+                TokenKind::Number(number) => (b'n', Literal::Number(number.to_owned())),
+                TokenKind::Uuid(id) => (b'u', Literal::Uuid(id)),
                 TokenKind::Symbol("[" | "{" | "?" | ":") => return None,
-                TokenKind::End => {
-                    key.push_str(&text[copied..]);
-                    break;
-                }
                 _ => continue,
             };
 
-            key.extend([&text[copied..token.start], marker]);
+            key.extend_from_slice(before.as_bytes());
+            key.extend_from_slice(&[SEPARATOR, marker]);
+            if key.len() > SHAPE_BYTES_MAX {
+                return None;
+            }
             literals.push(literal);
             copied = token.end;
         }
 
-        (key.len() <= SHAPE_BYTES_MAX).then_some(StatementShape { text, session, key, literals })
+        key.extend_from_slice(text[copied..].as_bytes());
+        (key.len() <= SHAPE_BYTES_MAX).then_some(())
     }
 
     /// Returns the statement's operation, given the plan of its shape from [`PlanCache::get`]. Returns `None` if a
@@ -101,10 +114,34 @@ impl<'a> StatementShape<'a> {
     fn prepare(&self, schema: &Schema) -> Option<PreparedStatement> {
         // A marker is valid where some kinds of literal are not, as in `USING TTL 0x`.
         parse(self.text).ok()?;
-        let statement = parse_with_markers(&self.key[self.session.keyspace.len()..]).ok()?;
+        let statement = parse_with_markers(&self.text_with_markers()?).ok()?;
         let plan = PreparedStatement::new(statement, schema, self.session).ok()?;
         (plan.has_whole_markers && plan.markers().len() == self.literals.len()).then_some(plan)
     }
+
+    fn text_with_markers(&self) -> Option<String> {
+        let mut parts = self.key.split(|byte| *byte == SEPARATOR).skip(1);
+        let mut text = parts.next()?.to_vec();
+        for part in parts {
+            let (kind, rest) = part.split_first()?;
+            text.extend([b':', *kind, b' '].iter().chain(rest));
+        }
+        String::from_utf8(text).ok()
+    }
+}
+
+fn is_data_statement(text: &str) -> bool {
+    let keyword = Lexer::new(text).rest().and_then(|rest| rest.as_bytes().first_chunk::<6>());
+    let keyword = keyword.map(|keyword| keyword.map(|byte| byte.to_ascii_uppercase()));
+    matches!(keyword.as_ref(), Some(b"SELECT" | b"INSERT" | b"UPDATE" | b"DELETE"))
+}
+
+/// Returns whether the last token of a text is `REQUEST`, with no comment after it.
+fn ends_with_request(text: &str) -> bool {
+    const KEYWORD: &str = "REQUEST";
+    let end = text.as_bytes().trim_ascii_end().last_chunk::<{ KEYWORD.len() }>();
+    end.is_some_and(|end| end.eq_ignore_ascii_case(KEYWORD.as_bytes()))
+        && matches!(tokens(text).last(), Some(TokenKind::Word(word)) if word.eq_ignore_ascii_case(KEYWORD))
 }
 
 /// The plans of recent shapes, for one version of the schema.
@@ -112,7 +149,7 @@ impl<'a> StatementShape<'a> {
 pub struct PlanCache {
     schema: Weak<Schema>,
     /// `None` for a shape whose statements must be planned from their text.
-    plans: BTreeMap<String, Option<Arc<PreparedStatement>>>,
+    plans: BTreeMap<Vec<u8>, Option<Arc<PreparedStatement>>>,
     bytes: usize,
 }
 
@@ -145,12 +182,12 @@ impl PlanCache {
         prepare: impl FnOnce() -> Result<PreparedStatement, E>,
     ) -> Result<Arc<PreparedStatement>, E> {
         self.clear_if_stale(schema);
-        if let Some(Some(plan)) = self.plans.get(text) {
+        if let Some(Some(plan)) = self.plans.get(text.as_bytes()) {
             return Ok(Arc::clone(plan));
         }
         let plan = Arc::new(prepare()?);
         if text.len() <= SHAPE_BYTES_MAX {
-            self.insert(text, Some(Arc::clone(&plan)));
+            self.insert(text.as_bytes(), Some(Arc::clone(&plan)));
         }
         Ok(plan)
     }
@@ -161,7 +198,7 @@ impl PlanCache {
         }
     }
 
-    fn insert(&mut self, key: &str, plan: Option<Arc<PreparedStatement>>) {
+    fn insert(&mut self, key: &[u8], plan: Option<Arc<PreparedStatement>>) {
         let columns = plan.as_deref().and_then(PreparedStatement::columns).map_or(0, <[_]>::len);
         self.bytes += BYTES_PER_SHAPE_BYTE * key.len() + BYTES_PER_COLUMN * columns;
         self.plans.insert(key.to_owned(), plan);

@@ -3,6 +3,7 @@
 use crate::syntax::error::SyntaxError;
 use crate::value::duration;
 use data_encoding::HEXLOWER_PERMISSIVE;
+use memchr::memchr;
 use std::borrow::Cow;
 use uuid::Uuid;
 
@@ -101,8 +102,8 @@ impl<'a> Lexer<'a> {
         };
 
         let (kind, length) = match first {
-            b'\'' => self.quoted('\'', "string", TokenKind::Text)?,
-            b'"' => self.quoted('"', "name", TokenKind::QuotedName)?,
+            b'\'' => self.quoted(b'\'', "string", TokenKind::Text)?,
+            b'"' => self.quoted(b'"', "name", TokenKind::QuotedName)?,
             b'$' => self.raw_string()?,
             _ if iso_duration > 0 => (TokenKind::Duration(&rest[..iso_duration]), iso_duration),
             // Try a UUID first, because it starts like a number or a name.
@@ -153,6 +154,13 @@ impl<'a> Lexer<'a> {
         SyntaxError::at(self.text, self.at, message)
     }
 
+    /// Returns the text from the next token on; `None` if a comment before it is not terminated.
+    #[cfg(feature = "planner")]
+    pub(crate) fn rest(&mut self) -> Option<&'a str> {
+        self.skip_whitespace_and_comments().ok()?;
+        Some(&self.text[self.at..])
+    }
+
     fn skip_whitespace_and_comments(&mut self) -> Result<(), SyntaxError> {
         loop {
             let rest = &self.text[self.at..];
@@ -176,7 +184,7 @@ impl<'a> Lexer<'a> {
     /// its length including the quotes.
     fn quoted(
         &self,
-        quote: char,
+        quote: u8,
         what: &str,
         kind: fn(Cow<'a, str>) -> TokenKind<'a>,
     ) -> Result<(TokenKind<'a>, usize), SyntaxError> {
@@ -184,11 +192,12 @@ impl<'a> Lexer<'a> {
         let mut doubled = false;
         let mut end = 0;
         loop {
-            let Some(found) = inner[end..].find(quote) else {
+            let Some(found) = memchr(quote, &inner.as_bytes()[end..]) else {
+                let quote = char::from(quote);
                 return Err(self.error(format!("expected {quote} to end the {what} that starts here")));
             };
             end += found;
-            if !inner[end + 1..].starts_with(quote) {
+            if inner.as_bytes().get(end + 1) != Some(&quote) {
                 break;
             }
             doubled = true;
@@ -197,7 +206,7 @@ impl<'a> Lexer<'a> {
 
         let content = &inner[..end];
         let content = if doubled {
-            let quote = quote.to_string();
+            let quote = char::from(quote).to_string();
             Cow::Owned(content.replace(&quote.repeat(2), &quote))
         } else {
             Cow::Borrowed(content)
@@ -258,6 +267,18 @@ impl<'a> Lexer<'a> {
         })?;
         Ok((TokenKind::Duration(&rest[..length]), length))
     }
+}
+
+/// Returns the start of the token that the splitter has noted at `offset`. That is earlier if the byte is the first
+/// hyphen of a UUID, which does not begin before `earliest`.
+#[cfg(feature = "planner")]
+pub(crate) fn token_start(text: &str, offset: usize, earliest: usize) -> usize {
+    let starts_uuid = |start: &usize| {
+        text.as_bytes()[offset] == b'-'
+            && text.get(*start..).and_then(uuid_at).is_some()
+            && !text[earliest..*start].ends_with(|c: char| c.is_ascii_alphanumeric() || c == '_')
+    };
+    offset.checked_sub(8).filter(|start| *start >= earliest).filter(starts_uuid).unwrap_or(offset)
 }
 
 /// Returns the canonical-form UUID at the start of `text`, unless an identifier character follows it.

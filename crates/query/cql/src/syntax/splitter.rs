@@ -10,14 +10,50 @@
 //! batch ends at the `;` after `APPLY BATCH` or after any inner statement that starts with `APPLY`. These
 //! keywords are reserved, so the only other valid statement that contains them is `HELP BEGIN BATCH`.
 //!
-//! To split a complete text, use [`statements`].
+//! The same scan can note the [`LiteralStarts`] of a statement, so that a statement whose shape has a plan is not
+//! lexed between its literals. To split a complete text, use [`statements`].
 
+mod literals;
 mod script;
 #[cfg(test)]
 mod tests;
 
+pub use literals::LiteralStarts;
 use memchr::memchr;
 pub use script::{ScriptPosition, ScriptSegment, Unterminated, statements, without_comments};
+
+/// Bits that describe the role of a byte outside of quotes and comments.
+mod class {
+    /// A letter, a digit or an underscore.
+    pub const IDENTIFIER: u8 = 1;
+    /// The byte may end the statement, or start quoted text or a comment.
+    pub const BOUNDARY: u8 = 2;
+    /// Unless it continues an identifier, the byte may start a literal, a collection or a bind marker.
+    pub const LITERAL: u8 = 4;
+    /// Unless it continues an identifier, the byte may start `BEGIN`.
+    pub const BEGIN: u8 = 8;
+
+    /// Returns the bits of a byte.
+    pub fn of(byte: u8) -> u8 {
+        static TABLE: [u8; 256] = {
+            let (mut table, mut byte) = ([0; 256], 0u8);
+            while byte.is_ascii() {
+                table[byte as usize] = match byte {
+                    b'0'..=b'9' => IDENTIFIER | LITERAL,
+                    b'b' | b'B' => IDENTIFIER | BEGIN,
+                    b'a'..=b'z' | b'A'..=b'Z' | b'_' => IDENTIFIER,
+                    b'\'' | b'$' | b'-' => BOUNDARY | LITERAL,
+                    b'"' | b'/' | b';' => BOUNDARY,
+                    b'[' | b'{' | b'?' | b':' => LITERAL,
+                    _ => 0,
+                };
+                byte += 1;
+            }
+            table
+        };
+        TABLE[usize::from(byte)]
+    }
+}
 
 /// State machine that finds statement boundaries in a byte stream.
 #[derive(Debug, Clone, Default)]
@@ -150,11 +186,27 @@ impl Splitter {
     /// `;`); the remaining bytes were not scanned and belong to the next statement. Returns `None` if all
     /// bytes were consumed and more are needed.
     pub fn feed(&mut self, bytes: &[u8]) -> Option<usize> {
-        let end = self.scan(bytes);
-        if end.is_some() {
-            *self = Splitter::new();
+        self.scan(bytes, |_| {}).inspect(|_| *self = Splitter::new())
+    }
+
+    /// Like [`Splitter::feed`], and notes the statement's literals. When a statement ends, `literals` describes it,
+    /// provided that all of its bytes were passed to this method.
+    pub fn feed_noting(&mut self, bytes: &[u8], literals: &mut LiteralStarts) -> Option<usize> {
+        if self.offset == 0 {
+            literals.clear();
         }
-        end
+        let end = self.scan(bytes, |offset| literals.note(offset))?;
+        literals.end = self.offset + 1;
+        *self = Splitter::new();
+        Some(end)
+    }
+
+    /// Returns the literals of a text that is one statement, with or without its `;`.
+    pub fn literals_of(text: &str) -> LiteralStarts {
+        let mut literals = LiteralStarts::default();
+        Splitter::new().feed_noting(text.as_bytes(), &mut literals);
+        literals.end = text.len();
+        literals
     }
 
     /// Returns whether only whitespace and complete comments have been seen since the end of the previous
@@ -198,14 +250,18 @@ impl Splitter {
         (begun || self.keyword.length > 0 || self.phase != BatchPhase::Start).then_some(self.first)
     }
 
-    /// Like [`Splitter::feed`], but does not reset the state at the end of a statement.
-    fn scan(&mut self, bytes: &[u8]) -> Option<usize> {
+    /// Like [`Splitter::feed`], but does not reset the state at the end of a statement. Calls `note` with the
+    /// offset of each byte that may start a literal.
+    fn scan(&mut self, bytes: &[u8], mut note: impl FnMut(usize)) -> Option<usize> {
         let mut at = 0;
         while at < bytes.len() {
             let skipped = self.skip(&bytes[at..]);
             at += skipped;
             self.offset += skipped;
             let Some(&byte) = bytes.get(at) else { break };
+            if self.may_start_literal(byte) {
+                note(self.offset);
+            }
             if self.step(byte) {
                 return Some(at + 1);
             }
@@ -215,36 +271,58 @@ impl Splitter {
         None
     }
 
+    fn may_start_literal(&self, byte: u8) -> bool {
+        class::of(byte) & class::LITERAL != 0
+            && match self.mode {
+                LexState::Normal => self.keyword.length == 0 || !is_identifier_byte(byte),
+                LexState::Dash => byte != b'-',
+                LexState::Dollar => byte != b'$',
+                LexState::Slash | LexState::Bom1 | LexState::Bom2 => true,
+                _ => false,
+            }
+    }
+
     /// Returns how many leading bytes can be skipped without stepping the state machine.
+    #[inline]
     fn skip(&mut self, bytes: &[u8]) -> usize {
-        let is_outside_batch = self.depth == 0 && self.phase == BatchPhase::Plain;
         let stop = match self.mode {
             LexState::Text => memchr(b'\'', bytes),
             LexState::QuotedName => memchr(b'"', bytes),
             LexState::Raw => memchr(b'$', bytes),
             LexState::LineComment => memchr(b'\n', bytes),
             LexState::BlockComment => memchr(b'*', bytes),
-            // Outside a batch the only relevant keyword is `BEGIN`, so stop at a B.
-            LexState::Normal if is_outside_batch && matches!(self.keyword.length, 0 | 9) => {
-                let stop = bytes
-                    .iter()
-                    .position(|b| matches!(b, b'\'' | b'"' | b'$' | b'-' | b'/' | b';' | b'b' | b'B'))
-                    .unwrap_or(bytes.len());
-
-                // Remember whether the skip ended inside an identifier, so that `xbegin` is not read as
-                // `BEGIN`.
-                if let Some(last) = bytes[..stop].last() {
-                    self.keyword = if is_identifier_byte(*last) {
-                        KeywordBuffer::OTHER
-                    } else {
-                        KeywordBuffer::default()
-                    };
-                }
-                return stop;
-            }
+            LexState::Normal => Some(self.skip_normal(bytes)),
             _ => Some(0),
         };
         stop.unwrap_or(bytes.len())
+    }
+
+    /// Like [`Splitter::skip`], outside of quotes and comments.
+    #[inline]
+    fn skip_normal(&mut self, bytes: &[u8]) -> usize {
+        let mut at = 0;
+        if self.keyword.length > 0 {
+            while let Some(byte) = bytes.get(at).filter(|byte| is_identifier_byte(**byte)) {
+                self.keyword.push(*byte);
+                at += 1;
+            }
+            return at;
+        }
+        if self.depth > 0 || self.phase != BatchPhase::Plain {
+            return 0;
+        }
+
+        // Outside a batch the only relevant keyword is `BEGIN`.
+        while let Some(class) = bytes.get(at).copied().map(class::of)
+            && class <= class::IDENTIFIER
+        {
+            at += 1;
+        }
+        // Remember whether the skip ended inside an identifier, so that `xbegin` is not read as `BEGIN`.
+        if bytes[..at].last().is_some_and(|last| is_identifier_byte(*last)) {
+            self.keyword = KeywordBuffer::OTHER;
+        }
+        at
     }
 
     /// Processes one byte and returns whether it ends the statement.
@@ -415,5 +493,5 @@ pub(crate) fn is_whitespace(byte: u8) -> bool {
 }
 
 fn is_identifier_byte(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || byte == b'_'
+    class::of(byte) & class::IDENTIFIER != 0
 }

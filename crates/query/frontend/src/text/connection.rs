@@ -220,7 +220,7 @@ impl TextCodec {
                     Ok(text) => match self.session.shed(text) {
                         Some(rejected) => Err(rejected),
                         None if text.len() < LONG_BYTES => {
-                            self.session.prepare_small(text)
+                            self.session.prepare_small(text, &self.input.literals)
                         }
                         None => boxed(prepare_large(&self.session, text, &mut self.pipeline, state)).await,
                     },

@@ -4,7 +4,7 @@ use crate::codec::{PartialRequest, RECEIVE_BUDGET_EXHAUSTED};
 use crate::protocol_sniff::{ForeignProtocol, SniffResult, sniff};
 use crate::receive_budget::{ReceiveBudget, ReceiveShare};
 use bytes::{Buf, BytesMut};
-use dunlin_cql::syntax::splitter::leading_whitespace;
+use dunlin_cql::syntax::splitter::{LiteralStarts, leading_whitespace};
 use dunlin_cql::{Splitter, SyntaxError};
 use dunlin_query::QueryError;
 use dunlin_types::ErrorCode;
@@ -48,6 +48,8 @@ pub(super) enum InputFrame {
 pub(super) struct TextInput {
     buffer: BytesMut,
     splitter: Splitter,
+    /// The literals of the statement that was taken last.
+    pub literals: LiteralStarts,
     /// Number of bytes of the buffer already searched for the end of the statement.
     scanned: usize,
     skipping: Option<(InputRejection, usize)>,
@@ -65,6 +67,7 @@ impl TextInput {
         TextInput {
             buffer: BytesMut::new(),
             splitter: Splitter::new(),
+            literals: LiteralStarts::default(),
             scanned: 0,
             skipping: None,
             protocol_detected: false,
@@ -161,7 +164,7 @@ impl TextInput {
             self.skip_blanks();
         }
 
-        match self.splitter.feed(&self.buffer[self.scanned..]) {
+        match self.splitter.feed_noting(&self.buffer[self.scanned..], &mut self.literals) {
             Some(end) => {
                 let length = self.scanned + end;
                 if length > self.statement_bytes_max {

@@ -4,6 +4,7 @@ use super::reply::{error_reply, format_cells, needs_formatting, reply};
 use crate::codec::LONG_BYTES;
 use crate::planning::plan_large;
 use dunlin_cql::operation::authorization::{AuthRequirement, requirements};
+use dunlin_cql::syntax::splitter::LiteralStarts;
 use dunlin_cql::syntax::statement::SessionStatement;
 use dunlin_cql::{
     CqlReply, FunctionSources, Meter, Operation, SessionState, StatementShape, parse, plan_metered,
@@ -97,11 +98,12 @@ impl TextSession {
     pub(super) fn prepare_small(
         &self,
         text: &str,
+        literals: &LiteralStarts,
     ) -> Result<Box<PlannedStatement>, QueryError> {
         let schema = &self.services.coordinator.core().views.peek().schema;
         let started = self.receive(text, schema)?;
         let budget = RequestBudget::default();
-        if let Some(operation) = self.plan_cached(text, schema, &budget) {
+        if let Some(operation) = self.plan_cached(text, literals, schema, &budget) {
             return Ok(self.begin(text, (operation, budget), started));
         }
 
@@ -148,10 +150,11 @@ impl TextSession {
     fn plan_cached(
         &self,
         text: &str,
+        literals: &LiteralStarts,
         schema: &Arc<Schema>,
         budget: &RequestBudget,
     ) -> Option<Box<Operation>> {
-        let shape = StatementShape::of(text, &self.state)?;
+        let shape = StatementShape::of(text, literals, &self.state)?;
         let plan = self.services.plans.lock().get(&shape, schema)?;
         Metering::new(&self.services, &self.client, budget)
             .plan(text.len(), |meter| shape.bind(&plan, schema, meter).map(Box::new))
@@ -312,7 +315,7 @@ impl TextSession {
     /// statements is exhausted, or the node is stopping.
     pub async fn prepare(&self, text: &str) -> Result<Box<PlannedStatement>, QueryError> {
         if text.len() < LONG_BYTES {
-            return self.prepare_small(text);
+            return self.prepare_small(text, &dunlin_cql::Splitter::literals_of(text));
         }
         self.prepare_large(text).await
     }

@@ -1,6 +1,7 @@
 //! Tests for the cache of plans.
 
 use super::*;
+use crate::Splitter;
 
 const ID: &str = "550e8400-e29b-41d4-a716-446655440000";
 
@@ -13,19 +14,23 @@ fn tables() -> Arc<Schema> {
     Arc::new(schema)
 }
 
+fn shape_of<'a>(text: &'a str, session: &'a SessionState) -> Option<StatementShape<'a>> {
+    StatementShape::of(text, &Splitter::literals_of(text), session)
+}
+
 fn cached(
     cache: &mut PlanCache,
     text: &str,
     schema: &Arc<Schema>,
     session: &SessionState,
 ) -> Option<Operation> {
-    let shape = StatementShape::of(text, session)?;
+    let shape = shape_of(text, session)?;
     let plan = cache.get(&shape, schema)?;
     shape.bind(&plan, schema, &Meter::unlimited())
 }
 
 fn plan_of(cache: &mut PlanCache, text: &str, schema: &Arc<Schema>) -> Arc<PreparedStatement> {
-    cache.get(&StatementShape::of(text, &SessionState::default()).unwrap(), schema).expect(text)
+    cache.get(&shape_of(text, &SessionState::default()).unwrap(), schema).expect(text)
 }
 
 /// Puts every kind of literal in every position, so that most statements meet the plan of an earlier one.
@@ -34,7 +39,7 @@ fn cached_plan_gives_the_operation_of_the_text_or_none() {
     let (schema, session, mut cache) = (tables(), SessionState::default(), PlanCache::default());
     let literals = format!(
         "1 0 -1 3000000000 1.50 1e3 'a' '' 'it''s' $$?$$ '::ffff:1.2.3.4' '2026-12-24' '{{\"key\":\"a\"}}' 0x 0x00000001 \
-         'a%' '%a' 0xABC {ID} '{ID}' 1h null true ? :s (1) 1+1"
+         'a%' '%a' 0xABC {ID} '{ID}' deadbeef-e29b-41d4-a716-446655440000 P0001-02-03T04:05:06 -P1D 1e-3 1h null true ? :s (1) 1+1"
     );
     let check = |cache: &mut PlanCache, statement: &str| {
         let mut hits = 0;
@@ -99,6 +104,32 @@ fn cached_plan_gives_the_operation_of_the_text_or_none() {
 }
 
 #[test]
+fn literals_of_every_kind_share_a_plan_wherever_they_start() {
+    let (schema, mut cache) = (tables(), PlanCache::default());
+    for (statement, first, second) in [
+        ("UPDATE wide SET id=# WHERE k = 1 AND c = 2", ID, "deadbeef-e29b-41d4-a716-446655440000"),
+        ("UPDATE wide SET d=/* 1 '*/# WHERE k = 1 AND c = 2", "1.5", "-2e-3"),
+        ("UPDATE wide SET b = -- 7\n# WHERE k = 1 AND c = 2", "0x", "0xb0b1"),
+        ("/* 1 */ update wide set s=#where\"k\"=1 and c=2", "'it''s'", "$$5 '$$"),
+        ("SELECT s AS s1 FROM wide WHERE k IN (#,2)", "-1", "30"),
+        ("DELETE FROM kv USING REQUEST '#' WHERE key = 'a'", ID, "deadbeef-e29b-41d4-a716-446655440000"),
+    ] {
+        let [first, second] = [first, second].map(|literal| statement.replace('#', literal));
+        let plans = [&first, &second].map(|text| plan_of(&mut cache, text, &schema));
+        assert!(Arc::ptr_eq(&plans[0], &plans[1]), "{statement}");
+        let session = SessionState::default();
+        let expected = plan(parse(&second).unwrap(), &schema, &session).unwrap();
+        assert_eq!(cached(&mut cache, &second, &schema, &session), Some(expected), "{second}");
+    }
+}
+
+#[test]
+fn request_in_a_comment_does_not_make_a_string_a_uuid() {
+    let text = format!("UPDATE wide SET id = -- REQUEST\n'{ID}' WHERE k = 1 AND c = 2");
+    assert_eq!(cached(&mut PlanCache::default(), &text, &tables(), &SessionState::default()), None);
+}
+
+#[test]
 fn plan_is_shared_until_the_schema_changes() {
     let (schema, mut cache) = (tables(), PlanCache::default());
     let first = plan_of(&mut cache, "SELECT * FROM kv WHERE key = 'a'", &schema);
@@ -133,5 +164,5 @@ fn cache_and_shapes_are_bounded() {
         plan_of(&mut cache, &text(n), &schema);
     }
     assert!(first.upgrade().is_none());
-    assert!(StatementShape::of(&text(0).repeat(2), &SessionState::default()).is_none());
+    assert!(shape_of(&text(0).repeat(2), &SessionState::default()).is_none());
 }

@@ -117,7 +117,7 @@ impl<'a> ScriptSegment<'a> {
             None => Some(Cow::Borrowed(self.text)),
             Some(Unterminated { part: ConstructKind::Statement, .. }) => {
                 let mut splitter = Splitter::new();
-                splitter.scan(self.text.as_bytes());
+                splitter.scan(self.text.as_bytes(), |_| {});
                 // After a trailing line comment, the `;` must go on a new line.
                 let end = if splitter.mode == LexState::LineComment { "\n;" } else { ";" };
                 Some(Cow::Owned(format!("{}{end}", self.text)))
@@ -145,7 +145,7 @@ fn next_segment<'a>(whole: &'a str, at: &mut ScriptPosition) -> Option<ScriptSeg
     }
 
     let mut splitter = Splitter::new();
-    let end = splitter.scan(rest.as_bytes());
+    let end = splitter.scan(rest.as_bytes(), |_| {});
     *at = start.after(whole, end.unwrap_or(rest.len()));
 
     let open = if end.is_some() { None } else { splitter.open_construct() };

@@ -395,3 +395,37 @@ proptest! {
         prop_assert_eq!([found.concat(), rest].concat(), bytes);
     }
 }
+
+proptest! {
+    /// The noted positions are those at which the lexer finds literals, however the text arrives.
+    #[test]
+    fn literals_are_noted_where_the_lexer_finds_them(
+        text in r#"(a|b|begin|x1|12|-|/|\*|'|"|\$\$|\.|\n| |,|é){0,30}"#,
+        piece in 1usize..8,
+    ) {
+        use crate::syntax::lexer::{Lexer, TokenKind};
+        let text = format!("{text}\n;");
+        let (mut splitter, mut literals) = (Splitter::new(), LiteralStarts::default());
+        let ends = text.as_bytes().chunks(piece).any(|piece| splitter.feed_noting(piece, &mut literals).is_some());
+        if !ends {
+            return Ok(());
+        }
+
+        let noted: Vec<usize> = literals.within(&text).unwrap().collect();
+        let (mut lexer, mut end) = (Lexer::new(&text), 0);
+        while let Some(token) = lexer.next_token().ok().filter(|token| token.kind != TokenKind::End) {
+            let is_noted = noted.contains(&token.start);
+            match token.kind {
+                TokenKind::Text(_) | TokenKind::Integer(_) | TokenKind::Number(_) => prop_assert!(is_noted),
+                TokenKind::Word(_) | TokenKind::QuotedName(_) => {
+                    prop_assert!(!noted.iter().any(|at| (token.start..token.end).contains(at)));
+                }
+                _ => {}
+            }
+            // Of a comment, only the first dash is noted.
+            let mut between = noted.iter().filter(|at| (end..token.start).contains(*at));
+            prop_assert!(between.all(|at| text[*at..].starts_with("--")));
+            end = token.end;
+        }
+    }
+}
