@@ -53,8 +53,8 @@ use dunlin_types::record::raw::RecordView;
 use dunlin_types::record::{LwwRecord, PartitionChanges, PaxosRecord, Receipt, ReceiptOutcome, SiblingSet};
 use dunlin_types::schema::{ColumnType, IndexId, Schema};
 use dunlin_types::{
-    Actor, Context, Durability, Generation, HostId, Key, KeyAddress, KeyRef, Micros, Record, RecordBytes,
-    RecordValue, TableId, Token, TokenRange,
+    Actor, CheckedRecord, Context, Durability, Generation, HostId, Key, KeyAddress, KeyRef, Micros, Record,
+    RecordBytes, RecordValue, TableId, Token, TokenRange,
 };
 use dunlin_watch::token::{fuzz_watch_token, watch_token_seeds};
 use std::sync::LazyLock;
@@ -172,6 +172,12 @@ fn paxos_state() -> Record {
 
 fn record(data: &[u8]) {
     let (decoded, view) = (Record::decode_slice(data), RecordView::parse(data));
+    let checked = CheckedRecord::parse(data).ok().map(|checked| *checked.view());
+    assert_eq!(
+        checked,
+        view.clone().ok().filter(|_| decoded.is_ok()),
+        "the check must agree with the decoder"
+    );
     let Ok(record) = decoded else { return };
     assert_eq!(record.to_bytes(), data, "the encoding must be canonical");
     let view = view.expect("the view must accept every record that the decoder accepts");
@@ -570,7 +576,9 @@ fn tree_checkpoint(data: &[u8]) {
     fuzzing::checkpoint_file(data, table, &trees);
     assert!(trees.leaves() <= 64);
     for range in trees.ranges(table) {
-        trees.written(KeyRef::new(table, range.first, "key"), data);
+        if let Ok(record) = CheckedRecord::parse(data) {
+            trees.written(KeyRef::new(table, range.first, "key"), &record);
+        }
         trees.invalidate_leaf(table, range.last);
     }
     let mut parts = Vec::new();

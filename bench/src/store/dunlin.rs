@@ -13,7 +13,8 @@ use dunlin_types::record::SiblingSet;
 use dunlin_types::record::raw::{latest_value, only_sibling};
 use dunlin_types::schema::{Compaction, Compression};
 use dunlin_types::{
-    Actor, Durability, Generation, HostId, Key as KeyBytes, KeyRef, Micros, Record, ScannedRecord,
+    Actor, CheckedRecord, Durability, Generation, HostId, Key as KeyBytes, KeyRef, Micros, Record,
+    ScannedRecord,
 };
 use dunlin_types::{RecordValue, TableId, Token, TokenRange};
 use siphasher::sip::SipHasher24;
@@ -120,7 +121,8 @@ impl Dunlin {
         SCRATCH.with_borrow_mut(|bytes| {
             record::encode(self.now(), value, bytes);
             let at = KeyRef::new(TABLE, self.token(key), &key.text);
-            self.engine.lock(at.token).merge_bytes(at.table, at.key, bytes, durability)
+            let record = CheckedRecord::parse(bytes).expect("the benchmark encodes valid records");
+            self.engine.lock(at.token).merge(at.table, at.key, &record, durability)
         })
     }
 
@@ -133,7 +135,10 @@ impl Dunlin {
             match locked.get(at.table, at.key) {
                 Err(EngineError::WouldBlock) => drop(locked),
                 present => {
-                    return locked.merge(at.table, at.key, &self.supersede(present?, value), durability);
+                    let record = self.supersede(present?, value);
+                    let merged =
+                        record.with_checked(|record| locked.merge(at.table, at.key, record, durability));
+                    return merged.expect("a set of siblings is valid");
                 }
             }
             self.engine.load(pin.get_or_insert_with(|| self.engine.pin(at)), ReadMode::Blocking)?;

@@ -11,10 +11,9 @@ use arc_swap::ArcSwap;
 use dunlin_ranges::Ranges;
 use dunlin_replication::load::latencies::{BOUNDS_US, seconds};
 use dunlin_replication::replica::store::{StoreError, StoreFuture, WriteObserver};
-use dunlin_storage::{Engine, EngineError, LockedToken, LogPosition};
-use dunlin_types::record::raw::RecordView;
+use dunlin_storage::{Engine, LockedToken, LogPosition};
 use dunlin_types::runtime::SharedRuntime;
-use dunlin_types::{Durability, Hlc, KeyRef, MonoTime, RecordBytes, TableId, TokenRange};
+use dunlin_types::{CheckedRecord, Durability, KeyRef, MonoTime, TableId, TokenRange};
 use parking_lot::Mutex;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use std::future::ready;
@@ -72,25 +71,6 @@ impl StoreCore {
             unwatched_released_at: Mutex::new(MonoTime(0)),
             observer: OnceLock::new(),
         }
-    }
-
-    /// Runs `write`, and tells the observer, which tracks writes for repair, before it and after its success. The
-    /// caller holds the token's mutex, so that `sync` waits for both.
-    #[inline]
-    pub(crate) fn observed(
-        &self,
-        at: KeyRef<'_>,
-        oldest_deletion: Option<Hlc>,
-        write: impl FnOnce() -> Result<LogPosition, EngineError>,
-    ) -> Result<LogPosition, StoreError> {
-        if let Some(observer) = self.observer.get() {
-            observer.before_write(at.table, at.token, oldest_deletion);
-        }
-        let position = write()?;
-        if let Some(observer) = self.observer.get() {
-            observer.after_write(at.table, at.token, oldest_deletion);
-        }
-        Ok(position)
     }
 
     /// Invariant R2: fails with [`StoreError::Corrupt`] unless the data in all of `range` may be served.
@@ -178,29 +158,36 @@ impl StoreCore {
     pub(crate) fn apply_merge(
         &self,
         at: KeyRef<'_>,
-        record: &RecordBytes,
+        record: &CheckedRecord<'_>,
         durability: Durability,
         queue: &CommitQueue,
     ) -> Result<LogPosition, StoreError> {
         let _guard = queue.admit_write()?;
         self.large.note_write(at, record);
-        let position =
-            self.merge_locked(&mut self.engine.lock(at.token), at, record.as_slice(), durability)?;
-        self.row_sizes.note_write(at, record.length());
+        let position = self.merge_locked(&mut self.engine.lock(at.token), at, record, durability)?;
+        self.row_sizes.note_write(at, record.bytes().len());
         Ok(position)
     }
 
-    /// Merges an encoded record and tells the observer.
+    /// Merges a record, and tells the observer, which tracks writes for repair, before that and after its success. The
+    /// token's mutex is held, so that `sync` waits for both.
     #[inline]
     pub(crate) fn merge_locked(
         &self,
         locked: &mut LockedToken<'_>,
         at: KeyRef<'_>,
-        record: &[u8],
+        record: &CheckedRecord<'_>,
         durability: Durability,
     ) -> Result<LogPosition, StoreError> {
-        let oldest_deletion = RecordView::parse(record)?.oldest_deletion;
-        self.observed(at, oldest_deletion, || locked.merge_bytes(at.table, at.key, record, durability))
+        let oldest_deletion = record.view().oldest_deletion;
+        if let Some(observer) = self.observer.get() {
+            observer.before_write(at.table, at.token, oldest_deletion);
+        }
+        let position = locked.merge(at.table, at.key, record, durability)?;
+        if let Some(observer) = self.observer.get() {
+            observer.after_write(at.table, at.token, oldest_deletion);
+        }
+        Ok(position)
     }
 
     /// Signals the queues in which the commit log has reached the position of a request. Takes no lock of a

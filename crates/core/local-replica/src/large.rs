@@ -8,7 +8,9 @@
 use dunlin_replication::write::large_siblings::SiblingSetSize;
 use dunlin_types::limits::{REPLICATION_FACTORS_SUM_MAX, SIBLINGS_BYTES_MAX};
 use dunlin_types::record::RawBundle;
-use dunlin_types::{Key, KeyAddress, KeyRef, Micros, Record, RecordBytes, ScannedRecord, TableId};
+use dunlin_types::{
+    CheckedRecord, Key, KeyAddress, KeyRef, Micros, Record, RecordBytes, ScannedRecord, TableId,
+};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
@@ -28,8 +30,13 @@ pub struct LargeRecords {
 
 impl LargeRecords {
     /// Notes the key as possibly having large siblings if the record being merged into the store is large.
-    pub(super) fn note_write(&self, at: KeyRef<'_>, record: &RecordBytes) {
-        for_each_large(at, record, |at, record| self.add(at, record.len()));
+    #[inline]
+    pub(super) fn note_write(&self, at: KeyRef<'_>, record: &CheckedRecord<'_>) {
+        for entry in record.entries() {
+            if entry.view.has_siblings && entry.bytes.len() >= RECORD_BYTES_MIN {
+                self.add(KeyRef { key: &[at.key, entry.suffix].concat(), ..at }, entry.bytes.len());
+            }
+        }
     }
 
     /// Notes the key for reporting if `record`, its complete stored record, has a large sibling set.

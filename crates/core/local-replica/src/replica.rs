@@ -29,8 +29,8 @@ use dunlin_types::runtime::{BoxFuture, MaybeReady};
 use dunlin_types::snapshot::SnapshotMetadata;
 use dunlin_types::watch::{ChangesPage, ChangesRequest, RecordPositions, WatchScope};
 use dunlin_types::{
-    Durability, Hlc, KeyRef, Position, Record, RecordBytes, RecordPage, ScannedRecord, TableDef, TableId,
-    Token, TokenRange,
+    CheckedRecord, Durability, Hlc, KeyRef, Position, Record, RecordBytes, RecordPage, ScannedRecord,
+    TableDef, TableId, Token, TokenRange,
 };
 use futures::FutureExt;
 use std::future::ready;
@@ -309,7 +309,7 @@ impl ReplicaStore for StoreHandle {
         self.core.backpressure.delay(runtime, table, bytes)
     }
 
-    fn merge(&self, at: KeyRef<'_>, record: &RecordBytes, durability: Durability) -> StoreFuture<()> {
+    fn merge(&self, at: KeyRef<'_>, record: &CheckedRecord<'_>, durability: Durability) -> StoreFuture<()> {
         match self.core.apply_merge(at, record, durability, &self.queue) {
             Ok(position) => self.core.wait(position, durability, &self.queue),
             Err(error) => Box::pin(ready(Err(error))),
@@ -332,9 +332,9 @@ impl ReplicaStore for StoreHandle {
         // after the read, because a scrub marks a range as lost before it removes data (invariant S3).
         core.check_trusted(at.table, TokenRange::single(at.token))?;
         let record = update.change(present?)?;
-        let position = core.observed(at, record.oldest_deletion(), || {
-            locked.merge(at.table, at.key, &record, durability).inspect(|_| update.applied())
-        })?;
+        let position =
+            record.with_checked(|record| core.merge_locked(&mut locked, at, record, durability))??;
+        update.applied();
         drop((locked, admitted));
         Ok(Updated { record, durable: core.wait(position, durability, &self.queue) })
     }
@@ -460,12 +460,12 @@ impl TokenRecords for LockedRecords<'_> {
         self.core.check_trusted(table, TokenRange::single(self.token)).and(found)
     }
 
-    fn merge(&mut self, table: TableId, key: &[u8], record: &[u8]) -> Result<(), StoreError> {
+    fn merge(&mut self, table: TableId, key: &[u8], record: &CheckedRecord<'_>) -> Result<(), StoreError> {
         let at = KeyRef { table, token: self.token, key };
         let position = self.core.merge_locked(&mut self.locked, at, record, self.durability)?;
         assert!(position > self.position, "invariant P2: a crash keeps a write only with all before it");
         self.position = position;
-        self.core.row_sizes.note_write(at, record.len());
+        self.core.row_sizes.note_write(at, record.bytes().len());
         Ok(())
     }
 }

@@ -27,7 +27,7 @@ fn write_that_starts_to_wait_after_the_last_commit_completes() {
     let value = RecordValue { written: Micros(1), expires: None, data: Some("v".into()) };
     let record = RecordBytes::from_record(&Record::Latest(LwwRecord::new(HostId([1; 16]), value)));
     let at = KeyRef::new(TableId(1), Token(7), "k");
-    let position = core.apply_merge(at, &record, Durability::Synced, &queue).unwrap();
+    let position = core.apply_merge(at, &record.checked().unwrap(), Durability::Synced, &queue).unwrap();
     assert!(!core.has_reached(position, Durability::Synced));
     core.finish().unwrap();
     assert_eq!(run(core.add_waiter(position, Durability::Synced, &queue)), Ok(()));

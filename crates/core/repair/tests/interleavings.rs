@@ -85,11 +85,11 @@ fn write_that_overlaps_a_read_and_an_adoption_is_in_the_label() {
         let trees = Arc::new(TreeCache::new(2));
         trees.store_leaf(&trees.open(TABLE, FIRST, HORIZON, 0), 0, LeafRead::default());
         let value = RecordValue { written: Micros(1), expires: None, data: Some("v".into()) };
-        let record = Record::Latest(LwwRecord::new(HostId([1; 16]), value)).to_bytes();
+        let record = Record::Latest(LwwRecord::new(HostId([1; 16]), value));
         let at = KeyRef::new(TABLE, FIRST.first, "key");
-        let hash = LeafWrite::of(at, &record, 0).unwrap().hash;
+        let hash = record.with_checked(|record| LeafWrite::of(at, record, 0)).unwrap().unwrap().hash;
         let (plan, writing) = (trees.plan(TABLE, FIRST, HORIZON).unwrap(), trees.clone());
-        let writer = spawn(move || writing.written(at, &record));
+        let writer = spawn(move || record.with_checked(|record| writing.written(at, record)).unwrap());
         trees.store_leaf(&plan, 0, LeafRead::default());
         let nodes = vec![(0, Some(NodeSum { sum: [0; 16], label: Some([7; 16]) }))];
         let theirs = RangeSums { range: FIRST, horizon: HORIZON, level: 0, leads: true, nodes };

@@ -22,6 +22,11 @@ pub(crate) fn corrupt_record(error: DecodeError) -> EngineError {
     EngineError::corrupt(MERGE_SOURCE, error.offset as u64, error.what)
 }
 
+/// Returns the error for a malformed record that was to be written.
+pub(crate) fn malformed_record(error: DecodeError) -> EngineError {
+    EngineError::Malformed { what: error.what, offset: error.offset }
+}
+
 /// Merges the encoded record `other` into `target`, using `scratch` as a temporary buffer. Merging is
 /// commutative, so the order of calls does not matter.
 pub(crate) fn merge_into(

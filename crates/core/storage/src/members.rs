@@ -8,9 +8,8 @@ use crate::cursor::KeyBuffer;
 use crate::error::EngineError;
 use dunlin_types::limits::KEY_BYTES_MAX;
 use dunlin_types::partition::key;
-use dunlin_types::record::RawBundle;
-use dunlin_types::record::raw::floor_max;
-use dunlin_types::{Hlc, Record};
+use dunlin_types::record::CheckedEntry;
+use dunlin_types::{CheckedRecord, Record};
 
 /// Returns the storage key of the record `suffix` in the partition `prefix`.
 pub(crate) fn member_key(prefix: &[u8], suffix: &[u8]) -> KeyBuffer {
@@ -35,49 +34,22 @@ pub(crate) fn is_prefix(key: &[u8]) -> bool {
     matches!(key::split(key), Some(([_, _, _, ..], [])))
 }
 
-/// The records that a write stores: the members of a bundle, or else the record itself.
-pub(crate) struct SplitWrite<'a> {
-    key: &'a [u8],
-    record: &'a [u8],
-    bundle: Option<RawBundle<'a>>,
-}
-
-impl<'a> SplitWrite<'a> {
-    /// Splits the write of `record` to `key`. Fails if it is a malformed bundle, or one whose key is no prefix.
-    #[inline]
-    pub(crate) fn of(key: &'a [u8], record: &'a [u8]) -> Result<SplitWrite<'a>, EngineError> {
-        if record.first() != Some(&Record::BUNDLE) {
-            return Ok(SplitWrite { key, record, bundle: None });
-        }
-        if !is_prefix(key) {
-            return Err(EngineError::Malformed {
-                what: "a bundle's key must be a partition prefix",
-                offset: 0,
-            });
-        }
-        let bundle = RawBundle::parse(record)
-            .map_err(|e| EngineError::Malformed { what: e.what, offset: e.offset })?;
-        Ok(SplitWrite { key, record, bundle: Some(bundle) })
+/// Calls `visitor` with the key and record of each entry that a write of `record` to `key` stores. Fails first if it
+/// is a bundle whose key is no prefix.
+#[inline]
+pub(crate) fn for_each_entry(
+    key: &[u8],
+    record: &CheckedRecord<'_>,
+    mut visitor: impl FnMut(&[u8], &CheckedEntry<'_>) -> Result<(), EngineError>,
+) -> Result<(), EngineError> {
+    if record.is_bundle() && !is_prefix(key) {
+        return Err(EngineError::Malformed { what: "a bundle's key must be a partition prefix", offset: 0 });
     }
-
-    /// Returns the highest floor of a folded collection in any of the records.
-    #[inline]
-    pub(crate) fn floor_max(&self) -> Option<Hlc> {
-        match &self.bundle {
-            None => floor_max(self.record),
-            Some(bundle) => bundle.members.iter().filter_map(|(_, member)| floor_max(member)).max(),
-        }
+    for entry in record.entries() {
+        let member = (!entry.suffix.is_empty()).then(|| member_key(key, entry.suffix));
+        visitor(member.as_deref().unwrap_or(key), entry)?;
     }
-
-    /// Calls `visitor` with each key and record.
-    #[inline]
-    pub(crate) fn visit(
-        &self,
-        mut visitor: impl FnMut(&[u8], &[u8]) -> Result<(), EngineError>,
-    ) -> Result<(), EngineError> {
-        let Some(bundle) = &self.bundle else { return visitor(self.key, self.record) };
-        bundle.members.iter().try_for_each(|(suffix, member)| visitor(&member_key(self.key, suffix), member))
-    }
+    Ok(())
 }
 
 /// Checks that a record which is not a bundle can be stored under `key`.

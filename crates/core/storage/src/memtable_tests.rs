@@ -8,7 +8,7 @@ use dunlin_types::record::LwwRecord;
 use dunlin_types::record::raw::latest_value;
 use dunlin_types::record::row::{RawRow, Row, RowCell};
 use dunlin_types::schema::IndexId;
-use dunlin_types::{HostId, Micros, Record, RecordValue, Token};
+use dunlin_types::{CheckedRecord, HostId, Micros, Record, RecordValue, Token};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,6 +18,10 @@ fn record(written: u64) -> Vec<u8> {
     let data = vec![u8::try_from(written).unwrap(); (written * 37 % 101) as usize];
     let value = RecordValue { written: Micros(written), expires: None, data: Some(data.into()) };
     Record::Latest(LwwRecord::new(HostId([1; 16]), value)).to_bytes().into()
+}
+
+fn checked(record: &[u8]) -> CheckedRecord<'_> {
+    CheckedRecord::parse(record).unwrap()
 }
 
 proptest! {
@@ -30,7 +34,7 @@ proptest! {
             // Some tokens share a shard, some do not.
             let token = token << if token % 2 == 0 { 61 } else { 3 };
             let (logged, visible) = (LogPosition(n - 1), LogPosition(n));
-            grown += memtable.merge(Token(token), &key, &record(written), logged, visible, |_, _| ()).unwrap();
+            grown += memtable.merge(Token(token), &key, &checked(&record(written)), logged, visible, |_, _| ()).unwrap();
             let held = expected.entry((token, key)).or_default();
             *held = (held.0.max(written), n);
         }
@@ -65,10 +69,10 @@ fn growing_large_record_does_not_leak_memory() {
         let at = LogPosition(written);
         // Other keys with the same token precede it in the list.
         grown += memtable
-            .merge(Token(5), &[u8::try_from(written).unwrap()], &record(1), at, at, |_, _| ())
+            .merge(Token(5), &[u8::try_from(written).unwrap()], &checked(&record(1)), at, at, |_, _| ())
             .unwrap();
         let record = record(100_000 * written as usize);
-        grown += memtable.merge(Token(5), b"k", &record, at, at, |_, _| ()).unwrap();
+        grown += memtable.merge(Token(5), b"k", &checked(&record), at, at, |_, _| ()).unwrap();
         let held = memtable.get(Token(5), b"k", |held, _| held == &record[..]);
         assert_eq!(held, Some(true));
     }
@@ -91,7 +95,9 @@ fn set_write(written: u64, elements: std::ops::Range<u64>, clears: bool) -> Reco
 }
 
 fn merge(memtable: &Memtable, record: &Record) -> u64 {
-    memtable.merge(Token(5), b"k", &record.to_bytes(), LogPosition(0), LogPosition(1), |_, _| ()).unwrap()
+    memtable
+        .merge(Token(5), b"k", &checked(&record.to_bytes()), LogPosition(0), LogPosition(1), |_, _| ())
+        .unwrap()
 }
 
 proptest! {

@@ -2,7 +2,7 @@
 //! every change to them and survives a restart.
 
 use dunlin_types::codec::DecodeError;
-use dunlin_types::{KeyRef, TableId, TokenRange};
+use dunlin_types::{CheckedRecord, KeyRef, TableId, TokenRange};
 use std::fmt::Debug;
 
 /// Relation between an observer's state for one table and the last checkpoint of it.
@@ -23,8 +23,8 @@ pub enum ObserverState {
 /// No method may block or call the engine.
 pub trait TableObserver: Debug + Send + Sync {
     /// Reports a write that reads already see. Called on the writer's thread, and during commit log replay.
-    /// `record` is the encoded record that was logged: a bundle is reported once, under its partition's prefix.
-    fn written(&self, at: KeyRef<'_>, record: &[u8]);
+    /// `record` is the record that was logged: a bundle is reported once, under its partition's prefix.
+    fn written(&self, at: KeyRef<'_>, record: &CheckedRecord<'_>);
 
     /// Reports that any record in `range` may be gone, or may have been ingested. Reads already see the change.
     fn removed(&self, table: TableId, range: TokenRange);

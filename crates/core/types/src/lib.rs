@@ -47,7 +47,7 @@ pub use ids::{Actor, ClusterId, Generation, HostId, TableId};
 pub use key::{Key, KeyAddress, KeyRef, PartitionerKey, Position, Token, TokenRange};
 pub use ranges::TokenRanges;
 pub use rate::{Backoff, LogLimiter, TokenBucket};
-pub use record::{Record, RecordBytes, RecordPage, RecordValue, ScannedRecord};
+pub use record::{CheckedRecord, Record, RecordBytes, RecordPage, RecordValue, ScannedRecord};
 pub use schema::{ConflictMode, KeyspaceDef, TableDef};
 pub use time::{Hlc, HlcClock, Micros, MonoTime};
 pub use version::{Context, Dot, DotInterval};

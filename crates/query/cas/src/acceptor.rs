@@ -28,7 +28,9 @@ use dunlin_types::paxos::{Ballot, ReceiptId};
 use dunlin_types::record::raw::{RecordView, check};
 use dunlin_types::record::{PaxosRecord, RawChanges, Receipt};
 use dunlin_types::runtime::{MaybeReady, boxed, timeout};
-use dunlin_types::{Durability, HostId, KeyRef, Micros, MonoTime, NotReadyReason, Record, TableId};
+use dunlin_types::{
+    CheckedRecord, Durability, HostId, KeyRef, Micros, MonoTime, NotReadyReason, Record, TableId,
+};
 use futures::future::try_join_all;
 
 /// Maximum number of receipts for which one step waits for the disk at a time.
@@ -249,7 +251,11 @@ impl AcceptorStep<'_> {
                 "invariant P7: no ballot up to the floor is promised"
             );
             self.vote = promised.map(|()| PaxosVote { state: stored, ..PaxosVote::default() });
-            return if promised.is_ok() { records.merge(at.table, at.key, record.bytes()) } else { Ok(()) };
+            return if promised.is_ok() {
+                records.merge(at.table, at.key, &CheckedRecord::parse(record.bytes())?)
+            } else {
+                Ok(())
+            };
         }
 
         let proposal = record.summary().accepted;
@@ -268,7 +274,7 @@ impl AcceptorStep<'_> {
                 "invariant P7: a superseded proposal does not replace its successor"
             );
             // Written even if it changes nothing, because the stored state may not be durable yet.
-            records.merge(at.table, at.key, record.bytes())?;
+            records.merge(at.table, at.key, &CheckedRecord::parse(record.bytes())?)?;
             if is_highest {
                 // Invariant P8: purging learns of the changes before the vote is sent.
                 self.core.unfinished.note(at, record.oldest_change());
@@ -281,10 +287,10 @@ impl AcceptorStep<'_> {
     fn apply(&self, records: &mut dyn TokenRecords, changes: RawChanges<'_>) -> Result<(), StoreError> {
         let PaxosRequest { at, receipts, .. } = self.request;
         if !changes.rows.is_empty() {
-            records.merge(at.table, at.key.as_bytes(), changes.rows)?;
+            records.merge(at.table, at.key.as_bytes(), &CheckedRecord::parse(changes.rows)?)?;
         }
         if !changes.receipts.is_empty() {
-            records.merge(at.table.paxos(), &receipts.prefix(), changes.receipts)?;
+            records.merge(at.table.paxos(), &receipts.prefix(), &CheckedRecord::parse(changes.receipts)?)?;
         }
         Ok(())
     }

@@ -41,7 +41,11 @@ pub async fn check(cluster: &Arc<SimCluster>, table: &ConvergedTable) -> Result<
         let merged = diverging
             .node
             .store
-            .merge(KeyRef::new(id, token, &key), &changed_record, Durability::Synced)
+            .merge(
+                KeyRef::new(id, token, &key),
+                &changed_record.checked().expect("a valid record"),
+                Durability::Synced,
+            )
             .await;
         merged.map_err(|error| Violation {
             rule: Rule::NOT_HEALED,

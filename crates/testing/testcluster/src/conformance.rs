@@ -7,7 +7,7 @@ use dunlin_replication::replica::store::{
     RecordUpdate, ReplicaStore, StoreError, TokenRecords, WriteObserver,
 };
 use dunlin_storage::BlockPageBuilder;
-use dunlin_types::record::{LwwRecord, SiblingSet};
+use dunlin_types::record::{Bundle, LwwRecord, SiblingSet};
 use dunlin_types::schema::Compression;
 use dunlin_types::watch::{ChangeCursor, ChangeGap, ChangesPage, ChangesRequest, WatchScope};
 use dunlin_types::{
@@ -25,7 +25,7 @@ pub async fn run(store: &dyn ReplicaStore, siblings: TableId, latest: TableId) {
     store.observe(observer.clone());
     unwritten_key_and_range_are_empty(store, latest).await;
     merge_is_order_independent(store, siblings, latest).await;
-    invalid_record_is_rejected(store, latest).await;
+    record_under_a_wrong_key_is_rejected(store, latest).await;
     update_sees_the_current_record_and_is_stored(store, siblings).await;
     rejected_update_writes_nothing(store, latest).await;
     pinned_record_includes_later_writes(store, siblings).await;
@@ -60,8 +60,9 @@ fn sibling(host: u8, data: &str) -> Record {
 }
 
 async fn merge(store: &dyn ReplicaStore, table: TableId, token: Token, key: &Key, record: &Record) {
-    let merged =
-        store.merge(KeyRef::new(table, token, &key), &RecordBytes::from_record(record), Durability::Synced);
+    let merged = record
+        .with_checked(|record| store.merge(KeyRef::new(table, token, &key), record, Durability::Synced))
+        .expect("a valid record");
     merged.await.expect("the merge succeeds");
 }
 
@@ -79,7 +80,11 @@ async fn changes_follow_arrival_and_resume_after_any_entry(store: &dyn ReplicaSt
     for token in [70_000, 70_001, 70_003, 70_002] {
         let older = RecordBytes::from_record(&record(1, (token == 70_001).then_some("older")));
         store
-            .merge(KeyRef::new(table, Token(token), "w"), &older, Durability::Buffered)
+            .merge(
+                KeyRef::new(table, Token(token), "w"),
+                &older.checked().expect("a valid record"),
+                Durability::Buffered,
+            )
             .await
             .expect("a merge");
     }
@@ -159,9 +164,11 @@ async fn writes_under_one_lock_are_applied_up_to_the_first_error(
     let (first, second) = (sibling(1, "first"), record(5, Some("second")));
     for (token, is_valid) in [(Token(12), true), (Token(13), false)] {
         let mut work = |records: &mut dyn TokenRecords| {
-            records.merge(siblings, b"locked", &first.to_bytes())?;
+            first.with_checked(|first| records.merge(siblings, b"locked", first))??;
             assert_eq!(records.get(siblings, b"locked")?.as_ref(), Some(&first));
-            records.merge(latest, b"locked", &if is_valid { second.to_bytes() } else { "?".into() })
+            second.with_checked(|second| {
+                records.merge(latest, if is_valid { b"locked" } else { b"" }, second)
+            })?
         };
         let written = store.with_token(token, &mut work, Durability::Synced);
         assert_eq!(async { written?.await }.await.is_ok(), is_valid);
@@ -186,10 +193,12 @@ async fn merge_is_order_independent(store: &dyn ReplicaStore, siblings: TableId,
     }
 }
 
-async fn invalid_record_is_rejected(store: &dyn ReplicaStore, table: TableId) {
-    let bytes = RecordBytes::new(vec![77, 1, 2].into());
+async fn record_under_a_wrong_key_is_rejected(store: &dyn ReplicaStore, table: TableId) {
+    // The key of a bundle must be the prefix of a partition.
+    let bytes = RecordBytes::from_record(&Record::Bundle(Bundle::new(Vec::new(), None)));
+    let bundle = bytes.checked().expect("a valid record");
     let merged =
-        store.merge(KeyRef::new(table, Token(12), &key("corrupt")), &bytes, Durability::Synced).await;
+        store.merge(KeyRef::new(table, Token(12), &key("corrupt")), &bundle, Durability::Synced).await;
     assert!(merged.is_err());
     assert_eq!(store.get(KeyRef::new(table, Token(12), &key("corrupt"))).await, Ok(None));
 }

@@ -19,8 +19,8 @@ use dunlin_types::partition::{Slice, key};
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
 use dunlin_types::watch::{ChangesPage, ChangesRequest, RecordPositions, WatchScope};
 use dunlin_types::{
-    ConflictMode, Durability, Hlc, Key, KeyAddress, KeyRef, Micros, Position, Record, RecordBytes,
-    RecordPage, ScannedRecord, TableDef, TableId, Token, TokenRange,
+    CheckedRecord, ConflictMode, Durability, Hlc, Key, KeyAddress, KeyRef, Micros, Position, Record,
+    RecordBytes, RecordPage, ScannedRecord, TableDef, TableId, Token, TokenRange,
 };
 use futures::FutureExt;
 use parking_lot::Mutex;
@@ -146,7 +146,8 @@ impl FaultyStore {
     /// Merges a record whatever the faults. It is committed with the next operation, which makes this the quick way
     /// to store many.
     pub fn load(&self, at: KeyRef<'_>, record: &Record) {
-        let merged = self.with(at.table).merge(at, &RecordBytes::from_record(record), Durability::Buffered);
+        let merge = |record: &CheckedRecord<'_>| self.with(at.table).merge(at, record, Durability::Buffered);
+        let merged = record.with_checked(merge).expect("the record is valid");
         // The record is merged at once. The future only reports a rejection, or waits for the commit.
         merged.now_or_never().transpose().expect("the store accepts the record");
     }
@@ -283,7 +284,7 @@ impl FaultyStore {
 struct LateObserver(OnceLock<Arc<dyn TableObserver>>);
 
 impl TableObserver for LateObserver {
-    fn written(&self, at: KeyRef<'_>, record: &[u8]) {
+    fn written(&self, at: KeyRef<'_>, record: &CheckedRecord<'_>) {
         self.0.get().inspect(|observer| observer.written(at, record));
     }
 
@@ -331,7 +332,7 @@ impl TokenRecords for FaultyTokenRecords<'_> {
         self.inner.get(table, key)
     }
 
-    fn merge(&mut self, table: TableId, key: &[u8], record: &[u8]) -> StoreResult<()> {
+    fn merge(&mut self, table: TableId, key: &[u8], record: &CheckedRecord<'_>) -> StoreResult<()> {
         self.store.writable()?;
         self.store.with(table);
         self.inner.merge(table, key, record)
@@ -429,7 +430,7 @@ impl ReplicaStore for FaultyStore {
         }))
     }
 
-    fn merge(&self, at: KeyRef<'_>, record: &RecordBytes, durability: Durability) -> DurabilityFuture {
+    fn merge(&self, at: KeyRef<'_>, record: &CheckedRecord<'_>, durability: Durability) -> DurabilityFuture {
         if let Err(error) = self.writable() {
             return Box::pin(std::future::ready(Err(error)));
         }

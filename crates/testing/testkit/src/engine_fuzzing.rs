@@ -7,7 +7,7 @@ use dunlin_storage::fuzzing::{CATALOG_PATH, manifest_path, segment_path, with_va
 use dunlin_storage::{Engine, EngineOptions, ReadMode, TableOptions, TermExtractor};
 use dunlin_types::record::LwwRecord;
 use dunlin_types::schema::{Compaction, Compression, IndexId};
-use dunlin_types::{Durability, HostId, Micros, Record, RecordValue, TableId, Token, TokenRange};
+use dunlin_types::{Durability, HostId, KeyRef, Micros, Record, RecordValue, TableId, Token, TokenRange};
 use std::sync::Arc;
 
 const TABLE: TableId = TableId(5);
@@ -97,11 +97,10 @@ fn files() -> &'static [(String, Vec<u8>)] {
                 expires: n.is_multiple_of(3).then_some(Micros(n + 9)),
                 data: (n % 5 > 0).then(|| vec![n as u8; 20].into()),
             };
-            let record = Record::Latest(LwwRecord::new(HostId([3; 16]), value)).to_bytes();
+            let record = Record::Latest(LwwRecord::new(HostId([3; 16]), value));
             let key = format!("key-{n}");
             engine
-                .lock(Token(n << 59))
-                .merge_bytes(TABLE, key.as_bytes(), &record, Durability::Synced)
+                .merge(KeyRef::new(TABLE, Token(n << 59), &key), &record, Durability::Synced)
                 .expect("write");
         }
         engine.commit().expect("commit");

@@ -16,7 +16,8 @@ fn hashes_equal_the_golden_file() {
     let record = RecordBytes::new(b"\x02sixteen byte id.\x01\x07\x02\x01v".to_vec().into());
     let token = secret.token("key");
     let hasher = RecordHasher::new(secret);
-    let write = LeafWrite::of(KeyRef::new(TableId(1), token, "key"), record.as_slice(), hasher.label_seed);
+    let write =
+        LeafWrite::of(KeyRef::new(TableId(1), token, "key"), &record.checked().unwrap(), hasher.label_seed);
     let register = register_key(b"key", &PaxosScope::Local("dc".into()));
     let hashes = [
         ("siphash token", token.0.to_be_bytes().to_vec()),

@@ -145,7 +145,7 @@ impl RepairTestNode {
         let key = Key::new(key.to_be_bytes().to_vec()).unwrap();
         run(self.store.merge(
             KeyRef::new(TABLE, Token(token), &key),
-            &RecordBytes::from_record(&record),
+            &RecordBytes::from_record(&record).checked().unwrap(),
             Durability::Synced,
         ))
         .unwrap();
@@ -157,7 +157,7 @@ impl RepairTestNode {
         let key = Key::new(key.to_be_bytes().to_vec()).unwrap();
         run(self.store.merge(
             KeyRef::new(TABLE, Token(token), &key),
-            &RecordBytes::from_record(&record),
+            &RecordBytes::from_record(&record).checked().unwrap(),
             Durability::Synced,
         ))
         .unwrap();

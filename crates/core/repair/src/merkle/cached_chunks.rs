@@ -4,8 +4,8 @@ use super::leaf::LeafRead;
 use bytes::Bytes;
 use dunlin_types::codec::{ByteReader, DecodeError, put_bytes};
 use dunlin_types::partition::key;
-use dunlin_types::record::{RangeTombstones, RawBundle};
-use dunlin_types::{Key, Micros, Record};
+use dunlin_types::record::RangeTombstones;
+use dunlin_types::{CheckedRecord, Key, Micros, Record};
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::{Arc, Weak};
@@ -100,22 +100,18 @@ impl PartitionChunks {
         }
     }
 
-    /// Notes the write of an encoded record under the key `at`.
-    pub(crate) fn written(&mut self, at: &[u8], record: &[u8]) -> Result<(), DecodeError> {
-        match record.first() {
-            Some(&Record::BUNDLE) => {
-                let mut members = RawBundle::parse(record)?.members.into_iter();
-                return members.try_for_each(|(suffix, member)| self.written(&[at, suffix].concat(), member));
-            }
-            Some(&Record::RANGE_TOMBSTONES) => {
+    /// Notes the write of a record under the key `at`.
+    pub(crate) fn written(&mut self, at: &[u8], record: &CheckedRecord<'_>) -> Result<(), DecodeError> {
+        for entry in record.entries() {
+            let at = &[at, entry.suffix].concat()[..];
+            if Record::is_range_tombstones(entry.bytes) {
                 let (prefix, _) = key::split(at).ok_or(DecodeError { what: "storage key", offset: 0 })?;
-                for (range, _) in RangeTombstones::decode(record)?.intervals() {
+                for (range, _) in RangeTombstones::decode(entry.bytes)?.intervals() {
                     self.invalidate(&[prefix, &range.start].concat(), Some(&[prefix, &range.end].concat()));
                 }
             }
-            _ => {}
+            self.invalidate(at, Some(at));
         }
-        self.invalidate(at, Some(at));
         Ok(())
     }
 

@@ -9,7 +9,7 @@
 use super::cached_chunks::{Chunk, ChunkGap, PartitionChunks};
 use dunlin_types::codec::{ByteReader, DecodeError};
 use dunlin_types::runtime::Runtime;
-use dunlin_types::{Key, KeyRef, Micros, TableId, Token, TokenRange};
+use dunlin_types::{CheckedRecord, Key, KeyRef, Micros, TableId, Token, TokenRange};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
@@ -54,7 +54,7 @@ impl ChunkCache {
     }
 
     /// Removes the chunks whose records a write may have changed. Reads must already see the write.
-    pub fn written(&self, at: KeyRef<'_>, record: &[u8]) {
+    pub fn written(&self, at: KeyRef<'_>, record: &CheckedRecord<'_>) {
         if let Some(partition) = self.stripes[stripe_of(at.token)].0.lock().get_mut(&(at.table, at.token)) {
             self.change(partition, |partition| {
                 if partition.written(at.key, record).is_err() {

@@ -4,9 +4,8 @@
 use super::tree::{HashSum, RecordHasher};
 use dunlin_replication::message::repair::RepairDigest;
 use dunlin_types::codec::{ByteReader, DecodeError, put_varint};
-use dunlin_types::record::raw::RecordView;
 use dunlin_types::record::trim::trim_expiring;
-use dunlin_types::{KeyRef, Micros, Record, RecordBytes, ScannedRecord};
+use dunlin_types::{CheckedRecord, KeyRef, Micros, Record, RecordBytes, ScannedRecord};
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128_with_seed};
 
 /// Result of reading the records of one Merkle tree leaf.
@@ -110,20 +109,20 @@ pub struct LeafWrite {
 }
 
 impl LeafWrite {
-    /// Returns the effect of writing an encoded record, or `None` if the record does not tell from when the result may
+    /// Returns the effect of writing a record, or `None` if the record does not tell from when the result may
     /// be purged. `seed` is a secret of the cluster, without which clients could choose writes with equal hashes.
-    pub fn of(at: KeyRef<'_>, record: &[u8], seed: u64) -> Option<LeafWrite> {
-        if record.starts_with(&[Record::PAXOS]) {
+    pub fn of(at: KeyRef<'_>, record: &CheckedRecord<'_>, seed: u64) -> Option<LeafWrite> {
+        if record.bytes().starts_with(&[Record::PAXOS]) {
             return None;
         }
-        let view = RecordView::parse(record).ok()?;
+        let view = record.view();
         let upto = match view.oldest_deletion {
             // A backdated range tombstone can leave a dead row that is older than its own deletion time.
             Some(_) => view.written_min,
             None if view.tombstone => return None,
             None => Micros(u64::MAX),
         };
-        let hash = xxh3_128_with_seed(record, xxh3_64_with_seed(at.key, at.token.0 ^ seed));
+        let hash = xxh3_128_with_seed(record.bytes(), xxh3_64_with_seed(at.key, at.token.0 ^ seed));
         Some(LeafWrite { hash: HashSum::from_digest(hash.to_be_bytes()), upto })
     }
 }

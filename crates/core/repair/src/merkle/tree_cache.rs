@@ -21,7 +21,7 @@ use dunlin_ranges::purge::ExchangeId;
 use dunlin_replication::message::repair::{LabelPair, NodeSum, RangeNodes, RangeSums};
 use dunlin_storage::{ObserverState, TableObserver};
 use dunlin_types::codec::{ByteReader, DecodeError};
-use dunlin_types::{KeyRef, Micros, TableId, Token, TokenRange};
+use dunlin_types::{CheckedRecord, KeyRef, Micros, TableId, Token, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Bound;
@@ -413,7 +413,7 @@ impl TreeCache {
 }
 
 impl TableObserver for TreeCache {
-    fn written(&self, at: KeyRef<'_>, record: &[u8]) {
+    fn written(&self, at: KeyRef<'_>, record: &CheckedRecord<'_>) {
         // Invariant R10: chunks first, because a leaf that is read again is computed from them.
         self.chunks.written(at, record);
         let write = || LeafWrite::of(at, record, self.label_seed.get().copied().unwrap_or_default());

@@ -99,9 +99,9 @@ fn record_that_a_disk_has_lost_is_repaired_once_its_leaf_is_read() {
         cluster.put(0, 9_999, 2);
         let key = Key::new(9_999u32.to_be_bytes().to_vec()).unwrap();
         let token = cluster.layouts[0].token(&text_table(), &key);
-        let record = cluster.nodes[0].store.peek(&key).unwrap().to_bytes();
+        let record = cluster.nodes[0].store.peek(&key).unwrap();
         let trees = cluster.nodes[1].repairer.trees();
-        trees.written(KeyRef::new(TABLE, token, &key), &record);
+        record.with_checked(|record| trees.written(KeyRef::new(TABLE, token, &key), record)).unwrap();
         assert_eq!(repair(&cluster, node, peer), (RepairOutcome::default(), 0), "the labels hide the loss");
 
         trees.invalidate_leaf(TABLE, token);

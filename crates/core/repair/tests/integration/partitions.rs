@@ -37,8 +37,12 @@ fn suffix(row: u32) -> Bytes {
 
 fn merge(store: &dyn ReplicaStore, token: Token, suffix: &[u8], record: &Record) {
     let key = key::storage_key(b"p", suffix).unwrap();
-    run(store.merge(KeyRef::new(TABLE, token, &key), &RecordBytes::from_record(record), Durability::Synced))
-        .unwrap();
+    run(store.merge(
+        KeyRef::new(TABLE, token, &key),
+        &RecordBytes::from_record(record).checked().unwrap(),
+        Durability::Synced,
+    ))
+    .unwrap();
 }
 
 fn put_cells(store: &dyn ReplicaStore, token: Token, rows: Range<u32>, column: u16, written: u64) {

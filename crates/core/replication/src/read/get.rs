@@ -253,7 +253,9 @@ impl<'a> ReadExecutor<'a> {
         };
 
         self.fanout.record_slow(self.late);
-        if let Some(Ok(view)) = record.as_ref().map(RecordBytes::view) {
+        if let Some(Ok(view)) =
+            record.as_ref().filter(|record| !record.is_last_write_wins()).map(RecordBytes::view)
+        {
             // This node's next version is then later than the siblings that it returned.
             self.core.local.observe(&view);
         }

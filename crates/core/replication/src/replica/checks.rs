@@ -5,8 +5,7 @@ use crate::message::{MergeReason, MergeRequest, ReplicaRejection};
 use crate::replica::backdated::note_write;
 use crate::view::View;
 use dunlin_ring::Fence;
-use dunlin_types::record::raw::RecordView;
-use dunlin_types::{HostId, TableId, Token};
+use dunlin_types::{CheckedRecord, HostId, TableId, Token};
 
 /// Checks that a write was not sent under an outdated ring layout, and that this node owns its token.
 /// Ownership is not checked if the sender has a newer layout, in which this node may be an owner.
@@ -24,26 +23,26 @@ pub fn check_write(
     if may_own { Ok(()) } else { Err(ReplicaRejection::NotOwner(view.fence.newest)) }
 }
 
-/// Admits a record from any coordinator, including this node's, and returns its parsed times. Rejects one that may have
+/// Admits a record from any coordinator, including this node's, and returns it checked. Rejects one that may have
 /// been deleted and purged since it was read or built (invariant R14). Only a repair is admitted on a full disk.
 #[inline]
-pub(crate) fn admit_merge(
+pub(crate) fn admit_merge<'a>(
     core: &ReplicationCore,
-    request: &MergeRequest,
-) -> Result<RecordView, ReplicaRejection> {
+    request: &'a MergeRequest,
+) -> Result<CheckedRecord<'a>, ReplicaRejection> {
     let MergeRequest { at, record, made, reason, .. } = request;
-    let times = record.view().map_err(|_| ReplicaRejection::Malformed)?;
+    let checked = record.checked().map_err(|_| ReplicaRejection::Malformed)?;
     if *reason == MergeReason::Repair {
         let fresh_from = core.runtime.wall().before(core.time.bounds.copy_age);
         let is_stale = core.ranges.is_stale_copy(at.table, at.token, record, *made, fresh_from);
-        return if is_stale { Err(ReplicaRejection::StaleCopy) } else { Ok(times) };
+        return if is_stale { Err(ReplicaRejection::StaleCopy) } else { Ok(checked) };
     }
     if core.ranges.is_before_horizon(at.table, at.token, *made) {
         return Err(ReplicaRejection::outdated_record());
     }
-    core.local.check_space_for(&times)?;
+    core.local.check_space_for(checked.view())?;
     note_write(core, request);
-    Ok(times)
+    Ok(checked)
 }
 
 /// Checks that the sender of a read uses ring layouts compatible with this node's, and that this node

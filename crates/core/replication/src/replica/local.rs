@@ -9,15 +9,15 @@ use crate::replica::store::{
 use crate::trace::local_span;
 use dunlin_types::cluster_time::Confirmed;
 use dunlin_types::partition::Slice;
-use dunlin_types::record::RawBundle;
 use dunlin_types::record::raw::{RecordView, latest_value};
 use dunlin_types::record::row::RawRow;
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime, timeout};
 use dunlin_types::{
-    Durability, Hlc, HlcClock, KeyRef, Micros, RecordBytes, RecordPage, TableDef, TableId, TokenRange,
+    CheckedRecord, Durability, Hlc, HlcClock, KeyRef, Micros, RecordBytes, RecordPage, TableDef, TableId,
+    TokenRange,
 };
 use futures::FutureExt;
-use futures::future::try_join_all;
+use futures::future::{ready, try_join_all};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -172,33 +172,35 @@ impl LocalReplica {
     ///
     /// # Errors
     ///
-    /// Fails if the store rejects the record or cannot make it durable.
+    /// Fails if the record is malformed, or the store rejects it or cannot make it durable.
     pub fn merge(&self, at: KeyRef<'_>, record: &RecordBytes, durability: Durability) -> DurabilityFuture {
-        // Undecodable bytes are rejected by the store.
-        if let Ok(view) = record.view() {
-            self.observe(&view);
+        match record.checked() {
+            Ok(record) => {
+                self.observe(record.view());
+                self.apply(at, &record, durability)
+            }
+            Err(error) => Box::pin(ready(Err(error.into()))),
         }
-        self.apply(at, record, durability)
     }
 
-    /// Like [`LocalReplica::merge`], for a request whose record has been parsed into `view`. A client's write with
+    /// Like [`LocalReplica::merge`], for a request whose checked record is `record`. A client's write with
     /// elements fails, and applies nothing, if a row has reached the [size limit](RawRow::size_limit) for it, or
     /// has a floor that rejects it. Elements from before `backdated_before` also need a range that has lost no data.
     pub(crate) fn merge_request(
         &self,
         request: &MergeRequest,
-        view: &RecordView,
+        record: &CheckedRecord<'_>,
         backdated_before: Hlc,
     ) -> DurabilityFuture {
-        let MergeRequest { at, record, durability, reason, .. } = request;
-        if view.has_elements && !matches!(reason, MergeReason::Repair | MergeReason::Restore) {
-            return self.merge_elements(request, view.written_min, backdated_before);
+        let MergeRequest { at, durability, reason, .. } = request;
+        if record.view().has_elements && !matches!(reason, MergeReason::Repair | MergeReason::Restore) {
+            return self.merge_elements(request, record, backdated_before);
         }
-        self.observe(view);
+        self.observe(record.view());
         self.apply(at.borrowed(), record, *durability)
     }
 
-    fn apply(&self, at: KeyRef<'_>, record: &RecordBytes, durability: Durability) -> DurabilityFuture {
+    fn apply(&self, at: KeyRef<'_>, record: &CheckedRecord<'_>, durability: Durability) -> DurabilityFuture {
         // The caller has checked the ring layout, which may change before the record is applied.
         self.runtime.preemption_point("local_merge");
         local_span("commit log write", || self.store.merge(at, record, durability))
@@ -207,11 +209,11 @@ impl LocalReplica {
     fn merge_elements(
         &self,
         request: &MergeRequest,
-        earliest: Hlc,
+        record: &CheckedRecord<'_>,
         backdated_before: Hlc,
     ) -> DurabilityFuture {
         let at = request.at.borrowed();
-        let record = &request.record;
+        let earliest = record.view().written_min;
 
         // Checks that pass at once are not kept, so that the usual write is merged without waiting.
         let mut checks = Vec::new();
@@ -219,20 +221,18 @@ impl LocalReplica {
             MaybeReady::Ready(result) if result.clone().into_inner().is_ok() => {}
             other => checks.push(other),
         };
-        if let Some(limit) = size_limit(record.as_slice()) {
-            check(at.key, limit);
-        } else if let Ok(bundle) = RawBundle::parse(record.as_slice()) {
-            let rows =
-                bundle.members.iter().filter_map(|(suffix, member)| Some((suffix, size_limit(member)?)));
-            for (suffix, limit) in rows {
-                check(&[at.key, suffix].concat(), limit);
+        for entry in record.entries().iter().filter(|entry| entry.view.has_elements) {
+            match (size_limit(entry.bytes), entry.suffix) {
+                (None, _) => {}
+                (Some(limit), []) => check(at.key, limit),
+                (Some(limit), suffix) => check(&[at.key, suffix].concat(), limit),
             }
         }
 
         let reads_floors = self.may_have_floor(at, earliest)
             || (earliest < backdated_before && self.may_have_lost_floor(at));
         if checks.is_empty() && !reads_floors {
-            return self.merge_above_floors(request, earliest);
+            return self.merge_above_floors(request, record);
         }
 
         let local = self.clone();
@@ -242,7 +242,8 @@ impl LocalReplica {
             if reads_floors {
                 local.check_floors(&request).await?;
             }
-            local.merge_above_floors(&request, earliest).await
+            let merged = local.merge_above_floors(&request, &request.record.checked()?);
+            merged.await
         })
     }
 
@@ -270,12 +271,12 @@ impl LocalReplica {
         Ok(())
     }
 
-    /// Merges a write whose earliest timestamp is `earliest`, and fails if a floor has risen above one of its elements
+    /// Merges a write whose checked record is `record`, and fails if a floor has risen above one of its elements
     /// since it was checked.
-    fn merge_above_floors(&self, request: &MergeRequest, earliest: Hlc) -> DurabilityFuture {
+    fn merge_above_floors(&self, request: &MergeRequest, record: &CheckedRecord<'_>) -> DurabilityFuture {
         // Only `last_write_wins` rows have elements, and their times are not observed.
-        let merged = self.apply(request.at.borrowed(), &request.record, request.durability);
-        if !self.may_have_floor(request.at.borrowed(), earliest) {
+        let merged = self.apply(request.at.borrowed(), record, request.durability);
+        if !self.may_have_floor(request.at.borrowed(), record.view().written_min) {
             return merged;
         }
 

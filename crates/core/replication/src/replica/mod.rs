@@ -309,7 +309,7 @@ impl Replica {
         sender: (HostId, Fence),
         request: MergeRequest,
     ) -> Result<StartedRequest<'_>, ReplicaRejection> {
-        let MergeRequest { at, record, reason, .. } = &request;
+        let MergeRequest { at, reason, .. } = &request;
         let local = &self.core.local;
         let table = at.table;
         let token = at.token;
@@ -319,16 +319,17 @@ impl Replica {
             view.fence.newest
         };
 
-        let times = admit_merge(&self.core, &request)?;
+        let record = admit_merge(&self.core, &request)?;
         // Begun before the merge: afterwards the write would find its own timestamp. The earliest time counts,
         // because a batch may mix the coordinator's timestamp with later ones of the client.
         let superseded_by = if *reason == MergeReason::Write && record.is_last_write_wins() {
-            local.store.written_since(at.borrowed(), times.written_min)
+            local.store.written_since(at.borrowed(), record.view().written_min)
         } else {
             MaybeReady::ready(Ok(None))
         };
 
-        let merged = local.merge_request(&request, &times, self.core.floor_needed_before(&request, &times));
+        let merged =
+            local.merge_request(&request, &record, self.core.floor_needed_before(&request, record.view()));
         let idempotent = request.idempotent.map(|write| Box::new((write, request.at.key)));
         let pending = PendingMerge { merged, sender, table, token, checked, superseded_by, idempotent };
         Ok(StartedRequest::Merge(pending))

@@ -18,8 +18,8 @@ use dunlin_types::record::Bundle;
 use dunlin_types::runtime::{BoxFuture, MaybeReady};
 use dunlin_types::watch::{ChangesPage, ChangesRequest, RecordPositions, WatchScope};
 use dunlin_types::{
-    ClusterError, Durability, Hlc, KeyRef, Micros, Position, Record, RecordBytes, RecordPage, ScannedRecord,
-    TableDef, TableId, Token, TokenRange,
+    CheckedRecord, ClusterError, Durability, Hlc, KeyRef, Micros, Position, Record, RecordBytes, RecordPage,
+    ScannedRecord, TableDef, TableId, Token, TokenRange,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -188,12 +188,12 @@ pub trait TokenRecords {
     /// unknown, or the record is corrupt or was lost.
     fn get(&self, table: TableId, key: &[u8]) -> Result<Option<Record>, StoreError>;
 
-    /// Merges an encoded record into the stored one.
+    /// Merges a record into the stored one.
     ///
     /// # Errors
     ///
     /// Fails like [`ReplicaStore::merge`].
-    fn merge(&mut self, table: TableId, key: &[u8], record: &[u8]) -> Result<(), StoreError>;
+    fn merge(&mut self, table: TableId, key: &[u8], record: &CheckedRecord<'_>) -> Result<(), StoreError>;
 }
 
 /// Function that [`ReplicaStore::with_token`] calls. Like a [`RecordUpdate`], it must be fast, and must
@@ -211,7 +211,8 @@ pub type IngestCheck = Box<dyn FnOnce() -> bool + Send>;
 
 /// Observer of every write to the local replica, whether a merge or an update, and from any source.
 pub trait WriteObserver: Send + Sync {
-    /// Called before a record is merged, with the result of [`Record::oldest_deletion`]. Must not block.
+    /// Called before a record is merged, with its
+    /// [oldest deletion](dunlin_types::record::raw::RecordView::oldest_deletion). Must not block.
     fn before_write(&self, table: TableId, token: Token, oldest_deletion: Option<Hlc>);
 
     /// Called after a record is merged; a read that starts now sees it.
@@ -281,9 +282,9 @@ pub trait ReplicaStore: Send + Sync {
     ///
     /// # Errors
     ///
-    /// Fails if the bytes are not a valid record, the table is unknown, the store accepts no writes or is
+    /// Fails if the record does not belong under its key, the table is unknown, the store accepts no writes or is
     /// overloaded, or durability cannot be confirmed.
-    fn merge(&self, at: KeyRef<'_>, record: &RecordBytes, durability: Durability) -> StoreFuture<()>;
+    fn merge(&self, at: KeyRef<'_>, record: &CheckedRecord<'_>, durability: Durability) -> StoreFuture<()>;
 
     /// Reads, modifies and writes a record atomically. Returns immediately with the result of `change` and a
     /// future that completes when it is durable, so that the coordinator can replicate in the meantime.

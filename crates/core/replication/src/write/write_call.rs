@@ -66,12 +66,13 @@ impl PendingWrite {
     /// read only if it `compares`.
     fn merge(core: &ReplicationCore, request: &MergeRequest, compares: bool) -> PendingWrite {
         match admit_merge(core, request) {
-            Ok(times) => {
-                let floor_needed_before = core.floor_needed_before(request, &times);
+            Ok(record) => {
+                let floor_needed_before = core.floor_needed_before(request, record.view());
                 // Begun before the merge: afterwards the write would find its own timestamp.
-                let stored = compares
-                    .then(|| core.local.store.written_since(request.at.borrowed(), times.written_min));
-                let merged = core.local.merge_request(request, &times, floor_needed_before);
+                let stored = compares.then(|| {
+                    core.local.store.written_since(request.at.borrowed(), record.view().written_min)
+                });
+                let merged = core.local.merge_request(request, &record, floor_needed_before);
                 let Some(stored) = stored else { return PendingWrite::Local(merged) };
                 PendingWrite::Compound(Box::pin(async move {
                     PendingWrite::Local(merged).await?;

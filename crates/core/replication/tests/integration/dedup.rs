@@ -160,7 +160,11 @@ fn retry_supersedes_writes_acknowledged_before_the_first_attempt() {
             for holder in holders {
                 let store = &cluster.nodes[*holder].store;
                 store
-                    .merge(KeyRef::new(cluster.latest.id, token, &key), &record, Durability::Synced)
+                    .merge(
+                        KeyRef::new(cluster.latest.id, token, &key),
+                        &record.checked().unwrap(),
+                        Durability::Synced,
+                    )
                     .await
                     .unwrap();
             }

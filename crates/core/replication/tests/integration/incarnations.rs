@@ -76,7 +76,11 @@ fn restart_with_hint(mut cluster: RequestTestCluster, gc_grace_s: u32) -> Reques
     cluster.nodes[0] = cluster.make_incarnation(0, Generation(cluster.wall().0 / 1_000_000 + 1));
     let common = RecordBytes::from_record(&cluster.nodes[1].store.peek(&key).unwrap());
     cluster.sim.run(async {
-        cluster.nodes[0].store.merge(at.borrowed(), &common, Durability::Synced).await.unwrap();
+        cluster.nodes[0]
+            .store
+            .merge(at.borrowed(), &common.checked().unwrap(), Durability::Synced)
+            .await
+            .unwrap();
     });
     cluster
 }
@@ -145,7 +149,11 @@ fn repair_from_before_an_owner_left_closes_nothing() {
     let record = RecordBytes::from_record(&cluster.nodes[1].store.peek(&key("k")).unwrap());
     let at = address(&cluster, &key("k"));
     cluster.sim.run(async {
-        cluster.nodes[2].store.merge(at.borrowed(), &record, Durability::Synced).await.unwrap();
+        cluster.nodes[2]
+            .store
+            .merge(at.borrowed(), &record.checked().unwrap(), Durability::Synced)
+            .await
+            .unwrap();
     });
     let next = Arc::new(cluster.layout.next(3, vec![member(0), member(2)], Vec::new()));
     for node in [0, 2] {

@@ -334,7 +334,10 @@ fn last_write_wins_supersedes_earlier_acknowledged_writes_despite_clock_skew() {
             for holder in [1, 2] {
                 let store = &cluster.nodes[holder].store;
                 let (table, record) = (cluster.latest.id, RecordBytes::from_record(&record));
-                store.merge(KeyRef::new(table, token, &key), &record, Durability::Synced).await.unwrap();
+                store
+                    .merge(KeyRef::new(table, token, &key), &record.checked().unwrap(), Durability::Synced)
+                    .await
+                    .unwrap();
             }
             assert_reads("ahead").await;
             let mut write = cluster.write(&key, "next", Consistency::Quorum);
@@ -494,7 +497,10 @@ fn earlier_incarnations_are_closed_after_repair_with_all_owners() {
     cluster.sim.run(async {
         let token = cluster.layout.token(&text_table(), &key);
         let table = cluster.siblings.id;
-        node.store.merge(KeyRef::new(table, token, &key), &record, Durability::Synced).await.unwrap();
+        node.store
+            .merge(KeyRef::new(table, token, &key), &record.checked().unwrap(), Durability::Synced)
+            .await
+            .unwrap();
         let vector = |node: usize| match cluster.nodes[node].store.peek(&key) {
             Some(Record::Siblings(set)) => set.seen().vector().to_vec(),
             other => panic!("{other:?}"),

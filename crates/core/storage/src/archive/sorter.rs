@@ -3,6 +3,7 @@
 use super::chunk::{ArchiveChunk, read_record};
 use crate::LogPosition;
 use crate::cursor::{Cursor, SeekPosition};
+use crate::entry::malformed_record;
 use crate::error::EngineError;
 use crate::fs::{Fs, create_dirs};
 use crate::manifest::sstable_path;
@@ -11,7 +12,7 @@ use crate::snapshot::{SstFile, visit_with};
 use crate::sstable::writer::SstWriter;
 use dunlin_types::codec::{ByteReader, DecodeError};
 use dunlin_types::schema::Compression;
-use dunlin_types::{KeyRef, TableId, Token};
+use dunlin_types::{CheckedRecord, KeyRef, TableId, Token};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -59,6 +60,7 @@ impl<'a> RecordSorter<'a> {
     ///
     /// Fails if the record is malformed or an SSTable cannot be written.
     pub fn push(&mut self, at: KeyRef<'_>, record: &[u8]) -> Result<(), EngineError> {
+        let record = &CheckedRecord::parse(record).map_err(malformed_record)?;
         let empty = || Memtable::new(&Arc::new(ChunkPool::new(0)));
         let memtable = self.buffered.entry(at.table).or_insert_with(empty);
         self.bytes += memtable.merge(at.token, at.key, record, LogPosition(0), LogPosition(0), |_, _| {})?;

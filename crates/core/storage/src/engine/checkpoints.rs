@@ -13,7 +13,7 @@ use crate::error::EngineError;
 use crate::fs::{Fs, OpenMode, is_missing, read_exact_at};
 use crate::observer::TableObserver;
 use crate::snapshot::RESTORED;
-use dunlin_types::{KeyRef, TableId, TokenRange};
+use dunlin_types::{CheckedRecord, KeyRef, TableId, TokenRange};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::Ordering;
@@ -46,9 +46,9 @@ impl<'a> CheckpointRecovery<'a> {
     }
 
     /// Reports a replayed write to the observer, unless its checkpoint already accounts for it.
-    pub(super) fn replayed(&self, logged: &LogRecordRef<'_>) {
+    pub(super) fn replayed(&self, logged: &LogRecordRef<'_>, record: &CheckedRecord<'_>) {
         if self.restored.get(&logged.table).is_some_and(|stamp| logged.position > stamp.observed.0) {
-            let LogRecordRef { table, token, key, record, .. } = *logged;
+            let LogRecordRef { table, token, key, .. } = *logged;
             self.observer.written(KeyRef { table, token, key }, record);
         }
     }

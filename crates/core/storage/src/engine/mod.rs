@@ -77,9 +77,8 @@ use crate::snapshot::{self, EngineSnapshot};
 use crate::sstable::{FileCache, SstShared};
 use arc_swap::{ArcSwap, Guard};
 use checkpoints::CheckpointRecovery;
-use dunlin_types::record::raw::RecordView;
 use dunlin_types::striped::Padded;
-use dunlin_types::{Micros, TableId};
+use dunlin_types::{CheckedRecord, Micros, TableId};
 use jobs::BackgroundJobs;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use sample_schedule::Sampler;
@@ -429,16 +428,16 @@ fn open_log(
         };
 
         // The frame checksum is already verified; this checks that this build can decode the record.
-        RecordView::parse(logged.record)
+        let record = CheckedRecord::parse(logged.record)
             .map_err(|e| EngineError::corrupt(segment::DIR, logged.position, e.what))?;
         // `logged.position` is the end of the record; one less lies inside it, so its segment is retained.
         let position = LogPosition(logged.position - 1);
-        let LogRecordRef { token, key, record, .. } = *logged;
+        let LogRecordRef { token, key, .. } = *logged;
         let grown = table
-            .write(|memtable, _| memtable.merge(token, key, record, position, LogPosition(0), |_, _| ()))?;
+            .write(|memtable, _| memtable.merge(token, key, &record, position, LogPosition(0), |_, _| ()))?;
         replayed_bytes.fetch_add(grown, Ordering::Relaxed);
         if let Some(checkpoints) = &checkpoints {
-            checkpoints.replayed(logged);
+            checkpoints.replayed(logged, &record);
         }
         Ok(())
     };

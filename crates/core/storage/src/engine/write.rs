@@ -6,13 +6,12 @@ use super::recent_changes::RecentChange;
 use super::table::LsmTable;
 use super::token_locks::{PinnedRecords, TokenLocks};
 use crate::LogPosition;
-use crate::entry::decode;
+use crate::entry::{decode, malformed_record};
 use crate::error::EngineError;
-use crate::members::{SplitWrite, check_key};
+use crate::members::{check_key, for_each_entry};
 use crate::options::ReadMode;
 use bytes::Bytes;
-use dunlin_types::record::raw;
-use dunlin_types::{Durability, KeyAddress, KeyRef, Record, TableId, Token};
+use dunlin_types::{CheckedRecord, Durability, KeyAddress, KeyRef, Record, TableId, Token};
 use parking_lot::MutexGuard;
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -71,28 +70,9 @@ impl LockedToken<'_> {
         &mut self,
         table: TableId,
         key: &[u8],
-        record: &Record,
+        record: &CheckedRecord<'_>,
         durability: Durability,
     ) -> Result<LogPosition, EngineError> {
-        let engine = self.engine;
-        let at = KeyRef { table, token: self.token, key };
-        record.with_bytes(|bytes| engine.merge_locked(&mut self.pinned, at, bytes, durability))
-    }
-
-    /// Like [`LockedToken::merge`], for a record in canonical encoding.
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`Engine::merge`], and if `record` is not a canonical encoding.
-    pub fn merge_bytes(
-        &mut self,
-        table: TableId,
-        key: &[u8],
-        record: &[u8],
-        durability: Durability,
-    ) -> Result<LogPosition, EngineError> {
-        // Validate before logging: a logged record that cannot be merged closes the log permanently.
-        raw::check(record).map_err(|e| EngineError::Malformed { what: e.what, offset: e.offset })?;
         let at = KeyRef { table, token: self.token, key };
         self.engine.merge_locked(&mut self.pinned, at, record, durability)
     }
@@ -135,7 +115,11 @@ impl Engine {
         record: &Record,
         durability: Durability,
     ) -> Result<LogPosition, EngineError> {
-        record.with_bytes(|bytes| self.lock(at.token).merge_bytes(at.table, at.key, bytes, durability))
+        // Validate before logging: a logged record that cannot be merged closes the log permanently.
+        record.with_bytes(|bytes| {
+            let record = CheckedRecord::parse(bytes).map_err(malformed_record)?;
+            self.lock(at.token).merge(at.table, at.key, &record, durability)
+        })
     }
 
     /// Locks a token for an atomic read-modify-write of its keys.
@@ -177,12 +161,12 @@ impl Engine {
         found.map(|record| decode(&record, "the record being updated", 0)).transpose()
     }
 
-    /// Applies a valid record. `pinned` is the content of its token's mutex, which the caller holds (invariant V9).
+    /// Applies a record. `pinned` is the content of its token's mutex, which the caller holds (invariant V9).
     fn merge_locked(
         &self,
         pinned: &mut PinnedRecords,
         at: KeyRef<'_>,
-        record: &[u8],
+        record: &CheckedRecord<'_>,
         durability: Durability,
     ) -> Result<LogPosition, EngineError> {
         let tables = self.tables.load();
@@ -191,12 +175,12 @@ impl Engine {
 
         // Checked and decoded first, because nothing may fail after the write.
         let mut for_pins = Vec::new();
-        SplitWrite::of(at.key, record)?.visit(|key, record| {
+        for_each_entry(at.key, record, |key, entry| {
             if pinned.find(KeyRef { key, ..at }).is_some() {
-                let decoded = decode(&Bytes::copy_from_slice(record), "the record being written", 0)?;
+                let decoded = decode(&Bytes::copy_from_slice(entry.bytes), "the record being written", 0)?;
                 for_pins.push((key.to_vec(), decoded));
             }
-            check_key(key, record)
+            check_key(key, entry.bytes)
         })?;
 
         let position = self.put(table, at, record, durability)?;
@@ -223,13 +207,13 @@ impl Engine {
         &self,
         table: &LsmTable,
         KeyRef { token, key, .. }: KeyRef<'_>,
-        record: &[u8],
+        record: &CheckedRecord<'_>,
         durability: Durability,
     ) -> Result<LogPosition, EngineError> {
         // The append happens inside `write`, so that the memtable cannot be frozen between the append and the
         // insert.
         table.write(|memtable, recent| {
-            let position = self.log.append(table.id, token, key, record)?;
+            let position = self.log.append(table.id, token, key, record.bytes())?;
             debug_assert!(
                 table.peek_state().frozen.iter().all(|frozen| frozen.end < position),
                 "replay would skip a write at a position that a frozen memtable covers"

@@ -8,7 +8,7 @@ use crate::members::{is_prefix, split_member};
 use crate::memtable::TokenEntries;
 use crate::options::ReadMode;
 use crate::sstable::SsTable;
-use dunlin_types::record::raw::RecordView;
+use dunlin_types::record::raw;
 use dunlin_types::{Hlc, KeyRef, Token};
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ impl Engine {
         let state = self.peek_state(table)?;
         let mut in_memtables = None;
         for shard in state.memtables().filter_map(|memtable| memtable.lock(token)) {
-            if let Some(entries) = shard.entries(token).filter(|entries| *entries.written().end() >= since) {
+            if let Some(entries) = shard.entries(token).filter(|entries| entries.written_until() >= since) {
                 in_memtables = in_memtables.max(latest_in_memtable(&entries, token, key)?);
             }
         }
@@ -73,7 +73,7 @@ fn latest_in_memtable(
     key: &[u8],
 ) -> Result<Option<Hlc>, EngineError> {
     if is_prefix(key) {
-        return Ok(Some(*entries.written().end()));
+        return Ok(Some(entries.written_until()));
     }
     let written = entries.written_max(key).map_err(corrupt_record)?;
     Ok(written.max(deleted_at(token, key, |head| head.add_memtable(entries))?))
@@ -104,6 +104,5 @@ fn deleted_at(
 }
 
 fn written_max(record: &[u8], file: &str) -> Result<Hlc, EngineError> {
-    let view = RecordView::parse(record).map_err(|e| EngineError::corrupt(file, e.offset as u64, e.what))?;
-    Ok(view.written_max)
+    raw::written_max(record).map_err(|e| EngineError::corrupt(file, e.offset as u64, e.what))
 }

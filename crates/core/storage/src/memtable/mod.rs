@@ -25,10 +25,12 @@ use super::RwLock;
 use super::atomic::{AtomicU64, Ordering};
 use crate::LogPosition;
 use crate::error::EngineError;
-use crate::members::SplitWrite;
+use crate::members::for_each_entry;
 use crate::terms::TermExtractor;
+use dunlin_types::record::CheckedEntry;
+use dunlin_types::record::raw::floor_max;
 use dunlin_types::schema::IndexId;
-use dunlin_types::{Hlc, Micros, Token};
+use dunlin_types::{CheckedRecord, Hlc, Micros, Token};
 use postings::{MemtableIndex, RecordTerms, comparable_record};
 use shard::{MergeEffect, Shard};
 use smallvec::SmallVec;
@@ -109,7 +111,7 @@ impl Memtable {
         Micros(self.floor_max.load(Ordering::Acquire))
     }
 
-    /// Merges a canonically encoded record into the memtable and returns the growth of [`Memtable::bytes`].
+    /// Merges a record into the memtable and returns the growth of [`Memtable::bytes`].
     /// The key and record must be within the engine's size limits. `logged` is the log position of the record's
     /// last byte; `visible` is the position that readers must wait for. `on_change` is called, under the lock, with
     /// each key and written record that may have changed an entry.
@@ -117,26 +119,27 @@ impl Memtable {
     /// The members of a bundle are merged under one acquisition of the lock, so readers see all or none
     /// (invariant R5).
     ///
-    /// Fails if the encoding is not canonical or the shard is full. Part of a bundle may then have been merged.
+    /// Fails if a bundle's key is no prefix, or the shard is full. Part of a bundle may then have been merged.
     pub(crate) fn merge(
         &self,
         token: Token,
         key: &[u8],
-        record: &[u8],
+        record: &CheckedRecord<'_>,
         logged: LogPosition,
         visible: LogPosition,
         mut on_change: impl FnMut(&[u8], &[u8]),
     ) -> Result<u64, EngineError> {
-        let stored = SplitWrite::of(key, record)?;
         // An upper bound, so it may rise before the records are visible.
-        if let Some(floor) = stored.floor_max() {
+        if record.view().has_floor
+            && let Some(floor) = record.entries().iter().filter_map(|entry| floor_max(entry.bytes)).max()
+        {
             self.floor_max.fetch_max(floor.0, Ordering::AcqRel);
         }
 
         let mut shard = self.shards[shard_of(token)].write();
         let before = shard.bytes();
         let mut index_bytes = 0;
-        stored.visit(|key, record| {
+        for_each_entry(key, record, |key, record| {
             // Check with a plain load first, so that most writes avoid a contended read-modify-write.
             if self.start.load(Ordering::Relaxed) > logged.0 {
                 self.start.fetch_min(logged.0, Ordering::AcqRel);
@@ -149,7 +152,7 @@ impl Memtable {
                 self.merge_indexed(&mut shard, token, key, record, positions, &mut index_bytes)?
             };
             if effect != MergeEffect::Unchanged {
-                on_change(key, record);
+                on_change(key, record.bytes);
             }
             // Counted under the lock: readers skip an empty memtable, and another writer of this key may
             // return as soon as the lock is released.
@@ -174,7 +177,7 @@ impl Memtable {
         shard: &mut Shard,
         token: Token,
         key: &[u8],
-        record: &[u8],
+        record: &CheckedEntry<'_>,
         positions: EntryPositions,
         index_bytes: &mut u64,
     ) -> Result<MergeEffect, EngineError> {
@@ -185,7 +188,7 @@ impl Memtable {
         for (number, index) in self.indexes.iter().enumerate() {
             *index_bytes += match compared {
                 Some((old, merged)) => index.replace(token, key, &old[number], merged),
-                None => index.replace(token, key, &RecordTerms::default(), record),
+                None => index.replace(token, key, &RecordTerms::default(), record.bytes),
             };
         }
         Ok(effect)

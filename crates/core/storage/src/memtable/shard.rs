@@ -6,6 +6,7 @@ use super::token_cursor::{TokenEntries, TokenKeys};
 use super::token_map::{TokenMap, TokenSlot};
 use crate::error::EngineError;
 use dunlin_types::codec::DecodeError;
+use dunlin_types::record::CheckedEntry;
 use dunlin_types::record::raw::{JoinResult, RecordView, join};
 use dunlin_types::{Record, Token};
 use std::cell::RefCell;
@@ -77,7 +78,7 @@ impl Shard {
         pool: &ChunkPool,
         token: Token,
         key: &[u8],
-        record: &[u8],
+        record: &CheckedEntry<'_>,
         positions: EntryPositions,
     ) -> Result<MergeEffect, EngineError> {
         let Shard { tree, indexes, index_bytes, entries, arena } = self;
@@ -86,7 +87,7 @@ impl Shard {
             Some(at) => SCRATCH
                 .with_borrow_mut(|scratch| merge_entry(arena, pool, at, positions, key, record, scratch)),
             None => arena
-                .push(pool, positions, key, record, 0)
+                .push(pool, positions, key, record.bytes, 0)
                 .inspect(|_| *entries += 1)
                 .map(|at| (at, MergeEffect::Inserted))
                 .ok_or_else(|| full(arena)),
@@ -120,9 +121,8 @@ impl Shard {
 
         let index = &mut indexes[number as usize];
         let place = index.find(arena, key);
-        let view = RecordView::parse(record).map_err(corrupt)?;
         let (at, effect) = store(arena, place.found)?;
-        index.put(arena, place, at, &view);
+        index.put(arena, place, at, &record.view);
         Ok(effect)
     }
 }
@@ -132,12 +132,11 @@ fn corrupt(error: DecodeError) -> EngineError {
 }
 
 /// Returns whether `stored` is a large row, and it or `record` has elements.
-fn needs_operands(stored: &[u8], record: &[u8]) -> bool {
-    let has_elements = |record| RecordView::parse(record).is_ok_and(|view| view.has_elements);
+fn needs_operands(stored: &[u8], record: &CheckedEntry<'_>) -> bool {
     // A record of similar size costs no more to merge than to write.
-    stored.len() >= OPERANDS_FROM_BYTES.max(2 * record.len())
+    stored.len() >= OPERANDS_FROM_BYTES.max(2 * record.bytes.len())
         && stored[0] == Record::LATEST
-        && (has_elements(record) || has_elements(stored))
+        && (record.view.has_elements || RecordView::parse(stored).is_ok_and(|view| view.has_elements))
 }
 
 /// Merges a record into an existing entry. Returns the entry's address, which changes if it is relocated.
@@ -148,7 +147,7 @@ fn merge_entry(
     at: ArenaAddress,
     positions: EntryPositions,
     key: &[u8],
-    record: &[u8],
+    record: &CheckedEntry<'_>,
     scratch: &mut Vec<u8>,
 ) -> Result<(ArenaAddress, MergeEffect), EngineError> {
     let mut header = arena.header(at);
@@ -162,15 +161,15 @@ fn merge_entry(
         arena.attach(&mut header, row);
     }
     if arena.operand_row(&header).is_some() {
-        arena.push_operand(&header, record, &RecordView::parse(record).map_err(corrupt)?);
+        arena.push_operand(&header, record.bytes, &record.view);
         header.positions.changed = positions.changed;
         arena.set_header(at, &header);
         return Ok((at, MergeEffect::Updated));
     }
 
     let stored = arena.record(at, &header);
-    let new: &[u8] = match join(stored, record, scratch).map_err(corrupt)? {
-        JoinResult::Second if record != stored => record,
+    let new: &[u8] = match join(stored, record.bytes, scratch).map_err(corrupt)? {
+        JoinResult::Second if record.bytes != stored => record.bytes,
         JoinResult::New if scratch != stored => scratch,
         _ => {
             arena.set_header(at, &header);

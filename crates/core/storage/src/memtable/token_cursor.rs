@@ -6,7 +6,7 @@ use crate::LogPosition;
 use crate::cursor::{ANY_TIME, Cursor, Direction};
 use crate::error::EngineError;
 use dunlin_types::codec::DecodeError;
-use dunlin_types::record::raw::RecordView;
+use dunlin_types::record::raw::{self, RecordView};
 use dunlin_types::{Hlc, Record, Token};
 use std::ops::RangeInclusive;
 
@@ -44,7 +44,25 @@ impl<'a> TokenEntries<'a> {
 
     /// Returns a key's latest write time, without merging operands. Fails if the record is malformed.
     pub(crate) fn written_max(&self, key: &[u8]) -> Result<Option<Hlc>, DecodeError> {
-        self.find(key).map(|(at, _)| Ok(*self.written_at(at)?.end())).transpose()
+        self.find(key).map(|(at, _)| self.written_max_at(at)).transpose()
+    }
+
+    /// Returns the end of [`TokenEntries::written`], without reading the cells of a row.
+    #[inline]
+    pub(crate) fn written_until(&self) -> Hlc {
+        match self.keys {
+            TokenKeys::One(&at) => self.written_max_at(at).unwrap_or(ANY_TIME),
+            TokenKeys::Many(index) => index.written_max,
+        }
+    }
+
+    #[inline]
+    fn written_max_at(&self, at: ArenaAddress) -> Result<Hlc, DecodeError> {
+        let header = self.arena.header(at);
+        match self.arena.operand_row(&header) {
+            Some(row) => Ok(*row.written.end()),
+            None => raw::written_max(self.arena.record(at, &header)),
+        }
     }
 
     fn written_at(&self, at: ArenaAddress) -> Result<RangeInclusive<Hlc>, DecodeError> {

@@ -6,7 +6,8 @@ use dunlin_storage::{EngineError, ReadMode};
 use dunlin_testkit::engine::{EngineExt, RangeDigest};
 use dunlin_types::record::SiblingSet;
 use dunlin_types::{
-    Actor, Context, Durability, Generation, HostId, KeyRef, Micros, Record, RecordValue, Token, TokenRange,
+    Actor, CheckedRecord, Context, Durability, Generation, HostId, KeyRef, Micros, Record, RecordValue,
+    Token, TokenRange,
 };
 use std::ops::ControlFlow;
 
@@ -35,7 +36,12 @@ fn encoded_and_decoded_apis_agree() {
         let (one, other) = (latest(value(n)), siblings(n + 1));
         engine
             .lock(token)
-            .merge_bytes(TABLES[0], key.as_bytes(), &one.to_bytes(), Durability::Synced)
+            .merge(
+                TABLES[0],
+                key.as_bytes(),
+                &CheckedRecord::parse(&one.to_bytes()).expect("a record"),
+                Durability::Synced,
+            )
             .expect("write");
         engine.merge(KeyRef::new(TABLES[1], token, &key), &other, Durability::Synced).expect("write");
         if n % 25 == 24 {
@@ -76,10 +82,15 @@ fn malformed_key_or_record_is_rejected() {
     let engine = driver.engine();
     let good = siblings(3).to_bytes();
     let put = |key: &[u8], record: &[u8]| {
-        engine.lock(Token(5)).merge_bytes(TABLES[1], key, record, Durability::Synced)
+        engine.lock(Token(5)).merge(
+            TABLES[1],
+            key,
+            &CheckedRecord::parse(record).expect("a record"),
+            Durability::Synced,
+        )
     };
     for cut in 0..good.len() {
-        assert!(matches!(put(b"key", &good[..cut]), Err(EngineError::Malformed { .. })), "{cut}");
+        assert!(CheckedRecord::parse(&good[..cut]).is_err(), "{cut}");
     }
     assert!(matches!(put(b"", &good), Err(EngineError::Malformed { .. })));
     assert!(matches!(put(&[7; 70_000], &good), Err(EngineError::Malformed { .. })));

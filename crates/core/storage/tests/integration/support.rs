@@ -27,7 +27,7 @@ pub fn update(
     engine.load(&pin, ReadMode::Blocking)?;
     let mut locked = engine.lock(at.token);
     let record = change(locked.get(at.table, at.key)?);
-    locked.merge(at.table, at.key, &record, durability)
+    record.with_checked(|record| locked.merge(at.table, at.key, record, durability)).expect("a valid record")
 }
 
 /// SplitMix64 random number generator.

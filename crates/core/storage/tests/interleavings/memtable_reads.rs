@@ -7,7 +7,7 @@ mod memtable;
 use crate::LogPosition;
 use dunlin_testkit::loom_sync::{RwLock, model, spawn};
 use dunlin_types::record::LwwRecord;
-use dunlin_types::{HostId, Micros, Record, RecordValue, Token};
+use dunlin_types::{CheckedRecord, HostId, Micros, Record, RecordValue, Token};
 use loom::sync::atomic;
 use memtable::{ChunkPool, Memtable};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ fn write_and_read(memtable: &Memtable, written: u64) {
     let value = RecordValue { written: Micros(written), expires: None, data: Some("v".into()) };
     let record = Record::Latest(LwwRecord::new(HostId([1; 16]), value)).to_bytes();
     let at = LogPosition(written);
-    memtable.merge(Token(1), b"k", &record, at, at, |_, _| ()).unwrap();
+    memtable.merge(Token(1), b"k", &CheckedRecord::parse(&record).unwrap(), at, at, |_, _| ()).unwrap();
     assert_eq!(memtable.get(Token(1), b"k", |_, visible| visible >= at), Some(true));
 }
 

@@ -129,31 +129,12 @@ impl<'a> RawBundle<'a> {
 
     /// Parses the bytes after the kind byte.
     pub(super) fn read(reader: &mut ByteReader<'a>) -> Result<RawBundle<'a>, DecodeError> {
-        let mut bundle = RawBundle::default();
-        while let suffix @ [_, ..] = reader.slice("member key")? {
-            let record = reader.slice("member record")?;
-            let belongs = match (suffix, record) {
-                ([TOMBSTONES, ..], [kind, ..]) => *kind == TOMBSTONES_KIND,
-                ([STATICS] | [ROW, ..], [kind, ..]) => ![TOMBSTONES_KIND, BUNDLE_KIND].contains(kind),
-                _ => false,
-            };
-            if !belongs || bundle.members.last().is_some_and(|(last, _)| *last >= suffix) {
-                return Err(reader.error("bundle member: out of order or of the wrong kind"));
-            }
-            bundle.members.push((suffix, record));
-        }
-
-        let cut = match reader.u8("cut")? {
-            0 => return Ok(bundle),
-            1 => Cut::Before(reader.bytes("cut")?),
-            2 => Cut::From(reader.bytes("cut")?),
-            _ => return Err(reader.error("cut")),
-        };
-        let rows = bundle.rows();
-        if !rows.first().into_iter().chain(rows.last()).all(|(suffix, _)| cut.includes(suffix)) {
-            return Err(reader.error("bundle member: beyond the cut"));
-        }
-        Ok(RawBundle { cut: Some(cut), ..bundle })
+        let mut members = SmallVec::new();
+        let cut = read_members(reader, |suffix, record| {
+            members.push((suffix, record));
+            Ok(())
+        })?;
+        Ok(RawBundle { members, cut })
     }
 
     /// Returns the encoded record with the given suffix.
@@ -165,6 +146,53 @@ impl<'a> RawBundle<'a> {
     pub fn rows(&self) -> &[(&'a [u8], &'a [u8])] {
         &self.members[self.members.partition_point(|(suffix, _)| !key::is_row(suffix))..]
     }
+}
+
+/// Reads the bytes of a bundle after its kind byte, calls `visitor` with the suffix and record of each member, and returns
+/// the cut. Fails like [`RawBundle::parse`], or with the first error of `visitor`.
+#[inline]
+pub(super) fn read_members<'a>(
+    reader: &mut ByteReader<'a>,
+    mut visitor: impl FnMut(&'a [u8], &'a [u8]) -> Result<(), DecodeError>,
+) -> Result<Option<Cut>, DecodeError> {
+    let mut first_row = None;
+    let mut last: &[u8] = &[];
+    while let suffix @ [_, ..] = reader.slice("member key")? {
+        let record = reader.slice("member record")?;
+        let belongs = match (suffix, record) {
+            ([TOMBSTONES, ..], [kind, ..]) => *kind == TOMBSTONES_KIND,
+            ([STATICS] | [ROW, ..], [kind, ..]) => !matches!(*kind, TOMBSTONES_KIND | BUNDLE_KIND),
+            _ => false,
+        };
+        if !belongs || last >= suffix {
+            return Err(reader.error("bundle member: out of order or of the wrong kind"));
+        }
+        if first_row.is_none() && key::is_row(suffix) {
+            first_row = Some(suffix);
+        }
+        last = suffix;
+        visitor(suffix, record)?;
+    }
+
+    let cut = match reader.u8("cut")? {
+        0 => return Ok(None),
+        1 => Cut::Before(reader.bytes("cut")?),
+        2 => Cut::From(reader.bytes("cut")?),
+        _ => return Err(reader.error("cut")),
+    };
+    if first_row.is_some_and(|first| !cut.includes(first) || !cut.includes(last)) {
+        return Err(reader.error("bundle member: beyond the cut"));
+    }
+    Ok(Some(cut))
+}
+
+/// Returns the encoded records in the bytes of a bundle after its kind byte, as far as they can be read. Checks nothing.
+pub(super) fn member_records(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut reader = ByteReader::from_slice(bytes);
+    std::iter::from_fn(move || {
+        reader.slice("member key").ok().filter(|suffix| !suffix.is_empty())?;
+        reader.slice("member record").ok()
+    })
 }
 
 /// Encoder of a bundle whose members are already encoded.

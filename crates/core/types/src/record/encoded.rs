@@ -1,6 +1,7 @@
 //! Encoded records that can be forwarded or compared without being decoded.
 
 use super::bundle::{BundleWriter, RawBundle};
+use super::checked::CheckedRecord;
 use super::decoded::{Record, RecordVisitor};
 use super::raw::{self, JoinResult, RecordView};
 use crate::codec::{DecodeError, share_input};
@@ -41,6 +42,16 @@ impl RecordBytes {
     /// Fails exactly when [`RecordBytes::decode`] would fail.
     pub fn check(&self) -> Result<(), DecodeError> {
         raw::check(&self.0)
+    }
+
+    /// Validates and summarises the record, so that it can be written.
+    ///
+    /// # Errors
+    ///
+    /// Fails exactly when [`RecordBytes::decode`] would fail.
+    #[inline]
+    pub fn checked(&self) -> Result<CheckedRecord<'_>, DecodeError> {
+        CheckedRecord::parse(&self.0)
     }
 
     /// Returns whether this is a record of a last_write_wins table.

@@ -7,6 +7,7 @@
 //! merging, without reading first, and any order of delivery, repair and hint replay yields the same bytes.
 
 mod bundle;
+mod checked;
 mod decoded;
 mod encoded;
 pub mod fold;
@@ -20,6 +21,7 @@ pub mod trim;
 mod value;
 
 pub use bundle::{Bundle, BundleMember, BundleWriter, RawBundle};
+pub use checked::{CheckedEntry, CheckedRecord};
 pub use decoded::{LwwRecord, Record};
 pub use encoded::{RecordBytes, RecordPage, ScannedRecord};
 pub use paxos_changes::{PartitionChanges, Receipt, ReceiptOutcome};

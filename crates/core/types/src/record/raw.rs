@@ -4,7 +4,7 @@
 //! versions of a key. For last_write_wins a merge is mostly a comparison; for siblings only the version
 //! information is decoded and the values stay encoded.
 
-use super::bundle::{BundleMember, RawBundle};
+use super::bundle::{BundleMember, member_records, read_members};
 use super::decoded::{LwwRecord, Record};
 use super::paxos_state::{PaxosView, merged_parts, parts};
 use super::range_tombstones::RangeTombstones;
@@ -98,17 +98,52 @@ impl RecordView {
                 return Ok(view);
             }
             Record::BUNDLE => {
-                for (_, member) in RawBundle::read(&mut reader)?.members {
+                read_members(&mut reader, |_, member| {
                     view.add_member(&RecordView::parse(member)?);
-                }
+                    Ok(())
+                })?;
             }
             _ => return Err(bad),
         }
 
         reader.finish("end of record")?;
+        Ok(view.finish())
+    }
+
+    /// Like [`RecordView::parse`], but as strict as [`Record::decode`]. The record must not be a bundle.
+    #[inline]
+    pub(super) fn parse_canonical(bytes: &[u8]) -> Result<RecordView, DecodeError> {
+        if bytes.first() != Some(&Record::SIBLINGS) {
+            return RecordView::parse(bytes);
+        }
+        let mut view = RecordView { has_siblings: true, ..RecordView::EMPTY };
+        with_versions(bytes.len(), |[set, _]| read_siblings(bytes, 0, set, |value| view.add(value)))?;
+        Ok(view.finish())
+    }
+
+    /// Returns the view of the encoding of `set`.
+    pub(super) fn of_siblings(set: &SiblingSet) -> RecordView {
+        let mut view = RecordView { has_siblings: true, ..RecordView::EMPTY };
+        for (_, value) in set.values() {
+            view.add(RawValue::new(Origin::Client, value));
+        }
+        view.finish()
+    }
+
+    /// Returns the view of a bundle whose members have these views.
+    pub(super) fn of_members<'a>(members: impl Iterator<Item = &'a RecordView>) -> RecordView {
+        let mut view = RecordView::EMPTY;
+        for member in members {
+            view.add_member(member);
+        }
+        view.finish()
+    }
+
+    /// Completes a view to which all values have been added.
+    #[inline]
+    fn finish(self) -> RecordView {
         // A record without values still has the initial `u64::MAX` here; clamp it to zero.
-        view.written_min = view.written_min.min(view.written_max);
-        Ok(view)
+        RecordView { written_min: self.written_min.min(self.written_max), ..self }
     }
 
     /// Returns the time by which everything in the record has been written and is either deleted or expired.
@@ -146,9 +181,9 @@ impl RecordView {
         self.has_elements |= member.has_elements;
         self.has_floor |= member.has_floor;
         self.has_siblings |= member.has_siblings;
-        self.expires_min = [self.expires_min, member.expires_min].into_iter().flatten().min();
+        self.expires_min = earlier(self.expires_min, member.expires_min);
         self.dead_at = self.dead_at.zip(member.dead_at).map(|(a, b)| a.max(b));
-        self.oldest_deletion = [self.oldest_deletion, member.oldest_deletion].into_iter().flatten().min();
+        self.oldest_deletion = earlier(self.oldest_deletion, member.oldest_deletion);
     }
 
     #[inline]
@@ -156,13 +191,13 @@ impl RecordView {
         self.written_min = self.written_min.min(value.written);
         self.written_max = self.written_max.max(value.written);
         if value.data.is_none() || value.expires.is_some() {
-            self.oldest_deletion = [self.oldest_deletion, Some(value.written)].into_iter().flatten().min();
+            self.oldest_deletion = earlier(self.oldest_deletion, Some(value.written));
         }
         if value.data.is_none() {
             return;
         }
         self.tombstone = false;
-        self.expires_min = [self.expires_min, value.expires].into_iter().flatten().min();
+        self.expires_min = earlier(self.expires_min, value.expires);
         self.dead_at = match (self.dead_at, value.expires) {
             (Some(so_far), Some(expires)) => Some(so_far.max(expires)),
             _ => None,
@@ -170,24 +205,12 @@ impl RecordView {
     }
 }
 
-impl Record {
-    /// Returns [`RecordView::oldest_deletion`].
-    pub fn oldest_deletion(&self) -> Option<Hlc> {
-        let of =
-            |value: &RecordValue| (value.data.is_none() || value.expires.is_some()).then_some(value.written);
-        match self {
-            Record::Siblings(set) => set.values().iter().filter_map(|(_, value)| of(value)).min(),
-            Record::Latest(latest) => {
-                let mut view = RecordView::EMPTY;
-                view.add_row(latest.as_raw());
-                view.oldest_deletion
-            }
-            Record::RangeTombstones(ranges) => {
-                ranges.intervals().iter().map(|(_, written)| ranges.local_deletion_time.max(*written)).min()
-            }
-            Record::Paxos(_) => self.is_tombstone().then(|| self.written_max()),
-            Record::Bundle(bundle) => bundle.records().filter_map(Record::oldest_deletion).min(),
-        }
+/// Returns the earlier of two times, or the only one.
+#[inline]
+fn earlier(one: Option<Micros>, other: Option<Micros>) -> Option<Micros> {
+    match (one, other) {
+        (Some(one), Some(other)) => Some(one.min(other)),
+        _ => one.or(other),
     }
 }
 
@@ -225,6 +248,19 @@ pub fn latest_value(bytes: &[u8]) -> Result<Option<RawValue<'_>>, DecodeError> {
     let origin = Origin::read(&mut reader)?;
     let value = RawValue::read(&mut reader, origin)?;
     reader.finish("end of record").map(|()| Some(value))
+}
+
+/// Returns [`RecordView::written_max`], without reading the cells of a row.
+///
+/// # Errors
+///
+/// Fails like [`RecordView::parse`].
+#[inline]
+pub fn written_max(bytes: &[u8]) -> Result<Hlc, DecodeError> {
+    match latest_value(bytes)? {
+        Some(row) => Ok(row.written),
+        None => RecordView::parse(bytes).map(|view| view.written_max),
+    }
 }
 
 /// Returns the highest [floor](super::row::Row::floor) of a record that is a well-formed last_write_wins row.
@@ -312,12 +348,18 @@ fn with_versions<T>(bytes: usize, work: impl FnOnce(&mut [RawSiblingSet; 2]) -> 
 }
 
 /// Decodes the causal context and dots of an encoded record into `set`, tagging each value with `which`, the
-/// record's index (0 or 1) in a merge. It must be a siblings record.
-fn read_siblings(bytes: &[u8], which: usize, set: &mut RawSiblingSet) -> Result<(), DecodeError> {
+/// record's index (0 or 1) in a merge. It must be a siblings record. Calls `visitor` with each value.
+fn read_siblings<'a>(
+    bytes: &'a [u8],
+    which: usize,
+    set: &mut RawSiblingSet,
+    mut visitor: impl FnMut(RawValue<'a>),
+) -> Result<(), DecodeError> {
     let mut reader = ByteReader::from_slice(bytes);
     reader.u8("record kind")?;
     set.read(&mut reader, |reader| {
-        Ok((which, reader.range_consumed_by(|value| RawValue::read(value, Origin::Client))?))
+        let range = reader.range_consumed_by(|value| RawValue::read(value, Origin::Client).map(&mut visitor));
+        Ok((which, range?))
     })?;
     reader.finish("end of record")
 }
@@ -328,23 +370,34 @@ fn read_siblings(bytes: &[u8], which: usize, set: &mut RawSiblingSet) -> Result<
 ///
 /// Fails if the input is malformed, not canonical, or has trailing bytes.
 pub fn check(bytes: &[u8]) -> Result<(), DecodeError> {
+    if bytes.first() != Some(&Record::BUNDLE) {
+        return check_member(bytes);
+    }
+    let mut reader = ByteReader::from_slice(bytes);
+    reader.u8("record kind")?;
+    read_members(&mut reader, |_, member| check_member(member))?;
+    reader.finish("end of record")
+}
+
+/// Like [`check`], for a record that is not a bundle.
+#[inline(always)]
+fn check_member(bytes: &[u8]) -> Result<(), DecodeError> {
     match bytes.first() {
-        Some(&Record::SIBLINGS) => with_versions(bytes.len(), |[set, _]| read_siblings(bytes, 0, set)),
-        Some(&Record::BUNDLE) => {
-            RawBundle::parse(bytes)?.members.iter().try_for_each(|(_, member)| check(member))
-        }
+        Some(&Record::SIBLINGS) => with_versions(bytes.len(), |[set, _]| read_siblings(bytes, 0, set, drop)),
         Some(&Record::LATEST) => latest_value(bytes).map(drop),
         Some(&Record::PAXOS) => PaxosView::parse(bytes).map(drop),
         _ => RangeTombstones::decode(bytes).map(drop),
     }
 }
 
-/// Returns whether an encoded record belongs to a last_write_wins table.
+/// Returns whether an encoded record belongs to a last_write_wins table. Reads a bundle only up to the first member
+/// that does.
+#[inline]
 pub(super) fn is_last_write_wins(bytes: &[u8]) -> bool {
-    match bytes.first() {
-        Some(&Record::BUNDLE) => RawBundle::parse(bytes)
-            .is_ok_and(|bundle| bundle.members.iter().any(|(_, member)| is_last_write_wins(member))),
-        kind => matches!(kind, Some(&(Record::LATEST | Record::RANGE_TOMBSTONES))),
+    let has_kind = |record: &[u8]| matches!(record, [Record::LATEST | Record::RANGE_TOMBSTONES, ..]);
+    match bytes {
+        [Record::BUNDLE, members @ ..] => member_records(members).any(has_kind),
+        record => has_kind(record),
     }
 }
 
@@ -453,8 +506,8 @@ fn join_siblings(
     out: &mut Vec<u8>,
 ) -> Result<JoinResult, DecodeError> {
     let [first, second] = records;
-    read_siblings(first, 0, one)?;
-    read_siblings(second, 1, other)?;
+    read_siblings(first, 0, one, drop)?;
+    read_siblings(second, 1, other, drop)?;
 
     // Common case: the second record was written after reading the first.
     if other.includes(one) {
@@ -468,7 +521,7 @@ fn join_siblings(
     out.reserve(first.len() + second.len());
     one.encode(out, |(which, range), out| out.extend_from_slice(&records[*which][range.clone()]));
     debug_assert!(
-        read_siblings(out, 1, other).is_ok(),
+        read_siblings(out, 1, other, drop).is_ok(),
         "invariant V6: merged siblings have a canonical encoding"
     );
     Ok(JoinResult::New)

@@ -197,7 +197,7 @@ impl<V: SiblingValue> SiblingSet<V> {
     pub(super) fn read<'a>(
         &mut self,
         reader: &mut ByteReader<'a>,
-        decode_value: impl Fn(&mut ByteReader<'a>) -> Result<V, DecodeError>,
+        mut decode_value: impl FnMut(&mut ByteReader<'a>) -> Result<V, DecodeError>,
     ) -> Result<(), DecodeError> {
         let SiblingSet { seen, values } = self;
         seen.read(reader)?;

@@ -2,9 +2,11 @@
 
 use bytes::Bytes;
 use dunlin_types::partition::{Cut, KeyRange, Slice, key};
-use dunlin_types::record::raw::{Shadowed, shadow};
+use dunlin_types::record::raw::{RecordView, Shadowed, shadow};
 use dunlin_types::record::row::Row;
-use dunlin_types::record::{Bundle, BundleMember, BundleWriter, LwwRecord, Origin, RangeTombstones};
+use dunlin_types::record::{
+    Bundle, BundleMember, BundleWriter, LwwRecord, Origin, RangeTombstones, RawBundle,
+};
 use dunlin_types::{Micros, Record, RecordBytes, RecordValue};
 use proptest::prelude::*;
 use proptest::{collection, option};
@@ -39,8 +41,16 @@ fn merged(a: &Record, b: &Record) -> Record {
     let view = bytes.view().unwrap();
     assert_eq!(
         (view.written_max, view.tombstone, view.oldest_deletion),
-        (record.written_max(), record.is_tombstone(), record.oldest_deletion())
+        (record.written_max(), record.is_tombstone(), crate::records::oldest_deletion(&record))
     );
+
+    let checked = bytes.checked().unwrap();
+    assert_eq!((*checked.view(), checked.is_last_write_wins()), (view, bytes.is_last_write_wins()));
+    let members = RawBundle::parse(bytes.as_slice())
+        .map_or(vec![(&[][..], bytes.as_slice())], |raw| raw.members.to_vec());
+    let expected =
+        members.into_iter().map(|(suffix, member)| (suffix, member, RecordView::parse(member).unwrap()));
+    assert!(checked.entries().iter().map(|entry| (entry.suffix, entry.bytes, entry.view)).eq(expected));
     record
 }
 
@@ -178,7 +188,7 @@ proptest! {
         let mut bytes = record.to_bytes().to_vec();
         *at.get_mut(&mut bytes) = byte;
         let bytes = RecordBytes::new(bytes.into());
-        prop_assert_eq!(bytes.check().is_ok(), bytes.decode().is_ok());
+        prop_assert_eq!([bytes.check().is_ok(), bytes.checked().is_ok()], [bytes.decode().is_ok(); 2]);
         prop_assert!(bytes.decode().ok().is_none_or(|record| record.to_bytes() == bytes.as_slice()));
     }
 }

@@ -110,7 +110,7 @@ proptest! {
         let deleted = (!state.summary().has_changes()).then(|| state.summary().latest_time());
         prop_assert_eq!(state.oldest_change().is_none(), deleted.is_some());
         let (view, record) = (encoded(&state).view().unwrap(), Record::Paxos(state));
-        prop_assert_eq!([view.purgeable_at(), view.oldest_deletion, record.oldest_deletion()], [deleted; 3]);
+        prop_assert_eq!([view.purgeable_at(), view.oldest_deletion, record.with_checked(|record| record.view().oldest_deletion).unwrap()], [deleted; 3]);
         prop_assert_eq!([view.tombstone, record.is_tombstone()], [deleted.is_some(); 2]);
         prop_assert_eq!(view.written_max, record.written_max());
     }

@@ -6,7 +6,8 @@ use dunlin_types::record::raw::{self, JoinResult, RecordView, join};
 use dunlin_types::record::row::Row;
 use dunlin_types::record::{LwwRecord, SiblingSet};
 use dunlin_types::{
-    Actor, Context, Dot, DotInterval, Generation, HostId, Micros, Record, RecordBytes, RecordValue, TableId,
+    Actor, CheckedRecord, Context, Dot, DotInterval, Generation, HostId, Micros, Record, RecordBytes,
+    RecordValue, TableId,
 };
 use proptest::prelude::*;
 
@@ -103,6 +104,22 @@ fn merged(left: &Record, right: &Record) -> Record {
     let mut out = left.clone();
     out.merge(right);
     out
+}
+
+/// Returns what [`RecordView::oldest_deletion`] must be, from the decoded record. The cells of a row have their own tests.
+pub fn oldest_deletion(record: &Record) -> Option<Micros> {
+    let of = |value: &RecordValue| (value.data.is_none() || value.expires.is_some()).then_some(value.written);
+    let view = record.with_bytes(RecordView::parse).unwrap();
+    match record {
+        Record::Siblings(set) => set.values().iter().filter_map(|(_, value)| of(value)).min(),
+        Record::Latest(_) => view.oldest_deletion,
+        Record::RangeTombstones(ranges) => {
+            let local_deletion_time = view.dead_at.unwrap();
+            ranges.intervals().iter().map(|(_, written)| local_deletion_time.max(*written)).min()
+        }
+        Record::Paxos(_) => record.is_tombstone().then(|| record.written_max()),
+        Record::Bundle(bundle) => bundle.records().filter_map(oldest_deletion).min(),
+    }
 }
 
 proptest! {
@@ -231,7 +248,10 @@ proptest! {
         let view = RecordView::parse(&bytes).unwrap();
         prop_assert_eq!(view.written_max, record.written_max());
         prop_assert_eq!(view.tombstone, record.is_tombstone());
-        prop_assert_eq!(view.oldest_deletion, record.oldest_deletion());
+        prop_assert_eq!(view.oldest_deletion, oldest_deletion(&record));
+        prop_assert_eq!(CheckedRecord::parse(&bytes).map(|checked| *checked.view()), Ok(view));
+        prop_assert_eq!(record.with_checked(|checked| (*checked.view(), checked.bytes() == bytes)), Ok((view, true)));
+        prop_assert_eq!(raw::written_max(&bytes), Ok(view.written_max));
         for now in (0..60_000).step_by(500).map(Micros) {
             prop_assert_eq!(view.dead_at.is_some_and(|at| at <= now), record.visible(now).is_empty());
             let mut live = Vec::new();
@@ -241,6 +261,7 @@ proptest! {
         prop_assert_eq!(Record::decode_slice(&bytes).unwrap(), record);
         for cut in 0..bytes.len() {
             prop_assert!(RecordView::parse(&bytes[..cut]).is_err());
+            prop_assert!(CheckedRecord::parse(&bytes[..cut]).is_err() && raw::written_max(&bytes[..cut]).is_err());
             prop_assert!(raw::for_each_value(&bytes[..cut], drop).is_err());
         }
     }
@@ -296,6 +317,7 @@ fn duplicate_entries_and_uncovered_siblings_are_rejected() {
             bytes.extend(counters.iter().flat_map(|counter| [&[9; 16][..], &[1, *counter], value].concat()));
         }
         assert_eq!(raw::check(&bytes).is_ok(), Record::decode_slice(&bytes).is_ok());
+        assert_eq!(raw::check(&bytes).is_ok(), CheckedRecord::parse(&bytes).is_ok());
         raw::check(&bytes).is_ok()
     };
     assert!(decodes(&[2], &[4, 6], &[2, 4]));

@@ -173,7 +173,7 @@ fn large_sibling_set_created_by_merges_is_reported() {
                 value,
             )));
             node.store
-                .merge(KeyRef::new(def.id, token, &key), &record, Durability::Synced)
+                .merge(KeyRef::new(def.id, token, &key), &record.checked().unwrap(), Durability::Synced)
                 .await
                 .expect("merge");
         }

@@ -158,12 +158,12 @@ async fn write_on_other_workers(mode: StoreMode) {
     let record = Record::Latest(LwwRecord::new(HostId([1; 16]), value));
     let record = RecordBytes::from_record(&record);
     let write = |worker: usize, durability| {
-        handles[worker].merge(KeyRef::new(TableId(1), Token(7), "k"), &record, durability)
+        handles[worker].merge(KeyRef::new(TableId(1), Token(7), "k"), &record.checked().unwrap(), durability)
     };
     let (buffered, synced) = (write(0, Durability::Buffered), write(1, Durability::Synced));
     assert_eq!((buffered.await, synced.await, store.waiting()), (Ok(()), Ok(()), 0));
     // A buffered write under a token's mutex does not wait for the committer.
-    let mut work = |records: &mut dyn TokenRecords| records.merge(TableId(1), b"k", record.as_slice());
+    let mut work = |records: &mut dyn TokenRecords| records.merge(TableId(1), b"k", &record.checked()?);
     let locked = handles[0].with_token(Token(7), &mut work, Durability::Buffered).unwrap();
     assert_eq!((store.waiting(), locked.await), (0, Ok(())));
     // A watcher's cursor never passes a write that a crash could undo.
@@ -254,7 +254,7 @@ fn flush_and_compaction_run_during_a_long_job() {
             store
                 .merge(
                     KeyRef::new(TableId(1), token, &key),
-                    &RecordBytes::from_record(&record),
+                    &RecordBytes::from_record(&record).checked().unwrap(),
                     Durability::Buffered,
                 )
                 .await

@@ -6,7 +6,7 @@ use dunlin_storage::{Engine, EngineError, EngineOptions, ObserverState, TableObs
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::codec::DecodeError;
-use dunlin_types::{KeyRef, TableId, Token, TokenRange};
+use dunlin_types::{CheckedRecord, KeyRef, TableId, Token, TokenRange};
 use std::sync::Arc;
 
 /// Before a node starts, writes checkpoints of `trees`, the trees of its previous process, as if they matched
@@ -39,7 +39,7 @@ pub fn save_stale(bug: Option<Bug>, fs: &MemFs, trees: Option<Arc<TreeCache>>) -
 struct FrozenTrees(Arc<TreeCache>);
 
 impl TableObserver for FrozenTrees {
-    fn written(&self, _: KeyRef<'_>, _: &[u8]) {}
+    fn written(&self, _: KeyRef<'_>, _: &CheckedRecord<'_>) {}
 
     fn removed(&self, _: TableId, _: TokenRange) {}
 

@@ -19,8 +19,8 @@ use dunlin_types::partition::Slice;
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
 use dunlin_types::watch::{ChangesPage, ChangesRequest, RecordPositions, WatchScope};
 use dunlin_types::{
-    Durability, Hlc, KeyRef, Position, Record, RecordBytes, RecordPage, ScannedRecord, TableDef, TableId,
-    Token, TokenRange,
+    CheckedRecord, Durability, Hlc, KeyRef, Position, Record, RecordBytes, RecordPage, ScannedRecord,
+    TableDef, TableId, Token, TokenRange,
 };
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -149,7 +149,7 @@ impl ReplicaStore for ColdStore {
         self.inner.read(at, slice)
     }
 
-    fn merge(&self, at: KeyRef<'_>, record: &RecordBytes, durability: Durability) -> StoreFuture<()> {
+    fn merge(&self, at: KeyRef<'_>, record: &CheckedRecord<'_>, durability: Durability) -> StoreFuture<()> {
         self.inner.merge(at, record, durability)
     }
 

@@ -236,7 +236,11 @@ impl<'a> MovedTable<'a> {
                     &owners.swap_remove(self.client.rng.below(owners.len() as u64) as usize).node.store;
                 let failed = |error| not_healed(&format!("failed to write directly to a replica: {error}"));
                 store
-                    .merge(KeyRef::new(id, token, key), &change, Durability::Synced)
+                    .merge(
+                        KeyRef::new(id, token, key),
+                        &change.checked().expect("a valid record"),
+                        Durability::Synced,
+                    )
                     .await
                     .map_err(failed)?;
                 *record = store.get(KeyRef::new(id, token, key)).await.map_err(failed)?;

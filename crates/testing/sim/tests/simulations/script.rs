@@ -246,7 +246,11 @@ impl Script {
     }
 
     pub async fn store(&self, machine: u32, at: KeyRef<'_>, record: &RecordBytes) {
-        self.node(machine).store.merge(at, record, Durability::Synced).await.expect("the disk works");
+        self.node(machine)
+            .store
+            .merge(at, &record.checked().expect("a valid record"), Durability::Synced)
+            .await
+            .expect("the disk works");
     }
 
     /// Stores an accepted proposal with a pending write of `value`, or a closed one, and returns its time. Recovery

@@ -77,7 +77,12 @@ fn replicas_compare_equal_whether_or_not_expired_cells_are_trimmed() {
     let trimmed = trim_expired(&row.to_bytes(), Micros(30)).unwrap().unwrap();
     let (a, b, key) = (RepairTestNode::new(8), RepairTestNode::new(8), Key::new("k").unwrap());
     for (node, record) in [(&a, RecordBytes::from_record(&row)), (&b, RecordBytes::new(trimmed))] {
-        run(node.store.merge(KeyRef::new(TABLE, RANGE.first, &key), &record, Durability::Synced)).unwrap();
+        run(node.store.merge(
+            KeyRef::new(TABLE, RANGE.first, &key),
+            &record.checked().unwrap(),
+            Durability::Synced,
+        ))
+        .unwrap();
     }
     assert_eq!(exchange(&a, &b, RANGE, RepairPurpose::Repair).0, Ok(RepairOutcome::default()));
     // A real difference in the same leaf moves only its own record.

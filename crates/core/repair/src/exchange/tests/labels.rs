@@ -43,7 +43,12 @@ fn put_sibling(node: &RepairTestNode, writer: u8) {
         RecordValue { written: Micros(1), expires: None, data: Some("v".into()) },
     );
     let record = RecordBytes::from_record(&Record::Siblings(set));
-    run(node.store.merge(KeyRef::new(TABLE, Token(5), "siblings"), &record, Durability::Synced)).unwrap();
+    run(node.store.merge(
+        KeyRef::new(TABLE, Token(5), "siblings"),
+        &record.checked().unwrap(),
+        Durability::Synced,
+    ))
+    .unwrap();
 }
 
 fn depth(node: &RepairTestNode) -> u8 {
@@ -147,7 +152,7 @@ fn lost_write_is_repaired_once_its_label_is_reset() {
     let (a, b) = (replica(0, 5), replica(1, 5));
     b.put(5, 1000, 2);
     let ((token, key), record) = b.contents().into_iter().find(|((token, _), _)| *token == Token(5)).unwrap();
-    a.reader.trees.written(KeyRef::new(TABLE, token, &key), &record.to_bytes());
+    record.with_checked(|record| a.reader.trees.written(KeyRef::new(TABLE, token, &key), record)).unwrap();
     assert_eq!(repair(&a, &b), (RepairOutcome::default(), 1, 0));
     a.reader.trees.reset_labels(TABLE, TokenRange::single(token));
     assert_eq!(repair(&a, &b).0.records_received, 1);

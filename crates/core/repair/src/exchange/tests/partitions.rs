@@ -44,7 +44,7 @@ fn write(store: &dyn ReplicaStore, partition: u8, (suffix, record): (Bytes, Reco
     let key = key::storage_key(&[partition], &suffix).unwrap();
     let at = KeyRef::new(TABLE, TOKENS[usize::from(partition)], &key);
     store
-        .merge(at, &RecordBytes::from_record(&record), Durability::Buffered)
+        .merge(at, &RecordBytes::from_record(&record).checked().unwrap(), Durability::Buffered)
         .now_or_never()
         .unwrap()
         .unwrap();
@@ -169,7 +169,11 @@ fn full_cache_has_larger_chunks_which_bundles_invalidate() {
     assert!((4096..=16_384).contains(&reader.trees.chunks().bytes()));
     let bundle = Record::Bundle(Bundle::new(vec![deletion(1000..2000, 6), cell(4000, 1, 6)], None));
     write(&*node.store, 0, (Bytes::new(), bundle.clone()));
-    reader.trees.written(KeyRef::new(TABLE, TOKENS[0], &key::prefix(&[0]).unwrap()), &bundle.to_bytes());
+    bundle
+        .with_checked(|bundle| {
+            reader.trees.written(KeyRef::new(TABLE, TOKENS[0], &key::prefix(&[0]).unwrap()), bundle)
+        })
+        .unwrap();
     let (cached, read) = root(&reader);
     assert_eq!(cached, true_root(&node));
     assert!(read < 2000, "{read} records");

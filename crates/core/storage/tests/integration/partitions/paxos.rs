@@ -6,7 +6,7 @@ use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::paxos::{Ballot, PaxosScope, Proposal};
 use dunlin_types::record::{PartitionChanges, PaxosRecord};
-use dunlin_types::{Durability, Key, KeyRef, RecordBytes};
+use dunlin_types::{Durability, Key, KeyRef, Record, RecordBytes};
 
 const STATE: KeyRef<'static> = KeyRef { key: b"\0\x01p\x01", ..PARTITION };
 
@@ -23,10 +23,7 @@ fn accepted(round: u64, step: u64) -> PaxosRecord {
 }
 
 fn write(engine: &Engine, state: &PaxosRecord) {
-    engine
-        .lock(STATE.token)
-        .merge_bytes(STATE.table, STATE.key, state.bytes(), Durability::Synced)
-        .expect("write");
+    engine.merge(STATE, &Record::Paxos(state.clone()), Durability::Synced).expect("write");
 }
 
 /// Returns the promised round, and the round and step of the proposal.

@@ -39,7 +39,7 @@ fn fill(trees: &TreeCache, range: TokenRange) {
 fn write(trees: &TreeCache, token: u64, at: u64, is_deletion: bool) {
     let value = RecordValue { written: Micros(at), expires: None, data: (!is_deletion).then(|| "v".into()) };
     let record = Record::Latest(LwwRecord::new(HostId([1; 16]), value));
-    trees.written(KeyRef::new(TABLE, Token(token), "key"), &record.to_bytes());
+    record.with_checked(|record| trees.written(KeyRef::new(TABLE, Token(token), "key"), record)).unwrap();
 }
 
 /// Offers the first leaf a label for the sum `sum`, and returns whether the leaf adopted it.

@@ -1,0 +1,116 @@
+//! Encoded records that are known to be valid, with their summaries.
+//!
+//! A write is parsed once, where it enters a replica. The store, the engine, the memtable and their observers accept
+//! only a [`CheckedRecord`], and read what they need from its summary.
+
+use super::bundle::read_members;
+use super::decoded::Record;
+use super::raw::{RecordView, is_last_write_wins};
+use crate::codec::{ByteReader, DecodeError};
+
+/// A valid record in its canonical encoding, with its summary. A bundle also has the summary of each member.
+#[derive(Clone, Debug)]
+pub struct CheckedRecord<'a> {
+    whole: CheckedEntry<'a>,
+    /// Empty unless the record is a bundle.
+    members: Vec<CheckedEntry<'a>>,
+}
+
+/// One of the records that a write stores; see [`CheckedRecord::entries`].
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct CheckedEntry<'a> {
+    /// Suffix of the record's key after the key of the write; empty unless it is a member of a bundle.
+    pub suffix: &'a [u8],
+    /// Canonical encoding.
+    pub bytes: &'a [u8],
+    /// Summary of `bytes`.
+    pub view: RecordView,
+}
+
+impl<'a> CheckedRecord<'a> {
+    /// Validates and summarises an encoded record in one pass.
+    ///
+    /// # Errors
+    ///
+    /// Fails exactly when [`Record::decode`] would fail.
+    #[inline]
+    pub fn parse(bytes: &'a [u8]) -> Result<CheckedRecord<'a>, DecodeError> {
+        match bytes.first() {
+            Some(&Record::BUNDLE) => CheckedRecord::parse_bundle(bytes),
+            _ => Ok(CheckedRecord::new(bytes, RecordView::parse_canonical(bytes)?, Vec::new())),
+        }
+    }
+
+    fn parse_bundle(bytes: &'a [u8]) -> Result<CheckedRecord<'a>, DecodeError> {
+        let mut reader = ByteReader::from_slice(bytes);
+        reader.expect_u8(Record::BUNDLE, "record kind")?;
+        let mut members = Vec::new();
+        read_members(&mut reader, |suffix, bytes| {
+            members.push(CheckedEntry { suffix, bytes, view: RecordView::parse_canonical(bytes)? });
+            Ok(())
+        })?;
+        reader.finish("end of record")?;
+        let view = RecordView::of_members(members.iter().map(|member| &member.view));
+        Ok(CheckedRecord::new(bytes, view, members))
+    }
+
+    #[inline]
+    fn new(bytes: &'a [u8], view: RecordView, members: Vec<CheckedEntry<'a>>) -> CheckedRecord<'a> {
+        CheckedRecord { whole: CheckedEntry { suffix: &[], bytes, view }, members }
+    }
+
+    /// Returns the canonical encoding.
+    #[inline]
+    pub fn bytes(&self) -> &'a [u8] {
+        self.whole.bytes
+    }
+
+    /// Returns the summary. That of a bundle covers all its members.
+    #[inline]
+    pub fn view(&self) -> &RecordView {
+        &self.whole.view
+    }
+
+    /// Returns whether the record is a bundle.
+    #[inline]
+    pub fn is_bundle(&self) -> bool {
+        self.whole.bytes.first() == Some(&Record::BUNDLE)
+    }
+
+    /// Returns whether this is a record of a `last_write_wins` table.
+    #[inline]
+    pub fn is_last_write_wins(&self) -> bool {
+        is_last_write_wins(self.whole.bytes)
+    }
+
+    /// Returns the records that a write of this one stores: the members of a bundle in ascending order, or else the
+    /// record itself.
+    #[inline]
+    pub fn entries(&self) -> &[CheckedEntry<'a>] {
+        if self.is_bundle() { &self.members } else { std::slice::from_ref(&self.whole) }
+    }
+}
+
+impl Record {
+    /// Calls `work` with the record's encoding and summary. The encoding is built in a reusable thread-local buffer.
+    ///
+    /// # Errors
+    ///
+    /// Fails without calling `work` if the record is a bundle with a member that does not belong under its suffix.
+    pub fn with_checked<T>(&self, work: impl FnOnce(&CheckedRecord<'_>) -> T) -> Result<T, DecodeError> {
+        self.with_bytes(|bytes| {
+            let checked = match self {
+                // A set keeps its invariant, so its encoding is canonical.
+                Record::Siblings(set) => CheckedRecord::new(bytes, RecordView::of_siblings(set), Vec::new()),
+                _ => CheckedRecord::parse(bytes)?,
+            };
+            debug_assert_eq!(
+                CheckedRecord::parse(bytes).map(|parsed| parsed.whole.view),
+                Ok(checked.whole.view),
+                "invariant V6: an encoded record is canonical"
+            );
+            Ok(work(&checked))
+        })
+    }
+}
