@@ -45,6 +45,7 @@ pub mod message;
 pub mod paxos_table;
 pub mod quorum;
 pub mod read;
+pub mod read_digest;
 pub mod readiness;
 pub mod replica;
 mod timers;

@@ -143,7 +143,7 @@ pub struct ScanReplicaRequest {
     pub bytes: u32,
 }
 
-/// Digest of a record; `None` if the record is absent.
+/// [Digest](crate::read_digest) of a record; `None` if the record is absent.
 pub type RecordDigest = Option<[u8; 16]>;
 
 /// Response to a [`ReplicaRequest`].

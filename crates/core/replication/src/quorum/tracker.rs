@@ -4,6 +4,7 @@
 use crate::message::RecordDigest;
 use crate::quorum::levels::QuorumRequirement;
 use crate::quorum::mask::Mask;
+use crate::read_digest::ReadHasher;
 use dunlin_types::RecordBytes;
 use smallvec::SmallVec;
 
@@ -138,9 +139,16 @@ pub enum ReadStep {
 #[derive(Clone, Debug, Default)]
 pub struct ReadTracker {
     replies: SmallVec<[(usize, ReadReply); 3]>,
+    hasher: ReadHasher,
 }
 
 impl ReadTracker {
+    /// Creates a tracker for a read whose replicas compute their digests with `hasher`.
+    #[inline]
+    pub fn new(hasher: ReadHasher) -> ReadTracker {
+        ReadTracker { replies: SmallVec::new(), hasher }
+    }
+
     /// Records a replica's reply, replacing any earlier reply from it.
     pub fn add_reply(&mut self, index: usize, reply: ReadReply) {
         self.discard(index);
@@ -193,8 +201,8 @@ impl ReadTracker {
                 .iter()
                 .all(|(_, reply)| matches!(reply, ReadReply::Record(record) if record == first));
         }
-        let first = first.digest();
-        rest.iter().all(|(_, reply)| reply.digest() == first)
+        let first = first.digest(&self.hasher);
+        rest.iter().all(|(_, reply)| reply.digest(&self.hasher) == first)
     }
 
     /// Merges all full records received; identical records are validated only once.
@@ -241,10 +249,10 @@ impl ReadTracker {
 }
 
 impl ReadReply {
-    fn digest(&self) -> RecordDigest {
+    fn digest(&self, hasher: &ReadHasher) -> RecordDigest {
         match self {
             ReadReply::Digest(digest) => *digest,
-            ReadReply::Record(record) => record.as_ref().map(RecordBytes::digest),
+            ReadReply::Record(record) => record.as_ref().map(|record| hasher.digest(record)),
         }
     }
 }

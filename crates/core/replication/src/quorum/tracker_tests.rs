@@ -3,6 +3,7 @@
 use super::tracker::{QuorumTally, ReadReply, ReadStep, ReadTracker};
 use crate::quorum::levels::{CandidateReplicas, QuorumRequirements};
 use crate::quorum::mask::Mask;
+use crate::read_digest::ReadHasher;
 use dunlin_types::record::LwwRecord;
 use dunlin_types::schema::Replication;
 use dunlin_types::{Consistency, HostId, Micros, Record, RecordBytes, RecordValue};
@@ -101,7 +102,9 @@ fn check_read(needs: &QuorumRequirements, slow: &[(OwnerIndexes, usize)], patter
             2..5 => tracker.add_reply(
                 i,
                 ReadReply::Digest(
-                    held(*state).as_ref().map(|record| RecordBytes::from_record(record).digest()),
+                    held(*state)
+                        .as_ref()
+                        .map(|record| ReadHasher::default().digest(&RecordBytes::from_record(record))),
                 ),
             ),
             _ => tracker.add_reply(i, ReadReply::Record(held(*state).as_ref().map(RecordBytes::from_record))),

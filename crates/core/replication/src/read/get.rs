@@ -227,7 +227,7 @@ impl<'a> ReadExecutor<'a> {
             started,
             order: target.read_order(core, started),
             fanout: Fanout::new(core, target, deadline),
-            tracker: ReadTracker::default(),
+            tracker: ReadTracker::new(target.view.read_hasher()),
             kept: KeptRecords::default(),
             late: Mask::EMPTY,
         }
@@ -267,7 +267,7 @@ impl<'a> ReadExecutor<'a> {
         let coordinator = self.coordinator;
         let deadline = self.fanout.deadline;
         self.fanout = Fanout::new(&coordinator.core, self.target, deadline);
-        self.tracker = ReadTracker::default();
+        self.tracker = ReadTracker::new(self.target.view.read_hasher());
         self.core.wait_for_read_memory(&mut self.kept, deadline).await?;
         self.started = self.core.runtime.mono();
         Ok(())

@@ -53,7 +53,7 @@ impl<'a> ReadRepair<'a> {
         copies: Vec<(HostId, Option<RecordBytes>)>,
     ) -> Result<Option<RecordBytes>, Box<Failure>> {
         let mut read = Responses::new(self.target);
-        let mut tracker = ReadTracker::default();
+        let mut tracker = ReadTracker::new(self.target.view.read_hasher());
         for (host, record) in copies {
             if let Some(index) = self.target.replicas.index_of(host) {
                 tracker.add_reply(index, ReadReply::Record(record));

@@ -403,7 +403,8 @@ impl Replica {
         let shortens = || is_long || self.core.runtime.buggify("digest_of_short");
         match wanted {
             ReplicaReadKind::Digest if shortens() => {
-                ReplicaResponse::Digest(record.as_ref().map(RecordBytes::digest))
+                let hasher = self.core.views.peek().read_hasher();
+                ReplicaResponse::Digest(record.map(|record| hasher.digest(&record)))
             }
             ReplicaReadKind::Versions if shortens() => match self.core.views.peek().table(table) {
                 Some(table) => ReplicaResponse::Record(record.map(|record| without_data(record, &table.def))),

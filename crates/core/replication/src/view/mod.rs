@@ -16,6 +16,7 @@ pub(crate) mod takeover;
 
 // `current` imports these names from here, so that `tests/interleavings.rs` can substitute model-checked
 // versions.
+use crate::read_digest::ReadHasher;
 use arc_swap::{ArcSwap, Guard};
 
 use crate::message::{Envelope, REVISION, ReplicaRequest};
@@ -245,6 +246,12 @@ impl View {
     /// Returns the newest active ring layout, or `None` until the node has joined a cluster.
     pub fn newest_layout(&self) -> Option<&Arc<Layout>> {
         self.layouts.last()
+    }
+
+    /// Returns the hasher for the digests of reads.
+    #[inline]
+    pub fn read_hasher(&self) -> ReadHasher {
+        self.newest_layout().map(|layout| ReadHasher::new(layout.partitioner_key)).unwrap_or_default()
     }
 
     /// Returns whether `host` is believed to be up.

@@ -110,7 +110,7 @@ impl RecordBytes {
         (!missing.is_empty()).then(|| RecordBytes(missing.finish(None)))
     }
 
-    /// Returns the BLAKE3 hash of the encoding, truncated to 16 bytes. Digest reads and Merkle tree leaves compare
+    /// Returns the BLAKE3 hash of the encoding, truncated to 16 bytes. Repair and Merkle tree leaves compare
     /// this value.
     pub fn digest(&self) -> [u8; 16] {
         *blake3::hash(&self.0).as_bytes().first_chunk().expect("a BLAKE3 hash has 32 bytes")
