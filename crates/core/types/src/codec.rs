@@ -22,6 +22,7 @@ pub struct DecodeError {
 const VARINT_BYTES_MAX: usize = 10;
 
 /// Appends a LEB128 varint (1 to 10 bytes).
+#[inline]
 #[expect(clippy::cast_possible_truncation, reason = "takes the low bits")]
 pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
@@ -52,9 +53,59 @@ pub fn write_varint(out: &mut [u8], mut value: u64) -> Option<usize> {
 }
 
 /// Appends `bytes`, prefixed with their length as a varint.
+#[inline]
 pub fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
+}
+
+/// Decodes the canonical varint at the start of `bytes`, and returns it with the bytes that follow it.
+///
+/// Lengths take one or two bytes. Timestamps and counters take up to eight, and are decoded from one 64-bit load.
+#[inline(always)]
+fn split_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    if let Some(short) = split_short_varint(bytes) {
+        return Some(short);
+    }
+    if let Some(word) = bytes.first_chunk().copied().map(u64::from_le_bytes) {
+        // The first byte with a clear continuation bit ends the varint. If that byte is zero, the encoding is not
+        // canonical.
+        let ends = !word & 0x8080_8080_8080_8080;
+        if ends != 0 {
+            let last = ends.trailing_zeros() as usize / 8;
+            let value = pack_7bit_groups(word & (ends ^ (ends - 1)));
+            return (bytes[last] != 0).then(|| (value, &bytes[last + 1..]));
+        }
+    }
+    split_varint_by_bytes(bytes)
+}
+
+/// Like [`split_varint`], but returns `None` if the varint has more than two bytes.
+#[inline(always)]
+fn split_short_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    match *bytes {
+        [only @ ..0x80, ref rest @ ..] => Some((only.into(), rest)),
+        [low, high @ 1..0x80, ref rest @ ..] => Some((u64::from(low & 0x7f) | u64::from(high) << 7, rest)),
+        _ => None,
+    }
+}
+
+/// Like [`split_varint`], byte by byte: near the end of the input, for nine and ten bytes, and for long lengths.
+#[cold]
+fn split_varint_by_bytes(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    let mut value = 0u64;
+    for (index, byte) in bytes.iter().take(VARINT_BYTES_MAX).enumerate() {
+        let part = u64::from(byte & 0x7f);
+        // The tenth byte may hold only one bit, and a trailing zero byte is not canonical.
+        if (index == VARINT_BYTES_MAX - 1 && part > 1) || (*byte == 0 && index > 0) {
+            break;
+        }
+        value |= part << (7 * index);
+        if byte & 0x80 == 0 {
+            return Some((value, &bytes[index + 1..]));
+        }
+    }
+    None
 }
 
 /// Packs the low seven bits of each byte into one contiguous integer, combining groups of one, two and then
@@ -112,29 +163,47 @@ pub fn share_input(part: &[u8]) -> Bytes {
 pub struct ByteReader<'a> {
     bytes: &'a [u8],
     shared: Option<&'a Bytes>,
-    offset: usize,
+    /// The end of `bytes` that has not been read.
+    unread: &'a [u8],
 }
 
 impl<'a> ByteReader<'a> {
     /// Creates a reader positioned at the start of a shared buffer.
+    #[inline]
     pub fn new(bytes: &'a Bytes) -> Self {
-        ByteReader { bytes, shared: Some(bytes), offset: 0 }
+        ByteReader { bytes, shared: Some(bytes), unread: bytes }
     }
 
     /// Creates a reader over a borrowed slice. Unlike with [`ByteReader::new`], [`ByteReader::bytes`] has to
     /// copy.
+    #[inline]
     pub fn from_slice(bytes: &'a [u8]) -> Self {
-        ByteReader { bytes, shared: None, offset: 0 }
+        ByteReader { bytes, shared: None, unread: bytes }
     }
 
     /// Returns the number of unread bytes.
+    #[inline]
     pub fn remaining(&self) -> usize {
-        self.bytes.len() - self.offset
+        self.unread.len()
+    }
+
+    #[inline]
+    fn offset(&self) -> usize {
+        self.bytes.len() - self.unread.len()
+    }
+
+    /// Returns what was split off the unread bytes, and continues after it. Fails if nothing was.
+    #[inline(always)]
+    fn take<T>(&mut self, split: Option<(T, &'a [u8])>, what: &'static str) -> Result<T, DecodeError> {
+        let Some((value, unread)) = split else { return Err(self.error(what)) };
+        self.unread = unread;
+        Ok(value)
     }
 
     /// Builds a decode error for the field `what` at the current offset.
+    #[inline]
     pub fn error(&self, what: &'static str) -> DecodeError {
-        DecodeError { what, offset: self.offset }
+        DecodeError { what, offset: self.offset() }
     }
 
     /// Reads one byte.
@@ -142,10 +211,9 @@ impl<'a> ByteReader<'a> {
     /// # Errors
     ///
     /// Fails at the end of the input.
+    #[inline]
     pub fn u8(&mut self, what: &'static str) -> Result<u8, DecodeError> {
-        let byte = *self.bytes.get(self.offset).ok_or(self.error(what))?;
-        self.offset += 1;
-        Ok(byte)
+        self.take(self.unread.split_first(), what).copied()
     }
 
     /// Reads one byte, which must equal `byte`.
@@ -160,55 +228,9 @@ impl<'a> ByteReader<'a> {
     /// # Errors
     ///
     /// Fails if the varint is truncated, longer than necessary, or exceeds 64 bits.
-    #[inline]
+    #[inline(always)]
     pub fn varint(&mut self, what: &'static str) -> Result<u64, DecodeError> {
-        self.short_varint().map_or_else(|| self.long_varint(what), Ok)
-    }
-
-    /// Skips a varint, applying the same checks as [`ByteReader::varint`].
-    #[inline(always)]
-    pub(crate) fn skip_varint(&mut self, what: &'static str) -> Result<(), DecodeError> {
-        self.short_varint().map_or_else(|| self.long_varint(what), Ok).map(drop)
-    }
-
-    /// Fast path for varints of up to eight bytes, such as timestamps and counters: decodes them with a
-    /// single 64-bit load. Returns `None` if the slow path is needed.
-    #[inline(always)]
-    fn short_varint(&mut self) -> Option<u64> {
-        if let Some(&byte @ ..0x80) = self.bytes.get(self.offset) {
-            self.offset += 1;
-            return Some(byte.into());
-        }
-        let bytes = self.bytes[self.offset..].first_chunk()?;
-        let word = u64::from_le_bytes(*bytes);
-        // The first byte with a clear continuation bit ends the varint. If that byte is zero, the encoding is
-        // not canonical and the slow path reports it.
-        let ends = !word & 0x8080_8080_8080_8080;
-        let length = ends.trailing_zeros() / 8 + 1;
-        (ends != 0 && bytes[length as usize - 1] != 0).then(|| {
-            self.offset += length as usize;
-            pack_7bit_groups(word & (u64::MAX >> (64 - 8 * length)))
-        })
-    }
-
-    /// Slow path that decodes a varint byte by byte: near the end of the input, for nine- and ten-byte
-    /// varints, and for invalid ones.
-    #[cold]
-    fn long_varint(&mut self, what: &'static str) -> Result<u64, DecodeError> {
-        let mut value = 0u64;
-        for (index, byte) in self.bytes[self.offset..].iter().take(VARINT_BYTES_MAX).enumerate() {
-            let part = u64::from(byte & 0x7f);
-            // The tenth byte may hold only one bit, and a trailing zero byte is not canonical.
-            if (index == VARINT_BYTES_MAX - 1 && part > 1) || (*byte == 0 && index > 0) {
-                break;
-            }
-            value |= part << (7 * index);
-            if byte & 0x80 == 0 {
-                self.offset += index + 1;
-                return Ok(value);
-            }
-        }
-        Err(self.error(what))
+        self.take(split_varint(self.unread), what)
     }
 
     /// Reads the length of a list whose items take at least `item_bytes_min` bytes each. The length is
@@ -219,19 +241,10 @@ impl<'a> ByteReader<'a> {
     /// Fails if the varint is invalid or the remaining input is too short for that many items.
     #[inline(always)]
     pub fn count(&mut self, item_bytes_min: usize, what: &'static str) -> Result<usize, DecodeError> {
-        let at = self.offset;
-        let count = match self.bytes.get(at) {
-            Some(&byte @ ..0x80) => {
-                self.offset += 1;
-                byte.into()
-            }
-            _ => self.varint(what)?,
-        };
-        match usize::try_from(count) {
-            // The count is untrusted, and a product that wrapped around could pass this check.
-            Ok(n) if n.saturating_mul(item_bytes_min) <= self.remaining() => Ok(n),
-            _ => Err(DecodeError { what, offset: at }),
-        }
+        let split = split_short_varint(self.unread).or_else(|| split_varint_by_bytes(self.unread));
+        let split = split.and_then(|(count, rest)| Some((usize::try_from(count).ok()?, rest)));
+        // The count is untrusted, and a product that wrapped around could pass this check.
+        self.take(split.filter(|(count, rest)| count.saturating_mul(item_bytes_min) <= rest.len()), what)
     }
 
     /// Reads exactly `N` bytes.
@@ -239,10 +252,9 @@ impl<'a> ByteReader<'a> {
     /// # Errors
     ///
     /// Fails if fewer than `N` bytes remain.
+    #[inline]
     pub fn array<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N], DecodeError> {
-        let slice = self.bytes.get(self.offset..self.offset + N).ok_or(self.error(what))?;
-        self.offset += N;
-        Ok(slice.try_into().expect("the slice has N bytes"))
+        self.take(self.unread.split_first_chunk(), what).copied()
     }
 
     /// Reads a length-prefixed byte string, without copying if the input buffer is shared.
@@ -273,9 +285,7 @@ impl<'a> ByteReader<'a> {
     #[inline(always)]
     pub fn slice(&mut self, what: &'static str) -> Result<&'a [u8], DecodeError> {
         let length = self.count(1, what)?;
-        let slice = &self.bytes[self.offset..self.offset + length];
-        self.offset += length;
-        Ok(slice)
+        self.take(self.unread.split_at_checked(length), what)
     }
 
     /// Runs `read` and returns the range of input bytes that it consumed.
@@ -283,13 +293,14 @@ impl<'a> ByteReader<'a> {
     /// # Errors
     ///
     /// Returns the error from `read`.
+    #[inline]
     pub fn range_consumed_by<T>(
         &mut self,
         read: impl FnOnce(&mut Self) -> Result<T, DecodeError>,
     ) -> Result<std::ops::Range<usize>, DecodeError> {
-        let start = self.offset;
+        let start = self.offset();
         read(self)?;
-        Ok(start..self.offset)
+        Ok(start..self.offset())
     }
 
     /// Checks that the whole input has been consumed.
@@ -297,6 +308,7 @@ impl<'a> ByteReader<'a> {
     /// # Errors
     ///
     /// Fails if unread bytes remain.
+    #[inline]
     pub fn finish(self, what: &'static str) -> Result<(), DecodeError> {
         if self.remaining() == 0 { Ok(()) } else { Err(self.error(what)) }
     }
@@ -322,8 +334,9 @@ mod tests {
                 let mut reader = ByteReader::from_slice(&all);
                 assert_eq!(reader.varint("n"), Ok(value));
                 assert_eq!(reader.remaining(), trailing.len());
-                let mut reader = ByteReader::from_slice(&all);
-                assert_eq!((reader.skip_varint("n"), reader.remaining()), (Ok(()), trailing.len()));
+                let fits = value <= trailing.len() as u64;
+                assert_eq!(ByteReader::from_slice(&all).count(1, "n").ok(), fits.then_some(value as usize));
+                assert_eq!(ByteReader::from_slice(&all).count(0, "n"), Ok(value as usize));
                 // Overlong and truncated encodings are both rejected.
                 let long =
                     [&bytes[..bytes.len() - 1], &[bytes[bytes.len() - 1] | 0x80, 0], trailing].concat();
@@ -331,6 +344,7 @@ mod tests {
                     ByteReader::from_slice(&long).varint("n"),
                     Err(DecodeError { what: "n", offset: 0 })
                 );
+                assert!(ByteReader::from_slice(&long).count(0, "n").is_err());
             }
             assert!(ByteReader::from_slice(&bytes[..bytes.len() - 1]).varint("n").is_err());
         }

@@ -343,14 +343,7 @@ pub(crate) fn put_dot(out: &mut Vec<u8>, dot: Dot) {
     put_varint(out, dot.counter);
 }
 
-/// Skips an encoded dot. Faster than [`read_dot`], because the varints are only delimited, not evaluated.
 #[inline(always)]
-pub(crate) fn skip_dot(reader: &mut ByteReader<'_>) -> Result<(), DecodeError> {
-    reader.array::<16>("dot: host")?;
-    reader.skip_varint("dot: generation")?;
-    reader.skip_varint("dot: counter")
-}
-
 pub(crate) fn read_dot(reader: &mut ByteReader<'_>) -> Result<Dot, DecodeError> {
     let host = HostId(reader.array("dot: host")?);
     let generation = Generation(reader.varint("dot: generation")?);

@@ -47,9 +47,9 @@ impl<'a> ByteReader<'a> {
     ///
     /// Fails if the input is truncated or malformed. The error has the offset at which decoding stopped.
     pub fn value<T: Deserialize<'a>>(&mut self, what: &'static str) -> Result<T, DecodeError> {
-        let mut deserializer = postcard::Deserializer::from_bytes(&self.bytes[self.offset..]);
+        let mut deserializer = postcard::Deserializer::from_bytes(self.unread);
         let value = T::deserialize(&mut deserializer);
-        self.offset = self.bytes.len() - deserializer.finalize().map_or(0, <[u8]>::len);
+        self.unread = deserializer.finalize().unwrap_or_default();
         value.map_err(|_| self.error(what))
     }
 }

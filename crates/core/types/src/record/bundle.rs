@@ -213,6 +213,7 @@ impl BundleWriter {
     }
 
     /// Adds a member.
+    #[inline]
     pub fn push(&mut self, suffix: &[u8], record: &[u8]) {
         if let Some(offsets) = self.reversed_rows.as_mut().filter(|_| key::is_row(suffix)) {
             offsets.push(self.out.len());

@@ -13,7 +13,7 @@ use super::siblings::{SiblingSet, SiblingValue};
 use super::value::{Origin, RawValue, RecordValue};
 use crate::codec::{ByteReader, DecodeError};
 use crate::time::{Hlc, Micros};
-use crate::version::{DOT_BYTES_MIN, skip_dot};
+use crate::version::{DOT_BYTES_MIN, read_dot};
 use std::cell::RefCell;
 use std::ops::Range;
 
@@ -218,11 +218,11 @@ fn earlier(one: Option<Micros>, other: Option<Micros>) -> Option<Micros> {
 #[inline(always)]
 fn skip_context(reader: &mut ByteReader<'_>) -> Result<usize, DecodeError> {
     for _ in 0..reader.count(DOT_BYTES_MIN, "version vector")? {
-        skip_dot(reader)?;
+        read_dot(reader)?;
     }
     for _ in 0..reader.count(DOT_BYTES_MIN, "intervals")? {
-        skip_dot(reader)?;
-        reader.skip_varint("interval: length")?;
+        read_dot(reader)?;
+        reader.varint("interval: length")?;
     }
     reader.count(DOT_BYTES_MIN + 2, "siblings")
 }
@@ -230,7 +230,7 @@ fn skip_context(reader: &mut ByteReader<'_>) -> Result<usize, DecodeError> {
 /// Reads the next sibling of an encoded record. Its dot is skipped, so its origin is given as [`Origin::Client`].
 #[inline(always)]
 fn read_sibling<'a>(reader: &mut ByteReader<'a>) -> Result<RawValue<'a>, DecodeError> {
-    skip_dot(reader)?;
+    read_dot(reader)?;
     RawValue::read(reader, Origin::Client)
 }
 
@@ -239,7 +239,7 @@ fn read_sibling<'a>(reader: &mut ByteReader<'a>) -> Result<RawValue<'a>, DecodeE
 /// # Errors
 ///
 /// Fails if the input is malformed, truncated, or has trailing bytes.
-#[inline]
+#[inline(always)]
 pub fn latest_value(bytes: &[u8]) -> Result<Option<RawValue<'_>>, DecodeError> {
     let mut reader = ByteReader::from_slice(bytes);
     if reader.u8("record kind")? != Record::LATEST {
