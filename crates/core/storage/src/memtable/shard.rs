@@ -7,7 +7,7 @@ use super::token_map::{TokenMap, TokenSlot};
 use crate::error::EngineError;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::record::CheckedEntry;
-use dunlin_types::record::raw::{JoinResult, RecordView, join};
+use dunlin_types::record::raw::{JoinResult, RecordView};
 use dunlin_types::{Record, Token};
 use std::cell::RefCell;
 
@@ -168,7 +168,7 @@ fn merge_entry(
     }
 
     let stored = arena.record(at, &header);
-    let new: &[u8] = match join(stored, record.bytes, scratch).map_err(corrupt)? {
+    let new: &[u8] = match record.join_into(stored, scratch).map_err(corrupt)? {
         JoinResult::Second if record.bytes != stored => record.bytes,
         JoinResult::New if scratch != stored => scratch,
         _ => {

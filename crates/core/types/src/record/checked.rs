@@ -5,7 +5,10 @@
 
 use super::bundle::read_members;
 use super::decoded::Record;
-use super::raw::{RecordView, is_last_write_wins};
+use super::raw::{
+    JoinResult, RecordView, has_only_later_siblings, is_last_write_wins, join, join_paxos, latest_value,
+};
+use super::row::is_single_cell;
 use crate::codec::{ByteReader, DecodeError};
 
 /// A valid record in its canonical encoding, with its summary. A bundle also has the summary of each member.
@@ -26,6 +29,29 @@ pub struct CheckedEntry<'a> {
     pub bytes: &'a [u8],
     /// Summary of `bytes`.
     pub view: RecordView,
+}
+
+impl CheckedEntry<'_> {
+    /// Merges this record into `stored`, which must be valid too, like [`join`] with this record as the second input. A
+    /// write that plainly replaces `stored` is not validated again, and only the start of `stored` is read.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`join`].
+    #[inline]
+    pub fn join_into(&self, stored: &[u8], out: &mut Vec<u8>) -> Result<JoinResult, DecodeError> {
+        out.clear();
+        if let ([Record::PAXOS, ..], [Record::PAXOS, ..]) = (stored, self.bytes) {
+            return Ok(join_paxos(stored, self.bytes, out));
+        }
+        let replaces = if self.view.is_single_cell {
+            let row = latest_value(stored)?;
+            row.is_some_and(|row| row.written < self.view.written_max && row.data.is_some_and(is_single_cell))
+        } else {
+            self.view.has_siblings && self.bytes != stored && has_only_later_siblings(self.bytes, stored)?
+        };
+        if replaces { Ok(JoinResult::Second) } else { join(stored, self.bytes, out) }
+    }
 }
 
 impl<'a> CheckedRecord<'a> {

@@ -220,11 +220,17 @@ fn skip_context(reader: &mut ByteReader<'_>) -> Result<usize, DecodeError> {
     for _ in 0..reader.count(DOT_BYTES_MIN, "version vector")? {
         read_dot(reader)?;
     }
+    skip_intervals(reader)?;
+    reader.count(DOT_BYTES_MIN + 2, "siblings")
+}
+
+#[inline(always)]
+fn skip_intervals(reader: &mut ByteReader<'_>) -> Result<(), DecodeError> {
     for _ in 0..reader.count(DOT_BYTES_MIN, "intervals")? {
         read_dot(reader)?;
         reader.varint("interval: length")?;
     }
-    reader.count(DOT_BYTES_MIN + 2, "siblings")
+    Ok(())
 }
 
 /// Reads the next sibling of an encoded record. Its dot is skipped, so its origin is given as [`Origin::Client`].
@@ -364,6 +370,38 @@ fn read_siblings<'a>(
     reader.finish("end of record")
 }
 
+/// Returns whether the valid siblings record `new` has seen all that `old` has, and has no sibling that `old` has seen.
+/// Returns `false` also if it would take more than the version vectors to tell. Of `old`, reads only the context.
+pub(super) fn has_only_later_siblings(new: &[u8], old: &[u8]) -> Result<bool, DecodeError> {
+    let ([Record::SIBLINGS, new @ ..], [Record::SIBLINGS, old @ ..]) = (new, old) else { return Ok(false) };
+    let mut reader = ByteReader::from_slice(new);
+    with_versions(old.len(), |[set, _]| {
+        let seen = set.read_context(&mut ByteReader::from_slice(old))?;
+        let mut uncovered = seen.vector();
+        for _ in 0..reader.count(DOT_BYTES_MIN, "version vector")? {
+            let dot = read_dot(&mut reader)?;
+            if let [(actor, counter), rest @ ..] = uncovered
+                && *actor == dot.actor
+                && *counter <= dot.counter
+            {
+                uncovered = rest;
+            }
+        }
+        if !uncovered.is_empty() || !seen.intervals().is_empty() {
+            return Ok(false);
+        }
+
+        skip_intervals(&mut reader)?;
+        for _ in 0..reader.count(DOT_BYTES_MIN + 2, "siblings")? {
+            if seen.covers(read_dot(&mut reader)?) {
+                return Ok(false);
+            }
+            RawValue::read(&mut reader, Origin::Client)?;
+        }
+        Ok(true)
+    })
+}
+
 /// Validates an encoded record as strictly as [`Record::decode`], without copying its values.
 ///
 /// # Errors
@@ -475,7 +513,9 @@ pub fn join(first: &[u8], second: &[u8], out: &mut Vec<u8>) -> Result<JoinResult
             }
         }
         None if first[0] == Record::PAXOS && second[0] == Record::PAXOS => {
-            return join_paxos(first, second, out);
+            PaxosView::parse(first)?;
+            PaxosView::parse(second)?;
+            return Ok(join_paxos(first, second, out));
         }
         None => {}
     }
@@ -485,10 +525,9 @@ pub fn join(first: &[u8], second: &[u8], out: &mut Vec<u8>) -> Result<JoinResult
     Ok(encode_merged(&merged, first, second, out))
 }
 
-fn join_paxos(first: &[u8], second: &[u8], out: &mut Vec<u8>) -> Result<JoinResult, DecodeError> {
-    PaxosView::parse(first)?;
-    PaxosView::parse(second)?;
-    Ok(match merged_parts(first, second) {
+/// Like [`join`], for two valid states of an acceptor. `out` must be empty.
+pub(super) fn join_paxos(first: &[u8], second: &[u8], out: &mut Vec<u8>) -> JoinResult {
+    match merged_parts(first, second) {
         merged if merged == parts(first) => JoinResult::First,
         merged if merged == parts(second) => JoinResult::Second,
         merged => {
@@ -497,7 +536,7 @@ fn join_paxos(first: &[u8], second: &[u8], out: &mut Vec<u8>) -> Result<JoinResu
             }
             JoinResult::New
         }
-    })
+    }
 }
 
 fn join_siblings(

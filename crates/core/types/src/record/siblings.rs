@@ -192,6 +192,12 @@ impl<V: SiblingValue> SiblingSet<V> {
         }
     }
 
+    /// Like [`SiblingSet::read`], but stops after the context and returns that. The set then has no sibling.
+    pub(super) fn read_context(&mut self, reader: &mut ByteReader<'_>) -> Result<&Context, DecodeError> {
+        self.values.clear();
+        self.seen.read(reader).map(|()| &self.seen)
+    }
+
     /// Decodes the bytes after the kind byte into `self`, reusing its allocations. After an error, `self` is
     /// only partially filled.
     pub(super) fn read<'a>(

@@ -277,6 +277,19 @@ proptest! {
         };
         prop_assert_eq!(got, merged(&left, &right).to_bytes().to_vec());
     }
+
+    #[test]
+    fn checked_record_joins_like_its_bytes(stored in records(), other in records(), dot in dots(), context in contexts()) {
+        // A write that has read the stored record, and one that has read something else.
+        let writes = [stored.context(), context].map(|seen| Record::Siblings(SiblingSet::detached(&seen, dot, value_of(dot))));
+        for write in writes.into_iter().chain([other, stored.clone()]) {
+            let (stored, write) = (stored.to_bytes(), write.to_bytes());
+            let (mut out, mut expected) = (vec![1, 2, 3], Vec::new());
+            let joined = CheckedRecord::parse(&write).unwrap().entries()[0].join_into(&stored, &mut out);
+            prop_assert_eq!(joined, join(&stored, &write, &mut expected));
+            prop_assert_eq!(out, expected);
+        }
+    }
 }
 
 fn three_siblings() -> SiblingSet {
