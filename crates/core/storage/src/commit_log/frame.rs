@@ -7,6 +7,7 @@
 
 use crate::checksum::{checksum, u32_at, u64_at};
 use dunlin_types::codec::{ByteReader, DecodeError, put_bytes};
+use dunlin_types::partition::key::common_length;
 use dunlin_types::{TableId, Token};
 use std::ops::Range;
 
@@ -163,6 +164,14 @@ impl PreviousLogRecord {
     const NONE: PreviousLogRecord =
         PreviousLogRecord { table: None, prefix: [0; PREFIX_BYTES_MAX], bytes: 0 };
 
+    /// Returns the length of the prefix that `record` shares with this one. Compares eight bytes at a time.
+    fn shared_bytes(&self, record: &[u8]) -> usize {
+        let prefix = &self.prefix[..self.bytes];
+        let words = prefix.as_chunks::<8>().0.iter().zip(record.as_chunks::<8>().0);
+        let equal = 8 * words.take_while(|(a, b)| a == b).count();
+        equal + common_length(&prefix[equal..], &record[equal..])
+    }
+
     fn remember(&mut self, table: TableId, record: &[u8]) {
         self.table = Some(table);
         self.bytes = record.len().min(PREFIX_BYTES_MAX);
@@ -186,8 +195,7 @@ impl PayloadWriter {
         let mut shared = 0;
         if self.0.table == Some(table) {
             if record.len() <= SHARING_BYTES_MAX {
-                let pairs = self.0.prefix[..self.0.bytes].iter().zip(record);
-                shared = pairs.take_while(|(a, b)| a == b).count();
+                shared = self.0.shared_bytes(record);
             }
             out.push(shared as u8 + 1);
         } else {

@@ -125,7 +125,7 @@ impl Engine {
         let options = self.options.compaction;
         // Ingestions stall before writes do.
         let level0_max = (options.level0_max.saturating_mul(3) / 4).max(options.level0_min);
-        table.admit(&CompactionOptions { level0_max, ..options })?;
+        table.peek_state().admit(&CompactionOptions { level0_max, ..options })?;
         self.check_space(self.file_bytes())
     }
 

@@ -434,7 +434,7 @@ fn open_log(
         let position = LogPosition(logged.position - 1);
         let LogRecordRef { token, key, .. } = *logged;
         let grown = table
-            .write(|memtable, _| memtable.merge(token, key, &record, position, LogPosition(0), |_, _| ()))?;
+            .write(|state, _| state.active.merge(token, key, &record, position, LogPosition(0), |_, _| ()))?;
         replayed_bytes.fetch_add(grown, Ordering::Relaxed);
         if let Some(checkpoints) = &checkpoints {
             checkpoints.replayed(logged, &record);

@@ -3,9 +3,10 @@
 use crate::LogPosition;
 use crate::compaction::{CompactionPlan, LEVEL_MAX};
 use crate::cursor::{ConcatCursor, Cursor};
+use crate::error::EngineError;
 use crate::manifest::Removals;
 use crate::memtable::{Memtable, TokenEntries};
-use crate::options::ReadMode;
+use crate::options::{CompactionOptions, ReadMode};
 use crate::sstable::SsTable;
 use crate::terms::{TermExtractor, TermExtractors};
 use dunlin_types::schema::{ColumnId, IndexId, TimeWindow};
@@ -71,6 +72,23 @@ impl LsmState {
             Some(counts) => counts.fullest.max(counts.used / WINDOWS_PER_SSTABLE),
             None => self.sstables.level0().len(),
         }
+    }
+
+    /// Rejects writes (write stall) while too many memtables await a flush or too many SSTables await
+    /// compaction.
+    #[inline]
+    pub(crate) fn admit(&self, options: &CompactionOptions) -> Result<(), EngineError> {
+        if self.frozen.len() >= options.frozen_max {
+            return Err(EngineError::Overloaded {
+                bytes: self.frozen.iter().map(|f| f.memtable.bytes()).sum(),
+            });
+        }
+        // Corrupt SSTables do not count: they need a scrub, and compaction cannot remove them.
+        let intact = || self.sstables.intact_level0();
+        if self.level0_backlog() < options.level0_max || intact().count() < options.level0_max {
+            return Ok(());
+        }
+        Err(EngineError::Overloaded { bytes: intact().flatten().map(|s| s.file_bytes).sum() })
     }
 
     pub(crate) fn extractors(&self) -> &[Arc<dyn TermExtractor>] {

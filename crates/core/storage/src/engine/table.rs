@@ -14,7 +14,7 @@ use crate::fs::{Fs, OpenMode};
 use crate::manifest::{self, Manifest, TableCatalogEntry};
 use crate::memtable::{ChunkPool, Memtable};
 use crate::observer::TableObserver;
-use crate::options::{CompactionOptions, TableOptions};
+use crate::options::TableOptions;
 use crate::sstable::{SsTable, SstShared};
 use crate::terms::TermExtractors;
 use arc_swap::{ArcSwap, Guard};
@@ -72,6 +72,8 @@ struct TableWriteGate {
     dropped: bool,
     /// Present while the table is watched.
     recent: Option<Arc<RecentChanges>>,
+    /// The table's current state, which a write thus need not load.
+    state: Arc<LsmState>,
 }
 
 /// State of a table's ingestions.
@@ -178,7 +180,7 @@ impl LsmTable {
         sstables: SstLevels,
         chunks: &Arc<ChunkPool>,
     ) -> LsmTable {
-        let state = LsmState {
+        let state = Arc::new(LsmState {
             active: Arc::new(Memtable::new(chunks)),
             frozen: Vec::new(),
             windows: options.compaction.window().map(|window| WindowCounts::new(window, &sstables)),
@@ -186,7 +188,7 @@ impl LsmTable {
             removals: manifest.removals,
             indexes: None,
             dropped_columns: options.dropped_columns[..].into(),
-        };
+        });
 
         LsmTable {
             id,
@@ -206,8 +208,12 @@ impl LsmTable {
                 note: Mutex::new(manifest.note.clone().into()),
                 ..Default::default()
             },
-            gate: Padded(RwLock::new(TableWriteGate { dropped: false, recent: None })),
-            state: ArcSwap::from_pointee(state),
+            gate: Padded(RwLock::new(TableWriteGate {
+                dropped: false,
+                recent: None,
+                state: Arc::clone(&state),
+            })),
+            state: ArcSwap::new(state),
             next_sequence: AtomicU64::new(manifest.next_sequence),
             idle: Mutex::default(),
         }
@@ -223,17 +229,23 @@ impl LsmTable {
         self.state.load()
     }
 
-    /// Runs `write`, which appends to the log and inserts into the given memtable and index, while holding the
+    /// Replaces the state for writes and reads. `gate` is the content of the table's gate, held exclusively.
+    fn set_state(&self, gate: &mut TableWriteGate, state: LsmState) {
+        gate.state = Arc::new(state);
+        self.state.store(Arc::clone(&gate.state));
+    }
+
+    /// Runs `write`, which appends to the log and inserts into the active memtable and the given index, while holding the
     /// lock that excludes memtable freezes. Fails if the table was dropped.
     pub(super) fn write<R>(
         &self,
-        write: impl FnOnce(&Memtable, Option<&RecentChanges>) -> Result<R, EngineError>,
+        write: impl FnOnce(&LsmState, Option<&RecentChanges>) -> Result<R, EngineError>,
     ) -> Result<R, EngineError> {
         let gate = self.gate.read();
         if gate.dropped {
             return Err(EngineError::UnknownTable(self.id));
         }
-        write(&self.state.load().active, gate.recent.as_deref())
+        write(&gate.state, gate.recent.as_deref())
     }
 
     /// Appends the marker of an ingestion to the log, and returns its position, which follows every cursor of changes.
@@ -279,23 +291,6 @@ impl LsmTable {
         (highest > self.flushed()).then_some(highest)
     }
 
-    /// Rejects writes (write stall) while too many memtables await a flush or too many SSTables await
-    /// compaction.
-    pub(crate) fn admit(&self, options: &CompactionOptions) -> Result<(), EngineError> {
-        let state = self.state.load();
-        if state.frozen.len() >= options.frozen_max {
-            return Err(EngineError::Overloaded {
-                bytes: state.frozen.iter().map(|f| f.memtable.bytes()).sum(),
-            });
-        }
-        // Corrupt SSTables do not count: they need a scrub, and compaction cannot remove them.
-        let intact = || state.sstables.intact_level0();
-        if state.level0_backlog() < options.level0_max || intact().count() < options.level0_max {
-            return Ok(());
-        }
-        Err(EngineError::Overloaded { bytes: intact().flatten().map(|s| s.file_bytes).sum() })
-    }
-
     /// Marks the table as dropped so that it rejects writes. Returns the size of its memtables in bytes.
     pub(crate) fn mark_dropped(&self) -> u64 {
         let mut gate = self.gate.write();
@@ -319,12 +314,12 @@ impl LsmTable {
         // Invariant R9: dropping a column changes what scans return, and no checkpoint may combine that with old trees.
         let _flushed = self.flushed.lock();
         *self.options.lock() = TableOptions { dir: self.dir.clone(), ..options.clone() };
-        let gate = self.gate.write();
+        let mut gate = self.gate.write();
         let mut state = LsmState::clone(&self.state.load());
         let is_changed = state.dropped_columns[..] != options.dropped_columns[..];
         state.dropped_columns = options.dropped_columns[..].into();
         state.windows = options.compaction.window().map(|window| WindowCounts::new(window, &state.sstables));
-        self.state.store(Arc::new(state));
+        self.set_state(&mut gate, state);
         drop(gate);
         if let Some(observer) = observer.filter(|_| is_changed) {
             observer.removed(self.id, TokenRange::ALL);
@@ -334,12 +329,12 @@ impl LsmTable {
 
     /// Replaces the secondary indexes. The active memtable keeps its own, unless it is empty.
     pub(crate) fn set_indexes(&self, indexes: TermExtractors) {
-        let _gate = self.gate.write();
+        let mut gate = self.gate.write();
         let mut state = LsmState { indexes: Some(indexes), ..LsmState::clone(&self.state.load()) };
         if state.active.is_empty() && !state.active.index_ids().eq(state.index_ids()) {
             state.active = Arc::new(state.active.successor(state.extractors()));
         }
-        self.state.store(Arc::new(state));
+        self.set_state(&mut gate, state);
     }
 
     pub(crate) fn purge_rule(&self) -> Option<Arc<PurgeRule>> {
@@ -400,7 +395,7 @@ impl LsmTable {
 
     /// Freezes the active memtable for a flush and installs an empty one. Returns `false` if it was empty.
     pub(crate) fn freeze(&self, log: &CommitLog) -> bool {
-        let _gate = self.gate.write();
+        let mut gate = self.gate.write();
         let mut state = LsmState::clone(&self.state.load());
         if state.active.is_empty() {
             return false;
@@ -412,7 +407,7 @@ impl LsmTable {
         assert!(memtable.start() <= Some(end), "a memtable's end position must not precede its first write");
         assert!(state.frozen.iter().all(|older| older.end <= end), "memtables are frozen in log order");
         state.frozen.push(FrozenMemtable { memtable, end });
-        self.state.store(Arc::new(state));
+        self.set_state(&mut gate, state);
         true
     }
 

@@ -3,6 +3,7 @@
 
 use super::Engine;
 use super::recent_changes::RecentChange;
+use super::state::LsmState;
 use super::table::LsmTable;
 use super::token_locks::{PinnedRecords, TokenLocks};
 use crate::LogPosition;
@@ -56,7 +57,10 @@ impl LockedToken<'_> {
     pub fn get(&self, table: TableId, key: &[u8]) -> Result<Option<Record>, EngineError> {
         let at = KeyRef { table, token: self.token, key };
         match self.pinned.loaded(at) {
-            Some(record) => self.engine.table(table).map(|_| record.clone()),
+            Some(_) if !self.engine.tables.load().contains_key(&table) => {
+                Err(EngineError::UnknownTable(table))
+            }
+            Some(record) => Ok(record.clone()),
             None => self.engine.current(at, ReadMode::Memory),
         }
     }
@@ -171,7 +175,6 @@ impl Engine {
     ) -> Result<LogPosition, EngineError> {
         let tables = self.tables.load();
         let table = tables.get(&at.table).ok_or(EngineError::UnknownTable(at.table))?;
-        self.check_backlog(table)?;
 
         // Checked and decoded first, because nothing may fail after the write.
         let mut for_pins = Vec::new();
@@ -195,12 +198,12 @@ impl Engine {
 
     /// Rejects a write, before anything is applied, while flushes or compactions are too far behind. Callers avoid that by
     /// slowing down as [`Engine::backlog`] grows.
-    fn check_backlog(&self, table: &LsmTable) -> Result<(), EngineError> {
+    fn check_backlog(&self, state: &LsmState) -> Result<(), EngineError> {
         let bytes = self.memtable_bytes.load(Ordering::Relaxed);
         if bytes >= self.options.memtables_bytes_max {
             return Err(EngineError::Overloaded { bytes });
         }
-        table.admit(&self.options.compaction)
+        state.admit(&self.options.compaction)
     }
 
     fn put(
@@ -212,10 +215,11 @@ impl Engine {
     ) -> Result<LogPosition, EngineError> {
         // The append happens inside `write`, so that the memtable cannot be frozen between the append and the
         // insert.
-        table.write(|memtable, recent| {
+        table.write(|state, recent| {
+            self.check_backlog(state)?;
             let position = self.log.append(table.id, token, key, record.bytes())?;
             debug_assert!(
-                table.peek_state().frozen.iter().all(|frozen| frozen.end < position),
+                state.frozen.iter().all(|frozen| frozen.end < position),
                 "replay would skip a write at a position that a frozen memtable covers"
             );
 
@@ -232,12 +236,13 @@ impl Engine {
                     changes.push(RecentChange::new(token, key, record));
                 }
             };
-            let grown = memtable.merge(token, key, record, logged, visible, on_change).map_err(|error| {
-                // The record is already in the log, so the write cannot be reported as simply not applied.
-                let reason = format!("cannot merge a logged record into the memtable: {error}");
-                self.log.close_permanently(reason.clone());
-                EngineError::Unconfirmed(reason)
-            })?;
+            let grown =
+                state.active.merge(token, key, record, logged, visible, on_change).map_err(|error| {
+                    // The record is already in the log, so the write cannot be reported as simply not applied.
+                    let reason = format!("cannot merge a logged record into the memtable: {error}");
+                    self.log.close_permanently(reason.clone());
+                    EngineError::Unconfirmed(reason)
+                })?;
 
             if let Some(recent) = recent {
                 recent.add(logged.0, changes.into_iter());

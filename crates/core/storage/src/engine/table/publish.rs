@@ -106,7 +106,7 @@ impl LsmTable {
         flushed: Option<&FrozenMemtable>,
     ) -> Result<(), EngineError> {
         // The gate serialises this read-modify-write of the state with `freeze`. It is not held during I/O.
-        let gate = self.gate.write();
+        let mut gate = self.gate.write();
         if gate.dropped {
             // `drop_table` has already subtracted this table's memtables from the total.
             return Err(EngineError::UnknownTable(self.id));
@@ -119,7 +119,7 @@ impl LsmTable {
         if let Some(flushed) = flushed {
             state.frozen.retain(|frozen| !Arc::ptr_eq(&frozen.memtable, &flushed.memtable));
         }
-        self.state.store(Arc::new(state));
+        self.set_state(&mut gate, state);
         Ok(())
     }
 
