@@ -29,6 +29,11 @@ pub(crate) fn is_row(key: &[u8]) -> bool {
     split_member(key).is_some_and(|(_, suffix)| key::is_row(suffix))
 }
 
+/// Returns whether a key has the form of one of range tombstones.
+pub(crate) fn is_tombstones_key(key: &[u8]) -> bool {
+    matches!(split_member(key), Some((_, [key::TOMBSTONES, ..])))
+}
+
 /// Returns whether a key has the form of a partition's prefix.
 pub(crate) fn is_prefix(key: &[u8]) -> bool {
     matches!(key::split(key), Some(([_, _, _, ..], [])))
@@ -57,9 +62,7 @@ pub(crate) fn for_each_entry(
 pub(crate) fn check_key(key: &[u8], record: &[u8]) -> Result<(), EngineError> {
     let what = if key.is_empty() || key.len() > KEY_BYTES_MAX {
         "key length must be 1 to 65535 bytes"
-    } else if Record::is_range_tombstones(record)
-        && !matches!(split_member(key), Some((_, [key::TOMBSTONES, ..])))
-    {
+    } else if Record::is_range_tombstones(record) && !is_tombstones_key(key) {
         "the key is not one of range tombstones"
     } else {
         return Ok(());

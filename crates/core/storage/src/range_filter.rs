@@ -45,14 +45,22 @@ impl RangeFilter {
     /// Fails if the record is malformed.
     #[inline]
     pub fn apply<'a>(&'a mut self, key: &[u8], record: &'a [u8]) -> Result<Option<&'a [u8]>, EngineError> {
+        if self.deleted.is_empty() && self.unmerged.is_empty() && !Record::is_range_tombstones(record) {
+            return Ok(Some(record));
+        }
+        self.apply_tombstones(key, record)
+    }
+
+    fn apply_tombstones<'a>(
+        &'a mut self,
+        key: &[u8],
+        record: &'a [u8],
+    ) -> Result<Option<&'a [u8]>, EngineError> {
         if Record::is_range_tombstones(record) {
             return self.add(key, record).map(|()| Some(record));
         }
         if !self.unmerged.is_empty() {
             self.deleted.merge(&RangeTombstones::union(&std::mem::take(&mut self.unmerged)));
-        }
-        if self.deleted.is_empty() {
-            return Ok(Some(record));
         }
         let deleted = key.strip_prefix(self.prefix()).and_then(|suffix| self.deleted.deleted_at(suffix));
         let Some(deleted) = deleted else { return Ok(Some(record)) };

@@ -85,7 +85,7 @@ impl<'a> PartitionHead<'a> {
     }
 
     pub(super) fn add_memtable(&mut self, entries: &TokenEntries<'_>) -> Result<(), EngineError> {
-        if entries.has_only_rows() {
+        if entries.has_only_rows() || (self.statics.is_none() && !entries.has_tombstone_keys()) {
             return Ok(());
         }
         self.add(|from, direction| entries.cursor(from, direction))
@@ -217,6 +217,11 @@ impl<'a> PartitionHead<'a> {
     /// Returns the time of the latest range tombstone over the row `suffix`.
     pub(super) fn deleted_at(&self, suffix: &[u8]) -> Option<Hlc> {
         self.records.values().filter_map(|deleted| deleted.deleted_at(suffix)).max()
+    }
+
+    /// Returns whether no range tombstone was found.
+    pub(super) fn is_empty(&self) -> bool {
+        self.records.is_empty()
     }
 
     /// Returns the filter for the partition's rows.

@@ -118,8 +118,9 @@ pub(crate) fn lookup(
     if is_coverable
         && let Some(stored) = &record
         && let Some(head) = head
+        && let head = head.with_sstables(state, mode)?
+        && !head.is_empty()
     {
-        let head = head.with_sstables(state, mode)?;
         let visible = head.filter().apply(key, stored)?.map(|visible| share_or_copy(visible, stored));
         return Ok((visible, position.max(head.position)));
     }

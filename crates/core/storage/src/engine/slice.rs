@@ -147,17 +147,31 @@ impl<'a> RowReader<'a> {
         }
 
         let from = SeekPosition { token, key: member_key(prefix, direction.start(first)) };
-        let cursors = memtables.iter().map(|entries| Box::new(entries.cursor(&from.key, direction)));
-        let cursor = MergingCursor::with_direction(cursors, direction)?;
-
         if let Some(out) = out {
-            self.visit(cursor, |key, row| out.push(&key[prefix.len()..], row))?;
+            self.visit_memtables(memtables, &from.key, |key, row| out.push(&key[prefix.len()..], row))?;
             return Ok(CopiedRows::Done);
         }
 
         let mut batch = EntryBatch::default();
-        self.visit(cursor, |key, row| batch.push(token, key, row, EntryPositions::default()))?;
+        self.visit_memtables(memtables, &from.key, |key, row| {
+            batch.push(token, key, row, EntryPositions::default())
+        })?;
         Ok(CopiedRows::Many(from, batch))
+    }
+
+    /// Like [`RowReader::visit`], for the merged rows of `memtables` from the bound `from`.
+    fn visit_memtables(
+        &mut self,
+        memtables: &[TokenEntries<'_>],
+        from: &[u8],
+        visitor: impl FnMut(&[u8], &[u8]),
+    ) -> Result<(), EngineError> {
+        let direction = self.direction;
+        if let [only] = memtables {
+            return self.visit(only.cursor(from, direction), visitor);
+        }
+        let cursors = memtables.iter().map(|entries| Box::new(entries.cursor(from, direction)));
+        self.visit(MergingCursor::with_direction(cursors, direction)?, visitor)
     }
 
     fn read_sstables(
@@ -218,6 +232,8 @@ impl<'a> RowReader<'a> {
         let mut rows = 0;
         let mut bytes = 0;
         let mut hidden = 0;
+        // Whether the cursor has reached the first of `ranges`.
+        let mut is_wanted = false;
         // Takes effect only if more may follow, which saves the coordinator a read that finds nothing.
         let mut limit: Option<Cut> = None;
 
@@ -225,10 +241,13 @@ impl<'a> RowReader<'a> {
             let is_read = |suffix: &&[u8]| self.cut.as_ref().is_none_or(|cut| cut.includes(suffix));
             let Some(suffix) = cursor.key().strip_prefix(prefix).filter(is_read) else { break };
             let is_passed = |range: &KeyRange| !direction.precedes(suffix, direction.end(range));
-            direction.skip_while(&mut ranges, is_passed);
+            if direction.first(ranges).is_some_and(is_passed) {
+                direction.skip_while(&mut ranges, is_passed);
+                is_wanted = false;
+            }
             let Some(start) = direction.first(ranges).map(|range| direction.start(range)) else { break };
 
-            let is_wanted = !direction.precedes(suffix, start);
+            is_wanted = is_wanted || !direction.precedes(suffix, start);
             if is_wanted && let Some(row) = self.filter.apply(cursor.key(), cursor.record())? {
                 if limit.is_some() {
                     self.cut = limit.take();

@@ -72,6 +72,7 @@ impl ArenaEntryHeader {
         out[18..26].copy_from_slice(&self.positions.changed.0.to_le_bytes());
     }
 
+    #[inline]
     fn read(bytes: &[u8; HEADER_BYTES]) -> ArenaEntryHeader {
         let read_u32 =
             |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
@@ -212,19 +213,29 @@ impl Arena {
         }
     }
 
+    #[inline]
     pub(super) fn header(&self, at: ArenaAddress) -> ArenaEntryHeader {
-        let chunk = &self.chunks[at.chunk()];
-        ArenaEntryHeader::read(
-            chunk[at.offset()..].first_chunk().expect("an arena address must point at an entry header"),
-        )
+        self.entry(at).0
     }
 
     pub(super) fn set_header(&mut self, at: ArenaAddress, header: &ArenaEntryHeader) {
         header.write(&mut self.chunks[at.chunk()][at.offset()..]);
     }
 
+    #[inline]
     pub(super) fn key(&self, at: ArenaAddress) -> &[u8] {
-        &self.chunks[at.chunk()][at.offset() + HEADER_BYTES..][..self.header(at).key_bytes as usize]
+        self.entry(at).1
+    }
+
+    /// Returns an entry's header, its key, and the rest of its chunk, which begins with the record unless the entry has
+    /// operands.
+    #[inline(always)]
+    pub(super) fn entry(&self, at: ArenaAddress) -> (ArenaEntryHeader, &[u8], &[u8]) {
+        let entry = self.chunks[at.chunk()][at.offset()..].split_first_chunk();
+        let (header, rest) = entry.expect("an arena address must point at an entry header");
+        let header = ArenaEntryHeader::read(header);
+        let (key, rest) = rest.split_at(header.key_bytes.into());
+        (header, key, rest)
     }
 
     #[inline]

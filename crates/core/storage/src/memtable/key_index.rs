@@ -8,7 +8,7 @@
 //! key the four bytes after the prefix that all share (Graefe and Larson, "B-tree Indexes and CPU Caches", 2001).
 
 use super::arena::{Arena, ArenaAddress};
-use crate::members::is_row;
+use crate::members::{is_row, is_tombstones_key};
 use dunlin_types::Hlc;
 use dunlin_types::record::raw::RecordView;
 use smallvec::SmallVec;
@@ -84,6 +84,8 @@ pub(super) struct KeyIndex {
     pub(super) written_max: Hlc,
     /// Whether no entry is a static row or a record of range tombstones.
     pub(super) has_only_rows: bool,
+    /// Whether a key has the form of one of range tombstones.
+    pub(super) has_tombstone_keys: bool,
 }
 
 /// Place at which a key is, or would be inserted.
@@ -102,7 +104,14 @@ impl KeyIndex {
     pub(super) fn new(arena: &Arena, first: ArenaAddress, record: &RecordView) -> KeyIndex {
         let RecordView { written_min, written_max, .. } = *record;
         let leaves = vec![KeyLeaf::new(arena, vec![first], written_max)];
-        KeyIndex { leaves, written_min, written_max, has_only_rows: is_row(arena.key(first)) }
+        let key = arena.key(first);
+        KeyIndex {
+            leaves,
+            written_min,
+            written_max,
+            has_only_rows: is_row(key),
+            has_tombstone_keys: is_tombstones_key(key),
+        }
     }
 
     pub(super) fn find(&self, arena: &Arena, key: &[u8]) -> KeySlot {
@@ -123,7 +132,10 @@ impl KeyIndex {
     pub(super) fn put(&mut self, arena: &Arena, slot: KeySlot, at: ArenaAddress, record: &RecordView) {
         self.written_min = self.written_min.min(record.written_min);
         self.written_max = self.written_max.max(record.written_max);
-        self.has_only_rows &= is_row(arena.key(at));
+        if slot.found.is_none() {
+            self.has_only_rows &= is_row(arena.key(at));
+            self.has_tombstone_keys |= is_tombstones_key(arena.key(at));
+        }
 
         if slot.offset == LEAF_ENTRIES_MAX {
             // An append leaves the full leaf as it is.

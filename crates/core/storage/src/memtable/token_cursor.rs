@@ -5,6 +5,7 @@ use super::key_index::{KeyIndex, KeyLeaf, KeySlot};
 use crate::LogPosition;
 use crate::cursor::{ANY_TIME, Cursor, Direction};
 use crate::error::EngineError;
+use crate::members::is_tombstones_key;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::record::raw::{self, RecordView};
 use dunlin_types::{Hlc, Record, Token};
@@ -88,6 +89,14 @@ impl<'a> TokenEntries<'a> {
         matches!(self.keys, TokenKeys::Many(index) if index.has_only_rows)
     }
 
+    /// Returns whether a key has the form of one of range tombstones.
+    pub(crate) fn has_tombstone_keys(&self) -> bool {
+        match self.keys {
+            TokenKeys::One(&at) => is_tombstones_key(self.arena.key(at)),
+            TokenKeys::Many(index) => index.has_tombstone_keys,
+        }
+    }
+
     /// Returns a range that contains all write times of the entries.
     pub(crate) fn written(&self) -> RangeInclusive<Hlc> {
         match self.keys {
@@ -152,17 +161,17 @@ pub(crate) struct TokenCursor<'a> {
 
 impl TokenCursor<'_> {
     /// Like [`Cursor::advance`], which cannot fail here.
-    #[inline]
+    #[inline(always)]
     pub(super) fn step(&mut self) -> bool {
         if self.entries.is_empty() {
             self.next_leaf();
         }
         let Some(&at) = self.direction.take(&mut self.entries) else { return false };
-        let header = self.arena.header(at);
-        self.key = self.arena.key(at);
+        let (header, key, rest) = self.arena.entry(at);
+        self.key = key;
         self.operand_row = self.arena.operand_row(&header);
         if self.operand_row.is_none() {
-            self.record = self.arena.record(at, &header);
+            self.record = &rest[..header.record_bytes as usize];
         }
         self.positions = header.positions;
         true
@@ -189,6 +198,7 @@ impl TokenCursor<'_> {
 }
 
 impl Cursor for TokenCursor<'_> {
+    #[inline]
     fn advance(&mut self) -> Result<bool, EngineError> {
         Ok(self.step())
     }
