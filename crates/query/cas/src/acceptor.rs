@@ -252,7 +252,7 @@ impl AcceptorStep<'_> {
             );
             self.vote = promised.map(|()| PaxosVote { state: stored, ..PaxosVote::default() });
             return if promised.is_ok() {
-                records.merge(at.table, at.key, &CheckedRecord::parse(record.bytes())?)
+                records.merge(at.table, at.key, &record.checked())
             } else {
                 Ok(())
             };
@@ -274,7 +274,7 @@ impl AcceptorStep<'_> {
                 "invariant P7: a superseded proposal does not replace its successor"
             );
             // Written even if it changes nothing, because the stored state may not be durable yet.
-            records.merge(at.table, at.key, &CheckedRecord::parse(record.bytes())?)?;
+            records.merge(at.table, at.key, &record.checked())?;
             if is_highest {
                 // Invariant P8: purging learns of the changes before the vote is sent.
                 self.core.unfinished.note(at, record.oldest_change());

@@ -5,6 +5,7 @@
 
 use super::bundle::read_members;
 use super::decoded::Record;
+use super::paxos_state::PaxosRecord;
 use super::raw::{
     JoinResult, RecordView, has_only_later_siblings, is_last_write_wins, join, join_paxos, latest_value,
 };
@@ -115,6 +116,14 @@ impl<'a> CheckedRecord<'a> {
     #[inline]
     pub fn entries(&self) -> &[CheckedEntry<'a>] {
         if self.is_bundle() { &self.members } else { std::slice::from_ref(&self.whole) }
+    }
+}
+
+impl PaxosRecord {
+    /// Returns the record with its summary, without parsing it again.
+    #[inline]
+    pub fn checked(&self) -> CheckedRecord<'_> {
+        CheckedRecord::new(self.bytes(), RecordView::of_acceptor(&self.summary()), Vec::new())
     }
 }
 

@@ -6,12 +6,13 @@
 
 use super::bundle::{BundleMember, member_records, read_members};
 use super::decoded::{LwwRecord, Record};
-use super::paxos_state::{PaxosView, merged_parts, parts};
+use super::paxos_state::{PaxosView, RawChanges, merged_parts, parts};
 use super::range_tombstones::RangeTombstones;
 use super::row::{RawRow, is_single_cell, overwrites, put_insert};
 use super::siblings::{SiblingSet, SiblingValue};
 use super::value::{Origin, RawValue, RecordValue};
 use crate::codec::{ByteReader, DecodeError};
+use crate::paxos::AcceptorState;
 use crate::time::{Hlc, Micros};
 use crate::version::{DOT_BYTES_MIN, read_dot};
 use std::cell::RefCell;
@@ -90,13 +91,7 @@ impl RecordView {
                 }
                 view.oldest_deletion = view.oldest_deletion.map(|at| at.max(ranges.local_deletion_time));
             }
-            Record::PAXOS => {
-                let state = PaxosView::parse(bytes)?.state;
-                let data = state.has_changes().then_some(bytes);
-                let written = state.latest_time();
-                view.add(RawValue { origin: Origin::Client, written, expires: None, data });
-                return Ok(view);
-            }
+            Record::PAXOS => return Ok(RecordView::of_acceptor(&PaxosView::parse(bytes)?.state)),
             Record::BUNDLE => {
                 read_members(&mut reader, |_, member| {
                     view.add_member(&RecordView::parse(member)?);
@@ -128,6 +123,15 @@ impl RecordView {
             view.add(RawValue::new(Origin::Client, value));
         }
         view.finish()
+    }
+
+    /// Returns the view of the record of an acceptor's state. It is a tombstone unless the state has changes.
+    #[inline]
+    pub(super) fn of_acceptor(state: &AcceptorState<RawChanges<'_>>) -> RecordView {
+        let mut view = RecordView::EMPTY;
+        let data = state.has_changes().then_some(&[][..]);
+        view.add(RawValue { origin: Origin::Client, written: state.latest_time(), expires: None, data });
+        view
     }
 
     /// Returns the view of a bundle whose members have these views.

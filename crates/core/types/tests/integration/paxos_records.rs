@@ -109,6 +109,7 @@ proptest! {
     fn only_a_state_without_changes_is_a_tombstone(state in state()) {
         let deleted = (!state.summary().has_changes()).then(|| state.summary().latest_time());
         prop_assert_eq!(state.oldest_change().is_none(), deleted.is_some());
+        prop_assert_eq!(*state.checked().view(), encoded(&state).view().unwrap());
         let (view, record) = (encoded(&state).view().unwrap(), Record::Paxos(state));
         prop_assert_eq!([view.purgeable_at(), view.oldest_deletion, record.with_checked(|record| record.view().oldest_deletion).unwrap()], [deleted; 3]);
         prop_assert_eq!([view.tombstone, record.is_tombstone()], [deleted.is_some(); 2]);
