@@ -5,7 +5,7 @@
 //! or marked `serde_bytes`; otherwise they are encoded element by element.
 
 use bytes::{Bytes, BytesMut};
-use dunlin_types::codec::with_shared_input;
+use dunlin_types::codec::{ByteReader, DecodeError, with_shared_input};
 use dunlin_types::limits::MESSAGE_BYTES_MAX;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -51,29 +51,43 @@ pub enum CodecError {
     },
 }
 
+impl From<DecodeError> for CodecError {
+    #[cold]
+    fn from(error: DecodeError) -> CodecError {
+        CodecError::Malformed(error.to_string())
+    }
+}
+
 /// Serialises a value into a message.
 ///
 /// # Panics
 ///
 /// Panics if the type's `Serialize` implementation fails. That would be a bug; no protocol type fails.
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Bytes {
-    encode_with_prefix(&[], value)
+    encode_with(|out| append(out, value))
 }
 
-/// Serialises a value after a raw byte prefix. The result equals the encoding of a struct whose first fields
-/// are byte arrays, but serde would write those byte by byte, which costs more than the rest of a request.
+/// Appends a value to a message.
 ///
 /// # Panics
 ///
 /// Panics in the same case as [`encode`].
-pub fn encode_with_prefix<T: Serialize + ?Sized>(prefix: &[u8], value: &T) -> Bytes {
+pub fn append<T: Serialize + ?Sized>(out: &mut Vec<u8>, value: &T) {
+    bincode::serde::encode_into_std_write(value, &mut MessageWriter(out), bincode::config::standard())
+        .expect("writing to memory cannot fail, and the protocol's types serialise");
+}
+
+/// Returns a message of the version byte and what `write` appends to it.
+#[inline]
+pub fn encode_with(write: impl FnOnce(&mut Vec<u8>)) -> Bytes {
     let mut out = SCRATCH.take();
     out.clear();
     out.push(VERSION);
-    out.extend_from_slice(prefix);
-    bincode::serde::encode_into_std_write(value, &mut MessageWriter(&mut out), bincode::config::standard())
-        .expect("writing to memory cannot fail, and the protocol's types serialise");
+    write(&mut out);
+    into_message(out)
+}
 
+fn into_message(out: Vec<u8>) -> Bytes {
     // A large message takes the buffer with it. Small ones are copied, so that many share one allocation.
     if out.len() > SMALL_BYTES {
         return Bytes::from(out);
@@ -89,7 +103,15 @@ pub fn encode_with_prefix<T: Serialize + ?Sized>(prefix: &[u8], value: &T) -> By
     bytes
 }
 
-/// Writer that leaves room after a large field. The next small one would otherwise double the buffer and copy it.
+/// Reserves space for a large field, with room after it. The next small one would otherwise double the buffer and copy it.
+#[inline]
+pub fn reserve_field(out: &mut Vec<u8>, bytes: usize) {
+    if bytes > SMALL_BYTES {
+        out.reserve(bytes + SHARED_BYTES);
+    }
+}
+
+/// Writer that [reserves](reserve_field) the space for each field.
 struct MessageWriter<'a>(&'a mut Vec<u8>);
 
 impl io::Write for MessageWriter<'_> {
@@ -100,9 +122,7 @@ impl io::Write for MessageWriter<'_> {
 
     #[inline]
     fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
-        if bytes.len() > SMALL_BYTES {
-            self.0.reserve(bytes.len() + SHARED_BYTES);
-        }
+        reserve_field(self.0, bytes.len());
         self.0.extend_from_slice(bytes);
         Ok(())
     }
@@ -128,27 +148,34 @@ thread_local! {
 ///
 /// Fails if the message is empty, has another version, is malformed, or has trailing bytes.
 pub fn decode<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, CodecError> {
-    decode_with_prefix::<0, T>(bytes).map(|(_, value)| value)
+    decode_rest(bytes, &open(bytes)?)
 }
 
-/// Deserialises a message written by [`encode_with_prefix`], returning its `N`-byte prefix and the value.
+/// Returns a reader of what follows the version byte of a message.
 ///
 /// # Errors
 ///
-/// Fails if the message is empty, has another version, is truncated or malformed, or has trailing bytes.
-pub fn decode_with_prefix<const N: usize, T: DeserializeOwned>(
-    bytes: &Bytes,
-) -> Result<([u8; N], T), CodecError> {
-    let (&version, body) = bytes.split_first().ok_or(CodecError::Empty)?;
-    if version != VERSION {
-        return Err(CodecError::Version { found: version });
+/// Fails if the message is empty or has another version.
+#[inline]
+pub fn open(message: &Bytes) -> Result<ByteReader<'_>, CodecError> {
+    let mut reader = ByteReader::new(message);
+    match reader.u8("version") {
+        Ok(VERSION) => Ok(reader),
+        Ok(found) => Err(CodecError::Version { found }),
+        Err(_) => Err(CodecError::Empty),
     }
-    let (prefix, body) =
-        body.split_first_chunk::<N>().ok_or_else(|| CodecError::Malformed("truncated".into()))?;
+}
 
+/// Like [`decode`], for the part of a message that its `reader` has not read.
+///
+/// # Errors
+///
+/// Fails if that part is truncated or malformed, or has trailing bytes.
+pub fn decode_rest<T: DeserializeOwned>(message: &Bytes, reader: &ByteReader<'_>) -> Result<T, CodecError> {
+    let body = &message[message.len() - reader.remaining()..];
     let standard = bincode::config::standard();
     // bincode's limit is a const generic, so choose between fixed tiers by input size.
-    let decoded = with_shared_input(bytes, || {
+    let decoded = with_shared_input(message, || {
         if body.len() <= SMALL_BYTES {
             bincode::serde::decode_from_slice(body, standard.with_limit::<SMALL_LIMIT>())
         } else if body.len() <= LARGE_BYTES {
@@ -160,7 +187,7 @@ pub fn decode_with_prefix<const N: usize, T: DeserializeOwned>(
 
     let (value, used): (T, usize) = decoded.map_err(|error| CodecError::Malformed(error.to_string()))?;
     match body.len() - used {
-        0 => Ok((*prefix, value)),
+        0 => Ok(value),
         extra => Err(CodecError::Trailing { extra }),
     }
 }

@@ -16,9 +16,12 @@ pub mod scan;
 pub mod stream;
 pub mod trace;
 pub mod watch;
+mod wire;
 mod write;
 
 pub use rejection::ReplicaRejection;
+pub(crate) use wire::RequestRef;
+pub use wire::{RequestHead, RequestKind};
 pub use write::{
     IdempotentWrite, KnownWrite, Lookup, MergeReason, MergeRequest, RequestId, RequestIdLookup,
     SiblingOutcome, SiblingWrite, WaitLimit, WriteMark,
@@ -27,15 +30,14 @@ pub use write::{
 use crate::replica::store::SnapshotRequest;
 use bytes::Bytes;
 use dunlin_ring::Fence;
-use dunlin_transport::codec::{self, CodecError};
 use dunlin_types::partition::Slice;
 use dunlin_types::{
-    ClusterError, Hlc, HostId, Key, KeyAddress, Position, RecordBytes, RecordPage, TableId, TokenRange,
+    ClusterError, Hlc, HostId, KeyAddress, Position, RecordBytes, RecordPage, TableId, TokenRange,
 };
 use hints::{BatchLogRequest, HintsRequest, HintsResponse};
 use repair::{RepairRequest, RepairResponse};
 use serde::{Deserialize, Serialize};
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 /// Revision of the internode protocol, including membership messages. Released messages never change. A new
 /// variant increments the revision, and is sent only once [`crate::view::View::revision`] has reached it.
@@ -209,61 +211,6 @@ pub enum ReplicaResponse {
     Reset(Result<reset::ResetStatus, String>),
 }
 
-/// Borrowed form of the first three [`ReplicaRequest`] variants, for senders that may need to resend the
-/// request. The variant order must match, because both types share one encoding.
-#[derive(Clone, Copy, Debug, Serialize)]
-pub(crate) enum RequestRef<'a> {
-    Coordinate(&'a SiblingWrite, WaitLimit),
-    Merge(&'a MergeRequest),
-    Read { at: KeyAddress<&'a Key>, wanted: ReplicaReadKind, slice: Option<&'a Slice> },
-}
-
-impl RequestRef<'_> {
-    /// Encodes the request exactly as [`Envelope::encode`] would.
-    pub(crate) fn encode(self, from: HostId, fence: Fence) -> Bytes {
-        codec::encode_with_prefix(&from.0, &(fence, self))
-    }
-}
-
-impl Envelope {
-    /// Encodes the envelope for the transport.
-    pub fn encode(&self) -> Bytes {
-        codec::encode_with_prefix(&self.from.0, &(&self.fence, &self.request))
-    }
-
-    /// Decodes an envelope received from the transport.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the bytes are truncated or malformed.
-    pub fn decode(bytes: &Bytes) -> Result<Envelope, CodecError> {
-        let (from, (fence, request)) = codec::decode_with_prefix(bytes)?;
-        Ok(Envelope { from: HostId(from), fence, request })
-    }
-}
-
-impl ReplicaResponse {
-    /// Encodes the response for the transport.
-    pub fn encode(&self) -> Bytes {
-        /// Cached encoding of the response to almost every write.
-        static MERGED: LazyLock<Bytes> =
-            LazyLock::new(|| codec::encode(&ReplicaResponse::Merged { superseded_by: None }));
-        match self {
-            ReplicaResponse::Merged { superseded_by: None } => MERGED.clone(),
-            other => codec::encode(other),
-        }
-    }
-
-    /// Decodes a response received from the transport.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the bytes are truncated or malformed.
-    pub fn decode(bytes: &Bytes) -> Result<ReplicaResponse, CodecError> {
-        codec::decode(bytes)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::hints::{Hint, HintOutcome, HintsPurpose};
@@ -272,8 +219,8 @@ mod tests {
     use dunlin_ring::LayoutStamp;
     use dunlin_types::record::SiblingSet;
     use dunlin_types::{
-        Actor, Consistency, Context, Dot, Durability, Generation, Micros, Record, RecordValue, ScannedRecord,
-        Token,
+        Actor, Consistency, Context, Dot, Durability, Generation, Key, Micros, Record, RecordValue,
+        ScannedRecord, Token,
     };
     use proptest::prelude::*;
 
@@ -375,11 +322,6 @@ mod tests {
         for request in requests {
             let envelope = envelope(request);
             assert_eq!(Envelope::decode(&envelope.encode()).unwrap(), envelope);
-            assert_eq!(
-                envelope.encode(),
-                codec::encode(&envelope),
-                "the encoding equals the derived encoding of the struct"
-            );
             if let ReplicaRequest::Coordinate(request, limit) = &envelope.request {
                 assert_eq!(
                     RequestRef::Coordinate(request, *limit).encode(envelope.from, envelope.fence),
@@ -388,7 +330,7 @@ mod tests {
             }
         }
         let (at, wanted) =
-            (KeyAddress { table: TableId(1), token: Token(2), key: &key }, ReplicaReadKind::Digest);
+            (KeyAddress { table: TableId(1), token: Token(2), key: key.as_bytes() }, ReplicaReadKind::Digest);
         let owned = KeyAddress { table: at.table, token: at.token, key: key.clone() };
         let read = envelope(ReplicaRequest::Read(ReadRequest { at: owned, wanted, slice: None }));
         assert_eq!(RequestRef::Read { at, wanted, slice: None }.encode(read.from, read.fence), read.encode());
@@ -412,6 +354,7 @@ mod tests {
             ReplicaResponse::Record(None),
             ReplicaResponse::Record(Some(RecordBytes::from_record(&record(vec![3; 300])))),
             ReplicaResponse::Digest(Some([4; 16])),
+            ReplicaResponse::Digest(None),
             ReplicaResponse::Page(RecordPage { entries: vec![entry], more: true, resume: None }),
             ReplicaResponse::Rejected(ReplicaRejection::StaleLayout(LayoutStamp { version: 4, digest: 5 })),
             ReplicaResponse::Hints(HintsResponse {
@@ -422,6 +365,33 @@ mod tests {
         ];
         for response in responses {
             assert_eq!(ReplicaResponse::decode(&response.encode()).unwrap(), response);
+        }
+    }
+
+    #[test]
+    fn every_flag_of_a_merge_or_read_round_trips() {
+        let ReplicaRequest::Merge(plain) = merge("k", vec![1]).request else { unreachable!() };
+        let id = IdempotentWrite { id: [3; 16], mark: WriteMark::Time(Micros(4)) };
+        let mut requests = Vec::new();
+        for is_set in [false, true] {
+            use MergeReason::{Repair, Restore, TimestampedWrite, Write};
+            for reason in [Write, Repair, TimestampedWrite, Restore] {
+                for durability in [Durability::Synced, Durability::Buffered] {
+                    let idempotent = is_set.then_some(id);
+                    let merge = MergeRequest { reason, durability, idempotent, ..plain.clone() };
+                    requests.push(ReplicaRequest::Merge(merge));
+                }
+            }
+            for wanted in [ReplicaReadKind::Record, ReplicaReadKind::Digest, ReplicaReadKind::Versions] {
+                let slice = is_set.then(|| Slice::new(Default::default()));
+                requests.push(ReplicaRequest::Read(ReadRequest { at: plain.at.clone(), wanted, slice }));
+            }
+        }
+
+        for envelope in requests.into_iter().map(envelope) {
+            let encoded = envelope.encode();
+            assert_eq!(Envelope::decode(&encoded).unwrap(), envelope);
+            assert!(Envelope::decode(&[&encoded[..], &[0]].concat().into()).is_err(), "{envelope:?}");
         }
     }
 

@@ -24,7 +24,7 @@ use dunlin_types::partition::Slice;
 use dunlin_types::partition::key::STATICS;
 use dunlin_types::runtime::{MaybeReady, boxed};
 use dunlin_types::{
-    ClusterError, Consistency, Context as Seen, ErrorCode, HostId, Key, KeyAddress, Micros, MonoTime, Record,
+    ClusterError, Consistency, Context as Seen, ErrorCode, HostId, Key, KeyRef, Micros, MonoTime, Record,
     RecordBytes, ReplicaOutcome,
 };
 use smallvec::SmallVec;
@@ -129,7 +129,7 @@ impl Coordinator {
 
 /// Request for one replica's record or its digest.
 pub(super) struct ReadCall<'a> {
-    at: KeyAddress<&'a Key>,
+    at: KeyRef<'a>,
     slice: Option<&'a Slice>,
     wanted: ReplicaReadKind,
 }
@@ -170,8 +170,7 @@ impl Call for ReadCall<'_> {
     }
 
     fn local(&self, core: &Arc<ReplicationCore>) -> Option<LocalRead> {
-        let KeyAddress { table, token, key } = self.at;
-        Some(LocalRead(core.local.read(KeyAddress { table, token, key: key.as_bytes() }, self.slice)))
+        Some(LocalRead(core.local.read(self.at, self.slice)))
     }
 }
 
@@ -508,7 +507,7 @@ impl<'a> ReadExecutor<'a> {
     }
 
     fn query(&mut self, replicas: Mask, wanted: ReplicaReadKind, now: MonoTime) {
-        let call = ReadCall { at: self.target.address(self.key), slice: self.slice, wanted };
+        let call = ReadCall { at: self.target.address(self.key.as_bytes()), slice: self.slice, wanted };
         self.fanout.send(replicas, &call, now);
     }
 
