@@ -10,13 +10,13 @@ use crate::stall::{Progress, StallMonitor};
 use arc_swap::ArcSwap;
 use dunlin_ranges::Ranges;
 use dunlin_replication::load::latencies::{BOUNDS_US, seconds};
-use dunlin_replication::replica::store::{StoreError, StoreFuture, WriteObserver};
+use dunlin_replication::replica::durability::LogWait;
+use dunlin_replication::replica::store::{DurabilityFuture, StoreError, WriteObserver};
 use dunlin_storage::{Engine, LockedToken, LogPosition};
 use dunlin_types::runtime::SharedRuntime;
 use dunlin_types::{CheckedRecord, Durability, KeyRef, MonoTime, TableId, TokenRange};
 use parking_lot::Mutex;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
-use std::future::ready;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -108,50 +108,26 @@ impl StoreCore {
         self.stop_writes();
         let last = self.engine.commit().map(drop).map_err(StoreError::from);
         self.complete_waiters();
+        self.close_waiters();
         last
     }
 
     /// Waits until `position` is fsynced or written to the OS, as `durability` requires.
+    #[inline]
     pub(crate) fn wait(
         &self,
         position: LogPosition,
         durability: Durability,
-        queue: &CommitQueue,
-    ) -> StoreFuture<()> {
-        if self.has_reached(position, durability) {
-            Box::pin(ready(Ok(())))
-        } else {
-            self.add_waiter(position, durability, queue)
-        }
-    }
-
-    pub(crate) fn has_reached(&self, position: LogPosition, durability: Durability) -> bool {
-        match durability {
-            Durability::Synced => self.engine.durable() >= position,
-            Durability::Buffered => self.engine.written() >= position,
-        }
-    }
-
-    /// Waits for a position that the commit log had not reached a moment ago.
-    pub(crate) fn add_waiter(
-        &self,
-        position: LogPosition,
-        durability: Durability,
-        queue: &CommitQueue,
-    ) -> StoreFuture<()> {
-        let Some(waiting) = queue.waiters.add(position, durability) else {
-            // Not `Overloaded`: a write that gets here is already applied and may still become durable.
-            let error = StoreError::Unconfirmed("too many requests are waiting for the commit log".into());
-            return Box::pin(ready(Err(error)));
+        queue: &Arc<CommitQueue>,
+    ) -> DurabilityFuture {
+        let reached = match durability {
+            Durability::Synced => self.engine.durable(),
+            Durability::Buffered => self.engine.written(),
         };
-        // The committer would not complete this waiter after a commit log failure, or if the store's last commit
-        // has just ended.
-        if self.engine.accepts_writes() && !self.has_reached(position, durability) {
-            queue.request_commit();
-        } else {
-            self.complete(queue);
+        if reached >= position {
+            return DurabilityFuture::ready(Ok(()));
         }
-        Box::pin(async move { waiting.await.unwrap_or(Err(StoreError::Stopping)) })
+        DurabilityFuture::Log(LogWait::new(queue.clone(), position, durability))
     }
 
     /// Merges a record without waiting for durability, and returns its commit log position.
@@ -264,14 +240,33 @@ impl StoreCore {
         if served > 0 {
             self.meters.batch.observe(served as f64);
         }
-        if let Some(reason) = self.engine.failure() {
-            // These writes are already applied, so they must not be reported as rejected.
-            queue.waiters.fail(&match StoreError::from(reason.clone()) {
-                StoreError::Overloaded => StoreError::Unconfirmed(reason.to_string()),
-                other => other,
-            });
+        if let Some(error) = self.log_failure() {
+            queue.waiters.fail(error);
         }
         served
+    }
+
+    /// Returns the error for the waiting requests, if the commit log has failed.
+    fn log_failure(&self) -> Option<StoreError> {
+        let reason = self.engine.failure()?;
+        // Their writes are already applied, so they must not be reported as rejected.
+        Some(match StoreError::from(reason.clone()) {
+            StoreError::Overloaded => StoreError::Unconfirmed(reason.to_string()),
+            other => other,
+        })
+    }
+
+    /// Fails the requests that wait or will wait for a position which the commit log has not reached.
+    fn close_waiters(&self) {
+        for queue in self.queues.load().iter() {
+            queue.waiters.close(self.log_failure().unwrap_or(StoreError::Stopping));
+        }
+    }
+}
+
+impl Drop for StoreCore {
+    fn drop(&mut self) {
+        self.close_waiters();
     }
 }
 

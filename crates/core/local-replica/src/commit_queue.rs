@@ -2,9 +2,11 @@
 //! therefore share no lock in the store, and a commit wakes each worker at most once.
 
 use super::waiters::Waiters;
+use dunlin_replication::replica::durability::{AwaitedPosition, LogWaitQueue};
 use dunlin_replication::replica::store::StoreError;
 use parking_lot::{RwLock, RwLockReadGuard};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Poll, Waker};
 use tokio::sync::Notify;
 
 /// The requests of one worker that wait for the commit log.
@@ -62,7 +64,7 @@ impl CommitQueue {
 
     /// Wakes the committer. A wakeup costs more than a write, so under load it is done once for all writes in
     /// the same event-loop iteration, by the task that awaits `requested` (invariant E4).
-    pub(super) fn request_commit(&self) {
+    fn request_commit(&self) {
         match self.batch.load(Ordering::Relaxed) {
             0 | 1 => (self.wake)(),
             _ => self.requested.notify_one(),
@@ -73,5 +75,16 @@ impl CommitQueue {
     pub(super) fn record_batch(&self, completed: usize) {
         let decayed = self.batch.load(Ordering::Relaxed) / 2;
         self.batch.store(completed.max(decayed), Ordering::Relaxed);
+    }
+}
+
+impl LogWaitQueue for CommitQueue {
+    fn poll_position(&self, awaited: &mut AwaitedPosition, waker: &Waker) -> Poll<Result<(), StoreError>> {
+        let is_new = awaited.ticket.is_none();
+        let result = self.waiters.poll(awaited, waker);
+        if is_new && result.is_pending() {
+            self.request_commit();
+        }
+        result
     }
 }

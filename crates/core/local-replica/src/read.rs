@@ -95,7 +95,7 @@ impl StoreCore {
         &self,
         at: KeyRef<'_>,
         EngineRead { record, visible_at }: EngineRead,
-        queue: &CommitQueue,
+        queue: &Arc<CommitQueue>,
     ) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
         let record = record.map(RecordBytes::new).inspect(|record| self.large.note_read(at, record));
         if visible_at <= self.engine.durable() {

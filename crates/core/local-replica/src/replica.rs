@@ -309,10 +309,10 @@ impl ReplicaStore for StoreHandle {
         self.core.backpressure.delay(runtime, table, bytes)
     }
 
-    fn merge(&self, at: KeyRef<'_>, record: &CheckedRecord<'_>, durability: Durability) -> StoreFuture<()> {
+    fn merge(&self, at: KeyRef<'_>, record: &CheckedRecord<'_>, durability: Durability) -> DurabilityFuture {
         match self.core.apply_merge(at, record, durability, &self.queue) {
             Ok(position) => self.core.wait(position, durability, &self.queue),
-            Err(error) => Box::pin(ready(Err(error))),
+            Err(error) => DurabilityFuture::ready(Err(error)),
         }
     }
 
@@ -355,7 +355,7 @@ impl ReplicaStore for StoreHandle {
         Ok(match durability {
             Durability::Synced => core.wait(records.position, durability, &self.queue),
             // Writing them now would wake the committer, and keep the next commit from using direct I/O.
-            Durability::Buffered => Box::pin(ready(Ok(()))),
+            Durability::Buffered => DurabilityFuture::ready(Ok(())),
         })
     }
 

@@ -3,6 +3,7 @@
 use crate::commit::StoreCore;
 use crate::{Disk, table_options};
 use dunlin_ranges::Ranges;
+use dunlin_replication::replica::store::DurabilityFuture;
 use dunlin_storage::{Engine, EngineOptions};
 use dunlin_testkit::fs::MemFs;
 use dunlin_testkit::{InstantRuntime, run};
@@ -28,7 +29,8 @@ fn write_that_starts_to_wait_after_the_last_commit_completes() {
     let record = RecordBytes::from_record(&Record::Latest(LwwRecord::new(HostId([1; 16]), value)));
     let at = KeyRef::new(TableId(1), Token(7), "k");
     let position = core.apply_merge(at, &record.checked().unwrap(), Durability::Synced, &queue).unwrap();
-    assert!(!core.has_reached(position, Durability::Synced));
+    let wait = core.wait(position, Durability::Synced, &queue);
+    assert!(matches!(wait, DurabilityFuture::Log(_)));
     core.finish().unwrap();
-    assert_eq!(run(core.add_waiter(position, Durability::Synced, &queue)), Ok(()));
+    assert_eq!(run(wait), Ok(()));
 }

@@ -2,24 +2,53 @@
 
 use super::Mutex;
 use super::atomic::{AtomicU64, AtomicUsize, Ordering};
+use dunlin_replication::replica::durability::AwaitedPosition;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::LogPosition;
 use dunlin_types::Durability;
 use std::collections::VecDeque;
-use tokio::sync::oneshot;
+use std::task::{Poll, Waker};
 
 /// Maximum number of writes and reads waiting at once; further ones are rejected.
 const WAITING_MAX: usize = 65_536;
 
-type WaitResult = Result<(), StoreError>;
+struct Waiter {
+    position: LogPosition,
+    ticket: u64,
+    requests: usize,
+    waker: Waker,
+}
 
-/// Requests in the order of their positions, and then of their arrival. Most are added at the end.
-type WaiterQueue = VecDeque<(LogPosition, oneshot::Sender<WaitResult>)>;
+/// The waiters for one durability.
+#[derive(Default)]
+struct WaiterQueue {
+    /// In the order of their positions, and then of their tickets. Most are added at the end.
+    waiters: VecDeque<Waiter>,
+    /// Position up to which the log was last seen to have this durability.
+    reached: LogPosition,
+}
+
+impl WaiterQueue {
+    /// Returns the index that a waiter has, or would have.
+    fn search(&self, position: LogPosition, ticket: u64) -> Result<usize, usize> {
+        match self.waiters.back() {
+            Some(last) if (last.position, last.ticket) >= (position, ticket) => {
+                self.waiters.binary_search_by_key(&(position, ticket), |other| (other.position, other.ticket))
+            }
+            _ => Err(self.waiters.len()),
+        }
+    }
+}
 
 #[derive(Default)]
 struct WaiterQueues {
     durable: WaiterQueue,
     written: WaiterQueue,
+    last_ticket: u64,
+    /// Error of the waiters that were last removed before their position was reached.
+    failure: Option<StoreError>,
+    /// Whether no further commit will come, so that new waiters fail too.
+    is_closed: bool,
 }
 
 /// Bounds of the positions in one queue. They are changed under the lock of the queues and read without it, so
@@ -52,38 +81,51 @@ impl PositionBounds {
 #[derive(Default)]
 pub(super) struct Waiters {
     queues: Mutex<WaiterQueues>,
+    /// Number of waiting requests. It is changed under the lock of the queues.
     count: AtomicUsize,
     durable: PositionBounds,
     written: PositionBounds,
 }
 
 impl Waiters {
-    /// Returns whether [`Waiters::add`] would fail now.
+    /// Returns whether a further waiter would fail now.
     pub(super) fn is_full(&self) -> bool {
-        self.count.load(Ordering::Relaxed) >= WAITING_MAX
+        self.count() >= WAITING_MAX
     }
 
-    /// Registers a request that waits for the commit log to reach `position`. Returns `None` if too many
-    /// requests are waiting.
-    pub(super) fn add(
-        &self,
-        position: LogPosition,
-        goal: Durability,
-    ) -> Option<oneshot::Receiver<WaitResult>> {
-        if self.is_full() {
-            return None;
-        }
-        let (sender, receiver) = oneshot::channel();
-        let mut queues = self.queues.lock();
-        let (queue, bounds) = match goal {
-            Durability::Synced => (&mut queues.durable, &self.durable),
-            Durability::Buffered => (&mut queues.written, &self.written),
+    /// Returns the result of a wait, if it has one. Otherwise keeps `waker` for that time. A wait without a ticket is
+    /// given one, and the caller must then wake the committer.
+    pub(super) fn poll(&self, awaited: &mut AwaitedPosition, waker: &Waker) -> Poll<Result<(), StoreError>> {
+        let AwaitedPosition { position, durability, requests, ticket } = *awaited;
+        let WaiterQueues { durable, written, last_ticket, failure, is_closed } = &mut *self.queues.lock();
+        let (queue, bounds) = match durability {
+            Durability::Synced => (durable, &self.durable),
+            Durability::Buffered => (written, &self.written),
         };
-        let at = queue.partition_point(|(other, _)| *other <= position);
-        queue.insert(at, (position, sender));
-        bounds.include(position);
-        self.count.fetch_add(1, Ordering::Relaxed);
-        Some(receiver)
+        if position <= queue.reached {
+            return Poll::Ready(Ok(()));
+        }
+
+        match queue.search(position, ticket.unwrap_or(u64::MAX)) {
+            Ok(at) => queue.waiters[at].waker.clone_from(waker),
+            Err(_) if ticket.is_some() || *is_closed => {
+                return Poll::Ready(Err(failure.clone().expect("only a failure ends a wait early")));
+            }
+            Err(_) if self.is_full() => {
+                // Not `Overloaded`: a write that gets here is already applied and may still become durable.
+                let reason = "too many requests are waiting for the commit log".into();
+                return Poll::Ready(Err(StoreError::Unconfirmed(reason)));
+            }
+            Err(at) => {
+                *last_ticket += 1;
+                awaited.ticket = Some(*last_ticket);
+                let waiter = Waiter { position, ticket: *last_ticket, requests, waker: waker.clone() };
+                queue.waiters.insert(at, waiter);
+                bounds.include(position);
+                self.count.store(self.count() + requests, Ordering::Relaxed);
+            }
+        }
+        Poll::Pending
     }
 
     /// Returns the number of waiting requests.
@@ -115,41 +157,57 @@ impl Waiters {
             || self.written.lowest.load(Ordering::Acquire) <= written.max(durable).0
     }
 
-    /// Wakes the waiters whose position has been reached, in order, and returns their number.
+    /// Wakes the waiters whose position has been reached, in order, and returns their number of requests.
     pub(super) fn complete(&self, durable: LogPosition, written: LogPosition) -> usize {
-        self.respond(durable, written.max(durable), &Ok(()))
+        self.wake(|queues| {
+            queues.durable.reached = queues.durable.reached.max(durable);
+            queues.written.reached = queues.written.reached.max(written).max(durable);
+            [queues.durable.reached, queues.written.reached]
+        })
     }
 
-    /// Completes all waiters with `error`.
-    pub(super) fn fail(&self, error: &StoreError) {
-        self.respond(LogPosition(u64::MAX), LogPosition(u64::MAX), &Err(error.clone()));
+    /// Ends all waits with `error`.
+    pub(super) fn fail(&self, error: StoreError) {
+        self.wake(|queues| {
+            queues.failure = Some(error);
+            [LogPosition(u64::MAX); 2]
+        });
     }
 
-    /// Sends `response` to the waiters up to the position of their queue, and returns their number.
-    fn respond(&self, durable: LogPosition, written: LogPosition, response: &WaitResult) -> usize {
+    /// Ends all waits with `error`, and also the later ones for a position that has not been reached.
+    pub(super) fn close(&self, error: StoreError) {
+        self.wake(|queues| {
+            queues.failure = Some(error);
+            queues.is_closed = true;
+            [LogPosition(u64::MAX); 2]
+        });
+    }
+
+    /// Wakes the waiters up to the positions that `update` returns for the two queues, and returns their number of
+    /// requests.
+    fn wake(&self, update: impl FnOnce(&mut WaiterQueues) -> [LogPosition; 2]) -> usize {
         let mut done = Vec::new();
+        let mut guard = self.queues.lock();
+        let queues = &mut *guard;
+        let [durable, written] = update(queues);
+        for (WaiterQueue { waiters, .. }, bounds, end) in
+            [(&mut queues.durable, &self.durable, durable), (&mut queues.written, &self.written, written)]
         {
-            let mut queues = self.queues.lock();
-            let queues = &mut *queues;
-            for (queue, bounds, reached) in
-                [(&mut queues.durable, &self.durable, durable), (&mut queues.written, &self.written, written)]
-            {
-                let count = queue.partition_point(|(position, _)| *position <= reached);
-                if count > 0 {
-                    done.extend(queue.drain(..count).map(|(_, sender)| sender));
-                    let lowest = queue.front().map_or(u64::MAX, |(position, _)| position.0);
-                    bounds.lowest.store(lowest, Ordering::Release);
-                }
+            let count = waiters.partition_point(|waiter| waiter.position <= end);
+            if count > 0 {
+                done.extend(waiters.drain(..count));
+                let lowest = waiters.front().map_or(u64::MAX, |waiter| waiter.position.0);
+                bounds.lowest.store(lowest, Ordering::Release);
             }
         }
+        let requests = done.iter().map(|waiter| waiter.requests).sum();
+        self.count.store(self.count() - requests, Ordering::Relaxed);
+        drop(guard);
 
         // Waking a request takes time, so it is done outside the lock.
-        let count = done.len();
-        self.count.fetch_sub(count, Ordering::Relaxed);
         for waiter in done {
-            // The request may have been cancelled.
-            let _ = waiter.send(response.clone());
+            waiter.waker.wake();
         }
-        count
+        requests
     }
 }

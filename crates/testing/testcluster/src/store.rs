@@ -269,8 +269,8 @@ impl FaultyStore {
     fn finish_write(&self, write: DurabilityFuture, durability: Durability) -> DurabilityFuture {
         let result = self.complete(write);
         match durability {
-            Durability::Synced => self.after(&self.sync_ms, result),
-            Durability::Buffered => Box::pin(std::future::ready(result)),
+            Durability::Synced => self.after(&self.sync_ms, result).into(),
+            Durability::Buffered => DurabilityFuture::ready(result),
         }
     }
 
@@ -432,11 +432,11 @@ impl ReplicaStore for FaultyStore {
 
     fn merge(&self, at: KeyRef<'_>, record: &CheckedRecord<'_>, durability: Durability) -> DurabilityFuture {
         if let Err(error) = self.writable() {
-            return Box::pin(std::future::ready(Err(error)));
+            return DurabilityFuture::ready(Err(error));
         }
         let durable = self.finish_write(self.with(at.table).merge(at, record, durability), durability);
         let event = self.after_merge.lock().take();
-        Box::pin(async move {
+        DurabilityFuture::new(async move {
             if let Some(event) = event {
                 event();
             }
@@ -465,7 +465,7 @@ impl ReplicaStore for FaultyStore {
         Ok(self.finish_write(self.inner.with_token(token, &mut faulty, durability)?, durability))
     }
 
-    fn sync(&self) -> DurabilityFuture {
+    fn sync(&self) -> StoreFuture<()> {
         Box::pin(std::future::ready(self.complete(self.inner.sync())))
     }
 

@@ -17,7 +17,7 @@ use dunlin_types::{
     TokenRange,
 };
 use futures::FutureExt;
-use futures::future::{ready, try_join_all};
+use futures::future::try_join_all;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -179,7 +179,7 @@ impl LocalReplica {
                 self.observe(record.view());
                 self.apply(at, &record, durability)
             }
-            Err(error) => Box::pin(ready(Err(error.into()))),
+            Err(error) => DurabilityFuture::ready(Err(error.into())),
         }
     }
 
@@ -237,7 +237,7 @@ impl LocalReplica {
 
         let local = self.clone();
         let request = request.clone();
-        Box::pin(async move {
+        DurabilityFuture::new(async move {
             try_join_all(checks).await?;
             if reads_floors {
                 local.check_floors(&request).await?;
@@ -282,7 +282,7 @@ impl LocalReplica {
 
         let local = self.clone();
         let request = request.clone();
-        Box::pin(async move {
+        DurabilityFuture::new(async move {
             merged.await?;
             // Any other error would tell the sender that nothing was applied.
             local.check_floors(&request).await.map_err(|error| StoreError::Unconfirmed(error.to_string()))

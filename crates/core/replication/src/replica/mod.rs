@@ -2,12 +2,14 @@
 
 pub mod backdated;
 pub mod checks;
+pub mod durability;
 pub(crate) mod floor;
 pub(crate) mod ingest;
 pub mod local;
 pub mod observer;
 mod relay;
 pub mod store;
+mod store_error;
 
 use crate::coordinator::Coordinator;
 use crate::core::{ReplicationCore, count};

@@ -3,14 +3,15 @@
 //! In production, commits run on a dedicated thread with group commit. The simulator runs them inline in
 //! virtual time. Both are built on `dunlin_storage::Engine`.
 
+pub use super::durability::DurabilityFuture;
+pub use super::store_error::StoreError;
 pub use crate::message::scan::all_decodable;
 
 use crate::message::scan::{IndexStepReply, IndexStepRequest, ScanStepReply, ScanStepRequest};
 use bytes::Bytes;
 use dunlin_storage::{
-    BlockPage, ChangedTokensPage, ChangedTokensRequest, EngineError, Ingestion, LogPosition, RecordStats,
+    BlockPage, ChangedTokensPage, ChangedTokensRequest, Ingestion, LogPosition, RecordStats,
 };
-use dunlin_types::codec::DecodeError;
 use dunlin_types::error::{ErrorCode, WriteApplied};
 use dunlin_types::limits::MUTATION_BYTES_MAX;
 use dunlin_types::partition::Slice;
@@ -31,70 +32,6 @@ pub enum ClientWrite {
     Value,
     /// Write of a tombstone.
     Deletion,
-}
-
-/// Error from the local store. A failed write applied nothing unless the variant says otherwise.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum StoreError {
-    /// The table is unknown on this node: its schema has not arrived yet, or it was dropped.
-    #[error("table {0} is unknown on this node")]
-    UnknownTable(TableId),
-    /// The commit log failed and was closed. Writes are rejected; reads still work.
-    #[error("the store takes no writes: {0}")]
-    ReadOnly(String),
-    /// The node is shutting down.
-    #[error("this node is stopping")]
-    Stopping,
-    /// The disk is too full for client writes.
-    #[error("the disk is full: {0}")]
-    DiskFull(String),
-    /// A queue is full, or the commit log, flushes or compactions are behind. Nothing was applied; retry later.
-    #[error("the store is overloaded")]
-    Overloaded,
-    /// A write was appended to the commit log, but the store could not complete it or wait for the log. The
-    /// write may or may not be durable.
-    #[error("the write may or may not be durable: {0}")]
-    Unconfirmed(String),
-    /// A read failed or found corruption; the data must be read from another replica.
-    #[error("read failed: {0}")]
-    Corrupt(String),
-    /// An SSTable of received blocks cannot be written, for a reason on this node. Nothing was applied.
-    #[error("{0}")]
-    IngestFailed(String),
-    /// An update needs a record that is not in memory. Call [`ReplicaStore::pin`], then repeat the update.
-    #[error("the record is not in memory")]
-    NotInMemory,
-    /// A row is too large for a client to add elements to it.
-    #[error("the row is too large")]
-    RowTooLarge,
-    /// A client's element is not later than this floor of its collection.
-    #[error("the collection is folded up to timestamp {}", .0.0)]
-    BelowFloor(Hlc),
-    /// The update function rejected the write; nothing was written.
-    #[error("the update was rejected: {0:?}")]
-    Rejected(Box<ClusterError>),
-}
-
-/// Treats undecodable stored bytes as corruption.
-impl From<DecodeError> for StoreError {
-    fn from(error: DecodeError) -> StoreError {
-        StoreError::Corrupt(error.to_string())
-    }
-}
-
-impl From<EngineError> for StoreError {
-    fn from(error: EngineError) -> StoreError {
-        match error {
-            EngineError::UnknownTable(table) => StoreError::UnknownTable(table),
-            EngineError::LogClosed(reason) => StoreError::ReadOnly(reason),
-            EngineError::Unconfirmed(reason) => StoreError::Unconfirmed(reason),
-            EngineError::Overloaded { .. } | EngineError::OutOfFileDescriptors(_) => StoreError::Overloaded,
-            EngineError::DiskFull(what) => StoreError::DiskFull(what),
-            EngineError::WouldBlock => StoreError::NotInMemory,
-            other => StoreError::Corrupt(other.to_string()),
-        }
-    }
 }
 
 /// Result of an operation of the store that may wait for the disk.
@@ -200,9 +137,6 @@ pub trait TokenRecords {
 /// neither block nor call the store.
 pub type TokenFn<'a> = &'a mut dyn FnMut(&mut dyn TokenRecords) -> Result<(), StoreError>;
 
-/// Future that completes when writes have reached the requested durability.
-pub type DurabilityFuture = StoreFuture<()>;
-
 /// Result of [`ReplicaStore::pin`]. The record stays in memory until it is dropped.
 pub type PinGuard = Box<dyn Send + Sync>;
 
@@ -284,7 +218,7 @@ pub trait ReplicaStore: Send + Sync {
     ///
     /// Fails if the record does not belong under its key, the table is unknown, the store accepts no writes or is
     /// overloaded, or durability cannot be confirmed.
-    fn merge(&self, at: KeyRef<'_>, record: &CheckedRecord<'_>, durability: Durability) -> StoreFuture<()>;
+    fn merge(&self, at: KeyRef<'_>, record: &CheckedRecord<'_>, durability: Durability) -> DurabilityFuture;
 
     /// Reads, modifies and writes a record atomically. Returns immediately with the result of `change` and a
     /// future that completes when it is durable, so that the coordinator can replicate in the meantime.

@@ -93,7 +93,7 @@ impl Future for PendingWrite {
     #[inline]
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         match self.get_mut() {
-            PendingWrite::Local(durable) => (durable.as_mut().poll(context))
+            PendingWrite::Local(durable) => (Pin::new(durable).poll(context))
                 .map_ok(|()| Acknowledgement::Merged { superseded_by: None })
                 .map_err(|error| ReplicaError::Rejected(error.into())),
             PendingWrite::Compound(write) => write.as_mut().poll(context),

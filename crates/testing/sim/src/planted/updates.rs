@@ -149,7 +149,7 @@ impl ReplicaStore for ColdStore {
         self.inner.read(at, slice)
     }
 
-    fn merge(&self, at: KeyRef<'_>, record: &CheckedRecord<'_>, durability: Durability) -> StoreFuture<()> {
+    fn merge(&self, at: KeyRef<'_>, record: &CheckedRecord<'_>, durability: Durability) -> DurabilityFuture {
         self.inner.merge(at, record, durability)
     }
 
