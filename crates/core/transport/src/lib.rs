@@ -1,7 +1,8 @@
 //! Internode messaging: the [`Transport`] trait and its QUIC implementation.
 //!
 //! The trait ([`interface`]) carries whole messages as bytes between addresses; higher layers interpret them
-//! ([`codec`] only serialises and deserialises values). [`quic`] is the production implementation, [`tls`]
+//! ([`codec`] only serialises and deserialises values). A handler gets the calls that arrive together as a [`batch`].
+//! [`quic`] is the production implementation, [`tls`]
 //! and [`certs`] handle authentication. Every implementation, including the simulated one, must pass the
 //! conformance suite in `dunlin-testkit`. [`routing`] spreads calls over the ports of a peer's workers, on any
 //! implementation.
@@ -11,13 +12,17 @@
 
 #![cfg_attr(not(test), warn(clippy::cast_possible_truncation))]
 
+pub mod batch;
 pub mod certs;
 pub mod codec;
 pub mod interface;
 pub mod quic;
+mod response;
 pub mod routing;
 pub mod tls;
 
-pub use interface::{Handler, Incoming, Lane, Transport, TransportError};
+pub use batch::{Incoming, Lane};
+pub use interface::{Handler, Transport};
 pub use quic::{QuicOptions, QuicTransport};
+pub use response::{CallOutcome, PendingResponse, TransportError};
 pub use tls::TlsIdentity;

@@ -134,7 +134,7 @@ impl ReplicaHandler {
                 envelope.request,
                 Paxos(_) | PaxosClose(_) | Propose(_) | Repair(_) | Stream(_) | Watch(_)
             ) {
-                return self.replica.finish(self.replica.start(envelope, timeout)).await;
+                return self.replica.serve(envelope, timeout).await;
             }
             let receiver = self.other.get().expect("the test has added a receiver");
             receiver(self.replica.clone(), envelope, timeout).await.unwrap_or_else(ReplicaResponse::Rejected)
@@ -150,7 +150,8 @@ impl Handler for ReplicaHandler {
     fn handle(self: Arc<Self>, incoming: Incoming) -> BoxFuture<'static, Bytes> {
         Box::pin(async move {
             let (handler, call) = (&self, &incoming);
-            handler.replica.respond(call, move || handler.execute(call)).await
+            let execute = move || handler.execute(call);
+            handler.replica.reserve_response(call, execute().await, execute).await
         })
     }
 }

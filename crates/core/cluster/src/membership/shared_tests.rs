@@ -18,7 +18,7 @@ use dunlin_storage::fs::{Fs, create_dirs};
 use dunlin_storage::{Engine, EngineOptions};
 use dunlin_testkit::fs::MemFs;
 use dunlin_testkit::{InstantRuntime, run};
-use dunlin_transport::{Handler, Lane, Transport, TransportError};
+use dunlin_transport::{Handler, Lane, PendingResponse, Transport};
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use dunlin_types::schema::Schema;
 use dunlin_types::{
@@ -40,13 +40,7 @@ impl NameResolver for UnusedParts {
 }
 
 impl Transport for UnusedParts {
-    fn call(
-        &self,
-        _: SocketAddr,
-        _: Lane,
-        _: Bytes,
-        _: Duration,
-    ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+    fn call(&self, _: SocketAddr, _: Lane, _: Bytes, _: Duration) -> PendingResponse {
         unreachable!()
     }
 

@@ -12,9 +12,9 @@ use crate::membership::state::MembershipState;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use dunlin_gossip::{GossipPeer, key};
-use dunlin_transport::{Handler, Incoming, Lane, Transport, TransportError};
+use dunlin_transport::{Handler, Incoming, Lane, PendingResponse, Transport, TransportError};
 use dunlin_types::HostId;
-use dunlin_types::runtime::{self, BoxFuture, spawn_detached};
+use dunlin_types::runtime::{self, spawn_detached};
 use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::Shared;
@@ -172,21 +172,15 @@ struct GatedTransport {
 impl Transport for GatedTransport {
     // Compiled in the crate that calls `gated`, because release builds optimise this one only lightly.
     #[inline]
-    fn call(
-        &self,
-        to: SocketAddr,
-        lane: Lane,
-        body: Bytes,
-        timeout: Duration,
-    ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+    fn call(&self, to: SocketAddr, lane: Lane, body: Bytes, timeout: Duration) -> PendingResponse {
         // Checked without upgrading the reference, whose count all workers share.
         if self.gate.strong_count() > 0 && self.verified.addresses.load().contains(&to) {
             return self.inner.call(to, lane, body, timeout);
         }
 
-        let unreachable = |why: &str| Err(TransportError::Unreachable(why.into()));
+        let unreachable = |why: &str| TransportError::Unreachable(why.into());
         let Some(gate) = self.gate.upgrade() else {
-            return Box::pin(std::future::ready(unreachable("this node has stopped")));
+            return PendingResponse::failed(unreachable("this node has stopped"));
         };
         if gate.is_address_verified(to) {
             return self.inner.call(to, lane, body, timeout);
@@ -196,13 +190,15 @@ impl Transport for GatedTransport {
         let runtime = gate.core.runtime.clone();
         let handshake = gate.start_handshake(to);
         let started = runtime.mono();
-        Box::pin(async move {
+        PendingResponse::new(async move {
             let verified = runtime::timeout(&*runtime, timeout, handshake).await;
             // The handshake counts against the caller's timeout.
             let left = timeout.saturating_sub(runtime.mono().since(started));
             match verified {
                 Some(Ok(Some(_))) if !left.is_zero() => inner.call(to, lane, body, left).await,
-                _ => unreachable("the peer has not completed the check for a rolled-back data directory"),
+                _ => {
+                    Err(unreachable("the peer has not completed the check for a rolled-back data directory"))
+                }
             }
         })
     }

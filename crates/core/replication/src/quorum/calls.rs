@@ -6,8 +6,7 @@ use crate::message::{ReplicaRejection, ReplicaResponse};
 use crate::replica::store::StoreError;
 use crate::view::View;
 use bytes::Bytes;
-use dunlin_transport::{Lane, TransportError};
-use dunlin_types::runtime::BoxFuture;
+use dunlin_transport::{Lane, PendingResponse, TransportError};
 use dunlin_types::{HostId, MonoTime, ReplicaOutcome};
 use smallvec::SmallVec;
 use std::future::poll_fn;
@@ -97,7 +96,7 @@ impl From<StoreError> for ReplicaError {
     }
 }
 
-/// A call that has not ended. The I/O traits already box their futures, so this adds no allocation.
+/// A call that has not ended. It needs no allocation.
 pub(crate) struct OutstandingCall<C: Call> {
     /// Number by which the caller knows the call.
     tag: u32,
@@ -109,7 +108,7 @@ pub(crate) struct OutstandingCall<C: Call> {
 /// The work of a call: `L` on this node, or the wait for another node's encoded response.
 pub(super) enum Execution<L> {
     Local(L),
-    Remote(BoxFuture<'static, Result<Bytes, TransportError>>),
+    Remote(PendingResponse),
 }
 
 impl<L> Execution<L> {
@@ -117,7 +116,7 @@ impl<L> Execution<L> {
     pub fn remote(core: &ReplicationCore, view: &View, host: HostId, body: Bytes, timeout: Duration) -> Self {
         Execution::Remote(match view.peers.get(&host) {
             Some(peer) => core.transport.call(peer.address, Lane::Request, body, timeout),
-            None => Box::pin(std::future::ready(Err(TransportError::Unreachable("not a member".into())))),
+            None => PendingResponse::failed(TransportError::Unreachable("not a member".into())),
         })
     }
 }
@@ -153,7 +152,7 @@ impl<C: Call> Future for OutstandingCall<C> {
                 started: has_waited.then_some(call.started),
                 has_responded: None,
             }),
-            Execution::Remote(response) => response.as_mut().poll(context).map(|response| EndedCall {
+            Execution::Remote(response) => Pin::new(response).poll(context).map(|response| EndedCall {
                 tag,
                 started: Some(call.started),
                 has_responded: Some(response.is_ok()),

@@ -12,7 +12,7 @@ use crate::view::View;
 use crate::view::hedge::HedgedOperation;
 use crate::view::peer::PeerNode;
 use bytes::Bytes;
-use dunlin_transport::{Lane, TransportError};
+use dunlin_transport::{Lane, PendingResponse, TransportError};
 use dunlin_types::runtime::{BoxFuture, boxed};
 use dunlin_types::{HostId, MonoTime};
 use futures::FutureExt;
@@ -61,7 +61,7 @@ pub(crate) fn call_through_relay(
     hosts: &[HostId],
     (body, kind): (Bytes, RelayKind),
     deadline: MonoTime,
-) -> SmallVec<[BoxFuture<'static, EncodedResponse>; 3]> {
+) -> SmallVec<[PendingResponse; 3]> {
     let peers = hosts.iter().map(|host| &view.peers[host]);
     let relay = Arc::clone(&view.peers[&choose_relay(core, view, hosts)]);
     let others: Vec<HostId> = hosts.iter().copied().filter(|host| *host != relay.host).collect();
@@ -75,7 +75,12 @@ pub(crate) fn call_through_relay(
 
     let call_of = |peer: &Arc<PeerNode>| {
         let slot = others.iter().position(|other| *other == peer.host).map_or(0, |at| at + 1);
-        boxed(Arc::clone(&call).response_of(Arc::clone(peer), slot, result.clone(), failover.clone()))
+        PendingResponse::new(Arc::clone(&call).response_of(
+            Arc::clone(peer),
+            slot,
+            result.clone(),
+            failover.clone(),
+        ))
     };
     peers.map(call_of).collect()
 }

@@ -8,6 +8,7 @@ pub(crate) mod ingest;
 pub mod local;
 pub mod observer;
 mod relay;
+pub mod started;
 pub mod store;
 mod store_error;
 
@@ -18,8 +19,8 @@ use crate::load::record_memory::{KeptRecords, UNIT_BYTES};
 use crate::message::hints::BatchLogRequest;
 use crate::message::rows::added_cells;
 use crate::message::{
-    Envelope, IdempotentWrite, MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRejection,
-    ReplicaRequest, ReplicaResponse,
+    Envelope, MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRejection, ReplicaRequest,
+    ReplicaResponse,
 };
 use crate::quorum::errors::outcome_of;
 use crate::quorum::stale_layout::UnknownTables;
@@ -27,15 +28,18 @@ use crate::readiness::Readiness;
 use crate::replica::checks::{admit_merge, check_read, check_write, is_witness};
 use crate::replica::ingest::OpenIngestions;
 use crate::replica::local::later_write;
+use crate::replica::started::{AppliedMerge, MergeBatch, StartedRequest};
 use crate::replica::store::{DurabilityFuture, StoreError, StoreFuture};
+use crate::view::View;
 use crate::write::local_update::CoordinateError;
 use bytes::Bytes;
-use dunlin_ring::{Fence, LayoutStamp};
+use dunlin_ring::Fence;
+use dunlin_transport::batch::CallResponses;
 use dunlin_transport::{Incoming, Lane};
-use dunlin_types::runtime::{BoxFuture, MaybeReady, boxed};
+use dunlin_types::runtime::{MaybeReady, boxed};
 use dunlin_types::{
-    Hlc, HostId, Key, MonoTime, NotReadyReason, Record, RecordBytes, ReplicaOutcome, TableDef, TableId,
-    Token, TokenRange, runtime,
+    Hlc, HostId, MonoTime, NotReadyReason, Record, RecordBytes, ReplicaOutcome, TableDef, TableId, Token,
+    TokenRange, runtime,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,42 +56,6 @@ pub struct Replica {
     readiness: Arc<Readiness>,
     unknown: Arc<UnknownTables>,
     ingestions: Arc<OpenIngestions>,
-}
-
-/// A request in progress. Merges and reads hold minimal state, because a node has thousands in flight and the
-/// state of a waiting request is no longer in the CPU cache.
-pub enum StartedRequest<'a> {
-    /// A merge into the store.
-    Merge(PendingMerge),
-    /// A read of one key or slice.
-    Read(PendingRead),
-    /// Any other request.
-    Other(BoxFuture<'a, Result<ReplicaResponse, ReplicaRejection>>),
-    /// A request that was rejected at once.
-    Rejected(ReplicaRejection),
-}
-
-/// State of a read that is waiting for the store.
-pub struct PendingRead {
-    record: MaybeReady<Result<Option<RecordBytes>, StoreError>>,
-    table: TableId,
-    wanted: ReplicaReadKind,
-    /// Version of the ring layout that the sender reads from.
-    layout: u64,
-}
-
-/// State of a merge that is waiting for the store.
-pub struct PendingMerge {
-    merged: DurabilityFuture,
-    sender: (HostId, Fence),
-    table: TableId,
-    token: Token,
-    /// This node's newest ring layout when the write was admitted. If that changes during the merge, the
-    /// write is checked again.
-    checked: LayoutStamp,
-    /// Timestamp at or after that of the write which the key had before the merge, if the sender needs it.
-    superseded_by: MaybeReady<Result<Option<Hlc>, StoreError>>,
-    idempotent: Option<Box<(IdempotentWrite, Key)>>,
 }
 
 impl Replica {
@@ -111,7 +79,13 @@ impl Replica {
     /// Returns whether each table of a request is known either to exist or to be dropped.
     #[inline]
     pub fn knows_tables(&self, request: &ReplicaRequest) -> bool {
-        tables_of(request).all(|table| self.unknown.is_resolved(&self.core, table))
+        tables_of(request).all(|table| self.knows_table(table))
+    }
+
+    /// Returns whether a table is known either to exist or to be dropped.
+    #[inline]
+    pub fn knows_table(&self, table: TableId) -> bool {
+        self.unknown.is_resolved(&self.core, table)
     }
 
     /// Exchanges schemas with the sender of a request, unless this node [knows its tables](Replica::knows_tables).
@@ -119,59 +93,81 @@ impl Replica {
         self.unknown.resolve(&self.core, tables_of(&envelope.request), envelope.from, timeout).await;
     }
 
-    /// Starts a request whose tables are resolved, performing the part that needs no waiting. Requests of Paxos,
-    /// `WATCH`, repair and streaming have other receivers, and are rejected as malformed.
-    #[inline]
-    pub fn start(&self, envelope: Envelope, timeout: Duration) -> StartedRequest<'_> {
+    /// Executes a request whose tables are resolved. Requests of Paxos, `WATCH`, repair and streaming have other
+    /// receivers, and are rejected as malformed.
+    pub async fn serve(&self, envelope: Envelope, timeout: Duration) -> ReplicaResponse {
         let sender = (envelope.from, envelope.fence);
         let started = match envelope.request {
-            ReplicaRequest::Merge(request) => match self.core.local.delay_merge(&request) {
-                None => self.merge(sender, request),
-                Some(turn) => Ok(self.merge_in_turn(sender, request, turn, timeout)),
-            },
-            ReplicaRequest::Read(request) => self.read(sender, request, timeout),
-            request => Ok(StartedRequest::Other(boxed(self.handle_other(sender, request, timeout)))),
+            ReplicaRequest::Merge(request) => self.start_merge(sender, request, timeout),
+            ReplicaRequest::Read(request) => self.start_read(sender, &request, timeout),
+            request => return self.response_of(boxed(self.handle_other(sender, request, timeout)).await),
         };
-        started.unwrap_or_else(StartedRequest::Rejected)
+        self.finish(started).await
+    }
+
+    /// Applies a merge whose table is resolved, unless the store delays it.
+    #[inline]
+    pub fn start_merge(
+        &self,
+        sender: (HostId, Fence),
+        request: MergeRequest,
+        timeout: Duration,
+    ) -> StartedRequest {
+        match self.core.local.delay_merge(&request) {
+            None => self.merge(sender, request).unwrap_or_else(|why| StartedRequest::Ended(self.reject(why))),
+            Some(turn) => self.merge_in_turn(sender, request, turn, timeout),
+        }
+    }
+
+    /// Starts a read whose table is resolved. It ends at once if the record is in memory and durable.
+    #[inline]
+    pub fn start_read(
+        &self,
+        sender: (HostId, Fence),
+        request: &ReadRequest,
+        timeout: Duration,
+    ) -> StartedRequest {
+        self.read(sender, request, timeout).unwrap_or_else(|why| StartedRequest::Ended(self.reject(why)))
     }
 
     /// Waits for a started request, and returns its response.
-    pub async fn finish(&self, mut started: StartedRequest<'_>) -> ReplicaResponse {
-        let result = match &mut started {
-            StartedRequest::Merge(merging) => match (&mut merging.merged).await {
-                Ok(()) => {
-                    let superseded_by = later_write((&mut merging.superseded_by).await);
-                    self.finish_merge(merging, superseded_by)
-                }
-                Err(error) => Err(error.into()),
-            },
-            StartedRequest::Read(PendingRead { record, table, wanted, layout }) => match record.await {
-                Ok(record) => self.finish_read(*layout).map(|()| self.read_response(record, *table, *wanted)),
-                Err(error) => Err(error.into()),
-            },
-            StartedRequest::Other(response) => response.await,
-            StartedRequest::Rejected(rejection) => Err(rejection.clone()),
-        };
-        result.unwrap_or_else(|rejection| self.reject(rejection))
+    pub async fn finish(&self, started: StartedRequest) -> ReplicaResponse {
+        match started {
+            StartedRequest::Ended(response) => response,
+            StartedRequest::Logged(wait, merge) => {
+                let durable = wait.await;
+                self.acknowledge(&merge, &durable, &self.core.views.peek())
+            }
+            StartedRequest::Waiting(response) => response.await,
+        }
     }
 
-    /// Returns the encoded response that `execute` gives to a call.
+    /// Waits until the merges of a batch are durable, and returns their encoded responses.
+    pub async fn finish_merges(&self, MergeBatch { wait, merges }: MergeBatch) -> CallResponses {
+        let durable = wait.await;
+        let view = self.core.views.peek();
+        merges.iter().map(|(id, merge)| (*id, self.acknowledge(merge, &durable, &view).encode())).collect()
+    }
+
+    /// Returns whether an encoded response is so small that it needs no [reservation](Replica::reserve_response).
+    #[inline]
+    pub fn is_small(response: &Bytes) -> bool {
+        response.len() <= UNIT_BYTES
+    }
+
+    /// Returns the encoded response to a call, given the result of its first execution.
     ///
     /// Invariant E7: a large response to a client's read keeps its memory reserved until it is sent. If there is too
     /// little, the response is dropped, and the read is executed again once there is enough.
-    pub async fn respond<F: Future<Output = Bytes>>(
+    pub async fn reserve_response<F: Future<Output = Bytes>>(
         &self,
         call: &Incoming,
+        mut response: Bytes,
         execute: impl Fn() -> F,
     ) -> Bytes {
+        let core = &*self.core;
         let mut kept = KeptRecords::default();
-        loop {
-            let response = execute().await;
-            if response.len() <= UNIT_BYTES || call.lane != Lane::Request || !is_read(&call.body) {
-                return response;
-            }
-
-            let core = &*self.core;
+        while !Replica::is_small(&response) && call.lane == Lane::Request && is_read(&call.body) {
             kept.bytes = response.len();
             if core.response_memory.try_reserve(&mut kept) {
                 return kept.attach_to(response);
@@ -180,7 +176,15 @@ impl Replica {
             if !boxed(core.response_memory.wait(&mut kept, 1, &*core.runtime, call.timeout)).await {
                 return self.reject(StoreError::Overloaded.into()).encode();
             }
+            response = execute().await;
         }
+        response
+    }
+
+    /// Returns the response that reports a result.
+    #[inline]
+    pub fn response_of(&self, result: Result<ReplicaResponse, ReplicaRejection>) -> ReplicaResponse {
+        result.unwrap_or_else(|rejection| self.reject(rejection))
     }
 
     fn reject(&self, rejection: ReplicaRejection) -> ReplicaResponse {
@@ -254,7 +258,7 @@ impl Replica {
                 let received = boxed(self.ingestions.receive(&self.core, sender, *request));
                 received.await.map(|()| ReplicaResponse::Ingested)
             }
-            // Invalid steps and nested traces are malformed; merges and reads are handled in `start`; the rest has other
+            // Invalid steps and nested traces are malformed; merges and reads are handled in `serve`; the rest has other
             // receivers.
             _ => Err(ReplicaRejection::Malformed),
         }
@@ -291,6 +295,14 @@ impl Replica {
         self.core.runtime.mono().after(timeout - (timeout / 10).min(Duration::from_millis(50)))
     }
 
+    /// Returns a request that continues in a future of its own.
+    fn waiting<F>(&self, rest: impl FnOnce(Replica) -> F) -> StartedRequest
+    where
+        F: Future<Output = ReplicaResponse> + Send + 'static,
+    {
+        StartedRequest::Waiting(boxed(rest(self.clone())))
+    }
+
     /// Starts a merge that must wait. All its checks follow the wait.
     fn merge_in_turn(
         &self,
@@ -298,19 +310,23 @@ impl Replica {
         request: MergeRequest,
         turn: StoreFuture<()>,
         timeout: Duration,
-    ) -> StartedRequest<'_> {
+    ) -> StartedRequest {
         let until = self.core.runtime.mono().after(delay_max(timeout));
-        StartedRequest::Other(boxed(async move {
-            await_turn(&self.core, turn, until).await?;
-            Ok(self.finish(self.merge(sender, request)?).await)
-        }))
+        self.waiting(|replica| async move {
+            let admitted = await_turn(&replica.core, turn, until).await.map_err(ReplicaRejection::from);
+            match admitted.and_then(|()| replica.merge(sender, request)) {
+                Ok(started) => replica.finish(started).await,
+                Err(rejection) => replica.reject(rejection),
+            }
+        })
     }
 
+    #[inline]
     fn merge(
         &self,
         sender: (HostId, Fence),
         request: MergeRequest,
-    ) -> Result<StartedRequest<'_>, ReplicaRejection> {
+    ) -> Result<StartedRequest, ReplicaRejection> {
         let MergeRequest { at, reason, .. } = &request;
         let local = &self.core.local;
         let table = at.table;
@@ -324,7 +340,7 @@ impl Replica {
         let record = admit_merge(&self.core, &request)?;
         // Begun before the merge: afterwards the write would find its own timestamp. The earliest time counts,
         // because a batch may mix the coordinator's timestamp with later ones of the client.
-        let superseded_by = if *reason == MergeReason::Write && record.is_last_write_wins() {
+        let stored = if *reason == MergeReason::Write && record.is_last_write_wins() {
             local.store.written_since(at.borrowed(), record.view().written_min)
         } else {
             MaybeReady::ready(Ok(None))
@@ -333,59 +349,99 @@ impl Replica {
         let merged =
             local.merge_request(&request, &record, self.core.floor_needed_before(&request, record.view()));
         let idempotent = request.idempotent.map(|write| Box::new((write, request.at.key)));
-        let pending = PendingMerge { merged, sender, table, token, checked, superseded_by, idempotent };
-        Ok(StartedRequest::Merge(pending))
+        let mut merge = AppliedMerge { sender, table, token, checked, superseded_by: None, idempotent };
+        let stored = match stored {
+            MaybeReady::Ready(stored) => later_write(stored.into_inner()),
+            reading => return Ok(self.finish_alone(merged, reading, merge)),
+        };
+        Ok(match (merged, stored) {
+            (DurabilityFuture::Log(wait), Ok(superseded_by)) => {
+                merge.superseded_by = superseded_by;
+                StartedRequest::Logged(wait, merge)
+            }
+            (merged, stored) => self.finish_alone(merged, MaybeReady::ready(stored), merge),
+        })
     }
 
-    /// Acknowledges a merge that the store has applied, unless a ring layout change in the meantime has made
-    /// the write outdated.
-    fn finish_merge(
+    /// Continues a merge that depends on more than the commit log. `stored` yields the timestamp that its key had.
+    #[cold]
+    fn finish_alone(
         &self,
-        merging: &PendingMerge,
-        superseded_by: Result<Option<Hlc>, StoreError>,
-    ) -> Result<ReplicaResponse, ReplicaRejection> {
-        let PendingMerge { sender, table, token, checked, .. } = *merging;
-        // Never `Overloaded`, which would tell the sender that nothing was applied.
-        let superseded_by = superseded_by.map_err(|error| {
-            ReplicaRejection::Failed(format!("cannot check the write against the stored timestamp: {error}"))
-        })?;
+        merged: DurabilityFuture,
+        stored: MaybeReady<Result<Option<Hlc>, StoreError>>,
+        mut merge: AppliedMerge,
+    ) -> StartedRequest {
+        self.waiting(|replica| async move {
+            let durable = merged.await;
+            if durable.is_ok() {
+                match later_write(stored.await) {
+                    Ok(superseded_by) => merge.superseded_by = superseded_by,
+                    // Never `Overloaded`, which would tell the sender that nothing was applied.
+                    Err(error) => {
+                        let why = format!("cannot check the write against the stored timestamp: {error}");
+                        return replica.reject(ReplicaRejection::Failed(why));
+                    }
+                }
+            }
+            replica.acknowledge(&merge, &durable, &replica.core.views.peek())
+        })
+    }
+
+    /// Acknowledges a merge that has become `durable`, unless a ring layout change has made the write outdated. `view` must
+    /// have been loaded after the merge.
+    #[inline]
+    fn acknowledge(
+        &self,
+        merge: &AppliedMerge,
+        durable: &Result<(), StoreError>,
+        view: &View,
+    ) -> ReplicaResponse {
+        let AppliedMerge { sender, table, token, checked, superseded_by, .. } = *merge;
+        if let Err(error) = durable {
+            return self.reject(error.clone().into());
+        }
 
         // Invariant S3: a newer layout may have arrived during the merge, and its new owners may already have streamed from
         // this replica. Acknowledging now would count a write that they lack (see `transfer`).
-        let now = self.core.views.peek();
-        if now.fence.newest != checked {
-            check_write(&self.core, &now, sender, table, token)?;
+        if view.fence.newest != checked
+            && let Err(rejection) = check_write(&self.core, view, sender, table, token)
+        {
+            return self.reject(rejection);
         }
 
-        if let Some((write, key)) = merging.idempotent.as_deref() {
+        if let Some((write, key)) = merge.idempotent.as_deref() {
             self.coordinator.requests.record_with_conflict(*write, table, key, superseded_by);
         }
-        Ok(ReplicaResponse::Merged { superseded_by })
+        ReplicaResponse::Merged { superseded_by }
     }
 
+    #[inline]
     fn read(
         &self,
         sender: (HostId, Fence),
-        request: ReadRequest,
+        request: &ReadRequest,
         timeout: Duration,
-    ) -> Result<StartedRequest<'_>, ReplicaRejection> {
-        let ReadRequest { at, wanted, slice } = request;
+    ) -> Result<StartedRequest, ReplicaRejection> {
+        let ReadRequest { ref at, wanted, ref slice } = *request;
         if slice.as_ref().is_some_and(|slice| !slice.is_valid()) {
             return Err(ReplicaRejection::Malformed);
         }
-        check_read(&self.core, &self.core.views.peek(), sender, at.table, &[at.token])?;
+        let table = at.table;
+        check_read(&self.core, &self.core.views.peek(), sender, table, &[at.token])?;
 
-        let record = match self.core.local.read(at.borrowed(), slice.as_ref()) {
-            // Dropped when the sender stops waiting, so that an overloaded disk does not serve abandoned reads.
-            MaybeReady::Pending(read) => {
-                let shared = self.core.runtime.clone();
-                MaybeReady::Pending(Box::pin(async move {
-                    runtime::timeout(&*shared, timeout, read).await.unwrap_or(Err(StoreError::Overloaded))
-                }))
-            }
-            ready => ready,
+        let layout = sender.1.read;
+        let respond = move |replica: &Replica, found: Result<Option<RecordBytes>, StoreError>| {
+            let record = found?;
+            replica.finish_read(layout).map(|()| replica.read_response(record, table, wanted))
         };
-        Ok(StartedRequest::Read(PendingRead { record, table: at.table, wanted, layout: sender.1.read }))
+        Ok(match self.core.local.read(at.borrowed(), slice.as_ref()) {
+            MaybeReady::Ready(found) => StartedRequest::Ended(respond(self, found.into_inner())?),
+            // Dropped when the sender stops waiting, so that an overloaded disk does not serve abandoned reads.
+            MaybeReady::Pending(read) => self.waiting(|replica| async move {
+                let found = runtime::timeout(&*replica.core.runtime, timeout, read).await;
+                replica.response_of(respond(&replica, found.unwrap_or(Err(StoreError::Overloaded))))
+            }),
+        })
     }
 
     /// Checks, after reading for a sender that reads from the ring layout with version `layout`, that this

@@ -7,9 +7,9 @@ use crate::message::{
 };
 use crate::view::current::Views;
 use bytes::Bytes;
-use dunlin_transport::{Lane, Transport, TransportError};
+use dunlin_transport::{Lane, PendingResponse, Transport};
 use dunlin_types::HostId;
-use dunlin_types::runtime::{BoxFuture, SharedRuntime};
+use dunlin_types::runtime::SharedRuntime;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,18 +42,12 @@ impl TracingTransport {
     }
 
     /// Like [`Transport::call`].
-    pub fn call(
-        &self,
-        to: SocketAddr,
-        lane: Lane,
-        mut body: Bytes,
-        timeout: Duration,
-    ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+    pub fn call(&self, to: SocketAddr, lane: Lane, mut body: Bytes, timeout: Duration) -> PendingResponse {
         let span = current().and_then(|trace| Some((self.open(&trace, to, &mut body)?, trace)));
         let call = self.inner.call(to, lane, body, timeout);
         let Some((span, trace)) = span else { return call };
 
-        Box::pin(async move {
+        PendingResponse::new(async move {
             let response =
                 call.await.inspect_err(|error| trace.close(span, Some(error.to_string()), Vec::new()))?;
             let (response, error, remote) = match ReplicaResponse::decode(&response) {

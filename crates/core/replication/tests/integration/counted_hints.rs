@@ -51,7 +51,7 @@ fn call_fallback(
     let request = HintsRequest { purpose: HintsPurpose::Fallback(host(target)), hints: vec![hint] };
     let envelope = Envelope::decode(&node.views.load().encode(ReplicaRequest::Hints(request))).unwrap();
 
-    cluster.sim.run(replica.finish(replica.start(envelope, WAIT)))
+    cluster.sim.run(replica.serve(envelope, WAIT))
 }
 
 /// Like [`call_fallback`], and returns the outcome for the hint.

@@ -1,7 +1,9 @@
-//! Table of the calls in flight to one peer, indexed by id, with their deadlines. Performs no I/O.
+//! Table of the calls to one peer: a slot for each, with its deadline and later its outcome. Performs no I/O.
 
-use crate::interface::Lane;
+use crate::batch::Lane;
+use crate::response::{CallOutcome, TransportError};
 use slab::Slab;
+use std::task::{Poll, Waker};
 use tokio::time::Instant;
 
 /// Maximum number of calls in flight per peer and traffic class ([`Lane`]).
@@ -18,11 +20,39 @@ fn bytes_max(lane: Lane) -> usize {
 }
 
 /// Outgoing call that is waiting for its response.
-pub(super) struct PendingCall<T> {
+#[derive(Clone, Copy)]
+pub(super) struct PendingCall {
     pub lane: Lane,
     pub bytes: usize,
     pub deadline: Instant,
-    pub responder: T,
+}
+
+/// A call, from its start until it has ended and its caller has taken the outcome or abandoned it.
+struct Slot {
+    id: u64,
+    call: PendingCall,
+    state: SlotState,
+}
+
+enum SlotState {
+    /// The call is in flight. Holds the task to wake, once the caller has polled.
+    Awaited(Option<Waker>),
+    /// The call is in flight, but its caller does not want the outcome.
+    Abandoned,
+    Ended(CallOutcome),
+}
+
+impl Slot {
+    fn is_in_flight(&self) -> bool {
+        !matches!(self.state, SlotState::Ended(_))
+    }
+}
+
+/// Calls that have just ended. Their callers are woken once the table's lock is released.
+#[derive(Default)]
+pub(super) struct EndedCalls {
+    pub count: usize,
+    pub wakers: Vec<Waker>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -31,23 +61,19 @@ struct LaneLoad {
     bytes: usize,
 }
 
-/// Slab of in-flight calls. The id of a call is a sequence number in the upper half, and its index in the lower. An
+/// Slab of calls. The id of a call is a sequence number in the upper half, and its index in the lower. An
 /// index is reused with another sequence number, so a late response matches no call.
-pub(super) struct CallTable<T> {
-    /// The calls with their ids.
-    calls: Slab<(u64, PendingCall<T>)>,
+#[derive(Default)]
+pub(super) struct CallTable {
+    slots: Slab<Slot>,
     /// Sequence number of the latest call.
     sequence: u32,
     load: [LaneLoad; 3],
-    /// Lower bound on the deadlines of all calls in the slab.
+    /// Lower bound on the deadlines of all calls in flight.
     earliest: Option<Instant>,
 }
 
-impl<T> CallTable<T> {
-    pub fn new() -> Self {
-        CallTable { calls: Slab::new(), sequence: 0, load: [LaneLoad::default(); 3], earliest: None }
-    }
-
+impl CallTable {
     /// Returns whether the calls and bytes in flight on `lane` are below their limits, so that it can accept
     /// another call.
     pub fn has_capacity(&self, lane: Lane) -> bool {
@@ -55,60 +81,103 @@ impl<T> CallTable<T> {
         load.calls < CALLS_MAX && load.bytes < bytes_max(lane)
     }
 
-    /// Adds a call and returns its id.
-    pub fn insert(&mut self, call: PendingCall<T>) -> u64 {
+    /// Adds a call and returns its id. The caller must later take its outcome or abandon it.
+    pub fn insert(&mut self, call: PendingCall) -> u64 {
         let load = &mut self.load[call.lane as usize];
         load.calls += 1;
         load.bytes += call.bytes;
         self.earliest = Some(self.earliest.map_or(call.deadline, |earliest| earliest.min(call.deadline)));
+
         self.sequence = self.sequence.wrapping_add(1);
-        let id = u64::from(self.sequence) << 32 | self.calls.vacant_key() as u64;
-        let index = self.calls.insert((id, call));
+        let id = u64::from(self.sequence) << 32 | self.slots.vacant_key() as u64;
+        let index = self.slots.insert(Slot { id, call, state: SlotState::Awaited(None) });
         debug_assert_eq!(index_of(id), index, "the response to a call finds it by its id");
         id
     }
 
-    /// Removes and returns the call with the given id, if it is still pending.
-    pub fn take(&mut self, id: u64) -> Option<PendingCall<T>> {
-        self.calls.get(index_of(id)).filter(|(pending, _)| *pending == id)?;
-        let (_, call) = self.calls.remove(index_of(id));
-        let load = &mut self.load[call.lane as usize];
+    /// Ends the call with the given id, if it is still in flight.
+    pub fn end(&mut self, id: u64, outcome: CallOutcome, ended: &mut EndedCalls) {
+        let Some(slot) = self.slots.get_mut(index_of(id)).filter(|slot| slot.id == id && slot.is_in_flight())
+        else {
+            return;
+        };
+        let load = &mut self.load[slot.call.lane as usize];
         load.calls -= 1;
-        load.bytes -= call.bytes;
-        debug_assert_eq!(self.len(), self.calls.len(), "the load of the lanes counts every pending call");
-        Some(call)
-    }
+        load.bytes -= slot.call.bytes;
 
-    /// Removes and returns all calls whose deadline has passed.
-    pub fn take_expired(&mut self, now: Instant) -> Vec<PendingCall<T>> {
-        // Avoids a scan on most sweeps. `take` does not raise `earliest`, which at worst costs one needless
-        // scan.
-        if self.earliest.is_none_or(|earliest| now < earliest) {
-            return Vec::new();
+        ended.count += 1;
+        match std::mem::replace(&mut slot.state, SlotState::Ended(outcome)) {
+            SlotState::Awaited(Some(waker)) => ended.wakers.push(waker),
+            SlotState::Abandoned => drop(self.slots.remove(index_of(id))),
+            SlotState::Awaited(None) | SlotState::Ended(_) => {}
         }
-        let expired = self.take_where(|call| call.deadline <= now);
-        self.earliest = self.calls.iter().map(|(_, (_, call))| call.deadline).min();
-        expired
     }
 
-    /// Lets all pending calls expire at `deadline` at the latest.
+    /// Frees the slot of a call that has ended, and returns its outcome. Otherwise keeps `waker` for its end.
+    pub fn poll(&mut self, id: u64, waker: &Waker) -> Poll<CallOutcome> {
+        match &mut self.slot_of_caller(id).state {
+            SlotState::Awaited(Some(known)) => known.clone_from(waker),
+            SlotState::Awaited(unknown) => *unknown = Some(waker.clone()),
+            SlotState::Abandoned => unreachable!("an abandoned call has no caller"),
+            SlotState::Ended(outcome) => {
+                let outcome = std::mem::replace(outcome, Err(TransportError::Broken));
+                self.slots.remove(index_of(id));
+                return Poll::Ready(outcome);
+            }
+        }
+        Poll::Pending
+    }
+
+    /// Has the slot of a call freed as soon as the call has ended. Until then, it counts as in flight.
+    pub fn abandon(&mut self, id: u64) {
+        let slot = self.slot_of_caller(id);
+        if slot.is_in_flight() {
+            slot.state = SlotState::Abandoned;
+        } else {
+            self.slots.remove(index_of(id));
+        }
+    }
+
+    fn slot_of_caller(&mut self, id: u64) -> &mut Slot {
+        let slot = self.slots.get_mut(index_of(id)).filter(|slot| slot.id == id);
+        slot.expect("a slot is kept until its caller has taken or abandoned it")
+    }
+
+    /// Fails all calls whose deadline has passed.
+    pub fn fail_expired(&mut self, now: Instant) -> EndedCalls {
+        // Avoids a scan on most sweeps. `end` does not raise `earliest`, which at worst costs one needless scan.
+        if self.earliest.is_none_or(|earliest| now < earliest) {
+            return EndedCalls::default();
+        }
+        self.fail_where(|call| call.deadline <= now, &TransportError::Timeout)
+    }
+
+    /// Fails all calls in flight.
+    pub fn fail_all(&mut self, error: &TransportError) -> EndedCalls {
+        self.fail_where(|_| true, error)
+    }
+
+    fn fail_where(&mut self, fails: impl Fn(&PendingCall) -> bool, error: &TransportError) -> EndedCalls {
+        let ids: Vec<u64> = self.in_flight().filter(|slot| fails(&slot.call)).map(|slot| slot.id).collect();
+        let mut ended = EndedCalls::default();
+        for id in ids {
+            self.end(id, Err(error.clone()), &mut ended);
+        }
+        self.earliest = self.in_flight().map(|slot| slot.call.deadline).min();
+        debug_assert_eq!(self.len(), self.in_flight().count(), "the load of the lanes counts every call");
+        ended
+    }
+
+    fn in_flight(&self) -> impl Iterator<Item = &Slot> {
+        self.slots.iter().map(|(_, slot)| slot).filter(|slot| slot.is_in_flight())
+    }
+
+    /// Lets all calls in flight expire at `deadline` at the latest.
     pub fn limit_deadlines(&mut self, deadline: Instant) {
-        for (_, (_, call)) in &mut self.calls {
+        for (_, Slot { call, .. }) in &mut self.slots {
             call.deadline = call.deadline.min(deadline);
         }
         self.earliest = self.earliest.map(|earliest| earliest.min(deadline));
-    }
-
-    /// Removes and returns all calls.
-    pub fn take_all(&mut self) -> Vec<PendingCall<T>> {
-        self.earliest = None;
-        self.take_where(|_| true)
-    }
-
-    fn take_where(&mut self, wanted: impl Fn(&PendingCall<T>) -> bool) -> Vec<PendingCall<T>> {
-        let ids: Vec<u64> =
-            self.calls.iter().filter_map(|(_, (id, call))| wanted(call).then_some(*id)).collect();
-        ids.into_iter().filter_map(|id| self.take(id)).collect()
     }
 
     /// Returns the number of calls in flight on all lanes.
@@ -130,73 +199,94 @@ fn index_of(id: u64) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bytes::Bytes;
     use std::time::Duration;
 
-    fn call(now: Instant, ms: u64, responder: u32) -> PendingCall<u32> {
-        PendingCall { lane: Lane::Request, bytes: 100, deadline: now + Duration::from_millis(ms), responder }
+    const TIMED_OUT: Poll<CallOutcome> = Poll::Ready(Err(TransportError::Timeout));
+
+    fn call(now: Instant, ms: u64) -> PendingCall {
+        PendingCall { lane: Lane::Request, bytes: 100, deadline: now + Duration::from_millis(ms) }
+    }
+
+    /// Passes on a response, and returns the numbers of calls that it has ended and of tasks to wake.
+    fn respond(calls: &mut CallTable, id: u64, body: &'static str) -> (usize, usize) {
+        let mut ended = EndedCalls::default();
+        calls.end(id, Ok(Bytes::from(body)), &mut ended);
+        (ended.count, ended.wakers.len())
     }
 
     #[test]
-    fn late_response_matches_no_call() {
+    fn late_or_repeated_response_matches_no_call() {
         let now = Instant::now();
-        let mut calls = CallTable::new();
-        let first = calls.insert(call(now, 10, 1));
-        assert_eq!(calls.take(first).map(|c| c.responder), Some(1));
-        let second = calls.insert(call(now, 10, 2));
-        assert_ne!(first, second);
-        assert!(calls.take(first).is_none());
-        assert!(calls.take(99).is_none());
-        assert_eq!(calls.take(second).map(|c| c.responder), Some(2));
-        assert_eq!((calls.len(), calls.bytes()), (0, 0));
+        let mut calls = CallTable::default();
+        let first = calls.insert(call(now, 10));
+        assert_eq!(respond(&mut calls, first, "first"), (1, 0));
+        assert_eq!(respond(&mut calls, first, "repeated"), (0, 0));
+        assert_eq!(calls.poll(first, Waker::noop()), Poll::Ready(Ok("first".into())));
+
+        let second = calls.insert(call(now, 10));
+        assert_eq!(calls.poll(second, Waker::noop()), Poll::Pending);
+        assert_eq!(respond(&mut calls, first, "late"), (0, 0));
+        assert_eq!(respond(&mut calls, 99, "unknown"), (0, 0));
+        assert_eq!(respond(&mut calls, second, "second"), (1, 1));
+        assert_eq!(calls.poll(second, Waker::noop()), Poll::Ready(Ok("second".into())));
+        assert_eq!((calls.len(), calls.bytes(), calls.slots.len()), (0, 0, 0));
+    }
+
+    #[test]
+    fn abandoned_call_is_in_flight_until_it_ends_and_then_frees_its_slot() {
+        let now = Instant::now();
+        let mut calls = CallTable::default();
+        let [before_end, after_end] = [(); 2].map(|()| calls.insert(call(now, 10)));
+        calls.abandon(before_end);
+        assert_eq!(calls.len(), 2);
+
+        assert_eq!(respond(&mut calls, before_end, ""), (1, 0));
+        assert_eq!(respond(&mut calls, after_end, ""), (1, 0));
+        assert_eq!((calls.len(), calls.slots.len()), (0, 1));
+        calls.abandon(after_end);
+        assert!(calls.slots.is_empty());
     }
 
     #[test]
     fn deadlines_expire_once() {
         let now = Instant::now();
-        let mut calls = CallTable::new();
-        for ms in [30, 10, 20] {
-            calls.insert(call(now, ms, ms as u32));
-        }
-        let expired = |calls: &mut CallTable<u32>, ms| {
-            let mut all: Vec<u32> = calls
-                .take_expired(now + Duration::from_millis(ms))
-                .into_iter()
-                .map(|c| c.responder)
-                .collect();
-            all.sort_unstable();
-            all
-        };
-        assert!(expired(&mut calls, 9).is_empty());
-        assert_eq!(expired(&mut calls, 20), [10, 20]);
-        assert!(expired(&mut calls, 29).is_empty());
-        assert_eq!(expired(&mut calls, 30), [30]);
-        assert!(expired(&mut calls, 1000).is_empty());
+        let mut calls = CallTable::default();
+        let ids = [30, 10, 20].map(|ms| calls.insert(call(now, ms)));
+        let mut expired = |ms| calls.fail_expired(now + Duration::from_millis(ms)).count;
+        assert_eq!([9, 20, 29].map(&mut expired), [0, 2, 0]);
+        assert_eq!(ids.map(|id| calls.poll(id, Waker::noop())), [Poll::Pending, TIMED_OUT, TIMED_OUT]);
+
+        let mut expired = |ms| calls.fail_expired(now + Duration::from_millis(ms)).count;
+        assert_eq!([30, 1000].map(&mut expired), [1, 0]);
+        assert_eq!(calls.poll(ids[0], Waker::noop()), TIMED_OUT);
     }
 
     #[test]
     fn limit_on_deadlines_applies_only_to_pending_calls() {
         let now = Instant::now();
         let limit = now + Duration::from_millis(10);
-        let mut calls = CallTable::new();
-        calls.insert(call(now, 1000, 1));
+        let mut calls = CallTable::default();
+        let earlier = calls.insert(call(now, 1000));
         calls.limit_deadlines(limit);
-        calls.insert(call(now, 1000, 2));
-        assert_eq!(calls.take_expired(limit).iter().map(|call| call.responder).collect::<Vec<_>>(), [1]);
+        let later = calls.insert(call(now, 1000));
+        calls.fail_expired(limit);
+        assert_eq!([earlier, later].map(|id| calls.poll(id, Waker::noop())), [TIMED_OUT, Poll::Pending]);
     }
 
     #[test]
     fn lanes_are_bounded_by_count_and_bytes() {
         let now = Instant::now();
-        let mut calls = CallTable::new();
+        let mut calls = CallTable::default();
         for _ in 0..CALLS_MAX {
             assert!(calls.has_capacity(Lane::Request));
-            calls.insert(call(now, 1, 0));
+            calls.insert(call(now, 1));
         }
         assert!(!calls.has_capacity(Lane::Request));
         assert!(calls.has_capacity(Lane::Gossip));
-        calls.insert(PendingCall { bytes: 64 << 20, lane: Lane::Bulk, ..call(now, 1, 0) });
+        calls.insert(PendingCall { bytes: 64 << 20, lane: Lane::Bulk, ..call(now, 1) });
         assert!(!calls.has_capacity(Lane::Bulk));
-        assert_eq!(calls.take_all().len(), CALLS_MAX + 1);
+        assert_eq!(calls.fail_all(&TransportError::Broken).count, CALLS_MAX + 1);
         assert!(calls.has_capacity(Lane::Request) && calls.has_capacity(Lane::Bulk));
     }
 }

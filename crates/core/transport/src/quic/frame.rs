@@ -14,7 +14,8 @@
 //! frame that starts in a piece continues in the next piece. The sender alone decides what it compresses.
 
 use super::compression::{self, PIECE_COMPRESSED_MAX, PIECE_PLAIN_MAX};
-use crate::interface::Lane;
+use crate::batch::{BatchedCall, Lane};
+use crate::response::{CallOutcome, TransportError};
 use bytes::{Buf, Bytes, BytesMut};
 use dunlin_types::limits::MESSAGE_BYTES_MAX;
 use std::time::Duration;
@@ -47,16 +48,21 @@ pub(super) enum ResponseStatus {
     Rejected = 1,
 }
 
-pub(super) struct RequestFrame {
-    pub id: u64,
-    pub timeout: Duration,
-    pub body: Bytes,
-}
-
 pub(super) struct ResponseFrame {
     pub id: u64,
     pub status: ResponseStatus,
     pub body: Bytes,
+}
+
+impl ResponseFrame {
+    pub fn into_outcome(self) -> CallOutcome {
+        match self.status {
+            ResponseStatus::Handled => Ok(self.body),
+            ResponseStatus::Rejected => {
+                Err(TransportError::Unreachable("the peer is not accepting calls yet".to_owned()))
+            }
+        }
+    }
 }
 
 /// Encoded frames of one lane that are sent in one write.
@@ -204,13 +210,13 @@ pub(super) fn only_frame(content: Vec<u8>) -> Result<Bytes, MalformedFrame> {
     }
 }
 
-pub(super) fn parse_request(mut frame: Bytes) -> Result<RequestFrame, MalformedFrame> {
+pub(super) fn parse_request(mut frame: Bytes) -> Result<BatchedCall, MalformedFrame> {
     if frame.len() < REQUEST_HEAD {
         return Err(MalformedFrame("truncated request"));
     }
     let id = frame.get_u64_le();
     let timeout = Duration::from_millis(u64::from(frame.get_u32_le()));
-    Ok(RequestFrame { id, timeout, body: frame })
+    Ok(BatchedCall { id, timeout, body: frame })
 }
 
 pub(super) fn parse_response(mut frame: Bytes) -> Result<ResponseFrame, MalformedFrame> {

@@ -6,7 +6,7 @@
 //! stream. Callers append frames to their lane's buffer and wake its writer, which sends them all in one
 //! write; readers process every complete frame of a read. Batching therefore increases with load.
 //!
-//! [`peer`] is the dialling side, [`serve`] the accepting side, and [`calls`] the table of calls in flight.
+//! [`peer`] is the dialling side, [`serve`] and [`lane`] the accepting side, and [`calls`] the table of calls in flight.
 //! [`dial`] establishes connections and classifies failures; [`cert_rotation`] replaces and closes
 //! connections as certificates change. [`send`] compresses what goes to another data centre, and
 //! [`congestion`] decides how much may be in flight.
@@ -22,6 +22,7 @@ mod congestion;
 mod dial;
 mod endpoint;
 mod frame;
+mod lane;
 mod log_limiter;
 mod peer;
 mod queue_limit;
@@ -38,15 +39,16 @@ pub use runtime::TransportObservers;
 pub use stats::{PeerStats, TransportStats};
 pub use traffic::TrafficStats;
 
-use crate::interface::{Handler, Lane, Transport, TransportError};
+use crate::batch::Lane;
+use crate::interface::{Handler, Transport};
+use crate::response::{PendingResponse, TransportError};
 use crate::tls::TlsIdentity;
 use bytes::Bytes;
-use dunlin_types::runtime::BoxFuture;
 use endpoint::random_u64;
 use log_limiter::PeerLogLimiter;
 use parking_lot::Mutex;
 use runtime::TransportSpawner;
-use state::{CallOutcome, OutboundPeer, TransportShared};
+use state::{OutboundPeer, TransportShared};
 use stats::TransportCounters;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -54,7 +56,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// Interval between checks for timed-out calls, and thus the precision of call deadlines.
@@ -196,21 +198,14 @@ impl QuicTransport {
 }
 
 impl Transport for QuicTransport {
-    fn call(
-        &self,
-        to: SocketAddr,
-        lane: Lane,
-        body: Bytes,
-        timeout: Duration,
-    ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+    fn call(&self, to: SocketAddr, lane: Lane, body: Bytes, timeout: Duration) -> PendingResponse {
         if self.shared.closed.load(Ordering::Relaxed) {
-            return response_of(Err(TransportError::Unreachable(
-                "this node's transport is closed".to_owned(),
-            )));
+            let reason = "this node's transport is closed".to_owned();
+            return PendingResponse::failed(TransportError::Unreachable(reason));
         }
         let peer = self.shared.peer(to);
-        let state = peer.state.lock();
-        response_of(peer.submit(&self.shared, state, lane, body, timeout))
+        let submitted = peer.submit(&self.shared, peer.state.lock(), lane, body, timeout);
+        response_of(peer, submitted)
     }
 
     fn call_connected(
@@ -220,14 +215,15 @@ impl Transport for QuicTransport {
         lane: Lane,
         body: Bytes,
         timeout: Duration,
-    ) -> Result<BoxFuture<'static, CallOutcome>, Bytes> {
+    ) -> Result<PendingResponse, Bytes> {
         // A closed transport has no peers.
         let Some(peer) = self.shared.peers.lock().get(&to).cloned() else { return Err(body) };
         let state = peer.state.lock();
         if !state.is_connected_to(name) {
             return Err(body);
         }
-        Ok(response_of(peer.submit(&self.shared, state, lane, body, timeout)))
+        let submitted = peer.submit(&self.shared, state, lane, body, timeout);
+        Ok(response_of(peer, submitted))
     }
 
     fn set_remote(&self, name: &str, is_remote: bool) {
@@ -256,12 +252,10 @@ impl Drop for QuicTransport {
 }
 
 /// Returns the future that waits for the response to a submitted call.
-fn response_of(
-    submitted: Result<oneshot::Receiver<CallOutcome>, TransportError>,
-) -> BoxFuture<'static, CallOutcome> {
+fn response_of(peer: Arc<OutboundPeer>, submitted: Result<u64, TransportError>) -> PendingResponse {
     match submitted {
-        Ok(response) => Box::pin(async move { response.await.unwrap_or(Err(TransportError::Broken)) }),
-        Err(error) => Box::pin(std::future::ready(Err(error))),
+        Ok(id) => PendingResponse::in_slot(peer, id),
+        Err(error) => PendingResponse::failed(error),
     }
 }
 
@@ -276,9 +270,9 @@ async fn sweep_loop(shared: Arc<TransportShared>) {
         let peers: Vec<Arc<OutboundPeer>> = shared.peers.lock().values().cloned().collect();
         let now = Instant::now();
         for peer in peers {
-            let expired = peer.state.lock().calls.take_expired(now);
-            TransportCounters::add(&shared.counters.timeouts, expired.len() as u64);
-            shared.fail_calls(expired, &TransportError::Timeout);
+            let mut expired = peer.state.lock().calls.fail_expired(now);
+            TransportCounters::add(&shared.counters.timeouts, expired.count as u64);
+            shared.wake_callers(&mut expired);
         }
     }
 }

@@ -4,17 +4,16 @@
 //! in progress. During backoff after a failed attempt, calls fail immediately. When a connection closes, all
 //! its calls fail and the next call dials again.
 
-use super::calls::PendingCall;
+use super::calls::{EndedCalls, PendingCall};
 use super::cert_rotation;
 use super::dial::{self, Cause, ConnectionFailure, Dialled};
-use super::frame::{
-    self, FrameBatch, FrameReader, LANE_BODY_MAX, LANE_FRAME_MAX, LANES, OWN_STREAM_MAX, ResponseStatus,
-};
+use super::frame::{self, FrameBatch, FrameReader, LANE_BODY_MAX, LANE_FRAME_MAX, LANES, OWN_STREAM_MAX};
 use super::send::{write_batch, write_only_frame};
-use super::state::{CallOutcome, LargeRequest, OutboundLink, OutboundPeer, OutboundState, TransportShared};
+use super::state::{LargeRequest, OutboundLink, OutboundPeer, OutboundState, TransportShared};
 use super::stats::TransportCounters;
 use super::traffic::PeerTraffic;
-use crate::interface::{Lane, TransportError};
+use crate::batch::Lane;
+use crate::response::{CallOutcome, TransportError};
 use crate::tls::{self, TlsIdentity};
 use bytes::{Bytes, BytesMut};
 use dunlin_types::limits::MESSAGE_BYTES_MAX;
@@ -25,7 +24,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -48,8 +47,7 @@ const READ_BYTES: usize = 64 << 10;
 const RESERVED_BYTES_MAX: usize = 2 << 20;
 
 impl OutboundPeer {
-    /// Queues a call to this peer and returns a channel that receives the response or error. `state` is
-    /// this peer's.
+    /// Queues a call to this peer and returns the id of its slot. `state` is this peer's.
     ///
     /// # Errors
     ///
@@ -62,7 +60,7 @@ impl OutboundPeer {
         lane: Lane,
         body: Bytes,
         timeout: Duration,
-    ) -> Result<oneshot::Receiver<CallOutcome>, TransportError> {
+    ) -> Result<u64, TransportError> {
         if body.len() > MESSAGE_BYTES_MAX {
             return Err(TransportError::TooLarge { bytes: body.len() });
         }
@@ -80,9 +78,8 @@ impl OutboundPeer {
             return Err(TransportError::Overloaded);
         }
 
-        let (sender, receiver) = oneshot::channel();
         let deadline = now + timeout;
-        let id = state.calls.insert(PendingCall { lane, bytes: body.len(), deadline, responder: sender });
+        let id = state.calls.insert(PendingCall { lane, bytes: body.len(), deadline });
         state.last_used = now;
         TransportCounters::add(&shared.counters.calls, 1);
 
@@ -105,7 +102,7 @@ impl OutboundPeer {
 
         drop(state);
         shared.call_started();
-        Ok(receiver)
+        Ok(id)
     }
 
     /// Starts a connection attempt unless the peer is connected or one is running. Fails during reconnect backoff.
@@ -145,30 +142,23 @@ struct OutboundSession {
 }
 
 impl OutboundSession {
+    /// Ends a call, unless it has timed out.
     fn complete(&self, id: u64, outcome: CallOutcome) {
-        // The call is missing if it has already timed out.
-        let call = self.peer.state.lock().calls.take(id);
-        if let Some(call) = call {
-            self.shared.calls_ended(1);
-            // Sending fails only if the caller has stopped waiting.
-            let _ = call.responder.send(outcome);
-        }
+        let mut ended = EndedCalls::default();
+        self.peer.state.lock().calls.end(id, outcome, &mut ended);
+        self.shared.wake_callers(&mut ended);
     }
 
-    fn complete_with(&self, response: frame::ResponseFrame) {
-        let outcome = match response.status {
-            ResponseStatus::Handled => Ok(response.body),
-            ResponseStatus::Rejected => {
-                Err(TransportError::Unreachable("the peer is not accepting calls yet".to_owned()))
-            }
-        };
-        self.complete(response.id, outcome);
-    }
-
-    /// Completes the calls of all whole frames in `reader`.
-    fn complete_frames(&self, reader: &mut FrameReader) -> Result<(), frame::MalformedFrame> {
+    /// Ends the calls of all whole frames in `reader`.
+    fn end_calls(
+        &self,
+        reader: &mut FrameReader,
+        ended: &mut EndedCalls,
+    ) -> Result<(), frame::MalformedFrame> {
+        let mut state = self.peer.state.lock();
         while let Some(content) = reader.next_frame(LANE_FRAME_MAX)? {
-            self.complete_with(frame::parse_response(content)?);
+            let response = frame::parse_response(content)?;
+            state.calls.end(response.id, response.into_outcome(), ended);
         }
         Ok(())
     }
@@ -177,22 +167,22 @@ impl OutboundSession {
 /// Dials the peer and runs the connection until it closes, then fails the remaining calls and marks the peer
 /// idle.
 async fn run(shared: Arc<TransportShared>, peer: Arc<OutboundPeer>) {
-    let (calls, error) = match dial::connect(&shared, peer.addr).await {
+    let mut ended = match dial::connect(&shared, peer.addr).await {
         Ok(dialled) => {
             run_connection(&shared, &peer, dialled).await;
             let mut state = peer.state.lock();
-            // Go idle and take the calls under one lock, so that a call that starts the next connection is
+            // Go idle and fail the calls under one lock, so that a call that starts the next connection is
             // not failed with this one.
             state.link = OutboundLink::Idle { retry_at: None, last_attempt: None };
-            (state.take_all_calls(), TransportError::Broken)
+            state.fail_all_calls(&TransportError::Broken)
         }
         Err(ConnectionFailure { reason, .. }) => {
             let mut state = peer.state.lock();
             state.back_off(&reason);
-            (state.take_all_calls(), TransportError::Unreachable(reason))
+            state.fail_all_calls(&TransportError::Unreachable(reason))
         }
     };
-    shared.fail_calls(calls, &error);
+    shared.wake_callers(&mut ended);
 }
 
 /// Runs an established connection, and any that replace it after a certificate change, until none is left.
@@ -356,6 +346,7 @@ async fn write_loop(
 async fn read_loop(session: OutboundSession, mut stream: RecvStream) {
     let connection = &session.connection;
     let mut reader = FrameReader::default();
+    let mut ended = EndedCalls::default();
     loop {
         reserve_read_space(&mut reader.received);
         match stream.read_buf(&mut reader.received).await {
@@ -365,7 +356,9 @@ async fn read_loop(session: OutboundSession, mut stream: RecvStream) {
             Err(_) if connection.close_reason().is_some() => return,
             Err(_) => break,
         }
-        if let Err(error) = session.complete_frames(&mut reader) {
+        let parsed = session.end_calls(&mut reader, &mut ended);
+        session.shared.wake_callers(&mut ended);
+        if let Err(error) = parsed {
             return close_malformed(connection, &error);
         }
     }
@@ -411,7 +404,7 @@ async fn receive_large_responses(session: OutboundSession) {
         session.shared.runtime.spawn(async move {
             let Some(content) = read_dedicated(&mut stream).await else { return };
             match frame::only_frame(content).and_then(frame::parse_response) {
-                Ok(response) => own.complete_with(response),
+                Ok(response) => own.complete(response.id, response.into_outcome()),
                 Err(error) => close_malformed(&own.connection, &error),
             }
         });
@@ -439,7 +432,7 @@ async fn send_large(session: OutboundSession, large: LargeRequest) {
     };
 
     match timeout_at(deadline, exchange).await {
-        Ok(Some(response)) => session.complete_with(response),
+        Ok(Some(response)) => session.complete(id, response.into_outcome()),
         Ok(None) => session.complete(id, Err(TransportError::Broken)),
         // The timeout sweeper has failed the call, or will do so within its interval.
         Err(_) => {}

@@ -2,9 +2,10 @@
 //! compressed in the batches in which they are sent anyway, so none waits for compression.
 
 use super::compression::{PIECE_PLAIN_MAX, is_compressible};
-use super::frame::{self, FrameBatch};
+use super::frame::{self, FrameBatch, ResponseStatus};
 use super::stats::TransportCounters;
 use super::traffic::PeerTraffic;
+use crate::batch::Lane;
 use bytes::Bytes;
 use quinn::{SendStream, WriteError};
 
@@ -33,6 +34,20 @@ pub(super) async fn write_batch(
     // One burst must not hold its memory for the life of the connection.
     batch.bytes.shrink_to(BUFFER_KEPT_BYTES);
     Ok(())
+}
+
+/// Sends a response on a dedicated stream.
+pub(super) async fn send_response(
+    mut stream: SendStream,
+    traffic: &PeerTraffic,
+    lane: Lane,
+    id: u64,
+    status: ResponseStatus,
+    body: Bytes,
+) -> Result<(), WriteError> {
+    let _ = stream.set_priority(traffic.next_priority(lane));
+    let head = frame::response_head(id, status, body.len());
+    write_only_frame(&mut stream, traffic, &head, body).await
 }
 
 /// Sends the only frame of a dedicated stream, and finishes the stream.

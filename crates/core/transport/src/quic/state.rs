@@ -1,14 +1,16 @@
 //! State that the tasks of a transport share: for each peer that it calls, the connection, the calls in flight and
 //! the unsent frames.
 
-use super::calls::{CallTable, PendingCall};
+use super::calls::{CallTable, EndedCalls};
 use super::endpoint::jittered;
 use super::frame::FrameBatch;
 use super::log_limiter::PeerLogLimiter;
 use super::runtime::TransportSpawner;
 use super::stats::{PeerStats, TransportCounters};
 use super::traffic::PeerTraffic;
-use crate::interface::{Handler, Lane, TransportError};
+use crate::batch::Lane;
+use crate::interface::Handler;
+use crate::response::{CallOutcome, ResponseSlots, TransportError};
 use crate::tls::TlsIdentity;
 use bytes::Bytes;
 use dunlin_types::Backoff;
@@ -18,17 +20,15 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// Number of tracked peers at which idle ones are evicted.
 const PEERS_MAX: usize = 4096;
 /// Backoff between connection attempts. Jitter shortens each delay by up to half.
 const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(50), max: Duration::from_secs(2) };
-
-pub(super) type CallOutcome = Result<Bytes, TransportError>;
-type OutcomeSender = oneshot::Sender<CallOutcome>;
 
 /// Outgoing connection and call state for one peer address.
 pub(super) struct OutboundPeer {
@@ -44,7 +44,7 @@ pub(super) struct OutboundState {
     pub(super) name: Option<Arc<str>>,
     /// Traffic with the node `name`.
     pub(super) traffic: Arc<PeerTraffic>,
-    pub(super) calls: CallTable<OutcomeSender>,
+    pub(super) calls: CallTable,
     pub(super) unsent: [FrameBatch; 3],
     /// Large messages waiting for the connection to be established.
     pub(super) large: Vec<LargeRequest>,
@@ -73,7 +73,7 @@ impl OutboundPeer {
             link: OutboundLink::Idle { retry_at: None, last_attempt: None },
             name: None,
             traffic: Arc::default(),
-            calls: CallTable::new(),
+            calls: CallTable::default(),
             unsent: Default::default(),
             large: Vec::new(),
             last_used: Instant::now(),
@@ -109,16 +109,26 @@ impl OutboundPeer {
     }
 }
 
+impl ResponseSlots for OutboundPeer {
+    fn poll_outcome(&self, id: u64, context: &mut Context<'_>) -> Poll<CallOutcome> {
+        self.state.lock().calls.poll(id, context.waker())
+    }
+
+    fn abandon(&self, id: u64) {
+        self.state.lock().calls.abandon(id);
+    }
+}
+
 impl OutboundState {
     /// Returns whether a connection is established and its peer is the node `name`.
     pub(super) fn is_connected_to(&self, name: &str) -> bool {
         matches!(self.link, OutboundLink::Up(_)) && self.name.as_deref() == Some(name)
     }
 
-    pub(super) fn take_all_calls(&mut self) -> Vec<PendingCall<OutcomeSender>> {
+    pub(super) fn fail_all_calls(&mut self, error: &TransportError) -> EndedCalls {
         self.unsent = Default::default();
         self.large.clear();
-        self.calls.take_all()
+        self.calls.fail_all(error)
     }
 
     /// Marks the peer as disconnected after a failed connection attempt, and delays the next attempt with
@@ -184,9 +194,9 @@ impl TransportShared {
         self.endpoint.close(quinn::VarInt::from_u32(0), b"closed");
         let peers = std::mem::take(&mut *self.peers.lock());
         for peer in peers.values() {
-            let calls = peer.state.lock().take_all_calls();
             // These calls may have been delivered, so `Unreachable` would be wrong.
-            self.fail_calls(calls, &TransportError::Broken);
+            let mut ended = peer.state.lock().fail_all_calls(&TransportError::Broken);
+            self.wake_callers(&mut ended);
         }
         self.sweep.notify_one();
     }
@@ -197,15 +207,11 @@ impl TransportShared {
         }
     }
 
-    pub(super) fn calls_ended(&self, count: usize) {
-        self.in_flight.fetch_sub(count, Ordering::Relaxed);
-    }
-
-    /// Completes calls that were taken from a peer's table with `error`.
-    pub(super) fn fail_calls(&self, calls: Vec<PendingCall<OutcomeSender>>, error: &TransportError) {
-        self.calls_ended(calls.len());
-        for call in calls {
-            let _ = call.responder.send(Err(error.clone()));
+    /// Wakes the callers of calls that have ended, and empties `ended`.
+    pub(super) fn wake_callers(&self, ended: &mut EndedCalls) {
+        self.in_flight.fetch_sub(std::mem::take(&mut ended.count), Ordering::Relaxed);
+        for waker in ended.wakers.drain(..) {
+            waker.wake();
         }
     }
 }

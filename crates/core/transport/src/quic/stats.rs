@@ -36,7 +36,7 @@ counters! {
     timeouts,
     /// Number of incoming calls passed to the handler.
     handled,
-    /// Number of incoming calls whose response was not ready on the first poll.
+    /// Number of incoming calls whose response was not ready when the handler returned.
     handled_later,
     /// Number of request and response frames sent on shared lane streams.
     frames,

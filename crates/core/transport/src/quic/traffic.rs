@@ -1,7 +1,7 @@
 //! State that all connections to and from one node share, including the count of their bytes.
 
 use super::frame;
-use crate::interface::Lane;
+use crate::batch::Lane;
 use parking_lot::Mutex;
 use quinn::Connection;
 use std::sync::Arc;

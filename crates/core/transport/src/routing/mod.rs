@@ -11,7 +11,9 @@
 
 mod route;
 
-use crate::interface::{Handler, Incoming, Lane, Transport, TransportError};
+use crate::batch::{CallBatch, Incoming, Lane, serve_each};
+use crate::interface::{Handler, Transport};
+use crate::response::PendingResponse;
 use bytes::Bytes;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime, TaskHandle};
 use futures::channel::oneshot;
@@ -146,13 +148,7 @@ impl WorkerTransport {
 }
 
 impl Transport for WorkerTransport {
-    fn call(
-        &self,
-        to: SocketAddr,
-        lane: Lane,
-        mut body: Bytes,
-        timeout: Duration,
-    ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+    fn call(&self, to: SocketAddr, lane: Lane, mut body: Bytes, timeout: Duration) -> PendingResponse {
         if lane == Lane::Request
             && let Some(ProbedRoute { route, .. }) = self.routes.read().get(&to)
         {
@@ -202,5 +198,13 @@ impl Handler for WorkerPortHandler {
         let task = async move { drop(sender.send(handler.handle(incoming).await)) };
         drop(main_runtime.spawn("worker-port-gossip", Box::pin(task)));
         Box::pin(async move { response.await.unwrap_or_default() })
+    }
+
+    fn handle_batch(self: Arc<Self>, batch: &mut dyn CallBatch) {
+        if batch.caller().lane == Lane::Request {
+            self.handler.clone().handle_batch(batch);
+        } else {
+            serve_each(batch, |incoming| Arc::clone(&self).handle(incoming));
+        }
     }
 }

@@ -3,10 +3,12 @@
 //! A route is used from the moment that it answers a probe. Responses to calls keep it in use without further
 //! probes. It is left as soon as a whole check interval has calls but no response, until it answers again.
 
-use crate::interface::{Incoming, Lane, Transport, TransportError};
+use crate::batch::{Incoming, Lane};
+use crate::interface::Transport;
+use crate::response::PendingResponse;
 use bytes::Bytes;
 use dunlin_types::Backoff;
-use dunlin_types::runtime::{BoxFuture, SharedRuntime};
+use dunlin_types::runtime::SharedRuntime;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -65,7 +67,7 @@ impl Route {
         own: &dyn Transport,
         body: Bytes,
         timeout: Duration,
-    ) -> Result<BoxFuture<'static, Result<Bytes, TransportError>>, Bytes> {
+    ) -> Result<PendingResponse, Bytes> {
         if !self.is_in_use.load(Ordering::Relaxed) {
             return Err(body);
         }
@@ -76,9 +78,9 @@ impl Route {
             return Ok(response);
         }
         let route = self.clone();
-        Ok(Box::pin(
-            async move { response.await.inspect(|_| route.has_response.store(true, Ordering::Relaxed)) },
-        ))
+        Ok(PendingResponse::new(async move {
+            response.await.inspect(|_| route.has_response.store(true, Ordering::Relaxed))
+        }))
     }
 
     /// Decides whether the route from `own` is used, until the task is aborted. After a failed probe it also

@@ -107,7 +107,6 @@ impl Worker {
                 membership.clone(),
                 dispatcher.clone(),
                 quota.for_worker(),
-                runtime.clone(),
                 metrics.clone(),
             ));
             workers.push(Worker { runtime, transport, clients, coordinator, handler, dispatcher, metrics });

@@ -4,9 +4,8 @@ use super::{RecordedForward, SimCluster};
 use crate::oracle::ForwardedWrite;
 use bytes::Bytes;
 use dunlin_replication::message::{Envelope, ReplicaRequest};
-use dunlin_transport::{Handler, Lane, Transport, TransportError};
+use dunlin_transport::{Handler, Lane, PendingResponse, Transport};
 use dunlin_types::Key;
-use dunlin_types::runtime::BoxFuture;
 use dunlin_types::time::Nanos;
 use futures::FutureExt;
 use std::net::SocketAddr;
@@ -59,19 +58,13 @@ impl RecordingTransport {
 }
 
 impl Transport for RecordingTransport {
-    fn call(
-        &self,
-        to: SocketAddr,
-        lane: Lane,
-        body: Bytes,
-        timeout: Duration,
-    ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+    fn call(&self, to: SocketAddr, lane: Lane, body: Bytes, timeout: Duration) -> PendingResponse {
         let position = if lane == Lane::Request { self.record(to, &body) } else { None };
         let call = self.inner.call(to, lane, body, timeout);
         let Some(position) = position else { return call };
 
         let cluster = self.cluster.clone();
-        Box::pin(call.inspect(move |_| {
+        PendingResponse::new(call.inspect(move |_| {
             let Some(cluster) = cluster.upgrade() else { return };
             let write = &mut cluster.forwards.lock()[position].write;
             write.took = Some(cluster.world.now() - write.sent);

@@ -143,14 +143,17 @@ impl SimCluster {
                             planted::handler::wrap(self.options.planted, &self.world, &node, worker, handler);
                         let runtime =
                             SimRuntime::new(self.world.clone(), machine.host, process).of_worker(worker);
+                        let planted = self.options.planted;
                         let handler =
-                            planted::updates::wrap(self.options.planted, (&node, worker), runtime, handler);
-                        inspect::checked_handler(
-                            Arc::downgrade(self),
-                            number,
+                            planted::updates::wrap(planted, (&node, worker), runtime.clone(), handler);
+                        let machine = (Arc::downgrade(self), number);
+                        let handler = inspect::BatchingHandler::wrap(
+                            machine,
+                            runtime,
                             Arc::clone(&in_progress),
                             handler,
-                        )
+                        );
+                        inspect::checked_handler(Arc::downgrade(self), number, handler)
                     });
                 }
                 let ports = SimClientPort::for_workers(&node);

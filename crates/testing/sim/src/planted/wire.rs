@@ -14,9 +14,8 @@ use dunlin_replication::message::{
     Envelope, MergeReason, MergeRequest, ReplicaReadKind, ReplicaRequest, ReplicaResponse,
 };
 use dunlin_replication::replica::store::ReplicaStore;
-use dunlin_transport::{Handler, Lane, Transport, TransportError};
+use dunlin_transport::{Handler, Lane, PendingResponse, Transport, TransportError};
 use dunlin_types::record::fold::FoldRule;
-use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{Consistency, Context, Durability, Record, RecordBytes, RecordPage};
 use futures::FutureExt;
 use std::net::SocketAddr;
@@ -52,13 +51,7 @@ struct BuggyTransport {
 }
 
 impl Transport for BuggyTransport {
-    fn call(
-        &self,
-        to: SocketAddr,
-        lane: Lane,
-        body: Bytes,
-        timeout: Duration,
-    ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+    fn call(&self, to: SocketAddr, lane: Lane, body: Bytes, timeout: Duration) -> PendingResponse {
         // Even an isolated node keeps trying to gossip.
         if (self.bug, lane) == (Bug::HandedOffIgnored, Lane::Gossip)
             && let Some(node) = (self.node)()
@@ -68,13 +61,13 @@ impl Transport for BuggyTransport {
         // Peer reports would otherwise reveal to a node that it was restored.
         if lane == Lane::Gossip && matches!(self.bug, Bug::RollbackUndetected | Bug::RestoreUndetected) {
             let response = self.inner.call(to, lane, without_reports(body), timeout);
-            return Box::pin(async move { response.await.map(without_reports) });
+            return PendingResponse::new(async move { response.await.map(without_reports) });
         }
         if lane == Lane::Gossip {
             return self.inner.call(to, lane, body, timeout);
         }
         let BuggyTransport { inner, bug, node, polled, listed, resumed } = self.clone();
-        Box::pin(async move {
+        PendingResponse::new(async move {
             let mut envelope =
                 Envelope::decode(&body).expect("a request from a node of this build must decode");
             let fake = polled.fake_response(bug, &envelope.request);

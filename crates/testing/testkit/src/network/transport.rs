@@ -4,9 +4,8 @@ use super::link::{IDLE_TIMEOUT, LinkState};
 use super::{Network, SimCall, unreachable};
 use crate::executor::{MachineId, SimWorld};
 use bytes::Bytes;
-use dunlin_transport::{Handler, Incoming, Lane, Transport, TransportError};
+use dunlin_transport::{Handler, Incoming, Lane, PendingResponse, Transport, TransportError};
 use dunlin_types::limits::MESSAGE_BYTES_MAX;
-use dunlin_types::runtime::BoxFuture;
 use dunlin_types::time::{MILLISECOND, Nanos};
 use futures::future::{Either, select};
 use parking_lot::Mutex;
@@ -86,15 +85,9 @@ impl SimTransport {
 }
 
 impl Transport for SimTransport {
-    fn call(
-        &self,
-        to: SocketAddr,
-        lane: Lane,
-        body: Bytes,
-        timeout: Duration,
-    ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+    fn call(&self, to: SocketAddr, lane: Lane, body: Bytes, timeout: Duration) -> PendingResponse {
         let shared = self.shared.clone();
-        Box::pin(async move { shared.call(to, lane, body, timeout).await })
+        PendingResponse::new(async move { shared.call(to, lane, body, timeout).await })
     }
 
     fn listen(&self, handler: Arc<dyn Handler>) {

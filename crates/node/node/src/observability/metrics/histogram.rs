@@ -24,6 +24,11 @@ impl RequestHistogram {
         self.sum = self.sum.saturating_add(took);
     }
 
+    pub(super) fn observe_many(&mut self, took: Duration, count: usize) {
+        self.buckets.add(took, count as u64);
+        self.sum = self.sum.saturating_add(took.saturating_mul(count.try_into().unwrap_or(u32::MAX)));
+    }
+
     pub(super) fn join(&mut self, other: &RequestHistogram) {
         self.buckets.join(&other.buckets);
         self.sum = self.sum.saturating_add(other.sum);

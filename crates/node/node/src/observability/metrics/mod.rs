@@ -144,7 +144,7 @@ mod tests {
                 &no_table,
             );
         }
-        workers[1].replica_request(Lane::Request, Duration::from_millis(1));
+        workers[1].replica_requests(Lane::Request, Duration::from_millis(1), 1);
         let mut node = Vec::new();
         let mut out = SampleWriter::new(&mut node);
         out.counter("commitlog_syncs", "Syncs of the commit log", 7_u64);

@@ -136,10 +136,10 @@ impl RequestMetrics {
         *self.0.lock().all.errors.entry((REJECTED, code.name())).or_default() += 1;
     }
 
-    /// Records the latency of a handled request from another node. Gossip is not measured.
-    pub fn replica_request(&self, lane: Lane, took: Duration) {
+    /// Records the latency of `count` handled requests from another node. Gossip is not measured.
+    pub fn replica_requests(&self, lane: Lane, took: Duration, count: usize) {
         if lane != Lane::Gossip {
-            self.0.lock().all.calls[usize::from(lane == Lane::Bulk)].observe(took);
+            self.0.lock().all.calls[usize::from(lane == Lane::Bulk)].observe_many(took, count);
         }
     }
 

@@ -43,7 +43,7 @@ use dunlin_ring::{Layout, LayoutStamp, Member, VnodeCount};
 use dunlin_testcluster::FaultyStore;
 use dunlin_testkit::fs::MemFs;
 use dunlin_testkit::time::time_from;
-use dunlin_transport::{Handler, Lane, Transport, TransportError};
+use dunlin_transport::{Handler, Lane, PendingResponse, Transport, TransportError};
 use dunlin_types::runtime::{BoxFuture, Clock, Rng, Runtime, SharedRuntime, TaskControl, TaskHandle};
 use dunlin_types::schema::IndexDef;
 use dunlin_types::schema::Schema;
@@ -152,14 +152,8 @@ impl Runtime for TestRuntime {
 struct NoPeers;
 
 impl Transport for NoPeers {
-    fn call(
-        &self,
-        _: SocketAddr,
-        _: Lane,
-        _: Bytes,
-        _: Duration,
-    ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
-        Box::pin(async { Err(TransportError::Unreachable("the test node has no peers".into())) })
+    fn call(&self, _: SocketAddr, _: Lane, _: Bytes, _: Duration) -> PendingResponse {
+        PendingResponse::failed(TransportError::Unreachable("the test node has no peers".into()))
     }
 
     fn listen(&self, _: Arc<dyn Handler>) {}

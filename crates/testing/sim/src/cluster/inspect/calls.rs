@@ -1,5 +1,5 @@
 //! Checks on internode request handling: a node must not serve requests routed with a ring layout that it has
-//! already retired, or exceed its concurrency limit.
+//! already retired.
 
 use crate::cluster::SimCluster;
 use bytes::Bytes;
@@ -7,28 +7,21 @@ use dunlin_check::oracle::Rule;
 use dunlin_replication::message::{Envelope, MergeReason, ReplicaRequest, ReplicaResponse};
 use dunlin_transport::{Handler, Incoming, Lane};
 use dunlin_types::runtime::BoxFuture;
-use futures::future::poll_immediate;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
-/// Wraps a worker's internode handler to check that the node respects its concurrency limit and serves no
-/// request routed with a retired ring layout. All workers of a node share one `in_progress` counter.
+/// Wraps a worker's internode handler to check that the node serves no request routed with a retired ring layout.
 pub(in crate::cluster) fn checked_handler(
     cluster: Weak<SimCluster>,
     machine: u32,
-    in_progress: Arc<AtomicUsize>,
     inner: Arc<dyn Handler>,
 ) -> Arc<dyn Handler> {
-    Arc::new(CheckedHandler { cluster, machine, inner, in_progress })
+    Arc::new(CheckedHandler { cluster, machine, inner })
 }
 
 struct CheckedHandler {
     cluster: Weak<SimCluster>,
     machine: u32,
     inner: Arc<dyn Handler>,
-    /// Number of accepted requests that did not complete immediately. They are cancelled only when the
-    /// process ends.
-    in_progress: Arc<AtomicUsize>,
 }
 
 impl Handler for CheckedHandler {
@@ -52,22 +45,7 @@ impl CheckedHandler {
         let complete = running.node.view().layouts.first().map(|layout| layout.version);
         let may_disturb = cluster.options.moves_data && incoming.lane == Lane::Bulk;
         let retired = layout_version_of(&incoming.body).filter(|version| Some(*version) < complete);
-        let mut response = self.inner.clone().handle(incoming);
-        let response = match poll_immediate(&mut response).await {
-            Some(response) => response,
-            None => {
-                let in_progress = self.in_progress.fetch_add(1, Ordering::Relaxed) + 1;
-                cluster.check_limit(
-                    &running.node,
-                    "internode requests in progress",
-                    in_progress,
-                    cluster.options.internode_requests,
-                );
-                let response = response.await;
-                self.in_progress.fetch_sub(1, Ordering::Relaxed);
-                response
-            }
-        };
+        let response = self.inner.clone().handle(incoming).await;
         if let Some(version) = retired {
             cluster.world.trace_event("request with a retired layout", &[]);
             if !matches!(ReplicaResponse::decode(&response), Ok(ReplicaResponse::Rejected(_))) {

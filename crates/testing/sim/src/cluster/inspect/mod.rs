@@ -1,6 +1,7 @@
 //! Checks of internal node state that clients cannot observe: Merkle trees, ring layouts and queue limits
 //! (oracles 9, 12 and 14 in `docs/evidence/simulation.md`).
 
+mod batches;
 mod calls;
 mod floors;
 mod layout_tracker;
@@ -9,6 +10,7 @@ mod queues;
 mod stalls;
 mod trees;
 
+pub(super) use batches::BatchingHandler;
 pub(super) use calls::checked_handler;
 pub(super) use layout_tracker::LayoutTracker;
 pub(super) use queues::check_drained;

@@ -1,0 +1,60 @@
+//! Merges and reads that a replica has started.
+
+use super::durability::LogWait;
+use crate::message::{IdempotentWrite, ReplicaResponse};
+use dunlin_ring::{Fence, LayoutStamp};
+use dunlin_transport::batch::CallId;
+use dunlin_types::runtime::BoxFuture;
+use dunlin_types::{Hlc, HostId, Key, TableId, Token};
+
+/// A merge or a read, after the part of it that needs no waiting.
+pub enum StartedRequest {
+    /// The request has ended.
+    Ended(ReplicaResponse),
+    /// A merge that waits only for the commit log. It may share that wait with others, in a [`MergeBatch`].
+    Logged(LogWait, AppliedMerge),
+    /// The request waits for something else, such as a read from the disk or its turn to write.
+    Waiting(BoxFuture<'static, ReplicaResponse>),
+}
+
+/// What the acknowledgement of a merge depends on, apart from its durability.
+pub struct AppliedMerge {
+    pub(super) sender: (HostId, Fence),
+    pub(super) table: TableId,
+    pub(super) token: Token,
+    /// This node's newest ring layout when the write was admitted. If that changes during the merge, the
+    /// write is checked again.
+    pub(super) checked: LayoutStamp,
+    /// Timestamp at or after that of the write which the key had before the merge, if the sender needs it.
+    pub(super) superseded_by: Option<Hlc>,
+    pub(super) idempotent: Option<Box<(IdempotentWrite, Key)>>,
+}
+
+/// Merges with the same durability that wait for one position of the commit log.
+pub struct MergeBatch {
+    pub(super) wait: LogWait,
+    pub(super) merges: Vec<(CallId, AppliedMerge)>,
+}
+
+impl MergeBatch {
+    /// Adds the merge of a call to `batch`, which it begins if there is none.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the batch has another durability.
+    #[inline]
+    pub fn add(batch: &mut Option<MergeBatch>, id: CallId, wait: LogWait, merge: AppliedMerge) {
+        match batch {
+            Some(batch) => {
+                batch.wait.join(wait);
+                batch.merges.push((id, merge));
+            }
+            None => *batch = Some(MergeBatch { wait, merges: vec![(id, merge)] }),
+        }
+    }
+
+    /// Returns the number of merges.
+    pub fn count(&self) -> usize {
+        self.merges.len()
+    }
+}
