@@ -10,7 +10,7 @@ use crate::message::{MergeRequest, ReplicaResponse};
 use crate::replica::local::LocalReplica;
 use crate::replica::observer::RangeObserver;
 use crate::replica::store::ReplicaStore;
-use crate::timers::Timers;
+use crate::timers::{Timer, Timers};
 use crate::trace::{TraceSessions, TracingTransport};
 use crate::unfinished_registers::UnfinishedRegisters;
 use crate::view::View;
@@ -113,6 +113,8 @@ pub struct ReplicationCore {
     pub views: Arc<Views>,
     /// Transport to other nodes.
     pub transport: TracingTransport,
+    /// Timers of this worker's requests.
+    pub(crate) timers: Arc<Timers>,
     /// The local replica.
     pub local: LocalReplica,
     /// The node's hybrid logical clock.
@@ -133,7 +135,6 @@ pub struct ReplicationCore {
     pub response_memory: RecordMemory,
     /// Keys with many or large siblings.
     pub large_siblings: Arc<LargeSiblingSets>,
-    pub(crate) timers: Arc<Timers>,
     pub(crate) takeovers: Arc<Takeovers>,
     pub(crate) folded_rows: Arc<FoldedRows>,
     pub(crate) detached_dots: Arc<DetachedDots>,
@@ -229,6 +230,11 @@ impl ReplicationCore {
         deadline.since(self.runtime.mono())
     }
 
+    /// Returns a timer that expires after `duration`.
+    pub(crate) fn timer(&self, duration: Duration) -> Timer<'_> {
+        self.timers.at(self.runtime.mono().after(duration))
+    }
+
     /// Returns the time after which a request that waits for `host`, which may be this node, also tries another way.
     pub fn hedge_delay(&self, view: &View, host: HostId, operation: HedgedOperation) -> Duration {
         let least = self.config.speculative_after;
@@ -237,9 +243,16 @@ impl ReplicationCore {
 
     /// Returns how `host`, which may be this node, has responded recently.
     pub fn responsiveness(&self, view: &View, host: HostId, now: MonoTime) -> Responsiveness {
-        let Some(peer) = view.peers.get(&host).filter(|_| !view.is_stalled(host)) else {
+        view.peers.get(&host).map_or(Responsiveness::Silent, |peer| self.responsiveness_of(view, peer, now))
+    }
+
+    /// Like [`ReplicationCore::responsiveness`], for a member of `view`.
+    #[inline]
+    pub(crate) fn responsiveness_of(&self, view: &View, peer: &PeerNode, now: MonoTime) -> Responsiveness {
+        let host = peer.host;
+        if view.is_stalled(host) {
             return Responsiveness::Silent;
-        };
+        }
         if host == view.me && self.is_disk_slow(view) {
             peer.slow.record(now);
         }
@@ -352,6 +365,7 @@ impl CallError {
 }
 
 /// Decodes the result of a transport call, classifying any failure as a [`CallError`].
+#[inline]
 pub fn decode_response(response: Result<Bytes, TransportError>) -> Result<ReplicaResponse, CallError> {
     match response {
         Ok(bytes) => ReplicaResponse::decode(&bytes).map_err(|_| CallError::Unknown(ReplicaOutcome::Failed)),

@@ -24,5 +24,5 @@ pub mod tls;
 pub use batch::{Incoming, Lane};
 pub use interface::{Handler, Transport};
 pub use quic::{QuicOptions, QuicTransport};
-pub use response::{CallOutcome, PendingResponse, TransportError};
+pub use response::{CallObserver, CallOutcome, PendingResponse, TransportError};
 pub use tls::TlsIdentity;

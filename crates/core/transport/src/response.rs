@@ -34,14 +34,23 @@ pub enum TransportError {
 /// The response to a call, or the reason why there is none.
 pub type CallOutcome = Result<Bytes, TransportError>;
 
+/// Receiver of the outcomes of calls for which no task waits.
+pub trait CallObserver: Send + Sync {
+    /// Takes the outcome of the call with this tag. It runs on any thread, and must not block.
+    fn call_ended(&self, tag: u32, outcome: CallOutcome);
+}
+
 /// A table that keeps the outcome of each call in a slot, until the caller takes or abandons it.
 pub(crate) trait ResponseSlots: Send + Sync {
     /// Frees the slot of a call that has ended, and returns its outcome. Otherwise has its end wake the task.
     fn poll_outcome(&self, id: u64, context: &mut Context<'_>) -> Poll<CallOutcome>;
 
-    /// Has the slot freed as soon as its call has ended.
-    fn abandon(&self, id: u64);
+    /// Has the slot freed as soon as its call has ended, and the outcome then given to the observer, if there is one.
+    fn abandon(&self, id: u64, observer: Option<TaggedObserver>);
 }
+
+/// An observer, with the tag by which it knows a call.
+pub(crate) type TaggedObserver = (Arc<dyn CallObserver>, u32);
 
 /// Future of the outcome of a call. Dropping it discards the response, but does not cancel the call.
 pub struct PendingResponse(Source);
@@ -65,6 +74,19 @@ impl PendingResponse {
     /// Returns the response to a call that has failed at once.
     pub fn failed(error: TransportError) -> PendingResponse {
         PendingResponse::new(std::future::ready(Err(error)))
+    }
+
+    /// Has the outcome given to `observer` with `tag`, so that no task needs to wait for it.
+    ///
+    /// # Errors
+    ///
+    /// Returns the response if it is a future, which ends only by being polled.
+    #[inline]
+    pub fn pass_to(mut self, observer: Arc<dyn CallObserver>, tag: u32) -> Result<(), PendingResponse> {
+        let Source::Slot { slots, id, is_taken } = &mut self.0 else { return Err(self) };
+        *is_taken = true;
+        slots.abandon(*id, Some((observer, tag)));
+        Ok(())
     }
 
     #[inline]
@@ -93,7 +115,7 @@ impl Drop for PendingResponse {
     #[inline]
     fn drop(&mut self) {
         if let Source::Slot { slots, id, is_taken: false } = &self.0 {
-            slots.abandon(*id);
+            slots.abandon(*id, None);
         }
     }
 }

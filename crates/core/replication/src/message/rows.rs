@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dunlin_types::partition::key::{self, STATICS};
-use dunlin_types::record::row::{RawRow, Row, is_single_cell};
+use dunlin_types::record::row::{RawRow, Row, is_single_cell, single_cell};
 use dunlin_types::record::{Origin, RawValue, SiblingSet};
 use dunlin_types::schema::{ColumnId, MARKER};
 use dunlin_types::{Context, Dot, Key, Micros, RecordValue, TableDef};
@@ -124,7 +124,9 @@ fn is_added(table: &TableDef, id: ColumnId) -> bool {
 
 /// Returns the columns of an encoded row, as far as it is well-formed.
 fn columns_of(data: Option<&[u8]>) -> impl Iterator<Item = ColumnId> {
-    let mut row =
-        RawRow::open(RawValue { origin: Origin::Client, written: Micros(0), expires: None, data }).ok();
-    std::iter::from_fn(move || Some(row.as_mut()?.next_column().ok()??.0))
+    let raw = RawValue { origin: Origin::Client, written: Micros(0), expires: None, data };
+    let short = single_cell(raw).map(|cell| [MARKER, cell.column]);
+    let mut row = if short.is_some() { None } else { RawRow::open(raw).ok() };
+    let others = std::iter::from_fn(move || Some(row.as_mut()?.next_column().ok()??.0));
+    short.into_iter().flatten().chain(others)
 }

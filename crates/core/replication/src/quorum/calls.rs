@@ -6,7 +6,7 @@ use crate::message::{ReplicaRejection, ReplicaResponse};
 use crate::replica::store::StoreError;
 use crate::view::View;
 use bytes::Bytes;
-use dunlin_transport::{Lane, PendingResponse, TransportError};
+use dunlin_transport::{CallObserver, CallOutcome, Lane, PendingResponse, TransportError};
 use dunlin_types::{HostId, MonoTime, ReplicaOutcome};
 use smallvec::SmallVec;
 use std::future::poll_fn;
@@ -136,6 +136,18 @@ impl<C: Call> OutstandingCall<C> {
         let tag = u32::try_from(tag).expect("a request makes a bounded number of calls");
         OutstandingCall { tag, started, has_waited: false, execution }
     }
+
+    /// Has the transport report the end of the call to `observer`, with the call's tag.
+    ///
+    /// # Errors
+    ///
+    /// Returns the call if it ends only by being polled.
+    #[inline]
+    pub(crate) fn pass_to(self, observer: Arc<dyn CallObserver>) -> Result<(), OutstandingCall<C>> {
+        let Execution::Remote(response) = self.execution else { return Err(self) };
+        let unpassed = |response| OutstandingCall { execution: Execution::Remote(response), ..self };
+        response.pass_to(observer, self.tag).map_err(unpassed)
+    }
 }
 
 impl<C: Call> Future for OutstandingCall<C> {
@@ -163,7 +175,8 @@ impl<C: Call> Future for OutstandingCall<C> {
 }
 
 /// Decodes the result of a transport call as the reply to a request of kind `C`.
-fn decode_reply<C: Call>(response: Result<Bytes, TransportError>) -> CallResult<C::Reply> {
+#[inline]
+fn decode_reply<C: Call>(response: CallOutcome) -> CallResult<C::Reply> {
     match decode_response(response) {
         Ok(ReplicaResponse::Rejected(rejection)) => Err(ReplicaError::Rejected(rejection)),
         Ok(response) => C::decode(response).ok_or(ReplicaError::Failed(ReplicaOutcome::Failed)),
@@ -171,10 +184,20 @@ fn decode_reply<C: Call>(response: Result<Bytes, TransportError>) -> CallResult<
     }
 }
 
+/// Returns the outcome that errors report for a replica, given the result of a transport call of kind `C`.
+pub(crate) fn outcome_of_response<C: Call>(response: CallOutcome) -> ReplicaOutcome {
+    outcome_of_result::<C>(&decode_reply::<C>(response))
+}
+
+#[inline]
+fn outcome_of_result<C: Call>(result: &CallResult<C::Reply>) -> ReplicaOutcome {
+    result.as_ref().map_or_else(ReplicaError::outcome, C::outcome)
+}
+
 impl<C: Call> EndedCall<C> {
     /// Returns the outcome that errors report for the replica.
     pub fn outcome(&self) -> ReplicaOutcome {
-        self.result.as_ref().map_or_else(ReplicaError::outcome, C::outcome)
+        outcome_of_result::<C>(&self.result)
     }
 
     /// Invariant L9: counts a witness that may not serve its data as empty. Returns whether it did.
@@ -222,6 +245,11 @@ impl<F: Future + Unpin> ReplicaCalls<F> {
     /// Adds a call.
     pub fn push(&mut self, call: F) {
         self.0.push(call);
+    }
+
+    /// Removes a call, if there is one.
+    pub(crate) fn pop(&mut self) -> Option<F> {
+        self.0.pop()
     }
 
     /// Returns whether no call is outstanding.

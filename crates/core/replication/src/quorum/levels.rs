@@ -16,13 +16,21 @@ pub struct QuorumRequirement {
     pub required: u32,
 }
 
+impl QuorumRequirement {
+    /// Returns whether `replicas` meet the requirement.
+    #[inline]
+    pub fn is_met_by(&self, replicas: Mask) -> bool {
+        (self.members & replicas).has_at_least(self.required)
+    }
+}
+
 /// Quorum requirements of a request, all of which must be met.
 pub type QuorumRequirements = SmallVec<[QuorumRequirement; 2]>;
 
 /// Replica placement from which the requirements of a consistency level are computed.
 pub struct CandidateReplicas<'a> {
-    /// Owners and replication strategy of the keyspace in each applicable ring layout, oldest layout first.
-    pub layouts: &'a [(Mask, &'a Replication)],
+    /// Owners and replication strategy of the keyspace in one ring layout.
+    pub layout: (Mask, &'a Replication),
     /// Data centre of each replica, by index.
     pub data_centers: &'a [&'a str],
     /// The coordinator's own data centre.
@@ -30,33 +38,31 @@ pub struct CandidateReplicas<'a> {
 }
 
 impl CandidateReplicas<'_> {
-    /// Returns the requirements of `level`: one per ring layout, or one per layout and data centre.
+    /// Adds the requirements of `level` in the ring layout: one, or one per data centre.
     ///
     /// A requirement may exceed the size of its set, for example in a cluster with fewer nodes than replicas,
     /// or a data centre without replicas. It can then never be met, and the request fails with UNAVAILABLE.
     #[expect(clippy::cast_possible_truncation, reason = "a number of nodes")]
-    pub fn needs(&self, level: Consistency) -> QuorumRequirements {
-        let mut needs = QuorumRequirements::new();
-        for &(members, replication) in self.layouts {
-            let of_all = |required: usize| QuorumRequirement { members, required: required as u32 };
-            match level {
-                Consistency::Any | Consistency::One => needs.push(of_all(1)),
-                Consistency::Two => needs.push(of_all(2)),
-                Consistency::Three => needs.push(of_all(3)),
-                Consistency::Quorum | Consistency::Serial => {
-                    needs.push(of_all(majority(factor_sum(replication))))
-                }
-                Consistency::All => needs.push(of_all(factor_sum(replication))),
-                Consistency::LocalOne => {
-                    needs.push(QuorumRequirement { members: members & self.within(self.local), required: 1 });
-                }
-                Consistency::LocalQuorum | Consistency::LocalSerial => {
-                    needs.push(self.quorum_within(members, replication, self.local));
-                }
-                Consistency::EachQuorum => self.each_quorum(members, replication, &mut needs),
+    #[inline]
+    pub fn add_needs(&self, level: Consistency, needs: &mut QuorumRequirements) {
+        let (members, replication) = self.layout;
+        let of_all = |required: usize| QuorumRequirement { members, required: required as u32 };
+        match level {
+            Consistency::Any | Consistency::One => needs.push(of_all(1)),
+            Consistency::Two => needs.push(of_all(2)),
+            Consistency::Three => needs.push(of_all(3)),
+            Consistency::Quorum | Consistency::Serial => {
+                needs.push(of_all(majority(factor_sum(replication))))
             }
+            Consistency::All => needs.push(of_all(factor_sum(replication))),
+            Consistency::LocalOne => {
+                needs.push(QuorumRequirement { members: members & self.within(self.local), required: 1 });
+            }
+            Consistency::LocalQuorum | Consistency::LocalSerial => {
+                needs.push(self.quorum_within(members, replication, self.local));
+            }
+            Consistency::EachQuorum => self.each_quorum(members, replication, needs),
         }
-        needs
     }
 
     fn within(&self, data_center: &str) -> Mask {
@@ -119,6 +125,21 @@ pub fn is_strong(level: Consistency) -> bool {
     !matches!(level, Consistency::Any | Consistency::One | Consistency::LocalOne)
 }
 
+/// Returns the requirements of `level` in several ring layouts, for a coordinator in the data centre `local`.
+#[cfg(test)]
+pub(super) fn needs_in(
+    layouts: &[(Mask, &Replication)],
+    data_centers: &[&str],
+    local: &str,
+    level: Consistency,
+) -> QuorumRequirements {
+    let mut needs = QuorumRequirements::new();
+    for &layout in layouts {
+        CandidateReplicas { layout, data_centers, local }.add_needs(level, &mut needs);
+    }
+    needs
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -127,12 +148,12 @@ mod tests {
     fn check(
         replication: &Replication,
         data_centers: &[&str],
-        layouts: &[u128],
+        layouts: &[u64],
         level: Consistency,
-        expected: &[(u128, u32)],
+        expected: &[(u64, u32)],
     ) {
         let layouts: Vec<_> = layouts.iter().map(|owners| (Mask::from_bits(*owners), replication)).collect();
-        let needs = CandidateReplicas { layouts: &layouts, data_centers, local: "a" }.needs(level);
+        let needs = needs_in(&layouts, data_centers, "a", level);
         let found: Vec<(Mask, u32)> = needs.iter().map(|n| (n.members, n.required)).collect();
         let expected: Vec<_> = expected.iter().map(|&(bits, count)| (Mask::from_bits(bits), count)).collect();
         assert_eq!(found, expected, "{level} of {replication:?} over {data_centers:?}");

@@ -91,11 +91,34 @@ pub fn check_responsiveness(
     host: HostId,
     now: MonoTime,
 ) -> Responsiveness {
-    let found = core.responsiveness(view, host, now);
-    if found != Responsiveness::Normal {
+    check_proximity(core, view, host, now).responsiveness
+}
+
+/// What decides how suitable a node is for a request.
+pub(crate) struct Proximity {
+    /// Whether it is in another data centre.
+    pub is_far: bool,
+    /// Its smoothed latency in nanoseconds.
+    pub latency: u64,
+    pub responsiveness: Responsiveness,
+}
+
+/// Like [`check_responsiveness`], and also returns the node's [distance](View::distance).
+#[inline]
+pub(crate) fn check_proximity(
+    core: &Arc<ReplicationCore>,
+    view: &Arc<View>,
+    host: HostId,
+    now: MonoTime,
+) -> Proximity {
+    let Some(peer) = view.peers.get(&host) else {
+        return Proximity { is_far: true, latency: u64::MAX, responsiveness: Responsiveness::Silent };
+    };
+    let responsiveness = core.responsiveness_of(view, peer, now);
+    if responsiveness != Responsiveness::Normal {
         probe_in_background(core, view, host, PROBE_INTERVAL);
     }
-    found
+    Proximity { is_far: view.is_far(peer), latency: peer.health.latency.nanos(), responsiveness }
 }
 
 /// Pings a peer, unless this worker has done so within `interval`, and records it as slow if it exceeds the hedge delay.

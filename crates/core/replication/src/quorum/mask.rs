@@ -4,22 +4,22 @@ use dunlin_types::limits::REPLICATION_FACTORS_SUM_MAX;
 use std::ops::{BitAnd, BitAndAssign, BitOr, BitOrAssign, Not};
 
 /// Maximum number of replicas of one request, over all active ring layouts and data centres.
-pub const REPLICAS_MAX: usize = u128::BITS as usize;
+pub const REPLICAS_MAX: usize = u64::BITS as usize;
 
-// Four layouts with disjoint owners must fit at the highest allowed replication factor.
-const _: () = assert!(4 * REPLICATION_FACTORS_SUM_MAX as usize <= REPLICAS_MAX);
+// The two layouts of a topology change, with disjoint owners, must fit at the highest allowed replication factor.
+const _: () = assert!(2 * REPLICATION_FACTORS_SUM_MAX as usize <= REPLICAS_MAX);
 
 /// Bit set of a request's replicas, by their index in its replica list. Indexes must be below [`REPLICAS_MAX`].
 ///
 /// The operators `&`, `|` and `!` are intersection, union and complement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Mask(u128);
+pub struct Mask(u64);
 
 impl Mask {
     /// The empty set.
     pub const EMPTY: Mask = Mask(0);
     /// The set of all indexes, including those beyond a request's replicas.
-    pub const ALL: Mask = Mask(u128::MAX);
+    pub const ALL: Mask = Mask(u64::MAX);
 
     /// Returns the set of one replica.
     #[inline]
@@ -29,7 +29,7 @@ impl Mask {
 
     /// Returns the set that has replica `i` if bit `i` is set.
     #[cfg(test)]
-    pub(crate) fn from_bits(bits: u128) -> Mask {
+    pub(crate) fn from_bits(bits: u64) -> Mask {
         Mask(bits)
     }
 
@@ -43,6 +43,13 @@ impl Mask {
     #[inline]
     pub fn count(self) -> u32 {
         self.0.count_ones()
+    }
+
+    /// Returns whether the set has at least `count` replicas. For a quorum, that is faster than [`Mask::count`] on a
+    /// processor for which no instruction to count bits may be assumed.
+    #[inline]
+    pub fn has_at_least(self, count: u32) -> bool {
+        count.checked_sub(1).is_none_or(|skipped| self.indexes().nth(skipped as usize).is_some())
     }
 
     /// Returns whether the set has a replica.
@@ -100,7 +107,6 @@ impl Mask {
     pub fn indexes(mut self) -> impl Iterator<Item = usize> {
         std::iter::from_fn(move || {
             let lowest = self.first()?;
-            // Clears the lowest bit without a shift, which is slow for 128 bits.
             self.0 &= self.0 - 1;
             Some(lowest)
         })

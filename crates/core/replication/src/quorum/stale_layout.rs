@@ -115,7 +115,8 @@ impl UnknownTables {
         peer: HostId,
         within: Duration,
     ) {
-        let mut unresolved: Vec<TableId> = tables.filter(|table| !self.is_resolved(core, *table)).collect();
+        let mut unresolved: Vec<TableId> =
+            tables.filter(|table| !self.is_resolved(&core.views.peek(), *table)).collect();
         if unresolved.is_empty() {
             return;
         }
@@ -123,7 +124,7 @@ impl UnknownTables {
         let exchange = async {
             let _guard = self.exchanging.lock().await;
             // Re-check: the exchange that held the lock may have resolved these tables.
-            unresolved.retain(|table| !self.is_resolved(core, *table));
+            unresolved.retain(|table| !self.is_resolved(&core.views.peek(), *table));
             if unresolved.is_empty() || !core.views.peer_sync().compare_schema(peer).await {
                 return;
             }
@@ -139,8 +140,9 @@ impl UnknownTables {
     }
 
     /// Returns whether a table is known either to exist or to be dropped.
-    pub(crate) fn is_resolved(&self, core: &ReplicationCore, table: TableId) -> bool {
-        core.views.peek().table(table).is_some() || self.dropped.lock().contains(&table)
+    #[inline]
+    pub(crate) fn is_resolved(&self, view: &View, table: TableId) -> bool {
+        view.table(table).is_some() || self.dropped.lock().contains(&table)
     }
 }
 

@@ -2,7 +2,7 @@
 //! layout or two with every overlap, one to three data centres, and every combination of replica states.
 
 use super::tracker::{QuorumProgress, QuorumTally};
-use crate::quorum::levels::{CandidateReplicas, QuorumRequirements};
+use crate::quorum::levels::{QuorumRequirements, needs_in};
 use crate::quorum::mask::Mask;
 use dunlin_types::Consistency;
 use dunlin_types::schema::Replication;
@@ -67,7 +67,7 @@ impl Case {
         let mask = |owners: &Vec<usize>| owners.iter().copied().collect::<Mask>();
         let layouts: Vec<_> = self.layouts.iter().map(|owners| (mask(owners), &self.replication)).collect();
         let names: Vec<&str> = self.centers.iter().map(|center| CENTERS[*center]).collect();
-        CandidateReplicas { layouts: &layouts, data_centers: &names, local: CENTERS[0] }.needs(level)
+        needs_in(&layouts, &names, CENTERS[0], level)
     }
 }
 

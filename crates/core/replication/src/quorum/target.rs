@@ -2,7 +2,7 @@
 //! replicas.
 
 use super::levels::{QuorumRequirements, is_strong};
-use super::liveness::check_responsiveness;
+use super::liveness::{Proximity, check_proximity};
 use super::mask::Mask;
 use super::tracker::QuorumTally;
 use crate::core::ReplicationCore;
@@ -152,7 +152,7 @@ impl RequestTarget {
     /// (invariant L2).
     #[inline]
     pub fn is_layout_stale(&self, core: &ReplicationCore) -> bool {
-        core.views.peek().fence.newest != self.view.fence.newest
+        core.views.fence(&self.view).newest != self.view.fence.newest
     }
 
     /// Returns whether a read must be repeated because of a ring layout change while it ran. At any level
@@ -161,7 +161,7 @@ impl RequestTarget {
     #[inline]
     pub fn is_read_stale(&self, core: &ReplicationCore) -> bool {
         let then = self.view.fence;
-        let now = core.views.peek().fence;
+        let now = core.views.fence(&self.view);
         now.read != then.read || (is_strong(self.level) && now.newest != then.newest)
     }
 
@@ -199,7 +199,7 @@ impl RequestTarget {
 
     /// Returns the other replicas of each requirement that the `present` ones do not meet.
     pub(crate) fn missing_beside(&self, present: Mask) -> Mask {
-        let unmet = self.needs.iter().filter(|need| (need.members & present).count() < need.required);
+        let unmet = self.needs.iter().filter(|need| !need.is_met_by(present));
         unmet.fold(Mask::EMPTY, |all, need| all | need.members) & !present
     }
 
@@ -257,10 +257,11 @@ impl RequestTarget {
     ) -> SmallVec<[usize; 6]> {
         let RequestTarget { view, replicas, .. } = self;
         let me = core.me();
+        let read_mask = replicas.read_mask();
         let mut order = replicas.live_by(|index, host| {
-            let (is_far, latency) = view.distance(host);
-            let rank = check_responsiveness(core, view, host, now).rank(is_far && host != me);
-            (!replicas.read_mask().contains(index), rank, cost(host, latency))
+            let Proximity { is_far, latency, responsiveness } = check_proximity(core, view, host, now);
+            let rank = responsiveness.rank(is_far && host != me);
+            (!read_mask.contains(index), rank, cost(host, latency))
         });
 
         if view.has_far_peers {
@@ -287,6 +288,7 @@ impl RequestTarget {
     }
 
     /// Returns whether, according to gossip, `host` is cut off from this node or from too many replicas for the level.
+    #[inline]
     pub fn lacks_links(&self, host: HostId) -> bool {
         let view = &*self.view;
         let broken = &view.broken_links;

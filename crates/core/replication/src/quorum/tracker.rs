@@ -65,9 +65,9 @@ impl<'a> QuorumTally<'a> {
         assert!(!self.done.intersects(self.failed), "a replica cannot have both succeeded and failed");
         let mut progress = QuorumProgress::Enough;
         for need in self.needs {
-            if count_members(need, self.done) < need.required {
+            if !need.is_met_by(self.done) {
                 progress = QuorumProgress::Pending;
-                if count_members(need, !self.failed) < need.required {
+                if !need.is_met_by(!self.failed) {
                     return QuorumProgress::Impossible;
                 }
             }
@@ -78,7 +78,7 @@ impl<'a> QuorumTally<'a> {
     /// Returns whether `replicas` alone could meet every requirement.
     #[inline]
     pub fn possible_with(&self, replicas: Mask) -> bool {
-        self.needs.iter().all(|need| count_members(need, replicas) >= need.required)
+        self.needs.iter().all(|need| need.is_met_by(replicas))
     }
 
     /// Returns (required, received) for the requirement that `replicas` are furthest from meeting, for error
@@ -96,7 +96,7 @@ impl<'a> QuorumTally<'a> {
         let mut chosen = Mask::EMPTY;
         for index in candidates {
             let useful = |need: &QuorumRequirement| {
-                need.members.contains(index) && count_members(need, self.done | chosen) < need.required
+                need.members.contains(index) && !need.is_met_by(self.done | chosen)
             };
             if !(self.done | chosen).contains(index) && self.needs.iter().any(useful) {
                 chosen.insert(index);

@@ -1,7 +1,7 @@
 //! Exhaustive tests of the read tracker against a reference implementation, for up to five replicas.
 
 use super::tracker::{QuorumTally, ReadReply, ReadStep, ReadTracker};
-use crate::quorum::levels::{CandidateReplicas, QuorumRequirements};
+use crate::quorum::levels::{QuorumRequirements, needs_in};
 use crate::quorum::mask::Mask;
 use crate::read_digest::ReadHasher;
 use dunlin_types::record::LwwRecord;
@@ -32,7 +32,7 @@ fn needs(level: Consistency, layouts: &[OwnerIndexes], factor: usize, replicas: 
     let mask = |owners: &OwnerIndexes| owners.iter().copied().collect::<Mask>();
     let layouts: Vec<_> = layouts.iter().map(|owners| (mask(owners), &replication)).collect();
     let data_centers = vec!["a"; replicas];
-    CandidateReplicas { layouts: &layouts, data_centers: &data_centers, local: "a" }.needs(level)
+    needs_in(&layouts, &data_centers, "a", level)
 }
 
 /// Returns every arrangement of layouts with `factor` replicas: a single layout, and two with each overlap.

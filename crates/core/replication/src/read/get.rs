@@ -296,15 +296,11 @@ impl<'a> ReadExecutor<'a> {
         }
 
         let chosen = self.fanout.responses.tally().choose(self.order.iter().copied());
-        let mut wanted = self.full_read_kind();
-        for at in 0..self.order.len() {
-            if chosen.contains(self.order[at]) {
-                self.query(Mask::single(self.order[at]), wanted, self.started);
-                if self.purpose == ReadPurpose::Client {
-                    wanted = ReplicaReadKind::Digest;
-                }
-            }
-        }
+        let best: Mask = self.order.iter().copied().filter(|index| chosen.contains(*index)).take(1).collect();
+        let full = self.full_read_kind();
+        let others = if self.purpose == ReadPurpose::Client { ReplicaReadKind::Digest } else { full };
+        self.query(chosen & !best, others, self.started);
+        self.query(best, full, self.started);
 
         // A read before a write queries one extra replica, unless all chosen replicas are responding as usual.
         let hedges = self.purpose != ReadPurpose::Client
@@ -321,8 +317,7 @@ impl<'a> ReadExecutor<'a> {
         since: MonoTime,
     ) -> Result<Option<RecordBytes>, Box<Failure>> {
         let speculative_delay = self.target.table.speculative_retry.delay(self.core.config.speculative_after);
-        let timers = &self.core.timers;
-        let mut timer = timers.at(since.after(speculative_delay.min(self.retry_delay_max())));
+        let mut timer = self.core.timers.at(since.after(speculative_delay.min(self.retry_delay_max())));
 
         loop {
             match self.step() {
@@ -355,7 +350,7 @@ impl<'a> ReadExecutor<'a> {
                     }
                     self.fanout.penalize(speculative_delay);
                     let wait = self.speculate().min(left);
-                    timer = timers.at(self.core.runtime.mono().after(wait));
+                    timer = self.core.timer(wait);
                 }
             }
         }
@@ -420,7 +415,7 @@ impl<'a> ReadExecutor<'a> {
         let left = self.core.remaining(self.fanout.deadline);
         let hedge_delay = self.target.hedge_delay(self.core, self.target.readable(), HedgedOperation::Read);
         let delay = if far.is_empty() { left } else { hedge_delay.min(left / 2) };
-        let mut timer = self.core.runtime.sleep(delay);
+        let mut timer = self.core.timer(delay);
 
         loop {
             match self.tracker.merged() {
@@ -443,7 +438,7 @@ impl<'a> ReadExecutor<'a> {
                 _ if far.is_empty() => return Err(self.failure(FailureCause::ContextNotCovered)),
                 Event::Idle | Event::Timer => {
                     self.query_full(std::mem::take(&mut far));
-                    timer = self.core.runtime.sleep(self.core.remaining(self.fanout.deadline));
+                    timer = self.core.timers.at(self.fanout.deadline);
                 }
             }
         }

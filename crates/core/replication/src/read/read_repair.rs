@@ -128,7 +128,7 @@ impl<'a> ReadRepair<'a> {
     ) -> bool {
         let core = &self.coordinator.core;
         let delay = self.target.hedge_delay(core, fanout.responses.awaited(), HedgedOperation::Write);
-        let mut timer = core.runtime.sleep(delay.min(core.remaining(self.deadline) / 4));
+        let mut timer = core.timer(delay.min(core.remaining(self.deadline) / 4));
         let mut is_first_wait = true;
 
         while fanout.responses.progress() == QuorumProgress::Pending {
@@ -139,7 +139,7 @@ impl<'a> ReadRepair<'a> {
                 },
                 Event::Timer if is_first_wait && !core.remaining(self.deadline).is_zero() => {
                     is_first_wait = false;
-                    timer = core.runtime.sleep(core.remaining(self.deadline));
+                    timer = core.timers.at(self.deadline);
                 }
                 Event::Timer | Event::Idle => return false,
             }

@@ -151,7 +151,7 @@ async fn gather_once<C: Call>(
         .max()
         .unwrap_or_default();
     let delay = table.speculative_retry.scan_delay(hedge_delay).saturating_mul(size);
-    let mut timer = core.runtime.sleep(delay.min(core.remaining(deadline) / 2));
+    let mut timer = core.timer(delay.min(core.remaining(deadline) / 2));
     let mut late = SmallVec::<[HostId; 2]>::new();
 
     loop {
@@ -187,7 +187,7 @@ async fn gather_once<C: Call>(
                     late.extend(fanout.awaited());
                 }
                 let wait = delay.max(hedge_delay);
-                timer = core.runtime.sleep(wait.min(core.remaining(deadline)));
+                timer = core.timer(wait.min(core.remaining(deadline)));
                 (0..targets.len()).collect()
             }
         };

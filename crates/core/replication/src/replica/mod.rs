@@ -79,13 +79,14 @@ impl Replica {
     /// Returns whether each table of a request is known either to exist or to be dropped.
     #[inline]
     pub fn knows_tables(&self, request: &ReplicaRequest) -> bool {
-        tables_of(request).all(|table| self.knows_table(table))
+        let view = self.core.views.peek();
+        tables_of(request).all(|table| self.knows_table(&view, table))
     }
 
     /// Returns whether a table is known either to exist or to be dropped.
     #[inline]
-    pub fn knows_table(&self, table: TableId) -> bool {
-        self.unknown.is_resolved(&self.core, table)
+    pub fn knows_table(&self, view: &View, table: TableId) -> bool {
+        self.unknown.is_resolved(view, table)
     }
 
     /// Exchanges schemas with the sender of a request, unless this node [knows its tables](Replica::knows_tables).
@@ -98,36 +99,46 @@ impl Replica {
     pub async fn serve(&self, envelope: Envelope, timeout: Duration) -> ReplicaResponse {
         let sender = (envelope.from, envelope.fence);
         let started = match envelope.request {
-            ReplicaRequest::Merge(request) => self.start_merge(sender, request, timeout),
-            ReplicaRequest::Read(request) => self.start_read(sender, &request, timeout),
+            ReplicaRequest::Merge(request) => {
+                self.start_merge(&self.core.views.peek(), sender, request, timeout)
+            }
+            ReplicaRequest::Read(request) => {
+                self.start_read(&self.core.views.peek(), sender, &request, timeout)
+            }
             request => return self.response_of(boxed(self.handle_other(sender, request, timeout)).await),
         };
         self.finish(started).await
     }
 
-    /// Applies a merge whose table is resolved, unless the store delays it.
+    /// Applies a merge whose table is resolved, unless the store delays it. `view` must be the current one.
     #[inline]
     pub fn start_merge(
         &self,
+        view: &View,
         sender: (HostId, Fence),
         request: MergeRequest,
         timeout: Duration,
     ) -> StartedRequest {
         match self.core.local.delay_merge(&request) {
-            None => self.merge(sender, request).unwrap_or_else(|why| StartedRequest::Ended(self.reject(why))),
+            None => self
+                .merge(view, sender, request)
+                .unwrap_or_else(|why| StartedRequest::Ended(self.reject(why))),
             Some(turn) => self.merge_in_turn(sender, request, turn, timeout),
         }
     }
 
-    /// Starts a read whose table is resolved. It ends at once if the record is in memory and durable.
+    /// Starts a read whose table is resolved. It ends at once if the record is in memory and durable. `view` must be
+    /// the current one.
     #[inline]
     pub fn start_read(
         &self,
+        view: &View,
         sender: (HostId, Fence),
         request: &ReadRequest,
         timeout: Duration,
     ) -> StartedRequest {
-        self.read(sender, request, timeout).unwrap_or_else(|why| StartedRequest::Ended(self.reject(why)))
+        self.read(view, sender, request, timeout)
+            .unwrap_or_else(|why| StartedRequest::Ended(self.reject(why)))
     }
 
     /// Waits for a started request, and returns its response.
@@ -314,7 +325,7 @@ impl Replica {
         let until = self.core.runtime.mono().after(delay_max(timeout));
         self.waiting(|replica| async move {
             let admitted = await_turn(&replica.core, turn, until).await.map_err(ReplicaRejection::from);
-            match admitted.and_then(|()| replica.merge(sender, request)) {
+            match admitted.and_then(|()| replica.merge(&replica.core.views.peek(), sender, request)) {
                 Ok(started) => replica.finish(started).await,
                 Err(rejection) => replica.reject(rejection),
             }
@@ -324,6 +335,7 @@ impl Replica {
     #[inline]
     fn merge(
         &self,
+        view: &View,
         sender: (HostId, Fence),
         request: MergeRequest,
     ) -> Result<StartedRequest, ReplicaRejection> {
@@ -331,11 +343,8 @@ impl Replica {
         let local = &self.core.local;
         let table = at.table;
         let token = at.token;
-        let checked = {
-            let view = self.core.views.peek();
-            check_write(&self.core, &view, sender, table, token)?;
-            view.fence.newest
-        };
+        check_write(&self.core, view, sender, table, token)?;
+        let checked = view.fence.newest;
 
         let record = admit_merge(&self.core, &request)?;
         // Begun before the merge: afterwards the write would find its own timestamp. The earliest time counts,
@@ -418,6 +427,7 @@ impl Replica {
     #[inline]
     fn read(
         &self,
+        view: &View,
         sender: (HostId, Fence),
         request: &ReadRequest,
         timeout: Duration,
@@ -427,27 +437,33 @@ impl Replica {
             return Err(ReplicaRejection::Malformed);
         }
         let table = at.table;
-        check_read(&self.core, &self.core.views.peek(), sender, table, &[at.token])?;
+        check_read(&self.core, view, sender, table, &[at.token])?;
 
         let layout = sender.1.read;
-        let respond = move |replica: &Replica, found: Result<Option<RecordBytes>, StoreError>| {
-            let record = found?;
-            replica.finish_read(layout).map(|()| replica.read_response(record, table, wanted))
-        };
+        let respond =
+            move |replica: &Replica, known: &View, found: Result<Option<RecordBytes>, StoreError>| {
+                let record = found?;
+                replica.finish_read(layout, known).map(|()| replica.read_response(record, table, wanted))
+            };
         Ok(match self.core.local.read(at.borrowed(), slice.as_ref()) {
-            MaybeReady::Ready(found) => StartedRequest::Ended(respond(self, found.into_inner())?),
+            MaybeReady::Ready(found) => StartedRequest::Ended(respond(self, view, found.into_inner())?),
             // Dropped when the sender stops waiting, so that an overloaded disk does not serve abandoned reads.
             MaybeReady::Pending(read) => self.waiting(|replica| async move {
                 let found = runtime::timeout(&*replica.core.runtime, timeout, read).await;
-                replica.response_of(respond(&replica, found.unwrap_or(Err(StoreError::Overloaded))))
+                replica.response_of(respond(
+                    &replica,
+                    &replica.core.views.peek(),
+                    found.unwrap_or(Err(StoreError::Overloaded)),
+                ))
             }),
         })
     }
 
     /// Checks, after reading for a sender that reads from the ring layout with version `layout`, that this
     /// node has not moved on to a later one. It may otherwise have deleted the range before the read (invariant S3).
-    fn finish_read(&self, layout: u64) -> Result<(), ReplicaRejection> {
-        let mine = self.core.views.peek().fence;
+    #[inline]
+    fn finish_read(&self, layout: u64, known: &View) -> Result<(), ReplicaRejection> {
+        let mine = self.core.views.fence(known);
         if layout < mine.read { Err(ReplicaRejection::StaleLayout(mine.newest)) } else { Ok(()) }
     }
 
@@ -490,7 +506,7 @@ impl Replica {
         // The store reads ranges one at a time, so a scan whose sender has timed out must leave the queue.
         let page = runtime::timeout(&*self.core.runtime, timeout, page).await;
         let page = page.ok_or_else(|| ReplicaRejection::Failed("the scan timed out".into()))??;
-        self.finish_read(sender.1.read)?;
+        self.finish_read(sender.1.read, &view)?;
         Ok(page)
     }
 }

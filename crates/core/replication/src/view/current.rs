@@ -4,7 +4,7 @@
 //! worker but the first uses an equal copy of it, so that requests on different workers update no common
 //! reference count. Every read compares the copy with the current view, and renews it if that has changed.
 
-use super::{ArcSwap, Guard};
+use super::{ArcSwap, AtomicUsize, Guard, Mutex};
 use crate::message::ReplicaRejection;
 use crate::view::View;
 use dunlin_ring::{Fence, FenceMismatch, LayoutStamp};
@@ -49,6 +49,10 @@ pub struct Views {
 
 struct Published {
     current: ArcSwap<View>,
+    /// Address of the current view; zero while it is being replaced.
+    address: AtomicUsize,
+    /// Held while the view is replaced.
+    replacing: Mutex<()>,
     changed: Notify,
     peer_sync: Arc<dyn PeerSync>,
     /// Highest ring layout version that a peer was [reported](Views::report) with.
@@ -58,8 +62,11 @@ struct Published {
 impl Views {
     /// Creates the holder with an initial cluster view, and the callbacks for newer ring layouts and schemas.
     pub fn with_peer_sync(view: View, peer_sync: Arc<dyn PeerSync>) -> Views {
+        let current = ArcSwap::from_pointee(view);
         let node = Published {
-            current: ArcSwap::from_pointee(view),
+            address: AtomicUsize::new(address_of(&current.load())),
+            current,
+            replacing: Mutex::new(()),
             changed: Notify::new(),
             peer_sync,
             reported: AtomicU64::new(0),
@@ -75,8 +82,36 @@ impl Views {
 
     /// Publishes a new cluster view and wakes all waiting tasks.
     pub fn set(&self, view: impl Into<Arc<View>>) {
-        self.node.current.store(view.into());
+        let view = view.into();
+        let address = address_of(&view);
+        let replacing = self.node.replacing.lock();
+        // Invariant S2: once any worker can see the new view, none takes the old one for current.
+        self.node.address.store(0, Ordering::SeqCst);
+        self.node.current.store(view);
+        self.node.address.store(address, Ordering::SeqCst);
+        drop(replacing);
         self.node.changed.notify_waiters();
+    }
+
+    /// Returns `true` only if a view that was loaded earlier is still the current one. That is faster than a load.
+    #[inline]
+    pub fn is_current(&self, view: &View) -> bool {
+        // The caller's view cannot have been freed, so no other has its address.
+        self.node.address.load(Ordering::SeqCst) == address_of(view.original.as_deref().unwrap_or(view))
+    }
+
+    /// Replaces a view that was loaded earlier by the current one.
+    #[inline]
+    pub fn renew(&self, view: &mut Arc<View>) {
+        if !self.is_current(view) {
+            *view = self.load();
+        }
+    }
+
+    /// Returns the ring layouts of the current view, which `known` usually still is.
+    #[inline]
+    pub fn fence(&self, known: &View) -> Fence {
+        if self.is_current(known) { known.fence } else { self.peek().fence }
     }
 
     /// Returns a guard for the current cluster view, for brief use.
@@ -154,6 +189,11 @@ impl Views {
             changed.await;
         }
     }
+}
+
+#[inline]
+fn address_of(view: &View) -> usize {
+    std::ptr::from_ref(view).addr()
 }
 
 #[cfg(test)]

@@ -18,6 +18,8 @@ pub(crate) mod takeover;
 // versions.
 use crate::read_digest::ReadHasher;
 use arc_swap::{ArcSwap, Guard};
+use parking_lot::Mutex;
+use std::sync::atomic::AtomicUsize;
 
 use crate::message::{Envelope, REVISION, ReplicaRequest};
 use crate::quorum::levels::{CandidateReplicas, QuorumRequirements};
@@ -92,6 +94,8 @@ pub struct View {
     /// Random number that makes the actor of this process unique if it has ever been lone, and otherwise zero. It is
     /// chosen before the process serves, and never changes afterwards.
     pub actor_salt: u32,
+    /// Whether all `peers` are `alive`.
+    are_all_alive: bool,
     keyspaces: BTreeMap<String, Arc<KeyspaceView>>,
     tables: BTreeMap<TableId, TableView>,
     /// For a worker's copy, the node's view that it was made from.
@@ -139,6 +143,7 @@ impl View {
         let data_center = newest.map_or(data_center, str::to_owned);
         let peers = peer_nodes(&layouts, &parts.addresses, &data_center, previous);
         let has_far_peers = peers.values().any(|peer| peer.data_center != data_center);
+        let are_all_alive = peers.keys().all(|host| alive.contains(host));
 
         let mut keyspaces = BTreeMap::new();
         for def in schema.keyspaces() {
@@ -171,6 +176,7 @@ impl View {
             has_streamed: false,
             is_lone: false,
             actor_salt: 0,
+            are_all_alive,
             keyspaces,
             tables,
             original: None,
@@ -279,9 +285,13 @@ impl View {
     /// latency in nanoseconds.
     pub fn distance(&self, host: HostId) -> (bool, u64) {
         let peer = self.peers.get(&host);
-        peer.map_or((true, u64::MAX), |peer| {
-            (peer.data_center != self.data_center, peer.health.latency.nanos())
-        })
+        peer.map_or((true, u64::MAX), |peer| (self.is_far(peer), peer.health.latency.nanos()))
+    }
+
+    /// Returns whether a member is in another data centre than this node.
+    #[inline]
+    pub(crate) fn is_far(&self, peer: &PeerNode) -> bool {
+        self.has_far_peers && peer.data_center != self.data_center
     }
 
     /// Returns the data centre of a member, unless it is this node's.
@@ -316,7 +326,7 @@ impl View {
     /// Returns the replicas of a token in all active ring layouts.
     pub fn replicas(&self, table: &TableView, token: Token) -> ReplicaSet {
         let layouts = table.keyspace.placements.iter().map(|placed| placed.replicas(token));
-        ReplicaSet::of(layouts, table.keyspace.read, |host| self.is_alive(host))
+        ReplicaSet::of(layouts, table.keyspace.read, |host| self.are_all_alive || self.is_alive(host))
     }
 
     /// Returns the other nodes whose data counts for a token: its owners in any active ring layout, and the former
@@ -402,21 +412,23 @@ impl View {
             (replicas.layouts.get(at).copied().unwrap_or_default(), replication_under(placed.get(at), def))
         };
 
+        let mut needs = QuorumRequirements::new();
         // Most levels ignore data centres, and save looking them up for each replica.
         if !level.is_local() && level != Consistency::EachQuorum {
-            let layouts: SmallVec<[_; 2]> = counted.map(layout).collect();
-            return CandidateReplicas { layouts: &layouts, data_centers: &[], local: "" }.needs(level);
+            for at in counted {
+                CandidateReplicas { layout: layout(at), data_centers: &[], local: "" }
+                    .add_needs(level, &mut needs);
+            }
+            return needs;
         }
 
-        let mut needs = QuorumRequirements::new();
         for at in counted {
             let center_of = |host: HostId| placed.get(at)?.layout.data_center_of(host);
             let data_centers: SmallVec<[&str; 8]> =
                 replicas.hosts.iter().map(|host| center_of(*host).unwrap_or("")).collect();
             let local = data_center.or_else(|| center_of(self.me)).unwrap_or(&self.data_center);
-            needs.extend(
-                CandidateReplicas { layouts: &[layout(at)], data_centers: &data_centers, local }.needs(level),
-            );
+            CandidateReplicas { layout: layout(at), data_centers: &data_centers, local }
+                .add_needs(level, &mut needs);
         }
         needs
     }

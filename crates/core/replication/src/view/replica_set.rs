@@ -23,6 +23,7 @@ impl ReplicaSet {
     /// A layout whose owners do not fit within [`REPLICAS_MAX`] gets an empty mask, so requests that depend
     /// on it are UNAVAILABLE until fewer layouts are active. Use this only for requests;
     /// [`crate::view::View::other_owners`] never omits an owner.
+    #[inline]
     pub(crate) fn of<'a>(
         layouts: impl IntoIterator<Item = &'a [HostId]>,
         read: usize,
@@ -31,12 +32,8 @@ impl ReplicaSet {
         let mut set =
             ReplicaSet { hosts: SmallVec::new(), layouts: SmallVec::new(), read, alive: Mask::EMPTY };
         for owners in layouts {
-            let before = set.hosts.len();
-            let mask: Option<Mask> = owners.iter().map(|host| set.add(*host)).collect();
-            if mask.is_none() {
-                set.hosts.truncate(before);
-            }
-            set.layouts.push(mask.unwrap_or_default());
+            let mask = set.add_layout(owners);
+            set.layouts.push(mask);
         }
 
         let alive = set.hosts.iter().enumerate().filter(|(_, host)| is_alive(**host));
@@ -45,12 +42,24 @@ impl ReplicaSet {
         set
     }
 
-    /// Adds a host if it is new and returns its index, or `None` if the set is full.
-    fn add(&mut self, host: HostId) -> Option<usize> {
-        self.index_of(host).or_else(|| {
-            self.hosts.push(host);
-            Some(self.hosts.len() - 1).filter(|index| *index < REPLICAS_MAX)
-        })
+    /// Adds the distinct `owners` of a layout that are new, and returns the indexes of all. Adds and returns none if they
+    /// do not fit.
+    #[inline]
+    fn add_layout(&mut self, owners: &[HostId]) -> Mask {
+        let before = self.hosts.len();
+        let mut mask = Mask::EMPTY;
+        for host in owners {
+            let index = self.hosts[..before].iter().position(|known| known == host).unwrap_or_else(|| {
+                self.hosts.push(*host);
+                self.hosts.len() - 1
+            });
+            if index >= REPLICAS_MAX {
+                self.hosts.truncate(before);
+                return Mask::EMPTY;
+            }
+            mask.insert(index);
+        }
+        mask
     }
 
     /// Returns the index of `host` in the replica list.
@@ -60,15 +69,28 @@ impl ReplicaSet {
     }
 
     /// Returns the indexes of the live replicas, sorted by the key that `preference` gives each.
+    #[inline]
     pub fn live_by<K: Ord>(&self, mut preference: impl FnMut(usize, HostId) -> K) -> SmallVec<[usize; 6]> {
-        let live = self.hosts.iter().enumerate().filter(|(index, _)| self.alive.contains(*index));
-        let mut order: SmallVec<[(K, usize); 6]> =
-            live.map(|(index, host)| (preference(index, *host), index)).collect();
-        order.sort_unstable();
-        order.into_iter().map(|(_, index)| index).collect()
+        // An insertion sort, since there are few.
+        let mut keys = SmallVec::<[K; 6]>::new();
+        let mut order = SmallVec::new();
+        for index in self.alive.indexes() {
+            keys.push(preference(index, self.hosts[index]));
+            order.push(index);
+            let (keys, order) = (keys.as_mut_slice(), order.as_mut_slice());
+            for at in (1..keys.len()).rev() {
+                if keys[at - 1] <= keys[at] {
+                    break;
+                }
+                keys.swap(at - 1, at);
+                order.swap(at - 1, at);
+            }
+        }
+        order
     }
 
     /// Returns the owners in the ring layout that serves reads.
+    #[inline]
     pub fn read_mask(&self) -> Mask {
         self.layouts.get(self.read).copied().unwrap_or_default()
     }
@@ -86,11 +108,11 @@ mod tests {
 
     #[test]
     fn layout_whose_owners_do_not_fit_gets_an_empty_mask() {
-        let hosts: Vec<HostId> = (0..=140).map(|number| HostId([number; 16])).collect();
-        let layouts = [&hosts[..64], &hosts[64..120], &hosts[110..129], &hosts[120..128]];
+        let hosts: Vec<HostId> = (0..=70).map(|number| HostId([number; 16])).collect();
+        let layouts = [&hosts[..32], &hosts[32..60], &hosts[55..65], &hosts[60..64]];
         let set = ReplicaSet::of(layouts, 0, |host| host != hosts[1]);
-        assert_eq!(set.hosts[..], hosts[..128]);
-        assert_eq!(set.layouts.iter().map(|mask| mask.count()).collect::<Vec<_>>(), [64, 56, 0, 8]);
+        assert_eq!(set.hosts[..], hosts[..64]);
+        assert_eq!(set.layouts.iter().map(|mask| mask.count()).collect::<Vec<_>>(), [32, 28, 0, 4]);
         assert_eq!((set.all(), set.alive), (Mask::ALL, Mask::ALL.without(1)));
     }
 }

@@ -7,7 +7,7 @@ use crate::core::ReplicationCore;
 use crate::message::WaitLimit;
 use crate::quorum::fallback::silence_limit;
 use crate::quorum::levels::is_strong;
-use crate::quorum::liveness::{Pings, await_late_response, check_responsiveness, first_responsive};
+use crate::quorum::liveness::{Pings, Proximity, await_late_response, check_proximity, first_responsive};
 use crate::quorum::mask::Mask;
 use crate::quorum::target::RequestTarget;
 use crate::view::hedge::{HedgedOperation, Responsiveness};
@@ -41,16 +41,17 @@ impl<'a> CoordinatorOrder<'a> {
         let now = core.runtime.mono();
         let prefer_remote = core.runtime.buggify("forward_although_replica");
 
+        let read_mask = replicas.read_mask();
         let mut spare = replicas.alive;
         let mut order = replicas.live_by(|index, host| {
-            let mut responsiveness = check_responsiveness(core, view, host, now);
+            let Proximity { is_far, mut latency, mut responsiveness } =
+                check_proximity(core, view, host, now);
             if responsiveness == Responsiveness::Silent {
                 spare.remove(index);
             }
 
             // At a weak level a write supersedes only what its coordinator stores, so successive writes should pick the
             // same one. Latency varies, and a slow disk of this node matters only if the row is not in memory.
-            let (is_far, mut latency) = view.distance(host);
             if !is_strong(*level) {
                 latency = 0;
                 if host == me {
@@ -58,11 +59,8 @@ impl<'a> CoordinatorOrder<'a> {
                 }
             }
 
-            let drawbacks = (
-                !replicas.read_mask().contains(index),
-                view.not_serving.contains_key(&host),
-                target.lacks_links(host),
-            );
+            let drawbacks =
+                (!read_mask.contains(index), view.not_serving.contains_key(&host), target.lacks_links(host));
             (drawbacks, responsiveness.rank(is_far), (host != me) != prefer_remote, latency)
         });
 

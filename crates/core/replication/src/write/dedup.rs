@@ -233,7 +233,7 @@ impl Coordinator {
         let mut expected: Mask = (awaited & !silent).indexes().filter(is_near).collect();
         let mut late = Mask::EMPTY;
         let required = lookup.busy_replicas;
-        let mut timer = core.runtime.sleep(core.hedge_delay(view, view.me, HedgedOperation::Read));
+        let mut timer = core.timer(core.hedge_delay(view, view.me, HedgedOperation::Read));
 
         while !lookup.is_conclusive()
             && (fanout.responses.progress() == QuorumProgress::Pending
@@ -246,7 +246,7 @@ impl Coordinator {
                 Event::Response(_) => {}
                 Event::Timer if !core.remaining(end).is_zero() => {
                     late |= std::mem::take(&mut expected);
-                    timer = core.runtime.sleep(core.remaining(end));
+                    timer = core.timers.at(end);
                 }
                 Event::Timer | Event::Idle => break,
             }

@@ -123,7 +123,7 @@ impl AssignmentAttempt<'_> {
 
         let sets = request.split(old);
         let priors = priors.iter().zip(sets).map(|(prior, set)| prior.with(set)).collect();
-        let range = &LocalRange { core, table: target.table_id(), token: target.token };
+        let range = &LocalRange { core, table: target.table_id(), token: target.token, wall: now.wall };
         let author = Author::Replica { range, detach_threshold_bytes };
         let versioned = Versioner::new(core, &target.table.def).add_sibling(request, priors, author, now);
         versioned.map(|(record, dot)| (record, Version::New(dot))).map_err(StoreError::Rejected)
@@ -360,6 +360,8 @@ struct LocalRange<'a> {
     core: &'a ReplicationCore,
     table: TableId,
     token: Token,
+    /// Time of the write.
+    wall: Micros,
 }
 
 impl LocalRange<'_> {
@@ -397,6 +399,10 @@ impl LocalRangeState for LocalRange<'_> {
         let began = Micros(incarnation.0.saturating_mul(1_000_000)).max(late_start);
         let lifetime = bounds.tombstone_life(table.def.gc_grace_s);
         let hints_expire = began.after(lifetime);
+        if self.wall <= hints_expire {
+            return false;
+        }
+
         // Invariant R16: counted hints do not expire, so their delivery must have come as far.
         let handed_off = core.handoff.handed_off(table).unwrap_or(Micros(u64::MAX));
         if core.time.steady().is_none_or(|now| now.at_most(handed_off).before(lifetime).cutoff() <= began) {

@@ -3,8 +3,9 @@
 
 use crate::core::ReplicationCore;
 use crate::hints::HintStore;
-use crate::quorum::calls::Call;
+use crate::quorum::calls::{Call, outcome_of_response};
 use crate::quorum::fanout::Fanout;
+use dunlin_transport::{CallObserver, CallOutcome};
 use dunlin_types::ReplicaOutcome;
 use dunlin_types::runtime::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -14,8 +15,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-/// Drives straggler calls to completion in one shared task. Most writes leave a straggler, and a task for
-/// each would cost more than the call. The transport bounds their number and duration.
+/// Completes the calls that outlive their requests, as those of most writes do. The transport reports the end of a call
+/// that has a slot there, and one shared task drives the others. The transport bounds their number and duration.
 #[repr(align(128))]
 pub struct BackgroundCalls {
     /// The core of the worker that makes the calls.
@@ -36,17 +37,36 @@ struct BackgroundCallsState {
     waker: Option<Waker>,
 }
 
+/// What remains of a request until its last call has ended.
+struct Stragglers<F> {
+    worker: Arc<BackgroundCalls>,
+    outcome_of: fn(CallOutcome) -> ReplicaOutcome,
+    on_end: Mutex<F>,
+}
+
+impl<F: FnMut(&BackgroundCalls, usize, ReplicaOutcome)> Stragglers<F> {
+    fn end(&self, index: usize, outcome: ReplicaOutcome) {
+        (self.on_end.lock())(&self.worker, index, outcome);
+    }
+}
+
+impl<F: FnMut(&BackgroundCalls, usize, ReplicaOutcome) + Send> CallObserver for Stragglers<F> {
+    fn call_ended(&self, tag: u32, outcome: CallOutcome) {
+        self.end(tag as usize, (self.outcome_of)(outcome));
+    }
+}
+
 impl BackgroundCalls {
     pub(crate) fn new(core: Arc<ReplicationCore>, hints: Arc<HintStore>) -> BackgroundCalls {
         BackgroundCalls { core, hints, state: Mutex::default() }
     }
 
     /// Lets the outstanding calls of a fanout finish in the background. `on_end` gets the index and outcome of each
-    /// replica.
+    /// replica, and must not block.
     pub fn finish<C>(
         self: &Arc<Self>,
         fanout: &mut Fanout<'_, C>,
-        mut on_end: impl FnMut(&BackgroundCalls, usize, ReplicaOutcome) + Send + 'static,
+        on_end: impl FnMut(&BackgroundCalls, usize, ReplicaOutcome) + Send + 'static,
     ) where
         C: Call<Local: Send, Reply: Send> + 'static,
     {
@@ -54,17 +74,21 @@ impl BackgroundCalls {
             return;
         }
 
-        let mut calls = std::mem::take(&mut fanout.calls);
         let worker = Arc::clone(self);
-        self.add(Box::pin(async move {
-            let runtime = &worker.core.runtime;
-            if runtime.buggify("spread_linger_delay") {
-                runtime.sleep(Duration::from_micros(runtime.below(20_000))).await;
-            }
-            while let Some(ended) = calls.next().await {
-                on_end(&worker, ended.tag, ended.outcome());
-            }
-        }));
+        let rest =
+            Arc::new(Stragglers { worker, outcome_of: outcome_of_response::<C>, on_end: Mutex::new(on_end) });
+        while let Some(call) = fanout.calls.pop() {
+            let Err(call) = call.pass_to(rest.clone()) else { continue };
+            let rest = Arc::clone(&rest);
+            self.add(Box::pin(async move {
+                let runtime = &rest.worker.core.runtime;
+                if runtime.buggify("spread_linger_delay") {
+                    runtime.sleep(Duration::from_micros(runtime.below(20_000))).await;
+                }
+                let ended = call.await;
+                rest.end(ended.tag, ended.outcome());
+            }));
+        }
     }
 
     /// Runs a future in the background, spawning the shared task if necessary.

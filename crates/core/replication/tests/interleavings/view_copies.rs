@@ -6,6 +6,7 @@ mod views;
 use crate::view::View;
 use dunlin_testkit::loom_sync::{Mutex, model, spawn};
 use futures::task::{ArcWake, waker};
+use loom::sync::atomic::AtomicUsize;
 use std::ops::Deref;
 use std::pin::pin;
 use std::sync::Arc;
@@ -69,6 +70,28 @@ fn copy_is_never_older_than_a_view_that_another_worker_has_seen() {
             thread.join().unwrap();
         }
         assert_eq!(worker.peek().fence.read, 3);
+    });
+}
+
+#[test]
+fn view_is_not_taken_for_current_once_another_worker_has_seen_a_later_one() {
+    model(3, || {
+        let main = Arc::new(Views::new(View::new(1)));
+        let worker = main.for_worker();
+        let first = worker.load();
+        let publishers = [2, 3].map(|read| {
+            let main = main.clone();
+            spawn(move || main.set(View::new(read)))
+        });
+
+        let seen = main.peek().fence.read;
+        assert!(seen == 1 || !worker.is_current(&first));
+        let later = worker.load();
+        for thread in publishers {
+            thread.join().unwrap();
+        }
+        assert_eq!(worker.fence(&later), main.peek().fence);
+        assert!(worker.is_current(&worker.load()));
     });
 }
 

@@ -1,7 +1,7 @@
 //! Table of the calls to one peer: a slot for each, with its deadline and later its outcome. Performs no I/O.
 
 use crate::batch::Lane;
-use crate::response::{CallOutcome, TransportError};
+use crate::response::{CallOutcome, TaggedObserver, TransportError};
 use slab::Slab;
 use std::task::{Poll, Waker};
 use tokio::time::Instant;
@@ -37,8 +37,8 @@ struct Slot {
 enum SlotState {
     /// The call is in flight. Holds the task to wake, once the caller has polled.
     Awaited(Option<Waker>),
-    /// The call is in flight, but its caller does not want the outcome.
-    Abandoned,
+    /// The call is in flight, but its caller no longer waits for it.
+    Abandoned(Option<TaggedObserver>),
     Ended(CallOutcome),
 }
 
@@ -48,11 +48,27 @@ impl Slot {
     }
 }
 
-/// Calls that have just ended. Their callers are woken once the table's lock is released.
+/// Calls that have just ended. Their callers are notified once the table's lock is released.
 #[derive(Default)]
 pub(super) struct EndedCalls {
     pub count: usize,
-    pub wakers: Vec<Waker>,
+    wakers: Vec<Waker>,
+    abandoned: Vec<(Option<TaggedObserver>, CallOutcome)>,
+}
+
+impl EndedCalls {
+    /// Wakes the callers, or passes the outcomes to their observers. Leaves no call behind.
+    pub fn notify(&mut self) {
+        self.count = 0;
+        for waker in self.wakers.drain(..) {
+            waker.wake();
+        }
+        for (observer, outcome) in self.abandoned.drain(..) {
+            if let Some((observer, tag)) = observer {
+                observer.call_ended(tag, outcome);
+            }
+        }
+    }
 }
 
 #[derive(Clone, Copy, Default)]
@@ -106,10 +122,13 @@ impl CallTable {
         load.bytes -= slot.call.bytes;
 
         ended.count += 1;
-        match std::mem::replace(&mut slot.state, SlotState::Ended(outcome)) {
-            SlotState::Awaited(Some(waker)) => ended.wakers.push(waker),
-            SlotState::Abandoned => drop(self.slots.remove(index_of(id))),
-            SlotState::Awaited(None) | SlotState::Ended(_) => {}
+        if let SlotState::Abandoned(observer) = &mut slot.state {
+            ended.abandoned.push((observer.take(), outcome));
+            self.slots.remove(index_of(id));
+        } else if let SlotState::Awaited(Some(waker)) =
+            std::mem::replace(&mut slot.state, SlotState::Ended(outcome))
+        {
+            ended.wakers.push(waker);
         }
     }
 
@@ -118,7 +137,7 @@ impl CallTable {
         match &mut self.slot_of_caller(id).state {
             SlotState::Awaited(Some(known)) => known.clone_from(waker),
             SlotState::Awaited(unknown) => *unknown = Some(waker.clone()),
-            SlotState::Abandoned => unreachable!("an abandoned call has no caller"),
+            SlotState::Abandoned(_) => unreachable!("an abandoned call has no caller"),
             SlotState::Ended(outcome) => {
                 let outcome = std::mem::replace(outcome, Err(TransportError::Broken));
                 self.slots.remove(index_of(id));
@@ -129,12 +148,12 @@ impl CallTable {
     }
 
     /// Has the slot of a call freed as soon as the call has ended. Until then, it counts as in flight.
-    pub fn abandon(&mut self, id: u64) {
+    pub fn abandon(&mut self, id: u64, observer: Option<TaggedObserver>, ended: &mut EndedCalls) {
         let slot = self.slot_of_caller(id);
         if slot.is_in_flight() {
-            slot.state = SlotState::Abandoned;
-        } else {
-            self.slots.remove(index_of(id));
+            slot.state = SlotState::Abandoned(observer);
+        } else if let SlotState::Ended(outcome) = self.slots.remove(index_of(id)).state {
+            ended.abandoned.push((observer, outcome));
         }
     }
 
@@ -238,13 +257,13 @@ mod tests {
         let now = Instant::now();
         let mut calls = CallTable::default();
         let [before_end, after_end] = [(); 2].map(|()| calls.insert(call(now, 10)));
-        calls.abandon(before_end);
+        calls.abandon(before_end, None, &mut EndedCalls::default());
         assert_eq!(calls.len(), 2);
 
         assert_eq!(respond(&mut calls, before_end, ""), (1, 0));
         assert_eq!(respond(&mut calls, after_end, ""), (1, 0));
         assert_eq!((calls.len(), calls.slots.len()), (0, 1));
-        calls.abandon(after_end);
+        calls.abandon(after_end, None, &mut EndedCalls::default());
         assert!(calls.slots.is_empty());
     }
 

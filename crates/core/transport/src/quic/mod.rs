@@ -272,7 +272,7 @@ async fn sweep_loop(shared: Arc<TransportShared>) {
         for peer in peers {
             let mut expired = peer.state.lock().calls.fail_expired(now);
             TransportCounters::add(&shared.counters.timeouts, expired.count as u64);
-            shared.wake_callers(&mut expired);
+            shared.notify_callers(&mut expired);
         }
     }
 }

@@ -146,7 +146,7 @@ impl OutboundSession {
     fn complete(&self, id: u64, outcome: CallOutcome) {
         let mut ended = EndedCalls::default();
         self.peer.state.lock().calls.end(id, outcome, &mut ended);
-        self.shared.wake_callers(&mut ended);
+        self.shared.notify_callers(&mut ended);
     }
 
     /// Ends the calls of all whole frames in `reader`.
@@ -182,7 +182,7 @@ async fn run(shared: Arc<TransportShared>, peer: Arc<OutboundPeer>) {
             state.fail_all_calls(&TransportError::Unreachable(reason))
         }
     };
-    shared.wake_callers(&mut ended);
+    shared.notify_callers(&mut ended);
 }
 
 /// Runs an established connection, and any that replace it after a certificate change, until none is left.
@@ -357,7 +357,7 @@ async fn read_loop(session: OutboundSession, mut stream: RecvStream) {
             Err(_) => break,
         }
         let parsed = session.end_calls(&mut reader, &mut ended);
-        session.shared.wake_callers(&mut ended);
+        session.shared.notify_callers(&mut ended);
         if let Err(error) = parsed {
             return close_malformed(connection, &error);
         }

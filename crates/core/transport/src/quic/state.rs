@@ -10,7 +10,7 @@ use super::stats::{PeerStats, TransportCounters};
 use super::traffic::PeerTraffic;
 use crate::batch::Lane;
 use crate::interface::Handler;
-use crate::response::{CallOutcome, ResponseSlots, TransportError};
+use crate::response::{CallOutcome, ResponseSlots, TaggedObserver, TransportError};
 use crate::tls::TlsIdentity;
 use bytes::Bytes;
 use dunlin_types::Backoff;
@@ -114,8 +114,10 @@ impl ResponseSlots for OutboundPeer {
         self.state.lock().calls.poll(id, context.waker())
     }
 
-    fn abandon(&self, id: u64) {
-        self.state.lock().calls.abandon(id);
+    fn abandon(&self, id: u64, observer: Option<TaggedObserver>) {
+        let mut ended = EndedCalls::default();
+        self.state.lock().calls.abandon(id, observer, &mut ended);
+        ended.notify();
     }
 }
 
@@ -196,7 +198,7 @@ impl TransportShared {
         for peer in peers.values() {
             // These calls may have been delivered, so `Unreachable` would be wrong.
             let mut ended = peer.state.lock().fail_all_calls(&TransportError::Broken);
-            self.wake_callers(&mut ended);
+            self.notify_callers(&mut ended);
         }
         self.sweep.notify_one();
     }
@@ -207,11 +209,9 @@ impl TransportShared {
         }
     }
 
-    /// Wakes the callers of calls that have ended, and empties `ended`.
-    pub(super) fn wake_callers(&self, ended: &mut EndedCalls) {
-        self.in_flight.fetch_sub(std::mem::take(&mut ended.count), Ordering::Relaxed);
-        for waker in ended.wakers.drain(..) {
-            waker.wake();
-        }
+    /// Notifies the callers of calls that have ended, and empties `ended`.
+    pub(super) fn notify_callers(&self, ended: &mut EndedCalls) {
+        self.in_flight.fetch_sub(ended.count, Ordering::Relaxed);
+        ended.notify();
     }
 }

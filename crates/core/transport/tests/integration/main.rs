@@ -10,7 +10,10 @@ mod workers;
 use bytes::Bytes;
 use dunlin_testkit::conformance::transport::{self, Sleeper, TransportHarness};
 use dunlin_transport::quic::{QuicOptions, QuicTransport, TransportObservers};
-use dunlin_transport::{Handler, Incoming, Lane, TlsIdentity, Transport, TransportError, certs};
+use dunlin_transport::{
+    CallObserver, CallOutcome, Handler, Incoming, Lane, PendingResponse, TlsIdentity, Transport,
+    TransportError, certs,
+};
 use dunlin_types::runtime::{BoxFuture, TaskObserver};
 use futures::future::join_all;
 use std::net::SocketAddr;
@@ -352,5 +355,43 @@ fn crashed_peer_is_detected_immediately_after_restart() {
         let lost = a.call(to, Lane::Request, Bytes::from("2"), Duration::from_secs(8)).await;
         assert_eq!(lost, Err(TransportError::Broken));
         assert_eq!(a.call(to, Lane::Request, Bytes::from("3"), TIMEOUT).await, Ok(Bytes::from("3")));
+    });
+}
+
+#[test]
+fn observer_gets_the_outcome_of_a_call_whenever_and_however_it_ends() {
+    #[derive(Default)]
+    struct Outcomes(parking_lot::Mutex<Vec<(u32, CallOutcome)>>);
+    impl CallObserver for Outcomes {
+        fn call_ended(&self, tag: u32, outcome: CallOutcome) {
+            self.0.lock().push((tag, outcome));
+        }
+    }
+
+    on_one_thread(async {
+        let ca = ca();
+        let (a, echo, silent) = (start(ca.path(), "a"), start(ca.path(), "b"), start(ca.path(), "c"));
+        echo.listen(Arc::new(Echo));
+        silent.listen(Arc::new(BlackHole(AtomicUsize::new(0))));
+        let call = |to: &QuicTransport, timeout| a.call(to.local_addr(), Lane::Request, "x".into(), timeout);
+        let outcomes = Arc::new(Outcomes::default());
+        let observe =
+            |response: PendingResponse, tag| assert!(response.pass_to(outcomes.clone(), tag).is_ok());
+
+        // Responses arrive in order, so this call has ended before it is observed.
+        let early = call(&echo, TIMEOUT);
+        call(&echo, TIMEOUT).await.unwrap();
+        observe(early, 0);
+        observe(call(&echo, TIMEOUT), 1);
+        call(&echo, TIMEOUT).await.unwrap();
+        observe(call(&silent, Duration::from_millis(20)), 2);
+        eventually("the call times out", || outcomes.0.lock().len() == 3).await;
+        observe(call(&silent, TIMEOUT), 3);
+        a.close();
+
+        let expected =
+            [Ok("x".into()), Ok("x".into()), Err(TransportError::Timeout), Err(TransportError::Broken)];
+        assert_eq!(*outcomes.0.lock(), (0..).zip(expected).collect::<Vec<_>>());
+        assert_eq!(Arc::strong_count(&outcomes), 1);
     });
 }

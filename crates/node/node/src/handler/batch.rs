@@ -57,6 +57,8 @@ impl RequestServer {
         // Invariant R1: no record is exchanged before both nodes have checked for a rollback.
         let is_verified = self.membership.gate().is_sender_verified(&batch.caller().peer_name);
 
+        let views = &self.dispatcher.core.views;
+        let mut view = views.load();
         let (mut calls, mut overloaded, mut ended) = (0, 0, 0);
         // One for each durability, so that no buffered write waits for the fsync of another.
         let mut merges: [Option<MergeBatch>; 2] = [None, None];
@@ -69,7 +71,8 @@ impl RequestServer {
                 continue;
             }
 
-            let progress = match is_verified.then(|| self.dispatcher.start(&call.body, call.timeout)) {
+            views.renew(&mut view);
+            let progress = match is_verified.then(|| self.dispatcher.start(&view, &call.body, call.timeout)) {
                 Some(Some(StartedRequest::Logged(wait, merge))) => {
                     MergeBatch::add(&mut merges[wait.durability() as usize], call.id, wait, merge);
                     continue;

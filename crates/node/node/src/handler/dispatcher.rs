@@ -15,6 +15,7 @@ use dunlin_replication::message::{
 use dunlin_replication::replica::Replica;
 use dunlin_replication::replica::started::StartedRequest;
 use dunlin_replication::trace;
+use dunlin_replication::view::View;
 use dunlin_transport::Incoming;
 use dunlin_transport::codec::CodecError;
 use dunlin_types::NotReadyReason;
@@ -45,20 +46,24 @@ pub struct Dispatcher {
 
 impl Dispatcher {
     /// Starts an encoded merge or read whose table is known. Returns `None` for all other requests, which are
-    /// [decoded](Dispatcher::decode) in a future of their own (invariant E5).
+    /// [decoded](Dispatcher::decode) in a future of their own (invariant E5). `view` must be the current one.
     #[inline]
-    pub(super) fn start(&self, body: &Bytes, timeout: Duration) -> Option<StartedRequest> {
+    pub(super) fn start(&self, view: &View, body: &Bytes, timeout: Duration) -> Option<StartedRequest> {
         let replica = &self.replica;
         let head = RequestHead::decode(body).ok()?;
         let sender = head.sender;
         match head.kind() {
             RequestKind::Merge if !self.rejects_writes(timeout) => {
                 let merge = head.into_merge().ok()?;
-                replica.knows_table(merge.at.table).then(|| replica.start_merge(sender, merge, timeout))
+                replica
+                    .knows_table(view, merge.at.table)
+                    .then(|| replica.start_merge(view, sender, merge, timeout))
             }
             RequestKind::Read => {
                 let read = head.into_read().ok()?;
-                replica.knows_table(read.at.table).then(|| replica.start_read(sender, &read, timeout))
+                replica
+                    .knows_table(view, read.at.table)
+                    .then(|| replica.start_read(view, sender, &read, timeout))
             }
             RequestKind::Merge | RequestKind::Other => None,
         }
