@@ -137,6 +137,12 @@ impl<C: Call> OutstandingCall<C> {
         OutstandingCall { tag, started, has_waited: false, execution }
     }
 
+    /// Returns the number by which the caller knows the call.
+    #[inline]
+    pub(super) fn tag(&self) -> usize {
+        self.tag as usize
+    }
+
     /// Has the transport report the end of the call to `observer`, with the call's tag.
     ///
     /// # Errors
@@ -263,11 +269,20 @@ impl<F: Future + Unpin> ReplicaCalls<F> {
     }
 
     pub(crate) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<F::Output>> {
+        self.poll_with(|call| Pin::new(call).poll(context))
+    }
+
+    /// Like [`ReplicaCalls::poll_next`], but has `poll` poll each call.
+    #[inline]
+    pub(super) fn poll_with(
+        &mut self,
+        mut poll: impl FnMut(&mut F) -> Poll<F::Output>,
+    ) -> Poll<Option<F::Output>> {
         if self.0.is_empty() {
             return Poll::Ready(None);
         }
         for at in 0..self.0.len() {
-            if let Poll::Ready(response) = Pin::new(&mut self.0[at]).poll(context) {
+            if let Poll::Ready(response) = poll(&mut self.0[at]) {
                 self.0.remove(at);
                 return Poll::Ready(Some(response));
             }

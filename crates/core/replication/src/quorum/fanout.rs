@@ -20,7 +20,7 @@ use smallvec::SmallVec;
 use std::future::poll_fn;
 use std::iter::repeat_n;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 /// Calls of kind `C` to the replicas of one key. Dropping it discards the responses that are outstanding.
@@ -33,6 +33,8 @@ pub struct Fanout<'a, C: Call> {
     /// Rejections so far that a retry may not get.
     pub retry: RetryReasons,
     pub(crate) calls: ReplicaCalls<OutstandingCall<C>>,
+    /// Replica whose call does not wake the request until another call has ended.
+    deferred: Option<usize>,
 }
 
 /// The end of one call of a [`Fanout`], which has already counted it.
@@ -59,7 +61,14 @@ impl<'a, C: Call> Fanout<'a, C> {
     /// Prepares calls to the replicas of `target`.
     pub fn new(core: &'a Arc<ReplicationCore>, target: &'a RequestTarget, deadline: MonoTime) -> Self {
         let responses = Responses::new(target);
-        Fanout { core, deadline, responses, retry: RetryReasons::default(), calls: ReplicaCalls::default() }
+        Fanout {
+            core,
+            deadline,
+            responses,
+            retry: RetryReasons::default(),
+            calls: ReplicaCalls::default(),
+            deferred: None,
+        }
     }
 
     /// Calls those of `replicas` that are up. `now` is passed in because reading the clock is not free.
@@ -122,6 +131,14 @@ impl<'a, C: Call> Fanout<'a, C> {
         self.start(index, Execution::Local(work), now);
     }
 
+    /// Saves the request a wake-up if the success of the call to replica `index` could not meet the level: its end is then
+    /// noticed with that of the first other call. The call must end without being polled again.
+    pub fn defer(&mut self, index: usize) {
+        let tally = self.responses.tally();
+        let has_others = !self.responses.outstanding().without(index).is_empty();
+        self.deferred = (has_others && !tally.possible_with(tally.done().with(index))).then_some(index);
+    }
+
     fn start(&mut self, index: usize, execution: Execution<C::Local>, now: MonoTime) {
         self.responses.record_call(index);
         self.calls.push(OutstandingCall::new(index, now, execution));
@@ -133,7 +150,13 @@ impl<'a, C: Call> Fanout<'a, C> {
     }
 
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Response<C::Reply>>> {
-        self.calls.poll_next(context).map(|ended| {
+        let deferred = self.deferred;
+        let ended = self.calls.poll_with(|call| {
+            let waker = if deferred == Some(call.tag()) { Waker::noop() } else { context.waker() };
+            call.poll_unpin(&mut Context::from_waker(waker))
+        });
+        ended.map(|ended| {
+            self.deferred = None;
             let mut ended = ended?;
             let RequestTarget { view, replicas, .. } = self.responses.target;
             let mut took = observe(self.core, view, replicas.hosts[ended.tag], &ended, &mut self.retry);

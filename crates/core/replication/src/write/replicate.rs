@@ -208,7 +208,13 @@ impl<'a> WriteFanout<'a> {
             let core = &self.coordinator.core;
             let merge =
                 || PendingWrite::merge_in_turn(core, &self.write, self.compares_locally, self.deadline);
-            fanout.add(own, durable.map_or_else(merge, PendingWrite::Local), now);
+            let write = durable.map_or_else(merge, PendingWrite::Local);
+            let waits_for_log = matches!(write, PendingWrite::Local(DurabilityFuture::Log(_)));
+            fanout.add(own, write, now);
+            // Whether a fallback replica is needed depends on each outcome.
+            if waits_for_log && !self.target.is_sloppy {
+                fanout.defer(own);
+            }
         }
 
         assert!(fanout.responses.uncalled().is_empty(), "invariant L2: a write goes to every live replica");
