@@ -23,6 +23,8 @@ pub mod operation;
 #[cfg(feature = "planner")]
 mod plan;
 #[cfg(feature = "planner")]
+mod result;
+#[cfg(feature = "planner")]
 pub mod schema;
 pub mod syntax;
 pub mod system;
@@ -38,6 +40,8 @@ pub use plan::{
     BatchBuilder, ClientProtocol, FunctionSources, InMemorySelect, PlanCache, PlanError, PreparedStatement,
     SessionState, StatementShape, conflict_mode, plan, plan_metered, user_table,
 };
+#[cfg(feature = "planner")]
+pub use result::{CellFormat, ResultCells, ResultColumn};
 pub use syntax::error::SyntaxError;
 pub use syntax::literal::Literal;
 pub use syntax::parser::{parse, parse_definition, parse_with_markers};

@@ -74,9 +74,9 @@ impl<'a> Meter<'a> {
         self.memory.map_or(Ok(()), |memory| memory.hold(bytes))
     }
 
-    /// Like [`Meter::hold`], for a result row.
+    /// Like [`Meter::hold`], for a cell of a result row.
     #[inline]
-    pub(crate) fn hold_row(&self, bytes: usize) -> Result<(), PlanError> {
+    pub(crate) fn hold_cell(&self, bytes: usize) -> Result<(), PlanError> {
         self.row_bytes.set(self.row_bytes.get() + bytes);
         self.hold(bytes)
     }

@@ -65,10 +65,8 @@ pub struct RowsResult {
     pub page: Option<Bytes>,
     /// Number of rows.
     pub count: usize,
-    /// Cells of all rows in row order, one for each column; `None` is null.
-    pub cells: Vec<Option<Bytes>>,
-    /// Encoded size of the cells, in bytes.
-    pub cell_bytes: usize,
+    /// Cells of all rows in row order, one for each column, each encoded as `[bytes]`.
+    pub cells: Vec<u8>,
 }
 
 /// The result of `PREPARE`: a statement's id and metadata.
@@ -256,14 +254,11 @@ impl NativeResponse {
             }
             NativeResponse::Rows(rows) => {
                 // With fewer cells, a driver would read into the next frame.
-                debug_assert!(rows.cells.len() >= rows.count * rows.columns.columns.len());
+                debug_assert!(rows.values().count() >= rows.count * rows.columns.columns.len());
                 put_int(out, result::ROWS);
                 rows.columns.put(out, rows.metadata, rows.page.as_deref(), version);
                 put_int(out, i32::try_from(rows.count).expect("the row count of a page fits in an i32"));
-                out.reserve(rows.cell_bytes);
-                for cell in &rows.cells {
-                    put_bytes(out, cell.as_deref());
-                }
+                out.extend_from_slice(&rows.cells);
             }
             NativeResponse::Prepared(prepared) => {
                 put_int(out, result::PREPARED);
@@ -288,9 +283,17 @@ impl NativeResponse {
 
 impl RowsResult {
     /// Creates a last page of `count` rows, which lists its columns.
-    pub fn new(columns: Arc<ColumnSpecs>, count: usize, cells: Vec<Option<Bytes>>) -> RowsResult {
-        let cell_bytes = cells.iter().map(|cell| 4 + cell.as_ref().map_or(0, Bytes::len)).sum();
-        RowsResult { columns, metadata: RowsMetadata::Listed, page: None, count, cells, cell_bytes }
+    pub fn new(columns: Arc<ColumnSpecs>, count: usize, cells: Vec<u8>) -> RowsResult {
+        RowsResult { columns, metadata: RowsMetadata::Listed, page: None, count, cells }
+    }
+
+    /// Iterates over the values of the cells; `None` is null.
+    pub fn values(&self) -> impl Iterator<Item = Option<&[u8]>> {
+        let mut rest = &self.cells[..];
+        std::iter::from_fn(move || {
+            let length = i32::from_be_bytes(*rest.split_off(..size_of::<i32>())?.first_chunk()?);
+            usize::try_from(length).map_or(Some(None), |length| rest.split_off(..length).map(Some))
+        })
     }
 }
 
@@ -312,11 +315,10 @@ mod tests {
     #[test]
     fn rows_encoding_matches_specification() {
         let columns = ColumnSpecs::new("k", "t", [("a", ColumnType::Int)]);
-        let cells = vec![Some(Bytes::from_static(&[0, 0, 0, 5])), None];
-        let rows = RowsResult::new(columns.into(), 2, cells);
-        assert_eq!(rows.cell_bytes, 12);
-        let head = [0, 0, 0, 2, 0, 0, 0, 1, 0, 0, 0, 1, 0, 1, b'k', 0, 1, b't', 0, 1, b'a', 0, 9, 0, 0, 0, 2];
         let cells = [0, 0, 0, 4, 0, 0, 0, 5, 0xff, 0xff, 0xff, 0xff];
+        let rows = RowsResult::new(columns.into(), 2, cells.to_vec());
+        assert!(rows.values().eq([Some(&[0, 0, 0, 5][..]), None]));
+        let head = [0, 0, 0, 2, 0, 0, 0, 1, 0, 0, 0, 1, 0, 1, b'k', 0, 1, b't', 0, 1, b'a', 0, 9, 0, 0, 0, 2];
         assert_eq!(body(&NativeResponse::Rows(rows), &[]), [&head[..], &cells].concat());
     }
 

@@ -1,9 +1,8 @@
 //! The result of a statement, independent of the protocol that returns it.
 
 use crate::error::QueryError;
-use dunlin_cql::ReplyCell;
 use dunlin_cql::text::reply::TraceLine;
-use dunlin_types::schema::ColumnType;
+use dunlin_cql::{ResultCells, ResultColumn};
 use dunlin_types::{Micros, TableDef};
 use std::sync::Arc;
 
@@ -57,19 +56,19 @@ pub struct ConditionResult {
     pub table: Arc<TableDef>,
     /// Write time of the changes; `None` if a condition did not hold.
     pub written: Option<Micros>,
-    /// Names and types of the columns, of which the first is `[applied]`.
-    pub columns: Vec<(String, ColumnType)>,
-    /// At least one row.
-    pub rows: Vec<Vec<ReplyCell>>,
+    /// The columns, of which the first is `[applied]`.
+    pub columns: Vec<ResultColumn>,
+    /// The cells of at least one row.
+    pub cells: ResultCells,
 }
 
 /// The rows that a statement returns.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct QueryRows {
-    /// Column headings.
-    pub columns: Vec<String>,
-    /// Rows, each with one cell per column.
-    pub rows: Vec<Vec<ReplyCell>>,
+    /// The columns; at least one.
+    pub columns: Arc<[ResultColumn]>,
+    /// The cells of all rows.
+    pub cells: ResultCells,
     /// Token of the next page, if there is one.
     pub page: Option<String>,
     /// Causal context token of a single-key read, if it was requested and no column carries it.
@@ -78,8 +77,8 @@ pub struct QueryRows {
 
 impl QueryRows {
     /// Creates a result with no next page and no causal context token.
-    pub fn new(columns: Vec<String>, rows: Vec<Vec<ReplyCell>>) -> QueryRows {
-        QueryRows { columns, rows, page: None, context: None }
+    pub fn new(columns: Arc<[ResultColumn]>, cells: ResultCells) -> QueryRows {
+        QueryRows { columns, cells, page: None, context: None }
     }
 
     /// Creates such a result whose columns are all text.
@@ -87,8 +86,10 @@ impl QueryRows {
         columns: [&str; N],
         rows: impl IntoIterator<Item = [impl AsRef<str>; N]>,
     ) -> QueryRows {
-        let rows =
-            rows.into_iter().map(|row| row.iter().map(|text| ReplyCell::text(text.as_ref())).collect());
-        QueryRows::new(columns.map(str::to_owned).to_vec(), rows.collect())
+        let mut cells = ResultCells::default();
+        for text in rows.into_iter().flatten() {
+            cells.push(Some(text.as_ref().as_bytes()));
+        }
+        QueryRows::new(columns.map(ResultColumn::text).into(), cells)
     }
 }

@@ -6,29 +6,28 @@
 use crate::error::QueryError;
 use crate::logins::AuthenticatedUser;
 use crate::replan::follow_truncation;
-use crate::request_budget::{Metering, ROW_UNITS_PER_BYTE, RequestBudget};
+use crate::request_budget::{Metering, RequestBudget};
 use crate::result::QueryRows;
 use crate::select::row::{DecodedRow, LiveCells, RowDecoder, corrupt_record};
-use crate::select::source::{PartitionSource, VersionSource};
+use crate::select::source::PartitionSource;
 use crate::select::{key_too_long, selector_failed, split, token_of};
 use crate::services::ClientServices;
 use crate::tracking::connected::ConnectedClient;
 use bytes::Bytes;
-use dunlin_cql::ReplyCell;
 use dunlin_cql::limits::TOKEN_TEXT_BYTES_MAX;
 use dunlin_cql::operation::authorization::select_permission;
 use dunlin_cql::operation::{Partitions, SelectOperation, SiblingRows, WatchOperation};
 use dunlin_cql::syntax::statement::Since;
 use dunlin_cql::text::watch::{CHANGE_COLUMN, TOKEN_COLUMN, WatchChange};
-use dunlin_cql::value::key::{
-    KeyValues, clustering_intervals, clustering_values, partition_values, round_position,
-};
+use dunlin_cql::value::key::{ClusteringValues, clustering_intervals, partition_values, round_position};
+use dunlin_cql::{ResultCells, ResultColumn};
 use dunlin_types::partition::KeyRange;
 use dunlin_types::partition::key::STATICS;
 use dunlin_types::schema::ColumnKind;
 use dunlin_types::watch::WatchScope;
 use dunlin_types::{ErrorCode, Key, TableDef};
 use dunlin_watch::{WatchEvent, WatchPage, WatchRequest, WatchStart};
+use std::iter::once;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -166,7 +165,7 @@ async fn result_of_page(
         needs_context: select.projection.shows_versions(),
         reduces: select.siblings == SiblingRows::Latest,
     };
-    let mut result = ChangeRows { metering, select, decoder, rows: Vec::new(), bytes: 0 };
+    let mut result = ChangeRows { metering, select, decoder, cells: ResultCells::default(), bytes: 0 };
 
     let size =
         |event: &WatchEvent| if let WatchEvent::Row { record, .. } = event { record.length() } else { 0 };
@@ -176,7 +175,7 @@ async fn result_of_page(
     for event in &events {
         metering.pace_keeping(fetched).await?;
         match event {
-            WatchEvent::Reset => result.add_without_key(WatchChange::Reset, ReplyCell::Null),
+            WatchEvent::Reset => result.add_without_key(WatchChange::Reset, None),
             WatchEvent::Row { key, record } => result.add_record(key, record.bytes())?,
             WatchEvent::Clear { partition, bounds } => result.add_range_deletion(partition, bounds)?,
         }
@@ -184,11 +183,12 @@ async fn result_of_page(
 
     let page = request.is_paged.then(|| token.clone());
     let last = if is_caught_up { WatchChange::CaughtUp } else { WatchChange::More };
-    result.add_without_key(last, ReplyCell::text(token));
+    result.add_without_key(last, Some(&token));
 
-    let selected = select.projection.columns().iter().map(|column| column.name.as_str());
-    let headings = [CHANGE_COLUMN].into_iter().chain(selected).chain([TOKEN_COLUMN]);
-    Ok(QueryRows { page, ..QueryRows::new(headings.map(str::to_owned).collect(), result.rows) })
+    let selected = select.projection.result_columns().iter().cloned();
+    let columns =
+        once(ResultColumn::text(CHANGE_COLUMN)).chain(selected).chain([ResultColumn::text(TOKEN_COLUMN)]);
+    Ok(QueryRows { page, ..QueryRows::new(columns.collect(), result.cells) })
 }
 
 /// Returns whether changes of static rows are part of the result.
@@ -209,32 +209,33 @@ struct ChangeRows<'a> {
     metering: &'a Metering<'a>,
     select: &'a SelectOperation,
     decoder: RowDecoder<'a>,
-    rows: Vec<Vec<ReplyCell>>,
+    cells: ResultCells,
     bytes: usize,
 }
 
 impl ChangeRows<'_> {
-    fn add_without_key(&mut self, change: WatchChange, token: ReplyCell) {
-        self.rows.push(result_row(
-            change,
-            vec![ReplyCell::Null; self.select.projection.columns().len()],
-            token,
-        ));
+    fn add_without_key(&mut self, change: WatchChange, token: Option<&str>) {
+        self.cells.push(Some(change.name().as_bytes()));
+        for _ in self.select.projection.columns() {
+            self.cells.push(None);
+        }
+        self.cells.push(token.map(str::as_bytes));
     }
 
     fn add_record(&mut self, key: &Key, record: &Bytes) -> Result<(), QueryError> {
         self.metering.spend_on_record(record);
-        let mut row = self.decoder.decode(record, record, |_| true)?;
+        let mut row = self.decoder.decode(record, record)?;
         // Other nodes may have learned of a new column first. Its value would never be delivered again.
         if row.last_column > self.select.table.columns.last_id() {
             return Err(outdated_schema());
         }
         let (prefix, suffix) = split(&self.select.table, key);
-        let clustering = match suffix {
+        let mut clustering = ClusteringValues::default();
+        match suffix {
             [STATICS] if !selects_statics(self.select) => return Ok(()),
-            [] | [STATICS] => KeyValues::new(),
-            _ => clustering_values(&self.select.table, &key.bytes().slice_ref(suffix))?,
-        };
+            [] | [STATICS] => {}
+            _ => clustering.decode(&self.select.table, suffix)?,
+        }
         if self.select.projection.shows_deletions() && !row.versions.is_empty() && suffix != [STATICS] {
             row.show_deletion();
         }
@@ -248,13 +249,13 @@ impl ChangeRows<'_> {
         self.metering.spend_on_record(&[]);
         let absent = &DecodedRow::default();
         if range.contains(&[STATICS]) && selects_statics(self.select) {
-            self.add(WatchChange::Delete, partition, &[STATICS], &[], absent)?;
+            self.add(WatchChange::Delete, partition, &[STATICS], &ClusteringValues::default(), absent)?;
         }
         for [lower, upper] in clustering_intervals(&self.select.table, range)? {
             let from = if lower.is_inclusive { WatchChange::ClearFrom } else { WatchChange::ClearAfter };
             let to = if upper.is_inclusive { WatchChange::ClearTo } else { WatchChange::ClearBefore };
-            self.add(from, partition, &[], &lower.prefix, absent)?;
-            self.add(to, partition, &[], &upper.prefix, absent)?;
+            self.add(from, partition, &[], &lower.prefix[..].into(), absent)?;
+            self.add(to, partition, &[], &upper.prefix[..].into(), absent)?;
         }
         Ok(())
     }
@@ -265,7 +266,7 @@ impl ChangeRows<'_> {
         change: WatchChange,
         key: &Key,
         suffix: &[u8],
-        clustering: &[Bytes],
+        clustering: &ClusteringValues,
         row: &DecodedRow,
     ) -> Result<(), QueryError> {
         let table = self.decoder.table;
@@ -292,17 +293,14 @@ impl ChangeRows<'_> {
         let metering = self.metering;
         metering.step(|meter| {
             for cells in if row.versions.is_empty() { &no_cells[..] } else { &row.versions[..] } {
-                let source = VersionSource { partition, suffix, clustering, row, cells, static_version: 0 };
-                meter.allow(source.bytes(), ROW_UNITS_PER_BYTE);
-                let selected = self.select.projection.row(&source, meter).map_err(selector_failed)?;
-                self.rows.push(result_row(change, selected, ReplyCell::Null));
+                let source = partition.version(suffix, clustering, row, cells);
+                source.allow_work(meter);
+                self.cells.push(Some(change.name().as_bytes()));
+                self.select.projection.put_row(&source, meter, &mut self.cells).map_err(selector_failed)?;
+                self.cells.push(None);
             }
             self.bytes += meter.row_bytes();
             Ok(())
         })
     }
-}
-
-fn result_row(change: WatchChange, selected: Vec<ReplyCell>, token: ReplyCell) -> Vec<ReplyCell> {
-    [ReplyCell::text(change.name())].into_iter().chain(selected).chain([token]).collect()
 }

@@ -89,6 +89,7 @@ pub struct ResolvedFilters<'a>(Vec<(&'a ColumnDef, usize, &'a ValueTest)>);
 
 impl<'a> ResolvedFilters<'a> {
     /// Looks up the columns of filters that were planned for `table`.
+    #[inline]
     pub fn new(table: &'a TableDef, filters: &'a [ColumnFilter]) -> ResolvedFilters<'a> {
         let resolve = |filter: &'a ColumnFilter| {
             locate(table, filter.column).map(|(column, position)| (column, position, &filter.test))
@@ -115,10 +116,12 @@ impl<'a> ResolvedFilters<'a> {
         for filters in self.0.chunk_by(|a, b| a.0.id == b.0.id).filter(|filters| is_kind(filters[0].0.kind)) {
             let (column, position, _) = filters[0];
             meter.charge(assembly_cost(row, column))?;
-            let value = column_value(row, column, position);
+            let assembled = column.is_multi_cell.then(|| row.value(column));
+            let value =
+                assembled.as_ref().map_or_else(|| column_value(row, column, position), Option::as_deref);
             for (_, _, test) in filters {
-                meter.charge(cost::of_test(&column.ty, test, value.as_ref().map_or(0, Bytes::len)))?;
-                if !matches(&column.ty, test, value.as_deref()) {
+                meter.charge(cost::of_test(&column.ty, test, value.map_or(0, <[u8]>::len)))?;
+                if !matches(&column.ty, test, value) {
                     return Ok(false);
                 }
             }

@@ -134,15 +134,19 @@ impl<'a> Environment<'a> {
 /// has only values, and no key, write times or causal context.
 pub trait RowSource {
     /// Returns the value of the partition key column at `position`.
-    fn partition_value(&self, _position: usize) -> Option<Bytes> {
+    fn partition_value(&self, _position: usize) -> Option<&Bytes> {
         None
     }
     /// Returns the value of the clustering column at `position`; null in a partition that has only statics.
-    fn clustering_value(&self, _position: usize) -> Option<Bytes> {
+    fn clustering_value(&self, _position: usize) -> Option<&[u8]> {
         None
     }
-    /// Returns the value of a live cell, or the value that the live cells of a multi-cell column form.
-    fn value(&self, column: &ColumnDef) -> Option<Bytes>;
+    /// Returns the value of a column that has a single cell, if that is live.
+    fn cell_value(&self, column: &ColumnDef) -> Option<&Bytes>;
+    /// Like [`RowSource::cell_value`], but also returns the value that the live cells of a multi-cell column form.
+    fn value(&self, column: &ColumnDef) -> Option<Bytes> {
+        self.cell_value(column).cloned()
+    }
     /// Returns the size of a column's cells, including tombstones, if its value has to be assembled from them.
     fn stored_bytes(&self, _column: &ColumnDef) -> usize {
         0
@@ -216,7 +220,15 @@ impl RowInput {
             RowInput::Value(column, _) if column.is_multi_cell => {
                 environment.assemble((column.id, None), assembly_cost(row, column), || row.value(column))?
             }
-            RowInput::Value(column, position) => column_value(row, column, *position),
+            RowInput::Value(column, position) => match column.kind {
+                ColumnKind::Static | ColumnKind::Regular => row.value(column),
+                ColumnKind::PartitionKey => row.partition_value(*position).cloned(),
+                ColumnKind::Clustering(_) => {
+                    let value = column_value(row, column, *position);
+                    meter.charge(value.map_or(0, <[u8]>::len) as u64)?;
+                    value.map(Bytes::copy_from_slice)
+                }
+            },
             RowInput::WriteTime(column) => {
                 meter.charge(assembly_cost(row, column))?;
                 row.write_time(column).map(write_time_bytes)
@@ -241,18 +253,19 @@ pub(super) fn assembly_cost(row: &(impl RowSource + ?Sized), column: &ColumnDef)
     cost::ELEMENTS_PER_BYTE * row.stored_bytes(column) as u64
 }
 
-/// Returns the value of a column. `position` is that of a key column in the partition key or the clustering key.
-#[inline]
-pub(crate) fn column_value(
-    row: &(impl RowSource + ?Sized),
+/// Returns the value of a key column, or of one with a single cell. `position` is that of a key column in the partition
+/// key or the clustering key.
+#[inline(always)]
+pub(crate) fn column_value<'r>(
+    row: &'r (impl RowSource + ?Sized),
     column: &ColumnDef,
     position: usize,
-) -> Option<Bytes> {
+) -> Option<&'r [u8]> {
     match column.kind {
-        ColumnKind::Static | ColumnKind::Regular => row.value(column),
-        ColumnKind::PartitionKey => row.partition_value(position),
+        ColumnKind::Static | ColumnKind::Regular => row.cell_value(column).map(Bytes::as_ref),
+        ColumnKind::PartitionKey => row.partition_value(position).map(Bytes::as_ref),
         ColumnKind::Clustering(_) if needs_cell(column) => {
-            row.value(column).or_else(|| row.clustering_value(position))
+            row.cell_value(column).map(Bytes::as_ref).or_else(|| row.clustering_value(position))
         }
         ColumnKind::Clustering(_) => row.clustering_value(position),
     }

@@ -3,17 +3,17 @@
 use crate::error::{PlanError, PlanResult};
 use crate::expression::cost;
 use crate::expression::function::aggregate::Accumulator;
-use crate::expression::inputs::{RowInput, assembly_cost};
+use crate::expression::inputs::{RowInput, column_value};
 use crate::expression::json::{object_key, to_json};
 use crate::expression::tree::{AggregateCall, Evaluation, ExpressionNode, check_computed_size};
 use crate::expression::typer::address;
 use crate::expression::{Environment, FunctionSources, Typer};
 use crate::meter::Meter;
+use crate::result::{CellFormat, ResultCells, ResultColumn};
 use crate::syntax::literal::Literal;
 use crate::syntax::name::TableName;
 use crate::syntax::term::{Selector, Term};
 use crate::syntax::type_name::TypeName;
-use crate::text::reply::ReplyCell;
 use dunlin_types::display::listed;
 use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType};
 use dunlin_types::{BoundValue, ColumnSpec};
@@ -36,6 +36,8 @@ struct SelectClause {
     specs: Vec<ColumnSpec>,
     /// The only result column of `SELECT JSON`.
     json: Option<ColumnSpec>,
+    /// The columns that all results share.
+    result_columns: Arc<[ResultColumn]>,
     selected: Vec<ColumnDef>,
     aggregates: Vec<AggregateCall>,
     shows_context: bool,
@@ -62,6 +64,12 @@ impl Typer<'_> {
             items.iter().chain(arguments).any(|item| item.contains(&test))
         };
 
+        let json = json.then(|| ColumnSpec { name: "[json]".to_owned(), ty: ColumnType::Text });
+        let result_columns = match &json {
+            Some(json) => Arc::from([ResultColumn::new(&json.name, json.ty.clone())]),
+            None => items.iter().zip(&specs).map(|(item, spec)| result_column(item, spec)).collect(),
+        };
+
         let clause = SelectClause {
             shows_context: any(
                 |node| matches!(node, ExpressionNode::Row(input) if matches!(**input, RowInput::Context(_))),
@@ -76,7 +84,8 @@ impl Typer<'_> {
             needs_environment: any(|node| {
                 node.is_generator() || node.is_unfolded_math() || matches!(node, ExpressionNode::Marker(..))
             }),
-            json: json.then(|| ColumnSpec { name: "[json]".to_owned(), ty: ColumnType::Text }),
+            json,
+            result_columns,
             selected: if selectors.is_empty() { self.columns.to_vec() } else { inputs.columns },
             aggregates: inputs.aggregates,
             items,
@@ -201,6 +210,11 @@ impl Projection {
         self.clause.json.as_ref().map_or(&self.clause.specs, std::slice::from_ref)
     }
 
+    /// Returns the same columns in the form that a result has.
+    pub fn result_columns(&self) -> &Arc<[ResultColumn]> {
+        &self.clause.result_columns
+    }
+
     /// Returns the table's columns that the clause reads, each once.
     pub fn selected(&self) -> &[ColumnDef] {
         &self.clause.selected
@@ -251,53 +265,45 @@ impl Projection {
         Aggregation {
             projection: self,
             accumulators: accumulators.collect(),
-            cells: Vec::new(),
             items: Vec::new(),
             first_bytes: 0,
         }
     }
 
-    /// Returns the result row for a row of the table.
+    /// Appends the result row for a row of the table to `out`.
     ///
     /// # Errors
     ///
-    /// Fails if a function fails, the computed values are too large, or the meter is exhausted.
-    pub fn row(&self, row: &impl RowSource, meter: &Meter<'_>) -> Result<Vec<ReplyCell>, PlanError> {
-        let SelectClause { items, specs, json, .. } = &*self.clause;
+    /// Fails if a function fails, the computed values are too large, or the meter is exhausted. `out` may then end in a
+    /// part of the row.
+    #[inline]
+    pub fn put_row(
+        &self,
+        row: &impl RowSource,
+        meter: &Meter<'_>,
+        out: &mut ResultCells,
+    ) -> Result<(), PlanError> {
         let evaluation =
             Evaluation { environment: &self.environment(meter), row: Some(row), aggregates: &[] };
-        if json.is_some() {
-            return self.json_row(items, &evaluation);
+        if self.clause.json.is_some() {
+            return self.put_json(&self.clause.items, &evaluation, out);
         }
 
-        let mut cells = Vec::with_capacity(items.len());
         let mut computed_bytes = 0;
-        for (item, spec) in items.iter().zip(specs) {
-            // The protocols show write times and tokens differently, so these keep cell kinds of their own.
-            let cell = match item {
-                ExpressionNode::Row(input) => match &**input {
-                    RowInput::Value(column, _) if !column.is_multi_cell => input
-                        .read(row, evaluation.environment)?
-                        .map(|value| ReplyCell::Value(spec.ty.clone(), value)),
-                    RowInput::WriteTime(column) => {
-                        meter.charge(assembly_cost(row, column))?;
-                        row.write_time(column).map(ReplyCell::WriteTime)
-                    }
-                    RowInput::Context(column) => row.context(column).map(ReplyCell::text),
-                    RowInput::Value(..)
-                    | RowInput::Ttl(_)
-                    | RowInput::ElementTimes(..)
-                    | RowInput::Deleted => Some(computed_cell(item, spec, &evaluation, &mut computed_bytes)?),
-                },
-                ExpressionNode::Token(call) => call.evaluate(&evaluation)?.map(ReplyCell::Token),
-                _ => Some(computed_cell(item, spec, &evaluation, &mut computed_bytes)?),
-            };
-            cells.push(cell.unwrap_or_default());
+        for item in &self.clause.items {
+            if let ExpressionNode::Row(input) = item
+                && let RowInput::Value(column, position) = &**input
+                && !column.is_multi_cell
+            {
+                put_cell(column_value(row, column, *position), meter, out)?;
+            } else {
+                put_computed(item, &evaluation, &mut computed_bytes, out)?;
+            }
         }
-
-        hold_row(cells, meter)
+        Ok(())
     }
 
+    #[inline]
     fn environment<'a>(&'a self, meter: &'a Meter<'a>) -> Environment<'a> {
         match self.bound.as_deref() {
             Some((values, sources)) => Environment::new(values, sources.as_ref(), meter),
@@ -305,7 +311,12 @@ impl Projection {
         }
     }
 
-    fn json_row(&self, items: &[ExpressionNode], evaluation: &Evaluation<'_>) -> PlanResult<Vec<ReplyCell>> {
+    fn put_json(
+        &self,
+        items: &[ExpressionNode],
+        evaluation: &Evaluation<'_>,
+        out: &mut ResultCells,
+    ) -> PlanResult<()> {
         let meter = evaluation.environment.meter;
         let mut object = "{".to_owned();
         for (at, (item, spec)) in items.iter().zip(&self.clause.specs).enumerate() {
@@ -316,33 +327,38 @@ impl Projection {
             object.extend([if at == 0 { "" } else { ", " }, &object_key(&spec.name), ": ", &value]);
             check_computed_size(object.len())?;
         }
-        hold_row(vec![ReplyCell::Value(ColumnType::Text, (object + "}").into())], meter)
+        put_cell(Some((object + "}").as_bytes()), meter, out)
     }
 }
 
-/// Returns the size of a result row in memory.
-#[inline]
-pub fn size_of_row(row: &[ReplyCell]) -> usize {
-    size_of_val(row) + row.iter().map(ReplyCell::approximate_size).sum::<usize>()
+fn result_column(item: &ExpressionNode, spec: &ColumnSpec) -> ResultColumn {
+    let format = match item {
+        ExpressionNode::Row(input) if matches!(**input, RowInput::WriteTime(_)) => CellFormat::WriteTime,
+        ExpressionNode::Row(input) if matches!(**input, RowInput::Context(_)) => CellFormat::Text,
+        _ => CellFormat::Value,
+    };
+    ResultColumn { name: spec.name.clone(), ty: spec.ty.clone(), format }
 }
 
-/// Reserves memory for a result row. Cells that share a stored value count in full, because the response copies each.
+/// Reserves memory for a cell, and then copies its value to `out`.
 #[inline]
-fn hold_row(row: Vec<ReplyCell>, meter: &Meter<'_>) -> PlanResult<Vec<ReplyCell>> {
-    meter.hold_row(size_of_row(&row)).map(|()| row)
+fn put_cell(value: Option<&[u8]>, meter: &Meter<'_>, out: &mut ResultCells) -> PlanResult<()> {
+    meter.hold_cell(ResultCells::size_of_cell(value.map_or(0, <[u8]>::len)))?;
+    out.push(value);
+    Ok(())
 }
 
-/// Evaluates an item, and adds the size of its value to `row_bytes`.
-fn computed_cell(
+/// Appends the value of an item to `out`, and adds its size to `row_bytes`.
+fn put_computed(
     item: &ExpressionNode,
-    spec: &ColumnSpec,
     evaluation: &Evaluation<'_>,
     row_bytes: &mut usize,
-) -> PlanResult<ReplyCell> {
-    let Some(value) = item.evaluate(evaluation)? else { return Ok(ReplyCell::Null) };
-    *row_bytes += value.len();
+    out: &mut ResultCells,
+) -> PlanResult<()> {
+    let value = item.evaluate(evaluation)?;
+    *row_bytes += value.as_ref().map_or(0, |value| value.len());
     check_computed_size(*row_bytes)?;
-    Ok(ReplyCell::Value(spec.ty.clone(), value))
+    put_cell(value.as_deref(), evaluation.environment.meter, out)
 }
 
 /// State of one result row that is computed from a group of rows. Columns outside the aggregate functions show the
@@ -351,11 +367,9 @@ fn computed_cell(
 pub struct Aggregation<'a> {
     projection: &'a Projection,
     accumulators: Vec<Accumulator>,
-    /// The result of the first row, with null for every aggregate.
-    cells: Vec<ReplyCell>,
     /// The items with the values of the first row filled in; empty before that row.
     items: Vec<ExpressionNode>,
-    /// Size of `cells`, and of the values in `items`.
+    /// Size of `items`, with their values.
     first_bytes: usize,
 }
 
@@ -372,14 +386,14 @@ impl Aggregation<'_> {
 
         // Whatever is selected beside the aggregates takes its value from the first row.
         if self.items.is_empty() {
-            self.cells = self.projection.row(row, meter)?;
             let mut held_bytes = 0;
             self.items = clause
                 .items
                 .iter()
                 .map(|item| item.evaluate_partially(&evaluation, &mut held_bytes))
                 .collect::<PlanResult<_>>()?;
-            self.first_bytes = size_of_row(&self.cells) + held_bytes;
+            self.first_bytes = size_of_val(&self.items[..]) + held_bytes;
+            meter.hold(self.first_bytes)?;
         }
 
         meter.charge(cost::NODE * self.accumulators.len() as u64)?;
@@ -407,12 +421,12 @@ impl Aggregation<'_> {
         }
     }
 
-    /// Returns the result row.
+    /// Appends the result row to `out`.
     ///
     /// # Errors
     ///
     /// Fails if a function fails, the computed values are too large, or the meter is exhausted.
-    pub fn finish(self, meter: &Meter<'_>) -> Result<Vec<ReplyCell>, PlanError> {
+    pub fn finish(self, meter: &Meter<'_>, out: &mut ResultCells) -> Result<(), PlanError> {
         let clause = &self.projection.clause;
         let items = if self.items.is_empty() { &clause.items } else { &self.items };
         let aggregates =
@@ -420,14 +434,9 @@ impl Aggregation<'_> {
         let evaluation =
             Evaluation { environment: &self.projection.environment(meter), row: None, aggregates };
         if clause.json.is_some() {
-            return self.projection.json_row(items, &evaluation);
+            return self.projection.put_json(items, &evaluation, out);
         }
-        let mut first = self.cells.into_iter();
-        let mut bytes = 0;
-        let cell = |(item, spec): (&ExpressionNode, _)| match first.next() {
-            Some(cell) if !item.is_aggregate() => Ok(cell),
-            _ => computed_cell(item, spec, &evaluation, &mut bytes),
-        };
-        hold_row(items.iter().zip(&clause.specs).map(cell).collect::<PlanResult<_>>()?, meter)
+        let mut computed_bytes = 0;
+        items.iter().try_for_each(|item| put_computed(item, &evaluation, &mut computed_bytes, out))
     }
 }

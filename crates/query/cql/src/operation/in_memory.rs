@@ -5,14 +5,15 @@ use crate::expression::condition::{matches, tested_value};
 use crate::expression::cost;
 use crate::expression::projection::{Projection, RowSource};
 use crate::meter::Meter;
+use crate::result::{ResultCells, ResultColumn};
 use crate::syntax::statement::Comparison;
-use crate::text::reply::ReplyCell;
 use crate::value::key::{KeyValues, compare};
 use bytes::Bytes;
 use dunlin_types::TableDef;
 use dunlin_types::filter::ValueTest;
 use dunlin_types::schema::{ColumnDef, ColumnType, SortOrder};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// One execution of a `SELECT` from an in-memory table. The id of a column is its position in the table.
 #[derive(Debug, Clone, PartialEq)]
@@ -47,9 +48,9 @@ impl InMemoryQuery {
         })
     }
 
-    /// Returns the names of the result columns.
-    pub fn headings(&self) -> Vec<String> {
-        self.projection.columns().iter().map(|column| column.name.clone()).collect()
+    /// Returns the result columns.
+    pub fn columns(&self) -> &Arc<[ResultColumn]> {
+        self.projection.result_columns()
     }
 
     /// Filters, sorts, groups and projects the table's rows, each of which has one cell per column.
@@ -61,7 +62,7 @@ impl InMemoryQuery {
         &self,
         table: impl Iterator<Item = Vec<Option<Bytes>>>,
         meter: &Meter<'_>,
-    ) -> Result<Vec<Vec<ReplyCell>>, PlanError> {
+    ) -> Result<ResultCells, PlanError> {
         let mut rows = Vec::new();
         for row in table.map(InMemoryRow) {
             if self.accepts(&row, meter)? {
@@ -78,15 +79,18 @@ impl InMemoryQuery {
                     <= self.per_partition_limit
             });
 
+        let mut cells = ResultCells::default();
+        let out = &mut cells;
         match (self.projection.is_aggregate(), is_grouped) {
             (false, _) => {
-                groups.take(self.limit).map(|group| self.projection.row(&group[0], meter)).collect()
+                groups.take(self.limit).try_for_each(|group| self.projection.put_row(&group[0], meter, out))
             }
             (true, true) => {
-                groups.take(self.limit).map(|group| self.aggregate(group.iter(), meter)).collect()
+                groups.take(self.limit).try_for_each(|group| self.aggregate(group.iter(), meter, out))
             }
-            (true, false) => Ok(vec![self.aggregate(groups.flatten(), meter)?]),
-        }
+            (true, false) => self.aggregate(groups.flatten(), meter, out),
+        }?;
+        Ok(cells)
     }
 
     /// Applies `ORDER BY`, and then moves the rows of each group to its first row.
@@ -117,10 +121,11 @@ impl InMemoryQuery {
         &self,
         mut rows: impl Iterator<Item = &'r InMemoryRow>,
         meter: &Meter<'_>,
-    ) -> Result<Vec<ReplyCell>, PlanError> {
+        out: &mut ResultCells,
+    ) -> PlanResult<()> {
         let mut aggregation = self.projection.aggregation();
         rows.try_for_each(|row| aggregation.add(row, meter))?;
-        aggregation.finish(meter)
+        aggregation.finish(meter, out)
     }
 
     fn accepts(&self, row: &InMemoryRow, meter: &Meter<'_>) -> PlanResult<bool> {
@@ -141,7 +146,7 @@ impl InMemoryQuery {
 struct InMemoryRow(Vec<Option<Bytes>>);
 
 impl RowSource for InMemoryRow {
-    fn value(&self, column: &ColumnDef) -> Option<Bytes> {
-        self.0.get(usize::from(column.id))?.clone()
+    fn cell_value(&self, column: &ColumnDef) -> Option<&Bytes> {
+        self.0.get(usize::from(column.id))?.as_ref()
     }
 }

@@ -45,8 +45,6 @@ pub struct SelectOperation {
     pub grouping: Option<Box<Grouping>>,
     /// Columns to return.
     pub projection: Projection,
-    /// Whether the result names its columns. The native protocol takes them from the prepared statement instead.
-    pub has_headings: bool,
     /// Policy for returning and counting siblings.
     pub siblings: SiblingRows,
     /// Maximum number of rows across all pages; the siblings of a row count as one.
@@ -106,7 +104,7 @@ impl SelectOperation {
             return None;
         };
         let (column, position) = locate(&self.table, *column)?;
-        score(*similarity, &column_value(row, column, position)?, vector)
+        score(*similarity, column_value(row, column, position)?, vector)
     }
 
     /// Returns the serial level if the read is linearizable. A scan never is.

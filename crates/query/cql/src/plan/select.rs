@@ -257,7 +257,6 @@ impl PreparedSelect {
             ordered_columns: self.ordered_columns,
             distinct: self.distinct,
             projection: self.projection.bind(environment)?,
-            has_headings: !is_native,
             siblings: self.siblings(is_native),
             limit: limit(self.limit.as_ref(), "LIMIT", values)?,
             per_partition_limit: limit(self.per_partition_limit.as_ref(), "PER PARTITION LIMIT", values)?,

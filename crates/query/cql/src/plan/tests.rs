@@ -464,7 +464,8 @@ fn system_table_reads_filter_and_project_rows() {
         };
         let rows = query
             .apply([("t1", "c2"), ("t2", "c1"), ("t3", "c2")].map(row).into_iter(), &Meter::unlimited())
-            .unwrap();
+            .unwrap()
+            .into_rows(query.columns());
         let cells: Vec<_> = rows.concat().iter().map(|cell| cell.to_text().unwrap().to_string()).collect();
         assert_eq!(cells.join(" "), expected);
     };

@@ -9,7 +9,7 @@ mod reader;
 use crate::value::value_text;
 use bytes::Bytes;
 use dunlin_types::schema::ColumnType;
-use dunlin_types::{ErrorCode, Micros, Token};
+use dunlin_types::{ErrorCode, Micros};
 
 pub use reader::{ReplyError, ReplyReader};
 
@@ -27,8 +27,6 @@ pub enum ReplyCell {
     Text(SharedText),
     /// Typed value in its stored encoding.
     Value(ColumnType, Bytes),
-    /// Ring token of a key.
-    Token(Token),
     /// Write timestamp.
     WriteTime(Micros),
 }
@@ -45,7 +43,6 @@ impl ReplyCell {
             ReplyCell::Null => return None,
             ReplyCell::Text(text) => text.clone(),
             ReplyCell::Value(value_type, bytes) => value_text(value_type, bytes),
-            ReplyCell::Token(token) => token.signed().to_string().into(),
             ReplyCell::WriteTime(at) => return timestamp(*at),
         })
     }
@@ -55,7 +52,7 @@ impl ReplyCell {
         match self {
             ReplyCell::Text(text) => text.len(),
             ReplyCell::Value(_, bytes) => bytes.len(),
-            ReplyCell::Null | ReplyCell::Token(_) | ReplyCell::WriteTime(_) => 1,
+            ReplyCell::Null | ReplyCell::WriteTime(_) => 1,
         }
     }
 }

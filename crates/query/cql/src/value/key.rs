@@ -10,7 +10,7 @@ mod tests;
 
 use crate::error::{PlanError, invalid, too_large};
 use crate::syntax::name::Quoted;
-use crate::value::ordered::{decode_next, xor};
+use crate::value::ordered::{append_next, decode_next, xor};
 use crate::value::validate;
 use bytes::{Buf, Bytes};
 use dunlin_types::limits::KEY_BYTES_MAX;
@@ -126,22 +126,83 @@ pub fn encode_clustering(column: &ColumnDef, value: &[u8], out: &mut Vec<u8>) {
 ///
 /// Fails if `suffix` is not that of a row of the table.
 pub fn clustering_values(table: &TableDef, suffix: &Bytes) -> Result<KeyValues, PlanError> {
-    let mut at = 1;
     let mut values = KeyValues::new();
-    for column in table.clustering() {
-        if at == suffix.len() && values.len() >= table.clustering_length_min() {
+    read_clustering(table, suffix, |column, at| {
+        decode_next(&column.ty, suffix, at, order_mask(column)).map(|value| values.push(value))
+    })?;
+    Ok(values)
+}
+
+/// Calls `read` for each value in the key suffix of a row, with its offset, which `read` must advance.
+#[inline]
+fn read_clustering(
+    table: &TableDef,
+    suffix: &[u8],
+    mut read: impl FnMut(&ColumnDef, &mut usize) -> Option<()>,
+) -> Result<(), PlanError> {
+    let mut at = 1;
+    for (position, column) in table.clustering().iter().enumerate() {
+        if at == suffix.len() && position >= table.clustering_length_min() {
             break;
         }
-        values.push(
-            decode_next(&column.ty, suffix, &mut at, order_mask(column)).ok_or_else(|| corrupt_key(table))?,
-        );
+        read(column, &mut at).ok_or_else(|| corrupt_key(table))?;
     }
-    let is_valid = !table.is_clustered() || is_row(suffix) && at == suffix.len();
-    if is_valid { Ok(values) } else { Err(corrupt_key(table)) }
+    let is_valid = is_row(suffix) && at == suffix.len() || !table.is_clustered();
+    if is_valid { Ok(()) } else { Err(corrupt_key(table)) }
+}
+
+/// The clustering values of a row in one buffer, which is reused for the next row.
+#[derive(Debug, Clone, Default)]
+pub struct ClusteringValues {
+    buffer: Vec<u8>,
+    /// Offset at which each value ends.
+    ends: SmallVec<[usize; 4]>,
+}
+
+impl ClusteringValues {
+    /// Replaces the values by the [`clustering_values`] of `suffix`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `suffix` is not that of a row of the table.
+    pub fn decode(&mut self, table: &TableDef, suffix: &[u8]) -> Result<(), PlanError> {
+        self.buffer.clear();
+        self.ends.clear();
+        read_clustering(table, suffix, |column, at| {
+            append_next(&column.ty, suffix, at, order_mask(column), &mut self.buffer)?;
+            self.ends.push(self.buffer.len());
+            Some(())
+        })
+    }
+
+    /// Returns the value of the clustering column at `position`, if the row has one.
+    #[inline]
+    pub fn get(&self, position: usize) -> Option<&[u8]> {
+        let end = *self.ends.get(position)?;
+        let start = position.checked_sub(1).map_or(0, |previous| self.ends[previous]);
+        self.buffer.get(start..end)
+    }
+
+    /// Iterates over the values in key order.
+    pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        (0..).map_while(|position| self.get(position))
+    }
+}
+
+impl From<&[Bytes]> for ClusteringValues {
+    fn from(values: &[Bytes]) -> ClusteringValues {
+        let mut joined = ClusteringValues::default();
+        for value in values {
+            joined.buffer.extend_from_slice(value);
+            joined.ends.push(joined.buffer.len());
+        }
+        joined
+    }
 }
 
 /// Returns whether `column` is a clustering column whose value must also be stored as a cell, because the key
 /// loses part of it: the decimals 1.5 and 1.50 are one key, but are read back as written.
+#[inline]
 pub fn needs_cell(column: &ColumnDef) -> bool {
     matches!(column.kind, ColumnKind::Clustering(_)) && is_lossy(&column.ty)
 }

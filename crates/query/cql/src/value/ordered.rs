@@ -40,8 +40,14 @@ const ELEMENT: u8 = 2;
 
 /// Returns whether the encoding loses part of a value, which is so if the type contains a `decimal`: 1.5 and 1.50
 /// have the same encoding.
+#[inline]
 pub fn is_lossy(ty: &ColumnType) -> bool {
-    matches!(ty, ColumnType::Decimal) || !ty.is_scalar() && ty.children().any(is_lossy)
+    matches!(ty, ColumnType::Decimal) || !ty.is_scalar() && has_lossy_child(ty)
+}
+
+#[inline(never)]
+fn has_lossy_child(ty: &ColumnType) -> bool {
+    ty.children().any(is_lossy)
 }
 
 /// Appends the value that `encoded` stands for to `out`; the inverse of [`encode_ordered`]. Returns `None` if it
@@ -54,7 +60,7 @@ pub fn decode_ordered(ty: &ColumnType, encoded: &[u8], out: &mut Vec<u8>) -> Opt
 /// Decodes the value that starts at offset `at` of `key`, and advances `at`. `mask` is `0xff` if the bits are
 /// inverted, otherwise 0. Returns `None` if the key is malformed.
 pub fn decode_next(ty: &ColumnType, key: &Bytes, at: &mut usize, mask: u8) -> Option<Bytes> {
-    let mut reader = OrderedReader { rest: key.get(*at..)?, mask };
+    let reader = OrderedReader { rest: key.get(*at..)?, mask };
     // Most ascending strings contain no zero, and need no copy.
     if mask == 0
         && matches!(KeyEncoding::of(ty), KeyEncoding::Escaped)
@@ -64,9 +70,22 @@ pub fn decode_next(ty: &ColumnType, key: &Bytes, at: &mut usize, mask: u8) -> Op
         return Some(key.slice_ref(value));
     }
     let mut value = Vec::new();
-    reader.value(ty, &mut value)?;
+    append_next(ty, key, at, mask, &mut value).map(|()| value.into())
+}
+
+/// Like [`decode_next`], but appends the value to `out`.
+#[inline]
+pub(crate) fn append_next(
+    ty: &ColumnType,
+    key: &[u8],
+    at: &mut usize,
+    mask: u8,
+    out: &mut Vec<u8>,
+) -> Option<()> {
+    let mut reader = OrderedReader { rest: key.get(*at..)?, mask };
+    reader.value(ty, out)?;
     *at = key.len() - reader.rest.len();
-    Some(value.into())
+    Some(())
 }
 
 /// Compares two validated values in ascending order.
@@ -263,6 +282,7 @@ impl OrderedReader<'_> {
     }
 
     /// Appends the next `length` bytes to `out`, and returns them there.
+    #[inline]
     fn take<'o>(&mut self, length: usize, out: &'o mut Vec<u8>) -> Option<&'o mut [u8]> {
         let start = out.len();
         let bytes = self.rest.split_off(..length)?;
@@ -270,8 +290,12 @@ impl OrderedReader<'_> {
             // A vector without spare capacity becomes `Bytes` without another allocation.
             out.reserve_exact(length);
         }
-        out.extend(bytes.iter().map(|byte| byte ^ self.mask));
-        Some(&mut out[start..])
+        out.extend_from_slice(bytes);
+        let taken = &mut out[start..];
+        if self.mask != 0 {
+            xor(taken, self.mask);
+        }
+        Some(taken)
     }
 
     /// Returns the number of bytes before the next zero.

@@ -4,12 +4,12 @@ use super::decode;
 use super::problem::HttpProblem;
 use super::request::TableRequest;
 use super::response::{self, BodyBuffer, CONTEXT, HttpResponse, JSON, TTL, add_header};
-use super::rows::{KeyState, key_cells};
+use super::rows::{KeyState, ReadResult, key_cells};
 use super::session::RequestExecutor;
 use super::statement::{BoundStatement, Precondition, WriteClauses};
 use dunlin_cql::ReplyCell;
 use dunlin_cql::value::value_text;
-use dunlin_query::{QueryResult, QueryRows};
+use dunlin_query::QueryResult;
 use dunlin_types::ConflictMode;
 use dunlin_types::schema::ColumnType;
 use hyper::header::ETAG;
@@ -28,7 +28,7 @@ pub(super) async fn read(
     let table = Arc::clone(&request.table);
     let key = key_cells(&table, &request.key);
     let wants_json = request.accepts(JSON);
-    let encode = move |result: &QueryRows, body| {
+    let encode = move |result: &ReadResult, body| {
         let state = KeyState::of_read(&table, &key, result);
         let tag = format!("\"{}\"", state.context);
         let mut response = representation(&state, wants_json, body)?;

@@ -4,14 +4,14 @@ use super::decode::{self, JsonDecoder};
 use super::problem::HttpProblem;
 use super::request::TableRequest;
 use super::response::{self, BodyBuffer, HttpResponse, JSON};
-use super::rows::{KeyState, key_cells};
+use super::rows::{KeyState, ReadResult, key_cells};
 use super::session::RequestExecutor;
 use super::statement::{BoundStatement, WriteClauses};
 use crate::planning::hashed_id;
 use bytes::Bytes;
 use dunlin_cql::limits::{MARKERS_MAX, PAGE_ROWS_DEFAULT, PAGE_ROWS_MAX};
+use dunlin_query::QueryError;
 use dunlin_query::pacer::Pacer;
-use dunlin_query::{QueryError, QueryRows};
 use dunlin_types::ErrorCode;
 use dunlin_types::runtime::boxed;
 use futures::future::join_all;
@@ -54,7 +54,7 @@ pub(super) async fn list(
     let result = executor.read(select).await?;
 
     let table = Arc::clone(table);
-    let encode = move |result: &QueryRows, mut body: BodyBuffer| {
+    let encode = move |result: &ReadResult, mut body: BodyBuffer| {
         let key_columns = table.primary_key().len();
         let keys = result.rows.chunk_by(|a, b| a[..key_columns] == b[..key_columns]);
         let states = keys.map(|rows| KeyState::new(&table, rows.iter().map(Vec::as_slice)));

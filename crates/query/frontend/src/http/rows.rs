@@ -10,6 +10,19 @@ use dunlin_types::TableDef;
 use dunlin_types::schema::{ColumnDef, ColumnType};
 use serde_json::json;
 
+/// The result of a `SELECT` or a `WATCH`, split into rows. See [`QueryRows`].
+pub(super) struct ReadResult {
+    pub rows: Vec<Vec<ReplyCell>>,
+    pub page: Option<String>,
+    context: Option<String>,
+}
+
+impl From<QueryRows> for ReadResult {
+    fn from(QueryRows { columns, cells, page, context }: QueryRows) -> ReadResult {
+        ReadResult { rows: cells.into_rows(&columns), page, context }
+    }
+}
+
 /// A key with its siblings.
 pub(super) struct KeyState<'a> {
     table: &'a TableDef,
@@ -52,7 +65,7 @@ impl<'a> KeyState<'a> {
     }
 
     /// Combines the result of a read of `key`, which may be missing.
-    pub fn of_read(table: &'a TableDef, key: &'a [ReplyCell], result: &'a QueryRows) -> KeyState<'a> {
+    pub fn of_read(table: &'a TableDef, key: &'a [ReplyCell], result: &'a ReadResult) -> KeyState<'a> {
         let state = KeyState::new(table, result.rows.iter().map(Vec::as_slice));
         KeyState { key, context: result.context.as_deref().unwrap_or(state.context), ..state }
     }

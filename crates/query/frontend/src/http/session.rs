@@ -3,6 +3,7 @@
 use super::origin::OriginPolicy;
 use super::problem::HttpProblem;
 use super::response::BodyBuffer;
+use super::rows::ReadResult;
 use super::statement::BoundStatement;
 use crate::codec::LONG_BYTES;
 use crate::planning::plan_large;
@@ -13,7 +14,7 @@ use dunlin_query::logins::AuthenticatedUser;
 use dunlin_query::tracked::audit_unplanned;
 use dunlin_query::tracking::connected::ConnectedClient;
 use dunlin_query::{
-    ClientServices, Metering, PlannedStatement, QueryError, QueryResult, QueryRows, RequestBudget, execute,
+    ClientServices, Metering, PlannedStatement, QueryError, QueryResult, RequestBudget, execute,
 };
 use dunlin_types::ErrorCode;
 use dunlin_types::runtime::{blocking, boxed};
@@ -159,9 +160,9 @@ impl RequestExecutor {
     }
 
     /// Executes a `SELECT` or a `WATCH`.
-    pub async fn read(&self, statement: BoundStatement) -> Result<QueryRows, HttpProblem> {
+    pub async fn read(&self, statement: BoundStatement) -> Result<ReadResult, HttpProblem> {
         match self.execute(statement).await? {
-            QueryResult::Rows(rows) => Ok(rows),
+            QueryResult::Rows(rows) => Ok(rows.into()),
             _ => Err(QueryError::new(ErrorCode::Internal, "internal error: a read has no rows").into()),
         }
     }
@@ -198,8 +199,8 @@ impl RequestExecutor {
     /// the node's memory.
     pub async fn encode<T: Send + 'static>(
         &self,
-        result: QueryRows,
-        encode: impl FnOnce(&QueryRows, BodyBuffer) -> Result<T, HttpProblem> + Send + 'static,
+        result: ReadResult,
+        encode: impl FnOnce(&ReadResult, BodyBuffer) -> Result<T, HttpProblem> + Send + 'static,
     ) -> Result<T, HttpProblem> {
         let services = &self.session.services;
         let bytes: usize = result.rows.iter().flatten().map(ReplyCell::approximate_size).sum();

@@ -285,7 +285,7 @@ fn put(state: &mut ConnectionState, format: FrameFormat, stream: i16, response: 
     // A write's response is never replaced: it has been applied, and `OVERLOADED` makes drivers resend.
     if let NativeResponse::Rows(rows) = &response.message
         && !response.is_write
-        && !state.output.reserve(rows.cell_bytes)
+        && !state.output.reserve(rows.cells.len())
     {
         return reject(state, format, stream, UNSENT_BUDGET_EXHAUSTED);
     }

@@ -1,5 +1,6 @@
 //! Server-side `DESCRIBE` for `cqlsh`, with the result columns of Cassandra 4.
 
+use dunlin_cql::ResultCells;
 use dunlin_cql::operation::Describe;
 use dunlin_cql::schema::{describe, system_tables};
 use dunlin_cql::syntax::name::Quoted;
@@ -64,8 +65,8 @@ fn rows_with(view: &View, what: &Describe, internals: bool) -> RowsResult {
     let columns =
         ColumnSpecs::new("system", "describe", columns.iter().map(|name| (*name, ColumnType::Text)));
     let count = rows.len();
-    let cells = rows.into_iter().flatten().map(|cell| Some(cell.into())).collect();
-    RowsResult::new(Arc::new(columns), count, cells)
+    let cells: ResultCells = rows.into_iter().flatten().map(Some).collect();
+    RowsResult::new(Arc::new(columns), count, cells.into_encoded())
 }
 
 const LISTED: [&str; 3] = ["keyspace_name", "type", "name"];

@@ -4,8 +4,7 @@
 //! `IS_BOOTSTRAPPING` or a broken connection. A write that may have been applied therefore fails with
 //! `WRITE_TIMEOUT` or `WRITE_FAILURE`, which no driver retries.
 
-use bytes::Bytes;
-use dunlin_cql::ReplyCell;
+use dunlin_cql::{ResultCells, ResultColumn};
 use dunlin_native::NativeResponse;
 use dunlin_native::column::{ColumnSpecs, ColumnType, RowsMetadata};
 use dunlin_native::response::{
@@ -132,9 +131,11 @@ impl ResponseFormat {
                 let written = result.written.filter(|_| self.context_in_payload);
                 payload = written.map(|time| (WRITE_TIME_KEY, time.0.to_be_bytes().to_vec().into()));
                 // The columns were not known when the statement was prepared.
-                let ConditionResult { table, columns, rows, .. } = *result;
+                let ConditionResult { table, columns, cells, .. } = *result;
+                let count = cells.count() / columns.len();
+                let columns = columns.into_iter().map(|column| (column.name, column.ty));
                 let specs = ColumnSpecs::new(&table.keyspace, &table.name, columns);
-                rows_response(Arc::new(specs), QueryRows::new(Vec::new(), rows))
+                unless_too_large(RowsResult::new(Arc::new(specs), count, cells.into_encoded()))
             }
             Ok(_) => self.done(context),
             Err(error) => NativeResponse::Error(self.failure(error, reasons)),
@@ -152,31 +153,30 @@ impl ResponseFormat {
             return NativeResponse::Void;
         }
         // A write that sets no column has seen nothing, which is the empty context.
-        let cells = vec![Some(context.unwrap_or_default().to_owned().into())];
-        NativeResponse::Rows(RowsResult::new(context_column(), 1, cells))
+        let cells = ResultCells::from_iter([Some(context.unwrap_or_default())]);
+        NativeResponse::Rows(RowsResult::new(context_column(), 1, cells.into_encoded()))
     }
 
     fn rows(&self, result: QueryRows) -> NativeResponse {
-        let QueryRows { columns: headings, rows: mut cells, page, context } = result;
+        let QueryRows { columns, mut cells, page, context } = result;
         if page.is_some() && !self.is_paged {
             // The client would mistake a partial result for the complete one.
             let message = "result too large for one response: enable paging (set a fetch size)";
             return NativeResponse::Error(NativeError::invalid(message));
         }
-        if let (true, true, Some(context)) = (self.only_context, cells.is_empty(), context) {
-            cells.push(vec![ReplyCell::text(context)]);
+        if self.only_context
+            && cells.count() == 0
+            && let Some(context) = context
+        {
+            cells.push(Some(context.as_bytes()));
         }
-        let count = cells.len();
-        let mut encoded = Vec::with_capacity(count * cells.first().map_or(0, Vec::len));
-        encoded.extend(cells.into_iter().flatten().map(into_encoding));
-        let rows = RowsResult::new(self.columns.clone().unwrap_or_else(|| texts(headings)), count, encoded);
-        // The page size limit counts each value once, but a statement may select it many times.
-        let bytes = rows.cell_bytes;
-        if bytes > CELLS_BYTES_MAX {
-            let message = format!("response too large: {bytes} bytes do not fit in one frame");
-            return NativeResponse::Error(NativeError::invalid(message));
-        }
-        NativeResponse::Rows(RowsResult { metadata: self.metadata, page: page.map(Into::into), ..rows })
+        unless_too_large(RowsResult {
+            columns: self.columns.clone().unwrap_or_else(|| texts(&columns)),
+            metadata: self.metadata,
+            page: page.map(Into::into),
+            count: cells.count() / columns.len(),
+            cells: cells.into_encoded(),
+        })
     }
 
     /// Maps an error code to the native protocol error that makes drivers retry only when that is safe.
@@ -235,6 +235,16 @@ impl ResponseFormat {
     }
 }
 
+/// Returns the response with these rows, or an error if they do not fit in a frame. A single row may have any size.
+fn unless_too_large(rows: RowsResult) -> NativeResponse {
+    let bytes = rows.cells.len();
+    if bytes > CELLS_BYTES_MAX {
+        let message = format!("response too large: {bytes} bytes do not fit in one frame");
+        return NativeResponse::Error(NativeError::invalid(message));
+    }
+    NativeResponse::Rows(rows)
+}
+
 /// Returns the causal context token that a result or error carries.
 fn context_of(outcome: &Result<QueryResult, QueryError>) -> Option<&str> {
     match outcome {
@@ -270,23 +280,15 @@ fn full_message(mut error: QueryError) -> String {
 
 /// Returns the result column of a write that returns its causal context.
 pub(super) fn context_column() -> Arc<ColumnSpecs> {
-    texts(vec!["context".to_owned()])
+    texts(&[ResultColumn::text("context")])
 }
 
-fn texts(headings: Vec<String>) -> Arc<ColumnSpecs> {
-    Arc::new(ColumnSpecs::new("system", "answer", headings.into_iter().map(|name| (name, ColumnType::Text))))
-}
-
-/// Returns the native protocol's encoding of a cell; `None` is null.
-fn into_encoding(cell: ReplyCell) -> Option<Bytes> {
-    Some(match cell {
-        ReplyCell::Null => return None,
-        ReplyCell::Text(text) => text.into_bytes(),
-        // Values are stored in the native protocol's encoding.
-        ReplyCell::Value(_, bytes) => bytes,
-        ReplyCell::Token(token) => Bytes::copy_from_slice(&token.signed().to_be_bytes()),
-        ReplyCell::WriteTime(at) => Bytes::copy_from_slice(&at.0.to_be_bytes()),
-    })
+fn texts(columns: &[ResultColumn]) -> Arc<ColumnSpecs> {
+    Arc::new(ColumnSpecs::new(
+        "system",
+        "answer",
+        columns.iter().map(|column| (&column.name, ColumnType::Text)),
+    ))
 }
 
 #[cfg(test)]
@@ -313,8 +315,10 @@ mod tests {
 
     #[test]
     fn response_larger_than_a_frame_is_an_error() {
-        let value = ReplyCell::Value(ColumnType::Blob, vec![0; 16 << 20].into());
-        let reply = Ok(QueryResult::Rows(QueryRows::new(vec!["v".to_owned(); 16], vec![vec![value; 16]])));
+        let value = vec![0; 16 << 20];
+        let columns = vec![ResultColumn::new("v", ColumnType::Blob); 16];
+        let reply =
+            Ok(QueryResult::Rows(QueryRows::new(columns.into(), [Some(&value); 16].into_iter().collect())));
         let response = ResponseFormat::default().to_response(reply, FailureReasons::new()).message;
         assert!(matches!(
             response,
@@ -324,7 +328,7 @@ mod tests {
 
     #[test]
     fn partial_result_without_paging_is_an_error() {
-        let rows = QueryRows::new(vec!["k".to_owned()], vec![vec![ReplyCell::text("a")]]);
+        let rows = QueryRows::new([ResultColumn::text("k")].into(), ResultCells::from_iter([Some("a")]));
         let reply = || Ok(QueryResult::Rows(QueryRows { page: Some("next".to_owned()), ..rows.clone() }));
         let response = ResponseFormat::default().to_response(reply(), FailureReasons::new()).message;
         assert!(matches!(

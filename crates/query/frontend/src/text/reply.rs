@@ -1,6 +1,7 @@
 //! Conversion of statement results and errors to text protocol replies, as described in `docs/reference/protocol.md`.
 
-use dunlin_cql::{Body, CqlReply, MemoryAccount, ReplyCell};
+use dunlin_cql::text::reply::ReplyField;
+use dunlin_cql::{Body, CqlReply, MemoryAccount, ReplyCell, ResultCells, ResultColumn};
 use dunlin_query::error::{BatchProgress, ErrorDetail, QuorumCounts};
 use dunlin_query::{Metering, QueryError, QueryResponse, QueryResult, QueryRows};
 use dunlin_types::error::WriteApplied;
@@ -17,14 +18,10 @@ const UNFORMATTED_BYTES_MAX: usize = 16 << 10;
 /// Approximate work of formatting, for each byte of the text.
 const FORMATTING_UNITS_PER_BYTE: u64 = 16;
 
-/// Returns the rows of a response that may still be replaced by an error, because nothing was written.
-fn replaceable_rows(response: &mut QueryResponse) -> &mut [Vec<ReplyCell>] {
-    match &mut response.outcome {
-        Ok(QueryResult::Rows(result)) => &mut result.rows,
-        Ok(QueryResult::Conditional(result)) => match result.written {
-            None => &mut result.rows,
-            Some(_) => &mut [],
-        },
+/// Returns the rows of a reply that may still be replaced by an error, because nothing was written.
+fn replaceable_rows(reply: &mut CqlReply) -> &mut [Vec<ReplyCell>] {
+    match &mut reply.body {
+        Body::Rows { rows, end, .. } if end.iter().all(|(name, _)| name != WRITE_TIME_FIELD) => rows,
         _ => &mut [],
     }
 }
@@ -34,18 +31,15 @@ fn is_costly(cell: &ReplyCell) -> bool {
     matches!(cell, ReplyCell::Value(ty, _) if !ty.is_scalar() || matches!(ty, ColumnType::Decimal | ColumnType::Varint))
 }
 
-/// Returns whether a response must go through [`format_cells`].
-pub(super) fn needs_formatting(response: &mut QueryResponse) -> bool {
-    let costly = replaceable_rows(response).iter().flatten().filter(|cell| is_costly(cell));
+/// Returns whether a reply must go through [`format_cells`].
+pub(super) fn needs_formatting(reply: &mut CqlReply) -> bool {
+    let costly = replaceable_rows(reply).iter().flatten().filter(|cell| is_costly(cell));
     costly.map(ReplyCell::approximate_size).sum::<usize>() > UNFORMATTED_BYTES_MAX
 }
 
-/// Formats the costly cells of a response one at a time, within the request's budget.
-pub(super) async fn format_cells(
-    metering: &Metering<'_>,
-    response: &mut QueryResponse,
-) -> Result<(), QueryError> {
-    for row in replaceable_rows(response) {
+/// Formats the costly cells of a reply one at a time, within the request's budget.
+pub(super) async fn format_cells(metering: &Metering<'_>, reply: &mut CqlReply) -> Result<(), QueryError> {
+    for row in replaceable_rows(reply) {
         for cell in row {
             if is_costly(cell) {
                 metering.pace().await?;
@@ -84,17 +78,21 @@ fn result_body(result: QueryResult) -> Body {
             field("version", version.to_owned()),
             field("protocol", PROTOCOL_VERSION.to_owned()),
         ]),
-        QueryResult::Conditional(result) => Body::Rows {
-            columns: result.columns.into_iter().map(|(name, _)| name).collect(),
-            rows: result.rows,
-            end: result.written.iter().map(|time| field(WRITE_TIME_FIELD, time.0.to_string())).collect(),
-        },
-        QueryResult::Rows(QueryRows { columns, rows, page, context }) => {
+        QueryResult::Conditional(result) => {
+            let end = result.written.iter().map(|time| field(WRITE_TIME_FIELD, time.0.to_string())).collect();
+            rows_body(&result.columns, result.cells, end)
+        }
+        QueryResult::Rows(QueryRows { columns, cells, page, context }) => {
             let page = page.map(|page| field("page", page));
             let end = page.into_iter().chain(context.map(|context| field("context", context))).collect();
-            Body::Rows { columns, rows, end }
+            rows_body(&columns, cells, end)
         }
     }
+}
+
+fn rows_body(columns: &[ResultColumn], cells: ResultCells, end: Vec<ReplyField>) -> Body {
+    let headings = columns.iter().map(|column| column.name.clone()).collect();
+    Body::Rows { columns: headings, rows: cells.into_rows(columns), end }
 }
 
 fn error_body(error: QueryError) -> Body {

@@ -230,14 +230,14 @@ impl TextSession {
         let tracing = self.state.tracing;
         async move {
             prepared.ensure_request_id(&**services.runtime());
-            let mut response = execute::run(&services, &mut prepared, tracing).await;
-            if needs_formatting(&mut response) {
+            let mut reply = reply(execute::run(&services, &mut prepared, tracing).await);
+            if needs_formatting(&mut reply) {
                 let metering = Metering::new(&services, &prepared.client, &prepared.budget);
-                if let Err(error) = boxed(format_cells(&metering, &mut response)).await {
-                    response.outcome = Err(error);
+                if let Err(error) = boxed(format_cells(&metering, &mut reply)).await {
+                    reply.body = error_reply(error).body;
                 }
             }
-            reply(response)
+            reply
         }
     }
 

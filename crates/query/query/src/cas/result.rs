@@ -9,8 +9,8 @@ use crate::error::QueryError;
 use crate::result::ConditionResult;
 use crate::select::row::{LiveCells, corrupt_record};
 use bytes::Bytes;
-use dunlin_cql::ReplyCell;
 use dunlin_cql::value::key::{clustering_values, partition_values};
+use dunlin_cql::{ResultCells, ResultColumn};
 use dunlin_types::codec::{ByteReader, DecodeError, put_bytes, put_varint};
 use dunlin_types::mutation::ChangeKind;
 use dunlin_types::partition::KeyRange;
@@ -111,16 +111,14 @@ impl ResultEncoder<'_> {
 
 /// Returns the result that has only the column `[applied]`, which is true if there is a write time.
 pub(super) fn outcome_only(table: &Arc<TableDef>, written: Option<Micros>) -> ConditionResult {
-    ConditionResult {
-        table: Arc::clone(table),
-        written,
-        columns: vec![("[applied]".to_owned(), ColumnType::Boolean)],
-        rows: vec![vec![applied_cell(written.is_some())]],
-    }
+    let mut cells = ResultCells::default();
+    put_applied(&mut cells, written.is_some());
+    let columns = vec![ResultColumn::new("[applied]", ColumnType::Boolean)];
+    ConditionResult { table: Arc::clone(table), written, columns, cells }
 }
 
-fn applied_cell(is_applied: bool) -> ReplyCell {
-    ReplyCell::Value(ColumnType::Boolean, Bytes::from_static(if is_applied { &[1] } else { &[0] }))
+fn put_applied(cells: &mut ResultCells, is_applied: bool) {
+    cells.push(Some(&[is_applied.into()]));
 }
 
 /// Returns the result of a failed condition, with `columns` of the encoded rows if there are any.
@@ -135,8 +133,8 @@ pub(super) fn decode(
         return Ok(result);
     }
 
-    result.columns.extend(columns.iter().map(|column| (column.name.clone(), column.ty.clone())));
-    result.rows.clear();
+    result.columns.extend(columns.iter().map(|column| ResultColumn::new(&column.name, column.ty.clone())));
+    result.cells = ResultCells::default();
 
     let mut reader = ByteReader::new(encoded);
     let partition = partition_values(table, partition.bytes())?;
@@ -150,12 +148,10 @@ pub(super) fn decode(
             values.entry(column.id.into()).or_insert_with(|| value.clone());
         }
 
-        let cell = |column: &&ColumnDef| {
-            values
-                .remove(&u64::from(column.id))
-                .map_or(ReplyCell::Null, |value| ReplyCell::Value(column.ty.clone(), value))
-        };
-        result.rows.push(std::iter::once(applied_cell(false)).chain(columns.iter().map(cell)).collect());
+        put_applied(&mut result.cells, false);
+        for column in columns {
+            result.cells.push(values.remove(&u64::from(column.id)).as_deref());
+        }
     }
     Ok(result)
 }

@@ -64,7 +64,7 @@ impl<'a> StoredRows<'a> {
         // Beside a row, reads in both protocols show only the latest static values.
         let reduces = self.reduces || suffix == [STATICS] && self.has_live_row();
         let decoder = RowDecoder { table: self.table, now: self.now, needs_context: false, reduces };
-        Ok(decoder.decode(&record, &record, |_| true)?.versions)
+        Ok(decoder.decode(&record, &record)?.versions)
     }
 
     /// Returns the digest that a read of a row would put in its context token.

@@ -60,7 +60,7 @@ impl PartitionReader<'_> {
             page.add_count(batch.counted.into());
             let bytes = batch.bytes();
             self.add_scanned(page, &batch.entries, cut, bytes).await?;
-            page.rows.end_slice(bytes);
+            page.rows.end_slice();
             drop(batch);
             page.yield_unless_full().await;
         }

@@ -8,23 +8,24 @@ use super::cursor::{PageCursor, ReadPosition};
 use super::index::IndexChoice;
 use super::nearest::NearestAttempt;
 use super::row::{DecodedRow, RowDecoder};
-use super::source::{PartitionSource, VersionSource};
+use super::source::VersionSource;
 use crate::diagnostics::StatementDiagnostics;
 use crate::error::QueryError;
 use crate::limits::costly::aggregate_warning;
 use crate::request_budget::{Metering, ROW_UNITS_PER_BYTE};
 use crate::result::QueryRows;
 use crate::services::ClientServices;
-use bytes::Bytes;
 use dunlin_cql::expression::condition::ResolvedFilters;
 use dunlin_cql::expression::projection::Aggregation;
 use dunlin_cql::limits::TIMEOUT_MAX;
 use dunlin_cql::operation::{Grouping, Partitions, SelectOperation, SiblingRows};
-use dunlin_cql::value::key::KeyValues;
-use dunlin_cql::{Meter, PlanError, ReplyCell};
+use dunlin_cql::value::key::ClusteringValues;
+use dunlin_cql::{Meter, PlanError, ResultCells};
 use dunlin_types::display::format_count;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::{ErrorCode, MonoTime};
+use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Number of deleted or expired rows for each live one from which a read warns.
@@ -89,6 +90,7 @@ impl ReadClock {
 
 impl<'a> ResultPage<'a> {
     /// Creates an empty page. `left` is what earlier pages have left of the `LIMIT`.
+    #[inline]
     pub fn new(
         metering: &'a Metering<'a>,
         request: &'a SelectOperation,
@@ -150,6 +152,7 @@ impl<'a> ResultPage<'a> {
     }
 
     /// Returns the number of rows that the page can still take.
+    #[inline]
     pub fn wanted(&self) -> u64 {
         if self.must_end || self.rows.bytes >= self.bytes_max() {
             return 0;
@@ -245,6 +248,7 @@ impl<'a> ResultPage<'a> {
     }
 
     /// Returns whether the page should end because the node lacks the memory for another row of `bytes`.
+    #[inline]
     fn is_out_of_memory(&self, bytes: usize) -> bool {
         (!self.metering.has_room(bytes) || self.is_too_large_to_send(bytes)) && self.may_end_early()
     }
@@ -273,56 +277,59 @@ impl<'a> ResultPage<'a> {
         QueryError::not_applied(ErrorCode::ReadTimeout, message)
     }
 
-    /// Adds a live row to its group, or else one result row for each of its versions. The page must not be full.
-    /// Returns the number of rows that count against the limits: a group counts only when it ends.
-    pub fn add(
-        &mut self,
-        partition: &PartitionSource<'_>,
-        suffix: &[u8],
-        clustering: &[Bytes],
-        row: &DecodedRow,
-        meter: &Meter<'_>,
-    ) -> Result<u64, QueryError> {
-        self.count_conflict(row);
+    /// Adds a live row, given by its first version, to its group, or else one result row for each of its versions. The
+    /// page must not be full. Returns the number of rows that count against the limits: a group counts only when it ends.
+    #[inline]
+    pub fn add(&mut self, first: &VersionSource<'_>, meter: &Meter<'_>) -> Result<u64, QueryError> {
         let request = self.request;
-        let mut versions = partition.versions(suffix, clustering, row);
-        for row in versions.clone() {
-            meter.allow(row.bytes(), ROW_UNITS_PER_BYTE);
-        }
+        self.count_conflict(first.row);
 
         let bytes_before = self.rows.bytes;
-        match (&mut self.group, &request.grouping) {
-            (None, None) => {
-                let score = versions.clone().filter_map(|row| request.score(&row)).reduce(f64::max);
-                self.rows.add(
-                    clustering,
-                    score,
-                    meter,
-                    versions.map(|row| request.projection.row(&row, meter)),
-                )
-            }
-            (Some(group), _) => versions.try_for_each(|row| group.aggregation.add(&row, meter)),
-            (None, Some(by)) => {
-                let group =
-                    versions.next().map(|row| RowGroup::starting_with(request, by, &row, meter)).transpose();
-                group.map(|group| self.group = group.map(Box::new))
-            }
-        }
-        .map_err(selector_failed)?;
+        let grouped_bytes = if self.group.is_some() || request.grouping.is_some() {
+            self.add_to_group(first, meter).map_err(selector_failed)?
+        } else {
+            let score = request.is_vector_search().then(|| best_score(request, first)).flatten();
+            let put_siblings = |out: &mut ResultCells| {
+                first.for_each_sibling(|version| {
+                    version.allow_work(meter);
+                    request.projection.put_row(version, meter, out)
+                })
+            };
+            self.rows.add(first.clustering, score, meter, put_siblings).map_err(selector_failed)?;
+            0
+        };
 
         let counted = u64::from(request.grouping.is_none());
         self.live += counted;
-
-        let grouped = self.group.as_ref().map_or(0, |group| group.aggregation.held_bytes());
-        self.metering.set_held(self.rows.bytes + grouped)?;
+        self.metering.set_held(self.rows.bytes + grouped_bytes)?;
         self.must_end |= self.is_out_of_memory(self.rows.bytes - bytes_before);
         Ok(counted)
+    }
+
+    /// Adds a row to the current group, or starts a group with it. Returns the memory that the group keeps.
+    fn add_to_group(&mut self, first: &VersionSource<'_>, meter: &Meter<'_>) -> Result<usize, PlanError> {
+        match (&mut self.group, &self.request.grouping) {
+            (Some(group), _) => first.for_each_sibling(|version| {
+                version.allow_work(meter);
+                group.aggregation.add(version, meter)
+            })?,
+            (None, Some(by)) => {
+                first.allow_work(meter);
+                self.group = Some(Box::new(RowGroup::starting_with(self.request, by, first, meter)?));
+            }
+            (None, None) => {}
+        }
+        Ok(self.group.as_ref().map_or(0, |group| group.aggregation.held_bytes()))
     }
 
     /// Ends the current group of `GROUP BY` unless `next` belongs to it. `next` is the partition's next row, if it has
     /// one. Returns whether a group has ended.
     #[inline]
     pub fn end_group(&mut self, next: Option<&VersionSource<'_>>) -> Result<bool, QueryError> {
+        if self.request.grouping.is_some() { self.end_open_group(next) } else { Ok(false) }
+    }
+
+    fn end_open_group(&mut self, next: Option<&VersionSource<'_>>) -> Result<bool, QueryError> {
         let (Some(group), Some(by)) = (&self.group, &self.request.grouping) else { return Ok(false) };
         let includes = |row: &VersionSource<'_>| self.metering.step(|meter| group.includes(by, row, meter));
         if next.map_or(Ok(false), includes).map_err(selector_failed)? {
@@ -342,8 +349,7 @@ impl<'a> ResultPage<'a> {
         let rows = &mut self.rows;
         metering.step(|meter| {
             meter.allow(aggregation.held_bytes(), ROW_UNITS_PER_BYTE);
-            let row = std::iter::once_with(|| aggregation.finish(meter));
-            rows.add(&clustering, None, meter, row).map_err(selector_failed)
+            rows.add(&clustering, None, meter, |out| aggregation.finish(meter, out)).map_err(selector_failed)
         })
     }
 
@@ -354,7 +360,7 @@ impl<'a> ResultPage<'a> {
 
     /// Builds the response. `next` is where the read stopped, unless it reached the end.
     pub fn finish(
-        mut self,
+        &mut self,
         next: Option<ReadPosition>,
         diagnostics: &mut StatementDiagnostics,
     ) -> Result<QueryRows, QueryError> {
@@ -385,10 +391,8 @@ impl<'a> ResultPage<'a> {
             Some(_) => {}
         }
 
-        let rows = self.rows.finish();
-        let headings = if request.has_headings { request.projection.columns() } else { &[] };
-        let columns = headings.iter().map(|column| column.name.clone()).collect();
-        Ok(QueryRows { page, context: self.context, ..QueryRows::new(columns, rows) })
+        let columns = Arc::clone(request.projection.result_columns());
+        Ok(QueryRows { columns, cells: self.rows.take(), page, context: self.context.take() })
     }
 
     /// Returns the warning that names the bound at which a page ended before it had `page_rows` rows.
@@ -456,14 +460,13 @@ impl<'a> ResultPage<'a> {
             ));
         }
 
-        if let Some(rows) = self.rows.in_read_order()
-            && rows.len() > 1
-            && self.is_newest_first()
+        if self.is_newest_first()
+            && let Some(cells) = self.rows.in_read_order()
+            && let rows @ 2.. = cells.count() / request.projection.columns().len()
         {
             warnings.push(format!(
-                "{} values of this key were written concurrently: each is returned as a row, the latest first; \
-                 CONTEXT(column) and USING CONTEXT replace them all",
-                rows.len()
+                "{rows} values of this key were written concurrently: each is returned as a row, the latest first; \
+                 CONTEXT(column) and USING CONTEXT replace them all"
             ));
         }
 
@@ -494,19 +497,33 @@ pub(crate) fn selector_failed(error: PlanError) -> QueryError {
     QueryError { applied: Some(WriteApplied::No), ..QueryError::from(error) }
 }
 
+/// Returns the highest score of the versions of a row in a vector search.
+fn best_score(request: &SelectOperation, first: &VersionSource<'_>) -> Option<f64> {
+    let mut best = None;
+    let Ok(()) = first.for_each_sibling(|version| {
+        best = best.into_iter().chain(request.score(version)).reduce(f64::max);
+        Ok::<_, Infallible>(())
+    });
+    best
+}
+
 /// Rows that become one result row: those of a group of `GROUP BY`, or else all rows.
 struct RowGroup<'a> {
     aggregation: Aggregation<'a>,
     /// Clustering values of the first row.
-    clustering: KeyValues,
+    clustering: ClusteringValues,
     /// Value of the function in `GROUP BY`, if there is one.
-    bucket: Option<Vec<ReplyCell>>,
+    bucket: Option<ResultCells>,
 }
 
 impl<'a> RowGroup<'a> {
     /// Creates the only group of a statement without `GROUP BY`.
     fn of_all_rows(request: &'a SelectOperation) -> RowGroup<'a> {
-        RowGroup { aggregation: request.projection.aggregation(), clustering: KeyValues::new(), bucket: None }
+        RowGroup {
+            aggregation: request.projection.aggregation(),
+            clustering: ClusteringValues::default(),
+            bucket: None,
+        }
     }
 
     /// Creates the group whose first row is `row`.
@@ -518,7 +535,7 @@ impl<'a> RowGroup<'a> {
     ) -> Result<RowGroup<'a>, PlanError> {
         let mut aggregation = request.projection.aggregation();
         aggregation.add(row, meter)?;
-        Ok(RowGroup { aggregation, clustering: row.clustering.into(), bucket: bucket(by, row, meter)? })
+        Ok(RowGroup { aggregation, clustering: row.clustering.clone(), bucket: bucket(by, row, meter)? })
     }
 
     /// Returns whether a later row of the same partition belongs to the group.
@@ -532,6 +549,8 @@ fn bucket(
     by: &Grouping,
     row: &VersionSource<'_>,
     meter: &Meter<'_>,
-) -> Result<Option<Vec<ReplyCell>>, PlanError> {
-    by.function.as_ref().map(|function| function.row(row, meter)).transpose()
+) -> Result<Option<ResultCells>, PlanError> {
+    let Some(function) = &by.function else { return Ok(None) };
+    let mut value = ResultCells::default();
+    function.put_row(row, meter, &mut value).map(|()| Some(value))
 }

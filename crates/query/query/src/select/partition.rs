@@ -4,14 +4,14 @@
 use super::cursor::ReadPosition;
 use super::page::{ResultPage, selector_failed};
 use super::row::{DecodedRow, LiveCells, RowDecoder, corrupt_record};
-use super::source::{PartitionSource, VersionSource};
+use super::source::PartitionSource;
 use crate::context_token::BadToken;
 use crate::error::QueryError;
 use crate::services::ClientServices;
 use bytes::Bytes;
 use dunlin_cql::Meter;
 use dunlin_cql::operation::{Partitions, SelectOperation, SiblingRows};
-use dunlin_cql::value::key::{KeyValues, clustering_values, partition_values};
+use dunlin_cql::value::key::{ClusteringValues, KeyValues, partition_values};
 use dunlin_replication::coordinator::GetRequest;
 use dunlin_replication::message::scan::ScanSource;
 use dunlin_types::partition::key::{self, STATICS};
@@ -34,13 +34,28 @@ enum PartitionProgress {
     Done,
 }
 
-/// The key suffix and the record of a row, each with the buffer that it is a part of.
+/// The key suffix and the record of a row, and the buffer that the record is a part of.
 #[derive(Clone, Copy)]
 struct EncodedRow<'b> {
     suffix: &'b [u8],
-    key_buffer: &'b Bytes,
     record: &'b [u8],
     buffer: &'b Bytes,
+}
+
+impl EncodedRow<'_> {
+    /// Decodes the record into `row`, with all its siblings.
+    fn decode(self, decoder: RowDecoder<'_>, row: &mut DecodedRow) -> Result<(), QueryError> {
+        decoder.decode_into(row, self.buffer, self.record, |_| true)
+    }
+}
+
+/// The row that is being added. Its memory is reused for the next.
+#[derive(Default)]
+struct CurrentRow {
+    /// Whether the statement reads a clustering column. If not, `clustering` stays empty.
+    needs_clustering: bool,
+    clustering: ClusteringValues,
+    row: DecodedRow,
 }
 
 /// State of a statement's read of one partition.
@@ -224,11 +239,11 @@ impl<'a> PartitionReader<'a> {
 
         let mut left = usize::MAX;
         loop {
-            let row = |(suffix, record)| EncodedRow { suffix, key_buffer: buffer, record, buffer };
+            let row = |(suffix, record)| EncodedRow { suffix, record, buffer };
             let statics = static_record.map(|record| row((&[STATICS][..], record)));
-            self.add_encoded(page, statics, rows.iter().copied().map(row), cut.clone(), &mut left)?;
+            self.add_encoded(page, statics, rows.iter().copied().map(row), cut.as_ref(), &mut left)?;
             if left == 0 || self.is_done() || !page.resume(buffer.len()).await? {
-                page.rows.end_slice(buffer.len());
+                page.rows.end_slice();
                 return Ok(());
             }
         }
@@ -261,7 +276,7 @@ impl<'a> PartitionReader<'a> {
         page.metering.pace_keeping(step_bytes).await?;
         let mut left = usize::MAX;
         loop {
-            self.add_encoded(page, statics, rows.iter().copied(), cut.clone(), &mut left)?;
+            self.add_encoded(page, statics, rows.iter().copied(), cut.as_ref(), &mut left)?;
             if left == 0 || self.is_done() || !page.resume(step_bytes).await? {
                 return Ok(());
             }
@@ -277,37 +292,33 @@ impl<'a> PartitionReader<'a> {
         page: &mut ResultPage<'_>,
         static_record: Option<EncodedRow<'b>>,
         rows: impl DoubleEndedIterator<Item = EncodedRow<'b>> + ExactSizeIterator,
-        cut: Option<Cut>,
+        cut: Option<&Cut>,
         left: &mut usize,
     ) -> Result<(), QueryError> {
         let request = self.request;
         let metering = page.metering;
-        let table = &*self.request.table;
-        let decode_statics = |decoder: RowDecoder<'_>| {
-            static_record.map_or_else(
-                || Ok(DecodedRow::default()),
-                |row| decoder.decode(row.buffer, row.record, |_| true),
-            )
-        };
 
         // After a yield, the static row is the one that was already counted and tested.
         let is_resumed = *left != usize::MAX;
-        if let Some(row) = static_record.filter(|_| !is_resumed) {
-            metering.spend_on_record(row.record);
+        let mut statics = DecodedRow::default();
+        if let Some(row) = static_record {
+            if !is_resumed {
+                metering.spend_on_record(row.record);
+            }
+            row.decode(RowDecoder { reduces: true, ..page.decoder }, &mut statics)?;
         }
-        let statics = decode_statics(RowDecoder { reduces: true, ..page.decoder })?;
+        let has_statics = !statics.versions.is_empty() && !request.restricts_rows;
 
         let values = self.key_values(page)?;
-        let source = PartitionSource {
+        let mut source = PartitionSource {
             services: page.services,
-            table,
+            table: &request.table,
             now: page.decoder.now,
             key: &self.key,
-            values: &values,
+            values: values.as_deref().unwrap_or_default(),
             statics: &statics,
             has_absent_contexts: true,
         };
-        let has_statics = !statics.versions.is_empty() && !request.restricts_rows;
 
         page.has_advanced = true;
         if !is_resumed && !request.filters.is_empty() && !partition_matches(page, &source)? {
@@ -316,30 +327,31 @@ impl<'a> PartitionReader<'a> {
         }
 
         // The context of the static row covers all its siblings, so they are all shown with it.
-        let all_statics =
-            request.projection.shows_static_context().then(|| decode_statics(page.decoder)).transpose()?;
-        let statics = all_statics.as_ref().unwrap_or(&statics);
-        let source = PartitionSource { statics, ..source };
+        let mut all_statics;
+        if let Some(row) = static_record.filter(|_| request.projection.shows_static_context()) {
+            all_statics = DecodedRow::default();
+            row.decode(page.decoder, &mut all_statics)?;
+            source.statics = &all_statics;
+        }
 
         let (mut added, cut) = if request.distinct && has_statics {
             (0, None)
         } else {
-            self.add_rows(page, &source, rows, left).map(|(added, stop)| (added, stop.or(cut)))?
+            let (added, stop) = self.add_rows(page, &source, rows, left)?;
+            (added, stop.or_else(|| cut.cloned()).filter(|cut| !cut.remaining(&request.rows).is_empty()))
         };
-        let cut = cut.filter(|cut| !cut.remaining(&request.rows).is_empty());
         added += u64::from(cut.is_none() && page.end_group(None)?);
 
-        if self.returned == 0 && added == 0 && cut.is_none() && has_statics {
-            // On their own, static cells are a row like any other, with all its siblings, unless they were filtered.
-            let is_filtered =
-                page.filters.reads(|kind| kind == ColumnKind::Static) && !page.decoder.needs_context;
-            let decoder = RowDecoder { reduces: page.decoder.reduces || is_filtered, ..page.decoder };
-            let row = decode_statics(decoder)?;
-            metering.step(|meter| page.add(&source, &[STATICS], &[], &row, meter))?;
-            page.end_group(None)?;
-            added = 1;
-        } else if added > 0 && statics.reduced > 0 && self.selects(|kind| kind == ColumnKind::Static) {
-            page.count_conflict(statics);
+        if let Some(row) = static_record {
+            if self.returned == 0 && added == 0 && cut.is_none() && has_statics {
+                add_static_row(page, &source, row)?;
+                added = 1;
+            } else if added > 0
+                && source.statics.reduced > 0
+                && self.selects(|kind| kind == ColumnKind::Static)
+            {
+                page.count_conflict(source.statics);
+            }
         }
 
         self.returned += added;
@@ -374,10 +386,11 @@ impl<'a> PartitionReader<'a> {
             || self.selects(is_clustering)
             || page.filters.reads(is_clustering)
             || request.grouping.as_ref().is_some_and(|by| by.columns > 0 || by.function.is_some());
+        let mut current = CurrentRow { needs_clustering, ..CurrentRow::default() };
 
         *left = rows.len().min(*left);
         if rows.len() == 0 {
-            self.report_context(page, source, &DecodedRow::default());
+            self.report_context(page, source, &current.row);
         }
 
         while let Some(encoded) = if request.reversed { rows.next_back() } else { rows.next() } {
@@ -388,9 +401,7 @@ impl<'a> PartitionReader<'a> {
             *left = rows.len();
 
             metering.spend_on_record(encoded.record);
-            if !metering
-                .step(|meter| self.add_row(page, source, encoded, needs_clustering, &mut added, meter))?
-            {
+            if !metering.step(|meter| self.add_row(page, source, encoded, &mut current, &mut added, meter))? {
                 return Ok((added, Some(Cut::before_row(encoded.suffix, request.reversed))));
             }
 
@@ -406,50 +417,29 @@ impl<'a> PartitionReader<'a> {
 
     /// Adds a row with all its siblings if it is live and matches, and counts it in `added`. Returns `false` if it was
     /// left out because the group before it reached a limit.
+    #[inline]
     fn add_row(
         &self,
         page: &mut ResultPage<'_>,
         source: &PartitionSource<'_>,
         encoded: EncodedRow<'_>,
-        needs_clustering: bool,
+        CurrentRow { needs_clustering, clustering, row }: &mut CurrentRow,
         added: &mut u64,
         meter: &Meter<'_>,
     ) -> Result<bool, QueryError> {
         let request = self.request;
-        let EncodedRow { suffix, key_buffer, record, buffer } = encoded;
-        let clustering = &if needs_clustering {
-            clustering_values(source.table, &key_buffer.slice_ref(suffix)).map_err(corrupt_record)?
-        } else {
-            KeyValues::new()
-        };
-
-        // The decoder's callback can only accept or reject a version, so anything else is passed out through cells.
-        let failure = Cell::new(None);
-        let is_live = Cell::new(false);
-        let matches = |cells: &LiveCells| {
-            is_live.set(true);
-            let version = VersionSource {
-                partition: source,
-                suffix,
-                clustering,
-                row: source.statics,
-                cells,
-                static_version: 0,
-            };
-            meter.allow(cells.bytes(), FILTER_UNITS_PER_BYTE);
-            page.filters.accepts(|kind| !is_of_partition(kind), &version, meter).unwrap_or_else(|error| {
-                failure.set(Some(error));
-                false
-            })
-        };
-
-        let mut row = page.decoder.decode(buffer, record, matches)?;
-        // An exhausted meter must not look like a row that does not match.
-        if let Some(error) = failure.into_inner() {
-            return Err(selector_failed(error));
+        if *needs_clustering {
+            clustering.decode(source.table, encoded.suffix).map_err(corrupt_record)?;
         }
 
-        self.report_context(page, source, &row);
+        let is_live = if request.filters.is_empty() {
+            encoded.decode(page.decoder, row)?;
+            !row.versions.is_empty()
+        } else {
+            decode_matching(page, source, encoded, clustering, row, meter)?
+        };
+
+        self.report_context(page, source, row);
         // A deletion alone is shown only for a named row, whose next write needs the context to supersede it.
         if request.projection.shows_deletions() && (request.names_rows || !row.versions.is_empty()) {
             row.show_deletion();
@@ -457,7 +447,7 @@ impl<'a> PartitionReader<'a> {
         row.unify_key(&request.table);
         if row.versions.is_empty() {
             page.dead += 1;
-            if !is_live.get() {
+            if !is_live {
                 page.metering.count_tombstone();
             }
             return Ok(true);
@@ -471,45 +461,45 @@ impl<'a> PartitionReader<'a> {
             row.versions.sort_by_key(|cells| Reverse(cells.written_max()));
         }
 
-        let next = VersionSource {
-            partition: source,
-            suffix,
-            clustering,
-            row: &row,
-            cells: &row.versions[0],
-            static_version: 0,
-        };
-        if page.end_group(Some(&next))? {
+        let first = source.version(encoded.suffix, clustering, row, &row.versions[0]);
+        if page.end_group(Some(&first))? {
             *added += 1;
             if *added == self.wanted() || page.wanted() == 0 {
                 return Ok(false);
             }
         }
 
-        *added += page.add(source, suffix, clustering, &row, meter)?;
+        *added += page.add(&first, meter)?;
         *added += u64::from(request.distinct && page.end_group(None)?);
         Ok(true)
     }
 
     /// Returns the causal context of a single-row read beside the result, if no result row can carry it.
+    #[inline]
     fn report_context(&self, page: &mut ResultPage<'_>, source: &PartitionSource<'_>, row: &DecodedRow) {
-        let is_beside = self.request.siblings == SiblingRows::AllWithContext || row.versions.is_empty();
-        if page.decoder.needs_context && self.request.is_single_row && is_beside {
+        if page.decoder.needs_context
+            && self.request.is_single_row
+            && (self.request.siblings == SiblingRows::AllWithContext || row.versions.is_empty())
+        {
             page.context = source.context_token(self.single_row(), row);
         }
     }
 
-    fn key_values(&self, page: &ResultPage<'_>) -> Result<KeyValues, QueryError> {
+    /// Returns the values of the partition key, if the statement reads any.
+    #[inline]
+    fn key_values(&self, page: &ResultPage<'_>) -> Result<Option<KeyValues>, QueryError> {
         let is_key = |kind| kind == ColumnKind::PartitionKey;
         if !self.selects(is_key) && !page.filters.reads(is_key) {
-            return Ok(KeyValues::new());
+            return Ok(None);
         }
         let table = &self.request.table;
         let key = self.key.bytes();
-        if !table.is_clustered() {
-            return partition_values(table, key).map_err(corrupt_record);
-        }
-        partition_values(table, &key.slice_ref(table.partition_of(key))).map_err(corrupt_record)
+        let values = if table.is_clustered() {
+            partition_values(table, &key.slice_ref(table.partition_of(key)))
+        } else {
+            partition_values(table, key)
+        };
+        values.map(Some).map_err(corrupt_record)
     }
 
     fn selects(&self, is_kind: impl Fn(ColumnKind) -> bool) -> bool {
@@ -518,12 +508,7 @@ impl<'a> PartitionReader<'a> {
 }
 
 fn encoded<'a>(table: &TableDef, ScannedRecord { key, record, .. }: &'a ScannedRecord) -> EncodedRow<'a> {
-    EncodedRow {
-        suffix: split(table, key).1,
-        key_buffer: key.bytes(),
-        record: record.as_slice(),
-        buffer: record.bytes(),
-    }
+    EncodedRow { suffix: split(table, key).1, record: record.as_slice(), buffer: record.bytes() }
 }
 
 /// Splits a storage key into prefix and suffix. Without clustering columns, the whole key is the prefix.
@@ -536,13 +521,58 @@ fn is_of_partition(kind: ColumnKind) -> bool {
     matches!(kind, ColumnKind::PartitionKey | ColumnKind::Static)
 }
 
+/// Decodes the siblings of a row that pass the filters on rows into `row`. Returns whether the row is live, even if none
+/// passes.
+fn decode_matching(
+    page: &ResultPage<'_>,
+    source: &PartitionSource<'_>,
+    EncodedRow { suffix, record, buffer }: EncodedRow<'_>,
+    clustering: &ClusteringValues,
+    row: &mut DecodedRow,
+    meter: &Meter<'_>,
+) -> Result<bool, QueryError> {
+    // The decoder's callback can only accept or reject a version, so anything else is passed out through cells.
+    let failure = Cell::new(None);
+    let is_live = Cell::new(false);
+    page.decoder.decode_into(row, buffer, record, |cells| {
+        is_live.set(true);
+        meter.allow(cells.bytes(), FILTER_UNITS_PER_BYTE);
+        let version = source.version(suffix, clustering, source.statics, cells);
+        page.filters.accepts(|kind| !is_of_partition(kind), &version, meter).unwrap_or_else(|error| {
+            failure.set(Some(error));
+            false
+        })
+    })?;
+
+    // An exhausted meter must not look like a row that does not match.
+    failure.into_inner().map_or(Ok(is_live.get()), |error| Err(selector_failed(error)))
+}
+
+/// Adds the live static cells of a partition without rows. On their own, they are a row like any other, with all its
+/// siblings, unless they were filtered.
+fn add_static_row(
+    page: &mut ResultPage<'_>,
+    source: &PartitionSource<'_>,
+    encoded: EncodedRow<'_>,
+) -> Result<(), QueryError> {
+    let is_filtered = page.filters.reads(|kind| kind == ColumnKind::Static) && !page.decoder.needs_context;
+    let mut row = DecodedRow::default();
+    encoded.decode(RowDecoder { reduces: page.decoder.reduces || is_filtered, ..page.decoder }, &mut row)?;
+    if let Some(cells) = row.versions.first() {
+        let clustering = &ClusteringValues::default();
+        let metering = page.metering;
+        metering.step(|meter| page.add(&source.version(&[STATICS], clustering, &row, cells), meter))?;
+    }
+    page.end_group(None).map(drop)
+}
+
 /// Tests the filters on the partition key and on the latest values of the static columns.
 fn partition_matches(page: &ResultPage<'_>, partition: &PartitionSource<'_>) -> Result<bool, QueryError> {
     let row = partition.statics;
     let no_cells = LiveCells::default();
     let cells = row.versions.first().unwrap_or(&no_cells);
-    let version =
-        VersionSource { partition, suffix: &[STATICS], clustering: &[], row, cells, static_version: 0 };
+    let clustering = &ClusteringValues::default();
+    let version = partition.version(&[STATICS], clustering, row, cells);
     page.metering.step(|meter| {
         meter.allow(cells.bytes(), FILTER_UNITS_PER_BYTE);
         page.filters.accepts(is_of_partition, &version, meter).map_err(selector_failed)

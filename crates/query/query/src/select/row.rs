@@ -24,11 +24,13 @@ pub(crate) struct LiveCells {
 }
 
 impl LiveCells {
+    #[inline]
     pub fn get(&self, column: ColumnId) -> Option<&RecordValue> {
         self.entries.binary_search_by_key(&column, |cell| cell.0).ok().map(|at| &self.entries[at].1)
     }
 
     /// Returns the size of the values and blocks.
+    #[inline]
     pub fn bytes(&self) -> usize {
         self.entries.iter().map(|(_, value)| value.data.as_ref().map_or(0, Bytes::len)).sum()
     }
@@ -68,6 +70,18 @@ pub(crate) struct DecodedRow {
 }
 
 impl DecodedRow {
+    /// Makes this a row with one version that has no cells, and keeps the memory for them.
+    #[inline]
+    fn reset(&mut self) {
+        let DecodedRow { versions, reduced, context, state, last_column } = self;
+        if versions.len() != 1 {
+            versions.resize_with(1, LiveCells::default);
+        }
+        let LiveCells { entries, is_deletion } = &mut versions[0];
+        entries.clear();
+        (*is_deletion, *reduced, *context, *state, *last_column) = Default::default();
+    }
+
     /// Adds the deletion of the row as its last version, if it has one.
     pub fn show_deletion(&mut self) {
         if self.state.has_deletion {
@@ -111,39 +125,52 @@ pub(crate) struct RowDecoder<'a> {
 }
 
 impl RowDecoder<'_> {
-    /// Decodes `record`, which is a part of `buffer`, and keeps the siblings that `matches` accepts. A causal
-    /// context covers all siblings, so with one they are all kept if any matches.
+    /// Decodes `record`, which is a part of `buffer`, with all its siblings.
     ///
     /// Fails if the record is corrupt, or has a value with a TTL while the time is not confirmed (invariant T1).
-    pub fn decode(
+    pub fn decode(&self, buffer: &Bytes, record: &[u8]) -> Result<DecodedRow, QueryError> {
+        let mut row = DecodedRow::default();
+        self.decode_into(&mut row, buffer, record, |_| true).map(|()| row)
+    }
+
+    /// Like [`Self::decode`], but replaces the contents of `row`, and keeps only the siblings that `matches` accepts. A
+    /// causal context covers all siblings, so with one they are all kept if any matches.
+    #[inline]
+    pub fn decode_into(
         &self,
+        row: &mut DecodedRow,
         buffer: &Bytes,
         record: &[u8],
         matches: impl Fn(&LiveCells) -> bool,
-    ) -> Result<DecodedRow, QueryError> {
+    ) -> Result<(), QueryError> {
         if self.now == UNCONFIRMED_TIME && Record::decode_slice(record).map_err(corrupt_record)?.has_ttl() {
             return Err(PlanError::unconfirmed_time().into());
         }
-        self.decode_versions(buffer, record, matches).map_err(corrupt_record)
+        self.decode_versions(row, buffer, record, matches).map_err(corrupt_record)
     }
 
+    #[inline]
     fn decode_versions(
         &self,
+        row: &mut DecodedRow,
         buffer: &Bytes,
         record: &[u8],
         matches: impl Fn(&LiveCells) -> bool,
-    ) -> Result<DecodedRow, DecodeError> {
+    ) -> Result<(), DecodeError> {
         // Only a context and several siblings need the whole record decoded.
         let single = match latest_value(record)? {
             None if !self.needs_context => only_sibling(record)?,
             view => view,
         };
-        let Some(view) = single else { return self.decode_siblings(&buffer.slice_ref(record), &matches) };
-        let mut row = DecodedRow::default();
-        if let Some(cells) = self.cells_of_view(buffer, view, &mut row.last_column)?
-            && matches(&cells)
-        {
-            row.versions.push(cells);
+        let Some(view) = single else {
+            *row = self.decode_siblings(&buffer.slice_ref(record), &matches)?;
+            return Ok(());
+        };
+
+        row.reset();
+        let cells = &mut row.versions[0];
+        if !self.read_cells(buffer, view, cells, &mut row.last_column)? || !matches(cells) {
+            row.versions.clear();
         }
 
         if self.needs_context {
@@ -151,7 +178,7 @@ impl RowDecoder<'_> {
             row.state =
                 RowState::of_record(self.table, &Record::decode(&buffer.slice_ref(record))?, self.now)?;
         }
-        Ok(row)
+        Ok(())
     }
 
     fn decode_siblings(
@@ -204,22 +231,27 @@ impl RowDecoder<'_> {
         let elements: Row = siblings.iter().flat_map(Row::cells).filter(is_live_element).cloned().collect();
         // Timestamp zero leaves the order of the siblings to their simple cells.
         let value = (!elements.cells().is_empty()).then(|| elements.to_value(Micros(0), Origin::Client));
-        let Some(value @ RecordValue { data: Some(buffer), .. }) = &value else {
-            return Ok(LiveCells::default());
-        };
-        let view = RawValue::new(Origin::Client, value);
-        Ok(self.cells_of_view(buffer, view, &mut 0)?.unwrap_or_default())
+        let mut cells = LiveCells::default();
+        if let Some(value @ RecordValue { data: Some(buffer), .. }) = &value
+            && !self.read_cells(buffer, RawValue::new(Origin::Client, value), &mut cells, &mut 0)?
+        {
+            cells.entries.clear();
+        }
+        Ok(cells)
     }
 
-    /// Returns the cells of a row that exists, and sets [`DecodedRow::last_column`] in the same pass.
-    fn cells_of_view(
+    /// Adds the live cells of a row to `cells`, and returns whether the row exists. Sets [`DecodedRow::last_column`] in
+    /// the same pass.
+    #[inline]
+    fn read_cells(
         &self,
         buffer: &Bytes,
         view: RawValue<'_>,
+        cells: &mut LiveCells,
         last_column: &mut ColumnId,
-    ) -> Result<Option<LiveCells>, DecodeError> {
+    ) -> Result<bool, DecodeError> {
         if !view.is_live(self.now) {
-            return Ok(None);
+            return Ok(false);
         }
 
         let owned = |RawValue { written, expires, data, .. }| RecordValue {
@@ -227,11 +259,10 @@ impl RowDecoder<'_> {
             expires,
             data: data.map(|data| buffer.slice_ref(data)),
         };
-        let mut cells = LiveCells::default();
         if let Some(only) = single_cell(view) {
             *last_column = only.column;
             cells.entries.push((only.column, owned(only.value)));
-            return Ok(Some(cells));
+            return Ok(true);
         }
 
         let mut exists = false;
@@ -251,7 +282,7 @@ impl RowDecoder<'_> {
                 cells.entries.extend(written_key_value(cell)?.map(|value| (column, owned(value))));
             }
         }
-        Ok(exists.then_some(cells))
+        Ok(exists)
     }
 
     fn is_key(&self, column: ColumnId) -> bool {

@@ -164,7 +164,7 @@ pub(super) async fn read_tokens(
         page.has_advanced = true;
         page.add_count(step.counted.into());
         let fits = add_batch(page, &step, &mut last, &mut steps).await?;
-        page.rows.end_slice(step.bytes());
+        page.rows.end_slice();
         if !fits {
             break;
         }

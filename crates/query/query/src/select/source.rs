@@ -1,9 +1,12 @@
 //! A row with its key and static cells, as the input of a projection.
 
 use super::row::{DecodedRow, LiveCells, cell_value};
+use crate::request_budget::ROW_UNITS_PER_BYTE;
 use crate::services::ClientServices;
 use bytes::Bytes;
+use dunlin_cql::Meter;
 use dunlin_cql::expression::projection::RowSource;
+use dunlin_cql::value::key::ClusteringValues;
 use dunlin_cql::value::multi_cell::ordered_cells;
 use dunlin_types::partition::key::{self, STATICS};
 use dunlin_types::record::{Origin, RawValue};
@@ -25,22 +28,17 @@ pub(crate) struct PartitionSource<'a> {
 }
 
 impl<'a> PartitionSource<'a> {
-    /// Returns each version of a row, with each version of the static row.
-    pub fn versions(
+    /// Returns one version of a row, with the first version of the static row.
+    #[inline]
+    pub fn version(
         &'a self,
         suffix: &'a [u8],
-        clustering: &'a [Bytes],
+        clustering: &'a ClusteringValues,
         row: &'a DecodedRow,
-    ) -> impl Iterator<Item = VersionSource<'a>> + Clone {
-        let statics = if key::is_row(suffix) { self.statics.versions.len().max(1) } else { 1 };
-        (0..row.versions.len() * statics).map(move |at| VersionSource {
-            partition: self,
-            suffix,
-            clustering,
-            row,
-            cells: &row.versions[at / statics],
-            static_version: at % statics,
-        })
+        cells: &'a LiveCells,
+    ) -> VersionSource<'a> {
+        let statics = if key::is_row(suffix) { &self.statics.versions[..] } else { &[] };
+        VersionSource { partition: self, suffix, clustering, row, cells, statics }
     }
 
     /// Returns the causal context token of a row, which need not exist.
@@ -56,46 +54,64 @@ impl<'a> PartitionSource<'a> {
 }
 
 /// One sibling of one row.
+#[derive(Clone, Copy)]
 pub(crate) struct VersionSource<'a> {
     pub partition: &'a PartitionSource<'a>,
     pub suffix: &'a [u8],
     /// Clustering values; empty if none is selected, and for the static row.
-    pub clustering: &'a [Bytes],
+    pub clustering: &'a ClusteringValues,
     pub row: &'a DecodedRow,
     pub cells: &'a LiveCells,
-    /// Index of the version of the static row that is shown with it.
-    pub static_version: usize,
+    /// Versions of the static row, of which the first is shown. Empty if this is the static row itself.
+    statics: &'a [LiveCells],
 }
 
-impl VersionSource<'_> {
-    /// Returns the size of the cells that a projection can read.
-    pub fn bytes(&self) -> usize {
-        let statics =
-            self.partition.statics.versions.get(self.static_version).filter(|_| key::is_row(self.suffix));
-        self.cells.bytes() + statics.map_or(0, LiveCells::bytes)
+impl<'a> VersionSource<'a> {
+    /// Calls `visit` with each version of the row, combined with each version of the static row.
+    #[inline]
+    pub fn for_each_sibling<E>(
+        &self,
+        mut visit: impl FnMut(&VersionSource<'a>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        for cells in &self.row.versions {
+            for at in 0..self.statics.len().max(1) {
+                visit(&VersionSource { cells, statics: &self.statics[at..], ..*self })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Raises the allowance of `meter` for a projection of this version.
+    #[inline]
+    pub fn allow_work(&self, meter: &Meter<'_>) {
+        meter
+            .allow(self.cells.bytes() + self.statics.first().map_or(0, LiveCells::bytes), ROW_UNITS_PER_BYTE);
     }
 
     fn seconds_until(&self, expires: Option<Micros>) -> Option<u64> {
         Some(expires?.0.saturating_sub(self.partition.now.0).div_ceil(1_000_000))
     }
 
+    #[inline]
     fn cell(&self, column: &ColumnDef) -> Option<&RecordValue> {
-        match column.kind {
-            ColumnKind::Static if key::is_row(self.suffix) => {
-                self.partition.statics.versions.get(self.static_version)?.get(column.id)
-            }
-            _ => self.cells.get(column.id),
-        }
+        let is_of_statics = column.kind == ColumnKind::Static && key::is_row(self.suffix);
+        if is_of_statics { self.statics.first()? } else { self.cells }.get(column.id)
     }
 }
 
 impl RowSource for VersionSource<'_> {
-    fn partition_value(&self, position: usize) -> Option<Bytes> {
-        self.partition.values.get(position).cloned()
+    fn partition_value(&self, position: usize) -> Option<&Bytes> {
+        self.partition.values.get(position)
     }
 
-    fn clustering_value(&self, position: usize) -> Option<Bytes> {
-        self.clustering.get(position).cloned()
+    #[inline]
+    fn clustering_value(&self, position: usize) -> Option<&[u8]> {
+        self.clustering.get(position)
+    }
+
+    #[inline]
+    fn cell_value(&self, column: &ColumnDef) -> Option<&Bytes> {
+        self.cell(column)?.data.as_ref()
     }
 
     fn value(&self, column: &ColumnDef) -> Option<Bytes> {

@@ -84,11 +84,11 @@ pub async fn read<T: Send + 'static>(
 
         let bytes: usize =
             rows.iter().flatten().map(|cell| size_of::<Bytes>() + cell.as_ref().map_or(0, Bytes::len)).sum();
-        let rows = Metering::off_worker(services, &RequestBudget::default()).step(|meter| {
+        let cells = Metering::off_worker(services, &RequestBudget::default()).step(|meter| {
             meter.allow(bytes, ROW_UNITS_PER_BYTE);
             query.apply(rows.into_iter(), meter).map_err(QueryError::from)
         })?;
-        Ok(finish(QueryRows::new(query.headings(), rows)))
+        Ok(finish(QueryRows::new(Arc::clone(query.columns()), cells)))
     };
 
     read_catalog(services, work).await

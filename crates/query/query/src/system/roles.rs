@@ -5,7 +5,7 @@ use crate::error::QueryError;
 use crate::logins::AuthenticatedUser;
 use crate::result::{QueryResult, QueryRows};
 use crate::services::ClientServices;
-use dunlin_cql::ReplyCell;
+use dunlin_cql::ResultColumn;
 use dunlin_cql::operation::authorization::AuthRequirement;
 use dunlin_cql::schema::existing_role;
 use dunlin_types::schema::role::{Permission, Resource, RoleDef, SUPERUSER};
@@ -74,13 +74,8 @@ fn listed(
 }
 
 fn typed_rows(columns: &[(&str, ColumnType)], rows: impl Iterator<Item = Vec<SystemCell>>) -> QueryRows {
-    let typed = |row: Vec<SystemCell>| {
-        let cells = row.into_iter().zip(columns);
-        cells
-            .map(|(cell, (_, ty))| cell.map_or(ReplyCell::Null, |bytes| ReplyCell::Value(ty.clone(), bytes)))
-            .collect()
-    };
-    QueryRows::new(columns.iter().map(|(name, _)| (*name).to_owned()).collect(), rows.map(typed).collect())
+    let columns = columns.iter().map(|(name, ty)| ResultColumn::new(*name, ty.clone()));
+    QueryRows::new(columns.collect(), rows.flatten().collect())
 }
 
 /// Returns the result of `LIST ROLES`.

@@ -47,14 +47,8 @@ const STORED_BYTES: usize = 1 << 20;
 struct SingleValueRow(Bytes);
 
 impl RowSource for SingleValueRow {
-    fn partition_value(&self, _: usize) -> Option<Bytes> {
-        None
-    }
-    fn clustering_value(&self, _: usize) -> Option<Bytes> {
-        None
-    }
-    fn value(&self, _: &ColumnDef) -> Option<Bytes> {
-        Some(self.0.clone())
+    fn cell_value(&self, _: &ColumnDef) -> Option<&Bytes> {
+        Some(&self.0)
     }
     fn stored_bytes(&self, column: &ColumnDef) -> usize {
         if column.is_multi_cell { STORED_BYTES } else { 0 }
@@ -76,6 +70,12 @@ impl RowSource for SingleValueRow {
     }
 }
 
+fn result_row(projection: &Projection, row: &SingleValueRow, meter: &Meter<'_>) -> Vec<ReplyCell> {
+    let mut cells = crate::ResultCells::default();
+    projection.put_row(row, meter, &mut cells).unwrap();
+    cells.into_rows(projection.result_columns()).remove(0)
+}
+
 /// Checks selectors on a column `c`. Each is spelled like its heading, but without `system.` and quotes.
 fn check_selected(ty: &Type, is_multi_cell: bool, stored: Bytes, cases: &[(&str, &str)]) {
     let columns = [ColumnDef { is_multi_cell, ..("c", ty.clone(), ColumnKind::Regular).into() }];
@@ -85,7 +85,7 @@ fn check_selected(ty: &Type, is_multi_cell: bool, stored: Bytes, cases: &[(&str,
         assert_eq!(term(&selector.to_string()).as_ref(), Ok(&selector.term));
         let projection = Typer::for_columns(&columns).projection(&[selector], false).unwrap();
         assert_eq!(projection.columns()[0].name.replace("system.", ""), text.replace('"', ""));
-        let found = match &projection.row(&row, &Meter::unlimited()).unwrap()[0] {
+        let found = match &result_row(&projection, &row, &Meter::unlimited())[0] {
             ReplyCell::Value(ty, value) => value_text(ty, value).to_string(),
             other => format!("{other:?}"),
         };
@@ -268,11 +268,8 @@ fn an_unset_bound_leaves_a_slice_open() {
     for (bounds, expected) in
         [([BoundValue::Unset, two.clone()], "{1, 2}"), ([two, BoundValue::Unset], "{2, 3}")]
     {
-        let cells = projection
-            .bind(&Environment::new(&bounds, None, &Meter::unlimited()))
-            .unwrap()
-            .row(&row, &Meter::unlimited())
-            .unwrap();
+        let bound = projection.bind(&Environment::new(&bounds, None, &Meter::unlimited())).unwrap();
+        let cells = result_row(&bound, &row, &Meter::unlimited());
         assert_eq!(cells, [ReplyCell::Value(ty.clone(), value(&ty, expected))]);
     }
 }
@@ -287,7 +284,7 @@ fn times_of_elements_are_assembled_once() {
         ["ttl(c[2])", "writetime(c[2])", "c[2]"].repeat(20).into_iter().map(selector).collect();
     let projection = Typer::for_columns(&columns).projection(&selectors, false).unwrap();
     let meter = Meter::unlimited();
-    let cells = projection.row(&row, &meter).unwrap();
+    let cells = result_row(&projection, &row, &meter);
     let expected = [(Type::Int, "60"), (Type::Bigint, "10"), (Type::Int, "6")]
         .map(|(ty, text)| ReplyCell::Value(ty.clone(), value(&ty, text)));
     assert_eq!(cells[57..], expected);

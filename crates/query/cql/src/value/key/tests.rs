@@ -125,6 +125,9 @@ proptest! {
             let rows: Vec<_> = rows.into_iter().flatten().map(|row| (suffix(&table, &row), row)).collect();
             for (key, row) in &rows {
                 let decoded = clustering_values(&table, key).unwrap();
+                let mut reused = ClusteringValues::from(&[Bytes::from("earlier")][..]);
+                reused.decode(&table, key).unwrap();
+                assert!(reused.iter().eq(decoded.iter().map(|value| &value[..])));
                 prop_assert_eq!(&suffix(&table, &decoded), key);
                 prop_assert!(needs_cell(&table.clustering()[0]) || decoded[..] == row[..], "{} {:?}", ty, row);
                 for (other_key, other) in &rows {

@@ -148,8 +148,8 @@ fn failure(response: ResponseEnvelope) -> (NativeErrorKind, String) {
 
 /// Returns the cells of all rows; `None` is null.
 fn cells(rows: &RowsResult) -> Vec<Option<Bytes>> {
-    assert_eq!(rows.cells.len(), rows.count * rows.columns.columns.len());
-    rows.cells.clone()
+    assert_eq!(rows.values().count(), rows.count * rows.columns.columns.len());
+    rows.values().map(|value| value.map(Bytes::copy_from_slice)).collect()
 }
 
 fn text(cell: &Option<Bytes>) -> &str {
@@ -563,7 +563,7 @@ fn driver_logs_in_and_is_limited_to_role_permissions() {
         assert!(response.await.extras.trace.is_some());
         let traces = admin.rows("SELECT * FROM system_traces.sessions", TestParameters::default()).await;
         assert_eq!(traces.count, 1);
-        assert!(traces.cells.iter().flatten().all(|cell| !String::from_utf8_lossy(cell).contains("secret")));
+        assert!(traces.values().flatten().all(|cell| !String::from_utf8_lossy(cell).contains("secret")));
         let (mut stranger, rejected) = login("ann", "wrong").await;
         assert_eq!(
             failure(rejected),

@@ -91,7 +91,7 @@ fn reads_and_pages_continue_in_the_emptied_table() {
                 }
                 let result = run_after(&node, read, &["TRUNCATE t"]).await;
                 assert!(
-                    matches!(&result, Ok(QueryResult::Rows(found)) if found.rows.is_empty()),
+                    matches!(&result, Ok(QueryResult::Rows(found)) if found.cells.count() == 0),
                     "{result:?}"
                 );
             }
