@@ -11,7 +11,9 @@ use data_encoding::BASE64URL_NOPAD;
 use dunlin_cql::limits::TOKEN_TEXT_BYTES_MAX;
 use dunlin_types::codec::{ByteReader, DecodeError, put_varint};
 use dunlin_types::{Context, Dot, ErrorCode, Key, TableDef};
+use siphasher::sip128::{Hasher128, SipHasher24};
 use std::cmp::Ordering;
+use std::hash::Hasher;
 
 /// Token format version, stored in the first byte.
 const VERSION: u8 = 2;
@@ -48,14 +50,15 @@ impl From<BadToken> for QueryError {
 /// Encodes and verifies context tokens with a secret that all nodes of a cluster derive identically.
 #[derive(Clone)]
 pub struct ContextTokens {
-    secret: [u8; 32],
+    secret: [u8; 16],
 }
 
 impl ContextTokens {
     /// Derives the secret from `material`, which is shared by the cluster and unknown to clients: the
     /// partitioner key and the cluster id.
     pub fn new(material: &[u8]) -> ContextTokens {
-        ContextTokens { secret: blake3::derive_key("dunlin context token v1", material) }
+        let derived = blake3::derive_key("dunlin context token v1", material);
+        ContextTokens { secret: *derived.first_chunk().expect("a derived key has 32 bytes") }
     }
 
     /// Encodes `context` as a token bound to `table` and `key`.
@@ -127,15 +130,14 @@ impl ContextTokens {
         TokenBody::decode(&body).map_err(|_| BadToken::Corrupt)
     }
 
+    /// Returns the start of the 128-bit `SipHash-2-4` (Aumasson, Bernstein 2012), a MAC for short messages.
     fn tag(&self, table: &TableDef, key: &Key, body: &[u8]) -> [u8; TAG_BYTES] {
-        let mut hasher = blake3::Hasher::new_keyed(&self.secret);
-        hasher.update(&table.lineage.0.to_le_bytes());
+        let mut hasher = SipHasher24::new_with_key(&self.secret);
         // The length prefix keeps the boundary between key and body unambiguous.
-        hasher.update(&(key.as_bytes().len() as u64).to_le_bytes());
-        hasher.update(key.as_bytes());
-        hasher.update(body);
-        let hash = hasher.finalize();
-        hash.as_bytes()[..TAG_BYTES].try_into().expect("a BLAKE3 hash has 32 bytes")
+        hasher.write([table.lineage.0, key.as_bytes().len() as u64].map(u64::to_le_bytes).as_flattened());
+        hasher.write(key.as_bytes());
+        hasher.write(body);
+        *hasher.finish128().as_bytes().first_chunk().expect("the hash has 16 bytes")
     }
 }
 
