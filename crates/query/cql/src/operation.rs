@@ -20,6 +20,7 @@ pub use read::{
     Grouping, PartitionKeys, Partitions, SelectOperation, SiblingRows, TokenBounds, WatchOperation,
 };
 pub use schema::{ColumnChange, FieldChange, RoleChange, SchemaChange, SetRole, TypeChange};
+pub(crate) use write::contexts_of;
 pub use write::{
     Addition, BatchOperation, CasOperation, ListChange, ListOperation, Renewal, WriteOperation, WriteOrigin,
 };

@@ -2,8 +2,10 @@
 
 mod assignment;
 mod batch;
+mod binder;
 mod cache;
 mod changes;
+mod combinations;
 mod conditions;
 mod filters;
 mod in_memory;
@@ -22,6 +24,8 @@ mod watch;
 mod wording;
 mod write;
 
+#[cfg(test)]
+mod former;
 #[cfg(test)]
 mod tests;
 

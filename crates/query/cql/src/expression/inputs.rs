@@ -68,6 +68,7 @@ pub struct Environment<'a> {
 impl<'a> Environment<'a> {
     /// Creates an environment with one value for each bind marker, in the order of the text. Without
     /// `sources`, functions such as `now()` fail.
+    #[inline]
     pub fn new(
         values: &'a [BoundValue],
         sources: Option<&'a FunctionSources>,

@@ -194,10 +194,12 @@ impl Projection {
     /// # Errors
     ///
     /// Fails if a value that is bound in the clause is invalid or unset.
+    #[inline]
     pub fn bind(&self, environment: &Environment<'_>) -> Result<Projection, PlanError> {
-        if !self.clause.needs_environment {
-            return Ok(self.clone());
-        }
+        if self.clause.needs_environment { self.with_environment(environment) } else { Ok(self.clone()) }
+    }
+
+    fn with_environment(&self, environment: &Environment<'_>) -> PlanResult<Projection> {
         // Evaluating without a row reports a wrong value even if the result is empty.
         let evaluation = Evaluation { environment, row: None, aggregates: &[] };
         self.clause.items.iter().try_for_each(|item| item.evaluate(&evaluation).map(drop))?;

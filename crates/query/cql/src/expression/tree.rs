@@ -36,10 +36,14 @@ impl Expression {
     /// Fails if a bound value is missing or invalid, or if a function fails.
     #[inline]
     pub fn evaluate(&self, environment: &Environment<'_>) -> Result<BoundValue, PlanError> {
-        if self.0.is_unset(environment) {
-            return Ok(BoundValue::Unset);
-        }
-        let value = self.0.evaluate(&Evaluation { environment, row: None, aggregates: &[] })?;
+        let value = match &self.0 {
+            node if node.is_unset(environment) => return Ok(BoundValue::Unset),
+            ExpressionNode::Marker(index, spec) => {
+                environment.meter.charge(cost::NODE)?;
+                bound_value(*index, spec, environment)?
+            }
+            node => node.evaluate(&Evaluation { environment, row: None, aggregates: &[] })?,
+        };
         Ok(value.map_or(BoundValue::Null, BoundValue::Value))
     }
 
@@ -145,20 +149,7 @@ impl ExpressionNode {
 
         Ok(match self {
             ExpressionNode::Constant(value) => value.clone(),
-            ExpressionNode::Marker(index, spec) => match evaluation.environment.values.get(*index) {
-                Some(BoundValue::Value(value)) => {
-                    meter.charge(cost::of_value(&spec.ty, value.len()))?;
-                    let value = validate_counting(&spec.ty, value, &evaluation.environment.omitted);
-                    Some(value.map_err(|error| invalid_value(&spec.name, &spec.ty, error))?)
-                }
-                Some(BoundValue::Null) => None,
-                _ => {
-                    return Err(invalid(format!(
-                        "bind marker {} needs a value: it must not be unset",
-                        spec.name
-                    )));
-                }
-            },
+            ExpressionNode::Marker(index, spec) => bound_value(*index, spec, evaluation.environment)?,
             ExpressionNode::Call(overload, arguments)
                 if matches!(overload.function, NativeFunction::Access(Accessor::Slice { .. })) =>
             {
@@ -242,6 +233,25 @@ impl TokenCall {
     }
 }
 
+/// Returns the validated value of a bind marker; `None` for null.
+#[inline]
+fn bound_value(index: usize, spec: &ColumnSpec, environment: &Environment<'_>) -> PlanResult<Option<Bytes>> {
+    match environment.values.get(index) {
+        Some(BoundValue::Value(value)) => {
+            environment.meter.charge(cost::of_value(&spec.ty, value.len()))?;
+            let value = validate_counting(&spec.ty, value, &environment.omitted);
+            value.map(Some).map_err(|error| invalid_value(&spec.name, &spec.ty, error))
+        }
+        Some(BoundValue::Null) => Ok(None),
+        Some(BoundValue::Unset) | None => Err(unset_marker(spec)),
+    }
+}
+
+#[cold]
+fn unset_marker(spec: &ColumnSpec) -> PlanError {
+    invalid(format!("bind marker {} needs a value: it must not be unset", spec.name))
+}
+
 /// Evaluates a slice of a set or map. As in Cassandra, an unset bound leaves that side open.
 fn evaluate_slice(
     overload: &Overload,
@@ -295,6 +305,7 @@ fn bigint(bits: u64) -> Bytes {
 }
 
 /// Creates the error for a value that does not fit the column, option or parameter `name`.
+#[cold]
 pub(super) fn invalid_value(name: &str, ty: &ColumnType, why: impl std::fmt::Display) -> PlanError {
     invalid(format!("invalid value for {name} of type {ty}: {why}"))
 }

@@ -52,17 +52,7 @@ impl WriteOperation {
     /// Fails if the write deletes a range, or has several rows and the token is not empty. The static columns count
     /// as a row.
     pub fn set_context(&mut self, token: String) -> Result<(), PlanError> {
-        let changes = &self.mutation.changes;
-        if changes.iter().any(|change| matches!(change.kind, ChangeKind::DeleteRange(_))) {
-            return Err(invalid("a context applies to a single row, not to a range"));
-        }
-        if changes.len() > 1 && !token.is_empty() {
-            return Err(invalid(
-                "a context applies to a single row, and static columns have their own: write each in a statement \
-                 of its own, in a batch if they must change together",
-            ));
-        }
-        self.contexts = std::iter::repeat_n(token, changes.len()).enumerate().collect();
+        self.contexts = contexts_of(&self.mutation.changes, token)?;
         Ok(())
     }
 
@@ -88,6 +78,20 @@ impl WriteOperation {
     pub fn is_conditional(&self) -> bool {
         self.cas.as_ref().is_some_and(|cas| !cas.conditions.is_empty())
     }
+}
+
+/// Returns the [contexts](WriteOperation::contexts) of changes that supersede only what a token covers.
+pub(crate) fn contexts_of(changes: &[Change], token: String) -> PlanResult<Vec<(usize, String)>> {
+    if changes.iter().any(|change| matches!(change.kind, ChangeKind::DeleteRange(_))) {
+        return Err(invalid("a context applies to a single row, not to a range"));
+    }
+    if changes.len() > 1 && !token.is_empty() {
+        return Err(invalid(
+            "a context applies to a single row, and static columns have their own: write each in a statement \
+             of its own, in a batch if they must change together",
+        ));
+    }
+    Ok(std::iter::repeat_n(token, changes.len()).enumerate().collect())
 }
 
 /// A change to a list that is not frozen. A conditional write sends it to another node.

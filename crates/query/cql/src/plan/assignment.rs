@@ -253,6 +253,7 @@ impl Assignment {
 }
 
 /// Reserves the memory for writing each element of a valid collection as a cell of `column`.
+#[inline]
 pub(super) fn hold_elements(column: &ColumnDef, value: Option<&Bytes>, meter: &Meter<'_>) -> PlanResult<()> {
     const ELEMENT_BYTES: usize = 96;
     let is_collection = matches!(column.ty, ColumnType::List(_) | ColumnType::Set(_) | ColumnType::Map(_));
@@ -288,7 +289,7 @@ fn items(ty: &ColumnType, value: &Bytes) -> PlanResult<Vec<Bytes>> {
 }
 
 /// What one statement changes in a row. Columns must be added in the order of their ids.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(super) struct RowChanges {
     pub value_bytes_max: usize,
     pub cells: Cells,
@@ -298,6 +299,13 @@ pub(super) struct RowChanges {
 }
 
 impl RowChanges {
+    /// Starts the changes to a row whose values may have at most `value_bytes_max` bytes each.
+    #[inline]
+    pub fn new(value_bytes_max: usize) -> RowChanges {
+        let (cells, elements, lists, additions) = Default::default();
+        RowChanges { value_bytes_max, cells, elements, lists, additions }
+    }
+
     pub fn is_empty(&self) -> bool {
         self.cells.is_empty()
             && self.elements.is_empty()
@@ -324,6 +332,7 @@ impl RowChanges {
             + self.lists.iter().map(ListChange::size).sum::<usize>()
     }
 
+    #[inline]
     pub fn check_size(&self, value: Option<&Bytes>) -> PlanResult<()> {
         let length = value.map_or(0, Bytes::len);
         let max = self.value_bytes_max;
@@ -334,6 +343,7 @@ impl RowChanges {
     }
 
     /// Replaces the value of a column; `None` is null.
+    #[inline]
     pub fn set(&mut self, column: &ColumnDef, value: Option<Bytes>) -> PlanResult<()> {
         if !column.is_multi_cell {
             self.cells.push((column.id, value));

@@ -1,6 +1,7 @@
 //! Planning of batches: validates their statements and groups the writes by partition.
 
-use super::keys::check_expansion;
+use super::changes::check_key_lengths;
+use super::combinations::check_expansion;
 use super::planner::{ClientProtocol, Markers, Planner};
 use super::using;
 use super::write::PreparedWrite;
@@ -43,7 +44,7 @@ impl Planner<'_> {
             .collect::<PlanResult<_>>()?;
 
         if using.context.is_some()
-            || (using.request.is_some() && !writes.iter().any(PreparedWrite::uses_paxos))
+            || (using.request.is_some() && !writes.iter().any(|write| write.uses_paxos))
         {
             return Err(invalid(
                 "CONTEXT and REQUEST apply to a single key: specify them on the individual statements of \
@@ -134,9 +135,19 @@ impl BatchBuilder {
         if statement.condition.is_some() {
             statement.check_consistency(planner)?;
         }
-        self.has_in |= statement.restrictions.has_in();
-        self.generated.extend(statement.generated_columns());
-        statement.bind(planner, environment, |write| self.add(position, write))
+        self.has_in |= statement.has_in;
+        self.generated.extend(&statement.generated);
+
+        let mut others = Vec::new();
+        let Operation::Write(mut write) = statement.bind(planner, environment, &mut others)? else {
+            return Ok(());
+        };
+        for partition in others {
+            self.add(position, write.clone())?;
+            check_key_lengths(&write.table, &partition, &write.mutation.changes)?;
+            write.mutation.partition = partition;
+        }
+        self.add(position, write)
     }
 
     /// Gives all writes the request id of the batch.

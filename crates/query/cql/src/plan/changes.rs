@@ -1,320 +1,178 @@
-//! Binding of a validated write: turns its values into one mutation for each partition.
+//! The changes that one execution of a write makes in a partition, built from the cells and keys of its rows.
 
-use super::assignment::{RowChanges, hold_elements};
+use super::assignment::RowChanges;
+use super::combinations::{Combinations, check_expansion};
 use super::indexes::check_written_vectors;
-use super::keys::{check_expansion, extend_key};
-use super::operand::missing_value;
-use super::planner::{ClientProtocol, Planner};
-use super::using::{text, token};
-use super::write::{PreparedWrite, WriteEffect};
+use super::keys::extend_key;
 use crate::error::{PlanResult, invalid, too_large};
-use crate::expression::{Environment, MappedAddress, json_row, parsing_bytes};
-use crate::meter::Meter;
-use crate::operation::{Addition, CasOperation, ListChange, PartitionKeys, Renewal, WriteOperation};
-use crate::value::key::{KeyValues, needs_cell, partition_key};
+use crate::operation::{Addition, ListChange};
+use crate::value::key::needs_cell;
 use bytes::Bytes;
 use dunlin_types::limits::{KEY_BYTES_MAX, RECORD_BYTES_MAX};
-use dunlin_types::mutation::{Change, ChangeKind, ElementChange, ElementOperation, Mutation};
-use dunlin_types::partition::KeyRange;
+use dunlin_types::mutation::{Change, ChangeKind, ElementChange, ElementOperation};
 use dunlin_types::partition::key::{ROW, STATICS};
 use dunlin_types::schema::{ColumnDef, ColumnKind, MARKER};
-use dunlin_types::{ConflictMode, Consistency, Durability, Key, Micros, SerialConsistency, TableDef};
-use smallvec::{SmallVec, smallvec};
-use std::collections::BTreeMap;
+use dunlin_types::{ConflictMode, Key, Micros, TableDef};
+use smallvec::SmallVec;
 use std::iter::repeat_n;
-use std::sync::Arc;
 
-impl PreparedWrite {
-    /// Passes the write for each partition to `emit`.
-    pub fn bind(
-        &self,
-        planner: &Planner<'_>,
-        environment: &Environment<'_>,
-        mut emit: impl FnMut(WriteOperation) -> PlanResult<()>,
-    ) -> PlanResult<()> {
-        let PreparedWrite { table, using, .. } = self;
-        let values = environment.values;
-        let mut builder = ChangeBuilder {
-            table,
-            timestamp: using.bind_timestamp(values)?,
-            ttl_s: using.bind_ttl(table, values)?,
-            mapped: planner.session.protocol.mapped_address(),
-            statics: empty_row(table, table.statics(), planner.session.value_bytes_max),
-            regulars: empty_row(table, table.regulars(), planner.session.value_bytes_max),
-            lists: Vec::new(),
-            additions: Vec::new(),
-            changes: SmallVec::new(),
+/// What all rows that a statement writes have in common, whatever values are bound.
+#[derive(Debug)]
+pub(super) struct RowLayout {
+    has_marker: bool,
+    /// Number of static and of regular columns among which the size limit of a row is divided.
+    shares: [usize; 2],
+    /// Positions of the clustering columns whose values must also be stored [as cells](needs_cell).
+    key_cells: Vec<usize>,
+}
+
+impl RowLayout {
+    /// Returns the layout of rows of `table`. `inserts_row` tells whether the statement is an `INSERT` of a row.
+    pub fn new(table: &TableDef, inserts_row: bool) -> RowLayout {
+        let clustering = table.clustering();
+        RowLayout {
+            has_marker: inserts_row && table.has_row_markers(),
+            shares: [table.statics(), table.regulars()].map(|columns| columns.len().max(1)),
+            key_cells: (0..clustering.len()).filter(|at| needs_cell(&clustering[*at])).collect(),
+        }
+    }
+}
+
+/// What a statement assigns to its rows, and to the static row.
+pub(super) struct AssignedCells {
+    regulars: RowChanges,
+    /// `None` until a static column is assigned.
+    statics: Option<Box<RowChanges>>,
+    static_bytes_max: usize,
+}
+
+impl AssignedCells {
+    /// Starts with only the row marker, if the rows have one.
+    ///
+    /// The size limit of a row is divided evenly among its columns, so that its simple cells stay within it in
+    /// whatever order writes are merged. A record may hold many siblings, so each is limited like one value.
+    #[inline]
+    pub fn new(table: &TableDef, layout: &RowLayout, value_bytes_max: usize) -> AssignedCells {
+        let row_bytes_max = match table.conflicts {
+            ConflictMode::Siblings => value_bytes_max,
+            ConflictMode::LastWriteWins => RECORD_BYTES_MAX / 2,
         };
-        let keys = self.build(&mut builder, environment)?;
-
-        let cas = self.uses_paxos().then(|| self.bind_cas(planner, &mut builder, environment)).transpose()?;
-        let request = using.bind_request(values)?;
-        // A null or unset context is the empty one. Taken as absent, it would supersede the writes of others.
-        let mut context = token(using.context.as_ref(), "CONTEXT", values)?
-            .or(using.context.as_ref().map(|_| String::new()));
-        let durability = using.durability.unwrap_or_else(|| {
-            let is_durable = planner.schema.keyspace(&table.keyspace).is_none_or(|def| def.durable_writes);
-            if is_durable { Durability::Synced } else { Durability::Buffered }
-        });
-
-        let is_strict = using.is_strict || planner.session.is_strict;
-        if is_strict && self.consistency(planner) == Consistency::Any {
-            return Err(invalid(
-                "STRICT cannot be used with consistency level ANY, which a hint meets: use ONE",
-            ));
+        let [static_bytes_max, regular_bytes_max] =
+            layout.shares.map(|columns| value_bytes_max.min(row_bytes_max / columns));
+        let mut regulars = RowChanges::new(regular_bytes_max);
+        if layout.has_marker {
+            regulars.cells.push((MARKER, Some(Bytes::new())));
         }
-
-        for ((changes, lists, cas), partition) in
-            repeat_n((builder.changes, builder.lists, cas), keys.len()).zip(keys)
-        {
-            check_key_lengths(table, &partition, &changes)?;
-            let mut write = WriteOperation {
-                table: Arc::clone(table),
-                contexts: Vec::new(),
-                mutation: Mutation { partition, changes },
-                lists,
-                cas,
-                request,
-                has_generated_key: self.has_generated_key,
-                consistency: self.consistency(planner).without_paxos(),
-                is_strict,
-                timeout: using.timeout,
-                durability,
-            };
-
-            if let Some(token) = context.take() {
-                write.set_context(token)?;
-            }
-            emit(write)?;
-        }
-        Ok(())
+        AssignedCells { regulars, statics: None, static_bytes_max }
     }
 
-    /// Binds the conditions, and takes the additions from `builder`.
-    fn bind_cas(
-        &self,
-        planner: &Planner<'_>,
-        builder: &mut ChangeBuilder<'_>,
-        environment: &Environment<'_>,
-    ) -> PlanResult<Box<CasOperation>> {
-        let serial = if !self.table.has_counters() {
-            self.using.serial.unwrap_or(planner.session.serial)
-        } else if self.consistency(planner).is_local() {
-            SerialConsistency::LocalSerial
+    /// Returns the changes to the row that has `column`.
+    #[inline]
+    pub fn row_of(&mut self, column: &ColumnDef) -> &mut RowChanges {
+        if column.kind == ColumnKind::Static {
+            self.statics.get_or_insert_with(|| Box::new(RowChanges::new(self.static_bytes_max)))
         } else {
-            SerialConsistency::Serial
-        };
-
-        let mut cas = Box::new(CasOperation {
-            additions: std::mem::take(&mut builder.additions),
-            serial,
-            generated: self.generated_columns().collect(),
-            ..CasOperation::default()
-        });
-
-        if let Some(condition) = &self.condition {
-            cas.writes_statics = self.writes_statics();
-            cas.reduces_siblings = planner.session.protocol == ClientProtocol::Native
-                && self.table.conflicts == ConflictMode::Siblings;
-
-            let row = self.named_row(&builder.changes, environment)?;
-            if self.is_renewal() {
-                self.using.check_ttl_is_bound(environment.values)?;
-                cas.renewal = row.clone().map(|row| Renewal { row, ttl_s: builder.ttl_s });
-            }
-            condition.bind(row, environment, &mut cas)?;
+            &mut self.regulars
         }
-        Ok(cas)
-    }
-
-    /// Returns the key suffix of the only row that the statement names; `None` if it names only static columns.
-    fn named_row(&self, changes: &[Change], environment: &Environment<'_>) -> PlanResult<Option<Bytes>> {
-        // A key such as `now()` must not be evaluated a second time.
-        if let Some(ChangeKind::Write { row, .. } | ChangeKind::DeleteRow { row }) =
-            changes.last().map(|last| &last.kind)
-            && row[..] != [STATICS]
-        {
-            return Ok(Some(row.clone()));
-        }
-        if self.table.is_clustered() && matches!(self.effect, WriteEffect::InsertJson { .. }) {
-            // Without a row marker and a value, no change has the key that was in the document.
-            return Err(invalid("with COMPACT STORAGE, INSERT JSON with IF must include the value column"));
-        }
-        let prefixes = self.restrictions.written_rows(&self.table, environment)?;
-        let values = prefixes.first().filter(|values| values.len() >= self.table.clustering_length_min());
-        values.map(|values| row_key(&self.table, values)).transpose()
-    }
-
-    /// Adds the statement's changes to `builder`, and returns the partitions that they apply to.
-    fn build(
-        &self,
-        builder: &mut ChangeBuilder<'_>,
-        environment: &Environment<'_>,
-    ) -> PlanResult<PartitionKeys> {
-        let PreparedWrite { table, restrictions, effect, .. } = self;
-        let names_rows = restrictions.prefix_length() == table.clustering().len();
-
-        match effect {
-            WriteEffect::InsertJson { document, default_unset } => {
-                let document = text(Some(document), "JSON", environment.values)?
-                    .ok_or_else(|| invalid("the document of INSERT JSON cannot be null or unset"))?;
-                return Ok(smallvec![builder.insert_json(&document, *default_unset, environment.meter)?]);
-            }
-            WriteEffect::Insert(assignments) | WriteEffect::Update(assignments) => {
-                if restrictions.prefix_length() >= table.clustering_length_min()
-                    && matches!(effect, WriteEffect::Insert(_))
-                {
-                    builder.mark_row();
-                }
-                for assignment in assignments {
-                    assignment.apply(environment, builder.row_of(&assignment.column))?;
-                }
-                builder.write(&restrictions.written_rows(table, environment)?)?;
-            }
-            WriteEffect::Delete if names_rows => {
-                for row in &restrictions.prefixes(table, environment)? {
-                    builder.push(ChangeKind::DeleteRow { row: row_key(table, row)? });
-                }
-            }
-            WriteEffect::Delete if restrictions.restricts_rows() => {
-                let mut filters = Vec::new();
-                let ranges = restrictions.row_ranges(table, environment, &mut filters)?;
-                if !filters.is_empty() {
-                    return Err(invalid(
-                        "DELETE does not support a pattern that starts with %: use LIKE 'prefix%' or a range",
-                    ));
-                }
-                for range in ranges {
-                    builder.push(ChangeKind::DeleteRange(range));
-                }
-            }
-            WriteEffect::Delete => builder.push(ChangeKind::DeleteRange(KeyRange::partition())),
-        }
-
-        restrictions.partition_keys(table, environment)
     }
 }
 
 /// Collects the changes that one statement makes in each of its partitions.
-struct ChangeBuilder<'a> {
+pub(super) struct ChangeBuilder<'a> {
     table: &'a TableDef,
     timestamp: Option<Micros>,
-    ttl_s: u32,
-    mapped: MappedAddress,
-    statics: RowChanges,
-    regulars: RowChanges,
-    lists: Vec<ListChange>,
-    additions: Vec<Addition>,
-    changes: SmallVec<[Change; 1]>,
+    pub ttl_s: u32,
+    pub changes: SmallVec<[Change; 1]>,
+    pub lists: Vec<ListChange>,
+    pub additions: Vec<Addition>,
 }
 
-impl ChangeBuilder<'_> {
-    fn row_of(&mut self, column: &ColumnDef) -> &mut RowChanges {
-        if column.kind == ColumnKind::Static { &mut self.statics } else { &mut self.regulars }
-    }
-
-    fn mark_row(&mut self) {
-        if self.table.has_row_markers() {
-            self.regulars.cells.push((MARKER, Some(Bytes::new())));
+impl<'a> ChangeBuilder<'a> {
+    #[inline]
+    pub fn new(table: &'a TableDef, timestamp: Option<Micros>, ttl_s: u32) -> ChangeBuilder<'a> {
+        ChangeBuilder {
+            table,
+            timestamp,
+            ttl_s,
+            changes: SmallVec::new(),
+            lists: Vec::new(),
+            additions: Vec::new(),
         }
     }
 
-    /// Writes the collected static cells once, and the other cells to the rows with these clustering values.
-    fn write(&mut self, rows: &[KeyValues]) -> PlanResult<()> {
-        check_written_vectors(self.table, &self.statics.cells)?;
-        check_written_vectors(self.table, &self.regulars.cells)?;
+    /// Adds the deletion of a row or of a range.
+    pub fn delete(&mut self, kind: ChangeKind) {
+        self.changes.push(Change { timestamp: self.timestamp, ..kind.into() });
+    }
 
-        if !self.statics.is_empty() && !rows.is_empty() {
-            let statics = std::mem::take(&mut self.statics);
-            // As in Cassandra, a static counter is incremented once for each row.
-            let times = if self.table.has_counters() { rows.len() } else { 1 };
-            check_expansion(times, (times - 1) * statics.size())?;
-            for statics in repeat_n(statics, times) {
-                self.push_write(Bytes::from_static(&[STATICS]), statics);
-            }
+    /// Writes the static cells once, and the other cells to the rows with these clustering values.
+    #[inline]
+    pub fn write(&mut self, layout: &RowLayout, cells: AssignedCells, rows: &Combinations) -> PlanResult<()> {
+        let AssignedCells { regulars, statics, .. } = cells;
+        if let Some(statics) = &statics {
+            check_written_vectors(self.table, &statics.cells)?;
         }
+        check_written_vectors(self.table, &regulars.cells)?;
 
-        if self.regulars.is_empty() {
+        let Some(last) = rows.count().checked_sub(1) else { return Ok(()) };
+        if let Some(statics) = statics.filter(|statics| !statics.is_empty()) {
+            self.write_statics(*statics, rows.count())?;
+        }
+        if regulars.is_empty() {
             return Ok(());
         }
-        check_expansion(rows.len(), rows.len().saturating_sub(1) * self.regulars.size())?;
 
-        for (mut row, values) in repeat_n(std::mem::take(&mut self.regulars), rows.len()).zip(rows) {
-            for (column, value) in self.table.clustering().iter().zip(values) {
-                if needs_cell(column) && row.has_value() && !value.is_empty() {
-                    // The path of a tombstone neither expires nor keeps the row from being purged.
-                    let operation = ElementOperation::Set { path: value.clone(), data: None };
-                    row.elements.push(ElementChange { column: column.id, operation });
-                }
-            }
-            self.push_write(row_key(self.table, values)?, row);
+        if last > 0 {
+            check_expansion(rows.count(), last * regulars.size())?;
+        }
+        for index in 0..last {
+            self.write_row(layout, regulars.clone(), rows.get(index))?;
+        }
+        self.write_row(layout, regulars, rows.get(last))
+    }
+
+    fn write_statics(&mut self, statics: RowChanges, rows: usize) -> PlanResult<()> {
+        // As in Cassandra, a static counter is incremented once for each row.
+        let times = if self.table.has_counters() { rows } else { 1 };
+        check_expansion(times, (times - 1) * statics.size())?;
+        for statics in repeat_n(statics, times) {
+            self.push_write(Bytes::from_static(&[STATICS]), statics);
         }
         Ok(())
     }
 
-    /// Writes the row of a JSON document, and returns its partition key.
-    fn insert_json(&mut self, document: &str, default_unset: bool, meter: &Meter<'_>) -> PlanResult<Key> {
-        meter.hold(parsing_bytes(document.as_bytes()))?;
-        let table = self.table;
-
-        // The omitted columns come first, so that the document's values replace their nulls.
-        let omitted = table.columns().iter().filter(|_| !default_unset).map(|column| (column, None));
-        let mut row = BTreeMap::new();
-        for (column, value) in omitted.chain(json_row(table, document.as_bytes(), self.mapped)?) {
-            hold_elements(column, value.as_ref(), meter)?;
-            row.insert(column.id, (column, value));
+    #[inline]
+    fn write_row(&mut self, layout: &RowLayout, mut row: RowChanges, clustering: &[Bytes]) -> PlanResult<()> {
+        for &at in &layout.key_cells {
+            if let Some(value) = clustering.get(at).filter(|value| row.has_value() && !value.is_empty()) {
+                // The path of a tombstone neither expires nor keeps the row from being purged.
+                let operation = ElementOperation::Set { path: value.clone(), data: None };
+                row.elements.push(ElementChange { column: self.table.clustering()[at].id, operation });
+            }
         }
-
-        let mut take = |key: &[ColumnDef]| -> PlanResult<KeyValues> {
-            let value = |column: &ColumnDef| {
-                row.remove(&column.id).and_then(|(_, value)| value).ok_or_else(|| missing_value(column))
-            };
-            key.iter().map(value).collect()
-        };
-        let (partition, clustering) = (take(table.partition_key())?, take(table.clustering())?);
-
-        self.mark_row();
-        for (column, value) in row.into_values() {
-            let changes = self.row_of(column);
-            changes.check_size(value.as_ref())?;
-            changes.set(column, value)?;
-        }
-        self.write(&[clustering])?;
-        partition_key(table, &partition)
+        self.push_write(row_key(self.table, clustering)?, row);
+        Ok(())
     }
 
-    fn push(&mut self, kind: ChangeKind) {
-        self.changes.push(Change { timestamp: self.timestamp, ..kind.into() });
-    }
-
+    #[inline(always)]
     fn push_write(&mut self, row: Bytes, changes: RowChanges) {
-        let ttl_s = if changes.has_value() { self.ttl_s } else { 0 };
+        let ttl_s = if self.ttl_s > 0 && changes.has_value() { self.ttl_s } else { 0 };
         let change = self.changes.len();
         let RowChanges { cells, elements, lists, additions, .. } = changes;
-        self.additions.extend(additions.into_iter().map(|addition| Addition { change, ..addition }));
-        self.lists.extend(lists.into_iter().map(|list| ListChange { change, ..list }));
+        for addition in additions {
+            self.additions.push(Addition { change, ..addition });
+        }
+        for list in lists {
+            self.lists.push(ListChange { change, ..list });
+        }
         let kind = ChangeKind::Write { row, cells, elements };
         self.changes.push(Change { kind, timestamp: self.timestamp, ttl_s, context: None });
     }
 }
 
-/// Starts the changes to a row with these value columns.
-///
-/// The size limit of a row is divided evenly among its columns, so that its simple cells stay within it in
-/// whatever order writes are merged. A record may hold many siblings, so each is limited like one value.
-fn empty_row(table: &TableDef, columns: &[ColumnDef], value_bytes_max: usize) -> RowChanges {
-    let row_bytes_max = match table.conflicts {
-        ConflictMode::Siblings => value_bytes_max,
-        ConflictMode::LastWriteWins => RECORD_BYTES_MAX / 2,
-    };
-    RowChanges {
-        value_bytes_max: value_bytes_max.min(row_bytes_max / columns.len().max(1)),
-        ..RowChanges::default()
-    }
-}
-
 /// Returns the key suffix of the row with these clustering values.
-fn row_key(table: &TableDef, values: &[Bytes]) -> PlanResult<Bytes> {
+#[inline]
+pub(super) fn row_key(table: &TableDef, values: &[Bytes]) -> PlanResult<Bytes> {
     if table.is_compact && table.clustering().len() == 1 && values.iter().any(Bytes::is_empty) {
         return Err(invalid("with COMPACT STORAGE, the value of the only clustering column cannot be empty"));
     }
@@ -322,7 +180,8 @@ fn row_key(table: &TableDef, values: &[Bytes]) -> PlanResult<Bytes> {
 }
 
 /// Checks the lengths of the storage keys now, so that a batch with an oversized key writes nothing.
-fn check_key_lengths(table: &TableDef, partition: &Key, changes: &[Change]) -> PlanResult<()> {
+#[inline]
+pub(super) fn check_key_lengths(table: &TableDef, partition: &Key, changes: &[Change]) -> PlanResult<()> {
     for change in changes.iter().filter(|_| table.is_clustered()) {
         let (ChangeKind::Write { row, .. } | ChangeKind::DeleteRow { row }) = &change.kind else { continue };
         let length = size_of::<u16>() + partition.as_bytes().len() + row.len();

@@ -1,55 +1,56 @@
 //! Evaluation of restrictions to partition keys, row keys and ranges of rows.
 
+use super::combinations::{Combinations, check_expansion};
 use super::operand::{Constraint, Operand};
 use super::pattern::{like_bounds, like_test};
-use super::restrictions::{Restriction, Restrictions, has_in};
-use crate::error::{PlanResult, invalid, too_large};
+use super::restrictions::{Restriction, Restrictions};
+use crate::error::{PlanResult, too_large};
 use crate::expression::Environment;
-use crate::operation::PartitionKeys;
 use crate::syntax::statement::Comparison;
-use crate::value::key::{KeyValues, compare, encode_clustering, partition_key};
+use crate::value::key::{KeyValues, encode_clustering, partition_key};
 use bytes::Bytes;
 use dunlin_types::filter::ColumnFilter;
-use dunlin_types::limits::{KEY_BYTES_MAX, KEYS_PER_STATEMENT_MAX, STATEMENT_BYTES_MAX};
+use dunlin_types::limits::KEY_BYTES_MAX;
 use dunlin_types::partition::key::ROW;
 use dunlin_types::partition::{KeyRange, KeyRanges};
 use dunlin_types::schema::{ColumnDef, ColumnKind, SortOrder};
-use dunlin_types::{BoundValue, TableDef};
+use dunlin_types::{BoundValue, Key, TableDef};
 use smallvec::{SmallVec, smallvec};
 use std::cmp::Ordering;
 
-/// Values of key columns, for each combination that a statement names.
-pub(super) type Combinations = SmallVec<[KeyValues; 1]>;
-
 impl Restrictions {
-    /// Returns the partition keys, without duplicates, in the order of their values.
-    pub fn partition_keys(
+    /// Passes the partition keys to `visit`, without duplicates, in the order of their values.
+    #[inline]
+    pub fn for_each_partition(
         &self,
         table: &TableDef,
         environment: &Environment<'_>,
-    ) -> PlanResult<PartitionKeys> {
-        let mut keys = PartitionKeys::new();
-        for values in &combinations(&self.partition, table.partition_key(), environment)? {
-            keys.push(partition_key(table, values)?);
+        mut visit: impl FnMut(Key),
+    ) -> PlanResult<()> {
+        let mut keys = Combinations::new();
+        keys.evaluate(&self.partition, table.partition_key(), environment)?;
+        for values in keys.iter() {
+            visit(partition_key(table, values)?);
         }
-        Ok(keys)
+        Ok(())
     }
 
     /// Returns the values of the clustering columns that are restricted with `=` or `IN`.
     pub fn prefixes(&self, table: &TableDef, environment: &Environment<'_>) -> PlanResult<Combinations> {
-        combinations(&self.prefix, table.clustering(), environment)
+        let mut prefixes = Combinations::new();
+        prefixes.evaluate(&self.prefix, table.clustering(), environment).map(|()| prefixes)
     }
 
-    /// Like [`Self::prefixes`], for the rows that a statement writes cells to. In a compact table, the last
+    /// Returns the restrictions that name the rows which a statement writes cells to. In a compact table, the last
     /// columns may be unset, so that one prepared statement can write rows with keys of every length.
-    pub fn written_rows(&self, table: &TableDef, environment: &Environment<'_>) -> PlanResult<Combinations> {
+    #[inline]
+    pub fn of_written_rows(&self, table: &TableDef, environment: &Environment<'_>) -> &[Restriction] {
         let is_omitted = |one: &&Restriction| {
             one.columns.start >= table.clustering_length_min()
                 && matches!(one.constraint.equal_to(), Some(Operand::Single(value))
                     if value.marker().and_then(|at| environment.values.get(at)) == Some(&BoundValue::Unset))
         };
-        let length = self.prefix.len() - self.prefix.iter().rev().take_while(is_omitted).count();
-        combinations(&self.prefix[..length], table.clustering(), environment)
+        &self.prefix[..self.prefix.len() - self.prefix.iter().rev().take_while(is_omitted).count()]
     }
 
     /// Returns the matching rows of a clustered table as ascending, disjoint and non-empty ranges.
@@ -94,7 +95,7 @@ impl Restrictions {
 
         let mut all = KeyRanges::new();
         let mut bytes = 0;
-        for values in &self.prefixes(table, environment)? {
+        for values in self.prefixes(table, environment)?.iter() {
             let prefix = extend_key(&[ROW], table.clustering(), values)?;
             if columns.is_empty() {
                 all.push(KeyRange::single(&prefix));
@@ -125,60 +126,6 @@ impl Restrictions {
         all.dedup();
         Ok(all)
     }
-}
-
-/// Limits what a statement expands to, since each `IN` multiplies the number of keys.
-pub(super) fn check_expansion(keys: usize, bytes: usize) -> PlanResult<()> {
-    if keys > KEYS_PER_STATEMENT_MAX {
-        return Err(invalid(format!(
-            "the statement names more than {KEYS_PER_STATEMENT_MAX} keys: split it"
-        )));
-    }
-    if bytes > STATEMENT_BYTES_MAX {
-        return Err(too_large(format!(
-            "the statement expands to more than {STATEMENT_BYTES_MAX} bytes: split it"
-        )));
-    }
-    Ok(())
-}
-
-/// Returns the Cartesian product of the restrictions' values, without duplicates, in the order of the values.
-fn combinations(
-    restrictions: &[Restriction],
-    key: &[ColumnDef],
-    environment: &Environment<'_>,
-) -> PlanResult<Combinations> {
-    if !has_in(restrictions) {
-        let mut values = KeyValues::new();
-        for Restriction { columns, constraint } in restrictions {
-            for operand in constraint.operands() {
-                operand.append_values(&key[columns.clone()], environment, &mut values)?;
-            }
-        }
-        return Ok(Combinations::from_buf([values]));
-    }
-
-    let size =
-        |all: &[KeyValues]| all.iter().flatten().map(|value| size_of::<Bytes>() + value.len()).sum::<usize>();
-    let mut product: Combinations = smallvec![KeyValues::new()];
-
-    // The size of each product is checked before it is built.
-    for Restriction { columns, constraint } in restrictions {
-        let columns = &key[columns.clone()];
-        let mut alternatives = constraint.alternatives(columns, environment)?;
-        alternatives.sort_by(|a, b| compare_tuples(columns, a, b).then_with(|| a.cmp(b)));
-        alternatives.dedup();
-        let bytes = size(&product) * alternatives.len() + size(&alternatives) * product.len();
-        check_expansion(product.len() * alternatives.len(), bytes)?;
-        let pairs = product.iter().flat_map(|head| alternatives.iter().map(move |tail| (head, tail)));
-        product = pairs.map(|(head, tail)| head.iter().chain(tail).cloned().collect()).collect();
-    }
-    Ok(product)
-}
-
-fn compare_tuples(columns: &[ColumnDef], a: &[Bytes], b: &[Bytes]) -> Ordering {
-    let mut orders = columns.iter().zip(a).zip(b).map(|((column, a), b)| compare(&column.ty, a, b));
-    orders.find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
 }
 
 /// Returns `prefix` followed by the encoded values of some clustering columns.

@@ -172,6 +172,7 @@ impl Operand {
         self.append_values(columns, environment, &mut values).map(|()| values)
     }
 
+    #[inline]
     pub fn append_values(
         &self,
         columns: &[ColumnDef],
@@ -189,6 +190,7 @@ impl Operand {
     }
 }
 
+#[inline]
 pub(super) fn required(
     expression: &Expression,
     column: &ColumnDef,
@@ -212,6 +214,7 @@ fn fields(ty: &ColumnType, tuple: &Bytes, columns: &[ColumnDef]) -> PlanResult<K
         .collect()
 }
 
+#[cold]
 pub(super) fn missing_value(column: &ColumnDef) -> PlanError {
     let kind = if column.kind.is_key() { "key column" } else { "the condition on column" };
     invalid(format!("{kind} {} needs a value: it cannot be null or unset", Quoted(&column.name)))

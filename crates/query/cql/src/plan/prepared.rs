@@ -1,4 +1,4 @@
-//! Reads and writes that are validated once and then executed with different values.
+//! Reads and writes that are validated and compiled once, and then executed with different values.
 
 use super::batch::{BatchBuilder, in_batch};
 use super::planner::{Markers, Planner, SessionState};
@@ -142,14 +142,7 @@ impl PreparedStatement {
             PreparedKind::Watch(watch) => {
                 watch.bind(environment, session).map(Box::new).map(Operation::Watch)
             }
-            PreparedKind::Write(write) if !write.restrictions.has_in() => {
-                let mut operation = Operation::Nothing;
-                write.bind(planner, environment, |write| {
-                    operation = Operation::Write(write);
-                    Ok(())
-                })?;
-                Ok(operation)
-            }
+            PreparedKind::Write(write) if !write.has_in => write.bind(planner, environment, &mut Vec::new()),
             PreparedKind::Write(_) => {
                 let mut batch = BatchBuilder::new(BatchKind::Unlogged);
                 self.bind_into(&mut batch, 1, values, schema, session, meter)?;

@@ -9,7 +9,7 @@ use super::using::{declare, limit, token};
 use crate::error::{PlanError, PlanResult, invalid};
 use crate::expression::projection::Projection;
 use crate::expression::{Environment, Typer};
-use crate::operation::{Grouping, Partitions, SelectOperation, SiblingRows};
+use crate::operation::{Grouping, PartitionKeys, Partitions, SelectOperation, SiblingRows};
 use crate::syntax::lexer::shorten;
 use crate::syntax::name::Quoted;
 use crate::syntax::statement::{Bindable, OrderItem, SelectStatement, UsingOptions};
@@ -19,7 +19,7 @@ use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType, SortOrder};
 use dunlin_types::{Consistency, TableDef};
 use std::sync::Arc;
 
-/// A validated `SELECT` that lacks only its bound values.
+/// A compiled `SELECT`: validated, and with all worked out that does not depend on its bound values or its session.
 #[derive(Debug)]
 pub(super) struct PreparedSelect {
     pub table: Arc<TableDef>,
@@ -33,6 +33,10 @@ pub(super) struct PreparedSelect {
     /// Whether the statement has both `ORDER BY` and `IN` on the partition key.
     sorts_partitions: bool,
     ordered_columns: usize,
+    /// Whether a clustering or regular column is restricted.
+    restricts_rows: bool,
+    /// Whether every column of the primary key is restricted with `=` or `IN`.
+    names_whole_keys: bool,
     limit: Option<Bindable<i128>>,
     per_partition_limit: Option<Bindable<i128>>,
     using: UsingOptions,
@@ -70,6 +74,10 @@ impl Planner<'_> {
             reversed: is_reversed(table, &restrictions, &order)?,
             sorts_partitions: !order.is_empty() && has_in(&restrictions.partition),
             ordered_columns: table.clustering().iter().position(is_ordered).map_or(0, |last| last + 1),
+            restricts_rows: restricts_clustering(&restrictions)
+                || restrictions.filters_on(|kind| kind == ColumnKind::Regular),
+            names_whole_keys: !restrictions.partition.is_empty()
+                && restrictions.prefix_length() == table.clustering().len(),
             restrictions,
             projection,
             grouping,
@@ -85,17 +93,11 @@ impl Planner<'_> {
     }
 }
 
+fn restricts_clustering(restrictions: &Restrictions) -> bool {
+    restrictions.restricts_rows() || restrictions.filters_on(|kind| matches!(kind, ColumnKind::Clustering(_)))
+}
+
 impl PreparedSelect {
-    fn restricts_clustering(&self) -> bool {
-        self.restrictions.restricts_rows()
-            || self.restrictions.filters_on(|kind| matches!(kind, ColumnKind::Clustering(_)))
-    }
-
-    /// Returns whether a clustering or regular column is restricted.
-    fn restricts_rows(&self) -> bool {
-        self.restricts_clustering() || self.restrictions.filters_on(|kind| kind == ColumnKind::Regular)
-    }
-
     /// Returns how siblings are shown. Cassandra's clients expect one row per key, unless they ask for the causal
     /// context, and aggregates take each key once.
     fn siblings(&self, is_native: bool) -> SiblingRows {
@@ -107,6 +109,7 @@ impl PreparedSelect {
         self.projection.is_aggregate() || self.grouping.is_some()
     }
 
+    #[inline]
     fn bind_grouping(&self, environment: &Environment<'_>) -> PlanResult<Option<Box<Grouping>>> {
         let Some(Grouping { columns, function }) = self.grouping.as_deref() else { return Ok(None) };
         let function = function.as_ref().map(|function| function.bind(environment)).transpose()?;
@@ -135,7 +138,7 @@ impl PreparedSelect {
             .find(|column| !matches!(column.kind, ColumnKind::PartitionKey | ColumnKind::Static));
         let only_statics =
             of_row.is_none() && selected.iter().any(|column| column.kind == ColumnKind::Static);
-        if self.restricts_clustering() && (self.distinct || only_statics) {
+        if restricts_clustering(&self.restrictions) && (self.distinct || only_statics) {
             return Err(invalid(
                 "clustering columns cannot be restricted with DISTINCT, or when only static columns are selected",
             ));
@@ -147,7 +150,7 @@ impl PreparedSelect {
 
         // Cassandra stores the columns of such a table as static ones.
         let is_static = self.table.is_compact && !self.table.is_clustered();
-        if self.restricts_rows() && !is_static
+        if self.restricts_rows && !is_static
             || self.grouping.as_ref().is_some_and(|by| by.columns > 0 || by.function.is_some())
         {
             return Err(invalid(
@@ -176,11 +179,21 @@ impl PreparedSelect {
     }
 
     /// Returns the operation for one execution.
+    #[inline]
     pub fn bind(&self, environment: &Environment<'_>, session: &SessionState) -> PlanResult<SelectOperation> {
-        let PreparedSelect { table, restrictions, .. } = self;
-        if table.indexes.is_empty() {
-            return self.bind_without_indexes(environment, session);
+        if self.table.indexes.is_empty() {
+            self.bind_without_indexes(environment, session)
+        } else {
+            self.bind_with_indexes(environment, session)
         }
+    }
+
+    fn bind_with_indexes(
+        &self,
+        environment: &Environment<'_>,
+        session: &SessionState,
+    ) -> PlanResult<SelectOperation> {
+        let PreparedSelect { table, restrictions, .. } = self;
         let mut select = self.bind_without_indexes(environment, session)?;
         apply_text_options(table, &mut select.filters)?;
         let names_rows = restrictions.prefix_length() == table.clustering().len();
@@ -207,7 +220,9 @@ impl PreparedSelect {
         let partitions = if is_scan {
             Partitions::Tokens(bounds()?)
         } else {
-            Partitions::Keys(restrictions.partition_keys(table, environment)?)
+            let mut keys = PartitionKeys::new();
+            restrictions.for_each_partition(table, environment, |key| keys.push(key))?;
+            Partitions::Keys(keys)
         };
         let mut filters = Vec::new();
         let rows = if table.is_clustered() {
@@ -217,11 +232,10 @@ impl PreparedSelect {
         };
 
         restrictions.filters.iter().try_for_each(|filter| filter.bind(environment, &mut filters))?;
-        if !self.allow_filtering {
+        if !self.allow_filtering && !filters.is_empty() {
             check_patterns(table, &filters)?;
         }
-        let names_rows =
-            !is_scan && filters.is_empty() && restrictions.prefix_length() == table.clustering().len();
+        let names_rows = self.names_whole_keys && filters.is_empty();
         let is_single_row =
             names_rows && partitions.keys().len() == 1 && rows.len() == usize::from(table.is_clustered());
 
@@ -248,7 +262,7 @@ impl PreparedSelect {
             partitions,
             token_filter: if filters_tokens { Some(Box::new(bounds()?)) } else { None },
             rows,
-            restricts_rows: self.restricts_rows(),
+            restricts_rows: self.restricts_rows,
             filters,
             indexes: Vec::new(),
             grouping: self.bind_grouping(environment)?,

@@ -35,6 +35,7 @@ enum UsingValue<T> {
 }
 
 impl<T: Clone> UsingValue<T> {
+    #[inline(always)]
     fn of(
         option: Option<&Bindable<T>>,
         name: &str,
@@ -44,16 +45,22 @@ impl<T: Clone> UsingValue<T> {
         match option {
             None => Ok(UsingValue::Absent),
             Some(Bindable::Given(value)) => Ok(UsingValue::Value(value.clone())),
-            Some(Bindable::Marker(marker)) => match values.get(marker.index) {
-                None | Some(BoundValue::Unset) => Ok(UsingValue::Absent),
-                Some(BoundValue::Null) => Ok(UsingValue::Null),
-                Some(BoundValue::Value(bytes)) => match decode(bytes) {
-                    Some(value) => Ok(UsingValue::Value(value)),
-                    None if bytes.is_empty() => Ok(UsingValue::Null),
-                    None => {
-                        Err(invalid(format!("the value bound to {name} does not have the marker's type")))
-                    }
-                },
+            Some(Bindable::Marker(marker)) => UsingValue::bound(values.get(marker.index), name, decode),
+        }
+    }
+
+    fn bound(
+        value: Option<&BoundValue>,
+        name: &str,
+        decode: fn(&[u8]) -> Option<T>,
+    ) -> PlanResult<UsingValue<T>> {
+        match value {
+            None | Some(BoundValue::Unset) => Ok(UsingValue::Absent),
+            Some(BoundValue::Null) => Ok(UsingValue::Null),
+            Some(BoundValue::Value(bytes)) => match decode(bytes) {
+                Some(value) => Ok(UsingValue::Value(value)),
+                None if bytes.is_empty() => Ok(UsingValue::Null),
+                None => Err(invalid(format!("the value bound to {name} does not have the marker's type"))),
             },
         }
     }
@@ -84,11 +91,15 @@ pub(super) fn text(
 }
 
 /// Returns a context or page token. The component that issued the token decodes it later.
+#[inline]
 pub(super) fn token(
     option: Option<&Bindable<String>>,
     name: &str,
     values: &[BoundValue],
 ) -> PlanResult<Option<String>> {
+    if option.is_none() {
+        return Ok(None);
+    }
     match text(option, name, values)? {
         Some(text) if text.len() > TOKEN_TEXT_BYTES_MAX => {
             Err(invalid("invalid context or page token: it is longer than any token that a server issues"))
@@ -98,6 +109,7 @@ pub(super) fn token(
 }
 
 /// Returns the value of `LIMIT` or `PER PARTITION LIMIT`.
+#[inline]
 pub(super) fn limit(
     option: Option<&Bindable<i128>>,
     name: &str,
@@ -208,6 +220,7 @@ impl UsingOptions {
     }
 
     /// Returns the time to live in seconds, or 0 for no expiry.
+    #[inline]
     pub(super) fn bind_ttl(&self, table: &TableDef, values: &[BoundValue]) -> PlanResult<u32> {
         match UsingValue::of(self.ttl_s.as_ref(), "TTL", values, integer)? {
             UsingValue::Absent => Ok(table.default_time_to_live_s),
@@ -226,6 +239,7 @@ impl UsingOptions {
         }
     }
 
+    #[inline]
     pub(super) fn bind_timestamp(&self, values: &[BoundValue]) -> PlanResult<Option<Micros>> {
         match UsingValue::of(self.timestamp_us.as_ref(), "TIMESTAMP", values, integer)? {
             UsingValue::Absent => Ok(None),
@@ -238,6 +252,7 @@ impl UsingOptions {
         }
     }
 
+    #[inline]
     pub(super) fn bind_request(&self, values: &[BoundValue]) -> PlanResult<Option<Uuid>> {
         UsingValue::of(self.request.as_ref(), "REQUEST", values, |bytes| Uuid::from_slice(bytes).ok())
             .map(UsingValue::value)

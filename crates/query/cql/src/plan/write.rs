@@ -1,6 +1,7 @@
 //! Validation of `INSERT`, `UPDATE` and `DELETE`.
 
 use super::assignment::Assignment;
+use super::changes::RowLayout;
 use super::conditions::PreparedIf;
 use super::planner::{Markers, Planner, column};
 use super::restrictions::Restrictions;
@@ -15,9 +16,10 @@ use crate::syntax::term::Term;
 use dunlin_types::display::format_count;
 use dunlin_types::schema::{ColumnId, ColumnKind, ColumnType};
 use dunlin_types::{Consistency, TableDef};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// A validated write that lacks only its bound values.
+/// A compiled write: validated, and with all worked out that does not depend on its bound values or its session.
 #[derive(Debug)]
 pub(super) struct PreparedWrite {
     pub table: Arc<TableDef>,
@@ -25,7 +27,14 @@ pub(super) struct PreparedWrite {
     pub restrictions: Restrictions,
     /// Whether a key comes from a function such as `uuid()`.
     pub has_generated_key: bool,
+    /// Whether a key is restricted with `IN`.
+    pub has_in: bool,
     pub effect: WriteEffect,
+    pub layout: RowLayout,
+    /// The columns whose assignments call a function such as `now()`.
+    pub generated: BTreeSet<ColumnId>,
+    /// Whether the write depends on the stored rows, so that Paxos decides it.
+    pub uses_paxos: bool,
     pub condition: Option<PreparedIf>,
     pub using: UsingOptions,
 }
@@ -43,6 +52,15 @@ pub(super) enum WriteEffect {
     Update(Vec<Assignment>),
     /// Deletes rows, ranges of rows or partitions.
     Delete,
+}
+
+impl WriteEffect {
+    fn assignments(&self) -> &[Assignment] {
+        match self {
+            WriteEffect::Insert(assignments) | WriteEffect::Update(assignments) => assignments,
+            WriteEffect::InsertJson { .. } | WriteEffect::Delete => &[],
+        }
+    }
 }
 
 impl Planner<'_> {
@@ -101,9 +119,7 @@ impl Planner<'_> {
         using.prepare(&mut typer)?;
         markers.extend(typer.into_markers());
 
-        let has_generated_key = !restrictions.is_deterministic();
-        let table = Arc::clone(table);
-        let write = PreparedWrite { table, restrictions, has_generated_key, effect, condition, using };
+        let write = PreparedWrite::new(table, restrictions, effect, condition, using);
         write.check_keys(row_length)?;
         write.check_condition()?;
         Ok(write)
@@ -169,9 +185,31 @@ fn only_statics(assignments: &[Assignment]) -> bool {
 }
 
 impl PreparedWrite {
-    /// Returns whether the write depends on the stored rows, so that Paxos decides it.
-    pub fn uses_paxos(&self) -> bool {
-        self.condition.is_some() || self.table.has_counters()
+    fn new(
+        table: &Arc<TableDef>,
+        restrictions: Restrictions,
+        effect: WriteEffect,
+        condition: Option<PreparedIf>,
+        using: UsingOptions,
+    ) -> PreparedWrite {
+        let inserts_row = match effect {
+            WriteEffect::Insert(_) => restrictions.prefix_length() >= table.clustering_length_min(),
+            WriteEffect::InsertJson { .. } => true,
+            WriteEffect::Update(_) | WriteEffect::Delete => false,
+        };
+        let generated = effect.assignments().iter().filter(|one| !one.is_deterministic());
+        PreparedWrite {
+            table: Arc::clone(table),
+            has_generated_key: !restrictions.is_deterministic(),
+            has_in: restrictions.has_in(),
+            layout: RowLayout::new(table, inserts_row),
+            generated: generated.map(|one| one.column.id).collect(),
+            uses_paxos: condition.is_some() || table.has_counters(),
+            restrictions,
+            effect,
+            condition,
+            using,
+        }
     }
 
     /// Returns the consistency level of the statement, or else of the session.
@@ -201,31 +239,19 @@ impl PreparedWrite {
     }
 
     pub fn writes_statics(&self) -> bool {
-        self.assignments().iter().any(|one| one.column.kind == ColumnKind::Static)
-    }
-
-    /// Returns the columns whose assignments call a function such as `now()`.
-    pub fn generated_columns(&self) -> impl Iterator<Item = ColumnId> {
-        self.assignments().iter().filter(|one| !one.is_deterministic()).map(|one| one.column.id)
-    }
-
-    fn assignments(&self) -> &[Assignment] {
-        match &self.effect {
-            WriteEffect::Insert(assignments) | WriteEffect::Update(assignments) => assignments,
-            WriteEffect::InsertJson { .. } | WriteEffect::Delete => &[],
-        }
+        self.effect.assignments().iter().any(|one| one.column.kind == ColumnKind::Static)
     }
 
     /// Checks what depends on whether the statement has an `IF` clause.
     fn check_condition(&self) -> PlanResult<()> {
         let PreparedWrite { table, restrictions, effect, condition, .. } = self;
-        if !self.uses_paxos() {
-            return self.assignments().iter().try_for_each(Assignment::check_unconditional);
+        if !self.uses_paxos {
+            return self.effect.assignments().iter().try_for_each(Assignment::check_unconditional);
         }
         if condition.is_none() {
             return Ok(());
         }
-        if restrictions.has_in() {
+        if self.has_in {
             let what = if self.is_renewal() { "UPDATE without SET" } else { "IF" };
             return Err(invalid(format!(
                 "{what} applies to a single row: restrict the primary key with =, not with IN"
@@ -282,7 +308,7 @@ impl PreparedWrite {
         }
 
         let deletes_range = matches!(effect, WriteEffect::Delete) && unrestricted.is_some();
-        if using.context.is_some() && (restrictions.has_in() || deletes_range) {
+        if using.context.is_some() && (self.has_in || deletes_range) {
             return Err(invalid("CONTEXT applies to a single row: restrict every primary key column with ="));
         }
         if using.request.is_some() {

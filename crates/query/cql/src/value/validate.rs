@@ -26,6 +26,7 @@ pub fn validate(ty: &Type, value: &Bytes) -> Result<Bytes, TypeError> {
 }
 
 /// Like [`validate`], for one of several values that share the limit on omitted fields.
+#[inline]
 pub(crate) fn validate_counting(
     ty: &Type,
     value: &Bytes,
@@ -72,22 +73,27 @@ fn is_canonical_float_vector(ty: &Type, value: &[u8]) -> bool {
         && !floats.iter().any(|x| f32::from_be_bytes(*x).is_nan())
 }
 
+#[inline]
 fn validate_scalar(ty: &Type, value: &Bytes) -> Result<Bytes, TypeError> {
-    canonical(ty, value).ok_or_else(|| {
-        let why = match (ty, value.len()) {
-            (Type::Time, 8) => " of day: nanoseconds since midnight must be less than 86400000000000",
-            (Type::Varint | Type::Decimal, BYTES_MAX..) => ": a number can have at most 513 bytes",
-            _ => ": bind a value of the type reported by PREPARE",
-        };
-        TypeError(format!("the {}-byte bound value is not a valid {ty}{why}", value.len()))
-    })
+    canonical(ty, value).ok_or_else(|| invalid_scalar(ty, value.len()))
+}
+
+#[cold]
+fn invalid_scalar(ty: &Type, length: usize) -> TypeError {
+    let why = match (ty, length) {
+        (Type::Time, 8) => " of day: nanoseconds since midnight must be less than 86400000000000",
+        (Type::Varint | Type::Decimal, BYTES_MAX..) => ": a number can have at most 513 bytes",
+        _ => ": bind a value of the type reported by PREPARE",
+    };
+    TypeError(format!("the {length}-byte bound value is not a valid {ty}{why}"))
 }
 
 fn canonical(ty: &Type, value: &Bytes) -> Option<Bytes> {
     let bytes = &value[..];
     let is_valid = match (ty, bytes.len()) {
         (Type::Blob, _) => true,
-        (Type::Text, _) => str::from_utf8(bytes).is_ok(),
+        // Testing for ASCII is several times as fast for short text, such as keys.
+        (Type::Text, _) => bytes.is_ascii() || str::from_utf8(bytes).is_ok(),
         (Type::Ascii, _) => bytes.is_ascii(),
         // As in Cassandra, only the types that predate CQL have an empty value.
         (_, 0) => !matches!(ty, Type::Tinyint | Type::Smallint | Type::Date | Type::Time | Type::Duration),
