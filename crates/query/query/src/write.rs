@@ -99,7 +99,28 @@ fn replan(
 
 /// Moves the changes of a write into a request, with their decoded contexts. A write to lists keeps a copy, because
 /// their cells depend on the stored rows.
+#[inline(always)]
 fn to_request(services: &ClientServices, write: &mut WriteOperation) -> Result<PutRequest, QueryError> {
+    if !write.contexts.is_empty() {
+        open_contexts(services, write)?;
+    }
+    let Mutation { partition, changes } = &mut write.mutation;
+    Ok(PutRequest {
+        table: Arc::clone(&write.table),
+        request_id: write.request.map(|id| id.into_bytes()),
+        consistency: write.consistency,
+        timeout: services.write_timeout(write.timeout),
+        durability: write.durability,
+        is_strict: write.is_strict,
+        mutation: Mutation {
+            partition: partition.clone(),
+            changes: if write.lists.is_empty() { std::mem::take(changes) } else { changes.clone() },
+        },
+    })
+}
+
+/// Gives the changes of a write the contexts in its tokens.
+fn open_contexts(services: &ClientServices, write: &mut WriteOperation) -> Result<(), QueryError> {
     let Mutation { partition, changes } = &mut write.mutation;
     for (index, token) in &write.contexts {
         let change = &mut changes[*index];
@@ -118,20 +139,10 @@ fn to_request(services: &ClientServices, write: &mut WriteOperation) -> Result<P
     }
 
     // Lists name their changes by index, so with them the empty changes are removed later.
-    if write.lists.is_empty() && !write.contexts.is_empty() {
+    if write.lists.is_empty() {
         changes.retain(|change| !change.kind.is_empty());
     }
-    let changes = if write.lists.is_empty() { std::mem::take(changes) } else { changes.clone() };
-
-    Ok(PutRequest {
-        table: Arc::clone(&write.table),
-        mutation: Mutation { partition: partition.clone(), changes },
-        request_id: write.request.map(|id| id.into_bytes()),
-        consistency: write.consistency,
-        timeout: services.write_timeout(write.timeout),
-        durability: write.durability,
-        is_strict: write.is_strict,
-    })
+    Ok(())
 }
 
 fn write_error(services: &ClientServices, request: &PutRequest, error: ClusterError) -> QueryError {

@@ -84,6 +84,7 @@ impl<'a> PartitionReader<'a> {
     }
 
     /// Creates the reader of a partition that the statement names.
+    #[inline]
     pub fn of_key(request: &'a SelectOperation, partition: &Key) -> Result<PartitionReader<'a>, QueryError> {
         let key = request.table.storage_key(partition, &[]).map_err(key_too_long)?;
         Ok(PartitionReader::new(request, Token(0), key))
@@ -146,7 +147,7 @@ impl<'a> PartitionReader<'a> {
     }
 
     /// Returns the request for up to `rows` of the remaining rows.
-    #[inline]
+    #[inline(always)]
     pub fn get_request(
         &self,
         services: &ClientServices,
@@ -235,7 +236,9 @@ impl<'a> PartitionReader<'a> {
         };
 
         page.metering.count_examined(rows.len() as u64);
-        page.metering.pace_keeping(buffer.len()).await?;
+        if page.metering.is_due() {
+            page.metering.pace_keeping(buffer.len()).await?;
+        }
 
         let mut left = usize::MAX;
         loop {
@@ -273,7 +276,9 @@ impl<'a> PartitionReader<'a> {
             rows.reverse();
         }
 
-        page.metering.pace_keeping(step_bytes).await?;
+        if page.metering.is_due() {
+            page.metering.pace_keeping(step_bytes).await?;
+        }
         let mut left = usize::MAX;
         loop {
             self.add_encoded(page, statics, rows.iter().copied(), cut.as_ref(), &mut left)?;
