@@ -352,10 +352,12 @@ impl Columns {
         &self.live
     }
 
+    #[inline]
     pub(super) fn partition_key(&self) -> &[ColumnDef] {
         &self.live[..self.starts[1]]
     }
 
+    #[inline]
     pub(super) fn clustering(&self) -> &[ColumnDef] {
         &self.live[self.starts[1]..self.starts[2]]
     }

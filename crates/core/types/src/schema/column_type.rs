@@ -235,6 +235,7 @@ impl ColumnType {
     }
 
     /// Returns whether the type contains no other types.
+    #[inline]
     pub fn is_scalar(&self) -> bool {
         self.children().next().is_none()
     }

@@ -212,11 +212,13 @@ impl TableDef {
     }
 
     /// Returns the partition key columns in key order. There is at least one.
+    #[inline]
     pub fn partition_key(&self) -> &[ColumnDef] {
         self.columns.partition_key()
     }
 
     /// Returns the clustering columns in key order.
+    #[inline]
     pub fn clustering(&self) -> &[ColumnDef] {
         self.columns.clustering()
     }
@@ -253,6 +255,7 @@ impl TableDef {
 
     /// Returns whether all static and regular columns are counters. A table keeps this property from its creation,
     /// even if they are all dropped.
+    #[inline]
     pub fn has_counters(&self) -> bool {
         let dropped = self.dropped_columns.last().map(|(column, _)| column);
         dropped.or(self.columns().last()).is_some_and(|column| column.ty == ColumnType::Counter)
@@ -275,6 +278,7 @@ impl TableDef {
     }
 
     /// Returns whether the table has clustering columns.
+    #[inline]
     pub fn is_clustered(&self) -> bool {
         !self.clustering().is_empty()
     }
@@ -286,6 +290,7 @@ impl TableDef {
 
     /// Returns the least number of clustering values of a row. In a compact table, a row may lack all but the first,
     /// and then sorts before the rows whose keys it is a prefix of.
+    #[inline]
     pub fn clustering_length_min(&self) -> usize {
         if self.is_compact { self.is_clustered().into() } else { self.clustering().len() }
     }
