@@ -114,7 +114,7 @@ pub struct ReplicationCore {
     /// Transport to other nodes.
     pub transport: TracingTransport,
     /// Timers of this worker's requests.
-    pub(crate) timers: Arc<Timers>,
+    pub timers: Arc<Timers>,
     /// The local replica.
     pub local: LocalReplica,
     /// The node's hybrid logical clock.

@@ -48,7 +48,7 @@ pub mod read;
 pub mod read_digest;
 pub mod readiness;
 pub mod replica;
-mod timers;
+pub mod timers;
 pub mod trace;
 pub mod unfinished_registers;
 pub mod view;

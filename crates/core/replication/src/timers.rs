@@ -18,7 +18,7 @@ const SEARCH_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// The timers of one worker. A task wakes those that expire, and runs only while there are any.
 #[repr(align(128))]
-pub(crate) struct Timers {
+pub struct Timers {
     runtime: SharedRuntime,
     state: Mutex<TimersState>,
 }
@@ -41,7 +41,7 @@ struct WaitingTimer {
 }
 
 /// A future that completes at a deadline.
-pub(crate) struct Timer<'a> {
+pub struct Timer<'a> {
     timers: &'a Arc<Timers>,
     deadline: MonoTime,
     /// Assigned by the first poll.
@@ -49,7 +49,7 @@ pub(crate) struct Timer<'a> {
 }
 
 impl Timers {
-    pub fn new(runtime: SharedRuntime) -> Arc<Timers> {
+    pub(crate) fn new(runtime: SharedRuntime) -> Arc<Timers> {
         Arc::new(Timers { runtime, state: Mutex::default() })
     }
 

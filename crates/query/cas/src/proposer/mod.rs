@@ -13,7 +13,6 @@ mod read_plan;
 mod round;
 mod route;
 mod statements;
-mod timer;
 mod voters;
 mod worker_loop;
 

@@ -9,7 +9,6 @@ use super::evaluation::BatchEvaluation;
 use super::queue::Submission;
 use super::read_plan::{QuorumReads, ReadPlan};
 use super::round::{BallotError, PaxosRound};
-use super::timer::RoundTimer;
 use super::voters::{PartitionVoters, corrupt};
 use dunlin_paxos::{Ballot, ChangeSet, NextProposal, next_ballot};
 use dunlin_replication::core::count;
@@ -47,7 +46,6 @@ type Evaluated = (Arc<Submission>, ProposeOutcome);
 pub(super) struct PartitionProposer {
     proposer: Arc<Proposer>,
     voters: PartitionVoters,
-    timer: RoundTimer,
     /// Operations that were taken from the node's queue.
     waiting: VecDeque<Arc<Submission>>,
     /// Those for which the current round reads.
@@ -73,7 +71,6 @@ impl PartitionProposer {
         PartitionProposer {
             proposer,
             voters,
-            timer: RoundTimer::default(),
             waiting: VecDeque::new(),
             reading: Vec::new(),
             deciding: Vec::new(),
@@ -242,8 +239,7 @@ impl PartitionProposer {
         let trace = self.operations().find_map(|next| next.trace.clone());
         let hears_all = self.floor_ahead(&request.reads).is_some();
         let mut round = PaxosRound::new(&self.proposer, &self.voters, request, self.deadline(started))?;
-        let run = round.run(committed, hears_all, &mut self.timer);
-        let result = trace::within(trace.as_ref(), std::pin::pin!(run)).await;
+        let result = trace::within(trace.as_ref(), std::pin::pin!(round.run(committed, hears_all))).await;
         let votes = result.map(|()| round.into_votes());
         debug_assert!(
             votes.is_err() || self.voters.own_index(self.voters.proposers()).is_some(),

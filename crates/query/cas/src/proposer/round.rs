@@ -5,7 +5,6 @@
 //! Egalitarian Parliaments").
 
 use super::Proposer;
-use super::timer::RoundTimer;
 use super::voters::PartitionVoters;
 use crate::acceptor::{AcceptorStep, begin_step};
 use dunlin_paxos::{Ballot, ChangeSet, Phase, Preempted};
@@ -98,19 +97,14 @@ impl<'a> PaxosRound<'a> {
     /// Succeeds once a quorum that includes this node has granted the request. `committed` are the rows that the request
     /// commits; replicas that do not vote get them as a write, and those that miss them get a hint. With `hears_all`, it
     /// waits a little for the other live voters.
-    pub async fn run(
-        &mut self,
-        committed: Option<&RecordBytes>,
-        hears_all: bool,
-        timer: &mut RoundTimer,
-    ) -> Result<(), BallotError> {
+    pub async fn run(&mut self, committed: Option<&RecordBytes>, hears_all: bool) -> Result<(), BallotError> {
         let core = &*self.proposer.core;
         let voters = self.voters;
         let resyncs = core.ranges.resyncs();
         let committed = committed.map(|rows| (rows, core.runtime.wall()));
 
         let mut own_vote = self.vote_locally().await?;
-        self.collect_votes(&mut own_vote, hears_all, timer).await;
+        self.collect_votes(&mut own_vote, hears_all).await;
         if hears_all && self.phase.has_succeeded(voters) {
             self.collect_remaining_votes().await;
         }
@@ -195,12 +189,7 @@ impl<'a> PaxosRound<'a> {
 
     /// Sends the request, and waits until the round has succeeded or failed. Spare voters are asked once another has failed
     /// or is slow.
-    async fn collect_votes(
-        &mut self,
-        own_vote: &mut AcceptorStep<'_>,
-        hears_all: bool,
-        timer: &mut RoundTimer,
-    ) {
+    async fn collect_votes(&mut self, own_vote: &mut AcceptorStep<'_>, hears_all: bool) {
         let core = &*self.proposer.core;
         let mut own_vote = std::pin::pin!(own_vote.finish().fuse());
         let sent = core.runtime.mono();
@@ -208,12 +197,13 @@ impl<'a> PaxosRound<'a> {
         let asked = self.voters.members & !spare;
         self.fanout.send(asked, self.request, sent);
         let mut first_vote = None;
-        let mut wait_end = self.fanout.deadline;
-        if !spare.is_empty() {
+        let mut timer = core.timers.at(if spare.is_empty() {
+            self.fanout.deadline
+        } else {
             // Half, so that a statement with several rounds still ends within about one hedge delay.
             let delay = self.voters.target.hedge_delay(core, asked, HedgedOperation::Write) / 2;
-            wait_end = sent.after(delay.min(self.fanout.deadline.since(sent) / 4));
-        }
+            sent.after(delay.min(self.fanout.deadline.since(sent) / 4))
+        });
 
         // One preemption ends the round: the remaining voters may be down.
         while !self.phase.has_succeeded(self.voters)
@@ -246,12 +236,12 @@ impl<'a> PaxosRound<'a> {
                     }
                     has_failed
                 }
-                () = timer.wait_until(&*core.runtime, wait_end) => if spare.is_empty() { return } else { true },
+                () = &mut timer => if spare.is_empty() { return } else { true },
             };
 
             if needs_spare && !spare.is_empty() {
                 self.fanout.send(std::mem::take(&mut spare), self.request, core.runtime.mono());
-                wait_end = self.fanout.deadline;
+                timer = core.timers.at(self.fanout.deadline);
             }
         }
     }

@@ -28,7 +28,7 @@ use dunlin_ring::Fence;
 use dunlin_transport::Lane;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::paxos::PaxosScope;
-use dunlin_types::runtime::{BoxFuture, boxed, boxed_in_place, timeout};
+use dunlin_types::runtime::{BoxFuture, boxed, boxed_in_place};
 use dunlin_types::{ClusterError, Consistency, ErrorCode, HostId, MonoTime};
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -92,19 +92,19 @@ impl Proposer {
     /// and otherwise for [`BUSY_HEDGE_DELAYS`] times as long. Never waits beyond `limit`.
     async fn await_failover(&self, view: &Arc<View>, host: HostId, delay: Duration, limit: Duration) {
         let core = &self.core;
-        let started = core.runtime.mono();
+        let mut now = core.runtime.mono();
         let longest = delay.saturating_mul(BUSY_HEDGE_DELAYS).min(limit);
         // A slow proposer is chosen only if the others are no better.
-        let was_slow = core.is_slow(view, host, started);
+        let was_slow = core.is_slow(view, host, now);
 
         let mut waited = Duration::ZERO;
         while waited < longest {
             // Steps are added up instead of reading the clock, so that a pause of this node is not blamed on the peer.
             let step = (delay / 2).min(longest - waited);
-            core.runtime.sleep(step).await;
+            core.timers.at(now.after(step)).await;
             waited += step;
 
-            let now = core.runtime.mono();
+            now = core.runtime.mono();
             let peer = view.peers.get(&host).filter(|_| host != view.me);
             if waited > step && peer.is_some_and(|peer| !peer.health.has_responded_within(delay, now)) {
                 return core.record_slow(view, host);
@@ -121,10 +121,10 @@ impl Proposer {
     fn choose_proposer(
         &self,
         voters: &PartitionVoters,
+        now: MonoTime,
         is_excluded: impl Fn(&HostId) -> bool,
     ) -> Option<HostId> {
         let RequestTarget { view, replicas, .. } = &voters.target;
-        let now = self.core.runtime.mono();
         let mut order = replicas.live_by(|index, host| {
             let responsiveness = check_responsiveness(&self.core, view, host, now);
             (view.not_serving.contains_key(&host), voters.target.lacks_links(host), responsiveness, index)
@@ -211,10 +211,15 @@ impl Proposer {
         let (submission, result) = Submission::new(request, deadline, trace::current());
         self.enqueue(&submission)?;
 
-        let error = match timeout(&*core.runtime, core.remaining(deadline), result).await {
-            Some(Ok(Ok(outcome))) => return Ok(outcome),
-            Some(Ok(Err(error))) => error,
-            Some(Err(_)) | None => {
+        let result = tokio::select! {
+            biased;
+            result = result => result.ok(),
+            () = core.timers.at(deadline) => None,
+        };
+        let error = match result {
+            Some(Ok(outcome)) => return Ok(outcome),
+            Some(Err(error)) => error,
+            None => {
                 let message = format!(
                     "the proposer on {} did not get a majority in time: replicas are slow or unreachable",
                     core.views.peek().name_of(core.me())
@@ -272,12 +277,13 @@ impl ProposalAttempts<'_> {
 
         loop {
             let voters = renewed.as_deref().unwrap_or(first);
-            let is_late = self.is_late();
+            let started = core.runtime.mono();
+            let is_late = self.is_late(started);
             let is_excluded =
                 |host: &HostId| is_late || self.running.contains(host) || self.failed.contains(host);
-            let next = proposer.choose_proposer(voters, is_excluded);
+            let next = proposer.choose_proposer(voters, started, is_excluded);
             match next {
-                Some(host) => self.start(voters, host),
+                Some(host) => self.start(voters, host, started),
                 None if self.running.is_empty() && (is_late || self.is_retry_useless()) => {
                     return Err(self.last_error.take().unwrap_or_else(|| not_started(voters, is_late)));
                 }
@@ -286,7 +292,6 @@ impl ProposalAttempts<'_> {
 
             let view = &voters.target.view;
             let deadline = self.deadline;
-            let started = core.runtime.mono();
             // Each further attempt gets longer, because it competes with those before it.
             let attempts = u32::try_from(self.running.len()).unwrap_or(u32::MAX);
             let delay_of = |host| core.hedge_delay(view, host, operation_of(&first.scope));
@@ -324,7 +329,7 @@ impl ProposalAttempts<'_> {
         }
     }
 
-    fn start(&mut self, voters: &PartitionVoters, host: HostId) {
+    fn start(&mut self, voters: &PartitionVoters, host: HostId, started: MonoTime) {
         let proposer = self.proposer;
         let request = Arc::clone(&self.request);
         let deadline = self.deadline;
@@ -337,8 +342,7 @@ impl ProposalAttempts<'_> {
 
         let peer = Arc::clone(&voters.target.view.peers[&host]);
         self.running.push(host);
-        self.calls.push(boxed(async move {
-            let started = core.runtime.mono();
+        self.calls.push(boxed_in_place(move || async move {
             let result = if host == core.me() {
                 proposer.submit(request, deadline).await
             } else {
@@ -370,8 +374,8 @@ impl ProposalAttempts<'_> {
     }
 
     /// Returns whether no attempt may start. A retry at the last moment would only make the outcome unknown.
-    fn is_late(&self) -> bool {
-        let left = self.proposer.core.remaining(self.deadline);
+    fn is_late(&self, now: MonoTime) -> bool {
+        let left = self.deadline.since(now);
         let has_timed_out =
             self.last_error.as_ref().is_some_and(|error| error.code == ErrorCode::WriteTimeout);
         left.is_zero() || (left <= RETRY_PAUSE && has_timed_out && !self.is_unknown)
