@@ -5,7 +5,7 @@
 
 use crate::core::ReplicationCore;
 use crate::message::paxos::{PaxosAction, PaxosRequest, PaxosResponse};
-use crate::message::{ReplicaRequest, ReplicaResponse};
+use crate::message::{ReplicaResponse, RequestRef};
 use crate::quorum::calls::{Call, CallResult};
 use crate::replica::store::StoreError;
 use crate::view::View;
@@ -19,7 +19,7 @@ impl Call for PaxosRequest {
     type Local = Ready<CallResult<PaxosResponse>>;
 
     fn encode(&self, view: &View) -> Bytes {
-        view.encode(ReplicaRequest::Paxos(Box::new(self.clone())))
+        RequestRef::Paxos(self).encode(view.me, view.fence)
     }
 
     fn decode(response: ReplicaResponse) -> Option<PaxosResponse> {

@@ -3,7 +3,8 @@
 //! 1. Under the token's mutex it reads the state, applies the committed changes, and then stores the vote,
 //!    unless the step only commits. A crash or an error in between leaves committed changes without a vote, as a hint
 //!    would.
-//! 2. It waits once for the commit log, unless the step only closes its ballot.
+//! 2. It waits once for the commit log, unless the step only closes its ballot. Proposals without reads that arrive
+//!    together share that wait.
 //! 3. It reads rows and receipts. They include what every proposal that it accepted earlier has committed. They
 //!    may include changes of a higher ballot, but then no quorum accepts what is proposed from them.
 //! 4. It checks the layout and lost ranges again: a new owner may have streamed the register before the vote.
@@ -14,24 +15,25 @@
 use dunlin_paxos::acceptor::{Preempted, accept, is_stored, may_be_lost, prepare};
 use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::load::backpressure::{await_turn, turn_deadline};
-use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::paxos::{
     CLOSING_BATCH_MAX, PaxosAction, PaxosRequest, PaxosResponse, PaxosVote,
 };
-use dunlin_replication::paxos_table::{ballot_floor, check_may_vote};
+use dunlin_replication::message::{ReplicaRejection, ReplicaResponse};
+use dunlin_replication::paxos_table::ballot_floor;
 use dunlin_replication::replica::Replica;
-use dunlin_replication::replica::checks::{check_read, check_write, is_witness};
-use dunlin_replication::replica::store::{DurabilityFuture, StoreError, TokenRecords};
+use dunlin_replication::replica::started::StartedRequest;
+use dunlin_replication::replica::store::{DurabilityFuture, StoreError, StoreFuture, TokenRecords};
+use dunlin_replication::replica::vote::{AppliedVote, VoteAdmission};
 use dunlin_replication::trace::local_span;
+use dunlin_replication::view::View;
 use dunlin_ring::Fence;
 use dunlin_types::paxos::{Ballot, ReceiptId};
-use dunlin_types::record::raw::{RecordView, check};
-use dunlin_types::record::{PaxosRecord, RawChanges, Receipt};
-use dunlin_types::runtime::{MaybeReady, boxed, timeout};
-use dunlin_types::{
-    CheckedRecord, Durability, HostId, KeyRef, Micros, MonoTime, NotReadyReason, Record, TableId,
-};
+use dunlin_types::record::raw::check;
+use dunlin_types::record::{PaxosRecord, Receipt};
+use dunlin_types::runtime::{MaybeReady, boxed, boxed_in_place, timeout};
+use dunlin_types::{CheckedRecord, Durability, HostId, KeyRef, Micros, MonoTime, Record, TableId};
 use futures::future::try_join_all;
+use std::time::Duration;
 
 /// Maximum number of receipts for which one step waits for the disk at a time.
 const CONCURRENT_LOOKUPS_MAX: usize = 16;
@@ -40,53 +42,95 @@ const CONCURRENT_LOOKUPS_MAX: usize = 16;
 pub(crate) struct AcceptorStep<'a> {
     core: &'a ReplicationCore,
     request: &'a PaxosRequest,
-    sender: (HostId, Fence),
-    deadline: MonoTime,
-    /// This node's layouts when the request was admitted.
-    admitted: Fence,
-    /// Whether this node is a witness whose state, rows and receipts must not be used.
-    is_withheld: bool,
+    admission: VoteAdmission,
     vote: Result<PaxosVote, Preempted>,
     /// `None` for a read.
     durable: Option<DurabilityFuture>,
 }
 
-/// Executes the request of a proposer or a serial read, which waits until `deadline`. The caller has checked that this
-/// node is ready.
+/// The turns of a change in its table and in the Paxos table, of which at least one must be awaited.
+pub(crate) type Turns = [Option<StoreFuture<()>>; 2];
+
+/// Starts the request of another node, which waits for at most `timeout`. `view` must be the current one.
 ///
-/// # Errors
-///
-/// Fails if the request is malformed or outdated, this replica may not vote on the token, or the store fails or is too
-/// slow. The vote may have been stored nevertheless.
-pub async fn serve(
+/// The request is rejected if it is malformed or outdated, this replica may not vote on the token, or the store fails or
+/// is too slow. The vote may have been stored nevertheless.
+pub fn start(
+    replica: &Replica,
+    view: &View,
+    sender: (HostId, Fence),
+    request: PaxosRequest,
+    timeout: Duration,
+) -> StartedRequest {
+    try_start(replica, view, sender, request, timeout)
+        .unwrap_or_else(|rejection| StartedRequest::Ended(replica.response_of(Err(rejection))))
+}
+
+#[inline]
+fn try_start(
+    replica: &Replica,
+    view: &View,
+    sender: (HostId, Fence),
+    request: PaxosRequest,
+    timeout: Duration,
+) -> Result<StartedRequest, ReplicaRejection> {
+    let core = replica.coordinator().core();
+    replica.check_voting(sender.1, request.at.table, request.at.token)?;
+
+    let mut turns = None;
+    if let PaxosAction::Accept { proposal, is_recovery } = &request.action {
+        // Only new changes wait. A delay of the other steps would hold up serial reads, and what is already decided.
+        let bytes = proposal.summary().accepted.pending.rows.len();
+        if bytes > 0 && !is_recovery {
+            turns = take_turns(core, request.at.table, bytes);
+        }
+        if turns.is_none() && request.reads.is_empty() {
+            let mut step = AcceptorStep::new(core, view, sender, &request)?;
+            if step.try_vote()? {
+                let vote = AppliedVote { admission: step.admission, preempted_by: step.preempted_by() };
+                let durable = step.durable.expect("invariant P2: every vote waits for the commit log");
+                return Ok(replica.continue_vote(durable, vote));
+            }
+        }
+    }
+
+    // The step waits for more than the commit log, and must not delay the others.
+    let deadline = core.runtime.mono().after(timeout);
+    let replica = replica.clone();
+    Ok(StartedRequest::Waiting(boxed_in_place(|| async move {
+        let vote = vote_alone(replica.coordinator().core(), sender, &request, turns, deadline).await;
+        replica.response_of(vote.map(|vote| ReplicaResponse::Paxos(Box::new(vote))))
+    })))
+}
+
+async fn vote_alone(
     core: &ReplicationCore,
     sender: (HostId, Fence),
     request: &PaxosRequest,
+    turns: Option<Turns>,
     deadline: MonoTime,
 ) -> Result<PaxosResponse, ReplicaRejection> {
-    // Only new changes wait. A delay of the other steps would hold up serial reads, and what is already decided.
-    if let PaxosAction::Accept { proposal, is_recovery: false } = &request.action {
-        let bytes = proposal.summary().accepted.pending.rows.len();
-        if bytes > 0 {
-            await_turns(core, request.at.table, bytes, deadline).await?;
-        }
+    if let Some(turns) = turns {
+        boxed(await_turns(core, turns, deadline)).await?;
     }
-    begin_step(core, sender, request, deadline).await?.finish().await
+    begin_step(core, sender, request, deadline).await?.finish(deadline).await
 }
 
-/// Waits while this replica delays a change of `bytes`, which is written to the table and to its Paxos state.
+/// Takes the turns of a change of `bytes`, which is written to the table and to its Paxos state. Returns `None` unless
+/// this replica delays it.
+pub(crate) fn take_turns(core: &ReplicationCore, table: TableId, bytes: usize) -> Option<Turns> {
+    let turns = [table, table.paxos()].map(|table| core.local.store.delay_write(table, bytes));
+    turns.iter().any(Option::is_some).then_some(turns)
+}
+
+/// Waits for the turns of a change that must be applied by `deadline`.
 pub(crate) async fn await_turns(
     core: &ReplicationCore,
-    table: TableId,
-    bytes: usize,
+    turns: Turns,
     deadline: MonoTime,
 ) -> Result<(), StoreError> {
-    let turns = [table, table.paxos()].map(|table| core.local.store.delay_write(table, bytes));
-    if turns.iter().any(Option::is_some) {
-        let until = turn_deadline(core, deadline);
-        boxed(try_join_all(turns.into_iter().flatten().map(|turn| await_turn(core, turn, until)))).await?;
-    }
-    Ok(())
+    let until = turn_deadline(core, deadline);
+    try_join_all(turns.into_iter().flatten().map(|turn| await_turn(core, turn, until))).await.map(drop)
 }
 
 /// Executes the steps that close ballots of another node's proposers, without waiting for the commit log. A step that
@@ -126,147 +170,178 @@ pub(crate) async fn begin_step<'a>(
     request: &'a PaxosRequest,
     deadline: MonoTime,
 ) -> Result<AcceptorStep<'a>, ReplicaRejection> {
-    // Invariant L8: a lone node may have been rolled back, and have forgotten its votes.
-    if core.views.peek().is_lone {
-        return Err(ReplicaRejection::NotServing(NotReadyReason::Starting));
-    }
-
-    let admitted = admit(core, sender, request)?;
-    let is_withheld = must_withhold(core, sender.1, request)?;
-    let vote = Ok(PaxosVote::default());
-    let mut step =
-        AcceptorStep { core, request, sender, deadline, admitted, is_withheld, vote, durable: None };
-
-    let promise;
-    let (record, durability) = match &request.action {
-        PaxosAction::Read => return Ok(step),
-        PaxosAction::Prepare(ballot) => {
-            promise = PaxosRecord::promise(*ballot);
-            (&promise, Durability::Synced)
-        }
-        PaxosAction::Accept { proposal, is_recovery } => {
-            (proposal, admit_proposal(core, proposal, *is_recovery)?)
-        }
-    };
-
+    let mut step = AcceptorStep::new(core, &core.views.peek(), sender, request)?;
     // The vote cannot wait for the disk under the token's mutex, so a register that is not in memory is pinned first.
-    let key = request.register.state();
-    let at = KeyRef::new(request.at.table.paxos(), request.at.token, &key);
     let mut _pin = None;
-    loop {
-        core.runtime.preemption_point("paxos_vote");
-        match core.local.store.with_token(at.token, &mut |records| step.vote(records, at, record), durability)
-        {
-            Ok(durable) => {
-                step.durable = Some(local_span("commit log write", || durable));
-                return Ok(step);
-            }
-            Err(StoreError::NotInMemory) => {}
-            Err(error) => return Err(error.into()),
-        }
-
+    while !step.try_vote()? {
+        let key = request.register.state();
+        let at = KeyRef::new(request.at.table.paxos(), request.at.token, &key);
         _pin = Some(before_deadline(core, deadline, core.local.pin(at)).await?);
         // Invariant P8: purging relies on no write being applied long after it was sent.
         if core.remaining(deadline).is_zero() {
             return Err(StoreError::Overloaded.into());
         }
-        step.admit_again()?;
+        step.admission.renew(core, &core.views.peek())?;
     }
+    Ok(step)
 }
 
-/// Checks a request as both a write and a read, and returns the layouts by which it did.
-fn admit(
-    core: &ReplicationCore,
-    sender: (HostId, Fence),
-    PaxosRequest { at, reads, .. }: &PaxosRequest,
-) -> Result<Fence, ReplicaRejection> {
-    if !reads.is_valid() {
-        return Err(ReplicaRejection::Malformed);
-    }
-    let view = core.views.peek();
-    check_write(core, &view, sender, at.table.paxos(), at.token)?;
-    check_read(core, &view, sender, at.table, &[at.token])?;
-    Ok(view.fence)
+/// A proposal whose changes can be applied.
+struct CheckedProposal<'a> {
+    record: &'a PaxosRecord,
+    committed_rows: Option<CheckedRecord<'a>>,
+    committed_receipts: Option<CheckedRecord<'a>>,
+    /// Earliest write time in the committed and pending rows.
+    written_min: Option<Micros>,
+    durability: Durability,
 }
 
-/// Returns whether this node votes without its data. Fails if it may not serve that, unless it is a witness in a newer
-/// layout. An older one may still serve reads elsewhere.
-fn must_withhold(
-    core: &ReplicationCore,
-    sender: Fence,
-    PaxosRequest { at, .. }: &PaxosRequest,
-) -> Result<bool, ReplicaRejection> {
-    let Err(error) = check_may_vote(core, at.table, at.token) else { return Ok(false) };
-    let view = core.views.peek();
-    let is_new_witness =
-        sender.read < view.fence.newest.version && is_witness(&view, sender, at.table, at.token);
-    if is_new_witness { Ok(true) } else { Err(error.into()) }
-}
-
-/// Checks and observes a proposal's changes, and returns the durability of the vote.
-fn admit_proposal(
-    core: &ReplicationCore,
-    record: &PaxosRecord,
-    is_recovery: bool,
-) -> Result<Durability, ReplicaRejection> {
-    let proposal = record.summary().accepted;
-    // Once accepted, a change that cannot be applied would block the partition.
-    for pending in [proposal.pending.rows, proposal.pending.receipts] {
-        if !pending.is_empty() && check(pending).is_err() {
+impl<'a> CheckedProposal<'a> {
+    /// Checks and observes a proposal's changes.
+    #[inline]
+    fn new(
+        core: &ReplicationCore,
+        record: &'a PaxosRecord,
+        is_recovery: bool,
+    ) -> Result<CheckedProposal<'a>, ReplicaRejection> {
+        let proposal = record.summary().accepted;
+        let parse = |bytes: &'a [u8]| match bytes {
+            [] => Ok(None),
+            _ => CheckedRecord::parse(bytes).map(Some).map_err(|_| ReplicaRejection::Malformed),
+        };
+        let committed_rows = parse(proposal.committed.rows)?;
+        let committed_receipts = parse(proposal.committed.receipts)?;
+        // Once accepted, a change that cannot be applied would block the partition.
+        let pending_rows = parse(proposal.pending.rows)?;
+        if !proposal.pending.receipts.is_empty() && check(proposal.pending.receipts).is_err() {
             return Err(ReplicaRejection::Malformed);
         }
-    }
 
-    for changes in [proposal.committed, proposal.pending] {
-        let Ok(rows) = RecordView::parse(changes.rows) else { continue };
-        // Rows without a receipt are read repairs.
-        if !is_recovery && !changes.receipts.is_empty() {
-            core.local.check_space_for(&rows)?;
+        let mut written_min: Option<Micros> = None;
+        for (rows, changes) in [(&committed_rows, &proposal.committed), (&pending_rows, &proposal.pending)] {
+            let Some(rows) = rows.as_ref().map(CheckedRecord::view) else { continue };
+            // Rows without a receipt are read repairs.
+            if !is_recovery && !changes.receipts.is_empty() {
+                core.local.check_space_for(rows)?;
+            }
+            core.local.observe(rows);
+            written_min = Some(written_min.map_or(rows.written_min, |other| other.min(rows.written_min)));
         }
-        core.local.observe(&rows);
+        let durability = if may_be_lost(&proposal) { Durability::Buffered } else { Durability::Synced };
+        Ok(CheckedProposal { record, committed_rows, committed_receipts, written_min, durability })
     }
-    Ok(if may_be_lost(&proposal) { Durability::Buffered } else { Durability::Synced })
 }
 
-impl AcceptorStep<'_> {
-    /// Decides the vote under the token's mutex and, if it is granted and must be stored, merges `record` into the
-    /// state `at`.
-    fn vote(
+impl<'a> AcceptorStep<'a> {
+    /// Admits a request. `view` must be the current one.
+    #[inline]
+    fn new(
+        core: &'a ReplicationCore,
+        view: &View,
+        sender: (HostId, Fence),
+        request: &'a PaxosRequest,
+    ) -> Result<AcceptorStep<'a>, ReplicaRejection> {
+        let admission = VoteAdmission::new(core, view, sender, request)?;
+        Ok(AcceptorStep { core, request, admission, vote: Ok(PaxosVote::default()), durable: None })
+    }
+
+    /// Votes under the token's mutex. Returns `false`, and has written nothing, if the register is not in memory.
+    fn try_vote(&mut self) -> Result<bool, ReplicaRejection> {
+        let AcceptorStep { core, request, .. } = *self;
+        let key = request.register.state();
+        let at = KeyRef::new(request.at.table.paxos(), request.at.token, &key);
+        let store = &core.local.store;
+        let voted = match &request.action {
+            PaxosAction::Read => return Ok(true),
+            PaxosAction::Prepare(ballot) => {
+                core.runtime.preemption_point("paxos_vote");
+                store.with_token(
+                    at.token,
+                    &mut |records| self.promise(records, at, *ballot),
+                    Durability::Synced,
+                )
+            }
+            PaxosAction::Accept { proposal, is_recovery } => {
+                let proposal = CheckedProposal::new(core, proposal, *is_recovery)?;
+                core.runtime.preemption_point("paxos_vote");
+                store.with_token(
+                    at.token,
+                    &mut |records| self.accept(records, at, &proposal),
+                    proposal.durability,
+                )
+            }
+        };
+        match voted {
+            Ok(durable) => self.durable = Some(local_span("commit log write", || durable)),
+            Err(StoreError::NotInMemory) => return Ok(false),
+            Err(error) => return Err(error.into()),
+        }
+        Ok(true)
+    }
+
+    /// Returns the state `at`, and the ballot floor.
+    #[inline]
+    fn read_state(
+        &self,
+        records: &dyn TokenRecords,
+        at: KeyRef<'_>,
+    ) -> Result<(PaxosRecord, Micros), StoreError> {
+        let stored = if self.admission.is_withheld() { None } else { records.get(at.table, at.key)? };
+        // Invariant P7: read after the state, because the floor is raised before a state is purged.
+        Ok((state_of(stored)?, ballot_floor(self.core, self.request.at.table, at.token)))
+    }
+
+    /// Decides the vote on a ballot and, if it is granted, merges the promise into the state `at`.
+    fn promise(
         &mut self,
         records: &mut dyn TokenRecords,
         at: KeyRef<'_>,
-        record: &PaxosRecord,
+        ballot: Ballot,
     ) -> Result<(), StoreError> {
-        let stored = state_of(if self.is_withheld { None } else { records.get(at.table, at.key)? })?;
-        // Invariant P7: read after the state, because the floor is raised before a state is purged.
-        let floor = ballot_floor(self.core, self.request.at.table, at.token);
+        let (stored, floor) = self.read_state(records, at)?;
+        let mut state = stored.summary();
+        let earlier_promise = state.promised;
+        let promised = prepare(&mut state, ballot, floor);
+        self.vote = promised.map(|()| PaxosVote { state: stored, ..PaxosVote::default() });
+        if promised.is_err() {
+            return Ok(());
+        }
+
+        assert!(ballot > earlier_promise, "no ballot is promised twice");
+        assert!(ballot.round > floor.0, "invariant P7: no ballot up to the floor is promised");
+        records.merge(at.table, at.key, &PaxosRecord::promise(ballot).checked())
+    }
+
+    /// Applies the committed changes of a proposal, and decides the vote on it. If that is granted and must be stored,
+    /// merges the proposal into the state `at`.
+    fn accept(
+        &mut self,
+        records: &mut dyn TokenRecords,
+        at: KeyRef<'_>,
+        checked: &CheckedProposal<'_>,
+    ) -> Result<(), StoreError> {
+        let (stored, floor) = self.read_state(records, at)?;
         let mut state = stored.summary();
         let earlier_promise = state.promised;
 
-        if let PaxosAction::Prepare(ballot) = self.request.action {
-            let promised = prepare(&mut state, ballot, floor);
-            assert!(promised.is_err() || ballot > earlier_promise, "no ballot is promised twice");
-            assert!(
-                promised.is_err() || ballot.round > floor.0,
-                "invariant P7: no ballot up to the floor is promised"
-            );
-            self.vote = promised.map(|()| PaxosVote { state: stored, ..PaxosVote::default() });
-            return if promised.is_ok() {
-                records.merge(at.table, at.key, &record.checked())
-            } else {
-                Ok(())
-            };
+        // Invariant P1: only committed changes are applied, never pending ones. The rows come first, because a receipt
+        // says that they were written.
+        if let Some(rows) = &checked.committed_rows {
+            records.merge(self.request.at.table, self.request.at.key.as_bytes(), rows)?;
+        }
+        if let Some(receipts) = &checked.committed_receipts {
+            records.merge(at.table, &self.request.receipts.prefix(), receipts)?;
         }
 
-        let proposal = record.summary().accepted;
-        // Invariant P1: only committed changes are applied, never pending ones.
-        self.apply(records, proposal.committed)?;
+        let proposal = checked.record.summary().accepted;
         let rank = proposal.rank();
         let is_highest = rank >= state.accepted.rank();
         let must_store = is_stored(&proposal);
-        self.vote = accept(&mut state, proposal, floor).map(|()| PaxosVote::default());
-
-        if self.vote.is_ok() && must_store {
+        let oldest_change =
+            proposal.has_changes().then(|| checked.written_min.unwrap_or(Micros(proposal.ballot.round)));
+        if let Err(preempted) = accept(&mut state, proposal, floor) {
+            self.vote = Err(preempted);
+        } else if must_store {
             assert!(state.promised >= earlier_promise, "no proposal below a promise is accepted");
             assert!(state.promised.round > floor.0, "invariant P7: no proposal up to the floor is accepted");
             assert!(
@@ -274,33 +349,13 @@ impl AcceptorStep<'_> {
                 "invariant P7: a superseded proposal does not replace its successor"
             );
             // Written even if it changes nothing, because the stored state may not be durable yet.
-            records.merge(at.table, at.key, &record.checked())?;
+            records.merge(at.table, at.key, &checked.record.checked())?;
             if is_highest {
                 // Invariant P8: purging learns of the changes before the vote is sent.
-                self.core.unfinished.note(at, record.oldest_change());
+                debug_assert_eq!(oldest_change, checked.record.oldest_change());
+                self.core.unfinished.note(at, oldest_change);
             }
         }
-        Ok(())
-    }
-
-    /// Applies committed changes. The rows come first, because a receipt says that they were written.
-    fn apply(&self, records: &mut dyn TokenRecords, changes: RawChanges<'_>) -> Result<(), StoreError> {
-        let PaxosRequest { at, receipts, .. } = self.request;
-        if !changes.rows.is_empty() {
-            records.merge(at.table, at.key.as_bytes(), &CheckedRecord::parse(changes.rows)?)?;
-        }
-        if !changes.receipts.is_empty() {
-            records.merge(at.table.paxos(), &receipts.prefix(), &CheckedRecord::parse(changes.receipts)?)?;
-        }
-        Ok(())
-    }
-
-    fn admit_again(&mut self) -> Result<(), ReplicaRejection> {
-        let AcceptorStep { core, request, sender, admitted, .. } = *self;
-        if core.views.peek().fence != admitted {
-            admit(core, sender, request)?;
-        }
-        self.is_withheld |= must_withhold(core, sender.1, request)?;
         Ok(())
     }
 
@@ -315,14 +370,14 @@ impl AcceptorStep<'_> {
     ///
     /// Fails if durability cannot be confirmed, a read fails or misses the deadline, or the request would no
     /// longer be admitted. The vote remains stored, but must not be counted.
-    pub async fn finish(&mut self) -> Result<PaxosResponse, ReplicaRejection> {
-        self.complete_vote().await?;
+    pub async fn finish(&mut self, deadline: MonoTime) -> Result<PaxosResponse, ReplicaRejection> {
+        self.complete_vote(deadline).await?;
         // Invariant P2: the layouts and lost ranges must still allow the vote.
-        self.admit_again()?;
+        self.admission.renew(self.core, &self.core.views.peek())?;
 
         Ok(match &mut self.vote {
             Err(Preempted(by)) => PaxosResponse::Preempted(*by),
-            Ok(_) if self.is_withheld => {
+            Ok(_) if self.admission.is_withheld() => {
                 let rows = self.request.reads.rows.iter().map(|_| None).collect();
                 PaxosResponse::Granted(PaxosVote { rows, ..PaxosVote::default() })
             }
@@ -330,15 +385,15 @@ impl AcceptorStep<'_> {
         })
     }
 
-    async fn complete_vote(&mut self) -> Result<(), StoreError> {
-        let reader = AcceptorReader { core: self.core, request: self.request, deadline: self.deadline };
+    async fn complete_vote(&mut self, deadline: MonoTime) -> Result<(), StoreError> {
+        let reader = AcceptorReader { core: self.core, request: self.request, deadline };
         assert!(
             self.durable.is_none() == matches!(self.request.action, PaxosAction::Read),
             "invariant P2: every vote waits for the commit log"
         );
 
         let Some(durable) = self.durable.take() else {
-            if !self.is_withheld {
+            if !self.admission.is_withheld() {
                 self.vote = reader.snapshot().await?;
             }
             return Ok(());
@@ -346,7 +401,9 @@ impl AcceptorStep<'_> {
 
         durable.await?;
         match &mut self.vote {
-            Ok(vote) if !self.is_withheld => reader.fill(vote).await,
+            Ok(vote) if !self.admission.is_withheld() && !self.request.reads.is_empty() => {
+                reader.fill(vote).await
+            }
             _ => Ok(()),
         }
     }

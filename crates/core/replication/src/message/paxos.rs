@@ -61,6 +61,12 @@ impl PaxosReads {
     /// Maximum number of receipts in a request.
     pub const RECEIPTS_MAX: usize = 1024;
 
+    /// Returns whether nothing is read.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.rows.is_empty() && self.receipts.is_empty() && !self.written
+    }
+
     /// Returns whether the reads are well-formed and within the limits.
     pub fn is_valid(&self) -> bool {
         self.rows.len() <= PaxosReads::SLICES_MAX

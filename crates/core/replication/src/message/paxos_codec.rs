@@ -1,5 +1,5 @@
-//! The encoding of an acceptor's requests and responses, each as one byte string in its message. A statement needs ten
-//! of them, and serde would handle their hashes and ids byte by byte.
+//! The fixed layout of an acceptor's requests and responses. A statement needs ten of them, and serde would handle their
+//! hashes and ids byte by byte. Within another message, each is one byte string.
 //!
 //! Numbers are varints unless their size is given, and *bytes* have their length before them.
 //!
@@ -12,7 +12,11 @@
 //! | vote | state *bytes*, empty for the default; number of rows, each `0`, or `1` and *bytes*; receipts in the stable encoding; write time |
 
 use super::paxos::{PaxosAction, PaxosReads, PaxosRequest, PaxosResponse, PaxosVote};
-use dunlin_types::codec::{ByteReader, DecodeError, put_bytes, put_varint, share_input, stable};
+use bytes::Bytes;
+use dunlin_transport::codec::reserve_field;
+use dunlin_types::codec::{
+    ByteReader, DecodeError, put_bytes, put_varint, share_input, share_or_copy, stable,
+};
 use dunlin_types::paxos::{Ballot, ReceiptId, RegisterKey};
 use dunlin_types::record::PaxosRecord;
 use dunlin_types::{Key, KeyAddress, Micros, RecordBytes, TableId, Token};
@@ -24,14 +28,15 @@ use std::fmt;
 const OTHER_RECEIPTS: u8 = 1;
 /// Flag for [`PaxosReads::written`].
 const READS_WRITTEN: u8 = 2;
-/// Capacity in bytes that an encoding gets beyond its records.
-const SPARE_BYTES: usize = 192;
+/// Initial capacity in bytes for a part of another message, which suffices for a request that closes a ballot.
+const PART_BYTES: usize = 192;
 
-fn encode_request(PaxosRequest { at, register, receipts, action, reads }: &PaxosRequest) -> Vec<u8> {
-    let records = if let PaxosAction::Accept { proposal, .. } = action { proposal.bytes().len() } else { 0 };
-    let mut out = Vec::with_capacity(SPARE_BYTES + records);
+pub(super) fn put_request(
+    out: &mut Vec<u8>,
+    PaxosRequest { at, register, receipts, action, reads }: &PaxosRequest,
+) {
     out.extend_from_slice([at.table.0, at.token.0].map(u64::to_le_bytes).as_flattened());
-    put_bytes(&mut out, at.key.as_bytes());
+    put_bytes(out, at.key.as_bytes());
     out.extend_from_slice(&register.0);
     let flags = if reads.written { READS_WRITTEN } else { 0 };
     if receipts == register {
@@ -48,27 +53,28 @@ fn encode_request(PaxosRequest { at, register, receipts, action, reads }: &Paxos
         }
         PaxosAction::Accept { proposal, is_recovery } => {
             out.push(1 + u8::from(*is_recovery));
-            put_bytes(&mut out, proposal.bytes());
+            reserve_field(out, proposal.bytes().len());
+            put_bytes(out, proposal.bytes());
         }
         PaxosAction::Read => out.push(3),
     }
 
-    put_varint(&mut out, reads.rows.len() as u64);
+    put_varint(out, reads.rows.len() as u64);
     for slice in &reads.rows {
-        stable::append(&mut out, slice);
+        stable::append(out, slice);
     }
-    put_varint(&mut out, reads.receipts.len() as u64);
+    put_varint(out, reads.receipts.len() as u64);
     for id in &reads.receipts {
         out.extend_from_slice(&id.suffix());
     }
-    out
 }
 
-fn decode_request(bytes: &[u8]) -> Result<PaxosRequest, DecodeError> {
-    let mut reader = ByteReader::from_slice(bytes);
+/// Reads a request that ends the input. Its key and proposal reference that.
+#[inline]
+pub(super) fn read_request(mut reader: ByteReader<'_>) -> Result<PaxosRequest, DecodeError> {
     let table = TableId(u64::from_le_bytes(reader.array("table")?));
     let token = Token(u64::from_le_bytes(reader.array("token")?));
-    let key = Key::new(share_input(reader.slice("key")?)).map_err(|_| reader.error("key"))?;
+    let key = Key::new(reader.bytes("key")?).map_err(|_| reader.error("key"))?;
     let register = RegisterKey(reader.array("register")?);
     let flags = reader.u8("flags")?;
     if flags > OTHER_RECEIPTS | READS_WRITTEN {
@@ -80,7 +86,7 @@ fn decode_request(bytes: &[u8]) -> Result<PaxosRequest, DecodeError> {
     let action = match reader.u8("action")? {
         0 => PaxosAction::Prepare(Ballot::from_bytes(reader.array("ballot")?)),
         tag @ (1 | 2) => {
-            let proposal = share_input(reader.slice("proposal")?).try_into()?;
+            let proposal = reader.bytes("proposal")?.try_into()?;
             PaxosAction::Accept { proposal, is_recovery: tag == 2 }
         }
         3 => PaxosAction::Read,
@@ -99,32 +105,38 @@ fn decode_request(bytes: &[u8]) -> Result<PaxosRequest, DecodeError> {
     Ok(PaxosRequest { at: KeyAddress { table, token, key }, register, receipts, action, reads })
 }
 
-fn encode_response(response: &PaxosResponse) -> Vec<u8> {
+pub(super) fn put_response(out: &mut Vec<u8>, response: &PaxosResponse) {
     let PaxosVote { state, rows, receipts, written } = match response {
-        PaxosResponse::Preempted(ballot) => return [&[0][..], &ballot.to_bytes()].concat(),
+        PaxosResponse::Preempted(ballot) => {
+            out.push(0);
+            return out.extend_from_slice(&ballot.to_bytes());
+        }
         PaxosResponse::Granted(vote) => vote,
     };
     let records = state.bytes().len() + rows.iter().flatten().map(RecordBytes::length).sum::<usize>();
-    let mut out = Vec::with_capacity(SPARE_BYTES + records);
+    reserve_field(out, records);
     out.push(1);
-    put_bytes(&mut out, if state.is_default() { &[] } else { state.bytes() });
-    put_varint(&mut out, rows.len() as u64);
+    put_bytes(out, if state.is_default() { &[] } else { state.bytes() });
+    put_varint(out, rows.len() as u64);
     for record in rows {
         out.push(record.is_some().into());
         if let Some(record) = record {
-            put_bytes(&mut out, record.as_slice());
+            put_bytes(out, record.as_slice());
         }
     }
-    stable::append(&mut out, receipts);
-    put_varint(&mut out, written.0);
-    out
+    stable::append(out, receipts);
+    put_varint(out, written.0);
 }
 
-fn decode_response(bytes: &[u8]) -> Result<PaxosResponse, DecodeError> {
-    let mut reader = ByteReader::from_slice(bytes);
+/// Reads a response that ends `message`. Only a large record references that.
+#[inline]
+pub(super) fn read_response(
+    mut reader: ByteReader<'_>,
+    message: &Bytes,
+) -> Result<PaxosResponse, DecodeError> {
     let response = match reader.u8("response")? {
         0 => PaxosResponse::Preempted(Ballot::from_bytes(reader.array("ballot")?)),
-        1 => PaxosResponse::Granted(read_vote(&mut reader)?),
+        1 => PaxosResponse::Granted(read_vote(&mut reader, message)?),
         _ => return Err(reader.error("response")),
     };
     reader.finish("end of response")?;
@@ -132,16 +144,16 @@ fn decode_response(bytes: &[u8]) -> Result<PaxosResponse, DecodeError> {
 }
 
 #[inline]
-fn read_vote(reader: &mut ByteReader<'_>) -> Result<PaxosVote, DecodeError> {
+fn read_vote(reader: &mut ByteReader<'_>, message: &Bytes) -> Result<PaxosVote, DecodeError> {
     let state = match reader.slice("state")? {
         [] => PaxosRecord::default(),
-        state => share_input(state).try_into()?,
+        state => share_or_copy(state, message).try_into()?,
     };
     let mut vote = PaxosVote { state, ..PaxosVote::default() };
     for _ in 0..read_count(reader, PaxosReads::SLICES_MAX, "rows")? {
         vote.rows.push(match reader.u8("rows")? {
             0 => None,
-            1 => Some(RecordBytes::new(share_input(reader.slice("rows")?))),
+            1 => Some(RecordBytes::new(share_or_copy(reader.slice("rows")?, message))),
             _ => return Err(reader.error("rows")),
         });
     }
@@ -154,6 +166,27 @@ fn read_vote(reader: &mut ByteReader<'_>) -> Result<PaxosVote, DecodeError> {
 fn read_count(reader: &mut ByteReader<'_>, most: usize, what: &'static str) -> Result<usize, DecodeError> {
     let count = reader.count(1, what)?;
     if count <= most { Ok(count) } else { Err(reader.error(what)) }
+}
+
+fn encode_request(request: &PaxosRequest) -> Vec<u8> {
+    let mut out = Vec::with_capacity(PART_BYTES);
+    put_request(&mut out, request);
+    out
+}
+
+fn decode_request(bytes: &[u8]) -> Result<PaxosRequest, DecodeError> {
+    read_request(ByteReader::from_slice(bytes))
+}
+
+fn encode_response(response: &PaxosResponse) -> Vec<u8> {
+    let mut out = Vec::with_capacity(PART_BYTES);
+    put_response(&mut out, response);
+    out
+}
+
+fn decode_response(bytes: &[u8]) -> Result<PaxosResponse, DecodeError> {
+    let message = share_input(bytes);
+    read_response(ByteReader::new(&message), &message)
 }
 
 /// Serde visitor that decodes a byte string in the deserialiser's buffer.

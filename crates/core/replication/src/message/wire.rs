@@ -1,7 +1,7 @@
 //! The encoding of requests and responses.
 //!
-//! Most calls merge or read one key. These messages have a fixed layout, which is read in place. All others, and the
-//! optional parts in brackets, are in the [codec]'s encoding. Integers are little-endian.
+//! Most calls merge or read one key, or are a step of [Paxos](super::paxos_codec). These messages have a fixed layout, which is
+//! read in place. All others, and the optional parts in brackets, are in the [codec]'s encoding. Integers are little-endian.
 //!
 //! ```text
 //! request   u8 version | host id | varint newest layout | u64 its digest | varint read layout | u8 kind | content
@@ -10,6 +10,8 @@
 //! response  u8 version | u8 kind | content
 //! ```
 
+use super::paxos::PaxosRequest;
+use super::paxos_codec::{put_request, put_response, read_request, read_response};
 use super::write::{MergeReason, MergeRequest, SiblingWrite, WaitLimit};
 use super::{Envelope, ReadRequest, ReplicaReadKind, ReplicaRequest, ReplicaResponse};
 use bytes::Bytes;
@@ -26,11 +28,13 @@ const OTHER: u8 = 0;
 /// Kinds of request.
 const MERGE: u8 = 1;
 const READ: u8 = 2;
-/// Kinds of response: a merge that was not superseded, a read that found nothing, and one with a record or a digest.
+const PAXOS: u8 = 3;
+/// Kinds of response: a merge that was not superseded, a read that found nothing, one with a record or a digest, and a vote.
 const MERGED: u8 = 1;
 const NO_RECORD: u8 = 2;
 const RECORD: u8 = 3;
 const DIGEST: u8 = 4;
+const VOTE: u8 = 5;
 
 /// Flag of a merge or read whose optional part is present.
 const HAS_OPTIONAL: u8 = 0x80;
@@ -48,6 +52,7 @@ pub(crate) enum RequestRef<'a> {
     Coordinate(&'a SiblingWrite, WaitLimit),
     Merge(&'a MergeRequest),
     Read { at: KeyRef<'a>, wanted: ReplicaReadKind, slice: Option<&'a Slice> },
+    Paxos(&'a PaxosRequest),
     Other(&'a ReplicaRequest),
 }
 
@@ -76,6 +81,10 @@ impl RequestRef<'_> {
                 }
                 RequestRef::Coordinate(write, limit) => {
                     put_other(out, &FirstVariant::Coordinate(write, limit))
+                }
+                RequestRef::Paxos(step) => {
+                    out.push(PAXOS);
+                    put_request(out, step);
                 }
                 RequestRef::Other(request) => put_other(out, request),
             }
@@ -127,6 +136,8 @@ pub enum RequestKind {
     Merge,
     /// A [`ReplicaRequest::Read`].
     Read,
+    /// A [`ReplicaRequest::Paxos`].
+    Paxos,
     /// Any other request.
     Other,
 }
@@ -153,6 +164,7 @@ impl<'a> RequestHead<'a> {
         match self.kind {
             MERGE => RequestKind::Merge,
             READ => RequestKind::Read,
+            PAXOS => RequestKind::Paxos,
             _ => RequestKind::Other,
         }
     }
@@ -188,6 +200,16 @@ impl<'a> RequestHead<'a> {
         Ok(ReadRequest { at, wanted, slice: self.optional(flags)? })
     }
 
+    /// Decodes the content of a [`RequestKind::Paxos`]. Its key and proposal reference the message.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it is malformed.
+    #[inline]
+    pub fn into_paxos(self) -> Result<PaxosRequest, CodecError> {
+        Ok(read_request(self.content)?)
+    }
+
     #[inline]
     fn address(&mut self) -> Result<KeyAddress, CodecError> {
         let table = TableId(u64::from_le_bytes(self.content.array("table")?));
@@ -215,6 +237,7 @@ impl Envelope {
             ReplicaRequest::Read(ReadRequest { at, wanted, slice }) => {
                 RequestRef::Read { at: at.borrowed(), wanted: *wanted, slice: slice.as_ref() }
             }
+            ReplicaRequest::Paxos(step) => RequestRef::Paxos(step),
             other => RequestRef::Other(other),
         };
         request.encode(self.from, self.fence)
@@ -231,6 +254,7 @@ impl Envelope {
         let request = match head.kind {
             MERGE => ReplicaRequest::Merge(head.into_merge()?),
             READ => ReplicaRequest::Read(head.into_read()?),
+            PAXOS => ReplicaRequest::Paxos(Box::new(head.into_paxos()?)),
             OTHER => codec::decode_rest(bytes, &head.content)?,
             _ => return Err(head.content.error("kind").into()),
         };
@@ -253,6 +277,10 @@ impl ReplicaResponse {
             ReplicaResponse::Record(None) => Bytes::from_static(&[VERSION, NO_RECORD]),
             ReplicaResponse::Record(Some(record)) => with_content(RECORD, record.as_slice()),
             ReplicaResponse::Digest(Some(digest)) => with_content(DIGEST, digest),
+            ReplicaResponse::Paxos(vote) => codec::encode_with(|out| {
+                out.push(VOTE);
+                put_response(out, vote);
+            }),
             other => codec::encode_with(|out| put_other(out, other)),
         }
     }
@@ -273,6 +301,7 @@ impl ReplicaResponse {
                 let record = share_or_copy(&bytes[bytes.len() - content.remaining()..], bytes);
                 return Ok(ReplicaResponse::Record(Some(RecordBytes::new(record))));
             }
+            VOTE => return Ok(ReplicaResponse::Paxos(Box::new(read_response(content, bytes)?))),
             OTHER => return codec::decode_rest(bytes, &content),
             _ => return Err(content.error("kind").into()),
         };

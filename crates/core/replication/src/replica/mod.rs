@@ -11,6 +11,7 @@ mod relay;
 pub mod started;
 pub mod store;
 mod store_error;
+pub mod vote;
 
 use crate::coordinator::Coordinator;
 use crate::core::{ReplicationCore, count};
@@ -28,8 +29,9 @@ use crate::readiness::Readiness;
 use crate::replica::checks::{admit_merge, check_read, check_write, is_witness};
 use crate::replica::ingest::OpenIngestions;
 use crate::replica::local::later_write;
-use crate::replica::started::{AppliedMerge, MergeBatch, StartedRequest};
+use crate::replica::started::{AppliedMerge, AppliedWrite, MergeBatch, StartedRequest};
 use crate::replica::store::{DurabilityFuture, StoreError, StoreFuture};
+use crate::replica::vote::AppliedVote;
 use crate::view::View;
 use crate::write::local_update::CoordinateError;
 use bytes::Bytes;
@@ -141,13 +143,26 @@ impl Replica {
             .unwrap_or_else(|why| StartedRequest::Ended(self.reject(why)))
     }
 
+    /// Continues a vote that needs no reads, whose writes are applied.
+    #[inline]
+    pub fn continue_vote(&self, durable: DurabilityFuture, vote: AppliedVote) -> StartedRequest {
+        let vote = AppliedWrite::Vote(vote);
+        match durable {
+            DurabilityFuture::Log(wait) => StartedRequest::Logged(wait, vote),
+            durable => self.waiting(|replica| async move {
+                let durable = durable.await;
+                replica.respond_to(&vote, &durable, &replica.core.views.peek())
+            }),
+        }
+    }
+
     /// Waits for a started request, and returns its response.
     pub async fn finish(&self, started: StartedRequest) -> ReplicaResponse {
         match started {
             StartedRequest::Ended(response) => response,
             StartedRequest::Logged(wait, merge) => {
                 let durable = wait.await;
-                self.acknowledge(&merge, &durable, &self.core.views.peek())
+                self.respond_to(&merge, &durable, &self.core.views.peek())
             }
             StartedRequest::Waiting(response) => response.await,
         }
@@ -157,7 +172,22 @@ impl Replica {
     pub async fn finish_merges(&self, MergeBatch { wait, merges }: MergeBatch) -> CallResponses {
         let durable = wait.await;
         let view = self.core.views.peek();
-        merges.iter().map(|(id, merge)| (*id, self.acknowledge(merge, &durable, &view).encode())).collect()
+        merges.iter().map(|(id, merge)| (*id, self.respond_to(merge, &durable, &view).encode())).collect()
+    }
+
+    /// Returns the response to a write whose wait for the commit log has ended. `view` must have been loaded after that.
+    #[inline]
+    fn respond_to(
+        &self,
+        write: &AppliedWrite,
+        durable: &Result<(), StoreError>,
+        view: &View,
+    ) -> ReplicaResponse {
+        match (write, durable) {
+            (AppliedWrite::Merge(merge), _) => self.acknowledge(merge, durable, view),
+            (AppliedWrite::Vote(vote), Ok(())) => self.response_of(vote.response(&self.core, view)),
+            (AppliedWrite::Vote(_), Err(error)) => self.reject(error.clone().into()),
+        }
     }
 
     /// Returns whether an encoded response is so small that it needs no [reservation](Replica::reserve_response).
@@ -366,7 +396,7 @@ impl Replica {
         Ok(match (merged, stored) {
             (DurabilityFuture::Log(wait), Ok(superseded_by)) => {
                 merge.superseded_by = superseded_by;
-                StartedRequest::Logged(wait, merge)
+                StartedRequest::Logged(wait, AppliedWrite::Merge(merge))
             }
             (merged, stored) => self.finish_alone(merged, MaybeReady::ready(stored), merge),
         })

@@ -1,20 +1,29 @@
-//! Merges and reads that a replica has started.
+//! Merges, reads and votes that a replica has started.
 
 use super::durability::LogWait;
+use super::vote::AppliedVote;
 use crate::message::{IdempotentWrite, ReplicaResponse};
 use dunlin_ring::{Fence, LayoutStamp};
 use dunlin_transport::batch::CallId;
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{Hlc, HostId, Key, TableId, Token};
 
-/// A merge or a read, after the part of it that needs no waiting.
+/// A merge, a read or a step of Paxos, after the part of it that needs no waiting.
 pub enum StartedRequest {
     /// The request has ended.
     Ended(ReplicaResponse),
-    /// A merge that waits only for the commit log. It may share that wait with others, in a [`MergeBatch`].
-    Logged(LogWait, AppliedMerge),
+    /// A merge or a vote that waits only for the commit log. It may share that wait with others, in a [`MergeBatch`].
+    Logged(LogWait, AppliedWrite),
     /// The request waits for something else, such as a read from the disk or its turn to write.
     Waiting(BoxFuture<'static, ReplicaResponse>),
+}
+
+/// A write that is applied, but may not be durable.
+pub enum AppliedWrite {
+    /// A merge of a record.
+    Merge(AppliedMerge),
+    /// A vote, which is a merge of an acceptor's state and of the changes that it commits.
+    Vote(AppliedVote),
 }
 
 /// What the acknowledgement of a merge depends on, apart from its durability.
@@ -33,7 +42,7 @@ pub struct AppliedMerge {
 /// Merges with the same durability that wait for one position of the commit log.
 pub struct MergeBatch {
     pub(super) wait: LogWait,
-    pub(super) merges: Vec<(CallId, AppliedMerge)>,
+    pub(super) merges: Vec<(CallId, AppliedWrite)>,
 }
 
 impl MergeBatch {
@@ -43,7 +52,7 @@ impl MergeBatch {
     ///
     /// Panics if the batch has another durability.
     #[inline]
-    pub fn add(batch: &mut Option<MergeBatch>, id: CallId, wait: LogWait, merge: AppliedMerge) {
+    pub fn add(batch: &mut Option<MergeBatch>, id: CallId, wait: LogWait, merge: AppliedWrite) {
         match batch {
             Some(batch) => {
                 batch.wait.join(wait);

@@ -1,8 +1,8 @@
 //! Serves the requests about records that have arrived together from one peer.
 //!
 //! The sender is checked and the clock is read once for the batch. A read from memory gets its response at once. The
-//! merges are applied in order, and then wait for one position of the commit log. Any other request has a future of its
-//! own, so that it delays none of its neighbours.
+//! merges and the proposals of Paxos are applied in order, and then wait for one position of the commit log. Any other
+//! request has a future of its own, so that it delays none of its neighbours.
 
 use super::dispatcher::Dispatcher;
 use crate::observability::metrics::RequestMetrics;

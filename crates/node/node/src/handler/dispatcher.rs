@@ -45,8 +45,8 @@ pub struct Dispatcher {
 }
 
 impl Dispatcher {
-    /// Starts an encoded merge or read whose table is known. Returns `None` for all other requests, which are
-    /// [decoded](Dispatcher::decode) in a future of their own (invariant E5). `view` must be the current one.
+    /// Starts an encoded merge, read or step of Paxos whose table is known. Returns `None` for all other requests,
+    /// which are [decoded](Dispatcher::decode) in a future of their own (invariant E5). `view` must be the current one.
     #[inline]
     pub(super) fn start(&self, view: &View, body: &Bytes, timeout: Duration) -> Option<StartedRequest> {
         let replica = &self.replica;
@@ -65,7 +65,13 @@ impl Dispatcher {
                     .knows_table(view, read.at.table)
                     .then(|| replica.start_read(view, sender, &read, timeout))
             }
-            RequestKind::Merge | RequestKind::Other => None,
+            RequestKind::Paxos if !self.rejects_writes(timeout) => {
+                let step = head.into_paxos().ok()?;
+                replica
+                    .knows_table(view, step.at.table.paxos())
+                    .then(|| acceptor::start(replica, view, sender, step, timeout))
+            }
+            RequestKind::Merge | RequestKind::Paxos | RequestKind::Other => None,
         }
     }
 
@@ -118,12 +124,10 @@ impl Dispatcher {
         let Dispatcher { core, replica, proposer, watch, repair, repairer, restore, reset, .. } = self;
         let sender = (envelope.from, envelope.fence);
         match envelope.request {
-            ReplicaRequest::Paxos(request) => boxed(async move {
-                replica.check_voting(sender.1, request.at.table, request.at.token)?;
-                let vote =
-                    acceptor::serve(core, sender, &request, core.runtime.mono().after(timeout)).await?;
-                Ok(ReplicaResponse::Paxos(Box::new(vote)))
-            }),
+            ReplicaRequest::Paxos(step) => {
+                let started = acceptor::start(replica, &core.views.peek(), sender, *step, timeout);
+                boxed(replica.finish(started).map(Ok))
+            }
             ReplicaRequest::PaxosClose(steps) => boxed(async move {
                 acceptor::close_ballots(replica, sender, &steps, core.runtime.mono().after(timeout)).await?;
                 Ok(ReplicaResponse::PaxosClosed)

@@ -191,7 +191,7 @@ impl<'a> PaxosRound<'a> {
     /// or is slow.
     async fn collect_votes(&mut self, own_vote: &mut AcceptorStep<'_>, hears_all: bool) {
         let core = &*self.proposer.core;
-        let mut own_vote = std::pin::pin!(own_vote.finish().fuse());
+        let mut own_vote = std::pin::pin!(own_vote.finish(self.fanout.deadline).fuse());
         let sent = core.runtime.mono();
         let mut spare = if hears_all { Mask::EMPTY } else { self.spare_voters(sent) };
         let asked = self.voters.members & !spare;

@@ -7,7 +7,7 @@ use super::Proposer;
 use super::partition::PartitionProposer;
 use super::queue::{Enqueued, QUEUED_MAX, Submission};
 use super::voters::PartitionVoters;
-use crate::acceptor::await_turns;
+use crate::acceptor::{await_turns, take_turns};
 use dunlin_replication::config::RETRY_AFTER_MS;
 use dunlin_replication::core::{CallError, count, decode_response};
 use dunlin_replication::load::hot_keys::KeyAccess;
@@ -203,8 +203,10 @@ impl Proposer {
     async fn submit(self: &Arc<Self>, request: Arc<ProposeRequest>, deadline: MonoTime) -> ProposeResult {
         let core = &*self.core;
         // The proposer's own votes do not wait, so the statement does, while it can still fail with `applied=no`.
-        if let Some(write) = request.operation.write() {
-            let admitted = await_turns(core, request.table, write.statement.len(), deadline).await;
+        if let Some(write) = request.operation.write()
+            && let Some(turns) = take_turns(core, request.table, write.statement.len())
+        {
+            let admitted = boxed(await_turns(core, turns, deadline)).await;
             admitted.map_err(|error| rejection_error(&error.into(), Consistency::Serial))?;
         }
 

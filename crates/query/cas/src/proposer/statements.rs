@@ -4,7 +4,7 @@ use super::Proposer;
 use super::round::vote_in;
 use super::route::BUSY_HEDGE_DELAYS;
 use super::voters::{PartitionVoters, corrupt};
-use crate::acceptor;
+use crate::acceptor::begin_step;
 use crate::request::{CasOutcome, CasReads, CasRequest, SerialRead};
 use dunlin_paxos::is_quiescent;
 use dunlin_replication::coordinator::GetRequest;
@@ -267,7 +267,8 @@ impl Proposer {
 
         let local = async {
             let own = voters.own_index(voters.members)?;
-            Some((own, acceptor::serve(core, (core.me(), target.view.fence), &request, deadline).await.ok()?))
+            let mut step = begin_step(core, (core.me(), target.view.fence), &request, deadline).await.ok()?;
+            Some((own, step.finish(deadline).await.ok()?))
         };
         let mut local = std::pin::pin!(local);
         let mut is_local_done = false;

@@ -67,13 +67,18 @@ fn prepare(round: u64) -> PaxosAction {
 
 /// Sends node 0 a request that reads the row and the receipts, with a timeout of 100 ms.
 async fn send(cluster: &RequestTestCluster, action: PaxosAction) -> StepResult {
+    let reads = PaxosReads { rows: [None].into(), receipts: IDS.into(), written: false };
+    send_with(cluster, action, reads).await
+}
+
+async fn send_with(cluster: &RequestTestCluster, action: PaxosAction, reads: PaxosReads) -> StepResult {
     let node = &cluster.nodes[0];
     let request = ReplicaRequest::Paxos(Box::new(PaxosRequest {
         at: KeyAddress { table: cluster.latest.id, token: Token(1), key: key("k") },
         register: register_key(b"k", &PaxosScope::Global),
         receipts: register_key(b"k", &PaxosScope::Global),
         action,
-        reads: PaxosReads { rows: [None].into(), receipts: IDS.into(), written: false },
+        reads,
     }));
     let sent = Envelope { from: host(1), fence: node.views.load().fence, request }.encode();
     let response = node.handler.dispatch(Envelope::decode(&sent).unwrap(), Duration::from_millis(100)).await;
@@ -213,6 +218,37 @@ fn layout_that_arrives_during_a_disk_read_or_an_fsync_rejects_the_step() {
         let result = interrupted(&cluster, accept(5, 0), change_layout);
         assert!(matches!(result, Err(ReplicaRejection::StaleLayout(_))), "{result:?}");
         assert_eq!(has_voted(&cluster), !is_cold);
+    }
+}
+
+#[test]
+fn proposal_without_reads_waits_for_its_fsync_and_is_checked_again() {
+    type Event = fn(&RequestTestCluster);
+    type Check = fn(&StepResult) -> bool;
+    let change_layout: Event = |cluster| {
+        let next = Arc::new(cluster.layout.next(3, (0..3).map(member).collect(), Vec::new()));
+        cluster.set_layouts(0, &[&cluster.layout, &next], 2);
+    };
+    let lose_data: Event = |cluster| cluster.nodes[0].store.needs_resync.store(true, SeqCst);
+    let cases: [(u64, Event, Check); 4] = [
+        (4, |_| {}, |result| *result == Ok(PaxosResponse::Granted(PaxosVote::default()))),
+        (6, |_| {}, |result| *result == Ok(PaxosResponse::Preempted(ballot(6)))),
+        (4, change_layout, |result| matches!(result, Err(ReplicaRejection::StaleLayout(_)))),
+        (4, lose_data, |result| matches!(result, Err(ReplicaRejection::Corrupt(_)))),
+    ];
+    for (promised, event, is_expected) in cases {
+        let cluster = cluster();
+        granted(&cluster, prepare(promised));
+        cluster.nodes[0].store.sync_ms.store(10, SeqCst);
+        let later = async {
+            cluster.pause(5).await;
+            event(&cluster);
+        };
+        let started = cluster.wall();
+        let (result, ()) =
+            cluster.sim.run(join(send_with(&cluster, accept(5, 1), PaxosReads::default()), later));
+        assert!(is_expected(&result), "{result:?}");
+        assert_eq!((cluster.wall().0 - started.0) / 1000, 10);
     }
 }
 

@@ -91,10 +91,9 @@ pub fn add_proposer(node: &TestClusterNode) -> Arc<Proposer> {
             let core = replica.coordinator().core();
             Ok(match request {
                 ReplicaRequest::Paxos(request) => {
-                    replica.check_voting(fence, request.at.table, request.at.token)?;
-                    let vote =
-                        acceptor::serve(core, (from, fence), &request, core.runtime.mono().after(timeout));
-                    ReplicaResponse::Paxos(Box::new(vote.await?))
+                    let started =
+                        acceptor::start(&replica, &core.views.peek(), (from, fence), *request, timeout);
+                    replica.finish(started).await
                 }
                 ReplicaRequest::PaxosClose(steps) => {
                     let deadline = core.runtime.mono().after(timeout);
