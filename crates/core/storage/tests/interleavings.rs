@@ -4,8 +4,8 @@
 
 #[path = "interleavings/changes.rs"]
 mod changes;
-#[allow(dead_code, reason = "only the memtable uses it")]
-#[path = "../src/codes.rs"]
+#[allow(dead_code, unused_imports, reason = "only the memtable uses it")]
+#[path = "../src/codes/mod.rs"]
 mod codes;
 #[allow(dead_code, reason = "only the memtable uses it")]
 #[path = "../src/cursor.rs"]

@@ -7,17 +7,17 @@ use super::Engine;
 use super::read::lookup;
 use super::state::LsmState;
 use crate::LogPosition;
-use crate::codes::{CodeQuery, CodeSource, RowEstimate};
+use crate::codes::{BlockEstimates, CodeQuery, CodeSource, EstimateQueue};
 use crate::error::EngineError;
 use crate::options::ReadMode;
 use dunlin_types::schema::IndexId;
 use dunlin_types::{TableId, Token, TokenRange};
-use std::collections::BinaryHeap;
 
 /// Number of codes up to which all rows are scored, whatever their estimates.
 const EXACT_CODES_MAX: usize = 512;
-/// Number of estimates from which their rows are scored. That raises the threshold, which most later ones miss.
-const PENDING_MAX: usize = 16 << 10;
+/// Ratio of the size of a memtable to that of the estimates from which their rows are scored. That raises the
+/// threshold, which most later ones miss. The more are compared first, the fewer rows are read.
+const MEMTABLE_TO_PENDING: u64 = 64;
 /// Size of the rows in bytes after which a search gives up, because a scan would be cheaper.
 const SCORED_BYTES_MAX: usize = 128 << 20;
 /// Size in bytes that a row counts at least, since each may cost a random read.
@@ -73,9 +73,9 @@ impl Engine {
         let mut search = CodeSearch {
             state: &state,
             query: &CodeQuery::new(request.index, similarity, request.vector),
-            sources: &Vec::from_iter(memtables.chain(sstables)),
             ranking,
-            pending: Vec::new(),
+            pending: EstimateQueue::new(),
+            pending_bytes_max: self.options.memtable_bytes / MEMTABLE_TO_PENDING,
             codes: 0,
             bytes: 0,
             position: LogPosition::default(),
@@ -83,7 +83,7 @@ impl Engine {
             found: 0,
         };
 
-        let outcome = search.run(request.tokens);
+        let outcome = search.run(memtables.chain(sstables), request.tokens);
         table.stale_postings.count(search.stale, search.found);
         match outcome {
             Ok(is_complete) => Ok(is_complete.then(|| self.visible_at(search.position))),
@@ -96,11 +96,11 @@ impl Engine {
 struct CodeSearch<'a> {
     state: &'a LsmState,
     query: &'a CodeQuery,
-    sources: &'a [&'a dyn CodeSource],
     ranking: &'a mut dyn VectorRanking,
-    /// Rows that are still to be scored: the [`sortable`] estimate, the number of the source, and the place in it.
-    pending: Vec<(i32, u32, u64)>,
-    /// Number of estimates so far, and size of the rows that were scored.
+    /// Rows that are still to be scored, each with its source and the part of that.
+    pending: EstimateQueue<(&'a dyn CodeSource, u64)>,
+    pending_bytes_max: u64,
+    /// Number of codes so far, and size of the rows that were scored.
     codes: usize,
     bytes: usize,
     position: LogPosition,
@@ -109,12 +109,17 @@ struct CodeSearch<'a> {
     found: u64,
 }
 
-impl CodeSearch<'_> {
+impl<'a> CodeSearch<'a> {
     /// Returns whether the search has covered all sources.
-    fn run(&mut self, tokens: TokenRange) -> Result<bool, EngineError> {
-        let CodeSearch { sources, query, .. } = *self;
-        for (number, source) in (0..).zip(sources) {
-            if !source.estimate(query, tokens, &mut |estimates| self.add_estimates(number, estimates))? {
+    fn run(
+        &mut self,
+        sources: impl Iterator<Item = &'a dyn CodeSource>,
+        tokens: TokenRange,
+    ) -> Result<bool, EngineError> {
+        for source in sources {
+            if !source
+                .estimate(self.query, tokens, &mut |part, block| self.add_estimates(source, part, block))?
+            {
                 return Ok(false);
             }
         }
@@ -122,27 +127,30 @@ impl CodeSearch<'_> {
         Ok(self.bytes <= SCORED_BYTES_MAX)
     }
 
-    fn add_estimates(&mut self, source: u32, estimates: &[RowEstimate]) -> Result<(), EngineError> {
-        let pending =
-            |&(place, estimate): &RowEstimate| (sortable(estimate.to_bits().cast_signed()), source, place);
-        self.pending.extend(estimates.iter().map(pending));
-        self.codes += estimates.len();
-        if self.pending.len() >= PENDING_MAX { self.score_pending() } else { Ok(()) }
+    fn add_estimates(
+        &mut self,
+        source: &'a dyn CodeSource,
+        part: u64,
+        block: BlockEstimates,
+    ) -> Result<(), EngineError> {
+        self.codes += block.codes;
+        self.pending.push((source, part), block);
+        let is_full = self.pending.bytes() as u64 >= self.pending_bytes_max && self.codes > EXACT_CODES_MAX;
+        if is_full { self.score_pending() } else { Ok(()) }
     }
 
     #[expect(clippy::cast_possible_truncation, reason = "rounds to the nearest float")]
     fn score_pending(&mut self) -> Result<(), EngineError> {
-        let mut pending = BinaryHeap::from(std::mem::take(&mut self.pending));
+        let mut pending = std::mem::replace(&mut self.pending, EstimateQueue::new());
         let mut key = Vec::new();
         let mut listed = Vec::new();
-        while let Some((estimate, source, place)) = pending.pop() {
-            let estimate = f64::from(f32::from_bits(sortable(estimate).cast_unsigned()));
-            let is_hopeless = estimate < self.ranking.threshold() && self.codes > EXACT_CODES_MAX;
+        while let Some((estimate, (source, part), row)) = pending.pop() {
+            let is_hopeless = f64::from(estimate) < self.ranking.threshold() && self.codes > EXACT_CODES_MAX;
             if is_hopeless || self.bytes > SCORED_BYTES_MAX {
                 break;
             }
 
-            let token = self.sources[source as usize].copy_row(self.query, place, &mut key, &mut listed)?;
+            let token = source.copy_row(self.query, part, row, &mut key, &mut listed)?;
             self.bytes += listed.len().max(ROW_BYTES_MIN);
             let Some(token) = token else { continue };
             // Each vector of the merged record is in some source, so the source's own version can rule the row out.
@@ -168,9 +176,4 @@ impl CodeSearch<'_> {
         }
         Ok(())
     }
-}
-
-/// Converts the bits of a float to an integer with the order of [`f32::total_cmp`], and back.
-fn sortable(bits: i32) -> i32 {
-    if bits < 0 { bits ^ i32::MAX } else { bits }
 }

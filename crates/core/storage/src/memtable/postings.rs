@@ -8,7 +8,7 @@ use super::shard::Shard;
 use crate::codes::CodeWriter;
 use crate::cursor::SeekPosition;
 use crate::terms::{TermExtractor, TermRange, term_prefix};
-use dunlin_types::Token;
+use dunlin_types::{Token, TokenRange};
 use smallvec::SmallVec;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -123,13 +123,9 @@ impl MemtableIndex {
         let mut stripe = self.stripe(token).write();
         let row = u32::try_from(stripe.rows.len()).expect("a memtable is flushed long before");
         let is_new = |term: &[u8]| old.0.is_empty() || !old.0.contains(&AbbreviatedTerm::new(term));
-        match stripe.codes.push(&*self.extractor, (key, record), row, is_new) {
-            0 => 0,
-            bytes => {
-                stripe.rows.push((token, key.into()));
-                (bytes + ROW_BYTES + key.len()) as u64
-            }
-        }
+        let Some(bytes) = stripe.codes.push(&*self.extractor, (key, record), row, is_new) else { return 0 };
+        stripe.rows.push((token, key.into()));
+        (bytes + ROW_BYTES + key.len()) as u64
     }
 
     /// Returns, in order, the first `limit` keys from `from` on that are in its stripe and may have one of `terms`.
@@ -168,9 +164,15 @@ impl MemtableIndex {
     }
 }
 
+/// Returns all tokens of the stripe that has `token`.
+pub(super) fn stripe_tokens(token: Token) -> TokenRange {
+    let within = u64::MAX >> STRIPE_BITS;
+    TokenRange { first: Token(token.0 & !within), last: Token(token.0 | within) }
+}
+
 /// Returns the first token of the stripe after that of `token`.
 pub(super) fn next_stripe(token: Token) -> Option<Token> {
-    (token.0 | u64::MAX >> STRIPE_BITS).checked_add(1).map(Token)
+    stripe_tokens(token).last.0.checked_add(1).map(Token)
 }
 
 /// Returns the record of a key, unless it has operands and is too large to be merged by every write.

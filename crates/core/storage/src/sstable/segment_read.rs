@@ -188,13 +188,13 @@ impl SsTable {
 
     /// Calls `visitor` with a block of terms or codes from the block cache or the file. It returns `None` if the block
     /// is malformed.
-    pub(super) fn visit_term_block(
+    pub(super) fn visit_term_block<T>(
         &self,
         summary: &SegmentSummary,
         number: usize,
         mode: ReadMode,
-        visitor: impl FnOnce(&[u8]) -> Option<()>,
-    ) -> Result<(), EngineError> {
+        visitor: impl FnOnce(&[u8]) -> Option<T>,
+    ) -> Result<T, EngineError> {
         let partition = self.summary_partition(summary, number / SUMMARY_PARTITION_BLOCKS, mode)?;
         let number = number % SUMMARY_PARTITION_BLOCKS;
         let handle = partition.blocks[number].handle;

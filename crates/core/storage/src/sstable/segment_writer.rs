@@ -102,7 +102,7 @@ impl SegmentWriter {
     pub(super) fn push(&mut self, key: &[u8], record: &[u8], posting: Posting) {
         if self.extractor.similarity().is_some() {
             let row = u32::from_le_bytes(posting.encode());
-            self.code_bytes += self.codes.push(&*self.extractor, (key, record), row, |_| true);
+            self.code_bytes += self.codes.push(&*self.extractor, (key, record), row, |_| true).unwrap_or(0);
             return;
         }
         self.extractor.terms(key, record, &mut |term| {
