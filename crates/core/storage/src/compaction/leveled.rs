@@ -79,15 +79,19 @@ impl<'a> LeveledPicker<'a> {
         LeveledPicker { candidates, options, sizes, targets: targets(&sizes, options) }
     }
 
-    pub(super) fn choose(&self) -> Option<CompactionPlan> {
+    /// Picks a compaction of level 0, or what must precede it.
+    pub(super) fn choose_urgent(&self) -> Option<CompactionPlan> {
         // A corrupt SSTable cannot be compacted, so in a deeper level it would block every compaction that
         // overlaps it.
         if let Some(corrupt) = self.candidates.iter().find(|c| c.corrupt && c.level > 0 && !c.busy) {
             let plan = CompactionPlan::rewrite([corrupt.sequence], 0, CompactionReason::Corrupt);
             return Some(CompactionPlan { trivial_move: true, ..plan });
         }
+        self.choose_level0()
+    }
 
-        if let Some(choice) = self.choose_level0() {
+    pub(super) fn choose(&self) -> Option<CompactionPlan> {
+        if let Some(choice) = self.choose_urgent() {
             return Some(choice);
         }
 

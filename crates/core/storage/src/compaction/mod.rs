@@ -35,6 +35,22 @@ pub(crate) fn choose(
     .or_else(|| choose_purge(candidates, strategy, options))
 }
 
+/// Returns what [`choose`] does if that helps to reduce level 0, whose size stalls writes.
+pub(crate) fn choose_urgent(
+    candidates: &[CompactionCandidate],
+    strategy: Compaction,
+    options: &CompactionOptions,
+) -> Option<CompactionPlan> {
+    match strategy {
+        Compaction::Leveled => LeveledPicker::new(candidates, options).choose_urgent(),
+        Compaction::Tiered => {
+            let level0 = Vec::from_iter(candidates.iter().copied().filter(|c| c.level == 0));
+            tiered::choose(&level0, options)
+        }
+        Compaction::TimeWindow(_) => windows::choose(candidates, options),
+    }
+}
+
 /// Returns an additional compaction that is only worthwhile for a table that receives no writes.
 pub(crate) fn choose_idle(
     candidates: &[CompactionCandidate],

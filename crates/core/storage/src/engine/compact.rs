@@ -9,7 +9,8 @@ use super::rewrite::Rewrite;
 use super::table::LsmTable;
 use crate::compaction::windows::purge_delay;
 use crate::compaction::{
-    CompactionCandidate, CompactionPlan, CompactionReason, SstExpiry, choose, choose_idle, pending_bytes,
+    CompactionCandidate, CompactionPlan, CompactionReason, SstExpiry, choose, choose_idle, choose_urgent,
+    pending_bytes,
 };
 use crate::error::EngineError;
 use crate::options::CompactionOptions;
@@ -66,22 +67,32 @@ impl Engine {
         // change it meanwhile, and a sort panics if its keys change.
         tables.sort_by_cached_key(|t| std::cmp::Reverse(t.state().level0_backlog()));
         let is_behind = |t: &LsmTable| t.state().level0_backlog() * 2 >= self.options.compaction.level0_max;
-        let near_stall = |t: &Arc<LsmTable>, jobs: &BackgroundJobs| {
+        let is_near_stall = |t: &LsmTable, jobs: &BackgroundJobs| {
             is_behind(t) && !jobs.any(|j| j.has_reason(CompactionReason::Level0) && j.table.id == t.id)
         };
 
-        // Continue running compactions first, unless a table is near a write stall and needs a level 0
-        // compaction. A requested one may take hours, and has its caller's thread, so new ones come before it.
-        if !tables.first().is_some_and(|t| near_stall(t, &jobs))
-            && let Some(part) = jobs.take(|job| is_compaction(job) && !job.is_requested())
-        {
+        for table in tables.iter().take_while(|t| is_behind(t)) {
+            if is_near_stall(table, &jobs)
+                && let Some(next) = self.pick_and_start(&mut jobs, table, choose_urgent)?
+            {
+                return Ok(next);
+            }
+        }
+
+        // Running compactions come before other new ones. A requested one may take hours, and has its caller's thread,
+        // so new ones come before each of its parts.
+        let is_automatic = |job: &BackgroundJob| is_compaction(job) && !job.is_requested();
+        if let Some(part) = jobs.take(is_automatic).or_else(|| jobs.take_started(is_compaction)) {
             return Ok(NextCompaction::Part(part));
         }
 
         let enabled: Vec<_> =
             tables.iter().filter(|t| !jobs.disabled.contains(&t.id) || is_behind(t)).collect();
         for table in &enabled {
-            if let Some(next) = self.pick_and_start(&mut jobs, table, choose)? {
+            // If further compactions started meanwhile, the base level might never become free for level 0.
+            let waits =
+                is_near_stall(table, &jobs) && jobs.any(|j| is_automatic(j) && j.table.id == table.id);
+            if !waits && let Some(next) = self.pick_and_start(&mut jobs, table, choose)? {
                 return Ok(next);
             }
         }
@@ -242,24 +253,57 @@ mod tests {
     use dunlin_types::{Durability, HostId, KeyRef, Record, RecordValue, TableId, Token};
     use std::sync::atomic::Ordering;
 
-    #[test]
-    fn compaction_of_stale_postings_includes_a_flush_that_ends_while_it_is_chosen() {
-        let (engine, id) =
-            (Engine::open(Arc::new(MemFs::new()), EngineOptions::small()).unwrap(), TableId(1));
+    fn create_table(engine: &Engine, id: TableId) -> Arc<LsmTable> {
         let options = TableOptions {
-            dir: "tables/ks/t".to_owned(),
+            dir: format!("tables/ks/t{}", id.0),
             compression: Compression::None,
             compaction: Compaction::Leveled,
             definition: String::new(),
             dropped_columns: Vec::new(),
         };
         engine.create_table(id, options).unwrap();
-        let table = engine.table(id).unwrap();
+        engine.table(id).unwrap()
+    }
+
+    /// Adds an SSTable with this number of records, which are spread over the ring.
+    fn add_sstable(engine: &Engine, table: &LsmTable, records: u64, time: u64) {
+        let value = RecordValue { written: Micros(time), expires: None, data: Some(vec![0; 100].into()) };
+        let record = Record::Latest(LwwRecord::new(HostId([1; 16]), value));
+        for token in (0..records).map(|number| Token(u64::MAX / records * number)) {
+            engine.merge(KeyRef::new(table.id, token, "k"), &record, Durability::Buffered).unwrap();
+        }
+        engine.flush(None).unwrap();
+    }
+
+    #[test]
+    fn due_compaction_starts_between_the_parts_of_a_requested_one() {
+        let options = EngineOptions { step_bytes: 1 << 10, ..EngineOptions::small() };
+        let engine = Engine::open(Arc::new(MemFs::new()), options).unwrap();
+        let [requested, due] = [1, 2].map(|id| create_table(&engine, TableId(id)));
+        add_sstable(&engine, &requested, 2000, 1);
+        let all = Vec::from_iter(requested.state().sstables.all().map(|sstable| sstable.sequence));
+        let plan = CompactionPlan::rewrite(all, 1, CompactionReason::Manual);
+        engine.start_compaction(&mut engine.jobs.lock(), &requested, &plan).unwrap();
+        engine.compaction_step().unwrap();
+
+        for time in 1..=4 {
+            add_sstable(&engine, &due, 10, time);
+        }
+        let mut steps = 0;
+        while engine.compaction_history().is_empty() {
+            assert!(engine.compaction_step().unwrap().worked);
+            steps += 1;
+        }
+        assert!(steps > 20, "the picker has run during a part, after {steps} steps");
+        assert_eq!(engine.compaction_history()[0].job.table, due.id);
+    }
+
+    #[test]
+    fn compaction_of_stale_postings_includes_a_flush_that_ends_while_it_is_chosen() {
+        let engine = Engine::open(Arc::new(MemFs::new()), EngineOptions::small()).unwrap();
+        let table = create_table(&engine, TableId(1));
         let [before, after] = [1, 2].map(|time| {
-            let value = RecordValue { written: Micros(time), expires: None, data: Some("v".into()) };
-            let record = Record::Latest(LwwRecord::new(HostId([1; 16]), value));
-            engine.merge(KeyRef::new(id, Token(1), "k"), &record, Durability::Buffered).unwrap();
-            engine.flush(None).unwrap();
+            add_sstable(&engine, &table, 1, time);
             engine.candidates(&table, &engine.jobs.lock())
         });
         table.stale_postings.compaction_due.store(true, Ordering::Release);

@@ -71,6 +71,11 @@ impl JobPart {
         }
     }
 
+    /// Returns whether a step has ended within one of the part's ranges.
+    pub(super) fn is_started(&self) -> bool {
+        self.cursor.is_some()
+    }
+
     /// Processes about `step_bytes`. Returns the bytes read and whether the part has finished. Must not be
     /// called again after an error.
     pub(crate) fn step(&mut self, context: &JobContext<'_>) -> Result<(u64, bool), EngineError> {

@@ -98,6 +98,12 @@ impl BackgroundJobs {
         self.waiting.remove(at)
     }
 
+    /// Like [`BackgroundJobs::take`], but only for a part that has run a step.
+    pub(crate) fn take_started(&mut self, wanted: impl Fn(&BackgroundJob) -> bool) -> Option<JobPart> {
+        let at = self.waiting.iter().position(|part| part.is_started() && wanted(&part.job))?;
+        self.waiting.remove(at)
+    }
+
     pub(crate) fn put_back(&mut self, part: JobPart) {
         self.waiting.push_front(part);
     }

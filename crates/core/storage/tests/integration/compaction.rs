@@ -2,7 +2,7 @@
 
 use crate::support::{EngineDriver, TABLES, all, key, latest, table_options, tiny, value};
 use dunlin_storage::fs::Fs;
-use dunlin_storage::{EngineError, MaintenanceLane, TableOptions, scrub_directory};
+use dunlin_storage::{CompactionReason, EngineError, MaintenanceLane, TableOptions, scrub_directory};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::{FsFault, FsOperationKind};
 use dunlin_types::schema::Compaction;
@@ -289,6 +289,35 @@ fn writes_stall_while_compaction_falls_behind() {
     driver.engine().commit().expect("commit");
     driver.sync_model();
     driver.check_reads();
+}
+
+#[test]
+fn only_compactions_of_level_0_start_near_a_write_stall() {
+    let mut options = tiny();
+    (options.compaction.level0_max, options.step_bytes) = (8, 512);
+    let mut driver = EngineDriver::new(1, options);
+    driver.strategy = Compaction::Leveled;
+    driver.start().expect("open");
+    let engine = driver.engine();
+
+    // One thread compacts, and is slower than the writes.
+    let mut waits_for_base_level = 0;
+    for number in 0..6_000 {
+        let (token, key) = key(5 * number + 1);
+        let record =
+            latest(RecordValue { written: Micros(1), expires: None, data: Some(vec![0; 100].into()) });
+        let written = engine.merge(KeyRef::new(TABLES[0], token, &key), &record, Durability::Buffered);
+        assert!(matches!(written, Ok(_) | Err(EngineError::Overloaded { .. })));
+        while engine.maintenance(MaintenanceLane::Flush).expect("a step").worked {}
+        engine.maintenance(MaintenanceLane::Compaction).expect("a step");
+
+        let running = engine.stats().running;
+        let deeper =
+            running.iter().filter(|job| matches!(job.reason, Some(CompactionReason::LevelFull(_)))).count();
+        assert!(deeper <= 1, "{running:?}");
+        waits_for_base_level += usize::from(deeper == 1 && engine.max_level0_sstables() >= 4);
+    }
+    assert!(waits_for_base_level > 0);
 }
 
 #[test]
