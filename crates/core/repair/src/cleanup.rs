@@ -10,7 +10,7 @@
 
 mod plan;
 
-pub use plan::CleanupPlan;
+pub use plan::{CleanupOutcome, CleanupPlan};
 
 use crate::maintenance::{Maintenance, POLL_INTERVAL};
 use dunlin_ranges::{RangeEffects, RangeEvent, RangeStates};
@@ -260,7 +260,7 @@ impl Cleanup {
             let Some(view) = self.followed.lock().view.clone() else { continue };
             // A topology change is no obstacle, because it may need the space. A newer layout may assign a range to this
             // node again.
-            if !view.read_layout().is_some_and(|layout| layout.contains(view.me)) || views.is_behind() {
+            if !CleanupPlan::is_allowed(&view) || views.is_behind() {
                 continue;
             }
             self.failures.lock().retain(|table, _| view.table(*table).is_some());
@@ -280,11 +280,11 @@ impl Cleanup {
         ranges.apply(table, RangeEvent::CleanupStarted);
         let Some(plan) = CleanupPlan::prepare(&self.node, view, table).await.map(Arc::new) else { return };
 
-        let had_data = Arc::new(OnceLock::new());
+        let outcome = Arc::new(OnceLock::new());
         let job = {
-            let (plan, had_data) = (Arc::clone(&plan), Arc::clone(&had_data));
+            let (plan, outcome) = (Arc::clone(&plan), Arc::clone(&outcome));
             move |engine: &Engine| -> Result<(), EngineError> {
-                let _ = had_data.set(plan.run(engine, &mut |_| ControlFlow::Continue(()))?);
+                let _ = outcome.set(plan.run(engine, &mut |_| ControlFlow::Continue(()))?);
                 Ok(())
             }
         };
@@ -298,15 +298,10 @@ impl Cleanup {
         }
         self.failures.lock().remove(&table);
 
-        let Some(&Some(had_data)) = had_data.get() else { return };
-        if had_data {
-            self.node.repairer.invalidate(table, &plan.ranges);
-            runtime.event("unowned_data_removed", table.0, 0);
-            tracing::info!(
-                table = view.name_of_table(table),
-                "removed data of ranges that this node no longer owns"
-            );
-        }
+        let Some(&outcome) = outcome.get().filter(|outcome| **outcome != CleanupOutcome::Outdated) else {
+            return;
+        };
+        plan.finish(&self.node.repairer, outcome);
 
         // Data written during the cleanup may belong to a newer layout, so the table is clean only if the view is
         // still current.

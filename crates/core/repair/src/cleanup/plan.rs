@@ -1,5 +1,6 @@
 //! One cleanup of one table: which ranges it may delete, and their deletion.
 
+use crate::exchange::repairer::Repairer;
 use crate::maintenance::Maintenance;
 use dunlin_ranges::{RangeEvent, Ranges};
 use dunlin_replication::core::ReplicationCore;
@@ -17,7 +18,7 @@ pub struct CleanupPlan {
     /// The view in which the owners confirmed that they store the ranges.
     view: Arc<View>,
     table: TableId,
-    pub(super) ranges: TokenRanges,
+    ranges: TokenRanges,
     /// Number of vnodes that this node no longer owns but keeps, because their owners have not confirmed that
     /// they store them.
     pub unconfirmed: usize,
@@ -25,7 +26,23 @@ pub struct CleanupPlan {
     states: Arc<Ranges>,
 }
 
+/// The result of [`CleanupPlan::run`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CleanupOutcome {
+    /// The ranges had data, which is deleted.
+    Deleted,
+    /// The ranges had no data.
+    NothingStored,
+    /// The layouts have changed since the plan was made, or the node has gained one of the ranges. Data may be left.
+    Outdated,
+}
+
 impl CleanupPlan {
+    /// Returns whether this node may clean up. One that is not a member of the ring keeps its data.
+    pub fn is_allowed(view: &View) -> bool {
+        view.read_layout().is_some_and(|layout| layout.contains(view.me))
+    }
+
     /// Plans the cleanup of a table: for every vnode that this node stores but no longer owns, asks the
     /// owners to confirm that they store it. Returns `None` if `view` has no ring yet or there is no such table.
     pub async fn prepare(node: &Maintenance, view: &Arc<View>, table: TableId) -> Option<CleanupPlan> {
@@ -63,8 +80,8 @@ impl CleanupPlan {
         })
     }
 
-    /// Durably deletes the ranges, and returns whether they had data. Returns `None` if the layouts have changed since the plan
-    /// was made, or the node gains one of the ranges meanwhile. Must be a long job of the store, so that no two overlap.
+    /// Durably deletes the ranges. Must be a long job of the store, so that no two overlap, and be followed by
+    /// [`CleanupPlan::finish`].
     ///
     /// # Errors
     ///
@@ -73,13 +90,13 @@ impl CleanupPlan {
         &self,
         engine: &Engine,
         on_progress: EngineProgressCallback<'_>,
-    ) -> Result<Option<bool>, EngineError> {
+    ) -> Result<CleanupOutcome, EngineError> {
         if self.keep().is_none() {
-            return Ok(None);
+            return Ok(CleanupOutcome::Outdated);
         }
         let contents = engine.contents(self.table)?;
         if !self.ranges.iter().any(|range| contents.has_records(*range)) {
-            return Ok(Some(false));
+            return Ok(CleanupOutcome::NothingStored);
         }
         drop(contents);
 
@@ -95,7 +112,20 @@ impl CleanupPlan {
         });
         self.states.apply(self.table, RangeEvent::DeletionEnded);
 
-        if has_gained { Ok(None) } else { Ok(result?.then_some(true)) }
+        Ok(if !has_gained && result? { CleanupOutcome::Deleted } else { CleanupOutcome::Outdated })
+    }
+
+    /// Discards the Merkle trees and repair times of the ranges, if [`CleanupPlan::run`] has deleted them. The caller must
+    /// hold no lock.
+    pub fn finish(&self, repairer: &Repairer, outcome: CleanupOutcome) {
+        if outcome == CleanupOutcome::Deleted {
+            repairer.invalidate(self.table, &self.ranges);
+            repairer.core().runtime.event("unowned_data_removed", self.table.0, 0);
+            tracing::info!(
+                table = self.view.name_of_table(self.table),
+                "removed data of ranges that this node no longer owns"
+            );
+        }
     }
 
     fn deletes_owned_range(&self, view: &View) -> bool {

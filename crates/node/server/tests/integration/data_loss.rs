@@ -81,7 +81,7 @@ fn stored(node: &Node) -> usize {
 }
 
 /// Runs `nodetool cleanup` to completion, and returns the task list as text.
-async fn cleanup(node: &Arc<Node>) -> String {
+pub async fn cleanup(node: &Arc<Node>) -> String {
     let admin = admin(node);
     post(&admin, "cleanup", &Params::new()).await.unwrap();
     let tasks = || admin.show("tasks", &Params::new()).unwrap().to_string();

@@ -1,5 +1,6 @@
 //! Integration tests that Merkle trees survive a restart and are verified against the data.
 
+use crate::data_loss::cleanup;
 use crate::hub::{Hub, run};
 use crate::support::{config, is_converged, ok, start, stop, until};
 use dunlin_node::Node;
@@ -64,6 +65,16 @@ fn trees_survive_a_clean_stop_and_a_crash() {
         let alone = start(&Arc::new(Hub::default()), &crashed, manual_repair(1, 0), 1);
         let after = leaves(&alone, table);
         assert_eq!((after.len(), after.iter().flatten().count()), (before.len(), before.len() - 1));
+    });
+}
+
+#[test]
+fn trees_of_owned_ranges_survive_a_requested_cleanup() {
+    run(async {
+        let (_hub, _disks, nodes, table) = repaired(0).await;
+        let before = leaves(&nodes[0], table);
+        cleanup(&nodes[0]).await;
+        assert_eq!(leaves(&nodes[0], table), before);
     });
 }
 

@@ -12,14 +12,14 @@ use dunlin_local_replica::table_of_directory;
 use dunlin_node::Node;
 use dunlin_node::maintenance::scrub::scrub_table;
 use dunlin_node::maintenance::{auto_snapshot, fold_tables, snapshot_metadata};
-use dunlin_repair::cleanup::CleanupPlan;
+use dunlin_repair::cleanup::{CleanupOutcome, CleanupPlan};
 use dunlin_replication::coordinator::snapshot_cluster;
 use dunlin_replication::quorum::stale_layout::sync_schema_with;
 use dunlin_replication::replica::store::SnapshotRequest;
 use dunlin_storage::{Engine, EngineSnapshot, FileCorruption, snapshot};
 use dunlin_types::cluster_time::Confirmed;
 use dunlin_types::runtime::blocking;
-use dunlin_types::{Durability, HostId, Micros, TableId, TokenRange};
+use dunlin_types::{Durability, HostId, Micros, TableId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -162,7 +162,7 @@ pub(super) async fn cleanup(
 ) -> Result<TaskStatus, AdminError> {
     let tables = task_tables(node, scope).await?;
     let view = node.view();
-    if !view.read_layout().is_some_and(|layout| layout.contains(view.me)) {
+    if !CleanupPlan::is_allowed(&view) {
         return Err(AdminError::conflict(
             "this node is not a member of the ring, and keeps its data until it has joined",
         ));
@@ -171,20 +171,21 @@ pub(super) async fn cleanup(
     let mut removals = Vec::new();
     for TaskTable { id, name, .. } in &tables {
         let removal = CleanupPlan::prepare(&node.maintenance(), &view, *id).await;
-        removals.extend(removal.map(|removal| (*id, name.clone(), removal)));
+        removals.extend(removal.map(|removal| (name.clone(), removal)));
     }
 
     let weak = Arc::downgrade(node);
     let work: TaskBody<_> = Box::new(move |engine, _, report| {
         let mut cleaned = 0;
-        for (table, name, removal) in &removals {
-            cleaned += usize::from(removal.run(engine, &mut |step| report(name, step))?.is_some());
+        for (name, removal) in &removals {
+            let outcome = removal.run(engine, &mut |step| report(name, step))?;
+            cleaned += usize::from(outcome != CleanupOutcome::Outdated);
             if let Some(node) = weak.upgrade() {
-                node.repairer.invalidate(*table, &[TokenRange::ALL]);
+                removal.finish(&node.repairer, outcome);
             }
         }
 
-        let unconfirmed: usize = removals.iter().map(|(_, _, removal)| removal.unconfirmed).sum();
+        let unconfirmed: usize = removals.iter().map(|(_, removal)| removal.unconfirmed).sum();
         Ok(CleanupResult {
             tables_cleaned: cleaned,
             ranges_kept_unconfirmed: (unconfirmed > 0).then_some(unconfirmed),
