@@ -387,7 +387,8 @@ impl SimOptions {
 
     /// Returns whether any enabled fault kind or topology change may destroy fsynced data.
     pub fn loses_disks(&self) -> bool {
-        self.absence.is_some() || DATA_LOSS_KINDS.iter().any(|kind| self.has_fault(kind))
+        self.absence.is_some_and(SimAbsence::loses_a_disk)
+            || DATA_LOSS_KINDS.iter().any(|kind| self.has_fault(kind))
     }
 
     /// Returns whether the run searches vectors. It must be one in which QUORUM reads see the last acknowledged write.

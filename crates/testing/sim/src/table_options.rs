@@ -173,6 +173,14 @@ pub struct SimAbsence {
     pub change_at_return: Option<SimRingChange>,
 }
 
+impl SimAbsence {
+    /// Returns whether one of the changes destroys a disk.
+    pub(crate) fn loses_a_disk(self) -> bool {
+        let mut changes = self.changes.into_iter().chain(self.change_at_return);
+        changes.any(|change| matches!(change, SimRingChange::Remove | SimRingChange::Replace))
+    }
+}
+
 /// Replacement for the [`SimTableOptions`] that a seed draws.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum TablePreset {
