@@ -58,6 +58,7 @@ pub(crate) fn run(args: &NightlyArgs) -> Result<()> {
         ("chaos-large", &|| chaos_script("run --nodes 30 --far 15")),
         ("size", &size),
         ("hostile", &|| bench::command("hostile").run()),
+        ("cost", &|| bench::command("cost --check").run()),
         ("demo", &demo),
         ("slow-tests", &|| build::optimised("test --workspace --locked --tests -- --ignored").run()),
         ("determinism", &determinism),

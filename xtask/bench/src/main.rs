@@ -28,11 +28,13 @@ mod moving;
 mod native_load;
 mod operations;
 mod overload;
+mod profile;
 mod report;
 mod restart;
 mod role_limits;
 mod series;
 mod size;
+mod stages;
 mod stats;
 mod steps;
 mod system;
@@ -75,6 +77,7 @@ enum Benchmark {
     Steps(steps::StepsBench),
     Hostile(hostile::HostileBench),
     Cost(cost::CostBench),
+    Profile(profile::ProfileBench),
     /// Run the training of `cargo xtask dist` on the instrumented binaries in a directory
     #[command(hide = true)]
     Train {
@@ -122,6 +125,7 @@ fn run(benchmark: &Benchmark) -> Result<()> {
         Benchmark::Steps(bench) => bench.run(work),
         Benchmark::Hostile(bench) => bench.run(work),
         Benchmark::Cost(bench) => bench.run(work),
+        Benchmark::Profile(bench) => bench.run(work),
         Benchmark::Train { bin } => training::run(bin, work),
     })
 }

@@ -76,10 +76,20 @@ pub(crate) fn cpu_seconds(pid: u32) -> Result<f64> {
 
 /// Returns the CPU time in microseconds of each thread of a process, by the thread's directory in `/proc`.
 pub(crate) fn thread_cpu_times(pid: u32) -> Result<BTreeMap<PathBuf, f64>> {
+    thread_stats(pid)?.map(|(stat, thread)| Ok((thread, parse_ticks(&stat, 2)? * MICROS_PER_TICK))).collect()
+}
+
+/// Returns whether a thread of the processes runs, or waits for a core or a disk.
+pub(crate) fn has_busy_thread(pids: &[u32]) -> Result<bool> {
+    let is_busy = |stat: &str| stat.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with(['R', 'D']));
+    pids.iter().try_fold(false, |found, pid| Ok(found || thread_stats(*pid)?.any(|(stat, _)| is_busy(&stat))))
+}
+
+/// Returns the contents of the file `stat` of each thread of a process, and the thread's directory.
+fn thread_stats(pid: u32) -> Result<impl Iterator<Item = (String, PathBuf)>> {
     let threads = fs::read_dir(format!("/proc/{pid}/task"))?.flatten().map(|entry| entry.path());
     // A thread may exit before its file is read.
-    let stats = threads.filter_map(|thread| Some((fs::read_to_string(thread.join("stat")).ok()?, thread)));
-    stats.map(|(stat, thread)| Ok((thread, parse_ticks(&stat, 2)? * MICROS_PER_TICK))).collect()
+    Ok(threads.filter_map(|thread| Some((fs::read_to_string(thread.join("stat")).ok()?, thread))))
 }
 
 /// Runs `action`, and returns its result and the CPU time, in microseconds, that the processes used meanwhile.

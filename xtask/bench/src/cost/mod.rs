@@ -1,128 +1,91 @@
-//! The cost of one put and one get, in several units.
+//! Instructions for each request, by stage. `docs/evidence/benchmarks.md` describes the method.
 
 mod callgrind;
-mod instructions;
-mod perf;
+mod client;
+mod clock;
+mod counts;
+mod nodes;
+mod workloads;
 
-use crate::cluster::BenchCluster;
-use crate::load::generator;
-use crate::stats::{Measurements, table_header};
-use anyhow::Result;
-use std::collections::{BTreeMap, BTreeSet};
+use anyhow::{Result, ensure};
+use counts::{FILE, RISE_PERCENT_MAX, WorkloadCounts};
+use nodes::CountedNodes;
 use std::path::{Path, PathBuf};
+use workloads::{CostWorkload, SAVED};
 use xtask::build;
 use xtask::process::{absolute, require};
 
-/// Break down the cost of a put and a get over all nodes: CPU time, instructions, allocations or system calls
+/// Count the instructions of a request on three nodes, by stage, and compare them with xtask/bench/cost.json
+///
+/// The nodes run under valgrind with slowed clocks, one connection sends bursts of 16 requests, and background work is
+/// left out. The counts thus hardly depend on the load of the machine. `path` is the total without QUIC, the commit log
+/// and the scheduler, which depend on batching. Needs a release build that is neither static nor stripped.
 #[derive(clap::Args)]
 pub struct CostBench {
-    /// The kind of cost
-    kind: CostKind,
-    /// Directories with the binaries of the builds; the last generates the load [default: a release build]
-    #[arg(value_name = "DIR", value_parser = absolute)]
-    builds: Vec<PathBuf>,
-    /// Duration of each measurement
-    #[arg(long, default_value_t = 6.0)]
-    seconds: f64,
-    /// Number of clients [default: 64, or 16 under valgrind]
+    /// put, get, append, slice, count, insert-if, text-put or text-get; with -1 appended, requests are sent singly
+    #[arg(default_values = SAVED)]
+    workloads: Vec<String>,
+    /// Compare with the build in this directory instead
+    #[arg(long, value_name = "DIR", value_parser = absolute)]
+    base: Option<PathBuf>,
+    /// Fail if a total or a path has risen by more than 5 %, and does so again on a new cluster
     #[arg(long)]
-    clients: Option<u32>,
-    /// Number of rows in the table, which lists the highest costs
-    #[arg(long, default_value_t = 20)]
-    top: usize,
-}
-
-#[derive(Clone, Copy, clap::ValueEnum)]
-enum CostKind {
-    /// Microseconds of CPU time by stage (needs perf, and binaries with symbols)
-    Stages,
-    /// System calls and context switches, including periodic ones (needs perf, and permission to use tracepoints)
-    Syscalls,
-    /// User-space instructions by function (needs valgrind, and binaries with the feature `valgrind`)
-    Instructions,
-    /// Calls of the allocator (needs the same)
-    Allocations,
+    check: bool,
+    /// Write the counts to the file
+    #[arg(long, conflicts_with = "check")]
+    save: bool,
+    /// Number of rounds; that with the median total is reported
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+    runs: u32,
 }
 
 impl CostBench {
     /// Runs the benchmark.
     pub(crate) fn run(&self, work: &Path) -> Result<()> {
-        let builds = self.prepare()?;
-        let mut header = "per request, all nodes".to_owned();
-        let mut columns = Vec::new();
+        require(&[("valgrind", "Debian package valgrind"), ("cc", "Debian package gcc")])?;
+        let names = Vec::from_iter(self.workloads.iter().map(String::as_str));
+        let (bin, mut saved) = (build::release()?, counts::load()?);
+        let base = match &self.base {
+            Some(base) => self.count(base, &names, work)?,
+            None => saved.clone(),
+        };
 
-        for mix in ["put", "get"] {
-            for bin in &builds {
-                let mut cluster = BenchCluster::start(bin, work, 3)?;
-                columns.push(self.measure(&mut cluster, &builds[builds.len() - 1], mix)?);
-                header += &format!(" | {mix}, {}", bin.display());
-                cluster.remove()?;
-            }
+        let mut counts = self.count(&bin, &names, work)?;
+        let risen = |counts: &WorkloadCounts| {
+            let has_risen =
+                |name: &&str| base.get(*name).is_none_or(|base| counts[*name].has_risen_from(base));
+            Vec::from_iter(names.iter().copied().filter(|name| self.check && has_risen(name)))
+        };
+        // The batches differ a little from one cluster to the next.
+        let repeated = risen(&counts);
+        if !repeated.is_empty() {
+            counts.extend(self.count(&bin, &repeated, work)?);
         }
 
-        println!("{}", table_header(&header));
-        for (name, costs) in rows(&columns).iter().take(self.top) {
-            let cells: Vec<_> = costs.0.iter().map(|cost| format!("{cost:.2}")).collect();
-            println!("| {name:.140} | {} |", cells.join(" | "));
+        let source = self.base.as_deref().unwrap_or(Path::new(FILE));
+        println!("Instructions for each request, and in brackets their ratio to {}.\n", source.display());
+        counts::print(&names, &counts, &base);
+        let risen = risen(&counts).join(", ");
+        ensure!(
+            risen.is_empty(),
+            "more than {RISE_PERCENT_MAX} % above the base, or without one: {risen}; if that is intended, use --save"
+        );
+
+        if self.save {
+            saved.extend(counts);
+            counts::save(&saved)?;
         }
         Ok(())
     }
 
-    /// Checks that the profiler is installed, and returns at least one build.
-    fn prepare(&self) -> Result<Vec<PathBuf>> {
-        let (profiler, features) = match self.kind {
-            CostKind::Stages | CostKind::Syscalls => (("perf", "Debian package linux-perf"), ""),
-            CostKind::Instructions | CostKind::Allocations => {
-                (("valgrind", "Debian package valgrind"), "--features dunlin-cli/valgrind")
-            }
-        };
-        require(&[profiler])?;
-
-        if self.builds.is_empty() {
-            return Ok(vec![build::in_profile(
-                "release",
-                &format!("--bin dunlin --bin nodetool {features}"),
-            )?]);
-        }
-        Ok(self.builds.clone())
+    /// Counts the workloads of these names on a new cluster.
+    fn count(&self, bin: &Path, names: &[&str], work: &Path) -> Result<WorkloadCounts> {
+        let workloads: Vec<_> = names.iter().map(|name| CostWorkload::named(name)).collect::<Result<_>>()?;
+        eprintln!("counting {}", bin.display());
+        let mut nodes = CountedNodes::start(bin, work)?;
+        workloads
+            .iter()
+            .map(|workload| Ok((workload.name.clone(), nodes.count(workload, self.runs)?)))
+            .collect()
     }
-
-    /// Returns the costs of one request by name.
-    fn measure(
-        &self,
-        cluster: &mut BenchCluster,
-        load_bin: &Path,
-        mix: &str,
-    ) -> Result<BTreeMap<String, f64>> {
-        let (keys, clients) = match self.kind {
-            CostKind::Stages => (20_000, 64),
-            CostKind::Syscalls => (2000, 64),
-            CostKind::Instructions | CostKind::Allocations => (300, 16),
-        };
-        let options = format!("--mix {mix} --keys {keys} --clients {}", self.clients.unwrap_or(clients));
-        let hosts = cluster.hosts(3);
-        let load = |seconds: f64| generator(load_bin, &hosts, &format!("{options} --seconds {seconds}"));
-
-        match self.kind {
-            CostKind::Stages => perf::stages(cluster, &load, self.seconds),
-            CostKind::Syscalls => perf::syscalls(cluster, &load, self.seconds),
-            CostKind::Instructions => {
-                Ok(instructions::per_request(cluster, &load, self.seconds)?.instructions)
-            }
-            CostKind::Allocations => {
-                let costs = instructions::per_request(cluster, &load, self.seconds)?;
-                Ok([("allocations".to_owned(), costs.allocations)].into())
-            }
-        }
-    }
-}
-
-/// Returns each name with its cost in every column, starting with the highest cost.
-fn rows(columns: &[BTreeMap<String, f64>]) -> Vec<(&String, Measurements)> {
-    let names: BTreeSet<&String> = columns.iter().flat_map(BTreeMap::keys).collect();
-    let costs = |name| columns.iter().map(|column| column.get(name).copied().unwrap_or(0.0)).collect();
-
-    let mut rows: Vec<(_, Measurements)> = names.into_iter().map(|name| (name, costs(name))).collect();
-    rows.sort_by(|(_, a), (_, b)| b.max().total_cmp(&a.max()));
-    rows
 }
