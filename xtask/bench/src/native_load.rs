@@ -9,6 +9,8 @@ use xtask::process::{RunCommand, command, root};
 
 /// Number of rows in a [`KeyValueTable`] of small values.
 const KEYS: u32 = 20_000;
+/// Number of rows in a [`KeyValueTable`] of counters.
+const COUNTERS: u32 = 5000;
 
 /// The load generator for the native protocol, and the node that it connects to.
 pub(crate) struct NativeLoad {
@@ -66,6 +68,14 @@ impl KeyValueTable {
         table.fill("blob", "last_write_wins", clients)
     }
 
+    /// Creates and fills the table `dunlin.counters`, whose values are counters.
+    pub(crate) fn create_counters(host: String) -> Result<KeyValueTable> {
+        let rows = format!("--values {COUNTERS}");
+        let table = KeyValueTable { load: NativeLoad::new(host)?, name: "dunlin.counters".to_owned(), rows };
+        table.load.run("", &format!("CREATE TABLE {} (key text PRIMARY KEY, value counter)", table.name))?;
+        table.command("increment", "--clients 64").read().map(|_| table)
+    }
+
     fn fill(self, value_type: &str, conflicts: &str, clients: u32) -> Result<KeyValueTable> {
         let columns = format!("key text PRIMARY KEY, value {value_type}");
         self.load
@@ -79,10 +89,11 @@ impl KeyValueTable {
         self.load.run("", &format!("DROP TABLE {}", self.name)).map(drop)
     }
 
-    /// Creates the command that runs `put` or `get` on the table's keys.
+    /// Creates the command that runs `put`, `increment` or `get` on the table's keys.
     pub(crate) fn command(&self, operation: &str, options: &str) -> Command {
         let statement = match operation {
             "put" => format!("INSERT INTO {} (key, value) VALUES (?, ?)", self.name),
+            "increment" => format!("UPDATE {} SET value = value + 1 WHERE key = ?", self.name),
             _ => format!("SELECT value FROM {} WHERE key = ?", self.name),
         };
         self.load.command(&format!("{} {options}", self.rows), &statement)

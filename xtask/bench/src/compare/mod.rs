@@ -14,7 +14,7 @@ use workload::{Sample, Workload, fill_scanned_table};
 use xtask::build;
 use xtask::process::{RunCommand, absolute, command};
 
-/// Compare the throughput and CPU time of builds, settings, protocols or conflict modes
+/// Compare the throughput, CPU time and latency of builds, settings, protocols or conflict modes
 ///
 /// A machine's speed changes within a minute, so all clusters run at once and take turns for each workload. A ratio is
 /// the median of the rounds' ratios, followed by their range. The last build generates the text protocol's load.
@@ -27,7 +27,7 @@ pub struct CompareBench {
     #[arg(long, value_enum, default_value_t = Suite::Requests)]
     suite: Suite,
     /// Measure only this operation; `context` is four puts with a causal context for each get
-    #[arg(long, value_parser = ["put", "get", "context"])]
+    #[arg(long, value_parser = ["put", "get", "increment", "context"])]
     only: Option<String>,
     /// Measure only this protocol
     #[arg(long, value_parser = ["text", "native"], conflicts_with = "suite")]
@@ -40,6 +40,9 @@ pub struct CompareBench {
     /// rates grow only while the machine has cores to spare
     #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..=32))]
     workers: Vec<u32>,
+    /// Number of nodes [default: that of the suite]
+    #[arg(long)]
+    nodes: Option<usize>,
     /// Number of rounds
     #[arg(long, default_value_t = 5)]
     runs: usize,
@@ -100,6 +103,15 @@ impl CompareBench {
         Ok(())
     }
 
+    fn nodes(&self) -> usize {
+        self.nodes.unwrap_or(self.suite.nodes())
+    }
+
+    /// Returns whether the cluster has more nodes than replicas.
+    fn has_large_cluster(&self) -> bool {
+        self.nodes() > 3
+    }
+
     fn workloads(&self) -> Result<Vec<Workload>> {
         let workers = self.workers.iter().copied().max().unwrap_or(1);
         let mut workloads = self.suite.workloads(self.rows, workers);
@@ -138,7 +150,7 @@ impl CompareBench {
     /// Starts the suite's cluster for a variant, with the rows that it scans.
     fn start(&self, variant: &Variant, work: &Path) -> Result<BenchCluster> {
         let mut env = Vec::new();
-        if self.suite.has_large_cluster() {
+        if self.has_large_cluster() {
             // Scheduled repairs would count as CPU time of the requests.
             env.push(("DUNLIN_REPAIR__INTERVAL_S", "0"));
         }
@@ -146,7 +158,7 @@ impl CompareBench {
             env.push(pair.split_once('=').context("--env takes NAME=VALUE")?);
         }
 
-        let cluster = BenchCluster::start_with_env(&variant.bin, work, self.suite.nodes(), &env)?;
+        let cluster = BenchCluster::start_with_env(&variant.bin, work, self.nodes(), &env)?;
         match self.suite {
             Suite::SmallScan => fill_scanned_table(&cluster, 1)?,
             Suite::FullScan => fill_scanned_table(&cluster, self.rows)?,
@@ -160,11 +172,11 @@ impl CompareBench {
         let mut clusters = Vec::new();
         for round in 1..=self.runs {
             eprintln!("round {round} of {}", self.runs);
-            if round == 1 || !self.suite.has_large_cluster() {
+            if round == 1 || !self.has_large_cluster() {
                 clusters.into_iter().try_for_each(BenchCluster::remove)?;
                 clusters = variants.iter().map(|variant| self.start(variant, work)).collect::<Result<_>>()?;
             }
-            if round == 1 && self.suite.has_large_cluster() {
+            if round == 1 && self.has_large_cluster() {
                 // This fills the caches and opens the connections between the nodes.
                 self.run_round(0, workloads, &clusters)?;
             }
@@ -196,8 +208,7 @@ impl CompareBench {
     }
 
     fn print_table(&self, workloads: &[Workload], variant: &Variant, base: Option<&Variant>) {
-        let columns =
-            "workload | requests/s | ÷ base | CPU per request (µs) | ÷ base | busiest thread's share";
+        let columns = "workload | requests/s | ÷ base | CPU per request (µs) | ÷ base | p99 (ms) | ÷ base | busiest thread's share";
         println!("{}", table_header(columns));
 
         for (index, workload) in workloads.iter().enumerate() {
@@ -209,14 +220,15 @@ impl CompareBench {
             };
             let rate = cells(|sample| sample.rate);
             let cpu = cells(|sample| sample.cpu);
+            let p99 = cells(|sample| sample.p99_ms);
             let busiest = variant.figures(index, |sample| sample.busiest).median();
-            println!("| {} | {rate} | {cpu} | {busiest:.0} % |", workload.name());
+            println!("| {} | {rate} | {cpu} | {p99} | {busiest:.0} % |", workload.name());
 
             if self.suite.has_pairs() && index % 2 == 1 {
                 let ratio =
                     |figure| variant.figures(index, figure).ratio_to(&variant.figures(index - 1, figure));
                 println!(
-                    "| second ÷ first | {} | | {} | | |",
+                    "| second ÷ first | {} | | {} | | | | |",
                     ratio(|sample| sample.rate),
                     ratio(|sample| sample.cpu)
                 );

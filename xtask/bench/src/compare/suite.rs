@@ -1,6 +1,6 @@
 //! The sets of workloads that can be compared.
 
-use super::workload::Load::{LargeValues, Native, Scan, Text};
+use super::workload::Load::{Counters, LargeValues, Native, Scan, Text};
 use super::workload::Workload;
 
 const SIBLINGS: &str = "siblings";
@@ -20,8 +20,10 @@ pub(super) enum Suite {
     LargeValues,
     /// Pipelined requests to one node, for use with --workers
     Scaling,
-    /// Puts and gets of a token-aware driver on 12 nodes
-    Routing,
+    /// Puts, gets and increments of a token-aware driver, which pipelines 96 requests
+    Driver,
+    /// The same at fixed rates, for their latencies
+    Latency,
     /// One client scans a table with one row on 12 nodes
     SmallScan,
     /// One client reads all rows in pages of 5,000, or counts them, on 6 nodes
@@ -32,15 +34,15 @@ impl Suite {
     pub(super) fn nodes(self) -> usize {
         match self {
             Suite::Scaling => 1,
-            Suite::Requests | Suite::Modes | Suite::Protocols | Suite::LargeValues => 3,
+            Suite::Requests
+            | Suite::Modes
+            | Suite::Protocols
+            | Suite::LargeValues
+            | Suite::Driver
+            | Suite::Latency => 3,
             Suite::FullScan => 6,
-            Suite::Routing | Suite::SmallScan => 12,
+            Suite::SmallScan => 12,
         }
-    }
-
-    /// Returns whether the cluster has more nodes than replicas.
-    pub(super) fn has_large_cluster(self) -> bool {
-        self.nodes() > 3
     }
 
     /// Returns whether every second workload is to be compared with the one before it.
@@ -63,7 +65,11 @@ impl Suite {
             Suite::LargeValues => put_and_get(6, LargeValues, "").into(),
             // Enough requests in flight on each worker to fill the time of an fsync.
             Suite::Scaling => put_and_get(16 * workers, Text(SIBLINGS), "--pipeline 32").into(),
-            Suite::Routing => put_and_get(96, Native(LAST_WRITE_WINS), "").into(),
+            Suite::Driver => driver().into(),
+            Suite::Latency => {
+                let [put, get, increment] = driver();
+                vec![put.at_rate(4000), get.at_rate(8000), increment.at_rate(500)]
+            }
             Suite::SmallScan => scans("*", "--rows 1").into(),
             Suite::FullScan => {
                 let reads = scans("*", &format!("--rows {rows}"));
@@ -94,6 +100,12 @@ fn requests() -> Vec<Workload> {
         Workload::new("context", 50, Text(SIBLINGS), "--pipeline 16"),
     ]);
     workloads
+}
+
+fn driver() -> [Workload; 3] {
+    let key_values = Native(LAST_WRITE_WINS);
+    [("put", key_values), ("get", key_values), ("increment", Counters)]
+        .map(|(operation, load)| Workload::new(operation, 96, load, ""))
 }
 
 fn modes() -> Vec<Workload> {

@@ -16,6 +16,8 @@ pub(super) enum Load {
     Text(&'static str),
     /// Prepared statements of a token-aware driver, on a table with this conflict mode.
     Native(&'static str),
+    /// Prepared increments of different counters.
+    Counters,
     /// Prepared statements with values of 1 MB.
     LargeValues,
     /// Scans of the table that [`fill_scanned_table`] has created. The operation is their selector.
@@ -29,6 +31,8 @@ pub(super) struct Workload {
     clients: u32,
     /// Further options of the load generator.
     options: String,
+    /// Requests per second, if the driver sends them regardless of the responses.
+    rate: Option<u32>,
 }
 
 /// The result of one run of a workload.
@@ -39,11 +43,21 @@ pub(super) struct Sample {
     pub cpu: f64,
     /// Share of that time, in percent, that the busiest thread took.
     pub busiest: f64,
+    pub p99_ms: f64,
 }
 
 impl Workload {
     pub(super) fn new(operation: &'static str, clients: u32, load: Load, options: &str) -> Workload {
-        Workload { operation, load, clients, options: options.to_owned() }
+        Workload { operation, load, clients, options: options.to_owned(), rate: None }
+    }
+
+    /// Makes a workload of prepared statements an open loop.
+    pub(super) fn at_rate(self, rate: u32) -> Workload {
+        Workload {
+            options: format!("{} --rate {rate}", self.options).trim_start().to_owned(),
+            rate: Some(rate),
+            ..self
+        }
     }
 
     pub(super) fn protocol(&self) -> &'static str {
@@ -54,6 +68,7 @@ impl Workload {
         let Workload { operation, clients, options, .. } = self;
         let table = match self.load {
             Load::Text(conflicts) | Load::Native(conflicts) => conflicts,
+            Load::Counters => "counters",
             Load::LargeValues => "1 MB",
             Load::Scan => return format!("`SELECT {operation}` {options}"),
         };
@@ -92,6 +107,7 @@ impl Workload {
                 (result, usage)
             }
             Load::Native(conflicts) => on_table(KeyValueTable::create(cluster.ip(1), conflicts)?)?,
+            Load::Counters => on_table(KeyValueTable::create_counters(cluster.ip(1))?)?,
             Load::LargeValues => on_table(KeyValueTable::create_large(cluster.ip(1), clients)?)?,
             Load::Scan => {
                 let load = NativeLoad::new(cluster.ip(1))?;
@@ -99,9 +115,16 @@ impl Workload {
             }
         };
 
+        let p99_ms = match self.load {
+            Load::Text(_) => result.latency_ms(if operation == "get" { "reads" } else { "writes" }, "p99")?,
+            _ => result.field("p99_ms")?,
+        };
+        // The driver does not report the first second of an open loop.
+        let requests = result.requests() + f64::from(self.rate.unwrap_or(0));
         Ok(Sample {
             rate: result.rate,
-            cpu: usage.total / result.requests(),
+            cpu: usage.total / requests,
+            p99_ms,
             busiest: 100.0 * usage.busiest_thread / usage.total,
         })
     }
