@@ -25,8 +25,6 @@ mod wording;
 mod write;
 
 #[cfg(test)]
-mod former;
-#[cfg(test)]
 mod tests;
 
 use crate::error::{PlanResult, invalid};

@@ -3,7 +3,6 @@ mod cache;
 mod cassandra_6;
 mod definitions;
 mod described;
-mod differential;
 mod index_queries;
 mod partitions;
 mod patterns;
