@@ -4,12 +4,14 @@
 //! drains. A [`Codec`] supplies the protocol. The driver allocates nothing per request.
 
 use crate::codec::{Codec, ConnectionState, PartialRequest};
+use crate::future_set::FutureSet;
 use crate::stream::{self, ClientStream, LINGER};
 use crate::timeouts::PeerAction;
 use dunlin_types::MonoTime;
 use dunlin_types::runtime::{BoxFuture, boxed, timeout};
 use std::future::poll_fn;
 use std::io;
+use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
@@ -54,8 +56,10 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
     /// # Errors
     ///
     /// Fails on an I/O error, or if the peer stalls or stays idle past its timeout.
-    pub async fn run(mut self, drain: impl Future<Output = ()> + Send) -> io::Result<()> {
-        let mut drain = pin!(drain);
+    pub async fn run(mut self, drain: impl Future<Output = ()> + Send + 'static) -> io::Result<()> {
+        // In a set, it is polled only after it was woken, instead of before each wait.
+        let mut draining = FutureSet::default();
+        draining.push((), boxed(drain));
         loop {
             self.start_requests().await;
             if self.state.closing && self.codec.is_idle() && self.state.output.is_flushed() {
@@ -71,7 +75,7 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
                 // Check for draining before each suspension, which a busy connection reaches when it yields.
                 if polled.is_pending() || self.state.must_yield {
                     self.starts_left = C::STARTS_PER_YIELD;
-                    if !self.state.client.is_draining() && drain.as_mut().poll(context).is_ready() {
+                    if draining.poll(context, |(), ()| ControlFlow::Continue(())).is_ready() {
                         self.start_draining();
                         return Poll::Ready(Ok(()));
                     }
