@@ -71,7 +71,9 @@ impl Timers {
                 state.search_at = Some(deadline);
                 let task = state.task.take();
                 drop(state);
-                task.into_iter().for_each(Waker::wake);
+                if let Some(task) = task {
+                    task.wake();
+                }
             }
             None => {
                 state.search_at = Some(deadline.min(self.runtime.mono().after(SEARCH_INTERVAL_MAX)));
