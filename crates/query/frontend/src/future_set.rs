@@ -12,14 +12,14 @@ use std::task::{Context, Poll, Wake, Waker};
 /// A slot and its waker are reused, so adding a future allocates nothing. The task is woken once, however many of the
 /// futures are woken before it runs.
 pub(crate) struct FutureSet<I, T> {
-    slots: Vec<Slot<I, T>>,
+    slots: Vec<FutureSlot<I, T>>,
     free: Vec<usize>,
     /// The slots to poll, in the order in which they were filled or woken.
     due: VecDeque<usize>,
     woken: Arc<Mutex<WokenSlots>>,
 }
 
-struct Slot<I, T> {
+struct FutureSlot<I, T> {
     running: Option<(I, BoxFuture<'static, T>)>,
     /// An earlier future of the slot may have left a clone behind, which causes a needless poll at worst.
     waker: Waker,
@@ -90,7 +90,7 @@ impl<I, T> FutureSet<I, T> {
         let index = self.slots.len();
         self.woken.lock().is_listed.push(false);
         let waker = Waker::from(Arc::new(SlotWaker { index, woken: Arc::clone(&self.woken) }));
-        self.slots.push(Slot { running: None, waker, is_due: false });
+        self.slots.push(FutureSlot { running: None, waker, is_due: false });
         index
     }
 

@@ -6,7 +6,7 @@ use super::order::AccessedKeys;
 use super::outcome::RequestOutcome;
 use super::reply::{ResponseEnvelope, failure};
 use super::session::NativeSession;
-use super::turn::Turn;
+use super::turn::ConnectionTurn;
 use crate::codec::{Codec, ConnectionState, PartialRequest, RECEIVE_BUDGET_EXHAUSTED};
 use crate::driver::ConnectionDriver;
 use crate::output::UNSENT_BUDGET_EXHAUSTED;
@@ -73,7 +73,7 @@ pub(crate) struct NativeCodec {
     session: NativeSession,
     input: NativeInput,
     /// Present from the first request that is taken until the running ones are polled.
-    turn: Option<Turn>,
+    turn: Option<ConnectionTurn>,
     /// The pending parsing and planning of a large statement, or read of the schema, tagged with its stream id. No
     /// later request is accepted until it ends.
     planning: Option<Tagged<i16, RequestOutcome>>,
@@ -108,7 +108,7 @@ impl Codec for NativeCodec {
     }
 
     async fn start_request(&mut self, state: &mut ConnectionState) -> ControlFlow<()> {
-        let turn = self.turn.get_or_insert_with(|| Turn::begin(&state.services));
+        let turn = self.turn.get_or_insert_with(|| ConnectionTurn::begin(&state.services));
         let bytes_max = self.session.max_request_bytes(turn);
         match self.input.take(&mut self.session.format, bytes_max) {
             Ok(Some(NativeInputItem::Frame(frame))) => {

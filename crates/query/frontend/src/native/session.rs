@@ -10,7 +10,7 @@ use super::reply::{
     ResponseEnvelope, ResponseFormat, error_response, failure_reasons, native_error, rows_response,
 };
 use super::statement_id::{SentColumns, StatementAliases, accepts_values_of, id_of};
-use super::turn::Turn;
+use super::turn::ConnectionTurn;
 use super::{NativeServices, describe};
 use crate::codec::LONG_BYTES;
 use bytes::Bytes;
@@ -134,18 +134,22 @@ impl NativeSession {
     }
 
     /// Returns the maximum request size in bytes, which is lower until the client has logged in.
-    pub fn max_request_bytes(&self, turn: &Turn) -> usize {
+    pub fn max_request_bytes(&self, turn: &ConnectionTurn) -> usize {
         let bytes = self.services.settings.statement_bytes;
         let is_unauthenticated = self.user().is_none() && self.services.requires_login_under(&turn.schema);
         if is_unauthenticated { bytes.min(UNAUTHENTICATED_BYTES_MAX) } else { bytes }
     }
 
     /// Decodes a request frame and either responds to it or returns the work to run.
-    pub fn handle_frame(&mut self, turn: &Turn, frame: NativeFrame) -> RequestOutcome {
+    pub fn handle_frame(&mut self, turn: &ConnectionTurn, frame: NativeFrame) -> RequestOutcome {
         self.handle_request(turn, frame).unwrap_or_else(|error| NativeResponse::Error(error).into())
     }
 
-    fn handle_request(&mut self, turn: &Turn, frame: NativeFrame) -> Result<RequestOutcome, NativeError> {
+    fn handle_request(
+        &mut self,
+        turn: &ConnectionTurn,
+        frame: NativeFrame,
+    ) -> Result<RequestOutcome, NativeError> {
         let DecodedRequest { request, tracing, bytes } =
             DecodedRequest::read(frame, self.format, self.max_request_bytes(turn))?;
 
@@ -258,7 +262,7 @@ impl NativeSession {
     /// cached and does not identify, so it must have got the current ones on this connection.
     fn lookup_prepared(
         &self,
-        turn: &Turn,
+        turn: &ConnectionTurn,
         id: &Bytes,
         assumes_columns: bool,
     ) -> Result<Arc<CachedStatement>, NativeError> {
@@ -278,7 +282,7 @@ impl NativeSession {
 
     fn resolve(
         &self,
-        turn: &Turn,
+        turn: &ConnectionTurn,
         RequestStatement { query, values }: RequestStatement,
         assumes_columns: bool,
     ) -> Result<JobStatement, NativeError> {
@@ -293,7 +297,7 @@ impl NativeSession {
 
     fn resolve_batch(
         &self,
-        turn: &Turn,
+        turn: &ConnectionTurn,
         statements: Vec<RequestStatement>,
     ) -> Result<Vec<JobStatement>, NativeError> {
         if statements.len() > KEYS_PER_STATEMENT_MAX {
@@ -319,7 +323,7 @@ impl NativeSession {
 
     fn prepare(
         &self,
-        turn: &Turn,
+        turn: &ConnectionTurn,
         text: String,
         keyspace: Option<String>,
         bytes: usize,
@@ -381,7 +385,7 @@ impl NativeSession {
 
     fn run(
         &mut self,
-        turn: &Turn,
+        turn: &ConnectionTurn,
         statements: JobStatements,
         parameters: Box<Parameters>,
         tracing: bool,

@@ -20,7 +20,7 @@ use super::NativeServices;
 use super::outcome::RequestOutcome;
 use super::reply::ResponseEnvelope;
 use super::session::NativeSession;
-use super::turn::Turn;
+use super::turn::ConnectionTurn;
 use crate::text::tests::types::example;
 use crate::text::tests::{SUPERUSER_PASSWORD, TestNode, audit, run};
 use bytes::{Buf, Bytes};
@@ -99,7 +99,7 @@ impl NativeTestClient {
     }
 
     fn handle_frame(&mut self, frame: NativeFrame) -> RequestOutcome {
-        self.session.handle_frame(&Turn::begin(&self.session.services), frame)
+        self.session.handle_frame(&ConnectionTurn::begin(&self.session.services), frame)
     }
 
     async fn request(&mut self, opcode: u8, body: Vec<u8>) -> ResponseEnvelope {
