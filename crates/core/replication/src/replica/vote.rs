@@ -93,7 +93,7 @@ impl VoteAdmission {
     }
 }
 
-/// What the response to a proposal without reads depends on, apart from the durability of its writes.
+/// The vote on a proposal without reads, whose writes are applied but may not be durable.
 pub struct AppliedVote {
     /// The conditions under which the step was admitted.
     pub admission: VoteAdmission,
