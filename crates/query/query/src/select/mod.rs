@@ -1,9 +1,9 @@
 //! Execution of `SELECT` on user tables.
 //!
 //! [`scan`] goes through named partitions or a token range. It passes each [`partition`] to [`fill`], which reads it
-//! until the [`page`] is full. [`row`] decodes records, and [`cursor`] encodes the position at which the next page
-//! begins. [`step`] has the replicas filter rows, with an [`index`] if there is one. [`nearest`] decides when
-//! that is a vector index.
+//! until the [`page`] is full. [`slice`](mod@slice) adds the fetched rows, [`row`] decodes their records, and [`cursor`]
+//! encodes the position at which the next page begins. [`step`] has the replicas filter rows, with an [`index`] if there
+//! is one. [`nearest`] decides when that is a vector index.
 
 mod buffer;
 mod cursor;
@@ -14,6 +14,7 @@ mod page;
 mod partition;
 pub(crate) mod row;
 mod scan;
+mod slice;
 pub(crate) mod source;
 mod step;
 
