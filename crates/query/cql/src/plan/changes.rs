@@ -16,7 +16,7 @@ use dunlin_types::{ConflictMode, Key, Micros, TableDef};
 use smallvec::SmallVec;
 use std::iter::repeat_n;
 
-/// What all rows that a statement writes have in common, whatever values are bound.
+/// The layout of all rows that a statement writes, whatever values are bound.
 #[derive(Debug)]
 pub(super) struct RowLayout {
     has_marker: bool,
@@ -38,7 +38,7 @@ impl RowLayout {
     }
 }
 
-/// What a statement assigns to its rows, and to the static row.
+/// The cells that a statement assigns to its rows, and to the static row.
 pub(super) struct AssignedCells {
     regulars: RowChanges,
     /// `None` until a static column is assigned.
