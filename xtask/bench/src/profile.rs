@@ -78,7 +78,11 @@ impl ProfileBench {
 
     /// Returns the costs of one request by name.
     fn measure(&self, cluster: &BenchCluster, load_bin: &Path, mix: &str) -> Result<BTreeMap<String, f64>> {
-        let options = format!("--mix {mix} --keys 20000 --clients {}", self.clients);
+        let keys = match self.kind {
+            ProfileKind::Stages => 20_000,
+            ProfileKind::Syscalls => 2000,
+        };
+        let options = format!("--mix {mix} --keys {keys} --clients {}", self.clients);
         let hosts = cluster.hosts(3);
         let load = |seconds: f64| generator(load_bin, &hosts, &format!("{options} --seconds {seconds}"));
 
