@@ -24,5 +24,7 @@ pub mod tls;
 pub use batch::{Incoming, Lane};
 pub use interface::{Handler, Transport};
 pub use quic::{QuicOptions, QuicTransport};
-pub use response::{CallObserver, CallOutcome, PendingResponse, TransportError};
+pub use response::{
+    CallObserver, CallOutcome, PendingResponse, ResponseSlots, TaggedObserver, TransportError,
+};
 pub use tls::TlsIdentity;

@@ -41,7 +41,7 @@ pub trait CallObserver: Send + Sync {
 }
 
 /// A table that keeps the outcome of each call in a slot, until the caller takes or abandons it.
-pub(crate) trait ResponseSlots: Send + Sync {
+pub trait ResponseSlots: Send + Sync {
     /// Frees the slot of a call that has ended, and returns its outcome. Otherwise has its end wake the task.
     fn poll_outcome(&self, id: u64, context: &mut Context<'_>) -> Poll<CallOutcome>;
 
@@ -50,7 +50,7 @@ pub(crate) trait ResponseSlots: Send + Sync {
 }
 
 /// An observer, with the tag by which it knows a call.
-pub(crate) type TaggedObserver = (Arc<dyn CallObserver>, u32);
+pub type TaggedObserver = (Arc<dyn CallObserver>, u32);
 
 /// Future of the outcome of a call. Dropping it discards the response, but does not cancel the call.
 pub struct PendingResponse(Source);
@@ -89,8 +89,9 @@ impl PendingResponse {
         Ok(())
     }
 
+    /// Returns the response that a transport keeps in the slot `id`.
     #[inline]
-    pub(crate) fn in_slot(slots: Arc<dyn ResponseSlots>, id: u64) -> PendingResponse {
+    pub fn in_slot(slots: Arc<dyn ResponseSlots>, id: u64) -> PendingResponse {
         PendingResponse(Source::Slot { slots, id, is_taken: false })
     }
 }

@@ -4,15 +4,20 @@ use super::link::{IDLE_TIMEOUT, LinkState};
 use super::{Network, SimCall, unreachable};
 use crate::executor::{MachineId, SimWorld};
 use bytes::Bytes;
-use dunlin_transport::{Handler, Incoming, Lane, PendingResponse, Transport, TransportError};
+use dunlin_transport::{
+    CallOutcome, Handler, Incoming, Lane, PendingResponse, ResponseSlots, TaggedObserver, Transport,
+    TransportError,
+};
 use dunlin_types::limits::MESSAGE_BYTES_MAX;
+use dunlin_types::runtime::{BoxFuture, boxed};
 use dunlin_types::time::{MILLISECOND, Nanos};
-use futures::future::{Either, select};
+use futures::future::{Either, FutureExt, select};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -87,7 +92,8 @@ impl SimTransport {
 impl Transport for SimTransport {
     fn call(&self, to: SocketAddr, lane: Lane, body: Bytes, timeout: Duration) -> PendingResponse {
         let shared = self.shared.clone();
-        PendingResponse::new(async move { shared.call(to, lane, body, timeout).await })
+        let call = Mutex::new(Some(boxed(shared.clone().call(to, lane, body, timeout))));
+        PendingResponse::in_slot(Arc::new(SimSlot { shared, call }), 0)
     }
 
     fn listen(&self, handler: Arc<dyn Handler>) {
@@ -102,6 +108,33 @@ impl Transport for SimTransport {
         self.shared.closed.store(true, Ordering::Relaxed);
         self.shared.network.unbind(self.shared.addr, self.shared.process);
         self.shared.closing.notify_waiters();
+    }
+}
+
+/// The slot of one call. As with QUIC, its outcome can be passed to an observer.
+struct SimSlot {
+    shared: Arc<SimTransportState>,
+    /// `None` once the caller has abandoned it.
+    call: Mutex<Option<BoxFuture<'static, CallOutcome>>>,
+}
+
+impl ResponseSlots for SimSlot {
+    fn poll_outcome(&self, _: u64, context: &mut Context<'_>) -> Poll<CallOutcome> {
+        self.call.lock().as_mut().expect("an abandoned call has no caller").as_mut().poll(context)
+    }
+
+    fn abandon(&self, _: u64, observer: Option<TaggedObserver>) {
+        let call = self.call.lock().take();
+        let Some((mut call, (observer, tag))) = call.zip(observer) else { return };
+        if let Some(outcome) = call.as_mut().now_or_never() {
+            return observer.call_ended(tag, outcome);
+        }
+
+        let SimTransportState { world, host, process, worker, .. } = &*self.shared;
+        if world.is_running(*host, *process) {
+            let observe = async move { observer.call_ended(tag, call.await) };
+            world.spawn_on_worker(*host, *worker, "call observer", boxed(observe));
+        }
     }
 }
 
