@@ -172,8 +172,11 @@ impl StoreCore {
     pub(crate) fn signal_committed(&self) {
         let durable = self.engine.durable();
         let written = self.engine.written();
-        for queue in self.queues.load().iter().filter(|queue| queue.waiters.reached(durable, written)) {
-            queue.committed.notify_one();
+        for queue in self.queues.load().iter() {
+            queue.waiters.advance(durable, written);
+            if queue.waiters.reached(durable, written) {
+                queue.committed.notify_one();
+            }
         }
     }
 

@@ -24,8 +24,6 @@ struct Waiter {
 struct WaiterQueue {
     /// In the order of their positions, and then of their tickets. Most are added at the end.
     waiters: VecDeque<Waiter>,
-    /// Position up to which the log was last seen to have this durability.
-    reached: LogPosition,
 }
 
 impl WaiterQueue {
@@ -58,11 +56,17 @@ struct PositionBounds {
     lowest: AtomicU64,
     /// Highest position that any request has waited for.
     highest: AtomicU64,
+    /// Position up to which the log was last seen to have this durability. It is also raised without the lock.
+    reached: AtomicU64,
 }
 
 impl Default for PositionBounds {
     fn default() -> PositionBounds {
-        PositionBounds { lowest: AtomicU64::new(u64::MAX), highest: AtomicU64::new(0) }
+        PositionBounds {
+            lowest: AtomicU64::new(u64::MAX),
+            highest: AtomicU64::new(0),
+            reached: AtomicU64::new(0),
+        }
     }
 }
 
@@ -102,7 +106,7 @@ impl Waiters {
             Durability::Synced => (durable, &self.durable),
             Durability::Buffered => (written, &self.written),
         };
-        if position <= queue.reached {
+        if position.0 <= bounds.reached.load(Ordering::Acquire) {
             return Poll::Ready(Ok(()));
         }
 
@@ -150,6 +154,12 @@ impl Waiters {
         }
     }
 
+    /// Records the positions of the log, so that a wait which they cover ends in its first poll. Takes no lock.
+    pub(super) fn advance(&self, durable: LogPosition, written: LogPosition) {
+        self.durable.reached.fetch_max(durable.0, Ordering::Release);
+        self.written.reached.fetch_max(written.max(durable).0, Ordering::Release);
+    }
+
     /// Returns whether [`Waiters::complete`] would wake any waiter. Takes no lock, so it may miss a request that
     /// is being added; that request wakes the committer afterwards.
     pub(super) fn reached(&self, durable: LogPosition, written: LogPosition) -> bool {
@@ -159,11 +169,8 @@ impl Waiters {
 
     /// Wakes the waiters whose position has been reached, in order, and returns their number of requests.
     pub(super) fn complete(&self, durable: LogPosition, written: LogPosition) -> usize {
-        self.wake(|queues| {
-            queues.durable.reached = queues.durable.reached.max(durable);
-            queues.written.reached = queues.written.reached.max(written).max(durable);
-            [queues.durable.reached, queues.written.reached]
-        })
+        self.advance(durable, written);
+        self.wake(|_| [durable, written.max(durable)])
     }
 
     /// Ends all waits with `error`.

@@ -154,7 +154,7 @@ pub trait WriteObserver: Send + Sync {
 }
 
 /// Storage of a node's local replica. All returned futures are safe to drop, but a dropped write may still be
-/// applied.
+/// applied. Only polling the future of a write requests its commit.
 pub trait ReplicaStore: Send + Sync {
     /// Registers the write observer; only the first call has an effect.
     fn observe(&self, observer: Arc<dyn WriteObserver>);
