@@ -249,7 +249,7 @@ fn both_sides_of_a_copy_throttle_under_client_load() {
             let core = cluster.nodes[node].core.clone();
             cluster.sim.spawn_on_driver("clients", async move {
                 loop {
-                    core.foreground.record_latency(core.runtime.mono(), Duration::from_millis(1));
+                    core.foreground.record_latency(core.runtime.mono(), Duration::from_millis(1), 1);
                     core.runtime.sleep(Duration::from_millis(100)).await;
                 }
             });

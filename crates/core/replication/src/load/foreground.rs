@@ -65,8 +65,8 @@ impl ForegroundLoad {
         self.node.has_backpressure.store(has_backpressure, Ordering::Relaxed);
     }
 
-    /// Records the latency of a request that this worker has just coordinated or served for another node.
-    pub fn record_latency(&self, now: MonoTime, took: Duration) {
+    /// Records the latency of `requests` that this worker has just coordinated, or served together for another node.
+    pub fn record_latency(&self, now: MonoTime, took: Duration, requests: u32) {
         let skipped = self.skipped.load(Ordering::Relaxed);
         if skipped < self.node.other_workers.load(Ordering::Relaxed) * SKIPPED_PER_WORKER
             && now.since(MonoTime(self.reported.load(Ordering::Relaxed))) < REPORT_INTERVAL
@@ -76,7 +76,7 @@ impl ForegroundLoad {
         }
         self.skipped.store(0, Ordering::Relaxed);
         self.reported.store(now.0, Ordering::Relaxed);
-        self.node.throttle.lock().observe(now, took);
+        self.node.throttle.lock().observe(now, took, requests);
     }
 
     /// Reduces the record and byte limits of one repair read to a size that does not delay
@@ -147,7 +147,7 @@ impl Drop for ForegroundGuard<'_> {
         self.foreground.node.in_flight.subtract(1);
         let now = self.runtime.mono();
         let took = now.since(self.started);
-        self.foreground.record_latency(now, took);
+        self.foreground.record_latency(now, took, 1);
         if let Some(sample) = self.sample {
             self.foreground.sampler.end(sample, took);
         }
@@ -164,7 +164,7 @@ mod tests {
         let (other, now) = (main.for_worker(), MonoTime(5_000_000_000));
         let page = (1 << 20, 1 << 30);
         assert_eq!(main.limit_page(now, page), page);
-        other.record_latency(now, Duration::from_millis(1));
+        other.record_latency(now, Duration::from_millis(1), 1);
         assert!(main.limit_page(now, page).1 < 1 << 20);
     }
 }

@@ -107,8 +107,8 @@ impl Default for BackgroundThrottle {
 }
 
 impl BackgroundThrottle {
-    /// Records the latency of a client request that has just completed.
-    pub fn observe(&mut self, now: MonoTime, took: Duration) {
+    /// Records the latency of client requests that have just completed together.
+    pub fn observe(&mut self, now: MonoTime, took: Duration, requests: u32) {
         if !is_recent(self.last_request.replace(now), now) {
             self.window = ThrottleWindow { began: now, ..ThrottleWindow::default() };
             if self.baseline.is_none() {
@@ -116,8 +116,10 @@ impl BackgroundThrottle {
             }
         }
         self.tail.observe(took);
-        self.window.requests += 1;
-        self.window.slow += u32::from(took > self.slow_threshold());
+        self.window.requests += requests;
+        if took > self.slow_threshold() {
+            self.window.slow += requests;
+        }
         if now.since(self.window.began) >= WINDOW {
             self.adjust_rate(now);
         }
@@ -232,7 +234,7 @@ mod tests {
         let (mut woken, mut moved) = (vec![now; transfers], 0);
         for ms in 0..seconds * 1000 {
             now = now.after(MS);
-            throttle.observe(now, took(throttle.rate));
+            throttle.observe(now, took(throttle.rate), 1);
             for at in woken.iter_mut().filter(|at| **at <= now) {
                 let bytes = throttle.chunk_bytes(now);
                 while *at <= now {
@@ -251,7 +253,7 @@ mod tests {
             (throttle.chunk_bytes(MonoTime(1)), throttle.charge(MonoTime(1), 1 << 30, 0)),
             (usize::MAX, None)
         );
-        throttle.observe(MonoTime(0), MS);
+        throttle.observe(MonoTime(0), MS, 1);
         assert_eq!(throttle.charge(MonoTime(0), 6 << 20, 0), Some(250 * MS));
         assert_eq!(
             throttle.charge(MonoTime(0).after(ACTIVE_FOR), 1 << 30, 0),
@@ -315,7 +317,7 @@ mod tests {
         let mut now = throttle.last_request.unwrap();
         for ms in 0..30_000 {
             now = now.after(MS);
-            throttle.observe(now, 2 * MS);
+            throttle.observe(now, 2 * MS, 1);
             let pause = throttle.charge(now, 256 << 10, 0);
             assert!(ms < 10 || pause.is_none(), "{pause:?} after {ms} ms");
         }
@@ -324,7 +326,7 @@ mod tests {
     #[test]
     fn minimum_of_the_caller_overrides_a_lower_rate() {
         let mut throttle = BackgroundThrottle::default();
-        throttle.observe(MonoTime(0), MS);
+        throttle.observe(MonoTime(0), MS, 1);
         assert_eq!(throttle.charge(MonoTime(0), 25 << 20, 100 * MIB), Some(250 * MS));
     }
 

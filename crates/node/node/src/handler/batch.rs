@@ -121,9 +121,10 @@ impl RequestServer {
         }
         let core = &self.dispatcher.core;
         let now = core.runtime.mono();
+        let calls = u32::try_from(calls).expect("a batch is small");
         self.metrics.replica_requests(lane, now.since(started), calls);
         if is_load {
-            core.foreground.record_latency(now, now.since(started));
+            core.foreground.record_latency(now, now.since(started), calls);
         }
     }
 }

@@ -24,9 +24,9 @@ impl RequestHistogram {
         self.sum = self.sum.saturating_add(took);
     }
 
-    pub(super) fn observe_many(&mut self, took: Duration, count: usize) {
-        self.buckets.add(took, count as u64);
-        self.sum = self.sum.saturating_add(took.saturating_mul(count.try_into().unwrap_or(u32::MAX)));
+    pub(super) fn observe_many(&mut self, took: Duration, count: u32) {
+        self.buckets.add(took, count.into());
+        self.sum = self.sum.saturating_add(took.saturating_mul(count));
     }
 
     pub(super) fn join(&mut self, other: &RequestHistogram) {

@@ -137,7 +137,7 @@ impl RequestMetrics {
     }
 
     /// Records the latency of `count` handled requests from another node. Gossip is not measured.
-    pub fn replica_requests(&self, lane: Lane, took: Duration, count: usize) {
+    pub fn replica_requests(&self, lane: Lane, took: Duration, count: u32) {
         if lane != Lane::Gossip {
             self.0.lock().all.calls[usize::from(lane == Lane::Bulk)].observe_many(took, count);
         }
