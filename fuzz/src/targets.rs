@@ -366,7 +366,7 @@ fn membership_message(data: &[u8]) {
 
 /// Returns the golden message of each variant.
 fn membership_seeds() -> Vec<Vec<u8>> {
-    let lines = include_str!("../../tests/golden/wire-5.1.txt").lines();
+    let lines = include_str!("../../tests/golden/wire-6.1.txt").lines();
     let messages = lines.filter_map(|line| line.strip_prefix("Membership")?.split_once(' '));
     let byte = |digits| u8::from_str_radix(digits, 16).expect("the messages are in hexadecimal");
     messages.map(|(_, hex)| (0..hex.len()).step_by(2).map(|at| byte(&hex[at..at + 2])).collect()).collect()

@@ -13,7 +13,7 @@ use std::cell::{Cell, RefCell};
 use std::io;
 
 /// Version of the encoding that this build writes and reads.
-pub const VERSION: u8 = 5;
+pub const VERSION: u8 = 6;
 
 /// Allocation limit for decoding a message of up to [`SMALL_BYTES`].
 const SMALL_LIMIT: usize = 4 << 20;
@@ -215,9 +215,9 @@ mod tests {
 
     #[test]
     fn golden_bytes() {
-        assert_eq!(encode(&SampleMessage::Ping).as_ref(), [5, 0]);
+        assert_eq!(encode(&SampleMessage::Ping).as_ref(), [6, 0]);
         let expected =
-            [5, 1, 5, b'a', b'l', b'i', b'c', b'e', 251, 0x2c, 0x01, 1, 7, 2, 1, 1, b'x', 2, 2, b'y', b'z'];
+            [6, 1, 5, b'a', b'l', b'i', b'c', b'e', 251, 0x2c, 0x01, 1, 7, 2, 1, 1, b'x', 2, 2, b'y', b'z'];
         assert_eq!(encode(&put()).as_ref(), expected);
         assert_eq!(decode::<SampleMessage>(&Bytes::copy_from_slice(&expected)), Ok(put()));
     }
@@ -226,7 +226,7 @@ mod tests {
     fn invalid_messages_are_rejected() {
         let check = |bytes: &[u8]| decode::<SampleMessage>(&Bytes::copy_from_slice(bytes));
         assert_eq!(check(&[]), Err(CodecError::Empty));
-        assert_eq!(check(&[6, 0]), Err(CodecError::Version { found: 6 }));
+        assert_eq!(check(&[5, 0]), Err(CodecError::Version { found: 5 }));
         assert_eq!(check(&[VERSION, 0, 0]), Err(CodecError::Trailing { extra: 1 }));
         assert!(matches!(check(&[VERSION, 9]), Err(CodecError::Malformed(_))));
         assert!(matches!(check(&[VERSION, 1, 5, b'a']), Err(CodecError::Malformed(_))));

@@ -26,7 +26,7 @@ use std::time::Duration;
 use verifier::{NodeTrustStore, provider};
 
 /// ALPN protocol name. Its number is the protocol version; development builds used other names.
-const ALPN: &[u8] = b"dunlin-cluster/5";
+const ALPN: &[u8] = b"dunlin-cluster/6";
 /// Server name sent in the handshake; it is never verified.
 pub(crate) const SERVER_NAME: &str = "dunlin";
 
@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn protocol_name_is_that_of_the_first_release() {
         assert_eq!(
-            ALPN, b"dunlin-cluster/5",
+            ALPN, b"dunlin-cluster/6",
             "nodes of earlier releases could not connect: see docs/operating/upgrade.md"
         );
     }

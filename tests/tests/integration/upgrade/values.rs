@@ -5,6 +5,7 @@ use crate::upgrade::specimen::specimen;
 use dunlin_ranges::{HeldRanges, LostRanges, RepairRecords};
 use dunlin_repair::merkle::leaf::LeafWrite;
 use dunlin_repair::merkle::tree::RecordHasher;
+use dunlin_replication::read_digest::ReadHasher;
 use dunlin_storage::format::FORMAT;
 use dunlin_testkit::golden::assert_equal;
 use dunlin_types::paxos::{PaxosScope, register_key};
@@ -22,6 +23,7 @@ fn hashes_equal_the_golden_file() {
     let hashes = [
         ("siphash token", token.0.to_be_bytes().to_vec()),
         ("record digest", record.digest().to_vec()),
+        ("read digest", ReadHasher::new(secret).digest(&record).to_vec()),
         ("Merkle sum", hasher.hash(token, &key, record.digest()).digest().to_vec()),
         ("Merkle label", write.unwrap().hash.digest().to_vec()),
         ("Paxos register", register.prefix().to_vec()),

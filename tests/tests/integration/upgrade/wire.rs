@@ -12,6 +12,7 @@ use dunlin_ring::{LayoutStamp, Partitioner};
 use dunlin_testkit::golden::{FROZEN, assert_equal, read_or_create};
 use dunlin_transport::codec::{self, CodecError, VERSION};
 use dunlin_types::codec::stable;
+use dunlin_types::record::Receipt;
 use dunlin_types::schema::{
     ColumnDef, Compaction, Compression, ConflictMode, IndexDef, KeptOption, KeyspaceDef, TableDef,
 };
@@ -19,8 +20,8 @@ use serde::de::DeserializeOwned;
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt::Write as _;
 
-const ROOTS: [&str; 7] =
-    ["Envelope", "Response", "Membership", "CasStatement", "StreamNote", "Definitions", "Table"];
+const ROOTS: [&str; 8] =
+    ["Envelope", "Response", "Membership", "CasStatement", "Receipt", "StreamNote", "Definitions", "Table"];
 
 /// The note of a table's manifest while it is streamed.
 type StreamNote = (LayoutStamp, PulledTokens);
@@ -44,6 +45,7 @@ fn message(path: &str) -> (String, Vec<Variant>) {
         Some("Envelope") => of(path, Envelope::encode, Envelope::decode),
         Some("Response") => of(path, ReplicaResponse::encode, ReplicaResponse::decode),
         Some("CasStatement") => of::<CasStatement>(path, codec::encode, codec::decode),
+        Some("Receipt") => of::<Receipt>(path, codec::encode, codec::decode),
         Some("StreamNote") => {
             let note = stable::encode(&specimen::<StreamNote>(path).0);
             (format!("{:x}", Bytes::from(note)), Vec::new())

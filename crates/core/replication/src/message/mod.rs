@@ -44,7 +44,8 @@ use std::sync::Arc;
 pub const REVISION: u32 = 1;
 
 /// An internode request with its sender and the ring layouts under which it was sent.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+/// It is sent in the form of [`Envelope::encode`]; `Deserialize` serves only to build samples.
+#[derive(Clone, PartialEq, Debug, Deserialize)]
 pub struct Envelope {
     /// Host id of the sender.
     pub from: HostId,
