@@ -10,7 +10,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 /// Time after which a poll of the task advances no further proposer (invariant E1).
@@ -37,6 +37,8 @@ struct LoopState {
 struct LoopMember {
     proposer: BoxFuture<'static, ()>,
     of: Arc<ProposerLoop>,
+    /// The yield that the proposer waits for because it was ready when a step had ended.
+    yielding: Option<BoxFuture<'static, ()>>,
 }
 
 impl ProposerLoop {
@@ -47,7 +49,7 @@ impl ProposerLoop {
     /// Runs a proposer to its end.
     pub fn add(self: &Arc<Self>, proposer: BoxFuture<'static, ()>) {
         let mut state = self.state.lock();
-        state.added.push(LoopMember { proposer, of: Arc::clone(self) });
+        state.added.push(LoopMember { proposer, of: Arc::clone(self), yielding: None });
         let was_running = std::mem::replace(&mut state.is_running, true);
         let waker = state.waker.take();
         drop(state);
@@ -95,12 +97,16 @@ impl Future for LoopMember {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        if self.of.has_time() {
-            return self.proposer.as_mut().poll(context);
+        loop {
+            if let Some(yielding) = &mut self.yielding {
+                ready!(yielding.as_mut().poll(context));
+                self.yielding = None;
+            }
+            if self.of.has_time() {
+                return self.proposer.as_mut().poll(context);
+            }
+            self.yielding = Some(self.of.runtime.yield_now());
         }
-        // `FuturesUnordered` yields once its members wake themselves.
-        context.waker().wake_by_ref();
-        Poll::Pending
     }
 }
 
@@ -114,6 +120,8 @@ mod tests {
     struct ManualRuntime {
         now_us: AtomicU64,
         tasks: Mutex<Vec<BoxFuture<'static, ()>>>,
+        /// Wakers of the futures that have yielded.
+        yields: Arc<Mutex<Vec<Waker>>>,
     }
 
     struct Unused;
@@ -153,7 +161,15 @@ mod tests {
         }
 
         fn yield_now(&self) -> BoxFuture<'static, ()> {
-            unreachable!()
+            let yields = Arc::clone(&self.yields);
+            let mut waker_is_kept = false;
+            Box::pin(poll_fn(move |context| {
+                if std::mem::replace(&mut waker_is_kept, true) {
+                    return Poll::Ready(());
+                }
+                yields.lock().push(context.waker().clone());
+                Poll::Pending
+            }))
         }
 
         fn abort_process(&self, _: &str) {}
@@ -180,6 +196,9 @@ mod tests {
                     (runtime.now_us.load(Ordering::Relaxed), has_ended),
                     (*worked_us, number == polls.len())
                 );
+                let yields = std::mem::take(&mut *runtime.yields.lock());
+                assert_eq!(yields.is_empty(), has_ended, "the remaining proposers wait for the worker's I/O");
+                yields.into_iter().for_each(Waker::wake);
             }
         }
     }
