@@ -39,7 +39,7 @@ pub struct Incoming {
     pub body: Bytes,
 }
 
-/// What the calls of one batch have in common. The fields are those of an [`Incoming`] call.
+/// The origin that the calls of one batch share. The fields are those of an [`Incoming`] call.
 #[derive(Debug, Clone)]
 #[allow(missing_docs, reason = "documented in `Incoming`")]
 pub struct Caller {

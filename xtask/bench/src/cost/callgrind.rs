@@ -29,7 +29,7 @@ const BACKGROUND: &[&str] = &[
     "RequestSampler::sample$",
 ];
 
-/// What a function, or a stack of functions, counts as.
+/// The classification of a function, or of a stack of functions.
 #[derive(Clone, Copy, Default)]
 struct Attribution {
     is_background: bool,

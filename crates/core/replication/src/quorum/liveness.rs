@@ -94,7 +94,7 @@ pub fn check_responsiveness(
     check_proximity(core, view, host, now).responsiveness
 }
 
-/// What decides how suitable a node is for a request.
+/// The properties of a node that decide how suitable it is for a request.
 pub(crate) struct Proximity {
     /// Whether it is in another data centre.
     pub is_far: bool,

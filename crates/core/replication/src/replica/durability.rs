@@ -11,7 +11,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-/// What a [`LogWait`] waits for.
+/// The goal of a [`LogWait`].
 #[derive(Debug)]
 pub struct AwaitedPosition {
     /// Position that the commit log must reach.

@@ -26,7 +26,7 @@ pub enum AppliedWrite {
     Vote(AppliedVote),
 }
 
-/// What the acknowledgement of a merge depends on, apart from its durability.
+/// The conditions for acknowledging a merge, apart from its durability.
 pub struct AppliedMerge {
     pub(super) sender: (HostId, Fence),
     pub(super) table: TableId,

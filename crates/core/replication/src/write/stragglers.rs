@@ -37,7 +37,7 @@ struct BackgroundCallsState {
     waker: Option<Waker>,
 }
 
-/// What remains of a request until its last call has ended.
+/// The state of a request that is kept until its last call has ended.
 struct Stragglers<F> {
     worker: Arc<BackgroundCalls>,
     outcome_of: fn(CallOutcome) -> ReplicaOutcome,

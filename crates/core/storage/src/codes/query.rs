@@ -93,7 +93,7 @@ struct RelativeQuery {
     base: f32,
     /// The multiple of the centre that is subtracted from the query.
     weight: f32,
-    /// What remains, and its length, which allows for rounding.
+    /// The remainder and its length, which allows for rounding.
     rest: SignTables,
     distance: f32,
 }

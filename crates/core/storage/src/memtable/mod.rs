@@ -119,7 +119,8 @@ impl Memtable {
     /// The members of a bundle are merged under one acquisition of the lock, so readers see all or none
     /// (invariant R5).
     ///
-    /// Fails if a bundle's key is no prefix, or the shard is full. Part of a bundle may then have been merged.
+    /// Fails if a bundle's key is no prefix, the stored record is corrupt, or the shard is full. Part of a bundle may
+    /// then have been merged.
     pub(crate) fn merge(
         &self,
         token: Token,

@@ -56,7 +56,7 @@ struct InboundLane {
     session: Arc<InboundSession>,
     caller: Caller,
     reader: FrameReader,
-    batch: BatchProgress,
+    batch: LaneBatchState,
     /// Futures of later responses, each tagged with its number of calls. Spawning a task for each would cost more than a
     /// write.
     unfinished: FuturesUnordered<Tagged<usize, CallResponses>>,
@@ -66,7 +66,7 @@ struct InboundLane {
 }
 
 #[derive(Default)]
-struct BatchProgress {
+struct LaneBatchState {
     calls: usize,
     /// First reading of the clock.
     started: Option<Instant>,
@@ -87,7 +87,7 @@ pub(super) async fn serve_lane(
         caller: session.caller(lane),
         session,
         reader: FrameReader::default(),
-        batch: BatchProgress::default(),
+        batch: LaneBatchState::default(),
         unfinished: FuturesUnordered::new(),
         unfinished_calls: 0,
         unsent: FrameBatch::default(),
@@ -147,7 +147,7 @@ impl InboundLane {
 
     /// Passes the complete frames to the handler, up to the limits of a batch.
     fn serve_batch(&mut self) -> Result<(), MalformedFrame> {
-        self.batch = BatchProgress::default();
+        self.batch = LaneBatchState::default();
         if let Some(handler) = self.session.shared.handler.get().cloned() {
             handler.handle_batch(self);
             TransportCounters::add(&self.session.shared.counters.handled, self.batch.calls as u64);
@@ -188,7 +188,7 @@ async fn next_frames(receive: &mut RecvStream, reader: &mut FrameReader, has_fra
     matches!(receive.read_buf(&mut reader.received).await, Ok(1..))
 }
 
-impl BatchProgress {
+impl LaneBatchState {
     fn is_full(&mut self) -> bool {
         if !(self.calls + 1).is_multiple_of(CALLS_PER_CLOCK) {
             return self.calls >= BATCH_CALLS_MAX;

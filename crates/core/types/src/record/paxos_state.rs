@@ -32,7 +32,7 @@ impl ChangeSet for RawChanges<'_> {
     }
 }
 
-/// What a parse has found behind the fields of fixed size. With it, the state is read without another parse.
+/// The parsed fields that follow those of fixed size. With them, the state is read without another parse.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct ParsedFields {
     written: Micros,

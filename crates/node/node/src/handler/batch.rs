@@ -84,11 +84,11 @@ impl RequestServer {
                         ended += 1;
                         continue;
                     }
-                    response => Progress::Executed(response),
+                    response => CallProgress::Executed(response),
                 },
-                Some(Some(StartedRequest::Waiting(response))) => Progress::Started(response),
-                Some(None) => Progress::Verified,
-                None => Progress::Arrived,
+                Some(Some(StartedRequest::Waiting(response))) => CallProgress::Started(response),
+                Some(None) => CallProgress::Verified,
+                None => CallProgress::Arrived,
             };
             admitted(1).serve_alone(batch, call, progress);
         }
@@ -129,8 +129,8 @@ impl RequestServer {
     }
 }
 
-/// How far a call has come when it gets a future of its own.
-enum Progress {
+/// The step that a call has reached when it gets a future of its own.
+enum CallProgress {
     /// Its sender has yet to be verified.
     Arrived,
     Verified,
@@ -150,7 +150,7 @@ impl Admitted {
         batch.respond_later(calls, boxed_in_place(finish));
     }
 
-    fn serve_alone(mut self, batch: &mut dyn CallBatch, call: BatchedCall, progress: Progress) {
+    fn serve_alone(mut self, batch: &mut dyn CallBatch, call: BatchedCall, progress: CallProgress) {
         let id = call.id;
         let call = batch.caller().incoming(call);
         batch.start(boxed_in_place(|| async move {
@@ -160,21 +160,21 @@ impl Admitted {
         }));
     }
 
-    async fn respond(&mut self, call: &Incoming, progress: Progress) -> Bytes {
+    async fn respond(&mut self, call: &Incoming, progress: CallProgress) -> Bytes {
         let RequestServer { membership, dispatcher, .. } = &*self.server;
         let response = match progress {
-            Progress::Arrived if !boxed(membership.gate().verify_sender(call)).await => {
+            CallProgress::Arrived if !boxed(membership.gate().verify_sender(call)).await => {
                 self.is_load = false;
                 return ReplicaResponse::Rejected(ReplicaRejection::NotServing(NotReadyReason::Starting))
                     .encode();
             }
-            Progress::Arrived | Progress::Verified => {
+            CallProgress::Arrived | CallProgress::Verified => {
                 let envelope = Dispatcher::decode(call);
                 self.is_load = envelope.as_ref().is_some_and(|sent| is_client_load(call.lane, &sent.request));
                 dispatcher.serve(envelope, call.timeout).await
             }
-            Progress::Started(response) => response.await.encode(),
-            Progress::Executed(response) => response,
+            CallProgress::Started(response) => response.await.encode(),
+            CallProgress::Executed(response) => response,
         };
         let execute = || boxed(dispatcher.serve(Dispatcher::decode(call), call.timeout));
         dispatcher.replica.reserve_response(call, response, execute).await

@@ -124,7 +124,7 @@ impl AdminApi {
     }
 
     /// Starts a GET endpoint that runs on the worker. Returns `None` for those of [`Self::show`].
-    pub fn show_async(&self, name: &str, params: &Params) -> Option<PendingResponse> {
+    pub fn show_async(&self, name: &str, params: &Params) -> Option<AdminResponseFuture> {
         Some(find(&ROUTES.async_queries, name, params).ok()?(self.clone(), params, Bytes::new()))
     }
 
@@ -133,7 +133,7 @@ impl AdminApi {
     /// # Errors
     ///
     /// Fails if the endpoint is unknown, a parameter is invalid, or the operation is rejected or fails.
-    pub fn execute(&self, name: &str, params: &Params, body: Bytes) -> PendingResponse {
+    pub fn execute(&self, name: &str, params: &Params, body: Bytes) -> AdminResponseFuture {
         match find(&ROUTES.operations, name, params) {
             Ok(handler) => handler(self.clone(), params, body),
             Err(error) => Box::pin(async { Err(error) }),
@@ -178,9 +178,9 @@ impl AdminApi {
 }
 
 /// The response of an endpoint that runs on the worker.
-type PendingResponse = BoxFuture<'static, Result<Value, AdminError>>;
+type AdminResponseFuture = BoxFuture<'static, Result<Value, AdminError>>;
 type BlockingHandler = Box<dyn Fn(&AdminApi, &Params) -> Result<Value, AdminError> + Send + Sync>;
-type AsyncHandler = Box<dyn Fn(AdminApi, &Params, Bytes) -> PendingResponse + Send + Sync>;
+type AsyncHandler = Box<dyn Fn(AdminApi, &Params, Bytes) -> AdminResponseFuture + Send + Sync>;
 
 /// The handler of each endpoint, by its path.
 #[derive(Default)]
@@ -218,7 +218,7 @@ impl AdminRoutes {
     where
         F: Future<Output = Result<E::Response, AdminError>> + Send + 'static,
     {
-        let handle = move |api: AdminApi, params: &Params, body: Bytes| -> PendingResponse {
+        let handle = move |api: AdminApi, params: &Params, body: Bytes| -> AdminResponseFuture {
             let started = params::parse(params).map(|request| handler(api, request, body));
             Box::pin(async move { started?.await.map(|response| json!(response)) })
         };
