@@ -34,7 +34,7 @@ pub(in crate::cluster) struct BatchingHandler {
     /// process ends.
     in_progress: Arc<AtomicUsize>,
     /// The batches that are being gathered on the request lane, by sender.
-    gathering: Mutex<BTreeMap<SocketAddr, Vec<HeldCall>>>,
+    open: Mutex<BTreeMap<SocketAddr, Vec<HeldCall>>>,
 }
 
 impl BatchingHandler {
@@ -51,7 +51,7 @@ impl BatchingHandler {
             runtime,
             inner,
             in_progress,
-            gathering: Mutex::default(),
+            open: Mutex::default(),
         })
     }
 
@@ -61,7 +61,7 @@ impl BatchingHandler {
         if call.0.lane != Lane::Request {
             return self.serve(vec![call]);
         }
-        if let Some(batch) = self.gathering.lock().get_mut(&sender) {
+        if let Some(batch) = self.open.lock().get_mut(&sender) {
             return batch.push(call);
         }
         let may_wait = self.cluster.upgrade().is_some_and(|cluster| cluster.options.buggify);
@@ -69,9 +69,9 @@ impl BatchingHandler {
             return self.serve(vec![call]);
         }
 
-        self.gathering.lock().insert(sender, vec![call]);
+        self.open.lock().insert(sender, vec![call]);
         self.runtime.sleep(Duration::from_micros(self.runtime.below(GATHER_US))).await;
-        let batch = self.gathering.lock().remove(&sender).expect("only its first call ends a batch");
+        let batch = self.open.lock().remove(&sender).expect("only its first call ends a batch");
         if batch.len() > 1 {
             self.runtime.event("batch_of_calls", batch.len() as u64, 0);
         }
