@@ -4,7 +4,7 @@
 //! tell it is its standard input, and any other node uses its transport directly.
 
 use bytes::Bytes;
-use dunlin_transport::{AdminResponseFuture, Handler, Lane, Transport, TransportError};
+use dunlin_transport::{Handler, Lane, PendingResponse, Transport, TransportError};
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, Read};
@@ -49,10 +49,10 @@ struct PartitionedTransport {
 }
 
 impl Transport for PartitionedTransport {
-    fn call(&self, to: SocketAddr, lane: Lane, body: Bytes, timeout: Duration) -> AdminResponseFuture {
+    fn call(&self, to: SocketAddr, lane: Lane, body: Bytes, timeout: Duration) -> PendingResponse {
         if self.blocked.0.read().values().any(|address| *address == to) {
             let reason = "`dunlin local isolate` has partitioned the network".to_owned();
-            return AdminResponseFuture::failed(TransportError::Unreachable(reason));
+            return PendingResponse::failed(TransportError::Unreachable(reason));
         }
         self.inner.call(to, lane, body, timeout)
     }
@@ -64,7 +64,7 @@ impl Transport for PartitionedTransport {
         lane: Lane,
         body: Bytes,
         timeout: Duration,
-    ) -> Result<AdminResponseFuture, Bytes> {
+    ) -> Result<PendingResponse, Bytes> {
         // The address may be that of a worker, which the launcher does not know.
         if self.blocked.0.read().contains_key(name) {
             return Err(body);

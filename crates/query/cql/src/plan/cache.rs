@@ -97,7 +97,7 @@ impl<'a> StatementShape<'a> {
             copied = token.end;
         }
 
-        key.extend_from_slice(text[copied..].as_bytes());
+        key.extend_from_slice(&text.as_bytes()[copied..]);
         (key.len() <= SHAPE_BYTES_MAX).then_some(())
     }
 

@@ -45,14 +45,7 @@ impl BatchingHandler {
         in_progress: Arc<AtomicUsize>,
         inner: Arc<dyn Handler>,
     ) -> Arc<dyn Handler> {
-        Arc::new(BatchingHandler {
-            cluster,
-            machine,
-            runtime,
-            inner,
-            in_progress,
-            open: Mutex::default(),
-        })
+        Arc::new(BatchingHandler { cluster, machine, runtime, inner, in_progress, open: Mutex::default() })
     }
 
     /// Adds a call to its sender's batch, which it serves unless that is being gathered.
