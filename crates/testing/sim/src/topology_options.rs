@@ -113,18 +113,3 @@ impl SimOptions {
         }
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_removals_and_replacements_lose_disks() {
-        let loses_disks = |changes, change_at_return| {
-            let absence = Some(SimAbsence { machine: 0, changes, doubles_after: None, change_at_return });
-            SimOptions { absence, ..SimOptions::draw(1, None).focused_on_topology() }.loses_disks()
-        };
-        assert!(!loses_disks([Join, Leave], Some(Factor(4))));
-        assert!(loses_disks([Join, Remove], None) && loses_disks([Join, Leave], Some(Replace)));
-    }
-}

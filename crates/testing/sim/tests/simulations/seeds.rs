@@ -3,7 +3,8 @@
 use dunlin_sim::cli::run_all;
 use dunlin_sim::options::{Protocols, SimOptions};
 use dunlin_sim::run::{SimPlan, run};
-use dunlin_sim::table_options::TablePreset;
+use dunlin_sim::table_options::SimRingChange::{Factor, Join, Leave, Remove, Replace};
+use dunlin_sim::table_options::{SimAbsence, TablePreset};
 use dunlin_types::time::SECOND;
 
 /// Number of worker threads; CI machines have two cores.
@@ -86,6 +87,16 @@ fn topology_changes_complete_without_a_member_deterministically() {
         assert!(reports.iter().any(|report| report.coverage.contains_key(event)), "{event}");
     }
     assert_eq!(report(1).hash, reports[0].hash);
+}
+
+#[test]
+fn only_topology_runs_with_a_removal_or_replacement_lose_disks() {
+    let loses_disks = |changes, change_at_return| {
+        let absence = Some(SimAbsence { machine: 0, changes, doubles_after: None, change_at_return });
+        SimOptions { absence, ..SimOptions::draw(1, None).focused_on_topology() }.loses_disks()
+    };
+    assert!(!loses_disks([Join, Leave], Some(Factor(4))));
+    assert!(loses_disks([Join, Remove], None) && loses_disks([Join, Leave], Some(Replace)));
 }
 
 #[test]
