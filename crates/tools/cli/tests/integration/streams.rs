@@ -91,7 +91,7 @@ fn check_streams(cases: StreamCases) {
     let engine = Engine::open(Arc::new(OsFs::new(&data).unwrap()), EngineOptions::default()).unwrap();
     engine
         .snapshot("s", Micros(1), None, &|| {
-            br#"{"format_version": 5, "cluster_id": "c1", "node": "n1", "host_id": "h1"}"#.to_vec()
+            br#"{"format_version": 6, "cluster_id": "c1", "node": "n1", "host_id": "h1"}"#.to_vec()
         })
         .unwrap();
     drop(engine);
