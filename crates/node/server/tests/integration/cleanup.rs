@@ -48,8 +48,8 @@ async fn write_unowned_record(node: &Node, table: TableId) {
     let token = tokens.find(|token| !view.owns(placed, *token, node.host())).expect("an unowned range");
     let value = RecordValue { written: Micros(1), expires: None, data: Some("v".into()) };
     let record = RecordBytes::from_record(&Record::Latest(LwwRecord::new(node.host(), value)));
-    let merged =
-        node.store.merge(KeyRef::new(table, token, "late"), &record.checked().unwrap(), Durability::Synced);
+    let record = record.checked().expect("a valid record");
+    let merged = node.store.merge(KeyRef::new(table, token, "late"), &record, Durability::Synced);
     merged.await.expect("the store accepts the write");
 }
 
