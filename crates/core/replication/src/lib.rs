@@ -48,6 +48,7 @@ pub mod read;
 pub mod read_digest;
 pub mod readiness;
 pub mod replica;
+pub mod shared_task;
 pub mod timers;
 pub mod trace;
 pub mod unfinished_registers;

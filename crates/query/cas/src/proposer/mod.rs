@@ -3,7 +3,7 @@
 //! An operation starts in `statements`, on the node that received it. `route` sends it to a replica, which
 //! puts it in the `queue` of its partition. That queue's proposer (`partition`) alternates between a `round` of votes and
 //! the `evaluation` of the operations for which the round has read. `closing` sends the last proposal of each ballot.
-//! All proposers of a worker run in its `worker_loop`.
+//! All proposers of a worker share one task.
 
 mod closing;
 mod evaluation;
@@ -14,19 +14,18 @@ mod round;
 mod route;
 mod statements;
 mod voters;
-mod worker_loop;
 
 use crate::request::CasEvaluator;
 use closing::ClosingQueues;
 use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::core::ReplicationCore;
+use dunlin_replication::shared_task::SharedTask;
 use dunlin_ring::LayoutStamp;
 use dunlin_types::MonoTime;
 use parking_lot::Mutex;
 use queue::ProposalQueues;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use worker_loop::ProposerLoop;
 
 /// Executes the conditional statements and serial reads of one worker, and those that other nodes forward to it.
 #[repr(align(128))]
@@ -36,7 +35,7 @@ pub struct Proposer {
     evaluator: Arc<dyn CasEvaluator>,
     /// Shared by all workers, so that they do not preempt each other.
     queues: Arc<ProposalQueues>,
-    worker_loop: Arc<ProposerLoop>,
+    task: Arc<SharedTask>,
     closing: Arc<ClosingQueues>,
     /// The last ring layout under which this worker has used a new local shard, and when it first did.
     new_shards: Mutex<(LayoutStamp, MonoTime)>,
@@ -62,7 +61,7 @@ impl Proposer {
     ) -> Arc<Proposer> {
         Arc::new(Proposer {
             core: coordinator.core().clone(),
-            worker_loop: ProposerLoop::new(coordinator.core().runtime.clone()),
+            task: SharedTask::new("paxos-proposer", coordinator.core().runtime.clone()),
             closing: ClosingQueues::new(Arc::clone(&coordinator.background_calls)),
             coordinator,
             evaluator,

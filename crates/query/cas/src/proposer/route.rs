@@ -251,7 +251,7 @@ impl Proposer {
         match self.queues.push(voters.register(), Arc::clone(submission)) {
             Enqueued::First => {
                 let proposer = PartitionProposer::new(Arc::clone(self), voters);
-                self.worker_loop.add(boxed_in_place(|| proposer.run()));
+                self.task.add(boxed_in_place(|| proposer.run()));
             }
             Enqueued::Contended => {
                 count(&self.stats.contended);

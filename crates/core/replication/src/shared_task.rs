@@ -1,88 +1,77 @@
-//! The task that runs all proposers of a worker.
+//! One task for many futures that nobody awaits, such as the proposers of a worker.
 //!
-//! One poll advances every proposer that is ready, so their requests share frames, and their votes a write and an fsync
-//! of the commit log (invariant E4). Nothing waits for further proposers.
+//! One poll advances every future that is ready, so their requests share frames, and their writes an fsync of the commit
+//! log (invariant E4). Nothing waits for further futures.
 
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
-use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
-/// Time after which a poll of the task advances no further proposer (invariant E1).
+/// Time after which a poll of the task advances no further future (invariant E1).
 const STEP_TIME_MAX: Duration = Duration::from_micros(500);
 
-/// Runs the proposers of one worker in one task, which exists while there are any.
-pub(super) struct ProposerLoop {
+/// Runs futures in one task, which exists while there are any. The caller bounds their number.
+pub struct SharedTask {
+    name: &'static str,
     runtime: SharedRuntime,
-    state: Mutex<LoopState>,
-    /// Monotonic time at which the current poll must end; zero until it has advanced a proposer.
+    state: Mutex<SharedTaskState>,
+    /// Monotonic time at which the current poll must end; zero until it has advanced a future.
     step_end: AtomicU64,
 }
 
 #[derive(Default)]
-struct LoopState {
-    /// Proposers that the task has not taken yet.
-    added: Vec<LoopMember>,
+struct SharedTaskState {
+    /// Futures that the task has not taken yet.
+    added: Vec<BoxFuture<'static, ()>>,
     is_running: bool,
     /// Waker of the task, unless it has been woken for `added`.
     waker: Option<Waker>,
 }
 
-/// A proposer in a loop.
-struct LoopMember {
-    proposer: BoxFuture<'static, ()>,
-    of: Arc<ProposerLoop>,
-    /// The yield that the proposer waits for because it was ready when a step had ended.
+/// The future of the task.
+struct RunningTask {
+    shared: Arc<SharedTask>,
+    futures: FuturesUnordered<TaskMember>,
+    has_ended: bool,
+}
+
+/// One of the futures of a task.
+struct TaskMember {
+    future: BoxFuture<'static, ()>,
+    of: Arc<SharedTask>,
+    /// The yield that the future waits for because it was ready when a step had ended.
     yielding: Option<BoxFuture<'static, ()>>,
 }
 
-impl ProposerLoop {
-    pub fn new(runtime: SharedRuntime) -> Arc<ProposerLoop> {
-        Arc::new(ProposerLoop { runtime, state: Mutex::default(), step_end: AtomicU64::new(0) })
+impl SharedTask {
+    /// Creates a task of this name, which is spawned when it gets a future.
+    pub fn new(name: &'static str, runtime: SharedRuntime) -> Arc<SharedTask> {
+        Arc::new(SharedTask { name, runtime, state: Mutex::default(), step_end: AtomicU64::new(0) })
     }
 
-    /// Runs a proposer to its end.
-    pub fn add(self: &Arc<Self>, proposer: BoxFuture<'static, ()>) {
+    /// Runs a future to its end, or drops it when the runtime stops.
+    pub fn add(self: &Arc<Self>, future: BoxFuture<'static, ()>) {
         let mut state = self.state.lock();
-        state.added.push(LoopMember { proposer, of: Arc::clone(self), yielding: None });
+        state.added.push(future);
         let was_running = std::mem::replace(&mut state.is_running, true);
         let waker = state.waker.take();
         drop(state);
 
         if !was_running {
-            let this = Arc::clone(self);
-            let mut running = FuturesUnordered::new();
-            let task = poll_fn(move |context| this.poll(&mut running, context));
-            drop(self.runtime.spawn("paxos-proposer", Box::pin(task)));
+            let task =
+                RunningTask { shared: Arc::clone(self), futures: FuturesUnordered::new(), has_ended: false };
+            drop(self.runtime.spawn(self.name, Box::pin(task)));
         } else if let Some(waker) = waker {
             waker.wake();
         }
     }
 
-    fn poll(&self, running: &mut FuturesUnordered<LoopMember>, context: &mut Context<'_>) -> Poll<()> {
-        running.extend(self.state.lock().added.drain(..));
-        self.step_end.store(0, Ordering::Relaxed);
-        while let Poll::Ready(Some(())) = running.poll_next_unpin(context) {}
-
-        let mut state = self.state.lock();
-        if !state.added.is_empty() {
-            context.waker().wake_by_ref();
-        } else if running.is_empty() {
-            state.is_running = false;
-            state.waker = None;
-            return Poll::Ready(());
-        } else {
-            state.waker = Some(context.waker().clone());
-        }
-        Poll::Pending
-    }
-
-    /// Returns whether the current poll may advance another proposer. It may always advance the first.
+    /// Returns whether the current poll may advance another future. It may always advance the first.
     fn has_time(&self) -> bool {
         let now = self.runtime.mono();
         let end = self.step_end.load(Ordering::Relaxed);
@@ -93,7 +82,44 @@ impl ProposerLoop {
     }
 }
 
-impl Future for LoopMember {
+impl Future for RunningTask {
+    type Output = ();
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        let RunningTask { shared, futures, has_ended } = self.get_mut();
+        let member = |future| TaskMember { future, of: Arc::clone(shared), yielding: None };
+        futures.extend(shared.state.lock().added.drain(..).map(member));
+        shared.step_end.store(0, Ordering::Relaxed);
+        while let Poll::Ready(Some(())) = futures.poll_next_unpin(context) {}
+
+        let mut state = shared.state.lock();
+        debug_assert!(state.is_running, "invariant E5: the futures share one task");
+        if !state.added.is_empty() {
+            context.waker().wake_by_ref();
+        } else if futures.is_empty() {
+            // Cleared under the lock, so that a concurrent `add` spawns a new task instead of waking this one.
+            state.is_running = false;
+            state.waker = None;
+            *has_ended = true;
+            return Poll::Ready(());
+        } else {
+            state.waker = Some(context.waker().clone());
+        }
+        Poll::Pending
+    }
+}
+
+/// A future often refers to the owner of its task, so those that were never polled would keep each other alive.
+impl Drop for RunningTask {
+    fn drop(&mut self) {
+        if !self.has_ended {
+            // Dropped after the lock is released, because the drop of a future may add another.
+            let _abandoned = std::mem::take(&mut *self.shared.state.lock());
+        }
+    }
+}
+
+impl Future for TaskMember {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
@@ -103,7 +129,7 @@ impl Future for LoopMember {
                 self.yielding = None;
             }
             if self.of.has_time() {
-                return self.proposer.as_mut().poll(context);
+                return self.future.as_mut().poll(context);
             }
             self.yielding = Some(self.of.runtime.yield_now());
         }
@@ -115,6 +141,7 @@ mod tests {
     use super::*;
     use dunlin_types::runtime::{Clock, Rng, Runtime, TaskControl, TaskHandle};
     use dunlin_types::{Micros, MonoTime};
+    use std::future::poll_fn;
 
     #[derive(Default)]
     struct ManualRuntime {
@@ -176,15 +203,15 @@ mod tests {
     }
 
     #[test]
-    fn one_task_advances_proposers_until_its_step_is_over() {
+    fn one_task_advances_futures_until_its_step_is_over() {
         let runtime = Arc::new(ManualRuntime::default());
-        let proposers = ProposerLoop::new(runtime.clone());
+        let shared = SharedTask::new("test", runtime.clone());
         // The second series shows that an ended task is replaced.
         for (work_us, polls) in [(200, vec![600, 1200, 1400]), (10, vec![70])] {
             runtime.now_us.store(0, Ordering::Relaxed);
             for _ in 0..7 {
                 let runtime = Arc::clone(&runtime);
-                proposers.add(Box::pin(async move {
+                shared.add(Box::pin(async move {
                     runtime.now_us.fetch_add(work_us, Ordering::Relaxed);
                 }));
             }
@@ -197,9 +224,21 @@ mod tests {
                     (*worked_us, number == polls.len())
                 );
                 let yields = std::mem::take(&mut *runtime.yields.lock());
-                assert_eq!(yields.is_empty(), has_ended, "the remaining proposers wait for the worker's I/O");
+                assert_eq!(yields.is_empty(), has_ended, "the remaining futures wait for the worker's I/O");
                 yields.into_iter().for_each(Waker::wake);
             }
+        }
+    }
+
+    #[test]
+    fn futures_that_were_never_polled_are_dropped_with_the_task() {
+        let runtime = Arc::new(ManualRuntime::default());
+        let shared = SharedTask::new("test", runtime.clone());
+        for _ in 0..2 {
+            let owner = Arc::clone(&shared);
+            shared.add(Box::pin(async move { drop(owner) }));
+            drop(runtime.tasks.lock().pop().unwrap());
+            assert_eq!(Arc::strong_count(&shared), 1);
         }
     }
 }
