@@ -130,22 +130,15 @@ fn read_register<'a>(reader: &mut ByteReader<'a>) -> Result<(&'a [u8], &'a str),
     Ok((partition, scope))
 }
 
-/// Borrowed view of an encoded [`PaxosRecord`].
-#[derive(Debug, Default)]
-pub struct PaxosView<'a> {
-    /// The acceptor's state.
-    pub state: AcceptorState<RawChanges<'a>>,
-}
-
-impl<'a> PaxosView<'a> {
-    /// Parses a record, in a time that does not depend on the size of its changes.
+impl<'a> AcceptorState<RawChanges<'a>> {
+    /// Parses an encoded [`PaxosRecord`], in a time that does not depend on the size of its changes.
     ///
     /// # Errors
     ///
     /// Fails if the bytes are a record of another kind, malformed or not canonical.
     #[inline(always)]
-    pub fn parse(bytes: &'a [u8]) -> Result<PaxosView<'a>, DecodeError> {
-        Ok(PaxosView { state: ParsedFields::parse(bytes)?.state(bytes) })
+    pub fn parse(bytes: &'a [u8]) -> Result<Self, DecodeError> {
+        Ok(ParsedFields::parse(bytes)?.state(bytes))
     }
 }
 
@@ -252,7 +245,7 @@ impl Default for PaxosRecord {
     }
 }
 
-/// Validates an encoded record like [`PaxosView::parse`], without copying it.
+/// Validates an encoded record like [`AcceptorState::parse`], without copying it.
 impl TryFrom<Bytes> for PaxosRecord {
     type Error = DecodeError;
 
