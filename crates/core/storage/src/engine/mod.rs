@@ -301,11 +301,6 @@ impl Engine {
         self.log.failure()
     }
 
-    /// Returns whether the commit log accepts writes, i.e. [`Engine::failure`] is `None`. Never blocks.
-    pub fn accepts_writes(&self) -> bool {
-        !self.log.is_closed()
-    }
-
     pub(crate) fn table(&self, id: TableId) -> Result<Arc<LsmTable>, EngineError> {
         self.tables.load().get(&id).cloned().ok_or(EngineError::UnknownTable(id))
     }

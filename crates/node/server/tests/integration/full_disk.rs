@@ -48,13 +48,13 @@ fn commit_log_reopens_after_full_disk_without_data_loss() {
         // Two of the three replicas have free space, so writes succeed through any coordinator.
         write(&nodes[0], 20..40).await;
         write(&nodes[2], 40..60).await;
-        until("the log is closed", || !nodes[2].store.engine().accepts_writes()).await;
+        until("the log is closed", || nodes[2].store.engine().failure().is_some()).await;
         let lines = warnings(&nodes[2]);
         assert!(lines.contains("takes no writes") && lines.contains("the disk is full"), "{lines}");
         assert!(ok(&nodes[2], "SELECT value FROM dunlin.kv WHERE key = 'k50'").await.contains("v50"));
 
         disks[2].set_hook(None);
-        until("the node accepts writes again", || nodes[2].store.engine().accepts_writes()).await;
+        until("the node accepts writes again", || nodes[2].store.engine().failure().is_none()).await;
         until("no hints are left", || nodes.iter().all(|node| node.hints.count() == 0)).await;
         let lines = warnings(&nodes[2]);
         assert!(!lines.contains("disk"), "{lines}");

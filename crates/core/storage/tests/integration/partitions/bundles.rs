@@ -66,7 +66,7 @@ fn malformed_writes_are_rejected_before_they_are_logged() {
         let result = engine.merge(KeyRef { key, ..PARTITION }, &record, Durability::Synced);
         assert!(matches!(result, Err(EngineError::Malformed { .. })), "{result:?}");
     }
-    assert!(engine.accepts_writes() && read(&engine, &all_rows(false)).members().is_empty());
+    assert!(engine.failure().is_none() && read(&engine, &all_rows(false)).members().is_empty());
 }
 
 #[test]
