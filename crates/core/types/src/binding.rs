@@ -1,4 +1,4 @@
-//! Bind markers and their values, which the native protocol carries and the planner binds.
+//! Bind markers, their values and the cells of results, which the native protocol and the query language share.
 
 use crate::schema::ColumnType;
 use bytes::Bytes;
@@ -21,4 +21,14 @@ pub enum BoundValue {
     Unset,
     /// Value in the native protocol's encoding of the marker's type.
     Value(Bytes),
+}
+
+/// Iterates over the values of a result's cells, each of which is a `[bytes]` of the native protocol: a big-endian `i32`
+/// length, which is negative for null (`None`), and the value. Ends at a cell that is incomplete.
+#[inline]
+pub fn cell_values(mut encoded: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
+    std::iter::from_fn(move || {
+        let length = i32::from_be_bytes(*encoded.split_off(..size_of::<i32>())?.first_chunk()?);
+        usize::try_from(length).map_or(Some(None), |length| encoded.split_off(..length).map(Some))
+    })
 }

@@ -10,7 +10,7 @@
 //! | [`partition`], [`ranges`], [`error`], [`random`] | slices of partitions, token ranges, errors for clients, seeded randomness |
 //! | [`schema`], [`mutation`], [`paxos`] | definitions of tables, writes without versions, ballots and proposals |
 //! | [`record`], [`filter`] | **what a replica stores, and how two replicas merge it**; conditions on columns |
-//! | [`watch`], [`binding`], [`snapshot`] | changes for watchers; bind markers and their values; the metadata of snapshots |
+//! | [`watch`], [`binding`], [`snapshot`] | changes for watchers; bind markers, their values and result cells; the metadata of snapshots |
 
 #![cfg_attr(not(test), warn(clippy::cast_possible_truncation))]
 

@@ -3,6 +3,7 @@
 use crate::text::reply::{ReplyCell, SharedText};
 use bytes::Bytes;
 use dunlin_types::Micros;
+use dunlin_types::binding::cell_values;
 use dunlin_types::schema::ColumnType;
 
 /// Length that stands for null.
@@ -114,8 +115,8 @@ impl ResultCells {
     pub fn into_rows(self, columns: &[ResultColumn]) -> Vec<Vec<ReplyCell>> {
         debug_assert!(self.count.is_multiple_of(columns.len()), "each row has a cell for each column");
         let encoded = Bytes::from(self.encoded);
-        let mut rest = &encoded[..];
-        let mut next_cell = |column: &ResultColumn| match split_off_cell(&mut rest) {
+        let mut values = cell_values(&encoded);
+        let mut next_cell = |column: &ResultColumn| match values.next().flatten() {
             Some(value) => column.reply_cell(encoded.slice_ref(value)),
             None => ReplyCell::Null,
         };
@@ -131,12 +132,6 @@ impl<T: AsRef<[u8]>> FromIterator<Option<T>> for ResultCells {
         }
         cells
     }
-}
-
-/// Removes the first cell from `encoded`, and returns its value unless it is null.
-fn split_off_cell<'a>(encoded: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let length = i32::from_be_bytes(*encoded.split_off(..size_of::<i32>())?.first_chunk()?);
-    encoded.split_off(..usize::try_from(length).ok()?)
 }
 
 #[cfg(test)]

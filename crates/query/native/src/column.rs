@@ -14,16 +14,13 @@ pub use dunlin_types::schema::ColumnType;
 /// can be far larger than the columns.
 const KEPT_BYTES_MAX: usize = 1024;
 
-/// Column metadata of a result or of a statement's bind markers. All columns belong to one table. The fields must not
-/// be changed, because the encoding of the first response is kept for later ones.
+/// Column metadata of a result or of a statement's bind markers. All columns belong to one table. The encoding for the
+/// first response is kept for later ones.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ColumnSpecs {
-    /// The table's keyspace.
-    pub keyspace: String,
-    /// Table name.
-    pub table: String,
-    /// The columns, in wire order.
-    pub columns: Vec<ColumnSpec>,
+    keyspace: String,
+    table: String,
+    columns: Vec<ColumnSpec>,
     encodings: KeptEncodings,
 }
 
@@ -72,6 +69,11 @@ impl ColumnSpecs {
             columns: columns.collect(),
             encodings: KeptEncodings::default(),
         }
+    }
+
+    /// Returns the columns, in wire order.
+    pub fn list(&self) -> &[ColumnSpec] {
+        &self.columns
     }
 
     /// Appends the `<metadata>` of a `Rows` result. `page` is the paging state of the next page.
@@ -218,6 +220,8 @@ fn put_type(out: &mut Vec<u8>, ty: &ColumnType, version: ProtocolVersion) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dunlin_types::schema::{FieldDef, UserType, VectorType};
+    use std::sync::Arc;
 
     #[test]
     fn columns_are_sent_alike_each_time_in_each_version() {
@@ -237,8 +241,6 @@ mod tests {
             assert_eq!(reused.encodings.0[0].get().is_some(), name.len() == 1);
         }
     }
-    use dunlin_types::schema::{FieldDef, UserType, VectorType};
-    use std::sync::Arc;
 
     #[test]
     fn user_types_and_vectors_are_encoded_as_by_cassandra() {

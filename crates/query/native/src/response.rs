@@ -6,6 +6,7 @@ use crate::wire::{
     put_bytes, put_inet, put_int, put_short_bytes, put_short_count, put_string, put_string_list,
 };
 use bytes::Bytes;
+use dunlin_types::binding::cell_values;
 use dunlin_types::named_enum;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -254,7 +255,7 @@ impl NativeResponse {
             }
             NativeResponse::Rows(rows) => {
                 // With fewer cells, a driver would read into the next frame.
-                debug_assert!(rows.values().count() >= rows.count * rows.columns.columns.len());
+                debug_assert!(rows.values().count() >= rows.count * rows.columns.list().len());
                 put_int(out, result::ROWS);
                 rows.columns.put(out, rows.metadata, rows.page.as_deref(), version);
                 put_int(out, i32::try_from(rows.count).expect("the row count of a page fits in an i32"));
@@ -289,11 +290,7 @@ impl RowsResult {
 
     /// Iterates over the values of the cells; `None` is null.
     pub fn values(&self) -> impl Iterator<Item = Option<&[u8]>> {
-        let mut rest = &self.cells[..];
-        std::iter::from_fn(move || {
-            let length = i32::from_be_bytes(*rest.split_off(..size_of::<i32>())?.first_chunk()?);
-            usize::try_from(length).map_or(Some(None), |length| rest.split_off(..length).map(Some))
-        })
+        cell_values(&self.cells)
     }
 }
 

@@ -201,7 +201,7 @@ impl CachedStatement {
 
     fn bytes(&self) -> usize {
         let terms = self.text.bytes().filter(|byte| b",=(+*/%".contains(byte)).count();
-        let columns = self.compiled.columns.as_ref().map_or(0, |result| result.columns.len());
+        let columns = self.compiled.columns.as_ref().map_or(0, |result| result.list().len());
         STATEMENT_BYTES + 2 * self.text.len() + (terms + columns) * TERM_BYTES
     }
 

@@ -48,7 +48,7 @@ pub(super) fn id_of(statement: &CachedStatement, markers: &ColumnSpecs) -> Bytes
 
 /// Computes the hash of a statement's result columns, which is the result metadata id of protocol version 5.
 pub(super) fn result_id_of(statement: &CompiledStatement) -> ResultId {
-    let parts = statement.columns.iter().flat_map(|result| &result.columns).flat_map(|column| {
+    let parts = statement.columns.iter().flat_map(|result| result.list()).flat_map(|column| {
         let fields = column.ty.user_types().map(|def| describe::user_type(def));
         [column.name.clone(), column.ty.to_string()].into_iter().chain(fields)
     });
@@ -77,7 +77,7 @@ impl<'a> MarkerSignature<'a> {
     fn new(keyspace: &str, markers: &'a ColumnSpecs, field_counts: &[[u8; 2]]) -> MarkerSignature<'a> {
         let mut signature =
             MarkerSignature { parts: vec![keyspace.to_owned()], ..MarkerSignature::default() };
-        for column in &markers.columns {
+        for column in markers.list() {
             signature.parts.push(column.ty.to_string());
             signature.add_fields(&column.ty, field_counts);
         }

@@ -8,7 +8,7 @@ use dunlin_native::column::ColumnSpecs;
 use std::sync::Arc;
 
 fn names(specs: &ColumnSpecs) -> String {
-    Vec::from_iter(specs.columns.iter().map(|column| column.name.as_str())).join(" ")
+    Vec::from_iter(specs.list().iter().map(|column| column.name.as_str())).join(" ")
 }
 
 #[test]

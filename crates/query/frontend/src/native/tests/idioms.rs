@@ -42,7 +42,7 @@ fn functions_can_be_selected() {
         let rows = client
             .rows("SELECT toTimestamp(k), blobAsText(a), blobAsInt(b) FROM t", TestParameters::default())
             .await;
-        let types: Vec<_> = rows.columns.columns.iter().map(|c| c.ty.to_string()).collect();
+        let types: Vec<_> = rows.columns.list().iter().map(|c| c.ty.to_string()).collect();
         assert_eq!(types, ["timestamp", "text", "int"]);
         assert_eq!(
             cells(&rows),
@@ -59,7 +59,7 @@ fn functions_can_be_selected() {
         }
         let probe =
             client.rows("SELECT now(), toDate(now()) FROM system.local", TestParameters::default()).await;
-        assert_eq!(probe.columns.columns[0].name, "system.now()");
+        assert_eq!(probe.columns.list()[0].name, "system.now()");
         assert_eq!(cells(&probe).iter().flatten().map(|cell| cell.len()).collect::<Vec<_>>(), [16, 4]);
     });
 }
@@ -173,7 +173,7 @@ fn select_star_returns_key_then_columns_in_name_order() {
         client.query("INSERT INTO t (k, a, b) VALUES ('k', 'a', 'b')", TestParameters::default()).await;
         let rows = client.rows("SELECT * FROM t", TestParameters::default()).await;
         assert_eq!(
-            rows.columns.columns.iter().map(|column| &column.name).collect::<Vec<_>>(),
+            rows.columns.list().iter().map(|column| &column.name).collect::<Vec<_>>(),
             ["k", "a", "b"]
         );
         assert_eq!(cells(&rows).iter().map(text).collect::<Vec<_>>(), ["k", "a", "b"]);

@@ -148,7 +148,7 @@ fn failure(response: ResponseEnvelope) -> (NativeErrorKind, String) {
 
 /// Returns the cells of all rows; `None` is null.
 fn cells(rows: &RowsResult) -> Vec<Option<Bytes>> {
-    assert_eq!(rows.values().count(), rows.count * rows.columns.columns.len());
+    assert_eq!(rows.values().count(), rows.count * rows.columns.list().len());
     rows.values().map(|value| value.map(Bytes::copy_from_slice)).collect()
 }
 
@@ -162,7 +162,7 @@ fn prepare_reports_markers_and_result_columns() {
         let (node, native) = (TestNode::start().await, Arc::<NativeServices>::default());
         let mut client = NativeTestClient::new(&node, &native).await;
         let insert = client.prepare("INSERT INTO lww (k, v) VALUES (?, ?) USING TTL ?").await;
-        let names: Vec<_> = insert.markers.columns.iter().map(|column| column.name.as_str()).collect();
+        let names: Vec<_> = insert.markers.list().iter().map(|column| column.name.as_str()).collect();
         assert_eq!((names, &insert.keys[..]), (vec!["k", "v", "[ttl]"], &[0][..]));
         let (key, value, ttl) = ((-7i64).to_be_bytes(), 0.5f64.to_be_bytes(), 60i32.to_be_bytes());
         let values = [Some(&key[..]), Some(&value[..]), Some(&ttl[..])];
@@ -170,9 +170,9 @@ fn prepare_reports_markers_and_result_columns() {
             client.execute(&insert.id, TestParameters { values: &values, ..TestParameters::default() }).await;
         assert_eq!(done.message, NativeResponse::Void);
         let select = client.prepare("SELECT v, TTL(v) AS left FROM lww WHERE k = :key").await;
-        assert_eq!(select.markers.columns[0].name, "key");
+        assert_eq!(select.markers.list()[0].name, "key");
         let long = client.prepare(&format!("SELECT v FROM lww WHERE k = ?{}", " ".repeat(20_000))).await;
-        assert_eq!(long.markers.columns[0].name, "k");
+        assert_eq!(long.markers.list()[0].name, "k");
         // Another session on the same node can execute it too.
         let mut other = NativeTestClient::new(&node, &native).await;
         let read = other
@@ -314,7 +314,7 @@ fn latest_sibling_is_returned_until_context_replaces_all() {
         assert_eq!(context.count, 1, "an absent key has a context too");
         let context = cells(&context)[0].clone().unwrap();
         let write = client.prepare("INSERT INTO kv (key, value) VALUES ('c', ?) USING CONTEXT ?").await;
-        assert_eq!(write.result.as_ref().unwrap().columns[0].name, "context");
+        assert_eq!(write.result.as_ref().unwrap().list()[0].name, "context");
         for value in ["milk", "bread"] {
             let values = [Some(value.as_bytes()), Some(&context[..])];
             let done = client
@@ -398,15 +398,15 @@ fn system_schema_tables_match_cassandra() {
         assert_eq!(found, ["k", "partition_key", "bigint", "v", "regular", "double"]);
         let json = "SELECT keyspace_name, toJson(replication) AS replication FROM system_schema.keyspaces";
         let rows = client.rows(json, TestParameters::default()).await;
-        assert_eq!(rows.columns.columns[1].name, "replication");
+        assert_eq!(rows.columns.list()[1].name, "replication");
         assert!(text(&cells(&rows)[1]).contains("\"replication_factor\": \"1\""));
         let local =
             client.rows("SELECT * FROM system.local WHERE key='local'", TestParameters::default()).await;
-        let tokens = local.columns.columns.iter().position(|column| column.name == "tokens").unwrap();
+        let tokens = local.columns.list().iter().position(|column| column.name == "tokens").unwrap();
         assert_eq!(cells(&local)[tokens].as_ref().unwrap().clone().get_i32(), 16, "the node owns all vnodes");
         let prepared =
             client.prepare("SELECT table_name FROM system_schema.tables WHERE keyspace_name IN ?").await;
-        assert!(matches!(prepared.markers.columns[0].ty, ColumnType::List(_)));
+        assert!(matches!(prepared.markers.list()[0].ty, ColumnType::List(_)));
         for unknown in
             ["SELECT * FROM system_schema.scylla_tables", "SELECT toJson(missing) FROM system.local"]
         {
@@ -507,7 +507,7 @@ fn every_type_round_trips_as_bound_value() {
                 )
                 .await;
             let insert = client.prepare(&format!("INSERT INTO of_{name} (k, v) VALUES (?, ?)")).await;
-            let types: Vec<_> = insert.markers.columns.iter().map(|c| c.ty.to_string()).collect();
+            let types: Vec<_> = insert.markers.list().iter().map(|c| c.ty.to_string()).collect();
             assert_eq!(types, [name, name]);
             let value = value_bytes(value_type, value_literal_from_text(value_type, shown).unwrap()).unwrap();
             let values = [Some(&value[..]), Some(&value[..])];
