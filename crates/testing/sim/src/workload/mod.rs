@@ -31,7 +31,7 @@ mod slices;
 mod statement;
 mod topology;
 mod truncate;
-mod vectors;
+pub mod vectors;
 mod watch;
 mod write;
 

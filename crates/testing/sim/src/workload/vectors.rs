@@ -18,11 +18,11 @@ const POINTS: u64 = 1000;
 
 /// The points that a row may have. `None` stands for its absence.
 #[derive(Clone, Default, Debug)]
-struct PossiblePoints {
+pub struct PossiblePoints {
     /// Result of the last acknowledged write.
-    acknowledged: Option<u64>,
+    pub acknowledged: Option<u64>,
     /// Results of the writes that may take effect at any time.
-    unknown: BTreeSet<Option<u64>>,
+    pub unknown: BTreeSet<Option<u64>>,
 }
 
 impl PossiblePoints {
@@ -85,7 +85,7 @@ impl SimClient {
 }
 
 /// Returns whether a search may return these ids and points. Siblings are adjacent, and count with their best point.
-fn is_possible(
+pub fn is_possible(
     found: &[(Option<u64>, Option<u64>)],
     rows: &[PossiblePoints],
     target: u64,
@@ -106,22 +106,4 @@ fn is_possible(
         && distances.len() <= limit
         && distances.is_sorted()
         && !(0..).zip(rows).any(is_missing)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn stale_missing_and_unordered_rows_are_detected() {
-        let row = |acknowledged| PossiblePoints { acknowledged, ..PossiblePoints::default() };
-        let unsure = PossiblePoints { unknown: [None].into(), ..row(Some(15)) };
-        let rows = [row(Some(10)), row(Some(20)), row(None), unsure];
-        let check = |found: &[(u64, u64)]| {
-            is_possible(&Vec::from_iter(found.iter().map(|(id, x)| (Some(*id), Some(*x)))), &rows, 0, 2)
-        };
-        assert!(check(&[(0, 10), (1, 20)]) && check(&[(0, 10), (3, 15)]));
-        assert!(!check(&[(0, 10)]) && !check(&[(3, 15), (1, 20)]) && !check(&[(1, 20), (0, 10)]));
-        assert!(!check(&[(2, 5), (0, 10)]) && !check(&[(0, 10), (1, 11)]));
-    }
 }

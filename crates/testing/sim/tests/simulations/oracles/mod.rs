@@ -5,4 +5,5 @@ mod elements;
 mod linearizability;
 mod liveness;
 mod slice;
+mod vectors;
 mod watch;
