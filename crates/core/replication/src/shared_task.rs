@@ -22,6 +22,8 @@ pub struct SharedTask {
     state: Mutex<SharedTaskState>,
     /// Monotonic time at which the current poll must end; zero until it has advanced a future.
     step_end: AtomicU64,
+    /// Held by the future that has waited longest for a later step. The others queue for it in order.
+    turn: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
@@ -44,14 +46,15 @@ struct RunningTask {
 struct TaskMember {
     future: BoxFuture<'static, ()>,
     of: Arc<SharedTask>,
-    /// The yield that the future waits for because it was ready when a step had ended.
+    /// The wait for its turn, because it was ready when a step had ended or while others waited.
     yielding: Option<BoxFuture<'static, ()>>,
 }
 
 impl SharedTask {
     /// Creates a task of this name, which is spawned when it gets a future.
     pub fn new(name: &'static str, runtime: SharedRuntime) -> Arc<SharedTask> {
-        Arc::new(SharedTask { name, runtime, state: Mutex::default(), step_end: AtomicU64::new(0) })
+        let turn = tokio::sync::Mutex::new(());
+        Arc::new(SharedTask { name, runtime, state: Mutex::default(), step_end: AtomicU64::new(0), turn })
     }
 
     /// Runs a future to its end, or drops it when the runtime stops.
@@ -123,16 +126,21 @@ impl Future for TaskMember {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        loop {
-            if let Some(yielding) = &mut self.yielding {
-                ready!(yielding.as_mut().poll(context));
-                self.yielding = None;
-            }
-            if self.of.has_time() {
-                return self.future.as_mut().poll(context);
-            }
-            self.yielding = Some(self.of.runtime.yield_now());
+        if self.yielding.is_none() && !(self.of.turn.try_lock().is_ok() && self.of.has_time()) {
+            let of = Arc::clone(&self.of);
+            // Only one yields, because tokio resumes those that have yielded in reverse order.
+            self.yielding = Some(Box::pin(async move {
+                let _turn = of.turn.lock().await;
+                while !of.has_time() {
+                    of.runtime.yield_now().await;
+                }
+            }));
         }
+        if let Some(yielding) = &mut self.yielding {
+            ready!(yielding.as_mut().poll(context));
+            self.yielding = None;
+        }
+        self.future.as_mut().poll(context)
     }
 }
 
@@ -228,6 +236,31 @@ mod tests {
                 yields.into_iter().for_each(Waker::wake);
             }
         }
+    }
+
+    #[test]
+    fn futures_that_wait_for_a_step_keep_their_order() {
+        let runtime = Arc::new(ManualRuntime::default());
+        let shared = SharedTask::new("test", runtime.clone());
+        let order = Arc::new(Mutex::new(Vec::new()));
+        let add = |number: u32| {
+            let (runtime, order) = (Arc::clone(&runtime), Arc::clone(&order));
+            shared.add(Box::pin(async move {
+                runtime.now_us.fetch_add(300, Ordering::Relaxed);
+                order.lock().push(number);
+            }));
+        };
+        (0..6).for_each(add);
+        let mut task = runtime.tasks.lock().pop().unwrap();
+
+        // Each step advances two futures, and two more arrive.
+        for first in (6..16).step_by(2) {
+            assert!(task.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+            let yields = std::mem::take(&mut *runtime.yields.lock());
+            yields.into_iter().rev().for_each(Waker::wake);
+            (first..first + 2).for_each(add);
+        }
+        assert_eq!(*order.lock(), Vec::from_iter(0..10));
     }
 
     #[test]
