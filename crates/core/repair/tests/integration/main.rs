@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)] // Test helper functions may unwrap too.
 
 mod baselines;
+mod cleanup;
 mod cluster;
 mod copied_labels;
 mod partitions;

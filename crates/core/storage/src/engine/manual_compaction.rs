@@ -180,3 +180,52 @@ impl Engine {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fs::MemFs;
+    use crate::{EngineOptions, TableOptions};
+    use dunlin_types::record::LwwRecord;
+    use dunlin_types::schema::Compression;
+    use dunlin_types::{Durability, HostId, KeyRef, Micros, Record, RecordValue};
+
+    #[test]
+    fn aborting_a_job_waits_for_the_part_that_another_thread_has_taken() {
+        let engine = Engine::open(Arc::new(MemFs::new()), EngineOptions::small()).unwrap();
+        let options = TableOptions {
+            dir: "tables/ks/t".to_owned(),
+            compression: Compression::None,
+            compaction: Compaction::Leveled,
+            definition: String::new(),
+            dropped_columns: Vec::new(),
+        };
+        engine.create_table(TableId(1), options).unwrap();
+        let table = engine.table(TableId(1)).unwrap();
+        let value = RecordValue { written: Micros(1), expires: None, data: Some("v".into()) };
+        let record = Record::Latest(LwwRecord::new(HostId([1; 16]), value));
+        engine.merge(KeyRef::new(table.id, Token(1), "k"), &record, Durability::Buffered).unwrap();
+        engine.flush(None).unwrap();
+
+        let sequences = || Vec::from_iter(table.state().sstables.all().map(|sstable| sstable.sequence));
+        let inputs = sequences();
+        let plan = CompactionPlan::rewrite(inputs.clone(), 1, CompactionReason::Manual);
+        let id = engine.start_compaction(&mut engine.jobs.lock(), &table, &plan).unwrap().unwrap().id;
+        let part = engine.jobs.lock().take(|job| job.id == id).unwrap();
+
+        std::thread::scope(|scope| {
+            let aborting = scope.spawn(|| engine.abort_job(engine.jobs.lock(), id));
+            // Twice, because a wake-up for another job must not end the wait.
+            for _ in 0..2 {
+                while engine.changed.notify_all() == 0 {
+                    assert!(!aborting.is_finished(), "the part could still publish an increment");
+                    std::thread::yield_now();
+                }
+            }
+            engine.step_part(part).unwrap();
+            assert_eq!(aborting.join().unwrap(), Ok(()));
+        });
+        assert!(!engine.jobs.lock().any(|job| job.id == id));
+        assert_eq!(sequences(), inputs);
+    }
+}

@@ -395,3 +395,66 @@ fn observer_gets_the_outcome_of_a_call_whenever_and_however_it_ends() {
         assert_eq!(Arc::strong_count(&outcomes), 1);
     });
 }
+
+/// The caller's runtime stops after it has sent its calls, so it reads no response.
+#[test]
+fn closing_ends_a_lane_whose_send_queue_is_full() {
+    /// Responds to each byte with the largest body that a lane's stream carries.
+    struct Amplifier;
+    impl Handler for Amplifier {
+        fn handle(self: Arc<Self>, incoming: Incoming) -> BoxFuture<'static, Bytes> {
+            Box::pin(async move { Bytes::from(vec![0; incoming.body.len() << 16]) })
+        }
+    }
+
+    let ca = ca();
+    let [at_a, at_b] =
+        [(); 2].map(|()| tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap());
+    let pause = || async { tokio::time::sleep(Duration::from_millis(10)).await };
+    let a = at_a.block_on(async { start(ca.path(), "a") });
+    let b = at_b.block_on(async { start(ca.path(), "b") });
+    let handler = Arc::new(Amplifier);
+    b.listen(handler.clone());
+    let (to, caller) = (b.local_addr(), a.clone());
+    let first = at_a.spawn(async move { caller.call(to, Lane::Request, Bytes::new(), TIMEOUT).await });
+    while !first.is_finished() {
+        at_b.block_on(pause());
+        at_a.block_on(pause());
+    }
+    assert_eq!(at_a.block_on(first).unwrap(), Ok(Bytes::new()));
+
+    at_a.block_on(async {
+        for _ in 0..400 {
+            drop(a.call(to, Lane::Request, "x".into(), TIMEOUT));
+        }
+        for _ in 0..20 {
+            pause().await;
+        }
+    });
+    at_b.block_on(async {
+        // The stream's window takes 32 responses, and the queue 128.
+        eventually("the queue is full", || b.stats().handled > 32 + 128).await;
+        for _ in 0..10 {
+            pause().await;
+        }
+        assert!(b.stats().handled < 300, "a lane reads no calls while its queue is full");
+        drop(b);
+        eventually("no task refers to the transport", || Arc::strong_count(&handler) == 1).await;
+    });
+}
+
+#[test]
+fn closing_ends_a_lane_that_has_too_many_unfinished_calls() {
+    on_one_thread(async {
+        let ca = ca();
+        let (a, b) = (start(ca.path(), "a"), start(ca.path(), "b"));
+        let hole = Arc::new(BlackHole::default());
+        b.listen(hole.clone());
+        for _ in 0..4096 {
+            drop(a.call(b.local_addr(), Lane::Request, Bytes::new(), TIMEOUT));
+        }
+        eventually("every call arrives", || hole.0.load(Ordering::Relaxed) == 4096).await;
+        drop(b);
+        eventually("no task refers to the transport", || Arc::strong_count(&hole) == 1).await;
+    });
+}
