@@ -8,7 +8,7 @@ use crate::options::ReadMode;
 use crate::sstable::SsTable;
 use bytes::Bytes;
 use dunlin_types::codec::is_worth_sharing;
-use dunlin_types::paxos::AcceptorState;
+use dunlin_types::record::acceptor_state;
 use dunlin_types::record::raw::RecordView;
 use dunlin_types::{Hlc, Record, Token};
 use std::sync::Arc;
@@ -93,7 +93,7 @@ impl MergedRecord {
                 .is_ok_and(|view| view.is_single_cell && view.written_max > written_max),
             // No ballot in a state exceeds its timestamp. A higher promise alone would not replace a proposal.
             Some(record @ [Record::PAXOS, ..]) => {
-                AcceptorState::parse(record).is_ok_and(|state| state.accepted.ballot.round > written_max.0)
+                acceptor_state(record).is_ok_and(|state| state.accepted.ballot.round > written_max.0)
             }
             // Older versions of a sibling set can still contribute to the merge.
             _ => false,

@@ -25,7 +25,7 @@ pub use checked::{CheckedEntry, CheckedRecord};
 pub use decoded::{LwwRecord, Record};
 pub use encoded::{RecordBytes, RecordPage, ScannedRecord};
 pub use paxos_changes::{PartitionChanges, Receipt, ReceiptOutcome};
-pub use paxos_state::{PaxosRecord, RawChanges};
+pub use paxos_state::{PaxosRecord, RawChanges, acceptor_state};
 pub use range_tombstones::RangeTombstones;
 pub use siblings::{SiblingSet, SiblingValue};
 pub use value::{Origin, RawValue, RecordValue};

@@ -130,16 +130,14 @@ fn read_register<'a>(reader: &mut ByteReader<'a>) -> Result<(&'a [u8], &'a str),
     Ok((partition, scope))
 }
 
-impl<'a> AcceptorState<RawChanges<'a>> {
-    /// Parses an encoded [`PaxosRecord`], in a time that does not depend on the size of its changes.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the bytes are a record of another kind, malformed or not canonical.
-    #[inline(always)]
-    pub fn parse(bytes: &'a [u8]) -> Result<Self, DecodeError> {
-        Ok(ParsedFields::parse(bytes)?.state(bytes))
-    }
+/// Returns the state in an encoded [`PaxosRecord`], in a time that does not depend on the size of its changes.
+///
+/// # Errors
+///
+/// Fails if the bytes are a record of another kind, malformed or not canonical.
+#[inline(always)]
+pub fn acceptor_state(bytes: &[u8]) -> Result<AcceptorState<RawChanges<'_>>, DecodeError> {
+    Ok(ParsedFields::parse(bytes)?.state(bytes))
 }
 
 /// Returns the promise and the proposal of a valid record.
@@ -245,7 +243,7 @@ impl Default for PaxosRecord {
     }
 }
 
-/// Validates an encoded record like [`AcceptorState::parse`], without copying it.
+/// Validates an encoded record like [`acceptor_state`], without copying it.
 impl TryFrom<Bytes> for PaxosRecord {
     type Error = DecodeError;
 

@@ -6,7 +6,7 @@
 
 use super::bundle::{BundleMember, member_records, read_members};
 use super::decoded::{LwwRecord, Record};
-use super::paxos_state::{RawChanges, merged_parts, parts};
+use super::paxos_state::{RawChanges, acceptor_state, merged_parts, parts};
 use super::range_tombstones::RangeTombstones;
 use super::row::{RawRow, is_single_cell, overwrites, put_insert};
 use super::siblings::{SiblingSet, SiblingValue};
@@ -91,7 +91,7 @@ impl RecordView {
                 }
                 view.oldest_deletion = view.oldest_deletion.map(|at| at.max(ranges.local_deletion_time));
             }
-            Record::PAXOS => return Ok(RecordView::of_acceptor(&AcceptorState::parse(bytes)?)),
+            Record::PAXOS => return Ok(RecordView::of_acceptor(&acceptor_state(bytes)?)),
             Record::BUNDLE => {
                 read_members(&mut reader, |_, member| {
                     view.add_member(&RecordView::parse(member)?);
@@ -427,7 +427,7 @@ fn check_member(bytes: &[u8]) -> Result<(), DecodeError> {
     match bytes.first() {
         Some(&Record::SIBLINGS) => with_versions(bytes.len(), |[set, _]| read_siblings(bytes, 0, set, drop)),
         Some(&Record::LATEST) => latest_value(bytes).map(drop),
-        Some(&Record::PAXOS) => AcceptorState::parse(bytes).map(drop),
+        Some(&Record::PAXOS) => acceptor_state(bytes).map(drop),
         _ => RangeTombstones::decode(bytes).map(drop),
     }
 }
@@ -517,8 +517,8 @@ pub fn join(first: &[u8], second: &[u8], out: &mut Vec<u8>) -> Result<JoinResult
             }
         }
         None if first[0] == Record::PAXOS && second[0] == Record::PAXOS => {
-            AcceptorState::parse(first)?;
-            AcceptorState::parse(second)?;
+            acceptor_state(first)?;
+            acceptor_state(second)?;
             return Ok(join_paxos(first, second, out));
         }
         None => {}
