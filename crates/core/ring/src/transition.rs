@@ -37,7 +37,7 @@ impl<'a> OwnerChange<'a> {
         (old, before): (&'a Layout, &'a Placement),
         (new, after): (&'a Layout, &'a Placement),
     ) -> impl Iterator<Item = OwnerChange<'a>> + use<'a> {
-        let has_local_quorums = has_local_quorums(replications.0) || has_local_quorums(replications.1);
+        let has_local_quorums = replications.0.has_local_quorums() || replications.1.has_local_quorums();
         let change = move |vnode| OwnerChange {
             range: new.range_of(vnode),
             old,
@@ -92,16 +92,11 @@ impl<'a> OwnerChange<'a> {
 /// Returns the `owners` of a keyspace's vnode that form a quorum of their own in the data centre `center`. With
 /// `SimpleStrategy` there are none. [`OwnerChange::local_sources`] is the counterpart for a vnode that moves.
 pub fn local_group(layout: &Layout, keyspace: &KeyspaceDef, owners: &[HostId], center: &str) -> Vec<HostId> {
-    if has_local_quorums(layout.replication_of(keyspace)) {
+    if layout.replication_of(keyspace).has_local_quorums() {
         within(layout, owners, center)
     } else {
         Vec::new()
     }
-}
-
-/// Returns whether a replication counts owners by data centre.
-fn has_local_quorums(replication: &Replication) -> bool {
-    matches!(replication, Replication::NetworkTopology(_))
 }
 
 fn within(layout: &Layout, owners: &[HostId], center: &str) -> Vec<HostId> {

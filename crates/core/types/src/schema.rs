@@ -43,6 +43,14 @@ pub enum Replication {
     NetworkTopology(BTreeMap<String, u32>),
 }
 
+impl Replication {
+    /// Returns whether a topology change, a resynchronisation or a restore needs a quorum of the owners in each data
+    /// centre. With `SimpleStrategy`, a data centre has one or two owners by chance, and could spare none.
+    pub fn has_local_quorums(&self) -> bool {
+        matches!(self, Replication::NetworkTopology(_))
+    }
+}
+
 /// Definition of a keyspace.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyspaceDef {

@@ -134,7 +134,7 @@ impl RestoreParts {
 
     /// Returns the group in which the replicas of a data centre are counted. `SimpleStrategy` has one for all.
     fn group<'a>(&self, data_center: &'a str) -> &'a str {
-        if matches!(self.replication, Some(Replication::Simple(_))) { "" } else { data_center }
+        if self.replication.as_ref().is_none_or(Replication::has_local_quorums) { data_center } else { "" }
     }
 
     /// Returns whether a group may have had replicas. Its parts tell, or else the keyspace.
