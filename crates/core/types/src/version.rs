@@ -63,6 +63,9 @@ const HINTED: Actor = Actor { host: HostId(*b"hinted..\0\0\0\0\0\0\0\0"), genera
 /// Actor whose version vector entry counts the calls of [`Context::note_expiry`]. No dot has it. It is stored, and must not change.
 const EXPIRED: Actor = Actor { host: HostId(*b"expired.\0\0\0\0\0\0\0\0"), generation: Generation(1) };
 
+/// Actors whose version vector entries are notes, and stand for no writes.
+const NOTES: [Actor; 3] = [COLUMNS, HINTED, EXPIRED];
+
 /// Causal context: a set of writes to one key, stored as a version vector (all writes of an actor up to a
 /// counter) plus intervals of dots above it.
 ///
@@ -94,6 +97,12 @@ impl Context {
     /// Returns the version vector, sorted by actor.
     pub fn vector(&self) -> &[(Actor, u64)] {
         &self.vector
+    }
+
+    /// Returns the entries of the version vector that stand for writes. The others are notes, such as
+    /// [`Context::last_column`].
+    pub fn writers(&self) -> impl Iterator<Item = (Actor, u64)> {
+        self.vector.iter().copied().filter(|(actor, _)| !NOTES.contains(actor))
     }
 
     /// Returns the covered dots that are above the version vector, in ascending order.

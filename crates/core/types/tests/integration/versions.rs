@@ -352,6 +352,17 @@ fn earlier_start_of_a_host_is_open_until_it_is_closed() {
 }
 
 #[test]
+fn notes_of_a_context_are_not_writers() {
+    let mut context = Context::new();
+    context.advance(actor(1), 7);
+    context.note_column(4);
+    context.note_hinted(Micros(5));
+    context.note_expiry();
+    assert_eq!(context.vector().len(), 4);
+    assert_eq!(Vec::from_iter(context.writers()), [(actor(1), 7)]);
+}
+
+#[test]
 fn context_has_no_zero_counter_and_no_covered_dot() {
     let mut context = Context::new();
     context.advance(actor(1), 0);

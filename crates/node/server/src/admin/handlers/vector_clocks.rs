@@ -67,19 +67,13 @@ impl<'a> ClockDescriber<'a> {
     }
 
     fn vector(&self, seen: &Context) -> Vec<ClockEntry> {
-        // A context keeps these notes as entries of its vector, but they stand for no writes.
-        let mut notes = Context::new();
-        notes.note_column(1);
-        notes.note_hinted(Micros(1));
-        notes.note_expiry();
-        let writers = seen.vector().iter().filter(|(actor, _)| notes.counter(*actor) == 0);
-
         let entry = |actor, first, last| ClockEntry {
             actor: self.name(actor),
             first,
             last: (!seen.is_closed(actor)).then_some(last),
         };
-        let mut entries: Vec<ClockEntry> = writers.map(|&(actor, last)| entry(actor, 1, last)).collect();
+        let mut entries: Vec<ClockEntry> =
+            seen.writers().map(|(actor, last)| entry(actor, 1, last)).collect();
         entries.extend(seen.intervals().iter().map(|dots| entry(dots.actor, dots.first, dots.last)));
         entries.sort_unstable();
         entries
