@@ -178,6 +178,8 @@ mod tests {
     #[test]
     fn writes_go_on_during_a_long_compaction() {
         let cycles = run(&[120]);
+        // After a time t below the threshold, the rate is threshold / period / (1 + 2t / period)^1.5. With 1,536 MiB, 4 s
+        // and t = 115 s, that is 0.86 MiB/s, so the 2 MiB in flight wait for about 2.3 s.
         assert!(cycles[0].longest_wait < Duration::from_secs(3), "{cycles:?}");
     }
 
