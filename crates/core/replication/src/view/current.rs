@@ -170,6 +170,9 @@ impl Views {
     }
 
     /// Returns whether a peer was seen with a newer ring layout. Writes made under it may already be stored here.
+    ///
+    /// Versions never fall, so this ends when the node catches up. The exception is a node that returns after its removal
+    /// was forced: its version may be one that the cluster does not reach, and cleanup then waits for a restart.
     pub fn is_behind(&self) -> bool {
         let mine = self.peek().fence.newest.version;
         self.node.reported.load(Ordering::SeqCst) > mine
