@@ -70,3 +70,20 @@ fn read_of_a_value_with_a_ttl_waits_for_a_confirmed_time() {
         assert!(reply.contains("ROW\t2\n"), "{reply}");
     });
 }
+
+#[test]
+fn write_that_reads_the_time_can_be_retried_on_another_node() {
+    run(async {
+        let node = TestNode::start().await;
+        let mut shell = TestShell::new(&node);
+        succeed(&mut shell, "CREATE TABLE stamped (k int PRIMARY KEY, id timeuuid)").await;
+        let insert = "INSERT INTO stamped (k, id) VALUES (1, now())";
+
+        node.runtime.is_confirmed.store(false, Ordering::Relaxed);
+        let reply = shell.text(insert).await;
+        assert!(reply.starts_with("ERROR\tNOT_READY\t") && reply.contains("applied=no"), "{reply}");
+
+        node.runtime.is_confirmed.store(true, Ordering::Relaxed);
+        succeed(&mut shell, insert).await;
+    });
+}
