@@ -194,12 +194,13 @@ impl RecordView {
     fn add(&mut self, value: RawValue<'_>) {
         self.written_min = self.written_min.min(value.written);
         self.written_max = self.written_max.max(value.written);
-        if value.data.is_none() || value.expires.is_some() {
-            self.oldest_deletion = earlier(self.oldest_deletion, Some(value.written));
-        }
         if value.data.is_none() {
+            self.oldest_deletion = earlier(self.oldest_deletion, Some(value.written));
             return;
         }
+
+        // A renewed value keeps its write time, so only its expiry shows that it is not a late tombstone.
+        self.oldest_deletion = earlier(self.oldest_deletion, value.expires.map(|at| at.max(value.written)));
         self.tombstone = false;
         self.expires_min = earlier(self.expires_min, value.expires);
         self.dead_at = match (self.dead_at, value.expires) {

@@ -295,6 +295,17 @@ mod tests {
         }
 
         #[test]
+        fn dropping_a_column_does_not_change_when_siblings_are_purged(a in writes(), b in writes()) {
+            let times = |record: &Record| {
+                let view = RecordBytes::from_record(record).view().unwrap();
+                (view.purgeable_at(), view.oldest_deletion)
+            };
+            for record in records(&a, &b).iter().filter(|record| matches!(record, Record::Siblings(_))) {
+                prop_assert_eq!(times(&without(record, &[1, 3])), times(record));
+            }
+        }
+
+        #[test]
         fn dropping_commutes_with_merging(a in writes(), b in writes()) {
             let (a, b) = (Record::Latest(row(&a)), Record::Latest(row(&b)));
             let early = merged(&without(&a, &[1, 3]), &b);

@@ -108,7 +108,10 @@ fn merged(left: &Record, right: &Record) -> Record {
 
 /// Returns what [`RecordView::oldest_deletion`] must be, from the decoded record. The cells of a row have their own tests.
 pub fn oldest_deletion(record: &Record) -> Option<Micros> {
-    let of = |value: &RecordValue| (value.data.is_none() || value.expires.is_some()).then_some(value.written);
+    let of = |value: &RecordValue| match value.data {
+        None => Some(value.written),
+        Some(_) => value.expires.map(|at| at.max(value.written)),
+    };
     let view = record.with_bytes(RecordView::parse).unwrap();
     match record {
         Record::Siblings(set) => set.values().iter().filter_map(|(_, value)| of(value)).min(),

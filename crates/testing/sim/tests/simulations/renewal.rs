@@ -28,6 +28,31 @@ fn renewed_row_outlives_compaction_and_is_purged_after_its_new_expiry() {
 }
 
 #[test]
+fn renewals_do_not_delay_the_purging_of_another_row() {
+    for conflicts in ["last_write_wins", "siblings"] {
+        run(options(3), "'dc1': 3", move |script| async move {
+            script.recreate_table(conflicts).await;
+            script.execute(0, INSERT).await;
+            let mut keys = (0..).map(|number| format!("b{number}"));
+            let other = keys.find(|key| script.vnode().contains(script.address_of(key).token)).unwrap();
+            script.execute(0, &format!("DELETE FROM ks.t WHERE k = '{other}' USING CONSISTENCY ALL")).await;
+
+            let table = script.at().table;
+            let records = || script.machines().into_iter().map(|machine| script.records(machine, table));
+            assert!(records().all(|count| count == 2));
+            for _ in 0..60 {
+                script.execute(1, RENEW).await;
+                for machine in script.machines() {
+                    script.cluster.compact(machine, Some(table));
+                }
+                script.sleep(1).await;
+            }
+            assert_eq!(Vec::from_iter(records()), [1, 1, 1], "{conflicts}");
+        });
+    }
+}
+
+#[test]
 fn renewal_undoes_no_plain_write_that_races_with_it() {
     let writes =
         [("DELETE FROM ks.t WHERE k = 'a'", None), ("UPDATE ks.t SET v = 'new' WHERE k = 'a'", Some("new"))];

@@ -206,7 +206,12 @@ impl Script {
 
     /// Returns the address of the row.
     pub fn at(&self) -> KeyAddress {
-        let (view, key) = (self.node(0).view(), Key::new(b"a".to_vec()).expect("a valid key"));
+        self.address_of("a")
+    }
+
+    /// Returns the address of any row of the table.
+    pub fn address_of(&self, key: &str) -> KeyAddress {
+        let (view, key) = (self.node(0).view(), Key::new(key.as_bytes().to_vec()).expect("a valid key"));
         let def = view.schema.table("ks", "t").expect("the table exists");
         KeyAddress { table: def.id, token: view.layouts[0].token(def, &key), key }
     }
