@@ -61,11 +61,23 @@ fn without_siblings(
     theirs: Option<&Record>,
     is_old: &dyn Fn(Micros) -> bool,
 ) -> Option<Record> {
-    let is_known = |dot: Dot| matches!(theirs, Some(Record::Siblings(theirs)) if theirs.seen().covers(dot));
-    let deleted = set.values().iter().filter(|(dot, value)| is_old(value.written) && !is_known(*dot));
-    let deleted: Vec<Dot> = deleted.map(|(dot, _)| *dot).collect();
+    let is_known = |dot: Dot, written: Micros| match theirs {
+        Some(Record::Siblings(theirs)) => theirs.seen().covers(dot) || is_renewal(written, &set, theirs),
+        _ => false,
+    };
+    let old = set.values().iter().filter(|(_, value)| is_old(value.written));
+    let deleted: Vec<Dot> =
+        old.filter(|(dot, value)| !is_known(*dot, value.written)).map(|(dot, _)| *dot).collect();
     set.supersede(|dot| deleted.contains(&dot));
     (!deleted.is_empty()).then_some(Record::Siblings(set))
+}
+
+/// Returns whether a sibling of `merged` with this write time is the renewed copy of one that `theirs` still has.
+///
+/// A renewal has a new dot but keeps the write time, so it can be older than the horizon without having been repaired.
+fn is_renewal(written: Micros, merged: &SiblingSet, theirs: &SiblingSet) -> bool {
+    let is_superseded = |dot: &Dot| merged.values().iter().all(|(kept, _)| kept != dot);
+    theirs.values().iter().any(|(dot, value)| value.written == written && is_superseded(dot))
 }
 
 fn cell_tombstones(
@@ -142,6 +154,24 @@ mod tests {
         let shown: Vec<u8> = after.visible(Micros(300)).iter().map(|v| v.data.as_ref().unwrap()[0]).collect();
         assert_eq!(shown.into_iter().collect::<BTreeSet<_>>(), [2, 3, 4].into());
         assert!(resynced(&[deleted], &[]).is_tombstone());
+    }
+
+    #[test]
+    fn renewal_that_the_others_have_missed_is_kept() {
+        let original = sibling(1, 5);
+        let Record::Siblings(set) = &original else { panic!("not siblings") };
+        let copy = RecordValue { expires: Some(Micros(400)), ..set.values()[0].1.clone() };
+        let renewed = Record::Siblings(SiblingSet::detached(set.seen(), dot(2), copy));
+        let after = resynced(&[renewed.clone(), sibling(3, 6)], &[original]);
+        assert_eq!(after.visible(Micros(300)), renewed.visible(Micros(300)));
+        assert!(resynced(&[renewed], &[]).is_tombstone());
+    }
+
+    #[test]
+    fn old_sibling_is_deleted_although_a_concurrent_one_has_its_write_time() {
+        let after = resynced(&[sibling(1, 5)], &[sibling(2, 5)]);
+        let shown: Vec<u8> = after.visible(Micros(300)).iter().map(|v| v.data.as_ref().unwrap()[0]).collect();
+        assert_eq!(shown, [2]);
     }
 
     #[test]

@@ -7,7 +7,7 @@
 //! 1. fetched everything that every other owner has, and
 //! 2. deleted whatever *all* of them lack, if it was written before the purge horizon of one of them. That
 //!    owner was repaired against this replica after the write, so it had the value or its tombstone, and what
-//!    it lacks now was deleted.
+//!    it lacks now was deleted. A renewed sibling is kept if they still have the one that it replaced.
 //!
 //! A write with an old client timestamp that is still on its way to the other owners is not deleted. One that arrived
 //! since the loss is remembered, and an earlier one is waited for. So is one that a restart or a full memory has
