@@ -35,7 +35,7 @@ fn renewals_do_not_delay_the_purging_of_another_row() {
             script.execute(0, INSERT).await;
             let mut keys = (0..).map(|number| format!("b{number}"));
             let other = keys.find(|key| script.vnode().contains(script.address_of(key).token)).unwrap();
-            script.execute(0, &format!("DELETE FROM ks.t WHERE k = '{other}' USING CONSISTENCY ALL")).await;
+            script.execute(0, &format!("DELETE FROM ks.t USING CONSISTENCY ALL WHERE k = '{other}'")).await;
 
             let table = script.at().table;
             let records = || script.machines().into_iter().map(|machine| script.records(machine, table));
