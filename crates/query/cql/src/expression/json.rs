@@ -221,24 +221,35 @@ fn scalar(ty: &ColumnType, json: &str) -> Result<Option<Bytes>, TypeError> {
 /// The duration that is an empty string in JSON.
 const ZERO_DURATION: &str = "0s";
 
+/// The form of NaN and the infinities, for which JSON has no numbers.
+#[derive(Clone, Copy)]
+pub enum NonFinite {
+    /// `null`, as in Cassandra.
+    Null,
+    /// A string such as `"NaN"`, which is parsed back to the same value.
+    Text,
+}
+
 /// Formats a value as JSON. Fails if the result is too large: each level of map keys can double it, by escaping
 /// the escapes.
-pub fn to_json(ty: &ColumnType, value: Option<&Bytes>) -> PlanResult<String> {
+pub fn to_json(ty: &ColumnType, value: Option<&Bytes>, non_finite: NonFinite) -> PlanResult<String> {
     let Some(value) = value else { return Ok("null".to_owned()) };
     match elements(ty, value) {
-        Some(elements) => nested_json(ty, &with_all_fields(ty, elements)),
-        None => Ok(scalar_json(ty, value)),
+        Some(elements) => nested_json(ty, &with_all_fields(ty, elements), non_finite),
+        None => Ok(scalar_json(ty, value, non_finite)),
     }
 }
 
-fn scalar_json(ty: &ColumnType, value: &Bytes) -> String {
+fn scalar_json(ty: &ColumnType, value: &Bytes, non_finite: NonFinite) -> String {
     if is_meaningless(ty, value) {
         return string("");
     }
     let text = cassandra_text(ty, value);
     match ty {
-        // JSON has no NaN and no infinity.
-        ColumnType::Float | ColumnType::Double if text.ends_with(char::is_alphabetic) => "null".to_owned(),
+        ColumnType::Float | ColumnType::Double if text.ends_with(char::is_alphabetic) => match non_finite {
+            NonFinite::Null => "null".to_owned(),
+            NonFinite::Text => string(&text),
+        },
         ColumnType::Timestamp => string(&text.replace('T', " ")),
         ColumnType::Duration if text == ZERO_DURATION => string(""),
         _ if is_number(ty) || *ty == ColumnType::Boolean => text,
@@ -246,11 +257,11 @@ fn scalar_json(ty: &ColumnType, value: &Bytes) -> String {
     }
 }
 
-fn nested_json(ty: &ColumnType, elements: &[Option<Bytes>]) -> PlanResult<String> {
+fn nested_json(ty: &ColumnType, elements: &[Option<Bytes>], non_finite: NonFinite) -> PlanResult<String> {
     let is_map = matches!(ty, ColumnType::Map(_));
     let mut out = String::new();
     for (at, element) in elements.iter().enumerate() {
-        let json = to_json(element_type(ty, at).unwrap_or(&ColumnType::Blob), element.as_ref())?;
+        let json = to_json(element_type(ty, at).unwrap_or(&ColumnType::Blob), element.as_ref(), non_finite)?;
         out += separator(ty, at);
         if let ColumnType::User(user) = ty {
             out.extend([&object_key(&user.fields[at].name), ": "]);

@@ -9,6 +9,7 @@ fn values_come_back_as_they_were_written() {
         let node = node_with(&[
             "CREATE TABLE bytes (k blob PRIMARY KEY, v blob)",
             "CREATE TABLE tags (k int PRIMARY KEY, v set<int>)",
+            "CREATE TABLE readings (k int PRIMARY KEY, v list<double>)",
             "CREATE TABLE members (k int PRIMARY KEY)",
             r#"CREATE TABLE "Wide" (k int, c date, context text, "N" double, s int STATIC, PRIMARY KEY (k, c))"#,
         ])
@@ -23,6 +24,7 @@ fn values_come_back_as_they_were_written() {
             ("bytes/0xff00", &binary, "application/octet-stream"),
             ("tags/1", b"[1, 2]", "application/json"),
             ("tags/2", b"[]", "application/json"),
+            ("readings/1", br#"[1.5, "NaN", "-Infinity"]"#, "application/json"),
             ("members/1", b"{}", "application/json"),
             ("Wide/1/2027-01-02", br#"{"N":"NaN","context":null}"#, "application/json"),
         ] {
