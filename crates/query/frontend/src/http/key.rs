@@ -6,7 +6,7 @@ use super::request::TableRequest;
 use super::response::{self, BodyBuffer, CONTEXT, HttpResponse, JSON, TTL, add_header};
 use super::rows::{KeyState, ReadResult, key_cells};
 use super::session::RequestExecutor;
-use super::statement::{BoundStatement, Precondition, WriteClauses};
+use super::statement::{BoundStatement, Precondition, WriteClauses, only_value};
 use dunlin_cql::ReplyCell;
 use dunlin_cql::value::value_text;
 use dunlin_query::QueryResult;
@@ -134,11 +134,11 @@ fn clauses(method: &Method, request: &TableRequest) -> Result<WriteClauses, Http
         }
     };
 
-    // Such a write is an `UPDATE`, which sets no row marker, so the row would outlive its values.
-    let needs_marker = request.parameter("ttl").is_some() || request.table.regulars().is_empty();
+    // Such a write is an `UPDATE`, which keeps the old row marker. The row and its values would expire apart.
+    let needs_marker = request.parameter("ttl").is_some() || only_value(&request.table).is_none();
     if method == Method::PUT && condition == Some(Precondition::Present) && needs_marker {
         return Err(HttpProblem::invalid(
-            "a PUT with a TTL or without a value cannot have If-Match: *; send the ETag of a read",
+            "If-Match: * needs a PUT of one simple value without a TTL: send the ETag of a read instead",
         ));
     }
 

@@ -176,6 +176,7 @@ fn mistakes_are_problems_that_change_nothing() {
             (400, "DELETE files/b?prefix=", ("If-Match", "*"), b"", "one key"),
             (400, "DELETE files/b/?prefix=", none, b"", "prefix"),
             (400, "PUT kv/a?ttl=5", ("If-Match", "*"), b"x", "ETag"),
+            (400, "PUT wide/1", ("If-Match", "*"), br#"{"a": 1}"#, "ETag"),
             (400, "DELETE kv?prefix=", none, b"", "bucket"),
             (400, "GET kv?watch&prefix=a", none, b"", "bucket"),
             (405, "DELETE kv", none, b"", "key column key"),
