@@ -107,8 +107,10 @@ impl BoundStatement {
             return Err(HttpProblem::invalid("prefix applies to a key column that the path omits"));
         };
         let name = Quoted(&column.name);
+        // Without a slice, a deletion would include the static columns.
+        let needs_slice = key.len() == table.partition_key().len() && !table.statics().is_empty();
         let end = match &column.ty {
-            _ if prefix.is_empty() => return Ok(()),
+            _ if prefix.is_empty() && !needs_slice => return Ok(()),
             ColumnType::Text => prefix_end(prefix),
             ColumnType::Ascii => prefix_end(prefix.trim_end_matches('\x7f')),
             ty => {

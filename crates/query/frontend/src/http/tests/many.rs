@@ -36,6 +36,25 @@ fn prefix_is_listed_in_pages_that_keep_siblings_together() {
 }
 
 #[test]
+fn deletion_with_an_empty_prefix_keeps_the_static_columns() {
+    run(async {
+        let node = node_with(&[
+            "CREATE TABLE files (bucket text, name text, owner text STATIC, data text, PRIMARY KEY (bucket, name))",
+            "INSERT INTO files (bucket, name, owner, data) VALUES ('b', '', 'ann', 'x')",
+        ])
+        .await;
+        let mut client = TestHttpClient::connect(&node).await;
+        client.put("files/b/a", "x").await;
+        assert_eq!(client.get(200, "files/b?prefix=").await.of_rows("key"), json!([["b", ""], ["b", "a"]]));
+
+        client.expect(204, "DELETE files/b?prefix=", &[], "").await;
+        assert_eq!(client.get(200, "files/b").await.of_rows("key"), json!([]));
+        let reply = TextSession::new(Arc::clone(&node.services)).execute("SELECT owner FROM files").await;
+        assert!(format!("{reply:?}").contains("ann"), "{reply:?}");
+    });
+}
+
+#[test]
 fn many_keys_are_written_and_read_with_their_contexts() {
     run(async {
         let node = node_with(&[FILES]).await;
