@@ -17,13 +17,13 @@ const PROBLEM_JSON: &str = "application/problem+json";
 pub(super) struct HttpProblem {
     pub status: StatusCode,
     pub error: QueryError,
-    /// Whether this is the outcome of a statement or a login, which the metrics have counted.
-    pub is_counted: bool,
+    /// Whether the metrics and the audit log already have it.
+    pub is_recorded: bool,
 }
 
 impl From<QueryError> for HttpProblem {
     fn from(error: QueryError) -> HttpProblem {
-        HttpProblem { status: status_of(error.code), error, is_counted: false }
+        HttpProblem { status: status_of(error.code), error, is_recorded: false }
     }
 }
 
@@ -34,8 +34,8 @@ impl HttpProblem {
     }
 
     /// Creates the problem of a statement or a login that failed.
-    pub fn counted(error: QueryError) -> HttpProblem {
-        HttpProblem { is_counted: true, ..error.into() }
+    pub fn recorded(error: QueryError) -> HttpProblem {
+        HttpProblem { is_recorded: true, ..error.into() }
     }
 
     pub fn with_status(self, status: StatusCode) -> HttpProblem {

@@ -57,6 +57,7 @@ pub(super) struct RequestAccess {
 /// Checks the host, the origin and the login of a request. This comes first, because errors reveal which tables exist.
 pub(super) async fn check_access(session: &HttpSession, head: &Parts) -> RequestAccess {
     if let Err(rejection) = session.policy.check(&head.headers) {
+        session.log_out();
         return RequestAccess { login: Err(foreign_request(rejection)), origin: None };
     }
     // A browser sends its preflight request without credentials.
@@ -78,12 +79,7 @@ pub(super) async fn respond(
         (Ok(login), Ok(body)) => route(&session, login, head, body).await,
         (Err(problem), _) | (_, Err(problem)) => Err(problem),
     };
-    let mut response = outcome.unwrap_or_else(|problem| {
-        if !problem.is_counted {
-            session.services.backend.record_rejection(problem.error.code);
-        }
-        problem.into_response()
-    });
+    let mut response = outcome.unwrap_or_else(|problem| session.record("", problem).into_response());
 
     let headers = response.headers_mut();
     headers.extend(COMMON_HEADERS);

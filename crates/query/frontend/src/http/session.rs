@@ -77,12 +77,12 @@ impl HttpSession {
         authorization: Option<&HeaderValue>,
     ) -> Result<Arc<AuthenticatedUser>, HttpProblem> {
         let HttpSession { services, client, .. } = self;
-        client.details.lock().user.clear();
+        self.log_out();
 
         if let Some((role, password)) =
             authorization.and_then(|header| basic_credentials(header.to_str().ok()?))
         {
-            return services.login(client, role, password).await.map_err(HttpProblem::counted);
+            return services.login(client, role, password).await.map_err(HttpProblem::recorded);
         }
         let certified = match &self.certificate {
             Some(user) if authorization.is_none() => {
@@ -94,7 +94,22 @@ impl HttpSession {
                 "log in by basic authentication, as with curl -u ROLE:PASSWORD",
             )),
         };
-        Ok(certified.inspect_err(|error| audit_unplanned(services, client, [""], error))?)
+        Ok(certified?)
+    }
+
+    /// Forgets the last login, so that the audit log does not name it for another client's request.
+    pub(super) fn log_out(&self) {
+        *self.last_login.lock() = None;
+        self.client.details.lock().user.clear();
+    }
+
+    /// Adds a problem to the metrics and the audit log, unless they have it. `statement` is empty if there was none.
+    pub(super) fn record(&self, statement: &str, problem: HttpProblem) -> HttpProblem {
+        if !problem.is_recorded {
+            self.services.backend.record_rejection(problem.error.code);
+            audit_unplanned(&self.services, &self.client, [statement], &problem.error);
+        }
+        HttpProblem { is_recorded: true, ..problem }
     }
 }
 
@@ -142,9 +157,8 @@ impl RequestExecutor {
             None => self.plan(&statement).await,
         };
         let text = statement.text.as_str();
-        let planned = planned
-            .map_err(|error| services.planning_error(error))
-            .inspect_err(|error| audit_unplanned(services, client, [text], error))?;
+        let planned =
+            planned.map_err(|error| self.session.record(text, services.planning_error(error).into()))?;
 
         let login = self.login.clone();
         let mut planned =
@@ -156,7 +170,7 @@ impl RequestExecutor {
         for warning in response.warnings {
             self.warn(warning);
         }
-        response.outcome.map_err(HttpProblem::counted)
+        response.outcome.map_err(HttpProblem::recorded)
     }
 
     /// Executes a `SELECT` or a `WATCH`.

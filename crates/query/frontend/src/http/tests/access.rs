@@ -28,6 +28,18 @@ fn each_request_needs_a_current_login() {
         let records = audit::take(&node, AuditStream::Rejected).concat();
         assert!(records.contains("reader UNAUTHORIZED INSERT") && !records.contains("private"), "{records}");
 
+        // Requests without a statement are recorded too, and never under the login of an earlier one.
+        client.expect(400, "GET unknown/a", &reader, "").await;
+        client.expect(403, "DELETE kv/a", &[("Origin", "https://other.example")], "").await;
+        client.expect(400, "PUT kv/a?ttl=-1", &reader, "").await;
+        let records = audit::take(&node, AuditStream::Rejected);
+        let outcomes = ["reader INVALID", "- UNAUTHORIZED", "reader INVALID INSERT"];
+        assert_eq!(records.len(), outcomes.len(), "{records:?}");
+        assert!(
+            records.iter().zip(outcomes).all(|(record, outcome)| record.contains(outcome)),
+            "{records:?}"
+        );
+
         execute(&node, &[admin, "ALTER ROLE reader WITH PASSWORD = 'another-password'"]).await;
         client.expect(401, "GET kv/a", &reader, "").await;
     });
