@@ -61,6 +61,12 @@ pub(super) async fn watch(
         let mut source = source?;
         Some(match source.poll(WAIT).await {
             Ok(events) => (events, Some(source)),
+            // The client sent one request. It is the node that polls too often, for example for a role's limit.
+            Err(problem) if problem.error.code == ErrorCode::Overloaded => {
+                let delay = problem.error.retry_after.unwrap_or(WAIT).min(WAIT);
+                source.executor.session.services.runtime().sleep(delay).await;
+                (Bytes::from_static(b": overloaded\n\n"), Some(source))
+            }
             Err(problem) => (problem_event(&problem), None),
         })
     });
@@ -71,7 +77,7 @@ pub(super) async fn watch(
 }
 
 impl EventSource {
-    /// Returns the events of the next page.
+    /// Returns the events of the next page. After an error, the next call reads the same page.
     async fn poll(&mut self, wait: Duration) -> Result<Bytes, HttpProblem> {
         let table = self.current_table()?;
         let mut statement = BoundStatement::read("WATCH", &table, &self.key);
@@ -86,19 +92,21 @@ impl EventSource {
         }
 
         let page = self.executor.read(statement).await?;
-        // The statement may have been planned after a column was added, whose values the token would then skip.
-        if self.current_table()?.columns != table.columns {
+        // The statement may have been planned after a column was added, whose values the token would then skip. A
+        // token for `now` skips no values, and a later one would miss changes.
+        if self.current_table()?.columns != table.columns && self.since.as_deref() != Some("now") {
             return Ok(Bytes::from_static(b": the columns have changed\n\n"));
         }
         let token = page.rows.last().and_then(|row| row.last()).map_or("", text_of).to_owned();
-        self.since = Some(token.clone());
-
-        self.executor
+        let (events, token) = self
+            .executor
             .encode(page, move |page, mut events| {
                 write_page(&mut events, &table, &page.rows, &token)?;
-                Ok(events.finish())
+                Ok((events.finish(), token))
             })
-            .await
+            .await?;
+        self.since = Some(token);
+        Ok(events)
     }
 
     fn current_table(&self) -> Result<Arc<TableDef>, QueryError> {

@@ -1,7 +1,10 @@
 //! Tests of watches.
 
 use super::*;
+use crate::text::tests::SUPERUSER_PASSWORD;
+use data_encoding::BASE64;
 use futures::FutureExt;
+use std::iter::once;
 
 struct TestEvents {
     body: Incoming,
@@ -16,12 +19,16 @@ impl TestEvents {
         TestEvents { body: response.into_body(), unread: String::new(), last_id: String::new() }
     }
 
+    async fn receive(&mut self) {
+        let bytes = self.body.frame().await.unwrap().unwrap().into_data().unwrap();
+        self.unread += str::from_utf8(&bytes).unwrap();
+    }
+
     /// Returns the data of the next event.
     async fn next(&mut self) -> Value {
         loop {
             let Some(end) = self.unread.find("\n\n") else {
-                let bytes = self.body.frame().await.unwrap().unwrap().into_data().unwrap();
-                self.unread += str::from_utf8(&bytes).unwrap();
+                self.receive().await;
                 continue;
             };
             let event: String = self.unread.drain(..end + 2).collect();
@@ -98,6 +105,52 @@ fn watch_follows_range_deletions_and_changes_of_its_table() {
         assert_eq!(events.change().await["code"], "INVALID");
         assert!(events.body.frame().await.is_none());
         client.expect(400, "GET kv?watch", &[("Last-Event-ID", "wrong")], "").await;
+    });
+}
+
+#[test]
+fn watch_waits_for_the_rate_limit_of_its_role() {
+    run(async {
+        let node = TestNode::start().await;
+        node.enable_authentication();
+        let admin = &format!("LOGIN 'admin' '{SUPERUSER_PASSWORD}'");
+        let role = "CREATE ROLE slow WITH PASSWORD = 'secret' AND LOGIN = true AND OPTIONS = {'requests_per_second': 1}";
+        execute(&node, &[admin, role, "GRANT SELECT ON dunlin.kv TO slow"]).await;
+        let credentials = format!("Basic {}", BASE64.encode(b"slow:secret"));
+        let login = [("Authorization", credentials.as_str())];
+
+        // The first poll costs three requests, so the second would have to wait longer than a statement may.
+        let insert = |key: u32| format!("INSERT INTO kv (key, value) VALUES ('{key}', 'x')");
+        let inserts = Vec::from_iter((0..200).map(insert));
+        execute(&node, &Vec::from_iter(once(admin).chain(&inserts).map(String::as_str))).await;
+        let mut events = TestEvents::open(open(&node, pending()), "GET kv?watch", &login).await;
+        while events.next().await["change"] != "caught_up" {}
+
+        execute(&node, &[admin, &insert(200)]).await;
+        loop {
+            let event = events.change().await;
+            assert_eq!(event["change"], "row", "{event}");
+            if event["key"] == "200" {
+                break;
+            }
+        }
+    });
+}
+
+#[test]
+fn page_for_which_there_was_no_memory_is_sent_later() {
+    run(async {
+        let node = TestNode::start().await;
+        let mut events = TestEvents::open(open(&node, pending()), "GET kv?watch&since=now", &[]).await;
+        let budget = &node.services.unsent_budget;
+        let reserved = budget.reserve(budget.available());
+
+        TestHttpClient::connect(&node).await.put("kv/large", "a".repeat(300_000)).await;
+        while !events.unread.contains(": overloaded") {
+            events.receive().await;
+        }
+        drop(reserved);
+        assert_eq!(events.change().await["key"], "large");
     });
 }
 
