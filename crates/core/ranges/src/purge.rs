@@ -37,10 +37,6 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use super::exchanges::{ExchangeId, ExchangeRole};
 pub use super::vnode::{OwnedVnode, VnodeRepairStatus};
 
-/// Maximum number of (table, vnode) pairs tracked. Further vnodes are not tracked, so their tombstones are
-/// not purged.
-const VNODES_MAX: usize = 1 << 20;
-
 /// The ranges of a table in which compaction may purge, each with its purge limit.
 pub type PurgeLimits = Vec<(TokenRange, Micros)>;
 
@@ -138,9 +134,9 @@ impl VnodeState {
 /// compaction must be told the table's [`PurgeState::limits`].
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(super) struct PurgeState {
-    /// The vnodes of each table, by first token.
+    /// The vnodes of each table, by first token. Only the schema and the ring bound them, because a horizon that is
+    /// left out would let a deleted value return.
     tables: BTreeMap<TableId, BTreeMap<Token, VnodeState>>,
-    vnode_count: usize,
     /// Upper bound of all repair times and purge limits: a tombstone that is not older than this is not late.
     pub(super) latest: Micros,
     /// Upper bound of all horizons.
@@ -322,7 +318,6 @@ impl PurgeState {
             let is_kept = is_owned(vnode.range);
             // Nothing would lower the limit of a vnode that is not tracked.
             had_limit |= !is_kept && vnode.limit() > Micros(0);
-            self.vnode_count -= usize::from(!is_kept);
             is_kept
         });
         if vnodes.is_empty() {
@@ -480,20 +475,18 @@ impl PurgeState {
         starts.iter().zip(lasts).map(|(&first, last)| TokenRange { first, last }).collect()
     }
 
-    /// Returns the state of a vnode, and creates it or splits it off if necessary. Returns `None` if there are too many,
-    /// or `range` has been split already.
+    /// Returns the state of a vnode, and creates it or splits it off if necessary. Returns `None` if `range` has
+    /// been split already.
     fn entry(&mut self, table: TableId, range: TokenRange) -> Option<&mut VnodeState> {
         if self.get(table, range).is_none() {
             let touched = self.overlapping(table, range).next().cloned();
-            let state = touched.clone().unwrap_or_else(|| VnodeState::new(range));
+            let state = touched.unwrap_or_else(|| VnodeState::new(range));
             let is_covered = state.range.contains(range.first) && state.range.contains(range.last);
-            if self.vnode_count >= VNODES_MAX || !is_covered {
+            if !is_covered {
                 return None;
             }
-            self.vnode_count -= usize::from(touched.is_some());
             for part in state.split_at(range) {
                 self.tables.entry(table).or_default().insert(part.range.first, part);
-                self.vnode_count += 1;
             }
         }
         self.tables.get_mut(&table)?.get_mut(&range.first)

@@ -6,6 +6,7 @@ use crate::horizon::RestoredTableTimes;
 use crate::trust::COMMON_RESTORES_MAX;
 use dunlin_storage::fs::{read_file, replace_file};
 use dunlin_storage::snapshot::mark_restored;
+use dunlin_types::limits::VNODES_MAX;
 
 const OTHER_RANGE: TokenRange = range(30, 39);
 
@@ -257,6 +258,18 @@ fn backdated_write_is_remembered_until_its_range_is_trusted() {
     assert!(!is_known(1));
     node.ranges.note_backdated(Micros(7));
     assert_eq!(node.ranges.last_backdated(), Micros(7));
+}
+
+#[test]
+fn horizons_are_kept_for_many_tables_with_the_most_vnodes() {
+    let vnode = |index: u32| range(10 * u64::from(index), 10 * u64::from(index) + 9);
+    let mut states = RangeStates::default();
+    for table in (1..=17).map(TableId) {
+        for index in 0..VNODES_MAX {
+            let _ = states.apply(table, RangeEvent::HorizonInherited(vnode(index), Micros(5)));
+        }
+        assert_eq!(states.horizon(table, vnode(VNODES_MAX - 1)), Micros(5), "{table:?}");
+    }
 }
 
 #[test]
