@@ -216,7 +216,7 @@ impl NodeSupervisor {
         Ok(names)
     }
 
-    /// Checks that a new node would not wait for a member: all are connected, except the stopped one that it replaces.
+    /// Checks that a new node reaches a majority of the members, not counting the stopped one that it replaces.
     fn ensure_joinable(&self, replaced: Option<&String>) -> anyhow::Result<()> {
         if let Some(name) = replaced {
             let is_stopped = match self.node(name) {
@@ -226,15 +226,16 @@ impl NodeSupervisor {
             ensure!(is_stopped, "only a stopped member can be replaced, and {name} is not one");
         }
 
-        for node in self.nodes.iter().filter(|node| !node.has_left && Some(&node.plan.name) != replaced) {
-            let name = &node.plan.name;
-            let is_up = matches!(node.state(), LocalNodeState::Running | LocalNodeState::Unmanaged);
-            ensure!(
-                is_up,
-                "a node joins only while all members are up: start {name}, or use --replace {name}"
-            );
-            ensure!(node.group == 0, "a node joins only while all members are up: reconnect {name} first");
-        }
+        let members = self.nodes.iter().filter(|node| !node.has_left && Some(&node.plan.name) != replaced);
+        let (reached, absent): (Vec<_>, Vec<_>) = members.partition(|node| {
+            node.group == 0 && matches!(node.state(), LocalNodeState::Running | LocalNodeState::Unmanaged)
+        });
+        let absent = Vec::from_iter(absent.iter().map(|node| node.plan.name.as_str()));
+        ensure!(
+            absent.is_empty() || reached.len() > absent.len(),
+            "a node joins only while it reaches a majority of the members: start or reconnect {}",
+            absent.join(", ")
+        );
         Ok(())
     }
 

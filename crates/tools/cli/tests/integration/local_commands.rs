@@ -72,7 +72,7 @@ fn isolated_nodes_reach_only_each_other_also_after_a_restart() {
 
     cluster.run("isolate n2 n3");
     assert_eq!(cluster.column("group"), json!([0, 1, 1]));
-    cluster.rejects("add", "reconnect n2 first");
+    cluster.rejects("add", "start or reconnect n2, n3");
     cluster.ask("n1", "put k one --consistency ONE", 0, "");
     cluster.ask("n1", "put other one", 1, "");
 
@@ -86,6 +86,16 @@ fn isolated_nodes_reach_only_each_other_also_after_a_restart() {
     for value in ["one", "two"] {
         cluster.ask("n2", "get k --consistency ALL", 0, value);
     }
+}
+
+#[test]
+fn node_joins_while_a_member_is_stopped() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Launcher::start(dir.path(), "3", "1");
+    cluster.ask("n1", "put k kept", 0, "");
+    cluster.run("stop n2");
+    cluster.run("add");
+    cluster.ask("n4", "get k", 0, "kept");
 }
 
 #[test]
@@ -121,7 +131,6 @@ fn first_command_line_restarts_the_cluster_after_each_topology_change() {
     let cluster = restart(cluster, &["n2", "n3", "n4"]);
 
     cluster.run("stop n2");
-    cluster.rejects("add", "--replace n2");
     cluster.run("add --replace n2");
     cluster.rejects("start n2", "n2 has left the cluster");
 
