@@ -24,13 +24,13 @@ pub enum MembershipError {
     Mismatch(&'static str),
     /// The configured number of vnodes differs from the cluster's.
     #[error(
-        "cluster.vnodes is {configured}, but this cluster has {actual}, which only `nodetool vnodes double` \
-         changes: set cluster.vnodes = {actual}"
+        "cluster.vnodes is {configured}, but the ring that this node knows has {actual}: set cluster.vnodes = \
+         {actual}. Only `nodetool vnodes double` changes the number, and the setting need not follow it"
     )]
     Vnodes {
         /// Number of vnodes in the configuration.
         configured: u32,
-        /// Number of vnodes fixed at cluster bootstrap.
+        /// Number of vnodes in the ring that the node knows.
         actual: u32,
     },
     /// The configured partitioner differs from the cluster's.
