@@ -25,6 +25,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.mutants.build import COPY, ROOT, WORK, build, digest, directory_of, parse
+from tests.mutants.changes import changed_lines
 
 # The files that each scope mutates, and the crates whose tests may kill its mutants.
 SCOPES = {
@@ -33,6 +34,10 @@ SCOPES = {
     "ranges": (["ranges/**/*.rs"], ["ranges", "replication", "cas"]),
     "fanout": (
         [f"replication/quorum/{name}.rs" for name in ("levels", "mask", "tracker", "responses", "calls", "fanout")],
+        ["replication", "cas", "watch"],
+    ),
+    "routing": (
+        ["replication/quorum/target.rs", "replication/quorum/fallback.rs", "replication/view/replica_set.rs"],
         ["replication", "cas", "watch"],
     ),
     "paxos": (["paxos/**/*.rs", "cas/acceptor.rs", "cas/proposer/round.rs"], ["paxos", "cas"]),
@@ -168,16 +173,28 @@ class Trial:
         return None
 
 
-def files_of(scope, sources):
+def select(scope, sources, is_selected):
+    """Returns the scope's mutants for which `is_selected(file, mutant)` holds, each after its source."""
     crate_and_pattern = (pattern.split("/", 1) for pattern in SCOPES[scope][0])
     paths = {
         path for crate, pattern in crate_and_pattern for path in (ROOT / directory_of(crate) / "src").glob(pattern)
     }
-    return [source for file, source in sources.items() if ROOT / file in paths]
+    in_scope = [(file, source) for file, source in sources.items() if ROOT / file in paths]
+    return [(source, mutant) for file, source in in_scope for mutant in source.mutants if is_selected(file, mutant)]
 
 
-def try_scope(scope, sources, unviable, binaries, pool):
-    """Returns the scope's mutants that compile, and those of them that survive."""
+def selection(arguments):
+    """Returns the predicate of `select` for the options --since and --lines."""
+    if not arguments.since:
+        return lambda file, mutant: True
+    changed = changed_lines(arguments.since)
+    return lambda file, mutant: file in changed and (not arguments.lines or mutant.line in changed[file])
+
+
+def try_scope(scope, selected, unviable, binaries, pool):
+    """Returns the selected mutants that compile, and those of them that survive."""
+    if not selected:
+        return [], []
     surveys, verdicts = Journal(WORK / "surveys"), Journal(WORK / "verdicts")
     tests = [
         Test(binary, crate, program, line.removesuffix(": test"))
@@ -186,8 +203,8 @@ def try_scope(scope, sources, unviable, binaries, pool):
         for line in subprocess.check_output([program, "--list", "--format=terse"], text=True).splitlines()
     ]
     list(pool.map(lambda test: survey(test, surveys), tests))
-    trials = [(Trial(source, tests, verdicts), source) for source in sources]
-    work = [(trial, mutant) for trial, source in trials for mutant in source.mutants if mutant.number not in unviable]
+    trials = {source: Trial(source, tests, verdicts) for source in {source for source, _ in selected}}
+    work = [(trials[source], mutant) for source, mutant in selected if mutant.number not in unviable]
     print(f"{scope}: {len(work)} mutants, {len(tests)} tests", flush=True)
     survivors = []
     for done, ((_, mutant), survived) in enumerate(
@@ -207,13 +224,18 @@ def main():
     parser.add_argument(
         "--list", action="store_true", help="print the mutants and check the names in survivors.txt, without compiling"
     )
+    parser.add_argument("--since", metavar="COMMIT", help="try only the mutants of files that have changed since then")
+    parser.add_argument("--lines", action="store_true", help="with --since, only those in new or changed lines")
     parser.add_argument("--fresh", action="store_true", help="discard the verdicts of earlier runs")
     parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="number of tests that run at a time")
     arguments = parser.parse_args()
     if unknown := set(arguments.scopes) - set(SCOPES):
         parser.error(f"unknown scope {unknown.pop()}; the scopes are {', '.join(SCOPES)}")
-    scopes = arguments.scopes or list(SCOPES)
+    if arguments.lines and not arguments.since:
+        parser.error("--lines needs --since")
     sources = parse([pattern for patterns, _ in SCOPES.values() for pattern in patterns])
+    is_selected = selection(arguments)
+    scopes = {scope: select(scope, sources, is_selected) for scope in arguments.scopes or SCOPES}
     justified = {
         line.strip()
         for line in Path(__file__).with_name("survivors.txt").read_text().splitlines()
@@ -222,11 +244,7 @@ def main():
     names = {mutant.name for source in sources.values() for mutant in source.mutants}
     problems = [f"listed in survivors.txt but not in the code: {name}" for name in sorted(justified - names)]
     if arguments.list:
-        print(
-            "\n".join(
-                f"{m.name}\t{m.line}" for scope in scopes for source in files_of(scope, sources) for m in source.mutants
-            )
-        )
+        print("\n".join(f"{mutant.name}\t{mutant.line}" for selected in scopes.values() for _, mutant in selected))
         sys.exit("\n".join(problems) or None)
 
     WORK.mkdir(parents=True, exist_ok=True)
@@ -238,9 +256,9 @@ def main():
         "|---|---|---|---|---|---|",
     ]
     with ThreadPoolExecutor(arguments.jobs) as pool:
-        for scope in scopes:
+        for scope, selected in scopes.items():
             start = time.monotonic()
-            mutants, survivors = try_scope(scope, files_of(scope, sources), unviable, binaries, pool)
+            mutants, survivors = try_scope(scope, selected, unviable, binaries, pool)
             others = [mutant for mutant in survivors if mutant.name not in justified]
             problems += [f"survives, at line {mutant.line}: {mutant.name}" for mutant in others]
             problems += [
