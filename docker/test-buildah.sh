@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Tests the image where no Docker engine runs: builds it with buildah, starts one node from it, and writes and reads a key.
-# Needs root. DUNLIN_BIN_DIR names a directory with built binaries; without it, static ones are built.
+# Needs root and curl. DUNLIN_BIN_DIR names a directory with built binaries; without it, static ones are built.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 image=$(docker/build.sh)
@@ -25,4 +25,5 @@ until inside /usr/bin/nodetool --host "$ip" ready > /dev/null 2>&1; do
 done
 inside /usr/bin/dunlin put --host "$ip" alice "3 apples"
 test "$(inside /usr/bin/dunlin get --host "$ip" alice)" = "3 apples"
+test "$(curl -sS --noproxy '*' "http://$ip:9040/v1/dunlin/kv/alice")" = "3 apples"
 echo "the image runs a node that serves writes and reads"

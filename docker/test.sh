@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the image, starts the three nodes of compose.yaml with the settings of compose.prometheus.yaml, writes and reads
-# through different nodes, kills and restarts one, then removes everything. Needs a Docker engine and Compose; pulls nothing.
+# through different nodes, kills and restarts one, then removes everything. Needs a Docker engine, Compose and curl; pulls nothing.
 # DUNLIN_BIN_DIR names a directory with built binaries; without it, static ones are built.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -41,6 +41,8 @@ await "three containers form a cluster" three_nodes_are_up
 for n in n1 n2 n3; do await "the health check of $n passes" is_healthy $n; done
 inside n1 dunlin put alice "3 apples"
 reads n2 alice "3 apples" || { echo "n2 does not read what n1 wrote"; exit 1; }
+http=$("${compose[@]}" port n1 9040)
+[ "$(curl -sS --noproxy '*' "http://$http/v1/dunlin/kv/alice")" = "3 apples" ] || { echo "the published HTTP port does not serve the key"; exit 1; }
 # The metrics port is reachable from other containers, as Prometheus needs. It has no admin API.
 reply=$(inside n1 nodetool --host n2:9180 version 2>&1) && { echo "the metrics port serves the admin API"; exit 1; }
 grep -q "has no endpoint version" <<<"$reply" || { echo "the metrics port does not respond: $reply"; exit 1; }

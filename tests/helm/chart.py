@@ -100,12 +100,23 @@ def check_properties(objects):
         assert monitor["spec"]["podMetricsEndpoints"][0]["port"] in ports
 
 
+def check_client_ports(objects):
+    """Checks that the container, the Service and the network policy all have the three client ports."""
+    expected = {"http": 9040, "text": 9041, "cql": 9042}
+    container = objects["StatefulSet", "dunlin"]["spec"]["template"]["spec"]["containers"][0]
+    assert expected.items() <= {port["name"]: port["containerPort"] for port in container["ports"]}.items()
+    assert expected == {port["name"]: port["port"] for port in objects["Service", "dunlin"]["spec"]["ports"]}
+    rules = objects["NetworkPolicy", "dunlin"]["spec"]["ingress"]
+    assert list(expected.values()) in [[port["port"] for port in rule["ports"]] for rule in rules]
+
+
 def check(directory):
     for values in VARIANTS:
         run("helm", "lint", "--strict", CHART, "-f", "-", input=json.dumps(values))
         objects = render(values)
         validate(objects, directory)
         check_properties(objects)
+    check_client_ports(render({}))
     for values, message in REJECTED:
         assert message in template(values, fails=True), values
     three, five = (render({"replicas": count})["StatefulSet", "dunlin"]["spec"]["template"] for count in (3, 5))
