@@ -12,6 +12,9 @@ PAGE_ROWS = 100
 RESPONSE_TIMEOUT = 30
 # A session changes its node after this many statements.
 STATEMENTS_MAX = 50
+# A schema change that cannot be saved fails with INTERNAL (docs/reference/errors.md). These are the causes that a full
+# disk or a failed fsync explains.
+NOT_SAVED = re.compile("No space left on device|the disk is full|cannot write the schema.*Input/output error")
 
 
 class Temporary(OSError):
@@ -34,9 +37,6 @@ class TextConnection:
         "WRITE_TIMEOUT",
         "WRITE_FAILURE",
     }
-    # A schema change that cannot be saved fails with INTERNAL (docs/reference/errors.md). No fault explains another
-    # cause.
-    NOT_SAVED = re.compile("ERROR\tINTERNAL\t.*(No space left on device|the disk is full)")
 
     def __init__(self, ip):
         self.socket = socket.create_connection((ip, 9041), RESPONSE_TIMEOUT)
@@ -56,7 +56,7 @@ class TextConnection:
             if tag == "ROW":
                 rows.append([None if cell == r"\N" else cell for cell in fields])
             elif tag == "ERROR":
-                is_temporary = fields[0] in self.TEMPORARY or self.NOT_SAVED.match(line)
+                is_temporary = fields[0] in self.TEMPORARY or (fields[0] == "INTERNAL" and NOT_SAVED.search(line))
                 raise Temporary(line, "applied=no" not in fields) if is_temporary else Failed(f"{cql}: {line}")
             elif tag in ("OK", "END"):
                 self.fields = dict(field.split("=", 1) for field in fields)
@@ -75,6 +75,8 @@ class NativeConnection(protocol.Connection):
         except protocol.Rejected as error:
             if error.args[0] in self.NOT_APPLIED | self.MAYBE_APPLIED:
                 raise Temporary(str(error), error.args[0] in self.MAYBE_APPLIED) from None
+            if NOT_SAVED.search(str(error)):
+                raise Temporary(str(error), maybe_applied=True) from None
             raise Failed(f"{body}: {error}") from None
 
     def page(self, cql, state):
