@@ -68,7 +68,7 @@ impl ReportBench {
         let docs = self.docs.clone().unwrap_or_else(|| root().join("docs"));
         let page = docs.join("evidence/benchmarks.md");
         // Fail now rather than after the measurements.
-        replace_report(&fs::read_to_string(&page)?, "report", "")?;
+        page_with_report(page.clone(), "report", "")?;
         let commit = command("git", "rev-parse --short").arg(&self.commit).read()?;
         let (results, startup) = self.measure(&build::release()?, work)?;
         let report = self.markdown(&results, &startup, &commit)?;
@@ -76,7 +76,8 @@ impl ReportBench {
         fs::create_dir_all(docs.join("pictures"))?;
         fs::write(docs.join("pictures/bench-throughput.svg"), throughput_chart(&results).to_svg()?)?;
         fs::write(docs.join("pictures/bench-latency.svg"), latency_chart(&results).to_svg()?)?;
-        Ok(fs::write(&page, replace_report(&fs::read_to_string(&page)?, "report", &report)?)?)
+        let (page, text) = page_with_report(page, "report", &report)?;
+        Ok(fs::write(page, text)?)
     }
 
     fn measure(&self, bin: &Path, work: &Path) -> Result<(ReportResults, Measurements)> {
@@ -179,8 +180,16 @@ fn latency_chart(results: &ReportResults) -> BarChart<'static> {
     }
 }
 
+/// Reads a page, and returns its path and its text with a new report of the benchmark `name`.
+pub(super) fn page_with_report(path: PathBuf, name: &str, report: &str) -> Result<(PathBuf, String)> {
+    let context = || format!("cannot update {}", path.display());
+    let old = fs::read_to_string(&path).with_context(context)?;
+    let new = replace_report(&old, name, report).with_context(context)?;
+    Ok((path, new))
+}
+
 /// Replaces the text between the two markers of the benchmark `name`.
-pub(super) fn replace_report(page: &str, name: &str, report: &str) -> Result<String> {
+fn replace_report(page: &str, name: &str, report: &str) -> Result<String> {
     let (begin, end) = (format!("<!-- bench {name} -->"), format!("<!-- /bench {name} -->"));
     let parts = page.split_once(&begin).and_then(|(before, rest)| Some((before, rest.split_once(&end)?.1)));
     let (before, after) = parts.with_context(|| format!("the page needs {begin} and {end}"))?;

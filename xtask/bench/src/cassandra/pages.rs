@@ -3,10 +3,9 @@
 use super::figures::StageFigures;
 use super::results::SavedRun;
 use super::{output, summary};
-use crate::report::replace_report;
-use anyhow::{Context, Result};
+use crate::report::page_with_report;
+use anyhow::Result;
 use std::fmt::Write;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The copy of the results in `docs`, from which the pages can be written again.
@@ -27,10 +26,7 @@ pub(super) fn render(root: &Path, run: &SavedRun) -> Result<Vec<(PathBuf, String
         (root.join("README.md"), summary::markdown(run, &stages)?),
     ];
     for (path, section) in sections {
-        let context = || format!("cannot update {}", path.display());
-        let old = fs::read_to_string(&path).with_context(context)?;
-        let new = replace_report(&old, "cassandra", &section).with_context(context)?;
-        files.push((path, new));
+        files.push(page_with_report(path, "cassandra", &section)?);
     }
     Ok(files)
 }
@@ -41,6 +37,7 @@ mod tests {
     use crate::cassandra::method::{BenchMethod, BenchStage};
     use crate::cassandra::results::{PacedResults, WorkloadResults};
     use crate::stats::Measurements;
+    use std::fs;
     use xtask::process::root;
 
     fn rates(rounds: &[f64]) -> WorkloadResults {

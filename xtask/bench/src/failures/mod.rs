@@ -36,9 +36,9 @@ pub struct FailuresBench {
     /// The commit from which the binaries were built
     #[arg(long, default_value = "HEAD")]
     commit: String,
-    /// Update evidence/benchmarks.md and its chart in DIR after each part; the results of other parts are kept
+    /// Update README.md and docs/ in DIR after each part; the results of other parts are kept
     #[arg(long, value_name = "DIR", value_parser = absolute)]
-    docs: Option<PathBuf>,
+    pages: Option<PathBuf>,
     #[command(flatten)]
     requests: RequestsBench,
     #[command(flatten)]
@@ -68,16 +68,16 @@ impl FailuresBench {
 
         let commit = command("git", "rev-parse --short").arg(&self.commit).read()?;
         let mut results = FailureResults::default();
-        if let Some(docs) = &self.docs {
-            results = pages::load(docs)?;
+        if let Some(root) = &self.pages {
+            results = pages::load(root)?;
             // Fail now rather than after the measurements.
-            pages::render(docs, &results)?;
+            pages::render(root, &results)?;
         }
 
         for &part in &self.parts {
             self.measure(part, &commit, work, &mut results)?;
-            if let Some(docs) = &self.docs {
-                pages::render(docs, &results)?.iter().try_for_each(|(path, text)| fs::write(path, text))?;
+            if let Some(root) = &self.pages {
+                pages::render(root, &results)?.iter().try_for_each(|(path, text)| fs::write(path, text))?;
             }
         }
         print!("\n{}", pages::markdown(&results, "")?);

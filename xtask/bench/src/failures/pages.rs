@@ -1,11 +1,11 @@
-//! The results as Markdown and as a chart, and the files in `docs` that hold them.
+//! The results as Markdown and as a chart, and the files that hold them.
 
 use super::fault::NodeFault;
 use super::results::{
     FailureResults, FaultResults, HintResults, INTERVALS_PER_SECOND, RequestIdResults, RequestResults,
 };
 use crate::chart::LatencyChart;
-use crate::report::replace_report;
+use crate::report::page_with_report;
 use crate::stats::{table_header, thousands};
 use anyhow::{Context, Result};
 use std::collections::BTreeSet;
@@ -17,20 +17,21 @@ const RESULTS_FILE: &str = "benchmarks-failures.json";
 const CHART_FILE: &str = "pictures/bench-failures.svg";
 const CHART_TITLE: &str = "Slowest request of each quarter second; the fault begins at 1 s";
 const COLUMNS: &str = "one node of five | database | failed | bad | bad, of the worst kind | slowest (ms)";
+const README_FAULTS: [NodeFault; 4] =
+    [NodeFault::None, NodeFault::Freeze, NodeFault::HungDisk, NodeFault::Kill];
 
-/// Reads the results that were published in `docs`, if any.
-pub(super) fn load(docs: &Path) -> Result<FailureResults> {
-    let file = docs.join(RESULTS_FILE);
+/// Reads the results that were published below `root`, if any.
+pub(super) fn load(root: &Path) -> Result<FailureResults> {
+    let file = root.join("docs").join(RESULTS_FILE);
     if !file.exists() {
         return Ok(FailureResults::default());
     }
     serde_json::from_slice(&fs::read(&file)?).with_context(|| format!("cannot parse {}", file.display()))
 }
 
-/// Returns the path and new content of each file in `docs`.
-pub(super) fn render(docs: &Path, results: &FailureResults) -> Result<Vec<(PathBuf, String)>> {
-    let page = docs.join("evidence/benchmarks.md");
-    let old = fs::read_to_string(&page).with_context(|| format!("cannot read {}", page.display()))?;
+/// Returns the path and new content of each file below `root`, which has `README.md` and `docs`.
+pub(super) fn render(root: &Path, results: &FailureResults) -> Result<Vec<(PathBuf, String)>> {
+    let docs = root.join("docs");
     let links = format!(
         "![{CHART_TITLE}](../{CHART_FILE})\n\n\
          The figures of each kind of request are in [`{RESULTS_FILE}`](../{RESULTS_FILE}).\n\n"
@@ -39,8 +40,23 @@ pub(super) fn render(docs: &Path, results: &FailureResults) -> Result<Vec<(PathB
     Ok(vec![
         (docs.join(RESULTS_FILE), serde_json::to_string(results)? + "\n"),
         (docs.join(CHART_FILE), chart(results)?),
-        (page, replace_report(&old, "failures", &markdown(results, &links)?)?),
+        page_with_report(docs.join("evidence/benchmarks.md"), "failures", &markdown(results, &links)?)?,
+        page_with_report(root.join("README.md"), "failures", &summary(results)?)?,
     ])
+}
+
+/// Returns the README's table: the share of bad requests under the main faults.
+fn summary(results: &FailureResults) -> Result<String> {
+    let labels = README_FAULTS.map(NodeFault::label).join(" | ");
+    let mut text = table_header(&format!("one node of five | {labels}")) + "\n";
+    for (name, database) in databases(results) {
+        let shares = README_FAULTS.map(|fault| match database.faults.get(&fault) {
+            Some(measured) => format!("{:.1} %", measured.bad_percent()),
+            None => "–".to_owned(),
+        });
+        writeln!(text, "| {name} | {} |", shares.join(" | "))?;
+    }
+    Ok(text)
 }
 
 /// Formats the parts that have run, with `links` below the table of faults.
@@ -142,9 +158,13 @@ mod tests {
     use xtask::process::root;
 
     #[test]
-    fn published_page_follows_from_the_published_results() {
-        let docs = root().join("docs");
-        let (page, text) = render(&docs, &load(&docs).unwrap()).unwrap().pop().unwrap();
-        assert!(fs::read_to_string(&page).unwrap() == text, "{} differs from {RESULTS_FILE}", page.display());
+    fn published_pages_follow_from_the_published_results() {
+        for (path, text) in render(root(), &load(root()).unwrap()).unwrap() {
+            assert!(
+                fs::read_to_string(&path).unwrap() == text,
+                "{} differs from {RESULTS_FILE}",
+                path.display()
+            );
+        }
     }
 }
