@@ -3,8 +3,8 @@
 
 use crate::upgrade::golden;
 use crate::upgrade::sample::{
-    self, BATCHED, HINTED_ROWS, MODES, NESTED_KEY, SUPERUSER, assert_results, files, rows, run, session,
-    start, watch,
+    self, BATCHED, HINTED_ROWS, HINTED_TABLES, MODES, NESTED_KEY, SUPERUSER, assert_results, files, rows,
+    run, session, start, watch,
 };
 use dunlin_storage::format::{FIRST_FORMAT, FORMAT};
 use dunlin_testkit::golden::{FROZEN, read_or_create};
@@ -94,7 +94,10 @@ fn check_directories(dir: &Path) {
     let cluster = start(dir, 3, None);
     assert_results(dir, &cluster);
     let mut ask = session(&cluster, "admin", SUPERUSER);
-    wait_until("the hints are delivered", || rows(&ask("SELECT k FROM single.hinted")).len() == HINTED_ROWS);
+    for table in HINTED_TABLES {
+        let select = format!("SELECT k FROM {table}");
+        wait_until("the hints are delivered", || rows(&ask(&select)).len() == HINTED_ROWS);
+    }
     wait_until("the batch is replayed", || rows(&ask("SELECT v FROM batched")) == [BATCHED; 2]);
     // A node starts without some files if it cannot parse them.
     for node in ["n1", "n2", "n3"] {

@@ -12,7 +12,9 @@ pub const SUPERUSER: &str = "the-password-of-the-superuser";
 /// The conflict modes, which are also the names of the tables with collections.
 pub const MODES: [&str; 2] = ["last_write_wins", "siblings"];
 pub const NESTED_KEY: &str = "k = 1 AND c = ({a: -1}, {'c'})";
-/// Number of rows in `single.hinted`. About a third of them exist only as hints.
+/// The tables of which about a third of the rows exist only as hints: from writes at ANY, and on fallback replicas.
+pub const HINTED_TABLES: [&str; 2] = ["single.hinted", "sloppy.hinted"];
+/// Number of rows in each of the [`HINTED_TABLES`].
 pub const HINTED_ROWS: usize = 30;
 /// The value of both rows in `batched`.
 pub const BATCHED: &str = "only in the batch log";
@@ -22,12 +24,14 @@ const TWENTY_YEARS: u32 = 20 * 365 * 86_400;
 const WRITER_PORT: u16 = 31_000;
 const BACKUP_KEY: &str = "AGE-SECRET-KEY-139L55ZV9C20RNGMMPUVEPSPFQHC3V6RDD0L48DZT4HSNP3WWDVAQZ7JMJK\n";
 
-const QUERIES: [&str; 13] = [
+const QUERIES: [&str; 15] = [
     "SELECT * FROM carts",
     "SELECT * FROM events",
     "SELECT * FROM hits",
     "SELECT * FROM last_write_wins",
+    "SELECT * FROM leases",
     "SELECT * FROM locks",
+    "SELECT * FROM renewed",
     "SELECT * FROM scalars",
     "SELECT * FROM siblings",
     "SELECT k, a, b, WRITETIME(a) FROM wide",
@@ -122,6 +126,8 @@ pub fn write() -> Vec<u8> {
     let dir = dir.path();
     let mut cluster = start(dir, 3, Some(WRITER_PORT));
     create_tables(&cluster);
+    cluster.nodetool_json(1, &["vnodes", "double"]);
+    write_leases(&cluster);
     let context = write_flushed_rows(&cluster);
     assert!(cluster.nodetool(1, &["repair"]).status.success());
     cluster.nodetool_json(1, &["snapshot", "--cluster", "--name", "saved"]);
@@ -146,7 +152,9 @@ pub fn write() -> Vec<u8> {
 
 fn create_tables(cluster: &LocalCluster) {
     let mut ask = session(cluster, "admin", SUPERUSER);
-    ask("CREATE KEYSPACE single WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1}");
+    let one_replica = "replication = {'class': 'SimpleStrategy', 'replication_factor': 1}";
+    ask(&format!("CREATE KEYSPACE single WITH {one_replica}"));
+    ask(&format!("CREATE KEYSPACE sloppy WITH {one_replica} AND sloppy_quorum = true"));
     ask("CREATE TYPE item (a int)");
     let nested = "(k int, c tuple<item, set<text>>, l list<int>, m map<decimal, text>, s set<frozen<item>>, u item, \
                   v vector<int, 2>, PRIMARY KEY (k, c))";
@@ -170,7 +178,10 @@ fn create_tables(cluster: &LocalCluster) {
         ("hits", "(k int PRIMARY KEY, n counter)", ""),
         ("locks", "(k int PRIMARY KEY, holder text)", ""),
         ("batched", "(k int PRIMARY KEY, v text)", latest),
+        ("leases", "(k int PRIMARY KEY, v text)", " AND conflicts = 'siblings'"),
+        ("renewed", "(k int PRIMARY KEY, v text)", latest),
         ("single.hinted", "(k int PRIMARY KEY, v text)", latest),
+        ("sloppy.hinted", "(k int PRIMARY KEY, v text)", " AND conflicts = 'siblings'"),
     ] {
         ask(&format!("CREATE TABLE {name} {columns} WITH gc_grace_seconds = {TWENTY_YEARS}{options}"));
     }
@@ -180,6 +191,18 @@ fn create_tables(cluster: &LocalCluster) {
     ask("CREATE INDEX ON books (mood) USING 'sai' WITH OPTIONS = {'similarity_function': 'euclidean'}");
     ask("CREATE ROLE reader WITH PASSWORD = 'of the reader' AND LOGIN = true");
     ask("GRANT SELECT ON KEYSPACE dunlin TO reader");
+}
+
+/// Writes, in both conflict modes, a lease that was renewed and one that a condition has seen expired.
+fn write_leases(cluster: &LocalCluster) {
+    let mut ask = session(cluster, "admin", SUPERUSER);
+    for table in ["leases", "renewed"] {
+        ask(&format!("INSERT INTO {table} (k, v) VALUES (1, 'renewed') IF NOT EXISTS USING TTL 600"));
+        assert_eq!(rows(&ask(&format!("UPDATE {table} USING TTL {TWENTY_YEARS} WHERE k = 1"))), ["true"]);
+        ask(&format!("INSERT INTO {table} (k, v) VALUES (2, 'expired') IF NOT EXISTS USING TTL 1"));
+        let select = format!("SELECT v FROM {table} WHERE k = 2 USING CONSISTENCY SERIAL");
+        wait_until("the lease has expired", || rows(&ask(&select)).is_empty());
+    }
 }
 
 /// Writes the rows of the snapshot and the backups. Returns the context of the key `siblings` in `carts`.
@@ -274,6 +297,7 @@ fn kill_with_pending_writes(cluster: &mut LocalCluster) {
     wait_until("node 3 is seen down", || cluster.up(1) == 2);
     for k in 0..HINTED_ROWS {
         ask(&format!("INSERT INTO single.hinted (k, v) VALUES ({k}, 'x') USING CONSISTENCY ANY"));
+        ask(&format!("INSERT INTO sloppy.hinted (k, v) VALUES ({k}, 'x') USING CONSISTENCY ONE"));
     }
     let log = cluster.dir.join("n1/data/hints/batches.log");
     let is_logged = || String::from_utf8_lossy(&std::fs::read(&log).unwrap_or_default()).contains(BATCHED);
