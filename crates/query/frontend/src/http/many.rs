@@ -86,6 +86,9 @@ pub(super) async fn delete_prefix(
     let mut statement = BoundStatement::default();
     statement.delete(table, key, &WriteClauses { request: request.request_id()?, ..WriteClauses::default() });
     statement.prefix(table, key, prefix)?;
+    if prefix.is_empty() && key.len() == table.partition_key().len() {
+        statement.exclude_statics(table);
+    }
     executor.execute(statement).await?;
     Ok(response::empty(StatusCode::NO_CONTENT))
 }

@@ -107,10 +107,8 @@ impl BoundStatement {
             return Err(HttpProblem::invalid("prefix applies to a key column that the path omits"));
         };
         let name = Quoted(&column.name);
-        // Without a slice, a deletion would include the static columns.
-        let needs_slice = key.len() == table.partition_key().len() && !table.statics().is_empty();
         let end = match &column.ty {
-            _ if prefix.is_empty() && !needs_slice => return Ok(()),
+            _ if prefix.is_empty() => return Ok(()),
             ColumnType::Text => prefix_end(prefix),
             ColumnType::Ascii => prefix_end(prefix.trim_end_matches('\x7f')),
             ty => {
@@ -126,6 +124,14 @@ impl BoundStatement {
             self.bind(format_args!(" AND {name} <"), end);
         }
         Ok(())
+    }
+
+    /// Restricts a deletion of a partition to its rows, so that the static columns stay.
+    pub fn exclude_statics(&mut self, table: &TableDef) {
+        // This is the only slice that has every row, whatever the type of the column.
+        if let Some(column) = table.clustering().first().filter(|_| !table.statics().is_empty()) {
+            self.push(format_args!(" AND {} NOT IN ()", Quoted(&column.name)));
+        }
     }
 
     /// Appends the options that are set.

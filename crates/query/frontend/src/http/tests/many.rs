@@ -55,6 +55,28 @@ fn deletion_with_an_empty_prefix_keeps_the_static_columns() {
 }
 
 #[test]
+fn partition_with_static_columns_is_listed_and_emptied_although_its_keys_are_not_text() {
+    run(async {
+        let node = node_with(&[
+            "CREATE TABLE pages (book text, number int, author text STATIC, body text, PRIMARY KEY (book, number))",
+            "INSERT INTO pages (book, number, author, body) VALUES ('b', -1, 'ann', 'x')",
+        ])
+        .await;
+        let mut client = TestHttpClient::connect(&node).await;
+        client.put("pages/b/7", "x").await;
+        for path in ["pages/b", "pages/b?prefix="] {
+            assert_eq!(client.get(200, path).await.of_rows("key"), json!([["b", -1], ["b", 7]]));
+        }
+        client.get(400, "pages/b?prefix=7").await;
+
+        client.expect(204, "DELETE pages/b?prefix=", &[], "").await;
+        assert_eq!(client.get(200, "pages/b").await.of_rows("key"), json!([]));
+        let reply = TextSession::new(Arc::clone(&node.services)).execute("SELECT author FROM pages").await;
+        assert!(format!("{reply:?}").contains("ann"), "{reply:?}");
+    });
+}
+
+#[test]
 fn many_keys_are_written_and_read_with_their_contexts() {
     run(async {
         let node = node_with(&[FILES]).await;
