@@ -21,7 +21,7 @@ use std::sync::{Arc, Weak};
 const BYTES_MAX: usize = 32 << 20;
 /// Maximum size in bytes of a worker's copies of the statements that it has executed.
 const WORKER_BYTES_MAX: usize = 4 << 20;
-/// Approximate memory overhead of a cached statement, excluding its text.
+/// Approximate size in bytes of a compiled statement without its text and terms, and of each statement of a batch.
 const STATEMENT_BYTES: usize = 1024;
 /// Approximate size in bytes of a compiled term or result column.
 const TERM_BYTES: usize = 160;
@@ -202,7 +202,8 @@ impl CachedStatement {
     fn bytes(&self) -> usize {
         let terms = self.text.bytes().filter(|byte| b",=(+*/%".contains(byte)).count();
         let columns = self.compiled.columns.as_ref().map_or(0, |result| result.list().len());
-        STATEMENT_BYTES + 2 * self.text.len() + (terms + columns) * TERM_BYTES
+        let statements = self.compiled.tables().count().max(1);
+        statements * STATEMENT_BYTES + 2 * self.text.len() + (terms + columns) * TERM_BYTES
     }
 
     /// Returns whether `schema` has the statement's table definitions, as `is_same` compares them.
@@ -275,6 +276,7 @@ impl<const BYTES: usize> Lru<BYTES> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dunlin_types::{HostId, Micros};
 
     const BATCH: &str = "BEGIN BATCH APPLY BATCH";
 
@@ -305,6 +307,14 @@ mod tests {
         assert!(statements.bytes <= BYTES_MAX >> 10);
         assert!(statements.get(&id(1)).is_none());
         assert!(statements.get(&id(99)).is_some());
+    }
+
+    #[test]
+    fn each_statement_of_a_batch_counts_towards_its_size() {
+        let schema = dunlin_cql::schema::default_schema((Micros(1), HostId::NONE), 1, 1);
+        let text = format!("BEGIN BATCH {} APPLY BATCH", "DELETE FROM kv WHERE key = ?;".repeat(100));
+        let compiled = CompiledStatement::new(&text, &SessionState::default(), &schema).unwrap();
+        assert!(CachedStatement { compiled, ..statement(text) }.bytes() > 100 * STATEMENT_BYTES);
     }
 
     #[test]
