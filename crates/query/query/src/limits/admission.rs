@@ -313,7 +313,7 @@ impl AdmissionState {
         if lacks_only_room && waiting(fullest) > waiting(class) + 1 {
             return Some(fullest);
         }
-        self.classes[class].queue.longest_above(connection).map(|_| class)
+        self.classes[class].queue.has_longer_queue(connection).then_some(class)
     }
 
     fn waiting(&self) -> usize {
@@ -337,7 +337,7 @@ impl AdmissionState {
 
         // If another queue is longer, `acquire` evicts from that one instead of rejecting this statement.
         let fullest = self.classes.iter().map(|class| &class.queue).max_by_key(|queue| queue.waiting())?;
-        fullest.longest_above(connection).is_none().then(|| fullest.expected_wait())
+        (!fullest.has_longer_queue(connection)).then(|| fullest.expected_wait())
     }
 
     fn release_quotas(&mut self) {

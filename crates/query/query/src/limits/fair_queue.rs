@@ -85,13 +85,11 @@ impl<T> FairQueue<T> {
         Some(evicted)
     }
 
-    /// Returns the connection with the longest queue, if that is at least two entries longer than the queue
-    /// of `connection`.
-    pub(super) fn longest_above(&self, connection: u64) -> Option<u64> {
-        let mine = self.queues.get(&connection).map_or(0, VecDeque::len);
-        let (length, id) = self.queues.iter().map(|(id, queue)| (queue.len(), *id)).max()?;
+    /// Returns whether another connection has a queue that is at least two entries longer than that of `connection`.
+    pub(super) fn has_longer_queue(&self, connection: u64) -> bool {
+        let own = self.queues.get(&connection).map_or(0, VecDeque::len);
         // With a difference of one, eviction would only swap the two lengths.
-        (length > mine + 1).then_some(id)
+        self.queues.values().any(|queue| queue.len() > own + 1)
     }
 
     pub(super) fn record_completion(&mut self, now: impl FnOnce() -> MonoTime) {
