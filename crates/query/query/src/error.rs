@@ -131,7 +131,7 @@ impl QueryError {
     }
 
     /// Creates the error for a statement received before this node joined a cluster.
-    pub(crate) fn no_cluster() -> QueryError {
+    pub fn no_cluster() -> QueryError {
         QueryError::not_applied(ErrorCode::NotReady, "this node is not part of a cluster yet")
     }
 

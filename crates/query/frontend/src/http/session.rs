@@ -48,7 +48,7 @@ impl HttpSession {
         policy: Arc<OriginPolicy>,
         certificate: Option<Arc<AuthenticatedUser>>,
     ) -> Arc<HttpSession> {
-        let number = services.stats.sessions.fetch_add(1, Ordering::Relaxed);
+        let number = services.next_session_id();
         let client = Arc::default();
         Arc::new(HttpSession { services, client, policy, number, certificate, last_login: Mutex::default() })
     }
@@ -84,17 +84,13 @@ impl HttpSession {
         {
             return services.login(client, role, password).await.map_err(HttpProblem::recorded);
         }
-        let certified = match &self.certificate {
-            Some(user) if authorization.is_none() => {
-                services.login_by_certificate(client, user);
-                services.authorize(Some(user), || vec![AuthRequirement::Login]).map(|()| Arc::clone(user))
-            }
-            _ => Err(QueryError::not_applied(
-                ErrorCode::Unauthenticated,
-                "log in by basic authentication, as with curl -u ROLE:PASSWORD",
-            )),
+        let Some(user) = self.certificate.as_ref().filter(|_| authorization.is_none()) else {
+            let message = "log in by basic authentication, as with curl -u ROLE:PASSWORD";
+            return Err(QueryError::not_applied(ErrorCode::Unauthenticated, message).into());
         };
-        Ok(certified?)
+        services.login_by_certificate(client, user);
+        services.authorize(Some(user), || vec![AuthRequirement::Login])?;
+        Ok(Arc::clone(user))
     }
 
     /// Forgets the last login, so that the audit log does not name it for another client's request.
@@ -149,8 +145,7 @@ impl RequestExecutor {
             runtime.sleep(until.since(runtime.mono())).await;
         }
         let started = runtime.mono();
-        services.stats.statements.fetch_add(1, Ordering::Relaxed);
-        client.count_statement();
+        services.count_statement(client);
 
         let planned = match services.admission.try_shed(*number) {
             Some(rejection) => Err(rejection),

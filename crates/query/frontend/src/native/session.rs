@@ -36,7 +36,6 @@ use dunlin_types::Consistency;
 use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
 use dunlin_types::runtime::{BoxFuture, blocking, boxed_in_place};
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 /// Maximum text size of a prepared statement in bytes. A few larger ones would evict all others from the
@@ -88,7 +87,7 @@ pub struct NativeSession {
 impl NativeSession {
     /// Creates a session. As in Cassandra, it has no keyspace until `USE`.
     pub fn new(services: Arc<ClientServices>, native: Arc<NativeServices>) -> NativeSession {
-        let number = services.stats.sessions.fetch_add(1, Ordering::Relaxed);
+        let number = services.next_session_id();
         NativeSession {
             sources: FunctionSources::new(services.runtime().clone(), services.time().clone()),
             services,
@@ -392,8 +391,7 @@ impl NativeSession {
         bytes: usize,
     ) -> Result<RequestOutcome, NativeError> {
         let services = &self.services;
-        services.stats.statements.fetch_add(1, Ordering::Relaxed);
-        self.client.count_statement();
+        services.count_statement(&self.client);
 
         // A prepared statement's id is short, but binding it takes time in proportion to its text.
         let prepared = statements.all().iter().filter_map(JobStatement::prepared);

@@ -19,7 +19,6 @@ use dunlin_types::schema::role::Secret;
 use dunlin_types::{ErrorCode, MonoTime};
 use std::iter::once;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 /// Leading keywords of statements that read or write data.
 const DATA_KEYWORDS: [&str; 6] = ["SELECT", "WATCH", "INSERT", "UPDATE", "DELETE", "BEGIN"];
@@ -39,7 +38,7 @@ pub struct TextSession {
 impl TextSession {
     /// Creates a session with default settings.
     pub fn new(services: Arc<ClientServices>) -> TextSession {
-        let number = services.stats.sessions.fetch_add(1, Ordering::Relaxed);
+        let number = services.next_session_id();
         let state = SessionState {
             value_bytes_max: services.settings.value_bytes,
             sources: Some(FunctionSources::new(services.runtime().clone(), services.time().clone())),
@@ -78,7 +77,7 @@ impl TextSession {
             return None;
         }
         let rejection = self.services.admission.try_shed(self.number)?;
-        self.count();
+        self.services.count_statement(&self.client);
         Some(self.audited(text, rejection))
     }
 
@@ -86,11 +85,6 @@ impl TextSession {
     fn audited(&self, text: &str, error: QueryError) -> QueryError {
         audit_unplanned(&self.services, &self.client, [text], &error);
         error
-    }
-
-    fn count(&self) {
-        self.services.stats.statements.fetch_add(1, Ordering::Relaxed);
-        self.client.count_statement();
     }
 
     /// Parses and plans a statement of less than [`LONG_BYTES`] against the current schema. Fails if it is invalid, or
@@ -128,7 +122,7 @@ impl TextSession {
     /// Counts a statement and returns its time of arrival. Fails if the client must log in first.
     fn receive(&self, text: &str, schema: &Schema) -> Result<MonoTime, QueryError> {
         let started = self.services.runtime().mono();
-        self.count();
+        self.services.count_statement(&self.client);
         match self.services.authorize_under(schema, self.login.as_deref(), || vec![AuthRequirement::Login]) {
             Err(rejection) if self.needs_login(text) => Err(self.audited(text, rejection)),
             _ => Ok(started),
@@ -246,9 +240,7 @@ impl TextSession {
         let state = &self.state;
         let view = self.services.view();
         let Some(layout) = view.newest_layout() else {
-            let no_cluster =
-                || QueryError::not_applied(ErrorCode::NotReady, "this node has not joined a cluster");
-            return error_reply(self.services.check_serving().err().unwrap_or_else(no_cluster));
+            return error_reply(self.services.check_serving().err().unwrap_or_else(QueryError::no_cluster));
         };
         CqlReply::ok_with("keyspace", &state.keyspace)
             .with("consistency", state.consistency.name())

@@ -51,12 +51,12 @@ pub struct ClientDetails {
 
 impl ConnectedClient {
     /// Counts a statement.
-    pub fn count_statement(&self) {
+    pub(crate) fn count_statement(&self) {
         self.statements.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Makes the connection take no further request before `until`.
-    pub(crate) fn pause_until(&self, until: MonoTime) {
+    pub fn pause_until(&self, until: MonoTime) {
         self.paused_until.fetch_max(until.0, Ordering::Relaxed);
     }
 
