@@ -1,19 +1,14 @@
 //! Tests of logins, of the audit log, and of requests from web pages.
 
 use super::*;
-use crate::text::tests::{SUPERUSER_PASSWORD, audit};
-use data_encoding::BASE64;
+use crate::text::tests::audit;
 use dunlin_query::tracking::audit::{AuditCategory, AuditStream};
 
 #[test]
 fn each_request_needs_a_current_login() {
     run(async {
         let node = TestNode::start().await;
-        node.enable_authentication();
-        let admin = &format!("LOGIN 'admin' '{SUPERUSER_PASSWORD}'");
-        let role = "CREATE ROLE reader WITH PASSWORD = 'a:long-password' AND LOGIN = true";
-        execute(&node, &[admin, role, "GRANT SELECT ON dunlin.kv TO reader"]).await;
-        let credentials = format!("Basic {}", BASE64.encode(b"reader:a:long-password"));
+        let credentials = create_reader(&node, "{}").await;
         let reader = [("Authorization", credentials.as_str())];
         let mut client = TestHttpClient::connect(&node).await;
 
@@ -40,7 +35,7 @@ fn each_request_needs_a_current_login() {
             "{records:?}"
         );
 
-        execute(&node, &[admin, "ALTER ROLE reader WITH PASSWORD = 'another-password'"]).await;
+        execute_as_superuser(&node, &["ALTER ROLE reader WITH PASSWORD = 'another-password'"]).await;
         client.expect(401, "GET kv/a", &reader, "").await;
     });
 }

@@ -1,10 +1,10 @@
 //! Tests of watches.
 
 use super::*;
-use crate::text::tests::SUPERUSER_PASSWORD;
-use data_encoding::BASE64;
+use crate::http::routes;
 use futures::FutureExt;
-use std::iter::once;
+use std::pin::pin;
+use std::time::Duration;
 
 struct TestEvents {
     body: Incoming,
@@ -109,24 +109,45 @@ fn watch_follows_range_deletions_and_changes_of_its_table() {
 }
 
 #[test]
+fn watch_since_now_skips_no_change_if_a_column_is_added_during_its_first_poll() {
+    run(async {
+        let node = node_with(&[FILES]).await;
+        let session = HttpSession::new(Arc::clone(&node.services), Arc::default(), None);
+        let (head, ()) = Request::get("/v1/dunlin/files?watch&since=now").body(()).unwrap().into_parts();
+        let access = routes::check_access(&session, &head).await;
+
+        // The pause comes after the statement is built, and before it is planned.
+        session.client.pause_until(node.services.runtime().mono().after(Duration::from_millis(100)));
+        let mut response = pin!(routes::respond(session, access, head, Ok(Bytes::new())));
+        assert!(response.as_mut().now_or_never().is_none());
+        execute(&node, &["ALTER TABLE files ADD size int"]).await;
+        let mut body = response.await.into_body();
+
+        // The second poll starts only when the body is read.
+        execute(&node, &["INSERT INTO files (bucket, name, size) VALUES ('b', 'a', 1)"]).await;
+        let mut events = String::new();
+        for _ in 0..2 {
+            events += str::from_utf8(body.frame().await.unwrap().unwrap().data_ref().unwrap()).unwrap();
+        }
+        assert!(events.contains(r#""values":[{"data":null,"size":1}]"#), "{events}");
+    });
+}
+
+#[test]
 fn watch_waits_for_the_rate_limit_of_its_role() {
     run(async {
         let node = TestNode::start().await;
-        node.enable_authentication();
-        let admin = &format!("LOGIN 'admin' '{SUPERUSER_PASSWORD}'");
-        let role = "CREATE ROLE slow WITH PASSWORD = 'secret' AND LOGIN = true AND OPTIONS = {'requests_per_second': 1}";
-        execute(&node, &[admin, role, "GRANT SELECT ON dunlin.kv TO slow"]).await;
-        let credentials = format!("Basic {}", BASE64.encode(b"slow:secret"));
+        let credentials = create_reader(&node, "{'requests_per_second': 1}").await;
         let login = [("Authorization", credentials.as_str())];
 
         // The first poll costs three requests, so the second would have to wait longer than a statement may.
         let insert = |key: u32| format!("INSERT INTO kv (key, value) VALUES ('{key}', 'x')");
         let inserts = Vec::from_iter((0..200).map(insert));
-        execute(&node, &Vec::from_iter(once(admin).chain(&inserts).map(String::as_str))).await;
+        execute_as_superuser(&node, &Vec::from_iter(inserts.iter().map(String::as_str))).await;
         let mut events = TestEvents::open(open(&node, pending()), "GET kv?watch", &login).await;
         while events.next().await["change"] != "caught_up" {}
 
-        execute(&node, &[admin, &insert(200)]).await;
+        execute_as_superuser(&node, &[&insert(200)]).await;
         loop {
             let event = events.change().await;
             assert_eq!(event["change"], "row", "{event}");

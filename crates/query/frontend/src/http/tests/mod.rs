@@ -11,8 +11,9 @@ use super::session::HttpSession;
 use super::{OriginPolicy, connection};
 use crate::receive_budget::ReceiveBudget;
 use crate::text::TextSession;
-use crate::text::tests::{TestNode, run};
+use crate::text::tests::{SUPERUSER_PASSWORD, TestNode, run};
 use bytes::Bytes;
+use data_encoding::BASE64;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{SendRequest, handshake};
@@ -38,6 +39,23 @@ async fn execute(node: &TestNode, statements: &[&str]) {
         let reply = session.execute(statement).await;
         assert!(matches!(reply.body, dunlin_cql::Body::Ok(_)), "{statement}: {reply:?}");
     }
+}
+
+async fn execute_as_superuser(node: &TestNode, statements: &[&str]) {
+    let login = format!("LOGIN 'admin' '{SUPERUSER_PASSWORD}'");
+    execute(node, &[&[login.as_str()], statements].concat()).await;
+}
+
+/// Turns on logins, and creates the role `reader` with these `OPTIONS`, which may only read `kv`. Returns the value of its
+/// `Authorization` header.
+async fn create_reader(node: &TestNode, options: &str) -> String {
+    // A password may contain the colon that separates it from the role.
+    let password = "a:long-password";
+    node.enable_authentication();
+    let role =
+        format!("CREATE ROLE reader WITH PASSWORD = '{password}' AND LOGIN = true AND OPTIONS = {options}");
+    execute_as_superuser(node, &[&role, "GRANT SELECT ON dunlin.kv TO reader"]).await;
+    format!("Basic {}", BASE64.encode(format!("reader:{password}").as_bytes()))
 }
 
 /// Opens a connection, which the node closes when `drain` completes.
