@@ -29,7 +29,7 @@ from tests.mutants.changes import changed_lines
 
 # The files that each scope mutates, and the crates whose tests may kill its mutants.
 SCOPES = {
-    "types": (["types/**/*.rs"], ["types", "ring", "cql", "replication", "ranges", "paxos", "cas", "watch"]),
+    "types": (["types/**/*.rs"], ["types", "ring", "cql", "replication", "ranges", "paxos", "cas", "watch", "cluster"]),
     "ring": (["ring/**/*.rs"], ["ring", "replication"]),
     "ranges": (["ranges/**/*.rs"], ["ranges", "replication", "cas"]),
     "fanout": (

@@ -13,6 +13,7 @@ mod records;
 mod rows;
 mod runtime;
 mod schema;
+mod snapshots;
 mod tables;
 mod versions;
 mod watch;
