@@ -29,8 +29,6 @@ pub struct InstantRuntime {
     /// Callbacks to run during a wait (a sleep of at least 100 ms), keyed by the wait's number, starting at
     /// 1.
     pub at: Mutex<BTreeMap<u64, Box<dyn FnOnce() + Send>>>,
-    /// If non-zero, the number of waits (sleeps of at least 100 ms) after which further waits never complete.
-    pub stops_after: AtomicU64,
 }
 
 impl Clock for InstantRuntime {
@@ -55,10 +53,6 @@ impl Runtime for InstantRuntime {
         if duration >= WAIT {
             let count = self.waits.fetch_add(1, Ordering::Relaxed) + 1;
             assert!(count < WAITS_MAX, "too many waits: the code under test appears to be stuck");
-            let stops = self.stops_after.load(Ordering::Relaxed);
-            if stops > 0 && count > stops {
-                return Box::pin(std::future::pending());
-            }
             let due = self.at.lock().remove(&count);
             if let Some(event) = due {
                 event();

@@ -33,9 +33,9 @@ pub fn configure(planted: Option<Bug>, config: &mut Config) {
             config.repair.interval_s = 0;
             config.replication.hints_target_size_max = Size(0);
         }
-        // Verification reads leaves without syncing the log, which repair does at the end of each exchange.
         // Verification would have the leaf compared by its sum.
         Some(Bug::ChangesOmitted) => config.repair.verify_interval_s = 0,
+        // Verification reads leaves without syncing the log, which repair does at the end of each exchange.
         Some(Bug::CheckpointBeforeSync) => config.repair.verify_interval_s = 1,
         Some(Bug::StepBelievedAtOnce) => config.repair.clock_step_hold_s = 1,
         Some(Bug::LoneClockConfirmed) => config.node.lone_downtime_max_s = u64::MAX,
