@@ -207,7 +207,8 @@ impl<'a> RangeCopier<'a> {
         owners.retain(|owner| !self.failed.lock().contains(owner));
         owners.into_iter().min_by_key(|owner| {
             let passes = self.failures.get(owner).map_or(0, |failures| failures.passes);
-            (passes / NEAR_TRIES_MAX, view.distance(*owner).0, passes, assigned.get(owner).copied())
+            let is_far = view.far_center(*owner).is_some();
+            (passes / NEAR_TRIES_MAX, is_far, passes, assigned.get(owner).copied())
         })
     }
 

@@ -103,7 +103,7 @@ pub(crate) struct Proximity {
     pub responsiveness: Responsiveness,
 }
 
-/// Like [`check_responsiveness`], and also returns the node's [distance](View::distance).
+/// Like [`check_responsiveness`], and also returns the node's latency and whether it is in another data centre.
 #[inline]
 pub(crate) fn check_proximity(
     core: &Arc<ReplicationCore>,

@@ -281,13 +281,6 @@ impl View {
         self.not_serving.get(&host) == Some(&NotReadyReason::DiskStalled)
     }
 
-    /// Returns a proximity sort key for `host`: whether it is in another data centre, and its smoothed
-    /// latency in nanoseconds.
-    pub fn distance(&self, host: HostId) -> (bool, u64) {
-        let peer = self.peers.get(&host);
-        peer.map_or((true, u64::MAX), |peer| (self.is_far(peer), peer.health.latency.nanos()))
-    }
-
     /// Returns whether a member is in another data centre than this node.
     #[inline]
     pub(crate) fn is_far(&self, peer: &PeerNode) -> bool {

@@ -71,7 +71,7 @@ impl<'a> CoordinatorOrder<'a> {
                 center_of(host).is_some_and(|old| old != view.data_center && Some(old) != center_of(me))
             };
             order.retain(|index| {
-                !view.distance(replicas.hosts[*index]).0 && !is_moving(replicas.hosts[*index])
+                view.far_center(replicas.hosts[*index]).is_none() && !is_moving(replicas.hosts[*index])
             });
         }
         if !view.not_serving.is_empty() && target.has_fallbacks() {
