@@ -48,18 +48,7 @@ impl RequestTarget {
         let replicas = view.replicas(&table, token);
         let needs = view.needs(&table, &replicas, CountedLayouts::All, level, None);
         assert!(needs.len() >= replicas.layouts.len(), "invariant L1: a write counts in every active layout");
-        RequestTarget {
-            view,
-            table,
-            token,
-            level,
-            replicas,
-            needs,
-            is_sloppy: false,
-            has_read_hints: false,
-            fallbacks: AtomicU32::new(0),
-            is_silent: AtomicBool::new(false),
-        }
+        RequestTarget::new(view, table, token, level, replicas, needs)
     }
 
     /// Returns the replicas and quorum requirements of a read. A monotonic level such as QUORUM must be met
@@ -74,6 +63,18 @@ impl RequestTarget {
             is_strong(level) || needs.iter().all(|need| need.members.is_subset(replicas.read_mask())),
             "invariant L1: a single replica that is read has finished streaming"
         );
+        RequestTarget::new(view, table, token, level, replicas, needs)
+    }
+
+    #[inline]
+    fn new(
+        view: Arc<View>,
+        table: TableView,
+        token: Token,
+        level: Consistency,
+        replicas: ReplicaSet,
+        needs: QuorumRequirements,
+    ) -> RequestTarget {
         RequestTarget {
             view,
             table,
