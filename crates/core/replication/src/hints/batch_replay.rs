@@ -129,8 +129,7 @@ impl HintStore {
         for (index, write) in writes.iter().enumerate() {
             let owners = sender.owners(write);
             let missed = (0..owners.len()).filter(|at| !sent.is_done(owners[*at], index));
-            for queue in queues_of(view, &owners, missed.fold(Mask::EMPTY, |all, at| all | Mask::single(at)))
-            {
+            for queue in queues_of(view, &owners, missed.collect()) {
                 by_queue.entry(queue).or_default().push(index);
             }
         }
