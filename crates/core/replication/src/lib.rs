@@ -14,7 +14,7 @@
 //! | 4.5 | coordinator; N, R and W | [`coordinator`]; `quorum/levels` |
 //! | 4.5 | calling N replicas, and waiting for R or W | `quorum/fanout`; for a write, `write/replicate` |
 //! | 4.5 | a replica's side of a request | [`replica`], with the messages in [`message`] |
-//! | 4.6 | sloppy quorum | `quorum/target`, `write/write_call` |
+//! | 4.6 | sloppy quorum | `quorum/fallback`, `read/sloppy` |
 //! | 4.6 | hinted handoff | [`hints`] |
 //! | 4.7 | anti-entropy with Merkle trees | `dunlin-repair` |
 //! | 4.8 | membership and failure detection | `dunlin-cluster`, `dunlin-gossip`; for requests, `quorum/liveness` |

@@ -137,8 +137,8 @@ impl HintsResponse {
     }
 }
 
-/// Id of a logged batch: its coordinator's [batch actor](dunlin_types::Actor::batch_actor) and a counter. It is
-/// also the version of the rows that the batch writes in `siblings` tables.
+/// Id of a logged batch: its coordinator's [batch actor](dunlin_types::Actor::batch_actor) and a counter. The rows
+/// that the batch writes in `siblings` tables get their dots from another counter.
 pub type BatchId = Dot;
 
 /// The records of a logged batch, with their final timestamps and versions.
