@@ -7,7 +7,7 @@ use crate::membership::parts::MembershipParts;
 use crate::rollback::runs::{RUNS_FILE, RunLog};
 use crate::schema::acceptor::{self, SchemaAcceptor};
 use dunlin_ranges::{HORIZONS_FILE, RANGE_FILES};
-use dunlin_ring::{LayoutChain, Partitioner};
+use dunlin_ring::{Layout, LayoutChain, Partitioner};
 use dunlin_storage::fs::{Fs, create_dirs, replace_file};
 use dunlin_storage::snapshot::{RESTORED, mark_restored, restore_times};
 use dunlin_storage::state_file::{self, StateFile};
@@ -37,13 +37,16 @@ impl ClusterFiles {
     ///
     /// # Errors
     ///
-    /// Fails if a file is unreadable or corrupt, or the saved ring has another vnode count or partitioner.
+    /// Fails if a file is unreadable or corrupt, or [`load_chain`] rejects the settings.
     pub fn load(
         fs: &Arc<dyn Fs>,
         vnodes: u32,
         partitioner: Partitioner,
     ) -> Result<ClusterFiles, MembershipError> {
         let chain = load_chain(&**fs, vnodes, partitioner)?;
+        if let Some(warning) = chain.as_ref().and_then(|chain| vnodes_warning(vnodes, chain.completed())) {
+            tracing::warn!("{warning}");
+        }
         Ok(ClusterFiles { chain, acceptor: SchemaAcceptor::open(fs.clone())? })
     }
 
@@ -165,7 +168,7 @@ fn warn_replaced(files: &str, consequence: &str) {
 ///
 /// # Errors
 ///
-/// Fails if the saved ring is unreadable or was created with another vnode count or partitioner.
+/// Fails if the saved ring is unreadable, or was created with more vnodes or another partitioner.
 pub fn load_chain(
     fs: &dyn Fs,
     vnodes: u32,
@@ -173,9 +176,21 @@ pub fn load_chain(
 ) -> Result<Option<LayoutChain>, MembershipError> {
     let chain = LAYOUTS.load(fs)?;
     if let Some(chain) = &chain {
-        check_ring_settings(vnodes, partitioner, chain)?;
+        // The vnodes may have been doubled while this node was down. If they were not, `vnodes_warning` stays.
+        check_ring_settings(vnodes.min(chain.completed().vnodes.get()), partitioner, chain)?;
     }
     Ok(chain)
+}
+
+/// Returns a warning if more vnodes are configured than `layout` has.
+pub fn vnodes_warning(configured: u32, layout: &Layout) -> Option<String> {
+    let actual = layout.vnodes.get();
+    (configured > actual).then(|| {
+        format!(
+            "cluster.vnodes is {configured}, but the ring that this node knows has {actual}, and the setting does not \
+             change it: unless this node has missed a `nodetool vnodes double`, set cluster.vnodes = {actual}"
+        )
+    })
 }
 
 /// Checks that `node.toml` names the cluster that the saved ring belongs to (`of_layouts`), and records that

@@ -28,7 +28,7 @@ pub mod message;
 mod rollback;
 pub mod schema;
 
-pub use data_directory::{ClusterFiles, find_replaced_files, load_chain};
+pub use data_directory::{ClusterFiles, find_replaced_files, load_chain, vnodes_warning};
 pub use departures::{SavedMembership, departed_hosts};
 pub use discovery::seeds::NameResolver;
 pub use error::{MembershipError, MetadataError};

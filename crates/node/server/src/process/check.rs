@@ -133,10 +133,12 @@ fn data_dir(config: &Config, report: &mut ConfigReport) -> bool {
         .and_then(|fs| Ok((identity::check_data_dir(&fs, dir, &config.cluster.name)?, fs)));
     match examined {
         Ok((runs, fs)) => {
-            if let Err(error) =
-                dunlin_cluster::load_chain(&fs, config.cluster.vnodes, config.cluster.partitioner)
-            {
-                report.problems.push(error.to_string());
+            let vnodes = config.cluster.vnodes;
+            match dunlin_cluster::load_chain(&fs, vnodes, config.cluster.partitioner) {
+                Ok(chain) => report.notes.extend(
+                    chain.and_then(|chain| dunlin_cluster::vnodes_warning(vnodes, chain.completed())),
+                ),
+                Err(error) => report.problems.push(error.to_string()),
             }
             if runs {
                 let note =

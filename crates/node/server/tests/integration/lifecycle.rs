@@ -3,7 +3,7 @@
 use crate::hub::{Hub, run};
 use crate::support::{
     NoNameResolver, address, config, is_converged, ok, post, sleep, start, start_cluster, start_to_bootstrap,
-    start_with_new_ca, stop, stop_all, three_disks, try_start, until, wait_until_unlocked,
+    start_with_new_ca, stop, stop_all, three_disks, try_start, until, wait_until_unlocked, warns,
 };
 use dunlin_admin::params::Params;
 use dunlin_cluster::message::MembershipMessage;
@@ -405,6 +405,33 @@ fn vnode_count_cannot_change_after_bootstrap() {
         assert!(error.contains("cluster.vnodes is 32"), "{error}");
         let nodes = [1, 2].map(|i| start(&hub, &disks[usize::from(i) - 1], config(i, 1), i));
         until("two nodes in one layout", || is_converged(&nodes, 2)).await;
+        stop_all(&nodes).await;
+    });
+}
+
+#[test]
+fn node_that_has_missed_a_doubling_starts_with_the_doubled_vnode_count() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let with_vnodes = |vnodes| {
+            let mut config = config(3, 3);
+            config.cluster.vnodes = vnodes;
+            config
+        };
+        let mut nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
+        stop(nodes.remove(2)).await;
+        assert_eq!(nodes[0].membership.topology().double_vnodes().await.unwrap(), 128);
+
+        nodes.push(start(&hub, &disks[2], with_vnodes(128), 3));
+        until("three nodes in one layout", || is_converged(&nodes, 3)).await;
+        assert_eq!(nodes[2].view().layouts[0].vnodes.get(), 128);
+        assert!(!warns(&nodes[2], "cluster.vnodes"));
+
+        // No doubling explains this number.
+        stop(nodes.remove(2)).await;
+        nodes.push(start(&hub, &disks[2], with_vnodes(256), 3));
+        until("three nodes in one layout", || is_converged(&nodes, 3)).await;
+        assert!(warns(&nodes[2], "cluster.vnodes is 256") && warns(&nodes[2], "set cluster.vnodes = 128"));
         stop_all(&nodes).await;
     });
 }

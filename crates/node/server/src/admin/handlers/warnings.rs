@@ -27,6 +27,7 @@ pub(super) fn lines(node: &Node) -> Vec<String> {
         super::reachability::warnings,
         blocked_worker_ports,
         replicas,
+        vnodes,
         split_clusters,
         builds,
         serving,
@@ -128,6 +129,13 @@ fn replicas(node: &Node) -> Vec<String> {
         })
     });
     short.collect()
+}
+
+/// Warns if this node is configured with more vnodes than the ring has.
+fn vnodes(node: &Node) -> Vec<String> {
+    let view = node.view();
+    let Some(layout) = view.newest_layout() else { return Vec::new() };
+    Vec::from_iter(dunlin_cluster::vnodes_warning(node.config.cluster.vnodes, layout))
 }
 
 /// Warns about nodes that belong to a separately bootstrapped cluster with the same name.
