@@ -1,10 +1,13 @@
 //! Tests of the order in which a change of the membership state becomes visible to other workers, of the
-//! epoch in which a node votes, and of the time of a rollback.
+//! epoch in which a node votes, and of the detection and time of a rollback.
 
 use crate::clocks::ClusterClock;
 use crate::error::MetadataError;
 use crate::identity::Identity;
 use crate::membership::shared::{MembershipCore, rollback_time};
+use crate::message::{HistoryMessage, MembershipMessage};
+use crate::rollback::detector::RollbackDetector;
+use crate::rollback::runs::{ProcessHistory, RunProgress};
 use crate::schema::acceptor::{SchemaAcceptor, Vote, VoteRequest, first_round};
 use crate::schema::distributor::SchemaDistributor;
 use crate::schema::proposer::SchemaProposer;
@@ -206,6 +209,29 @@ fn node_votes_only_in_its_own_epoch() {
     assert!(matches!(vote(0), Ok((Vote::LaterEpoch, false))));
     assert!(vote(2).unwrap_err().to_string().contains("has not saved the latest ring"));
     assert!(matches!(vote(1), Ok((Vote::Promised { .. }, false))));
+}
+
+#[test]
+fn log_positions_of_a_departed_node_are_forgotten() {
+    let (core, cluster) = (new_node(), ClusterId([1; 16]));
+    let [peer, departed] = [HostId([0xfe; 16]), HostId([0xff; 16])];
+    observe_join(&core, &[member(peer, 2)], |_| ());
+    let detector = RollbackDetector::new(&core);
+    let report = RunProgress { generation: 1, nonce: 1, position: 1 };
+    detector.handle_progress("n2", peer, report).unwrap();
+    detector.handle_progress("n3", departed, report).unwrap();
+    core.update_state(|state| {
+        state.gossip.set_cluster(cluster);
+        state.chain.as_mut().unwrap().stage(peer, departed, StagedChange::Remove).unwrap();
+    });
+    run(detector.save_runs()).unwrap();
+
+    let history = ProcessHistory::default();
+    let request = HistoryMessage { from: peer, cluster: Some(cluster), history, reports: Vec::new() };
+    let Ok(MembershipMessage::History(response)) = detector.handle_history("n2", &request) else {
+        panic!("the handshake has failed");
+    };
+    assert_eq!(response.reports, [(peer, vec![report])]);
 }
 
 #[test]

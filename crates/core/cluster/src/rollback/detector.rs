@@ -183,10 +183,11 @@ impl RollbackDetector {
     /// Fails if their file, `system/runs`, cannot be written.
     pub(crate) async fn save_runs(&self) -> Result<(), MetadataError> {
         let (log, changes) = {
-            let state = self.core.state.lock();
+            let mut state = self.core.state.lock();
             if state.rollback.changes == state.rollback.saved {
                 return Ok(());
             }
+            forget_departed(&mut state);
             let mut log = state.rollback.log.clone();
             log.retain(|host| state.status(host) != "left");
             (log, state.rollback.changes)
@@ -213,6 +214,13 @@ impl RollbackDetector {
             self.core.runtime.sleep(SAVE_PAUSE).await;
         }
     }
+}
+
+/// Drops what is known about the nodes that have left the cluster and were removed from gossip. They need no handshake.
+fn forget_departed(state: &mut MembershipState) {
+    let has_departed = |host: &HostId| state.status(*host) == "left" && state.gossip.state(*host).is_none();
+    let departed = state.rollback.log.peers().filter(has_departed).collect();
+    state.rollback.forget(&departed);
 }
 
 fn history_message(state: &mut MembershipState, peer: HostId) -> MembershipMessage {

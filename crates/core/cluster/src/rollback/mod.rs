@@ -62,6 +62,12 @@ impl RollbackState {
     fn record(&mut self, host: HostId, report: RunProgress) {
         self.changes += u64::from(self.log.record(host, report));
     }
+
+    fn forget(&mut self, hosts: &BTreeSet<HostId>) {
+        self.log.retain(|host| !hosts.contains(&host));
+        self.histories.retain(|host, _| !hosts.contains(host));
+        self.sent.retain(|host, _| !hosts.contains(host));
+    }
 }
 
 /// Cache of the peers that are known not to have been rolled back, so that requests

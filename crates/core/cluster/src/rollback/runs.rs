@@ -157,6 +157,11 @@ impl RunLog {
         self.peers.get(&host).map_or(&[], Vec::as_slice)
     }
 
+    /// Returns the peers whose commit log positions are known.
+    pub(crate) fn peers(&self) -> impl Iterator<Item = HostId> {
+        self.peers.keys().copied()
+    }
+
     /// Returns the known commit log positions to send to `peer`: all of that peer's own, and the newest few
     /// of every other node.
     pub(crate) fn reports_for(&self, peer: HostId) -> Vec<(HostId, Vec<RunProgress>)> {
