@@ -43,11 +43,13 @@ pub(crate) struct Contacts {
 impl Contacts {
     pub(crate) fn record(&self, address: SocketAddr, failure: Option<ContactFailure>) {
         let mut failures = self.failures.lock();
-        match failure {
-            None => drop(failures.remove(&address)),
-            Some(_) if failures.len() >= FAILURES_MAX && !failures.contains_key(&address) => {}
-            Some(failure) => drop(failures.insert(address, failure)),
+        failures.remove(&address);
+        let Some(failure) = failure else { return };
+        // Nothing else removes the addresses that are no longer in use. The next requests record the others again.
+        if failures.len() >= FAILURES_MAX {
+            failures.clear();
         }
+        failures.insert(address, failure);
     }
 
     pub(crate) fn failure(&self, address: SocketAddr) -> Option<ContactFailure> {
@@ -79,5 +81,22 @@ impl Contacts {
             tracing::warn!(%peer, reason, "cluster membership message rejected");
             rejections.insert(peer, reason);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failures_of_former_addresses_do_not_displace_new_ones() {
+        let contacts = Contacts::default();
+        let failure = Some(ContactFailure::Unreachable("timeout".to_owned()));
+        for port in 0..=FAILURES_MAX as u16 {
+            let address = SocketAddr::from(([10, 0, 0, 1], port));
+            contacts.record(address, failure.clone());
+            assert_eq!(contacts.failure(address), failure);
+        }
+        assert!(contacts.failures.lock().len() <= FAILURES_MAX);
     }
 }
