@@ -28,7 +28,7 @@ pub enum RangeEvent<'a> {
     Verified(&'a TokenRanges, &'a [TokenRange]),
     /// The node has gained these ranges in a change that went on without it. It lacks their data, so they are lost.
     NotStreamed(&'a [TokenRange]),
-    /// The table was dropped, and its files are gone.
+    /// The table was dropped and its files are gone, or a start has found no definition for them.
     Dropped,
 
     /// A cleanup of the ranges that the node does not own has started ([`RangeStates::is_cleanup_due`]).
@@ -167,7 +167,7 @@ impl RangeStates {
                 have_limits_changed = self.lose(table, ranges, LostRangeCause::Gained);
                 effects.has_trust_changed = true;
             }
-            RangeEvent::Dropped => self.ownership.remove(table),
+            RangeEvent::Dropped => effects.has_trust_changed = self.drop_table(table),
             RangeEvent::CleanupStarted => self.ownership.update_unowned(table, |_| UnownedData::Cleaning),
             RangeEvent::Deleting(ranges) => {
                 self.trust.deleting.insert(table, ranges.iter().copied().collect());
@@ -377,7 +377,7 @@ impl RangeStates {
 
     /// Returns whether this incarnation has neither deleted nor lost data, so that a shutdown may count as clean.
     pub fn is_intact(&self) -> bool {
-        self.trust.incomplete.is_empty()
+        !self.trust.was_incomplete
     }
 
     /// Returns the lost ranges that may be resynchronised now. They are on disk, so their data may be deleted.
@@ -490,6 +490,12 @@ impl RangeStates {
     /// Adds lost ranges, whose earlier repairs prove nothing any more. Returns whether a purge limit has changed.
     fn lose(&mut self, table: TableId, ranges: &[TokenRange], cause: LostRangeCause) -> bool {
         !ranges.is_empty() && self.purge.invalidate(table, &self.trust.add_lost(table, ranges, cause))
+    }
+
+    /// Forgets a dropped table. Returns whether the incomplete ranges have changed.
+    fn drop_table(&mut self, table: TableId) -> bool {
+        self.ownership.remove(table);
+        self.trust.remove_incomplete(table)
     }
 
     fn lose_tables(&mut self, tables: &[TableId]) -> RangeEffects {

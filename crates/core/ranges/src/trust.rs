@@ -127,6 +127,8 @@ pub(super) struct Trust {
     /// One entry for each time that ranges were gained, because each has a check of its own.
     unverified: Vec<(TableId, TokenRanges)>,
     pub(super) incomplete: IncompleteRanges,
+    /// Whether any range has been incomplete, including those of dropped tables.
+    pub(super) was_incomplete: bool,
     pub(super) rollback: Option<Rollback>,
     /// Saved with the loss that each restore causes.
     pub(super) restores: RestoreTimes,
@@ -190,6 +192,13 @@ impl Trust {
     pub(super) fn add_incomplete(&mut self, table: TableId, ranges: &[TokenRange]) {
         let incomplete = self.incomplete.entry(table).or_default();
         *incomplete = Arc::new(union(incomplete, ranges, INCOMPLETE_RANGES_MAX));
+        self.was_incomplete = true;
+    }
+
+    /// Forgets the incomplete ranges of a dropped table, and returns whether it had any. A table with lost ranges keeps
+    /// them: it may only lack its definition, and return with the same id.
+    pub(super) fn remove_incomplete(&mut self, table: TableId) -> bool {
+        !self.lost.contains_key(&table) && self.incomplete.remove(&table).is_some()
     }
 
     pub(super) fn add_unverified(&mut self, table: TableId, ranges: TokenRanges) {

@@ -436,6 +436,18 @@ fn a_node_that_lost_or_deleted_data_does_not_count_as_cleanly_stopped() {
 }
 
 #[test]
+fn incomplete_ranges_of_a_dropped_table_are_forgotten_unless_it_has_lost_data() {
+    for (event, is_kept) in [(RangeEvent::Deleting(&[RANGE]), false), (RangeEvent::Corrupted(&[RANGE]), true)]
+    {
+        let node = TestNode::new();
+        node.apply(event);
+        node.apply(RangeEvent::Dropped);
+        assert_eq!(node.ranges.is_incomplete(TABLE, RANGE.last), is_kept);
+        assert!(!node.ranges.read(RangeStates::is_intact));
+    }
+}
+
+#[test]
 fn restore_that_a_wrong_clock_has_dated_discards_no_later_writes() {
     let day = |n: u64| Micros(n * 86_400_000_000);
     let admission = |replaced: u64, own: u64, created: u64| {
