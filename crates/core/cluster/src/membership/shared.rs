@@ -187,9 +187,8 @@ impl MembershipCore {
         self.view_observer.get_or_init(|| observer)(&self.views.load());
     }
 
-    /// Applies `change` to the membership state under its lock,
-    /// publishes a new snapshot (view) for requests if needed, and wakes the background tasks that have
-    /// work.
+    /// Applies `change` to the membership state under its lock, publishes a new view for requests if needed, and wakes
+    /// the background tasks that have work.
     pub(crate) fn update_state<T>(&self, change: impl FnOnce(&mut MembershipState) -> T) -> T {
         let (result, effects) = {
             let mut state = self.state.lock();

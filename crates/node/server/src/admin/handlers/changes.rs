@@ -176,7 +176,7 @@ fn describe_waits(
         match topology.nodes.iter().find(|node| node.name == name && node.up) {
             None => down.push(name),
             Some(node) if view.is_stalled(node.host) => lines.push(format!(
-                "the change is waiting for {name}, whose disk has stalled: mend the disk, or stop and remove the node"
+                "the change is waiting for {name}, whose disk has stalled: fix the disk, or stop and remove the node"
             )),
             Some(node) if topology.progress.get(&node.host).is_some_and(MemberProgress::is_out_of_space) => {
                 lines.push(format!(
