@@ -8,6 +8,7 @@ use super::process::{NodeProcess, log_tail};
 use anyhow::{Context, bail, ensure};
 use dunlin_cluster::{JoinMode, departed_hosts};
 use dunlin_types::HostId;
+use dunlin_types::consistency::majority;
 use rustix::process::Signal;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -230,9 +231,12 @@ impl NodeSupervisor {
         let (reached, absent): (Vec<_>, Vec<_>) = members.partition(|node| {
             node.group == 0 && matches!(node.state(), LocalNodeState::Running | LocalNodeState::Unmanaged)
         });
+        let count = reached.len() + absent.len();
+        ensure!(count > 0, "the cluster has no other member through which a new node could join");
+
         let absent = Vec::from_iter(absent.iter().map(|node| node.plan.name.as_str()));
         ensure!(
-            absent.is_empty() || reached.len() > absent.len(),
+            reached.len() >= majority(count),
             "a node joins only while it reaches a majority of the members: start or reconnect {}",
             absent.join(", ")
         );

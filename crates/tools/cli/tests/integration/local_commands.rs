@@ -160,6 +160,7 @@ fn commands_reach_only_the_launchers_own_nodes() {
     assert_eq!(cluster.column("state"), json!(["running"]));
 
     cluster.run("stop n1");
+    cluster.rejects("add --replace n1", "no other member");
     let mut server = command(&["server", "--until-stdin-closes", "--config"]);
     server.arg(dir.path().join("n1/dunlin.toml")).env("DUNLIN_STORAGE__LOG_SEGMENT_SIZE", "1 MiB");
     let mut server = server.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
