@@ -236,7 +236,7 @@ impl<'a> BulkLoader<'a> {
     async fn connect_peer(&self, address: String) -> Option<(String, BatchConnection)> {
         let options = AdminOptions { host: Some(address), ..self.node.clone() };
         let mut client = options.connect().await.ok()?;
-        // A loopback address leads to another node than the member.
+        // The name is asked for, because an advertised loopback address may lead to a different member.
         let peer = client.call(api::Info, &()).await.ok()?.read().ok()?;
         load_target(&mut client, &self.target).await.ok()?;
         Some((peer.name, BatchConnection { client, peer: options.host, is_diverted: false }))

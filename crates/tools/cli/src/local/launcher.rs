@@ -9,6 +9,7 @@ use super::{convergence, process};
 use crate::signals::{STOP_SIGNALS, Signals, hangups_are_ignored};
 use anyhow::{Context, anyhow, bail};
 use dunlin_terminal::{Format, errln, explain, outln, outln_or_stop};
+use dunlin_types::display::format_count;
 use futures::StreamExt;
 use std::os::unix::process::parent_id;
 use std::path::Path;
@@ -47,9 +48,8 @@ pub async fn run(args: &LaunchArgs, dir: &Path, format: Format) -> anyhow::Resul
     };
 
     let nodes = supervisor.take_processes();
-    let alive = nodes.len();
-    if result.is_ok() && alive > 0 && format == Format::Text {
-        errln!("stopping {alive} node{} (press Ctrl-C again to kill)", if alive == 1 { "" } else { "s" });
+    if result.is_ok() && !nodes.is_empty() && format == Format::Text {
+        errln!("stopping {} (press Ctrl-C again to kill)", format_count(nodes.len() as u64, "node"));
     }
     let clean = process::stop_all(nodes, signals.next()).await;
     if let Some(dir) = temporary.filter(|_| result.is_err()) {

@@ -20,7 +20,7 @@ use tokio::process::Child;
 
 #[derive(Args, Debug)]
 #[command(
-    after_help = "It takes under a minute, and leaves nothing behind. Exit status 1 if a step does not have the \
+    after_help = "It takes about a minute, and leaves nothing behind. Exit status 1 if a step does not have the \
     outcome that it describes."
 )]
 pub struct TourArgs {
