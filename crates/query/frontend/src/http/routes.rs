@@ -77,6 +77,10 @@ pub(super) async fn respond(
 ) -> HttpResponse {
     let outcome = match (login, body) {
         (Ok(login), Ok(body)) => route(&session, login, head, body).await,
+        (Ok(None), Err(problem)) => {
+            session.log_out();
+            Err(problem)
+        }
         (Err(problem), _) | (_, Err(problem)) => Err(problem),
     };
     let mut response = outcome.unwrap_or_else(|problem| session.record("", problem).into_response());

@@ -1,5 +1,6 @@
 //! Tests of logins, of the audit log, and of requests from web pages.
 
+use super::bounds::until_closed;
 use super::*;
 use crate::text::tests::audit;
 use dunlin_query::tracking::audit::{AuditCategory, AuditStream};
@@ -37,6 +38,23 @@ fn each_request_needs_a_current_login() {
 
         execute_as_superuser(&node, &["ALTER ROLE reader WITH PASSWORD = 'another-password'"]).await;
         client.expect(401, "GET kv/a", &reader, "").await;
+    });
+}
+
+#[test]
+fn public_request_is_not_recorded_under_the_login_of_an_earlier_one() {
+    run(async {
+        let node = TestNode::start().await;
+        let credentials = create_reader(&node, "{}").await;
+        audit::select(&node, &[AuditCategory::Rejected], &[], &[]);
+
+        let read = format!("GET /v1/dunlin/kv/a HTTP/1.1\r\nAuthorization: {credentials}\r\n\r\n");
+        let oversized = "OPTIONS /v1/dunlin/kv/a HTTP/1.1\r\nContent-Length: 2000000000\r\n\r\n";
+        let responses = until_closed(&node, &(read + oversized)).await;
+
+        assert!(responses.contains("HTTP/1.1 404") && responses.contains("HTTP/1.1 413"), "{responses}");
+        let records = audit::take(&node, AuditStream::Rejected);
+        assert!(records.len() == 1 && !records[0].contains("reader"), "{records:?}");
     });
 }
 

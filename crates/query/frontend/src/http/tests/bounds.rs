@@ -10,7 +10,7 @@ const GET: &str = "GET /v1/dunlin/kv/a HTTP/1.1\r\n\r\n";
 const SHORT: Duration = Duration::from_millis(20);
 
 /// Sends a request, and returns all that arrives until the node closes the connection.
-async fn until_closed(node: &TestNode, request: &str) -> String {
+pub(super) async fn until_closed(node: &TestNode, request: &str) -> String {
     let mut stream = open(node, pending());
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut response = String::new();
