@@ -48,6 +48,12 @@ pub enum IdentityError {
         /// Cluster name in the configuration.
         wanted: String,
     },
+    /// The directory holds the nodes of `dunlin local`.
+    #[error(
+        "{0} holds a cluster of `dunlin local`: start it with that command, or give this node a directory of its own \
+         (node.data_dir)"
+    )]
+    LocalCluster(PathBuf),
     /// The data directory was written in a format that this build cannot read.
     #[error(transparent)]
     Format(#[from] UnsupportedFormat),
@@ -302,9 +308,14 @@ pub(crate) fn saved_host(fs: &dyn Fs) -> Option<HostId> {
     file.host_id.parse().ok()
 }
 
-/// Fails if the directory contains data but no `node.toml`; such a directory must not get a new identity.
+/// Fails if a directory without `node.toml` contains data, or other nodes. It must not get a new identity.
 fn ensure_no_data(fs: &dyn Fs, dir: &Path) -> Result<(), IdentityError> {
     let entries = fs.list("").map_err(|e| io_error(dir, "", e))?;
+    // Both commands use the same directory by default.
+    if entries.iter().any(|e| e.is_dir && read_file(fs, &format!("{}/data/{FILE}", e.name)).is_ok()) {
+        return Err(IdentityError::LocalCluster(dir.to_owned()));
+    }
+
     match entries.iter().find(|e| e.is_dir && DATA_SUBDIRS.contains(&e.name.as_str())) {
         Some(subdir) => {
             let reason = format!("it is missing, but the directory contains {}/", subdir.name);

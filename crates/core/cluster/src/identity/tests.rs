@@ -137,3 +137,13 @@ fn data_without_an_identity_is_rejected() {
     let error = open(&fs).err().unwrap().to_string();
     assert!(error.contains("it is missing, but the directory contains commitlog/"), "{error}");
 }
+
+#[test]
+fn directory_of_a_local_cluster_is_rejected() {
+    let fs = MemFs::new();
+    dunlin_storage::fs::create_dirs(&fs, "n2/data").unwrap();
+    replace_file(&fs, "n2/data/node.toml", b"").unwrap();
+    let error = open(&fs).err().unwrap().to_string();
+    assert!(error.contains("/data holds a cluster of `dunlin local`"), "{error}");
+    assert!(!exists(&fs, FILE).unwrap());
+}
