@@ -35,7 +35,8 @@ const PUBLIC_MODE: u32 = 0o666;
 #[non_exhaustive]
 pub enum CertsError {
     /// The directory already contains a CA, which is never overwritten.
-    #[error("{} already exists; an existing CA is never overwritten (remove the file to create a new one)", .0.display())]
+    #[error("{} already exists, and a CA is never overwritten: add a node with `dunlin certs issue NAME`, or use \
+             another --dir for a new cluster", .0.display())]
     CaExists(PathBuf),
     /// The directory has no CA key to sign with.
     #[error("{} has no ca.key: name the CA's directory with --dir, or create a new cluster's CA with \

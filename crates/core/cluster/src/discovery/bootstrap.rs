@@ -318,8 +318,9 @@ impl DiscoveryRound {
 
         if !self.unreachable.is_empty() {
             return format!(
-                "searching for cluster {cluster:?}, no response from {}: any of these may belong to it. If \
-                 the cluster does not exist yet and these nodes will not be started, bootstrap it here: \
+                "searching for cluster {cluster:?}, no response from {}: any of these may belong to it. Check \
+                 that cluster.seeds has their internode addresses (port 7000 by default). If the cluster \
+                 does not exist yet and these nodes will not be started, bootstrap it here: \
                  start this node once with `dunlin server --bootstrap`",
                 self.unreachable.join(", ")
             );

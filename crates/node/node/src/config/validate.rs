@@ -37,7 +37,7 @@ impl InvalidValues {
             || value.rsplit_once(':').is_some_and(|(host, port)| {
                 !host.is_empty() && !host.contains([':', '/', ' ']) && port.parse::<u16>().is_ok()
             });
-        let message = format!("{value:?} is not an address such as \"10.0.0.1:7000\" or \"n1:7000\"");
+        let message = format!("{value:?} is not an address of the form HOST:PORT");
         self.require(key, is_valid, message);
     }
 

@@ -67,13 +67,13 @@ pub fn check(file: &Path, text_only: bool) -> ConfigReport {
 }
 
 /// Returns a note that names the working directory, if a path that is checked depends on it.
-fn relative_paths(Config { node, internode, client, admin, log, .. }: &Config) -> Option<String> {
+pub(super) fn relative_paths(Config { node, internode, client, admin, log, .. }: &Config) -> Option<String> {
     let own = [&internode.ca, &internode.certificate, &internode.key, &node.data_dir, &log.file];
     let logins = [&client.ca, &client.certificate, &client.key, &client.superuser_file, &admin.token_file];
     let path = own.into_iter().chain(logins).find(|at| at.is_relative() && !at.as_os_str().is_empty())?;
     Some(format!(
         "relative paths such as {} are resolved against the working directory, now {}, wherever the \
-         configuration file is: run this command where the server will run, or use absolute paths",
+         configuration file is: run this command in the directory that has them, or use absolute paths",
         path.display(),
         std::env::current_dir().ok()?.display()
     ))

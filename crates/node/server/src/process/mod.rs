@@ -41,6 +41,7 @@ use dunlin_storage::fs::OsFs;
 use futures::future::join_all;
 use isolation::BlockedPeers;
 use signals::{ShutdownSignal, SighupHandler};
+use std::io;
 use std::net::SocketAddr;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
@@ -130,7 +131,7 @@ async fn run(
     config.admin.names = admin::host_names(&config);
     let Some(config) = stop.unless_stopped(resolve::addresses(config)).await else { return Ok(()) };
 
-    let mut server = Server::start_with(config?, entry, blocked.as_ref())?;
+    let mut server = Server::start_with(config?, entry, blocked.as_ref()).map_err(explain_taken_port)?;
     server.backups = Some(backups);
     // Checked after the start, which creates the data directory.
     let config = &server.node.config;
@@ -187,23 +188,26 @@ impl Server {
     /// Fails if the data directory, certificates or secret files cannot be used, a port cannot be bound, or
     /// the node fails to start.
     pub fn start(config: Config, entry: JoinMode) -> anyhow::Result<Server> {
-        Server::start_with(config, entry, None)
+        Server::start_with(config, entry, None).map_err(explain_taken_port)
     }
 
     /// Starts a node that sends no calls to the `blocked` peers.
     fn start_with(config: Config, entry: JoinMode, blocked: Option<&BlockedPeers>) -> anyhow::Result<Server> {
-        let dir = &config.node.data_dir;
-        let fs = OsFs::new(dir).map_err(|error| identity::data_dir_error(dir, error))?;
         let internode = settings::literal("internode.address", &config.internode.address)?;
         let advertise = match config.internode.advertise.as_str() {
             "" => None,
             address => Some(settings::literal("internode.advertise", address)?),
         };
-        let credentials = Credentials::read(&config).map_err(|wrong| anyhow::anyhow!(wrong.join("\n")))?;
+        let credentials = Credentials::read(&config).map_err(|mut wrong| {
+            wrong.extend(check::relative_paths(&config));
+            anyhow::anyhow!(wrong.join("\n"))
+        })?;
         let PortAcceptors { clients: client_tls, admin: admin_tls } = credentials.ports.clone();
         let guard = Arc::new(AdminGuard::new(&config)?);
         let superuser = superuser(&config)?;
         let client = settings::literal("client.address", &config.client.address)?;
+        let dir = &config.node.data_dir;
+        let fs = OsFs::new(dir).map_err(|error| identity::data_dir_error(dir, error))?;
 
         let workers = WorkerThreads::start(&config, internode, advertise, credentials.identity)?;
         let admin = HttpListener::bind("admin.address", &config.admin.address, admin_tls)?;
@@ -314,6 +318,16 @@ impl Server {
         for port in http {
             port.abort();
         }
+    }
+}
+
+/// Adds the usual causes to an error that a port is in use.
+fn explain_taken_port(error: anyhow::Error) -> anyhow::Error {
+    match error.root_cause().downcast_ref::<io::Error>() {
+        Some(cause) if cause.kind() == io::ErrorKind::AddrInUse => error.context(
+            "a port is taken (does this node or `dunlin local` already run? Each node needs addresses of its own)",
+        ),
+        _ => error,
     }
 }
 

@@ -306,11 +306,17 @@ fn startup_errors_name_the_cause() {
         assert!(start_error(wrong).contains("internode.certificate was issued for \"n1\""));
         let mut wrong = good.clone();
         wrong.internode.key = "nowhere.key".into();
-        assert!(start_error(wrong).contains("nowhere.key"));
+        let text = start_error(wrong);
+        assert!(text.contains("nowhere.key") && text.contains("the working directory, now /"), "{text}");
+        assert!(!good.node.data_dir.exists());
         let mut wrong = good.clone();
         wrong.node.data_dir = "/proc/dunlin".into();
         let text = start_error(wrong);
         assert!(text.contains("/proc/dunlin"), "{text}");
+
+        let _taken = std::net::UdpSocket::bind(&seeds[0]).expect("a reserved port");
+        let text = start_error(good);
+        assert!(text.contains("internode.address") && text.contains("already run?"), "{text}");
     });
 }
 
