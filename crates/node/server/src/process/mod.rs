@@ -198,10 +198,7 @@ impl Server {
             "" => None,
             address => Some(settings::literal("internode.advertise", address)?),
         };
-        let credentials = Credentials::read(&config).map_err(|mut wrong| {
-            wrong.extend(check::relative_paths(&config));
-            anyhow::anyhow!(wrong.join("\n"))
-        })?;
+        let credentials = read_credentials(&config)?;
         let PortAcceptors { clients: client_tls, admin: admin_tls } = credentials.ports.clone();
         let guard = Arc::new(AdminGuard::new(&config)?);
         let superuser = superuser(&config)?;
@@ -319,6 +316,14 @@ impl Server {
             port.abort();
         }
     }
+}
+
+/// Reads the certificates and keys. The error names the working directory, if a path depends on it.
+fn read_credentials(config: &Config) -> anyhow::Result<Credentials> {
+    Credentials::read(config).map_err(|mut problems| {
+        problems.extend(check::relative_paths(config));
+        anyhow::anyhow!(problems.join("\n"))
+    })
 }
 
 /// Adds the usual causes to an error that a port is in use.
