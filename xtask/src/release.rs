@@ -7,14 +7,15 @@ use std::fs;
 use std::path::PathBuf;
 
 const TAG: &str = "v0.1.0";
+/// The commit at which the formats and protocols were frozen. It stands in for the tag in a clone without it.
+const FROZEN_COMMIT: &str = "d6de5e42ab7a95994cba2fab5c63b63bccf5e662";
 /// Git's pattern for all golden files.
 const GOLDEN_FILES: &str = ":(glob)**/tests/golden/**";
 
-/// Returns the commit with the release's tag. Before the release, returns the first commit with the current formats.
+/// Returns the commit with the release's tag. If there is none, returns [`FROZEN_COMMIT`].
 pub(crate) fn commit() -> Result<String> {
-    let git = |args: String| command("git", &args).read();
-    let tagged = git(format!("rev-parse --verify {TAG}^{{commit}}"));
-    tagged.or_else(|_| git(format!("rev-list -1 HEAD -- {GOLDEN_FILES}"))).with_context(|| {
+    let resolve = |name| command("git", &format!("rev-parse --verify {name}^{{commit}}")).read();
+    resolve(TAG).or_else(|_| resolve(FROZEN_COMMIT)).with_context(|| {
         format!("{TAG} is not in this checkout: run `git fetch --unshallow --tags`, or use --release-dir")
     })
 }
