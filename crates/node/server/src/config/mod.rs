@@ -83,3 +83,16 @@ pub(crate) fn with_value(config: &Config, key: &str, value: &str) -> Result<Conf
     let text = toml::to_string(config).map_err(|error| ConfigError::at(SOURCE, error))?;
     parse(SOURCE, &text, &[(key.to_owned(), value.to_owned())])
 }
+
+/// Returns a note that names the working directory, if a configured path depends on it.
+pub(crate) fn relative_paths(Config { node, internode, client, admin, log, .. }: &Config) -> Option<String> {
+    let own = [&internode.ca, &internode.certificate, &internode.key, &node.data_dir, &log.file];
+    let logins = [&client.ca, &client.certificate, &client.key, &client.superuser_file, &admin.token_file];
+    let path = own.into_iter().chain(logins).find(|at| at.is_relative() && !at.as_os_str().is_empty())?;
+    Some(format!(
+        "relative paths such as {} are resolved against the working directory, now {}, wherever the \
+         configuration file is: run this command in the directory that has them, or use absolute paths",
+        path.display(),
+        std::env::current_dir().ok()?.display()
+    ))
+}

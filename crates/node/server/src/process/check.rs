@@ -51,7 +51,7 @@ pub fn check(file: &Path, text_only: bool) -> ConfigReport {
 
     if !text_only {
         report.warnings.extend(risks::of_files(file, &config));
-        report.notes.extend(relative_paths(&config));
+        report.notes.extend(config::relative_paths(&config));
         log_file(&config, &mut report);
         certificates(&config, &mut report);
         let runs = data_dir(&config, &mut report);
@@ -64,19 +64,6 @@ pub fn check(file: &Path, text_only: bool) -> ConfigReport {
         check_reachability(&config, &seeds, &mut report);
     }
     report
-}
-
-/// Returns a note that names the working directory, if a path that is checked depends on it.
-pub(super) fn relative_paths(Config { node, internode, client, admin, log, .. }: &Config) -> Option<String> {
-    let own = [&internode.ca, &internode.certificate, &internode.key, &node.data_dir, &log.file];
-    let logins = [&client.ca, &client.certificate, &client.key, &client.superuser_file, &admin.token_file];
-    let path = own.into_iter().chain(logins).find(|at| at.is_relative() && !at.as_os_str().is_empty())?;
-    Some(format!(
-        "relative paths such as {} are resolved against the working directory, now {}, wherever the \
-         configuration file is: run this command in the directory that has them, or use absolute paths",
-        path.display(),
-        std::env::current_dir().ok()?.display()
-    ))
 }
 
 fn log_file(config: &Config, report: &mut ConfigReport) {

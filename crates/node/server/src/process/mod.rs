@@ -23,7 +23,7 @@ pub use risks::readable_by_others;
 pub use signals::InputMode;
 
 use crate::admin::{self, AdminApi, AdminGuard, HttpListener};
-use crate::config::effective_values;
+use crate::config::{effective_values, relative_paths};
 use crate::observability::audit::AuditWriter;
 use crate::observability::{log, sibling_counts, udp_buffers};
 use anyhow::Context;
@@ -321,7 +321,7 @@ impl Server {
 /// Reads the certificates and keys. The error names the working directory, if a path depends on it.
 fn read_credentials(config: &Config) -> anyhow::Result<Credentials> {
     Credentials::read(config).map_err(|mut problems| {
-        problems.extend(check::relative_paths(config));
+        problems.extend(relative_paths(config));
         anyhow::anyhow!(problems.join("\n"))
     })
 }
