@@ -85,4 +85,13 @@ mod tests {
             assert_eq!(text.parse::<MemberProgress>(), Err(()), "{text}");
         }
     }
+
+    #[test]
+    fn only_a_node_without_room_is_out_of_space() {
+        let is_out = |obstacle| MemberProgress { obstacle, ..MemberProgress::default() }.is_out_of_space();
+        assert_eq!(
+            [None, Some(Obstacle::Failure), Some(Obstacle::NoSpace)].map(is_out),
+            [false, false, true]
+        );
+    }
 }

@@ -50,6 +50,17 @@ fn both_halves_of_a_vnode_keep_its_horizon_and_floor() {
 }
 
 #[test]
+fn both_halves_of_a_vnode_keep_its_repair_times() {
+    let halves = [range(10, 14), range(15, 19)];
+    for changed in halves {
+        let node = TestNode::new();
+        node.repair(1, 100);
+        node.apply(RangeEvent::HorizonInherited(changed, Micros(5)));
+        assert_eq!(halves.map(|half| node.status(vnode(half, &[1])).repaired_at), [Ok(Micros(100)); 2]);
+    }
+}
+
+#[test]
 fn gains_are_verified_in_any_order() {
     let mut states = RangeStates::default();
     let gains = [&[][..], &[RANGE][..], &[RANGE, OTHER_RANGE][..]].map(|owned| own(&mut states, owned, true));
@@ -114,6 +125,7 @@ fn event_that_changes_nothing_is_neither_saved_nor_told_to_compaction() {
     for event in [
         RangeEvent::PurgeAllowed(&[(&vnode(RANGE, &[]), steady(Micros(50)))]),
         RangeEvent::HorizonInherited(OTHER_RANGE, Micros(60)),
+        RangeEvent::FloorInherited(OTHER_RANGE, Micros(60)),
         RangeEvent::Invalidated(&[OTHER_RANGE]),
         RangeEvent::Pruned(&|owned| owned == RANGE, &|_| true),
     ] {

@@ -64,6 +64,7 @@ fn date_is_compared_with_the_horizon_of_its_own_vnode() {
     let node = purging_node();
     let is_before = |(token, date)| node.ranges.is_before_horizon(TABLE, Token(token), at(date));
     assert_eq!([(10, 7999), (10, 8000), (20, 7999)].map(is_before), [true, false, false]);
+    assert!(is_before((19, 7999)), "the last token belongs to the vnode");
 }
 
 #[test]

@@ -75,6 +75,8 @@ fn inconsistent_layout_is_rejected() {
         "a vnode owner that is not a member must be rejected"
     );
     assert!(!reads(|layout| layout.version = 0));
+    assert!(reads(|layout| layout.doublings = 2), "a ring of one vnode may be doubled");
+    assert!(!reads(|layout| layout.doublings = 3));
 }
 
 #[test]
@@ -139,6 +141,17 @@ fn layouts_must_be_those_of_one_change() {
         |layout| layout.partitioner_key = PartitionerKey([9; 16]),
     ];
     assert!(changes.into_iter().all(|change| !reads(&[changed(&next, change)], false)));
+}
+
+#[test]
+fn merge_keeps_the_later_epoch_and_breaks_a_tie_by_the_encoding() {
+    let chain = |epoch, host| RawChain { epoch, gains: vec![host], ..RawChain::default() }.read().unwrap();
+    // The encoding of epoch 255 sorts after that of 256.
+    for (mut loser, mut winner) in [(chain(255, 1), chain(256, 1)), (chain(7, 1), chain(7, 2))] {
+        assert!(!winner.merge(&loser));
+        assert!(loser.merge(&winner));
+        assert_eq!(loser, winner);
+    }
 }
 
 #[test]

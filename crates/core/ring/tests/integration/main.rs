@@ -7,6 +7,7 @@ mod bytes;
 mod chain;
 mod chain_model;
 mod changes;
+mod data_centers;
 mod data_loss;
 mod doubling;
 mod preview;

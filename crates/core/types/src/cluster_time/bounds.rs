@@ -103,4 +103,17 @@ mod tests {
         let timeout_s = |margin_s| TimeBounds::new(Duration::from_secs(margin_s)).timeout.as_secs();
         assert_eq!([2, 20, 240, u64::MAX].map(timeout_s), [5, 10, 120, 120]);
     }
+
+    #[test]
+    fn step_is_held_for_five_quarters_of_the_margin_up_to_the_life_of_a_receipt() {
+        let hold_s = |margin_s| TimeBounds::new(Duration::from_secs(margin_s)).step_hold_min.as_secs();
+        assert_eq!([40, 240, 86_400].map(hold_s), [50, 300, 300]);
+    }
+
+    #[test]
+    fn time_is_far_ahead_only_beyond_the_clock_error() {
+        let bounds = TimeBounds::default();
+        let time = Micros(5).after(bounds.clock_error);
+        assert!(bounds.is_far_ahead(time, Micros(4)) && !bounds.is_far_ahead(time, Micros(5)));
+    }
 }

@@ -434,4 +434,17 @@ mod tests {
         record.merge(&Record::Latest(row(&[(3, 4, None)])));
         assert_eq!(read(&record, Micros(0)), [[None, Some(vec![7].into()), None, None]]);
     }
+
+    #[test]
+    fn single_cell_with_the_expiry_zero_is_not_trimmed_to_a_deletion() {
+        let record = LwwRecord::new(Origin::Client, value((1, 5, Some(0)), "data".into()));
+        let row = trim_row(record.origin, &record.value, Micros(7)).unwrap();
+        assert_eq!(trim(&Record::Latest(record), 7), Record::Latest(LwwRecord::from_row(&row)));
+    }
+
+    #[test]
+    fn repair_compares_a_value_with_a_ttl_as_if_it_had_expired() {
+        let record = Record::Latest(row(&[(1, 1, None), (3, 5, Some(9))]));
+        assert_eq!(trim_expiring(&record.to_bytes()), Ok(Some(trim(&record, 10).to_bytes())));
+    }
 }

@@ -208,6 +208,19 @@ fn merged_bundle_ends_at_the_nearer_cut() {
 }
 
 #[test]
+fn bundle_with_a_row_beyond_its_cut_is_rejected() {
+    let is_parsed = |cut: Cut| {
+        let mut writer = BundleWriter::new(false);
+        for row in [1, 3] {
+            writer.push(&suffix(row), &single(1, None, Some(row)).to_bytes());
+        }
+        RawBundle::parse(&writer.finish(Some(&cut))).is_ok()
+    };
+    assert!(is_parsed(Cut::From(suffix(1))) && !is_parsed(Cut::From(suffix(2))));
+    assert!(is_parsed(Cut::Before(suffix(4))) && !is_parsed(Cut::Before(suffix(3))));
+}
+
+#[test]
 fn equal_client_timestamps_are_ordered_as_in_cassandra() {
     let ascending =
         [(None, Some(5)), (None, Some(255)), (Some(8), Some(1)), (Some(9), Some(0)), (None, None)];

@@ -317,6 +317,29 @@ fn join_returns_the_dominating_input_without_encoding() {
 }
 
 #[test]
+fn write_replaces_siblings_without_reading_them_only_if_it_has_seen_them_all() {
+    let stored = Record::Siblings(three_siblings()).to_bytes();
+    // Reading the last sibling would fail.
+    let truncated = &stored[..stored.len() - 1];
+    let join_after = |counter| {
+        let mut seen = Context::new();
+        for host in 1..=3 {
+            seen.advance(actor(host, 1), counter);
+        }
+        let dot = Dot { actor: actor(4, 1), counter: 1 };
+        let write = Record::Siblings(SiblingSet::detached(&seen, dot, value_of(dot))).to_bytes();
+        CheckedRecord::parse(&write).unwrap().entries()[0].join_into(truncated, &mut Vec::new()).ok()
+    };
+    assert_eq!([6, 7, 8].map(join_after), [None, Some(JoinResult::Second), Some(JoinResult::Second)]);
+}
+
+#[test]
+fn records_that_differ_have_different_digests() {
+    let digest = |set| RecordBytes::from_record(&Record::Siblings(set)).digest();
+    assert_ne!(digest(three_siblings()), digest(SiblingSet::default()));
+}
+
+#[test]
 fn incarnation_is_not_closed_while_one_of_its_siblings_remains() {
     let mut set = three_siblings();
     set.close(actor(2, 1));

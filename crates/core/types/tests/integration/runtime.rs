@@ -1,6 +1,8 @@
 //! Tests of the default methods of the I/O traits, using a minimal runtime.
 
-use dunlin_types::cluster_time::{ClusterTime, Confirmed, TimeBounds, TimeMarks, TimeSource};
+use dunlin_types::cluster_time::{
+    ClusterTime, Confirmed, TimeBounds, TimeMarks, TimeSource, UNCONFIRMED_TIME,
+};
 use dunlin_types::runtime::{BoxFuture, Clock, Rng, Runtime, TaskHandle, TaskObserver, instrumented};
 use dunlin_types::{Micros, MonoTime};
 use futures::FutureExt;
@@ -118,4 +120,13 @@ fn confirmed_time_is_awaited_only_for_the_given_duration() {
             .map(Confirmed::micros)
     };
     assert_eq!([0, 1].map(wait), [None, Some(Micros(7))]);
+}
+
+#[test]
+fn read_uses_the_time_only_once_it_is_confirmed() {
+    let for_read = |slept_ns: u64| {
+        let runtime = MinimalRuntime { slept_ns: slept_ns.into(), ..Default::default() };
+        ClusterTime::new(Arc::new(runtime), TimeBounds::default()).for_read()
+    };
+    assert_eq!([0, 1].map(for_read), [UNCONFIRMED_TIME, Micros(7)]);
 }

@@ -4,6 +4,7 @@ use crate::chain::cluster::{decide, decide_on, facts, progress, settle};
 use crate::ring::{bootstrap, grow, keyspace, member};
 use dunlin_ring::Decision::{Abort, Begin, Finish, Switch, Withdraw};
 use dunlin_ring::{ClusterFacts, LayoutChain, MemberProgress, Obstacle, StagedChange};
+use dunlin_types::schema::Replication;
 use dunlin_types::{Hlc, HostId};
 use std::collections::BTreeSet;
 
@@ -66,6 +67,32 @@ fn abort_returns_to_the_old_owners_under_a_new_version() {
 }
 
 #[test]
+fn cancelled_join_is_aborted_although_another_is_staged() {
+    let mut chain = joining();
+    chain.abort(host(4)).unwrap();
+    chain.stage(host(5), host(5), StagedChange::Join(member(5))).unwrap();
+    assert_eq!(settle(&mut chain, &hosts(1..=5), &[keyspace(3)]), [Abort, Begin, Switch, Finish]);
+    assert_eq!(BTreeSet::from_iter(chain.voters()), hosts([1, 2, 3, 5]));
+}
+
+#[test]
+fn cancelled_change_of_replication_is_aborted() {
+    let (mut chain, keyspaces) = (LayoutChain::bootstrap(grow(&bootstrap(16), 2..=3)), [keyspace(2)]);
+    assert!(chain.stage_keyspace(host(1), &keyspaces[0], Replication::Simple(3)));
+    assert_eq!(decide(&mut chain, &hosts(1..=3), &keyspaces), Some(Begin));
+    assert!(chain.abort_keyspace(&keyspaces[0].name));
+    assert_eq!(settle(&mut chain, &hosts(1..=3), &keyspaces), [Abort]);
+}
+
+#[test]
+fn vnodes_are_not_doubled_during_a_change() {
+    let mut chain = joining();
+    assert_eq!(chain.with_doubled_vnodes(chain.schema_version()), None);
+    settle(&mut chain, &hosts(1..=4), &[keyspace(3)]);
+    assert_eq!(chain.with_doubled_vnodes(chain.schema_version()).unwrap().completed().vnodes.get(), 32);
+}
+
+#[test]
 fn switch_waits_for_a_live_member_unless_it_is_failing_or_overdue() {
     let chain = joining();
     let (behind, streaming) = (MemberProgress::default(), MemberProgress { streamed: 0, ..progress(&chain) });
@@ -120,6 +147,26 @@ fn change_that_takes_a_quorum_away_is_withdrawn_until_all_are_up() {
 
         settle(&mut chain, &all, &keyspaces);
         assert!(chain.is_settled() && !chain.completed().contains(host(2)));
+    }
+}
+
+#[test]
+fn change_does_not_begin_while_all_remaining_members_are_down() {
+    let mut chain = staged(3, 2, StagedChange::Leave);
+    chain.stage(host(3), host(3), StagedChange::Leave).unwrap();
+    assert_eq!(decide(&mut chain, &hosts(2..=3), &[]), None);
+    assert_eq!(decide(&mut chain, &hosts(1..=3), &[]), Some(Begin));
+}
+
+#[test]
+fn change_begins_without_a_majority_of_the_new_members_only_if_it_removes_a_node() {
+    for (change, expected) in [(StagedChange::Leave, None), (StagedChange::Remove, Some(Begin))] {
+        // Of the members 1 and 4 that remain, one is down.
+        let mut chain = staged(5, 5, change);
+        for leaving in [2, 3] {
+            chain.stage(host(leaving), host(leaving), StagedChange::Leave).unwrap();
+        }
+        assert_eq!(decide(&mut chain, &hosts(1..=3), &[]), expected);
     }
 }
 

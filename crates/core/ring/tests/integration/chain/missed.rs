@@ -3,7 +3,7 @@
 use crate::chain::cluster::{decide, decide_on, facts, progress, settle};
 use crate::chain::decisions::{host, hosts, staged};
 use crate::ring::{keyspace, member};
-use dunlin_ring::Decision::{Begin, CatchUp, Finish, Switch};
+use dunlin_ring::Decision::{Abort, Begin, CatchUp, Finish, Switch};
 use dunlin_ring::{Layout, LayoutChain, MemberProgress, MissedRanges, StagedChange};
 use dunlin_types::Token;
 use std::collections::BTreeSet;
@@ -101,4 +101,27 @@ fn missed_transfers_end_with_their_member_or_keyspace() {
     chain.stage(host(5), host(5), StagedChange::Join(member(5))).unwrap();
     settle(&mut chain, &hosts(2..=5), &[]);
     assert!(chain.is_settled());
+}
+
+#[test]
+fn missed_transfers_outlast_an_aborted_removal_of_their_member() {
+    let (mut chain, keyspaces) = (after_join_and_leave(), [keyspace(3)]);
+    let missed = chain.missed().clone();
+    chain.stage(host(2), host(1), StagedChange::Remove).unwrap();
+    assert_eq!(decide(&mut chain, &hosts(2..=3), &keyspaces), Some(Begin));
+    chain.abort(host(1)).unwrap();
+    assert_eq!(settle(&mut chain, &hosts(2..=3), &keyspaces), [Abort]);
+    assert_eq!(chain.missed(), &missed);
+}
+
+#[test]
+fn missed_handovers_alone_keep_the_chain_unsettled() {
+    let mut chain = staged(3, 4, StagedChange::Join(member(4)));
+    let before = owned(&chain);
+    settle(&mut chain, &hosts(2..=4), &[keyspace(3)]);
+    assert!(chain.missed().gains.is_empty() && !chain.is_settled());
+
+    let ranges = chain.missed().handovers[&host(1)].of(&keyspace(3));
+    let is_listed = |token| ranges.iter().any(|range| range.contains(token));
+    assert_eq!(vnodes_where(chain.completed(), is_listed), &before - &owned(&chain));
 }
