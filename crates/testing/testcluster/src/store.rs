@@ -56,6 +56,8 @@ pub struct StoreFaults {
     pub disk_reads: AtomicU64,
     /// Duration of an fsync in milliseconds.
     pub sync_ms: AtomicU64,
+    /// Time in milliseconds for which a write waits for its turn, as if flushes were behind.
+    pub turn_ms: AtomicU64,
     /// Duration of a single-key read in milliseconds.
     pub read_ms: AtomicU64,
     /// Duration of a page read in milliseconds.
@@ -475,6 +477,10 @@ impl ReplicaStore for FaultyStore {
         } else {
             self.inner.check_client_write(write)
         }
+    }
+
+    fn delay_write(&self, _: TableId, _: usize) -> Option<StoreFuture<()>> {
+        (self.turn_ms.load(SeqCst) > 0).then(|| self.after(&self.turn_ms, Ok(())))
     }
 
     fn check_row_size(&self, at: KeyRef<'_>, limit: usize) -> MaybeReady<StoreResult<()>> {

@@ -6,7 +6,7 @@ use crate::quorum::mask::Mask;
 use crate::read_digest::ReadHasher;
 use dunlin_types::record::LwwRecord;
 use dunlin_types::schema::Replication;
-use dunlin_types::{Consistency, HostId, Micros, Record, RecordBytes, RecordValue};
+use dunlin_types::{Consistency, HostId, Micros, PartitionerKey, Record, RecordBytes, RecordValue};
 
 /// Replica indexes of one layout's owners.
 type OwnerIndexes = Vec<usize>;
@@ -138,6 +138,16 @@ fn check_read(needs: &QuorumRequirements, slow: &[(OwnerIndexes, usize)], patter
         let missing: Vec<_> = stale.into_iter().map(|index| (index, merged.clone())).collect();
         assert_eq!(tracker.missing(&merged), missing, "replicas that need repair");
     }
+}
+
+#[test]
+fn record_is_compared_with_a_digest_by_the_hasher_of_the_cluster() {
+    let hasher = ReadHasher::new(PartitionerKey([1; 16]));
+    let record = RecordBytes::from_record(&record(1));
+    let mut tracker = ReadTracker::new(hasher);
+    tracker.add_reply(0, ReadReply::Digest(Some(hasher.digest(&record))));
+    tracker.add_reply(1, ReadReply::Record(Some(record)));
+    assert!(tracker.all_same());
 }
 
 #[test]

@@ -115,4 +115,11 @@ mod tests {
         assert_eq!(set.layouts.iter().map(|mask| mask.count()).collect::<Vec<_>>(), [32, 28, 0, 4]);
         assert_eq!((set.all(), set.alive), (Mask::ALL, Mask::ALL.without(1)));
     }
+
+    #[test]
+    fn live_replicas_with_equal_keys_keep_the_order_of_the_preference_list() {
+        let hosts: Vec<HostId> = (0..6).map(|number| HostId([number; 16])).collect();
+        let set = ReplicaSet::of([&hosts[..]], 0, |host| host != hosts[2]);
+        assert_eq!(set.live_by(|index, _| index % 2)[..], [0, 4, 1, 3, 5]);
+    }
 }

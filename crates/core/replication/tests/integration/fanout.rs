@@ -11,11 +11,16 @@ use dunlin_replication::quorum::responses::Responses;
 use dunlin_replication::quorum::target::RequestTarget;
 use dunlin_replication::view::View;
 use dunlin_testcluster::{RequestTestCluster, host, key, member, member_in, text_table};
+use dunlin_types::runtime::BoxFuture;
 use dunlin_types::schema::Replication;
 use dunlin_types::{Consistency, Key, KeyAddress, MonoTime, ReplicaOutcome};
+use futures::FutureExt;
+use futures::channel::oneshot;
 use std::future::Ready;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
+use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 /// A read from other nodes. Its reply is `false` if it stands in for that of a witness.
@@ -116,6 +121,63 @@ fn replica_that_is_down_is_not_called_and_a_silent_one_counts_as_slow() {
         let outcomes = fanout.failure(FailureCause::TooFewReplies).into_read_error().replicas;
         let outcome = |node| outcomes[target.replicas.index_of(host(node)).unwrap()].1;
         assert_eq!([down, silent].map(outcome), [ReplicaOutcome::Down, ReplicaOutcome::Timeout]);
+    }
+}
+
+/// A call that is never sent: the test adds its work to the fanout.
+struct AddedCall;
+
+impl Call for AddedCall {
+    type Reply = ();
+    type Local = BoxFuture<'static, CallResult<()>>;
+
+    fn encode(&self, _: &View) -> Bytes {
+        Bytes::new()
+    }
+
+    fn decode(_: ReplicaResponse) -> Option<()> {
+        None
+    }
+}
+
+#[derive(Default)]
+struct WakeFlag(AtomicBool);
+
+impl Wake for WakeFlag {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, SeqCst);
+    }
+}
+
+#[test]
+fn deferred_call_wakes_the_request_only_if_it_can_meet_the_level_or_is_the_last() {
+    let cluster = RequestTestCluster::new(3, 3);
+    let (now, deadline) = times(&cluster);
+    for (level, called, wakes) in [
+        (Consistency::Quorum, &[1, 2][..], false),
+        (Consistency::Quorum, &[1], true),
+        (Consistency::One, &[1, 2], true),
+    ] {
+        let target = target_of(&cluster, &key("k"), level);
+        let mut fanout = Fanout::<AddedCall>::new(&cluster.nodes[0].core, &target, deadline);
+        let mut senders = Vec::new();
+        for &index in called {
+            let (sender, receiver) = oneshot::channel();
+            fanout.add(index, Box::pin(receiver.map(Result::unwrap)), now);
+            senders.push(sender);
+        }
+        fanout.defer(called[0]);
+
+        let flag = Arc::new(WakeFlag::default());
+        let waker = Waker::from(Arc::clone(&flag));
+        assert!(fanout.next_response().poll_unpin(&mut Context::from_waker(&waker)).is_pending());
+        for (sender, wakes) in senders.into_iter().zip([wakes, true]) {
+            sender.send(Ok(())).unwrap();
+            assert_eq!(flag.0.swap(false, SeqCst), wakes, "{level} with calls to {called:?}");
+        }
+        for &index in called {
+            assert_eq!(fanout.next_response().now_or_never().flatten().unwrap().index, index);
+        }
     }
 }
 

@@ -1,8 +1,9 @@
 //! Tests of requests during layout changes: every active layout counts, and requests with a stale layout are
 //! rejected.
 
+use dunlin_replication::coordinator::GetRequest;
 use dunlin_ring::{Layout, LayoutStamp};
-use dunlin_testcluster::{RequestTestCluster, host, member, text_table};
+use dunlin_testcluster::{RequestTestCluster, host, member, text_table, visible_values};
 use dunlin_testkit::network::LinkState;
 use dunlin_types::schema::Replication;
 use dunlin_types::{Consistency, ErrorCode, Key, KeyRef};
@@ -52,6 +53,35 @@ fn strong_reads_repair_their_result_into_every_active_layout() {
         assert!(cluster.stored_values(3, &key).is_empty());
         assert_eq!(cluster.values(0, &key, Consistency::All).await, ["v"]);
         assert_eq!(cluster.stored_values(3, &key), ["v"]);
+    });
+}
+
+#[test]
+fn quorum_read_prefers_the_owners_that_serve_reads_to_a_joining_node() {
+    let (cluster, next, key) = joining();
+    activate_both(&cluster, &next, &[0, 1, 2, 3]);
+    for reader in 0..3 {
+        assert!(cluster.sim.run(cluster.values(reader, &key, Consistency::Quorum)).is_empty());
+    }
+    assert!(cluster.net.calls.lock().unwrap().iter().all(|(to, _)| *to != cluster.nodes[3].address));
+}
+
+#[test]
+fn local_read_asks_a_joining_node_of_its_data_center_for_its_context_without_delay() {
+    let (cluster, next, key) = joining();
+    activate_both(&cluster, &next, &[0, 1, 2, 3]);
+    cluster.sim.run(async {
+        cluster.link(0, LinkState::Unreachable);
+        let after = cluster.put(1, cluster.blind_write(&key, "v", Consistency::One)).await.unwrap().context;
+        cluster.pause(10).await;
+        for owner in [1, 2] {
+            cluster.link(owner, LinkState::RequestLost);
+        }
+
+        let started = cluster.sim.now_ms();
+        let read = GetRequest { after, ..cluster.read(&key, Consistency::LocalOne) };
+        assert_eq!(visible_values(cluster.get(0, read).await.unwrap()), ["v"]);
+        assert_eq!(cluster.sim.now_ms() - started, 2);
     });
 }
 
@@ -139,7 +169,7 @@ fn a_reader_ahead_of_its_replicas_waits_for_them() {
         };
         let read = cluster.get(0, cluster.read(&key, Consistency::All));
         let (found, ()) = futures::join!(read, learn);
-        assert_eq!(dunlin_testcluster::visible_values(found.unwrap()), ["v"]);
+        assert_eq!(visible_values(found.unwrap()), ["v"]);
     });
 }
 

@@ -6,7 +6,8 @@ use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::handed_off::HandoffReport;
 use dunlin_replication::hints::QueueTarget::Node;
 use dunlin_replication::hints::{HintConfig, HintStore};
-use dunlin_testcluster::{EditWrite, RequestTestCluster, host, text_table, visible_values};
+use dunlin_replication::view::View;
+use dunlin_testcluster::{EditWrite, RequestTestCluster, host, key, member, text_table, visible_values};
 use dunlin_testkit::fs::MemFs;
 use dunlin_testkit::network::LinkState;
 use dunlin_testkit::time::time_of;
@@ -14,6 +15,7 @@ use dunlin_types::error::WriteApplied;
 use dunlin_types::schema::{ConflictMode, Replication};
 use dunlin_types::{Consistency, ErrorCode, Key, ReplicaOutcome};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const MODES: [ConflictMode; 2] = [ConflictMode::Siblings, ConflictMode::LastWriteWins];
@@ -220,6 +222,50 @@ fn fallback_is_in_the_same_data_center_as_the_replica() {
         assert_eq!((error.code, error.applied), (ErrorCode::Unavailable, Some(WriteApplied::No)));
         cluster.put(0, cluster.write(&key, "w", Consistency::LocalQuorum)).await.unwrap();
     });
+}
+
+/// Writes at ALL through the first of the owners 0, 1 and 2, which must succeed soon and call no other node.
+async fn assert_owners_take_a_write_soon(cluster: &RequestTestCluster) {
+    let key = cluster.key_at(&cluster.layout, 3, &[0, 1, 2]);
+    cluster.put(0, write(cluster, ConflictMode::LastWriteWins, &key, "v", Consistency::All)).await.unwrap();
+    assert!(cluster.sim.now_ms() < 50, "{} ms", cluster.sim.now_ms());
+    assert_eq!(
+        cluster.net.calls.lock().unwrap().iter().filter_map(|(to, _)| cluster.node_at(*to)).max(),
+        Some(2)
+    );
+}
+
+#[test]
+fn owner_with_a_newer_layout_gets_the_write_again_instead_of_a_fallback() {
+    let cluster = RequestTestCluster::sloppy(4, 3);
+    let next = Arc::new(cluster.layout.next(3, (0..4).map(member).collect(), Vec::new()));
+    let activate = |node| cluster.set_layouts(node, &[&cluster.layout, &next], 2);
+    activate(1);
+    let catch_up = async {
+        cluster.pause(10).await;
+        (0..4).for_each(activate);
+    };
+    cluster.sim.run(futures::future::join(assert_owners_take_a_write_soon(&cluster), catch_up));
+}
+
+#[test]
+fn owner_that_lacks_the_table_gets_the_write_again_instead_of_a_fallback() {
+    let cluster = RequestTestCluster::sloppy(4, 3);
+    let views = Arc::clone(&cluster.nodes[1].views);
+    let with_table = views.load();
+    cluster.drop_table(1, &cluster.latest);
+    let publish = move || views.set(View::clone(&with_table));
+    *cluster.nodes[0].peer_sync.publish_schema.lock().unwrap() = Some(Box::new(publish));
+    cluster.sim.run(assert_owners_take_a_write_soon(&cluster));
+}
+
+#[test]
+fn write_fails_at_its_deadline_if_the_disk_of_its_coordinator_hangs() {
+    let cluster = RequestTestCluster::sloppy(3, 3);
+    cluster.nodes[0].store.sync_ms.store(60_000, Ordering::SeqCst);
+    let request = write(&cluster, ConflictMode::LastWriteWins, &key("k"), "v", Consistency::All);
+    let error = cluster.sim.run(cluster.put(0, request)).unwrap_err();
+    assert_eq!((error.code, cluster.sim.now_ms()), (ErrorCode::WriteTimeout, 500));
 }
 
 #[test]

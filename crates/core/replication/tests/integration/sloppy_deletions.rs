@@ -116,6 +116,17 @@ fn deletion_is_refused_if_all_copies_may_be_unreachable_unless_it_is_strict() {
 }
 
 #[test]
+fn deletion_counts_no_fallback_for_a_silent_owner_if_a_holder_is_silent_too() {
+    for scenario in Scenario::all(&[0, 1, 4, 5], Quorum) {
+        announce_hints(&scenario.cluster);
+        for copy in [2, 3] {
+            scenario.cluster.link(copy, LinkState::RequestLost);
+        }
+        assert_eq!(scenario.delete().unwrap_err().applied, Some(WriteApplied::No));
+    }
+}
+
+#[test]
 fn deletion_does_not_need_nodes_that_have_reported_no_hints() {
     for scenario in Scenario::all(&[], Quorum) {
         announce_hints(&scenario.cluster);

@@ -80,6 +80,27 @@ fn no_request_waits_for_a_stalled_disk() {
 }
 
 #[test]
+fn sloppy_write_turns_to_fallbacks_at_once_if_the_disks_of_its_owners_have_stalled() {
+    let cluster = RequestTestCluster::sloppy(5, 3);
+    let key = cluster.key_at(&cluster.layout, 3, &[0, 1, 2]);
+    for owner in [1, 2] {
+        slow_disk(&cluster, owner, 60_000);
+        mark_stalled(&cluster, owner);
+    }
+    let ms = took(&cluster, cluster.put(0, latest(&cluster, cluster.write(&key, "v", Quorum))));
+    assert!(ms < 50, "{ms} ms");
+}
+
+#[test]
+fn read_prefers_a_replica_in_its_data_center_whatever_its_latency() {
+    let cluster = RequestTestCluster::in_centers(&["a", "a", "b"], 1);
+    cluster.nodes[0].views.load().peers[&host(1)].health.latency.observe(Duration::from_millis(20));
+    assert!(cluster.sim.run(cluster.values(0, &cluster.key_owned_by(1), One)).is_empty());
+    let calls = cluster.net.calls.lock().unwrap();
+    assert_eq!(Vec::from_iter(calls.iter().map(|(to, _)| *to)), [cluster.nodes[1].address]);
+}
+
+#[test]
 fn stuttering_node_delays_requests_only_in_its_first_pause() {
     let cluster = RequestTestCluster::new(5, 3);
     for round in 0..30 {

@@ -172,6 +172,29 @@ fn every_vote_but_the_closing_one_waits_for_one_fsync() {
 }
 
 #[test]
+fn backpressure_delays_only_the_proposal_of_a_new_change() {
+    let cluster = cluster();
+    cluster.nodes[0].store.turn_ms.store(10, SeqCst);
+    let recovery = accept_of(&proposal(6, 0), true);
+    for (action, ms) in
+        [(prepare(5), 0), (accept(5, 0), 10), (accept(5, 1), 0), (accept(5, 2), 0), (recovery, 0)]
+    {
+        let started = cluster.sim.now_ms();
+        granted(&cluster, action);
+        assert_eq!(cluster.sim.now_ms() - started, ms);
+    }
+}
+
+#[test]
+fn proposal_whose_turn_does_not_come_in_time_is_not_accepted() {
+    let cluster = cluster();
+    cluster.nodes[0].store.turn_ms.store(200, SeqCst);
+    let result = cluster.sim.run(send_with(&cluster, accept(5, 0), PaxosReads::default()));
+    assert!(matches!(result, Err(ReplicaRejection::Overloaded { .. })), "{result:?}");
+    assert!(!has_voted(&cluster));
+}
+
+#[test]
 fn proposal_whose_rows_cannot_be_applied_is_not_accepted() {
     let cluster = cluster();
     let malformed = PartitionChanges { rows: Some(RecordBytes::new("?".into())), ..change() };

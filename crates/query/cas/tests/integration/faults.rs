@@ -9,6 +9,7 @@ use dunlin_repair::streaming::transfer::gains;
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::message::ReplicaRequest;
 use dunlin_replication::quorum::target::RequestTarget;
+use dunlin_replication::view::hedge::HedgedOperation;
 use dunlin_testcluster::wide_table::set;
 use dunlin_testcluster::{RequestTestCluster, host, key, member, member_in};
 use dunlin_testkit::fs::MemFs;
@@ -131,6 +132,27 @@ fn acceptor_that_falls_silent_delays_a_statement_only_if_it_has_just_voted() {
             }
         });
     }
+}
+
+#[test]
+fn spare_acceptor_is_asked_after_at_most_a_quarter_of_the_timeout() {
+    with_replicas(async |cluster, [first, early, late]| {
+        cluster.link(late, LinkState::Slow(2));
+        cluster.decide(first, Increment(0)).await;
+        cluster.pause(5).await;
+        cluster.link(late, LinkState::Up);
+        cluster.link(early, LinkState::RequestLost);
+        // The hedge delay rises far above the timeout.
+        let view = cluster.nodes[first].views.load();
+        for _ in 0..100 {
+            view.peers[&host(early)].center.observe(HedgedOperation::Read, Duration::from_secs(1));
+        }
+
+        let started = cluster.sim.now_ms();
+        let request = CasRequest { timeout: Duration::from_secs(1), ..cluster.conditional(Increment(0)) };
+        cluster.cas(first, request).await.unwrap();
+        assert_eq!(cluster.sim.now_ms() - started, 250 + 6);
+    });
 }
 
 /// Increments a row in each of 100 partitions at once, all through the proposers of node 0. Returns the milliseconds
