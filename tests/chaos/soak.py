@@ -11,13 +11,14 @@ import os
 import re
 import subprocess
 import time
+import uuid
 from contextlib import ExitStack, contextmanager
 
 from tests.chaos import faults
 from tests.chaos.checker import ROUND_SECONDS, Round, Summary
 from tests.chaos.model import Model
 from tests.chaos.resources import Resources
-from tests.chaos.session import PROTOCOLS
+from tests.chaos.session import PROTOCOLS, TextConnection
 from tests.chaos.workload import OPERATIONS, Workload
 from tests.support.cluster import (
     SMALL_STORE,
@@ -34,6 +35,8 @@ from tests.support.cluster import (
 CONFLICTS = ["last_write_wins", "siblings"]
 BULK_KEYS, BULK_VALUE_BYTES = 10_000, 1000
 BACKUP_ROUNDS = 4
+# A tenth more than a node remembers, because its cache has stripes that fill unevenly.
+REQUEST_IDS, PIPELINED = 290_000, 500
 # Longer than a node works on a statement, in seconds.
 STATEMENT_SECONDS_MAX = 7
 # `kill-all` would restart n1, and the model of TTLs needs correct clocks.
@@ -93,6 +96,20 @@ def retry(what, action):
     wait_until(what, lambda: action() or True)
 
 
+def fill_request_ids(node):
+    """Fills the node's cache of request ids, which would otherwise grow throughout the run, and look like a leak."""
+    node.execute("CREATE TABLE ids (k int PRIMARY KEY) WITH conflicts = 'last_write_wins'")
+    connection = TextConnection(node.ip)
+    with connection.socket, connection.input:
+        for _ in range(REQUEST_IDS // PIPELINED):
+            writes = (f"INSERT INTO ids (k) VALUES ({k}) USING REQUEST '{uuid.uuid4()}';\n" for k in range(PIPELINED))
+            connection.socket.sendall("".join(writes).encode())
+            for _ in range(PIPELINED):
+                if not (reply := connection.input.readline()).startswith("OK"):
+                    raise Failed(f"cannot fill the cache of request ids: {reply}")
+    node.execute("DROP TABLE ids")
+
+
 class Soak:
     def __init__(self, cluster, args):
         self.cluster, self.args, self.summary = cluster, args, Summary()
@@ -135,6 +152,8 @@ class Soak:
         return load
 
     def run(self):
+        print(f"{time.strftime('%T')} filling the cache of request ids")
+        fill_request_ids(self.cluster.nodes[0])
         for workload in self.workloads:
             workload.create_tables()
         load, started = self.start_bulk_load(), time.monotonic()
