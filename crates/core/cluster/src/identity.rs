@@ -311,7 +311,7 @@ pub(crate) fn saved_host(fs: &dyn Fs) -> Option<HostId> {
 /// Fails if a directory without `node.toml` contains data, or other nodes. It must not get a new identity.
 fn ensure_no_data(fs: &dyn Fs, dir: &Path) -> Result<(), IdentityError> {
     let entries = fs.list("").map_err(|e| io_error(dir, "", e))?;
-    // Both commands use the same directory by default.
+    // `dunlin server` and `dunlin local` have the same default directory.
     if entries.iter().any(|e| e.is_dir && read_file(fs, &format!("{}/data/{FILE}", e.name)).is_ok()) {
         return Err(IdentityError::LocalCluster(dir.to_owned()));
     }
