@@ -14,6 +14,7 @@ use dunlin_types::partition::key::{PERIOD_BITS, ROW, storage_key};
 use dunlin_types::record::RangeTombstones;
 use dunlin_types::schema::{Compression, IndexId};
 use dunlin_types::{Consistency, Durability, Key, KeyRef, Micros, Record, Token, TokenRange};
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -143,7 +144,7 @@ pub fn batch(data: &[u8]) {
     records.retain(|(_, record)| {
         matches!((record, has_siblings), (Record::Siblings(_), true) | (Record::Latest(_), false))
     });
-    if records.is_empty() {
+    if records.is_empty() || reuses_a_dot(&records) {
         return;
     }
     let cluster = RequestTestCluster::new(2, 2);
@@ -164,6 +165,15 @@ pub fn batch(data: &[u8]) {
             stored.map(|((token, key), record)| ((token, key.as_bytes().to_vec()), record)).collect();
         assert_eq!(stored, expected);
     }
+}
+
+/// Returns whether a key has two values with one dot. No writer does that, and their merge may keep either.
+fn reuses_a_dot(records: &[(Key, Record)]) -> bool {
+    let mut values = BTreeMap::new();
+    records.iter().any(|(key, record)| {
+        let Record::Siblings(siblings) = record else { return false };
+        siblings.values().iter().any(|(dot, value)| *values.entry((key, dot)).or_insert(value) != value)
+    })
 }
 
 pub fn batch_seeds() -> Vec<Vec<u8>> {
