@@ -188,9 +188,7 @@ impl RollbackDetector {
                 return Ok(());
             }
             forget_departed(&mut state);
-            let mut log = state.rollback.log.clone();
-            log.retain(|host| state.status(host) != "left");
-            (log, state.rollback.changes)
+            (state.rollback.log.clone(), state.rollback.changes)
         };
         let fs = self.core.fs.clone();
         self.core.run_blocking(move || Ok(log.save(&*fs)?)).await?;
