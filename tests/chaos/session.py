@@ -75,7 +75,7 @@ class NativeConnection(protocol.Connection):
         except protocol.Rejected as error:
             if error.args[0] in self.NOT_APPLIED | self.MAYBE_APPLIED:
                 raise Temporary(str(error), error.args[0] in self.MAYBE_APPLIED) from None
-            if NOT_SAVED.search(str(error)):
+            if error.args[0] == "Server" and NOT_SAVED.search(error.args[1]):
                 raise Temporary(str(error), maybe_applied=True) from None
             raise Failed(f"{body}: {error}") from None
 
