@@ -25,7 +25,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.mutants.build import COPY, ROOT, WORK, build, digest, directory_of, parse
-from tests.mutants.changes import changed_lines
 
 # The files that each scope mutates, and the crates whose tests may kill its mutants.
 SCOPES = {
@@ -173,28 +172,18 @@ class Trial:
         return None
 
 
-def select(scope, sources, is_selected):
-    """Returns the scope's mutants for which `is_selected(file, mutant)` holds, each after its source."""
+def select(scope, sources):
+    """Returns the scope's mutants, each after its source."""
     crate_and_pattern = (pattern.split("/", 1) for pattern in SCOPES[scope][0])
     paths = {
         path for crate, pattern in crate_and_pattern for path in (ROOT / directory_of(crate) / "src").glob(pattern)
     }
-    in_scope = [(file, source) for file, source in sources.items() if ROOT / file in paths]
-    return [(source, mutant) for file, source in in_scope for mutant in source.mutants if is_selected(file, mutant)]
-
-
-def selection(arguments):
-    """Returns the predicate of `select` for the options --since and --lines."""
-    if not arguments.since:
-        return lambda file, mutant: True
-    changed = changed_lines(arguments.since)
-    return lambda file, mutant: file in changed and (not arguments.lines or mutant.line in changed[file])
+    in_scope = [source for file, source in sources.items() if ROOT / file in paths]
+    return [(source, mutant) for source in in_scope for mutant in source.mutants]
 
 
 def try_scope(scope, selected, unviable, binaries, pool):
     """Returns the selected mutants that compile, and those of them that survive."""
-    if not selected:
-        return [], []
     surveys, verdicts = Journal(WORK / "surveys"), Journal(WORK / "verdicts")
     tests = [
         Test(binary, crate, program, line.removesuffix(": test"))
@@ -224,18 +213,13 @@ def main():
     parser.add_argument(
         "--list", action="store_true", help="print the mutants and check the names in survivors.txt, without compiling"
     )
-    parser.add_argument("--since", metavar="COMMIT", help="try only the mutants of files that have changed since then")
-    parser.add_argument("--lines", action="store_true", help="with --since, only those in new or changed lines")
     parser.add_argument("--fresh", action="store_true", help="discard the verdicts of earlier runs")
     parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="number of tests that run at a time")
     arguments = parser.parse_args()
     if unknown := set(arguments.scopes) - set(SCOPES):
         parser.error(f"unknown scope {unknown.pop()}; the scopes are {', '.join(SCOPES)}")
-    if arguments.lines and not arguments.since:
-        parser.error("--lines needs --since")
     sources = parse([pattern for patterns, _ in SCOPES.values() for pattern in patterns])
-    is_selected = selection(arguments)
-    scopes = {scope: select(scope, sources, is_selected) for scope in arguments.scopes or SCOPES}
+    scopes = {scope: select(scope, sources) for scope in arguments.scopes or SCOPES}
     justified = {
         line.strip()
         for line in Path(__file__).with_name("survivors.txt").read_text().splitlines()
