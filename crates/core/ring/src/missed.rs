@@ -25,7 +25,8 @@ impl MissedRanges {
         self.keyspaces.get(&keyspace.name).is_some_and(|ranges| ranges.overlaps(TokenRange::single(token)))
     }
 
-    pub(crate) fn add(&mut self, epoch: u64, keyspace: &KeyspaceDef, added: Vec<TokenRange>) {
+    /// Adds ranges of a keyspace, which were missed in `epoch`.
+    pub fn add(&mut self, epoch: u64, keyspace: &KeyspaceDef, added: Vec<TokenRange>) {
         self.epoch = epoch;
         let ranges = self.keyspaces.entry(keyspace.name.clone()).or_default();
         *ranges = ranges.iter().copied().chain(added).collect();

@@ -5,7 +5,7 @@ use crate::node::TestClusterNode;
 use bytes::Bytes;
 use dunlin_replication::coordinator::{GetRequest, PutOutcome, PutRequest};
 use dunlin_replication::view::{View, ViewParts};
-use dunlin_ring::{Layout, Member, VnodeCount};
+use dunlin_ring::{Layout, Member, MissedTransfers, VnodeCount};
 use dunlin_testkit::executor::{DRIVER, WALL_START_MICROS};
 use dunlin_testkit::fs::MemFs;
 use dunlin_testkit::network::LinkState;
@@ -17,7 +17,7 @@ use dunlin_types::schema::{ColumnKind, ColumnType, Columns, ConflictMode, Replic
 use dunlin_types::time::MILLISECOND;
 use dunlin_types::{
     ClusterError, ClusterId, Consistency, Context, Durability, Generation, HostId, Key, KeyspaceDef, Micros,
-    PartitionerKey, Record, TableDef, TableId,
+    PartitionerKey, Record, TableDef, TableId, TokenRange,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -205,6 +205,17 @@ impl RequestTestCluster {
         let views = &self.nodes[index].views;
         let view = View::build(self.parts(index, down), Some(&views.load()));
         views.set(view);
+    }
+
+    /// Makes node `index` await the handover of all tokens from `former`, which was absent when it lost them.
+    pub fn await_handover(&self, index: usize, former: usize) {
+        let views = &self.nodes[index].views;
+        let mut missed = MissedTransfers::default();
+        for keyspace in self.schema.keyspaces() {
+            missed.handovers.entry(host(former)).or_default().add(1, keyspace, vec![TokenRange::ALL]);
+        }
+        let parts = ViewParts { missed: Arc::new(missed), ..self.parts(index, &[]) };
+        views.set(View::build(parts, Some(&views.load())));
     }
 
     /// Removes a table from the schema of node `index`, as if it had been dropped or had not arrived yet.

@@ -466,11 +466,14 @@ impl<'a> ReadExecutor<'a> {
     }
 
     /// Returns whether the versions of a context that no reply has will never arrive, because they were purged or lost:
-    /// every replica has responded, and a version that was `hinted` at that time is too old to be delivered.
+    /// every replica has responded, no former owner has yet to hand over, and a version that was `hinted` at that time is
+    /// too old to be delivered.
     pub(super) fn has_all_that_remains(&self, hinted: Option<Micros>) -> bool {
-        let grace = Duration::from_secs(self.target.table.def.gc_grace_s.into());
+        let RequestTarget { view, table, token, replicas, .. } = self.target;
+        let grace = Duration::from_secs(table.def.gc_grace_s.into());
         let now = self.core.time.confirmed();
-        self.fanout.responses.tally().done() == self.target.replicas.all()
+        self.fanout.responses.tally().done() == replicas.all()
+            && !view.has_former_owner(table, *token)
             && hinted.is_none_or(|time| now.is_some_and(|now| time < now.micros().before(grace)))
             && hinted.zip(self.handed_off).is_none_or(|(time, handed_off)| time < handed_off)
     }

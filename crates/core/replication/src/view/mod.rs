@@ -339,6 +339,12 @@ impl View {
         self.missed.former_owners(&table.keyspace.def, token)
     }
 
+    /// Returns whether a token has a [former owner](Self::former_owners). It may have the only copy of an acknowledged
+    /// write, so the owners together need not have every write.
+    pub fn has_former_owner(&self, table: &TableView, token: Token) -> bool {
+        self.former_owners(table, token).next().is_some()
+    }
+
     /// Returns whether this node has yet to hand over a token that it no longer owns, or did not own for a time.
     pub fn must_hand_over(&self, table: &TableView, token: Token) -> bool {
         self.missed.handovers.get(&self.me).is_some_and(|missed| missed.contains(&table.keyspace.def, token))

@@ -165,7 +165,7 @@ impl Coordinator {
         let replicas = view.replicas(view.table(table.id)?, range.first);
         let is_up = replicas.alive == replicas.all()
             && (table.conflicts == ConflictMode::Siblings || BatchPeers::of_all_members(&view).is_some());
-        let has_former_owner = view.former_owners(view.table(table.id)?, range.first).next().is_some();
+        let has_former_owner = view.has_former_owner(view.table(table.id)?, range.first);
         (view.layouts.len() == 1 && !has_former_owner && is_up).then_some(())
     }
 

@@ -292,28 +292,44 @@ fn any_two_logs_suffice_but_not_one() {
     }
 }
 
-#[test]
-fn gaps_in_a_context_are_closed_without_waiting_for_a_slow_replica() {
-    let cluster = RequestTestCluster::wide(Siblings);
-    cluster.link(2, LinkState::Slow(100));
+/// Writes twelve batches through node 0, each after a gap in its dots. Returns the most intervals in any context.
+fn intervals_after_gaps(cluster: &RequestTestCluster) -> usize {
     cluster.sim.run(async {
         for _ in 0..12 {
             // This batch fails after it has taken its dots.
             cluster.nodes[0].store.full.store(true, Ordering::SeqCst);
-            put_logged(&cluster, pair(&cluster, "lost")).await.unwrap_err();
+            put_logged(cluster, pair(cluster, "lost")).await.unwrap_err();
             cluster.nodes[0].store.full.store(false, Ordering::SeqCst);
 
             let started = cluster.sim.now_ms();
-            put_logged(&cluster, pair(&cluster, "a")).await.unwrap();
+            put_logged(cluster, pair(cluster, "a")).await.unwrap();
             assert!(cluster.sim.now_ms() - started < 70);
         }
         cluster.pause(2000).await;
     });
+
+    let mut intervals = 0;
     for node in 0..3 {
         assert_eq!(cluster.stored_texts(node), ["a", "a"]);
-        let rows = cluster.nodes[node].store.contents(cluster.rows.id);
-        assert!(rows.values().all(|row| row.context().intervals().len() < 8), "{rows:?}");
+        for row in cluster.nodes[node].store.contents(cluster.rows.id).values() {
+            intervals = intervals.max(row.context().intervals().len());
+        }
     }
+    intervals
+}
+
+#[test]
+fn gaps_in_a_context_are_closed_without_waiting_for_a_slow_replica() {
+    let cluster = RequestTestCluster::wide(Siblings);
+    cluster.link(2, LinkState::Slow(100));
+    assert!(intervals_after_gaps(&cluster) < 8);
+}
+
+#[test]
+fn gaps_stay_while_a_former_owner_may_have_the_only_copy_of_a_batch() {
+    let cluster = RequestTestCluster::wide(Siblings);
+    cluster.await_handover(0, 3);
+    assert_eq!(intervals_after_gaps(&cluster), 12);
 }
 
 #[test]

@@ -274,6 +274,33 @@ fn returning_member_hands_over_a_write_that_only_it_has() {
 }
 
 #[test]
+fn context_of_a_write_that_only_an_absent_former_owner_has_is_stale() {
+    script::run(SimOptions { repair_interval_s: 0, ..script::options(5) }, "'dc1': 4", |script| async move {
+        script.recreate_table("siblings").await;
+        let owners = script.owners(0);
+        let (owner, former) = (owners[0], owners[3]);
+        pause_hints(&script);
+        script.set_filter(|_| false);
+        let reply =
+            script.execute(former, "UPDATE ks.t USING CONSISTENCY ONE SET v = 'only' WHERE k = 'a'").await;
+        let token = reply.split_once("context=").expect("a context").1.trim_end();
+        script.cluster.kill_and_wait(&[former]).await;
+        script.set_filter(|_| true);
+
+        let lower = "ALTER KEYSPACE ks WITH replication = {'class': 'NetworkTopologyStrategy', 'dc1': 3}";
+        script.execute(owner, lower).await;
+        await_members(&script, 5).await;
+        let select = format!("SELECT v FROM ks.t WHERE k = 'a' USING AFTER '{token}'");
+        let error = script.try_execute(owner, &select).await.unwrap_err();
+        assert!(error.starts_with("ERROR\tSTALE"), "{error}");
+
+        script.start(former).await;
+        script.until("it has handed over", || script.node(owner).view().missed.is_empty()).await;
+        assert!(script.execute(owner, &select).await.contains("ROW\tonly\n"));
+    });
+}
+
+#[test]
 fn tombstone_is_kept_until_an_absent_former_owner_has_handed_over() {
     script::run(script::options(5), "'dc1': 3", |script| async move {
         script.execute(0, "UPDATE ks.t USING CONSISTENCY ALL SET v = 'x' WHERE k = 'a'").await;
