@@ -91,6 +91,8 @@ pub struct View {
     /// Whether this node is lone: it serves, but has reached too few members since its start to know that this ring and
     /// schema are current (invariant L8).
     pub is_lone: bool,
+    /// The other live nodes that gossip that they are lone.
+    pub lone_peers: BTreeSet<HostId>,
     /// Random number that makes the actor of this process unique if it has ever been lone, and otherwise zero. It is
     /// chosen before the process serves, and never changes afterwards.
     pub actor_salt: u32,
@@ -175,6 +177,7 @@ impl View {
             broken_links: BTreeSet::new(),
             has_streamed: false,
             is_lone: false,
+            lone_peers: BTreeSet::new(),
             actor_salt: 0,
             are_all_alive,
             keyspaces,

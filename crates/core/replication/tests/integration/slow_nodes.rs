@@ -167,6 +167,17 @@ fn write_is_not_forwarded_to_a_replica_whose_links_cannot_meet_its_level() {
 }
 
 #[test]
+fn write_is_forwarded_to_the_replica_that_is_not_lone() {
+    for synced in 1..4 {
+        let cluster = RequestTestCluster::new(4, 3);
+        let key = cluster.key_at(&cluster.layout, 3, &[1, 2, 3]);
+        change_view(&cluster, |view| view.lone_peers.extend((1..4).filter(|node| *node != synced).map(host)));
+        took(&cluster, cluster.put(0, cluster.write(&key, "v", Quorum)));
+        assert_eq!(cluster.nodes[synced].core.stats.writes.load(Ordering::Relaxed), 1);
+    }
+}
+
+#[test]
 fn write_supersedes_a_later_timestamp_on_the_slow_disk_of_its_coordinator() {
     let cluster = RequestTestCluster::new(3, 3);
     cluster.nodes[1].core.clock.observe(Micros(cluster.wall().0 + 30_000_000), cluster.wall());

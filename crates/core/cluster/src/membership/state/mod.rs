@@ -264,6 +264,7 @@ impl MembershipState {
         for &host in view.alive.iter().filter(|host| **host != me) {
             let unheard = self.gossip.unreachable_peers(host).into_iter().map(|(peer, _)| (host, peer.host));
             view.broken_links.extend(unheard.filter(|(_, peer)| view.alive.contains(peer)));
+            view.lone_peers.extend(self.is_lone(host).then_some(host));
         }
         view.is_lone = self.lone.is_lone;
         view.actor_salt = self.lone.actor_salt;

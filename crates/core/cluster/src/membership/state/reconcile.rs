@@ -204,8 +204,9 @@ impl MembershipState {
                 // These are the gossip values that the view depends on.
                 GossipEvent::Changed(_, name) => {
                     effects.decide_now |= [key::PROGRESS, key::CHAIN_DIGEST].contains(&name.as_str());
-                    changed |= [key::INTERNODE, key::NOT_READY_REASONS, key::REVISION, key::UNREACHABLE]
-                        .contains(&name.as_str())
+                    changed |=
+                        [key::INTERNODE, key::LONE, key::NOT_READY_REASONS, key::REVISION, key::UNREACHABLE]
+                            .contains(&name.as_str())
                 }
             }
         }
