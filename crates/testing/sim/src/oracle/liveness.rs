@@ -115,7 +115,22 @@ impl TimedRequest {
         if self.needs_hints && impaired > 0 {
             return (owners >= self.required + impaired).then_some(WITH_FALLBACKS_WITHIN);
         }
-        Some(if owners >= self.required { WITH_OWNERS_WITHIN } else { WITH_FALLBACKS_WITHIN })
+        let is_prompt = owners >= self.required && !self.may_wait_for_clocks(faults);
+        Some(if is_prompt { WITH_OWNERS_WITHIN } else { WITH_FALLBACKS_WITHIN })
+    }
+
+    /// Returns whether the coordinator has restarted, and may read the clocks of its peers for the first time over a thin
+    /// link. A lone node that reaches a majority waits for those readings.
+    fn may_wait_for_clocks(&self, faults: &[PlannedFault]) -> bool {
+        let has_restarted = faults.iter().any(|planned| {
+            matches!(planned.fault, SimFault::Kill { .. } | SimFault::Power { .. })
+                && planned.at <= self.period.start
+                && self.impairs(&planned.fault, self.coordinator)
+        });
+        let is_thin = |planned: &PlannedFault| {
+            matches!(planned.fault, SimFault::ThinLink { .. }) && self.overlaps(planned)
+        };
+        has_restarted && faults.iter().any(is_thin)
     }
 
     /// Returns whether a fault of the coordinator is a hung disk that it has had time to notice. Any other fault of

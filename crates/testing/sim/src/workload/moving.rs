@@ -81,7 +81,8 @@ impl SimClient {
         let is_truncated = self.disturb_move(def.id, version).await?;
         if let Some(after) = self.wait_for_layout(version).await?.filter(|_| !is_truncated) {
             if !after.missed.is_empty() {
-                self.healthy_view().await?;
+                // A removed or replaced node must be retired before the cluster can be healthy.
+                self.abort_changes().await?;
             }
             let now = cluster.lowest_floors(&after, def.id);
             let lowered =

@@ -136,9 +136,7 @@ impl SimClient {
             level,
             center: 0,
             is_buffered: buffered,
-            // Such a write may arrive after the purge of a later deletion, like a repeated one.
-            may_be_double: timestamp
-                .is_some_and(|at| self.is_beyond_gc_grace(at + options.purge_margin_s * 1_000_000)),
+            may_be_double: self.may_follow_purge(timestamp),
             ttl: ttl_s.map(|seconds| seconds * SECOND),
             invoked: self.now(),
             outcome: WriteOutcome::Unknown,
@@ -183,6 +181,10 @@ impl SimClient {
             if let Some(running) = node.take() {
                 known.center = self.data_center_of(&running);
                 let reply = self.execute(running, &text).await;
+                // A paused node reads the statement late.
+                if self.may_follow_purge(write.timestamp) {
+                    self.allow_reappearance(write);
+                }
                 let now = self.now();
                 let outcome =
                     reply.as_ref().map_or(WriteOutcome::Unknown, |r| statement::write_outcome(r, now));
@@ -204,9 +206,7 @@ impl SimClient {
                     self.rng.between(MILLISECOND, SECOND) + if is_gentle { DELIVERED_WITHIN } else { 0 };
                 self.cluster.world.sleep(pause).await;
                 if !is_gentle || write.timestamp.is_some_and(|at| self.is_beyond_gc_grace(at)) {
-                    for id in &write.ids {
-                        self.workload.with_history(|history| history.writes[*id].may_be_double = true);
-                    }
+                    self.allow_reappearance(write);
                 }
                 if is_gentle {
                     text = statement::with_longest_timeout(&text);
@@ -215,6 +215,19 @@ impl SimClient {
             }
         }
         known
+    }
+
+    fn allow_reappearance(&self, write: &SimWrite) {
+        for id in &write.ids {
+            self.workload.with_history(|history| history.writes[*id].may_be_double = true);
+        }
+    }
+
+    /// Returns whether a write with a client's `timestamp` that arrives now may follow the purge of a later deletion. It
+    /// then appears again, like a repeated one.
+    fn may_follow_purge(&self, timestamp: Option<u64>) -> bool {
+        let margin = self.workload.options.purge_margin_s * 1_000_000;
+        timestamp.is_some_and(|at| self.is_beyond_gc_grace(at + margin))
     }
 
     /// Returns whether a deletion after `timestamp` may have been purged, so that it cannot hide a write sent now.

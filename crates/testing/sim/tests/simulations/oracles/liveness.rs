@@ -67,6 +67,16 @@ fn request_gets_more_time_only_if_it_needs_fallbacks() {
 }
 
 #[test]
+fn restarted_coordinator_gets_more_time_only_beside_a_thin_link() {
+    let slow = TimedRequest { outcome: WriteOutcome::Acknowledged(0), ..timed_out(30) };
+    let restart = PlannedFault { at: 0, fault: SimFault::Kill { machine: 3, lasts: SECOND } };
+    let fault = SimFault::ThinLink { group: 1, bytes_per_second: 16_000, lasts: 60 * SECOND };
+    let thin = PlannedFault { at: 0, fault };
+    assert!(slow.check(&[restart.clone(), thin.clone()]).is_ok());
+    assert!(slow.check(&[restart]).is_err() && slow.check(&[thin]).is_err());
+}
+
+#[test]
 fn node_must_coordinate_once_it_has_noticed_its_hung_disk() {
     assert_eq!(check(&timed_out(12), &[3]), EXCUSED);
     assert_eq!(check(&timed_out(15), &[3]), FAILED);
