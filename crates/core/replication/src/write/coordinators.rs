@@ -32,8 +32,8 @@ pub(super) struct CoordinatorOrder<'a> {
 }
 
 impl<'a> CoordinatorOrder<'a> {
-    /// Prefers owners in the read layout (they have all the data), then serving nodes, then those that are not lone
-    /// and whose links can meet the level, then near and responsive ones, then this node. At a `LOCAL_*` level only
+    /// Prefers owners in the read layout (they have all the data), then serving nodes, then those whose links can meet
+    /// the level, then those that are not lone, then near and responsive ones, then this node. At a `LOCAL_*` level only
     /// replicas in this node's data centre qualify, because a remote one would treat its own data centre as local.
     pub fn new(core: &'a Arc<ReplicationCore>, target: &'a RequestTarget) -> Self {
         let RequestTarget { view, replicas, level, .. } = target;
@@ -59,10 +59,13 @@ impl<'a> CoordinatorOrder<'a> {
                 }
             }
 
-            // Fallback replicas reject the hints of a lone node, whose steady time is old.
-            let may_miss_level = target.lacks_links(host) || view.lone_peers.contains(&host);
-            let drawbacks =
-                (!read_mask.contains(index), view.not_serving.contains_key(&host), may_miss_level);
+            let drawbacks = (
+                !read_mask.contains(index),
+                view.not_serving.contains_key(&host),
+                target.lacks_links(host),
+                // Fallback replicas reject the hints of a lone node, whose steady time is old.
+                view.lone_peers.contains(&host),
+            );
             (drawbacks, responsiveness.rank(is_far), (host != me) != prefer_remote, latency)
         });
 
