@@ -188,7 +188,7 @@ impl Server {
     /// Fails if the data directory, certificates or secret files cannot be used, a port cannot be bound, or
     /// the node fails to start.
     pub fn start(config: Config, entry: JoinMode) -> anyhow::Result<Server> {
-        Server::start_with(config, entry, None)
+        Server::start_with(config, entry, None).map_err(explain_taken_port)
     }
 
     /// Starts a node that sends no calls to the `blocked` peers.
