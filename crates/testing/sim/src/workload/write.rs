@@ -86,6 +86,10 @@ impl SimClient {
     }
 
     fn complete(&self, write: &SimWrite, center: usize, outcome: WriteOutcome, reply: Option<&CqlReply>) {
+        // A client cannot tell when a node has read its statement: a paused one does so just before it replies.
+        if self.may_follow_purge(write.timestamp) {
+            self.allow_reappearance(write);
+        }
         self.workload.with_history(|history| {
             for id in &write.ids {
                 history.complete(*id, center, outcome);
@@ -136,7 +140,7 @@ impl SimClient {
             level,
             center: 0,
             is_buffered: buffered,
-            may_be_double: self.may_follow_purge(timestamp),
+            may_be_double: false,
             ttl: ttl_s.map(|seconds| seconds * SECOND),
             invoked: self.now(),
             outcome: WriteOutcome::Unknown,
@@ -181,10 +185,6 @@ impl SimClient {
             if let Some(running) = node.take() {
                 known.center = self.data_center_of(&running);
                 let reply = self.execute(running, &text).await;
-                // A paused node reads the statement late.
-                if self.may_follow_purge(write.timestamp) {
-                    self.allow_reappearance(write);
-                }
                 let now = self.now();
                 let outcome =
                     reply.as_ref().map_or(WriteOutcome::Unknown, |r| statement::write_outcome(r, now));
