@@ -119,18 +119,22 @@ impl TimedRequest {
         Some(if is_prompt { WITH_OWNERS_WITHIN } else { WITH_FALLBACKS_WITHIN })
     }
 
-    /// Returns whether the coordinator has restarted, and may read the clocks of its peers for the first time over a thin
-    /// link. A lone node that reaches a majority waits for those readings.
+    /// Returns whether the coordinator may have started lone, and now reads the clocks of its peers over a thin link. A
+    /// lone node that reaches a majority waits for those readings.
     fn may_wait_for_clocks(&self, faults: &[PlannedFault]) -> bool {
-        let has_restarted = faults.iter().any(|planned| {
-            matches!(planned.fault, SimFault::Kill { .. } | SimFault::Power { .. })
-                && planned.at <= self.period.start
-                && self.impairs(&planned.fault, self.coordinator)
+        let may_have_started_lone = faults.iter().any(|crash| {
+            let (SimFault::Kill { machine, lasts } | SimFault::Power { machine, lasts }) = crash.fault else {
+                return false;
+            };
+            let lone_at = crash.at + lasts + LONE_WAIT;
+            machine == self.coordinator
+                && lone_at <= self.period.end
+                && faults.iter().any(|other| is_in_progress(other, &(lone_at..lone_at)))
         });
         let is_thin = |planned: &PlannedFault| {
             matches!(planned.fault, SimFault::ThinLink { .. }) && self.overlaps(planned)
         };
-        has_restarted && faults.iter().any(is_thin)
+        may_have_started_lone && faults.iter().any(is_thin)
     }
 
     /// Returns whether a fault of the coordinator is a hung disk that it has had time to notice. Any other fault of
@@ -207,18 +211,7 @@ impl TimedRequest {
 
     /// Returns whether a fault, or the recovery from it, was in progress during the request.
     fn overlaps(&self, planned: &PlannedFault) -> bool {
-        let lasts = match planned.fault {
-            SimFault::Kill { lasts, .. }
-            | SimFault::Power { lasts, .. }
-            | SimFault::Pause { lasts, .. }
-            | SimFault::Stutter { lasts, .. }
-            | SimFault::HungDisk { lasts, .. }
-            | SimFault::Split { lasts, .. }
-            | SimFault::ThinLink { lasts, .. }
-            | SimFault::Cut { lasts, .. } => lasts,
-            _ => Nanos::MAX,
-        };
-        planned.at <= self.period.end && self.period.start <= (planned.at + RECOVERY).saturating_add(lasts)
+        is_in_progress(planned, &self.period)
     }
 
     /// Returns whether a fault keeps a machine from serving this request. An unlisted kind impairs all machines.
@@ -236,4 +229,20 @@ impl TimedRequest {
             _ => true,
         }
     }
+}
+
+/// Returns whether a fault, or the recovery from it, was in progress during `period` or at its end.
+fn is_in_progress(planned: &PlannedFault, period: &Range<Nanos>) -> bool {
+    let lasts = match planned.fault {
+        SimFault::Kill { lasts, .. }
+        | SimFault::Power { lasts, .. }
+        | SimFault::Pause { lasts, .. }
+        | SimFault::Stutter { lasts, .. }
+        | SimFault::HungDisk { lasts, .. }
+        | SimFault::Split { lasts, .. }
+        | SimFault::ThinLink { lasts, .. }
+        | SimFault::Cut { lasts, .. } => lasts,
+        _ => Nanos::MAX,
+    };
+    planned.at <= period.end && period.start <= (planned.at + RECOVERY).saturating_add(lasts)
 }
