@@ -20,6 +20,10 @@ async fn write_keys(script: &Script, machine: u32, value: &str) {
     }
 }
 
+async fn set_factor(script: &Script, machine: u32, factor: u32) {
+    script.execute(machine, &format!("ALTER {}", script::replication(&format!("'dc1': {factor}")))).await;
+}
+
 async fn assert_keys(script: &Script, machine: u32, level: &str, value: &str) {
     for key in 0..KEYS {
         let select = format!("SELECT v FROM ks.t WHERE k = 'k{key}' USING CONSISTENCY {level}");
@@ -102,18 +106,13 @@ fn range_is_regained_with_old_data_while_a_member_is_down() {
         script.execute(0, "UPDATE ks.t USING CONSISTENCY ALL SET v = 'x' WHERE k = 'a' IF v = null").await;
         let (table, owners) = (script.at().table, script.owners(0));
         let (owner, absent, former) = (owners[0], owners[1], owners[3]);
-        let alter = |factor| {
-            format!(
-                "ALTER KEYSPACE ks WITH replication = {{'class': 'NetworkTopologyStrategy', 'dc1': {factor}}}"
-            )
-        };
 
         // Cleanup deletes nothing unless the owners confirm it.
         script.set_filter(|envelope| {
             let ReplicaRequest::Repair(request) = &envelope.request else { return true };
             !matches!(request, RepairRequest::Roots { purpose: RepairPurpose::Preview, .. })
         });
-        script.execute(owner, &alter(3)).await;
+        set_factor(&script, owner, 3).await;
         await_members(&script, 5).await;
         script.execute(owner, "DELETE FROM ks.t USING CONSISTENCY ALL WHERE k = 'a'").await;
         let (at, has_row) = (script.at(), |machine: u32, at: &KeyAddress| {
@@ -127,7 +126,7 @@ fn range_is_regained_with_old_data_while_a_member_is_down() {
         assert!(has_row(former, &at));
 
         let resyncs = script.node(former).ranges.resyncs();
-        script.execute(owner, &alter(4)).await;
+        set_factor(&script, owner, 4).await;
         script.until("the change has begun", || script.node(former).view().layouts.len() == 2).await;
         script.set_filter(|_| true);
         await_members(&script, 5).await;
@@ -249,8 +248,7 @@ async fn lose_range_with_the_only_copy(script: &Script) -> (u32, TableId) {
     script.cluster.kill_and_wait(&[former]).await;
 
     let operator = (former + 1) % 5;
-    let lower = "ALTER KEYSPACE ks WITH replication = {'class': 'NetworkTopologyStrategy', 'dc1': 3}";
-    script.execute(operator, lower).await;
+    set_factor(script, operator, 3).await;
     await_members(script, 5).await;
     assert_eq!(script.read(operator, "ALL").await, None);
     (former, at.table)
@@ -287,8 +285,7 @@ fn context_of_a_write_that_only_an_absent_former_owner_has_is_stale() {
         script.cluster.kill_and_wait(&[former]).await;
         script.set_filter(|_| true);
 
-        let lower = "ALTER KEYSPACE ks WITH replication = {'class': 'NetworkTopologyStrategy', 'dc1': 3}";
-        script.execute(owner, lower).await;
+        set_factor(&script, owner, 3).await;
         await_members(&script, 5).await;
         let select = format!("SELECT v FROM ks.t WHERE k = 'a' USING AFTER '{token}'");
         let error = script.try_execute(owner, &select).await.unwrap_err();
@@ -310,8 +307,7 @@ fn tombstone_is_kept_until_an_absent_former_owner_has_handed_over() {
         let (owner, former) = (owners[0], owners[3]);
         script.cluster.kill_and_wait(&[former]).await;
 
-        let lower = "ALTER KEYSPACE ks WITH replication = {'class': 'NetworkTopologyStrategy', 'dc1': 3}";
-        script.execute(owner, lower).await;
+        set_factor(&script, owner, 3).await;
         await_members(&script, 5).await;
         script.execute(owner, "DELETE FROM ks.t USING CONSISTENCY ALL WHERE k = 'a'").await;
         script.sleep(40).await;

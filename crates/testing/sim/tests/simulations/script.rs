@@ -85,7 +85,8 @@ pub(super) fn run<F: Future<Output = ()> + Send>(
     assert_eq!(result, Ok(Some(())), "the script did not finish");
 }
 
-fn replication(replicas: &str) -> String {
+/// Returns the part of `CREATE` or `ALTER` that gives the keyspace these replicas.
+pub fn replication(replicas: &str) -> String {
     format!("KEYSPACE ks WITH replication = {{'class': 'NetworkTopologyStrategy', {replicas}}}")
 }
 
