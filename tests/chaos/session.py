@@ -14,7 +14,9 @@ RESPONSE_TIMEOUT = 30
 STATEMENTS_MAX = 50
 # A schema change that cannot be saved fails with INTERNAL (docs/reference/errors.md). These are the causes that a full
 # disk or a failed fsync explains.
-NOT_SAVED = re.compile("No space left on device|the disk is full|Input/output error")
+NOT_SAVED = re.compile(
+    "(cannot write the schema|failed to create tables).*(No space left on device|the disk is full|Input/output error)"
+)
 
 
 class Temporary(OSError):
