@@ -1,9 +1,11 @@
 """Samples the resources of a node, and decides whether they grow too fast."""
 
+import re
 import statistics
 import time
 from contextlib import suppress
 from os import path, walk
+from pathlib import Path
 
 from tests.support.cluster import Failed
 
@@ -13,7 +15,8 @@ VERDICT_MINUTES_MIN = 90
 # From the second third of a run to the last, a mean may rise by this factor plus the resource's slack.
 GROWTH_MAX = 1.1
 SLACK = {
-    "MiB of memory": 2,
+    "MiB of resident memory": 2,
+    "MiB of anonymous memory": 2,
     "file descriptors": 5,
     "threads": 4,
     "MiB of commit log": 8,
@@ -31,6 +34,12 @@ def disk_usage(directory):
     return size / MIB
 
 
+def anonymous_memory(pid):
+    """Returns MiB. Resident memory can hide their growth, because it falls when the kernel evicts pages of files."""
+    status = Path(f"/proc/{pid}/status").read_text()
+    return sum(int(kib) for kib in re.findall(r"^(?:RssAnon|VmSwap):\s+(\d+) kB", status, re.MULTILINE)) / 1024
+
+
 class Resources:
     def __init__(self, node, tables):
         """`tables` are prefixes of table names. These are also measured apart, because the bulk data would hide their
@@ -45,6 +54,7 @@ class Resources:
         self.samples.append(
             [
                 metrics["process_resident_memory_bytes"] / MIB,
+                anonymous_memory(self.node.process.pid),
                 metrics["process_open_fds"],
                 metrics["process_threads"],
                 log,
