@@ -12,8 +12,7 @@
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "a program that prints a table")]
 
-#[allow(dead_code, clippy::unwrap_used, reason = "the benchmark uses a part of the test support")]
-#[path = "../tests/integration/ring.rs"]
+#[path = "../tests/dynamo/ring.rs"]
 mod ring;
 
 use dunlin_ring::{Layout, Placement};

@@ -1,17 +1,9 @@
-//! Tests of the ring, replica placement and the layout chain.
+//! Model checkers for topology changes and for the voters.
 
 #![allow(clippy::unwrap_used, reason = "test code may unwrap")]
 
-mod balance;
-mod bytes;
-mod chain;
 mod chain_model;
-mod changes;
-mod data_centers;
-mod data_loss;
-mod doubling;
-mod preview;
+#[path = "../dynamo/ring.rs"]
 mod ring;
 mod search;
 mod voter_model;
-mod walk;

@@ -7,8 +7,7 @@
 //! votes in the order of the ballots, so every execution can be sorted by ballot. An acceptor checks its epoch before
 //! it votes, and may adopt a later one in between. The model therefore lets it vote in any earlier epoch.
 
-use crate::chain::cluster::facts;
-use crate::ring::{bootstrap, grow, member};
+use crate::ring::{bootstrap, facts, grow, member};
 use crate::search::{Model, NodeSet, has, is_subset, minimal_subsets, nodes_of, search, set_of, subsets};
 use dunlin_paxos::Ballot;
 use dunlin_paxos::acceptor::Promise;

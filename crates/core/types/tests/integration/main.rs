@@ -1,4 +1,4 @@
-//! Tests of versions, records, rows and the schema.
+//! Tests of records, rows and the schema.
 
 #![allow(clippy::unwrap_used, reason = "test code may unwrap")]
 
@@ -6,7 +6,6 @@ mod elements;
 mod folding;
 mod partitions;
 mod paxos_records;
-mod primitives;
 mod random;
 mod record_kinds;
 mod records;
@@ -15,5 +14,4 @@ mod runtime;
 mod schema;
 mod snapshots;
 mod tables;
-mod versions;
 mod watch;

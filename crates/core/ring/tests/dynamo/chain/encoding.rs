@@ -1,7 +1,7 @@
 //! Caching of the encoding, and the golden file.
 
-use crate::chain::cluster::{decide_on, facts, settle};
-use crate::ring::{bootstrap_with, grow, keyspace, member};
+use crate::chain::cluster::{decide_on, settle};
+use crate::ring::{bootstrap_with, facts, grow, keyspace, member};
 use bytes::Bytes;
 use dunlin_ring::{ChangeSubject, ClusterFacts, Decision, LayoutChain, StagedChange};
 use dunlin_testkit::golden;

@@ -1,5 +1,7 @@
 //! Reference model of the engine, and a test driver that applies every operation to both.
 
+#![allow(dead_code, reason = "each of two test binaries uses a part")]
+
 use dunlin_storage::{
     CompactionOptions, Engine, EngineError, EngineOptions, LogPosition, MaintenanceLane, PurgeRule, ReadMode,
     TableOptions,

@@ -1,24 +1,12 @@
 //! A cluster of layout chains that tests step manually.
 
-use crate::ring::{bootstrap, grow, member};
+use crate::ring::{bootstrap, facts, grow, member, progress};
 use dunlin_ring::{ClusterFacts, Decision, LayoutChain, MemberProgress, StagedChange};
 use dunlin_types::HostId;
 use dunlin_types::schema::{KeyspaceDef, Replication};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub const THREE: Replication = Replication::Simple(3);
-
-/// Returns the report of a node that has done all that `chain` asks of it.
-pub fn progress(chain: &LayoutChain) -> MemberProgress {
-    let (epoch, streamed) = (chain.epoch(), chain.newest().version);
-    MemberProgress { epoch, streamed, gains_marked: epoch, handed_over: epoch, ..MemberProgress::default() }
-}
-
-/// Returns the facts of a cluster whose `live` nodes have done all that `chain` asks of them.
-pub fn facts(chain: &LayoutChain, live: &BTreeSet<HostId>, keyspaces: &[KeyspaceDef]) -> ClusterFacts {
-    let progress = live.iter().map(|host| (*host, progress(chain))).collect();
-    ClusterFacts { live: live.clone(), progress, keyspaces: keyspaces.to_vec(), ..ClusterFacts::default() }
-}
 
 /// Makes the decision that is due according to `facts`, if any.
 pub fn decide_on(chain: &mut LayoutChain, facts: &ClusterFacts) -> Option<Decision> {

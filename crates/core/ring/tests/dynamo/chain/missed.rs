@@ -1,8 +1,8 @@
 //! The transfers that members miss while topology changes go on without them.
 
-use crate::chain::cluster::{decide, decide_on, facts, progress, settle};
+use crate::chain::cluster::{decide, decide_on, settle};
 use crate::chain::decisions::{host, hosts, staged};
-use crate::ring::{keyspace, member};
+use crate::ring::{facts, keyspace, member, progress};
 use dunlin_ring::Decision::{Abort, Begin, CatchUp, Finish, Switch};
 use dunlin_ring::{Layout, LayoutChain, MemberProgress, MissedRanges, StagedChange};
 use dunlin_types::Token;

@@ -1,7 +1,7 @@
 //! The preconditions and effects of each decision.
 
-use crate::chain::cluster::{decide, decide_on, facts, progress, settle};
-use crate::ring::{bootstrap, grow, keyspace, member};
+use crate::chain::cluster::{decide, decide_on, settle};
+use crate::ring::{bootstrap, facts, grow, keyspace, member, progress};
 use dunlin_ring::Decision::{Abort, Begin, Finish, Switch, Withdraw};
 use dunlin_ring::{ClusterFacts, LayoutChain, MemberProgress, Obstacle, StagedChange};
 use dunlin_types::schema::Replication;

@@ -1,7 +1,10 @@
 //! Test helpers: layout builders and invariant checks.
 
+#![allow(dead_code, reason = "each of two test binaries uses a part")]
+
 use dunlin_ring::{
-    Fence, Layout, LayoutChain, LayoutStamp, Member, Move, Placement, Vnode, VnodeCount, moves_between,
+    ClusterFacts, Fence, Layout, LayoutChain, LayoutStamp, Member, MemberProgress, Move, Placement, Vnode,
+    VnodeCount, moves_between,
 };
 use dunlin_types::schema::{KeyspaceDef, Replication};
 use dunlin_types::{ClusterId, HostId, PartitionerKey};
@@ -144,4 +147,16 @@ pub fn moves(old: &Layout, new: &Layout, replication: &Replication) -> Vec<Move>
 /// Returns the fence of a node that has `chain`.
 pub fn fence(chain: &LayoutChain) -> Fence {
     Fence { newest: LayoutStamp::of(chain.newest()), read: chain.read_layout().version }
+}
+
+/// Returns the report of a node that has done all that `chain` asks of it.
+pub fn progress(chain: &LayoutChain) -> MemberProgress {
+    let (epoch, streamed) = (chain.epoch(), chain.newest().version);
+    MemberProgress { epoch, streamed, gains_marked: epoch, handed_over: epoch, ..MemberProgress::default() }
+}
+
+/// Returns the facts of a cluster whose `live` nodes have done all that `chain` asks of them.
+pub fn facts(chain: &LayoutChain, live: &BTreeSet<HostId>, keyspaces: &[KeyspaceDef]) -> ClusterFacts {
+    let progress = live.iter().map(|host| (*host, progress(chain))).collect();
+    ClusterFacts { live: live.clone(), progress, keyspaces: keyspaces.to_vec(), ..ClusterFacts::default() }
 }
