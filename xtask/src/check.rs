@@ -29,10 +29,11 @@ fn seeds() -> Result<()> {
     // A seed with all kinds of tables takes six times as long as the others.
     let sweeps = [
         (10, ""),
-        (22, "--tables paxos"),
-        (22, "--tables watch"),
-        (22, "--tables indexes"),
-        (24, "--tables availability"),
+        (18, "--tables paxos"),
+        (18, "--tables watch"),
+        (18, "--tables indexes"),
+        (18, "--tables availability"),
+        (18, "--tables topology"),
     ];
     let commit = command("git", "rev-parse HEAD").read()?;
     for (seeds, tables) in sweeps {
