@@ -17,6 +17,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::pin::pin;
 use std::str::FromStr;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -128,14 +129,15 @@ impl RangeStreamer {
         }
 
         // Invariant R3: a replica that has lost data, or may have been rolled back, does not count for the quorums.
-        let mut counted_at = runtime.mono();
+        // The change waits for it as long as its resynchronisation advances.
+        let mut advanced_at = runtime.mono();
         loop {
             let is_checked = self.core.state.lock().is_rollback_checked();
             let counts = is_checked && are_gains_trusted(repairer.core(), LayoutStamp::of(&layout));
-            if counts {
-                counted_at = runtime.mono();
+            if counts || (is_checked && repairer.is_resyncing.load(Ordering::Relaxed)) {
+                advanced_at = runtime.mono();
             }
-            let is_failing = runtime.mono().since(counted_at) >= FAILING_AFTER;
+            let is_failing = runtime.mono().since(advanced_at) >= FAILING_AFTER;
             self.report(if counts { layout.version } else { 0 }, is_failing.then_some(Obstacle::Failure));
             runtime.sleep(CHECK_INTERVAL).await;
         }

@@ -19,7 +19,7 @@ use dunlin_types::{HostId, Micros, NotReadyReason, PartitionerKey, TableId, Toke
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::Semaphore;
 
 /// Repair counters, exported as metrics.
@@ -98,6 +98,8 @@ pub struct Repairer {
     pub outdated_snapshots: Mutex<BTreeMap<TableId, HostId>>,
     /// Tables whose resynchronisation has found rows that may be from before a reset of the horizons.
     pub ambiguous_tables: Mutex<BTreeSet<TableId>>,
+    /// Whether lost ranges are being resynchronised, and the last pass over them has not failed.
+    pub is_resyncing: AtomicBool,
     pub(crate) streams: StreamState,
     /// Throughput of the calls to each member.
     throughputs: Mutex<BTreeMap<HostId, Throughput>>,
@@ -140,6 +142,7 @@ impl Repairer {
             divergence: Mutex::default(),
             outdated_snapshots: Mutex::default(),
             ambiguous_tables: Mutex::default(),
+            is_resyncing: AtomicBool::new(false),
             streams: StreamState::default(),
             throughputs: Mutex::default(),
             stats,

@@ -12,11 +12,13 @@ use dunlin_replication::unfinished_registers::paxos_state;
 use dunlin_replication::view::View;
 use dunlin_storage::snapshot::AUTO_SNAPSHOT_PREFIX;
 use dunlin_storage::{Engine, EngineError, ReadMode};
+use dunlin_types::paxos::ROUND_TIMEOUT_MAX;
 use dunlin_types::{MonoTime, Position, TableId, TokenRange, TokenRanges};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Polling interval while a node that was rolled back waits for the current layouts and schema.
@@ -40,12 +42,14 @@ pub async fn run(
         describe: Arc::from(describe),
         cleared: BTreeMap::new(),
         snapshots: Arc::default(),
+        has_failed: false,
     };
 
     loop {
         if ranges.is_everything_lost() {
             // The layouts and the schema were rolled back too.
             if !cluster.has_caught_up() {
+                node.repairer.is_resyncing.store(false, Ordering::Relaxed);
                 runtime.sleep(CATCH_UP_PAUSE).await;
                 continue;
             }
@@ -71,6 +75,8 @@ struct ResyncTask<'a> {
     cleared: BTreeMap<TableId, (LostMark, MonoTime)>,
     /// The last snapshot of each lost table.
     snapshots: Arc<Mutex<BTreeMap<TableId, ResyncSnapshot>>>,
+    /// Whether the last pass resynchronised none of its ranges, and did not wait for the end of Paxos rounds either.
+    has_failed: bool,
 }
 
 /// The mark and the [`RangeStates::backdated_rotations`] at a snapshot, and its name.
@@ -86,6 +92,10 @@ impl ResyncTask<'_> {
             .retain(|table, (cleared, _)| marks.get(table).is_some_and(|mark| mark.is_part_of(cleared)));
         self.snapshots.lock().retain(|table, _| marks.contains_key(table));
 
+        let is_resyncing = &self.node.repairer.is_resyncing;
+        is_resyncing.store(!marks.is_empty() && !self.has_failed, Ordering::Relaxed);
+        self.has_failed = !marks.is_empty();
+
         for (table, mark) in marks {
             if views.load().is_paxos_table(table) && !self.cleared.contains_key(&table) {
                 if !self.delete_proposals(table, &mark).await {
@@ -95,12 +105,16 @@ impl ResyncTask<'_> {
             }
 
             let lost_since = self.cleared.get(&table).map_or(started, |(_, at)| *at);
+            if self.cleared.contains_key(&table) && runtime.mono().since(lost_since) <= ROUND_TIMEOUT_MAX {
+                self.has_failed = false;
+            }
             // Invariant R2: if the layouts have changed, the new owners must be consulted too.
             if let Some(done) = self.resync_table(table, &mark, lost_since).await
                 && !views.load().supersedes(view)
             {
                 ranges.apply(table, RangeEvent::Resynced(&mark.part(&done)));
                 ranges.request_save();
+                self.has_failed = false;
             }
         }
     }

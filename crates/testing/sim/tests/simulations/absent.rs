@@ -43,6 +43,14 @@ async fn await_members(script: &Script, members: usize) {
     script.until("the change is complete", || script.cluster.running_all().iter().all(is_done)).await;
 }
 
+/// Drops the requests by which the owners confirm a cleanup, which then deletes nothing.
+fn prevent_cleanup(script: &Script) {
+    script.set_filter(|envelope| {
+        let ReplicaRequest::Repair(request) = &envelope.request else { return true };
+        !matches!(request, RepairRequest::Roots { purpose: RepairPurpose::Preview, .. })
+    });
+}
+
 fn pause_hints(script: &Script) {
     for running in script.cluster.running_all() {
         running.node.hints.set_paused(None, true);
@@ -107,11 +115,7 @@ fn range_is_regained_with_old_data_while_a_member_is_down() {
         let (table, owners) = (script.at().table, script.owners(0));
         let (owner, absent, former) = (owners[0], owners[1], owners[3]);
 
-        // Cleanup deletes nothing unless the owners confirm it.
-        script.set_filter(|envelope| {
-            let ReplicaRequest::Repair(request) = &envelope.request else { return true };
-            !matches!(request, RepairRequest::Roots { purpose: RepairPurpose::Preview, .. })
-        });
+        prevent_cleanup(&script);
         set_factor(&script, owner, 3).await;
         await_members(&script, 5).await;
         script.execute(owner, "DELETE FROM ks.t USING CONSISTENCY ALL WHERE k = 'a'").await;
@@ -133,6 +137,33 @@ fn range_is_regained_with_old_data_while_a_member_is_down() {
         assert!(script.node(former).ranges.resyncs() > resyncs);
         assert_eq!(script.read(former, "QUORUM").await, None);
         assert_keys(&script, former, "QUORUM", "old").await;
+    });
+}
+
+/// Seed 1799090014025: with an owner down, old Paxos state is resynchronised only after the longest round.
+#[test]
+fn change_waits_for_a_member_that_resynchronises_a_regained_range() {
+    script::run(script::options(5), "'dc1': 5", |script| async move {
+        script.create_paxos_table().await;
+        script.execute(0, "UPDATE ks.t USING CONSISTENCY ALL SET v = 'x' WHERE k = 'a' IF v = null").await;
+        let owners = script.owners(0);
+        let (owner, absent, former) = (owners[0], owners[1], owners[4]);
+        prevent_cleanup(&script);
+        set_factor(&script, owner, 4).await;
+        await_members(&script, 5).await;
+        script.cluster.kill_and_wait(&[absent]).await;
+
+        let resyncs = script.node(former).ranges.resyncs();
+        set_factor(&script, owner, 5).await;
+        script.until("the change has begun", || script.node(former).view().layouts.len() == 2).await;
+        script.set_filter(|_| true);
+        let has_ended = || {
+            let view = script.node(former).view();
+            assert!(!view.missed.gains.contains_key(&view.me), "a healthy member was left behind");
+            view.layouts.len() == 1
+        };
+        script.until("the change has ended", has_ended).await;
+        assert!(script.node(former).ranges.resyncs() > resyncs);
     });
 }
 
