@@ -36,6 +36,8 @@ const EXPLAINED: &[(&str, &[&str])] = &[
     ("serving without a majority of the members", &[]),
     ("this node cannot reach any other node of its cluster", &[]),
     ("the disk has stalled", &["hung-disk"]),
+    // The messages that have arrived during a pause can fill the queue of jobs that write system files.
+    (OVERLOADED, &["pause", "stutter", "hung-disk", "failed-sync", "full-disk"]),
     ("cannot write ", DISK),
     ("failed to write ", DISK),
     ("cannot apply a committed schema change", DISK),
@@ -80,6 +82,8 @@ const EXPLAINED: &[(&str, &[&str])] = &[
     ("corrupt SSTable", &["flip-table"]),
 ];
 
+/// The error of a job that the store has rejected.
+const OVERLOADED: &str = "the store is overloaded";
 /// Fault kinds that make a wall clock wrong.
 const CLOCK: &[&str] = &["clock-jump", "clock-drift", "clock-all", "clock-at-start", "clock-born-ahead"];
 /// Fault kinds that can make a file operation fail.
@@ -193,13 +197,16 @@ impl<S: Subscriber> Layer<S> for CollectorLayer {
     }
 }
 
-/// Visitor that extracts a log event's message and ignores its other fields.
+/// Visitor that extracts a log event's message. Of its other fields, it appends only an error that reports overload.
 struct MessageVisitor(String);
 
 impl Visit for MessageVisitor {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        if field.name() == "message" {
-            self.0 = format!("{value:?}");
+        let text = || format!("{value:?}");
+        match field.name() {
+            "message" => self.0.insert_str(0, &text()),
+            "error" if text().contains(OVERLOADED) => self.0 += &format!(": {OVERLOADED}"),
+            _ => {}
         }
     }
 }

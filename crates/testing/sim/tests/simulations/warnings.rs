@@ -1,6 +1,7 @@
 //! Tests of the check that every warning of a node has a fault that explains it.
 
 use dunlin_check::oracle::Rule;
+use dunlin_replication::replica::store::StoreError;
 use dunlin_sim::log_check::WarningCollector;
 use dunlin_testkit::executor::SimWorld;
 use dunlin_types::time::{Nanos, SECOND};
@@ -28,6 +29,15 @@ fn warning_is_a_violation_unless_a_fault_explains_it() {
     let warnings = WarningCollector::default();
     warnings.collect(|| tracing::error!("something new"));
     assert_eq!(warnings.violations(|_| true, None).len(), 1);
+}
+
+#[test]
+fn pause_explains_a_failed_write_only_if_the_store_was_overloaded() {
+    for (error, violations) in [(StoreError::Overloaded, 0), (StoreError::Stopping, 1)] {
+        let warnings = WarningCollector::default();
+        warnings.collect(|| tracing::warn!(%error, "failed to write system/runs"));
+        assert_eq!(warnings.violations(|fault| fault == "pause", None).len(), violations);
+    }
 }
 
 #[test]
