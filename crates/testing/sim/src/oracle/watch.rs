@@ -2,9 +2,12 @@
 
 use dunlin_check::oracle::{
     Basis, CheckAssumptions, FinalValues, HistoryRead, HistoryWrite, KeyId, Rule, RunHistory, Violation,
-    check, write_of,
+    WriteOutcome, check, write_of,
 };
+use dunlin_types::Consistency;
+use dunlin_types::time::Nanos;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// What one watcher has received. Each entry has the level and times of its poll, in the order of the polls.
 #[derive(Clone, Debug, Default)]
@@ -13,6 +16,24 @@ pub struct WatchHistory {
     pub delivered: Vec<HistoryRead>,
     /// The watcher's mirror of each row in its scope, present or absent, after each page that ended in `caught_up`.
     pub caught_up: Vec<HistoryRead>,
+    /// The times of the poll with `SINCE NOW`, if the watcher began so.
+    pub start: Option<Range<Nanos>>,
+}
+
+impl WatchHistory {
+    /// Returns whether a write of `key` may have been on less than a quorum at `SINCE NOW`. That write is delivered, but
+    /// `caught_up` does not wait for it.
+    fn began_during_write(&self, history: &RunHistory, key: KeyId) -> bool {
+        let Some(start) = &self.start else { return false };
+        let was_complete = |write: &HistoryWrite| {
+            matches!(write.level, Consistency::Quorum | Consistency::All)
+                && matches!(write.outcome, WriteOutcome::Acknowledged(at) if at < start.start)
+        };
+        history
+            .writes
+            .iter()
+            .any(|write| write.key == key && write.invoked <= start.end && !was_complete(write))
+    }
 }
 
 /// Checks watchers against the history and final values of their table, in which [`check`] must have found no
@@ -40,7 +61,10 @@ pub fn check_watchers(
     if !violations.is_empty() {
         return violations;
     }
-    for mut read in watchers.iter().flat_map(|watcher| &watcher.caught_up).cloned() {
+    let mirrors = watchers.iter().flat_map(|watcher| {
+        watcher.caught_up.iter().filter(|read| !watcher.began_during_write(history, read.key))
+    });
+    for mut read in mirrors.cloned() {
         // Expiry is not delivered.
         let may_have_expired = |write: &HistoryWrite| {
             write

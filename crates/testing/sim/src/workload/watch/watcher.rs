@@ -99,6 +99,7 @@ impl SimWatcher {
         let (workload, completed) = (self.client.workload.clone(), self.client.now());
         if is_skipping {
             self.count("watcher began with SINCE NOW");
+            self.history.start = Some(invoked..completed);
             self.mirror.unknown = workload.keys().into_iter().map(|id| mirror_key(&workload, id)).collect();
         }
         if workload.options.faults == 0 && page.changes.is_empty() {

@@ -55,6 +55,7 @@ fn a_watcher_may_skip_versions_but_neither_go_back_nor_stay_behind() {
         let watcher = WatchHistory {
             delivered: (0..).zip(delivered).map(|(number, shown)| poll(number, shown)).collect(),
             caught_up: vec![poll(delivered.len() as u64, mirror)],
+            start: None,
         };
         check_watchers(&history, &[watcher], TERMS, None).first().map(|violation| violation.rule)
     };
@@ -62,4 +63,16 @@ fn a_watcher_may_skip_versions_but_neither_go_back_nor_stay_behind() {
     assert_eq!(rules(&[&[2], &[1]], &[1]), Some(Rule::WATCH_WENT_BACK));
     assert_eq!(rules(&[&[1], &[], &[1]], &[1]), Some(Rule::WATCH_WENT_BACK));
     assert_eq!(rules(&[], &[0]), Some(Rule::CHANGE_MISSED));
+}
+
+#[test]
+fn caught_up_need_not_wait_for_a_write_that_was_in_progress_at_the_start() {
+    // Write 0 lasts from 10 to 20, and write 1 from 30 to 40.
+    let history = RunHistory { writes: (0..2).map(write).collect(), ..RunHistory::default() };
+    let is_missed = |start| {
+        let watcher =
+            WatchHistory { delivered: Vec::new(), caught_up: vec![poll(0, &[0])], start: Some(start) };
+        !check_watchers(&history, &[watcher], TERMS, None).is_empty()
+    };
+    assert_eq!([22..24, 32..34, 42..44].map(is_missed), [true, false, true]);
 }
