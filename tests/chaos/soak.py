@@ -89,6 +89,7 @@ def compact(cluster):
 
 # One begins each round. Their number is odd, so each meets both conflict modes of the checker.
 CHANGES = [join, replace, decommission, repair, join, removenode, compact]
+CHANGES_WITHOUT_TOPOLOGY = [repair, repair, compact]
 
 
 def retry(what, action):
@@ -183,7 +184,8 @@ class Soak:
 
     def run_round(self, number, seconds):
         """Makes one change, and then injects faults, while the checker's clients contend for keys."""
-        change, clients = CHANGES[number % len(CHANGES)], self.args.clients
+        changes = CHANGES_WITHOUT_TOPOLOGY if "topology" in self.args.skip else CHANGES
+        change, clients = changes[number % len(changes)], self.args.clients
         checker = Round(
             self.cluster,
             seconds,
@@ -285,7 +287,7 @@ class Soak:
 
 
 def main():
-    optional = [*FAULTS, *OPERATIONS, "index_change", "backup"]
+    optional = [*FAULTS, *OPERATIONS, "index_change", "backup", "topology"]
     parser = argparse.ArgumentParser(prog="python3 -m tests.chaos.soak", description=__doc__)
     parser.add_argument(
         "--minutes", type=int, default=120, help="duration of the load; the last round is then finished (default: 120)"
