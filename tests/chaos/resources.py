@@ -35,7 +35,7 @@ def disk_usage(directory):
 
 
 def anonymous_memory(pid):
-    """Returns MiB. Resident memory can hide their growth, because it falls when the kernel evicts pages of files."""
+    """Returns a process's anonymous memory in MiB. Unlike resident memory, it does not fall when files are evicted."""
     status = Path(f"/proc/{pid}/status").read_text()
     return sum(int(kib) for kib in re.findall(r"^(?:RssAnon|VmSwap):\s+(\d+) kB", status, re.MULTILINE)) / 1024
 
