@@ -173,7 +173,7 @@ impl Repairer {
     }
 
     /// Discards the cached trees and repair times of dropped tables and of vnodes that this node no longer
-    /// owns, and the repair times with nodes that have left the cluster.
+    /// owns, and the baselines and repair times with nodes that have left the cluster.
     pub async fn drop_unowned(&self) {
         let trees = self.trees();
         let repaired = self.core.ranges.read(RangeStates::repaired_tables);
@@ -188,11 +188,11 @@ impl Repairer {
                 let at = owned.partition_point(|vnode| vnode.range.last < range.first);
                 owned.get(at).is_some_and(|vnode| vnode.range.first <= range.last)
             };
+            let is_member = |peer: &HostId| view.peers.contains_key(peer);
 
             trees.retain(table, is_owned);
-            self.core
-                .ranges
-                .apply(table, RangeEvent::Pruned(&is_owned, &|peer| view.peers.contains_key(peer)));
+            trees.retain_baselines(table, is_member);
+            self.core.ranges.apply(table, RangeEvent::Pruned(&is_owned, &is_member));
             self.core.runtime.yield_now().await;
         }
     }

@@ -81,6 +81,11 @@ impl Baselines {
         false
     }
 
+    /// Discards the baselines with the peers for which `wanted` returns `false`.
+    pub fn retain(&mut self, wanted: impl Fn(&HostId) -> bool) {
+        self.peers.retain(|entry| wanted(&entry.peer));
+    }
+
     /// Appends the encoding that checkpoints use, which has no unfinished exchanges.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let completed = || self.peers.iter().filter_map(|entry| Some((entry.peer, entry.completed?)));

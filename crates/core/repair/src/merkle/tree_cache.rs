@@ -21,7 +21,7 @@ use dunlin_ranges::purge::ExchangeId;
 use dunlin_replication::message::repair::{LabelPair, NodeSum, RangeNodes, RangeSums};
 use dunlin_storage::{ObserverState, TableObserver};
 use dunlin_types::codec::{ByteReader, DecodeError};
-use dunlin_types::{CheckedRecord, KeyRef, Micros, TableId, Token, TokenRange};
+use dunlin_types::{CheckedRecord, HostId, KeyRef, Micros, TableId, Token, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Bound;
@@ -348,6 +348,13 @@ impl TreeCache {
     pub fn retain(&self, table: TableId, wanted: impl Fn(TokenRange) -> bool) {
         for range in self.ranges(table).into_iter().filter(|range| !wanted(*range)) {
             self.evict(table, range);
+        }
+    }
+
+    /// Discards the baselines of a table's trees with the peers for which `wanted` returns `false`.
+    pub(crate) fn retain_baselines(&self, table: TableId, wanted: impl Fn(&HostId) -> bool) {
+        for (_, tree) in self.index.lock().of_table(table) {
+            tree.lock().baselines.retain(&wanted);
         }
     }
 

@@ -1,10 +1,11 @@
 //! Repair of what has changed since the last repair of two replicas.
 
 use super::RepairSummary;
-use super::cluster::{RepairTestCluster, TABLE, host, text_table};
+use super::cluster::{RepairTestCluster, TABLE, host, member, text_table, view};
 use dunlin_repair::{RepairOutcome, RepairScope};
 use dunlin_storage::TableObserver;
 use dunlin_types::{Key, KeyRef};
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Returns three equal replicas of `rows` rows in SSTables, with at most 256 leaves each, which all pairs have repaired.
@@ -53,6 +54,20 @@ fn missed_writes_cost_the_same_whatever_the_replicas_hold() {
         assert_eq!((outcome.records_received, read), (50, 150), "{rows} rows");
         assert!(cluster.contents(2) == cluster.contents(0));
     }
+}
+
+#[test]
+fn baselines_with_a_node_that_has_left_are_discarded() {
+    let cluster = repaired(16_000);
+    let without_last = Arc::new(cluster.layouts[0].next(3, vec![member(0), member(1)], vec![]));
+    cluster.nodes[0].views.set(view(0, &[without_last], &cluster.schema, 2));
+    cluster.sim.run(cluster.nodes[0].repairer.drop_unowned());
+    cluster.refresh_view(0);
+
+    cluster.put(0, 0, 2);
+    let [with_member, with_former_member] = [1, 2].map(|peer| repair(&cluster, 0, peer).1);
+    assert_eq!(with_member, 3, "only the changed record is read");
+    assert!(with_former_member > 16_000 / 256, "the whole leaf is read, not {with_former_member} records");
 }
 
 #[test]
