@@ -1,6 +1,7 @@
 //! The background task that resynchronises this node's lost ranges, table by table.
 
 use super::resync::resync;
+use super::resync_sources::have_rounds_ended;
 use crate::maintenance::{ClusterState, Maintenance, POLL_INTERVAL};
 use bytes::Bytes;
 use dunlin_local_replica::run_job;
@@ -12,7 +13,6 @@ use dunlin_replication::unfinished_registers::paxos_state;
 use dunlin_replication::view::View;
 use dunlin_storage::snapshot::AUTO_SNAPSHOT_PREFIX;
 use dunlin_storage::{Engine, EngineError, ReadMode};
-use dunlin_types::paxos::ROUND_TIMEOUT_MAX;
 use dunlin_types::{MonoTime, Position, TableId, TokenRange, TokenRanges};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -42,8 +42,8 @@ pub async fn run(
         describe: Arc::from(describe),
         cleared: BTreeMap::new(),
         snapshots: Arc::default(),
-        has_failed: false,
     };
+    let mut has_failed = false;
 
     loop {
         if ranges.is_everything_lost() {
@@ -61,7 +61,11 @@ pub async fn run(
         // The other replicas are known only once this node is in a layout.
         let view = views.load();
         if view.layouts.iter().any(|layout| layout.contains(view.me)) {
-            task.resync_tables(&view).await;
+            let marks = ranges.read(RangeStates::marks);
+            let has_lost_ranges = !marks.is_empty();
+            node.repairer.is_resyncing.store(has_lost_ranges && !has_failed, Ordering::Relaxed);
+            let has_advanced = task.resync_tables(&view, marks).await;
+            has_failed = has_lost_ranges && !has_advanced;
         }
         runtime.sleep(POLL_INTERVAL).await;
     }
@@ -75,27 +79,22 @@ struct ResyncTask<'a> {
     cleared: BTreeMap<TableId, (LostMark, MonoTime)>,
     /// The last snapshot of each lost table.
     snapshots: Arc<Mutex<BTreeMap<TableId, ResyncSnapshot>>>,
-    /// Whether the last pass resynchronised none of its ranges, and did not wait for the end of Paxos rounds either.
-    has_failed: bool,
 }
 
 /// The mark and the [`RangeStates::backdated_rotations`] at a snapshot, and its name.
 type ResyncSnapshot = ((LostMark, u64), String);
 
 impl ResyncTask<'_> {
-    /// Makes one attempt to resynchronise each table's lost ranges.
-    async fn resync_tables(&mut self, view: &View) {
+    /// Makes one attempt to resynchronise each table's lost ranges. Returns whether it resynchronised any, or
+    /// is still waiting for the end of Paxos rounds.
+    async fn resync_tables(&mut self, view: &View, marks: BTreeMap<TableId, LostMark>) -> bool {
         let ReplicationCore { runtime, views, ranges, .. } = self.node.core();
-        let marks = ranges.read(RangeStates::marks);
         let started = runtime.mono();
         self.cleared
             .retain(|table, (cleared, _)| marks.get(table).is_some_and(|mark| mark.is_part_of(cleared)));
         self.snapshots.lock().retain(|table, _| marks.contains_key(table));
 
-        let is_resyncing = &self.node.repairer.is_resyncing;
-        is_resyncing.store(!marks.is_empty() && !self.has_failed, Ordering::Relaxed);
-        self.has_failed = !marks.is_empty();
-
+        let mut has_advanced = false;
         for (table, mark) in marks {
             if views.load().is_paxos_table(table) && !self.cleared.contains_key(&table) {
                 if !self.delete_proposals(table, &mark).await {
@@ -105,18 +104,18 @@ impl ResyncTask<'_> {
             }
 
             let lost_since = self.cleared.get(&table).map_or(started, |(_, at)| *at);
-            if self.cleared.contains_key(&table) && runtime.mono().since(lost_since) <= ROUND_TIMEOUT_MAX {
-                self.has_failed = false;
-            }
+            has_advanced |=
+                self.cleared.contains_key(&table) && !have_rounds_ended(lost_since, runtime.mono());
             // Invariant R2: if the layouts have changed, the new owners must be consulted too.
             if let Some(done) = self.resync_table(table, &mark, lost_since).await
                 && !views.load().supersedes(view)
             {
                 ranges.apply(table, RangeEvent::Resynced(&mark.part(&done)));
                 ranges.request_save();
-                self.has_failed = false;
+                has_advanced = true;
             }
         }
+        has_advanced
     }
 
     /// Invariant P7: deletes the proposals with changes in the lost ranges of a Paxos table, once the node knows the

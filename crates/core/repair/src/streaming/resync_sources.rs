@@ -14,6 +14,12 @@ use dunlin_types::paxos::ROUND_TIMEOUT_MAX;
 use dunlin_types::{HostId, MonoTime, TokenRange, TokenRanges};
 use std::collections::BTreeSet;
 
+/// Invariant P7: returns whether all rounds in which a Paxos table had voted at `lost_since` have ended. The table has
+/// deleted those votes, so until then only a round's proposer may have one.
+pub(super) fn have_rounds_ended(lost_since: MonoTime, now: MonoTime) -> bool {
+    now.since(lost_since) > ROUND_TIMEOUT_MAX
+}
+
 /// The other owners of a table's vnodes, in one attempt.
 pub(super) struct ResyncSources<'a> {
     view: &'a View,
@@ -34,11 +40,10 @@ impl<'a> ResyncSources<'a> {
         table: &'a TableView,
         lost_since: MonoTime,
     ) -> ResyncSources<'a> {
-        // Invariant P7: a Paxos table has deleted its votes. Until a round has ended, only its proposer may have one.
         let is_paxos = table.base.is_some();
         let gained = |states: &RangeStates| states.lost_gains(table.def.id);
         let gained = if is_paxos { TokenRanges::default() } else { core.ranges.read(gained) };
-        let allows_majority = !is_paxos || core.runtime.mono().since(lost_since) > ROUND_TIMEOUT_MAX;
+        let allows_majority = !is_paxos || have_rounds_ended(lost_since, core.runtime.mono());
         ResyncSources { view, table, missing: gained.complement(), allows_majority, failed: BTreeSet::new() }
     }
 
