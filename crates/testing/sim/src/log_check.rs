@@ -37,7 +37,7 @@ const EXPLAINED: &[(&str, &[&str])] = &[
     ("this node cannot reach any other node of its cluster", &[]),
     ("the disk has stalled", &["hung-disk"]),
     // The messages that have arrived during a pause can fill the queue of jobs that write system files.
-    (OVERLOADED, &["pause", "stutter", "hung-disk", "failed-sync", "full-disk"]),
+    (SYSTEM_FILE_REJECTED, &["pause", "stutter", "hung-disk"]),
     ("cannot write ", DISK),
     ("failed to write ", DISK),
     ("cannot apply a committed schema change", DISK),
@@ -84,6 +84,8 @@ const EXPLAINED: &[(&str, &[&str])] = &[
 
 /// The error of a job that the store has rejected.
 const OVERLOADED: &str = "the store is overloaded";
+/// Appended to a message about a file in `system/` that has this error.
+const SYSTEM_FILE_REJECTED: &str = ": the store rejected the write of this system file";
 /// Fault kinds that make a wall clock wrong.
 const CLOCK: &[&str] = &["clock-jump", "clock-drift", "clock-all", "clock-at-start", "clock-born-ahead"];
 /// Fault kinds that can make a file operation fail.
@@ -147,9 +149,9 @@ impl WarningCollector {
     pub fn violations(&self, was_injected: impl Fn(&str) -> bool, healed: Option<Nanos>) -> Vec<Violation> {
         let logged = self.0.lock();
         let explained = |message: &str, logged: &WarningOccurrences| {
-            let rule = EXPLAINED.iter().find(|(part, _)| message.contains(part));
+            let mut rules = EXPLAINED.iter().filter(|(part, _)| message.contains(part));
             let in_time = logged.is_in_time(healed);
-            rule.is_some_and(|(_, faults)| {
+            rules.any(|(_, faults)| {
                 faults.is_empty() || (in_time && faults.iter().any(|fault| was_injected(fault)))
             })
         };
@@ -191,21 +193,27 @@ impl<S: Subscriber> Layer<S> for CollectorLayer {
         if *event.metadata().level() > Level::WARN {
             return;
         }
-        let mut message = MessageVisitor(String::new());
-        event.record(&mut message);
-        self.0.record(message.0);
+        let mut fields = FieldVisitor::default();
+        event.record(&mut fields);
+        if fields.is_overloaded && fields.message.contains("system/") {
+            fields.message += SYSTEM_FILE_REJECTED;
+        }
+        self.0.record(fields.message);
     }
 }
 
-/// Visitor that extracts a log event's message. Of its other fields, it appends only an error that reports overload.
-struct MessageVisitor(String);
+/// Visitor that extracts a log event's message, and whether its error is [`OVERLOADED`].
+#[derive(Default)]
+struct FieldVisitor {
+    message: String,
+    is_overloaded: bool,
+}
 
-impl Visit for MessageVisitor {
+impl Visit for FieldVisitor {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        let text = || format!("{value:?}");
         match field.name() {
-            "message" => self.0.insert_str(0, &text()),
-            "error" if text().contains(OVERLOADED) => self.0 += &format!(": {OVERLOADED}"),
+            "message" => self.message = format!("{value:?}"),
+            "error" => self.is_overloaded = format!("{value:?}").contains(OVERLOADED),
             _ => {}
         }
     }
