@@ -4,7 +4,6 @@ use dunlin_check::oracle::{
     Basis, CheckAssumptions, FinalValues, HistoryRead, HistoryWrite, KeyId, Rule, RunHistory, Violation,
     WriteOutcome, check, write_of,
 };
-use dunlin_types::Consistency;
 use dunlin_types::time::Nanos;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -21,18 +20,25 @@ pub struct WatchHistory {
 }
 
 impl WatchHistory {
-    /// Returns whether a write of `key` may have been on less than a quorum at `SINCE NOW`. That write is delivered, but
-    /// `caught_up` does not wait for it.
-    fn began_during_write(&self, history: &RunHistory, key: KeyId) -> bool {
+    /// Returns whether `mirror` may lack a write that was in progress at `SINCE NOW`. That write is delivered, but
+    /// `caught_up` does not wait for it. The mirror has it once the key was read after the write's acknowledgement.
+    fn may_lack_early_write(
+        &self,
+        history: &RunHistory,
+        mirror: &HistoryRead,
+        terms: CheckAssumptions,
+    ) -> bool {
         let Some(start) = &self.start else { return false };
-        let was_complete = |write: &HistoryWrite| {
-            matches!(write.level, Consistency::Quorum | Consistency::All)
-                && matches!(write.outcome, WriteOutcome::Acknowledged(at) if at < start.start)
+        let is_in_mirror = |read: &&HistoryRead| read.key == mirror.key && read.completed <= mirror.completed;
+        let last_read = self.delivered.iter().rfind(is_in_mirror).map_or(start.start, |read| read.invoked);
+        let was_read = |write: &HistoryWrite| {
+            terms.read_overlaps_write((mirror.level, mirror.center), (write.level, write.center))
+                && matches!(write.outcome, WriteOutcome::Acknowledged(at) if at < last_read)
         };
         history
             .writes
             .iter()
-            .any(|write| write.key == key && write.invoked <= start.end && !was_complete(write))
+            .any(|write| write.key == mirror.key && write.invoked <= start.end && !was_read(write))
     }
 }
 
@@ -62,7 +68,7 @@ pub fn check_watchers(
         return violations;
     }
     let mirrors = watchers.iter().flat_map(|watcher| {
-        watcher.caught_up.iter().filter(|read| !watcher.began_during_write(history, read.key))
+        watcher.caught_up.iter().filter(|read| !watcher.may_lack_early_write(history, read, terms))
     });
     for mut read in mirrors.cloned() {
         // Expiry is not delivered.
