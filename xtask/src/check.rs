@@ -19,7 +19,7 @@ pub(crate) fn run(filter: &StepFilter) -> Result<()> {
     ])
 }
 
-/// Simulates 100 seeds derived from the commit, with the build of the tests.
+/// Simulates 130 seeds derived from the commit, with the build of the tests.
 fn seeds() -> Result<()> {
     let directory = prebuilt_or(|| {
         cargo(&format!("build --locked --profile test {TEST_FEATURES} --bin dunlin-sim")).run()?;
@@ -29,11 +29,11 @@ fn seeds() -> Result<()> {
     // A seed with all kinds of tables takes six times as long as the others.
     let sweeps = [
         (10, ""),
-        (18, "--tables paxos"),
-        (18, "--tables watch"),
-        (18, "--tables indexes"),
-        (18, "--tables availability"),
-        (18, "--tables topology"),
+        (24, "--tables paxos"),
+        (24, "--tables watch"),
+        (24, "--tables indexes"),
+        (24, "--tables availability"),
+        (24, "--tables topology"),
     ];
     let commit = command("git", "rev-parse HEAD").read()?;
     for (seeds, tables) in sweeps {
