@@ -20,7 +20,7 @@ pub enum Decision {
     Switch,
     /// Retires the old layout. The members of the new one become the voters.
     Finish,
-    /// Drops the new layout, because its changes were cancelled or overtaken by a removal, or would lose data.
+    /// Drops the new layout, because its changes were cancelled or superseded by a removal, or would lose data.
     Abort,
     /// Drops the new layout, because it has no quorum while a node is down. Its changes stay staged.
     Withdraw,

@@ -37,7 +37,7 @@ pub(super) struct PathEstimate {
     /// Round-trip time without queues.
     pub base_rtt: Duration,
     pub packet_bytes: u64,
-    /// Bytes that the connection has lately delivered in one round trip.
+    /// Bytes that the connection has recently delivered in one round trip.
     pub used_bytes: u64,
     /// Whether the path is so short that a busy peer explains a delay better than a queue does.
     pub is_near: bool,
