@@ -77,7 +77,7 @@ impl Maintenance {
                 tracing::warn!(
                     %error,
                     "failed to write the state of the token ranges to system/: purging, cleanup and the recovery of \
-                     lost data wait until a retry succeeds; check the disk"
+                     lost data wait until a retry succeeds; if this repeats, check the disk"
                 );
                 runtime.sleep(POLL_INTERVAL).await;
             }

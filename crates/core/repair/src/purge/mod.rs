@@ -217,7 +217,7 @@ impl TombstonePurger {
             tracing::warn!(
                 %error,
                 "failed to write system/runs (the history that detects rolled-back nodes): tombstones are \
-                 not purged until a retry succeeds; check the disk"
+                 not purged until a retry succeeds; if this repeats, check the disk"
             );
             return;
         }
