@@ -60,8 +60,7 @@ impl SimOptions {
             change_at_return: rng.chance(0.3).then_some(third),
         };
 
-        // ONE and ALL need not overlap while a former owner is absent.
-        let mut levels = vec![(Consistency::Quorum, 8), (Consistency::One, 2)];
+        let mut levels = vec![(Consistency::Quorum, 8), (Consistency::One, 2), (Consistency::All, 2)];
         levels.extend((replicas[1] > 0).then_some((Consistency::LocalQuorum, 8)));
         let conditions = self.clone().with_conditions().conditions.filter(|_| rng.chance(0.15));
         let has_registers = rng.chance(0.7);

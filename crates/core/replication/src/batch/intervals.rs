@@ -6,7 +6,6 @@ use crate::coordinator::{Coordinator, GetRequest};
 use crate::message::MergeRequest;
 use crate::quorum::fanout::Fanout;
 use crate::quorum::target::RequestTarget;
-use dunlin_ring::Fence;
 use dunlin_types::{Consistency, Context, DotInterval, Key, Record, RecordBytes};
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,17 +29,16 @@ impl Coordinator {
         let ends: Vec<_> = own.map(|interval| interval.last).filter(|last| *last <= batch.finished).collect();
         let is_due = ends.len() >= INTERVALS_MAX || self.core.runtime.buggify("batch_dots_replaced_early");
         let Some(last) = ends.into_iter().max() else { return };
-        let RequestTarget { view, table, token, replicas, .. } = target;
-        if !is_due || replicas.alive != replicas.all() || view.has_former_owner(table, *token) {
+        if !is_due || !target.replicas.are_all(target.replicas.alive) {
             return;
         }
 
         let Ok(permit) = Arc::clone(&self.hints.batches.shortening).try_acquire_owned() else { return };
         let timeout = TIMEOUT.min(self.core.time.bounds.send_delay);
-        let read = GetRequest::new(&table.def, key.detached(), Consistency::All, timeout);
-        let (coordinator, fence) = (self.clone(), view.fence);
+        let read = GetRequest::new(&target.table.def, key.detached(), Consistency::All, timeout);
+        let coordinator = self.clone();
         self.background_calls.add(Box::pin(async move {
-            coordinator.cover_finished_batches(read, DotInterval { actor, first: 1, last }, fence).await;
+            coordinator.cover_finished_batches(read, DotInterval { actor, first: 1, last }).await;
             drop(permit);
         }));
     }
@@ -48,14 +46,8 @@ impl Coordinator {
     /// Adds the dots of `finished` batches to the context of a row, on all its replicas.
     ///
     /// Invariant V5: a read of all replicas has every such batch that wrote the row, or what superseded it. The record
-    /// keeps all its siblings, so the larger context supersedes nothing. Under the layouts of `fence`, the row must have no
-    /// former owner, which could have the only copy of a batch.
-    async fn cover_finished_batches(
-        &self,
-        read: GetRequest,
-        finished: DotInterval,
-        fence: Fence,
-    ) -> Option<()> {
+    /// keeps all its siblings, so the larger context supersedes nothing.
+    async fn cover_finished_batches(&self, read: GetRequest, finished: DotInterval) -> Option<()> {
         let core = &self.core;
         // Invariant R14: the age of the copy counts from before it was read.
         let made = core.runtime.wall();
@@ -65,8 +57,7 @@ impl Coordinator {
         };
         set.cover(finished);
 
-        let view = Some(core.views.load()).filter(|view| view.fence == fence)?;
-        let target = self.target(view, &read.table, &read.key, Consistency::All).ok()?;
+        let target = self.target(core.views.load(), &read.table, &read.key, Consistency::All).ok()?;
         let record = RecordBytes::from_record(&Record::Siblings(set));
         let write = MergeRequest::repair(target.address(read.key), record, made);
         let now = Some(core.runtime.mono()).filter(|now| *now < deadline)?;

@@ -57,6 +57,8 @@ pub(super) struct ReplicaReport {
     pub alive: u32,
     /// Node name and outcome of each replica.
     pub outcomes: Vec<(String, ReplicaOutcome)>,
+    /// Names of the former owners that the level also needs.
+    pub former_owners: Vec<String>,
     pub is_timeout: bool,
     /// Whether the level applies to several sets of owners.
     pub is_topology_changing: bool,
@@ -245,12 +247,18 @@ impl ReplicaReport {
         format!("{level} needs {}", format_count(self.required.into(), noun))
     }
 
-    /// The counts in an error are those of one set of owners, which is confusing if there are several.
-    fn topology_note(&self) -> &'static str {
-        if self.is_topology_changing {
-            "; during a topology change, both the old and the new owners must meet the level"
+    /// Explains counts that include former owners, or are those of one of several sets of owners.
+    fn topology_note(&self) -> String {
+        if !self.former_owners.is_empty() {
+            let names = self.former_owners.join(", ");
+            format!(
+                "; a former owner that was absent from a topology change counts until it has handed over its data: \
+                 start or remove {names}, or use QUORUM"
+            )
+        } else if self.is_topology_changing {
+            "; during a topology change, both the old and the new owners must meet the level".to_owned()
         } else {
-            ""
+            String::new()
         }
     }
 }

@@ -84,7 +84,7 @@ impl<'a> Responses<'a> {
 
     /// Returns the failure of the request in its present state, without reasons for a retry.
     pub fn failure(&self, cause: FailureCause) -> Box<Failure> {
-        let RequestTarget { view, replicas, needs, level, .. } = self.target;
+        let RequestTarget { view, table, token, replicas, needs, level, .. } = self.target;
         let is_timeout = match cause {
             FailureCause::ForwardingFailed(_) => true,
             FailureCause::Unavailable
@@ -106,12 +106,14 @@ impl<'a> Responses<'a> {
         let counted = if cause.is_unsent() { replicas.alive } else { self.tally.done() };
         let (required, available) = self.tally.shortfall(counted);
         let hosts = replicas.hosts.iter().enumerate();
+        let former_owners = view.former_owners(table, *token).filter(|_| *level == Consistency::All);
         let report = ReplicaReport {
             level: Some(*level),
             required,
             available,
             alive: replicas.alive.count(),
             outcomes: hosts.map(|(index, host)| (view.name_of(*host), outcome(index))).collect(),
+            former_owners: former_owners.map(|host| view.name_of(host)).collect(),
             is_timeout,
             is_topology_changing: needs.len() > 1
                 && replicas.layouts.iter().any(|owners| *owners != replicas.read_mask()),

@@ -469,11 +469,10 @@ impl<'a> ReadExecutor<'a> {
     /// every replica has responded, no former owner has yet to hand over, and a version that was `hinted` at that time is
     /// too old to be delivered.
     pub(super) fn has_all_that_remains(&self, hinted: Option<Micros>) -> bool {
-        let RequestTarget { view, table, token, replicas, .. } = self.target;
+        let RequestTarget { table, replicas, .. } = self.target;
         let grace = Duration::from_secs(table.def.gc_grace_s.into());
         let now = self.core.time.confirmed();
-        self.fanout.responses.tally().done() == replicas.all()
-            && !view.has_former_owner(table, *token)
+        replicas.are_all(self.fanout.responses.tally().done())
             && hinted.is_none_or(|time| now.is_some_and(|now| time < now.micros().before(grace)))
             && hinted.zip(self.handed_off).is_none_or(|(time, handed_off)| time < handed_off)
     }

@@ -1,7 +1,7 @@
 //! The part of a cluster view that describes one keyspace: its replica placement in each active ring layout.
 
 use dunlin_ranges::purge::OwnedVnode;
-use dunlin_ring::{Layout, LayoutStamp, Placement};
+use dunlin_ring::{Layout, LayoutStamp, MissedTransfers, Placement};
 use dunlin_types::schema::Replication;
 use dunlin_types::{HostId, KeyspaceDef, Token, TokenRange, TokenRanges};
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,8 +38,10 @@ pub struct KeyspaceView {
     /// The last few predecessors of the oldest active ring layout, newest first. Only those are known that this node
     /// has used since it started, and since the definition's replication changed.
     pub retired: Vec<Arc<Layout>>,
+    /// The view's missed transfers, on which `owned` and `groups` depend.
+    missed: Arc<MissedTransfers>,
     /// Vnodes owned by this node, computed lazily. Shared by all tables of the keyspace and all cluster views
-    /// with the same placements.
+    /// with the same placements and missed transfers.
     pub(super) owned: Arc<OnceLock<Vec<OwnedVnode>>>,
     /// Result of [`KeyspaceView::replica_groups`], shared like `owned`.
     groups: Arc<OnceLock<Vec<TokenRanges>>>,
@@ -50,6 +52,7 @@ impl KeyspaceView {
         def: &KeyspaceDef,
         layouts: &[Arc<Layout>],
         read: usize,
+        missed: &Arc<MissedTransfers>,
         old: Option<&Arc<KeyspaceView>>,
     ) -> KeyspaceView {
         // A placement takes a walk of the ring for each vnode, and most new views have the same layouts.
@@ -69,7 +72,7 @@ impl KeyspaceView {
             let placements = |placed: &[LayoutPlacement]| -> Vec<_> {
                 placed.iter().map(|p| Arc::as_ptr(&p.placement)).collect()
             };
-            placements(&old.placements) == placements(&placed)
+            placements(&old.placements) == placements(&placed) && old.missed == *missed
         };
         let (owned, groups) =
             old.filter(same).map(|old| (old.owned.clone(), old.groups.clone())).unwrap_or_default();
@@ -82,7 +85,8 @@ impl KeyspaceView {
             known.iter().copied().find(|layout| layout.digest() == child.parent)
         });
         let retired = lineage.skip(1).take(RETIRED_LAYOUTS_MAX).cloned().collect();
-        KeyspaceView { def: def.clone(), placements: placed, read, retired, owned, groups }
+        let missed = Arc::clone(missed);
+        KeyspaceView { def: def.clone(), placements: placed, read, retired, missed, owned, groups }
     }
 
     /// Returns the data centres that have a counter shard of their own: none unless the keyspace has replicas in
@@ -112,15 +116,17 @@ impl KeyspaceView {
         factors.values().filter(|factor| **factor > 0).count() == 1 && self.local_shards().next().is_some()
     }
 
-    /// Divides the ring into non-empty sets of tokens that have the same replicas in each active ring layout.
+    /// Divides the ring into non-empty sets of tokens that have the same replicas in each active ring layout, and the
+    /// same former owners.
     pub fn replica_groups(&self) -> &[TokenRanges] {
         self.groups.get_or_init(|| {
             let Some(LayoutPlacement { layout, .. }) = self.placements.last() else { return Vec::new() };
-            let mut groups = BTreeMap::<Vec<BTreeSet<&HostId>>, Vec<TokenRange>>::new();
+            let mut groups = BTreeMap::<(Vec<BTreeSet<&HostId>>, Vec<HostId>), Vec<TokenRange>>::new();
             for range in layout.vnodes.iter().map(|vnode| layout.range_of(vnode)) {
                 let owners =
                     self.placements.iter().map(|placed| placed.replicas(range.first).iter().collect());
-                groups.entry(owners.collect()).or_default().push(range);
+                let former_owners = self.missed.former_owners(&self.def, range.first);
+                groups.entry((owners.collect(), former_owners.collect())).or_default().push(range);
             }
             groups.into_values().map(TokenRanges::from).collect()
         })

@@ -152,10 +152,7 @@ impl View {
             let old = previous
                 .and_then(|p| p.keyspaces.get(&def.name))
                 .filter(|k| k.def.replication == def.replication && k.def.id == def.id);
-            let mut keyspace = KeyspaceView::build(def, &layouts, read, old);
-            if previous.is_some_and(|view| view.missed != missed) {
-                keyspace.owned = Arc::default();
-            }
+            let keyspace = KeyspaceView::build(def, &layouts, read, &missed, old);
             keyspaces.insert(def.name.clone(), Arc::new(keyspace));
         }
         let tables = table_views(&schema, &keyspaces, previous.map(|view| &view.tables));
@@ -322,7 +319,12 @@ impl View {
     /// Returns the replicas of a token in all active ring layouts.
     pub fn replicas(&self, table: &TableView, token: Token) -> ReplicaSet {
         let layouts = table.keyspace.placements.iter().map(|placed| placed.replicas(token));
-        ReplicaSet::of(layouts, table.keyspace.read, |host| self.are_all_alive || self.is_alive(host))
+        let mut replicas =
+            ReplicaSet::of(layouts, table.keyspace.read, |host| self.are_all_alive || self.is_alive(host));
+        if !self.missed.handovers.is_empty() {
+            replicas.former_owners = self.former_owners(table, token).map(|_| 1).sum();
+        }
+        replicas
     }
 
     /// Returns the other nodes whose data counts for a token: its owners in any active ring layout, and the former
@@ -340,12 +342,6 @@ impl View {
         token: Token,
     ) -> impl Iterator<Item = HostId> + 'a {
         self.missed.former_owners(&table.keyspace.def, token)
-    }
-
-    /// Returns whether a token has a [former owner](Self::former_owners). It may have the only copy of an acknowledged
-    /// write, so the owners together need not have every write.
-    pub fn has_former_owner(&self, table: &TableView, token: Token) -> bool {
-        self.former_owners(table, token).next().is_some()
     }
 
     /// Returns whether this node has yet to hand over a token that it no longer owns, or did not own for a time.
@@ -420,6 +416,10 @@ impl View {
             for at in counted {
                 CandidateReplicas { layout: layout(at), data_centers: &[], local: "" }
                     .add_needs(level, &mut needs);
+            }
+            // Invariant L3: ALL must overlap ONE, so it also needs the former owners, which cannot respond.
+            if level == Consistency::All {
+                needs.iter_mut().for_each(|need| need.required += replicas.former_owners);
             }
             return needs;
         }

@@ -15,6 +15,9 @@ pub struct ReplicaSet {
     pub read: usize,
     /// Replicas that are believed to be up.
     pub alive: Mask,
+    /// Number of [former owners](crate::view::View::former_owners) that have yet to hand over. They are not among the
+    /// `hosts`, but may have the only copy of an acknowledged write, and may still serve reads at ONE.
+    pub former_owners: u32,
 }
 
 impl ReplicaSet {
@@ -29,8 +32,13 @@ impl ReplicaSet {
         read: usize,
         is_alive: impl Fn(HostId) -> bool,
     ) -> ReplicaSet {
-        let mut set =
-            ReplicaSet { hosts: SmallVec::new(), layouts: SmallVec::new(), read, alive: Mask::EMPTY };
+        let mut set = ReplicaSet {
+            hosts: SmallVec::new(),
+            layouts: SmallVec::new(),
+            read,
+            alive: Mask::EMPTY,
+            former_owners: 0,
+        };
         for owners in layouts {
             let mask = set.add_layout(owners);
             set.layouts.push(mask);
@@ -99,6 +107,11 @@ impl ReplicaSet {
     #[inline]
     pub fn all(&self) -> Mask {
         self.layouts.iter().fold(Mask::EMPTY, |all, owners| all | *owners)
+    }
+
+    /// Returns whether `replicas` are all the nodes whose data counts: every owner, with no former owner beside them.
+    pub fn are_all(&self, replicas: Mask) -> bool {
+        replicas == self.all() && self.former_owners == 0
     }
 }
 

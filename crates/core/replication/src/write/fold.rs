@@ -163,10 +163,9 @@ impl Coordinator {
     fn check_foldable(&self, table: &TableDef, range: TokenRange) -> Option<()> {
         let view = self.core.views.load();
         let replicas = view.replicas(view.table(table.id)?, range.first);
-        let is_up = replicas.alive == replicas.all()
+        let is_up = replicas.are_all(replicas.alive)
             && (table.conflicts == ConflictMode::Siblings || BatchPeers::of_all_members(&view).is_some());
-        let has_former_owner = view.has_former_owner(view.table(table.id)?, range.first);
-        (view.layouts.len() == 1 && !has_former_owner && is_up).then_some(())
+        (view.layouts.len() == 1 && is_up).then_some(())
     }
 
     /// Returns `None` unless all members confirm that no logged batch may still add an element in `scope`.

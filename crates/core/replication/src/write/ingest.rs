@@ -71,11 +71,14 @@ impl Coordinator {
 
         let mut shares = BTreeMap::<HostId, Vec<_>>::new();
         for (range, page) in pages {
-            let owners = view.replicas(table, range.first).hosts;
-            if owners.is_empty() {
+            let replicas = view.replicas(table, range.first);
+            if replicas.hosts.is_empty() {
                 return Err("the keyspace has no replicas".to_owned());
             }
-            for host in owners {
+            if level == Consistency::All && replicas.former_owners > 0 {
+                return Err("a former owner has yet to hand over its ranges".to_owned());
+            }
+            for host in replicas.hosts {
                 shares.entry(host).or_default().push((range, page.clone()));
             }
         }

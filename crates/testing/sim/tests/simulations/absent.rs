@@ -9,6 +9,7 @@ use dunlin_sim::fault::SimFault;
 use dunlin_sim::options::SimOptions;
 use dunlin_testkit::engine::EngineExt;
 use dunlin_types::{KeyAddress, KeyRef, TableId, TokenRange};
+use std::collections::BTreeSet;
 
 /// Number of keys that the tests write. Each node owns some of them.
 const KEYS: usize = 24;
@@ -281,8 +282,62 @@ async fn lose_range_with_the_only_copy(script: &Script) -> (u32, TableId) {
     let operator = (former + 1) % 5;
     set_factor(script, operator, 3).await;
     await_members(script, 5).await;
-    assert_eq!(script.read(operator, "ALL").await, None);
+    assert_eq!(script.read(operator, "QUORUM").await, None);
     (former, at.table)
+}
+
+/// Otherwise a read at ALL would miss a write at ONE that only the former owner has, and a read at ONE through a former
+/// owner that is cut off would miss a write at ALL.
+#[test]
+fn level_all_needs_an_absent_former_owner_until_it_is_removed() {
+    script::run(SimOptions { repair_interval_s: 0, ..script::options(5) }, "'dc1': 3", |script| async move {
+        let (former, table) = lose_range_with_the_only_copy(&script).await;
+        let operator = (former + 1) % 5;
+        let view = script.node(operator).view();
+        let table = view.table(table).unwrap();
+        let absent = *view.missed.handovers.keys().next().unwrap();
+        let statements = |key: &str| {
+            let range = format!("token(k) >= token('{key}') AND token(k) <= token('{key}')");
+            [
+                format!("SELECT v FROM ks.t WHERE k = '{key}' USING CONSISTENCY ALL"),
+                format!("SELECT v FROM ks.t WHERE {range} USING CONSISTENCY ALL"),
+                format!("UPDATE ks.t USING CONSISTENCY ALL SET v = 'x' WHERE k = '{key}'"),
+            ]
+        };
+
+        let (mut refused, mut served) = (0, 0);
+        for key in (0..4 * KEYS).map(|key| format!("k{key}")) {
+            let token = script.address_of(&key).token;
+            if view.owns(table, token, absent) {
+                continue;
+            }
+            for statement in statements(&key) {
+                if view.former_owners(table, token).next().is_some() {
+                    let error = script.try_execute(operator, &statement).await.unwrap_err();
+                    assert!(error.starts_with("ERROR\tUNAVAILABLE"), "{statement}: {error}");
+                    assert!(error.contains(&format!("start or remove {}", view.name_of(absent))), "{error}");
+                    refused += 1;
+                } else {
+                    script.execute(operator, &statement).await;
+                    served += 1;
+                }
+            }
+        }
+        assert!(refused > 0 && served > 0, "{refused} refused, {served} served");
+
+        // A scan takes one token for its whole group.
+        for group in table.keyspace.replica_groups() {
+            let ends = group.iter().flat_map(|range| [range.first, range.last]);
+            let counts: BTreeSet<_> = ends.map(|token| view.replicas(table, token).former_owners).collect();
+            assert_eq!(counts.len(), 1, "{group:?}");
+        }
+
+        script.node(operator).membership.topology().remove(absent, false, &[]).await.unwrap();
+        await_members(&script, 4).await;
+        for statement in statements("a") {
+            script.execute(operator, &statement).await;
+        }
+    });
 }
 
 #[test]
@@ -340,7 +395,7 @@ fn tombstone_is_kept_until_an_absent_former_owner_has_handed_over() {
 
         set_factor(&script, owner, 3).await;
         await_members(&script, 5).await;
-        script.execute(owner, "DELETE FROM ks.t USING CONSISTENCY ALL WHERE k = 'a'").await;
+        script.execute(owner, "DELETE FROM ks.t USING CONSISTENCY THREE WHERE k = 'a'").await;
         script.sleep(40).await;
         script.cluster.compact(owner, Some(table));
         script.sleep(5).await;
