@@ -42,8 +42,8 @@ pub struct MissedTransfers {
     /// Ranges that a member has gained without pulling them. It must resynchronise them before it serves them
     /// (invariant L13).
     pub gains: BTreeMap<HostId, MissedRanges>,
-    /// Ranges that a member has lost without handing them over. Until it has, it keeps their data, and their
-    /// tombstones are not purged (invariant L3).
+    /// Ranges that a member has lost without handing them over, or without learning of the switch. Until it has handed
+    /// them over, it keeps their data, their tombstones are not purged, and no request meets ALL (invariant L3).
     pub handovers: BTreeMap<HostId, MissedRanges>,
 }
 

@@ -90,6 +90,9 @@ pub(crate) fn explain(
             row("replica", view.name_of(owner.host), note);
         }
     }
+    for host in view.former_owners(found, token) {
+        row("former owner", view.name_of(host), "has yet to hand over; ALL needs that".to_owned());
+    }
 
     let replicas = view.replicas(found, token);
     let required: u32 = view

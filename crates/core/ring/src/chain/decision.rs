@@ -2,7 +2,7 @@
 
 use super::{EPOCH_MAX, LayoutChain};
 use crate::layout::Layout;
-use crate::missed::MissedTransfers;
+use crate::missed::{MissedRanges, MissedTransfers};
 use crate::progress::MemberProgress;
 use crate::staging::StagedChange;
 use crate::transition::{LayoutTransition, OwnerChange, missing_from_majority};
@@ -62,7 +62,9 @@ impl LayoutChain {
 
         let decision = match self.write_layouts() {
             // Members report the epoch of the switch, so no other decision may come between it and the finish.
-            [old, new] if self.is_switched() => self.may_finish(old, new, facts).then(|| next.finish())?,
+            [old, new] if self.is_switched() => {
+                self.end_switch(&mut next, LayoutTransition::new(old, new, &facts.keyspaces), facts)?
+            }
             _ if next.catch_up(facts) => Decision::CatchUp,
             [old, new] => {
                 self.end_streaming(&mut next, LayoutTransition::new(old, new, &facts.keyspaces), facts)?
@@ -151,14 +153,26 @@ impl LayoutChain {
         may_switch.then(|| next.switch(&transition, &facts.keyspaces, has_streamed))
     }
 
-    /// Invariant L2: a coordinator that still reads from the old layout must meet a new owner that knows better.
-    fn may_finish(&self, old: &Layout, new: &Layout, facts: &ClusterFacts) -> bool {
+    /// Makes `next` the finish of the change in progress, if that is due.
+    fn end_switch(
+        &self,
+        next: &mut LayoutChain,
+        transition: LayoutTransition<'_>,
+        facts: &ClusterFacts,
+    ) -> Option<Decision> {
+        // Invariant L2: a coordinator that still reads from the old layout must meet a new owner that knows better.
         let knows_switch = |host| facts.progress_of(host).epoch >= self.epoch();
         let is_dead = |host| self.staging.is_declared_dead(host);
-        !self.awaits_healthy_node(facts, knows_switch)
-            && LayoutTransition::new(old, new, &facts.keyspaces)
-                .missing_owners(is_dead, knows_switch)
-                .is_empty()
+        if self.awaits_healthy_node(facts, knows_switch)
+            || !transition.missing_owners(is_dead, knows_switch).is_empty()
+        {
+            return None;
+        }
+
+        // Invariant L3: a member that has streamed but missed the switch still serves reads at ONE from its former ranges.
+        let handovers = &mut Arc::make_mut(&mut next.decided.missed).handovers;
+        add_missed(handovers, self.epoch(), &transition, &facts.keyspaces, knows_switch, is_lost);
+        Some(next.finish())
     }
 
     /// Returns whether a node of the change is not done yet, although it is up and can be expected to get there. Going
@@ -195,26 +209,8 @@ impl LayoutChain {
         self.decided.is_switched = true;
         let epoch = self.epoch();
         let MissedTransfers { gains, handovers } = Arc::make_mut(&mut self.decided.missed);
-
-        for host in
-            transition.new.members.iter().map(|member| member.host).filter(|host| !has_streamed(*host))
-        {
-            for def in keyspaces {
-                let (mut gained, mut lost): (Vec<TokenRange>, Vec<TokenRange>) = Default::default();
-                for OwnerChange { range, before, after, .. } in transition.changes_of(def) {
-                    match (before.contains(&host), after.contains(&host)) {
-                        (false, true) => gained.push(range),
-                        (true, false) => lost.push(range),
-                        _ => {}
-                    }
-                }
-                for (entries, ranges) in [(&mut *gains, gained), (&mut *handovers, lost)] {
-                    if !ranges.is_empty() {
-                        entries.entry(host).or_default().add(epoch, def, ranges);
-                    }
-                }
-            }
-        }
+        add_missed(gains, epoch, transition, keyspaces, &has_streamed, is_gained);
+        add_missed(handovers, epoch, transition, keyspaces, &has_streamed, is_lost);
         Decision::Switch
     }
 
@@ -279,4 +275,32 @@ fn lacks_quorum(transition: &LayoutTransition<'_>, facts: &ClusterFacts) -> bool
     is_any_down
         && transition.new.removed.is_empty()
         && !transition.missing_from_quorums(&facts.live).is_empty()
+}
+
+/// Adds to `entries` the ranges that `is_missed` selects for each member of the new layout that is not done.
+fn add_missed<'a>(
+    entries: &mut BTreeMap<HostId, MissedRanges>,
+    epoch: u64,
+    transition: &LayoutTransition<'a>,
+    keyspaces: &'a [KeyspaceDef],
+    is_done: impl Fn(HostId) -> bool,
+    is_missed: fn(&OwnerChange<'_>, HostId) -> bool,
+) {
+    for host in transition.new.members.iter().map(|member| member.host).filter(|host| !is_done(*host)) {
+        for def in keyspaces {
+            let missed = transition.changes_of(def).filter(|change| is_missed(change, host));
+            let ranges: Vec<TokenRange> = missed.map(|change| change.range).collect();
+            if !ranges.is_empty() {
+                entries.entry(host).or_default().add(epoch, def, ranges);
+            }
+        }
+    }
+}
+
+fn is_gained(change: &OwnerChange<'_>, host: HostId) -> bool {
+    !change.before.contains(&host) && change.after.contains(&host)
+}
+
+fn is_lost(change: &OwnerChange<'_>, host: HostId) -> bool {
+    change.before.contains(&host) && !change.after.contains(&host)
 }

@@ -315,7 +315,10 @@ fn level_all_needs_an_absent_former_owner_until_it_is_removed() {
                 if view.former_owners(table, token).next().is_some() {
                     let error = script.try_execute(operator, &statement).await.unwrap_err();
                     assert!(error.starts_with("ERROR\tUNAVAILABLE"), "{statement}: {error}");
-                    assert!(error.contains(&format!("start or remove {}", view.name_of(absent))), "{error}");
+                    assert!(
+                        error.contains(&format!("needs {} to hand over", view.name_of(absent))),
+                        "{error}"
+                    );
                     refused += 1;
                 } else {
                     script.execute(operator, &statement).await;

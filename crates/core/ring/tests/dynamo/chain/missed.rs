@@ -82,6 +82,20 @@ fn no_catch_up_comes_between_a_switch_and_its_finish() {
 }
 
 #[test]
+fn member_that_has_streamed_but_misses_the_switch_is_a_former_owner() {
+    let (mut chain, keyspaces) = (staged(3, 4, StagedChange::Join(member(4))), [keyspace(3)]);
+    let before = owned(&chain);
+    for decision in [Begin, Switch] {
+        assert_eq!(decide(&mut chain, &hosts(1..=4), &keyspaces), Some(decision));
+    }
+    assert!(chain.missed().is_empty());
+
+    assert_eq!(settle(&mut chain, &hosts(2..=4), &keyspaces), [Finish]);
+    assert_eq!(listed(&chain, chain.missed().handovers.get(&host(1))), &before - &owned(&chain));
+    assert_eq!(settle(&mut chain, &hosts(1..=4), &keyspaces), [CatchUp]);
+}
+
+#[test]
 fn member_leaves_only_after_its_missed_handovers() {
     let (mut chain, keyspaces) = (after_join_and_leave(), [keyspace(3)]);
     chain.stage(host(1), host(1), StagedChange::Leave).unwrap();

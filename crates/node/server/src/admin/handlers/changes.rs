@@ -222,8 +222,8 @@ fn describe_missed(chain: &LayoutChain, view: &View) -> Vec<String> {
             "start it, or remove it (nodetool removenode)"
         };
         format!(
-            "{name} was absent from a topology change, and no tombstones are purged in its former ranges until it has \
-             handed them over: {remedy}"
+            "{name} was absent from a topology change, and in its former ranges ALL fails and no tombstones are purged \
+             until it has handed them over: {remedy}"
         )
     };
     chain.missed().handovers.keys().map(describe).collect()
