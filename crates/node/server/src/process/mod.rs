@@ -77,10 +77,7 @@ pub fn serve(
     log::start(&config.log)?;
     abort_on_panic();
     allow_huge_pages(config.node.huge_pages);
-    let tokio = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("cannot start the tokio runtime")?;
+    let tokio = workers::build_runtime().context("cannot start the tokio runtime")?;
     let mut done = Ok(());
     run_worker(
         &tokio,

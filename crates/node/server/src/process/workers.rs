@@ -11,11 +11,15 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
+use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 /// Stack size of a worker thread, the same as that of a process's main thread, which runs worker 0.
 const STACK_BYTES: usize = 8 << 20;
+/// Time after which an idle thread for blocking work exits. tokio wakes these threads in turn, so with its default of
+/// 10 s, a node's periodic work would keep all that a burst has started, each with about 1.5 MiB in the allocator.
+const BLOCKING_THREAD_IDLE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The runtimes and transports of all workers, by worker number. Dropping it ends their threads.
 pub(super) struct WorkerThreads {
@@ -100,6 +104,14 @@ fn observers(runtime: &TokioRuntime) -> TransportObservers {
     TransportObservers { packets: runtime.watch("quic"), calls: runtime.watch("internode") }
 }
 
+/// Builds the tokio runtime of one worker.
+pub(super) fn build_runtime() -> std::io::Result<tokio::runtime::Runtime> {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .thread_keep_alive(BLOCKING_THREAD_IDLE_TIMEOUT)
+        .build()
+}
+
 /// Thread that runs a tokio runtime until this is dropped, which drops the runtime's tasks and waits for that.
 struct WorkerThread(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
 
@@ -108,16 +120,13 @@ impl WorkerThread {
         let (stop, stopped) = oneshot::channel::<()>();
         let (report, started) = mpsc::sync_channel(1);
         // The runtime is built and dropped on its own thread: tokio forbids dropping it within another.
-        let run = move || {
-            let mut builder = tokio::runtime::Builder::new_current_thread();
-            match builder.enable_all().build() {
-                Ok(tokio) => {
-                    let _ = report.send(Ok(tokio.handle().clone()));
-                    run_worker(&tokio, pin!(async { stopped.await.unwrap_or_default() }));
-                    tokio.shutdown_background();
-                }
-                Err(error) => drop(report.send(Err(error))),
+        let run = move || match build_runtime() {
+            Ok(tokio) => {
+                let _ = report.send(Ok(tokio.handle().clone()));
+                run_worker(&tokio, pin!(async { stopped.await.unwrap_or_default() }));
+                tokio.shutdown_background();
             }
+            Err(error) => drop(report.send(Err(error))),
         };
         let builder = std::thread::Builder::new().name(format!("worker-{number}")).stack_size(STACK_BYTES);
         let thread = WorkerThread(Some((stop, builder.spawn(run)?)));
@@ -132,5 +141,36 @@ impl Drop for WorkerThread {
             // Joining fails only after a panic, which has aborted the process.
             let _ = thread.join();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::build_runtime;
+    use std::sync::{Arc, Barrier};
+    use std::thread;
+    use std::time::Duration;
+
+    #[test]
+    fn periodic_blocking_work_does_not_keep_the_threads_of_a_burst() {
+        const BURST: usize = 16;
+        let tokio = build_runtime().unwrap();
+        let barrier = Arc::new(Barrier::new(BURST));
+        let meet = move || {
+            barrier.wait();
+            thread::current().id()
+        };
+        let burst: Vec<_> = (0..BURST).map(|_| tokio.spawn_blocking(meet.clone())).collect();
+        let started: Vec<_> = burst.into_iter().map(|job| tokio.block_on(job).unwrap()).collect();
+
+        let periodic = || {
+            tokio.block_on(async {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                tokio::task::spawn_blocking(|| thread::current().id()).await.unwrap()
+            })
+        };
+        let used: Vec<_> = (0..BURST).map(|_| periodic()).collect();
+        let kept = started.iter().filter(|thread| used.contains(thread)).count();
+        assert!(kept <= BURST / 2, "{kept} of {BURST} threads were kept");
     }
 }
