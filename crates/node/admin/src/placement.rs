@@ -100,6 +100,8 @@ pub struct ExplainResponse {
     /// Replicas of the key in preference order; nodes that become replicas only through a topology change in
     /// progress come last.
     pub replicas: Vec<KeyReplica>,
+    /// Names of the former owners that were absent from a topology change, and have yet to hand over the key's range.
+    pub former_owners: Vec<String>,
 }
 
 /// State of one replica of the key given to `nodetool explain`.

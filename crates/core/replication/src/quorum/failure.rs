@@ -252,8 +252,8 @@ impl ReplicaReport {
         if !self.former_owners.is_empty() {
             let names = self.former_owners.join(", ");
             format!(
-                "; it also needs {names} to hand over the ranges lost while absent from a topology change: see \
-                 `nodetool status`, or use QUORUM"
+                "; that includes former owners that were absent from a topology change, until they have handed \
+                 over ({names}): see `nodetool status`, or use QUORUM"
             )
         } else if self.is_topology_changing {
             "; during a topology change, both the old and the new owners must meet the level".to_owned()

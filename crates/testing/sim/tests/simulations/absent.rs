@@ -316,7 +316,7 @@ fn level_all_needs_an_absent_former_owner_until_it_is_removed() {
                     let error = script.try_execute(operator, &statement).await.unwrap_err();
                     assert!(error.starts_with("ERROR\tUNAVAILABLE"), "{statement}: {error}");
                     assert!(
-                        error.contains(&format!("needs {} to hand over", view.name_of(absent))),
+                        error.contains(&format!("have handed over ({})", view.name_of(absent))),
                         "{error}"
                     );
                     refused += 1;

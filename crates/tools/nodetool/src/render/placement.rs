@@ -18,8 +18,12 @@ pub fn explain(key: &ExplainResponse) -> String {
     let table = grid(COLUMNS, key.replicas.iter().map(|replica| row(replica, key.is_slice)));
     let truncated =
         if key.is_truncated { ", first rows only; add clustering values to see others" } else { "" };
+    let former_owner = |name: &String| {
+        format!("{} is a former owner: ALL fails until it has handed over\n", printable(name))
+    };
+    let former_owners: String = key.former_owners.iter().map(former_owner).collect();
     format!(
-        "{} {}{truncated}\ntoken {} in vnode {} of {} (tokens {} to {}), layout {}\n\n{table}\n\
+        "{} {}{truncated}\ntoken {} in vnode {} of {} (tokens {} to {}), layout {}\n\n{table}\n{former_owners}\
          hints: pending on {node}, for any key; repaired: when the range last matched between the replica and {node}\n\
          {clocks}",
         key.table,
@@ -269,6 +273,7 @@ mod tests {
             table: "shop.baskets".to_owned(),
             key: "'alice'".to_owned(),
             replicas: vec![whole, behind, down],
+            former_owners: vec!["n4".to_owned()],
             ..ExplainResponse::default()
         };
         let text = explain(&key);
@@ -277,6 +282,7 @@ mod tests {
             "n1       dc1/r1  yes  next on the ring  2 siblings, 1 tombstone  2.0 KiB  -        0      1 min 1 s ago\n",
             "nothing, is behind",
             "? (down)",
+            "\nn4 is a former owner: ALL fails until it has handed over\n",
         ] {
             assert!(text.contains(part), "{part:?} in {text}");
         }

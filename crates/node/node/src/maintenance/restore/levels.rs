@@ -70,7 +70,7 @@ pub(super) fn current_table<'v>(
 /// Returns the error for owners that `level` needs. Each of the `reasons` is a sentence about one of them.
 pub(super) fn absent_owners(what: &str, level: Consistency, reasons: &[String]) -> RestoreWriteError {
     RestoreWriteError::Unacknowledged(format!(
-        "cannot {what} at {level}: {}. Start or reconnect them, or replace those that are lost",
+        "cannot {what} at {level}: {}. Start or reconnect each such node, or replace it if it is lost",
         reasons.join("; ")
     ))
 }

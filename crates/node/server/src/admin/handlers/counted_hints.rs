@@ -11,9 +11,8 @@ use dunlin_types::{HostId, Micros};
 /// Returns the warnings of `nodetool status`.
 pub(super) fn warnings(node: &Node) -> Vec<String> {
     let view = node.view();
-    let reports = node.coordinator().core().handoff.all();
     let mut lines = Vec::new();
-    for (host, report) in reports {
+    for (host, report) in reports_of_members(node, &view) {
         if report.counted > 0
             && view.is_alive(host)
             && view.newest_layout().is_some_and(|newest| !newest.contains(host))
@@ -52,7 +51,12 @@ fn awaited_members(node: &Node, view: &View, table: &TableView) -> Vec<(HostId, 
         // The report of a healthy member lags a little too.
         (report.counted > 0 || !view.is_alive(*host)) && report.handed_off.before(bounds.date_error) < due
     };
-    node.coordinator().core().handoff.all().into_iter().filter(is_awaited).collect()
+    reports_of_members(node, view).filter(is_awaited).collect()
+}
+
+/// Returns the last report of each member. That of a node which has left is discarded a few seconds after the view.
+fn reports_of_members(node: &Node, view: &View) -> impl Iterator<Item = (HostId, HandoffReport)> {
+    node.coordinator().core().handoff.all().into_iter().filter(|(host, _)| view.peers.contains_key(host))
 }
 
 fn describe(view: &View, host: HostId, report: HandoffReport) -> String {

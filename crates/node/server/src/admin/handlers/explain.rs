@@ -94,6 +94,7 @@ pub(super) async fn explain(node: &Node, params: &KeyParams) -> Result<ExplainRe
         layout_version: layout.version,
         node: view.name_of(view.me),
         replicas,
+        former_owners: view.former_owners(table, token).map(|host| view.name_of(host)).collect(),
     })
 }
 
