@@ -88,7 +88,8 @@ mod tests {
         check::<EndpointsResponse>("endpoints token vnode");
         check::<ReplicaEndpoint>("address host_id name rack up");
         check::<ExplainResponse>(
-            "first_token is_slice is_truncated key last_token layout_version node replicas table token vnode vnodes",
+            "first_token former_owners is_slice is_truncated key last_token layout_version node replicas table token \
+             vnode vnodes",
         );
         check::<KeyReplica>(
             "address bytes clocks data_center down_to error expired hints host_id is_behind name rack repaired_s_ago serves_reads tombstones up \
