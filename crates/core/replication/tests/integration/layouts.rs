@@ -85,6 +85,23 @@ fn local_read_asks_a_joining_node_of_its_data_center_for_its_context_without_del
     });
 }
 
+#[test]
+fn error_names_a_former_owner_only_if_the_level_needs_it() {
+    let (cluster, _, key) = joining();
+    cluster.await_handover(0, 3);
+    cluster.sim.run(async {
+        let error = cluster.put(0, cluster.write(&key, "v", Consistency::All)).await.unwrap_err();
+        assert_eq!((error.code, error.required), (ErrorCode::Unavailable, 4));
+        assert!(error.message.contains("former owners"), "{error}");
+
+        cluster.link(1, LinkState::RequestLost);
+        cluster.link(2, LinkState::RequestLost);
+        let error = cluster.put(0, cluster.write(&key, "v", Consistency::Quorum)).await.unwrap_err();
+        assert_eq!((error.code, error.required), (ErrorCode::WriteTimeout, 2));
+        assert!(!error.message.contains("former owners"), "{error}");
+    });
+}
+
 /// While three nodes join three others, a key has one continuing owner and two new ones. If the continuing
 /// owner fails, a quorum needs two more responses, one for each layout.
 #[test]
