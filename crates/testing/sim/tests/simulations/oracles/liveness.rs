@@ -132,6 +132,24 @@ fn cut_excuses_only_a_write_that_was_already_forwarded_over_that_link() {
 }
 
 #[test]
+fn lone_node_may_be_slow_only_just_after_its_partition() {
+    let faults =
+        [SimFault::Kill { machine: 0, lasts: SECOND }, SimFault::Split { group: 1, lasts: 60 * SECOND }]
+            .map(|fault| PlannedFault { at: 0, fault });
+    let check = |start_s, faults| {
+        let outcome = WriteOutcome::Acknowledged(0);
+        TimedRequest { coordinator: 0, required: 1, owners_required: 1, outcome, ..timed_out(start_s) }
+            .check(faults)
+            .map_err(|violation| violation.rule)
+    };
+    let slow = Err(Rule::SLOW_WITH_HEALTHY_NODES);
+    assert_eq!(check(61, &faults[..]), Ok(true));
+    assert_eq!(check(50, &faults[..]), slow);
+    assert_eq!(check(62, &faults[..]), slow);
+    assert_eq!(check(61, &faults[1..]), slow);
+}
+
+#[test]
 fn node_that_restarts_in_a_partition_may_wait_before_it_serves() {
     let faults =
         [SimFault::Kill { machine: 3, lasts: SECOND }, SimFault::Split { group: 1 << 3, lasts: 60 * SECOND }]
