@@ -11,7 +11,7 @@ fn assert_converges(seed: u64, nodes: u32) {
     let all = nodes as usize;
     let running: Vec<usize> = report.steps.iter().map(|step| step.nodes).collect();
     let early = all - all / 10;
-    assert_eq!(running[..4], [early - 5, early, early, all - 2]);
+    assert_eq!(running[..4], [early - 5, early, all - 2, all]);
     assert_eq!(running[4..], [all, all - all.div_ceil(10), all, all, all, all]);
     // However large the cluster, a node sends less than 8 MB a second, even while all others join.
     for step in &report.steps {
