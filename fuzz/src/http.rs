@@ -160,6 +160,7 @@ impl SingleNode {
             certificates: Arc::default(),
             names: Arc::new(NoNames),
             entry: JoinMode::Bootstrap,
+            earlier_revision: None,
         };
 
         let node = world.block_on(async {

@@ -69,6 +69,7 @@ pub(crate) fn run(args: &NightlyArgs) -> Result<()> {
         ("simulation-watch", &|| simulate(args, "sweep --tables watch", args.seeds / 5)),
         ("simulation-availability", &|| simulate(args, "sweep --tables availability", args.seeds)),
         ("simulation-topology", &|| simulate(args, "sweep --tables topology", args.seeds / 5)),
+        ("simulation-places", &|| simulate(args, "sweep --tables places", args.seeds / 5)),
         ("simulation-indexes", &|| simulate(args, "sweep --tables indexes", args.seeds / 5)),
     ])
 }

@@ -98,6 +98,9 @@ struct NodeFile {
     /// Cluster id; absent until the node has joined a cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     cluster_id: Option<String>,
+    /// Protocol revision that all members are known to have reached; absent while that is the first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    revision_in_use: Option<u32>,
     generation: u64,
     /// Whether the node shut down cleanly. `false` while it runs, and so after a crash.
     clean: bool,
@@ -228,6 +231,18 @@ impl Identity {
         write(&*self.fs, &self.dir, &changed)?;
         *file = changed;
         Ok(())
+    }
+
+    /// Returns the protocol revision that all members were last known to have reached.
+    pub(crate) fn revision_in_use(&self) -> u32 {
+        self.file.lock().revision_in_use.unwrap_or(1)
+    }
+
+    /// Durably records [`Identity::revision_in_use`].
+    pub(crate) fn set_revision_in_use(&self, revision: u32) -> Result<(), IdentityError> {
+        let mut file = self.file.lock();
+        file.revision_in_use = Some(revision);
+        write(&*self.fs, &self.dir, &file)
     }
 
     /// Durably ensures that the next start uses a generation above `known`, a generation that peers have

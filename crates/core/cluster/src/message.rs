@@ -168,22 +168,3 @@ pub(crate) fn gossiped_value(delta: &Delta, from: HostId, name: &str) -> Option<
 pub fn announced_revision(value: Option<&str>) -> u32 {
     value.and_then(|value| value.parse().ok()).unwrap_or(1)
 }
-
-/// Returns the lowest protocol revision announced by any member, up or down. Messages of a later revision must not
-/// be sent (docs/operating/upgrade.md).
-pub(crate) fn common_revision(members: impl Iterator<Item = Option<String>>) -> u32 {
-    members.map(|value| announced_revision(value.as_deref())).min().unwrap_or(1)
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn old_or_unknown_member_lowers_the_common_revision() {
-        let common = |values: &[Option<&str>]| {
-            super::common_revision(values.iter().map(|value| value.map(str::to_owned)))
-        };
-        assert_eq!(common(&[Some("3"), Some("3")]), 3);
-        assert_eq!(common(&[Some("10"), Some("2"), Some("10")]), 2);
-        assert_eq!(common(&[Some("3"), None]), 1);
-    }
-}

@@ -39,6 +39,8 @@ pub const SCHEMA_DIGEST: &str = "schema_digest";
 pub const VERSION: &str = "version";
 /// Gossip key for the newest internode protocol revision that the node supports, as decimal text.
 pub const REVISION: &str = "revision";
+/// Gossip key for the newest internode protocol revision that the node knows all members to have reached, as decimal text.
+pub const REVISION_IN_USE: &str = "revision_in_use";
 /// Gossip key for the number of hints that the node stores for other nodes, as decimal text.
 pub const HINTS: &str = "hints";
 /// Gossip key for the node's report on its counted hints: the time before which it has none, the number of resets of the

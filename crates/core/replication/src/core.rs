@@ -25,12 +25,7 @@ use dunlin_transport::{Lane, Transport, TransportError};
 use dunlin_types::cluster_time::ClusterTime;
 use dunlin_types::record::raw::RecordView;
 use dunlin_types::runtime::SharedRuntime;
-use dunlin_types::{
-    Actor, ClusterError, ErrorCode, HlcClock, HostId, Key, Micros, MonoTime, ReplicaOutcome, TableDef,
-    TableId,
-};
-use parking_lot::RwLock;
-use std::collections::BTreeMap;
+use dunlin_types::{Actor, ClusterError, ErrorCode, HlcClock, HostId, Micros, MonoTime, ReplicaOutcome};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -136,7 +131,6 @@ pub struct ReplicationCore {
     /// Keys with many or large siblings.
     pub large_siblings: Arc<LargeSiblingSets>,
     pub(crate) takeovers: Arc<Takeovers>,
-    pub(crate) folded_rows: Arc<FoldedRows>,
     pub(crate) detached_dots: Arc<DetachedDots>,
     pub(crate) hint_expiry: Arc<HintExpiry>,
     /// The members' reports on their counted hints.
@@ -177,7 +171,6 @@ impl ReplicationCore {
             response_memory: RecordMemory::new(record_memory_bytes),
             large_siblings: Arc::default(),
             takeovers: Arc::default(),
-            folded_rows: Arc::default(),
             detached_dots: Arc::default(),
             hint_expiry: Arc::default(),
             handoff: Arc::default(),
@@ -318,11 +311,6 @@ impl ReplicationCore {
         decode_response(response)
     }
 
-    /// Forgets what was derived from the purge horizons, which a reset has lowered.
-    pub fn forget_horizons(&self) {
-        self.folded_rows.0.write().clear();
-    }
-
     /// Returns the time before which the timestamp of a write that was made at `made` counts as backdated.
     pub(crate) fn backdated_before(&self, made: Micros) -> Micros {
         made.before(self.time.bounds.backdating)
@@ -375,42 +363,5 @@ pub fn decode_response(response: Result<Bytes, TransportError>) -> Result<Replic
         Err(TransportError::TooLarge { .. }) => Err(CallError::NotSent(ReplicaOutcome::Failed)),
         // Any other error may have occurred after sending, so assume that the request arrived.
         Err(_) => Err(CallError::Unknown(ReplicaOutcome::Unreachable)),
-    }
-}
-
-/// Maximum number of folded rows that are remembered.
-const FOLDED_ROWS_MAX: usize = 1024;
-
-/// The rows of `siblings` tables that were folded recently: for each, a time before which every replica is known
-/// to have all deletions of elements.
-///
-/// A write that is concurrent with a fold inherits the dead elements, and passes them on to later versions. In a row
-/// that is written constantly, the writes themselves must therefore leave them out.
-#[derive(Default)]
-pub(crate) struct FoldedRows(RwLock<BTreeMap<(TableId, Key), Micros>>);
-
-impl FoldedRows {
-    pub(crate) fn get(&self, table: &TableDef, key: &Key) -> Option<Micros> {
-        table.has_multi_cell_columns().then(|| self.0.read().get(&(table.id, key.clone())).copied())?
-    }
-
-    pub(crate) fn insert(&self, table: TableId, key: &Key, before: Micros) {
-        let mut rows = self.0.write();
-        if rows.len() >= FOLDED_ROWS_MAX {
-            rows.clear();
-        }
-        rows.insert((table, key.detached()), before);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn remembered_key_does_not_keep_its_page_in_memory() {
-        let (rows, page) = (FoldedRows::default(), Bytes::from(vec![1; 100]));
-        rows.insert(TableId(1), &Key::new(page.slice(..4)).unwrap(), Micros(1));
-        assert!(page.is_unique());
     }
 }

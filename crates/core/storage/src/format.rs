@@ -5,7 +5,7 @@ use std::fmt::Display;
 
 /// Format of the files that this build writes. Incremented whenever any file format or the meaning of stored keys
 /// changes (`docs/operating/upgrade.md`). Stored as `format_version` in `node.toml` and in the metadata of snapshots.
-pub const FORMAT: u32 = 6;
+pub const FORMAT: u32 = 7;
 /// Format of the first release. Lower numbers are those of development builds, and are rejected.
 pub const FIRST_FORMAT: u32 = 6;
 
@@ -20,7 +20,7 @@ pub struct UnsupportedFormat(String);
 ///
 /// # Errors
 ///
-/// Fails unless the format is [`FORMAT`].
+/// Fails unless the format is one from [`FIRST_FORMAT`] to [`FORMAT`].
 pub fn check(
     subject: impl Display,
     format: Option<i64>,
@@ -28,9 +28,9 @@ pub fn check(
 ) -> Result<(), UnsupportedFormat> {
     let writer = written_by.map_or("the release".to_owned(), |version| format!("dunlin {version}"));
     Err(UnsupportedFormat(match format {
-        Some(found) if found == i64::from(FORMAT) => return Ok(()),
+        Some(found) if (i64::from(FIRST_FORMAT)..=i64::from(FORMAT)).contains(&found) => return Ok(()),
         Some(found) if found >= i64::from(FIRST_FORMAT) => format!(
-            "{subject} has format {found}, but this build reads format {FORMAT}; nothing was changed. Use {writer}, \
+            "{subject} has format {found}, but this build reads none above {FORMAT}; nothing was changed. Use {writer}, \
              which wrote it, or restore a backup from before the upgrade"
         ),
         _ => format!(

@@ -288,19 +288,10 @@ impl<'a> ByteReader<'a> {
         self.take(self.unread.split_at_checked(length), what)
     }
 
-    /// Runs `read` and returns the range of input bytes that it consumed.
-    ///
-    /// # Errors
-    ///
-    /// Returns the error from `read`.
+    /// Reads all remaining bytes.
     #[inline]
-    pub fn range_consumed_by<T>(
-        &mut self,
-        read: impl FnOnce(&mut Self) -> Result<T, DecodeError>,
-    ) -> Result<std::ops::Range<usize>, DecodeError> {
-        let start = self.offset();
-        read(self)?;
-        Ok(start..self.offset())
+    pub(crate) fn rest(&mut self) -> &'a [u8] {
+        std::mem::take(&mut self.unread)
     }
 
     /// Checks that the whole input has been consumed.

@@ -154,7 +154,8 @@ impl Context {
         self.covers_interval(dot.into())
     }
 
-    fn covers_interval(&self, DotInterval { actor, first, last }: DotInterval) -> bool {
+    /// Returns whether the context covers all these writes.
+    pub fn covers_interval(&self, DotInterval { actor, first, last }: DotInterval) -> bool {
         if last <= self.counter(actor) {
             return true;
         }
@@ -226,6 +227,25 @@ impl Context {
             let by_actor = self.intervals.chunk_by(|a, b| a.actor == b.actor);
             self.intervals =
                 by_actor.flat_map(|all| &all[all.len().saturating_sub(count)..]).copied().collect();
+        }
+    }
+
+    /// Stops covering `dot` and the earlier writes of its actor, or all that the [closed](Context::close) entry of its host
+    /// covers.
+    pub(crate) fn uncover_through(&mut self, Dot { actor, counter }: Dot) {
+        let covered = self.counter(actor);
+        if covered == CLOSED {
+            return self.vector.retain(|(other, last)| other.host != actor.host || *last != CLOSED);
+        }
+        self.vector.retain(|(other, _)| *other != actor);
+        self.intervals.retain_mut(|own| {
+            if own.actor == actor {
+                own.first = own.first.max(counter + 1);
+            }
+            own.first <= own.last
+        });
+        if covered > counter {
+            self.add_interval(DotInterval { actor, first: counter + 1, last: covered });
         }
     }
 

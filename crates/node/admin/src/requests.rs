@@ -203,8 +203,6 @@ pub struct LoadParams {
     pub table: String,
     /// Id of the table that the records came from, in hexadecimal. Absent if they come from no table.
     pub of: Option<String>,
-    /// Ids of the multi-cell columns that a bulk load overwrites, separated by commas. Absent if there are none.
-    pub collections: Option<String>,
     /// Whether the table was empty when this attempt of a bulk load began, so that it has no earlier loads to supersede.
     #[serde(default)]
     pub was_empty: bool,

@@ -179,6 +179,7 @@ pub fn membership(config: &Config, entry: JoinMode, is_new: bool) -> MembershipS
         gossip_interval: Duration::from_millis(config.gossip.interval_ms),
         phi_threshold: config.gossip.phi_threshold,
         version: VERSION,
+        revision: dunlin_replication::message::REVISION,
     }
 }
 

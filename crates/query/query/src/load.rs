@@ -134,7 +134,7 @@ mod tests {
         let load = |stored: &SiblingSet, time: u64, insert: &str| {
             let encoder = RowEncoder::new(schema.keyspace("dunlin").unwrap(), &table, insert, Micros(time))?;
             let (key, record) = encoder.encode(&[], 1)?;
-            let Record::Siblings(mut set) = supersede_loads(&table, &[], &key, &record, stored)? else {
+            let Record::Siblings(mut set) = supersede_loads(&table, &key, &record, stored)? else {
                 panic!("the table keeps siblings")
             };
             set.merge(stored);

@@ -5,8 +5,8 @@
 //! only what a read shows, which neither repair nor compaction changes.
 
 use dunlin_types::codec::DecodeError;
-use dunlin_types::record::SiblingSet;
-use dunlin_types::record::row::{Row, RowCell, sibling_rows};
+use dunlin_types::record::row::{Row, RowCell};
+use dunlin_types::record::{RemainingCells, SiblingSet};
 use dunlin_types::{Dot, Micros, Record, TableDef};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -46,7 +46,7 @@ impl RowState {
     /// Returns the state of the row in `record`. Fails if it is malformed.
     pub fn of_record(table: &TableDef, record: &Record, now: Micros) -> Result<RowState, DecodeError> {
         if let Record::Siblings(set) = record {
-            return Ok(RowState::of_siblings(table, set, &sibling_rows(set, now), now));
+            return Ok(RowState::of_siblings(table, set, &set.cells(now)?, now));
         }
 
         let row = record.combined_row(now)?;
@@ -61,13 +61,13 @@ impl RowState {
         Ok(state)
     }
 
-    /// Returns the state of `set`, given its [`sibling_rows`].
-    pub fn of_siblings(table: &TableDef, set: &SiblingSet, rows: &[Row], now: Micros) -> RowState {
+    /// Returns the state of `set`, given its [cells](SiblingSet::cells).
+    pub fn of_siblings(table: &TableDef, set: &SiblingSet, cells: &RemainingCells, now: Micros) -> RowState {
         let mut digest = RowDigest::default();
         let mut deleted = None;
         let mut oldest = None::<Micros>;
 
-        for ((dot, value), row) in set.values().iter().zip(rows) {
+        for ((dot, value), (_, row)) in set.values().iter().zip(&cells.whole) {
             // An expired sibling keeps a payload even when it is trimmed.
             if value.data.is_none() {
                 deleted = deleted.max(Some(value.written));
@@ -80,6 +80,12 @@ impl RowState {
                 }
                 oldest = Some(oldest.map_or(written, |oldest| oldest.min(written)));
             }
+        }
+
+        // A write is later than the cells that it replaces, so their times tell them apart.
+        for (_, cell) in cells.mapped.iter().filter(|(_, cell)| is_live(table, cell, now)) {
+            digest.add_cell(cell);
+            oldest = Some(oldest.map_or(cell.value.written, |oldest| oldest.min(cell.value.written)));
         }
 
         let Some((deleted, oldest)) = deleted.zip(oldest) else {
@@ -96,9 +102,11 @@ impl RowState {
     }
 }
 
-/// Returns the live cells, without those of dropped columns, which compaction may remove at any time.
 fn live_cells<'a>(table: &TableDef, row: &'a Row, now: Micros) -> impl Iterator<Item = &'a RowCell> {
-    row.cells()
-        .iter()
-        .filter(move |cell| cell.value.visible(now).is_some() && !table.columns.is_dropped(cell.column))
+    row.cells().iter().filter(move |cell| is_live(table, cell, now))
+}
+
+/// Returns whether a cell is live, and not of a dropped column, which compaction may remove at any time.
+fn is_live(table: &TableDef, cell: &RowCell, now: Micros) -> bool {
+    cell.value.visible(now).is_some() && !table.columns.is_dropped(cell.column)
 }

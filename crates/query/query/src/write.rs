@@ -126,7 +126,7 @@ fn open_contexts(services: &ClientServices, write: &mut WriteOperation) -> Resul
         let change = &mut changes[*index];
         let key = row_key(&write.table, partition, change);
         change.context = key.map(|key| services.open_context(&write.table, &key, token)).transpose()?;
-        // A client that has seen nothing has nothing to delete. Its tombstone would hide cells that siblings inherited.
+        // A client that has seen nothing has nothing to delete.
         if let ChangeKind::DeleteRow { row } = &change.kind
             && change.context.as_ref().is_some_and(Context::is_empty)
         {

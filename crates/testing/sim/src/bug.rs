@@ -239,6 +239,18 @@ bugs! {
     FoldedWithoutProof => 17,
     /// A replica acknowledges an element at or below the floor of its collection.
     FloorIgnored => 17,
+    /// A partial write is sent without the other cells of the writes that it covers.
+    PartialSentAlone => 17,
+    /// A partial write adds its client's context to the record, like the write of a whole row.
+    PartialJoinsContext => 17,
+    /// A partial write takes over the cells that it has read, under its own dot.
+    CellsInherited => 17,
+    /// A write also removes the cells of its places that it has not seen, if they are older.
+    RemovalByTime => 17,
+    /// A renewal stores copies of the cells under its own dot.
+    RenewalTakesDot => 17,
+    /// The context that a write returns covers the cells of a conflict that its client has not seen.
+    WholeContextReturned => 17,
     /// An acceptor votes for a proposal below its promise.
     PromiseBroken => 19,
     /// A new proposer omits the pending changes that it finds.

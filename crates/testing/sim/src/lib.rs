@@ -22,6 +22,7 @@ mod native;
 pub mod options;
 pub mod oracle;
 mod paxos_options;
+mod place_options;
 pub mod planted;
 pub mod random;
 pub mod real;

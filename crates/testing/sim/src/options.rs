@@ -5,7 +5,7 @@ use crate::bug::Bug;
 use crate::fault_kinds::{DATA_LOSS_KINDS, KINDS, WORKER_PORTS};
 use crate::random::RandomPurpose;
 use crate::table_options::{
-    SimAbsence, SimCollections, SimConditions, SimFocus, SimIndexes, SimTableOptions,
+    SimAbsence, SimCollections, SimConditions, SimFocus, SimIndexes, SimPlaces, SimTableOptions,
 };
 use dunlin_check::oracle::{ReplicationFactors, TableMode};
 use dunlin_ring::Partitioner;
@@ -60,6 +60,8 @@ pub struct SimOptions {
     pub collections: Option<SimCollections>,
     /// The tables of registers and counters, if the run has any.
     pub conditions: Option<SimConditions>,
+    /// The table of places, if the run has it.
+    pub places: Option<SimPlaces>,
     /// Number of clients that follow the run's tables with `WATCH`.
     pub watchers: usize,
     /// The secondary indexes, if the run has any.
@@ -216,6 +218,7 @@ impl SimOptions {
             table,
             collections: None,
             conditions: None,
+            places: None,
             watchers: 0,
             indexes: None,
             focus: None,
@@ -425,7 +428,7 @@ impl SimOptions {
         let cold = if self.cold_data { ", cold data" } else { "" };
         let kinds: Vec<&str> = self.fault_kinds.iter().map(|kind| KINDS[*kind]).collect();
         format!(
-            "{} nodes + {} joining, {:?} workers, seeds {:?}, RF {:?}, {:?}{}, {} vnodes by {}, {} clients ({:?}) on {} keys, {} s{profile}{sloppy}{cold}{colliding}, {} faults of [{}], {:?}, collections {:?}, conditions {:?}, {} watchers, indexes {:?}, focus {:?}, absence {:?}, grace period {} s",
+            "{} nodes + {} joining, {:?} workers, seeds {:?}, RF {:?}, {:?}{}, {} vnodes by {}, {} clients ({:?}) on {} keys, {} s{profile}{sloppy}{cold}{colliding}, {} faults of [{}], {:?}, collections {:?}, conditions {:?}, places {:?}, {} watchers, indexes {:?}, focus {:?}, absence {:?}, grace period {} s",
             self.nodes,
             self.joiners,
             self.workers,
@@ -444,6 +447,7 @@ impl SimOptions {
             self.table,
             self.collections,
             self.conditions,
+            self.places,
             self.watchers,
             self.indexes,
             self.focus,

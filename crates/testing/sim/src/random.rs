@@ -68,6 +68,10 @@ pub enum RandomPurpose {
     Doubling,
     /// Options of a short run with an absent member.
     TopologyFocus,
+    /// The variant of a run with the table of places.
+    Places,
+    /// The times of a rolling upgrade.
+    Upgrade,
 }
 
 impl From<RandomPurpose> for u64 {
@@ -106,6 +110,8 @@ impl From<RandomPurpose> for u64 {
             RandomPurpose::LoneNode => (57, 0),
             RandomPurpose::Doubling => (58, 0),
             RandomPurpose::TopologyFocus => (59, 0),
+            RandomPurpose::Places => (60, 0),
+            RandomPurpose::Upgrade => (61, 0),
         };
         kind << 32 | u64::from(number)
     }

@@ -78,6 +78,18 @@ impl SimCollections {
     }
 }
 
+/// The table of places, whose clients check the rule of `siblings` tables for every cell.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SimPlaces {
+    /// Whether the nodes begin with protocol revision 1 and rows of data format 6, and are upgraded during the run.
+    pub upgrades: bool,
+}
+
+impl SimPlaces {
+    /// Number of clients of the table.
+    pub const CLIENTS: u32 = 3;
+}
+
 /// Table of the registers and leases.
 pub const REGISTERS_TABLE: &str = "registers";
 /// Table of the counters.
@@ -204,6 +216,8 @@ pub enum TablePreset {
     Availability,
     /// Several topology changes while a member is absent, and its return, in a short run.
     Topology,
+    /// Whole and partial writes of rows with siblings, in a short run. Some have an upgrade, or topology changes.
+    Places,
 }
 
 impl TablePreset {
@@ -221,7 +235,7 @@ impl TablePreset {
     /// Returns the options for a seed.
     pub fn options(self, seed: u64) -> SimTableOptions {
         match self {
-            TablePreset::Basic | TablePreset::Paxos => SimTableOptions::default(),
+            TablePreset::Basic | TablePreset::Paxos | TablePreset::Places => SimTableOptions::default(),
             TablePreset::Scalar
             | TablePreset::Collections
             | TablePreset::Conditions

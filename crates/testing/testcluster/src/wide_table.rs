@@ -6,7 +6,7 @@ use dunlin_replication::coordinator::{GetRequest, PutRequest};
 use dunlin_types::mutation::{Change, ChangeKind, Mutation};
 use dunlin_types::partition::key::{ROW, prefix};
 use dunlin_types::partition::{KeyRange, Slice};
-use dunlin_types::record::row::{Row, sibling_rows};
+use dunlin_types::record::row::Row;
 use dunlin_types::schema::{ColumnKind, ColumnType, Columns, ConflictMode, SortOrder};
 use dunlin_types::{Consistency, Micros, Record, TableDef, TableId};
 use std::collections::BTreeSet;
@@ -86,7 +86,7 @@ impl RequestTestCluster {
     pub fn texts(&self, record: &Record) -> Vec<String> {
         let rows = match record {
             Record::Bundle(bundle) => return bundle.records().flat_map(|row| self.texts(row)).collect(),
-            Record::Siblings(set) => sibling_rows(set, self.wall()),
+            Record::Siblings(set) => set.rows(self.wall()),
             Record::Latest(latest) => vec![latest.to_row().unwrap()],
             Record::RangeTombstones(_) | Record::Paxos(_) => Vec::new(),
         };

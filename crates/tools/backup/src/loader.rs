@@ -104,7 +104,6 @@ impl RestoreRun<'_> {
             let request = LoadParams {
                 table: table.name.clone(),
                 of: Some(table.source.id.clone()),
-                collections: None,
                 was_empty: false,
                 into: checkpoint.id.clone(),
                 started_us: (!self.options.merge).then_some(checkpoint.started_us),

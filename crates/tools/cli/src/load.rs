@@ -1,7 +1,7 @@
 //! `dunlin load`: turns a file of COPY into records, sorts them, and has their owners ingest them as SSTables.
 
 use crate::copy::records::{FileRecord, RecordReader};
-use crate::copy::{self, CopyColumn, CopyProgress, CopyStatement, EncodedLine, LineEncoder};
+use crate::copy::{self, CopyProgress, CopyStatement, EncodedLine, LineEncoder};
 use crate::sort_directory::{SortArgs, SortDirectory};
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
@@ -176,13 +176,11 @@ pub async fn run(args: LoadArgs) -> anyhow::Result<ExitCode> {
     let of_file = (args.file.file_name(), version, &statement.format, statement.header, &mapping.fields);
     let input = format!("{of_file:?} {:?} {}", loader.table.columns(), loader.table.default_time_to_live_s);
     let mut checkpoint = LoadCheckpoint::resume_or_begin(&path, saved, &loader, input, args.merge)?;
-    let collections = collection_ids(&loader.table, &mapping.fields);
     let encoder = LineEncoder::new(mapping, &loader.keyspace, &loader.table, Micros(checkpoint.time_us))?;
     let started_us = (!checkpoint.merge).then_some(checkpoint.time_us);
     let request = LoadParams {
         table: table.clone(),
         of: None,
-        collections,
         was_empty: !checkpoint.merge && !loader.holds_rows,
         into: checkpoint.table.clone(),
         started_us,
@@ -272,14 +270,6 @@ async fn start_encoding(
     }
     let encoder = Arc::clone(encoder);
     Ok(Some(tokio::task::spawn_blocking(move || (encoder.encode_all(&chunk), chunk))))
-}
-
-/// Returns [`LoadParams::collections`] for a file with these fields.
-fn collection_ids(table: &TableDef, fields: &[CopyColumn]) -> Option<String> {
-    let is_in_file = |column: &&ColumnDef| fields.contains(&CopyColumn::Column(column.name.clone()));
-    let collections = table.columns().iter().filter(|column| column.is_multi_cell).filter(is_in_file);
-    let ids: Vec<_> = collections.map(|column| column.id.to_string()).collect();
-    (!ids.is_empty()).then(|| ids.join(","))
 }
 
 fn schema_of(table: &TableDef) -> TableSchema {

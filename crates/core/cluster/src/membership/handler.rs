@@ -52,6 +52,7 @@ impl Membership {
                 self.core.update_state(|state| {
                     let at = gossiped_value(&ack.delta, from, key::INTERNODE).and_then(|at| at.parse().ok());
                     state.admit(from, name, at)?;
+                    state.check_revision(from, name, &ack.delta)?;
                     state.gossip.handle_ack(ack, now).map_err(ExchangeError::from)
                 })?;
                 self.gossiper.reconcile_with(from);

@@ -118,6 +118,7 @@ impl Membership {
         spawn("gossip", Box::pin(self.gossiper.clone().gossip_loop()));
         spawn("layouts", Box::pin(exchange::broadcast_loop(self.core.clone())));
         spawn("layouts-disk", Box::pin(store::save_loop(self.core.clone())));
+        spawn("revision-disk", Box::pin(self.core.clone().save_revision_loop()));
         spawn("decisions", Box::pin(RingDecider::new(&self.core, &self.proposer).run()));
         spawn("catch-up", Box::pin(catch_up::catch_up_loop(self.core.clone(), repairer)));
         spawn("runs-disk", Box::pin(self.rollback.clone().save_runs_loop()));

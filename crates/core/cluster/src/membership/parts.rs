@@ -83,6 +83,8 @@ pub struct MembershipSettings {
     pub phi_threshold: f64,
     /// Software version, announced through gossip.
     pub version: &'static str,
+    /// Newest protocol revision that this node supports. Only simulations lower it.
+    pub revision: u32,
 }
 
 impl MembershipSettings {

@@ -89,6 +89,8 @@ pub(crate) struct MembershipCore {
     pub(crate) decide_now: Notify,
     /// Signalled when the chain was modified and must be saved.
     pub(crate) save_now: Notify,
+    /// Signalled when the protocol revision in use has risen, and must be saved.
+    pub(crate) revision_raised: Notify,
     /// Signalled when the modifications of the chain have been saved or discarded.
     pub(crate) draft_ended: Notify,
     /// Held while this node stores the cluster that it has created or discovered; see
@@ -122,6 +124,8 @@ impl MembershipCore {
         config.cluster = chain.as_ref().map(LayoutChain::cluster);
         let mut gossip = Gossip::new(config, member.host, identity.generation(), runtime.mono());
         announce(&mut gossip, &member, &settings);
+        let revision = identity.revision_in_use();
+        gossip.set(key::REVISION_IN_USE, revision.to_string());
 
         let seeds = Arc::new(Seeds::new(parts.resolver, parts.seeds));
         let contacts = Arc::new(Contacts::default());
@@ -133,6 +137,7 @@ impl MembershipCore {
             schema,
             schema_ballot: acceptor.ballot(),
             member,
+            revision,
             join_request: JoinRequest { mode: settings.join_mode.clone(), ..JoinRequest::default() },
             loss_check: LossCheck::default(),
             syncing: None,
@@ -174,6 +179,7 @@ impl MembershipCore {
             broadcast_now: Notify::new(),
             decide_now: Notify::new(),
             save_now: Notify::new(),
+            revision_raised: Notify::new(),
             draft_ended: Notify::new(),
             entering: Arc::default(),
             streamer,
@@ -223,6 +229,9 @@ impl MembershipCore {
         }
         if effects.save_chain {
             self.save_now.notify_one();
+        }
+        if effects.save_revision {
+            self.revision_raised.notify_one();
         }
         if effects.decide_now {
             self.decide_now.notify_one();
@@ -321,6 +330,7 @@ impl MembershipCore {
             let name = gossiped_value(&response.delta, peer, key::NAME).unwrap_or_else(|| state.name(peer));
             let at = gossiped_value(&response.delta, peer, key::INTERNODE).and_then(|at| at.parse().ok());
             state.admit(peer, &name, at)?;
+            state.check_revision(peer, &name, &response.delta)?;
             Ok(state.gossip.handle_syn_ack(response, now)?)
         });
 
@@ -366,6 +376,20 @@ impl MembershipCore {
         // Cancellation between the disk write and the state update would let the node enter a second cluster,
         // so the work runs in its own task.
         spawn_detached(&*self.runtime, "bootstrap", task).await.unwrap_or(Err(MetadataError::Stopping.into()))
+    }
+
+    /// Saves the protocol revision in use whenever it has risen, until the task is aborted.
+    pub(crate) async fn save_revision_loop(self: Arc<Self>) {
+        loop {
+            self.revision_raised.notified().await;
+            let (identity, revision) = (Arc::clone(&self.identity), self.state.lock().revision);
+            if let Err(error) = self.run_blocking(move || Ok(identity.set_revision_in_use(revision)?)).await {
+                // Peers announce it too.
+                tracing::debug!(%error, "cannot save the protocol revision in use");
+                self.runtime.sleep(CALL_TIMEOUT).await;
+                self.revision_raised.notify_one();
+            }
+        }
     }
 
     /// Durably records `chain` and its cluster. Blocks on disk I/O.
@@ -423,7 +447,7 @@ fn announce(gossip: &mut Gossip, member: &Member, settings: &MembershipSettings)
         (key::DATA_CENTER, member.data_center.clone()),
         (key::RACK, member.rack.clone()),
         (key::WEIGHT, member.weight.to_string()),
-        (key::REVISION, dunlin_replication::message::REVISION.to_string()),
+        (key::REVISION, settings.revision.to_string()),
         (key::VERSION, settings.version.to_owned()),
     ] {
         gossip.set(name, value);

@@ -98,6 +98,7 @@ fn new_node() -> Arc<MembershipCore> {
     create_dirs(&*fs, dunlin_storage::state_file::DIR).unwrap();
     let settings = MembershipSettings {
         cluster_name: "test".into(),
+        revision: dunlin_replication::message::REVISION,
         vnodes: 16,
         partitioner: Partitioner::SipHash,
         join_mode: JoinMode::Discover,

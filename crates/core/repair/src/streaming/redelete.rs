@@ -61,22 +61,23 @@ fn without_siblings(
     theirs: Option<&Record>,
     is_old: &dyn Fn(Micros) -> bool,
 ) -> Option<Record> {
+    let writes = set.writes();
     let is_known = |dot: Dot, written: Micros| match theirs {
-        Some(Record::Siblings(theirs)) => theirs.seen().covers(dot) || is_renewal(written, &set, theirs),
+        Some(Record::Siblings(theirs)) => theirs.seen().covers(dot) || is_renewal(written, &writes, theirs),
         _ => false,
     };
-    let old = set.values().iter().filter(|(_, value)| is_old(value.written));
-    let deleted: Vec<Dot> =
-        old.filter(|(dot, value)| !is_known(*dot, value.written)).map(|(dot, _)| *dot).collect();
+    let old = writes.iter().filter(|(dot, written)| is_old(*written) && !is_known(*dot, *written));
+    let deleted: BTreeSet<Dot> = old.map(|(dot, _)| *dot).collect();
     set.supersede(|dot| deleted.contains(&dot));
     (!deleted.is_empty()).then_some(Record::Siblings(set))
 }
 
-/// Returns whether a sibling of `merged` with this write time is the renewed copy of one that `theirs` still has.
+/// Returns whether one of the `merged` writes with this time is the renewed copy of a sibling that `theirs` still has.
 ///
-/// A renewal has a new dot but keeps the write time, so it can be older than the horizon without having been repaired.
-fn is_renewal(written: Micros, merged: &SiblingSet, theirs: &SiblingSet) -> bool {
-    let is_superseded = |dot: &Dot| merged.values().iter().all(|(kept, _)| kept != dot);
+/// In data format 6, a renewal has a new dot but keeps the write time, so it can be older than the horizon without having
+/// been repaired.
+fn is_renewal(written: Micros, merged: &[(Dot, Micros)], theirs: &SiblingSet) -> bool {
+    let is_superseded = |dot: &Dot| merged.binary_search_by_key(dot, |write| write.0).is_err();
     theirs.values().iter().any(|(dot, value)| value.written == written && is_superseded(dot))
 }
 

@@ -17,7 +17,7 @@ use crate::write::sibling_write::PerRow;
 use crate::write::version::{Author, PriorRow, VersionedWrite, Versioner};
 use dunlin_types::limits::{MUTATION_BYTES_MAX, MUTATION_SIBLING_ROWS_MAX};
 use dunlin_types::schema::ConflictMode;
-use dunlin_types::{ClusterError, ErrorCode, Hlc, Key, MonoTime};
+use dunlin_types::{ClusterError, ErrorCode, Hlc, Key, Micros, MonoTime, Record, TokenRange};
 use futures::future::try_join_all;
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -178,10 +178,27 @@ impl Coordinator {
         reader: PriorReader<'_>,
         row: &RowWrite,
     ) -> Result<PriorRow<'static>, Box<ClusterError>> {
-        let found = PriorRow::from(reader.read_siblings(row).await?);
+        let mut found = PriorRow::from(reader.read_siblings(row).await?);
+        if found.set.has_cell_map() {
+            self.add_own_copy(&mut found, reader.target, &row.key).await;
+        }
         self.shorten_context_if_due(&batch.open, reader.target, &row.key, found.set.seen());
         batch.reserve(request, size_of::<RowWrite>() + row.key.as_bytes().len() + found.set.data_bytes())?;
         Ok(found)
+    }
+
+    /// Merges this node's copy of a row into `prior`, if it is a replica, so that the write may go by its purge horizon.
+    async fn add_own_copy(&self, prior: &mut PriorRow<'_>, target: &RequestTarget, key: &Key) {
+        let core = &self.core;
+        let horizon = core.ranges.horizon(target.table_id(), TokenRange::single(target.token));
+        if horizon > Micros(0)
+            && target.view.is_read_from(target.table_id(), target.token, core.me())
+            && let Ok(Some(own)) = core.local.read(target.address(key.as_bytes()), None).await
+            && let Ok(Record::Siblings(own)) = own.decode()
+        {
+            prior.set.to_mut().merge(&own);
+            prior.horizon = horizon;
+        }
     }
 
     /// Builds the record of a part, with the batch's time and version.

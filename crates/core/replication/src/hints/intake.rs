@@ -10,7 +10,7 @@ use crate::replica::store::{ClientWrite, StoreError};
 use crate::view::View;
 use dunlin_ranges::horizon::{DeferredWrite, PurgeTime, WriteAdmission};
 use dunlin_ring::Fence;
-use dunlin_types::{Durability, HostId, RecordBytes, TableId, TokenRange};
+use dunlin_types::{Durability, HostId, KeyRef, Record, RecordBytes, TableId, TokenRange};
 use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -109,7 +109,7 @@ pub(super) async fn apply_locally(
 }
 
 /// Merges one hint, unless it could resurrect what this replica has purged (invariant R14).
-async fn apply(core: &ReplicationCore, view: &View, hint: Hint) -> HintOutcome {
+async fn apply(core: &ReplicationCore, view: &View, mut hint: Hint) -> HintOutcome {
     let (table, token) = (hint.at.table, hint.at.token);
     match view.table(table) {
         None => return HintOutcome::UnknownTable,
@@ -126,7 +126,6 @@ async fn apply(core: &ReplicationCore, view: &View, hint: Hint) -> HintOutcome {
     // counted hints.
     let has_range = view.is_read_from(table, token, core.me()) || view.has_streamed_token(table, token);
     let knows_horizon = has_range && core.ranges.may_serve(table, TokenRange::single(token));
-    let record = RecordBytes::from_record(&hint.record);
     let write =
         DeferredWrite { token, created: hint.created, since: hint.since(), marks: hint.marks, knows_horizon };
 
@@ -143,6 +142,10 @@ async fn apply(core: &ReplicationCore, view: &View, hint: Hint) -> HintOutcome {
         WriteAdmission::Later => return HintOutcome::Failed,
     }
 
+    if remove_purged(core, &mut hint).await.is_none() {
+        return HintOutcome::Failed;
+    }
+    let record = RecordBytes::from_record(&hint.record);
     note_hint(core, &hint, &record);
     let merged = core.local.merge(hint.at.borrowed(), &record, Durability::Synced).await;
     // An exchange may have started and read the replica since the admission.
@@ -152,4 +155,29 @@ async fn apply(core: &ReplicationCore, view: &View, hint: Hint) -> HintOutcome {
         Err(StoreError::UnknownTable(_)) => HintOutcome::UnknownTable,
         Err(_) => HintOutcome::Failed,
     }
+}
+
+/// Removes from a hint the older writes that this replica may have deleted and purged. Returns `None` if it cannot read
+/// their rows.
+///
+/// Invariant R20: the hint's own write keeps a tombstone from being purged only once it is on a replica. But a replica has
+/// seen every write from before its purge horizon, so one that its record does not cover was purged.
+async fn remove_purged(core: &ReplicationCore, Hint { at, record, .. }: &mut Hint) -> Option<()> {
+    let horizon = core.ranges.horizon(at.table, TokenRange::single(at.token));
+    let rows = match record {
+        Record::Bundle(bundle) => bundle.members_mut().collect(),
+        row => vec![(&[][..], row)],
+    };
+    for (suffix, row) in rows {
+        let Record::Siblings(set) = row else { continue };
+        if set.writes().iter().any(|(_, written)| *written < horizon) {
+            let key = [at.key.as_bytes(), suffix].concat();
+            let stored = core.local.read(KeyRef { key: &key, ..at.borrowed() }, None).await.ok()?;
+            let stored = stored.map(|stored| stored.decode()).transpose().ok()?;
+            row.forget_unknown(stored.as_ref(), horizon);
+            // A tombstone may be purged before the hint is merged.
+            stored.inspect(|stored| row.merge(stored));
+        }
+    }
+    Some(())
 }

@@ -109,7 +109,7 @@ impl PendingHints {
 pub(super) fn weight(hint: &Hint) -> u64 {
     let data = |value: &dunlin_types::RecordValue| value.data.as_ref().map_or(0, |data| data.len() as u64);
     let record = match &hint.record {
-        Record::Siblings(set) => 24 + set.values().iter().map(|(_, value)| 40 + data(value)).sum::<u64>(),
+        Record::Siblings(set) => (24 + 40 * set.values().len() + set.data_bytes()) as u64,
         Record::Latest(latest) => 28 + data(&latest.value),
         other => 28 + other.approximate_size() as u64,
     };

@@ -85,7 +85,7 @@ impl HintReader<'_> {
         }
 
         // Otherwise a partial write with this context could find these versions on no owner, take them for purged, and
-        // supersede them without inheriting their cells.
+        // leave the cells that it should remove.
         if let Some(Record::Siblings(set)) = &mut merged {
             set.note_hinted(latest);
         }

@@ -28,9 +28,10 @@ pub struct Hint {
 }
 
 impl Hint {
-    /// Returns the time at which the oldest part was written. A sibling may be much older than the hint that carries it.
+    /// Returns the time at which the oldest part was written. A row of siblings counts with its latest write, and may
+    /// carry much older ones (invariant R20).
     pub(crate) fn since(&self) -> Micros {
-        oldest_sibling(&self.record).unwrap_or(self.created).min(self.created)
+        oldest_row(&self.record).unwrap_or(self.created).min(self.created)
     }
 
     /// Returns the earliest date that a replica can give this hint, however the clocks step back later (invariant T4).
@@ -53,10 +54,10 @@ pub(crate) fn lowest_timestamp(record: &RecordBytes) -> Option<Micros> {
     record.view().ok().filter(|_| record.is_last_write_wins()).map(|view| view.written_min)
 }
 
-fn oldest_sibling(record: &Record) -> Option<Micros> {
+fn oldest_row(record: &Record) -> Option<Micros> {
     match record {
-        Record::Siblings(set) => set.values().iter().map(|(_, value)| value.written).min(),
-        Record::Bundle(bundle) => bundle.records().filter_map(oldest_sibling).min(),
+        Record::Siblings(set) => Some(set.written_max()).filter(|written| *written > Micros(0)),
+        Record::Bundle(bundle) => bundle.records().filter_map(oldest_row).min(),
         Record::Latest(_) | Record::RangeTombstones(_) | Record::Paxos(_) => None,
     }
 }

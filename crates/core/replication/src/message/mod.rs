@@ -41,7 +41,9 @@ use std::sync::Arc;
 
 /// Revision of the internode protocol, including membership messages. Released messages never change. A new
 /// variant increments the revision, and is sent only once [`crate::view::View::revision`] has reached it.
-pub const REVISION: u32 = 1;
+pub const REVISION: u32 = 2;
+/// First revision in which a record may [have a cell map](dunlin_types::record::SiblingSet::has_cell_map).
+pub const CELL_MAP_REVISION: u32 = 2;
 
 /// An internode request with its sender and the ring layouts under which it was sent.
 /// It is sent in the form of [`Envelope::encode`]; `Deserialize` serves only to build samples.

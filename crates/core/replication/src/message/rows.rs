@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use dunlin_types::partition::key::{self, STATICS};
-use dunlin_types::record::row::{RawRow, Row, is_single_cell, single_cell};
-use dunlin_types::record::{Origin, RawValue, SiblingSet};
+use dunlin_types::record::row::{RawColumn, RawRow, Row, is_single_cell, single_cell};
+use dunlin_types::record::{Origin, RawValue};
 use dunlin_types::schema::{ColumnId, MARKER};
-use dunlin_types::{Context, Dot, Key, Micros, RecordValue, TableDef};
+use dunlin_types::{Context, Key, Micros, RecordValue, TableDef};
 use serde::{Deserialize, Serialize};
 
 /// A write to one row of a `siblings` table.
@@ -34,25 +34,41 @@ impl RowWrite {
         self.context.as_ref().or(self.deleted_versions.as_deref())
     }
 
-    /// Returns the columns that the write sets or deletes, in ascending order.
-    pub(crate) fn columns(&self) -> impl Iterator<Item = ColumnId> {
-        columns_of(self.value.as_deref())
-    }
-
-    /// Returns whether the write leaves a value column of the row as it is. A multi-cell column always counts,
-    /// because even overwriting it depends on the elements that it has.
+    /// Returns whether the write leaves a value column of the row, or some of its elements, as they are.
     pub(crate) fn omits_columns(&self, table: &TableDef) -> bool {
         let all = if self.is_static(table) { table.statics() } else { table.regulars() };
-        let is_value = |id: &ColumnId| {
-            table.column_by_id(*id).is_some_and(|column| !column.kind.is_key() && !column.is_multi_cell)
+        let is_assigned = |(id, is_block): &(ColumnId, bool)| {
+            !is_block && table.column_by_id(*id).is_some_and(|column| !column.kind.is_key())
         };
-        self.value.is_some() && (self.is_partial || self.columns().filter(is_value).count() < all.len())
+        self.value.is_some()
+            && !self.is_rewrite
+            && (self.is_partial || entries_of(self.value.as_deref()).filter(is_assigned).count() < all.len())
     }
 
-    /// Returns whether the write inherits cells, or the row marker, from the versions that it supersedes.
-    pub(crate) fn inherits(&self, table: &TableDef) -> bool {
-        let omits_marker = self.columns().next() != Some(MARKER) && !self.is_static(table);
-        self.value.is_some() && (omits_marker || self.omits_columns(table))
+    /// Returns whether the write leaves the row marker as it is.
+    pub(crate) fn omits_marker(&self, table: &TableDef) -> bool {
+        self.value.is_some()
+            && entries_of(self.value.as_deref()).next() != Some((MARKER, false))
+            && !self.is_static(table)
+    }
+
+    /// Returns whether the write leaves some places of the row, and so needs the cells of the writes that it has seen.
+    pub(crate) fn needs_rows(&self, table: &TableDef) -> bool {
+        self.omits_marker(table) || self.omits_columns(table)
+    }
+
+    /// Returns whether the writes that `seen` covers may have a column that was added after `table`, and that the write
+    /// would leave (invariant V15).
+    pub(crate) fn may_omit_added_column(&self, seen: &Context, table: &TableDef) -> bool {
+        self.value.is_some() && !self.is_rewrite && seen.last_column() > table.columns.last_id()
+    }
+
+    /// Returns the highest column of the write if that was added after the table's creation, and otherwise 0.
+    pub(crate) fn last_added_column(&self, table: &TableDef) -> ColumnId {
+        let data = self.value.as_deref().filter(|data| !is_single_cell(data));
+        let last = data.and_then(|data| entries_of(Some(data)).last()).map(|(id, _)| id);
+        // Key columns get the highest ids at creation and are never dropped, so every version of the schema agrees.
+        last.filter(|id| table.primary_key().iter().all(|column| column.id < *id)).unwrap_or(0)
     }
 
     /// Returns whether the write deletes the row, a column or an element without a context that names their versions.
@@ -76,23 +92,6 @@ impl RowWrite {
         })
     }
 
-    /// Returns whether the write is a put to a key-value table. It needs nothing of the versions in `set`, not even
-    /// the time of a deletion, because no concurrent sibling can have inherited a value that this would hide.
-    pub(crate) fn replaces_row(&self, set: &SiblingSet, table: &TableDef) -> bool {
-        self.value.as_deref().is_some_and(is_single_cell)
-            && !table.is_clustered()
-            // A write to a column that was dropped since may have inherited the first one.
-            && usize::from(table.columns.last_id()) == table.columns().len()
-            && !self.omits_columns(table)
-            && !self.omits_added_cells(set, table)
-    }
-
-    /// Returns whether a sibling has a cell of an added column that the write does not set, even if `table` is
-    /// from before that column was added.
-    pub(crate) fn omits_added_cells(&self, set: &SiblingSet, table: &TableDef) -> bool {
-        self.value.is_some() && added_cells(set, table).any(|(_, id)| !self.columns().any(|own| own == id))
-    }
-
     /// Returns the key suffix of the row, which must be of a table with clustering columns.
     pub(crate) fn suffix(&self) -> Bytes {
         self.key.bytes().slice_ref(key::split(self.key.as_bytes()).unwrap_or_default().1)
@@ -103,30 +102,11 @@ impl RowWrite {
     }
 }
 
-/// Returns the sibling and column of each cell whose column was added after the table's creation.
-pub(crate) fn added_cells(set: &SiblingSet, table: &TableDef) -> impl Iterator<Item = (Dot, ColumnId)> {
-    // A single cell is of the first column, so the siblings of a key-value table need not be opened.
-    let rows = set.values().iter().filter(|(_, value)| !value.data.as_deref().is_some_and(is_single_cell));
-    let cells = rows.flat_map(|(dot, value)| columns_of(value.data.as_deref()).map(|id| (*dot, id)));
-    cells.filter(|(_, id)| is_added(table, *id))
-}
-
-/// Returns the highest column of an encoded row if that was added after the table's creation, and otherwise 0.
-pub(crate) fn last_added_column(data: Option<&[u8]>, table: &TableDef) -> ColumnId {
-    let last = data.filter(|data| !is_single_cell(data)).and_then(|data| columns_of(Some(data)).last());
-    last.filter(|id| is_added(table, *id)).unwrap_or(0)
-}
-
-/// Key columns get the highest ids at creation and are never dropped, so every version of the schema agrees.
-fn is_added(table: &TableDef, id: ColumnId) -> bool {
-    table.primary_key().iter().all(|column| column.id < id)
-}
-
-/// Returns the columns of an encoded row, as far as it is well-formed.
-fn columns_of(data: Option<&[u8]>) -> impl Iterator<Item = ColumnId> {
+/// Returns the columns of an encoded row as far as it is well-formed, each with whether the entry is a block of elements.
+fn entries_of(data: Option<&[u8]>) -> impl Iterator<Item = (ColumnId, bool)> {
     let raw = RawValue { origin: Origin::Client, written: Micros(0), expires: None, data };
-    let short = single_cell(raw).map(|cell| [MARKER, cell.column]);
+    let short = single_cell(raw).map(|cell| [(MARKER, false), (cell.column, false)]);
     let mut row = if short.is_some() { None } else { RawRow::open(raw).ok() };
-    let others = std::iter::from_fn(move || Some(row.as_mut()?.next_column().ok()??.0));
-    short.into_iter().flatten().chain(others)
+    let others = std::iter::from_fn(move || row.as_mut()?.next_column().ok()?);
+    short.into_iter().flatten().chain(others.map(|(id, entry)| (id, matches!(entry, RawColumn::Elements(_)))))
 }

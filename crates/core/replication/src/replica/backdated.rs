@@ -55,7 +55,7 @@ fn note_untrusted(core: &ReplicationCore, write: &MergeRequest) {
 /// Returns the write time of each sibling or cell of one row.
 pub fn write_times(record: &Record) -> Vec<Micros> {
     match record {
-        Record::Siblings(set) => set.values().iter().map(|(_, value)| value.written).collect(),
+        Record::Siblings(set) => set.writes().into_iter().map(|(_, written)| written).collect(),
         Record::Latest(latest) => {
             latest.to_row().unwrap_or_default().cells().iter().map(|cell| cell.value.written).collect()
         }

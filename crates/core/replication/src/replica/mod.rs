@@ -18,7 +18,6 @@ use crate::core::{ReplicationCore, count};
 use crate::load::backpressure::{await_turn, delay_max};
 use crate::load::record_memory::{KeptRecords, UNIT_BYTES};
 use crate::message::hints::BatchLogRequest;
-use crate::message::rows::added_cells;
 use crate::message::{
     Envelope, MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRejection, ReplicaRequest,
     ReplicaResponse,
@@ -473,7 +472,7 @@ impl Replica {
         let respond =
             move |replica: &Replica, known: &View, found: Result<Option<RecordBytes>, StoreError>| {
                 let record = found?;
-                replica.finish_read(layout, known).map(|()| replica.read_response(record, table, wanted))
+                replica.finish_read(layout, known).map(|()| replica.read_response(record, wanted))
             };
         Ok(match self.core.local.read(at.borrowed(), slice.as_ref()) {
             MaybeReady::Ready(found) => StartedRequest::Ended(respond(self, view, found.into_inner())?),
@@ -497,12 +496,7 @@ impl Replica {
         if layout < mine.read { Err(ReplicaRejection::StaleLayout(mine.newest)) } else { Ok(()) }
     }
 
-    fn read_response(
-        &self,
-        record: Option<RecordBytes>,
-        table: TableId,
-        wanted: ReplicaReadKind,
-    ) -> ReplicaResponse {
+    fn read_response(&self, record: Option<RecordBytes>, wanted: ReplicaReadKind) -> ReplicaResponse {
         let is_long = record.as_ref().is_some_and(|record| record.length() > DIGEST_FROM_BYTES);
         let shortens = || is_long || self.core.runtime.buggify("digest_of_short");
         match wanted {
@@ -510,10 +504,7 @@ impl Replica {
                 let hasher = self.core.views.peek().read_hasher();
                 ReplicaResponse::Digest(record.map(|record| hasher.digest(&record)))
             }
-            ReplicaReadKind::Versions if shortens() => match self.core.views.peek().table(table) {
-                Some(table) => ReplicaResponse::Record(record.map(|record| without_data(record, &table.def))),
-                None => ReplicaResponse::Record(record),
-            },
+            ReplicaReadKind::Versions if shortens() => ReplicaResponse::Record(record.map(without_data)),
             _ => ReplicaResponse::Record(record),
         }
     }
@@ -552,11 +543,13 @@ fn is_read(body: &Bytes) -> bool {
 
 /// Strips the sibling data from a record, for [`ReplicaReadKind::Versions`]. A corrupt record is returned
 /// unchanged and is rejected by the coordinator.
-fn without_data(record: RecordBytes, table: &TableDef) -> RecordBytes {
+fn without_data(record: RecordBytes) -> RecordBytes {
     let Ok(Record::Siblings(mut set)) = record.decode() else { return record };
-    // The coordinator may not know yet that a column was added, and must learn that there are cells to inherit.
-    let kept: Vec<_> = added_cells(&set, table).map(|(dot, _)| dot).collect();
-    set.strip_data(&kept);
+    // The coordinator may not know yet that a column was added, and must learn that the row has cells of it.
+    if set.seen().last_column() > 0 {
+        return record;
+    }
+    set.strip_data();
     RecordBytes::from_record(&Record::Siblings(set))
 }
 

@@ -21,7 +21,7 @@ use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
 use std::sync::atomic::AtomicUsize;
 
-use crate::message::{Envelope, REVISION, ReplicaRequest};
+use crate::message::{CELL_MAP_REVISION, Envelope, REVISION, ReplicaRequest};
 use crate::quorum::levels::{CandidateReplicas, QuorumRequirements};
 use crate::quorum::mask::Mask;
 use crate::view::hedge::CenterLatencies;
@@ -35,8 +35,11 @@ use bytes::Bytes;
 use dunlin_ranges::purge::OwnedVnode;
 use dunlin_ring::{Fence, Layout, LayoutStamp, MissedTransfers};
 use dunlin_types::consistency::majority;
+use dunlin_types::error::WriteApplied;
 use dunlin_types::schema::Schema;
-use dunlin_types::{Consistency, HostId, NotReadyReason, TableId, Token, TokenRange};
+use dunlin_types::{
+    ClusterError, Consistency, ErrorCode, HostId, NotReadyReason, TableId, Token, TokenRange,
+};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -79,6 +82,8 @@ pub struct View {
     pub has_far_peers: bool,
     /// Highest protocol [`REVISION`] that all members support.
     pub revision: u32,
+    /// Names of the nodes that are not known to support a later one; none if that is this build's.
+    pub outdated: Vec<String>,
     /// What the members that were absent from topology changes have yet to do.
     pub missed: Arc<MissedTransfers>,
     /// Keyspaces in which an operator has accepted that the ranges of a removed node are streamed from whichever owners
@@ -169,6 +174,7 @@ impl View {
             peers,
             has_far_peers,
             revision: REVISION,
+            outdated: Vec::new(),
             missed,
             keyspaces_without_quorum: BTreeSet::new(),
             broken_links: BTreeSet::new(),
@@ -308,6 +314,24 @@ impl View {
     /// Returns a node's name, or its host id if it is not a member.
     pub fn name_of(&self, host: HostId) -> String {
         self.peers.get(&host).map_or_else(|| host.to_string(), |peer| peer.name.clone())
+    }
+
+    /// Checks that every member can store a [cell map](dunlin_types::record::SiblingSet::has_cell_map).
+    ///
+    /// # Errors
+    ///
+    /// Fails with UNAVAILABLE and `applied=no`, and names the members to upgrade.
+    pub fn check_cell_maps(&self) -> Result<(), Box<ClusterError>> {
+        if self.revision >= CELL_MAP_REVISION {
+            return Ok(());
+        }
+        let message = format!(
+            "a renewal, or a write that keeps a part of a row in a table with siblings, needs protocol revision \
+             {CELL_MAP_REVISION} on every member: upgrade and start {}, or INSERT the whole row",
+            self.outdated.join(", ")
+        );
+        let error = ClusterError::new(ErrorCode::Unavailable, message);
+        Err(Box::new(ClusterError { applied: Some(WriteApplied::No), ..error }))
     }
 
     /// Returns a table's name as `keyspace.table`, or its id if it is not in the schema.

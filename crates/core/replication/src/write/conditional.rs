@@ -4,16 +4,16 @@ use super::kind::WriteKind;
 use super::mutation::expiry_after;
 use super::range_delete::RangeReader;
 use super::replicate::WriteFanout;
-use super::version::{Author, PriorRow, Versioner, renew_latest, renew_siblings};
+use super::version::{Author, PriorRow, Versioner, renew_latest};
 use crate::coordinator::{Coordinator, PutRequest, WriteTime};
 use crate::quorum::errors::row_too_large;
 use crate::replica::local::size_limit;
 use bytes::Bytes;
 use dunlin_types::limits::{MUTATION_BYTES_MAX, ROW_BYTES_MAX};
 use dunlin_types::paxos::PaxosScope;
-use dunlin_types::record::Bundle;
+use dunlin_types::record::{Bundle, SiblingSet};
 use dunlin_types::{
-    ClusterError, ConflictMode, Consistency, ErrorCode, Key, Micros, MonoTime, Record, TableDef,
+    ClusterError, ConflictMode, Consistency, ErrorCode, Key, Micros, MonoTime, Record, TableDef, TokenRange,
 };
 
 impl Coordinator {
@@ -59,7 +59,7 @@ impl Coordinator {
     ///
     /// # Errors
     ///
-    /// Fails if the row is corrupt, or larger than one write may be.
+    /// Fails if the row is corrupt or larger than one write may be, or if a member could not store the record.
     pub fn renewed_record(
         &self,
         table: &TableDef,
@@ -70,14 +70,17 @@ impl Coordinator {
     ) -> Result<Option<Record>, Box<ClusterError>> {
         let expires = expiry_after(ttl_s, time.wall);
         let stored = if let Some(Record::Bundle(rows)) = current { rows.get(&row) } else { current };
+        let corrupt = |error| ClusterError::new(ErrorCode::ReadFailure, format!("corrupt record: {error}"));
         let record = match stored {
             Some(Record::Siblings(set)) => {
-                let first = Versioner::new(&self.core, table).paxos_dot(scope, counter, [set]);
-                Record::Siblings(renew_siblings(table, set, expires, first, time.wall))
+                let versioner = Versioner::new(&self.core, table);
+                versioner.check_revision()?;
+                let dot = versioner.paxos_dot(scope, counter, [set]);
+                let mut renewed = set.clone();
+                renewed.renew(table, (dot, time.written), expires, time.wall).map_err(corrupt)?;
+                Record::Siblings(renewed)
             }
             Some(Record::Latest(latest)) => {
-                let corrupt =
-                    |error| ClusterError::new(ErrorCode::ReadFailure, format!("corrupt record: {error}"));
                 let Some(renewed) = renew_latest(&latest.to_row().map_err(corrupt)?, expires, time.wall)
                 else {
                     return Ok(None);
@@ -129,7 +132,13 @@ impl Coordinator {
             write = reader.finish(deletions);
         }
 
-        let priors = write.split(current.cloned()).into_iter().map(PriorRow::from).collect();
+        // The proposer is a replica, and has read its own copy.
+        let key = request.key()?;
+        let token = self.core.views.peek().newest_layout().map(|layout| layout.token(&request.table, &key));
+        let horizon =
+            token.map(|token| self.core.ranges.horizon(request.table.id, TokenRange::single(token)));
+        let prior = |set: SiblingSet| PriorRow { horizon: horizon.unwrap_or_default(), ..set.into() };
+        let priors = write.split(current.cloned()).into_iter().map(prior).collect();
         let versioner = Versioner::new(&self.core, &request.table);
         versioner
             .add_sibling(&write, priors, Author::Paxos { scope, counter }, time)

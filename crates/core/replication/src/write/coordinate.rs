@@ -4,15 +4,15 @@
 //! writes its local record atomically, which assigns the write's dot, and sends the merged record to the
 //! other replicas.
 
+use super::client_context::{context_with, write_context};
 use super::kind::WriteKind;
 use super::local_update::{CoordinateError, CoordinatedWrite, Observed, Version};
 use super::read_before_write::PriorReader;
 use super::replicate::WriteFanout;
 use super::version::{Author, Versioner};
 use crate::coordinator::{Coordinator, WriteTime};
-use crate::core::count;
+use crate::core::{ReplicationCore, count};
 use crate::message::hints::{Hint, HintOutcome};
-use crate::message::rows::{RowWrite, last_added_column};
 use crate::message::{
     IdempotentWrite, KnownWrite, ReplicaRejection, SiblingOutcome, SiblingWrite, WaitLimit, WriteMark,
 };
@@ -27,7 +27,6 @@ use dunlin_types::record::SiblingSet;
 use dunlin_types::runtime::boxed;
 use dunlin_types::{
     ClusterError, Consistency, Context, ErrorCode, HostId, MonoTime, NotReadyReason, Record, RecordBytes,
-    TableDef,
 };
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -98,10 +97,9 @@ impl Coordinator {
             SiblingOutcome { context, fallbacks }
         };
 
-        let first_context = |mark| {
-            let value = request.rows.last().and_then(|row| row.value.as_deref());
-            context_with(request.last_context(), mark, value, &target.table.def)
-        };
+        let table = &*target.table.def;
+        let first_context =
+            |mark| request.rows.last().map(|row| context_with(row, mark, table)).unwrap_or_default();
 
         let mut known = None;
         if let Some(id) = request.request_id {
@@ -129,9 +127,9 @@ impl Coordinator {
                 Author::NonReplica,
                 now,
             )?;
-            let last = request.rows.last().and_then(|row| SiblingWrite::siblings_in(&record, row));
-            let context = last.map(SiblingSet::seen).cloned().unwrap_or_default();
-            (record, WriteMark::Dot(dot), context)
+            let context =
+                request.rows.last().map(|row| write_context(core, Version::New(dot), &record, row, table));
+            (record, WriteMark::Dot(dot), context.unwrap_or_default())
         };
 
         let key = request.key();
@@ -217,11 +215,14 @@ impl<'a> CoordinatedWrite<'a> {
     ) -> (WriteFanout<'a>, Context) {
         let CoordinatedWrite { coordinator, request, deadline, target, .. } = self;
         let table = &*target.table.def;
-        let client_context =
-            request.rows.last().map(|row| write_context(version, &record, row, table)).unwrap_or_default();
+        let client_context = request
+            .rows
+            .last()
+            .map(|row| write_context(&coordinator.core, version, &record, row, table))
+            .unwrap_or_default();
 
         debug_assert!(version.mark().is_in(&record), "invariant V9: the record that is sent has the write");
-        let detached = detached_for_hints(request, version, &record, &target);
+        let detached = detached_for_hints(&coordinator.core, request, version, &record, &target);
 
         // The fanout awaits the local commit log write together with the remote calls, so that they overlap.
         let durable = trace::local_span("commit log write", || durable);
@@ -241,43 +242,10 @@ fn require_durable_hint(stored: HintOutcome, level: Consistency) -> Result<(), B
     Err(write_error(code, "no replica is up and no hint could be stored", level, applied))
 }
 
-/// Returns the encoded row of the version with this mark, unless it is superseded or a tombstone.
-fn value_of<'a>(mark: WriteMark, record: &'a Record, row: &RowWrite) -> Option<&'a [u8]> {
-    let mut values = SiblingWrite::siblings_in(record, row)?.values().iter();
-    values.find(|(dot, _)| mark == WriteMark::Dot(*dot))?.1.data.as_deref()
-}
-
-/// Returns the client's context plus the dot of its write, whose encoded row is `value`.
-///
-/// For a retry, the versions that an upsert superseded are no longer known. Returning a smaller context than
-/// the first response is safe.
-fn context_with(given: Option<&Context>, mark: WriteMark, value: Option<&[u8]>, table: &TableDef) -> Context {
-    let mut context = given.cloned().unwrap_or_default();
-    context.note_column(last_added_column(value, table));
-    if let WriteMark::Dot(dot) = mark {
-        context.add_dot(dot);
-    }
-    context
-}
-
-/// Returns the causal context for the response to a write. It is the row's whole context if the write is a new upsert or
-/// the only sibling, and otherwise the client's context plus the write's dot.
-fn write_context(version: Version, record: &Record, row: &RowWrite, table: &TableDef) -> Context {
-    let mark = version.mark();
-    let is_new_upsert = matches!(version, Version::New(_)) && row.context.is_none();
-    let is_alone = |set: &SiblingSet| matches!(set.values(), [(dot, _)] if mark == WriteMark::Dot(*dot));
-    match SiblingWrite::siblings_in(record, row) {
-        // A read would return the same. Single dots instead would accumulate in a chain of writes.
-        Some(set) if is_new_upsert || is_alone(set) => set.seen().clone(),
-        // Not the record's context: that covers siblings which the client has not read, and its next write would
-        // supersede them.
-        _ => context_with(row.given_context(), mark, value_of(mark, record, row), table),
-    }
-}
-
-/// Returns a record with only the write itself, for use in hints, if the full record has an old sibling. A hint is as
-/// old as that sibling: an ordinary one would soon be too old to deliver, and a fallback replica would refuse it.
+/// Returns a record with only the write itself, for use in hints, if the full record has an old sibling. The replica
+/// that gets the hint may have deleted and purged that sibling, and then need not look that up (invariant R20).
 fn detached_for_hints(
+    core: &ReplicationCore,
     write: &SiblingWrite,
     version: Version,
     record: &Record,
@@ -291,9 +259,10 @@ fn detached_for_hints(
     sets.flat_map(SiblingSet::values).find(|(other, value)| *other != dot && value.written.0 <= old)?;
 
     let detached = |row| {
-        let set = SiblingWrite::siblings_in(record, row)?;
+        // Invariant V17: a part of a cell map could have a removal without the value that replaced it.
+        let set = SiblingWrite::siblings_in(record, row).filter(|set| !set.has_cell_map())?;
         let (_, value) = set.values().iter().find(|(other, _)| *other == dot)?;
-        Some(SiblingSet::detached(&write_context(version, record, row, table), dot, value.clone()))
+        Some(SiblingSet::detached(&write_context(core, version, record, row, table), dot, value.clone()))
     };
     Some(RecordBytes::from_record(&write.join(write.rows.iter().map(detached).collect::<Option<_>>()?)))
 }

@@ -9,7 +9,6 @@ use dunlin_types::record::LwwRecord;
 use dunlin_types::record::fold::{FoldRule, latest_row};
 use dunlin_types::record::raw::floor_max;
 use dunlin_types::record::row::{Row, RowCell};
-use dunlin_types::schema::ConflictMode;
 use dunlin_types::{
     ClusterError, Consistency, Key, KeyAddress, Micros, Record, ScannedRecord, TableDef, TokenRange,
 };
@@ -163,8 +162,7 @@ impl Coordinator {
     fn check_foldable(&self, table: &TableDef, range: TokenRange) -> Option<()> {
         let view = self.core.views.load();
         let replicas = view.replicas(view.table(table.id)?, range.first);
-        let is_up = replicas.are_all(replicas.alive)
-            && (table.conflicts == ConflictMode::Siblings || BatchPeers::of_all_members(&view).is_some());
+        let is_up = replicas.are_all(replicas.alive) && BatchPeers::of_all_members(&view).is_some();
         (view.layouts.len() == 1 && is_up).then_some(())
     }
 
@@ -178,14 +176,11 @@ impl Coordinator {
 
     async fn fold_row(&self, rule: FoldRule<'_>, at: KeyAddress) -> Option<()> {
         let core = &self.core;
-        let has_siblings = rule.table.conflicts == ConflictMode::Siblings;
         let write =
             |record| self.restore_record(rule.table, at.key.clone(), record, Consistency::All, TIMEOUT);
 
-        // In a siblings table, the first round gives every replica the tombstones. The second finds the versions
-        // that a replica created while it lacked them. Otherwise the first gives every replica the floor, and the
-        // second finds the elements that a replica acknowledged before it had that (invariant R12), and those of
-        // the logged batches that were checked before.
+        // The first round gives every replica the floor. The second finds the elements that a replica acknowledged
+        // before it had that (invariant R12), and those of the logged batches that were checked before.
         let mut checked = None;
         for is_last in [false, true] {
             let mut copies = self.read_all_copies(&at).await?;
@@ -215,10 +210,6 @@ impl Coordinator {
                 self.check_batches(FoldScope { table: at.table, token: at.token, before }).await?;
             }
             checked = Some(merged);
-        }
-
-        if has_siblings {
-            core.folded_rows.insert(at.table, &at.key, rule.before);
         }
         Some(())
     }

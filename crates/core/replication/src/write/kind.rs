@@ -24,8 +24,7 @@ pub(crate) enum WriteKind<'a> {
         mark: WriteMark,
         /// The local replica's pending commit log write.
         durable: DurabilityFuture,
-        /// The write without its siblings, if those are old or its hints may count. Hints then store only this,
-        /// because a hint is as old as its oldest value.
+        /// The write without its siblings, if those are old or its hints may count. Hints then store only this.
         detached: Option<RecordBytes>,
     },
     /// A client's write to a `siblings` table that no replica can coordinate, for the fallbacks of a sloppy quorum.

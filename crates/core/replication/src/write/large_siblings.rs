@@ -2,7 +2,9 @@
 //! which writes are rejected.
 
 use dunlin_types::limits::{SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
-use dunlin_types::{Key, Micros, Record, RecordValue, TableId};
+use dunlin_types::record::SiblingSet;
+use dunlin_types::record::row::{Row, is_single_cell};
+use dunlin_types::{Key, Micros, Record, RecordValue, TableDef, TableId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,8 +26,24 @@ impl SiblingSetSize {
     /// counts as one sibling of size zero.
     pub fn of(record: &Record, now: Micros) -> SiblingSetSize {
         let Record::Siblings(set) = record else { return SiblingSetSize { siblings: 1, bytes: 0 } };
-        let live = set.values().iter().map(|(_, value)| value).filter(|value| value.visible(now).is_some());
-        live.fold(SiblingSetSize::default(), SiblingSetSize::with)
+        SiblingSetSize::of_rows(set, None, now)
+    }
+
+    /// Like [`SiblingSetSize::of`]. With `table`, a row of nothing but dropped columns does not count.
+    pub(crate) fn of_rows(set: &SiblingSet, table: Option<&TableDef>, now: Micros) -> SiblingSetSize {
+        let stored = || set.stored_rows().filter(|row| row.visible(now).is_some());
+        // These are the rows of a read, and need not be decoded.
+        let is_short = |row: &RecordValue| row.data.as_deref().is_some_and(is_single_cell);
+        if table.is_none() && set.stored_rows().nth(1).is_none()
+            || !set.has_cell_map() && stored().all(is_short)
+        {
+            return stored().fold(SiblingSetSize::default(), SiblingSetSize::with);
+        }
+
+        let mut rows = set.rows(now);
+        rows.retain(|row| table.map_or_else(|| row.is_visible(now), |table| row.exists_in(table, now)));
+        let bytes = rows.iter().flat_map(Row::cells).map(|cell| cell.path.len() + cell.value.data_bytes());
+        SiblingSetSize { siblings: rows.len(), bytes: bytes.sum() }
     }
 
     /// Returns the size with one more sibling.

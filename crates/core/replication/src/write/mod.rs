@@ -16,6 +16,7 @@
 //! it in `read_before_write`. In a `siblings` table, `range_delete` turns a range into deletions of its rows. In
 //! other tables, `nested_ranges` may split a range after `version`.
 
+mod client_context;
 mod conditional;
 pub mod confirmed_time;
 pub(crate) mod coordinate;

@@ -19,11 +19,6 @@ use dunlin_types::runtime::boxed;
 use dunlin_types::{ClusterError, Consistency, ErrorCode, HostId, MonoTime, ReplicaOutcome, TableDef};
 use std::sync::Arc;
 
-/// Maximum number of intervals of each actor in the context that a write returns. A client that keeps writing beside a
-/// sibling, each time with the context of its last write, would otherwise gain one with every write. The versions in the
-/// older intervals are already superseded.
-const RETURNED_INTERVALS_MAX: usize = 8;
-
 /// Result of one attempt to have a replica coordinate a write.
 enum Attempt {
     Done(Result<SiblingOutcome, Box<ClusterError>>),
@@ -44,15 +39,15 @@ impl Coordinator {
         let level = request.consistency;
         let mut layout_retry = LayoutRetry::new(&self.core, deadline);
         let mut view = self.core.views.load();
+        // A replica of an earlier revision would accept the write, and copy the cells that it does not set.
+        if request.rows.iter().any(|row| row.is_partial) {
+            view.check_cell_maps()?;
+        }
 
         loop {
             let target = self.client_target(view, def, request.key(), level, request.is_strict)?;
             let (rejection, reasons) = match self.attempt(&target, request, &layout_retry, deadline).await {
-                Attempt::Done(result) => {
-                    let mut outcome = result?;
-                    outcome.context.keep_latest_intervals(RETURNED_INTERVALS_MAX);
-                    return Ok(outcome);
-                }
+                Attempt::Done(result) => return result,
                 Attempt::Rejected(rejection, reasons) => (rejection, reasons),
             };
 

@@ -3,7 +3,7 @@
 //! Invariant V8: a write without a context supersedes whatever a read at its consistency level returns, so the
 //! coordinating replica performs that read first (the query phase of a multi-writer register: Lynch and Shvartsman
 //! 1997, "Robust emulation of shared memory using dynamic quorum-acknowledged broadcasts"). A write that sets only
-//! some cells of a row also needs the other cells. `docs/internals/decisions/writes-without-context.md` explains why the read
+//! some cells of a row also needs the other cells of the writes that it has seen. `docs/internals/decisions/writes-without-context.md` explains why the read
 //! cannot overlap the write.
 
 use super::sibling_write::PerRow;
@@ -39,7 +39,7 @@ pub(crate) enum PriorState {
     /// Versions and write times of the siblings on the other replicas, without their values. A write without
     /// a causal context supersedes these versions.
     Versions(SiblingSet),
-    /// Full rows of the other replicas, from which the write inherits the cells that it does not set.
+    /// Full rows of the other replicas, of which the write leaves the cells that it does not change.
     Rows(SiblingSet),
 }
 
@@ -85,7 +85,7 @@ struct PriorRead<'a> {
 impl<'a> PriorRead<'a> {
     /// Returns the read that has to precede `write` at this replica; `None` if the local copy is enough.
     fn of(write: &'a RowWrite, target: &RequestTarget, core: &ReplicationCore) -> Option<PriorRead<'a>> {
-        let needs_rows = write.inherits(&target.table.def);
+        let needs_rows = write.needs_rows(&target.table.def);
         match &write.context {
             // The write supersedes what a read at its level returns.
             None => {
@@ -99,7 +99,7 @@ impl<'a> PriorRead<'a> {
                     covering: None,
                 })
             }
-            // It inherits cells from the row from which its context was read.
+            // It needs the cells of the writes that its context covers.
             Some(context) if needs_rows && !context.is_empty() => {
                 let level = if target.level.is_local() { Consistency::LocalOne } else { Consistency::One };
                 Some(PriorRead { level, needs_rows, covering: Some(context) })
@@ -156,7 +156,7 @@ impl PriorReader<'_> {
         }
 
         let level = if target.level == Consistency::Any { Consistency::One } else { target.level };
-        let covering = row.context.clone().filter(|_| row.inherits(&target.table.def)).unwrap_or_default();
+        let covering = row.context.clone().filter(|_| row.needs_rows(&target.table.def)).unwrap_or_default();
         let read = PriorRead { level, needs_rows: true, covering: Some(&covering) };
         match self.read_prior_state(row, read).await? {
             PriorState::Rows(rows) => Ok(rows),
@@ -269,7 +269,9 @@ impl PriorReader<'_> {
             let failure = match result {
                 Ok(found) if !target.is_layout_stale(core) => match observed(found, read) {
                     // The write seemed complete only because this node has not heard of an added column.
-                    PriorState::Versions(set) if write.omits_added_cells(&set, &target.table.def) => {
+                    PriorState::Versions(set)
+                        if write.may_omit_added_column(set.seen(), &target.table.def) =>
+                    {
                         read.needs_rows = true;
                         view = Arc::clone(&target.view);
                         continue;
@@ -277,7 +279,7 @@ impl PriorReader<'_> {
                     prior => return Ok(prior),
                 },
                 Ok(_) => executor.failure(FailureCause::LayoutChanged),
-                // Only the row marker would be inherited, which is not worth the availability of the write.
+                // Only the row marker would be left, which is not worth the availability of the write.
                 Err(failure)
                     if matches!(failure.cause, FailureCause::ContextNotCovered)
                         && target.is_sloppy
@@ -293,7 +295,7 @@ impl PriorReader<'_> {
 }
 
 impl Coordinator {
-    /// Reads the row with this key suffix at the level of a write that depends on it. Siblings are combined.
+    /// Reads the row with this key suffix at the level of a write that depends on it. Siblings are reduced to one row.
     ///
     /// # Errors
     ///

@@ -83,7 +83,7 @@ impl PutRequest {
         }
 
         // One upsert makes the combined write an upsert. It may supersede a version that it has not read only after a
-        // deletion, because it would otherwise have to inherit that version's cells.
+        // deletion, because it would otherwise need that version's cells.
         let (context, deleted_versions) = if changes.iter().all(|change| change.context.is_some()) {
             (Some(read), None)
         } else {
@@ -119,7 +119,7 @@ fn combine(table: &TableDef, suffix: &[u8], changes: &[&Change], wall: Micros) -
         _ => None,
     });
 
-    // If a deletion precedes those writes, the columns that they do not set must not be inherited.
+    // If a deletion precedes those writes, the row is whole: the columns that they do not set are null.
     let mut deleted = Vec::new();
     if writes.clone().count() < changes.len() {
         let columns = if suffix == [key::STATICS] { table.statics() } else { table.regulars() };
@@ -160,11 +160,6 @@ impl SiblingWrite {
     /// Returns the suffixes of the rows if they are written as a bundle, and none otherwise.
     pub(crate) fn members(&self) -> Vec<Bytes> {
         if self.prefix.is_some() { self.rows.iter().map(RowWrite::suffix).collect() } else { Vec::new() }
-    }
-
-    /// Returns the context that the client sent for the last row.
-    pub(crate) fn last_context(&self) -> Option<&Context> {
-        self.rows.last()?.given_context()
     }
 
     /// Returns the siblings of one of the rows in a record under this write's key.

@@ -7,7 +7,7 @@ use dunlin_testkit::network::LinkState;
 use dunlin_types::mutation::ChangeKind;
 use dunlin_types::record::row::is_single_cell;
 use dunlin_types::schema::{ColumnKind, ColumnType};
-use dunlin_types::{Consistency, Context, TableDef};
+use dunlin_types::{Consistency, TableDef};
 
 fn altered_except_on_first_node() -> RequestTestCluster {
     let mut cluster = RequestTestCluster::new(3, 3);
@@ -52,12 +52,12 @@ fn write_with_a_context_keeps_an_added_cell_that_its_coordinator_has_missed() {
 }
 
 #[test]
-fn context_of_a_write_names_the_added_column_that_it_has_inherited() {
+fn context_of_a_write_names_the_added_column_that_it_has_seen() {
     let cluster = altered_except_on_first_node();
     cluster.sim.run(async {
         cluster.put(1, cluster.mutate("k", [set_in(Bytes::new(), 3, "x")])).await.unwrap();
         cluster.pause(10).await;
-        let write = cluster.write(&key("k"), "b", Consistency::All).with_context(Some(Context::new()));
+        let write = cluster.write(&key("k"), "b", Consistency::All);
         assert_eq!(cluster.put(0, write).await.unwrap().context.unwrap().last_column(), 3);
     });
 }
@@ -92,7 +92,7 @@ fn replica_that_has_not_heard_of_an_added_column_keeps_its_cells() {
 }
 
 #[test]
-fn only_an_insert_of_a_single_cell_has_the_short_form() {
+fn only_a_single_cell_with_its_marker_has_the_short_form() {
     for has_siblings in [false, true] {
         let mut cluster = RequestTestCluster::new(1, 1);
         cluster.rows = if has_siblings { cluster.siblings.clone() } else { cluster.latest.clone() };
@@ -102,7 +102,8 @@ fn only_an_insert_of_a_single_cell_has_the_short_form() {
             is_single_cell(record.visible(cluster.wall())[0].data.as_ref().unwrap())
         };
         assert!(is_short_after(insert("a".into()).into()));
-        assert!(!is_short_after(set_in(Bytes::new(), 1, "b")));
+        // With siblings, an update of every column sets the marker that it has seen.
+        assert_eq!(is_short_after(set_in(Bytes::new(), 1, "b")), has_siblings);
         assert_eq!(cluster.stored_texts(0), ["b"]);
     }
 }

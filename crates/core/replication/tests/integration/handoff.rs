@@ -206,7 +206,7 @@ fn hint_omits_siblings_that_would_soon_expire_it() {
 }
 
 #[test]
-fn hint_expires_with_its_oldest_sibling() {
+fn hint_is_as_old_as_its_latest_sibling() {
     let cluster = RequestTestCluster::new(3, 3);
     cluster.sim.run(async {
         let grace_ms = u64::from(cluster.siblings.gc_grace_s) * 1000;
@@ -218,7 +218,7 @@ fn hint_expires_with_its_oldest_sibling() {
         start_delivery(&cluster, 0);
         cluster.mark_down(0, &[]);
         assert!(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(10)).await);
-        assert_eq!(cluster.nodes[0].hints.stats()[0].dropped.gc_grace, 1);
+        assert_eq!(cluster.stored_values(2, &key("k")), ["new", "old"]);
     });
 }
 

@@ -303,7 +303,7 @@ fn partial_write_finds_the_row_of_its_context_or_is_refused() {
         take_down(&cluster, &[]);
         cluster.put(4, update(2, "b", Some(during))).await.unwrap();
         hand_off(&cluster).await;
-        assert_eq!(cluster.partition_texts(&partition).await, ["ab", "old"]);
+        assert_eq!(cluster.partition_texts(&partition).await, ["ab", "oldb"]);
     });
 }
 

@@ -9,7 +9,7 @@ use dunlin_testkit::network::LinkState;
 use dunlin_types::Consistency::{All, One, Quorum};
 use dunlin_types::error::WriteApplied;
 use dunlin_types::mutation::ChangeKind;
-use dunlin_types::record::row::{Row, sibling_rows};
+use dunlin_types::record::row::Row;
 use dunlin_types::{Consistency, Context, ErrorCode, Record};
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,7 +51,7 @@ async fn rows(cluster: &RequestTestCluster) -> Vec<[Option<Bytes>; 2]> {
     let Some(Record::Siblings(set)) = cluster.get(0, read).await.unwrap() else { return Vec::new() };
     let cells =
         |row: &Row| [1, 2].map(|column| row.cell(column, cluster.wall()).and_then(|cell| cell.data.clone()));
-    let rows = sibling_rows(&set, cluster.wall());
+    let rows = set.rows(cluster.wall());
     rows.iter().filter(|row| row.is_visible(cluster.wall())).map(cells).collect()
 }
 

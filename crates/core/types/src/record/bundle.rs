@@ -60,6 +60,11 @@ impl<R: BundleMember> Bundle<R> {
         &self.members
     }
 
+    /// Like [`Bundle::members`], with mutable records.
+    pub fn members_mut(&mut self) -> impl Iterator<Item = (&[u8], &mut R)> {
+        self.members.iter_mut().map(|(suffix, record)| (&suffix[..], record))
+    }
+
     /// Like [`Bundle::members`], but takes ownership.
     pub fn into_members(self) -> Vec<(Bytes, R)> {
         self.members

@@ -3,7 +3,7 @@
 use super::bundle::{BUNDLE_KIND, Bundle, BundleMember, RawBundle};
 use super::paxos_state::{PAXOS_KIND, PaxosRecord};
 use super::range_tombstones::{RangeTombstones, TOMBSTONES_KIND};
-use super::row::{self, Row, sibling_rows};
+use super::row::{self, Row};
 use super::siblings::{SIBLINGS_KIND, SiblingSet};
 use super::value::{Origin, RawValue, RecordValue};
 use crate::codec::{ByteReader, DecodeError, share_input};
@@ -82,11 +82,11 @@ impl Record {
         }
     }
 
-    /// Returns the values that are neither deleted nor expired at `now`, in the same order on every replica. Only
+    /// Returns the stored rows that are neither deleted nor expired at `now`, in the same order on every replica. Only
     /// siblings and last_write_wins records have any.
     pub fn visible(&self, now: Micros) -> Vec<&RecordValue> {
         let mut values = match self {
-            Record::Siblings(set) => set.values().iter().map(|(_, value)| value).collect(),
+            Record::Siblings(set) => set.stored_rows().collect(),
             Record::Latest(latest) => vec![&latest.value],
             Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => Vec::new(),
         };
@@ -94,7 +94,7 @@ impl Record {
         values
     }
 
-    /// Returns the row that a write at `now` builds on: of siblings, the latest live cell of each column. It is
+    /// Returns the row that a write at `now` builds on: of siblings, their [reduction](Row::reduce). It is
     /// empty if the record holds no row.
     ///
     /// # Errors
@@ -102,9 +102,27 @@ impl Record {
     /// Fails if the row is malformed.
     pub fn combined_row(&self, now: Micros) -> Result<Row, DecodeError> {
         match self {
-            Record::Siblings(set) => Ok(Row::combine(sibling_rows(set, now), now)),
+            Record::Siblings(set) => Ok(Row::reduce(set.cells(now)?.into_rows(now), now)),
             Record::Latest(latest) => latest.to_row(),
             Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => Ok(Row::default()),
+        }
+    }
+
+    /// Applies [`SiblingSet::forget_unknown`] to each row of a `siblings` table. `stored` is a replica's record of the same
+    /// key or slice.
+    pub fn forget_unknown(&mut self, stored: Option<&Record>, horizon: Micros) {
+        match self {
+            Record::Siblings(set) => {
+                set.forget_unknown(&stored.map(Record::context).unwrap_or_default(), horizon)
+            }
+            Record::Bundle(bundle) => {
+                for (suffix, row) in bundle.members_mut() {
+                    let stored =
+                        if let Some(Record::Bundle(rows)) = stored { rows.get(suffix) } else { None };
+                    row.forget_unknown(stored, horizon);
+                }
+            }
+            Record::Latest(_) | Record::RangeTombstones(_) | Record::Paxos(_) => {}
         }
     }
 
@@ -126,7 +144,9 @@ impl Record {
         };
         match self {
             Record::Bundle(bundle) => bundle.records().any(Record::has_ttl),
-            Record::Siblings(set) => sibling_rows(set, Micros(0)).iter().any(expires),
+            Record::Siblings(set) => {
+                set.stored_rows().any(|row| Row::decode(Origin::Client, row).as_ref().is_ok_and(expires))
+            }
             Record::Latest(latest) => latest.to_row().as_ref().is_ok_and(expires),
             Record::RangeTombstones(_) | Record::Paxos(_) => false,
         }
@@ -135,7 +155,9 @@ impl Record {
     /// Returns whether the record contains only tombstones.
     pub fn is_tombstone(&self) -> bool {
         match self {
-            Record::Siblings(set) => set.values().iter().all(|(_, v)| v.data.is_none()),
+            Record::Siblings(set) => {
+                !set.has_cell_map() && set.values().iter().all(|(_, v)| v.data.is_none())
+            }
             Record::Latest(latest) => latest.value.data.is_none(),
             Record::RangeTombstones(_) => true,
             Record::Paxos(state) => !state.summary().has_changes(),
@@ -174,7 +196,7 @@ impl Record {
     /// on the wire (`docs/internals/formats.md`).
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Record::Siblings(set) => set.encode(out, RecordValue::encode),
+            Record::Siblings(set) => set.encode(out),
             Record::Latest(latest) => {
                 out.push(Record::LATEST);
                 out.extend_from_slice(&latest.origin.to_bytes());
@@ -214,11 +236,7 @@ impl Record {
     fn read(mut reader: ByteReader<'_>) -> Result<Record, DecodeError> {
         let bad = reader.error("record kind");
         let record = match reader.u8("record kind")? {
-            Record::SIBLINGS => {
-                let mut set = SiblingSet::default();
-                set.read(&mut reader, RecordValue::decode)?;
-                Record::Siblings(set)
-            }
+            Record::SIBLINGS => Record::Siblings(SiblingSet::decode(&mut reader)?),
             Record::LATEST => Record::Latest(LwwRecord {
                 origin: Origin::read(&mut reader)?,
                 value: RecordValue::decode(&mut reader)?,

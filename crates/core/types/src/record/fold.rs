@@ -1,4 +1,5 @@
-//! Folding: removal of the deleted and expired elements of a row's collections (`docs/internals/decisions/folding.md`).
+//! Folding: removal of the deleted and expired elements of the collections in a `last_write_wins` row
+//! (`docs/internals/decisions/folding.md`).
 //!
 //! Live elements never change. A folded record wins the merge with the record that it was made from, so it
 //! replicates like any other write.
@@ -6,12 +7,9 @@
 use super::decoded::{LwwRecord, Record};
 use super::encoded::RecordBytes;
 use super::row::{Row, RowCell};
-use super::siblings::SiblingSet;
-use super::trim::trim_expiring;
 use super::value::RawValue;
-use crate::schema::{ColumnKind, ConflictMode, TableDef};
+use crate::schema::{ColumnKind, TableDef};
 use crate::time::{Hlc, Micros};
-use std::collections::BTreeSet;
 
 /// Timestamp (September 2001) below which it is taken to be a version number, or a time in another unit.
 const CLOCK_TIME_MIN: Hlc = Micros(1_000_000_000_000_000);
@@ -49,12 +47,7 @@ impl FoldRule<'_> {
 
     /// Returns whether a record has a collection that should be folded.
     pub fn is_due(&self, record: &Record) -> bool {
-        let is_due = |row: Row| self.due_collections(&row).next().is_some();
-        match record {
-            Record::Latest(latest) => latest.to_row().is_ok_and(is_due),
-            Record::Siblings(set) => stored_rows(set).any(is_due),
-            Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => false,
-        }
+        latest_row(record).is_some_and(|row| self.due_collections(&row).next().is_some())
     }
 
     /// Returns `merged` with the [floors](Row::floor) that folding it needs, unless all the `copies` that it was
@@ -77,14 +70,7 @@ impl FoldRule<'_> {
     /// Returns the folded record, or `None` if nothing can be folded. `record` must be merged from the copies of all
     /// replicas, and need no [announcement](FoldRule::announcement).
     pub fn fold(&self, record: &Record) -> Option<Record> {
-        match record {
-            Record::Latest(latest) => self.fold_latest(latest.to_row().ok()?),
-            Record::Siblings(set) if set.values().len() == 1 => self.fold_only_sibling(set.clone()),
-            _ => None,
-        }
-    }
-
-    fn fold_latest(&self, mut row: Row) -> Option<Record> {
+        let mut row = latest_row(record)?;
         let deletions =
             self.due_collections(&row).map(|(column, dead, kept)| row.deletion_of(column, &dead, &kept));
         let deletion = deletions.reduce(|mut all, next| {
@@ -109,18 +95,6 @@ impl FoldRule<'_> {
         before.cells() == after.cells()
     }
 
-    fn fold_only_sibling(&self, mut set: SiblingSet) -> Option<Record> {
-        let stored = Record::Siblings(set.clone()).to_bytes();
-        let mut row = stored_rows(&set).next()?;
-        row.retain(|cell| cell.path.is_empty() || !self.is_garbage(cell));
-        for (dot, value) in set.values_mut() {
-            *value = row.to_value(value.written, dot.actor.host);
-        }
-        // The smaller copy of a sibling wins a merge. That must be this one, however far the other is trimmed.
-        let trimmed = trim_expiring(&stored).ok()?.unwrap_or(stored);
-        Some(Record::Siblings(set)).filter(|folded| folded.with_bytes(<[u8]>::len) < trimmed.len())
-    }
-
     /// Returns the column, the elements to remove and the other elements of each collection that is due.
     fn due_collections<'r>(
         &self,
@@ -143,8 +117,7 @@ impl FoldRule<'_> {
         let bounds = kept.iter().filter(|cell| cell.value.written < self.before);
         let range_bytes = bounds.map(|cell| 2 * cell.path.len() + RANGE_OVERHEAD_BYTES);
         (dead.len() >= self.elements_min.max(kept.len()).max(1) || dead_bytes >= LARGE_GARBAGE_BYTES)
-            && (self.table.conflicts == ConflictMode::Siblings
-                || range_bytes.sum::<usize>() <= dead_bytes + GROWTH_BYTES_MAX)
+            && range_bytes.sum::<usize>() <= dead_bytes + GROWTH_BYTES_MAX
     }
 
     fn is_garbage(&self, cell: &RowCell) -> bool {
@@ -158,20 +131,6 @@ impl FoldRule<'_> {
         written < CLOCK_TIME_MIN
             || cell.origin.local_deletion_time().0.saturating_sub(written.0) > self.retention_us
     }
-}
-
-/// Removes from `row`, a new version that is derived from `set`, the elements that were dead before `before`. Keeps
-/// those of which a sibling has a copy that they may have to hide.
-pub fn fold_new_sibling(table: &TableDef, row: &mut Row, set: &SiblingSet, before: Micros) {
-    let siblings: Vec<Row> = if set.values().len() > 1 { stored_rows(set).collect() } else { Vec::new() };
-    let copies = siblings.iter().flat_map(Row::cells).filter(|cell| !is_dead_before(cell, before));
-    let copies: BTreeSet<_> = copies.map(|cell| (cell.column, &cell.path)).collect();
-    row.retain(|cell| {
-        cell.path.is_empty()
-            || !is_dead_before(cell, before)
-            || is_of_key(table, cell)
-            || copies.contains(&(cell.column, &cell.path))
-    });
 }
 
 /// Returns the row of a well-formed last_write_wins record.
@@ -188,9 +147,4 @@ fn is_of_key(table: &TableDef, cell: &RowCell) -> bool {
 fn is_dead_before(cell: &RowCell, before: Micros) -> bool {
     let value = RawValue::new(cell.origin, &cell.value);
     value.dead_at().is_some_and(|at| at.max(value.written) < before)
-}
-
-/// Returns the siblings that are well-formed, with all their cells.
-fn stored_rows(set: &SiblingSet) -> impl Iterator<Item = Row> {
-    set.values().iter().filter_map(|(dot, value)| Row::decode(dot.actor.host, value).ok())
 }

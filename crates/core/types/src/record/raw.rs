@@ -9,7 +9,7 @@ use super::decoded::{LwwRecord, Record};
 use super::paxos_state::{RawChanges, acceptor_state, merged_parts, parts};
 use super::range_tombstones::RangeTombstones;
 use super::row::{RawRow, is_single_cell, overwrites, put_insert};
-use super::siblings::{SiblingSet, SiblingValue};
+use super::siblings::{CopyRank, MapJoin, SiblingSet, SiblingValue, join_maps, read_layers};
 use super::value::{Origin, RawValue, RecordValue};
 use crate::codec::{ByteReader, DecodeError};
 use crate::paxos::AcceptorState;
@@ -78,6 +78,7 @@ impl RecordView {
                 for _ in 0..skip_context(&mut reader)? {
                     view.add(read_sibling(&mut reader)?);
                 }
+                view.add_map(reader.rest())?;
             }
             Record::LATEST => {
                 let origin = Origin::read(&mut reader)?;
@@ -112,7 +113,9 @@ impl RecordView {
             return RecordView::parse(bytes);
         }
         let mut view = RecordView { has_siblings: true, ..RecordView::EMPTY };
-        with_versions(bytes.len(), |[set, _]| read_siblings(bytes, 0, set, |value| view.add(value)))?;
+        let map =
+            with_versions(bytes.len(), |[set, _]| read_siblings(bytes, 0, set, |value| view.add(value)))?;
+        view.add_map(map)?;
         Ok(view.finish())
     }
 
@@ -122,6 +125,7 @@ impl RecordView {
         for (_, value) in set.values() {
             view.add(RawValue::new(Origin::Client, value));
         }
+        view.add_map(set.map_bytes()).expect("a decoded map is well-formed");
         view.finish()
     }
 
@@ -176,6 +180,16 @@ impl RecordView {
             dead_min = times.dead_min.or(dead_min);
         }
         self.oldest_deletion = dead_min.map(|at| at.max(value.written));
+    }
+
+    /// Adds the cell map of a siblings record, after its values. Invariant R8: those date every removal. The cells do not,
+    /// because each partial write sends them all again.
+    #[inline]
+    fn add_map(&mut self, map: &[u8]) -> Result<(), DecodeError> {
+        let oldest_deletion = self.oldest_deletion;
+        read_layers(map, |row, _| self.add(row))?;
+        self.oldest_deletion = oldest_deletion;
+        Ok(())
     }
 
     fn add_member(&mut self, member: &RecordView) {
@@ -289,23 +303,24 @@ pub(super) fn put_single_cell_record(out: &mut Vec<u8>, cell: RawValue<'_>) {
     put_insert(out, cell);
 }
 
-/// Returns the value of a siblings record that has exactly one, without its origin; `None` for any other record.
+/// Returns the [stored row](SiblingSet::stored_rows) or tombstone of a siblings record that has exactly one, without its
+/// origin; `None` for any other record.
 ///
 /// # Errors
 ///
 /// Fails if the input is malformed, truncated, or has trailing bytes.
 #[inline]
 pub fn only_sibling(bytes: &[u8]) -> Result<Option<RawValue<'_>>, DecodeError> {
-    let mut reader = ByteReader::from_slice(bytes);
-    if reader.u8("record kind")? != Record::SIBLINGS || skip_context(&mut reader)? != 1 {
+    if bytes.first() != Some(&Record::SIBLINGS) {
         return Ok(None);
     }
-    let value = read_sibling(&mut reader)?;
-    reader.finish("end of record").map(|()| Some(value))
+    let (mut count, mut last) = (0, None);
+    for_each_value(bytes, |value| (count, last) = (count + 1, Some(value)))?;
+    Ok(last.filter(|_| count == 1))
 }
 
-/// Calls `visitor` with the value of a last_write_wins record, or with each sibling as [`only_sibling`] would return
-/// it. Other records have no values.
+/// Calls `visitor` with the value of a last_write_wins record, or with each [stored row](SiblingSet::stored_rows) and
+/// tombstone of a siblings record, without its origin. Other records have no values.
 ///
 /// # Errors
 ///
@@ -317,9 +332,21 @@ pub fn for_each_value<'a>(bytes: &'a [u8], mut visitor: impl FnMut(RawValue<'a>)
         return latest_value(bytes).map(|value| value.into_iter().for_each(visitor));
     }
     for _ in 0..skip_context(&mut reader)? {
-        visitor(read_sibling(&mut reader)?);
+        let value = read_sibling(&mut reader)?;
+        if !value.is_stamp() {
+            visitor(value);
+        }
     }
-    Ok(())
+    read_layers(reader.rest(), |row, _| visitor(row)).map(drop)
+}
+
+/// Returns whether a record is of a `siblings` table and [has a cell map](SiblingSet::has_cell_map).
+pub fn has_cell_map(bytes: &[u8]) -> bool {
+    let [Record::SIBLINGS, rest @ ..] = bytes else { return false };
+    let mut reader = ByteReader::from_slice(rest);
+    let skipped = skip_context(&mut reader)
+        .and_then(|count| (0..count).try_for_each(|_| read_sibling(&mut reader).map(drop)));
+    skipped.is_ok() && reader.remaining() > 0
 }
 
 /// Result of merging two encoded records with [`join`].
@@ -333,12 +360,12 @@ pub enum JoinResult {
     New,
 }
 
-/// Sibling set with undecoded values, each given as the index of its source record and a byte range in it.
-type RawSiblingSet = SiblingSet<(usize, Range<usize>)>;
+/// Sibling set with undecoded values, each given as the index of its source record, a byte range in it, and its rank.
+type RawSiblingSet = SiblingSet<(usize, Range<usize>, CopyRank)>;
 
-impl SiblingValue for (usize, Range<usize>) {
-    fn size(&self) -> usize {
-        self.1.len()
+impl SiblingValue for (usize, Range<usize>, CopyRank) {
+    fn rank(&self) -> CopyRank {
+        self.2
     }
 }
 
@@ -359,24 +386,28 @@ fn with_versions<T>(bytes: usize, work: impl FnOnce(&mut [RawSiblingSet; 2]) -> 
 }
 
 /// Decodes the causal context and dots of an encoded record into `set`, tagging each value with `which`, the
-/// record's index (0 or 1) in a merge. It must be a siblings record. Calls `visitor` with each value.
+/// record's index (0 or 1) in a merge. It must be a siblings record. Calls `visitor` with each value, and returns
+/// the encoded cell map.
 fn read_siblings<'a>(
     bytes: &'a [u8],
     which: usize,
     set: &mut RawSiblingSet,
     mut visitor: impl FnMut(RawValue<'a>),
-) -> Result<(), DecodeError> {
+) -> Result<&'a [u8], DecodeError> {
     let mut reader = ByteReader::from_slice(bytes);
     reader.u8("record kind")?;
-    set.read(&mut reader, |reader| {
-        let range = reader.range_consumed_by(|value| RawValue::read(value, Origin::Client).map(&mut visitor));
-        Ok((which, range?))
+    set.read_values(&mut reader, |reader| {
+        let start = bytes.len() - reader.remaining();
+        let value = RawValue::read(reader, Origin::Client)?;
+        visitor(value);
+        Ok((which, start..bytes.len() - reader.remaining(), CopyRank::of(value)))
     })?;
-    reader.finish("end of record")
+    let map = reader.rest();
+    read_layers(map, |_, _| {}).map(|_| map)
 }
 
-/// Returns whether the valid siblings record `new` has seen all that `old` has, and has no sibling that `old` has seen.
-/// Returns `false` also if it would take more than the version vectors to tell. Of `old`, reads only the context.
+/// Returns whether the valid siblings record `new` has seen all that `old` has, and has no write that `old` has seen.
+/// Returns `false` also if it would take more than the version vectors and values to tell. Of `old`, reads only the context.
 pub(super) fn has_only_later_siblings(new: &[u8], old: &[u8]) -> Result<bool, DecodeError> {
     let ([Record::SIBLINGS, new @ ..], [Record::SIBLINGS, old @ ..]) = (new, old) else { return Ok(false) };
     let mut reader = ByteReader::from_slice(new);
@@ -403,7 +434,7 @@ pub(super) fn has_only_later_siblings(new: &[u8], old: &[u8]) -> Result<bool, De
             }
             RawValue::read(&mut reader, Origin::Client)?;
         }
-        Ok(true)
+        Ok(reader.remaining() == 0)
     })
 }
 
@@ -426,7 +457,9 @@ pub fn check(bytes: &[u8]) -> Result<(), DecodeError> {
 #[inline(always)]
 fn check_member(bytes: &[u8]) -> Result<(), DecodeError> {
     match bytes.first() {
-        Some(&Record::SIBLINGS) => with_versions(bytes.len(), |[set, _]| read_siblings(bytes, 0, set, drop)),
+        Some(&Record::SIBLINGS) => {
+            with_versions(bytes.len(), |[set, _]| read_siblings(bytes, 0, set, drop).map(drop))
+        }
         Some(&Record::LATEST) => latest_value(bytes).map(drop),
         Some(&Record::PAXOS) => acceptor_state(bytes).map(drop),
         _ => RangeTombstones::decode(bytes).map(drop),
@@ -550,20 +583,21 @@ fn join_siblings(
     out: &mut Vec<u8>,
 ) -> Result<JoinResult, DecodeError> {
     let [first, second] = records;
-    read_siblings(first, 0, one, drop)?;
-    read_siblings(second, 1, other, drop)?;
+    let maps = [read_siblings(first, 0, one, drop)?, read_siblings(second, 1, other, drop)?];
+    let map @ MapJoin { equals, .. } = &join_maps(maps, |which, dot| [&*one, &*other][which].spares(dot));
 
     // Common case: the second record was written after reading the first.
-    if other.includes(one) {
+    if equals[1] && other.includes(one) {
         return Ok(JoinResult::Second);
     }
-    if one.includes(other) {
+    if equals[0] && one.includes(other) {
         return Ok(JoinResult::First);
     }
 
-    one.merge(other);
+    one.merge_values(other);
     out.reserve(first.len() + second.len());
-    one.encode(out, |(which, range), out| out.extend_from_slice(&records[*which][range.clone()]));
+    one.encode_values(out, |(which, range, _), out| out.extend_from_slice(&records[*which][range.clone()]));
+    out.extend_from_slice(map.bytes(maps));
     debug_assert!(
         read_siblings(out, 1, other, drop).is_ok(),
         "invariant V6: merged siblings have a canonical encoding"

@@ -13,10 +13,10 @@
 //!   records [as they will be in the end](trim_expiring), whatever each replica has compacted so far.
 //!
 //! A cell tombstone stays until its column is written or its row is purged: at most about 40 bytes per
-//! column. The tombstones of elements are [folded](super::fold).
+//! column. The tombstones of elements are [folded](super::fold), or in a `siblings` table dropped by a later write.
 
 use super::decoded::{LwwRecord, Record};
-use super::raw::{floor_max, for_each_value, latest_value};
+use super::raw::{floor_max, for_each_value, has_cell_map, latest_value};
 use super::row::{RawCell, RawColumn, RawRow, Row, RowCell, is_single_cell};
 use super::value::{Origin, RawValue, RecordValue};
 use crate::codec::DecodeError;
@@ -59,6 +59,10 @@ pub fn trim_expired(bytes: &[u8], before: Micros) -> Result<Option<Bytes>, Decod
                     *value = row.to_value(value.written, origin);
                 }
             }
+            set.retain_mapped(|_, _, cell| {
+                cell.data = cell.data.filter(|_| cell.expires.is_none_or(|at| at >= before));
+                true
+            });
         }
     }
     Ok(Some(record.to_bytes()).filter(|trimmed| trimmed[..] != *bytes))
@@ -76,7 +80,7 @@ pub fn trim_expiring(bytes: &[u8]) -> Result<Option<Bytes>, DecodeError> {
 /// Removes the values and elements of the `dropped` columns, whose ids must ascend. Returns `None` if the record stays
 /// as it is, also if it is malformed or not a row.
 ///
-/// One cell without data remains of each such column. The result therefore wins a merge with the original, so that
+/// One cell without data remains of each such column, except in a cell map. The result therefore wins a merge with the original, so that
 /// repair does not bring the data back, and it keeps the record's latest write time.
 pub fn trim_dropped(bytes: &[u8], dropped: &[ColumnId]) -> Option<Bytes> {
     let is_dropped = |column: ColumnId| dropped.binary_search(&column).is_ok();
@@ -100,6 +104,7 @@ pub fn trim_dropped(bytes: &[u8], dropped: &[ColumnId]) -> Option<Bytes> {
                     *value = emptied.to_value(value.written, origin);
                 }
             }
+            set.retain_mapped(|_, column, _| !is_dropped(column));
         }
     }
 
@@ -109,12 +114,14 @@ pub fn trim_dropped(bytes: &[u8], dropped: &[ColumnId]) -> Option<Bytes> {
 /// Returns `false` only if [`trim_dropped`] has nothing to do. Does not decode the record.
 fn may_have_dropped(bytes: &[u8], is_dropped: impl Fn(ColumnId) -> bool) -> bool {
     let has_siblings = bytes.first() == Some(&Record::SIBLINGS);
+    let has_map = has_cell_map(bytes);
     let mut is_found = floor_max(bytes).is_some();
     let visited = for_each_value(bytes, |value| {
         let Ok(mut row) = RawRow::open(value) else { return };
         while let Ok(Some((column, entry))) = row.next_column() {
             let is_trimmed = match entry {
                 RawColumn::Elements(_) => false,
+                RawColumn::Cell(_) if has_map => false,
                 RawColumn::Cell(cell) if has_siblings => {
                     (cell.written, cell.origin) == (value.written, value.origin)
                         && cell.data.is_none_or(<[u8]>::is_empty)

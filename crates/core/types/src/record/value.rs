@@ -60,6 +60,9 @@ impl From<HostId> for Origin {
     }
 }
 
+/// Encoding of a row without cells.
+const NO_CELLS: &[u8] = &[0, 0];
+
 /// A written value or a tombstone: of a cell, or of a whole record.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct RecordValue {
@@ -75,6 +78,22 @@ impl RecordValue {
     /// Creates a tombstone.
     pub fn tombstone(written: Hlc) -> RecordValue {
         RecordValue { written, expires: None, data: None }
+    }
+
+    /// Creates a *stamp*: a row without cells, which dates a write to a `siblings` table for purging. `expires` is that of
+    /// the write's own row.
+    pub fn stamp(written: Hlc, expires: Option<Micros>) -> RecordValue {
+        RecordValue { written, expires, data: Some(Bytes::from_static(NO_CELLS)) }
+    }
+
+    /// Returns whether the value of a sibling is a [stamp](RecordValue::stamp).
+    pub fn is_stamp(&self) -> bool {
+        self.data.as_deref() == Some(NO_CELLS)
+    }
+
+    /// Returns whether the value of a sibling is neither a tombstone nor a [stamp](RecordValue::stamp).
+    pub fn has_cells(&self) -> bool {
+        self.data.is_some() && !self.is_stamp()
     }
 
     /// Returns the payload, or `None` if the value is a tombstone or has expired at `now`.
@@ -130,6 +149,12 @@ impl<'a> RawValue<'a> {
     #[inline]
     pub fn is_deletion(&self) -> bool {
         self.data.is_none() && self.expires.is_none()
+    }
+
+    /// Like [`RecordValue::is_stamp`].
+    #[inline]
+    pub(super) fn is_stamp(&self) -> bool {
+        self.data == Some(NO_CELLS)
     }
 
     /// Returns the time from which the grace period of a cell counts, unless its write time is later; `None` if it stays

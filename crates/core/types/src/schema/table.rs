@@ -277,6 +277,11 @@ impl TableDef {
         id == MARKER || self.column_by_id(id).map_or(id > self.columns.last_id(), |def| !def.kind.is_key())
     }
 
+    /// Returns whether removed elements leave tombstones, which are [folded](crate::record::fold).
+    pub fn is_folded(&self) -> bool {
+        self.conflicts == ConflictMode::LastWriteWins && self.has_multi_cell_columns()
+    }
+
     /// Returns whether the table has clustering columns.
     #[inline]
     pub fn is_clustered(&self) -> bool {

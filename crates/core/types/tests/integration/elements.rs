@@ -3,10 +3,13 @@
 use bytes::Bytes;
 use dunlin_types::limits::{ROW_BYTES_HARD_MAX, ROW_BYTES_MAX};
 use dunlin_types::mutation::{ElementChange, ElementOperation};
-use dunlin_types::record::row::{RawRow, Row, list, sibling_rows};
+use dunlin_types::record::row::{RawRow, Row, list};
 use dunlin_types::record::trim::{trim_dropped, trim_expired};
 use dunlin_types::record::{LwwRecord, Origin, SiblingSet};
-use dunlin_types::{Actor, Context, Generation, HostId, Micros, Record, RecordBytes, RecordValue};
+use dunlin_types::{
+    Actor, ConflictMode, Dot, DotInterval, Generation, HostId, Micros, Record, RecordBytes, RecordValue,
+    TableDef, TableId,
+};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
@@ -65,22 +68,18 @@ fn encoded() -> impl Strategy<Value = RecordBytes> {
     record().prop_map(|record| RecordBytes::from_record(&Record::Latest(record)))
 }
 
-/// Writes to the replica `host` of a `siblings` table, superseding all that it has.
+/// Writes to the replica `host` of a `siblings` table, which has seen all that it has.
 fn upsert(set: &mut SiblingSet, host: u8, at: u64, elements: &[ElementChange]) {
-    let (host, written) = (HostId([host + 1; 16]), Micros(at));
+    let table = TableDef::key_value(TableId(1), "ks", "t", ConflictMode::Siblings);
+    let actor = Actor { host: HostId([host + 1; 16]), generation: Generation(1) };
     let sent = Row::from_writes([(&[][..], elements, None)].into_iter()).to_value(Micros(0), Origin::Client);
-    let mut row = Row::decode(host, &RecordValue { written, ..sent }).unwrap();
-    row.inherit(combined(set), host, true, |_| true);
-    set.write(
-        &set.seen().clone(),
-        Actor { host, generation: Generation(1) },
-        at,
-        row.to_value(written, host),
-    );
+    let write = (Dot { actor, counter: at }, &RecordValue { written: Micros(at), ..sent });
+    set.change(&table, &set.seen().clone(), write, (Micros(0), Micros(0))).unwrap();
+    set.cover(DotInterval { actor, first: 1, last: at });
 }
 
 fn combined(set: &SiblingSet) -> Row {
-    Row::combine(sibling_rows(set, Micros(0)), Micros(0))
+    set.rows(Micros(0)).iter().flat_map(Row::cells).filter(|cell| !cell.path.is_empty()).cloned().collect()
 }
 
 proptest! {
@@ -169,7 +168,7 @@ fn repeated_overwrites_do_not_grow_a_row() {
         row.merge(write(1, at.into(), None, &[CLEAR, add(at)]).to_row().unwrap());
         upsert(&mut set, 1, at.into(), &[CLEAR, add(at)]);
     }
-    assert_eq!((row.cells().len(), combined(&set).cells().len()), (2, 131));
+    assert_eq!((row.cells().len(), combined(&set).cells().len()), (2, 1));
     upsert(&mut stale, 2, 500, &[add(500)]);
     set.merge(&stale);
     assert_eq!(live(&combined(&set)), [399, 500].into());
@@ -242,21 +241,23 @@ fn removal_wins_over_an_addition_in_the_same_write() {
 
 #[test]
 fn collection_is_overwritten_even_if_the_schema_lacks_its_column() {
-    let mut row = write(1, 5, None, &[CLEAR, add(2)]).to_row().unwrap();
-    row.inherit(write(1, 2, None, &[add(1)]).to_row().unwrap(), HostId([1; 16]), true, |_| false);
-    assert_eq!(live(&row), [2].into());
+    let mut set = SiblingSet::default();
+    let in_new_column = |change| ElementChange { column: 9, ..change };
+    upsert(&mut set, 1, 2, &[add(1)].map(in_new_column));
+    upsert(&mut set, 1, 5, &[CLEAR, add(2)].map(in_new_column));
+    assert_eq!(live(&combined(&set)), [2].into());
 }
 
 #[test]
-fn element_that_survived_a_concurrent_collection_tombstone_survives_later_updates() {
-    let concurrent = [write(1, 2, None, &[add(1)]), write(2, 5, None, &[CLEAR])];
-    let row = Row::combine(concurrent.map(|record| record.to_row().unwrap()), Micros(0));
-    let (mut set, actor) =
-        (SiblingSet::default(), Actor { host: HostId([1; 16]), generation: Generation(1) });
-    for at in [7, 8] {
-        set.write(&Context::new(), actor, at, row.to_value(Micros(at), actor.host));
+fn removed_elements_of_siblings_take_no_space() {
+    let mut set = SiblingSet::default();
+    for element in 0..2000u16 {
+        let at = 2 * u64::from(element);
+        upsert(&mut set, 1, at + 1, &[add(element)]);
+        upsert(&mut set, 2, at + 2, &[change(element.wrapping_sub(10), None)]);
     }
-    assert_eq!(live(&combined(&set)), [1].into());
+    assert_eq!(live(&combined(&set)), (1990..2000).collect());
+    assert!(Record::Siblings(set).to_bytes().len() < 200);
 }
 
 #[test]

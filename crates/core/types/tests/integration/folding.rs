@@ -1,15 +1,13 @@
 //! Tests of the folding of collections.
 
 use bytes::Bytes;
-use dunlin_types::record::fold::{FoldRule, fold_new_sibling};
+use dunlin_types::record::fold::FoldRule;
 use dunlin_types::record::raw::{Shadowed, floor_max, shadow};
 use dunlin_types::record::row::{Row, RowCell};
 use dunlin_types::record::trim::expiry_as_deletion;
-use dunlin_types::record::{LwwRecord, Origin, SiblingSet};
-use dunlin_types::schema::{ColumnKind, ColumnType, Columns, ConflictMode, SortOrder};
-use dunlin_types::{
-    Actor, Context, Dot, Generation, HostId, Micros, Record, RecordBytes, RecordValue, TableDef, TableId,
-};
+use dunlin_types::record::{LwwRecord, Origin};
+use dunlin_types::schema::ConflictMode;
+use dunlin_types::{HostId, Micros, Record, RecordBytes, RecordValue, TableDef, TableId};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -144,22 +142,6 @@ fn backdated_collections_are_not_folded() {
 }
 
 #[test]
-fn sibling_keeps_the_tombstones_that_hide_inherited_elements() {
-    let (mut set, actor) = (SiblingSet::default(), Actor { host: HOST, generation: Generation(1) });
-    let mut row = Row::from_iter([cell(b"a", 2, false), cell(b"b", 2, false), cell(b"c", 9, false)]);
-    set.write(&Context::new(), actor, 1, row.to_value(at(9), HOST));
-    let alone = Record::Siblings(set.clone());
-    assert!(merged([&alone, &fold(&alone, 5)]).to_bytes().len() < alone.to_bytes().len());
-
-    set.write(&Context::new(), actor, 2, Row::from_iter([cell(b"a", 1, true)]).to_value(at(3), HOST));
-    let table = TableDef::key_value(TableId(1), "ks", "t", ConflictMode::Siblings);
-    fold_new_sibling(&table, &mut row, &set, at(5));
-    assert_eq!(row.cells(), [cell(b"a", 2, false), cell(b"c", 9, false)]);
-    let both = Record::Siblings(set);
-    assert_eq!(fold(&both, 5), both);
-}
-
-#[test]
 fn folding_waits_until_the_ranges_are_smaller_than_the_tombstones() {
     let with_live_every =
         |step: u64| record((0..200 * step).map(|n| cell(&n.to_be_bytes(), 1, n.is_multiple_of(step))));
@@ -260,36 +242,6 @@ fn folded_range_starts_directly_after_a_live_element_and_counts_as_a_write() {
     assert_eq!(folded.combined_row(at(5)).unwrap().cells(), [cell(b"a", 2, true)]);
     let updated = merged([&folded, &record([cell(b"a", 7, true)])]);
     assert_eq!(RecordBytes::from_record(&updated).view().unwrap().written_min, at(2));
-}
-
-#[test]
-fn only_sibling_loses_old_element_tombstones_except_those_of_clustering_columns() {
-    let columns = Columns::new([
-        ("p", ColumnType::Text, ColumnKind::PartitionKey),
-        ("c", ColumnType::Text, ColumnKind::Clustering(SortOrder::Ascending)),
-        ("v", ColumnType::Text, ColumnKind::Regular),
-    ]);
-    let table = TableDef::new(TableId(1), "ks", "t", columns.unwrap(), ConflictMode::Siblings);
-    let [key, column] = [table.clustering()[0].id, table.regulars()[0].id];
-    let kept = Row::from_iter([
-        RowCell { column: key, ..cell(b"k", 2, false) },
-        RowCell { column, ..cell(b"", 1, false) },
-        RowCell { column, ..cell(b"a", 2, true) },
-        RowCell { column, ..cell(b"b", 5, false) },
-    ]);
-    let mut row = kept.clone();
-    row.merge(Row::from_iter([RowCell { column, ..cell(b"c", 4, false) }]));
-    let alone = |row: &Row| {
-        let dot = Dot { actor: Actor { host: HOST, generation: Generation(1) }, counter: 1 };
-        SiblingSet::detached(&Context::new(), dot, row.to_value(at(5), HOST))
-    };
-    let rule = FoldRule { table: &table, before: at(5), elements_min: 1, retention_us: 100 };
-    assert_eq!(rule.fold(&Record::Siblings(alone(&row))), Some(Record::Siblings(alone(&kept))));
-    assert_eq!(rule.fold(&Record::Siblings(alone(&kept))), None);
-
-    let superseded = alone(&Row::from_iter([RowCell { column, ..cell(b"c", 2, true) }]));
-    fold_new_sibling(&table, &mut row, &superseded, at(5));
-    assert_eq!(row, kept);
 }
 
 #[test]

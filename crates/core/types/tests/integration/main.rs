@@ -2,8 +2,10 @@
 
 #![allow(clippy::unwrap_used, reason = "test code may unwrap")]
 
+mod cell_history;
 mod elements;
 mod folding;
+mod format6;
 mod partitions;
 mod paxos_records;
 mod random;
@@ -12,6 +14,7 @@ mod records;
 mod rows;
 mod runtime;
 mod schema;
+mod sibling_rows;
 mod snapshots;
 mod tables;
 mod watch;

@@ -46,14 +46,6 @@ fn single_cell_takes_one_more_byte_than_its_data_and_none_when_deleted() {
 }
 
 #[test]
-fn fill_from_ignores_timestamps() {
-    let mut later = row(1, &[(1, Some("new"))]);
-    later.fill_from(row(9, &[(1, Some("old")), (2, Some("kept"))]));
-    let data = |column| later.cell(column, Micros(0)).and_then(|value| value.data.clone());
-    assert_eq!([1, 2].map(data), [Some("new".into()), Some("kept".into())]);
-}
-
-#[test]
 fn shortcuts_for_a_single_cell_agree_with_the_general_encoding() {
     for (length, expires) in [(0, None), (126, Some(9)), (127, None), (300, Some(u64::MAX))] {
         let written = Micros(5);

@@ -40,7 +40,7 @@ pub(crate) async fn fold_loop(coordinator: Coordinator) {
         let previous = std::mem::take(&mut folded_until);
         // Progress that lies in the future was made while the clocks were ahead.
         let now = core.runtime.wall();
-        for table in view.tables().filter(|table| table.def.has_multi_cell_columns()) {
+        for table in view.tables().filter(|table| table.def.is_folded()) {
             for vnode in view.owned(table) {
                 let id = (table.def.id, vnode.range.first);
                 let after = previous.get(&id).copied().filter(|after| *after <= now).unwrap_or_default();
@@ -57,7 +57,7 @@ pub(crate) async fn fold_loop(coordinator: Coordinator) {
 pub async fn fold_tables(coordinator: Coordinator, tables: Vec<TableId>) {
     let view = coordinator.core().views.load();
     for id in tables {
-        let Some(table) = view.table(id) else { continue };
+        let Some(table) = view.table(id).filter(|table| table.def.is_folded()) else { continue };
         for vnode in view.owned(table) {
             coordinator.fold_vnode(&table.def, vnode.range, Micros(0), 0).await;
         }

@@ -177,7 +177,6 @@ impl ResetMember {
             ResetStep::Check => {}
             ResetStep::Lower(number) => {
                 core.ranges.update(|states| states.reset_horizons(time));
-                core.forget_horizons();
                 core.ranges.saved().await;
                 self.clocks.prepare_reset(number).await;
             }

@@ -28,6 +28,8 @@ pub struct NodeParts {
     pub names: Arc<dyn NameResolver>,
     /// Way in which the node enters a cluster if it is not yet a member of one.
     pub entry: JoinMode,
+    /// Protocol revision that the node announces instead of this build's, so that a test can simulate an upgrade.
+    pub earlier_revision: Option<u32>,
 }
 
 impl NodeParts {

@@ -8,7 +8,9 @@ use crate::tables::{self, EngineTables};
 use anyhow::{Result, anyhow};
 use dunlin_cluster::clocks::ClusterClock;
 use dunlin_cluster::identity::{self, Identity};
-use dunlin_cluster::{ClusterFiles, Membership, MembershipParts, RunLog, TIME_FILE, find_replaced_files};
+use dunlin_cluster::{
+    ClusterFiles, Membership, MembershipParts, MembershipSettings, RunLog, TIME_FILE, find_replaced_files,
+};
 use dunlin_local_replica::{Disk, StoreHandle};
 use dunlin_ranges::horizon::PurgeTime;
 use dunlin_ranges::{LastRun, RangeEvent, RangeFile, RangeStates, Ranges, StoredRanges};
@@ -140,6 +142,8 @@ impl LocalData {
     ) -> Result<Arc<Membership>> {
         let NodeParts { config, fs, certificates, names, entry, .. } = parts;
         let WorkerParts { runtime, transport } = &parts.workers[0];
+        let settings =
+            settings::membership(config, entry.clone(), certificates.loaded().has_new_ca(runtime.wall()));
         let LocalData { readiness, identity, ranges, store, .. } = self;
 
         let membership_parts = MembershipParts {
@@ -152,11 +156,10 @@ impl LocalData {
             member: settings::member(config, identity.host(), transport.local_addr())?,
             seeds: config.cluster.seeds.clone(),
             resolver: names.clone(),
-            settings: settings::membership(
-                config,
-                entry.clone(),
-                certificates.loaded().has_new_ca(runtime.wall()),
-            ),
+            settings: MembershipSettings {
+                revision: parts.earlier_revision.unwrap_or(settings.revision),
+                ..settings
+            },
             tables: Arc::new(EngineTables {
                 store: store.clone(),
                 runtime: runtime.clone(),

@@ -220,6 +220,7 @@ impl Server {
             store_mode: settings::StoreMode::Threads,
             names: Arc::new(resolve::SystemResolver),
             entry,
+            earlier_revision: None,
         })?;
 
         node.spawn_background("certificates", node.certificates.clone().watch(workers.runtimes[0].clone()));

@@ -55,7 +55,7 @@ fn set_of(elements: impl Iterator<Item = u32>) -> String {
 }
 
 #[test]
-fn removed_and_expired_elements_are_folded_on_every_replica() {
+fn removed_and_expired_elements_free_their_space_on_every_replica() {
     run(async {
         let nodes = cluster(1).await;
         for mode in MODES {
@@ -74,7 +74,13 @@ fn removed_and_expired_elements_are_folded_on_every_replica() {
             let select = format!("SELECT s, WRITETIME(s), t[250] FROM dunlin.{mode} WHERE k = 1");
             let before = ok(&nodes[1], &select).await;
             assert!(before.contains("{250}") && stored_bytes(&nodes[0], table) > 2000, "{before}");
-            until("folded rows", || nodes.iter().all(|node| stored_bytes(node, table) < 400)).await;
+            let started = now();
+            while nodes.iter().any(|node| stored_bytes(node, table) >= 400) {
+                assert!(now().since(started) < Duration::from_secs(60), "{mode}: not removed within 60 s");
+                // In a table with siblings, it is a later write that drops expired elements.
+                ok(&nodes[0], &format!("UPDATE dunlin.{mode} SET t = t - {{-1}} WHERE k = 1")).await;
+                sleep(Duration::from_secs(1)).await;
+            }
             assert_eq!(ok(&nodes[1], &select).await, before);
         }
         futures::future::join_all(nodes.into_iter().map(stop)).await;
@@ -177,7 +183,8 @@ fn removals_cannot_grow_a_row_without_bound() {
                 ok(&nodes[0], &update(&format!("s - {{'{n}{element}'}}"))).await;
             }
             let reply = nodes[0].session().execute(&update("s - {'a'}")).await;
-            assert_eq!(reply.code(), Some(ErrorCode::TooLarge), "{mode}");
+            // In a table with siblings, they leave nothing.
+            assert_eq!(reply.code(), (mode != "siblings").then_some(ErrorCode::TooLarge), "{mode}");
             ok(&nodes[0], &update("null")).await;
             ok(&nodes[0], &update("s + {'a'}")).await;
         }

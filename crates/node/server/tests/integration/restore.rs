@@ -106,7 +106,7 @@ pub async fn load(
     writer: &BatchWriter,
     records: &[(Key, Record)],
 ) -> Result<Option<String>, RestoreWriteError> {
-    let source = LoadSource::File { collections: &[], was_empty: false };
+    let source = LoadSource::File { was_empty: false };
     load_records(writer, source, RecordBatch::encode(records)).await.map(|_| writer.fallback())
 }
 

@@ -120,6 +120,7 @@ pub fn start_with_workers(hub: &Arc<Hub>, config: Config, count: usize) -> Arc<N
         certificates: Arc::default(),
         names: Arc::new(NoNameResolver),
         entry: JoinMode::Bootstrap,
+        earlier_revision: None,
     };
     Node::start(parts).expect("the node starts")
 }
@@ -140,6 +141,7 @@ pub fn start_with_new_ca(hub: &Arc<Hub>, config: Config) -> Arc<Node> {
         certificates: Arc::new(Certificates::new(loaded, Box::new(|loaded| Ok(loaded.clone())))),
         names: Arc::new(NoNameResolver),
         entry: JoinMode::Discover,
+        earlier_revision: None,
     };
     Node::start(parts).expect("the node starts")
 }
@@ -173,6 +175,7 @@ fn start_node(
         certificates: Arc::default(),
         names,
         entry: join_mode,
+        earlier_revision: None,
     })?;
     hub.count_bulk_bytes(address(i));
     Ok(node)

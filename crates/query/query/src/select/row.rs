@@ -4,13 +4,13 @@ use crate::error::QueryError;
 use crate::row_state::RowState;
 use bytes::Bytes;
 use dunlin_cql::PlanError;
-use dunlin_cql::value::multi_cell::{assemble_block, has_live_element};
+use dunlin_cql::value::multi_cell::{assemble_block, has_live_element, ordered_cells};
 use dunlin_types::cluster_time::UNCONFIRMED_TIME;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::record::raw::{latest_value, only_sibling};
-use dunlin_types::record::row::{RawColumn, RawElements, RawRow, Row, RowCell, sibling_rows, single_cell};
+use dunlin_types::record::row::{RawColumn, RawElements, RawRow, Row, RowCell, list, single_cell};
 use dunlin_types::record::{Origin, RawValue};
-use dunlin_types::schema::{ColumnDef, ColumnId, MARKER};
+use dunlin_types::schema::{ColumnDef, ColumnId, ColumnType, MARKER};
 use dunlin_types::{Context, ErrorCode, Hlc, Micros, Record, RecordValue, TableDef};
 use smallvec::SmallVec;
 
@@ -39,9 +39,33 @@ impl LiveCells {
         self.entries.iter().map(|(_, value)| value.written).max()
     }
 
-    fn data(&self) -> impl Iterator<Item = (ColumnId, &Option<Bytes>)> {
-        self.entries.iter().map(|(column, value)| (*column, &value.data))
+    /// Returns whether both versions have the same values at `now`, whenever they were written.
+    fn has_same_values(&self, other: &LiveCells, table: &TableDef, now: Micros) -> bool {
+        let is_same = |((column, one), (id, other)): (&(ColumnId, RecordValue), &(ColumnId, RecordValue))| {
+            let collection = || table.column_by_id(*id).filter(|column| column.is_multi_cell);
+            column == id
+                && (one.data == other.data
+                    || collection().is_some_and(|column| have_same_elements(&column.ty, [one, other], now)))
+        };
+        self.entries.len() == other.entries.len() && self.entries.iter().zip(&other.entries).all(is_same)
     }
+}
+
+/// Returns whether two blocks of live elements have the same value. An append that was applied twice has two places in its
+/// list, but is no conflict.
+fn have_same_elements(ty: &ColumnType, blocks: [&RecordValue; 2], now: Micros) -> bool {
+    let is_list = matches!(ty, ColumnType::List(_));
+    let blocks = blocks.map(|block| RawValue::new(Origin::Client, block));
+    let value = |cell| {
+        let RawValue { data, .. } = cell;
+        if is_list { data.and_then(list::split).map(|(_, value)| value) } else { data }
+    };
+    let [one, other] = blocks.map(|block| {
+        let mut elements = RawElements::new(block);
+        std::iter::from_fn(move || elements.next_element().ok()?).map(|(path, cell)| (path, value(cell)))
+    });
+    let in_order = |block| ordered_cells(ty, block, now).into_iter().flatten().map(|(_, cell)| value(cell));
+    one.eq(other) || is_list && in_order(blocks[0]).eq(in_order(blocks[1]))
 }
 
 /// Returns the value of a column, given its entry in [`LiveCells`].
@@ -119,7 +143,7 @@ pub(crate) struct RowDecoder<'a> {
     /// Time by which values expire, or [`UNCONFIRMED_TIME`].
     pub now: Micros,
     pub needs_context: bool,
-    /// Whether siblings are reduced to one row with the latest live cell of each column. That affects only the
+    /// Whether siblings are reduced to one row with the latest live cell of each place. That affects only the
     /// response: the stored siblings stay until a write supersedes them.
     pub reduces: bool,
 }
@@ -157,9 +181,9 @@ impl RowDecoder<'_> {
         record: &[u8],
         matches: impl Fn(&LiveCells) -> bool,
     ) -> Result<(), DecodeError> {
-        // Only a context and several siblings need the whole record decoded.
+        // Only a context and several stored rows need the whole record decoded.
         let single = match latest_value(record)? {
-            None if !self.needs_context => only_sibling(record)?,
+            None => only_sibling(record)?,
             view => view,
         };
         let Some(view) = single else {
@@ -174,9 +198,9 @@ impl RowDecoder<'_> {
         }
 
         if self.needs_context {
-            row.context = Some(Box::default());
-            row.state =
-                RowState::of_record(self.table, &Record::decode(&buffer.slice_ref(record))?, self.now)?;
+            let record = Record::decode(&buffer.slice_ref(record))?;
+            row.state = RowState::of_record(self.table, &record, self.now)?;
+            row.context = Some(Box::new(record.context()));
         }
         Ok(())
     }
@@ -191,21 +215,21 @@ impl RowDecoder<'_> {
         };
 
         let mut row = DecodedRow::default();
-        let mut siblings = sibling_rows(&set, self.now);
-        row.last_column = siblings.iter().flat_map(Row::cells).fold(0, |last, cell| last.max(cell.column));
-        let collections = self.combine_elements(&siblings)?;
+        let cells = set.cells(self.now)?;
+        row.last_column = cells.iter().fold(0, |last, (_, cell)| last.max(cell.column));
         if self.needs_context {
             row.context = Some(Box::new(set.seen().clone()));
-            row.state = RowState::of_siblings(self.table, &set, &siblings, self.now);
+            row.state = RowState::of_siblings(self.table, &set, &cells, self.now);
         }
 
         // A context covers all siblings, so with one the filter keeps all of them or none.
+        let mut siblings = cells.into_rows(self.now);
         siblings.retain(|sibling| {
-            let cells = self.cells_of_row(sibling, &collections);
-            let Some(cells) = cells.filter(|cells| self.needs_context || matches(cells)) else {
+            let Some(cells) = self.cells_of_row(sibling).filter(|cells| self.needs_context || matches(cells))
+            else {
                 return false;
             };
-            if !row.versions.iter().any(|other| other.data().eq(cells.data())) {
+            if !row.versions.iter().any(|other| other.has_same_values(&cells, self.table, self.now)) {
                 row.versions.push(cells);
             }
             true
@@ -216,28 +240,10 @@ impl RowDecoder<'_> {
 
         if self.reduces && row.versions.len() > 1 {
             row.reduced = row.versions.len();
-            row.versions =
-                self.cells_of_row(&Row::combine(siblings, self.now), &collections).into_iter().collect();
+            row.versions = self.cells_of_row(&Row::reduce(siblings, self.now)).into_iter().collect();
         }
 
         Ok(row)
-    }
-
-    /// Returns the multi-cell columns of all siblings together. Concurrent changes of elements are no conflict, so
-    /// every sibling is shown with these.
-    fn combine_elements(&self, siblings: &[Row]) -> Result<LiveCells, DecodeError> {
-        let is_live_element =
-            |cell: &&RowCell| !cell.path.is_empty() && cell.value.visible(self.now).is_some();
-        let elements: Row = siblings.iter().flat_map(Row::cells).filter(is_live_element).cloned().collect();
-        // Timestamp zero leaves the order of the siblings to their simple cells.
-        let value = (!elements.cells().is_empty()).then(|| elements.to_value(Micros(0), Origin::Client));
-        let mut cells = LiveCells::default();
-        if let Some(value @ RecordValue { data: Some(buffer), .. }) = &value
-            && !self.read_cells(buffer, RawValue::new(Origin::Client, value), &mut cells, &mut 0)?
-        {
-            cells.entries.clear();
-        }
-        Ok(cells)
     }
 
     /// Adds the live cells of a row to `cells`, and returns whether the row exists. Sets [`DecodedRow::last_column`] in
@@ -289,15 +295,25 @@ impl RowDecoder<'_> {
         self.table.column_by_id(column).is_some_and(|column| column.kind.is_key())
     }
 
-    fn cells_of_row(&self, row: &Row, collections: &LiveCells) -> Option<LiveCells> {
-        let live = row.cells().iter().filter(|cell| cell.value.visible(self.now).is_some());
+    fn cells_of_row(&self, row: &Row) -> Option<LiveCells> {
+        // Siblings that differ only in a dropped column must compare as equal.
+        let is_shown = |cell: &&RowCell| {
+            cell.value.visible(self.now).is_some() && self.table.column_by_id(cell.column).is_some()
+        };
+        let shown = row.cells().iter().filter(is_shown);
         row.exists_in(self.table, self.now).then(|| {
-            // Siblings that differ only in a dropped column must compare as equal.
-            let defined =
-                live.filter(|cell| cell.path.is_empty() && self.table.column_by_id(cell.column).is_some());
-            let simple = defined.map(|cell| (cell.column, cell.value.clone()));
-            let entries = simple.chain(collections.entries.iter().cloned()).collect();
+            let simple = shown.clone().filter(|cell| cell.path.is_empty());
+            let entries = simple.map(|cell| (cell.column, cell.value.clone())).collect();
             let mut cells = LiveCells { entries, is_deletion: false };
+
+            // Timestamp zero leaves the order of the siblings to their simple cells.
+            let elements: Row = shown.filter(|cell| !cell.path.is_empty()).cloned().collect();
+            let blocks = (!elements.cells().is_empty()).then(|| elements.to_value(Micros(0), Origin::Client));
+            if let Some(blocks @ RecordValue { data: Some(buffer), .. }) = &blocks {
+                let read = self.read_cells(buffer, RawValue::new(Origin::Client, blocks), &mut cells, &mut 0);
+                debug_assert!(read.is_ok(), "an encoded row is well-formed");
+            }
+
             let columns = row.cells().chunk_by(|a, b| a.column == b.column);
             let with_elements = columns.filter(|cells| cells.iter().any(|cell| !cell.path.is_empty()));
             for of_key in with_elements.filter(|cells| self.is_key(cells[0].column)) {

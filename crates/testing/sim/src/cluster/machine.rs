@@ -39,6 +39,8 @@ pub(super) struct Machine {
     pub reaped: Mutex<bool>,
     /// Whether an operator aborted the node's join request.
     pub join_aborted: Mutex<bool>,
+    /// Whether the machine has been upgraded, in a run with an upgrade.
+    pub is_upgraded: Mutex<bool>,
     /// Number of times the disk was replaced with an empty one.
     pub wipes: Mutex<u32>,
     /// Number of times the machine's address has changed.
@@ -69,6 +71,7 @@ impl Machine {
             had_corrupt_sstable: Mutex::new(false),
             reaped: Mutex::new(true),
             join_aborted: Mutex::new(false),
+            is_upgraded: Mutex::new(false),
             wipes: Mutex::new(0),
             moves: Mutex::new(0),
             entry: Mutex::default(),

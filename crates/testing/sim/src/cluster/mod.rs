@@ -22,6 +22,7 @@ mod startup;
 mod stored;
 mod stored_indexes;
 mod topology;
+mod upgrade;
 
 pub use convergence::{ConvergedRecords, NotConverged};
 pub(crate) use outage::{OUTAGES, Outage};

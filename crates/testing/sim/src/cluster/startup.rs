@@ -54,6 +54,7 @@ impl SimCluster {
             certificates: Arc::default(),
             names: self.resolver(number),
             entry: machine.entry.lock().clone(),
+            earlier_revision: self.earlier_revision(number),
         };
         let cluster = self.clone();
         let start = async move { cluster.run_node(number, process, parts) };

@@ -6,6 +6,7 @@ mod carts;
 mod elements;
 pub mod linearizability;
 mod liveness;
+pub mod places;
 mod slice;
 mod watch;
 

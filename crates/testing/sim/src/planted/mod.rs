@@ -1,7 +1,7 @@
 //! Planted bugs, which prove that the checkers detect real faults.
 //!
 //! They are injected where the simulator connects to a node: in client requests and responses (`edge`), in
-//! internode messages (`wire`, `partitions`, `paxos`, `watch`, `indexes`, `moving`) and their handling (`handler`,
+//! internode messages (`wire`, `partitions`, `paxos`, `places`, `watch`, `indexes`, `moving`) and their handling (`handler`,
 //! `updates`), and in the node's configuration and disk (`node`). The production code contains none of them.
 
 pub mod edge;
@@ -11,6 +11,7 @@ mod moving;
 pub(crate) mod node;
 mod partitions;
 mod paxos;
+mod places;
 pub(crate) mod trees;
 pub(crate) mod updates;
 mod watch;
@@ -84,6 +85,9 @@ pub fn options(seed: u64, bug: Bug) -> SimOptions {
         }
         Bug::UpsertSkipsRead => {
             SimOptions { mode: TableMode::Siblings, sloppy: false, ..under(DIVERGENCE_FAULTS) }
+        }
+        _ if places::BUGS.contains(&bug) => {
+            SimOptions { sloppy: false, ..under(DIVERGENCE_FAULTS) }.focused_on_places()
         }
         Bug::TimestampIgnored => SimOptions { mode: TableMode::LastWriteWins, ..drawn },
         Bug::NewerWriteIgnored | Bug::SupersededUnreported => SimOptions {

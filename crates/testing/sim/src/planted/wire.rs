@@ -2,7 +2,7 @@
 //! response is altered.
 
 use super::node::purge_without_handoff;
-use super::{indexes, moving, partitions, paxos, watch};
+use super::{indexes, moving, partitions, paxos, places, watch};
 use crate::bug::Bug;
 use bytes::Bytes;
 use dunlin_cluster::message::{HistoryMessage, MembershipMessage};
@@ -81,6 +81,7 @@ impl Transport for BuggyTransport {
             moving::alter_request(bug, &mut envelope.request);
             partitions::alter_request(bug, &mut envelope.request);
             indexes::alter_request(bug, &mut envelope.request);
+            places::alter_request(bug, &mut envelope.request);
             paxos::alter_request(bug, &mut envelope.request);
             if let Some(node) = node() {
                 paxos::replace_receipt_id(bug, &node, &mut envelope.request);
@@ -109,6 +110,7 @@ impl Transport for BuggyTransport {
                     *response = decode(inner.call(to, lane, read.encode(), timeout).await?);
                 }
                 paxos::alter_response(bug, &envelope.request, response);
+                places::alter_response(bug, response);
                 watch::alter_response(bug, &envelope.request, response);
                 listed.alter_response(bug, response);
                 if let Some(node) = node() {

@@ -10,7 +10,9 @@ use crate::large::LargeRunStep;
 use crate::log_check::WarningCollector;
 use crate::options::Protocols;
 use crate::oracle::linearizability::check_serial;
+use crate::oracle::places::check_places;
 use crate::oracle::{ElementAssumptions, check_elements, check_watchers};
+use crate::table_options::SimCollections;
 use crate::workload::Workload;
 use dunlin_check::oracle::{CheckAssumptions, Rule, Violation, check, check_around};
 use dunlin_testkit::executor::{PreemptionCounts, SimStopReason, SimWorld, UPDATE_REORDERED};
@@ -173,14 +175,13 @@ pub(crate) fn run_in(world: &Arc<SimWorld>, plan: &SimPlan) -> SimReport {
     report
 }
 
-/// Checks the history of the table with collections, given the assumptions for the main table.
+/// Checks the histories of the tables of collections and of places, given the assumptions for the main table.
 fn check_collections(cluster: &SimCluster, workload: &Workload, main: CheckAssumptions) -> Vec<Violation> {
-    let Some(table) = cluster.options.collections else { return Vec::new() };
-    let mut history = workload.take_elements();
+    let (mut elements, mut places) = (workload.take_elements(), std::mem::take(&mut *workload.places.lock()));
     for window in cluster.undetected_rollbacks() {
-        history
-            .reads
-            .retain(|read| read.is_converged || read.completed < window.start || read.invoked > window.end);
+        let is_outside = |invoked, completed| completed < window.start || invoked > window.end;
+        elements.reads.retain(|read| read.is_converged || is_outside(read.invoked, read.completed));
+        places.reads.retain(|read| read.is_converged || is_outside(read.invoked, read.completed));
     }
     // A schema fault may remove a replica for a while, and one fallback node may stand in for several.
     let replicas = main.copies.iter().sum::<usize>() - usize::from(cluster.options.has_fault("schema"));
@@ -191,9 +192,12 @@ fn check_collections(cluster: &SimCluster, workload: &Workload, main: CheckAssum
         sloppy: main.sloppy,
         in_real_time: main.in_real_time,
         clocks_apart: if main.clocks_apart > HEALTHY_CLOCK_SKEW_MAX { Nanos::MAX } else { main.clocks_apart },
-        write_duration_max: table.write_duration_max(),
+        write_duration_max: cluster
+            .options
+            .collections
+            .map_or(Nanos::MAX, SimCollections::write_duration_max),
     };
-    check_elements(&history, terms)
+    [check_elements(&elements, terms), check_places(&places, terms)].concat()
 }
 
 /// Checks the history of the registers and counters, given the assumptions for the main table.

@@ -75,6 +75,10 @@ impl SimPlan {
             TablePreset::Conditions => options.with_conditions(),
             TablePreset::Paxos => options.with_only_conditions(),
             TablePreset::Watch => options.focused_on_watchers(),
+            TablePreset::Places => match options.focused_on_places() {
+                options if options.absence.is_some() => return SimPlan::from_options(options),
+                options => options,
+            },
             TablePreset::Indexes => options.focused_on_indexes(),
             TablePreset::Basic | TablePreset::Clustered | TablePreset::Scalar => options,
         };

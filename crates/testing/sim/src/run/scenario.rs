@@ -8,10 +8,11 @@ use crate::final_state::{
 use crate::large::{LargeRun, LargeRunStep};
 use crate::log_check::WarningCollector;
 use crate::repair_cost;
-use crate::table_options::SimCollections;
+use crate::table_options::{SimCollections, SimPlaces};
 use crate::values::unpadded;
 use crate::workload::{
-    ALTERED_TABLE, CARTS_TABLE, COLLECTIONS_TABLE, CartClient, KEYSPACE, SimClient, TABLE, Workload,
+    ALTERED_TABLE, CARTS_TABLE, COLLECTIONS_TABLE, CartClient, KEYSPACE, PLACES_TABLE, SimClient, TABLE,
+    Workload,
 };
 use dunlin_check::oracle::{FinalValues, KeyId, Rule, Violation};
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
@@ -85,6 +86,10 @@ impl Scenario {
             cluster.correct_clocks_after_purging(KEYSPACE).await?;
         }
         let has_rows_ahead = has_rows_ahead && operator().rewrite_rows_ahead().await?;
+        if cluster.options.places.is_some_and(|table| table.upgrades) {
+            operator().store_old_rows().await;
+            world.spawn_on_driver("upgrade", cluster.clone().upgrade());
+        }
         self.start_carts(&workload, faults).await?;
         world.set_buggify(cluster.options.buggify);
         self.start_clients(&workload);
@@ -108,6 +113,10 @@ impl Scenario {
         if cluster.options.collections.is_some() {
             ConvergedTable::wait_for(cluster, COLLECTIONS_TABLE).await?;
             operator().compare_final_scans().await?;
+        }
+        if cluster.options.places.is_some() {
+            ConvergedTable::wait_for(cluster, PLACES_TABLE).await?;
+            operator().read_final_places().await?;
         }
         if cluster.options.expiring > 0.0 {
             cluster.wait_until_trimmed(HEAL_WITHIN).await?;
@@ -200,6 +209,12 @@ impl Scenario {
             if table.folds {
                 self.compact_in_turn(COLLECTIONS_TABLE);
             }
+        }
+        if options.places.is_some() {
+            for _ in 0..SimPlaces::CLIENTS {
+                self.start_client("places", extra().change_places());
+            }
+            self.compact_in_turn(PLACES_TABLE);
         }
         if let Some(indexes) = options.indexes {
             self.cluster.world.spawn_client("index changes", extra().change_indexes(indexes));

@@ -17,7 +17,9 @@ mod index_text;
 mod indexes;
 mod moved_table;
 mod moving;
+mod old_rows;
 mod pipeline;
+mod places;
 mod query;
 mod ranges;
 mod recreate;
@@ -44,6 +46,7 @@ pub use rows::{SimRow, stored_values};
 use crate::native::Driver;
 use crate::options::SimOptions;
 use crate::oracle::linearizability::history::SerialHistory;
+use crate::oracle::places::PlaceHistory;
 use crate::oracle::{AtomicBatch, CartHistory, ElementHistory, WatchHistory};
 use dunlin_check::oracle::{KeyId, RunHistory};
 use dunlin_types::schema::IndexId;
@@ -70,6 +73,8 @@ pub const REINSERTED_TABLE: &str = "reinserted";
 pub const CARTS_TABLE: &str = "carts";
 /// Table with collections, which is also queried with filters.
 pub const COLLECTIONS_TABLE: &str = "collections";
+/// Table whose every cell is checked against the rule of `siblings` tables.
+pub const PLACES_TABLE: &str = "places";
 
 /// State shared by all clients of a run.
 pub struct Workload {
@@ -78,6 +83,7 @@ pub struct Workload {
     history: Mutex<RunHistory>,
     pub(crate) carts: Mutex<CartHistory>,
     elements: Mutex<ElementHistory>,
+    pub(crate) places: Mutex<PlaceHistory>,
     serial: Mutex<SerialLog>,
     /// Histories of the watchers that have finished.
     watchers: Mutex<Vec<WatchHistory>>,
@@ -108,6 +114,7 @@ impl Workload {
             history: Mutex::default(),
             carts: Mutex::default(),
             elements: Mutex::default(),
+            places: Mutex::default(),
             serial: Mutex::default(),
             watchers: Mutex::default(),
             timestamps: Mutex::default(),

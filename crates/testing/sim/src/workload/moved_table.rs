@@ -149,7 +149,7 @@ impl<'a> MovedTable<'a> {
                 let (def, body) = (self.def.clone(), RecordBatch::encode(records));
                 self.client.run_in_process(&running, 0, async move {
                     let writer = BatchWriter::new(calls, def, None, level, None);
-                    let source = LoadSource::File { collections: &[], was_empty: true };
+                    let source = LoadSource::File { was_empty: true };
                     load_records(&writer, source, body).await.map(|_| writer.missed().is_some())
                 })
             });

@@ -4,7 +4,6 @@ use crate::options::SimOptions;
 use dunlin_check::oracle::{KeyId, TableMode};
 use dunlin_check::workload::{KeyClass, class_of, key_text};
 use dunlin_types::partition::key::{ROW, STATICS, storage_key};
-use dunlin_types::record::row::sibling_rows;
 use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType, SortOrder};
 use dunlin_types::{Key, Micros, Record, TableDef};
 
@@ -124,7 +123,7 @@ pub(super) fn class_of_row(key: KeyId, options: &SimOptions) -> KeyClass {
 /// Returns the values of a text column in a stored record, one for each sibling, including expired ones.
 pub fn stored_values(table: &TableDef, record: &Record, column: &str) -> Vec<String> {
     let rows = match record {
-        Record::Siblings(set) => sibling_rows(set, Micros(0)),
+        Record::Siblings(set) => set.rows(Micros(0)),
         Record::Latest(latest) => latest.to_row().into_iter().collect(),
         Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => Vec::new(),
     };

@@ -2,8 +2,8 @@
 
 use super::rows::{SimRow, parse_id};
 use super::{
-    ALTERED_TABLE, BATCHES_TABLE, CARTS_TABLE, CELLS_TABLE, KEYSPACE, PIPELINE_TABLE, REINSERTED_TABLE,
-    SIDE_TABLE, TABLE, element_text, index_text,
+    ALTERED_TABLE, BATCHES_TABLE, CARTS_TABLE, CELLS_TABLE, KEYSPACE, PIPELINE_TABLE, PLACES_TABLE,
+    REINSERTED_TABLE, SIDE_TABLE, TABLE, element_text, index_text,
 };
 use crate::native::{PASSWORD, ROLE};
 use crate::options::{Protocols, SimOptions};
@@ -113,6 +113,7 @@ pub(super) fn schema(options: &SimOptions, conflicts: &str) -> Vec<String> {
     )];
     statements.extend(options.has_main_table().then_some(main));
     statements.extend(options.checks_liveness.then(|| table(CARTS_TABLE, "v text")));
+    statements.extend(options.places.map(|_| table(PLACES_TABLE, "a text, b text, m map<int, text>")));
     if !options.is_short() {
         statements.push(table(PIPELINE_TABLE, "a text, b text"));
         statements.extend(options.has_rows().then(|| table(CELLS_TABLE, &(CELLS.join(" text, ") + " text"))));

@@ -42,7 +42,7 @@ fn assert_statements_succeed(duration: Nanos) {
             ("elements read", true),
             ("filter matched rows", true),
             ("rows counted", true),
-            ("row_folded", true),
+            ("row_folded", mode == TableMode::LastWriteWins),
             ("SYNTAX", false),
         ] {
             assert_eq!(report.coverage.contains_key(event), is_expected, "{event} in {mode:?}: {report:?}");

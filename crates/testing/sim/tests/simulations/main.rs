@@ -4,6 +4,7 @@
 
 mod absent;
 mod availability;
+mod causal_cells;
 mod clocks;
 mod collections;
 mod conditions;

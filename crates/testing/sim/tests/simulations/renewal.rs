@@ -68,15 +68,6 @@ fn renewal_undoes_no_plain_write_that_races_with_it() {
                     };
                     join(script.execute(0, RENEW), delayed).await;
 
-                    // Like any concurrent write, a renewal survives a deletion as a sibling.
-                    let all = script
-                        .execute(0, "SELECT DELETED(v) FROM ks.t WHERE k = 'a' USING CONSISTENCY ALL")
-                        .await;
-                    if conflicts == "siblings" && expected.is_none() {
-                        assert!(all.contains("ROW\ttrue\n"), "step {step}: {all}");
-                        continue;
-                    }
-
                     // An aggregate takes the latest value of siblings.
                     let latest = script
                         .execute(0, "SELECT MAX(v) FROM ks.t WHERE k = 'a' USING CONSISTENCY ALL")

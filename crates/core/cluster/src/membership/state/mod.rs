@@ -13,10 +13,10 @@ pub(crate) mod lone_state;
 pub(crate) mod loss_check;
 mod readiness;
 mod reconcile;
+mod revision;
 
 use crate::discovery::seeds::Seeds;
 use crate::membership::contacts::Contacts;
-use crate::message::common_revision;
 use crate::rollback::RollbackState;
 use crate::schema::keyspaces_with_tables;
 use bytes::Bytes;
@@ -50,6 +50,8 @@ pub(crate) struct MembershipState {
     /// This node's configured name, location, weight and addresses, which it requests to have recorded in the
     /// ring.
     pub(crate) member: Member,
+    /// Protocol revision in use: the highest that all members have ever supported together.
+    pub(crate) revision: u32,
     /// State of this node's request to join.
     pub(crate) join_request: JoinRequest,
     /// Cached results of checking whether the requested topology changes would lose data.
@@ -252,8 +254,8 @@ impl MembershipState {
         };
 
         let mut view = View::build(parts, previous);
-        let announced = view.peers.keys().chain([&me]).map(|host| self.gossip.text(*host, key::REVISION));
-        view.revision = common_revision(announced);
+        view.revision = self.revision;
+        view.outdated = self.outdated_nodes();
         if let Some(chain) = self.chain.as_ref().filter(|chain| chain.in_transition()) {
             view.keyspaces_without_quorum =
                 chain.keyspaces_without_quorum(&keyspaces_with_tables(&self.schema));

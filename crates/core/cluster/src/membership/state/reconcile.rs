@@ -19,6 +19,8 @@ pub(crate) struct Effects {
     pub(crate) view: Option<View>,
     /// Whether the chain was modified and must be saved to disk.
     pub(crate) save_chain: bool,
+    /// Whether the protocol revision in use has risen, and must be saved to disk.
+    pub(crate) save_revision: bool,
     /// Whether a newly saved chain must be pushed to peers.
     pub(crate) broadcast_chain: bool,
     /// Whether a decision on the ring may have become due.
@@ -84,6 +86,8 @@ impl MembershipState {
 
         if changed {
             effects.decide_now = true;
+            effects.save_revision = self.raise_revision();
+            effects.gossip_now |= effects.save_revision;
             // While stopping, the status must remain the shutdown announcement.
             if !self.stopping {
                 let status = self.status(self.me());
@@ -204,9 +208,15 @@ impl MembershipState {
                 // These are the gossip values that the view depends on.
                 GossipEvent::Changed(_, name) => {
                     effects.decide_now |= [key::PROGRESS, key::CHAIN_DIGEST].contains(&name.as_str());
-                    changed |=
-                        [key::INTERNODE, key::LONE, key::NOT_READY_REASONS, key::REVISION, key::UNREACHABLE]
-                            .contains(&name.as_str())
+                    changed |= [
+                        key::INTERNODE,
+                        key::LONE,
+                        key::NOT_READY_REASONS,
+                        key::REVISION,
+                        key::REVISION_IN_USE,
+                        key::UNREACHABLE,
+                    ]
+                    .contains(&name.as_str())
                 }
             }
         }

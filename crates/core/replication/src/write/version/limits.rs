@@ -10,9 +10,9 @@ use crate::quorum::errors::row_too_large;
 use crate::write::large_siblings::SiblingSetSize;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::limits::{ROW_BYTES_MAX, SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
-use dunlin_types::record::row::{RawRow, sibling_rows};
-use dunlin_types::record::{RawValue, SiblingSet};
-use dunlin_types::{ClusterError, Context, Dot, ErrorCode, RecordValue};
+use dunlin_types::record::row::{RawRow, Row, is_single_cell};
+use dunlin_types::record::{Origin, RawValue, SiblingSet};
+use dunlin_types::{ClusterError, Context, Dot, ErrorCode, Micros, RecordValue};
 use std::cmp::Reverse;
 
 /// Maximum number of dead siblings that survive a write.
@@ -20,81 +20,89 @@ const DEAD_SIBLINGS_MAX: usize = 8;
 /// Maximum total size of the dead siblings that survive a write, in bytes.
 const DEAD_BYTES_MAX: usize = 1 << 20;
 
-/// The siblings of a row that the context of a write does not cover.
-#[derive(Default)]
-pub(super) struct UnreadSiblings {
-    /// Those that a read shows.
-    pub live: SiblingSetSize,
-    /// The live ones, and the dead ones that stay.
-    pub all: SiblingSetSize,
-    /// The dead ones beyond the limits, which the write must supersede.
-    pub excess_dead: Vec<Dot>,
-}
-
 impl Versioner<'_> {
-    /// Divides the siblings that `context` does not cover into live and dead ones.
-    pub(super) fn survivors(&self, set: &SiblingSet, context: &Context) -> UnreadSiblings {
-        let mut survivors = UnreadSiblings::default();
-        if set.values().iter().all(|(dot, _)| context.covers(*dot)) {
-            return survivors;
-        }
-
-        // Invariant T2: a clock that has stepped forward must not make a write supersede live values.
-        let now = self.time.and_then(|time| time.steady()).unwrap_or_default().cutoff();
-        let mut siblings: Vec<_> = set.values().iter().zip(sibling_rows(set, now)).collect();
-        siblings.retain(|((dot, _), _)| !context.covers(*dot));
-        siblings.sort_by_key(|((_, value), _)| Reverse(value.written));
-
-        let mut dead = SiblingSetSize::default();
-        for ((dot, value), row) in siblings {
-            if row.exists_in(self.table, now) {
-                survivors.live = survivors.live.with(value);
-            } else {
-                if dead.siblings == DEAD_SIBLINGS_MAX || dead.bytes + value.data_bytes() > DEAD_BYTES_MAX {
-                    survivors.excess_dead.push(*dot);
-                    continue;
-                }
-                dead = dead.with(value);
-            }
-            survivors.all = survivors.all.with(value);
-        }
-        survivors
+    /// Returns the time by which siblings count as expired. Invariant T2: a clock that has stepped forward must not make
+    /// a write supersede live values.
+    pub(super) fn steady_time(&self) -> Micros {
+        self.time.and_then(|time| time.steady()).unwrap_or_default().cutoff()
     }
 
-    /// Fails if the new version of a row adds elements to one that has reached the size limit for that.
+    /// Returns what remains of `set` after a whole write with `context`, and the [dead writes](Self::excess_dead) that
+    /// it must also supersede; `None` if the context covers all.
+    pub(super) fn unseen(&self, set: &SiblingSet, context: &Context) -> Option<(SiblingSet, Vec<Dot>)> {
+        let has_seen_map = !set.has_cell_map() || context.covers_all(set.seen());
+        if has_seen_map && set.values().iter().all(|(dot, _)| context.covers(*dot)) {
+            return None;
+        }
+        let excess = self.excess_dead(set, context);
+        let mut unseen = set.clone();
+        unseen.supersede(|dot| context.covers(dot) || excess.contains(&dot));
+        (unseen.has_cell_map() || !unseen.values().is_empty() || !excess.is_empty())
+            .then_some((unseen, excess))
+    }
+
+    /// Returns the dead writes beyond the limits, among those with a value that `context` does not cover.
+    pub(super) fn excess_dead(&self, set: &SiblingSet, context: &Context) -> Vec<Dot> {
+        let mut dead: Vec<_> = set.values().iter().filter(|(dot, _)| !context.covers(*dot)).collect();
+        if dead.is_empty() {
+            return Vec::new();
+        }
+        let now = self.steady_time();
+        let has_live_cell = |value: &RecordValue, data: &[u8]| {
+            is_single_cell(data)
+                || value.is_stamp()
+                || Row::decode(Origin::Client, value).is_ok_and(|row| row.exists_in(self.table, now))
+        };
+        dead.retain(|(_, value)| !value.visible(now).is_some_and(|data| has_live_cell(value, data)));
+        dead.sort_by_key(|(_, value)| Reverse(value.written));
+
+        let mut kept = SiblingSetSize::default();
+        dead.retain(|(_, value)| {
+            let is_excess =
+                kept.siblings == DEAD_SIBLINGS_MAX || kept.bytes + value.data_bytes() > DEAD_BYTES_MAX;
+            if !is_excess {
+                kept = kept.with(value);
+            }
+            is_excess
+        });
+        dead.into_iter().map(|(dot, _)| *dot).collect()
+    }
+
+    /// Fails if a write adds elements to a row that has reached the size limit for that. The sizes are those of the row
+    /// before and after it, in bytes.
     pub(super) fn check_row_size(
         &self,
         write: &SiblingWrite,
         row: &RowWrite,
-        (dot, value): (Dot, &RecordValue),
-        set: &SiblingSet,
+        [before, after]: [usize; 2],
     ) -> Result<(), Box<ClusterError>> {
-        let size = value.data_bytes();
-        if size > ROW_BYTES_MAX {
-            let own = RawValue { data: row.value.as_deref(), ..RawValue::new(dot.actor.host.into(), value) };
+        if after > ROW_BYTES_MAX {
+            let own = RawValue {
+                origin: Origin::Client,
+                written: Micros(0),
+                expires: None,
+                data: row.value.as_deref(),
+            };
             let limit = RawRow::open(own).ok().and_then(RawRow::size_limit);
-            if limit.is_some_and(|limit| set.data_bytes().min(size) >= limit) {
+            if limit.is_some_and(|limit| before.min(after) >= limit) {
                 return Err(row_too_large(self.table, write.consistency));
             }
         }
         Ok(())
     }
 
-    /// Fails if there is no room for `value` beside the `live` siblings of `set` that survive it, and notes whether the
-    /// row is now large. A deletion always passes, and so does a write that supersedes them all.
+    /// Fails if a write leaves too many live siblings `after` it, of which `live` are not its own, and notes whether the
+    /// row is now large. A deletion always passes, and so does a write that supersedes them all. `read` covers the row.
     pub(super) fn check_siblings(
         &self,
         write: &SiblingWrite,
         row: &RowWrite,
-        value: &RecordValue,
-        live: SiblingSetSize,
-        set: &SiblingSet,
+        (live, after): (SiblingSetSize, SiblingSetSize),
+        read: &Context,
     ) -> Result<(), Box<ClusterError>> {
-        let is_deletion = value.data.is_none();
-        let after = if is_deletion { live } else { live.with(value) };
         self.large_siblings.record(write.table, &row.key, after);
         let fits = after.siblings <= SIBLINGS_MAX && after.bytes <= SIBLINGS_BYTES_MAX;
-        if fits || is_deletion || live.siblings == 0 {
+        if fits || row.value.is_none() || live.siblings == 0 {
             return Ok(());
         }
 
@@ -104,7 +112,7 @@ impl Versioner<'_> {
             live.siblings
         );
         // Contexts in responses belong to the last row. That of another row would supersede unread versions.
-        let context = write.rows.last().filter(|last| last.key == row.key).map(|_| set.seen().clone());
+        let context = write.rows.last().filter(|last| last.key == row.key).map(|_| read.clone());
         let error = ClusterError::new(ErrorCode::TooManySiblings, message);
         Err(Box::new(ClusterError { applied: Some(WriteApplied::No), context, ..error }))
     }

@@ -8,18 +8,15 @@
 
 use super::{Author, PriorRow, Versioner};
 use crate::coordinator::{PutRequest, WriteTime};
-use crate::core::FoldedRows;
 use crate::detached_dots::DetachedDots;
 use crate::message::SiblingWrite;
 use crate::message::rows::RowWrite;
 use crate::write::large_siblings::LargeSiblingSets;
 use dunlin_types::partition::key;
 use dunlin_types::record::SiblingSet;
-use dunlin_types::record::row::Row;
-use dunlin_types::schema::ColumnId;
 use dunlin_types::{
     Actor, ClusterError, ConflictMode, Consistency, Context, Dot, Durability, Generation, HostId, Key,
-    Micros, Record, RecordValue, TableDef,
+    Micros, Record, TableDef,
 };
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -54,7 +51,7 @@ pub fn loaded_record(
 
     let mut write = request.sibling_write(time)?;
     for row in &mut write.rows {
-        // Earlier loads are replaced, unless they may have cells that this one would have to inherit.
+        // Earlier loads are replaced, unless they may have cells that this one must leave.
         let mut earlier = Context::new();
         if !row.omits_columns(table) {
             earlier.close(preceding(actor));
@@ -75,7 +72,7 @@ pub fn is_load(actor: Actor) -> bool {
 }
 
 /// Returns the actor up to which a loaded row replaces the earlier loads into its table unread; `None` if it may have to
-/// inherit their cells.
+/// leave some of their cells.
 pub fn replaced_loads(loaded: &Record) -> Option<Actor> {
     let Record::Siblings(set) = loaded else { return None };
     let (dot, _) = set.values().first()?;
@@ -83,15 +80,13 @@ pub fn replaced_loads(loaded: &Record) -> Option<Actor> {
 }
 
 /// Returns the record that writes a `loaded` row over the siblings of other loads in `stored`, as an `INSERT` would.
-/// Those of clients stay. `stored` must be read from all replicas that respond. `collections` are the multi-cell columns of the file,
-/// in ascending order.
+/// Those of clients stay. `stored` must be read from all replicas that respond.
 ///
 /// # Errors
 ///
 /// Fails with the reason if the row is malformed or becomes too large, or if later loads have closed its actor.
 pub fn supersede_loads(
     table: &TableDef,
-    collections: &[ColumnId],
     key: &Key,
     loaded: &Record,
     stored: &SiblingSet,
@@ -105,29 +100,26 @@ pub fn supersede_loads(
                 .to_owned(),
         );
     }
-    // Invariant V1: a row that is sent again keeps the cells that it has inherited.
+    // Invariant V1: a row that is sent again removes nothing more.
     if stored.seen().covers(*dot) {
         return Ok(Record::Siblings(stored.clone()));
     }
 
-    let own = as_insertion(table, collections, key, (*dot, value))?;
-
-    let mut context = context_of_loads(stored.seen(), dot.actor);
-    let mut prior = SiblingSet::default();
-    for (other, value) in stored.values().iter().filter(|(other, _)| is_load(other.actor)) {
-        prior.merge(&SiblingSet::detached(&Context::new(), *other, value.clone()));
-    }
+    let mut context = context_of_loads(stored.seen());
     context.join(set.seen());
+    let excess = excess_loads(stored.seen(), dot.actor);
+    excess.inspect(|last| context.close(*last));
 
     let row = RowWrite {
         key: key.clone(),
-        value: own.data,
+        value: value.data.clone(),
         is_partial: false,
         is_rewrite: false,
         deleted_versions: None,
-        expires: own.expires,
+        expires: value.expires,
         context: Some(context),
     };
+    let prior = if row.needs_rows(table) { stored.clone() } else { SiblingSet::default() };
     let write = SiblingWrite {
         table: table.id,
         prefix: None,
@@ -142,39 +134,27 @@ pub fn supersede_loads(
     let added = with_versioner(table, dot.actor, |versioner| {
         versioner.add_sibling(&write, [prior.into()].into(), Author::Load { dot: *dot }, at)
     });
-    added.map(|(record, _)| record).map_err(|error| error.message)
+    let (mut record, _) = added.map_err(|error| error.message)?;
+    // A partial write joins no context. It has all cells that remain of those loads.
+    if let (Record::Siblings(set), Some(last)) = (&mut record, excess) {
+        set.close(last);
+    }
+    Ok(record)
 }
 
-/// Returns a loaded sibling as the value of a write. A sibling does not show which collections it has overwritten. A
-/// write does, with a tombstone for each.
-fn as_insertion(
-    table: &TableDef,
-    collections: &[ColumnId],
-    key: &Key,
-    (dot, value): (Dot, &RecordValue),
-) -> Result<RecordValue, String> {
-    let is_static = table.split_key(key.as_bytes()).1 == [key::STATICS];
-    let columns = if is_static { table.statics() } else { table.regulars() };
-    let of_row = collections.iter().filter(|id| columns.iter().any(|column| column.id == **id));
-    let tombstones: Vec<_> = of_row.map(|id| (*id, None)).collect();
-
-    let mut cells = Row::decode(dot.actor.host, value).map_err(|error| error.to_string())?;
-    cells.fill_from(Row::from_cells(dot.actor.host.into(), value.written, None, &tombstones));
-    Ok(cells.to_value(value.written, dot.actor.host))
-}
-
-/// Returns the part of `seen` that covers loads, with room for the entry of `own` within [`OPEN_LOADS_MAX`].
-fn context_of_loads(seen: &Context, own: Actor) -> Context {
+/// Returns the part of `seen` that covers loads.
+fn context_of_loads(seen: &Context) -> Context {
     let mut context = Context::new();
     for &(actor, counter) in seen.vector().iter().filter(|(actor, _)| is_load(*actor)) {
         context.advance(actor, counter);
     }
-
-    let mut earlier = seen.vector().iter().filter(|(actor, _)| actor.host == own.host && *actor < own);
-    if let Some((excess, _)) = earlier.nth_back(OPEN_LOADS_MAX - 1) {
-        context.close(*excess);
-    }
     context
+}
+
+/// Returns the load up to which `seen` must be closed to leave room for the entry of `own` within [`OPEN_LOADS_MAX`].
+fn excess_loads(seen: &Context, own: Actor) -> Option<Actor> {
+    let mut earlier = seen.vector().iter().filter(|(actor, _)| actor.host == own.host && *actor < own);
+    earlier.nth_back(OPEN_LOADS_MAX - 1).map(|(actor, _)| *actor)
 }
 
 /// Returns the latest actor that an earlier load into the same table can have.
@@ -193,6 +173,6 @@ fn with_versioner<T>(table: &TableDef, actor: Actor, work: impl FnOnce(&Versione
         backdated_after: Duration::MAX,
         tombstone_period_bits: key::PERIOD_BITS,
         large_siblings: &LargeSiblingSets::default(),
-        folded_rows: &FoldedRows::default(),
+        views: None,
     })
 }

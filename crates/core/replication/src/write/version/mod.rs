@@ -1,23 +1,26 @@
 //! Version assignment: turns a client's changes into the record that replicas merge. It performs no I/O.
 //!
 //! In a `last_write_wins` table, the version is a [`timestamp`]. In a `siblings` table it is a [`dot`] of the key's
-//! [vector clock](dunlin_types::version).
+//! [vector clock](dunlin_types::version), with which the write changes each [`row`].
 
+mod author;
 mod dot;
 mod limits;
 mod load;
 mod renewal;
+mod row;
 mod timestamp;
 
+pub(crate) use author::{Author, LocalRangeState, PriorRow};
 pub use dot::is_paxos;
-pub(crate) use dot::{Author, LocalRangeState, PriorRow};
 pub use load::{is_load, loaded_record, replaced_loads, supersede_loads};
-pub(crate) use renewal::{renew_latest, renew_siblings};
+pub(crate) use renewal::renew_latest;
 
 use super::large_siblings::LargeSiblingSets;
-use crate::core::{FoldedRows, ReplicationCore};
+use crate::core::ReplicationCore;
 use crate::detached_dots::DetachedDots;
 use crate::message::{MergeReason, WriteMark};
+use crate::view::current::Views;
 use dunlin_types::cluster_time::ClusterTime;
 use dunlin_types::{Actor, ConflictMode, Record, TableDef};
 use std::sync::atomic::AtomicU64;
@@ -46,7 +49,8 @@ pub(crate) struct Versioner<'a> {
     backdated_after: Duration,
     tombstone_period_bits: u32,
     large_siblings: &'a LargeSiblingSets,
-    folded_rows: &'a FoldedRows,
+    /// Source of the members' protocol revision. Without it, the caller checks that.
+    views: Option<&'a Views>,
 }
 
 impl<'a> Versioner<'a> {
@@ -63,7 +67,7 @@ impl<'a> Versioner<'a> {
             backdated_after: core.time.bounds.backdating,
             tombstone_period_bits: core.config.tombstone_period_bits,
             large_siblings: &core.large_siblings,
-            folded_rows: &core.folded_rows,
+            views: Some(&core.views),
         }
     }
 }

@@ -9,6 +9,7 @@ use crate::record::value::{Origin, RawValue, RecordValue};
 use crate::schema::{MARKER, TableDef};
 use crate::time::{Hlc, Micros};
 use bytes::Bytes;
+use std::collections::BTreeMap;
 
 /// The value or tombstone of a column, or of one of its elements.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -156,12 +157,54 @@ impl Row {
         self.folded = FoldedRanges::default();
     }
 
-    /// Inherits the deletion time of an earlier row, and its cells that this row does not have. The cells of
-    /// this row must have been written later than everything in `earlier`.
-    pub fn fill_from(&mut self, earlier: Row) {
-        self.deleted = self.deleted.max(earlier.deleted);
-        self.cells.extend(earlier.cells);
-        sort_unique(&mut self.cells, |_, _| false);
+    /// Adds the row marker to a row that has none.
+    #[must_use]
+    pub fn with_marker(mut self, marker: RowCell) -> Row {
+        debug_assert!(marker.column == MARKER && self.find(MARKER, &[]).is_none(), "a row has one marker");
+        self.cells.insert(0, marker);
+        self
+    }
+
+    /// Reduces sibling rows to one. Each place gets its latest value that is live at `now`, else its latest tombstone.
+    /// Of concurrent assignments of a collection, only one is used.
+    pub fn reduce(mut siblings: Vec<Row>, now: Micros) -> Row {
+        if siblings.len() <= 1 {
+            return siblings.pop().unwrap_or_default();
+        }
+        let columns = || siblings.iter().flat_map(|row| row.cells.chunk_by(|a, b| a.column == b.column));
+        fn assignment(cells: &[RowCell]) -> Option<RawValue<'_>> {
+            Some(cells[0].as_raw()).filter(|cell| cell.path.is_empty()).map(|cell| cell.value)
+        }
+        let rank = |cells| {
+            let is_live = <[RowCell]>::iter(cells).any(|cell| cell.value.visible(now).is_some());
+            (is_live, assignment(cells).map(RawValue::rank))
+        };
+
+        let mut latest: BTreeMap<u16, &[RowCell]> = BTreeMap::new();
+        for cells in columns() {
+            let best = latest.entry(cells[0].column).or_insert(cells);
+            if rank(cells) > rank(best) {
+                *best = cells;
+            }
+        }
+        let shown = columns().filter(|cells| assignment(cells) == assignment(latest[&cells[0].column]));
+        let mut cells: Vec<RowCell> = shown.flatten().cloned().collect();
+        sort_unique(&mut cells, |new, old| (new.is_live(now), new.rank()) > (old.is_live(now), old.rank()));
+        Row::of_sorted(cells)
+    }
+
+    /// Creates a row of cells that are sorted by column and path, with one in each place.
+    pub(in crate::record) fn of_sorted(cells: Vec<RowCell>) -> Row {
+        Row { cells, ..Row::default() }
+    }
+
+    pub(in crate::record) fn into_cells(self) -> Vec<RowCell> {
+        self.cells
+    }
+
+    /// Returns the time and origin of the row tombstone.
+    pub(in crate::record) fn deleted(&self) -> Option<(Hlc, Origin)> {
+        self.deleted
     }
 
     /// Encodes the row under the timestamp and origin of its latest write.

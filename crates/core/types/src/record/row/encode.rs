@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 use std::collections::BTreeMap;
 
 /// A cell that is either owned or borrowed.
-pub(super) trait AsRawCell {
+pub trait AsRawCell {
     fn as_raw(&self) -> RawCell<'_>;
 }
 
@@ -42,7 +42,12 @@ fn encode_any_cells(written: Hlc, expires: Option<Micros>, cells: &[(u16, Option
         let value = RawValue { origin: Origin::Client, written, expires: data.and(expires), data };
         raw.push(RawCell { column: *column, path: &[], value });
     }
-    encode_value(&raw[..], None, &FoldedRanges::default(), written, Origin::Client)
+    encode_sorted(&raw[..], written)
+}
+
+/// Encodes sorted cells as a row with this timestamp and the origin [`Origin::Client`].
+pub fn encode_sorted(cells: &[impl AsRawCell], written: Hlc) -> RecordValue {
+    encode_value(cells, None, &FoldedRanges::default(), written, Origin::Client)
 }
 
 /// Returns the data of the first column, if a write of `cells` results in [a single cell](super::is_single_cell).

@@ -15,12 +15,10 @@ mod folded;
 pub mod list;
 mod merge;
 mod raw;
-mod siblings;
 mod write;
 
 pub use cells::{Row, RowCell};
 pub use encode::encode_cells;
-pub(super) use encode::{encode_insert, put_insert};
+pub(super) use encode::{AsRawCell, encode_insert, encode_sorted, put_insert};
 pub(super) use merge::{merge_encoded, overwrites};
 pub use raw::{RawCell, RawColumn, RawElements, RawRow, is_single_cell, single_cell};
-pub use siblings::sibling_rows;

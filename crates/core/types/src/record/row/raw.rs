@@ -85,7 +85,7 @@ pub struct RawCell<'a> {
 impl<'a> RawCell<'a> {
     /// Returns the key by which the cells of a row are sorted.
     #[inline]
-    pub(super) fn key(&self) -> (u16, &'a [u8]) {
+    pub(in crate::record) fn key(&self) -> (u16, &'a [u8]) {
         (self.column, self.path)
     }
 }

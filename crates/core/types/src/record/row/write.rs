@@ -67,7 +67,7 @@ impl Row {
     }
 
     /// Returns the cells that successive writes to a `siblings` table leave, given the last write first. They all
-    /// have timestamp zero until [`Row::inherit`] turns the row into a version.
+    /// have timestamp zero until the write gets its version.
     pub fn from_writes<'a>(
         last_first: impl Iterator<Item = (&'a [(u16, Option<Bytes>)], &'a [ElementChange], Option<Micros>)>,
     ) -> Row {
@@ -95,7 +95,7 @@ impl Row {
     }
 
     /// Gives new list elements their sort keys, and the origin of their write.
-    pub(super) fn place_list_elements(&mut self, origin: Origin) {
+    pub(in crate::record) fn place_list_elements(&mut self, origin: Origin) {
         for RowCell { path, origin: own, value, .. } in &mut self.cells {
             if *own == Origin::Unplaced && !path.is_empty() {
                 let sort_key = list::sort_key(path, value.written);

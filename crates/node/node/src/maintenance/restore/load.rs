@@ -5,17 +5,14 @@ use super::sibling_load::SiblingLoad;
 use super::write::BatchWriter;
 use bytes::Bytes;
 use dunlin_types::ConflictMode;
-use dunlin_types::schema::ColumnId;
 
 /// The origin of a batch of records.
 #[derive(Clone, Copy, Debug)]
-pub enum LoadSource<'a> {
+pub enum LoadSource {
     /// A backup.
     Backup,
     /// The file of a bulk load.
     File {
-        /// Its multi-cell columns, in ascending order.
-        collections: &'a [ColumnId],
         /// Whether the load has found the table empty, and so has no earlier loads to supersede.
         was_empty: bool,
     },
@@ -30,16 +27,14 @@ pub enum LoadSource<'a> {
 /// elements, or a bulk load would add a sibling to a row that has too many. Some records may have been written.
 pub async fn load_records(
     writer: &BatchWriter,
-    source: LoadSource<'_>,
+    source: LoadSource,
     body: Bytes,
 ) -> Result<usize, RestoreWriteError> {
     let batch = writer.parse(body).await?;
     match source {
-        LoadSource::File { collections, was_empty: false }
-            if writer.table.conflicts == ConflictMode::Siblings =>
-        {
+        LoadSource::File { was_empty: false } if writer.table.conflicts == ConflictMode::Siblings => {
             writer.check_owners(&batch)?;
-            SiblingLoad::new(writer, collections).write(&batch).await?;
+            SiblingLoad::new(writer).write(&batch).await?;
         }
         LoadSource::Backup | LoadSource::File { .. } => writer.write(&batch).await?,
     }

@@ -1,5 +1,5 @@
-//! A bulk load into a `siblings` table that holds rows: reads the stored rows that a batch must supersede or inherit
-//! from, or that have no room for another sibling.
+//! A bulk load into a `siblings` table that holds rows: reads the stored rows that a batch must supersede or change,
+//! or that have no room for another sibling.
 
 use super::calls::STEP_TIMEOUT;
 use super::error::RestoreWriteError;
@@ -12,7 +12,6 @@ use dunlin_replication::write::record_batch::RecordBatch;
 use dunlin_replication::write::{is_load, replaced_loads, supersede_loads};
 use dunlin_types::limits::{SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
 use dunlin_types::runtime::blocking;
-use dunlin_types::schema::ColumnId;
 use dunlin_types::{Actor, Consistency, Key, Micros, Record, ScannedRecord, TableDef};
 use futures::future::try_join_all;
 use std::collections::BTreeSet;
@@ -24,16 +23,14 @@ const READS_IN_PARALLEL: usize = 32;
 /// A bulk load that compares its records with the stored rows.
 pub(super) struct SiblingLoad<'a> {
     writer: &'a BatchWriter,
-    /// The multi-cell columns of the file, in ascending order.
-    collections: &'a [ColumnId],
 }
 
 impl<'a> SiblingLoad<'a> {
-    pub fn new(writer: &'a BatchWriter, collections: &'a [ColumnId]) -> SiblingLoad<'a> {
-        SiblingLoad { writer, collections }
+    pub fn new(writer: &'a BatchWriter) -> SiblingLoad<'a> {
+        SiblingLoad { writer }
     }
 
-    /// Writes a batch, in several parts if inherited cells add more than the size of a batch.
+    /// Writes a batch, in several parts if the stored cells add more than the size of a batch.
     pub async fn write(&self, batch: &Arc<RecordBatch>) -> Result<(), RestoreWriteError> {
         let to_read = self.keys_to_read(batch).await?;
         let pacer = Pacer::default();
@@ -97,8 +94,7 @@ impl<'a> SiblingLoad<'a> {
         let Record::Siblings(set) = &stored else { return Ok(0) };
 
         let bytes_before = record.approximate_size();
-        *record = supersede_loads(table, self.collections, key, record, set)
-            .map_err(|reason| self.rejected(key, &reason))?;
+        *record = supersede_loads(table, key, record, set).map_err(|reason| self.rejected(key, &reason))?;
 
         let now = self.writer.runtime().wall();
         if is_full(&stored, now) {
@@ -134,14 +130,14 @@ impl<'a> SiblingLoad<'a> {
 /// Returns whether a stored row must be read although the batch replaces the loads up to `replaced`.
 fn needs_read(entry: &ScannedRecord, replaced: Actor, now: Micros) -> bool {
     let Ok(stored @ Record::Siblings(set)) = &entry.record.decode() else { return true };
-    let mut loads = set.values().iter().map(|(dot, _)| dot.actor).filter(|actor| is_load(*actor));
+    let mut loads = set.writes().into_iter().map(|(dot, _)| dot.actor).filter(|actor| is_load(*actor));
     is_full(stored, now) || loads.any(|actor| actor.host != replaced.host || actor > replaced)
 }
 
 /// Returns whether a stored row lacks the write of a `loaded` one, and has that of a load which began later.
 fn has_later_load(stored: &Record, loaded: &Record) -> bool {
     let (Record::Siblings(stored), Record::Siblings(loaded)) = (stored, loaded) else { return false };
-    let mut loads = stored.values().iter().map(|(dot, _)| dot.actor).filter(|actor| is_load(*actor));
+    let mut loads = stored.writes().into_iter().map(|(dot, _)| dot.actor).filter(|actor| is_load(*actor));
     let own = loaded.values().first().map(|(dot, _)| *dot).filter(|dot| !stored.seen().covers(*dot));
     own.is_some_and(|own| loads.any(|actor| actor.generation > own.actor.generation))
 }

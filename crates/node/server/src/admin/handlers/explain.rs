@@ -138,7 +138,8 @@ fn describe(replica: &mut KeyReplica, copy: &Record, now: Micros) {
     };
     match copy {
         Record::Siblings(set) => {
-            for (_, value) in set.values() {
+            let tombstones = set.values().iter().map(|(_, value)| value).filter(|value| value.data.is_none());
+            for value in set.stored_rows().chain(tombstones) {
                 count(value);
             }
         }

@@ -19,9 +19,7 @@ use dunlin_node::maintenance::restore::{
 };
 use dunlin_replication::view::View;
 use dunlin_transport::codec;
-use dunlin_types::schema::ColumnId;
 use dunlin_types::{Micros, TableDef};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Handles `restore`: starts a task that restores one table from the snapshots of all members.
@@ -93,10 +91,9 @@ pub(super) async fn load(
     body: Bytes,
 ) -> Result<LoadResponse, AdminError> {
     let writer = batch_writer(node, params)?;
-    let collections = params.collections.as_deref().map(column_ids).transpose()?.unwrap_or_default();
     let source = match params.of {
         Some(_) => LoadSource::Backup,
-        None => LoadSource::File { collections: &collections, was_empty: params.was_empty },
+        None => LoadSource::File { was_empty: params.was_empty },
     };
     let records = load_records(&writer, source, body).await?;
     Ok(LoadResponse { records, fallback: writer.fallback(), missed: writer.missed() })
@@ -140,11 +137,4 @@ impl From<RestoreWriteError> for AdminError {
             RestoreWriteError::Incompatible(message) => AdminError::BadRequest(message),
         }
     }
-}
-
-/// Parses column ids that are separated by commas, and returns them in ascending order.
-fn column_ids(list: &str) -> Result<Vec<ColumnId>, AdminError> {
-    let ids: Result<BTreeSet<_>, _> = list.split(',').map(str::parse).collect();
-    ids.map(Vec::from_iter)
-        .map_err(|_| AdminError::BadRequest("collections must be column ids, separated by commas".to_owned()))
 }

@@ -60,11 +60,11 @@ async fn task_tables(node: &Arc<Node>, scope: &TableScope) -> Result<Vec<TaskTab
     Ok(ids.into_iter().map(table).collect())
 }
 
-/// Returns the tables that may store elements: those with a multi-cell column.
+/// Returns the tables whose collections are folded.
 fn with_elements(node: &Node, tables: &[TaskTable]) -> Vec<TableId> {
     let view = node.view();
     let defs = tables.iter().filter_map(|table| view.schema.table_by_id(table.id));
-    defs.filter(|def| def.has_multi_cell_columns()).map(|def| def.id).collect()
+    defs.filter(|def| def.is_folded()).map(|def| def.id).collect()
 }
 
 /// Handles `compact`, which first folds the deleted elements of collections.

@@ -216,9 +216,7 @@ fn cells(record: &[u8]) -> u64 {
     let of =
         |origin: Origin, value: &RecordValue| Row::decode(origin, value).map_or(0, |row| row.value_count());
     let cells = match Record::decode_slice(record) {
-        Ok(Record::Siblings(set)) => {
-            set.values().iter().map(|(dot, value)| of(dot.actor.host.into(), value)).sum()
-        }
+        Ok(Record::Siblings(set)) => set.stored_rows().map(|row| of(Origin::Client, row)).sum(),
         Ok(Record::Latest(latest)) => of(latest.origin, &latest.value),
         Ok(Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_)) => 0,
         // Not expected: the engine has already validated the record.

@@ -5,7 +5,7 @@ use dunlin_node::observability::keys::storage_key_literals;
 use dunlin_replication::core::SALTED_BYTES;
 use dunlin_replication::write::{is_load, is_paxos};
 use dunlin_types::record::SiblingSet;
-use dunlin_types::{Actor, Context, Generation, HostId, Key, Micros, Record, TableDef};
+use dunlin_types::{Actor, Context, Dot, Generation, HostId, Key, Micros, Record, TableDef};
 use std::collections::BTreeMap;
 
 /// Describes the vector clocks of one table's records.
@@ -49,19 +49,27 @@ impl<'a> ClockDescriber<'a> {
     }
 
     fn siblings(&self, set: &SiblingSet) -> Vec<SiblingDot> {
-        let mut siblings = Vec::new();
-        for (dot, value) in set.values() {
-            let state = match (&value.data, value.visible(self.now)) {
-                (None, _) => "tombstone",
-                (Some(_), None) => "expired",
-                (Some(_), Some(_)) => "value",
-            };
-            siblings.push(SiblingDot {
-                actor: self.name(dot.actor),
-                counter: dot.counter,
-                state: state.to_owned(),
-            });
+        let cells = set.cells(self.now).ok();
+        let mapped = cells.iter().flat_map(|cells| &cells.mapped).map(|(dot, cell)| (*dot, &cell.value));
+        let whole =
+            set.values().iter().filter(|(_, value)| !value.is_stamp()).map(|(dot, value)| (*dot, value));
+
+        // A write has the state of its most lively part.
+        let mut states = BTreeMap::new();
+        for (dot, value) in whole.chain(mapped) {
+            let state = states.entry(dot).or_insert("tombstone");
+            if value.visible(self.now).is_some() {
+                *state = "value";
+            } else if value.expires.is_some() && *state != "value" {
+                *state = "expired";
+            }
         }
+        let describe = |(dot, state): (Dot, &str)| SiblingDot {
+            actor: self.name(dot.actor),
+            counter: dot.counter,
+            state: state.to_owned(),
+        };
+        let mut siblings: Vec<SiblingDot> = states.into_iter().map(describe).collect();
         siblings.sort_unstable();
         siblings
     }

@@ -71,7 +71,7 @@ fn renewal_keeps_every_sibling_also_from_a_deletion_that_has_not_seen_it() {
         }
         execute(session, &format!("DELETE FROM u USING CONTEXT '{first}' $")).await;
 
-        let siblings = ("SELECT w, n, DELETED(w) FROM u $", "a - false; b - false; - 1 false; - - true");
+        let siblings = ("SELECT w, n, DELETED(w) FROM u $", "a 1 false; b 1 false; - 1 false; - - true");
         for _ in 0..2 {
             expect(session, &[siblings, ("UPDATE u USING TTL 3000 $", "true")]).await;
             node.advance_wall_clock(Duration::from_secs(2000));

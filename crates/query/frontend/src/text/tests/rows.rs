@@ -91,16 +91,14 @@ fn write_with_context_keeps_cells_it_has_seen() {
         let context = |reply: &dunlin_cql::CqlReply| reply.field("context").unwrap().to_owned();
         let first = shell.0.execute("INSERT INTO users (id, name, age) VALUES (1, 'Ann', 40)").await;
         let seen = context(&first);
-        // Two clients that read the same row write different cells; the second write picks up the first one's
-        // cell.
+        // Two clients that read the same row write different cells, which is no conflict.
         for cell in ["age = 41", "name = 'Anna'"] {
             let update = format!("UPDATE users USING CONTEXT '{seen}' SET {cell} WHERE id = 1");
             assert_eq!(shell.execute(&update).await, "OK");
         }
-        let both = "COLUMNS·name·age\nROW·Ann·41\nROW·Anna·41\nEND·rows=2";
+        let both = "COLUMNS·name·age\nROW·Anna·41\nEND·rows=1";
         assert_eq!(shell.execute("SELECT name, age FROM users WHERE id = 1").await, both);
-        // A write whose context covers both siblings keeps the latest value of each cell that it does not
-        // set.
+        // A write whose context covers both keeps the cells that it does not set.
         let read = shell.0.execute("SELECT CONTEXT(name) FROM users WHERE id = 1").await;
         let dunlin_cql::Body::Rows { rows, .. } = &read.body else { panic!("{read:?}") };
         let seen = rows[0][0].to_text().unwrap();

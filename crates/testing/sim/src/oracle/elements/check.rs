@@ -1,6 +1,6 @@
 //! Compares the result of each query with the model of the elements.
 
-use super::history::{ElementHistory, ElementRead, ElementResult, ElementRow};
+use super::history::{ElementCondition, ElementHistory, ElementRead, ElementResult, ElementRow};
 use super::model::{ElementAssumptions, ModelElement};
 use dunlin_check::oracle::{KeyId, Rule, TableMode, Violation};
 
@@ -61,10 +61,12 @@ impl ElementReadCheck<'_> {
             [] if is_filtered && self.must_match(row) => {
                 self.fail(Rule::FILTERED_ROW_MISSED, &format!("row {row} is missing"))
             }
-            // An element may be in a sibling that does not match.
-            _ if is_filtered && (has_siblings || siblings.is_empty()) => Ok(()),
+            [] if is_filtered => Ok(()),
             _ => {
-                let is_returned = |value| siblings.iter().any(|sibling| sibling.elements.contains(&value));
+                // No write can have replaced a required element, so it is in no conflict, and in every sibling.
+                let is_returned = |value| {
+                    !siblings.is_empty() && siblings.iter().all(|sibling| sibling.elements.contains(&value))
+                };
                 let lost = self.required(row).find(|element| !is_returned(element.value()));
                 let rule = if is_filtered { Rule::FILTERED_ROW_STALE } else { Rule::ELEMENT_LOST };
                 lost.map_or(Ok(()), |element| self.fail(rule, &format!("row {row} lacks {element:?}")))
@@ -84,17 +86,9 @@ impl ElementReadCheck<'_> {
 
     /// Returns whether a row exists and satisfies the filter throughout the query.
     fn must_match(&self, row: KeyId) -> bool {
-        // The elements of concurrent writes may be in different siblings.
-        let is_beside = |last: &ModelElement<'_>, other: &ModelElement<'_>| {
-            self.terms.mode == TableMode::LastWriteWins
-                || last.id == other.id
-                || self.terms.has_seen(last.write, other.write)
-        };
-        self.required(row).any(|last| {
-            self.read.filter.iter().all(|predicate| {
-                self.required(row).any(|other| predicate.accepts(other.value()) && is_beside(last, other))
-            })
-        })
+        let has =
+            |predicate: &ElementCondition| self.required(row).any(|each| predicate.accepts(each.value()));
+        self.required(row).next().is_some() && self.read.filter.iter().all(has)
     }
 
     fn may_match(&self, row: KeyId) -> bool {

@@ -30,7 +30,7 @@ impl ElementAssumptions {
     }
 
     /// Returns whether the coordinator of `later` must have known of `earlier`.
-    pub(super) fn has_seen(&self, later: &ElementWrite, earlier: &ElementWrite) -> bool {
+    fn has_seen(&self, later: &ElementWrite, earlier: &ElementWrite) -> bool {
         self.in_real_time
             && !earlier.is_retried
             && self.effective_at(earlier).is_some_and(|at| at < later.invoked)
@@ -58,14 +58,7 @@ impl ElementAssumptions {
 
     /// Returns the time from which one of `removals` has certainly deleted or overwritten the element of `write`.
     fn removed_at(&self, write: &ElementWrite, removals: &[&ElementWrite]) -> Option<Nanos> {
-        let added = self.effective_at(write).filter(|_| !write.is_retried)?;
-        // A sibling keeps an inherited element that was overwritten, or that survived a concurrent deletion.
-        let may_keep = |removal: &&ElementWrite| {
-            removal.invoked <= added || removal.change.added() == write.change.added()
-        };
-        if self.mode == TableMode::Siblings && removals.iter().any(may_keep) {
-            return None;
-        }
+        self.effective_at(write).filter(|_| !write.is_retried)?;
         let is_certain = |removal: &ElementWrite| {
             let reads_first = matches!(removal.change, ElementEffect::RemoveIfRead(_));
             self.follows(removal, write) && (!reads_first || self.must_find(removal, write))

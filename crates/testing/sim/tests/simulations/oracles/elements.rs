@@ -110,10 +110,10 @@ fn sloppy_writes_are_required_only_after_convergence() {
 }
 
 #[test]
-fn a_sibling_may_keep_an_element_after_an_overwrite_or_a_concurrent_deletion() {
+fn no_sibling_keeps_an_element_after_a_write_that_has_seen_it() {
     let put = write(20, Put(X));
     for writes in [&[put, write(30, Put(X))][..], &[put, write(22, DeleteRow), write(30, DeleteRow)]] {
-        assert_eq!([LATEST, SIBLINGS].map(|terms| first_element(terms, writes)), [ABSENT, EITHER]);
+        assert_eq!([LATEST, SIBLINGS].map(|terms| first_element(terms, writes)), [ABSENT; 2]);
     }
 }
 
@@ -157,7 +157,7 @@ fn a_filter_reads_the_rows_that_it_omits() {
     let missed = || query(&[0, 1], rows(&[]));
     assert_eq!(verdict(LATEST, &concurrent, missed()), Some(Rule::FILTERED_ROW_MISSED));
     assert_eq!(verdict(SIBLINGS, &ordered, missed()), Some(Rule::FILTERED_ROW_MISSED));
-    assert_eq!(verdict(SIBLINGS, &concurrent, missed()), None);
+    assert_eq!(verdict(SIBLINGS, &concurrent, missed()), Some(Rule::FILTERED_ROW_MISSED));
     assert_eq!(verdict(LATEST, &ordered[..1], missed()), None);
 }
 
@@ -167,7 +167,7 @@ fn filtered_rows_are_current_and_match() {
     let old = |wanted| query(&[wanted], rows(&[&[0]]));
     assert_eq!(verdict(LATEST, &removed, old(0)), Some(Rule::FILTERED_ROW_STALE));
     assert_eq!(verdict(LATEST, &added, old(0)), Some(Rule::FILTERED_ROW_STALE));
-    assert_eq!(verdict(SIBLINGS, &added, old(0)), None);
+    assert_eq!(verdict(SIBLINGS, &added, old(0)), Some(Rule::FILTERED_ROW_STALE));
     assert_eq!(verdict(LATEST, &added, old(1)), Some(Rule::FILTER_MISMATCH));
 }
 

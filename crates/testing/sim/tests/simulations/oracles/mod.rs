@@ -4,6 +4,7 @@ mod batch;
 mod elements;
 mod linearizability;
 mod liveness;
+mod places;
 mod slice;
 mod vectors;
 mod watch;

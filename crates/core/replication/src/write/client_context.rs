@@ -1,0 +1,68 @@
+//! The context in the response to a write in a `siblings` table. It covers no cell in a conflict that the client has not
+//! seen, because its next write would remove that cell.
+
+use super::local_update::Version;
+use crate::core::ReplicationCore;
+use crate::message::rows::RowWrite;
+use crate::message::{SiblingWrite, WriteMark};
+use dunlin_types::record::SiblingSet;
+use dunlin_types::{Context, Dot, DotInterval, Record, TableDef};
+
+/// Number of intervals of each actor from which the context is shortened. A client that keeps writing beside a sibling,
+/// each time with the context of its last write, would otherwise gain one with every write.
+const INTERVALS_MAX: usize = 8;
+
+/// Returns the client's context plus the dot of its write.
+///
+/// For a retry, the versions that an upsert superseded are no longer known. Returning a smaller context than
+/// the first response is safe.
+pub(super) fn context_with(row: &RowWrite, mark: WriteMark, table: &TableDef) -> Context {
+    let mut context = row.given_context().cloned().unwrap_or_default();
+    context.note_column(row.last_added_column(table));
+    if let WriteMark::Dot(dot) = mark {
+        context.add_dot(dot);
+    }
+    context
+}
+
+/// Returns the context for the response to a write that has resulted in `record`. It is the row's whole context if the
+/// client has seen every write there, or after a new upsert that leaves no conflict. Otherwise it is [`context_with`].
+pub(super) fn write_context(
+    core: &ReplicationCore,
+    version: Version,
+    record: &Record,
+    row: &RowWrite,
+    table: &TableDef,
+) -> Context {
+    let mark = version.mark();
+    let Some(set) = SiblingWrite::siblings_in(record, row) else { return context_with(row, mark, table) };
+    let is_new_upsert = matches!(version, Version::New(_)) && row.context.is_none();
+    let is_seen =
+        |dot| mark == WriteMark::Dot(dot) || row.given_context().is_some_and(|given| given.covers(dot));
+    let has_no_conflict = || !set.has_cell_map() || !set.has_conflict(core.runtime.wall());
+
+    // A read would return the same. Single dots instead would accumulate in a chain of writes.
+    let is_complete = is_new_upsert && has_no_conflict() || set.all_writes(is_seen);
+    let context = if is_complete { set.seen().clone() } else { context_with(row, mark, table) };
+    if context.intervals().len() > INTERVALS_MAX { shortened(&context, set) } else { context }
+}
+
+/// Returns `context` with only its latest intervals, and those of the writes that remain in `set`. Without these, the client
+/// would conflict with itself. They are joined where only removed writes lie between them.
+fn shortened(context: &Context, set: &SiblingSet) -> Context {
+    let mut short = context.clone();
+    short.keep_latest_intervals(INTERVALS_MAX);
+    let span =
+        |first: Dot, last: Dot| DotInterval { actor: first.actor, first: first.counter, last: last.counter };
+    let writes = set.writes();
+    let runs = writes.chunk_by(|(a, _), (b, _)| {
+        a.actor == b.actor
+            && context.covers(*a)
+            && context.covers(*b)
+            && set.seen().covers_interval(span(*a, *b))
+    });
+    for run in runs.filter(|run| context.covers(run[0].0)) {
+        short.add_interval(span(run[0].0, run[run.len() - 1].0));
+    }
+    short
+}

@@ -1,0 +1,24 @@
+//! The record of a `siblings` table: the writes of one row that no later write has removed.
+//!
+//! A write removes the cells that it has seen, in the places that it changes, and nothing else. A *place* is a column,
+//! an element of a collection, or the row marker. `docs/internals/decisions/causal-cells.md` has the argument.
+//!
+//! | module | subject |
+//! |---|---|
+//! | `set` | the record, its merge, and writes of whole rows |
+//! | `cell_map` | the cells of writes that may have lost others, each with its dot |
+//! | `change` | partial writes and renewals |
+//! | `layers` | the rows that a read shows |
+//! | `format6` | rows of data format 6, which have copies of the cells of earlier writes |
+
+mod cell_map;
+mod change;
+mod format6;
+mod layers;
+mod set;
+
+pub(super) use cell_map::{MapJoin, join_maps, read_layers};
+pub use change::own_row;
+pub use layers::RemainingCells;
+pub(super) use set::{CopyRank, SIBLINGS_KIND};
+pub use set::{SiblingSet, SiblingValue};
