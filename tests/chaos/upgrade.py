@@ -17,6 +17,7 @@ from tests.chaos.checker import Step, check
 from tests.support.cluster import Cluster, Failed, add_workers_option, binaries, isolate, run
 
 NUMBERS = itertools.count()
+SELECT_PARTS = "SELECT a, b, s FROM parts WHERE k = 1"
 
 
 def restart(cluster, node, bin, environment, note):
@@ -57,6 +58,45 @@ def operate(cluster, old, new, note):
         run(here.bin / "nodetool", "--host", there.ip, "status")
 
 
+def write_old_rows(node):
+    """Leaves siblings with inherited cells, and returns their context and what a read shows."""
+    node.execute("CREATE TABLE parts (k int PRIMARY KEY, a text, b text, s set<int>)")
+    node.execute("INSERT INTO parts (k, a, b, s) VALUES (1, 'a0', 'b0', {1, 2}) USING CONSISTENCY ALL")
+    first = context_of_parts(node)
+    for change in "a = 'a1', s = s + {3}", "a = 'a2', s = s - {1}":
+        node.execute(f"UPDATE parts USING CONSISTENCY ALL AND CONTEXT '{first}' SET {change} WHERE k = 1")
+    return context_of_parts(node), node.execute(SELECT_PARTS)
+
+
+def context_of_parts(node):
+    return re.search(r"[\w-]{30,}", node.execute("SELECT CONTEXT(a) FROM parts WHERE k = 1").replace("--", ""))[0]
+
+
+def refuse_partial_write(old, new, shown, note):
+    note("a partial write waits for the upgrade")
+    if new.execute(SELECT_PARTS) != shown:
+        raise Failed(f"{new} shows other siblings than the release")
+    try:
+        new.execute("UPDATE parts SET b = 'early' WHERE k = 1")
+    except Failed as error:
+        if f"upgrade and start {old}" not in str(error):
+            raise
+    else:
+        raise Failed(f"{new} has accepted a write that {old} cannot store")
+
+
+def change_old_rows(node, context, shown):
+    """Changes the rows of `write_old_rows` with their context, whose digest must also still hold."""
+    if node.execute(SELECT_PARTS) != shown:
+        raise Failed(f"{node} shows other siblings than the release")
+    node.execute(f"UPDATE parts SET b = 'b1' WHERE k = 1 IF CONTEXT '{context}'")
+    if node.execute(SELECT_PARTS) != shown.replace("b0", "b1"):
+        raise Failed("an update of another column has changed the siblings")
+    node.execute(f"UPDATE parts USING CONTEXT '{context}' SET a = 'a3', s = s - {{2}} WHERE k = 1")
+    if not re.fullmatch(r"\W*a3\W+b1\W+3\W*", node.execute(SELECT_PARTS).strip().splitlines()[-1]):
+        raise Failed(f"the old context has not resolved the siblings: {node.execute(SELECT_PARTS)}")
+
+
 def join(cluster, environment, note):
     note("a new node streams its data")
     if len(cluster.nodes) == 3:
@@ -80,13 +120,16 @@ def main():
         rows = cluster.dir / "rows.csv"
         rows.write_text("".join(f"key{row},value{row}\n" for row in range(500)))
         n1.execute(f"COPY kv FROM '{rows}'")
+        context, shown = write_old_rows(n1)
         upgrades = [Step("upgrade", 4, partial(restart, cluster, node, binaries(), workers)) for node in cluster.nodes]
         mixed = [
             Step("operate", 5, partial(operate, cluster, n2, n1)),
+            Step("refuse", 4, partial(refuse_partial_write, n2, n1, shown)),
             Step("join", 6, partial(join, cluster, workers)),
             Step("downgrade", 4, partial(downgrade, cluster, n1, n2)),
         ]
         check(cluster, [upgrades[0], *mixed, *upgrades], seed=1, clients=4)
+        change_old_rows(n3, context, shown)
         print(n3.dunlin("verify", rows, "--consistency", "ALL"), n3.nodetool("version", "--all"), sep="")
         for node in cluster.nodes:
             if error_line := re.search(r".*( ERROR |malformed).*", node.log.read_text()):

@@ -14,6 +14,7 @@ mod docker;
 mod fuzz;
 mod horizons;
 mod http_carts;
+mod map_cart;
 mod monitoring;
 mod native;
 mod nodetool;
