@@ -15,6 +15,7 @@ mod fuzz;
 mod horizons;
 mod http_carts;
 mod map_cart;
+mod migration;
 mod monitoring;
 mod native;
 mod nodetool;

@@ -182,10 +182,10 @@ enum DunlinCommand {
     Certs(certs::CertsArgs),
     /// Back up nodes to a directory or S3, and restore backups into a running cluster
     Backup(backup::BackupArgs),
-    /// Move from Apache Cassandra: check a schema, copy the data, and verify it
+    /// Move from Cassandra or another Dunlin cluster: check a schema, copy the data, and verify it
     #[cfg(feature = "migrate")]
     Migrate(dunlin_migrate::MigrateArgs),
-    /// Move from Apache Cassandra (not in this build)
+    /// Move from Cassandra or another Dunlin cluster (not in this build)
     #[cfg(not(feature = "migrate"))]
     Migrate {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]

@@ -8,7 +8,8 @@ use std::path::PathBuf;
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:\n  dunlin migrate check cassandra1\n  \
     dunlin migrate copy --from cassandra1 --to dunlin1 --only shop\n  \
-    dunlin migrate verify --from cassandra1 --to dunlin1 --only shop\nThe source is only read.")]
+    dunlin migrate verify --from cassandra1 --to dunlin1 --only shop\n  \
+    dunlin migrate copy --from old-dunlin1 --to dunlin1\nThe source is only read.")]
 pub struct MigrateArgs {
     #[command(subcommand)]
     pub(crate) command: MigrateCommand,
@@ -16,9 +17,9 @@ pub struct MigrateArgs {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum MigrateCommand {
-    /// Report what Dunlin ignores or lacks of a Cassandra schema, and which rows it will reject
+    /// Report what Dunlin ignores or lacks of the source's schema, and which rows it will reject
     Check(MigrateCheckArgs),
-    /// Copy schema, roles and data with write times and TTLs; run it again to resume
+    /// Copy schema, roles and data with write times, TTLs and siblings; run it again to resume
     Copy(MigrateCopyArgs),
     /// Compare every row of both clusters, and list the keys that differ
     Verify(MigrateVerifyArgs),
@@ -26,7 +27,7 @@ pub(crate) enum MigrateCommand {
 
 #[derive(Args, Debug)]
 pub(crate) struct MigrateCheckArgs {
-    /// A node of Cassandra or ScyllaDB; the default port is 9042
+    /// A node of Cassandra, ScyllaDB or Dunlin, with its port for drivers; the default is 9042
     #[arg(value_name = "HOST[:PORT]")]
     pub from: String,
     /// Check the keyspaces, types, tables and indexes, but read no rows
@@ -60,7 +61,7 @@ pub(crate) struct MigrateCopyArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct MigrateVerifyArgs {
-    /// Also compare write times, except those of lists and counters
+    /// Also compare write times, except those of lists, counters and tables with siblings
     #[arg(long, conflicts_with = "repair")]
     pub write_times: bool,
     /// Overwrite or DELETE each row of the target that differs, even if it is newer than the source's
@@ -75,7 +76,7 @@ pub(crate) struct MigrateVerifyArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct ClusterPairArgs {
-    /// A node of the source, Cassandra or ScyllaDB; the default port is 9042
+    /// A node of the source (Cassandra, ScyllaDB or Dunlin), with its port for drivers; the default is 9042
     #[arg(long, value_name = "HOST[:PORT]")]
     pub from: String,
     /// A node of the target, Dunlin, with its port for drivers; the default is 9042

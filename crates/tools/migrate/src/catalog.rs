@@ -9,7 +9,7 @@ use dunlin_cql::schema::{self, SchemaOutcome};
 use dunlin_cql::syntax::statement::{CreateTable, SchemaStatement};
 use dunlin_cql::{ClientProtocol, Operation, SessionState, Statement};
 use dunlin_types::schema::{ColumnType, Schema};
-use dunlin_types::{ConflictMode, HostId, Micros, TableDef};
+use dunlin_types::{HostId, Micros, TableDef};
 
 impl CatalogObject {
     /// Returns the kind and the qualified name, which identify the object.
@@ -39,6 +39,8 @@ pub(crate) struct SchemaCatalog {
     pub objects: Vec<CatalogObject>,
     /// The definitions of the supported objects.
     pub schema: Schema,
+    /// Whether the cluster quotes a user type that has the name of a built-in type.
+    quotes_type_names: bool,
 }
 
 impl SchemaCatalog {
@@ -46,11 +48,14 @@ impl SchemaCatalog {
     pub async fn read(cluster: &DriverSession) -> Result<SchemaCatalog> {
         let context =
             || format!("cannot read the schema of the {} (version {})", cluster.side, cluster.version);
-        Ok(SchemaCatalog::of(&SystemSchemaRows::read(cluster).await.with_context(context)?))
+        Ok(SchemaCatalog::of(
+            &SystemSchemaRows::read(cluster).await.with_context(context)?,
+            cluster.is_dunlin,
+        ))
     }
 
-    fn of(rows: &SystemSchemaRows) -> SchemaCatalog {
-        let mut catalog = SchemaCatalog::default();
+    fn of(rows: &SystemSchemaRows, quotes_type_names: bool) -> SchemaCatalog {
+        let mut catalog = SchemaCatalog { quotes_type_names, ..SchemaCatalog::default() };
         for object in rows.objects() {
             catalog.add_object(object);
         }
@@ -93,11 +98,9 @@ impl SchemaCatalog {
         let mut object = CatalogObject { kind, keyspace, name, table, definition, notes };
         if let Some(table) = self.table(&object) {
             object.notes.extend(table_notes(table));
-            if let Some(name) = self.ambiguous_type(table) {
+            if let Some(name) = self.ambiguous_type(table).filter(|_| !self.quotes_type_names) {
                 object.definition =
                     Err(anyhow!("{name} may mean the built-in type or the user type of that name"));
-            } else if table.conflicts == ConflictMode::Siblings {
-                object.definition = Err(anyhow!("a table that keeps siblings cannot be given write times"));
             }
         }
         self.objects.push(object);
@@ -191,7 +194,7 @@ mod tests {
 
     /// Plans a recording of `system_schema`. Returns it with a line for each object and each note.
     fn recorded(json: &str) -> (SchemaCatalog, Vec<String>) {
-        let catalog = SchemaCatalog::of(&serde_json::from_str(json).unwrap());
+        let catalog = SchemaCatalog::of(&serde_json::from_str(json).unwrap(), false);
         let mut lines = Vec::new();
         for object in &catalog.objects {
             lines.push(format!(

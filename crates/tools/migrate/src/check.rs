@@ -5,7 +5,7 @@ use crate::catalog::SchemaCatalog;
 use crate::connection::{DriverSession, InvalidRequest};
 use crate::copy::FAILURES_SHOWN;
 use crate::identity::{KEY_COLLISION, KeyCollisions};
-use crate::part::{TablePart, TimedRow};
+use crate::part::{RowVersions, TablePart};
 use crate::reader::PartReader;
 use crate::rejection::RowChecker;
 use crate::scan::{RingPosition, RingScanner, concurrently, count_rows};
@@ -80,7 +80,7 @@ async fn report_rows(source: &PartReader<'_>, schema: &Schema, scanner: &RingSca
     let checker = RowChecker::prepare(part, schema).await?;
     let collisions = KeyCollisions::new(source);
     let rejected = Cell::new(0u64);
-    let check = async |row: TimedRow| -> Result<()> {
+    let check = async |row: RowVersions| -> Result<()> {
         let reason = if collisions.collides(&row.key).await? {
             Some(KEY_COLLISION.to_owned())
         } else {
@@ -93,7 +93,7 @@ async fn report_rows(source: &PartReader<'_>, schema: &Schema, scanner: &RingSca
         }
         Ok(())
     };
-    let process = async |rows: Vec<TimedRow>| concurrently(rows.into_iter().map(&check)).await;
+    let process = async |rows: Vec<RowVersions>| concurrently(rows.into_iter().map(&check)).await;
     let rows = scanner.scan("checking", source, RingPosition::default(), process, |_, _| Ok(())).await?;
     outln_or_stop!("{part}: {}, {} will be rejected", count_rows(rows), rejected.get())?;
     Ok(rejected.get())

@@ -20,6 +20,9 @@ pub(crate) struct PartProgress {
     pub failed: u64,
     /// Number of rows without cells.
     pub key_only: u64,
+    /// Number of rows that a read without contexts shows differently on the target.
+    #[serde(default)]
+    pub interleaved: u64,
 }
 
 #[derive(Default, Serialize, Deserialize)]

@@ -37,6 +37,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub(crate) enum RawParameter {
     Unset,
+    Null,
     Value(Bytes),
     /// The TTL that remains until this expiry when the request is sent, so that delays do not extend it.
     Ttl(Option<Instant>),
@@ -48,6 +49,13 @@ impl From<i64> for RawParameter {
     }
 }
 
+impl RawParameter {
+    /// Returns a new id for `USING REQUEST`, with which a write counts once however often it is retried.
+    pub fn request_id() -> RawParameter {
+        RawParameter::Value(Bytes::copy_from_slice(Uuid::new_v4().as_bytes()))
+    }
+}
+
 impl SerializeValue for RawParameter {
     fn serialize<'b>(
         &self,
@@ -56,6 +64,7 @@ impl SerializeValue for RawParameter {
     ) -> Result<WrittenCellProof<'b>, SerializationError> {
         match self {
             RawParameter::Unset => Ok(writer.set_unset()),
+            RawParameter::Null => Ok(writer.set_null()),
             RawParameter::Value(bytes) => writer.set_value(bytes),
             RawParameter::Ttl(expiry) => writer.set_value(&remaining_ttl_s(*expiry).to_be_bytes()),
         }
@@ -70,10 +79,10 @@ pub(crate) fn remaining_ttl_s(expiry: Option<Instant>) -> i32 {
     i32::try_from(seconds.max(1)).unwrap_or(i32::MAX)
 }
 
-/// The message of a server that finds a statement or its values invalid.
+/// The reason why a statement or its values are invalid, usually as a server gave it.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct InvalidRequest(String);
+pub(crate) struct InvalidRequest(pub String);
 
 /// Connections to all nodes of one cluster.
 pub(crate) struct DriverSession {

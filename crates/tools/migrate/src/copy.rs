@@ -4,9 +4,10 @@ use crate::args::{ClusterAccess, MigrateCopyArgs};
 use crate::checkpoint::{CopyCheckpoint, PartProgress};
 use crate::connection::InvalidRequest;
 use crate::identity::{KEY_COLLISION, KeyCollisions};
-use crate::part::{CellLayout, TablePart, TimedRow};
+use crate::part::{CellLayout, RowVersions, TablePart};
 use crate::reader::PartReader;
 use crate::scan::{RingPosition, RingScanner, concurrently, count_rows};
+use crate::siblings::are_interleaved;
 use crate::target::ClusterPair;
 use crate::writer::{PartWriter, current_write_time};
 use anyhow::{Context, Result};
@@ -22,6 +23,7 @@ pub(crate) const FAILURES_SHOWN: u64 = 10;
 enum CopiedRow {
     Complete,
     KeyOnly,
+    Interleaved,
     /// With the key and the reason.
     Failed(String),
 }
@@ -67,6 +69,13 @@ pub(crate) async fn run(args: MigrateCopyArgs) -> Result<bool> {
             };
             errln!("  note: no TTL can be read for {} with only a key; {outcome}", count_rows(done.key_only));
         }
+        if done.interleaved > 0 {
+            errln!(
+                "  note: in {}, no sibling had the latest value of every column; until the siblings are resolved, \
+                 a driver that selects no context sees the values of the latest sibling",
+                count_rows(done.interleaved)
+            );
+        }
         (rows, failed) = (rows + copied, failed + done.failed);
     }
 
@@ -92,10 +101,13 @@ fn report_roles(has_all_roles: bool) -> bool {
 /// Copies the roles if both clusters have logins. Returns `false` if a role or a grant was not copied.
 async fn copy_roles(args: &MigrateCopyArgs, clusters: &ClusterPair) -> Result<bool> {
     let sides: [ClusterAccess; 2] = [(&args.clusters.source).into(), (&args.clusters.target).into()];
-    match sides.map(|side| side.login.is_some()) {
+    match sides.each_ref().map(|side| side.login.is_some()) {
         _ if args.without_roles => {}
         [true, true] => return Ok(clusters.copy_roles(args.merge_roles).await? == 0),
         [true, false] => errln!("note: roles are not copied without a login to the target (--to-user)"),
+        [false, _] if clusters.source.is_dunlin && sides[0].tls_identity.is_some() => {
+            errln!("note: roles are not copied without a login to the source (--from-user)")
+        }
         [false, _] => {}
     }
     Ok(true)
@@ -114,13 +126,14 @@ async fn copy_part(
 
     let from = clusters.source.table_id(&part.table).await?;
     let to = clusters.target.table_id(&part.table).await?;
-    let start = resume(checkpoint.borrow_mut().part(&name), part, format!("{from} {to} {}", part.select()));
+    let start =
+        resume(checkpoint.borrow_mut().part(&name), part, format!("{from} {to} {}", part.select(&[])));
     let collisions = KeyCollisions::new(source);
     if start.rows > 0 {
         collisions.resume();
     }
 
-    let process = async |rows: Vec<TimedRow>| {
+    let process = async |rows: Vec<RowVersions>| {
         wait_for_list_writes(part, &rows).await?;
         concurrently(rows.iter().map(|row| copy_row(part, &writer, &collisions, row))).await
     };
@@ -132,6 +145,7 @@ async fn copy_part(
             match outcome {
                 CopiedRow::Complete => {}
                 CopiedRow::KeyOnly => progress.key_only += 1,
+                CopiedRow::Interleaved => progress.interleaved += 1,
                 CopiedRow::Failed(text) => {
                     progress.failed += 1;
                     if progress.failed <= FAILURES_SHOWN {
@@ -164,14 +178,18 @@ async fn copy_row(
     part: &TablePart,
     writer: &PartWriter<'_>,
     collisions: &KeyCollisions<'_>,
-    row: &TimedRow,
+    row: &RowVersions,
 ) -> Result<CopiedRow> {
     if collisions.collides(&row.key).await? {
         return Ok(CopiedRow::Failed(format!("{}: {KEY_COLLISION}", part.key_text(&row.key))));
     }
     let reason = match writer.merge(row).await {
-        Ok(true) if row.columns.iter().all(Vec::is_empty) => return Ok(CopiedRow::KeyOnly),
+        Ok(true) if row.cells().next().is_none() => return Ok(CopiedRow::KeyOnly),
+        Ok(true) if are_interleaved(part, &row.versions) => return Ok(CopiedRow::Interleaved),
         Ok(true) => return Ok(CopiedRow::Complete),
+        Ok(false) if part.keeps_siblings() => {
+            "the target has a value or a deletion that the source lacks".to_owned()
+        }
         Ok(false) => "a counter already has another value on the target".to_owned(),
         Err(error) if error.is::<InvalidRequest>() => explain(&error),
         Err(error) => return Err(error),
@@ -181,8 +199,9 @@ async fn copy_row(
 
 /// Waits until the application's recent writes of list elements have also reached the target. One that arrived after
 /// the copy could add its elements again.
-async fn wait_for_list_writes(part: &TablePart, rows: &[TimedRow]) -> Result<()> {
-    let columns = rows.iter().flat_map(|row| part.columns.iter().zip(&row.columns));
+async fn wait_for_list_writes(part: &TablePart, rows: &[RowVersions]) -> Result<()> {
+    let columns =
+        rows.iter().flat_map(|row| &row.versions).flat_map(|row| part.columns.iter().zip(&row.columns));
     let elements =
         columns.filter(|(column, _)| column.layout == CellLayout::List).flat_map(|(_, cells)| cells);
     let now = current_write_time()?;

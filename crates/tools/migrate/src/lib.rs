@@ -1,10 +1,10 @@
-//! Migration from Apache Cassandra and ScyllaDB: `dunlin migrate check`, `copy` and `verify`.
+//! Migration from Apache Cassandra, ScyllaDB or another Dunlin cluster: `dunlin migrate check`, `copy` and `verify`.
 //!
 //! Both clusters are reached through the native protocol, and values pass between them as bytes. `system_schema` reads
 //! the source's schema, and `catalog` plans it with Dunlin's own planner.
 //! `reader` scans token ranges into rows of cells, each with its write time
 //! and expiry, and `writer` turns those into statements. `rejection` binds the same statements without a target.
-//! `roles` copies the roles.
+//! `siblings` writes the rows of tables that keep them, and `roles` copies the roles.
 //! `docs/using/migration.md` says what is preserved.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
@@ -17,6 +17,7 @@ mod args;
 mod catalog;
 mod check;
 mod checkpoint;
+mod compare;
 mod connection;
 mod copy;
 mod identity;
@@ -28,6 +29,7 @@ mod rejection;
 mod roles;
 mod scan;
 mod scylla_schema;
+mod siblings;
 mod system_schema;
 mod target;
 mod tls;

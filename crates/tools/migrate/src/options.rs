@@ -5,8 +5,8 @@
 use anyhow::Result;
 use dunlin_cql::Literal;
 use dunlin_cql::syntax::statement::{CreateTable, OptionValue, WithOption};
-use dunlin_types::TableDef;
 use dunlin_types::schema::ColumnType;
+use dunlin_types::{ConflictMode, TableDef};
 
 /// The options that have an effect in Dunlin.
 const EFFECTIVE: [&str; 6] =
@@ -67,7 +67,10 @@ pub(crate) fn table_notes(table: &TableDef) -> impl Iterator<Item = String> {
         (is_set("cdc"), "ignored: cdc; no change log is written or copied, so its consumers need WATCH"),
         (is_set("read_repair"), "ignored: read_repair = 'NONE'; reads repair the replicas that differ"),
         (table.has_counters(), "note: counters are exact only if they do not change during the copy"),
-        (has_list, "note: change lists only by appending, prepending or overwriting during the copy"),
+        (
+            has_list && table.conflicts == ConflictMode::LastWriteWins,
+            "note: change lists only by appending, prepending or overwriting during the copy",
+        ),
         (table.regulars().is_empty(), "note: the TTL of a row that has only a key cannot be read"),
     ];
     notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note.to_owned())

@@ -4,9 +4,9 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use dunlin_cql::syntax::name::Quoted;
 use dunlin_cql::value::{elements, join_elements, literal_text, validate};
-use dunlin_types::TableDef;
 use dunlin_types::display::joined;
 use dunlin_types::schema::{ColumnDef, ColumnType};
+use dunlin_types::{ConflictMode, TableDef};
 use std::fmt;
 use std::net::Ipv6Addr;
 use std::time::{Duration, Instant};
@@ -24,12 +24,36 @@ pub(crate) struct TimedCell {
     pub expiry: Option<Instant>,
 }
 
-/// A row of a [`TablePart`].
+/// One version of a row of a [`TablePart`].
 #[derive(Clone, Debug)]
 pub(crate) struct TimedRow {
     pub key: Vec<Bytes>,
     /// The live cells of each of the part's columns, in the order of its value.
     pub columns: Vec<Vec<TimedCell>>,
+}
+
+impl TimedRow {
+    pub fn cells(&self) -> impl Iterator<Item = &TimedCell> {
+        self.columns.iter().flatten()
+    }
+}
+
+/// A row with all its versions. In a last-write-wins table it has exactly one.
+#[derive(Clone, Debug)]
+pub(crate) struct RowVersions {
+    pub key: Vec<Bytes>,
+    /// The live versions, from the oldest to the latest.
+    pub versions: Vec<TimedRow>,
+    /// Whether a deletion is among the siblings.
+    pub has_deletion: bool,
+    /// The token that covers the siblings in the cluster that was read. Empty in a last-write-wins table.
+    pub context: Bytes,
+}
+
+impl RowVersions {
+    pub fn cells(&self) -> impl Iterator<Item = &TimedCell> {
+        self.versions.iter().flat_map(TimedRow::cells)
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -156,6 +180,15 @@ impl TablePart {
         if self.is_static { self.table.partition_key() } else { self.table.primary_key() }
     }
 
+    /// Returns the definitions of the columns outside the key.
+    pub fn values(&self) -> &[ColumnDef] {
+        if self.is_static { self.table.statics() } else { self.table.regulars() }
+    }
+
+    pub fn keeps_siblings(&self) -> bool {
+        self.table.conflicts == ConflictMode::Siblings
+    }
+
     /// Returns the length of the shortest key of a row, which only in a compact table is less than that of the others.
     pub fn key_length_min(&self) -> usize {
         self.key().len().min(self.table.partition_key().len() + self.table.clustering_length_min())
@@ -170,13 +203,15 @@ impl TablePart {
         where_equal(self.key())
     }
 
-    /// Returns the `SELECT` whose rows [`TablePart::decode`] takes, without a `WHERE` clause.
-    pub fn select(&self) -> String {
+    /// Returns the `SELECT` whose rows [`TablePart::decode`] takes, without a `WHERE` clause. The selectors in
+    /// `last` follow those that it decodes.
+    pub fn select(&self, last: &[String]) -> String {
         let mut selectors = quoted_names(self.key());
         for PartColumn { selector, has_times, .. } in &self.columns {
             selectors.push(selector.clone());
             selectors.extend(has_times.then(|| format!("writetime({selector}), ttl({selector})")));
         }
+        selectors.extend_from_slice(last);
         let distinct = if self.is_static { "DISTINCT " } else { "" };
         format!("SELECT {distinct}{} FROM {}", selectors.join(", "), self.table_name())
     }

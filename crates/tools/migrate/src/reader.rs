@@ -1,9 +1,10 @@
 //! Reads the rows of a table part from either cluster.
 
 use crate::connection::{DriverSession, InvalidRequest, RawParameter};
-use crate::part::{CellLayout, TablePart, TimedRow, quoted_names, where_equal};
+use crate::part::{CellLayout, RowVersions, TablePart, quoted_names, where_equal};
 use anyhow::{Context, Result};
 use bytes::Bytes;
+use dunlin_cql::syntax::name::Quoted;
 use scylla::deserialize::row::ColumnIterator;
 use scylla::response::PagingState;
 use scylla::response::query_result::QueryRowsResult;
@@ -17,7 +18,7 @@ const PAGE_BYTES: usize = 2 << 20;
 const FIRST_PAGE_ROWS: usize = 8;
 
 pub(crate) struct PartPage {
-    pub rows: Vec<TimedRow>,
+    pub rows: Vec<RowVersions>,
     /// Number of rows that the server returned, including those that belong to the table's other part.
     pub scanned: usize,
     /// `None` on the last page.
@@ -27,6 +28,8 @@ pub(crate) struct PartPage {
 pub(crate) struct PartReader<'a> {
     pub cluster: &'a DriverSession,
     pub part: &'a TablePart,
+    /// Number of [`sibling_selectors`], whose results end each row.
+    sibling_selectors: usize,
     by_key: PreparedStatement,
     /// For a compact table, by the length of the key. Such a row is the first of those that start with its key.
     by_short_key: BTreeMap<usize, PreparedStatement>,
@@ -36,7 +39,8 @@ pub(crate) struct PartReader<'a> {
 
 impl<'a> PartReader<'a> {
     pub async fn prepare(cluster: &'a DriverSession, part: &'a TablePart) -> Result<PartReader<'a>> {
-        let select = part.select();
+        let last = sibling_selectors(cluster, part).await?;
+        let select = part.select(&last);
         let has_element_times =
             part.columns.iter().any(|column| column.has_times && column.layout != CellLayout::Single);
         let by_key = match cluster.prepare(&format!("{select} {}", part.where_key())).await {
@@ -59,6 +63,7 @@ impl<'a> PartReader<'a> {
         Ok(PartReader {
             cluster,
             part,
+            sibling_selectors: last.len(),
             by_key,
             by_short_key,
             by_tokens,
@@ -66,7 +71,13 @@ impl<'a> PartReader<'a> {
         })
     }
 
-    pub async fn get(&self, key: &[Bytes]) -> Result<Option<TimedRow>> {
+    /// Reads a row that has a live version.
+    pub async fn get(&self, key: &[Bytes]) -> Result<Option<RowVersions>> {
+        Ok(self.get_even_if_deleted(key).await?.filter(|row| !row.versions.is_empty()))
+    }
+
+    /// Reads a row, whose only sibling may be its deletion.
+    pub async fn get_even_if_deleted(&self, key: &[Bytes]) -> Result<Option<RowVersions>> {
         let key: Vec<_> = key.iter().cloned().map(RawParameter::Value).collect();
         let statement = self.by_short_key.get(&key.len()).unwrap_or(&self.by_key);
         let result = self.cluster.retry(|| self.cluster.session.execute_unpaged(statement, &key)).await?;
@@ -74,7 +85,7 @@ impl<'a> PartReader<'a> {
     }
 
     /// Reads a row by a key that this cluster may reject. It then has no such row.
-    pub async fn get_if_valid(&self, key: &[Bytes]) -> Result<Option<TimedRow>> {
+    pub async fn get_if_valid(&self, key: &[Bytes]) -> Result<Option<RowVersions>> {
         match self.get(key).await {
             Err(error) if error.is::<InvalidRequest>() => Ok(None),
             result => result,
@@ -112,13 +123,51 @@ impl<'a> PartReader<'a> {
         Ok(PartPage { rows: self.decode(&result)?, scanned: result.rows_num(), paging_state })
     }
 
-    fn decode(&self, result: &QueryRowsResult) -> Result<Vec<TimedRow>> {
+    /// Decodes a page. The siblings of a row are consecutive results with one context, and no page separates them.
+    fn decode(&self, result: &QueryRowsResult) -> Result<Vec<RowVersions>> {
         let now = Instant::now();
-        let mut rows = Vec::new();
+        let mut rows: Vec<RowVersions> = Vec::new();
         for row in result.rows::<ColumnIterator<'_, '_>>()? {
             let results = row?.map(|column| Ok(column?.slice.map(|slice| slice.to_bytes())));
-            rows.extend(self.part.decode(results.collect::<Result<_>>()?, now)?);
+            let mut results: Vec<_> = results.collect::<Result<_>>()?;
+            let mut last =
+                results.split_off(results.len().saturating_sub(self.sibling_selectors)).into_iter();
+            let context = last.next().flatten().unwrap_or_default();
+            let is_deletion = last.next().flatten().is_some_and(|flag| flag[..] == [1]);
+            let Some(version) = self.part.decode(results, now)? else { continue };
+
+            // A token is valid for one key only, whereas equal keys can differ in their bytes, as `1.5` and `1.50` do.
+            let mut row =
+                rows.pop_if(|row| !context.is_empty() && row.context == context).unwrap_or_else(|| {
+                    RowVersions {
+                        key: version.key.clone(),
+                        versions: Vec::new(),
+                        has_deletion: false,
+                        context,
+                    }
+                });
+            row.has_deletion |= is_deletion;
+            row.versions.extend((!is_deletion).then_some(version));
+            rows.push(row);
+        }
+
+        for row in &mut rows {
+            row.versions.sort_by_cached_key(|version| version.cells().map(|cell| cell.written).max());
         }
         Ok(rows)
     }
+}
+
+/// Returns the selectors that make a cluster show every sibling: the context, and then whether the sibling is a
+/// deletion. Static rows have no such sibling, and a cluster that rejects `DELETED` shows it to no client.
+async fn sibling_selectors(cluster: &DriverSession, part: &TablePart) -> Result<Vec<String>> {
+    let columns = if part.is_static { part.values() } else { part.key() };
+    let Some(column) = columns.first().filter(|_| part.keeps_siblings()) else { return Ok(Vec::new()) };
+    let mut selectors =
+        Vec::from(["context", "deleted"].map(|name| format!("{name}({})", Quoted(&column.name))));
+    match cluster.prepare(&part.select(&selectors)).await {
+        Err(error) if error.is::<InvalidRequest>() => selectors.truncate(1),
+        result => drop(result?),
+    }
+    Ok(selectors)
 }

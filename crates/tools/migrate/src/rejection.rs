@@ -4,13 +4,16 @@
 //! indexes. Only the limits that a node checks after planning are repeated here.
 
 use crate::connection::{RawParameter, remaining_ttl_s};
-use crate::part::{TablePart, TimedRow};
+use crate::part::{RowVersions, TablePart, TimedRow};
 use crate::writer::{BoundWrite, PartStatements};
 use anyhow::{Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use dunlin_cql::operation::{ListChange, WriteOperation};
 use dunlin_cql::{ClientProtocol, Meter, Operation, PreparedStatement, SessionState, parse_with_markers};
-use dunlin_types::limits::{MUTATION_BYTES_MAX, ROW_BYTES_MAX, TIMESTAMP_AHEAD_MAX_US, VALUE_BYTES_MAX};
+use dunlin_types::limits::{
+    MUTATION_BYTES_MAX, ROW_BYTES_MAX, SIBLINGS_BYTES_MAX, SIBLINGS_MAX, TIMESTAMP_AHEAD_MAX_US,
+    VALUE_BYTES_MAX,
+};
 use dunlin_types::mutation::{ChangeKind, ElementChange};
 use dunlin_types::schema::Schema;
 use dunlin_types::{BoundValue, Micros};
@@ -37,14 +40,26 @@ impl<'a> RowChecker<'a> {
     }
 
     /// Returns why the target would reject the row at `now`, in microseconds since 1970.
-    pub fn rejection(&self, row: &TimedRow, now: i64) -> Option<String> {
-        self.check_batches(row, now.unsigned_abs()).err().map(|error| error.to_string())
+    pub fn rejection(&self, row: &RowVersions, now: i64) -> Option<String> {
+        self.check_versions(row, now.unsigned_abs()).err().map(|error| error.to_string())
     }
 
-    fn check_batches(&self, row: &TimedRow, now: u64) -> Result<()> {
-        // The overhead of storage is not counted.
+    fn check_versions(&self, row: &RowVersions, now: u64) -> Result<()> {
+        let sizes = row.versions.iter().map(|version| self.check_batches(version, now));
+        let size = sizes.sum::<Result<usize>>()?;
+        let count = row.versions.len() + usize::from(row.has_deletion);
+        ensure!(
+            count == 1 || count <= SIBLINGS_MAX && size <= SIBLINGS_BYTES_MAX,
+            "the row has {count} siblings of {size} bytes, the maximum is {SIBLINGS_MAX} and \
+             {SIBLINGS_BYTES_MAX} bytes: resolve them"
+        );
+        Ok(())
+    }
+
+    /// Returns the size of a version in bytes, without the overhead of storage.
+    fn check_batches(&self, row: &TimedRow, now: u64) -> Result<usize> {
         let mut stored = 0;
-        for batch in self.statements.copy_batches(row) {
+        for batch in self.statements.copy_batches(row)? {
             let (mut keys, mut values) = (0, 0);
             for write in batch {
                 let WriteOperation { mutation, lists, .. } = self.operation(write)?;
@@ -75,7 +90,7 @@ impl<'a> RowChecker<'a> {
             );
             stored += values;
         }
-        Ok(())
+        Ok(stored)
     }
 
     fn operation(&self, (statement, values): BoundWrite<'_, PreparedStatement>) -> Result<WriteOperation> {
@@ -93,6 +108,7 @@ impl<'a> RowChecker<'a> {
 fn bound_value(parameter: RawParameter) -> BoundValue {
     match parameter {
         RawParameter::Unset => BoundValue::Unset,
+        RawParameter::Null => BoundValue::Null,
         RawParameter::Value(bytes) => BoundValue::Value(bytes),
         RawParameter::Ttl(expiry) => {
             BoundValue::Value(Bytes::copy_from_slice(&remaining_ttl_s(expiry).to_be_bytes()))
@@ -125,11 +141,16 @@ mod tests {
 
     /// Checks a row whose columns have one cell each. Returns the reason, or `accepted`.
     fn verdict(key: &[u8], cells: &[(&str, TimedCell)]) -> String {
+        verdict_in("last_write_wins", 1, key, cells)
+    }
+
+    /// Like [`verdict`], for a number of such versions in a table with this conflict mode.
+    fn verdict_in(conflicts: &str, versions: usize, key: &[u8], cells: &[(&str, TimedCell)]) -> String {
         let mut catalog = SchemaCatalog::default();
         let keyspace =
             "CREATE KEYSPACE ks WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1}";
-        let table =
-            "CREATE TABLE ks.t (k blob PRIMARY KEY, a blob, b blob, l list<varint>, v vector<float, 1>)";
+        let columns = "k blob PRIMARY KEY, a blob, b blob, l list<varint>, v vector<float, 1>";
+        let table = &*format!("CREATE TABLE ks.t ({columns}) WITH conflicts = '{conflicts}'");
         let index =
             "CREATE INDEX i ON ks.t (v) USING 'sai' WITH OPTIONS = {'similarity_function': 'euclidean'}";
         for (kind, name, text) in [("keyspace", "ks", keyspace), ("table", "t", table), ("index", "i", index)]
@@ -144,6 +165,8 @@ mod tests {
             row.columns.push(own.map(|(_, cell)| cell.clone()).collect());
         }
         let checker = RowChecker::prepare(&part, &catalog.schema).now_or_never().unwrap().unwrap();
+        let (key, versions) = (row.key.clone(), vec![row; versions]);
+        let row = RowVersions { key, versions, has_deletion: false, context: Bytes::new() };
         checker.rejection(&row, NOW).unwrap_or_else(|| "accepted".to_owned())
     }
 
@@ -165,6 +188,24 @@ mod tests {
             let verdict = verdict(b"k", &[(column, cell)]);
             assert!(verdict.contains(expected), "expected {expected}, got {verdict}");
         }
+    }
+
+    #[test]
+    fn siblings_are_checked_together_and_each_must_fit_in_a_batch() {
+        let verdict = |versions, cells: &[_]| verdict_in("siblings", versions, b"k", cells);
+        // The source's write times are not sent.
+        assert_eq!(verdict(100, &[("a", cell(b"a", NOW * 1000))]), "accepted");
+        assert!(verdict(101, &[("a", cell(b"a", NOW))]).contains("101 siblings"));
+        let large = [("a", cell(&vec![1; 3 << 20], NOW))];
+        assert_eq!(verdict(6, &large), "accepted");
+        assert!(verdict(7, &large).contains("7 siblings"));
+
+        let now = Instant::now();
+        let element = |n: u32| ("l", cell(&[1], n.into()));
+        let expiring =
+            |n: u32| ("l", TimedCell { expiry: Some(now + Duration::from_secs(n.into())), ..element(n).1 });
+        assert_eq!(verdict(1, &Vec::from_iter((0..5000).map(element))), "accepted");
+        assert!(verdict(1, &Vec::from_iter((0..5000).map(expiring))).contains("fewer different TTLs"));
     }
 
     #[test]

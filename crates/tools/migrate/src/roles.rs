@@ -8,6 +8,7 @@ use dunlin_cql::Literal;
 use dunlin_cql::syntax::name::Quoted;
 use dunlin_cql::syntax::statement::{PermissionGrant, RoleGrant, RoleStatement};
 use dunlin_terminal::{errln, explain, printable};
+use dunlin_types::display::listed;
 use dunlin_types::schema::Schema;
 use dunlin_types::schema::role::{Permission, Resource, RoleDef, SUPERUSER, Secret};
 use dunlin_types::{HostId, Micros};
@@ -21,6 +22,7 @@ const RESTRICTIONS: [(&str, &str); 2] = [("network_permissions", "dcs"), ("cidr_
 
 type Roles = BTreeMap<String, RoleDef>;
 type RoleRow = (String, Option<bool>, Option<bool>, Option<Vec<String>>, Option<String>);
+type ListedRole = (String, bool, bool, Option<BTreeMap<String, String>>, String);
 
 /// Copies all roles, and their permissions on the resources for which `is_selected` holds. Returns the number of roles,
 /// memberships and permissions that were not copied.
@@ -82,7 +84,7 @@ pub(crate) async fn copy(
         }
     }
 
-    if !roles.is_empty() && roles.values().all(|role| role.grants.is_empty()) {
+    if !source.is_dunlin && !roles.is_empty() && roles.values().all(|role| role.grants.is_empty()) {
         errln!("note: the source has no permissions; if it allows everything, GRANT them on the target");
     }
     Ok(rejected + withheld)
@@ -148,6 +150,14 @@ async fn read(cluster: &DriverSession) -> Result<Roles> {
         let permissions = names.iter().flatten().filter_map(|name| Permission::from_name(name));
         role.grants.insert(on, permissions.collect());
     }
+
+    // Dunlin's options are the role's limits. Those of Cassandra belong to its plug-ins.
+    if cluster.is_dunlin {
+        let rows: Vec<ListedRole> = cluster.query("LIST ROLES").await.with_context(context)?;
+        for (name, _, _, options, _) in rows {
+            roles.entry(name).and_modify(|role| role.options = options.unwrap_or_default());
+        }
+    }
     Ok(roles)
 }
 
@@ -181,12 +191,20 @@ fn withhold_access(role: &mut RoleDef, is_restricted: bool) -> Vec<&'static str>
     notes
 }
 
-fn create_role(RoleDef { name, login, superuser, password, .. }: &RoleDef) -> String {
+fn create_role(RoleDef { name, login, superuser, password, options, .. }: &RoleDef) -> String {
     let hash =
         password.as_ref().map(|hash| format!(" AND HASHED PASSWORD = {}", Literal::Text(hash.0.clone())));
     let name = Quoted(name);
     let hash = hash.unwrap_or_default();
-    format!("CREATE ROLE IF NOT EXISTS {name} WITH LOGIN = {login} AND SUPERUSER = {superuser}{hash}")
+    let entry = |(key, value): (&String, &String)| {
+        format!("{}: {}", Literal::Text(key.clone()), Literal::Text(value.clone()))
+    };
+    let options =
+        (!options.is_empty()).then(|| format!(" AND OPTIONS = {{{}}}", listed(options.iter().map(entry))));
+    let options = options.unwrap_or_default();
+    format!(
+        "CREATE ROLE IF NOT EXISTS {name} WITH LOGIN = {login} AND SUPERUSER = {superuser}{hash}{options}"
+    )
 }
 
 /// Returns the statements that give `held`, a role of the target, what `role` has in the source, each with a label.

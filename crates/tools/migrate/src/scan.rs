@@ -1,7 +1,7 @@
 //! Parallel, resumable scans by token range, with a rate limit and progress.
 
 use crate::args::SourceScanArgs;
-use crate::part::TimedRow;
+use crate::part::RowVersions;
 use crate::reader::PartReader;
 use anyhow::Result;
 use dunlin_terminal::ProgressReporter;
@@ -48,7 +48,7 @@ impl RingScanner {
         activity: &str,
         reader: &PartReader<'_>,
         start: RingPosition,
-        process: impl AsyncFn(Vec<TimedRow>) -> Result<T>,
+        process: impl AsyncFn(Vec<RowVersions>) -> Result<T>,
         advanced: impl Fn(T, &RingPosition) -> Result<()>,
     ) -> Result<u64> {
         let position = RefCell::new(start);

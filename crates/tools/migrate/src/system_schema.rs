@@ -6,7 +6,8 @@
 use crate::connection::DriverSession;
 use crate::scylla_schema;
 use anyhow::{Result, anyhow, ensure};
-use dunlin_cql::syntax::name::Quoted;
+use dunlin_cql::syntax::name::{Quoted, TableName};
+use dunlin_cql::syntax::type_name::TypeName;
 use dunlin_cql::{Literal, Statement};
 use dunlin_types::display::listed;
 use serde::Deserialize;
@@ -63,25 +64,37 @@ impl SystemSchemaRows {
         }
 
         if cluster.is_dunlin {
-            let query = "SELECT keyspace_name, table_name, conflicts FROM system.tables";
-            let modes: Vec<(String, String, String)> = cluster.query(query).await?;
-            let modes: BTreeMap<_, _> = modes
-                .iter()
-                .map(|(keyspace, table, mode)| ((keyspace.as_str(), table.as_str()), mode))
-                .collect();
-            for table in all.0.get_mut("tables").into_iter().flatten() {
-                let key = (string(&table["keyspace_name"]), string(&table["table_name"]));
-                let mode = modes.get(&key).map(|mode| (*mode).clone());
-                table["conflicts"] = mode.into();
-            }
+            all.add_dunlin_options(cluster).await?;
         }
         Ok(all)
+    }
+
+    /// Adds the options for which Cassandra's tables have no column.
+    async fn add_dunlin_options(&mut self, cluster: &DriverSession) -> Result<()> {
+        let query = "SELECT keyspace_name, table_name, conflicts FROM system.tables";
+        let modes: Vec<(String, String, String)> = cluster.query(query).await?;
+        let modes: BTreeMap<_, _> =
+            modes.iter().map(|(keyspace, table, mode)| ((keyspace.as_str(), table.as_str()), mode)).collect();
+        for table in self.0.get_mut("tables").into_iter().flatten() {
+            let key = (string(&table["keyspace_name"]), string(&table["table_name"]));
+            let mode = modes.get(&key).map(|mode| (*mode).clone());
+            table["conflicts"] = mode.into();
+        }
+
+        // Drivers are shown `sloppy_quorum` only as a comment of this statement.
+        for keyspace in self.0.get_mut("keyspaces").into_iter().flatten().filter(|row| !is_system(row)) {
+            let query = format!("DESCRIBE ONLY KEYSPACE {}", Quoted(string(&keyspace["keyspace_name"])));
+            let rows: Vec<(String, String, String, String)> = cluster.query(&query).await?;
+            let is_sloppy = rows.iter().any(|(.., text)| text.ends_with("/* AND sloppy_quorum = true */;"));
+            keyspace["sloppy_quorum"] = is_sloppy.into();
+        }
+        Ok(())
     }
 
     /// Returns everything but the system keyspaces, each object after those that it depends on.
     pub fn objects(&self) -> Vec<CatalogObject<String>> {
         let mut keyspaces: Vec<_> = self.0.get("keyspaces").into_iter().flatten().collect();
-        keyspaces.retain(|row| !SYSTEM_KEYSPACES.split(' ').any(|name| row["keyspace_name"] == name));
+        keyspaces.retain(|row| !is_system(row));
         keyspaces.sort_by_key(|row| string(&row["keyspace_name"]));
         keyspaces.into_iter().flat_map(|row| self.keyspace_objects(row)).collect()
     }
@@ -92,8 +105,9 @@ impl SystemSchemaRows {
 
     fn keyspace_objects(&self, row: &Value) -> Vec<CatalogObject<String>> {
         let keyspace = string(&row["keyspace_name"]);
-        let options =
-            ["replication", "durable_writes"].map(|name| format!("{name} = {}", literal(&row[name])));
+        let options = ["replication", "durable_writes", "sloppy_quorum"].into_iter();
+        let options: Vec<_> =
+            options.filter_map(|name| Some(format!("{name} = {}", literal(row.get(name)?)))).collect();
         let statement = format!("CREATE KEYSPACE {} WITH {}", Quoted(keyspace), options.join(" AND "));
         let mut objects = vec![object("keyspace", row, "keyspace_name", Ok(statement))];
 
@@ -141,6 +155,10 @@ impl SystemSchemaRows {
         }
         objects
     }
+}
+
+fn is_system(keyspace: &Value) -> bool {
+    SYSTEM_KEYSPACES.split(' ').any(|name| keyspace["keyspace_name"] == name)
 }
 
 fn object(kind: &str, row: &Value, name: &str, definition: Result<String>) -> CatalogObject<String> {
@@ -191,8 +209,7 @@ fn literal(value: &Value) -> String {
 fn in_dependency_order(mut pending: Vec<&Value>) -> Vec<&Value> {
     let mut sorted = Vec::new();
     while !pending.is_empty() {
-        let names: BTreeSet<_> =
-            pending.iter().map(|row| Quoted(string(&row["type_name"])).to_string()).collect();
+        let names: BTreeSet<_> = pending.iter().map(|row| type_name(row, None)).collect();
         let is_ready = |row: &&Value| {
             !strings(&row["field_types"])
                 .flat_map(|ty| ty.split(['<', '>', ',']))
@@ -200,7 +217,7 @@ fn in_dependency_order(mut pending: Vec<&Value>) -> Vec<&Value> {
         };
         let (mut ready, mut blocked): (Vec<_>, Vec<_>) = pending.into_iter().partition(is_ready);
         if ready.is_empty() {
-            // A type has the name of a built-in type that it uses.
+            // No valid schema has a cycle, and the planner rejects this type.
             ready.push(blocked.remove(0));
         }
         sorted.extend(ready);
@@ -209,11 +226,18 @@ fn in_dependency_order(mut pending: Vec<&Value>) -> Vec<&Value> {
     sorted
 }
 
+/// Formats the name of a user type, which needs quotes if a built-in type has it too.
+fn type_name(row: &Value, keyspace: Option<&str>) -> String {
+    let name =
+        TableName { keyspace: keyspace.map(str::to_owned), table: string(&row["type_name"]).to_owned() };
+    TypeName::User(name).to_string()
+}
+
 fn create_type(row: &Value) -> String {
     let fields = strings(&row["field_names"]).zip(strings(&row["field_types"]));
     format!(
         "CREATE TYPE {} ({})",
-        qualified(row, "type_name"),
+        type_name(row, row["keyspace_name"].as_str()),
         listed(fields.map(|(name, ty)| format!("{} {ty}", Quoted(name))))
     )
 }

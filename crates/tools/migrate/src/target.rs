@@ -5,13 +5,14 @@ use crate::catalog::SchemaCatalog;
 use crate::connection::DriverSession;
 use crate::part::TablePart;
 use crate::roles;
+use crate::system_schema::CatalogObject;
 use anyhow::{Context, Result, bail, ensure};
 use dunlin_cql::schema::{describe, system_tables};
 use dunlin_cql::system;
 use dunlin_terminal::{errln, printable};
 use dunlin_types::schema::role::Resource;
 use dunlin_types::schema::{ColumnDef, Replication, Schema};
-use dunlin_types::{ConflictMode, KeyspaceDef, TableDef};
+use dunlin_types::{KeyspaceDef, TableDef};
 use std::collections::BTreeSet;
 
 /// The two clusters of a migration.
@@ -109,7 +110,33 @@ impl ClusterPair {
                 errln!("  warning: {warning}");
             }
         }
+
+        for object in &self.selected.objects {
+            for difference in self.kept_options(object).unwrap_or_default() {
+                errln!("note: {} exists on the target, where {difference}", printable(&object.label()));
+            }
+        }
         Ok(())
+    }
+
+    /// Lists the options other than replication in which the target's keyspace or table differs from the source's.
+    /// Every Dunlin cluster starts with a keyspace and two tables, so these exist even on a new target.
+    fn kept_options(&self, object: &CatalogObject) -> Option<Vec<String>> {
+        let (source, target) = (&self.selected.schema, &self.existing.schema);
+        if object.kind == "keyspace" {
+            let present = target.keyspace(&object.name)?;
+            let wanted = KeyspaceDef {
+                replication: present.replication.clone(),
+                ..source.keyspace(&object.name)?.clone()
+            };
+            return Some(describe::keyspace_differences(present, &wanted));
+        }
+        let mut wanted = self.selected.table(object)?.clone();
+        let present = target.table(&object.keyspace, &object.name)?;
+        // The columns are known to fit, and missing indexes are created.
+        wanted.columns = present.columns.clone();
+        wanted.indexes.clear();
+        Some(describe::table_differences(present, &wanted))
     }
 
     /// Copies the roles, with their permissions on everything but the keyspaces and tables that are left out. Returns
@@ -132,7 +159,7 @@ impl ClusterPair {
 
 /// Checks that the target's table can store the rows of the source's. It may have more columns.
 fn check_fit(source: &TableDef, target: &TableDef) -> Result<()> {
-    ensure!(target.conflicts == ConflictMode::LastWriteWins, "it needs conflicts = 'last_write_wins'");
+    ensure!(target.conflicts == source.conflicts, "it needs conflicts = '{}'", source.conflicts.name());
     let key =
         |table: &TableDef| table.primary_key().iter().map(|column| column.name.clone()).collect::<Vec<_>>();
     ensure!(key(source) == key(target), "its primary key is not ({})", key(source).join(", "));

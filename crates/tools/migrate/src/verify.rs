@@ -9,22 +9,21 @@
 //! returns no key of its identity.
 
 use crate::args::{MigrateVerifyArgs, MigrationConsistency};
+use crate::compare::{RowPair, contents};
 use crate::connection::InvalidRequest;
 use crate::identity::{KEY_COLLISION, KeyCollisions, KeyIdentity, is_canonical};
-use crate::part::{CellLayout, PartColumn, TablePart, TimedCell, TimedRow};
+use crate::part::{RowVersions, TablePart};
 use crate::reader::PartReader;
 use crate::scan::{RingPosition, RingScanner, concurrently, count_rows};
 use crate::target::ClusterPair;
 use crate::writer::{PartWriter, current_write_time};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use dunlin_cql::value::validate;
 use dunlin_terminal::{explain, outln_or_stop, printable};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
-use std::iter::once;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Pause before a row that differs is read again, in which a write can reach the second cluster.
 const RECHECK_DELAY: Duration = Duration::from_millis(200);
@@ -169,7 +168,7 @@ impl PartVerifier<'_> {
     /// Reports the rows that only the target has.
     async fn find_extra_rows(&self, scanner: &RingScanner) -> Result<()> {
         let suspects = RefCell::new(BTreeMap::new());
-        let process = async |rows: Vec<TimedRow>| -> Result<()> {
+        let process = async |rows: Vec<RowVersions>| -> Result<()> {
             let found = concurrently(rows.into_iter().map(|row| self.suspect(row))).await?;
             suspects.borrow_mut().extend(found.into_iter().flatten());
             let is_full = suspects.borrow().len() >= SUSPECTS_MAX;
@@ -184,7 +183,7 @@ impl PartVerifier<'_> {
     }
 
     /// Returns a row of the target if the source seems to lack it.
-    async fn suspect(&self, row: TimedRow) -> Result<Option<(KeyIdentity, SuspectRow)>> {
+    async fn suspect(&self, row: RowVersions) -> Result<Option<(KeyIdentity, SuspectRow)>> {
         let identity = KeyIdentity::of(self.target.part, &row.key).context(
             "the target has a key that this version finds invalid: use the target's version of dunlin",
         )?;
@@ -196,7 +195,7 @@ impl PartVerifier<'_> {
         Ok(Some((identity, SuspectRow { key, fingerprint: self.fingerprint(&row) })))
     }
 
-    fn fingerprint(&self, row: &TimedRow) -> u64 {
+    fn fingerprint(&self, row: &RowVersions) -> u64 {
         self.keys.hasher.hash_one(contents(row))
     }
 
@@ -247,9 +246,9 @@ impl PartVerifier<'_> {
         scanner: &RingScanner,
         activity: &str,
         side: &PartReader<'_>,
-        visit: impl AsyncFn(TimedRow) -> Result<Option<RowPair>>,
+        visit: impl AsyncFn(RowVersions) -> Result<Option<RowPair>>,
     ) -> Result<u64> {
-        let process = async |rows: Vec<TimedRow>| {
+        let process = async |rows: Vec<RowVersions>| {
             let mut pairs = concurrently(rows.into_iter().map(|row| visit(row))).await?;
             pairs.retain(|pair| pair.as_ref().is_some_and(|pair| self.difference(pair).is_some()));
             if !pairs.is_empty() {
@@ -314,129 +313,5 @@ impl PartVerifier<'_> {
             outln_or_stop!("{part} WHERE {}: {}", part.key_text(key), printable(difference))?;
         }
         Ok(())
-    }
-}
-
-/// Expiries within this time are equal. TTLs are whole seconds, and are read and written at different moments.
-const EXPIRY_TOLERANCE: Duration = Duration::from_secs(5);
-
-/// One row as both clusters returned it.
-struct RowPair {
-    source: Option<TimedRow>,
-    target: Option<TimedRow>,
-}
-
-impl RowPair {
-    /// Describes how the rows differ, if they do. A cell that is about to expire may be absent on the other side.
-    fn difference(&self, part: &TablePart, write_times: bool) -> Option<String> {
-        let soon = Instant::now() + EXPIRY_TOLERANCE;
-        let unless_expiring = |row: &TimedRow, text: &str| {
-            let mut cells = row.columns.iter().flatten().peekable();
-            (cells.peek().is_none() || !cells.all(|cell| expires_by(cell, soon))).then(|| text.to_owned())
-        };
-        match (&self.source, &self.target) {
-            (None, None) => None,
-            (Some(row), None) => unless_expiring(row, "missing on the target"),
-            (None, Some(row)) => unless_expiring(row, "only on the target"),
-            (Some(source), Some(target)) => {
-                let columns = part.columns.iter().zip(source.columns.iter().zip(&target.columns));
-                let differences = columns.filter_map(|(column, (source, target))| {
-                    let what = column_difference(column, source, target, write_times, soon)?;
-                    Some(format!("{what} of {}", column.selector))
-                });
-                let differences: Vec<_> = differences.collect();
-                (!differences.is_empty()).then(|| format!("different {}", differences.join(", ")))
-            }
-        }
-    }
-
-    /// Returns whether neither side has changed since an earlier read.
-    fn is_unchanged_since(&self, earlier: &RowPair) -> bool {
-        let both = |pair: &RowPair| (pair.source.as_ref().map(contents), pair.target.as_ref().map(contents));
-        both(self) == both(earlier)
-    }
-}
-
-/// Returns the write time and the value of each cell.
-fn contents(row: &TimedRow) -> Vec<(i64, Bytes)> {
-    row.columns.iter().flatten().map(|cell| (cell.written, cell.value.clone())).collect()
-}
-
-fn expires_by(cell: &TimedCell, time: Instant) -> bool {
-    cell.expiry.is_some_and(|expiry| expiry <= time)
-}
-
-/// Names the first property in which the cells of a column differ.
-fn column_difference(
-    column: &PartColumn,
-    mut source: &[TimedCell],
-    mut target: &[TimedCell],
-    write_times: bool,
-    soon: Instant,
-) -> Option<&'static str> {
-    loop {
-        let difference = match (source, target) {
-            ([], []) => return None,
-            ([a, ..], [b, ..]) => cell_difference(column, a, b, write_times),
-            _ => Some("value"),
-        };
-        // Of two unequal cells, the one that expires first may be gone on the other side.
-        let first = target.first().and_then(|cell| cell.expiry).map_or(soon, |expiry| expiry.min(soon));
-        match (source, target) {
-            ([_, a @ ..], [_, b @ ..]) if difference.is_none() => (source, target) = (a, b),
-            ([cell, rest @ ..], _) if expires_by(cell, first) => source = rest,
-            (_, [cell, rest @ ..]) if expires_by(cell, soon) => target = rest,
-            _ => return difference,
-        }
-    }
-}
-
-fn cell_difference(
-    column: &PartColumn,
-    a: &TimedCell,
-    b: &TimedCell,
-    write_times: bool,
-) -> Option<&'static str> {
-    // A value can have several encodings: that of a user type may omit null fields at its end.
-    let canonical = |cell| validate(&column.ty, &column.join(once(cell))).ok();
-    let is_same_expiry = match (a.expiry, b.expiry) {
-        (Some(a), Some(b)) => a.max(b) - a.min(b) <= EXPIRY_TOLERANCE,
-        (a, b) => a == b,
-    };
-    if (&a.map_key, &a.value) != (&b.map_key, &b.value) && canonical(a) != canonical(b) {
-        Some("value")
-    } else if column.has_times && !is_same_expiry {
-        Some("TTL")
-    } else {
-        (write_times && column.layout != CellLayout::List && a.written != b.written).then_some("write time")
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use dunlin_types::schema::ColumnType;
-
-    /// Compares two sets whose elements are given with their TTLs.
-    fn difference(source: &[(&'static str, u64)], target: &[(&'static str, u64)]) -> Option<&'static str> {
-        let (now, ty) = (Instant::now(), ColumnType::set(ColumnType::Text));
-        let column = PartColumn { selector: "s".into(), ty, layout: CellLayout::SetOrMap, has_times: true };
-        let cell = |&(value, ttl): &(&'static str, u64)| TimedCell {
-            map_key: None,
-            value: value.into(),
-            written: 1,
-            expiry: (ttl > 0).then(|| now + Duration::from_secs(ttl)),
-        };
-        let [source, target] = [source, target].map(|cells| cells.iter().map(cell).collect::<Vec<_>>());
-        column_difference(&column, &source, &target, true, now + EXPIRY_TOLERANCE)
-    }
-
-    #[test]
-    fn only_the_rounding_of_ttls_is_tolerated() {
-        assert_eq!(difference(&[("b", 5), ("c", 100)], &[("a", 1), ("b", 6), ("c", 102)]), None);
-        assert_eq!(difference(&[("b", 0)], &[("a", 1), ("c", 0)]), Some("value"));
-        assert_eq!(difference(&[("a", 100)], &[("a", 110)]), Some("TTL"));
-        assert_eq!(difference(&[("a", 100)], &[("a", 0)]), Some("TTL"));
-        assert!(difference(&[("a", 1)], &[("a", 0)]).is_some());
     }
 }

@@ -1,23 +1,22 @@
 //! Writes rows to the target, with the write time and expiry of each cell.
 
-use crate::connection::RawParameter;
-use crate::part::{CellLayout, PartColumn, TablePart, TimedCell, TimedRow, quoted_names};
+use crate::connection::{InvalidRequest, RawParameter};
+use crate::part::{CellLayout, PartColumn, RowVersions, TablePart, TimedCell, TimedRow, quoted_names};
 use crate::reader::PartReader;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
+use dunlin_types::display::listed;
 use scylla::statement::batch::{Batch, BatchType};
 use scylla::statement::prepared::PreparedStatement;
 use std::collections::BTreeMap;
-use std::iter::once;
+use std::iter::{once, repeat_n};
 use std::time::Instant;
-use uuid::Uuid;
 
 /// Limits of one batch, below those of the server.
 const BATCH_STATEMENTS_MAX: usize = 4096;
 const BATCH_VALUES_MAX: usize = 200_000;
 /// Write time of a row without cells. Deletions must win over it, and time 0 would never be purged.
 const KEY_ONLY_WRITE_TIME: i64 = 1;
-const USING_TIMES: &str = "USING TIMESTAMP ? AND TTL ?";
 
 /// Write time and expiry.
 type CellTimes = (i64, Option<Instant>);
@@ -32,11 +31,12 @@ enum ColumnStatements<S> {
 /// The statements that write a table part, prepared by the target or by the local planner.
 pub(crate) struct PartStatements<'a, S> {
     part: &'a TablePart,
-    /// Sets the row marker and the single-cell columns. Static rows and counters have no marker.
+    /// Sets the row marker and the single-cell columns. Counters have no marker, and nor have static rows, which need
+    /// this statement only to start a sibling.
     insert: Option<S>,
     /// Sets the cells of all columns but lists and counters.
     update: Option<S>,
-    /// Deletes a row that has no counters.
+    /// Deletes a row that has no counters, up to a write time or as far as a context has seen it.
     delete: Option<S>,
     by_column: BTreeMap<usize, ColumnStatements<S>>,
 }
@@ -49,6 +49,17 @@ impl<'a, S> PartStatements<'a, S> {
         let update = |using: &str, set: String| prepare(format!("UPDATE {table} {using} SET {set} {key}"));
         let delete = |using: &str, what: &str| prepare(format!("DELETE {what} FROM {table} {using} {key}"));
 
+        // A batch forms one sibling, which supersedes the contexts of all its statements. Only the insertion has one.
+        let (inserting, updating, deleting) = if part.keeps_siblings() {
+            (
+                "USING REQUEST ? AND TTL ? AND CONTEXT ?",
+                "USING REQUEST ? AND TTL ? AND CONTEXT ''",
+                "USING CONTEXT ?",
+            )
+        } else {
+            ("USING TIMESTAMP ? AND TTL ?", "USING TIMESTAMP ? AND TTL ?", "USING TIMESTAMP ?")
+        };
+
         let mut assignments = Vec::new();
         for (at, PartColumn { selector: name, layout, .. }) in part.columns.iter().enumerate() {
             let add = format!("{name} = {name} + ?");
@@ -56,9 +67,9 @@ impl<'a, S> PartStatements<'a, S> {
                 CellLayout::Single | CellLayout::Field => assignments.push(format!("{name} = ?")),
                 CellLayout::SetOrMap => assignments.push(add),
                 CellLayout::List => {
-                    let delete = delete("USING TIMESTAMP ?", name).await?;
-                    let prepend = update(USING_TIMES, format!("{name} = ? + {name}")).await?;
-                    let append = update(USING_TIMES, add).await?;
+                    let delete = delete(deleting, name).await?;
+                    let prepend = update(updating, format!("{name} = ? + {name}")).await?;
+                    let append = update(updating, add).await?;
                     by_column.insert(at, ColumnStatements::List { delete, prepend, append });
                 }
                 CellLayout::Counter => {
@@ -73,20 +84,16 @@ impl<'a, S> PartStatements<'a, S> {
         if part.table.has_counters() {
             return Ok(statements);
         }
-        if !part.is_static {
-            statements.insert = Some(prepare(insert_text(part)).await?);
+        if !part.is_static || part.keeps_siblings() {
+            statements.insert = Some(prepare(format!("{} {inserting}", insert_text(part))).await?);
         }
         if !assignments.is_empty() {
-            statements.update = Some(update(USING_TIMES, assignments.join(", ")).await?);
+            statements.update = Some(update(updating, assignments.join(", ")).await?);
         }
 
-        let deleted = match (part.is_static, part.table.is_compact) {
-            (true, _) => part.table.statics(),
-            // Only a deletion of cells can name a row with a short key.
-            (_, true) => part.table.regulars(),
-            _ => &[],
-        };
-        statements.delete = Some(delete("USING TIMESTAMP ?", &quoted_names(deleted).join(", ")).await?);
+        // Only a deletion of cells can name a static row, or one with a short key.
+        let deleted = if part.is_static || part.table.is_compact { part.values() } else { &[] };
+        statements.delete = Some(delete(deleting, &quoted_names(deleted).join(", ")).await?);
         Ok(statements)
     }
 
@@ -102,14 +109,52 @@ impl<'a, S> PartStatements<'a, S> {
         (statement, values.into_iter().chain(key).collect())
     }
 
-    /// Returns the batches that copy a row to a target that lacks it. Counters can have any value, so for them only a
-    /// statement with the key is returned.
-    pub fn copy_batches(&self, row: &TimedRow) -> Vec<Vec<BoundWrite<'_, S>>> {
+    /// Returns the values that give cells their version and their TTL.
+    fn using(&self, (written, expiry): CellTimes) -> impl Iterator<Item = RawParameter> + use<S> {
+        let version = if self.part.keeps_siblings() { RawParameter::request_id() } else { written.into() };
+        [version, RawParameter::Ttl(expiry)].into_iter()
+    }
+
+    /// Returns the batches that copy a version of a row to a target that lacks it. Counters can have any value, so for
+    /// them only a statement with the key is returned. Fails like [`Self::sibling_batch`].
+    pub fn copy_batches(&self, row: &TimedRow) -> Result<Vec<Vec<BoundWrite<'_, S>>>> {
+        if self.part.keeps_siblings() {
+            return Ok(vec![self.sibling_batch(row, Bytes::new())?]);
+        }
         let columns = self.by_column.iter().map(|(&at, statements)| match statements {
             ColumnStatements::List { .. } => self.list_writes(row, at, &[]),
             ColumnStatements::Counter { delete, .. } => vec![self.bind(delete, [], &row.key)],
         });
-        once(self.cell_writes(row, KEY_ONLY_WRITE_TIME)).chain(columns).flat_map(into_batches).collect()
+        Ok(once(self.cell_writes(row, KEY_ONLY_WRITE_TIME)).chain(columns).flat_map(into_batches).collect())
+    }
+
+    /// Returns the batch that writes a whole row as one sibling, and supersedes what `context` has seen.
+    ///
+    /// Fails with [`InvalidRequest`] if the row has more TTLs than a batch has statements.
+    pub fn sibling_batch(&self, row: &TimedRow, context: Bytes) -> Result<Vec<BoundWrite<'_, S>>> {
+        // The target assigns the write time, so only their expiries separate the cells.
+        let mut row = row.clone();
+        for cell in row.columns.iter_mut().flatten() {
+            cell.written = 0;
+        }
+        let mut writes = self.cell_writes(&row, 0);
+        writes[0].1.push(RawParameter::Value(context));
+        writes.extend(self.by_column.keys().flat_map(|at| self.list_writes(&row, *at, &[])));
+
+        let (length, length_max) = (writes.len(), batch_length(writes.iter()));
+        ensure!(
+            length <= length_max,
+            InvalidRequest(format!(
+                "its TTLs need {length} statements, but a sibling is written by at most {length_max}: \
+                 in the source, give its cells fewer different TTLs"
+            ))
+        );
+        Ok(writes)
+    }
+
+    /// Returns the statement that deletes a row up to a write time, or the siblings that a context has seen.
+    pub fn deletion(&self, key: &[Bytes], until: RawParameter) -> Vec<BoundWrite<'_, S>> {
+        Vec::from_iter(self.delete.as_ref().map(|delete| self.bind(delete, [until], key)))
     }
 
     /// Returns the statements that add a row's list to the elements that are `present` on the target.
@@ -120,7 +165,7 @@ impl<'a, S> PartStatements<'a, S> {
         let plan = ListTransfer::plan(&row.columns[at], present);
         let add = |statement, run: &[TimedCell]| {
             let value = RawParameter::Value(self.part.columns[at].join(run.iter()));
-            self.bind(statement, using(times(&run[0])).chain([value]), &row.key)
+            self.bind(statement, self.using(times(&run[0])).chain([value]), &row.key)
         };
         let same_times = |a: &TimedCell, b: &TimedCell| times(a) == times(b);
         let mut writes =
@@ -136,8 +181,7 @@ impl<'a, S> PartStatements<'a, S> {
     /// If they fit in one batch, they are one group, so that nothing is deleted if a write is rejected. Otherwise
     /// each list is a group, because its order is kept only within a batch, and the deletion is the last.
     fn replacement(&self, key: &[Bytes], row: Option<TimedRow>, time: i64) -> Vec<Vec<BoundWrite<'_, S>>> {
-        let deletion =
-            Vec::from_iter(self.delete.as_ref().map(|delete| self.bind(delete, [time.into()], key)));
+        let deletion = self.deletion(key, time.into());
         let Some(mut row) = row else { return vec![deletion] };
         let written = time.saturating_add(1);
         for cell in row.columns.iter_mut().flatten() {
@@ -167,22 +211,26 @@ impl<'a, S> PartStatements<'a, S> {
         }
 
         let value = |column: &PartColumn, cells: Option<Vec<&TimedCell>>| {
-            cells.map_or(RawParameter::Unset, |cells| RawParameter::Value(column.join(cells.into_iter())))
+            cells.map(|cells| RawParameter::Value(column.join(cells.into_iter())))
         };
         let mut writes = Vec::new();
         if let Some(insert) = &self.insert {
-            let oldest = row.columns.iter().flatten().map(times).min();
+            let oldest = row.cells().map(times).min();
             let marker = oldest.unwrap_or_else(|| (marker_time, part.default_expiry(Instant::now())));
             let group = groups.entry(marker).or_default();
             let singles = columns().filter(|(_, column)| column.layout == CellLayout::Single);
-            let (_, mut values) =
-                self.bind(insert, singles.map(|(at, column)| value(column, group.remove(&at))), &row.key);
-            values.extend(using(marker));
+            let absent = if part.keeps_siblings() { RawParameter::Null } else { RawParameter::Unset };
+            let values =
+                singles.map(|(at, column)| value(column, group.remove(&at)).unwrap_or(absent.clone()));
+            let (_, mut values) = self.bind(insert, values, &row.key);
+            values.extend(self.using(marker));
             writes.push((insert, values));
         }
 
         for (times, mut group) in groups.into_iter().filter(|(_, group)| !group.is_empty()) {
-            let values = using(times).chain(columns().map(|(at, column)| value(column, group.remove(&at))));
+            let values =
+                columns().map(|(at, column)| value(column, group.remove(&at)).unwrap_or(RawParameter::Unset));
+            let values = self.using(times).chain(values);
             writes.extend(self.update.as_ref().map(|update| self.bind(update, values, &row.key)));
         }
         writes
@@ -190,8 +238,8 @@ impl<'a, S> PartStatements<'a, S> {
 }
 
 pub(crate) struct PartWriter<'a> {
-    target: &'a PartReader<'a>,
-    statements: PartStatements<'a, PreparedStatement>,
+    pub target: &'a PartReader<'a>,
+    pub statements: PartStatements<'a, PreparedStatement>,
 }
 
 impl<'a> PartWriter<'a> {
@@ -201,29 +249,38 @@ impl<'a> PartWriter<'a> {
     }
 
     /// Merges a row of the source into the target, where later writes and deletions win. It can be repeated. Returns
-    /// `false` if it has left a counter alone because that already has another value.
-    pub async fn merge(&self, row: &TimedRow) -> Result<bool> {
-        self.send(self.statements.cell_writes(row, KEY_ONLY_WRITE_TIME)).await?;
-        self.merge_lists_and_counters(row).await
+    /// `false` if it has left a counter or a row with siblings alone, because that already has another value.
+    pub async fn merge(&self, row: &RowVersions) -> Result<bool> {
+        match &row.versions[..] {
+            [row] if !self.target.part.keeps_siblings() => {
+                self.send(self.statements.cell_writes(row, KEY_ONLY_WRITE_TIME)).await?;
+                self.merge_lists_and_counters(row).await
+            }
+            _ => self.merge_siblings(row).await,
+        }
     }
 
-    /// Replaces the target's row `present` by `row`, or deletes it. Writes after `time` (microseconds) stay.
+    /// Replaces the target's row `present` by `row`, or deletes it. Writes after `time` (microseconds) stay, and
+    /// so do siblings that `present` lacks.
     pub async fn replace(
         &self,
         key: &[Bytes],
-        row: Option<TimedRow>,
-        present: Option<&TimedRow>,
+        row: Option<RowVersions>,
+        present: Option<&RowVersions>,
         time: i64,
     ) -> Result<()> {
+        if self.target.part.keeps_siblings() {
+            return self.replace_siblings(key, row.as_ref(), present).await;
+        }
         if self.target.part.table.has_counters() {
             for at in self.statements.by_column.keys() {
                 self.set_counter(key, *at, cells_of(row.as_ref(), *at), cells_of(present, *at)).await?;
             }
             return Ok(());
         }
-        let cells = present.into_iter().flat_map(|row| row.columns.iter().flatten());
+        let cells = present.into_iter().flat_map(RowVersions::cells);
         let time = cells.map(|cell| cell.written).fold(time, i64::max);
-        for writes in self.statements.replacement(key, row, time) {
+        for writes in self.statements.replacement(key, row.and_then(|mut row| row.versions.pop()), time) {
             self.send(writes).await?;
         }
         Ok(())
@@ -274,15 +331,14 @@ impl<'a> PartWriter<'a> {
                         self.target.part.key_text(key)
                     )
                 })?;
-                let request = RawParameter::Value(Bytes::copy_from_slice(Uuid::new_v4().as_bytes()));
-                self.statements.bind(add, [request, difference.into()], key)
+                self.statements.bind(add, [RawParameter::request_id(), difference.into()], key)
             }
         };
         self.send(vec![write]).await
     }
 
     /// Executes statements on one row, in as few batches as possible.
-    async fn send(&self, writes: Vec<BoundWrite<'_, PreparedStatement>>) -> Result<()> {
+    pub async fn send(&self, writes: Vec<BoundWrite<'_, PreparedStatement>>) -> Result<()> {
         let cluster = self.target.cluster;
         for chunk in into_batches(writes) {
             if let [(statement, values)] = &chunk[..] {
@@ -312,25 +368,25 @@ fn into_batches<S>(writes: Vec<BoundWrite<'_, S>>) -> Vec<Vec<BoundWrite<'_, S>>
     (0..count).map(|_| writes.by_ref().take(length).collect()).collect()
 }
 
+/// Returns an `INSERT` of the single-cell columns. For a sibling it also clears all others, so that it is a whole row
+/// which takes nothing from the other siblings.
 fn insert_text(part: &TablePart) -> String {
     let singles = part.columns.iter().filter(|column| column.layout == CellLayout::Single);
     let names: Vec<_> =
         singles.map(|column| column.selector.clone()).chain(quoted_names(part.key())).collect();
-    let markers = vec!["?"; names.len()].join(", ");
-    format!("INSERT INTO {} ({}) VALUES ({markers}) {USING_TIMES}", part.table_name(), names.join(", "))
+    let cleared = part.values().iter().filter(|column| column.is_multi_cell && part.keeps_siblings());
+    let cleared = quoted_names(&cleared.cloned().collect::<Vec<_>>());
+    let values = listed(repeat_n("?", names.len()).chain(repeat_n("null", cleared.len())));
+    format!("INSERT INTO {} ({}) VALUES ({values})", part.table_name(), listed(names.iter().chain(&cleared)))
 }
 
-fn cells_of(row: Option<&TimedRow>, column: usize) -> &[TimedCell] {
-    row.map_or(&[], |row| &row.columns[column])
+/// Returns the cells of a column in a last-write-wins table.
+fn cells_of(row: Option<&RowVersions>, column: usize) -> &[TimedCell] {
+    row.and_then(|row| row.versions.first()).map_or(&[], |row| &row.columns[column])
 }
 
 fn times(cell: &TimedCell) -> CellTimes {
     (cell.written, cell.expiry)
-}
-
-/// Returns the values for [`USING_TIMES`].
-fn using((written, expiry): CellTimes) -> impl Iterator<Item = RawParameter> {
-    [written.into(), RawParameter::Ttl(expiry)].into_iter()
 }
 
 /// Returns the current time as a write time, in microseconds since 1970.
