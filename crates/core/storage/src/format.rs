@@ -35,8 +35,8 @@ pub fn check(
         ),
         _ => format!(
             "{subject} is from a development build before release 0.1.0; nothing was changed. Use that build, or start \
-             a new cluster on empty directories. To keep the data, export it with `COPY ... TO` on that build, and \
-             import it with `COPY ... FROM`"
+             a new cluster on empty directories. To keep the data, serve it with that build, and run this \
+             build's `dunlin migrate copy --from OLD_NODE --to NEW_NODE` (docs/using/migration.md)"
         ),
     }))
 }

@@ -185,7 +185,7 @@ fn directories_of_other_formats_are_rejected_and_left_unchanged() {
     cluster.stop();
     let file = dir.path().join("n1/data/node.toml");
     let node = std::fs::read_to_string(&file).unwrap().replace(env!("CARGO_PKG_VERSION"), "99.0.0");
-    let development = ["is from a development build", "start a new cluster"];
+    let development = ["is from a development build", "dunlin migrate copy --from"];
     for (line, expected) in [
         ("format_version = 999", ["has format 999", "dunlin 99.0.0"]),
         ("format_version = 1", development),
