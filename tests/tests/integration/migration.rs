@@ -47,6 +47,7 @@ impl MigratedNode {
 struct Migration {
     source: MigratedNode,
     target: MigratedNode,
+    source_user: &'static str,
     dir: tempfile::TempDir,
 }
 
@@ -63,12 +64,12 @@ impl Migration {
             node.run(&format!("LOGIN 'admin' '{PASSWORD}'"));
             node
         });
-        Migration { source, target, dir }
+        Migration { source, target, source_user: "admin", dir }
     }
 
     fn command(&self, line: &str) -> Command {
         let [from, to] = [&self.source, &self.target].map(|node| node.cluster.base_port + 3);
-        let from = format!("127.0.0.1:{from} --from-user admin --from-password-file password");
+        let from = format!("127.0.0.1:{from} --from-user {} --from-password-file password", self.source_user);
         let line = match line {
             "check" => format!("check {from}"),
             _ => format!(
@@ -184,6 +185,13 @@ fn schema_roles_cells_and_siblings_are_copied_once() {
     migration.compare("LIST ROLES", 3);
     migration.target.run("LOGIN 'job' 'of the job'");
     assert_eq!(migration.target.rows("SELECT value FROM kv WHERE key = 'cart'"), ["eggs", "milk"]);
+
+    // This user can read the other roles, but not their limits.
+    migration.source.run(&format!(
+        "CREATE ROLE ops WITH PASSWORD = '{PASSWORD}' AND LOGIN = true; GRANT SELECT ON KEYSPACE system_auth TO ops"
+    ));
+    migration.source_user = "ops";
+    migration.run("copy --schema-only", 1, &["log in there as a superuser", "LIST ROLES omits job"]);
 }
 
 #[test]
@@ -238,6 +246,16 @@ fn a_copy_adds_missing_siblings_and_only_a_repair_removes_any() {
     migration.run("verify", 0, &["No differences."]);
     migration.compare(all, 7);
     migration.compare("SELECT DISTINCT k, s FROM t", 1);
+
+    // One sibling has the latest `a`, and the other the latest `b`.
+    let reply = migration.source.run("INSERT INTO t (k, c, a, b) VALUES (1, 0, 1, 1) USING CONTEXT ''");
+    let context = reply.split_whitespace().find_map(|field| field.strip_prefix("context=")).unwrap();
+    migration.source.run(&format!(
+        "INSERT INTO t (k, c, a, b) VALUES (1, 0, 2, 2) USING CONTEXT '';
+         UPDATE t USING CONTEXT '{context}' SET a = 3 WHERE k = 1 AND c = 0"
+    ));
+    migration.run("copy", 0, &["in 1 row, no sibling had the latest value of every column"]);
+    migration.compare("SELECT * FROM t", 2);
 
     migration
         .target

@@ -1,7 +1,7 @@
 //! Reads the rows of a table part from either cluster.
 
 use crate::connection::{DriverSession, InvalidRequest, RawParameter};
-use crate::part::{CellLayout, RowVersions, TablePart, quoted_names, where_equal};
+use crate::part::{CellLayout, RowVersions, TablePart, TimedRow, quoted_names, where_equal};
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use dunlin_cql::syntax::name::Quoted;
@@ -152,10 +152,17 @@ impl<'a> PartReader<'a> {
         }
 
         for row in &mut rows {
-            row.versions.sort_by_cached_key(|version| version.cells().map(|cell| cell.written).max());
+            row.versions.sort_by_cached_key(write_times);
         }
         Ok(rows)
     }
+}
+
+/// Returns the write times of a sibling, the latest first. They order siblings even if those share their latest cell.
+fn write_times(version: &TimedRow) -> Vec<i64> {
+    let mut times: Vec<_> = version.cells().map(|cell| cell.written).collect();
+    times.sort_unstable_by(|a, b| b.cmp(a));
+    times
 }
 
 /// Returns the selectors that make a cluster show every sibling: the context, and then whether the sibling is a

@@ -154,8 +154,13 @@ async fn read(cluster: &DriverSession) -> Result<Roles> {
     // Dunlin's options are the role's limits. Those of Cassandra belong to its plug-ins.
     if cluster.is_dunlin {
         let rows: Vec<ListedRole> = cluster.query("LIST ROLES").await.with_context(context)?;
-        for (name, _, _, options, _) in rows {
-            roles.entry(name).and_modify(|role| role.options = options.unwrap_or_default());
+        let mut options: BTreeMap<_, _> =
+            rows.into_iter().map(|(name, _, _, options, _)| (name, options)).collect();
+        for (name, role) in &mut roles {
+            // A user without `DESCRIBE` is shown only its own roles.
+            let listed =
+                options.remove(name).with_context(|| format!("LIST ROLES omits {}", printable(name)));
+            role.options = listed.with_context(context)?.unwrap_or_default();
         }
     }
     Ok(roles)

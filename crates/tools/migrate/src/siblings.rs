@@ -5,10 +5,10 @@
 //! the target's row is read first.
 
 use crate::compare::RowComparison;
-use crate::connection::RawParameter;
+use crate::connection::{InvalidRequest, RawParameter};
 use crate::part::{CellLayout, RowVersions, TablePart, TimedRow, quoted_names};
 use crate::writer::PartWriter;
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use bytes::Bytes;
 
 impl PartWriter<'_> {
@@ -16,6 +16,7 @@ impl PartWriter<'_> {
     ///
     /// Writes nothing and returns `false` if the target has one that `row` lacks. That is either an outdated copy or a
     /// client's write, and nothing tells which: replacing it could lose a write, and keeping it could invent a conflict.
+    /// Fails with [`InvalidRequest`] if the target rejects a sibling, or does not show several as they were written.
     pub async fn merge_siblings(&self, row: &RowVersions) -> Result<bool> {
         let present = self.target.get_even_if_deleted(&row.key).await?;
         let comparison = RowComparison::new(self.target.part, false);
@@ -32,6 +33,15 @@ impl PartWriter<'_> {
         }
         if row.has_deletion && !has_deletion {
             self.add_deletion(&row.key).await?;
+        }
+
+        if row.versions.len() > 1 {
+            let written = self.target.get(&row.key).await?.map(|row| row.versions).unwrap_or_default();
+            let is_complete = RowComparison::new(self.target.part, false).surplus(row, &written) == 0;
+            ensure!(
+                is_complete,
+                InvalidRequest("the target shows other siblings than were written".to_owned())
+            );
         }
         Ok(true)
     }
