@@ -20,7 +20,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        steps: ["workflows,package,workspaces,macos", "clients,openapi,sqlite", "book,demo", "upgrade,chaos", chaos-large, size, helm, hostile, cost, differential, slow-tests, "determinism,planted", simulation, simulation-shipped, "simulation-paxos,simulation-watch", simulation-indexes, simulation-availability, simulation-topology]
+        steps: ["workflows,package,workspaces,macos", "clients,openapi,sqlite", "book,demo", "upgrade,chaos", old-format, chaos-large, size, helm, hostile, cost, differential, slow-tests, "determinism,planted", simulation, simulation-shipped, "simulation-paxos,simulation-watch", simulation-indexes, simulation-availability, simulation-topology]
     # Debian with the current stable Rust. Fault injection creates namespaces and mounts, which needs privileges.
     # The memory limits of the size step need the host's control groups.
     container:
@@ -29,7 +29,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # The upgrade step builds the first release.
+          # The steps upgrade and old-format build earlier commits.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$PWD"
       - uses: mamba-org/setup-micromamba@v2

@@ -53,6 +53,7 @@ pub(crate) fn run(args: &NightlyArgs) -> Result<()> {
         ("migration", &|| migration(args)),
         ("differential", &differential),
         ("upgrade", &|| upgrade(args)),
+        ("old-format", &old_format),
         ("helm", &helm),
         ("chaos", &chaos),
         ("chaos-large", &|| chaos_script("run --nodes 30 --far 15")),
@@ -187,6 +188,15 @@ fn upgrade(args: &NightlyArgs) -> Result<()> {
         }
     };
     script("python3", "-m tests.chaos.upgrade --workers 8")?.arg(old).run()
+}
+
+/// Migrates the golden sample of a development build, which that build serves, to this one.
+fn old_format() -> Result<()> {
+    require_namespaces()?;
+    let commit = release::FORMAT_1_COMMIT;
+    let is_present = command("git", &format!("cat-file -e {commit}")).succeeds();
+    ensure!(is_present, "commit {commit} is not in this checkout: run `git fetch --unshallow`");
+    script("python3", "-m tests.migration.old_format")?.arg(commit).arg(release::binaries(commit)?).run()
 }
 
 /// Checks the Helm chart, starts nodes from it, and runs its releases under Kubernetes' control plane.

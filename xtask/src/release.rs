@@ -1,4 +1,4 @@
-//! The first release as the base of the upgrade test: its commit, and its binaries.
+//! The earlier builds from which the upgrade tests start: their commits, and their binaries.
 
 use crate::build;
 use crate::process::{RunCommand, command, in_temp_dir};
@@ -9,6 +9,8 @@ use std::path::PathBuf;
 const TAG: &str = "v0.1.0";
 /// The commit at which the formats and protocols were frozen. It stands in for the tag in a clone without it.
 const FROZEN_COMMIT: &str = "d6de5e42ab7a95994cba2fab5c63b63bccf5e662";
+/// A development build whose data has format 1, which only `dunlin migrate` can move.
+pub(crate) const FORMAT_1_COMMIT: &str = "11b5f385b4d0cbb1d7a0d05f6536f7f28e307a4e";
 /// Git's pattern for all golden files.
 const GOLDEN_FILES: &str = ":(glob)**/tests/golden/**";
 
@@ -34,7 +36,7 @@ pub(crate) fn binaries(commit: &str) -> Result<PathBuf> {
     if directory.exists() {
         return Ok(directory);
     }
-    println!("building {TAG} from commit {commit}");
+    println!("building commit {commit}");
     in_temp_dir(|work| {
         command("git", "archive --output").arg(work.join("source.tar")).arg(commit).run()?;
         command("tar", "-xf source.tar").current_dir(work).run()?;
