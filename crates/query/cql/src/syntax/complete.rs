@@ -10,8 +10,9 @@ use crate::text::help;
 use dunlin_types::Consistency;
 use dunlin_types::schema::ColumnType;
 
-const COPY_OPTIONS: [&str; 10] = [
+const COPY_OPTIONS: [&str; 13] = [
     "datetimeformat",
+    "decimalsep",
     "delimiter",
     "encoding",
     "escape",
@@ -20,7 +21,9 @@ const COPY_OPTIONS: [&str; 10] = [
     "null",
     "quote",
     "rejects",
+    "skipunknown",
     "source",
+    "spreadsheet",
 ];
 const TYPE_CONSTRUCTORS: [&str; 6] = ["frozen", "list", "map", "set", "tuple", "vector"];
 const WITH_OPTIONS: [&str; 10] = [
@@ -264,7 +267,7 @@ mod tests {
         check("COPY kv TO ST", &["STDOUT"]);
         check("COPY kv FROM 'x' W", &["WITH"]);
         check("COPY kv FROM STDIN WITH he", &["header"]);
-        check("COPY kv FROM STDIN WITH d", &["datetimeformat", "delimiter"]);
+        check("COPY kv FROM STDIN WITH d", &["datetimeformat", "decimalsep", "delimiter"]);
         check("COPY kv FROM 'x' WITH header = T", &["TRUE"]);
         check("COPY kv FROM 'x' WITH header = true AND r", &["rejects"]);
         check("SOURCE ", &[]);

@@ -2,7 +2,8 @@
 //! commands.
 //!
 //! The type directs the parser, so it accepts more than CQL literals. It reads what cqlsh exports: `True`, dates
-//! and times without quotes, field names without quotes, and `None` or nothing at all for a null.
+//! and times without quotes, field names without quotes, and `None` or nothing at all for a null. An element may also be
+//! in double quotes, as in JSON and PostgreSQL's arrays, if it has no escapes.
 
 use crate::syntax::lexer::{LexToken, Lexer, TokenKind, shorten};
 use crate::value::nested::entry_width;
@@ -18,8 +19,8 @@ use std::borrow::Cow;
 pub struct CellSpelling<'a> {
     /// The text of a null field, without quotes.
     pub null: &'a str,
-    /// Returns the milliseconds since 1970 of a timestamp in the file's own format.
-    pub timestamp: &'a dyn Fn(&str) -> Option<i64>,
+    /// Parses a value or element of a scalar type, in place of [`parse_scalar`].
+    pub scalar: &'a dyn Fn(&ColumnType, &str) -> Result<Bytes, TypeError>,
 }
 
 /// Parses the text of a cell into a stored value; the inverse of [`crate::value::value_text`].
@@ -28,7 +29,16 @@ pub struct CellSpelling<'a> {
 ///
 /// Fails if the text is not a valid value of the type, or a nested value exceeds the maximum size.
 pub fn parse_cell(ty: &ColumnType, text: &str) -> Result<Bytes, TypeError> {
-    parse_cell_with(ty, text, CellSpelling { null: "", timestamp: &|_| None })
+    parse_cell_with(ty, text, CellSpelling { null: "", scalar: &parse_scalar })
+}
+
+/// Parses the text of a value that has no elements.
+///
+/// # Errors
+///
+/// Fails if the text is not a valid value of the type.
+pub fn parse_scalar(ty: &ColumnType, text: &str) -> Result<Bytes, TypeError> {
+    value_bytes(ty, value_literal_from_text(ty, text)?)
 }
 
 /// Parses the text of a cell that may use other spellings, also in its elements.
@@ -37,12 +47,7 @@ pub fn parse_cell(ty: &ColumnType, text: &str) -> Result<Bytes, TypeError> {
 ///
 /// Fails like [`parse_cell`].
 pub fn parse_cell_with(ty: &ColumnType, text: &str, spelling: CellSpelling<'_>) -> Result<Bytes, TypeError> {
-    if *ty == ColumnType::Timestamp
-        && let Some(millis) = (spelling.timestamp)(text)
-    {
-        return Ok(Bytes::copy_from_slice(&millis.to_be_bytes()));
-    }
-    let Some(brackets) = brackets(ty) else { return value_bytes(ty, value_literal_from_text(ty, text)?) };
+    let Some(brackets) = brackets(ty) else { return (spelling.scalar)(ty, text) };
     let mut parser = CellParser { rest: text, spelling };
     let value = parser.nested(ty, brackets)?;
     if !parser.rest.trim().is_empty() {
@@ -122,6 +127,7 @@ impl<'a> CellParser<'a> {
         let null = Some(self.spelling.null).filter(|null| !null.is_empty());
         let text = match self.quoted('\'')? {
             Some(text) => text,
+            None if self.accept('"') => self.rest_in_double_quotes()?.into(),
             None => match self.unquoted(if has_colons { ": " } else { ":" }) {
                 text if text.is_empty() || text.eq_ignore_ascii_case("null") => return Ok(None),
                 // Other types try their own spelling first, in case a null is spelled like a number.
@@ -147,6 +153,16 @@ impl<'a> CellParser<'a> {
         };
         self.rest = &self.rest[end..];
         Ok(Some(text))
+    }
+
+    /// Reads an element up to its closing double quote. Escapes are refused, because programs differ in theirs.
+    fn rest_in_double_quotes(&mut self) -> Result<&'a str, TypeError> {
+        let (text, rest) = self.rest.split_once('"').ok_or_else(|| self.expected("a closing quote"))?;
+        if text.contains('\\') {
+            return Err(self.expected("single quotes around an element with a backslash"));
+        }
+        self.rest = rest;
+        Ok(text)
     }
 
     /// Reads up to the next comma, closing bracket or `colon`.
@@ -225,6 +241,8 @@ mod tests {
     fn literals_and_cqlsh_forms_are_parsed() {
         for (ty, text, literal) in [
             ("set<text>", " {'it''s, }', 'null', '', a} ", "{'', 'a', 'it''s, }', 'null'}"),
+            ("list<text>", r#"["red", "dark, matt", "", "it's", '"']"#, r#"['red', 'dark, matt', '', 'it''s', '"']"#),
+            ("map<text, int>", r#"{"a: b":"1"}"#, "{'a: b': 1}"),
             ("map<int, list<blob>>", "{2:[],1:[0x,0xFF]}", "{1: [0x, 0xff], 2: []}"),
             ("map<time, date>", "{10:00:00.000000000: 2026-12-24}", "{'10:00:00': '2026-12-24'}"),
             ("tuple<int, boolean, list<int>>", "(, True, )", "(null, true, null)"),
@@ -246,6 +264,9 @@ mod tests {
             ("list<int>", "[1]); DROP TABLE t", "expected the end"),
             ("list<int>", "[1, ]", "cannot contain null"),
             ("list<text>", "['a]", "a closing quote"),
+            ("list<text>", r#"["a]"#, "a closing quote"),
+            ("list<text>", r#"["a\n"]"#, "single quotes around"),
+            ("list<text>", r#"["a" b]"#, "expected ]"),
             ("map<int, int>", "{1}", "expected :"),
             ("tuple<int>", "(1, 2)", "too many elements"),
             ("vector<float, 2>", "[1]", "expected 2 elements"),

@@ -39,8 +39,14 @@ impl FileFormat {
     ///
     /// Fails if it is no value of the type.
     pub fn parse(&self, ty: &ColumnType, text: &str) -> Result<Bytes, TypeError> {
-        let timestamp = |text: &str| self.timestamps.as_ref()?.parse(text);
-        parse_cell_with(ty, text, CellSpelling { null: &self.null, timestamp: &timestamp })
+        let scalar = |ty: &ColumnType, text: &str| {
+            let format = self.timestamps.as_ref().filter(|_| *ty == ColumnType::Timestamp);
+            match format.and_then(|format| format.parse(text)) {
+                Some(millis) => Ok(Bytes::copy_from_slice(&millis.to_be_bytes())),
+                None => parse_cell(ty, text),
+            }
+        };
+        parse_cell_with(ty, text, CellSpelling { null: &self.null, scalar: &scalar })
     }
 
     /// Appends a row of a reply to `out`, including the line terminator. `columns` has a name and type for each cell.
