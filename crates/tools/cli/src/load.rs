@@ -29,7 +29,7 @@ const CHUNK_BYTES: u64 = 16 << 20;
 #[command(after_help = "Example: dunlin load orders.csv --table shop.orders --header\n\
     To resume an interrupted load, run the same command again.")]
 pub struct LoadArgs {
-    /// The file, as for COPY FROM: CSV or JSON lines, plain or gzip
+    /// The file, as for COPY FROM: CSV or JSON, plain or gzip
     file: PathBuf,
     /// The table, which must exist
     #[arg(long, value_name = "KEYSPACE.TABLE")]
@@ -37,7 +37,7 @@ pub struct LoadArgs {
     /// The file's columns, such as "id, name, TTL(name)" [default: the header, or all in the order of SELECT *]
     #[arg(long, value_name = "LIST")]
     columns: Option<String>,
-    /// The first line names the columns
+    /// Require a header. A line that names the columns is recognised without this
     #[arg(long)]
     header: bool,
     /// Options of COPY FROM, such as "delimiter = ';' AND rejects = 'bad.csv'"
@@ -173,7 +173,7 @@ pub async fn run(args: LoadArgs) -> anyhow::Result<ExitCode> {
     let mapping = copy::read_mapping(&statement, &schema_of(&loader.table), &mut lines, &rejects).await;
     let mapping = mapping.with_context(|| name.clone())?;
     let version = (metadata.len(), metadata.modified()?);
-    let of_file = (args.file.file_name(), version, &statement.format, statement.header, &mapping.fields);
+    let of_file = (args.file.file_name(), version, lines.format(), lines.lines(), &mapping.fields);
     let input = format!("{of_file:?} {:?} {}", loader.table.columns(), loader.table.default_time_to_live_s);
     let mut checkpoint = LoadCheckpoint::resume_or_begin(&path, saved, &loader, input, args.merge)?;
     let encoder = LineEncoder::new(mapping, &loader.keyspace, &loader.table, Micros(checkpoint.time_us))?;

@@ -11,6 +11,7 @@ use dunlin_client::{ColumnSchema, Connection, SharedText, StatementReply};
 use dunlin_cql::text::cell_text::parse_cell;
 use dunlin_terminal::{ProgressReporter, outln, printable};
 use dunlin_types::display::listed;
+use dunlin_types::limits::SIBLINGS_MAX;
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -85,8 +86,8 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
     let results = VerifyResults::default();
     let mut run = ReadPipeline { mapping, connection, waiting: VecDeque::new(), bytes: 0, results };
     let mut progress = ProgressReporter::start();
-    let mut open: Option<ExpectedValues> = None;
-    let mut last_statics = None;
+    // The most recent static values and row, of which more siblings may follow.
+    let mut open: [Option<ExpectedValues>; 2] = [None, None];
     while let Some(record) = records.next().await.with_context(|| name.clone())? {
         let parsed = record.cells.and_then(|cells| ParsedRecord::new(&run.mapping, &cells));
         let ParsedRecord { statics, row } = match parsed {
@@ -94,26 +95,19 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
             Err(reason) => {
                 run.results.unreadable += 1;
                 if run.results.unreadable <= SHOWN_MAX {
-                    outln!("line {}: {}", record.line, printable(&reason.to_string()))?;
+                    outln!("{} {}: {}", records.unit(), record.line, printable(&reason.to_string()))?;
                 }
                 continue;
             }
         };
 
-        if let Some(values) = statics.as_ref().filter(|_| statics != last_statics) {
-            run.queue_read(ExpectedValues::new(&run.mapping, record.line, values)).await?;
-        }
-        last_statics = statics;
-
-        let Some(row) = row.map(|row| ExpectedValues::new(&run.mapping, record.line, &row)) else { continue };
-        match &mut open {
-            Some(open) if !row.context.is_empty() && open.key == row.key && open.context == row.context => {
-                open.values.extend(row.values);
-            }
-            _ => {
-                if let Some(complete) = open.replace(row) {
-                    run.queue_read(complete).await?;
-                }
+        for (open, values) in open.iter_mut().zip([statics, row]) {
+            let Some(values) = values else { continue };
+            let expected = ExpectedValues::new(&run.mapping, record.line, &values);
+            if !open.as_mut().is_some_and(|open| open.absorb(&expected))
+                && let Some(complete) = open.replace(expected)
+            {
+                run.queue_read(complete).await?;
             }
         }
 
@@ -121,12 +115,12 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
         progress.show(&format!("{} keys checked", run.results.checked), share);
     }
 
-    if let Some(last) = open {
+    for last in open.into_iter().flatten() {
         run.queue_read(last).await?;
     }
     run.finish().await?;
     drop(progress);
-    report(&run.results)
+    report(&run.results, records.unit())
 }
 
 impl ExpectedValues {
@@ -151,12 +145,27 @@ impl ExpectedValues {
             values: vec![listed(&record.values)],
         }
     }
+
+    /// Adds the values of the next record if they are siblings of these, or repeat them. Returns whether they are.
+    fn absorb(&mut self, next: &ExpectedValues) -> bool {
+        if (&self.key, &self.context) != (&next.key, &next.context) {
+            return false;
+        }
+        if self.values.contains(&next.values[0]) {
+            return self.is_static || !self.context.is_empty();
+        }
+        let is_sibling = !self.context.is_empty() && self.values.len() < SIBLINGS_MAX;
+        if is_sibling {
+            self.values.extend_from_slice(&next.values);
+        }
+        is_sibling
+    }
 }
 
 /// Returns the file's static or regular columns.
 fn compared_columns(mapping: &Mapping, is_static: bool) -> impl Iterator<Item = &ColumnSchema> {
     let group = if is_static { &mapping.statics } else { &mapping.regulars };
-    group.columns.iter().map(|(_, column)| column)
+    group.schemas()
 }
 
 struct ReadPipeline {
@@ -201,7 +210,6 @@ impl ReadPipeline {
 
         self.bytes -= values.iter().map(String::len).sum::<usize>();
         values.sort_unstable();
-        values.dedup();
         let mismatch = self.find_mismatch(&reply, is_static, &values);
 
         let results = &mut self.results;
@@ -235,6 +243,7 @@ impl ReadPipeline {
         };
         let mut found: Vec<String> = reply.rows.iter().map(values).collect();
         found.sort_unstable();
+        found.dedup();
         match found.as_slice() {
             [] => Some(Mismatch::Missing),
             found if found == expected => None,
@@ -244,7 +253,7 @@ impl ReadPipeline {
     }
 }
 
-fn report(results: &VerifyResults) -> anyhow::Result<ExitCode> {
+fn report(results: &VerifyResults, unit: &str) -> anyhow::Result<ExitCode> {
     let (mut missing, mut different, mut siblings) = (0, 0, 0);
     let mut lines: Vec<(u64, String)> = Vec::new();
     for (key, (line, mismatch)) in &results.mismatches {
@@ -262,7 +271,7 @@ fn report(results: &VerifyResults) -> anyhow::Result<ExitCode> {
                 format!("has {n} values, which do not match the file")
             }
         };
-        lines.push((*line, format!("line {line}: {} {description}", shorten(key))));
+        lines.push((*line, format!("{unit} {line}: {} {description}", shorten(key))));
     }
 
     lines.sort_unstable();
@@ -291,12 +300,12 @@ fn shorten(literal: &str) -> String {
 
 #[derive(Args, Debug)]
 #[command(
-    after_help = "The file has the columns of SELECT * or, with --header, those that its first row names. Exits 1 if a key is missing or differs."
+    after_help = "The file has the columns that its header names, or else those of SELECT *. Exits 1 if a key is missing or differs."
 )]
 pub struct VerifyArgs {
-    /// The file, as for COPY FROM: CSV or JSON lines, plain or gzip
+    /// The file, as for COPY FROM: CSV or JSON, plain or gzip
     pub file: PathBuf,
-    /// The first row is a header
+    /// Require a header. A line that names the columns is recognised without this
     #[arg(long)]
     pub header: bool,
     /// Options of COPY FROM, such as "delimiter = ';' AND null = 'NA'"

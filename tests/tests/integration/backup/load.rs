@@ -233,3 +233,39 @@ fn load_notices_a_growing_file_another_file_and_another_cluster() {
     assert!(output.contains("changed while it was loaded"), "{output}");
     writer.join().expect("no panic");
 }
+
+#[test]
+fn load_reads_the_layouts_of_copy_and_keeps_each_ttl() {
+    const ARRAY: &str = r#"[{"k": 1, "a": "z"}, {"k": 1, "a": "y"}, {"k": "x"}]"#;
+    const SHEET: &str = "Title;;\rK ;B;A;TTL(a);l;TTL(l);m;TTL(m);u;TTL(u)\r;;;\r\
+        2.0;25 Mar 2024;x;1900;[9, 1, 5];[1900, null, 2900];{-1: 1, 2: 1};[2900, 1900];{g: 1, h: 2};[null, 1900, 3900]\r";
+    const EXPIRIES: &str = "[1, null, 2]\t[2, 1]\t[null, 1, 3]";
+    let dir = tempfile::tempdir().expect("a directory");
+    let cluster = LocalCluster::start(&dir.path().join("cluster"), 1);
+    let (client, admin) = (cluster.client(1).to_string(), format!("127.0.0.1:{}", cluster.admin_port(1)));
+    let shell = |statement: &str| dunlin(&["shell", &client, "--format", "tsv", "-e", statement]).1;
+    let load = |table: &str, name: &str, text: &str| {
+        let path = dir.path().join(name);
+        std::fs::write(&path, text).expect("a file");
+        dunlin(&["load", path.to_str().expect("UTF-8"), "--table", table, "--merge", "--host", &admin])
+    };
+    shell("CREATE TYPE fields (f int, g int, h int)");
+    for mode in ["siblings", "last_write_wins"] {
+        let columns = "k int PRIMARY KEY, a text, b date, l list<int>, m map<int, int>, u fields";
+        shell(&format!("CREATE TABLE {mode} ({columns}) WITH conflicts = '{mode}'"));
+        // All objects are on one line, and still the last of a key wins.
+        let (status, output) = load(mode, "t.json", ARRAY);
+        assert!(status == Some(1) && output.contains("object 3: k"), "{output}");
+        let (status, output) = load(mode, "t.csv", SHEET);
+        assert_eq!(status, Some(0), "{output}");
+
+        let found = shell(&format!("SELECT k, a, b, l, TTL(a) / 1000, TTL(b) FROM {mode} WHERE k IN (1, 2)"));
+        assert_eq!(found, "1\ty\t\\N\t\\N\t\\N\t\\N\n2\tx\t2024-03-25\t[9, 1, 5]\t1\t\\N\n");
+        let found = shell(&format!("SELECT TTL(l), TTL(m), TTL(u) FROM {mode} WHERE k = 2"));
+        let thousands = found.split_inclusive([',', ']']).map(|part| match part.len().checked_sub(4) {
+            Some(at) if !part.contains("null") => format!("{}{}", &part[..at], &part[at + 3..]),
+            _ => part.to_owned(),
+        });
+        assert_eq!(String::from_iter(thousands).trim_end(), EXPIRIES, "{found}");
+    }
+}

@@ -241,7 +241,11 @@ mod tests {
     fn literals_and_cqlsh_forms_are_parsed() {
         for (ty, text, literal) in [
             ("set<text>", " {'it''s, }', 'null', '', a} ", "{'', 'a', 'it''s, }', 'null'}"),
-            ("list<text>", r#"["red", "dark, matt", "", "it's", '"']"#, r#"['red', 'dark, matt', '', 'it''s', '"']"#),
+            (
+                "list<text>",
+                r#"["red", "dark, matt", "", "it's", '"']"#,
+                r#"['red', 'dark, matt', '', 'it''s', '"']"#,
+            ),
             ("map<text, int>", r#"{"a: b":"1"}"#, "{'a: b': 1}"),
             ("map<int, list<blob>>", "{2:[],1:[0x,0xFF]}", "{1: [0x, 0xff], 2: []}"),
             ("map<time, date>", "{10:00:00.000000000: 2026-12-24}", "{'10:00:00': '2026-12-24'}"),

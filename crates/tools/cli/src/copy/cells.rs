@@ -1,8 +1,10 @@
 //! The cells of a record, and their values.
 
-use super::dialect::unescape_cqlsh;
+use super::dialect::{CsvDialect, unescape_cqlsh};
 use super::format::FileFormat;
-use super::json_lines::json_value;
+use super::formulas;
+use super::scanner::{RecordScanner, ScanStep};
+use super::spelling::{json_value, text_value};
 use anyhow::{anyhow, ensure};
 use bytes::Bytes;
 use dunlin_client::{ColumnSchema, ColumnType};
@@ -22,6 +24,15 @@ pub struct RecordCells {
 }
 
 impl RecordCells {
+    /// Splits a record again, in another dialect and otherwise the default format; `None` if it is malformed in that.
+    pub fn split(raw: &Bytes, dialect: CsvDialect) -> Option<RecordCells> {
+        let mut scanner = RecordScanner::default();
+        let is_whole =
+            matches!(scanner.resume(raw, true, dialect), ScanStep::Record(end) if end.start == raw.len());
+        let format = Arc::new(FileFormat { dialect, ..FileFormat::default() });
+        is_whole.then(|| RecordCells { format, raw: raw.clone(), spans: scanner.spans })
+    }
+
     /// Returns the number of cells.
     pub fn len(&self) -> usize {
         self.spans.len()
@@ -37,6 +48,11 @@ impl RecordCells {
         }
         (dialect.is_from_cqlsh || self.raw.get(span.end) != Some(&dialect.quote))
             && (self.raw[span.clone()] == *null.as_bytes() || self.text(i).is_ok_and(|text| text == **null))
+    }
+
+    /// Returns whether cell `i` has nothing but spaces.
+    pub fn is_blank(&self, i: usize) -> bool {
+        self.raw[self.spans[i].clone()].trim_ascii().is_empty()
     }
 
     /// Returns the unescaped text of cell `i`.
@@ -66,7 +82,8 @@ impl RecordCells {
                 .map(Cow::Owned)
                 .map_err(|error| describe(error.as_bytes(), error.utf8_error())),
         }?;
-        Ok(if dialect.is_from_cqlsh { unescape_cqlsh(text) } else { text })
+        let text = if dialect.is_from_cqlsh { unescape_cqlsh(text) } else { text };
+        Ok(if self.format.is_spreadsheet { formulas::unguarded(text) } else { text })
     }
 
     /// Returns the text of a TTL or context in cell `i`, which is empty for null.
@@ -93,10 +110,12 @@ impl RecordCells {
         } else {
             // Some programs quote every cell, including missing numbers. COPY TO quotes a number that is spelled like null.
             let text = self.text(i)?;
-            match format.parse(ty, &text) {
-                _ if text.is_empty() && !matches!(ty, ColumnType::Text | ColumnType::Ascii) => Ok(None),
+            match text_value(format, ty, &text) {
+                _ if text.trim_ascii().is_empty() && !matches!(ty, ColumnType::Text | ColumnType::Ascii) => {
+                    Ok(None)
+                }
                 Err(_) if *text == *format.null => Ok(None),
-                value => value.map(Some).map_err(anyhow::Error::from),
+                value => value.map(Some),
             }
         };
         let value = value.map_err(|error| anyhow!("{}: {error}", column.name))?;

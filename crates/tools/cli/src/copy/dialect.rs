@@ -14,15 +14,29 @@ pub struct CsvDialect {
     pub escape: u8,
     /// Whether cqlsh wrote the file, so that its text has a second layer of escapes.
     pub is_from_cqlsh: bool,
+    /// Whether spaces around a cell are padding, and not part of it.
+    pub is_padded: bool,
+    /// Whether a carriage return alone ends a line.
+    pub ends_at_return: bool,
 }
 
 impl Default for CsvDialect {
     fn default() -> CsvDialect {
-        CsvDialect { delimiter: b',', quote: b'"', escape: b'"', is_from_cqlsh: false }
+        CsvDialect::RFC_4180
     }
 }
 
 impl CsvDialect {
+    /// The default dialect.
+    pub const RFC_4180: CsvDialect = CsvDialect {
+        delimiter: b',',
+        quote: b'"',
+        escape: b'"',
+        is_from_cqlsh: false,
+        is_padded: false,
+        ends_at_return: false,
+    };
+
     /// Appends a CSV row to `out`, including the line terminator. A null is written as `null`, which must need no
     /// quotes, and a cell with the same text is quoted.
     pub fn write_row<'c>(
@@ -42,6 +56,15 @@ impl CsvDialect {
             }
         }
         out.push(b'\n');
+    }
+
+    /// Encloses the first cell of a row at the end of `out` in quotes, if it has none. The row begins at `start`.
+    pub fn quote_first_cell(&self, out: &mut Vec<u8>, start: usize) {
+        let length = out[start..].iter().position(|byte| [self.quote, self.delimiter, b'\n'].contains(byte));
+        if let Some(length @ 1..) = length {
+            out.insert(start + length, self.quote);
+            out.insert(start, self.quote);
+        }
     }
 
     /// Appends a CSV cell to `out`, quoted if any CSV reader could otherwise misread it.

@@ -1,14 +1,15 @@
-//! The format of a file: CSV or JSON lines, and its spelling of nulls and timestamps.
+//! The format of a file: CSV or JSON lines, and its spelling of nulls, numbers and timestamps.
 
 use super::dialect::CsvDialect;
+use super::formulas;
 use super::timestamps::TimestampFormat;
 use crate::output::json;
 use bytes::Bytes;
 use dunlin_client::{ColumnType, SharedText};
 use dunlin_cql::Literal;
 use dunlin_cql::syntax::name::Quoted;
-use dunlin_cql::text::cell_text::{CellSpelling, parse_cell, parse_cell_with};
-use dunlin_cql::value::{TypeError, brackets, element_type, elements, separator, value_literal};
+use dunlin_cql::text::cell_text::parse_cell;
+use dunlin_cql::value::{brackets, element_type, elements, separator, value_literal};
 use serde_json::Value;
 use std::path::Path;
 
@@ -23,6 +24,15 @@ pub struct FileFormat {
     pub null: String,
     /// The format of timestamps, if it is not that of CQL.
     pub timestamps: Option<TimestampFormat>,
+    /// Whether every number in a timestamp counts milliseconds, even if it looks like seconds or days.
+    pub counts_milliseconds: bool,
+    /// The decimal separator of numbers, if it is given. They may then have separators of thousands.
+    pub decimal_separator: Option<char>,
+    /// Whether the file is for or from a spreadsheet: an apostrophe keeps a text from being a formula, and a number in a
+    /// date counts days.
+    pub is_spreadsheet: bool,
+    /// Whether columns and members that the table lacks are left out.
+    pub skips_unknown: bool,
 }
 
 impl FileFormat {
@@ -31,22 +41,6 @@ impl FileFormat {
         let name = if is_gzip(path) { path.with_extension("") } else { path.to_owned() };
         let is_json = ["json", "jsonl", "ndjson"].iter().any(|extension| has_extension(&name, extension));
         FileFormat { is_json, ..FileFormat::default() }
-    }
-
-    /// Parses the text of a cell that is not null. A timestamp in another format is read as in CQL.
-    ///
-    /// # Errors
-    ///
-    /// Fails if it is no value of the type.
-    pub fn parse(&self, ty: &ColumnType, text: &str) -> Result<Bytes, TypeError> {
-        let scalar = |ty: &ColumnType, text: &str| {
-            let format = self.timestamps.as_ref().filter(|_| *ty == ColumnType::Timestamp);
-            match format.and_then(|format| format.parse(text)) {
-                Some(millis) => Ok(Bytes::copy_from_slice(&millis.to_be_bytes())),
-                None => parse_cell(ty, text),
-            }
-        };
-        parse_cell_with(ty, text, CellSpelling { null: &self.null, scalar: &scalar })
     }
 
     /// Appends a row of a reply to `out`, including the line terminator. `columns` has a name and type for each cell.
@@ -72,6 +66,7 @@ impl FileFormat {
         let value = || parse_cell(ty, cell).ok();
         let rewritten = match ty {
             ColumnType::Timestamp => value().and_then(|value| self.timestamp(cell, &value)),
+            ColumnType::Text | ColumnType::Ascii if self.is_spreadsheet => formulas::guarded(cell),
             _ if brackets(ty).is_some() => value().and_then(|value| self.element_text(ty, &value)),
             _ => None,
         };
@@ -137,7 +132,8 @@ mod tests {
             (&custom, "0x", "0x"),
         ] {
             assert_eq!(&*format.csv_cell(&ColumnType::Timestamp, &cell.into()), text);
-            assert_eq!(format.parse(&ColumnType::Timestamp, text), parse_cell(&ColumnType::Timestamp, cell));
+            let read = crate::copy::spelling::text_value(format, &ColumnType::Timestamp, text);
+            assert_eq!(read.ok(), parse_cell(&ColumnType::Timestamp, cell).ok());
         }
     }
 

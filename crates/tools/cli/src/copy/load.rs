@@ -1,16 +1,18 @@
 //! COPY FROM: one file reader feeding several senders. All rows of a key go to the same sender, so that a
 //! repeated key is written in file order rather than as concurrent values.
 
+use super::layout::{FileLayout, read_layout};
 use super::mapping::Mapping;
 use super::progress::CopyProgress;
 use super::records::{FileRecord, RecordReader};
-use super::rows::{PendingRow, RowBuilder};
+use super::rows::{AcceptedRecord, PendingRow, RowBuilder};
 use super::sender::RowSender;
-use super::statement::{CopyColumn, CopyStatement};
+use super::statement::CopyStatement;
 use crate::progress::with_progress;
-use anyhow::{Context, bail};
+use anyhow::Context;
 use dunlin_client::{FailoverConnection, TableSchema};
-use dunlin_terminal::ProgressReporter;
+use dunlin_terminal::{ProgressReporter, errln, printable};
+use dunlin_types::display::listed;
 use futures::future::try_join_all;
 use std::cell::Cell;
 use std::io::IsTerminal as _;
@@ -70,30 +72,27 @@ pub async fn load<R: AsyncRead + Unpin>(
         .await
 }
 
-/// Determines the file's column mapping from its header row or from the COPY statement.
+/// Determines the file's layout, tells the user what was assumed, and returns its columns.
 ///
 /// # Errors
 ///
-/// Fails if the header cannot be read, or the columns do not match the table.
+/// Fails if the file cannot be read, or does not fit the table.
 pub async fn read_mapping<R: AsyncRead + Unpin>(
     copy: &CopyStatement,
     schema: &TableSchema,
     records: &mut RecordReader<R>,
     copy_progress: &CopyProgress,
 ) -> anyhow::Result<Mapping> {
-    if !copy.header {
-        let mapping = Mapping::new(schema, &copy.columns)?;
-        records.set_names(mapping.fields.iter().map(CopyColumn::heading).collect());
-        return Ok(mapping);
+    let FileLayout { mapping, last_skipped, note } = read_layout(copy, schema, records).await?;
+    if let Some(note) = note {
+        errln!("note: {}", printable(&note));
     }
-    let Some(header) = records.next().await? else {
-        bail!("the file is empty, but a header row was expected")
-    };
-    let found = header.cells.and_then(|cells| Mapping::from_header(schema, &cells, &copy.columns));
-    // Count the header line as done, so that the line number reported for resuming is correct.
-    copy_progress.begin(header.line);
-    copy_progress.done(header.line, 0);
-    found.context("header")
+    let lacking = listed(mapping.columns_lacking_ttl());
+    if !lacking.is_empty() {
+        errln!("note: a TTL applies only to its own column, so the table's default applies to {lacking}");
+    }
+    copy_progress.skip_to(records.unit(), last_skipped);
+    Ok(mapping)
 }
 
 async fn read<R: AsyncRead + Unpin>(
@@ -115,11 +114,13 @@ async fn read<R: AsyncRead + Unpin>(
     while let Some(FileRecord { line, raw, cells }) = records.next().await? {
         position.set(records.file_position());
         match cells.and_then(|cells| rows.push(line, &raw, &cells)) {
-            Ok(ready) => {
-                copy_progress.begin(line);
+            Ok(AcceptedRecord { writes, ready }) => {
                 // A line that is written by two statements is done only when both are.
-                if ready.iter().flatten().any(|row| row.records == 0) {
+                for _ in 0..writes.max(1) {
                     copy_progress.begin(line);
+                }
+                if writes == 0 {
+                    copy_progress.done(line, 1);
                 }
                 drop(raw);
                 for row in ready.into_iter().flatten() {
@@ -130,7 +131,7 @@ async fn read<R: AsyncRead + Unpin>(
         }
     }
 
-    if let Some(row) = rows.finish() {
+    for row in rows.finish().into_iter().flatten() {
         dispatch(row).await;
     }
     Ok(())

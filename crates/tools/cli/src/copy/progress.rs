@@ -27,6 +27,8 @@ pub struct CopyProgress {
     pending: RefCell<BTreeMap<u64, u8>>,
     /// Highest starting line number of any row read so far.
     lines: Cell<u64>,
+    /// What those numbers count: lines, or the objects of a JSON array.
+    pub unit: Cell<&'static str>,
     /// Start time and reason of the current stall of each connection.
     waits: RefCell<BTreeMap<usize, (Instant, String)>>,
     rejects: RefCell<Rejects>,
@@ -67,6 +69,12 @@ impl CopyProgress {
         self.rejects.borrow().file.is_some()
     }
 
+    /// Records what the numbers of rows count, and that no row comes up to `line`.
+    pub fn skip_to(&self, unit: &'static str, line: u64) {
+        self.unit.set(unit);
+        self.lines.set(line);
+    }
+
     /// Records that the row starting at `line` was read and is pending.
     pub fn begin(&self, line: u64) {
         *self.pending.borrow_mut().entry(line).or_default() += 1;
@@ -96,7 +104,7 @@ impl CopyProgress {
         let mut rejects = self.rejects.borrow_mut();
         rejects.count += 1;
         if rejects.shown.len() < SHOWN_MAX {
-            rejects.shown.push(format!("line {line}: {reason}"));
+            rejects.shown.push(format!("{} {line}: {reason}", self.unit.get()));
         }
         let Some((path, file)) = &mut rejects.file else { return Ok(()) };
         let mut row = format!("{line},").into_bytes();

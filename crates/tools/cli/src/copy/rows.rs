@@ -1,22 +1,18 @@
-//! Builds the statements that write records.
+//! Turns records into the writes of a COPY FROM, and groups those of siblings.
 
 use super::cells::RecordCells;
 use super::mapping::Mapping;
 use super::values::{CellLiteral, ParsedRecord, RecordValues};
-use anyhow::bail;
+use super::writes::{RecordStatement, StatementWriter};
+use anyhow::{bail, ensure};
 use bytes::Bytes;
 use dunlin_client::ColumnType;
 use dunlin_cql::value::ordered::encode_ordered;
 use dunlin_types::ConflictMode;
 use dunlin_types::display::listed;
 use dunlin_types::limits::{self, SIBLINGS_MAX};
-use std::fmt::Write as _;
 use std::hash::{BuildHasher, RandomState};
 use tokio::sync::OwnedSemaphorePermit;
-use uuid::Uuid;
-
-/// Bytes of the statement size limit that are reserved for a causal context.
-const CONTEXT_BYTES_MAX: usize = 64 << 10;
 
 /// A row of a COPY FROM that is waiting to be written to the table.
 pub struct PendingRow {
@@ -66,8 +62,10 @@ pub struct SiblingWrites {
 pub struct ImportedSibling {
     /// Line number on which the sibling's record starts in the file.
     pub line: u64,
-    /// The INSERT statement without the causal context literal, which is appended once it is known.
-    pub statement: String,
+    /// See [`PendingRow::records`].
+    pub records: u64,
+    /// The statement, to which the causal context is added once it is known.
+    pub statement: RecordStatement,
     /// The record's bytes from the file; see [`PendingRow::raw`].
     pub raw: Bytes,
 }
@@ -92,7 +90,7 @@ impl PendingRow {
         match &self.write {
             ImportedRow::Single(statement) => self.raw.len() + statement.len(),
             ImportedRow::Siblings(siblings) => {
-                siblings.writes.iter().map(|sibling| sibling.statement.len() + sibling.raw.len()).sum()
+                siblings.writes.iter().map(|sibling| sibling.statement.bytes() + sibling.raw.len()).sum()
             }
         }
     }
@@ -104,102 +102,149 @@ impl PendingRow {
 /// from those of the previous record. The rows of a wide partition can therefore be written concurrently.
 pub struct RowBuilder {
     mapping: Mapping,
-    /// Start of the INSERT statement of a row, up to its values, by the length of its key.
-    row_inserts: Vec<String>,
-    /// Start of the INSERT statement of static values.
-    static_insert: String,
+    writer: StatementWriter,
     keeps_raw: bool,
     hasher: RandomState,
-    /// The last id by which nodes deduplicate retried writes. It starts at a random number.
-    request_id: u128,
-    last_statics: Option<RecordValues>,
-    /// The most recent row, held back because more of its siblings may follow.
-    open: Option<SiblingGroup>,
+    /// The most recent row, and the most recent static values.
+    open: [SiblingGroup; 2],
 }
 
+/// The distinct values that consecutive records give to one key, with one context.
+#[derive(Default)]
 struct SiblingGroup {
-    first: RecordValues,
+    values: Vec<RecordValues>,
+    /// Their writes, which are held back while more siblings may follow.
     writes: Vec<ImportedSibling>,
-    bytes: usize,
+}
+
+/// How the values of a record relate to a [`SiblingGroup`].
+#[derive(Clone, Copy, PartialEq)]
+enum GroupFit {
+    /// The group has them. With siblings of both a row and static values, a file has every pair of them.
+    Repeated,
+    Sibling,
+    Other,
+}
+
+impl SiblingGroup {
+    /// Fails if the values are one sibling too many.
+    fn fit(&self, record: &RecordValues) -> anyhow::Result<GroupFit> {
+        let is_same = |first: &RecordValues| (&first.context, &first.key) == (&record.context, &record.key);
+        if record.context.is_empty() || !self.values.first().is_some_and(is_same) {
+            return Ok(GroupFit::Other);
+        }
+        if self.values.iter().any(|other| other.values == record.values) {
+            return Ok(GroupFit::Repeated);
+        }
+        let bytes: usize = self.values.iter().chain([record]).map(RecordValues::bytes).sum();
+        ensure!(
+            self.values.len() < SIBLINGS_MAX && bytes <= limits::VALUE_BYTES_MAX,
+            "too many siblings: COPY allows at most {SIBLINGS_MAX} per key, totalling at most {} MiB",
+            limits::VALUE_BYTES_MAX >> 20
+        );
+        Ok(GroupFit::Sibling)
+    }
+}
+
+/// The effect of a valid record.
+pub struct AcceptedRecord {
+    /// The number of writes that it has added; 0 if it only repeats values.
+    pub writes: usize,
+    /// The writes that are ready, of a row and of static values. Those with a context belong to earlier records,
+    /// because siblings of this one may follow.
+    pub ready: [Option<PendingRow>; 2],
 }
 
 impl RowBuilder {
     /// Creates a row builder; `keeps_raw` retains each record's bytes for the rejects file.
     pub fn new(mapping: Mapping, keeps_raw: bool) -> RowBuilder {
-        let key = mapping.schema.primary_key();
-        RowBuilder {
-            row_inserts: (0..=key.len())
-                .map(|length| mapping.insert_start(&key[..length], &mapping.regulars))
-                .collect(),
-            static_insert: mapping.insert_start(mapping.schema.partition_key(), &mapping.statics),
-            mapping,
-            keeps_raw,
-            hasher: RandomState::new(),
-            request_id: Uuid::new_v4().as_u128(),
-            last_statics: None,
-            open: None,
-        }
+        let writer = StatementWriter::new(&mapping);
+        RowBuilder { mapping, writer, keeps_raw, hasher: RandomState::new(), open: Default::default() }
     }
 
-    /// Validates a record and returns the writes that are ready: a row, and static values. If the file has a
-    /// causal context column, the row is the previous one, because siblings of the current one may follow.
+    /// Validates a record and adds its writes.
     ///
     /// # Errors
     ///
     /// Fails with the reason if the record has the wrong number of columns, an invalid cell, or exceeds a
     /// size or sibling limit.
-    pub fn push(
-        &mut self,
-        line: u64,
-        raw: &Bytes,
-        cells: &RecordCells,
-    ) -> anyhow::Result<[Option<PendingRow>; 2]> {
+    pub fn push(&mut self, line: u64, raw: &Bytes, cells: &RecordCells) -> anyhow::Result<AcceptedRecord> {
         let ParsedRecord { statics, row } = ParsedRecord::new(&self.mapping, cells)?;
         let raw = if self.keeps_raw { raw.clone() } else { Bytes::new() };
+        let statics = statics.filter(|statics| row.is_none() || self.open[1].values.last() != Some(statics));
 
         if self.mapping.schema.columns.last().is_some_and(|column| column.ty == ColumnType::Counter) {
             let (statement, hash) = self.increments(statics, row.as_ref())?;
             let row = PendingRow::new(line, hash, ImportedRow::Single(statement), raw);
             // In a batch, a retry could have another request id.
-            return Ok([Some(PendingRow { skip_batching: true, ..row }), None]);
+            return Ok(AcceptedRecord {
+                writes: 1,
+                ready: [Some(PendingRow { skip_batching: true, ..row }), None],
+            });
         }
 
-        let mut ready = [None, None];
-        if let Some(values) = statics.as_ref().filter(|_| row.is_none() || statics != self.last_statics) {
-            let statement = self.statement(self.static_insert.clone(), values)?;
-            let pending = self.single(line, &values.key, statement, raw.clone());
-            ready[1] = Some(PendingRow { records: row.is_none().into(), ..pending });
+        // Both parts are checked before either is added.
+        let parts = [self.prepare(0, row)?, self.prepare(1, statics)?];
+        let mut accepted = AcceptedRecord { writes: 0, ready: [None, None] };
+        for (at, part) in parts.into_iter().enumerate() {
+            let Some((values, fit, statement)) = part else { continue };
+            let is_held = self.mapping.group_of(values.key.len()).context.is_some();
+            if fit == GroupFit::Other {
+                accepted.ready[at] = self.close(at);
+                self.open[at].values.clear();
+            }
+            let records = u64::from(accepted.writes == 0);
+            self.open[at].writes.push(ImportedSibling { line, records, statement, raw: raw.clone() });
+            self.open[at].values.push(values);
+            accepted.writes += 1;
+            if !is_held {
+                accepted.ready[at] = self.close(at);
+            }
         }
-        if let Some(values) = row {
-            let statement = self.statement(self.row_inserts[values.key.len()].clone(), &values)?;
-            ready[0] = self.push_row(values, ImportedSibling { line, statement, raw })?;
-        }
-
-        self.last_statics = statics;
-        Ok(ready)
+        Ok(accepted)
     }
 
-    /// Returns the row that is still held back at the end of the input, if any.
-    pub fn finish(&mut self) -> Option<PendingRow> {
-        let SiblingGroup { first, mut writes, .. } = self.open.take()?;
-        let line = writes.first()?.line;
-        let Some(context) = self.mapping.context.filter(|_| writes.len() > 1) else {
-            let ImportedSibling { statement, raw, .. } = writes.pop()?;
-            return Some(self.single(line, &first.key, statement, raw));
-        };
-        // Every write to a siblings table already has a USING clause.
-        for write in &mut writes {
-            write.statement.push_str(" AND CONTEXT ");
+    /// Returns the writes that are still held back at the end of the input.
+    pub fn finish(&mut self) -> [Option<PendingRow>; 2] {
+        [self.close(0), self.close(1)]
+    }
+
+    /// Returns the statement of values for an open group, unless that has them already.
+    fn prepare(
+        &mut self,
+        at: usize,
+        values: Option<RecordValues>,
+    ) -> anyhow::Result<Option<(RecordValues, GroupFit, RecordStatement)>> {
+        let Some(values) = values else { return Ok(None) };
+        let fit = self.open[at].fit(&values)?;
+        if fit == GroupFit::Repeated {
+            return Ok(None);
         }
-        let Mapping { fields, schema, .. } = &self.mapping;
-        let read = format!(
-            "SELECT {} FROM {} WHERE {}",
-            fields[context],
-            schema.name,
-            first.condition(&self.mapping)
-        );
-        let write = ImportedRow::Siblings(SiblingWrites { read, context: None, writes, done: 0 });
-        Some(PendingRow::new(line, self.hash(&first.key), write, Bytes::new()))
+        let statement = self.writer.statement(&self.mapping, &values)?;
+        Ok(Some((values, fit, statement)))
+    }
+
+    /// Takes the writes of an open group.
+    fn close(&mut self, at: usize) -> Option<PendingRow> {
+        let line = self.open[at].writes.first()?.line;
+        let first = self.open[at].values.first()?;
+        let (key_hash, schema) = (self.hash(&first.key), &self.mapping.schema);
+        let context = self.mapping.group_of(first.key.len()).context.as_ref();
+        if let Some((_, column)) = context.filter(|_| self.open[at].writes.len() > 1) {
+            let condition = first.condition(&self.mapping);
+            let read = format!("SELECT CONTEXT({column}) FROM {} WHERE {condition} LIMIT 1", schema.name);
+            let writes = std::mem::take(&mut self.open[at].writes);
+            let write = ImportedRow::Siblings(SiblingWrites { read, context: None, writes, done: 0 });
+            return Some(PendingRow::new(line, key_hash, write, Bytes::new()));
+        }
+
+        let ImportedSibling { records, statement, raw, .. } = self.open[at].writes.pop()?;
+        // A batch combines the request ids of a partition's rows, so a row that is retried in another batch
+        // would not be deduplicated.
+        let has_rows = schema.primary_key().len() > schema.partition_key().len();
+        let skip_batching = statement.is_batch() || (schema.conflicts == ConflictMode::Siblings && has_rows);
+        let row = PendingRow::new(line, key_hash, ImportedRow::Single(statement.into_text()), raw);
+        Some(PendingRow { records, skip_batching, ..row })
     }
 
     /// Returns the UPDATE that adds a record's values to counters, and a key hash. The hash differs for each record,
@@ -210,11 +255,9 @@ impl RowBuilder {
         row: Option<&RecordValues>,
     ) -> anyhow::Result<(String, u64)> {
         let mapping = &self.mapping;
-        let new_statics = statics.as_ref().filter(|_| row.is_none() || statics != self.last_statics);
-
         let mut assignments = Vec::new();
         let mut condition = String::new();
-        for (values, group) in [(new_statics, &mapping.statics), (row, &mapping.regulars)] {
+        for (values, group) in [(statics.as_ref(), &mapping.statics), (row, &mapping.regulars)] {
             let Some(values) = values else { continue };
             let before = assignments.len();
             let given = group.columns.iter().zip(&values.values).filter(|(_, cell)| cell.value.is_some());
@@ -227,52 +270,16 @@ impl RowBuilder {
             bail!("the row has no value to add to a counter");
         }
 
-        self.last_statics = statics;
-        self.request_id = self.request_id.wrapping_add(1);
+        if let Some(statics) = statics {
+            self.open[1].values = vec![statics];
+        }
         let table = &mapping.schema.name;
-        let id = Uuid::from_u128(self.request_id);
+        let id = self.writer.next_request();
         let assignments = listed(assignments);
         Ok((
             format!("UPDATE {table} USING REQUEST '{id}' SET {assignments} WHERE {condition}"),
             id.as_u64_pair().1,
         ))
-    }
-
-    fn push_row(
-        &mut self,
-        values: RecordValues,
-        write: ImportedSibling,
-    ) -> anyhow::Result<Option<PendingRow>> {
-        let bytes = values.bytes();
-        if let Some(open) = &mut self.open
-            && !values.context.is_empty()
-            && (&open.first.key, &open.first.context) == (&values.key, &values.context)
-        {
-            if open.writes.len() == SIBLINGS_MAX || open.bytes + bytes > limits::VALUE_BYTES_MAX {
-                bail!(
-                    "too many siblings: COPY allows at most {SIBLINGS_MAX} per key, totalling at most {} MiB",
-                    limits::VALUE_BYTES_MAX >> 20
-                );
-            }
-            open.writes.push(write);
-            open.bytes += bytes;
-            return Ok(None);
-        }
-        let previous = self.finish();
-        self.open = Some(SiblingGroup { first: values, writes: vec![write], bytes });
-        Ok(if self.mapping.context.is_some() { previous } else { self.finish() })
-    }
-
-    fn single(&self, line: u64, key: &[CellLiteral], statement: String, raw: Bytes) -> PendingRow {
-        // A batch combines the request ids of a partition's rows, so a row that is retried in another batch
-        // would not be deduplicated.
-        let schema = &self.mapping.schema;
-        let skip_batching = schema.conflicts == ConflictMode::Siblings
-            && schema.primary_key().len() > schema.partition_key().len();
-        PendingRow {
-            skip_batching,
-            ..PendingRow::new(line, self.hash(key), ImportedRow::Single(statement), raw)
-        }
     }
 
     /// Hashes a key. Clustering values that name the same row, such as 1.5 and 1.50, have the same hash.
@@ -286,29 +293,6 @@ impl RowBuilder {
             }
         }
         self.hasher.hash_one((Vec::from_iter(partition.iter().map(|cell| &cell.value)), row))
-    }
-
-    /// Completes the start of an INSERT statement with the values and options.
-    fn statement(&mut self, mut statement: String, values: &RecordValues) -> anyhow::Result<String> {
-        for (index, value) in values.key.iter().chain(&values.values).enumerate() {
-            let _ = write!(statement, "{}{value}", if index == 0 { "(" } else { ", " });
-        }
-        statement.push(')');
-        let mut keyword = "USING";
-        // Without a request id, a retried write could become a sibling of a value that has replaced it since.
-        if self.mapping.schema.conflicts == ConflictMode::Siblings {
-            self.request_id = self.request_id.wrapping_add(1);
-            let _ = write!(statement, " USING REQUEST '{}'", Uuid::from_u128(self.request_id));
-            keyword = "AND";
-        }
-        if let Some(seconds) = values.ttl {
-            let _ = write!(statement, " {keyword} TTL {seconds}");
-        }
-        if statement.len() + CONTEXT_BYTES_MAX > limits::STATEMENT_BYTES_MAX {
-            let bytes = statement.len();
-            bail!("the statement would have {bytes} bytes, which exceeds the statement size limit");
-        }
-        Ok(statement)
     }
 }
 
@@ -334,7 +318,7 @@ mod tests {
         let mut reader = RecordReader::new(line.as_bytes(), &FileFormat::default());
         let record = reader.next().now_or_never().unwrap().unwrap().unwrap();
         let ready = rows.push(record.line, &record.raw, record.cells.as_ref().unwrap()).unwrap();
-        let [Some(row), None] = ready else { panic!("{line}") };
+        let [Some(row), None] = ready.ready else { panic!("{line}") };
         row
     }
 

@@ -303,7 +303,7 @@ impl<'t> RowSender<'t> {
                 Some(reason) if i >= siblings.done => {
                     self.copy_progress.reject(sibling.line, reason, &sibling.raw)?
                 }
-                _ => self.copy_progress.done(sibling.line, 1),
+                _ => self.copy_progress.done(sibling.line, sibling.records),
             }
         }
         self.reset_backoff();
@@ -319,7 +319,7 @@ impl<'t> RowSender<'t> {
         }
         let context = siblings.context.as_deref().unwrap_or_default();
         for sibling in &siblings.writes[siblings.done..] {
-            self.execute(&format!("{}'{context}'", sibling.statement)).await?;
+            self.execute(&sibling.statement.with_context(context)).await?;
             siblings.done += 1;
         }
         Ok(())

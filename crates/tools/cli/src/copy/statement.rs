@@ -4,6 +4,7 @@ use super::dialect::CsvDialect;
 use super::format::FileFormat;
 use super::timestamps::TimestampFormat;
 use anyhow::anyhow;
+use dunlin_client::TableSchema;
 use dunlin_cql::syntax::lexer::{LexToken, Lexer, TokenKind, shorten};
 use dunlin_cql::syntax::name::{Quoted, TableName};
 use dunlin_cql::{Literal, SyntaxError};
@@ -31,6 +32,14 @@ pub enum CopyColumn {
 }
 
 impl CopyColumn {
+    /// Returns every entry that could refer to a column of the table, starting with the columns themselves.
+    pub fn all_of(schema: &TableSchema) -> Vec<CopyColumn> {
+        [CopyColumn::Column, CopyColumn::Context, CopyColumn::Ttl]
+            .into_iter()
+            .flat_map(|field| schema.columns.iter().map(move |column| field(column.name.to_string())))
+            .collect()
+    }
+
     /// Returns the name of the table column that the entry refers to.
     pub fn column(&self) -> &str {
         let (CopyColumn::Column(name) | CopyColumn::Context(name) | CopyColumn::Ttl(name)) = self;
@@ -69,8 +78,10 @@ pub struct CopyStatement {
     pub direction: CopyDirection,
     /// The file to read or write; `None` for standard input or output.
     pub file: Option<PathBuf>,
-    /// Whether the file's first row names the columns.
-    pub header: bool,
+    /// Whether a row of the file names the columns, if the statement says so.
+    pub header: Option<bool>,
+    /// Whether the statement gives the delimiter.
+    pub has_delimiter: bool,
     /// The file's format.
     pub format: FileFormat,
     /// File that receives the rows that cannot be loaded.
@@ -95,7 +106,11 @@ impl CopyStatement {
         let parsed =
             parsed.map_err(|error| anyhow!("invalid --table, --columns or --with: {}", error.message))?;
         anyhow::ensure!(!(header && parsed.format.is_json), "JSON lines have no header: omit --header");
-        Ok(CopyStatement { file: Some(file.to_owned()), header: parsed.header || header, ..parsed })
+        Ok(CopyStatement {
+            file: Some(file.to_owned()),
+            header: header.then_some(true).or(parsed.header),
+            ..parsed
+        })
     }
 }
 
@@ -112,8 +127,8 @@ const UNSUPPORTED_OPTIONS: [(&str, &str); 6] = [
     ("ttl", "add a column TTL(column) to the file, or set the table's default_time_to_live"),
 ];
 
-const OPTIONS: &str =
-    "header, delimiter, quote, escape, null, datetimeformat, format, encoding, source and rejects";
+const OPTIONS: &str = "header, delimiter, quote, escape, null, datetimeformat, decimalsep, skipunknown, spreadsheet, \
+    format, encoding, source and rejects";
 /// The options that do not apply to JSON lines.
 const CSV_OPTIONS: [&str; 6] = ["header", "delimiter", "quote", "escape", "null", "source"];
 
@@ -159,8 +174,16 @@ impl CopyParser<'_> {
         self.advance()?;
 
         let format = file.as_deref().map(FileFormat::of).unwrap_or_default();
-        let mut copy =
-            CopyStatement { table, columns, direction, file, header: false, format, rejects: None };
+        let mut copy = CopyStatement {
+            table,
+            columns,
+            direction,
+            file,
+            header: None,
+            has_delimiter: false,
+            format,
+            rejects: None,
+        };
         self.options(&mut copy)?;
         Ok(copy)
     }
@@ -209,6 +232,12 @@ impl CopyParser<'_> {
             Some(option) if copy.format.is_json => {
                 format!("{option} does not apply to JSON lines: omit it, or add format = 'csv'")
             }
+            _ if copy.direction == CopyDirection::To && copy.format.is_json && copy.format.is_spreadsheet => {
+                "a spreadsheet needs CSV: omit spreadsheet, or add format = 'csv'".to_owned()
+            }
+            _ if copy.direction == CopyDirection::To && copy.format.counts_milliseconds => {
+                "datetimeformat = 'milliseconds' is an option of COPY FROM".to_owned()
+            }
             _ if delimiter == quote || delimiter == escape => {
                 "the delimiter must differ from the quote and escape characters".to_owned()
             }
@@ -223,12 +252,11 @@ impl CopyParser<'_> {
     /// Applies an option whose name is at the offset `start`, and whose value is the current token.
     fn option(&self, copy: &mut CopyStatement, keyword: &str, start: usize) -> Result<(), SyntaxError> {
         match keyword {
-            "header" => {
-                let text = if let TokenKind::Text(text) = &self.token.kind { &**text } else { self.found() };
-                let header = text.to_ascii_lowercase().parse::<bool>();
-                copy.header = header.map_err(|_| self.expected("header = true or header = false"))?;
+            "header" => copy.header = Some(self.boolean(keyword)?),
+            "spreadsheet" => copy.format.is_spreadsheet = self.boolean(keyword)?,
+            "delimiter" => {
+                (copy.format.dialect.delimiter, copy.has_delimiter) = (self.single_char(keyword)?, true)
             }
-            "delimiter" => copy.format.dialect.delimiter = self.single_char(keyword)?,
             "quote" => {
                 let character = self.single_char(keyword)?;
                 if copy.format.dialect.escape == copy.format.dialect.quote {
@@ -241,6 +269,9 @@ impl CopyParser<'_> {
                 TokenKind::Text(text) => copy.format.null = text.to_string(),
                 _ => return Err(self.expected("null = '...' in single quotes")),
             },
+            "datetimeformat" if self.text_of(keyword)? == "milliseconds" => {
+                copy.format.counts_milliseconds = true;
+            }
             "datetimeformat" => {
                 let format = TimestampFormat::new(&self.text_of(keyword)?);
                 let expected = || self.expected("a format of strftime, such as '%d/%m/%Y %H:%M:%S%z'");
@@ -260,13 +291,18 @@ impl CopyParser<'_> {
                     return Err(SyntaxError::at(self.text, self.token.start, message));
                 }
             }
-            "rejects" | "source" if copy.direction == CopyDirection::To => {
+            "rejects" | "source" | "decimalsep" | "skipunknown" if copy.direction == CopyDirection::To => {
                 return Err(SyntaxError::at(
                     self.text,
                     start,
                     format!("{keyword} is an option of COPY FROM"),
                 ));
             }
+            "skipunknown" => copy.format.skips_unknown = self.boolean(keyword)?,
+            "decimalsep" => match self.single_char(keyword)? {
+                separator @ (b'.' | b',') => copy.format.decimal_separator = Some(separator.into()),
+                _ => return Err(self.expected("decimalsep = '.' or decimalsep = ','")),
+            },
             "rejects" => copy.rejects = Some(PathBuf::from(self.text_of(keyword)?)),
             "source" if self.text_of(keyword)? == "cqlsh" => copy.format.dialect.is_from_cqlsh = true,
             "source" => return Err(self.expected("source = 'cqlsh'")),
@@ -279,6 +315,13 @@ impl CopyParser<'_> {
             }
         }
         Ok(())
+    }
+
+    fn boolean(&self, option: &str) -> Result<bool, SyntaxError> {
+        let text = if let TokenKind::Text(text) = &self.token.kind { &**text } else { self.found() };
+        text.to_ascii_lowercase()
+            .parse()
+            .map_err(|_| self.expected(&format!("{option} = true or {option} = false")))
     }
 
     fn text_of(&self, option: &str) -> Result<String, SyntaxError> {
@@ -356,18 +399,18 @@ mod tests {
             CopyColumn::Column("ttl".into()),
         ];
         assert_eq!(copy.columns, columns);
-        assert_eq!((copy.direction, copy.header), (CopyDirection::From, true));
+        assert_eq!((copy.direction, copy.header), (CopyDirection::From, Some(true)));
         assert_eq!(copy.file, Some("/tmp/it's.csv".into()));
         assert_eq!(
             copy.format.dialect,
-            CsvDialect { delimiter: b'\t', quote: b'"', escape: b'\\', is_from_cqlsh: false }
+            CsvDialect { delimiter: b'\t', quote: b'"', escape: b'\\', ..CsvDialect::RFC_4180 }
         );
         assert_eq!(copy.rejects, Some("bad.csv".into()));
         let copy = parse("copy kv to stdout with quote = ''''").unwrap();
         assert_eq!((copy.direction, copy.file), (CopyDirection::To, None));
         assert_eq!(
             copy.format.dialect,
-            CsvDialect { delimiter: b',', quote: b'\'', escape: b'\'', is_from_cqlsh: false }
+            CsvDialect { delimiter: b',', quote: b'\'', escape: b'\'', ..CsvDialect::RFC_4180 }
         );
     }
 

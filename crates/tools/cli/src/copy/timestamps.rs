@@ -14,8 +14,8 @@ const EXPANSIONS: [(&str, &str); 4] =
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TimestampFormat {
     written: String,
-    /// One format for each spelling of an offset: `+0100`, `+01:00` and `Z`.
-    accepted: [String; 3],
+    /// One format for each spelling of an offset: `+0100`, `+01:00` and `Z`. The last is the date without the time.
+    accepted: Vec<String>,
 }
 
 impl TimestampFormat {
@@ -29,8 +29,11 @@ impl TimestampFormat {
         };
         // cqlsh shortens microseconds to milliseconds only after a point.
         let written = translate(&[(".%f", ".%3f"), ("%f", "%6f")]);
-        let format =
-            TimestampFormat { written, accepted: ["%z", "%:z", "Z"].map(|to| translate(&[("%z", to)])) };
+        let mut accepted = Vec::from(["%z", "%:z", "Z"].map(|to| translate(&[("%z", to)])));
+        let time = ["%H", "%I", "%R", "%T"].iter().filter_map(|time| accepted[0].find(time)).min();
+        let date = time.map(|at| accepted[0][..at].trim_end_matches([' ', ',', 'T']).to_owned());
+        accepted.extend(date.filter(|date| !date.is_empty()));
+        let format = TimestampFormat { written, accepted };
         format.format(0).map(|_| format)
     }
 
@@ -39,6 +42,11 @@ impl TimestampFormat {
         let mut time = self.accepted.iter().find_map(|format| BrokenDownTime::parse(format, text).ok())?;
         if let Some(timestamp) = time.timestamp() {
             return Some(timestamp.as_millisecond());
+        }
+        // `%Y` would take `24` for a year of the first century.
+        if time.year().is_some_and(|year| (0..1000).contains(&year) && !text.contains(&format!("{year:04}")))
+        {
+            return None;
         }
         if time.day_of_year().is_none() && time.to_date().is_err() {
             time.set_month(time.month().or(Some(1))).ok()?;

@@ -1,20 +1,17 @@
-//! COPY TO: exports a table page by page into a file that appears only once it is complete.
+//! COPY TO: exports a table page by page into a file that COPY FROM reads back as it was.
 
-use super::format::is_gzip;
+use super::layout::read_layout;
+use super::losses::{ExportLosses, ExportedRow};
 use super::mapping::Mapping;
+use super::output::CopyOutput;
 use super::progress::{CopyProgress, STALL_TIMEOUT};
+use super::records::{HEAD_BYTES, HEAD_RECORDS, RecordReader};
 use super::statement::{CopyColumn, CopyStatement};
-use anyhow::{Context, bail};
-use dunlin_client::{
-    ClientError, ColumnSchema, ColumnType, FailoverConnection, SharedText, StatementReply, TableSchema,
-};
-use dunlin_terminal::{AtomicFile, ProgressReporter, write_or_stop};
+use anyhow::{anyhow, bail};
+use dunlin_client::{ClientError, ColumnType, FailoverConnection, StatementReply, TableSchema};
+use dunlin_terminal::{ProgressReporter, errln};
 use dunlin_types::Backoff;
 use dunlin_types::display::listed;
-use flate2::write::GzEncoder;
-use std::fs::{File, OpenOptions};
-use std::io::Write as _;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(50), max: Duration::from_secs(1) };
@@ -32,20 +29,12 @@ pub async fn unload(
     copy_progress: &CopyProgress,
 ) -> anyhow::Result<()> {
     let mapping = Mapping::new(&schema, &copy.columns)?;
-    let mut out = CopyOutput::open(copy.file.as_deref())?;
-    let mut bytes = Vec::new();
+    let mut out = ExportWriter::open(copy, &mapping)?;
+    let mut losses = ExportLosses::new(&mapping, copy);
+    let select =
+        format!("SELECT {} FROM {}", listed(mapping.fields.iter().chain(&losses.probes)), schema.name);
 
-    let columns = exported_columns(&mapping);
-    if copy.header {
-        copy.format.dialect.write_row(&mut bytes, columns.iter().map(|(name, _)| Some(name.as_str())), "");
-    }
-
-    let select = format!("SELECT {} FROM {}", listed(&mapping.fields), schema.name);
-    // Siblings that differ in none of the exported columns are harmless duplicates.
-    let context_needed =
-        schema.context_column().filter(|_| mapping.context.is_none() && !mapping.regulars.columns.is_empty());
-
-    let mut last_key: Vec<SharedText> = Vec::new();
+    let mut previous = ExportedRow::new();
     let mut page: Option<String> = None;
     let started = Instant::now();
     let mut progress = ProgressReporter::start();
@@ -55,28 +44,29 @@ pub async fn unload(
             execute_with_retry(&mut failover, &format!("{select}{using}"), copy_progress, &mut progress)
                 .await?;
 
-        for row in &reply.rows {
-            if let Some(column) = context_needed {
-                let key: Vec<_> =
-                    mapping.key.iter().filter_map(|(index, _)| row.get(*index)?.clone()).collect();
-                if key == last_key {
-                    bail!(siblings_error(&listed(key), &mapping, column, &out.destination));
-                }
-                last_key = key;
+        let next = reply.field("page").map(str::to_owned);
+        for row in reply.rows {
+            let is_new = losses.admit(&row, &previous).map_err(|conflict| {
+                let effect = if out.output.is_atomic() { ": no file was written" } else { "" };
+                let form = losses.form_with_contexts();
+                anyhow!(
+                    "{conflict}{effect}. Use {form} to add the contexts from which COPY FROM restores them, or \
+                     resolve them to one value first"
+                )
+            })?;
+            if is_new {
+                out.push(&row);
+                copy_progress.rows.set(copy_progress.rows.get() + 1);
             }
-            check_ttls(&mapping, row)?;
-            copy.format.write_row(&mut bytes, &columns, row);
-            if bytes.len() >= 1 << 20 {
-                out.write(&bytes)?;
-                bytes.clear();
+            if out.bytes.len() >= HEAD_BYTES {
+                out.flush().await?;
             }
+            previous = row;
+        }
+        if out.has_begun || copy_progress.rows.get() >= HEAD_RECORDS as u64 || next.is_none() {
+            out.flush().await?;
         }
 
-        out.write(&bytes)?;
-        bytes.clear();
-        copy_progress.rows.set(copy_progress.rows.get() + reply.rows.len() as u64);
-
-        let next = reply.field("page").map(str::to_owned);
         if next.is_some() && next == page {
             bail!("paging does not advance: the node returned the same page token again");
         }
@@ -89,7 +79,89 @@ pub async fn unload(
             break;
         }
     }
-    out.finish()
+    drop(progress);
+    out.output.finish()?;
+    for warning in losses.warnings() {
+        errln!("warning: {warning}");
+    }
+    Ok(())
+}
+
+/// Writes the rows of an export, and before them what makes the file readable.
+struct ExportWriter<'c> {
+    copy: &'c CopyStatement,
+    schema: &'c TableSchema,
+    columns: Vec<(String, ColumnType)>,
+    /// The line that names the columns.
+    header: Vec<u8>,
+    output: CopyOutput,
+    /// Rows that are not written yet.
+    bytes: Vec<u8>,
+    has_begun: bool,
+}
+
+impl<'c> ExportWriter<'c> {
+    fn open(copy: &'c CopyStatement, mapping: &'c Mapping) -> anyhow::Result<ExportWriter<'c>> {
+        let columns = exported_columns(mapping);
+        let texts = Vec::from_iter(columns.iter().map(|_| (String::new(), ColumnType::Text)));
+        let names = Vec::from_iter(columns.iter().map(|(name, _)| Some(name.as_str().into())));
+        let mut header = Vec::new();
+        copy.format.write_row(&mut header, &texts, &names);
+        let output = CopyOutput::open(copy.file.as_deref())?;
+        Ok(ExportWriter {
+            copy,
+            schema: &mapping.schema,
+            columns,
+            header,
+            output,
+            bytes: Vec::new(),
+            has_begun: false,
+        })
+    }
+
+    /// Buffers a row. One that equals the header gets quotes, by which COPY FROM tells them apart.
+    fn push(&mut self, row: &ExportedRow) {
+        let (format, start) = (&self.copy.format, self.bytes.len());
+        format.write_row(&mut self.bytes, &self.columns, row);
+        if self.bytes[start..] == self.header && self.copy.header != Some(false) && !format.is_json {
+            format.dialect.quote_first_cell(&mut self.bytes, start);
+        }
+    }
+
+    /// Writes the buffered rows. The first time, they must include all that determine the layout of a file.
+    async fn flush(&mut self) -> anyhow::Result<()> {
+        let format = &self.copy.format;
+        if !std::mem::replace(&mut self.has_begun, true) && !format.is_json {
+            if format.is_spreadsheet {
+                // Without a byte order mark, Excel assumes a code page.
+                self.output.write("\u{feff}".as_bytes())?;
+            }
+            if self.needs_header().await {
+                self.output.write(&self.header)?;
+            }
+        }
+        self.output.write(&self.bytes)?;
+        self.bytes.clear();
+        Ok(())
+    }
+
+    /// Returns whether a header is asked for, or whether COPY FROM would misread the first rows without one, as when one of
+    /// them equals the names of the columns.
+    async fn needs_header(&self) -> bool {
+        if let Some(header) = self.copy.header {
+            return header;
+        }
+        let mut records = RecordReader::new(&self.bytes[..], &self.copy.format);
+        let is_plain = read_layout(self.copy, self.schema, &mut records)
+            .await
+            .is_ok_and(|layout| layout.last_skipped == 0);
+        if !is_plain {
+            errln!(
+                "note: a header is written, because the first rows could be misread without one; header = false omits it"
+            );
+        }
+        !is_plain
+    }
 }
 
 /// Returns the name and the type of each column of the file.
@@ -105,28 +177,6 @@ fn exported_columns(mapping: &Mapping) -> Vec<(String, ColumnType)> {
         CopyColumn::Context(_) => None,
     };
     mapping.fields.iter().map(|field| (field.heading(), type_of(field).unwrap_or(ColumnType::Text))).collect()
-}
-
-/// Fails on a TTL that COPY FROM could not restore.
-fn check_ttls(mapping: &Mapping, row: &[Option<SharedText>]) -> anyhow::Result<()> {
-    let Mapping { statics, regulars, fields, .. } = mapping;
-    for index in statics.ttl.into_iter().chain(regulars.ttl) {
-        if matches!(row.get(index), Some(Some(ttl)) if ttl.starts_with('[')) {
-            bail!("{} has a value for each element: list the TTL of another column", fields[index]);
-        }
-    }
-    Ok(())
-}
-
-fn siblings_error(key: &str, mapping: &Mapping, column: &ColumnSchema, out: &CopyDestination) -> String {
-    let table = &mapping.schema.name;
-    let fields = listed(&mapping.fields);
-    let effect = if matches!(out, CopyDestination::File(_)) { ": no file was written" } else { "" };
-    format!(
-        "key {key:?} has several concurrent values, which these columns cannot represent{effect}. Use \
-         COPY {table} ({fields}, CONTEXT({column})) TO ... to add a column from which COPY FROM restores \
-         them, or resolve them to one value first"
-    )
 }
 
 /// Executes a statement, retrying transient failures and failing over between nodes for up to
@@ -166,73 +216,4 @@ async fn execute_with_retry(
         tokio::time::sleep(BACKOFF.delay(retries)).await;
         retries += 1;
     }
-}
-
-/// The output of a COPY TO, which is compressed if the file's name says so.
-struct CopyOutput {
-    destination: CopyDestination,
-    gzip: Option<GzEncoder<Vec<u8>>>,
-}
-
-impl CopyOutput {
-    fn open(path: Option<&Path>) -> anyhow::Result<CopyOutput> {
-        let gzip =
-            path.is_some_and(is_gzip).then(|| GzEncoder::new(Vec::new(), flate2::Compression::default()));
-        Ok(CopyOutput { destination: CopyDestination::open(path)?, gzip })
-    }
-
-    fn write(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
-        let Some(gzip) = &mut self.gzip else { return self.destination.write(bytes) };
-        gzip.write_all(bytes)?;
-        self.destination.write(&std::mem::take(gzip.get_mut()))
-    }
-
-    /// Ends the output and, for a regular file, moves it into place.
-    fn finish(mut self) -> anyhow::Result<()> {
-        if let Some(gzip) = self.gzip {
-            self.destination.write(&gzip.finish()?)?;
-        }
-        let CopyDestination::File(mut file) = self.destination else { return Ok(()) };
-        file.commit().with_context(|| cannot_write(&file.path))
-    }
-}
-
-/// Destination of the rows of a COPY TO.
-enum CopyDestination {
-    Standard,
-    /// A pipe, device or other non-regular file, written to directly.
-    Stream(File),
-    File(AtomicFile),
-}
-
-impl CopyDestination {
-    fn open(path: Option<&Path>) -> anyhow::Result<CopyDestination> {
-        let Some(path) = path else { return Ok(CopyDestination::Standard) };
-        let cannot = || cannot_write(path);
-        // Resolve symbolic links, so that the link is kept and its target is replaced.
-        let wanted = std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-        match std::fs::metadata(&wanted) {
-            Ok(found) if found.is_dir() => bail!("{}: it is a directory", cannot()),
-            Ok(found) if !found.is_file() => {
-                let file = OpenOptions::new().write(true).open(&wanted).with_context(cannot)?;
-                return Ok(CopyDestination::Stream(file));
-            }
-            // Replacing the file requires permission to write it.
-            Ok(_) => drop(OpenOptions::new().write(true).open(&wanted).with_context(cannot)?),
-            Err(_) => {}
-        }
-        Ok(CopyDestination::File(AtomicFile::create(wanted).with_context(cannot)?))
-    }
-
-    fn write(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
-        match self {
-            CopyDestination::Standard => Ok(write_or_stop(bytes)?),
-            CopyDestination::Stream(file) => file.write_all(bytes).context("cannot write"),
-            CopyDestination::File(file) => file.write_all(bytes).with_context(|| cannot_write(&file.path)),
-        }
-    }
-}
-
-fn cannot_write(path: &Path) -> String {
-    format!("cannot write {}", path.display())
 }

@@ -1,8 +1,9 @@
 //! Converts a record to values, validating its cells against the column types.
 
 use super::cells::RecordCells;
+use super::expiry::RecordExpiry;
 use super::mapping::{MappedColumns, Mapping};
-use anyhow::{anyhow, bail, ensure};
+use anyhow::{bail, ensure};
 use bytes::Bytes;
 use dunlin_client::{ColumnSchema, ColumnType};
 use dunlin_cql::value::literal_text;
@@ -35,8 +36,8 @@ pub struct RecordValues {
     pub key: Vec<CellLiteral>,
     /// One value for each of the [`MappedColumns`].
     pub values: Vec<CellLiteral>,
-    /// Time to live in seconds.
-    pub ttl: Option<u32>,
+    /// Their times to live.
+    pub expiry: RecordExpiry,
     /// Causal context from the file, or empty.
     pub context: String,
 }
@@ -59,9 +60,8 @@ impl ParsedRecord {
         let has_row = has_row(mapping, cells)?;
         let has_statics = !mapping.statics.columns.is_empty();
         let partition = &mapping.key[..mapping.schema.partition_key().len()];
-        let statics = || RecordValues::new(mapping, cells, partition, &mapping.statics, None);
-        let row =
-            || RecordValues::new(mapping, cells, row_key(mapping, cells), &mapping.regulars, mapping.context);
+        let statics = || RecordValues::new(cells, partition, &mapping.statics);
+        let row = || RecordValues::new(cells, row_key(mapping, cells), &mapping.regulars);
         Ok(ParsedRecord {
             statics: has_statics.then(statics).transpose()?,
             row: has_row.then(row).transpose()?,
@@ -71,20 +71,18 @@ impl ParsedRecord {
 
 impl RecordValues {
     fn new(
-        mapping: &Mapping,
         cells: &RecordCells,
         key: &[(usize, ColumnSchema)],
         group: &MappedColumns,
-        context: Option<usize>,
     ) -> anyhow::Result<RecordValues> {
         let literal = |(index, column): &(usize, ColumnSchema)| {
             cells.value(*index, column).map(|value| CellLiteral { ty: column.ty.clone(), value })
         };
-        let ttl = time_to_live(mapping, cells, group)?;
-        let context = context.map_or(Ok("".into()), |index| cells.text_or_empty(index))?.into_owned();
+        let context = group.context.as_ref().map(|(index, _)| cells.text_or_empty(*index)).transpose()?;
         let key = key.iter().map(literal).collect::<anyhow::Result<_>>()?;
-        let values = group.columns.iter().map(literal).collect::<anyhow::Result<_>>()?;
-        let parsed = RecordValues { key, values, ttl, context };
+        let values: Vec<_> = group.columns.iter().map(literal).collect::<anyhow::Result<_>>()?;
+        let expiry = RecordExpiry::new(cells, group, values.iter().map(|cell| cell.value.as_ref()))?;
+        let parsed = RecordValues { key, values, expiry, context: context.unwrap_or_default().into_owned() };
         let bytes = parsed.bytes();
         ensure!(
             bytes <= MUTATION_BYTES_MAX,
@@ -110,10 +108,18 @@ impl RecordValues {
 ///
 /// # Errors
 ///
-/// Fails if it has the wrong number of cells.
+/// Fails if it has the wrong number of cells, has a value in a column without a name, or repeats the header.
 fn has_row(mapping: &Mapping, cells: &RecordCells) -> anyhow::Result<bool> {
-    if cells.len() != mapping.fields.len() {
-        bail!("the row has {}, not {}", format_count(cells.len() as u64, "column"), mapping.fields.len());
+    if cells.len() != mapping.width {
+        bail!("the row has {}, not {}", format_count(cells.len() as u64, "column"), mapping.width);
+    }
+    if let Some(header) = &mapping.header
+        && cells.raw.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&cells.raw) == header
+    {
+        bail!("the header is repeated: remove this line or, if it is a row, write a cell with other quotes");
+    }
+    if let Some(index) = mapping.unnamed.iter().find(|index| !cells.is_blank(**index)) {
+        bail!("column {} has a value but no name", index + 1);
     }
     let clustering = &mapping.key[mapping.schema.partition_key().len()..];
     let mut of_row = clustering.iter().chain(&mapping.regulars.columns);
@@ -126,25 +132,4 @@ fn row_key<'m>(mapping: &'m Mapping, cells: &RecordCells) -> &'m [(usize, Column
     let optional = mapping.key.iter().skip(mapping.schema.partition_key().len() + 1);
     let omitted = optional.rev().take_while(|(index, _)| cells.is_null(*index)).count();
     &mapping.key[..mapping.key.len() - omitted]
-}
-
-/// Returns the TTL of a group of columns in seconds, or `None` for the table's default.
-///
-/// # Errors
-///
-/// Fails if its cell is not a number.
-fn time_to_live(
-    mapping: &Mapping,
-    cells: &RecordCells,
-    group: &MappedColumns,
-) -> anyhow::Result<Option<u32>> {
-    let Some(ttl) = group.ttl else { return Ok(None) };
-    let name = mapping.fields[ttl].column();
-    let has_value =
-        group.columns.iter().any(|(index, column)| *column.name == *name && !cells.is_null(*index));
-    match &*cells.text_or_empty(ttl)? {
-        // A value without a TTL must not get the table's default. A null says nothing about the row's TTL.
-        "" => Ok(has_value.then_some(0)),
-        ttl => ttl.parse().map(Some).map_err(|_| anyhow!("the TTL {ttl:?} is not a number of seconds")),
-    }
 }

@@ -174,7 +174,8 @@ fn report(
         _ if !is_load => "; the output is incomplete".to_owned(),
         0 => String::new(),
         n => format!(
-            "; every row before line {} is done, {n} others were in flight and may have been written",
+            "; every row before {} {} is done, {n} others were in flight and may have been written",
+            copy_progress.unit.get(),
             copy_progress.done_before()
         ),
     };

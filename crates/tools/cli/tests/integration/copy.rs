@@ -103,6 +103,10 @@ fn copy(host: &str, statement: &str) -> (i32, String, String) {
     outcome(&dunlin(&["shell", host, "-e", statement]))
 }
 
+fn first_row_note(key: &str, value: &str) -> String {
+    format!("note: no header, so line 1 is read as key = '{key}', value = '{value}'\n")
+}
+
 fn from(dir: &Path, bytes: impl AsRef<[u8]>, with: &str) -> String {
     let file = dir.join("rows.csv");
     std::fs::write(&file, bytes).unwrap();
@@ -149,7 +153,7 @@ fn last_row_of_a_key_wins_despite_retries() {
     let dir = tempfile::tempdir().unwrap();
     let text: String = (0..300).map(|i| format!("k{},{i:03}\n", i % 7)).collect();
     let (status, out, err) = copy(&host, &from(dir.path(), text, ""));
-    assert_eq!((status, err.as_str()), (0, ""), "{out}");
+    assert_eq!((status, err), (0, first_row_note("k0", "000")), "{out}");
     for k in 0..7 {
         let values = table.values(&format!("k{k}"));
         assert!(values.is_sorted(), "{values:?}");
@@ -245,7 +249,7 @@ fn schema_queries_are_retried_when_overloaded() {
     });
     let dir = tempfile::tempdir().unwrap();
     let (status, out, err) = copy(&host, &from(dir.path(), "a,1\n", ""));
-    assert_eq!((status, err.as_str()), (0, ""), "{out}");
+    assert_eq!((status, err), (0, first_row_note("a", "1")), "{out}");
 }
 
 #[test]
@@ -257,7 +261,7 @@ fn header_columns_are_mapped_by_name_and_unknown_ones_rejected() {
     assert_eq!(copy(&host, &from(dir.path(), "value,KEY\nv,k\n", header)).0, 0);
     assert_eq!(table.values("k"), ["v"]);
     for (text, part) in [
-        ("lemma,gloss\na,b\n", "\"lemma\" is not one of the columns key, value"),
+        ("lemma,gloss\na,b\n", "\"lemma\", \"gloss\" are not among the columns key, value"),
         ("value\na\n", "key is missing"),
         ("key,value,note\na,b,c\n", "\"note\" is not one of the columns"),
         ("", "the file is empty"),
@@ -368,7 +372,7 @@ fn rows_stream_through_standard_input_and_output() {
     let host = table.node(|_, _| None);
     let read = dunlin_reading(&["shell", &host, "-e", "COPY shop.\"T\" FROM STDIN"], b"a,1\nb,2");
     let (status, out, err) = outcome(&read);
-    assert_eq!((status, err.as_str()), (0, ""));
+    assert_eq!((status, err), (0, first_row_note("a", "1")));
     assert!(out.starts_with("2 rows loaded"), "{out}");
     let as_json = ["shell", &host, "--format", "json", "-e", "COPY shop.\"T\" FROM STDIN"];
     let (_, out, _) = outcome(&dunlin_reading(&as_json, b"a,1\nb"));

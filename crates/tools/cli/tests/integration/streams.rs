@@ -52,7 +52,7 @@ fn large() -> String {
 #[test]
 fn verify_fails_on_a_mismatch_that_nobody_reads() {
     let rows = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&rows, "alice,5 apples\n").unwrap();
+    std::fs::write(&rows, "key,value\nalice,5 apples\n").unwrap();
     let mut verify = std::process::Command::new(DUNLIN);
     without_environment(&mut verify);
     let closed = std::io::pipe().unwrap().1;
@@ -79,7 +79,7 @@ fn check_streams(cases: StreamCases) {
     let config = configuration(dir.path(), "");
     let config = config.to_str().unwrap();
     let rows = dir.path().join("rows.csv");
-    std::fs::write(&rows, "alice,3 apples\nbob,2\n").unwrap();
+    std::fs::write(&rows, "key,value\nalice,3 apples\nbob,2\n").unwrap();
     let rows = rows.to_str().unwrap();
     let out = dir.path().join("out.csv");
     let copy_from = format!("COPY kv FROM '{rows}'");

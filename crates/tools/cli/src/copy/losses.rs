@@ -1,0 +1,123 @@
+//! Watches an export for what its columns cannot hold: siblings, which stop it, and TTLs, which it reports.
+
+use super::formulas::is_formula;
+use super::mapping::{MappedColumns, Mapping};
+use super::statement::{CopyColumn, CopyStatement};
+use dunlin_client::{ColumnSchema, ColumnType, SharedText};
+use dunlin_cql::limits::SELECT_ITEMS_MAX;
+use dunlin_types::ConflictMode;
+use dunlin_types::display::{format_count, listed};
+
+/// A row of a reply: the cells of the file, and then those of [`ExportLosses::probes`].
+pub type ExportedRow = Vec<Option<SharedText>>;
+
+/// What the rows of one export have shown so far.
+pub struct ExportLosses<'m> {
+    mapping: &'m Mapping,
+    /// Selectors that are read but not written. A node shows the siblings of static columns only with their context.
+    pub probes: Vec<CopyColumn>,
+    /// The position in a row of the first TTL among the probes.
+    first_ttl: usize,
+    /// The positions of the texts that a spreadsheet would see unguarded.
+    texts: Vec<usize>,
+    expiring_rows: u64,
+    formulas: u64,
+}
+
+impl<'m> ExportLosses<'m> {
+    /// Starts to watch an export.
+    pub fn new(mapping: &'m Mapping, copy: &CopyStatement) -> ExportLosses<'m> {
+        let Mapping { key, statics, regulars, fields, schema, .. } = mapping;
+        let mut probes =
+            Vec::from_iter(missing_context(statics).filter(|_| schema.conflicts == ConflictMode::Siblings));
+        let first_ttl = fields.len() + probes.len();
+        let expiring =
+            statics.schemas().chain(regulars.schemas()).filter(|column| column.ty != ColumnType::Counter);
+        probes.extend(
+            expiring
+                .map(|column| CopyColumn::Ttl(column.name.to_string()))
+                .filter(|ttl| !fields.contains(ttl)),
+        );
+        probes.truncate(SELECT_ITEMS_MAX.saturating_sub(fields.len()));
+
+        let is_exposed = |column: &ColumnSchema| {
+            matches!(column.ty, ColumnType::Text | ColumnType::Ascii)
+                && !copy.format.is_json
+                && !copy.format.is_spreadsheet
+        };
+        let columns = key.iter().chain(&statics.columns).chain(&regulars.columns);
+        let texts = columns.filter(|(_, column)| is_exposed(column)).map(|(index, _)| *index).collect();
+        ExportLosses { mapping, probes, first_ttl, texts, expiring_rows: 0, formulas: 0 }
+    }
+
+    /// Examines a row, given the one before it. Returns whether to write it: a sibling is left out if it differs in none
+    /// of the exported columns.
+    ///
+    /// # Errors
+    ///
+    /// Fails with a description if it is a sibling that the file's columns cannot represent.
+    pub fn admit(&mut self, row: &ExportedRow, previous: &ExportedRow) -> Result<bool, String> {
+        let Mapping { key, statics, regulars, schema, .. } = self.mapping;
+        let differs = |columns: &[(usize, ColumnSchema)]| {
+            columns.iter().any(|(at, _)| row.get(*at) != previous.get(*at))
+        };
+        if schema.conflicts == ConflictMode::Siblings && !differs(key) {
+            let conflicts = [(statics, schema.partition_key().len(), "static "), (regulars, key.len(), "")];
+            let mut conflicts =
+                conflicts.into_iter().filter(|(group, ..)| differs(&group.columns)).peekable();
+            if conflicts.peek().is_none() {
+                return Ok(false);
+            }
+            if let Some((_, length, kind)) = conflicts.find(|(group, ..)| group.context.is_none()) {
+                let key = listed(key[..length].iter().filter_map(|(at, _)| row.get(*at)?.as_ref()));
+                return Err(format!(
+                    "key {key:?} has several concurrent {kind}values, which these columns cannot represent"
+                ));
+            }
+        }
+
+        // The TTL of a collection is a list, of nulls if no element expires.
+        let mut ttls = row.iter().skip(self.first_ttl).flatten();
+        self.expiring_rows += u64::from(ttls.any(|ttl| ttl.bytes().any(|byte| byte.is_ascii_digit())));
+        let texts = self.texts.iter().filter_map(|at| row.get(*at)?.as_deref());
+        self.formulas += texts.filter(|text| is_formula(text)).count() as u64;
+        Ok(true)
+    }
+
+    /// Returns the start of the COPY statement that keeps all siblings.
+    pub fn form_with_contexts(&self) -> String {
+        self.form([&self.mapping.statics, &self.mapping.regulars].into_iter().filter_map(missing_context))
+    }
+
+    fn form(&self, more: impl Iterator<Item = CopyColumn>) -> String {
+        let Mapping { schema, fields, .. } = self.mapping;
+        format!("COPY {} ({}) TO ...", schema.name, listed(fields.iter().cloned().chain(more)))
+    }
+
+    /// Returns what the user should know about the finished export.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if self.expiring_rows > 0 {
+            let ttls = self.probes.iter().filter(|probe| matches!(probe, CopyColumn::Ttl(_))).cloned();
+            let rows = format_count(self.expiring_rows, "row");
+            warnings.push(format!(
+                "values of {rows} expire, but their TTLs were not exported. To keep them, use {}",
+                self.form(ttls)
+            ));
+        }
+        if self.formulas > 0 {
+            warnings.push(format!(
+                "a spreadsheet may run {} of this export as a formula. For a file that it shows as text, add \
+                 spreadsheet = true",
+                format_count(self.formulas, "cell")
+            ));
+        }
+        warnings
+    }
+}
+
+/// Returns a selector of the context of a group of columns, if the file has values of that group but not their context.
+fn missing_context(group: &MappedColumns) -> Option<CopyColumn> {
+    let column = group.schemas().next().filter(|_| group.context.is_none())?;
+    Some(CopyColumn::Context(column.name.to_string()))
+}
