@@ -128,9 +128,9 @@ const CONFLICTS: &str = "
     INSERT INTO kv (key, value) VALUES ('plain', '');
     INSERT INTO kv (key, value) VALUES ('cart', 'milk') USING CONTEXT '' AND TTL 55000;
     INSERT INTO kv (key, value) VALUES ('cart', 'eggs') USING CONTEXT '';
-    INSERT INTO siblings (k, c, a, b, f, l, m, s, u) VALUES (4, 1, 'x', null, [1], null, {'x': 1}, {1}, {city: 'Rome'})
+    INSERT INTO siblings (k, c, a, b, f, l, m, s, u) VALUES (4, 1, 'x', null, [1], [7, 8], {'x': 1}, {1}, {city: 'Rome'})
         USING CONTEXT '' AND TTL 55000;
-    INSERT INTO siblings (k, c, a, b, f, l, m, s, u) VALUES (4, 1.0, 'y', '11:00:00', null, null, {'y': 2}, null, null)
+    INSERT INTO siblings (k, c, a, b, f, l, m, s, u) VALUES (4, 1.0, 'y', '11:00:00', null, [9], {'y': 2}, null, null)
         USING CONTEXT '';
     UPDATE siblings USING CONTEXT '' SET topic = 'birds', tags = {1} WHERE k = 4;
     UPDATE siblings USING CONTEXT '' SET topic = 'boats', tags = {2} WHERE k = 4";

@@ -86,7 +86,7 @@ struct LoadCheckpoint {
     input: String,
     /// Write time of all rows, in microseconds since the Unix epoch.
     time_us: u64,
-    /// Whether any attempt had `--merge`. Its rows may have inherited cells, which a repetition must keep.
+    /// Whether any attempt had `--merge`. Its rows may have replaced single cells, and a repetition must do the same.
     merge: bool,
     position: LoadPosition,
 }

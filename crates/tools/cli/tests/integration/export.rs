@@ -127,10 +127,7 @@ impl RandomTable {
                 for _ in 0..self.rng.random_range(0..5) {
                     script += &self.update(name, &key);
                 }
-                // Siblings show the elements of all their lists together, so each exported one would add them again.
-                let types = if key.len() == 1 { &self.types[2..4] } else { &self.types[4..] };
-                let has_list = types.iter().any(|ty| TYPES[*ty].0.starts_with("list"));
-                if self.has_siblings && !has_list && self.rng.random_range(0..2) == 0 {
+                if self.has_siblings && self.rng.random_range(0..2) == 0 {
                     script += &self.insert(name, &key, true);
                 }
             }
