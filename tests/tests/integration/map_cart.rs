@@ -84,7 +84,7 @@ fn no_addition_is_missing_and_no_removed_item_is_back() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = LocalCluster::start(dir.path(), 3);
     for text in [
-        "CREATE TABLE carts (id int PRIMARY KEY, owner text, items map<text, int>)",
+        "CREATE TABLE carts (id int PRIMARY KEY, owner text, items map<text, int>) WITH conflicts = 'siblings'",
         "INSERT INTO carts (id, owner) VALUES (1, 'ann') USING CONSISTENCY ALL",
     ] {
         assert!(!statement(cluster.client(1), text).unwrap().contains("ERROR"), "{text}");

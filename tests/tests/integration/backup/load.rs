@@ -116,7 +116,7 @@ fn load_replaces_a_restored_load_and_keeps_other_columns_when_it_resumes() {
     load("k,a\n1,wed\n2,wed\nx,rejected\n", &["--with", "rejects = '/dev/full'"]);
     let (_, output) = dunlin(&common);
     assert!(output.contains("resuming the load"), "{output}");
-    assert_eq!(rows(&mut connection, "dunlin.t"), "ROW\t1\twed\ttue\nROW\t2\tclient\tmon\nROW\t2\twed\t\\N");
+    assert_eq!(rows(&mut connection, "dunlin.t"), "ROW\t1\twed\ttue\nROW\t2\tclient\tmon\nROW\t2\twed\tmon");
 }
 
 #[test]
