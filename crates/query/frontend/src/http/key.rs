@@ -1,20 +1,23 @@
 //! Reading and writing one key.
 
-use super::decode;
 use super::problem::HttpProblem;
-use super::request::TableRequest;
-use super::response::{self, BodyBuffer, CONTEXT, HttpResponse, JSON, TTL, add_header};
+use super::request::{EntityTags, TableRequest, statement_ids};
+use super::response::{self, BYTES, BodyBuffer, CONTEXT, HttpResponse, JSON, TEXT, TTL, add_header};
 use super::rows::{KeyState, ReadResult, key_cells};
 use super::session::RequestExecutor;
 use super::statement::{BoundStatement, Precondition, WriteClauses, only_value};
+use super::{accept, decode};
 use dunlin_cql::ReplyCell;
 use dunlin_cql::value::value_text;
 use dunlin_query::QueryResult;
-use dunlin_types::ConflictMode;
 use dunlin_types::schema::ColumnType;
+use dunlin_types::{ConflictMode, ErrorCode, TableDef};
 use hyper::header::ETAG;
 use hyper::{Method, StatusCode};
+use std::borrow::Cow;
 use std::sync::Arc;
+
+const CHANGED: &str = "the key has changed since it was read: read it again";
 
 /// Answers a `GET` or `HEAD`.
 pub(super) async fn read(
@@ -22,28 +25,41 @@ pub(super) async fn read(
     request: &TableRequest,
 ) -> Result<HttpResponse, HttpProblem> {
     request.check_parameters(&[])?;
-    let known_tags = request.header("If-None-Match")?.unwrap_or_default().to_owned();
+    let (required, known) = (request.tags("If-Match")?, request.tags("If-None-Match")?);
     let result = executor.read(BoundStatement::read("SELECT", &request.table, &request.key)).await?;
 
     let table = Arc::clone(&request.table);
     let key = key_cells(&table, &request.key);
-    let wants_json = request.accepts(JSON);
+    let wants_json = accept::prefers(&request.headers, JSON, &[value_type(&table)]);
     let encode = move |result: &ReadResult, body| {
         let state = KeyState::of_read(&table, &key, result);
-        let tag = format!("\"{}\"", state.context);
         let mut response = representation(&state, wants_json, body)?;
-        if response.status() == StatusCode::OK && (known_tags == "*" || known_tags.contains(&tag)) {
-            response = response::empty(StatusCode::NOT_MODIFIED);
+        // Conditions apply only to a read that would succeed (RFC 9110, 13.2.1).
+        if response.status() == StatusCode::OK {
+            if required.is_some_and(|tags| !tags.include(state.context)) {
+                response = failed_condition(CHANGED);
+            } else if known.is_some_and(|tags| tags.include(state.context)) {
+                response = response::empty(StatusCode::NOT_MODIFIED);
+            }
         }
 
         add_header(&mut response, CONTEXT, state.context);
-        add_header(&mut response, ETAG, &tag);
+        add_header(&mut response, ETAG, &format!("\"{}\"", state.context));
         if let Some(ttl_s) = state.ttl_s {
             add_header(&mut response, TTL, &ttl_s.to_string());
         }
         Ok(response)
     };
     executor.encode(result, encode).await
+}
+
+/// Returns the media type in which a table's values are served.
+fn value_type(table: &TableDef) -> &'static str {
+    match table.regulars() {
+        [only] if only.ty == ColumnType::Blob => BYTES,
+        [only] if only.ty.is_scalar() => TEXT,
+        _ => JSON,
+    }
 }
 
 /// Returns the status and the body for the state of a key.
@@ -67,11 +83,11 @@ fn representation(
     let media_type = match state.values[0] {
         [ReplyCell::Value(ColumnType::Blob, value)] => {
             body.push(value)?;
-            "application/octet-stream"
+            BYTES
         }
         [ReplyCell::Value(ty, value)] if ty.is_scalar() => {
             body.push(value_text(ty, value))?;
-            "text/plain; charset=utf-8"
+            TEXT
         }
         value => {
             state.write_value(&mut body, value)?;
@@ -88,45 +104,64 @@ pub(super) async fn write(
     request: &TableRequest,
 ) -> Result<HttpResponse, HttpProblem> {
     let TableRequest { table, key, .. } = request;
-    let clauses = clauses(method, request)?;
-
-    let mut statement = BoundStatement::default();
-    match *method {
-        Method::PUT => statement.put(table, key, decode::row(executor, request).await?, &clauses),
-        Method::DELETE => statement.delete(table, key, &clauses),
-        _ if clauses.ttl_s.is_some() && request.body.is_empty() => {
-            statement.update(table, key, Vec::new(), &clauses)
-        }
-        _ => {
+    let attempts = attempts(method, request)?;
+    let row = match *method {
+        Method::PUT => decode::row(executor, request).await?,
+        Method::PATCH if request.parameter("ttl").is_none() || !request.body.is_empty() => {
             return Err(HttpProblem::invalid(
                 "PATCH renews the TTL: it needs ?ttl=SECONDS, and takes no body",
             ));
         }
-    }
+        _ => Vec::new(),
+    };
 
-    let mut response = response::empty(StatusCode::NO_CONTENT);
-    match executor.execute(statement).await? {
-        QueryResult::Written { context: Some(context) } => add_header(&mut response, CONTEXT, &context),
-        QueryResult::Conditional(result) if result.written.is_none() => {
-            return Ok(not_applied(clauses.condition));
+    let mut refusal = Cow::Borrowed("If-Match has no ETag");
+    for clauses in attempts {
+        let mut statement = BoundStatement::default();
+        match *method {
+            Method::PUT => statement.put(table, key, row.clone(), &clauses),
+            Method::DELETE => statement.delete(table, key, &clauses),
+            _ => statement.update(table, key, Vec::new(), &clauses),
         }
-        _ => {}
+
+        let mut response = response::empty(StatusCode::NO_CONTENT);
+        refusal = match executor.execute(statement).await {
+            Ok(QueryResult::Conditional(result)) if result.written.is_none() => match clauses.condition {
+                None => return Ok(not_found()),
+                Some(Precondition::Absent) => "the key exists".into(),
+                Some(Precondition::Present) => "the key does not exist".into(),
+                Some(Precondition::Unchanged(_)) => CHANGED.into(),
+            },
+            Ok(result) => {
+                if let QueryResult::Written { context: Some(context) } = result {
+                    add_header(&mut response, CONTEXT, &context);
+                }
+                return Ok(response);
+            }
+            Err(problem) if problem.error.code == ErrorCode::BadContext && clauses.condition.is_some() => {
+                format!("If-Match has no ETag of a read of this key: {}", problem.error.message).into()
+            }
+            Err(problem) => return Err(problem),
+        };
     }
-    Ok(response)
+    Ok(failed_condition(&refusal))
 }
 
-fn clauses(method: &Method, request: &TableRequest) -> Result<WriteClauses, HttpProblem> {
+/// Returns the clauses of the statements to try until one is applied: one for each ETag in `If-Match`, or else just one.
+fn attempts(method: &Method, request: &TableRequest) -> Result<Vec<WriteClauses>, HttpProblem> {
     request.check_parameters(if method == Method::DELETE {
         &["serial_consistency"]
     } else {
         &["serial_consistency", "ttl"]
     })?;
 
-    let condition = match (request.header("If-Match")?, request.header("If-None-Match")?) {
-        (None, None) => None,
-        (None, Some("*")) if method == Method::PUT => Some(Precondition::Absent),
-        (Some("*"), None) => Some(Precondition::Present),
-        (Some(tag), None) => Some(Precondition::Unchanged(tag.trim_matches('"').to_owned())),
+    let conditions = match (request.tags("If-Match")?, request.tags("If-None-Match")?) {
+        (None, None) => vec![None],
+        (None, Some(EntityTags::Any)) if method == Method::PUT => vec![Some(Precondition::Absent)],
+        (Some(EntityTags::Any), None) => vec![Some(Precondition::Present)],
+        (Some(EntityTags::Contexts(contexts)), None) => {
+            contexts.into_iter().map(|context| Some(Precondition::Unchanged(context))).collect()
+        }
         (_, Some(_)) => {
             return Err(HttpProblem::invalid(
                 "a write takes If-None-Match only as *, with PUT, and without If-Match",
@@ -136,14 +171,14 @@ fn clauses(method: &Method, request: &TableRequest) -> Result<WriteClauses, Http
 
     // Such a write is an `UPDATE`, which keeps the old row marker. The row and its values would expire apart.
     let needs_marker = request.parameter("ttl").is_some() || only_value(&request.table).is_none();
-    if method == Method::PUT && condition == Some(Precondition::Present) && needs_marker {
+    if method == Method::PUT && conditions == [Some(Precondition::Present)] && needs_marker {
         return Err(HttpProblem::invalid(
             "If-Match: * needs a PUT of one simple value without a TTL: send the ETag of a read instead",
         ));
     }
 
     let context = request.header("Dunlin-Context")?.map(str::to_owned);
-    if context.is_some() && condition.is_some() {
+    if context.is_some() && conditions != [None] {
         return Err(HttpProblem::invalid("a condition supersedes all that it has read: omit Dunlin-Context"));
     }
     if context.is_some() && request.table.conflicts != ConflictMode::Siblings {
@@ -152,16 +187,13 @@ fn clauses(method: &Method, request: &TableRequest) -> Result<WriteClauses, Http
         ));
     }
     let ttl_s = request.parsed("ttl").map_err(|_| HttpProblem::invalid("ttl must be a number of seconds"))?;
-    Ok(WriteClauses { ttl_s, context, request: request.request_id()?, condition })
+    let mut ids = statement_ids(request.request_id()?);
+    let clauses =
+        |condition| WriteClauses { ttl_s, context: context.clone(), request: ids.next(), condition };
+    Ok(conditions.into_iter().map(clauses).collect())
 }
 
-fn not_applied(condition: Option<Precondition>) -> HttpResponse {
-    let detail = match condition {
-        None => return not_found(),
-        Some(Precondition::Absent) => "the key exists",
-        Some(Precondition::Present) => "the key does not exist",
-        Some(Precondition::Unchanged(_)) => "the key has changed since it was read: read it again",
-    };
+fn failed_condition(detail: &str) -> HttpResponse {
     HttpProblem::invalid(detail).with_status(StatusCode::PRECONDITION_FAILED).into_response()
 }
 

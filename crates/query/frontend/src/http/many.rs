@@ -2,24 +2,24 @@
 
 use super::decode::{self, JsonDecoder};
 use super::problem::HttpProblem;
-use super::request::TableRequest;
+use super::request::{TableRequest, statement_ids};
 use super::response::{self, BodyBuffer, HttpResponse, JSON};
 use super::rows::{KeyState, ReadResult, key_cells};
 use super::session::RequestExecutor;
 use super::statement::{BoundStatement, WriteClauses};
-use crate::planning::hashed_id;
 use bytes::Bytes;
 use dunlin_cql::limits::{MARKERS_MAX, PAGE_ROWS_DEFAULT, PAGE_ROWS_MAX};
+use dunlin_cql::value::key::encode_clustering;
 use dunlin_query::QueryError;
 use dunlin_query::pacer::Pacer;
-use dunlin_types::ErrorCode;
 use dunlin_types::runtime::boxed;
+use dunlin_types::{ErrorCode, TableDef};
 use futures::future::join_all;
 use hyper::StatusCode;
 use serde::{Deserialize, Deserializer};
 use serde_json::json;
 use serde_json::value::RawValue;
-use std::iter::successors;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use uuid::Uuid;
 
@@ -177,24 +177,43 @@ fn decode_lists(
 
     let mut batch = BoundStatement::default();
     batch.push(if decoder.table.has_counters() { "BEGIN COUNTER BATCH" } else { "BEGIN BATCH" });
-    // Each statement needs a request id of its own.
-    let mut ids = successors(id, |id| Some(hashed_id(blake3::hash(id.as_bytes()))));
+    let mut ids = statement_ids(id);
+    // The statements of a batch have one timestamp, so two writes of a row would be mixed.
+    let mut rows = BTreeSet::new();
+    let mut unique_key = |json: &RawValue| {
+        let key = decoder.key(json)?;
+        if !rows.insert(row_identity(decoder.table, &key)) {
+            let message = format!("key {:.200} is written twice: send only its last change", json.get());
+            return Err(HttpProblem::invalid(message));
+        }
+        Ok(key)
+    };
     for item in put {
         let PutItem { key, value, context, ttl } = decode::object(item.get().as_bytes())?;
         batch.push(" ");
         let clauses = WriteClauses { context, ttl_s: ttl, request: ids.next(), condition: None };
-        batch.put(decoder.table, &decoder.key(key)?, decoder.row(value)?, &clauses);
+        batch.put(decoder.table, &unique_key(key)?, decoder.row(value)?, &clauses);
         batch.push(";");
     }
     for item in delete {
         let DeleteItem { key, context } = decode::object(item.get().as_bytes())?;
         batch.push(" ");
         let clauses = WriteClauses { context, request: ids.next(), ..WriteClauses::default() };
-        batch.delete(decoder.table, &decoder.key(key)?, &clauses);
+        batch.delete(decoder.table, &unique_key(key)?, &clauses);
         batch.push(";");
     }
     batch.push(" APPLY BATCH");
     Ok(KeysRequest::Write(batch))
+}
+
+/// Returns what is equal for two keys of one row. Clustering values such as `1.5` and `1.50` differ only in their bytes.
+fn row_identity(table: &TableDef, key: &[Bytes]) -> (Vec<Bytes>, Vec<u8>) {
+    let (partition, values) = key.split_at(table.partition_key().len());
+    let mut clustering = Vec::new();
+    for (column, value) in table.clustering().iter().zip(values) {
+        encode_clustering(column, value, &mut clustering);
+    }
+    (partition.to_vec(), clustering)
 }
 
 /// Reads each key with a statement of its own, because `IN` cannot list keys of several columns.

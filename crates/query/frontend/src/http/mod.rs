@@ -4,6 +4,7 @@
 //! for several, `events` for a watch. A handler builds a `statement` with bound values, has the `session` execute it
 //! like that of any other protocol, and encodes its `rows` or its `problem`.
 
+pub mod accept;
 pub(crate) mod connection;
 mod decode;
 mod events;
@@ -20,6 +21,7 @@ mod statement;
 #[cfg(test)]
 mod tests;
 mod timed_stream;
+mod write_headers;
 
 #[cfg(feature = "testing")]
 pub use connection::serve_in_memory;

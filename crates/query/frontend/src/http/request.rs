@@ -10,11 +10,11 @@ use dunlin_types::TableDef;
 use dunlin_types::display::listed;
 use dunlin_types::schema::ColumnDef;
 use hyper::HeaderMap;
-use hyper::header::ACCEPT;
 use hyper::http::request::Parts;
 use percent_encoding::percent_decode_str;
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::iter::successors;
 use std::str::FromStr;
 use std::sync::Arc;
 use uuid::Uuid;
@@ -22,13 +22,16 @@ use uuid::Uuid;
 /// Headers that restrict a write. A request that ignored one could overwrite what its client meant to keep.
 const WRITE_HEADERS: [&str; 3] = ["Dunlin-Context", "If-Match", "If-None-Match"];
 
+/// Maximum number of entity tags in `If-Match`. A write may take a round of Paxos for each.
+const TAGS_MAX: usize = 16;
+
 /// A request to `/v1/KEYSPACE/TABLE`, or below it.
 pub(super) struct TableRequest {
     pub table: Arc<TableDef>,
     /// Values of the first columns of the primary key.
     pub key: Vec<Bytes>,
     pub body: Bytes,
-    headers: HeaderMap,
+    pub headers: HeaderMap,
     parameters: BTreeMap<String, String>,
 }
 
@@ -123,10 +126,28 @@ impl TableRequest {
         }
     }
 
-    /// Returns whether `Accept` lists this media type by name.
-    pub fn accepts(&self, media_type: &str) -> bool {
-        let lists = self.headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
-        lists.flat_map(|list| list.split([',', ';'])).any(|item| item.trim().eq_ignore_ascii_case(media_type))
+    /// Returns the items of a comma-separated header, from all its lines. A line that is not ASCII is the item `?`.
+    pub fn list(&self, name: &str) -> impl Iterator<Item = &str> {
+        let lines = self.headers.get_all(name).into_iter().map(|line| line.to_str().unwrap_or("?"));
+        lines.flat_map(|line| line.split(',')).map(str::trim)
+    }
+
+    /// Returns the entity tags in `If-Match` or `If-None-Match`, if the request has that header. Fails if `*` is not
+    /// alone, or `If-Match` has more than [`TAGS_MAX`].
+    pub fn tags(&self, name: &str) -> Result<Option<EntityTags>, HttpProblem> {
+        if !self.headers.contains_key(name) {
+            return Ok(None);
+        }
+        let tags: Vec<&str> = self.list(name).filter(|tag| !tag.is_empty()).collect();
+        if tags == ["*"] {
+            return Ok(Some(EntityTags::Any));
+        }
+        if tags.contains(&"*") || (name == "If-Match" && tags.len() > TAGS_MAX) {
+            return Err(HttpProblem::invalid(format!("{name} takes either *, or at most {TAGS_MAX} ETags")));
+        }
+        // A proxy that compresses a response makes its tag weak. It still names exactly one version of the key.
+        let contexts = tags.into_iter().map(|tag| tag.strip_prefix("W/").unwrap_or(tag).trim_matches('"'));
+        Ok(Some(EntityTags::Contexts(contexts.map(str::to_owned).collect())))
     }
 
     /// Returns the request id: `Idempotency-Key`, or its hash if it is not a UUID.
@@ -137,6 +158,27 @@ impl TableRequest {
             return Err(HttpProblem::invalid("Idempotency-Key is empty: give each write a new UUID"));
         }
         Ok(Some(Uuid::parse_str(key).unwrap_or_else(|_| hashed_id(blake3::hash(key.as_bytes())))))
+    }
+}
+
+/// Returns a request id for each statement of a request, beginning with its own; none if it has none.
+pub(super) fn statement_ids(request_id: Option<Uuid>) -> impl Iterator<Item = Uuid> {
+    successors(request_id, |id| Some(hashed_id(blake3::hash(id.as_bytes()))))
+}
+
+/// The versions of a key that a condition names (RFC 9110, 13.1).
+pub(super) enum EntityTags {
+    Any,
+    Contexts(Vec<String>),
+}
+
+impl EntityTags {
+    /// Returns whether they include the version of an existing key that was read with this context.
+    pub fn include(&self, context: &str) -> bool {
+        match self {
+            EntityTags::Any => true,
+            EntityTags::Contexts(contexts) => contexts.iter().any(|known| known == context),
+        }
     }
 }
 

@@ -19,6 +19,8 @@ pub(super) const FALLBACKS: HeaderName = HeaderName::from_static("dunlin-fallbac
 pub(super) const WARNING: HeaderName = HeaderName::from_static("dunlin-warning");
 
 pub(super) const JSON: &str = "application/json";
+pub(super) const BYTES: &str = "application/octet-stream";
+pub(super) const TEXT: &str = "text/plain; charset=utf-8";
 pub(super) const EVENT_STREAM: &str = "text/event-stream";
 
 /// A response with a complete body, or with a stream of events.

@@ -2,9 +2,9 @@
 
 use super::problem::HttpProblem;
 use super::request::TableRequest;
-use super::response::{self, EVENT_STREAM, FALLBACKS, HttpResponse, JSON, WARNING, add_header};
+use super::response::{self, BYTES, EVENT_STREAM, FALLBACKS, HttpResponse, JSON, TEXT, WARNING, add_header};
 use super::session::{HttpSession, RequestExecutor};
-use super::{events, key, many};
+use super::{accept, events, key, many, write_headers};
 use bytes::Bytes;
 use dunlin_query::logins::AuthenticatedUser;
 use dunlin_types::ErrorCode;
@@ -120,7 +120,16 @@ async fn route(
 
     let request = TableRequest::parse(&session.services, head, body)?;
     let mut executor = RequestExecutor::new(Arc::clone(session), login, request.levels()?);
-    if is_read && (request.parameter("watch").is_some() || request.accepts(EVENT_STREAM)) {
+    let wants_events = || accept::prefers(&request.headers, EVENT_STREAM, &[JSON, TEXT, BYTES]);
+    let is_watch = is_read && (request.parameter("watch").is_some() || wants_events());
+    if !is_read {
+        write_headers::check(&request)?;
+    } else if (is_watch || !request.names_row()) && request.headers.contains_key(header::IF_MATCH) {
+        return Err(HttpProblem::invalid(
+            "If-Match applies only to a request for one key, and not to a watch",
+        ));
+    }
+    if is_watch {
         return boxed(events::watch(executor, &request)).await;
     }
 

@@ -1,5 +1,7 @@
 //! Content negotiation for `/metrics`: Prometheus text or OpenMetrics.
 
+use axum::http::HeaderMap;
+use dunlin_frontend::http::accept;
 use std::fmt::Write as _;
 
 /// Content type of the Prometheus text format, which every scraper supports.
@@ -8,18 +10,8 @@ const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset
 
 /// Converts OpenMetrics text to the format that an `Accept` header prefers, and returns it with its content type.
 /// That is Prometheus text unless the header requests OpenMetrics.
-pub(super) fn negotiate(accept: &str, open_metrics: String) -> (&'static str, String) {
-    let weight = |kind: &str| {
-        let named = accept.split(',').filter_map(|range| {
-            let mut parts = range.split(';').map(str::trim);
-            let same = parts.next()?.eq_ignore_ascii_case(kind);
-            let q = parts.find_map(|part| part.strip_prefix("q=")).map_or(Some(1.0), |q| q.parse().ok());
-            q.filter(|_| same)
-        });
-        named.fold(0.0, f64::max)
-    };
-    let open = weight("application/openmetrics-text");
-    if open > 0.0 && open >= weight("text/plain") {
+pub(super) fn negotiate(headers: &HeaderMap, open_metrics: String) -> (&'static str, String) {
+    if accept::prefers(headers, OPEN_METRICS, &[TEXT]) {
         (OPEN_METRICS, open_metrics)
     } else {
         (TEXT, to_prometheus_text(&open_metrics))
@@ -49,6 +41,11 @@ fn to_prometheus_text(open_metrics: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn negotiate(accept: &str, open_metrics: String) -> (&'static str, String) {
+        let headers = HeaderMap::from_iter([(axum::http::header::ACCEPT, accept.parse().unwrap())]);
+        super::negotiate(&headers, open_metrics)
+    }
 
     #[test]
     fn format_follows_accept_header() {

@@ -186,8 +186,7 @@ async fn limit_requests(State(admin): State<Arc<AdminServer>>, request: Request,
 
 async fn metrics(State(admin): State<Arc<AdminServer>>, headers: HeaderMap) -> Result<Response, AdminError> {
     let text = admin.query(QueryPool::Status, |api| Ok(api.metrics())).await?;
-    let accept = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
-    let (content_type, text) = metrics_format::negotiate(accept.unwrap_or_default(), text);
+    let (content_type, text) = metrics_format::negotiate(&headers, text);
     Ok(([(header::CONTENT_TYPE, content_type)], text).into_response())
 }
 

@@ -160,3 +160,22 @@ fn counters_are_read_and_deleted() {
         client.get(404, "t/1").await;
     });
 }
+
+#[test]
+fn list_that_writes_a_key_twice_is_refused() {
+    run(async {
+        let node = node_with(&["CREATE TABLE prices (k text, c decimal, v int, PRIMARY KEY (k, c))"]).await;
+        let mut client = TestHttpClient::connect(&node).await;
+        for (table, body) in [
+            ("kv", r#"{"put": [{"key": "a", "value": "x"}, {"key": "\u0061", "value": "y"}]}"#),
+            ("kv", r#"{"delete": [{"key": "a"}], "put": [{"key": "a", "value": "x"}]}"#),
+            ("prices", r#"{"put": [{"key": ["a", 1.5], "value": 1}, {"key": ["a", 1.50], "value": 2}]}"#),
+        ] {
+            let problem = client.expect(400, &format!("POST {table}"), &[], body).await.json();
+            assert!(problem["detail"].as_str().unwrap().contains("written twice"), "{problem}");
+            assert_eq!(client.get(200, table).await.of_rows("key"), json!([]));
+        }
+        let read = client.expect(200, "POST kv", &[], r#"{"get": ["a", "a"]}"#).await;
+        assert_eq!(read.of_rows("key"), json!(["a", "a"]));
+    });
+}

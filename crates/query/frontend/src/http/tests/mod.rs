@@ -4,6 +4,7 @@
 mod access;
 mod bounds;
 mod events;
+mod headers;
 mod key;
 mod many;
 
