@@ -94,8 +94,14 @@ fn main() -> ExitCode {
     if is_error && status == ExitCode::FAILURE { failure } else { status }
 }
 
-/// Returns the message for `--port`, and for an unknown subcommand that `nodetool` has, such as `status`.
+/// Returns the message for `--port`, for help in place of a value, and for an unknown subcommand that `nodetool` has, such as `status`.
 fn advice(error: &clap::Error, arguments: &[OsString]) -> Option<String> {
+    // A script whose value happens to be `--help` must not take it for stored.
+    if error.kind() == ErrorKind::DisplayHelp && arguments.len() > 3 && arguments[1] == "put" {
+        let message = "nothing was stored: put -- before a key or value that looks like an option, or run \
+                       `dunlin put --help` without other arguments";
+        return Some(message.to_owned());
+    }
     // A key or value may start with a hyphen, so the error may be about that, or the argument after it.
     let mut options = arguments.iter().filter_map(|one| one.to_str()).take_while(|one| *one != "--");
     let has_port = options.any(|one| one == "--port" || one.starts_with("--port="));

@@ -93,15 +93,12 @@ pub(crate) fn tsv_line<'a>(values: impl Iterator<Item = Option<&'a CqlValue>>) -
 pub async fn put(args: PutArgs) -> anyhow::Result<ExitCode> {
     // Read the value before the deadline starts, so that time spent typing it does not count.
     let bytes = match args.value.as_str() {
-        _ if args.verbatim => None,
+        _ if !args.file => None,
         "-" => Some(read_value(std::io::stdin(), "standard input")?),
-        value => match value.strip_prefix('@') {
-            Some(path) => {
-                let file = std::fs::File::open(path).with_context(|| format!("cannot open {path}"))?;
-                Some(read_value(file, path)?)
-            }
-            None => None,
-        },
+        path => {
+            let file = std::fs::File::open(path).with_context(|| format!("cannot open {path}"))?;
+            Some(read_value(file, path)?)
+        }
     };
 
     let table = TableClient::open(&args.target).await?;
@@ -185,7 +182,7 @@ pub(crate) fn key_argument(key: &str) -> Result<String, &'static str> {
 
 #[derive(Args, Debug)]
 #[command(
-    after_help = "Examples: dunlin put alice '3 apples' --consistency ALL\n          dunlin put photo @photo.jpg --table blobs\n          date | dunlin put now -\n\
+    after_help = "Examples: dunlin put alice '3 apples' --consistency ALL\n          dunlin put photo --file photo.jpg --table blobs\n          date | dunlin put now --file -\n\
     A value from a file or standard input is stored byte for byte; surrounding whitespace is trimmed unless the column is text or blob.\n\
     --format json gives {\"key\", \"applied\", \"context\"}; the context can be passed to the next write of this key."
 )]
@@ -193,11 +190,15 @@ pub struct PutArgs {
     /// The key; for a primary key of several columns, their values separated by colons
     #[arg(allow_hyphen_values = true, value_parser = key_argument)]
     pub key: String,
-    /// The value; - takes it from standard input, @FILE from a file
+    /// The value, which is stored literally
     #[arg(allow_hyphen_values = true)]
     pub value: String,
-    /// Treat the value literally, even if it is - or starts with @
+    /// Take VALUE for the name of a file that has the value; - is standard input
+    // A flag, because an option with a value could be smuggled into one argument, as `--file=secret`.
     #[arg(long)]
+    pub file: bool,
+    /// Take VALUE literally, which is the default
+    #[arg(long, conflicts_with = "file")]
     pub verbatim: bool,
     /// Causal context from an earlier read or write; only the versions it covers are superseded
     #[arg(long)]

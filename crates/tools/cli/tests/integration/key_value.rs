@@ -26,10 +26,11 @@ fn context(node: &ServerProcess, key: &str) -> String {
 fn raw_output_is_the_stored_bytes_of_a_single_value() {
     let node = ServerProcess::plain();
     let bytes: Vec<u8> = (0..=255).collect();
-    let (status, _, err) = outcome(&dunlin_reading(&["put", "f", "-", "--host", &node.host], &bytes));
+    let (status, _, err) =
+        outcome(&dunlin_reading(&["put", "f", "--file", "-", "--host", &node.host], &bytes));
     assert!(status == 1 && err.contains("--table blobs"), "{err}");
 
-    dunlin_reading(&["put", "f", "-", "--table", "blobs", "--host", &node.host], &bytes);
+    dunlin_reading(&["put", "f", "--file", "-", "--table", "blobs", "--host", &node.host], &bytes);
     assert_eq!(dunlin(&["get", "f", "--raw", "--table", "blobs", "--host", &node.host]).stdout, bytes);
 
     execute(&node, "INSERT INTO blobs (key, value) VALUES ('f', 0x01) USING CONTEXT ''");

@@ -49,8 +49,9 @@ fn values_come_from_the_command_line_from_files_and_from_standard_input() {
     let insert =
         |key: &str, value: &str| format!("INSERT INTO dunlin.kv (key, value) VALUES ('{key}', '{value}')");
     for (arguments, statement) in [
-        (&["k", at_file.as_str()][..], insert("k", "two\nlines; ''quoted''\n")),
-        (&["k", "@nowhere", "--verbatim"], insert("k", "@nowhere")),
+        (&["k", "--file", file.to_str().unwrap()][..], insert("k", "two\nlines; ''quoted''\n")),
+        (&["k", &at_file], insert("k", &at_file)),
+        (&["k", "-"], insert("k", "-")),
         (&["k", "-", "--verbatim"], insert("k", "-")),
         (&["k", "-5"], insert("k", "-5")),
         (&["k", "--dashes"], insert("k", "--dashes")),
@@ -63,15 +64,19 @@ fn values_come_from_the_command_line_from_files_and_from_standard_input() {
         let last = all.last().unwrap_or_else(|| panic!("{arguments:?} sent nothing"));
         assert!(last.starts_with(&statement), "{arguments:?}: {last}");
     }
-    let done = dunlin_reading(&["put", "k", "-", "--host", &host], "from a pipe\n".as_bytes());
+    let done = dunlin_reading(&["put", "k", "--file", "-", "--host", &host], "from a pipe\n".as_bytes());
     assert_eq!(outcome(&done).0, 0);
     assert_eq!(written(&received), insert("k", "from a pipe\n"));
-    let done = dunlin_reading(&["put", "k", "-", "--host", &host], b"\xff\xfe");
+    let done = dunlin_reading(&["put", "k", "--file", "-", "--host", &host], b"\xff\xfe");
     assert_eq!(outcome(&done).0, 1);
     assert!(outcome(&done).2.contains("expected text"), "{done:?}");
-    check(&["put", "k", "@/nonexistent/file", "--host", &host], 1, "", "/nonexistent/file");
-    let big = dunlin_reading(&["put", "k", "-", "--host", &host], &vec![b'x'; (16 << 20) + 1]);
+    check(&["put", "k", "--file", "/nonexistent/file", "--host", &host], 1, "", "/nonexistent/file");
+    let big = dunlin_reading(&["put", "k", "--file", "-", "--host", &host], &vec![b'x'; (16 << 20) + 1]);
     assert!(outcome(&big).2.contains("longer than the maximum value size"), "{:?}", outcome(&big).2);
+    // A value that is taken for an option reads no file, and is not reported as stored.
+    for value in [&format!("--file={}", file.display()), "--file", "--help", "-h"] {
+        assert_eq!(outcome(&dunlin(&["put", "--host", &host, "k", value])).0, 2, "{value}");
+    }
     assert_eq!(received.take(), Vec::<String>::new());
 }
 
@@ -97,16 +102,20 @@ fn keys_may_begin_with_a_dash() {
 fn blob_values_are_stored_verbatim() {
     let (host, received) =
         ok_node_with_table("shop\tphotos\tname text partition_key, bytes blob regular\tsiblings");
-    let put = |value: &str, input: &[u8]| {
-        let done = dunlin_reading(&["put", "k", value, "--table", "shop.photos", "--host", &host], input);
+    let put = |value: &[&str], input: &[u8]| {
+        let done = dunlin_reading(
+            &[&["put", "k", "--table", "shop.photos", "--host", &host], value].concat(),
+            input,
+        );
         assert_eq!(outcome(&done).0, 0, "{done:?}");
         written(&received)
     };
-    assert!(put("-", &[0, 0xff, b'\n']).ends_with("VALUES ('k', 0x00ff0a)"));
-    assert!(put("0xCAFE", &[]).ends_with("VALUES ('k', 0xcafe)"));
+    assert!(put(&["--file", "-"], &[0, 0xff, b'\n']).ends_with("VALUES ('k', 0x00ff0a)"));
+    assert!(put(&["0xCAFE"], &[]).ends_with("VALUES ('k', 0xcafe)"));
     let (host, received) =
         ok_node_with_table("shop\tprices\tname text partition_key, cents bigint regular\tlast_write_wins");
-    let done = dunlin_reading(&["put", "k", "-", "--table", "shop.prices", "--host", &host], b" 42\n");
+    let done =
+        dunlin_reading(&["put", "k", "--file", "-", "--table", "shop.prices", "--host", &host], b" 42\n");
     assert_eq!(outcome(&done).0, 0, "{done:?}");
     assert!(written(&received).ends_with("VALUES ('k', 42)"));
 }
