@@ -26,6 +26,9 @@ fn use_text_protocol(cluster: &LocalCluster) {
         ("LOGIN 'admin' 'hush7x-wrong'", "UNAUTHENTICATED"),
         ("LOGIN 'hush7x-in-the-wrong-place' 'admin'", "UNAUTHENTICATED"),
         (&format!("LOGIN 'admin' '{SUPERUSER}'"), "OK"),
+        ("INSERT INTO kv (key, value) VALUES ('row-data-1', 'row-data-2') USING CONSISTENCY ALL", "OK"),
+        ("UPDATE absent SET value = 'row-data-3' WHERE key = \"row-data-4\"", "ERROR"),
+        ("SELECT * FROM absent WHERE key = 'row-data-5'", "INVALID"),
         ("TRACING ON", "OK"),
         ("CREATE ROLE ann WITH PASSWORD = 'hush7x-1' AND LOGIN = true", "OK"),
         ("CREATE ROLE ann WITH PASSWORD = 'hush7x-2'", "ERROR"),
@@ -124,6 +127,9 @@ fn secrets_are_never_logged_shown_or_stored() {
     for secret in [MARK, as_numbers.trim_matches(['[', ']']), key.lines().nth(1).unwrap()] {
         assert_eq!(grep(dir, secret, &["n1", "n2", "answers"]), "");
     }
+    assert_ne!(grep(dir, "row-data-5", &["n1/data/audit"]), "");
+    assert_ne!(grep(dir, "SELECT * FROM absent ...", &["n1/log"]), "");
+    assert_eq!(grep(dir, "row-data", &["n1/log", "n2/log"]), "");
     assert_ne!(grep(dir, "$argon2id$", &["n2/data"]), "");
     assert_eq!(grep(dir, "$argon2id$", &["n1/log", "n2/log", "answers"]), "");
 }

@@ -3,13 +3,14 @@
 //! Each stream has the files `STREAM.NUMBER.jsonl`, of which the highest number is appended to. No file is renamed or
 //! kept open, so a collector may remove any of them at any time.
 
+use dunlin_cql::syntax::redact::without_data;
 use dunlin_node::config::AuditSection;
 use dunlin_query::tracking::audit::{AuditLog, AuditStream};
 use dunlin_storage::fs::{Fs, FsFile, OpenMode, read_exact_at};
 use dunlin_types::MonoTime;
 use dunlin_types::runtime::{SharedRuntime, blocking, timeout};
 use parking_lot::Mutex;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -150,7 +151,7 @@ impl AuditWriter {
                     "for up to a minute, further records are only in the audit log"
                 );
             } else {
-                tracing::info!(stream = name, record = %String::from_utf8_lossy(line).trim_end(), "audit");
+                tracing::info!(stream = name, record = %without_row_data(line), "audit");
             }
         }
     }
@@ -221,6 +222,16 @@ impl AuditWriter {
 
     fn path(&self, name: &str) -> String {
         format!("{}{name}", self.prefix)
+    }
+}
+
+/// Returns a record without the keys and values in its statement. Far more people read the server's log than the audit log.
+fn without_row_data(line: &[u8]) -> String {
+    let record: Value = serde_json::from_slice(line).unwrap_or_default();
+    let line = String::from_utf8_lossy(line.trim_ascii_end());
+    match (record["category"].as_str(), record["statement"].as_str()) {
+        (Some("login" | "role" | "schema" | "admin"), _) | (_, None) => line.into_owned(),
+        (_, Some(text)) => line.replacen(&json!(text).to_string(), &json!(without_data(text)).to_string(), 1),
     }
 }
 

@@ -22,6 +22,8 @@ const SECRET_WORDS: [&str; 5] = [PASSWORD_WORD, "hash", "secret", "options", "js
 const HASH_PREFIXES: [&str; 4] = ["$2a$", "$2b$", "$2y$", "$argon2"];
 /// Keywords after which a string is the name of a role.
 const BEFORE_ROLE: [&str; 2] = ["TO", "FROM"];
+/// Keywords after which even a word may be a value, such as `true` or a string in the wrong quotes.
+const BEFORE_DATA: [&str; 4] = ["JSON", "SET", "VALUES", "WHERE"];
 /// Keywords that tell the kind of a statement, but are not reserved.
 const KINDS: [&str; 3] = ["ROLE", "USER", "TYPE"];
 
@@ -113,6 +115,24 @@ pub fn redact_unparsed(text: &str) -> String {
     shown + "***"
 }
 
+/// Returns the start of a statement, which may be redacted or cut off, up to where its first key or value could be. That
+/// leaves its kind and its table.
+pub fn without_data(text: &str) -> String {
+    let mut lexer = Lexer::new(text);
+    let mut end = 0;
+    while let Ok(token) = lexer.next_token() {
+        match token.kind {
+            TokenKind::End => return text.to_owned(),
+            TokenKind::Word(word) if is_any(word, BEFORE_DATA) => break,
+            TokenKind::Word(_) | TokenKind::QuotedName(_) => {}
+            _ if matches!(&text[token.start..token.end], "." | "," | "*" | ";") => {}
+            _ => break,
+        }
+        end = token.end;
+    }
+    format!("{} ...", &text[..end])
+}
+
 fn is_any<const N: usize>(word: &str, keywords: [&str; N]) -> bool {
     keywords.iter().any(|keyword| keyword.eq_ignore_ascii_case(word))
 }
@@ -181,6 +201,21 @@ mod tests {
             ("DROP TABLE absent", "DROP TABLE absent"),
         ] {
             assert_eq!(redact_unparsed(text), expected);
+        }
+    }
+
+    #[test]
+    fn start_of_a_statement_has_no_data() {
+        for (text, expected) in [
+            ("INSERT INTO ks.\"T\" (k, v) VALUES ('hush', 7)", "INSERT INTO ks.\"T\" ..."),
+            ("UPDATE t USING TTL 5 SET v = 'hush' WHERE k = 1", "UPDATE t USING TTL ..."),
+            ("BEGIN BATCH UPDATE t SET v = \"hush\"", "BEGIN BATCH UPDATE t ..."),
+            ("SELECT a, b FROM t WHERE k CONTAINS true", "SELECT a, b FROM t ..."),
+            ("SELECT 'cut off... FROM t WHERE k = 'hush'", "SELECT ..."),
+            ("SELECT * FROM t;", "SELECT * FROM t;"),
+            ("INSERT INTO ***", "INSERT INTO ***"),
+        ] {
+            assert_eq!(without_data(text), expected);
         }
     }
 
