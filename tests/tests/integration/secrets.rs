@@ -1,8 +1,10 @@
-//! Checks that no password, token or private key appears in a log, an admin response or the data directory.
+//! Checks that no password, token or private key appears in a log, an admin response or the data directory, and that
+//! rows appear in no log and in no file that other users can read.
 
 use bytes::Bytes;
 use dunlin_admin::http::{HttpConnection, read_body};
-use dunlin_tests::cluster::{LocalCluster, RawTextConnection, TIMEOUT, wait_until};
+use dunlin_tests::binaries::binaries;
+use dunlin_tests::cluster::{LocalCluster, RawTextConnection, TIMEOUT, statement, wait_until};
 use hyper::Request;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -94,6 +96,20 @@ fn grep(dir: &Path, text: &str, places: &[&str]) -> String {
     let output = Command::new("grep").current_dir(dir).args(["-raFe", text]).args(places).output().unwrap();
     assert!(output.stderr.is_empty(), "{output:?}");
     String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+#[test]
+fn data_logs_and_backups_are_private_to_their_user() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = LocalCluster::start(dir.path(), 1);
+    statement(cluster.client(1), "INSERT INTO kv (key, value) VALUES ('a', 'b')").unwrap();
+    // Under this umask, the backup would be open. That of the node is the test's, which is usually the same.
+    let script = r#"umask 022; mkdir store; "$0" backup create night --to store --host "127.0.0.1:$1" >&2 &&
+        find n1/data n1/log store/* -perm /077"#;
+    let mut command = Command::new("sh");
+    command.args(["-c", script]).arg(&binaries().dunlin).arg(cluster.admin_port(1).to_string());
+    let output = command.current_dir(dir.path()).output().unwrap();
+    assert!(dir.path().join("store/sstables").is_dir() && output.stdout.is_empty(), "{output:?}");
 }
 
 #[test]

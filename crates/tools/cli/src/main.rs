@@ -56,6 +56,9 @@ fn main() -> ExitCode {
     };
     let format = cli.command.format();
     let failure = cli.command.failure_status();
+    if cli.command.stores_rows() {
+        rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
+    }
 
     let done = match cli.command {
         DunlinCommand::Server(args) => Ok(server::run(&args)),
@@ -206,6 +209,12 @@ enum DunlinCommand {
 }
 
 impl DunlinCommand {
+    /// Returns whether this subcommand creates data directories, logs or backups, which only their owner may read.
+    fn stores_rows(&self) -> bool {
+        use DunlinCommand::{Backup, Local, Server, Tour};
+        matches!(self, Server(_) | Local(_) | Tour(_) | Backup(_))
+    }
+
     /// Returns the exit status of a failure. It is 1, unless that has another meaning for this subcommand.
     fn failure_status(&self) -> ExitCode {
         match self {

@@ -23,7 +23,7 @@ pub struct AtomicFile {
 }
 
 impl AtomicFile {
-    /// Creates a temporary file in the directory of `path`.
+    /// Creates a temporary file in the directory of `path`, with the permissions of the file that it will replace.
     ///
     /// # Errors
     ///
@@ -37,7 +37,11 @@ impl AtomicFile {
             Some(file) => (file, false),
             None => (File::create(&temporary)?, true),
         };
-        Ok(AtomicFile { file: BufWriter::new(file), path, temporary, is_linked })
+        let created = AtomicFile { file: BufWriter::new(file), path, temporary, is_linked };
+        if let Ok(replaced) = std::fs::metadata(&created.path) {
+            created.file.get_ref().set_permissions(replaced.permissions())?;
+        }
+        Ok(created)
     }
 
     /// Appends bytes to the file.
@@ -94,4 +98,23 @@ fn create_unnamed(directory: &Path) -> Option<File> {
 #[cfg(not(target_os = "linux"))]
 fn create_unnamed(_directory: &Path) -> Option<File> {
     None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs::{self, Permissions};
+    use std::os::unix::fs::PermissionsExt;
+
+    #[test]
+    fn replaced_file_keeps_its_mode() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("export.csv");
+        fs::write(&path, "old").unwrap();
+        for mode in [0o600, 0o664] {
+            fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
+            AtomicFile::create(path.clone()).unwrap().commit().unwrap();
+            assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, mode);
+        }
+    }
 }

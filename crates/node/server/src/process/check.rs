@@ -115,6 +115,10 @@ fn data_dir(config: &Config, report: &mut ConfigReport) -> bool {
         return false;
     }
 
+    if let Err(error) = super::data_dir::check_volumes(dir) {
+        report.problem("node.data_dir", error);
+    }
+
     let examined = OsFs::new(dir)
         .map_err(|error| identity::data_dir_error(dir, error))
         .and_then(|fs| Ok((identity::check_data_dir(&fs, dir, &config.cluster.name)?, fs)));

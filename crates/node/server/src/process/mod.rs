@@ -7,6 +7,7 @@
 #![allow(clippy::disallowed_methods)]
 
 mod check;
+mod data_dir;
 mod isolation;
 mod memory;
 mod otlp;
@@ -202,6 +203,8 @@ impl Server {
         let client = settings::literal("client.address", &config.client.address)?;
         let dir = &config.node.data_dir;
         let fs = OsFs::new(dir).map_err(|error| identity::data_dir_error(dir, error))?;
+        data_dir::check_volumes(dir).context("node.data_dir")?;
+        data_dir::make_private(dir);
 
         let workers = WorkerThreads::start(&config, internode, advertise, credentials.identity)?;
         let admin = HttpListener::bind("admin.address", &config.admin.address, admin_tls)?;

@@ -65,7 +65,7 @@ fn low_margin(bounds: &TimeBounds) -> Option<String> {
 /// Returns warnings about the files that `config`, which was read from `file`, refers to. Private keys are checked
 /// whenever they are loaded.
 pub(super) fn of_files(file: &Path, config: &Config) -> Vec<String> {
-    let Config { node, internode, client, admin, audit, .. } = config;
+    let Config { internode, client, admin, audit, .. } = config;
     let secrets =
         [("client.superuser_file", &client.superuser_file), ("admin.token_file", &admin.token_file)];
     let mut warnings: Vec<String> =
@@ -77,18 +77,9 @@ pub(super) fn of_files(file: &Path, config: &Config) -> Vec<String> {
         warnings.push(format!("{what} {} is writable by all users: run chmod o-w on it", path.display()));
     }
 
-    let private = [
-        ("node.data_dir", &node.data_dir, "rows and password hashes"),
-        ("audit.dir", &audit.dir, "statements and role names"),
-    ];
-    for (key, path, contents) in
-        private.into_iter().filter(|(_, path, _)| client.has_superuser() && allows(path, 0o007))
-    {
-        warnings.push(format!(
-            "{key} {} is open to all users of this machine, who need no login to read its {contents}: run chmod 700 \
-             on it",
-            path.display()
-        ));
+    if client.has_superuser() && allows(&audit.dir, 0o007) {
+        let dir = audit.dir.display();
+        warnings.push(format!("audit.dir {dir} is open to all users of this machine: run chmod 700 on it"));
     }
 
     let ca_key = internode.ca.with_extension("key");
@@ -158,9 +149,8 @@ mod tests {
         });
         let mut config = Config::default();
         (config.client.superuser_file, config.admin.token_file) = (superuser.clone(), token.clone());
-        (config.node.data_dir, config.internode.ca) = (dir.path().to_owned(), ca.clone());
+        config.internode.ca = ca.clone();
         config.internode.address = "10.0.0.1:7000".into();
-        set_mode(dir.path(), 0o700);
         config.audit.dir = dir.path().join("audit");
         fs::create_dir(&config.audit.dir).unwrap();
         set_mode(&config.audit.dir, 0o700);
@@ -169,7 +159,6 @@ mod tests {
             (&token, 0o604, "admin.token_file"),
             (&file, 0o666, "the configuration"),
             (&ca, 0o666, "internode.ca"),
-            (&config.node.data_dir, 0o755, "node.data_dir"),
             (&config.audit.dir, 0o755, "audit.dir"),
         ] {
             set_mode(path, mode);
