@@ -19,7 +19,9 @@ x-environment: &environment
   # The three nodes share one machine; by default each would take three quarters of its cores.
   DUNLIN_NODE__WORKERS: "${DUNLIN_WORKERS:-1}"
   DUNLIN_CLIENT__ADDRESS: "0.0.0.0:9041"
+  # Only the containers of this network, and this machine, reach the client ports.
   DUNLIN_CLIENT__ALLOW_PLAINTEXT: "true"
+  DUNLIN_CLIENT__ALLOW_ANONYMOUS: "true"
 services:
   n1:
     <<: *node

@@ -44,6 +44,10 @@ class Containers(Cluster):
     network = f"198.18.{os.getpid() % 256}"
     node_class = Container
 
+    def add(self):
+        self.settings = {**self.settings, "client": {"allow_anonymous": True}}
+        return super().add()
+
     def start(self):
         run(ROOT / "docker/build.sh")
         run("docker", "network", "create", f"--subnet={self.network}.0/24", f"--gateway={self.network}.254", NETWORK)

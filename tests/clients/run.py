@@ -342,6 +342,7 @@ def test_clients(ready, work, results, superuser, partitioner="murmur3"):
     if superuser:
         (work / "superuser").write_text(superuser, encoding="utf-8")
         settings["client"] = {"superuser_file": work / "superuser"}
+        settings["admin"] = {"allow_open": True}
     directory = binaries("test")
     with Cluster(3, directory, settings, free_network()) as cluster:
         cluster.start()

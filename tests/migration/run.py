@@ -583,7 +583,7 @@ def main():
         target = cluster(node={"data_center": "elsewhere"})
         password = target.dir / "password"
         password.write_text(secrets.token_hex(16))
-        secured = cluster(client={"tls": True, "superuser_file": password})
+        secured = cluster(client={"tls": True, "superuser_file": password}, admin={"token_file": password})
         run(binaries() / "dunlin", "certs", "issue", "other", "--dir", secured.dir / "certs")
         with secured.nodes[0].config.open("a") as config:
             config.write(
@@ -620,7 +620,8 @@ def main():
                 keys_with_other_encodings_survive_a_repair(m)
                 rejected_rows_are_predicted_and_not_deleted(m)
                 what_dunlin_lacks_is_reported(m)
-        with_logins = [cluster(client={"superuser_file": password}).nodes[0] for _ in range(2)]
+        logins = {"client": {"superuser_file": password}, "admin": {"token_file": password}}
+        with_logins = [cluster(**logins).nodes[0] for _ in range(2)]
         for node in with_logins:
             node.start("--bootstrap")
         for node in with_logins:

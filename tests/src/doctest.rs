@@ -37,6 +37,7 @@ pub fn with_secure_node(example: impl AsyncFnOnce(&str, &Path, &str) -> DoctestR
     let (ca_file, password) = (config.internode.ca.clone(), "password-of-the-example");
     config.client.tls = true;
     config.client.superuser_file = dir.path().join("superuser");
+    config.admin.token_file = config.client.superuser_file.clone();
     std::fs::write(&config.client.superuser_file, password).expect("the password is written");
     run(config, async move |address| example(address, &ca_file, password).await);
 }

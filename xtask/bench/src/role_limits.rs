@@ -49,7 +49,10 @@ impl RoleLimitsBench {
     pub(crate) fn run(&self, work: &Path) -> Result<()> {
         let file = work.canonicalize()?.join("superuser");
         fs::write(&file, PASSWORD)?;
-        let env = [("DUNLIN_CLIENT__SUPERUSER_FILE", &*file.to_string_lossy())];
+        let env = [
+            ("DUNLIN_CLIENT__SUPERUSER_FILE", &*file.to_string_lossy()),
+            ("DUNLIN_ADMIN__ALLOW_OPEN", "true"),
+        ];
         let cluster = BenchCluster::start_with_env(&build::release()?, work, 3, &env)?;
         for role in ["application", "job"] {
             execute(&cluster, &format!("CREATE TABLE dunlin.{role} (key text PRIMARY KEY, value text)"))?;

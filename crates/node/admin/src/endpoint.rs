@@ -18,12 +18,12 @@ use serde::de::DeserializeOwned;
 pub const PREFIX: &str = "/api/v1/";
 
 /// Who may call an endpoint. An *operator* is a caller with the admin token. If no token is configured, it is any
-/// caller on the node's machine, or any caller at all with `admin.allow_open`.
+/// caller with `admin.allow_open`, or else any caller on the node's machine unless clients must log in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     /// Anyone. The endpoint changes nothing, and reveals no key, value, statement or role name, not even in an error.
     Public,
-    /// Only an operator, if clients must log in. The endpoint changes nothing.
+    /// An operator, or a caller that the client ports would serve without a login. The endpoint changes nothing.
     Sensitive,
     /// Only an operator.
     Change,

@@ -471,7 +471,10 @@ fn roles_grants_and_empty_keyspaces_are_restored_and_existing_roles_are_kept() {
         (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
     let (store, secret) = (directory.path().to_str().expect("UTF-8"), dir.path().join("superuser"));
     std::fs::write(&secret, "the-secret-of-the-superuser").expect("a file");
-    let settings = [("DUNLIN_CLIENT__SUPERUSER_FILE", secret.to_str().expect("UTF-8"))];
+    let secret = secret.to_str().expect("UTF-8");
+    let settings = [("DUNLIN_CLIENT__SUPERUSER_FILE", secret), ("DUNLIN_ADMIN__TOKEN_FILE", secret)];
+    let backup = |args: &[&str]| backup_with(&[("DUNLIN_ADMIN_TOKEN_FILE", secret)], args);
+    let backup_ok = |args: &[&str]| succeeded(args, &backup(args));
     let login = |cluster: &LocalCluster, role: &str, password: &str| {
         let mut connection = RawTextConnection::open(cluster.client(1)).expect("node 1 accepts");
         run(&mut connection, &format!("LOGIN '{role}' '{password}'"));
@@ -518,6 +521,11 @@ fn roles_grants_and_empty_keyspaces_are_restored_and_existing_roles_are_kept() {
 
     let open = LocalCluster::start_with(&dir.path().join("open"), 1, &[]);
     let host = format!("127.0.0.1:{}", open.admin_port(1));
+    let locked_out = backup(&["restore", "night", "--from", store, "--host", &host]);
+    assert!(
+        String::from_utf8_lossy(&locked_out.stderr).contains("admin.token_file")
+            && !locked_out.status.success()
+    );
     let exposed =
         backup(&["restore", "night", "--from", store, "--host", &host, "--merge", "--without-roles"]);
     assert!(String::from_utf8_lossy(&exposed.stderr).contains("required logins, but this one does not"));

@@ -54,6 +54,7 @@ pub fn start(dir: &Path, nodes: u16, base_port: Option<u16>) -> LocalCluster {
         ("DUNLIN_STORAGE__LOG_SEGMENT_SIZE", "1 MiB"),
         ("DUNLIN_STORAGE__ARCHIVE", "true"),
         ("DUNLIN_CLIENT__SUPERUSER_FILE", file.to_str().unwrap()),
+        ("DUNLIN_ADMIN__ALLOW_OPEN", "true"),
     ];
     LocalCluster::start_on(dir, nodes, base_port, &settings)
 }

@@ -100,6 +100,7 @@ fn start(work: &Path) -> Result<BenchCluster> {
         let mut server = command("prlimit", &format!("--data={}", 6_u64 << 30));
         server.arg(cluster.bin.join("dunlin"));
         server.env("DUNLIN_CLIENT__SUPERUSER_FILE", &secret).env("DUNLIN_NODE__WORKERS", "1");
+        server.env("DUNLIN_ADMIN__ALLOW_OPEN", "true");
         cluster.start_node_as(node, server, "")?;
         cluster.wait_ready(node)?;
     }

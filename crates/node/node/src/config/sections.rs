@@ -115,6 +115,8 @@ sections! {
         pub allow_tls_1_2: bool = false,
         /// Allows unencrypted connections on an address other than loopback.
         pub allow_plaintext: bool = false,
+        /// Allows clients without a login on an address other than loopback.
+        pub allow_anonymous: bool = false,
         /// File containing the password of the superuser `admin`. If set on any node, clients must log in on all.
         pub superuser_file: PathBuf = PathBuf::new(),
         /// Seconds allowed for receiving a complete statement before the connection is closed.
@@ -131,10 +133,10 @@ sections! {
         pub tls: bool = false,
         /// Host names accepted in the `Host` header, here and on `client.http_port`, in addition to the node's own names.
         pub names: Vec<String> = Vec::new(),
-        /// File containing the admin token that changes and, with logins, sensitive reads must present; if empty,
-        /// no token is required.
+        /// File containing the admin token that changes and sensitive reads must present. Required if clients must
+        /// log in, unless `allow_open` is set.
         pub token_file: PathBuf = PathBuf::new(),
-        /// Allows a wildcard address, and all requests from other machines, without a token.
+        /// Allows a wildcard address, and all requests of all callers, without a token.
         pub allow_open: bool = false,
     }
 

@@ -94,7 +94,7 @@ impl Config {
         check_storage(self, &mut found);
         check_client_exposure(&self.client, &mut found);
         check_client_tls(&self.client, &mut found);
-        check_admin_exposure(&self.admin, &mut found);
+        check_admin_exposure(&self.admin, &self.client, &mut found);
         found.0
     }
 
@@ -274,7 +274,7 @@ fn check_client_tls(client: &ClientSection, found: &mut InvalidValues) {
     found.require("client.require_certificate", has_ca || !client.require_certificate, message);
 }
 
-/// Rejects an unencrypted client port on a non-loopback address unless it is explicitly allowed.
+/// Rejects client ports on a non-loopback address that lack encryption or logins, unless that is explicitly allowed.
 fn check_client_exposure(client: &ClientSection, found: &mut InvalidValues) {
     let address = &client.address;
     let message = format!(
@@ -282,6 +282,13 @@ fn check_client_exposure(client: &ClientSection, found: &mut InvalidValues) {
          network between clients and this node is trusted"
     );
     found.require("client.address", client.tls || client.allow_plaintext || is_loopback(address), message);
+
+    let knows_clients = client.has_superuser() || client.require_certificate;
+    let message = format!(
+        "anyone who can reach {address} could read and change all data: add client.superuser_file = \"FILE\" to \
+         require logins, or client.allow_anonymous = true if everyone on that network is trusted"
+    );
+    found.require("client.address", knows_clients || client.allow_anonymous || is_loopback(address), message);
 
     for origin in &client.http_origins {
         let is_origin =
@@ -294,8 +301,8 @@ fn check_client_exposure(client: &ClientSection, found: &mut InvalidValues) {
 
 /// Rejects an admin port on a wildcard address without a token or `allow_open`, because it is exposed to
 /// every network of the machine. A specific address is allowed: the admin API then accepts
-/// changes only from the local machine.
-fn check_admin_exposure(admin: &AdminSection, found: &mut InvalidValues) {
+/// changes only from the local machine. With logins, any address needs one of the two settings.
+fn check_admin_exposure(admin: &AdminSection, client: &ClientSection, found: &mut InvalidValues) {
     let address = &admin.address;
     let has_token = !admin.token_file.as_os_str().is_empty();
     let message = format!(
@@ -304,6 +311,10 @@ fn check_admin_exposure(admin: &AdminSection, found: &mut InvalidValues) {
          allow any client"
     );
     found.require("admin.address", admin.allow_open || has_token || !is_wildcard(address), message);
+
+    let message = "clients must log in, so the admin port needs a token: add admin.token_file = \"FILE\", with a \
+                   secret from `openssl rand -hex 32`, and give nodetool and backups that file with --token-file";
+    found.require("client.superuser_file", admin.allow_open || has_token || !client.has_superuser(), message);
 }
 
 /// Returns whether an address of the configuration, with its port, can be reached only from this machine.

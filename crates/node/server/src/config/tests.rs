@@ -49,7 +49,7 @@ fn round_trip() {
     let mut config = Config::default();
     config.cluster.seeds = vec!["n1:7000".into(), "[::1]:7000".into()];
     config.client.address = "0.0.0.0:9041".into();
-    config.client.allow_plaintext = true;
+    (config.client.allow_plaintext, config.client.allow_anonymous) = (true, true);
     config.storage.memtable_size = Size::mib(3);
     config.log.format = LogFormat::Json;
     let text = toml::to_string(&config).unwrap();
@@ -125,10 +125,28 @@ fn plaintext_on_a_public_address_requires_opt_in() {
         "[client]\naddress = '0.0.0.0:9041'\n",
         "client.tls = true, or client.allow_plaintext = true",
     );
-    parse("[client]\naddress = '0.0.0.0:9041'\ntls = true\n").unwrap();
-    parse("[client]\naddress = '0.0.0.0:9041'\nallow_plaintext = true\n").unwrap();
+    parse("[client]\naddress = '0.0.0.0:9041'\ntls = true\nallow_anonymous = true\n").unwrap();
+    parse("[client]\naddress = '0.0.0.0:9041'\nallow_plaintext = true\nallow_anonymous = true\n").unwrap();
     parse("[client]\naddress = '127.0.0.7:9041'\n").unwrap();
     parse("[client]\naddress = '[::1]:9041'\n").unwrap();
+}
+
+#[test]
+fn anonymous_clients_on_a_public_address_require_opt_in() {
+    let with = |line: &str| format!("admin.token_file = 't'\n[client]\naddress = '10.0.0.1:9041'\n{line}\n");
+    for line in ["tls = true", "allow_plaintext = true", "tls = true\nca = 'c'"] {
+        check_error(&with(line), "or client.allow_anonymous = true");
+    }
+    for line in ["allow_anonymous = true", "superuser_file = 's'", "ca = 'c'\nrequire_certificate = true"] {
+        parse(&with(&format!("tls = true\n{line}"))).unwrap();
+    }
+}
+
+#[test]
+fn logins_require_an_admin_token() {
+    check_error("client.superuser_file = 's'\n", "add admin.token_file");
+    parse("client.superuser_file = 's'\nadmin.token_file = 't'\n").unwrap();
+    parse("client.superuser_file = 's'\nadmin.allow_open = true\n").unwrap();
 }
 
 #[test]

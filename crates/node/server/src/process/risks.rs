@@ -17,11 +17,6 @@ pub(super) fn of_settings(config: &Config) -> Vec<String> {
 
     let risks = [
         (
-            is_client_exposed && !has_logins && !client.require_certificate,
-            "client.superuser_file is not set: unless the cluster already requires logins, anyone who can reach \
-             client.address can read and change all data",
-        ),
-        (
             is_set(&client.ca) && !has_logins,
             "client.ca is set without client.superuser_file: unless the cluster already requires logins, the roles in \
              certificates are ignored and every client has all permissions",
@@ -31,12 +26,7 @@ pub(super) fn of_settings(config: &Config) -> Vec<String> {
             "clients must log in, but client.tls is off: passwords cross the network in plain text",
         ),
         (
-            has_logins && !has_token,
-            "clients must log in, but admin.token_file is not set: any user of this machine can use the admin port to \
-             overwrite rows or create a superuser",
-        ),
-        (
-            is_admin_exposed && admin.allow_open && !has_token,
+            (is_admin_exposed || has_logins) && admin.allow_open && !has_token,
             "admin.allow_open is set without admin.token_file: anyone who can reach admin.address controls the cluster",
         ),
         (
@@ -122,10 +112,9 @@ mod tests {
         for (lines, expected) in [
             (vec![], None),
             (vec![exposed, tls, logins, admin, token, "admin.tls = true"], None),
-            (vec![exposed, tls], Some("client.superuser_file is not set")),
             (vec![tls, "client.ca = 'c'"], Some("client.ca is set without")),
             (vec![exposed, "client.allow_plaintext = true", logins, token], Some("client.tls is off")),
-            (vec![logins], Some("admin.token_file is not set")),
+            (vec![logins, "admin.allow_open = true"], Some("admin.allow_open")),
             (vec![admin, "admin.allow_open = true"], Some("admin.allow_open")),
             (vec![admin, token], Some("admin.tls is off")),
             (vec!["repair.purge_margin_s = 2"], Some("repair.purge_margin_s is only 2")),

@@ -36,7 +36,9 @@ enum KeyEffect {
 }
 
 const TLS: KeyEffect = Start(&[("client.tls", "true")]);
-const OPEN_CLIENT: KeyEffect = Start(&[("client.address", "'0.0.0.0:0'")]);
+const OPEN_CLIENT: KeyEffect =
+    Start(&[("client.address", "'0.0.0.0:0'"), ("client.allow_anonymous", "true")]);
+const ANONYMOUS: KeyEffect = Start(&[("client.address", "'0.0.0.0:0'"), ("client.allow_plaintext", "true")]);
 const OPEN_ADMIN: KeyEffect = Start(&[("admin.address", "'0.0.0.0:0'")]);
 
 /// Keys that affect the whole process or its files, so that `tests/tests/integration/` checks them on a real one.
@@ -78,7 +80,8 @@ const KEYS: &[(&str, &str, KeyEffect)] = &[
     ("client.require_certificate", "true", TLS),
     ("client.allow_tls_1_2", "true", Start(&[])),
     ("client.allow_plaintext", "true", OPEN_CLIENT),
-    ("client.superuser_file", "'nowhere'", Start(&[])),
+    ("client.allow_anonymous", "true", ANONYMOUS),
+    ("client.superuser_file", "'nowhere'", Start(&[("admin.allow_open", "true")])),
     ("admin.address", "'127.0.0.2:0'", Start(&[])),
     ("admin.tls", "true", Start(&[("client.key", "'nowhere'")])),
     ("admin.names", "['metrics.example']", Start(&[])),

@@ -44,7 +44,7 @@ async fn start(dir: &Path, change: impl FnOnce(&mut Config)) -> Server {
         *address = "127.0.0.1:0".into();
     }
     (config.client.tls, config.client.ca) = (true, dir.join("clients/ca.crt"));
-    config.client.superuser_file = dir.join("secret");
+    (config.client.superuser_file, config.admin.token_file) = (dir.join("secret"), dir.join("secret"));
     change(&mut config);
     let server = Server::start(config, JoinMode::Bootstrap).unwrap();
     while server.node.readiness.not_ready_reason().is_some() {

@@ -81,7 +81,7 @@ pub fn configuration(dir: &Path, client: &str) -> PathBuf {
     let text = format!(
         "[cluster]\nname = \"served\"\ndefault_replication_factor = 1\n[node]\nname = \"n1\"\ndata_dir = {:?}\n\
          [internode]\naddress = \"{free}\"\nca = {:?}\ncertificate = {:?}\nkey = {:?}\n\
-         [client]\naddress = \"127.0.0.1:0\"\n{client}\n[admin]\naddress = \"127.0.0.1:0\"\n",
+         [client]\naddress = \"127.0.0.1:0\"\n{client}\n[admin]\naddress = \"127.0.0.1:0\"\nallow_open = true\n",
         dir.join("data"),
         files.ca,
         files.cert,

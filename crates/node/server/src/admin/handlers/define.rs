@@ -103,6 +103,15 @@ pub(super) async fn role(node: &Arc<Node>, body: &[u8]) -> Result<DefineResponse
         .map_err(|e| AdminError::BadRequest(format!("the request body is not a valid list of roles: {e}")))?;
     let roles: Vec<_> =
         roles.into_iter().map(import_role).collect::<Result<_, _>>().map_err(AdminError::BadRequest)?;
+    let admin = &node.config.admin;
+    if admin.token_file.as_os_str().is_empty() && !admin.allow_open {
+        return Err(AdminError::Conflict(
+            "roles turn logins on, and the admin port then needs a token: add client.superuser_file and \
+             admin.token_file to the configuration of every node, restart them, and repeat this command"
+                .to_owned(),
+        ));
+    }
+
     let schema = Arc::clone(&node.view().schema);
     let differs = |role: &&RoleDef| {
         schema.role(&role.name).is_some_and(|present| RoleDef { id: role.id, ..present.clone() } != **role)

@@ -13,8 +13,10 @@ pub struct AdminGuard {
     policy: OriginPolicy,
     /// Admin token read from `admin.token_file`.
     token: Option<FileSecret>,
-    /// Whether remote clients are operators when no token is configured.
+    /// Whether every caller is an operator when no token is configured.
     allow_open: bool,
+    /// Whether other machines may use the client ports while logins are off.
+    allow_anonymous: bool,
 }
 
 /// The remote end of an admin connection.
@@ -40,7 +42,8 @@ impl AdminGuard {
     pub fn new(config: &Config) -> anyhow::Result<AdminGuard> {
         let token = FileSecret::read("admin.token_file", &config.admin.token_file)?;
         let policy = OriginPolicy { names: host_names(config), origins: Vec::new() };
-        Ok(AdminGuard { policy, token, allow_open: config.admin.allow_open })
+        let (allow_open, allow_anonymous) = (config.admin.allow_open, config.client.allow_anonymous);
+        Ok(AdminGuard { policy, token, allow_open, allow_anonymous })
     }
 
     /// Reloads the admin token from its file.
@@ -52,24 +55,33 @@ impl AdminGuard {
         self.token.as_ref().map_or(Ok(()), FileSecret::reload)
     }
 
-    /// Checks whether a request of the level `access` is allowed.
+    /// Checks whether a request of the level `access` is allowed. `requires_login` says whether clients must log in.
     ///
     /// # Errors
     ///
-    /// Returns 421 for an unknown `Host`, 403 for a foreign `Origin` or a remote caller who cannot be an operator,
+    /// Returns 421 for an unknown `Host`, 403 for a foreign `Origin` or a caller who cannot be an operator,
     /// and 401 for a missing or wrong token.
     pub(super) fn check(
         &self,
         access: Access,
         headers: &HeaderMap,
         caller: AdminCaller,
+        requires_login: bool,
     ) -> Result<(), AccessDenied> {
         let reject = |status, why: String| Err(AccessDenied { status, reason: why });
         let text = |name| headers.get_all(name).iter().map(|value| value.to_str().unwrap_or("?"));
 
         self.policy.check(headers).map_err(|(status, reason)| AccessDenied { status, reason })?;
-        if access == Access::Public {
+        // Such a caller could read all rows on the client ports.
+        let may_read = !requires_login && (caller.is_local || self.allow_anonymous);
+        if access == Access::Public || (access == Access::Sensitive && may_read) {
             return Ok(());
+        }
+        // The cluster can require logins although this node has no `client.superuser_file`.
+        if self.token.is_none() && !self.allow_open && requires_login {
+            let why = "clients must log in, so this request needs an admin token: add admin.token_file to this node's \
+                 configuration, and restart it";
+            return reject(StatusCode::FORBIDDEN, why.to_owned());
         }
         if self.token.is_none() && !self.allow_open && !caller.is_local {
             let why = "the admin port does not accept this request from remote machines: set admin.token_file, or \
@@ -92,11 +104,11 @@ impl AdminGuard {
     }
 }
 
-/// Returns the access level of a request. Without logins, sensitive data is public, as it is on the client ports.
-pub(super) fn access_level(method: &Method, path: &str, requires_login: bool) -> Access {
+/// Returns the access level of a request.
+pub(super) fn access_level(method: &Method, path: &str) -> Access {
     if ![Method::GET, Method::HEAD].contains(method) {
         Access::Change
-    } else if !requires_login || path == "/metrics" || endpoint::is_public(path) {
+    } else if path == "/metrics" || endpoint::is_public(path) {
         Access::Public
     } else {
         Access::Sensitive
@@ -137,7 +149,7 @@ mod tests {
         let headers: HeaderMap =
             headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect();
         guard
-            .check(access_level(&method, "/", false), &headers, AdminCaller { is_local: true })
+            .check(access_level(&method, "/"), &headers, AdminCaller { is_local: true }, false)
             .map_or_else(|rejected| rejected.status.as_u16(), |()| 200)
     }
 
@@ -215,25 +227,27 @@ mod tests {
 
     #[test]
     fn unknown_paths_and_other_spellings_are_sensitive() {
-        assert_eq!(access_level(&Method::GET, "/api/v1/ring", true), Access::Public);
+        assert_eq!(access_level(&Method::GET, "/api/v1/ring"), Access::Public);
         for path in ["/", "/api/v1/%74oppartitions", "/api/v1/ring/../status", "/api/v1/flush", "/other"] {
-            assert_eq!(access_level(&Method::HEAD, path, true), Access::Sensitive, "{path}");
+            assert_eq!(access_level(&Method::HEAD, path), Access::Sensitive, "{path}");
         }
     }
 
     #[test]
-    fn without_a_token_only_local_clients_may_make_changes() {
+    fn without_a_token_only_local_clients_may_see_keys_or_make_changes() {
         let (closed, open) = (guard(""), guard("[admin]\nallow_open = true\n"));
         let status = |guard: &AdminGuard, method: Method, is_local: bool| {
             let checked =
-                guard.check(access_level(&method, "/", false), &HeaderMap::new(), AdminCaller { is_local });
+                guard.check(access_level(&method, "/"), &HeaderMap::new(), AdminCaller { is_local }, false);
             checked.map_or_else(|rejected| rejected.status.as_u16(), |()| 200)
         };
         for (method, is_local, expected) in
-            [(Method::GET, false, 200), (Method::POST, false, 403), (Method::POST, true, 200)]
+            [(Method::GET, false, 403), (Method::POST, false, 403), (Method::POST, true, 200)]
         {
             assert_eq!(status(&closed, method.clone(), is_local), expected, "{method} {is_local}");
             assert_eq!(status(&open, method, is_local), 200);
         }
+        let anonymous = guard("[client]\nallow_anonymous = true\n");
+        assert_eq!([Method::GET, Method::POST].map(|method| status(&anonymous, method, false)), [200, 403]);
     }
 }

@@ -155,8 +155,8 @@ async fn check_access(
     next: Next,
 ) -> Response {
     let requires_login = api.node.main().clients.requires_login();
-    let access = guard::access_level(request.method(), request.uri().path(), requires_login);
-    match guard.check(access, request.headers(), caller) {
+    let access = guard::access_level(request.method(), request.uri().path());
+    match guard.check(access, request.headers(), caller, requires_login) {
         Ok(()) => next.run(request).await,
         Err(rejected) => {
             let scheme = if access == Access::Change { "Bearer" } else { BROWSER_CHALLENGE };

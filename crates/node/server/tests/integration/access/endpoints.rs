@@ -104,8 +104,9 @@ pub async fn check_callers(node: &Arc<Node>, token_file: &Path, has_logins: bool
     for &(setup, token, local, remote) in CALLERS {
         let routes = routes(node, setup, token_file, 0);
         for (path, access) in entries() {
-            let is_restricted = access == Change || (access == Sensitive && has_logins);
-            for (is_local, status) in [(true, local), (false, remote)] {
+            // With logins, a caller on the same machine is a stranger too.
+            for (is_local, status) in [(true, if has_logins { remote } else { local }), (false, remote)] {
+                let is_restricted = access == Change || (access == Sensitive && (has_logins || !is_local));
                 assert_eq!(
                     send(&routes, path, access, token, is_local).await.0,
                     if is_restricted { status } else { ALLOWED },
