@@ -126,8 +126,9 @@ fn roles_to_restore<'s>(options: &RestoreOptions, schema: &'s SnapshotMetadata) 
         return &[];
     }
     errln!(
-        "this restore brings back {}, with the passwords and permissions of the backup. From then on every client must \
-         log in, and admin can do so only on nodes with client.superuser_file. --without-roles restores no roles",
+        "this restore brings back {}, with the passwords and permissions of the backup, except those that this \
+         cluster has or has dropped. From then on every client must log in, and admin can do so only on nodes with \
+         client.superuser_file. --without-roles restores no roles",
         format_count(schema.roles.len() as u64, "role")
     );
     &schema.roles
@@ -206,7 +207,7 @@ impl RestoreRun<'_> {
         })
     }
 
-    /// Creates the backup's roles with their grants. Existing roles are left unchanged.
+    /// Creates the backup's roles with their grants. Existing and dropped roles are left as they are.
     async fn restore_roles(&mut self, roles: &[SnapshotRole]) -> anyhow::Result<()> {
         if roles.is_empty() {
             return Ok(());
@@ -214,7 +215,6 @@ impl RestoreRun<'_> {
         let defined = self.admin.upload(api::LoadRole, &(), serde_json::to_vec(roles)?.into()).await;
         let defined = defined.and_then(|reply| read_definition(&reply));
         defined.context("cannot restore the roles (--without-roles skips them)")?;
-        outln!("the cluster has the backup's {}", format_count(roles.len() as u64, "role"))?;
         Ok(())
     }
 

@@ -517,6 +517,13 @@ fn roles_grants_and_empty_keyspaces_are_restored_and_existing_roles_are_kept() {
     let again = backup(&restore);
     assert!(again.status.success() && String::from_utf8_lossy(&again.stderr).contains("role shop exists"));
     login(&fresh, "shop", "the second password");
+
+    run(&mut admin, "DROP ROLE shop");
+    let again = backup(&restore);
+    assert!(
+        again.status.success() && String::from_utf8_lossy(&again.stderr).contains("role shop was dropped")
+    );
+    assert!(!run(&mut admin, "LIST ROLES").contains("shop"));
     drop(fresh);
 
     let open = LocalCluster::start_with(&dir.path().join("open"), 1, &[]);

@@ -6,9 +6,10 @@ use crate::operation::authorization::{check_requirements, schema_change_requirem
 use crate::operation::{RoleChange, SchemaChange, SetRole};
 use crate::syntax::statement::{PermissionGrant, RoleGrant};
 use crate::system;
-use dunlin_types::ErrorCode;
 use dunlin_types::schema::Schema;
 use dunlin_types::schema::role::{Permission, Resource, RoleDef, Secret};
+use dunlin_types::{ErrorCode, HostId, Micros};
+use std::collections::BTreeSet;
 
 /// Maximum number of resources and roles that are granted to one role. Limited because they are searched for every
 /// statement.
@@ -217,9 +218,16 @@ fn check_resource(schema: &Schema, on: &Resource) -> PlanResult<()> {
 }
 
 /// Adds the roles of a backup, and checks them against the rules that `GRANT` enforces. Existing roles are kept: a
-/// restore must not undo a password change or a revocation made since the backup.
+/// restore must not undo a password change or a revocation made since the backup. For the same reason, a role that this
+/// cluster has dropped stays dropped, and the others lose their memberships in it and their grants on it.
 fn restore(context: ChangeContext<'_>, mut roles: Vec<RoleDef>) -> PlanResult<SchemaOutcome> {
     roles.retain(|role| context.schema.role(&role.name).is_none());
+    let dropped = dropped_roles(context.schema, &roles);
+    roles.retain(|role| !dropped.contains(&role.name));
+    for role in &mut roles {
+        role.member_of.retain(|of| !dropped.contains(of));
+        role.grants.retain(|on, _| !matches!(on, Resource::Role(name) if dropped.contains(name)));
+    }
     if roles.is_empty() {
         return Ok(SchemaOutcome::Unchanged(None));
     }
@@ -236,6 +244,16 @@ fn restore(context: ChangeContext<'_>, mut roles: Vec<RoleDef>) -> PlanResult<Sc
             .map_err(|error| error.prefixed(format!("cannot restore role {}: ", role.name)))?;
     }
     Ok(SchemaOutcome::Changed(next))
+}
+
+/// Returns the names of those `roles` that were dropped from `schema`, and not created again.
+fn dropped_roles(schema: &Schema, roles: &[RoleDef]) -> BTreeSet<String> {
+    // A drop keeps its stamp in the schema, and so outlives a definition that is older than every change.
+    let mut merged = schema.clone();
+    for role in roles {
+        merged.set_role(&role.name, (Micros(0), HostId::NONE), Some(role.clone()));
+    }
+    roles.iter().map(|role| role.name.clone()).filter(|name| merged.role(name).is_none()).collect()
 }
 
 /// Returns the keyspace, table or role that a change creates, if any.
@@ -278,7 +296,6 @@ mod tests {
     use super::*;
     use crate::operation::Operation;
     use crate::schema::test_support::{commit, run, schema_of};
-    use dunlin_types::{HostId, Micros};
 
     #[test]
     fn number_of_roles_is_limited() {
@@ -298,5 +315,22 @@ mod tests {
         };
         assert!(create(&full).unwrap_err().contains("at most 10000 roles"));
         assert!(create(&run(&full, "DROP ROLE r0").unwrap()).is_ok());
+    }
+
+    #[test]
+    fn restore_revives_no_dropped_role() {
+        let role = |name: &str| RoleDef { name: name.to_owned(), ..RoleDef::default() };
+        let restore = |schema: &Schema, roles| {
+            commit(schema, Operation::Schema(SchemaChange::Role(RoleChange::Restore(roles)))).unwrap()
+        };
+        let schema = run(&restore(&schema_of(""), vec![role("leaked")]), "DROP ROLE leaked").unwrap();
+
+        let mut member = role("member");
+        member.member_of.insert("leaked".to_owned());
+        member.grants.insert(Resource::Role("leaked".to_owned()), [Permission::Alter].into());
+        let schema = restore(&schema, vec![role("leaked"), member]);
+        assert_eq!(schema.role("leaked"), None);
+        let member = schema.role("member").unwrap();
+        assert!(member.member_of.is_empty() && member.grants.is_empty(), "{member:?}");
     }
 }

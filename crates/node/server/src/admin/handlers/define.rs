@@ -97,7 +97,8 @@ pub(super) async fn table(
 }
 
 /// Creates the roles in `body`, a JSON list of [`SnapshotRole`], with their grants and memberships. Existing roles stay
-/// unchanged, with a warning if they differ. The roles are sent in the body to keep their password hashes out of URLs.
+/// unchanged, with a warning if they differ, and dropped ones stay dropped. The roles are sent in the body to keep their
+/// password hashes out of URLs.
 pub(super) async fn role(node: &Arc<Node>, body: &[u8]) -> Result<DefineResponse, AdminError> {
     let roles: Vec<SnapshotRole> = serde_json::from_slice(body)
         .map_err(|e| AdminError::BadRequest(format!("the request body is not a valid list of roles: {e}")))?;
@@ -119,11 +120,18 @@ pub(super) async fn role(node: &Arc<Node>, body: &[u8]) -> Result<DefineResponse
     let warning = |RoleDef { name, .. }: &RoleDef| {
         format!(
             "role {name} exists and was left unchanged, but differs from the backup in its password, options or \
-             grants: to restore it, DROP ROLE first"
+             grants: use ALTER ROLE and GRANT to change it"
         )
     };
-    let warnings: Vec<_> = roles.iter().filter(differs).map(warning).collect();
-    change(node, SchemaChange::Role(RoleChange::Restore(roles))).await?;
+    let mut warnings: Vec<_> = roles.iter().filter(differs).map(warning).collect();
+    change(node, SchemaChange::Role(RoleChange::Restore(roles.clone()))).await?;
+
+    let schema = Arc::clone(&node.view().schema);
+    for RoleDef { name, .. } in roles.iter().filter(|role| schema.role(&role.name).is_none()) {
+        warnings.push(format!(
+            "role {name} was dropped from this cluster, and stays so: use CREATE ROLE if it is needed"
+        ));
+    }
     Ok(DefineResponse {
         warning: (!warnings.is_empty()).then(|| warnings.join("; ")),
         ..DefineResponse::default()
