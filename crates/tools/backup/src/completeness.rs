@@ -335,7 +335,8 @@ fn replica_problems(part: &BackupPart, name: &str, table: &SnapshotTableDef) -> 
         problems.push(Problem::for_table(BackupProblemKind::Resynchronising, part, &table.id, text));
     }
     for file in part.files.iter().filter(|file| file.is_missing && file.table == table.id) {
-        let text = format!("SSTable {} of {name} on {node} is missing or has the wrong length", file.path);
+        let text =
+            format!("SSTable {} of {name} on {node} is missing, archived or of the wrong length", file.path);
         problems.push(Problem::for_table(BackupProblemKind::MissingFile, part, &table.id, text));
     }
     problems

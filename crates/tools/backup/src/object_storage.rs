@@ -11,4 +11,12 @@ pub trait ObjectStorage: Fs {
     ///
     /// Fails if the path is invalid or a request to the object store fails.
     fn put_multipart(&self, path: &str, bytes: &'static [u8]) -> io::Result<()>;
+
+    /// Returns those of the objects, none of them empty, whose content cannot be read. An object in an archive, such as
+    /// S3 Glacier, is listed like any other.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a path is invalid, or a request fails for another reason than that.
+    fn unreadable(&self, paths: Vec<String>) -> io::Result<Vec<String>>;
 }

@@ -11,9 +11,10 @@ use crate::object_storage::ObjectStorage;
 use crate::s3_settings;
 use anyhow::Context;
 use dunlin_storage::fs::{DirEntry, Fs, FsFile, OpenMode, unsupported};
+use futures::{StreamExt, TryStreamExt, future, stream};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::path::Path;
-use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, WriteMultipart};
+use object_store::{ClientConfigKey, Error, ObjectMeta, ObjectStore, ObjectStoreExt, WriteMultipart};
 use parking_lot::Mutex;
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, mpsc};
@@ -29,6 +30,8 @@ const PART_BYTES: usize = 32 << 20;
 const MULTIPART_BYTES_MIN: usize = 8 << 20;
 /// Maximum number of parts of one object being uploaded concurrently.
 const PARTS_MAX: usize = 3;
+/// Maximum number of concurrent requests that test whether objects can be read.
+const PROBES_MAX: usize = 32;
 /// Request timeout; long enough to upload one part at 1 MB/s.
 const TIMEOUT: &str = "2 minutes";
 const TEMPORARY: &str = ".tmp";
@@ -103,6 +106,23 @@ impl ObjectStorage for ObjectFs {
             upload.finish().await.map(drop)
         })
     }
+
+    fn unreadable(&self, paths: Vec<String>) -> io::Result<Vec<String>> {
+        let named = paths.into_iter().map(|path| Ok((self.name(&path)?, path)));
+        let named = named.collect::<io::Result<Vec<_>>>()?;
+        self.wait(|store| {
+            let probes = stream::iter(named).map(move |(name, path)| {
+                let store = Arc::clone(&store);
+                async move {
+                    match store.get_range(&name, 0..1).await {
+                        Err(Error::PermissionDenied { .. } | Error::NotFound { .. }) => Ok(Some(path)),
+                        read => read.map(|_| None),
+                    }
+                }
+            });
+            probes.buffer_unordered(PROBES_MAX).try_filter_map(future::ok).try_collect()
+        })
+    }
 }
 
 impl Fs for ObjectFs {
@@ -141,7 +161,14 @@ impl Fs for ObjectFs {
 
     fn list(&self, path: &str) -> io::Result<Vec<DirEntry>> {
         let name = self.name(path)?;
-        let found = self.wait(|store| async move { store.list_with_delimiter(Some(&name)).await })?;
+        let listed = name.clone();
+        let mut found = self.wait(|store| async move { store.list_with_delimiter(Some(&listed)).await })?;
+        // Consoles and copying tools mark a folder with an empty object: `FOLDER/`, `FOLDER` or `FOLDER_$folder$`.
+        found.objects.retain(|ObjectMeta { location, size, .. }| {
+            let is_folder =
+                || found.common_prefixes.contains(location) || location.as_ref().ends_with("_$folder$");
+            *location != name && !(*size == 0 && is_folder())
+        });
         let entry = |name: &Path, is_dir, bytes| {
             name.filename().map(|name| DirEntry { name: name.to_owned(), is_dir, bytes })
         };
@@ -261,7 +288,7 @@ impl FsFile for Upload {
                 }
                 UploadState::Finished => {
                     let source = format!("the upload of {name} is already complete").into();
-                    return Err(object_store::Error::NotSupported { source });
+                    return Err(Error::NotSupported { source });
                 }
             }
             Ok(())
@@ -289,10 +316,14 @@ impl FsFile for Upload {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testkit::store_on;
+    use crate::sstables::Inventory;
+    use crate::store::BackupStore;
+    use crate::testkit::{part, store_on};
     use dunlin_storage::fs::{read_file, remove_tree, replace_file};
     use dunlin_testkit::fs::{FsFault, FsOperationKind, MemFs};
     use object_store::memory::InMemory;
+    use std::io::{BufRead, BufReader, Write};
+    use std::net::TcpListener;
 
     #[test]
     fn an_upload_whose_last_response_is_lost_succeeds_if_the_object_exists() {
@@ -305,6 +336,59 @@ mod tests {
             store.objects = Some(Arc::new(ObjectFs::with_store(Arc::new(InMemory::new()), "").unwrap()));
             assert_eq!(store.upload(&node, "source", "copy", &mut |_| {}).is_ok(), succeeds);
         }
+    }
+
+    /// Starts a server whose bucket has folder objects and two SSTables, of which `archived.sst` cannot be read.
+    fn bucket_with_archive() -> ObjectFs {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = format!("http://{}", listener.local_addr().unwrap());
+        let objects = [("", 0), ("archived.sst", 1), ("readable.sst", 1), ("sub", 0), ("sub_$folder$", 0)];
+        let objects = objects.map(|(name, size)| {
+            let time = "<LastModified>2027-01-01T00:00:00Z</LastModified>";
+            format!("<Contents><Key>dir/{name}</Key><Size>{size}</Size>{time}</Contents>")
+        });
+        let folders = "<CommonPrefixes><Prefix>dir/sub/</Prefix></CommonPrefixes>";
+        let listing = format!("<ListBucketResult>{}{folders}</ListBucketResult>", objects.concat());
+        std::thread::spawn(move || {
+            for mut stream in listener.incoming().map(Result::unwrap) {
+                let lines = BufReader::new(&stream).lines().map(Result::unwrap);
+                let head: String = lines.take_while(|line| !line.is_empty()).collect();
+                let (status, body) = match head {
+                    _ if head.contains("archived") => ("403 Forbidden", "InvalidObjectState"),
+                    _ if head.contains("readable") => {
+                        ("206 Partial Content\r\nContent-Range: bytes 0-0/1", "x")
+                    }
+                    _ => ("200 OK", &*listing),
+                };
+                let length = body.len();
+                write!(
+                    stream,
+                    "HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}"
+                )
+                .unwrap();
+            }
+        });
+        let store = AmazonS3Builder::new().with_endpoint(endpoint).with_bucket_name("bucket");
+        let store = store.with_allow_http(true).with_skip_signature(true).build().unwrap();
+        ObjectFs::with_store(Arc::new(store), "").unwrap()
+    }
+
+    #[test]
+    fn folder_objects_are_not_files() {
+        let names = store_on(bucket_with_archive()).names("dir").unwrap();
+        assert_eq!(names, ["archived.sst", "readable.sst", "sub"]);
+    }
+
+    #[test]
+    fn archived_sstable_counts_as_missing() {
+        let bucket = bucket_with_archive();
+        let store = BackupStore { objects: Some(Arc::new(bucket.clone())), ..store_on(bucket) };
+        let mut part = part("n1", &["n1"], 1, &[1, 2]);
+        for (file, name) in part.files.iter_mut().zip(["archived", "readable"]) {
+            (file.path, file.bytes) = (format!("dir/{name}.sst"), 1);
+        }
+        Inventory::new(&store).locate(&mut part).unwrap();
+        assert_eq!([part.files[0].is_missing, part.files[1].is_missing], [true, false]);
     }
 
     #[test]

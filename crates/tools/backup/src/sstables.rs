@@ -38,7 +38,7 @@ fn identity(path: &str) -> &str {
 pub struct Inventory<'a> {
     store: &'a BackupStore,
     listed: BTreeSet<String>,
-    /// File sizes in bytes, by path.
+    /// Sizes in bytes of the files that can be read, by path.
     files: BTreeMap<String, u64>,
     /// Recorded sizes of encrypted copies, by path. They do not follow from the content: headers vary in length.
     recorded: BTreeMap<String, u64>,
@@ -55,13 +55,12 @@ impl<'a> Inventory<'a> {
             .extend(part.files.iter().filter_map(|file| Some((file.path.clone(), file.encrypted_bytes?))));
     }
 
-    /// Returns the paths of all copies of an SSTable that have the expected length.
+    /// Returns the paths of all copies of an SSTable that can be read, and have the expected length.
     fn copies(&mut self, file: &StoredSstable) -> anyhow::Result<Vec<String>> {
         let dir = parent(&file.path);
         let wanted = identity(&file.path);
         if self.listed.insert(dir.to_owned()) {
-            let entries = self.store.entries(dir)?.into_iter();
-            self.files.extend(entries.map(|entry| (format!("{dir}/{}", entry.name), entry.bytes)));
+            self.files.extend(self.store.readable_files(dir)?);
         }
         let copies =
             self.files.range(format!("{wanted}.")..).take_while(|(path, _)| identity(path) == wanted);

@@ -22,6 +22,7 @@ use dunlin_storage::fs::{
 use dunlin_terminal::CheckpointLock;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
@@ -296,6 +297,25 @@ impl BackupStore {
     /// Fails on any other I/O error.
     pub(crate) fn entries(&self, dir: &str) -> anyhow::Result<Vec<DirEntry>> {
         Ok(self.none_if_not_found(dir, self.fs.list(dir))?.unwrap_or_default())
+    }
+
+    /// Returns the paths and sizes in bytes of a directory's files, without the objects that are listed but cannot be
+    /// read. In object storage, that takes a request for each.
+    ///
+    /// # Errors
+    ///
+    /// Fails on any I/O error other than not found.
+    pub(crate) fn readable_files(&self, dir: &str) -> anyhow::Result<BTreeMap<String, u64>> {
+        let entries = self.entries(dir)?.into_iter().filter(|entry| entry.bytes > 0);
+        let mut files: BTreeMap<_, _> =
+            entries.map(|entry| (format!("{dir}/{}", entry.name), entry.bytes)).collect();
+        if let Some(objects) = &self.objects {
+            let unreadable = objects.unreadable(files.keys().cloned().collect());
+            for path in unreadable.with_context(|| format!("{}/{dir}", self.location))? {
+                files.remove(&path);
+            }
+        }
+        Ok(files)
     }
 
     /// Lists the names in a directory, as [`BackupStore::entries`] does.
