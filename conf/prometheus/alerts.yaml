@@ -15,8 +15,21 @@ groups:
           description: "{{ $value | humanizePercentage }} of client requests fail because too few replicas respond."
           runbook_url: docs/operating/alerts.md#dunlinrequestsfail
 
+      - alert: DunlinNoTargets
+        expr: absent(up{job="dunlin"})
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "No node is being scraped"
+          description: "Prometheus has no target in job dunlin. Either all nodes are gone, or they are not discovered."
+          runbook_url: docs/operating/alerts.md#dunlinnotargets
+
+      # A pod without an address is no target, so it has no `up`. The next three rules notice it as a member too many.
       - alert: DunlinNodesDown
-        expr: count by (job) (up{job="dunlin"} == 0) > 1
+        expr: |
+          count by (job) (up{job="dunlin"} == 0) > 1
+            or count by (job) (max by (job, peer) (dunlin_peer_up) == 0) > 1
+              and max by (job) (count by (job, instance) (dunlin_peer_up)) > sum by (job) (up{job="dunlin"})
         for: 2m
         labels: { severity: critical }
         annotations:
@@ -25,7 +38,10 @@ groups:
           runbook_url: docs/operating/alerts.md#dunlinnodesdown
 
       - alert: DunlinNodeDown
-        expr: up{job="dunlin"} == 0
+        expr: |
+          up{job="dunlin"} == 0
+            or max by (job, instance) (label_replace(max by (job, peer) (dunlin_peer_up), "instance", "$1", "peer", "(.*)")) == 0
+              and on (job) max by (job) (count by (job, instance) (dunlin_peer_up)) >= count by (job) (up{job="dunlin"})
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -34,7 +50,10 @@ groups:
           runbook_url: docs/operating/alerts.md#dunlinnodedown
 
       - alert: DunlinNodesUnreachable
-        expr: count by (job) (dunlin_peer_up == 0) > 0 unless on (job) up{job="dunlin"} == 0
+        expr: |
+          count by (job) (dunlin_peer_up == 0) > 0
+            unless on (job) up{job="dunlin"} == 0
+            unless max by (job) (count by (job, instance) (dunlin_peer_up)) >= count by (job) (up{job="dunlin"})
         for: 5m
         labels: { severity: critical }
         annotations:

@@ -125,9 +125,36 @@ tests:
               description: "All nodes are running, but some consider others down. Check the network between them."
               runbook_url: docs/operating/alerts.md#dunlinnodesunreachable
 
+  - name: three pods lose their addresses, one after the other
+    interval: 2m
+    input_series:
+      - { series: 'up{job="dunlin", instance="n1"}', values: '1x30 stale' }
+      - { series: 'up{job="dunlin", instance="n2"}', values: '1x15 stale' }
+      - { series: 'up{job="dunlin", instance="n3"}', values: '1 stale' }
+      - { series: 'dunlin_peer_up{job="dunlin", instance="n1", peer="n2"}', values: '1x15 0x14 stale' }
+      - { series: 'dunlin_peer_up{job="dunlin", instance="n1", peer="n3"}', values: '1 0x29 stale' }
+      - { series: 'dunlin_peer_up{job="dunlin", instance="n2", peer="n1"}', values: '1x15 stale' }
+      - { series: 'dunlin_peer_up{job="dunlin", instance="n2", peer="n3"}', values: '1 0x14 stale' }
+    promql_expr_test:
+      - expr: &firing 'count by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="DunlinNodeDown", instance="n3"}', value: 1 }
+      - expr: *firing
+        eval_time: 50m
+        exp_samples:
+          - { labels: '{alertname="DunlinNodeDown", instance="n2"}', value: 1 }
+          - { labels: '{alertname="DunlinNodeDown", instance="n3"}', value: 1 }
+          - { labels: '{alertname="DunlinNodesDown"}', value: 1 }
+      - expr: *firing
+        eval_time: 70m
+        exp_samples:
+          - { labels: '{alertname="DunlinNoTargets"}', value: 1 }
+
   - name: a disk that fills by three percent per hour is predicted to be full within a day
     interval: 1m
     input_series:
+      - { series: 'up{job="dunlin", instance="n1"}', values: '1x600' }
       - { series: 'dunlin_disk_free_bytes{job="dunlin", instance="n1"}', values: '10000-10x600' }
       - { series: 'dunlin_disk_bytes{job="dunlin", instance="n1"}', values: '20000x600' }
       # n2 has just joined and is streaming its ranges, so it must not alert.
@@ -159,6 +186,7 @@ tests:
   - name: an archive alerts if it lags, gets a gap or starts with a gap, but not if it is healthy
     interval: 1m
     input_series:
+      - { series: 'up{job="dunlin", instance="n1"}', values: '1x30' }
       - { series: 'dunlin_archive_lag_seconds{job="dunlin", instance="n1"}', values: '0+60x30' }
       - { series: 'dunlin_archive_gaps_total{job="dunlin", instance="n2"}', values: '0x10 1x20' }
       - { series: 'dunlin_archive_gaps_total{job="dunlin", instance="n3"}', values: '1x30' }

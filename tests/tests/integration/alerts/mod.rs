@@ -57,6 +57,17 @@ fn node_failures_raise_alerts() {
 }
 
 #[test]
+fn nodes_that_are_no_targets_raise_alerts() {
+    let Some((dir, mut cluster)) = start(2) else { return };
+    // A node without a directory is not scraped, like a pod without an address.
+    for (node, alert) in [(2, "DunlinNodeDown"), (1, "DunlinNoTargets")] {
+        cluster.kill(node);
+        std::fs::remove_dir_all(dir.path().join(format!("n{node}"))).expect("the node's directory");
+        wait_for_alerts(&cluster, 20, "=~\"DunlinNo(de.*|Targets)\"", &[alert], || {});
+    }
+}
+
+#[test]
 fn unreachable_data_center_raises_an_alert() {
     let Some((_dir, mut cluster)) = start(3) else { return };
     restart(&mut cluster, 3, "export DUNLIN_NODE__DATA_CENTER=far");
