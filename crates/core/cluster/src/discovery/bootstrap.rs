@@ -16,7 +16,7 @@
 //! override this with `dunlin server --bootstrap`. If the certificate authority was only just created, no
 //! older cluster can exist and other nodes may be set up later, so the first seed waits [`NEW_CLUSTER_WAIT`]
 //! and then bootstraps. Cluster members keep contacting down members, about once per second in total, so a
-//! node that lost its data and is its own only seed is contacted during its listening period.
+//! node that lost its data and has no other seed is contacted during its listening period.
 
 use crate::discovery::ADDRESSES_MAX;
 use crate::error::ExchangeError;
@@ -83,17 +83,16 @@ impl Bootstrap {
         }
 
         loop {
-            let mut agreed = self.core.seeds.is_empty();
-            if !agreed {
-                let round_timeout = if forced { FORCED_ROUND_TIMEOUT } else { 2 * CALL_TIMEOUT };
-                let previous_nominee = self.core.discovery.lock().nominee;
-                let responses = self.discovery_round(round_timeout).await;
-                let waited = self.core.runtime.mono().since(started);
-                agreed = self.evaluate_round(&responses, waited >= listen);
-                let is_first = || self.core.seeds.is_first_seed(self.core.transport.local_addr());
-                if forced || self.core.settings.is_new && waited >= NEW_CLUSTER_WAIT && is_first() {
-                    (forced, agreed) = self.evaluate_forced_round(previous_nominee, &responses);
-                }
+            let round_timeout = if forced { FORCED_ROUND_TIMEOUT } else { 2 * CALL_TIMEOUT };
+            let previous_nominee = self.core.discovery.lock().nominee;
+            let responses = self.discovery_round(round_timeout).await;
+            let waited = self.core.runtime.mono().since(started);
+            let mut agreed = self.evaluate_round(&responses, waited >= listen);
+            let is_first = || self.core.seeds.is_first_seed(self.core.transport.local_addr());
+            if self.core.seeds.is_empty() {
+                agreed = self.evaluate_alone(waited >= listen);
+            } else if forced || self.core.settings.is_new && waited >= NEW_CLUSTER_WAIT && is_first() {
+                (forced, agreed) = self.evaluate_forced_round(previous_nominee, &responses);
             }
             if self.core.has_cluster() {
                 return;
@@ -216,6 +215,15 @@ impl Bootstrap {
         drop(search);
         self.core.update_state(|state| state.discovery_status = outcome);
         agreed
+    }
+
+    /// Returns whether a node without seeds should create the cluster now. It may be the first node of a cluster that has
+    /// grown since, on an empty disk, so it waits for a member's call unless the operator has forced bootstrap.
+    fn evaluate_alone(&self, listened: bool) -> bool {
+        let mut search = self.core.discovery.lock();
+        // This keeps a node that has this one as a seed from forcing a cluster of its own meanwhile.
+        search.nominee = Some(self.core.me());
+        search.callers.is_empty() && (listened || self.core.settings.join_mode == JoinMode::Bootstrap)
     }
 
     /// Evaluates a round of querying the seeds when no cluster is supposed to exist, so that unreachable

@@ -372,7 +372,7 @@ fn start(certs: &str, set: &[(&str, &str)]) -> String {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let config = crate::config::parse("f", &text, &[]).map_err(anyhow::Error::from);
-        let server = match config.and_then(|config| Server::start(config, JoinMode::Discover)) {
+        let server = match config.and_then(|config| Server::start(config, JoinMode::Bootstrap)) {
             Ok(server) => server,
             Err(error) => return format!("{error:#}").replace(dir.path().to_str().unwrap(), "DIR"),
         };

@@ -126,6 +126,21 @@ fn replacement_resumes_after_its_own_restart_and_a_member_outage() {
 }
 
 #[test]
+fn wiped_node_without_seeds_founds_no_second_cluster() {
+    run(async {
+        let hub = Arc::new(Hub::default());
+        let (mut nodes, _) = cluster(&hub, 4).await;
+        stop(nodes.pop().unwrap(), &nodes).await;
+        let wiped = start(&hub, &MemFs::new(), config(4, 0), 4);
+        wait_for_not_ready(&wiped, "nodetool replace n4").await;
+        nodes.push(wiped);
+        for node in nodes {
+            node.stop().await;
+        }
+    });
+}
+
+#[test]
 fn node_with_a_wiped_disk_can_replace_itself() {
     run(async {
         let hub = Arc::new(Hub::default());

@@ -26,7 +26,8 @@ impl ServerProcess {
     pub fn start(client: &str) -> ServerProcess {
         let dir = tempfile::tempdir().unwrap();
         let config = configuration(dir.path(), client);
-        let mut child = command(&["server", "--until-stdin-closes", "--config", config.to_str().unwrap()])
+        let mut child = command(&["server", "--bootstrap", "--until-stdin-closes", "--config"])
+            .arg(config)
             .stdin(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
