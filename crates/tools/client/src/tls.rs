@@ -1,8 +1,10 @@
 //! Client TLS configuration: trusted certificate authorities and the optional client certificate.
 
+use parking_lot::Mutex;
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::SystemTime;
 use tokio_rustls::rustls::crypto::aws_lc_rs;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -10,12 +12,26 @@ use tokio_rustls::rustls::{self, AlertDescription, CertificateError, ClientConfi
 
 /// TLS 1.3 configuration for connections to nodes: the trusted certificate authorities (CAs) and an optional
 /// client certificate. Create it once; all connections share it.
+///
+/// Each new connection uses the current contents of the files, so a CA or a certificate can be replaced while the
+/// program runs. While they are missing or unusable, the last usable contents apply.
 #[derive(Clone)]
 pub struct ClientTls {
-    authority: Arc<RootCertStore>,
-    config: Arc<ClientConfig>,
+    /// The CAs, and then the client's certificate and key if it has them. The paths are absolute.
+    files: Vec<PathBuf>,
+    loaded: Arc<Mutex<LoadedTls>>,
     server_name: Option<ServerName<'static>>,
 }
+
+/// A configuration, and the state of the files from which it was read.
+struct LoadedTls {
+    versions: Vec<FileVersion>,
+    authority: Arc<RootCertStore>,
+    config: Arc<ClientConfig>,
+}
+
+/// The modification time and the length of a regular file. A pipe has none, so it never counts as changed.
+type FileVersion = Option<(SystemTime, u64)>;
 
 /// Error in the client's TLS configuration, detected before connecting.
 #[derive(Debug, thiserror::Error)]
@@ -59,19 +75,12 @@ impl ClientTls {
     ///
     /// Fails if the file is unreadable, contains no certificate, or contains an invalid one.
     pub fn from_ca_file(path: impl AsRef<Path>) -> Result<ClientTls, ClientTlsError> {
-        let path = path.as_ref();
-        let authority = certificates("certificate authority", path)?;
-        let mut roots = RootCertStore::empty();
-        for certificate in authority {
-            roots.add(certificate).map_err(|error| file("certificate authority", path, error))?;
-        }
-        ClientTls::trusting(roots)
+        ClientTls::read(vec![absolute(path.as_ref())])
     }
 
-    fn trusting(roots: RootCertStore) -> Result<ClientTls, ClientTlsError> {
-        let authority = Arc::new(roots);
-        let config = builder(&authority)?.with_no_client_auth();
-        Ok(ClientTls { authority, config: Arc::new(config), server_name: None })
+    fn read(files: Vec<PathBuf>) -> Result<ClientTls, ClientTlsError> {
+        let loaded = LoadedTls::read(&files, None)?;
+        Ok(ClientTls { files, loaded: Arc::new(Mutex::new(loaded)), server_name: None })
     }
 
     /// Adds a client certificate chain and its private key, both in PEM files. Nodes with `client.ca` log the
@@ -85,11 +94,9 @@ impl ClientTls {
         certificate: impl AsRef<Path>,
         key: impl AsRef<Path>,
     ) -> Result<ClientTls, ClientTlsError> {
-        let chain = certificates("client certificate", certificate.as_ref())?;
-        let key = PrivateKeyDer::from_pem_file(key.as_ref())
-            .map_err(|error| file("client key", key.as_ref(), error))?;
-        self.config = Arc::new(builder(&self.authority)?.with_client_auth_cert(chain, key)?);
-        Ok(self)
+        self.files.splice(1.., [certificate.as_ref(), key.as_ref()].map(absolute));
+        let loaded = LoadedTls::read(&self.files, Some(&self.loaded.lock()))?;
+        Ok(ClientTls { loaded: Arc::new(Mutex::new(loaded)), ..self })
     }
 
     /// Verifies every node's certificate against this name instead of the host or address connected to.
@@ -104,17 +111,65 @@ impl ClientTls {
 
     /// Creates a configuration that trusts no CA, only for probing whether a peer uses TLS.
     pub(crate) fn probe_only() -> Option<ClientTls> {
-        ClientTls::trusting(RootCertStore::empty()).ok()
+        ClientTls::read(Vec::new()).ok()
     }
 
     pub(crate) fn connector(&self) -> tokio_rustls::TlsConnector {
-        Arc::clone(&self.config).into()
+        let mut loaded = self.loaded.lock();
+        if loaded.versions != versions(&self.files)
+            && let Ok(changed) = LoadedTls::read(&self.files, Some(&loaded))
+        {
+            *loaded = changed;
+        }
+        Arc::clone(&loaded.config).into()
     }
 
     /// Returns the name that the certificate of the node at `host` must be valid for.
     pub(crate) fn name_for(&self, host: &str) -> Result<ServerName<'static>, ClientTlsError> {
         self.server_name.clone().map_or_else(|| server_name(host), Ok)
     }
+}
+
+impl LoadedTls {
+    /// Reads the files of a [`ClientTls`]. Takes the CAs from `previous` if their file is unchanged.
+    fn read(files: &[PathBuf], previous: Option<&LoadedTls>) -> Result<LoadedTls, ClientTlsError> {
+        // Taken first, so that a change during the read is noticed later.
+        let versions = versions(files);
+        let authority = match previous.filter(|previous| previous.versions.first() == versions.first()) {
+            Some(previous) => Arc::clone(&previous.authority),
+            None => Arc::new(files.first().map_or(Ok(RootCertStore::empty()), |path| roots(path))?),
+        };
+        let config = match files {
+            [_, certificate, key] => {
+                let chain = certificates("client certificate", certificate)?;
+                let key =
+                    PrivateKeyDer::from_pem_file(key).map_err(|error| file("client key", key, error))?;
+                builder(&authority)?.with_client_auth_cert(chain, key)?
+            }
+            _ => builder(&authority)?.with_no_client_auth(),
+        };
+        Ok(LoadedTls { versions, authority, config: Arc::new(config) })
+    }
+}
+
+fn versions(files: &[PathBuf]) -> Vec<FileVersion> {
+    let version = |path: &PathBuf| {
+        let found = path.metadata().ok().filter(|found| found.is_file())?;
+        Some((found.modified().ok()?, found.len()))
+    };
+    files.iter().map(version).collect()
+}
+
+fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
+}
+
+fn roots(path: &Path) -> Result<RootCertStore, ClientTlsError> {
+    let mut roots = RootCertStore::empty();
+    for certificate in certificates("certificate authority", path)? {
+        roots.add(certificate).map_err(|error| file("certificate authority", path, error))?;
+    }
+    Ok(roots)
 }
 
 fn server_name(name: &str) -> Result<ServerName<'static>, ClientTlsError> {

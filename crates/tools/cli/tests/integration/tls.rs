@@ -4,6 +4,7 @@
 
 use crate::scripted::{command, dunlin, failure_status, outcome};
 use crate::served::ServerProcess;
+use dunlin_client::{ClientTls, tls_handshake};
 use std::time::{Duration, Instant};
 
 /// Retries a subcommand until it succeeds, for a node that has just started.
@@ -176,4 +177,24 @@ fn client_certificate_logs_in_as_its_role() {
     assert!(err.contains("User shop has no SELECT permission"), "{err}");
     let (status, _, err) = with(&["put", "k", "v"], &node.certificate("n1.crt"), &node.certificate("n1.key"));
     assert_ne!(status, 0, "a certificate from another CA is rejected: {err}");
+}
+
+#[tokio::test]
+async fn running_client_follows_its_ca_file() {
+    let (old, new) = (ServerProcess::start("tls = true"), ServerProcess::start("tls = true"));
+    let file = old.certificate("trusted.crt");
+    let pem = |node: &ServerProcess| std::fs::read_to_string(node.certificate("ca.crt")).unwrap();
+    std::fs::write(&file, pem(&old)).unwrap();
+    let tls = ClientTls::from_ca_file(&file).unwrap();
+    let trusts = async |node: &ServerProcess| {
+        let stream = tokio::net::TcpStream::connect(&node.host).await.unwrap();
+        tls_handshake(&tls, &node.host.parse().unwrap(), stream).await.is_ok()
+    };
+    assert!(trusts(&old).await && !trusts(&new).await);
+
+    std::fs::write(&file, "half written").unwrap();
+    assert!(trusts(&old).await);
+
+    std::fs::write(&file, pem(&new)).unwrap();
+    assert!(trusts(&new).await && !trusts(&old).await);
 }
