@@ -21,6 +21,7 @@ use dunlin_cql::operation::{Partitions, SelectOperation};
 use dunlin_cql::syntax::statement::RoleListing;
 use dunlin_replication::load::backpressure::delay_max;
 use dunlin_replication::trace::within;
+use dunlin_types::error::NotReadyReason;
 use dunlin_types::mutation::ChangeKind;
 use dunlin_types::runtime::boxed;
 use dunlin_types::{Consistency, ErrorCode};
@@ -99,6 +100,14 @@ fn name_of(operation: &Operation) -> (&'static str, Option<Consistency>) {
     }
 }
 
+/// Returns whether a statement reads `system.nodes` on a node that is leaving or joining. That may be the only node that
+/// its client knows.
+fn asks_the_way(services: &ClientServices, operation: &Operation) -> bool {
+    let is_outside = |reason| matches!(reason, NotReadyReason::Left | NotReadyReason::Joining);
+    matches!(operation, Operation::System(query) if query.table.keyspace == "system" && query.table.name == "nodes")
+        && services.backend.readiness().not_ready_reason().is_some_and(is_outside)
+}
+
 async fn dispatch(
     services: &Arc<ClientServices>,
     prepared: &mut PlannedStatement,
@@ -110,7 +119,9 @@ async fn dispatch(
 
     // The statement was planned under a schema that may have changed, and the node may be draining.
     services.runtime().preemption_point("statement_planned");
-    services.check_serving()?;
+    if !asks_the_way(services, &prepared.operation) {
+        services.check_serving()?;
+    }
     let (mut class, limiter) = check_statement(services, prepared, diagnostics)?;
     if let Some(limiter) = limiter {
         boxed(wait_for_role(services, prepared, limiter)).await?;

@@ -11,7 +11,7 @@ use crate::retry::{DualStopwatch, Idempotence, RETRY_WINDOW, retry_delay};
 use crate::schema::TableSchema;
 use bytes::Bytes;
 use dunlin_cql::syntax::name::TableName;
-use dunlin_types::Consistency;
+use dunlin_types::{Consistency, ErrorCode};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
@@ -27,7 +27,7 @@ const ATTEMPTS_MIN: usize = 3;
 /// Maximum time to wait for a connection while other nodes can be tried.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
 /// Interval between refreshes of the node list.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// State shared by all clones of a client.
 #[derive(Debug)]
@@ -154,8 +154,22 @@ impl Dispatch {
         } else {
             node.attempt(attempt, on_peers).await
         };
+        if self.discovery && node.backoff_until().is_none() && outcome.as_ref().is_err_and(is_not_ready) {
+            let at = attempt.response.min(Instant::now() + CONNECT_MAX);
+            // The statement's own error is the one to report.
+            let _ = Box::pin(self.refresh_from(node, at)).await;
+        }
         node.record_outcome(outcome.as_ref(), began.elapsed());
         outcome
+    }
+
+    /// Updates the list of nodes from one of them. Keeps the current list, and fails, if there is no reply by `at`.
+    async fn refresh_from(&self, node: &PooledNode, at: Instant) -> Result<(), ClientError> {
+        let deadline = CallDeadline { at, ..self.deadline(None) };
+        let query = self.plan_attempt(text(PEERS_QUERY.to_owned()), Idempotence::ReadOnly, deadline, true);
+        let peers = node.attempt(&query, |_| ()).await?;
+        self.discover(&peers, node);
+        Ok(())
     }
 
     /// Looks up the node's data centre, within the time of `attempt`, and fails if another one is required.
@@ -271,7 +285,7 @@ impl Dispatch {
         node.connect(|peers| self.discover(peers, node)).await
     }
 
-    fn discover(&self, peers: &StatementReply, reporter: &PooledNode) {
+    pub(crate) fn discover(&self, peers: &StatementReply, reporter: &PooledNode) {
         if self.discovery {
             self.cluster.update_from_peers(peers, reporter);
         }
@@ -291,13 +305,18 @@ async fn refresh(dispatch: Weak<Dispatch>) {
         sleep(REFRESH_INTERVAL).await;
         let Some(dispatch) = dispatch.upgrade() else { return };
         let node = dispatch.cluster.pick(&[]);
-        let query = text(PEERS_QUERY.to_owned());
-        let attempt = dispatch.plan_attempt(query, Idempotence::ReadOnly, dispatch.deadline(None), true);
-        // On failure, keep the current list until the next refresh.
-        if let Ok(peers) = dispatch.attempt(&node, &attempt).await {
-            dispatch.cluster.update_from_peers(&peers, &node);
+        let began = Instant::now();
+        // A success says nothing about the node's health: one that has left answers too.
+        if let Err(error) = dispatch.refresh_from(&node, dispatch.deadline(None).at).await {
+            node.record_outcome::<()>(Err(&error), began.elapsed());
         }
     }
+}
+
+/// Returns whether a node has refused a statement because it does not serve. It may have left the cluster, and be about
+/// to stop, so this is the last chance to ask it for the other nodes.
+pub(crate) fn is_not_ready(error: &ClientError) -> bool {
+    matches!(error, ClientError::Failed(failure) if failure.kind() == Some(ErrorCode::NotReady))
 }
 
 /// Encodes a statement for sending.

@@ -2,8 +2,9 @@
 
 use super::changes::{ChangeBatch, decode_batch};
 use super::clauses::{ClusteringBounds, ColumnSelection, RowScope, selectors, where_clause};
+use crate::address::PEERS_QUERY;
 use crate::connection::Connection;
-use crate::dispatch::Dispatch;
+use crate::dispatch::{Dispatch, is_not_ready};
 use crate::error::ClientError;
 use crate::node::PooledNode;
 use crate::retry::{BACKOFF, Idempotence, server_timeout};
@@ -269,7 +270,15 @@ impl WatchPoller {
         let wait = if self.is_caught_up { call.wait } else { Duration::ZERO };
         let timeout = call.dispatch.timeout.saturating_add(wait);
         loop {
-            let reply = connection.execute_long_query(&call.statement(&schema, wait)?, timeout).await?;
+            let reply = connection.execute_long_query(&call.statement(&schema, wait)?, timeout).await;
+            // On this connection, because a node that has left accepts no further login.
+            if reply.as_ref().is_err_and(is_not_ready)
+                && let Ok(peers) = connection.execute(PEERS_QUERY).await
+            {
+                call.dispatch.discover(&peers, node);
+            }
+
+            let reply = reply?;
             let error = match decode_batch(&reply, &schema, &call.selection.resolve(&schema)?) {
                 Ok(batch) => return Ok((batch, connection)),
                 Err(error) => error,

@@ -39,6 +39,27 @@ pub async fn with_peers(
     peers: String,
     respond: impl Fn(String) -> MockReply + Send + Sync + 'static,
 ) -> (String, MockStatementLog) {
+    with_changing_peers(Arc::new(Mutex::new(peers)), respond).await
+}
+
+/// Starts a mock node that knows of `successor` only from its first statement on, which finds that it has left.
+pub async fn leaving_for(successor: &str) -> String {
+    let list = |rows: &str, count| format!("COLUMNS\tclient_address\n{rows}END\trows={count}\n");
+    let (peers, later) = (Arc::new(Mutex::new(list("", 0))), list(&format!("ROW\t{successor}\n"), 1));
+    let respond = {
+        let peers = peers.clone();
+        move |_| -> MockReply {
+            peers.lock().unwrap().clone_from(&later);
+            Box::pin(std::future::ready(Some("ERROR\tNOT_READY\tit has left\tapplied=no\n".to_owned())))
+        }
+    };
+    with_changing_peers(peers, respond).await.0
+}
+
+async fn with_changing_peers(
+    peers: Arc<Mutex<String>>,
+    respond: impl Fn(String) -> MockReply + Send + Sync + 'static,
+) -> (String, MockStatementLog) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
     let (seen, respond) = (MockStatementLog::default(), Arc::new(respond));
@@ -57,7 +78,7 @@ pub async fn with_peers(
                         let statement = String::from_utf8(std::mem::take(&mut text)).unwrap();
                         let statement = statement.trim().to_owned();
                         let reply = match metadata_reply(&statement) {
-                            Some(_) if statement.contains("system.nodes") => peers.clone(),
+                            Some(_) if statement.contains("system.nodes") => peers.lock().unwrap().clone(),
                             Some(reply) => reply.to_owned(),
                             None => {
                                 noted.0.lock().unwrap().push(statement.clone());

@@ -104,6 +104,17 @@ async fn discovered_peers_are_used() {
     assert_eq!(client.nodes(), [first]);
 }
 
+#[tokio::test]
+async fn node_that_has_left_is_asked_for_its_successor() {
+    let (successor, _) = always(Some(ROWS)).await;
+    let client = Client::builder().nodes([node::leaving_for(&successor).await]).build().unwrap();
+    client.get(&t(), "k").await.unwrap();
+
+    let client = Client::builder().nodes([node::leaving_for(&successor).await]).build().unwrap();
+    let update = client.watch(&t()).stream().next().await;
+    assert!(client.nodes().contains(&successor), "{update:?}");
+}
+
 /// The node is given as `localhost` and discovered by its IP address.
 #[tokio::test]
 async fn node_known_by_name_and_address_is_not_duplicated() {

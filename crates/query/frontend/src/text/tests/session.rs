@@ -387,6 +387,19 @@ fn node_that_is_not_serving_replies_not_ready() {
 }
 
 #[test]
+fn node_that_has_left_lists_only_the_members() {
+    run(async {
+        let node = TestNode::start().await;
+        let mut shell = TestShell::new(&node);
+        node.readiness().set_not_ready(NotReadyReason::Left, "it has left");
+        assert!(shell.text("SELECT name FROM system.nodes").await.contains("ROW"));
+        for other in ["SELECT * FROM system.tables", "SELECT * FROM kv"] {
+            assert!(shell.text(other).await.contains("NOT_READY"), "{other}");
+        }
+    });
+}
+
+#[test]
 fn too_many_siblings_error_carries_resolving_context() {
     run(async {
         let node = TestNode::start().await;
