@@ -75,29 +75,37 @@ impl ListEditor<'_> {
         }
     }
 
-    /// Adds the cells of [one list's operations](by_list) to their change. If an operation needs it, `stored` is the
-    /// row, with the time by which its TTLs are evaluated.
+    /// Adds the cells of [one list's operations](by_list) to their change. If an operation needs it, `stored` has the
+    /// siblings of the row, with the time by which their TTLs are evaluated.
     pub fn edit(
         &mut self,
         table: &TableDef,
         of_list: &[ListChange],
-        stored: Option<(&Row, Micros)>,
+        stored: Option<(&[Row], Micros)>,
         change: &mut Change,
     ) -> Result<(), QueryError> {
         let column = of_list[0].column;
         self.entries.clear();
         self.timestamp = change.timestamp;
 
-        if let Some((row, now)) = stored {
+        let name = || Quoted(table.column_by_id(column).map_or("", |column| &column.name));
+        if let Some((siblings, now)) = stored {
+            let cells: usize = siblings.iter().map(|row| row.cells().len()).sum();
             let added: usize = of_list.iter().map(|list| list.values().len()).sum();
-            count_searched(self.searched, (row.cells().len() + added) * of_list.len())?;
-            self.load(row, column, now);
+            count_searched(self.searched, (cells + added) * of_list.len())?;
+            if uses_stored_index(of_list) && has_concurrent_assignments(siblings, column) {
+                let message = format!(
+                    "list {} was assigned concurrently, so an index is ambiguous: read it, and assign the whole list",
+                    name()
+                );
+                return Err(QueryError::not_applied(ErrorCode::Invalid, message));
+            }
+            self.load(siblings, column, now);
         }
 
         of_list.iter().try_for_each(|list| self.apply(&list.operation)).map_err(|index| {
-            let name = Quoted(table.column_by_id(column).map_or("", |column| &column.name));
-            let message =
-                format!("index {index} is out of range for list {name} of length {}", self.entries.len());
+            let (name, length) = (name(), self.entries.len());
+            let message = format!("index {index} is out of range for list {name} of length {length}");
             QueryError::not_applied(ErrorCode::Invalid, message)
         })?;
 
@@ -107,7 +115,8 @@ impl ListEditor<'_> {
         Ok(())
     }
 
-    fn load(&mut self, row: &Row, column: ColumnId, now: Micros) {
+    /// Loads the elements of all siblings, each with its latest value.
+    fn load(&mut self, siblings: &[Row], column: ColumnId, now: Micros) {
         let entry = |RowCell { path, value: cell, .. }: &RowCell| {
             let data = cell.visible(now)?;
             let (key, value) = list::split(data)?;
@@ -118,7 +127,10 @@ impl ListEditor<'_> {
                 written: Some(cell.written),
             })
         };
-        self.entries.extend(row.cells().iter().filter(|cell| cell.column == column).filter_map(entry));
+        let cells = siblings.iter().flat_map(Row::cells);
+        self.entries.extend(cells.filter(|cell| cell.column == column).filter_map(entry));
+        self.entries.sort_by(|a, b| (&a.path, b.written).cmp(&(&b.path, a.written)));
+        self.entries.dedup_by(|next, kept| next.path == kept.path);
         self.entries.sort_by_key(|entry| entry.sort_key);
     }
 
@@ -176,6 +188,20 @@ impl ListEditor<'_> {
         self.operations.push(entry.set(Some(value)));
         self.entries.push(entry);
     }
+}
+
+/// Returns whether an operation refers to the stored list by an index.
+fn uses_stored_index(of_list: &[ListChange]) -> bool {
+    let operations = of_list.iter().map(|list| &list.operation);
+    operations
+        .take_while(|operation| !matches!(operation, ListOperation::DeleteAll))
+        .any(|operation| matches!(operation, ListOperation::SetAt(..) | ListOperation::DeleteAt(_)))
+}
+
+fn has_concurrent_assignments(siblings: &[Row], column: ColumnId) -> bool {
+    let cells = siblings.iter().flat_map(Row::cells);
+    let mut assignments = cells.filter(|cell| cell.column == column && cell.path.is_empty());
+    assignments.next().is_some_and(|first| assignments.any(|other| other != first))
 }
 
 fn count_searched(searched: &AtomicUsize, elements: usize) -> Result<(), QueryError> {

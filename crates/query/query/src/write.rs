@@ -412,7 +412,7 @@ async fn edit_lists(
     let mut editor = ListEditor::new(write_id(request, lists).unwrap_or_else(|| runtime.random()), searched);
     let deadline = runtime.mono().after(request.timeout);
 
-    let mut read = None::<(Bytes, Row)>;
+    let mut read = None::<(Bytes, Vec<Row>)>;
     for of_list in by_list(lists) {
         let change = of_list[0].change;
         let needs_read = of_list.iter().any(ListChange::needs_read);
@@ -427,7 +427,7 @@ async fn edit_lists(
             request.timeout = deadline.since(runtime.mono());
         }
 
-        let stored = read.as_ref().filter(|_| needs_read).map(|(_, row)| (row, runtime.wall()));
+        let stored = read.as_ref().filter(|_| needs_read).map(|(_, rows)| (&rows[..], runtime.wall()));
         editor.edit(&request.table, of_list, stored, &mut request.mutation.changes[change])?;
     }
 

@@ -327,7 +327,7 @@ impl View {
         }
         let message = format!(
             "a renewal, or a write that keeps a part of a row in a table with siblings, needs protocol revision \
-             {CELL_MAP_REVISION} on every member: upgrade and start {}, or INSERT the whole row",
+             {CELL_MAP_REVISION} on every member: upgrade and start {}, or read the row and write all of it",
             self.outdated.join(", ")
         );
         let error = ClusterError::new(ErrorCode::Unavailable, message);

@@ -11,6 +11,8 @@ use dunlin_types::{Context, Dot, DotInterval, Record, TableDef};
 /// Number of intervals of each actor from which the context is shortened. A client that keeps writing beside a sibling,
 /// each time with the context of its last write, would otherwise gain one with every write.
 const INTERVALS_MAX: usize = 8;
+/// Maximum number of intervals of each actor in a shortened context, which must fit in an HTTP header.
+const LIVE_INTERVALS_MAX: usize = 64;
 
 /// Returns the client's context plus the dot of its write.
 ///
@@ -64,5 +66,6 @@ fn shortened(context: &Context, set: &SiblingSet) -> Context {
     for run in runs.filter(|run| context.covers(run[0].0)) {
         short.add_interval(span(run[0].0, run[run.len() - 1].0));
     }
+    short.keep_latest_intervals(LIVE_INTERVALS_MAX);
     short
 }

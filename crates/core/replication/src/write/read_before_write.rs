@@ -295,12 +295,16 @@ impl PriorReader<'_> {
 }
 
 impl Coordinator {
-    /// Reads the row with this key suffix at the level of a write that depends on it. Siblings are reduced to one row.
+    /// Reads the row with this key suffix at the level of a write that depends on it, and returns its siblings.
     ///
     /// # Errors
     ///
     /// Fails like [`Coordinator::get`], but with a write error that says `applied=no`.
-    pub async fn read_row_for(&self, write: &PutRequest, suffix: &[u8]) -> Result<Row, Box<ClusterError>> {
+    pub async fn read_row_for(
+        &self,
+        write: &PutRequest,
+        suffix: &[u8],
+    ) -> Result<Vec<Row>, Box<ClusterError>> {
         // A slice includes the range tombstones that only some replicas have.
         let slice = write.table.is_clustered().then(|| {
             Slice::new(KeyRange::single(suffix).intersection(&KeyRange::rows()).into_iter().collect())
@@ -311,7 +315,7 @@ impl Coordinator {
         let record =
             if let Some(Record::Bundle(bundle)) = &found { bundle.get(suffix) } else { found.as_ref() };
         record
-            .map_or(Ok(Row::default()), |record| record.combined_row(now))
+            .map_or(Ok(Vec::new()), |record| record.sibling_rows(now))
             .map_err(|error| corrupt(write, &error))
     }
 

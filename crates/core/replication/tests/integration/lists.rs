@@ -28,7 +28,7 @@ fn appends_are_applied_once_and_in_order_despite_clock_skew_and_retries() {
                     drop(cluster.put(0, request).await.unwrap())
                 }
             }
-            let row = coordinator.read_row_for(&append(0, ""), &suffix(1)).await.unwrap();
+            let row = coordinator.read_row_for(&append(0, ""), &suffix(1)).await.unwrap().remove(0);
             let mut cells: Vec<_> =
                 row.cells().iter().filter_map(|cell| list::split(cell.value.data.as_ref()?)).collect();
             cells.sort_by_key(|(sort_key, _)| *sort_key);

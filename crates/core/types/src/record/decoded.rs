@@ -101,10 +101,19 @@ impl Record {
     ///
     /// Fails if the row is malformed.
     pub fn combined_row(&self, now: Micros) -> Result<Row, DecodeError> {
+        Ok(Row::reduce(self.sibling_rows(now)?, now))
+    }
+
+    /// Returns the row at `now`, or each of its siblings.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the row is malformed.
+    pub fn sibling_rows(&self, now: Micros) -> Result<Vec<Row>, DecodeError> {
         match self {
-            Record::Siblings(set) => Ok(Row::reduce(set.cells(now)?.into_rows(now), now)),
-            Record::Latest(latest) => latest.to_row(),
-            Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => Ok(Row::default()),
+            Record::Siblings(set) => Ok(set.cells(now)?.into_rows(now)),
+            Record::Latest(latest) => Ok(vec![latest.to_row()?]),
+            Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => Ok(Vec::new()),
         }
     }
 

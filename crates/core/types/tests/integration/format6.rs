@@ -33,6 +33,13 @@ fn concurrent_changes_of_elements_still_merge() {
 }
 
 #[test]
+fn inherited_element_is_hidden_by_its_later_value() {
+    let inherited = sibling(5, old_row(5, 5, &[(B, Some(2), 5), (X, Some(1), 2)]));
+    let replaced = sibling(6, old_row(6, 4, &[(X, Some(3), 4)]));
+    assert_eq!(shown(&merged(&[&inherited, &replaced])), [[(B, 2), (X, 3)]]);
+}
+
+#[test]
 fn later_assignment_hides_no_inherited_element() {
     let added = sibling(5, old_row(5, 5, &[(X, Some(1), 2), (Y, Some(2), 5)]));
     assert_eq!(shown(&merged(&[&added, &whole(0, 9, &[(MAP, None)])])), [[(X, 1), (Y, 2)]]);

@@ -92,20 +92,22 @@ fn changes(
         return Ok(changes);
     }
 
-    let mut rows = CombinedRows::default();
+    let mut rows = DecodedRows::default();
     for addition in &additions {
         let change = &mut changes[addition.change].kind;
-        add(stored, rows.get(stored, change)?, addition, change)?;
+        add(stored, rows.get(change, |suffix| stored.combined(suffix))?, addition, change)?;
     }
 
     if !lists.is_empty() {
         let searched = AtomicUsize::new(0);
         let mut editor = ListEditor::new(list_write_id(input), &searched);
+        let mut rows = DecodedRows::default();
         for of_list in by_list(&lists) {
             let change = &mut changes[of_list[0].change];
             let needs_read = of_list.iter().any(ListChange::needs_read);
-            let row = if needs_read { Some((rows.get(stored, &change.kind)?, stored.now)) } else { None };
-            editor.edit(stored.table, of_list, row, change)?;
+            let read = needs_read.then(|| rows.get(&change.kind, |suffix| stored.siblings(suffix)));
+            let read = read.transpose()?.map(|siblings| (&siblings[..], stored.now));
+            editor.edit(stored.table, of_list, read, change)?;
         }
     }
 
@@ -117,13 +119,17 @@ fn changes(
 
 /// The stored rows that changes depend on, each decoded once.
 #[derive(Default)]
-struct CombinedRows(BTreeMap<Bytes, Row>);
+struct DecodedRows<T>(BTreeMap<Bytes, T>);
 
-impl CombinedRows {
-    fn get(&mut self, stored: &StoredRows<'_>, change: &ChangeKind) -> Result<&Row, QueryError> {
+impl<T> DecodedRows<T> {
+    fn get(
+        &mut self,
+        change: &ChangeKind,
+        decode: impl FnOnce(&[u8]) -> Result<T, QueryError>,
+    ) -> Result<&T, QueryError> {
         let suffix = if let ChangeKind::Write { row, .. } = change { row.clone() } else { Bytes::new() };
         if !self.0.contains_key(&suffix) {
-            self.0.insert(suffix.clone(), stored.combined(&suffix)?);
+            self.0.insert(suffix.clone(), decode(&suffix)?);
         }
         Ok(&self.0[&suffix])
     }

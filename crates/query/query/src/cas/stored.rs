@@ -80,6 +80,13 @@ impl<'a> StoredRows<'a> {
             .map_err(corrupt_record)
     }
 
+    /// Returns the cells of each sibling of a row.
+    pub fn siblings(&self, suffix: &[u8]) -> Result<Vec<Row>, QueryError> {
+        self.record(suffix)
+            .map_or(Ok(Vec::new()), |record| record.sibling_rows(self.now))
+            .map_err(corrupt_record)
+    }
+
     /// Returns the value of a column in one sibling.
     pub fn value(&self, cells: &LiveCells, column: &ColumnDef) -> Result<Option<Bytes>, QueryError> {
         let cell = cells.get(column.id);

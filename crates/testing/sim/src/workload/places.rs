@@ -17,10 +17,10 @@ const ELEMENTS: [Place; 3] = [Place::Element(0), Place::Element(1), Place::Eleme
 const CONTEXTS_MAX: usize = 4;
 
 /// A context token with the cells that it stands for.
-type Token = (String, SeenCells);
+type HeldContext = (String, SeenCells);
 
 /// A statement without its `USING` and `WHERE` clauses.
-struct Change {
+struct PlaceChange {
     /// The assignments of an `UPDATE`, the selection of a `DELETE`, or the values of an `INSERT`.
     text: String,
     verb: &'static str,
@@ -28,7 +28,7 @@ struct Change {
     changes: Vec<Place>,
 }
 
-impl Change {
+impl PlaceChange {
     fn statement(&self, row: KeyId, using: &str, condition: &str) -> String {
         let (table, text) = (format!("{KEYSPACE}.{PLACES_TABLE}"), &self.text);
         match self.verb {
@@ -42,7 +42,7 @@ impl Change {
 impl SimClient {
     /// Writes and reads rows until the workload ends. Returns a violation if a reply is invalid.
     pub async fn change_places(mut self) -> Option<Violation> {
-        let mut tokens = vec![Vec::<Token>::new(); ROWS as usize];
+        let mut tokens = vec![Vec::<HeldContext>::new(); ROWS as usize];
         while !self.workload.is_over() {
             let row = self.rng.below(ROWS.into()) as KeyId;
             let tokens = &mut tokens[row as usize];
@@ -83,7 +83,7 @@ impl SimClient {
     }
 
     /// Adds, writes or drops a column that no read selects. While it exists, an `INSERT` is partial.
-    async fn change_spare_column(&mut self, row: KeyId) -> Option<Token> {
+    async fn change_spare_column(&mut self, row: KeyId) -> Option<HeldContext> {
         let table = format!("{KEYSPACE}.{PLACES_TABLE}");
         let statements = if self.rng.chance(0.5) {
             let write = format!("UPDATE {table} SET spare = spare + {{1}} WHERE k = '{row}';");
@@ -103,7 +103,7 @@ impl SimClient {
         row: KeyId,
         level: Consistency,
         is_converged: bool,
-    ) -> Result<Option<Token>, Violation> {
+    ) -> Result<Option<HeldContext>, Violation> {
         let using = UsingClause::plain(level, 1000).text();
         let text = format!(
             "SELECT a, b, m[0], m[1], m[2], CONTEXT(a) FROM {KEYSPACE}.{PLACES_TABLE} WHERE k = '{row}' {using};"
@@ -133,7 +133,7 @@ impl SimClient {
     }
 
     /// Sends one write, and returns the context of its response.
-    async fn write_places(&mut self, row: KeyId, tokens: &[Token]) -> Option<Token> {
+    async fn write_places(&mut self, row: KeyId, tokens: &[HeldContext]) -> Option<HeldContext> {
         let running = self.node()?;
         let id = self.workload.places.lock().writes.len();
         let change = self.draw_places(id);
@@ -141,7 +141,7 @@ impl SimClient {
         let is_conditional = is_renewal || change.verb != "INSERT" && self.rng.chance(0.08);
         let token = match self.rng.below(10) {
             _ if is_conditional => None,
-            0 => Some(Token::default()),
+            0 => Some(HeldContext::default()),
             1..7 if !tokens.is_empty() => Some(tokens[self.rng.below(tokens.len() as u64) as usize].clone()),
             _ => None,
         };
@@ -164,7 +164,7 @@ impl SimClient {
             change.statement(row, &using.text(), if is_conditional { " IF EXISTS" } else { "" }) + ";"
         };
 
-        let Change { sets, changes, .. } = change;
+        let PlaceChange { sets, changes, .. } = change;
         let (seen, ttl) = (token.map(|(_, seen)| seen), ttl_s.map(|seconds| seconds * SECOND));
         let mut write = PlacedWrite {
             row,
@@ -190,7 +190,7 @@ impl SimClient {
         Some((reply.field("context").filter(|_| !is_conditional)?.to_owned(), seen))
     }
 
-    fn draw_places(&mut self, id: WriteId) -> Change {
+    fn draw_places(&mut self, id: WriteId) -> PlaceChange {
         let (value, key, name) =
             (format!("'w{id:05}'"), self.rng.pick(&[0, 1, 2]), self.rng.pick(&['a', 'b']));
         let (column, element) = (Place::Column(name), Place::Element(key));
@@ -212,6 +212,6 @@ impl SimClient {
             26..32 => ("UPDATE", format!("SET {name} = {value}"), vec![column], vec![column]),
             _ => ("UPDATE", format!("SET m[{key}] = {value}"), vec![element], vec![element]),
         };
-        Change { text, verb, sets, changes }
+        PlaceChange { text, verb, sets, changes }
     }
 }

@@ -74,6 +74,22 @@ fn client_that_writes_beside_an_unseen_cell_removes_its_own_elements_with_a_shor
 }
 
 #[test]
+fn contexts_of_two_clients_that_never_read_stop_growing() {
+    run(options(3), "'dc1': 3", |script| async move {
+        create_row(&script).await;
+        script.execute(0, "ALTER TABLE ks.t ADD s set<int>").await;
+        let mut tokens = [String::new(), String::new()];
+        for element in 0..200 {
+            let token = &mut tokens[element % 2];
+            let update =
+                format!("UPDATE ks.t USING CONTEXT '{token}' SET s = s + {{{element}}} WHERE k = 'a'");
+            *token = context(&script.execute(0, &update).await);
+            assert!(token.len() < 2200, "{element}: {token}");
+        }
+    });
+}
+
+#[test]
 fn upsert_that_leaves_a_conflict_returns_a_context_without_it() {
     run(options(3), "'dc1': 3", |script| async move {
         create_row(&script).await;

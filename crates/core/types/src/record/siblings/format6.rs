@@ -1,8 +1,9 @@
 //! Rows that were written in data format 6.
 //!
 //! There, a write copied the cells that it did not set from the rows that it superseded. Such an *inherited* cell has an
-//! earlier write time than its row, and does not count if another sibling has a later deletion of it. No merge applies
-//! that rule, because the result would depend on the order of merges. Reads do, and the next write stores the result.
+//! earlier write time than its row, and does not count if another sibling has a later deletion of it, or a later value of
+//! that element. No merge applies that rule, because the result would depend on the order of merges. Reads do, and the
+//! next write stores the result.
 
 use crate::record::row::{RawRow, Row, RowCell, is_single_cell};
 use crate::record::value::{Origin, RawValue, RecordValue};
@@ -44,7 +45,7 @@ pub(super) fn shown_rows(values: &[(Dot, RecordValue)], now: Micros) -> Vec<(Dot
 #[derive(Default)]
 struct Deletions {
     row: Option<(Hlc, Origin)>,
-    /// Write time of the latest tombstone or expired value in each place.
+    /// Write time of the latest tombstone or expired value of each column, and of the latest cell of each element.
     cells: BTreeMap<(u16, Bytes), Hlc>,
     /// Time of the latest collection tombstone of each column. It is earlier than its row, unlike an assignment.
     collections: BTreeMap<u16, Hlc>,
@@ -55,7 +56,8 @@ impl Deletions {
         let mut all = Deletions::default();
         for ((_, row), (_, value)) in rows.iter().zip(values) {
             all.row = all.row.max(row.deleted());
-            for cell in row.cells().iter().filter(|cell| cell.value.visible(now).is_none()) {
+            let hides = |cell: &&RowCell| !cell.path.is_empty() || cell.value.visible(now).is_none();
+            for cell in row.cells().iter().filter(hides) {
                 let latest = all.cells.entry((cell.column, cell.path.clone())).or_default();
                 *latest = cell.value.written.max(*latest);
                 if cell.path.is_empty() && cell.value.written < value.written {

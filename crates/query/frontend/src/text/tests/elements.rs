@@ -1,5 +1,6 @@
 //! Tests of writes to collections and user-defined types that are not frozen.
 
+use super::conditions::{expect, start};
 use super::{TestNode, run};
 use crate::text::TextSession;
 use std::sync::Arc;
@@ -148,5 +149,26 @@ fn concurrent_element_changes_are_read_as_one_row() {
             shell.execute(&format!("UPDATE t USING CONTEXT '{context}' SET {change} $")).await;
         }
         assert_eq!(shell.execute("SELECT s FROM t $").await, "{2, 3, 4}");
+    });
+}
+
+#[test]
+fn concurrent_assignments_of_a_list_all_lose_a_value_and_have_no_index() {
+    run(async {
+        let (_node, session) = &mut start("siblings").await;
+        let steps = [
+            ("UPDATE u USING CONTEXT '' SET l = [1, 2, 4] $", ""),
+            ("UPDATE u USING CONTEXT '' SET l = [1, 3, 5] $", ""),
+            ("UPDATE u SET l = l - [1, 2] $", ""),
+            ("UPDATE u SET l = l + [6] $", ""),
+            ("UPDATE u SET l = l - [4, 6] $ IF EXISTS", "true"),
+            ("UPDATE u SET l[0] = 7 $", "INVALID"),
+            ("DELETE l[0] FROM u $ IF EXISTS", "INVALID"),
+            ("SELECT l FROM u $", "-; [3, 5]"),
+            ("UPDATE u SET l = [3, 5] $", ""),
+            ("UPDATE u SET l[0] = 7 $", ""),
+            ("SELECT l FROM u $", "[7, 5]"),
+        ];
+        expect(session, &steps).await;
     });
 }
