@@ -60,7 +60,7 @@ def operate(cluster, old, new, note):
 
 def write_old_rows(node):
     """Leaves siblings with inherited cells, and returns their context and what a read shows."""
-    node.execute("CREATE TABLE parts (k int PRIMARY KEY, a text, b text, s set<int>)")
+    node.execute("CREATE TABLE parts (k int PRIMARY KEY, a text, b text, s set<int>) WITH conflicts = 'siblings'")
     node.execute("INSERT INTO parts (k, a, b, s) VALUES (1, 'a0', 'b0', {1, 2}) USING CONSISTENCY ALL")
     first = context_of_parts(node)
     for change in "a = 'a1', s = s + {3}", "a = 'a2', s = s - {1}":
@@ -69,7 +69,7 @@ def write_old_rows(node):
 
 
 def context_of_parts(node):
-    return re.search(r"[\w-]{30,}", node.execute("SELECT CONTEXT(a) FROM parts WHERE k = 1").replace("--", ""))[0]
+    return re.search(r"\w[\w-]{29,}", node.execute("SELECT CONTEXT(a) FROM parts WHERE k = 1"))[0]
 
 
 def refuse_partial_write(old, new, shown, note):
@@ -89,7 +89,7 @@ def change_old_rows(node, context, shown):
     """Changes the rows of `write_old_rows` with their context, whose digest must also still hold."""
     if node.execute(SELECT_PARTS) != shown:
         raise Failed(f"{node} shows other siblings than the release")
-    node.execute(f"UPDATE parts SET b = 'b1' WHERE k = 1 IF CONTEXT '{context}'")
+    node.execute(f"UPDATE parts SET b = 'b1' WHERE k = 1 IF CONTEXT = '{context}'")
     if node.execute(SELECT_PARTS) != shown.replace("b0", "b1"):
         raise Failed("an update of another column has changed the siblings")
     node.execute(f"UPDATE parts USING CONTEXT '{context}' SET a = 'a3', s = s - {{2}} WHERE k = 1")

@@ -134,6 +134,7 @@ def main() -> None:
         password = Path(file.name)
         password.write_text(SUPERUSER[1])
         settings = {**SMALL_STORE, "cluster": {"name": "local"}, "client": {"superuser_file": password}}
+        settings["admin"] = {"allow_open": True}
         with (
             Cluster(3, args.build.resolve(), settings, network="127.0.1") as source,
             Cluster(3, settings=settings, network="127.0.2") as target,

@@ -57,7 +57,8 @@ impl Migration {
         let file = dir.path().join("password");
         std::fs::write(&file, PASSWORD).unwrap();
         let [source, target] = ["source", "target"].map(|name| {
-            let logins = [("DUNLIN_CLIENT__SUPERUSER_FILE", file.to_str().unwrap())];
+            let logins = ["DUNLIN_CLIENT__SUPERUSER_FILE", "DUNLIN_ADMIN__TOKEN_FILE"]
+                .map(|setting| (setting, file.to_str().unwrap()));
             let cluster = LocalCluster::start_with(&dir.path().join(name), 1, &logins);
             let mut node =
                 MigratedNode { session: RawTextConnection::open(cluster.client(1)).unwrap(), cluster };
