@@ -97,37 +97,38 @@ impl LineEncoder {
     }
 
     /// Gives some values of an inserted row their own TTLs. An INSERT has only one, and a line must stay one write.
-    fn with_ttls(&self, row: &Row, group: &MappedColumns, ttls: &[(usize, ValueTtl)]) -> anyhow::Result<Row> {
-        let mut cells = row.cells().to_vec();
+    fn with_ttls(
+        &self,
+        mut row: Row,
+        group: &MappedColumns,
+        ttls: &[(usize, ValueTtl)],
+    ) -> anyhow::Result<Row> {
         for (at, ttl) in ttls {
             let column = self.table.column(&group.columns[*at].1.name).context("the table lacks a column")?;
-            let start = cells.partition_point(|cell| cell.column < column.id);
-            let of_column = cells[start..].iter_mut().take_while(|cell| cell.column == column.id);
             // The elements of one write are in the order of their paths, also in a list.
-            let values =
-                Vec::from_iter(of_column.map(|cell| &mut cell.value).filter(|value| value.data.is_some()));
+            let values = Vec::from_iter(row.expiries_mut(column.id));
             let all = match ttl {
                 ValueTtl::Whole(ttl) => vec![ttl.unwrap_or(self.table.default_time_to_live_s); values.len()],
                 ValueTtl::Entries(all) => all.clone(),
             };
             ensure!(all.len() == values.len(), "{}: a frozen value has only one TTL", column.name);
-            for (value, seconds) in values.into_iter().zip(all) {
+            for (expires, seconds) in values.into_iter().zip(all) {
                 ensure!(seconds <= TTL_S_MAX, "the TTL {seconds} is too long");
-                value.expires = (seconds > 0).then(|| self.time.after(Duration::from_secs(seconds.into())));
+                *expires = (seconds > 0).then(|| self.time.after(Duration::from_secs(seconds.into())));
             }
         }
-        Ok(cells.into_iter().collect())
+        Ok(row)
     }
 }
 
 /// Returns the record of one loaded row with that row changed.
-fn with_row(record: &Record, change: impl FnOnce(&Row) -> anyhow::Result<Row>) -> anyhow::Result<Record> {
+fn with_row(record: &Record, change: impl FnOnce(Row) -> anyhow::Result<Row>) -> anyhow::Result<Record> {
     match record {
-        Record::Latest(latest) => Ok(Record::Latest(LwwRecord::from_row(&change(&latest.to_row()?)?))),
+        Record::Latest(latest) => Ok(Record::Latest(LwwRecord::from_row(&change(latest.to_row()?)?))),
         Record::Siblings(set) if set.values().len() == 1 => {
             let (dot, value) = &set.values()[0];
             let host = dot.actor.host;
-            let value = change(&Row::decode(host, value)?)?.to_value(value.written, host);
+            let value = change(Row::decode(host, value)?)?.to_value(value.written, host);
             Ok(Record::Siblings(SiblingSet::detached(set.seen(), *dot, value)))
         }
         _ => Err(anyhow!("the line is not one row")),

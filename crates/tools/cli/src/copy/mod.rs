@@ -43,5 +43,5 @@ mod writes;
 pub use encoder::{EncodedLine, LineEncoder};
 pub use load::{load, read_mapping};
 pub use progress::{CopyProgress, STALL_TIMEOUT};
-pub use statement::{CopyColumn, CopyDirection, CopyStatement, parse};
+pub use statement::{CopyDirection, CopyStatement, parse};
 pub use unload::unload;

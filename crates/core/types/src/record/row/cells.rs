@@ -165,6 +165,13 @@ impl Row {
         self
     }
 
+    /// Returns the expiry of each value of a column, in the order of their paths.
+    pub fn expiries_mut(&mut self, column: u16) -> impl Iterator<Item = &mut Option<Micros>> {
+        let values =
+            self.cells.iter_mut().filter(move |cell| cell.column == column && cell.value.data.is_some());
+        values.map(|cell| &mut cell.value.expires)
+    }
+
     /// Reduces sibling rows to one. Each place gets its latest value that is live at `now`, else its latest tombstone.
     /// Of concurrent assignments of a collection, only one is used.
     pub fn reduce(mut siblings: Vec<Row>, now: Micros) -> Row {

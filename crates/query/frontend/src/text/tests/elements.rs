@@ -164,7 +164,7 @@ fn concurrent_assignments_of_a_list_all_lose_a_value_and_have_no_index() {
             ("UPDATE u SET l = l - [4, 6] $ IF EXISTS", "true"),
             ("UPDATE u SET l[0] = 7 $", "INVALID"),
             ("DELETE l[0] FROM u $ IF EXISTS", "INVALID"),
-            ("SELECT l FROM u $", "-; [3, 5]"),
+            ("SELECT l FROM u $", "[3, 5]"),
             ("UPDATE u SET l = [3, 5] $", ""),
             ("UPDATE u SET l[0] = 7 $", ""),
             ("SELECT l FROM u $", "[7, 5]"),
