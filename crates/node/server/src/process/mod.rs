@@ -239,13 +239,12 @@ impl Server {
         let http = listen_http(&node, client, client_tls)?;
 
         let client_addr = listener.local_addr();
-        let admin_addr = admin.address;
         let metrics_addr = metrics.as_ref().map(|metrics| metrics.address);
         let cql_addr = cql.as_ref().map(ClientListener::local_addr);
         let http_addr = http.as_ref().map(ClientListener::local_addr);
         let worker_ports = dunlin_node::worker_ports::ranges(&node.routes.ports());
         tracing::info!(
-            client = %client_addr, cql = ?cql_addr, http = ?http_addr, admin = %admin_addr, metrics = ?metrics_addr,
+            client = %client_addr, cql = ?cql_addr, http = ?http_addr, admin = %admin.address, metrics = ?metrics_addr,
             internode = %internode, workers = node.workers.len(), worker_ports, "ports are open"
         );
 
@@ -258,7 +257,7 @@ impl Server {
             client_addr,
             cql_addr,
             http_addr,
-            admin_addr,
+            admin_addr: admin.address,
             metrics_addr,
             listeners,
             admin,

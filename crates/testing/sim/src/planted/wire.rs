@@ -50,6 +50,16 @@ struct BuggyTransport {
     resumed: Arc<moving::ResumedCopy>,
 }
 
+/// The functions that plant bugs in a request, in the order in which they apply.
+const REQUEST_CHANGES: [fn(Bug, &mut ReplicaRequest); 6] = [
+    alter_request,
+    moving::alter_request,
+    partitions::alter_request,
+    indexes::alter_request,
+    places::alter_request,
+    paxos::alter_request,
+];
+
 impl Transport for BuggyTransport {
     fn call(&self, to: SocketAddr, lane: Lane, body: Bytes, timeout: Duration) -> PendingResponse {
         // Even an isolated node keeps trying to gossip.
@@ -77,12 +87,9 @@ impl Transport for BuggyTransport {
                 return Ok(response.encode());
             }
             let unaltered = envelope.request.clone();
-            alter_request(bug, &mut envelope.request);
-            moving::alter_request(bug, &mut envelope.request);
-            partitions::alter_request(bug, &mut envelope.request);
-            indexes::alter_request(bug, &mut envelope.request);
-            places::alter_request(bug, &mut envelope.request);
-            paxos::alter_request(bug, &mut envelope.request);
+            for alter in REQUEST_CHANGES {
+                alter(bug, &mut envelope.request);
+            }
             if let Some(node) = node() {
                 paxos::replace_receipt_id(bug, &node, &mut envelope.request);
             }

@@ -107,8 +107,28 @@ impl Scenario {
         let healed = world.now() + cluster.options.final_wait;
         finish_watchers(cluster, &workload).await?;
         self.wait_for_purging().await;
+        self.check_tables(&workload, healed).await?;
+        if has_rows_ahead {
+            operator().check_rows_ahead().await?;
+        }
+        if cluster.options.extreme_changes {
+            operator().change_topology().await?;
+        } else if cluster.options.checks_availability && !faults.iter().any(|one| one.fault.skews_clocks()) {
+            operator().truncate_and_undo().await?;
+            operator().check_availability().await?;
+        } else if cluster.options.moves_data && !cluster.options.is_short() {
+            self.warnings.mark_late(cluster.healed_at());
+            operator().move_data().await?;
+        }
+        cluster.stop_all().await
+    }
+
+    /// Checks the final state of each table of the run, whose replicas must agree by the time `healed`.
+    async fn check_tables(&self, workload: &Arc<Workload>, healed: Nanos) -> Result<(), Violation> {
+        let cluster = &self.cluster;
+        let operator = || SimClient::new(cluster.clone(), workload.clone(), 0);
         if cluster.options.has_main_table() {
-            self.converge(&workload, healed).await?;
+            self.converge(workload, healed).await?;
         }
         if cluster.options.collections.is_some() {
             ConvergedTable::wait_for(cluster, COLLECTIONS_TABLE).await?;
@@ -124,19 +144,7 @@ impl Scenario {
         if cluster.options.indexes.is_some() {
             cluster.check_stored_indexes(KEYSPACE, &workload.created_indexes(), HEAL_WITHIN).await?;
         }
-        if has_rows_ahead {
-            operator().check_rows_ahead().await?;
-        }
-        if cluster.options.extreme_changes {
-            operator().change_topology().await?;
-        } else if cluster.options.checks_availability && !faults.iter().any(|one| one.fault.skews_clocks()) {
-            operator().truncate_and_undo().await?;
-            operator().check_availability().await?;
-        } else if cluster.options.moves_data && !cluster.options.is_short() {
-            self.warnings.mark_late(cluster.healed_at());
-            operator().move_data().await?;
-        }
-        cluster.stop_all().await
+        Ok(())
     }
 
     /// Lets the horizons pass the workload's deletions, and purges those, if the run has a `final_wait`.

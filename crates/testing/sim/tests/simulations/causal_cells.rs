@@ -21,7 +21,7 @@ async fn rows(script: &Script, machine: u32) -> Vec<String> {
 }
 
 fn context(reply: &str) -> String {
-    reply.split_whitespace().find_map(|field| field.strip_prefix("context=")).unwrap().to_owned()
+    reply.split_whitespace().find_map(|field| field.strip_prefix("context=")).expect("a context").to_owned()
 }
 
 #[test]
