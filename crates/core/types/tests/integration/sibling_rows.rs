@@ -153,3 +153,30 @@ fn cell_map_has_its_documented_encoding() {
     let bytes = Record::Siblings(set).to_bytes();
     assert_eq!(bytes[bytes.len().saturating_sub(map.concat().len())..], map.concat());
 }
+
+#[test]
+fn one_different_element_of_a_large_map_is_merged_wherever_it_is() {
+    let mut first = SiblingSet::default();
+    for key in 1..=120 {
+        first = update(&first, first.seen(), (key % 2, u64::from(key)), &[((3, 2 * key), Some(1))]);
+    }
+    let all = shown(&first).remove(0);
+    for key in 1..=241 {
+        let place = (3, key);
+        for value in [None, Some(1), Some(2)] {
+            let changed = update(&first, first.seen(), (0, 200), &[(place, value)]);
+            assert_eq!(
+                [merged(&[&first, &changed]), merged(&[&changed, &first])],
+                [changed.clone(), changed.clone()]
+            );
+
+            // Neither record has both changes.
+            let other = update(&first, first.seen(), (1, 200), &[((3, 242 - key), None)]);
+            let mut expected = all.clone();
+            expected.retain(|(at, _)| ![place, (3, 242 - key)].contains(at));
+            expected.extend(value.map(|value| (place, value)));
+            expected.sort_unstable();
+            assert_eq!(shown(&merged(&[&changed, &other])), [expected], "{key}, {value:?}");
+        }
+    }
+}
