@@ -175,7 +175,8 @@ impl SiblingScan {
 mod tests {
     use super::*;
     use dunlin_types::record::SiblingSet;
-    use dunlin_types::{Actor, Context, Durability, Generation, HostId, KeyRef, RecordValue};
+    use dunlin_types::record::row::encode_cells;
+    use dunlin_types::{Actor, Context, Durability, Generation, HostId, KeyRef};
 
     /// Gives each of the first `keys` keys a value that is concurrent with those of other hosts.
     fn write(engine: &Engine, table: TableId, host: u8, keys: u64, expires: Option<Micros>) {
@@ -185,7 +186,7 @@ mod tests {
             &Context::new(),
             actor,
             1,
-            RecordValue { written: Micros(1), expires, data: Some("v".into()) },
+            encode_cells(Micros(1), expires, &[(1, Some(vec![host].into()))]),
         );
         let record = Record::Siblings(set);
         for key in 0..keys {

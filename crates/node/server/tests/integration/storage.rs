@@ -12,9 +12,10 @@ use dunlin_storage::{EngineOptions, scrub_directory};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::record::SiblingSet;
+use dunlin_types::record::row::encode_cells;
 use dunlin_types::{
     Actor, Context, Dot, Durability, ErrorCode, Generation, HostId, Key, KeyRef, Micros, Record, RecordBytes,
-    RecordValue, TokenRange,
+    TokenRange,
 };
 use std::sync::Arc;
 
@@ -165,8 +166,7 @@ fn large_sibling_set_created_by_merges_is_reported() {
         for host in 1..=3 {
             let dot =
                 Dot { actor: Actor { host: HostId([host; 16]), generation: Generation(1) }, counter: 1 };
-            let value =
-                RecordValue { written: Micros(1), expires: None, data: Some(vec![host; 2 << 20].into()) };
+            let value = encode_cells(Micros(1), None, &[(1, Some(vec![host; 2 << 20].into()))]);
             let record = RecordBytes::from_record(&Record::Siblings(SiblingSet::detached(
                 &Context::new(),
                 dot,
