@@ -11,7 +11,7 @@ const NODES: [u16; 4] = [1, 2, 3, 3];
 /// Number of changes that each client makes in each phase.
 const CHANGES: usize = 30;
 
-/// What the clients have been told.
+/// The outcomes that the clients have been told.
 #[derive(Default)]
 struct Outcomes {
     added: BTreeSet<String>,

@@ -1,4 +1,4 @@
-//! What a node requires of the directories in its data directory: they are private, and on one volume.
+//! Requirements on the directories in a node's data directory: they are private, and on one volume.
 // This module inspects real files.
 #![allow(clippy::disallowed_methods)]
 

@@ -13,7 +13,7 @@ pub fn prefers(headers: &HeaderMap, wanted: &str, others: &[&str]) -> bool {
     weight > 0.0 && !others.iter().any(is_better)
 }
 
-/// How an entry of `Accept` covers a media type. A later variant overrides an earlier one.
+/// The way in which an entry of `Accept` covers a media type. A later variant overrides an earlier one.
 #[derive(PartialEq, PartialOrd)]
 enum RangeMatch {
     AnyType,

@@ -21,7 +21,7 @@ pub enum Place {
 /// A cell with a value, which is the id of its write.
 pub type PlacedCell = (WriteId, Place);
 
-/// What a write, or a client's context, has seen.
+/// The cells that a write, or a client's context, has seen.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SeenCells {
     /// The cells that a read has shown with the context, and those that the client has written with it since.

@@ -65,7 +65,7 @@ pub fn members<'j>(
     Ok(values)
 }
 
-/// What comes next in a JSON array.
+/// The next item in a JSON array.
 pub enum ArrayStep {
     /// An element, with its range.
     Element(Range<usize>),

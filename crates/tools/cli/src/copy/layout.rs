@@ -27,7 +27,7 @@ pub struct FileLayout {
     pub mapping: Mapping,
     /// The last line before the rows, or 0.
     pub last_skipped: u64,
-    /// What the user should know about how the file is read.
+    /// Notes for the user about how the file is read.
     pub note: Option<String>,
 }
 

@@ -11,7 +11,7 @@ use dunlin_types::display::{format_count, listed};
 /// A row of a reply: the cells of the file, and then those of [`ExportLosses::probes`].
 pub type ExportedRow = Vec<Option<SharedText>>;
 
-/// What the rows of one export have shown so far.
+/// Findings in the rows of one export so far.
 pub struct ExportLosses<'m> {
     mapping: &'m Mapping,
     /// Selectors that are read but not written. A node shows the siblings of static columns only with their context.

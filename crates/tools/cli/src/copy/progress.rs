@@ -27,7 +27,7 @@ pub struct CopyProgress {
     pending: RefCell<BTreeMap<u64, u8>>,
     /// Highest starting line number of any row read so far.
     lines: Cell<u64>,
-    /// What those numbers count: lines, or the objects of a JSON array.
+    /// The unit of those numbers: lines, or the objects of a JSON array.
     pub unit: Cell<&'static str>,
     /// Start time and reason of the current stall of each connection.
     waits: RefCell<BTreeMap<usize, (Instant, String)>>,

@@ -117,7 +117,7 @@ struct SiblingGroup {
     writes: Vec<ImportedSibling>,
 }
 
-/// How the values of a record relate to a [`SiblingGroup`].
+/// The relation of a record's values to a [`SiblingGroup`].
 #[derive(Clone, Copy, PartialEq)]
 enum GroupFit {
     /// The group has them. With siblings of both a row and static values, a file has every pair of them.
