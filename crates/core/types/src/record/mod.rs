@@ -19,6 +19,7 @@ pub mod row;
 mod siblings;
 pub mod trim;
 mod value;
+mod view;
 
 pub use bundle::{Bundle, BundleMember, BundleWriter, RawBundle};
 pub use checked::{CheckedEntry, CheckedRecord};
