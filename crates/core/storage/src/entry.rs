@@ -28,22 +28,22 @@ pub(crate) fn malformed_record(error: DecodeError) -> EngineError {
 }
 
 /// Merges the encoded record `other` into `target`, using `scratch` as a temporary buffer. Merging is
-/// commutative, so the order of calls does not matter.
+/// commutative, so the order of calls does not matter. Returns `false` if `target` already includes `other`.
 pub(crate) fn merge_into(
     target: &mut Vec<u8>,
     other: &[u8],
     scratch: &mut Vec<u8>,
     file: &str,
-) -> Result<(), EngineError> {
+) -> Result<bool, EngineError> {
     match join(target, other, scratch).map_err(|e| EngineError::corrupt(file, e.offset as u64, e.what))? {
-        JoinResult::First => {}
+        JoinResult::First => return Ok(false),
         JoinResult::Second => {
             target.clear();
             target.extend_from_slice(other);
         }
         JoinResult::New => std::mem::swap(target, scratch),
     }
-    Ok(())
+    Ok(true)
 }
 
 /// Merging iterator: combines several cursors, merging entries with the same token and key into one.

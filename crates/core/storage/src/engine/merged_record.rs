@@ -1,5 +1,6 @@
 //! Merge of the versions of one key in several memtables and SSTables.
 
+use super::redundant::{KnownRedundant, REDUNDANT_FROM_BYTES, VersionId};
 use crate::LogPosition;
 use crate::entry::merge_into;
 use crate::error::EngineError;
@@ -38,24 +39,20 @@ impl MergedRecord {
         matches!(self.current(), Some([Record::PAXOS, ..]))
     }
 
-    pub(super) fn add(&mut self, record: &[u8], file: &str) -> Result<(), EngineError> {
-        match (&mut self.merged, &self.first) {
-            (Some(joined), _) => merge_into(joined, record, &mut self.scratch, file)?,
-            (None, Some(first)) => {
-                let mut joined = first.to_vec();
-                merge_into(&mut joined, record, &mut self.scratch, file)?;
-                self.merged = Some(joined);
-            }
-            (None, None) => self.first = Some(Bytes::copy_from_slice(record)),
-        }
-        Ok(())
+    /// Adds a version, and returns whether that has changed the merge.
+    pub(super) fn add(&mut self, record: &[u8], file: &str) -> Result<bool, EngineError> {
+        let Some(first) = &self.first else {
+            self.first = Some(Bytes::copy_from_slice(record));
+            return Ok(true);
+        };
+        merge_into(self.merged.get_or_insert_with(|| first.to_vec()), record, &mut self.scratch, file)
     }
 
     #[inline]
     pub(super) fn add_memtable(&mut self, entries: &TokenEntries<'_>, key: &[u8]) -> Result<(), EngineError> {
         let Some((record, position)) = entries.get(key) else { return Ok(()) };
         self.position = self.position.max(position);
-        self.add(record, MEMTABLE)
+        self.add(record, MEMTABLE).map(drop)
     }
 
     /// Adds the version in an SSTable whose filter allows the token.
@@ -63,22 +60,32 @@ impl MergedRecord {
     pub(super) fn add_sstable(
         &mut self,
         sstable: &SsTable,
-        token: Token,
-        key: &[u8],
+        (token, key): (Token, &[u8]),
+        redundant: KnownRedundant<'_>,
         mode: ReadMode,
     ) -> Result<(), EngineError> {
         // An older row may have cells or a tombstone that a single cell does not replace.
         if sstable.statistics.lww_rows == 0 && self.is_newer_than(sstable.statistics.written_max) {
             return Ok(());
         }
+        let is_large = self.current().is_some_and(|record| record.len() >= REDUNDANT_FROM_BYTES);
+        let version = is_large.then(|| VersionId::new(sstable.sequence, token, key));
+        if version.is_some_and(|version| redundant.contains(version)) {
+            return Ok(());
+        }
+
         let add = |record: &[u8], block: &Arc<[u8]>| {
             if self.first.is_some() || !is_worth_sharing(record, block) {
                 return self.add(record, &sstable.path);
             }
             self.first = Some(Bytes::from_owner(Arc::clone(block)).slice_ref(record));
-            Ok(())
+            Ok(true)
         };
-        sstable.get_with_block(token, key, mode, add)?.unwrap_or(Ok(()))
+        let has_changed = sstable.get_with_block(token, key, mode, add)?.transpose()?;
+        if let (Some(version), Some(false)) = (version, has_changed) {
+            redundant.insert(version);
+        }
+        Ok(())
     }
 
     pub(super) fn into_bytes(self) -> Option<Bytes> {

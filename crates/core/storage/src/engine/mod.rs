@@ -25,6 +25,7 @@ mod output;
 mod partition_head;
 mod read;
 mod recent_changes;
+mod redundant;
 mod replaced;
 mod rewrite;
 mod sample_schedule;

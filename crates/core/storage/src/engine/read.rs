@@ -99,6 +99,7 @@ pub(crate) fn lookup(
     let mut head =
         split_member(key).map(|(prefix, row)| PartitionHead::new(token, prefix, WantedRows::One(row)));
 
+    let redundant = state.redundant.begin();
     let mut found = MergedRecord::default();
     for shard in state.memtables().filter_map(|memtable| memtable.lock(token)) {
         let Some(entries) = shard.entries(token) else { continue };
@@ -108,7 +109,7 @@ pub(crate) fn lookup(
         }
     }
     for sstable in state.sstables.to_search(token, Some(key), mode) {
-        found.add_sstable(sstable, token, key, mode)?;
+        found.add_sstable(sstable, (token, key), redundant, mode)?;
     }
 
     // No range tombstone covers an acceptor's state, which every step of Paxos reads.

@@ -7,6 +7,7 @@
 use super::Engine;
 use super::merged_record::MergedRecord;
 use super::partition_head::{PartitionHead, WantedRows};
+use super::redundant::KnownRedundant;
 use super::state::LsmState;
 use crate::cursor::{ANY_TIME, ConcatCursor, Cursor, Direction, SeekPosition};
 use crate::entry::MergingCursor;
@@ -68,6 +69,7 @@ fn read(
     }
 
     let mut out = BundleWriter::new(slice.reversed);
+    let redundant = state.redundant.begin();
     let (mut rows, copied) = state.with_memtable_entries(token, |memtables| {
         memtables.iter().try_for_each(|entries| head.add_memtable(entries))?;
         let direction = if slice.reversed { Direction::Descending } else { Direction::Ascending };
@@ -80,7 +82,7 @@ fn read(
         Ok::<_, EngineError>((rows, copied))
     })?;
 
-    rows.read_sstables(copied, &sstables, mode, &mut out)?;
+    rows.read_sstables(copied, &sstables, redundant, mode, &mut out)?;
     let is_empty = out.is_empty() && rows.cut.is_none();
     Ok(((!is_empty).then(|| out.finish(rows.cut.as_ref())), rows.position))
 }
@@ -178,6 +180,7 @@ impl<'a> RowReader<'a> {
         &mut self,
         copied: CopiedRows<'_>,
         sstables: &[&Arc<SsTable>],
+        redundant: KnownRedundant<'_>,
         mode: ReadMode,
         out: &mut BundleWriter,
     ) -> Result<(), EngineError> {
@@ -186,7 +189,9 @@ impl<'a> RowReader<'a> {
             CopiedRows::Done => {}
             CopiedRows::One(suffix, mut row) => {
                 let key = member_key(prefix, suffix);
-                sstables.iter().try_for_each(|sstable| row.add_sstable(sstable, token, &key, mode))?;
+                sstables
+                    .iter()
+                    .try_for_each(|sstable| row.add_sstable(sstable, (token, &key), redundant, mode))?;
                 self.position = self.position.max(row.position);
                 if let Some(stored) = row.current()
                     && let Some(row) = self.filter.apply(&key, stored)?

@@ -1,5 +1,6 @@
 //! What a read sees of a table: its memtables, and its SSTables by level.
 
+use super::redundant::RedundantVersions;
 use crate::LogPosition;
 use crate::compaction::{CompactionPlan, LEVEL_MAX};
 use crate::cursor::{ConcatCursor, Cursor};
@@ -41,6 +42,7 @@ pub(crate) struct LsmState {
     pub(crate) dropped_columns: Arc<[ColumnId]>,
     /// Present if the table has time windows. It must be recounted when `sstables` changes.
     pub(crate) windows: Option<WindowCounts>,
+    pub(crate) redundant: RedundantVersions,
 }
 
 /// Distribution of the intact sorted runs of level 0 over time windows.

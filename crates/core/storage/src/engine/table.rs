@@ -188,6 +188,7 @@ impl LsmTable {
             removals: manifest.removals,
             indexes: None,
             dropped_columns: options.dropped_columns[..].into(),
+            redundant: Default::default(),
         });
 
         LsmTable {

@@ -1,9 +1,12 @@
-//! Reads of large records, which reference their cached block.
+//! Reads of large records, which reference their cached block, and skip the versions that add nothing.
 
 use crate::support::{TABLES, latest, table_options};
 use dunlin_storage::{Engine, EngineOptions, ReadMode};
 use dunlin_testkit::fs::MemFs;
-use dunlin_types::{Durability, KeyRef, Micros, RecordValue, Token};
+use dunlin_types::record::SiblingSet;
+use dunlin_types::{
+    Actor, Context, Durability, Generation, HostId, KeyRef, Micros, Record, RecordValue, Token,
+};
 use std::sync::Arc;
 
 #[test]
@@ -27,4 +30,44 @@ fn large_record_references_its_block_and_a_small_neighbour_does_not() {
             assert_eq!(first.as_ptr() == second.as_ptr(), is_shared, "token {token}");
         }
     }
+}
+
+#[test]
+fn version_that_newer_ones_include_is_read_only_once() {
+    let engine = Engine::open(Arc::new(MemFs::new()), EngineOptions::default()).expect("open");
+    engine.create_table(TABLES[0], table_options(TABLES[0])).expect("create");
+    let at = KeyRef::new(TABLES[0], Token(1), "key");
+    let mut all = SiblingSet::default();
+    let mut write = |host: u8, counter: u64| {
+        let mut set = SiblingSet::default();
+        let actor = Actor { host: HostId([host; 16]), generation: Generation(1) };
+        let mut earlier = Context::new();
+        earlier.advance(actor, counter - 1);
+        let value = RecordValue { written: Micros(counter), expires: None, data: Some(vec![1; 5000].into()) };
+        set.write(&earlier, actor, counter, value);
+        all.merge(&set);
+        engine.merge(at, &Record::Siblings(set), Durability::Buffered).expect("write");
+        Record::Siblings(all.clone()).to_bytes()
+    };
+    let blocks_read = |expected| {
+        let blocks = || engine.stats().cache_hits + engine.stats().cache_misses;
+        let before = blocks();
+        assert_eq!(engine.read(at, ReadMode::Blocking).expect("read").record, Some(expected));
+        blocks() - before
+    };
+
+    // The older SSTable has a sibling, and the newer one a version that the memtable supersedes.
+    for (host, counter) in [(1, 2), (2, 2)] {
+        write(host, counter);
+        engine.flush(None).expect("flush");
+    }
+    let expected = write(2, 3);
+    let (first, second) = (blocks_read(expected.clone()), blocks_read(expected));
+    assert!(0 < second && second < first, "{first}, {second}");
+
+    assert_eq!(blocks_read(write(1, 3)), second);
+    let expected = write(2, 4);
+    assert_eq!(blocks_read(expected.clone()), 0);
+    engine.flush(None).expect("flush");
+    assert!(blocks_read(expected) > 0);
 }
