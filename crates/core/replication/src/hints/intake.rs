@@ -10,7 +10,7 @@ use crate::replica::store::{ClientWrite, StoreError};
 use crate::view::View;
 use dunlin_ranges::horizon::{DeferredWrite, PurgeTime, WriteAdmission};
 use dunlin_ring::Fence;
-use dunlin_types::{Durability, HostId, KeyRef, Record, RecordBytes, TableId, TokenRange};
+use dunlin_types::{Durability, HostId, KeyRef, Micros, Record, RecordBytes, TableId, TokenRange};
 use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -170,7 +170,7 @@ async fn remove_purged(core: &ReplicationCore, Hint { at, record, .. }: &mut Hin
     };
     for (suffix, row) in rows {
         let Record::Siblings(set) = row else { continue };
-        if set.writes().iter().any(|(_, written)| *written < horizon) {
+        if horizon > Micros(0) && set.writes().iter().any(|(_, written)| *written < horizon) {
             let key = [at.key.as_bytes(), suffix].concat();
             let stored = core.local.read(KeyRef { key: &key, ..at.borrowed() }, None).await.ok()?;
             let stored = stored.map(|stored| stored.decode()).transpose().ok()?;

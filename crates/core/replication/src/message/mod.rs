@@ -32,7 +32,8 @@ use bytes::Bytes;
 use dunlin_ring::Fence;
 use dunlin_types::partition::Slice;
 use dunlin_types::{
-    ClusterError, Hlc, HostId, KeyAddress, Position, RecordBytes, RecordPage, TableId, TokenRange,
+    ClusterError, Hlc, HostId, KeyAddress, Micros, Position, RecordBytes, RecordPage, TableId, Token,
+    TokenRange,
 };
 use hints::{BatchLogRequest, HintsRequest, HintsResponse};
 use repair::{RepairRequest, RepairResponse};
@@ -109,6 +110,8 @@ pub enum ReplicaRequest {
     Reset(reset::ResetStep),
     /// Reads a key or a slice from the hints of a fallback replica.
     ReadHints(Box<hints::HintReadRequest>),
+    /// Asks an owner for its purge horizon at a token. Needs [`CELL_MAP_REVISION`].
+    PurgeHorizon(TableId, Token),
 }
 
 /// Request to read one key or one slice from a replica.
@@ -212,6 +215,8 @@ pub enum ReplicaResponse {
     PaxosClosed,
     /// Response to `Reset`, or an error message.
     Reset(Result<reset::ResetStatus, String>),
+    /// Response to `PurgeHorizon`.
+    PurgeHorizon(Micros),
 }
 
 #[cfg(test)]
@@ -222,8 +227,7 @@ mod tests {
     use dunlin_ring::LayoutStamp;
     use dunlin_types::record::SiblingSet;
     use dunlin_types::{
-        Actor, Consistency, Context, Dot, Durability, Generation, Key, Micros, Record, RecordValue,
-        ScannedRecord, Token,
+        Actor, Consistency, Context, Dot, Durability, Generation, Key, Record, RecordValue, ScannedRecord,
     };
     use proptest::prelude::*;
 

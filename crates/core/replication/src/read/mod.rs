@@ -4,6 +4,7 @@
 //! replicas differ, [`read_repair`] updates the stale ones before the read returns.
 
 pub mod get;
+mod hinted;
 mod index_scan;
 pub mod inspect;
 pub mod read_repair;

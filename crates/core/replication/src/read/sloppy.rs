@@ -8,7 +8,7 @@ use crate::core::{ReplicationCore, count};
 use crate::message::hints::HintReadRequest;
 use crate::message::{ReplicaRequest, ReplicaResponse};
 use crate::quorum::errors::outcome_of;
-use crate::quorum::failure::{Failure, FailureCause, corrupt};
+use crate::quorum::failure::{Failure, FailureCause};
 use crate::quorum::fallback::{FallbackCall, Fallbacks, SloppyStep, call_fallback, silence_limit};
 use crate::quorum::mask::Mask;
 use crate::quorum::target::RequestTarget;
@@ -19,7 +19,7 @@ use dunlin_types::partition::key::STATICS;
 use dunlin_types::record::RawBundle;
 use dunlin_types::runtime::{boxed, timeout};
 use dunlin_types::{
-    ClusterError, ConflictMode, Context, ErrorCode, HostId, KeyAddress, Micros, MonoTime, RecordBytes,
+    ClusterError, ConflictMode, Context, ErrorCode, HostId, KeyAddress, MonoTime, RecordBytes,
 };
 use futures::future::join_all;
 use std::sync::Arc;
@@ -82,7 +82,7 @@ impl ReadExecutor<'_> {
         let hinted: Vec<RecordBytes> =
             join_all(reads).await.into_iter().filter_map(|reply| reply.ok()?).collect();
         let fallbacks = u32::try_from(hinted.len()).expect("few holders are asked");
-        Ok(GetOutcome { record: add_hinted(record, &hinted, request.horizon)?, fallbacks, has_owner: true })
+        Ok(GetOutcome { record: self.add_hinted(record, &hinted).await?, fallbacks, has_owner: true })
     }
 
     /// Continues a read that the owners have not completed in time.
@@ -156,8 +156,7 @@ impl ReadExecutor<'_> {
                 SloppyStep::Met => match self.tracker.merged() {
                     Err(index) => self.reject_undecodable(index),
                     Ok(stored) => {
-                        let horizon = if self.has_owner() { request.horizon } else { Micros(0) };
-                        let merged = add_hinted(stored, &hinted, horizon)?;
+                        let merged = self.add_hinted(stored, &hinted).await?;
                         if after.is_empty()
                             || self.covers(merged.as_ref(), &after)
                             || self.has_all_that_remains(hinted_at)
@@ -191,7 +190,7 @@ impl ReadExecutor<'_> {
         record: Option<RecordBytes>,
         fallbacks: u32,
     ) -> Result<GetOutcome, Box<Failure>> {
-        let has_owner = self.has_owner();
+        let has_owner = self.responding_owner().is_some();
         let is_found = record.as_ref().is_some_and(|record| !self.lacks_rows(record));
         if has_owner || is_found || self.target.table.def.conflicts == ConflictMode::Siblings {
             return Ok(GetOutcome { record, fallbacks, has_owner });
@@ -201,10 +200,6 @@ impl ReadExecutor<'_> {
         let message =
             "no owner of the key responds, and its fallback replicas have no write of it: the row may exist";
         Err(self.failure(FailureCause::Other(ClusterError::new(ErrorCode::Unavailable, message).into())))
-    }
-
-    fn has_owner(&self) -> bool {
-        self.fanout.responses.tally().done().intersects(self.target.replicas.read_mask())
     }
 
     /// Returns whether rows were asked for, and `record` has only the static row, which comes with every slice.
@@ -223,40 +218,6 @@ pub(super) fn live_holders(core: &ReplicationCore, target: &RequestTarget) -> im
     ring.filter(|&host| {
         core.handoff.is_pending_on(host) && view.is_alive(host) && view.far_center(host).is_none()
     })
-}
-
-/// Merges the records of fallback replicas into that of the owners, which have seen every write from before `horizon`.
-/// Invariant R20: one that only a hint carries was purged.
-pub(super) fn add_hinted(
-    stored: Option<RecordBytes>,
-    hinted: &[RecordBytes],
-    horizon: Micros,
-) -> Result<Option<RecordBytes>, Box<Failure>> {
-    let mut hinted = merge(None, hinted)?;
-    if let Some(hinted) = hinted.as_mut().filter(|hinted| horizon > Micros(0) && !hinted.is_last_write_wins())
-    {
-        let mut record = hinted.decode().map_err(corrupt)?;
-        record.forget_unknown(
-            stored.as_ref().map(RecordBytes::decode).transpose().map_err(corrupt)?.as_ref(),
-            horizon,
-        );
-        *hinted = RecordBytes::from_record(&record);
-    }
-    merge(stored, Option::as_slice(&hinted))
-}
-
-/// Merges further records of a key or slice into one.
-pub(super) fn merge(
-    mut merged: Option<RecordBytes>,
-    hinted: &[RecordBytes],
-) -> Result<Option<RecordBytes>, Box<Failure>> {
-    for record in hinted {
-        match &mut merged {
-            Some(merged) => merged.join(record).map_err(corrupt)?,
-            None => merged = Some(record.clone()),
-        }
-    }
-    Ok(merged)
 }
 
 /// Returns the request to a node that stands in for no owner.

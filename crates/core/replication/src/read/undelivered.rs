@@ -3,7 +3,9 @@
 //! A read that misses such a hint is stale for a while, but a deletion that misses it is undone by the handoff. The hints
 //! are read before the owners, so that one which is delivered meanwhile is found in either place.
 
-use super::sloppy::{HOLDERS_MAX, add_hinted, hint_request, live_holders, merge, read_on_fallback};
+use super::get::ReadExecutor;
+use super::hinted::merge;
+use super::sloppy::{HOLDERS_MAX, hint_request, live_holders, read_on_fallback};
 use crate::coordinator::{Coordinator, GetOutcome};
 use crate::core::{ReplicationCore, count};
 use crate::quorum::calls::ReplicaCalls;
@@ -15,7 +17,7 @@ use crate::quorum::tracker::QuorumTally;
 use crate::view::hedge::HedgedOperation;
 use dunlin_types::partition::Slice;
 use dunlin_types::runtime::timeout;
-use dunlin_types::{ClusterError, ErrorCode, HostId, Key, Micros, MonoTime, RecordBytes};
+use dunlin_types::{ClusterError, ErrorCode, HostId, Key, MonoTime, RecordBytes};
 use futures::FutureExt;
 use std::collections::BTreeSet;
 
@@ -24,8 +26,6 @@ use std::collections::BTreeSet;
 pub(crate) struct UndeliveredHints {
     /// Merge of the hints that were found.
     record: Option<RecordBytes>,
-    /// This node's latest purge horizon of the table.
-    horizon: Micros,
     /// Number of nodes that had some.
     holders: u32,
     /// Nodes that have reported counted hints, but have not responded.
@@ -49,7 +49,6 @@ impl UndeliveredHints {
         let mut found = UndeliveredHints { missing: reported_holders(core, target), ..Default::default() };
 
         let request = hint_request(core, target.address(key.clone()), slice);
-        found.horizon = request.horizon;
         let mut reads = ReplicaCalls::default();
         for &host in possible_holders(core, target).union(&found.missing).filter(|host| view.is_alive(**host))
         {
@@ -87,10 +86,13 @@ impl UndeliveredHints {
         }
     }
 
-    /// Adds the hints to the result of the read that has followed.
-    pub fn add_to(&self, found: GetOutcome) -> Result<GetOutcome, Box<Failure>> {
-        let horizon = if found.has_owner { self.horizon } else { Micros(0) };
-        let record = add_hinted(found.record, self.record.as_slice(), horizon)?;
+    /// Adds the hints to what the `read` that has followed has found.
+    pub async fn add_to(
+        &self,
+        read: &mut ReadExecutor<'_>,
+        found: GetOutcome,
+    ) -> Result<GetOutcome, Box<Failure>> {
+        let record = read.add_hinted(found.record, self.record.as_slice()).await?;
         Ok(GetOutcome { record, fallbacks: found.fallbacks.max(self.holders), has_owner: found.has_owner })
     }
 

@@ -290,6 +290,9 @@ impl Replica {
                     .await
                     .map(ReplicaResponse::Record)
             }
+            ReplicaRequest::PurgeHorizon(table, token) => {
+                Ok(ReplicaResponse::PurgeHorizon(self.core.ranges.horizon(table, TokenRange::single(token))))
+            }
             ReplicaRequest::BatchLog(request) => {
                 self.coordinator.hints.batches.receive(&self.core, request).await
             }
@@ -583,6 +586,7 @@ fn tables_of(request: &ReplicaRequest) -> impl Iterator<Item = TableId> {
         | ReplicaRequest::Restore(_)
         | ReplicaRequest::Reset(_)
         | ReplicaRequest::ReadHints(_)
+        | ReplicaRequest::PurgeHorizon(..)
         | ReplicaRequest::Traced(_) => (None, None),
     };
     one.into_iter().chain(hints.into_iter().flatten().map(|hint| hint.at.table))

@@ -96,6 +96,7 @@ fn name_of(request: &ReplicaRequest) -> &'static str {
         ReplicaRequest::IndexStep(_) => "index lookup",
         ReplicaRequest::Hints(_) => "hint",
         ReplicaRequest::ReadHints(_) => "fallback read",
+        ReplicaRequest::PurgeHorizon(..) => "purge horizon",
         ReplicaRequest::LookupRequestId(_) => "request id lookup",
         ReplicaRequest::BatchLog(_) => "batch log",
         ReplicaRequest::Paxos(request) => match request.action {

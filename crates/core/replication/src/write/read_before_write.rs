@@ -217,7 +217,7 @@ impl PriorReader<'_> {
             if !found.has_owner {
                 return Err(no_owner(self.target.level).into());
             }
-            found = hints.add_to(found)?;
+            found = hints.add_to(executor, found).await?;
         }
         self.target.record_fallbacks(found.fallbacks);
         Ok(found.record)
@@ -351,7 +351,7 @@ impl Coordinator {
         let deadline = core.runtime.mono().after(read.timeout);
         let hints = UndeliveredHints::read(self, &target, (&read.key, read.slice.as_ref()), deadline).await?;
         let read = GetRequest { timeout: core.remaining(deadline), ..read.clone() };
-        hints.add_to(self.read_key_with(&read, Some(&hints.missing)).await?)
+        self.read_key_with(&read, Some(&hints)).await
     }
 }
 

@@ -479,6 +479,26 @@ fn hint_from_before_a_purge_horizon_is_not_read() {
 }
 
 #[test]
+fn cell_that_a_hint_carries_is_not_read_once_the_owner_has_purged_it() {
+    let (cluster, partition) = wide_cluster(ConflictMode::Siblings);
+    let texts = async || cluster.texts(&read_rows(&cluster, &partition, false).await[0]);
+    cluster.sim.run(async {
+        take_down(&cluster, &OWNERS);
+        cluster.put(3, cluster.mutate(&partition, [set(1, 1, "old")])).await.unwrap();
+        cluster.pause(10).await;
+        let purged = RangeEvent::HorizonInherited(TokenRange::ALL, cluster.wall());
+        cluster.pause(10).await;
+        cluster.put(3, cluster.mutate(&partition, [set(1, 2, "new")])).await.unwrap();
+
+        take_down(&cluster, &[1, 2]);
+        assert_eq!(texts().await, ["oldnew"]);
+        // The coordinator's own horizon stays at zero.
+        cluster.nodes[0].core.ranges.apply(cluster.rows.id, purged);
+        assert_eq!(texts().await, ["new"]);
+    });
+}
+
+#[test]
 fn write_without_an_owner_supersedes_a_hint_with_a_later_timestamp() {
     // With four nodes, the coordinator is the only fallback replica. With six, it has missed the first write.
     for (nodes, level, last) in [(4, One, 3), (6, Quorum, 5)] {

@@ -117,6 +117,15 @@ impl Record {
         }
     }
 
+    /// Returns whether any row [has a cell map](SiblingSet::has_cell_map).
+    pub fn has_cell_map(&self) -> bool {
+        match self {
+            Record::Siblings(set) => set.has_cell_map(),
+            Record::Bundle(bundle) => bundle.records().any(Record::has_cell_map),
+            Record::Latest(_) | Record::RangeTombstones(_) | Record::Paxos(_) => false,
+        }
+    }
+
     /// Applies [`SiblingSet::forget_unknown`] to each row of a `siblings` table. `stored` is a replica's record of the same
     /// key or slice.
     pub fn forget_unknown(&mut self, stored: Option<&Record>, horizon: Micros) {
