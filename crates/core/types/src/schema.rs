@@ -190,6 +190,11 @@ impl Schema {
         self.roles.get(name)?.value.as_ref()
     }
 
+    /// Returns whether a role was dropped, and not created again.
+    pub fn is_role_dropped(&self, name: &str) -> bool {
+        self.roles.get(name).is_some_and(|register| register.value.is_none())
+    }
+
     /// Returns the existing roles, sorted by name.
     pub fn roles(&self) -> impl Iterator<Item = &RoleDef> {
         self.roles.values().filter_map(|r| r.value.as_ref())

@@ -6,10 +6,9 @@ use crate::operation::authorization::{check_requirements, schema_change_requirem
 use crate::operation::{RoleChange, SchemaChange, SetRole};
 use crate::syntax::statement::{PermissionGrant, RoleGrant};
 use crate::system;
+use dunlin_types::ErrorCode;
 use dunlin_types::schema::Schema;
 use dunlin_types::schema::role::{Permission, Resource, RoleDef, Secret};
-use dunlin_types::{ErrorCode, HostId, Micros};
-use std::collections::BTreeSet;
 
 /// Maximum number of resources and roles that are granted to one role. Limited because they are searched for every
 /// statement.
@@ -221,12 +220,11 @@ fn check_resource(schema: &Schema, on: &Resource) -> PlanResult<()> {
 /// restore must not undo a password change or a revocation made since the backup. For the same reason, a role that this
 /// cluster has dropped stays dropped, and the others lose their memberships in it and their grants on it.
 fn restore(context: ChangeContext<'_>, mut roles: Vec<RoleDef>) -> PlanResult<SchemaOutcome> {
-    roles.retain(|role| context.schema.role(&role.name).is_none());
-    let dropped = dropped_roles(context.schema, &roles);
-    roles.retain(|role| !dropped.contains(&role.name));
+    let is_dropped = |name: &str| context.schema.is_role_dropped(name);
+    roles.retain(|role| context.schema.role(&role.name).is_none() && !is_dropped(&role.name));
     for role in &mut roles {
-        role.member_of.retain(|of| !dropped.contains(of));
-        role.grants.retain(|on, _| !matches!(on, Resource::Role(name) if dropped.contains(name)));
+        role.member_of.retain(|of| !is_dropped(of));
+        role.grants.retain(|on, _| !matches!(on, Resource::Role(name) if is_dropped(name)));
     }
     if roles.is_empty() {
         return Ok(SchemaOutcome::Unchanged(None));
@@ -244,16 +242,6 @@ fn restore(context: ChangeContext<'_>, mut roles: Vec<RoleDef>) -> PlanResult<Sc
             .map_err(|error| error.prefixed(format!("cannot restore role {}: ", role.name)))?;
     }
     Ok(SchemaOutcome::Changed(next))
-}
-
-/// Returns the names of those `roles` that were dropped from `schema`, and not created again.
-fn dropped_roles(schema: &Schema, roles: &[RoleDef]) -> BTreeSet<String> {
-    // A drop keeps its stamp in the schema, and so outlives a definition that is older than every change.
-    let mut merged = schema.clone();
-    for role in roles {
-        merged.set_role(&role.name, (Micros(0), HostId::NONE), Some(role.clone()));
-    }
-    roles.iter().map(|role| role.name.clone()).filter(|name| merged.role(name).is_none()).collect()
 }
 
 /// Returns the keyspace, table or role that a change creates, if any.
@@ -296,6 +284,7 @@ mod tests {
     use super::*;
     use crate::operation::Operation;
     use crate::schema::test_support::{commit, run, schema_of};
+    use dunlin_types::{HostId, Micros};
 
     #[test]
     fn number_of_roles_is_limited() {
