@@ -122,7 +122,8 @@ const ROWS: &str = "
     INSERT INTO $ (k, c, a, f, l, m, s, u) VALUES (1, 1.50, 'é''', [1], [2, 1], {'x': 1}, {1}, {city: 'Oslo'});
     UPDATE $ USING TTL 55000 SET b = '10:00:00', l = [3] + l, m['y'] = 2, u.opens = {hour: 9} WHERE k = 1 AND c = 1.50;
     UPDATE $ USING TTL 75000 SET s = s + {2}, topic = 'one' WHERE k = 1 AND c = 1.50;
-    INSERT INTO $ (k, c) VALUES (2, 0);
+    INSERT INTO $ (k, c) VALUES (2, 0) USING TTL 95000;
+    UPDATE $ USING TTL 55000 SET b = '10:00:00' WHERE k = 2 AND c = 0;
     UPDATE $ SET tags = {1} WHERE k = 3";
 
 const CONFLICTS: &str = "
@@ -145,7 +146,7 @@ fn schema_roles_cells_and_siblings_are_copied_once() {
         source.run(&ROWS.replace('$', mode));
     }
     source.run(CONFLICTS);
-    source.run("INSERT INTO \"Keys\" (k) VALUES (1); UPDATE hits SET n = n - 7, total = total + 2 WHERE k = 1 AND c = 1");
+    source.run("INSERT INTO \"Keys\" (k) VALUES (1) USING TTL 55000; UPDATE hits SET n = n - 7, total = total + 2 WHERE k = 1 AND c = 1");
     source.update_and_delete("contested", "kept");
 
     migration.run("check", 0, &["dunlin.kv: 3 rows, 0 will be rejected"]);
@@ -162,12 +163,15 @@ fn schema_roles_cells_and_siblings_are_copied_once() {
     migration.run("verify --write-times", 0, &["No differences."]);
 
     migration.compare("SELECT key, value, DELETED(value), TTL(value) / 10000 FROM kv", 5);
-    migration.compare("SELECT * FROM \"Keys\"", 1);
+    migration.compare("SELECT k, ROW_TTL(k) / 10000 FROM \"Keys\" WHERE k = 1", 1);
     migration.compare("SELECT * FROM hits", 1);
     for (table, rows, statics) in [("siblings", 5, 5), ("last_write_wins", 3, 3)] {
         let ttls =
             "TTL(a) / 10000, TTL(b) / 10000, TTL(m['y']) / 10000, TTL(s[2]) / 10000, TTL(u.opens) / 10000";
-        migration.compare(&format!("SELECT k, c, a, b, f, l, m, s, u, {ttls} FROM {table}"), rows);
+        migration.compare(
+            &format!("SELECT k, c, a, b, f, l, m, s, u, ROW_TTL(k) / 10000, {ttls} FROM {table}"),
+            rows,
+        );
         migration
             .compare(&format!("SELECT DISTINCT k, topic, tags, TTL(topic) / 10000 FROM {table}"), statics);
         migration.compare(&format!("SELECT k FROM {table} WHERE a = 'É'''"), 1);

@@ -39,8 +39,8 @@ pub(crate) struct SchemaCatalog {
     pub objects: Vec<CatalogObject>,
     /// The definitions of the supported objects.
     pub schema: Schema,
-    /// Whether the cluster quotes a user type that has the name of a built-in type.
-    quotes_type_names: bool,
+    /// Whether the cluster is Dunlin, which quotes a user type that has the name of a built-in type.
+    is_dunlin: bool,
 }
 
 impl SchemaCatalog {
@@ -54,8 +54,8 @@ impl SchemaCatalog {
         ))
     }
 
-    fn of(rows: &SystemSchemaRows, quotes_type_names: bool) -> SchemaCatalog {
-        let mut catalog = SchemaCatalog { quotes_type_names, ..SchemaCatalog::default() };
+    fn of(rows: &SystemSchemaRows, is_dunlin: bool) -> SchemaCatalog {
+        let mut catalog = SchemaCatalog { is_dunlin, ..SchemaCatalog::default() };
         for object in rows.objects() {
             catalog.add_object(object);
         }
@@ -97,8 +97,8 @@ impl SchemaCatalog {
         let definition = definition.and_then(|text| self.define(&text, &mut notes));
         let mut object = CatalogObject { kind, keyspace, name, table, definition, notes };
         if let Some(table) = self.table(&object) {
-            object.notes.extend(table_notes(table));
-            if let Some(name) = self.ambiguous_type(table).filter(|_| !self.quotes_type_names) {
+            object.notes.extend(table_notes(table, self.is_dunlin));
+            if let Some(name) = self.ambiguous_type(table).filter(|_| !self.is_dunlin) {
                 object.definition =
                     Err(anyhow!("{name} may mean the built-in type or the user type of that name"));
             }

@@ -74,7 +74,12 @@ impl<'a> RowComparison<'a> {
     }
 
     fn is_expiring(&self, version: &TimedRow) -> bool {
-        version.cells().next().is_some() && version.cells().all(|cell| expires_by(cell, self.soon))
+        match version.expiry {
+            Some(expiry) => expiry.is_some_and(|expiry| expiry <= self.soon),
+            None => {
+                version.cells().next().is_some() && version.cells().all(|cell| expires_by(cell, self.soon))
+            }
+        }
     }
 
     fn difference(&self, source: &RowVersions, target: &RowVersions) -> Option<String> {
@@ -99,15 +104,22 @@ impl<'a> RowComparison<'a> {
     /// Names each column in which two versions differ, with the property that does.
     fn different_columns(&self, a: &TimedRow, b: &TimedRow) -> impl Iterator<Item = String> {
         let columns = self.part.columns.iter().zip(a.columns.iter().zip(&b.columns));
-        columns.filter_map(|(column, (a, b))| {
+        let has_own_expiry = a.marker_expiry().or(b.marker_expiry()).is_some();
+        let of_row = a.expiry.zip(b.expiry).filter(|(a, b)| has_own_expiry && !is_same_expiry(*a, *b));
+        let of_columns = columns.filter_map(|(column, (a, b))| {
             let what = column_difference(column, a, b, self.write_times, self.soon)?;
             Some(format!("{what} of {}", column.selector))
-        })
+        });
+        of_columns.chain(of_row.map(|_| "TTL of the row".to_owned()))
     }
 }
 
 fn expires_by(cell: &TimedCell, time: Instant) -> bool {
     cell.expiry.is_some_and(|expiry| expiry <= time)
+}
+
+fn is_same_expiry(a: Option<Instant>, b: Option<Instant>) -> bool {
+    a.zip(b).map_or(a == b, |(a, b)| a.max(b) - a.min(b) <= EXPIRY_TOLERANCE)
 }
 
 /// Names the first property in which the cells of a column differ.
@@ -143,13 +155,9 @@ fn cell_difference(
 ) -> Option<&'static str> {
     // A value can have several encodings: that of a user type may omit null fields at its end.
     let canonical = |cell| validate(&column.ty, &column.join(once(cell))).ok();
-    let is_same_expiry = match (a.expiry, b.expiry) {
-        (Some(a), Some(b)) => a.max(b) - a.min(b) <= EXPIRY_TOLERANCE,
-        (a, b) => a == b,
-    };
     if (&a.map_key, &a.value) != (&b.map_key, &b.value) && canonical(a) != canonical(b) {
         Some("value")
-    } else if column.has_times && !is_same_expiry {
+    } else if column.has_times && !is_same_expiry(a.expiry, b.expiry) {
         Some("TTL")
     } else {
         (write_times && column.layout != CellLayout::List && a.written != b.written).then_some("write time")

@@ -184,7 +184,9 @@ async fn copy_row(
         return Ok(CopiedRow::Failed(format!("{}: {KEY_COLLISION}", part.key_text(&row.key))));
     }
     let reason = match writer.merge(row).await {
-        Ok(true) if row.cells().next().is_none() => return Ok(CopiedRow::KeyOnly),
+        Ok(true) if row.cells().next().is_none() && row.versions.iter().all(|row| row.expiry.is_none()) => {
+            return Ok(CopiedRow::KeyOnly);
+        }
         Ok(true) if are_interleaved(part, &row.versions) => return Ok(CopiedRow::Interleaved),
         Ok(true) => return Ok(CopiedRow::Complete),
         Ok(false) if part.keeps_siblings() => {

@@ -58,7 +58,7 @@ fn accepted_entries(
 }
 
 /// Describes what behaves differently in Dunlin, or may not be copied exactly.
-pub(crate) fn table_notes(table: &TableDef) -> impl Iterator<Item = String> {
+pub(crate) fn table_notes(table: &TableDef, is_dunlin: bool) -> impl Iterator<Item = String> {
     // An option is kept only if it differs from its default.
     let is_set = |option: &str| table.kept_options.contains_key(option);
     let has_list =
@@ -71,7 +71,10 @@ pub(crate) fn table_notes(table: &TableDef) -> impl Iterator<Item = String> {
             has_list && table.conflicts == ConflictMode::LastWriteWins,
             "note: change lists only by appending, prepending or overwriting during the copy",
         ),
-        (table.regulars().is_empty(), "note: the TTL of a row that has only a key cannot be read"),
+        (
+            table.regulars().is_empty() && !is_dunlin,
+            "note: the TTL of a row that has only a key cannot be read",
+        ),
     ];
     notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note.to_owned())
 }

@@ -30,11 +30,21 @@ pub(crate) struct TimedRow {
     pub key: Vec<Bytes>,
     /// The live cells of each of the part's columns, in the order of its value.
     pub columns: Vec<Vec<TimedCell>>,
+    /// When the row itself expires, if the cluster tells that. It is `Some(None)` if the row does not.
+    pub expiry: Option<Option<Instant>>,
 }
 
 impl TimedRow {
     pub fn cells(&self) -> impl Iterator<Item = &TimedCell> {
         self.columns.iter().flatten()
+    }
+
+    /// Returns [`TimedRow::expiry`] if it is later than that of every cell, and so must be that of the row marker.
+    pub fn marker_expiry(&self) -> Option<Option<Instant>> {
+        let is_earlier = |cell: &TimedCell, end: Option<Instant>| {
+            cell.expiry.is_some_and(|expiry| end.is_none_or(|end| expiry < end))
+        };
+        self.expiry.filter(|end| self.cells().all(|cell| is_earlier(cell, *end)))
     }
 }
 
@@ -149,8 +159,7 @@ impl PartColumn {
             cell.written = i64::from_be_bytes(time.context("a value has no write time")?[..].try_into()?);
         }
         for (cell, ttl) in cells.iter_mut().zip(ttls) {
-            let seconds = ttl.map(|ttl| ttl[..].try_into().map(u32::from_be_bytes)).transpose()?;
-            cell.expiry = seconds.map(|seconds| now + Duration::from_secs(seconds.into()));
+            cell.expiry = expiry_of(ttl, now)?;
         }
         Ok(cells)
     }
@@ -233,7 +242,7 @@ impl TablePart {
             self.estimate_expiries(&mut columns, now);
         }
         let exists = !self.is_static || columns.iter().any(|cells| !cells.is_empty());
-        Ok(exists.then_some(TimedRow { key, columns }))
+        Ok(exists.then_some(TimedRow { key, columns, expiry: None }))
     }
 
     /// Lets the cells whose TTL is not read expire with the last other cell of their row.
@@ -261,6 +270,12 @@ impl TablePart {
         };
         dunlin_terminal::printable(&joined(self.key().iter().zip(key).map(condition), " AND "))
     }
+}
+
+/// Returns the end of a TTL that was read at `now`.
+pub(crate) fn expiry_of(ttl: Option<Bytes>, now: Instant) -> Result<Option<Instant>> {
+    let seconds = ttl.map(|ttl| ttl[..].try_into().map(u32::from_be_bytes)).transpose()?;
+    Ok(seconds.map(|seconds| now + Duration::from_secs(seconds.into())))
 }
 
 /// Formats a value as a term. A scalar whose literal would name other bytes in Cassandra is given by its bytes.

@@ -1,7 +1,7 @@
 //! Reads the rows of a table part from either cluster.
 
 use crate::connection::{DriverSession, InvalidRequest, RawParameter};
-use crate::part::{CellLayout, RowVersions, TablePart, TimedRow, quoted_names, where_equal};
+use crate::part::{CellLayout, RowVersions, TablePart, TimedRow, expiry_of, quoted_names, where_equal};
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use dunlin_cql::syntax::name::Quoted;
@@ -30,6 +30,8 @@ pub(crate) struct PartReader<'a> {
     pub part: &'a TablePart,
     /// Number of [`sibling_selectors`], whose results end each row.
     sibling_selectors: usize,
+    /// Whether the result before those is the TTL of the row.
+    has_row_ttl: bool,
     by_key: PreparedStatement,
     /// For a compact table, by the length of the key. Such a row is the first of those that start with its key.
     by_short_key: BTreeMap<usize, PreparedStatement>,
@@ -39,8 +41,9 @@ pub(crate) struct PartReader<'a> {
 
 impl<'a> PartReader<'a> {
     pub async fn prepare(cluster: &'a DriverSession, part: &'a TablePart) -> Result<PartReader<'a>> {
+        let row_ttl = known_selector(cluster, part, "row_ttl").await?;
         let last = sibling_selectors(cluster, part).await?;
-        let select = part.select(&last);
+        let select = part.select(&[row_ttl.as_slice(), &last].concat());
         let has_element_times =
             part.columns.iter().any(|column| column.has_times && column.layout != CellLayout::Single);
         let by_key = match cluster.prepare(&format!("{select} {}", part.where_key())).await {
@@ -64,6 +67,7 @@ impl<'a> PartReader<'a> {
             cluster,
             part,
             sibling_selectors: last.len(),
+            has_row_ttl: row_ttl.is_some(),
             by_key,
             by_short_key,
             by_tokens,
@@ -134,7 +138,9 @@ impl<'a> PartReader<'a> {
                 results.split_off(results.len().saturating_sub(self.sibling_selectors)).into_iter();
             let context = last.next().flatten().unwrap_or_default();
             let is_deletion = last.next().flatten().is_some_and(|flag| flag[..] == [1]);
-            let Some(version) = self.part.decode(results, now)? else { continue };
+            let ttl = results.pop_if(|_| self.has_row_ttl);
+            let Some(mut version) = self.part.decode(results, now)? else { continue };
+            version.expiry = ttl.map(|ttl| expiry_of(ttl, now)).transpose()?;
 
             // A token is valid for one key only, whereas equal keys can differ in their bytes, as `1.5` and `1.50` do.
             let mut row =
@@ -170,11 +176,18 @@ fn write_times(version: &TimedRow) -> Vec<i64> {
 async fn sibling_selectors(cluster: &DriverSession, part: &TablePart) -> Result<Vec<String>> {
     let columns = if part.is_static { part.values() } else { part.key() };
     let Some(column) = columns.first().filter(|_| part.keeps_siblings()) else { return Ok(Vec::new()) };
-    let mut selectors =
-        Vec::from(["context", "deleted"].map(|name| format!("{name}({})", Quoted(&column.name))));
-    match cluster.prepare(&part.select(&selectors)).await {
-        Err(error) if error.is::<InvalidRequest>() => selectors.truncate(1),
-        result => drop(result?),
+    let context = format!("context({})", Quoted(&column.name));
+    Ok(std::iter::once(context).chain(known_selector(cluster, part, "deleted").await?).collect())
+}
+
+/// Returns the selector that calls one of Dunlin's functions of a regular row, unless the cluster lacks that function.
+async fn known_selector(cluster: &DriverSession, part: &TablePart, function: &str) -> Result<Option<String>> {
+    if !cluster.is_dunlin || part.is_static {
+        return Ok(None);
     }
-    Ok(selectors)
+    let selector = format!("{function}({})", Quoted(&part.key()[0].name));
+    match cluster.prepare(&part.select(std::slice::from_ref(&selector))).await {
+        Err(error) if error.is::<InvalidRequest>() => Ok(None),
+        result => result.map(|_| Some(selector)),
+    }
 }

@@ -159,7 +159,7 @@ mod tests {
         }
         assert!(catalog.objects.iter().all(|object| object.definition.is_ok()));
         let part = TablePart::of(catalog.tables().next().unwrap(), true).remove(0);
-        let mut row = TimedRow { key: vec![Bytes::copy_from_slice(key)], columns: Vec::new() };
+        let mut row = TimedRow { key: vec![Bytes::copy_from_slice(key)], columns: Vec::new(), expiry: None };
         for column in &part.columns {
             let own = cells.iter().filter(|(name, _)| *name == column.selector);
             row.columns.push(own.map(|(_, cell)| cell.clone()).collect());

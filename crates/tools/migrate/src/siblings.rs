@@ -129,8 +129,11 @@ mod tests {
                 expiry: None,
             }))
         };
-        let versions =
-            siblings.map(|sibling| TimedRow { key: Vec::new(), columns: sibling.map(cells).into() });
+        let versions = siblings.map(|sibling| TimedRow {
+            key: Vec::new(),
+            columns: sibling.map(cells).into(),
+            expiry: None,
+        });
         are_interleaved(&TablePart::of(&table, true)[0], &versions)
     }
 

@@ -199,7 +199,7 @@ impl<'a, S> PartStatements<'a, S> {
     /// Returns a statement for each combination of write time and expiry, outside lists and counters.
     ///
     /// CQL does not reveal the row marker. It gets the times of the oldest cell, which most likely came from the
-    /// `INSERT`, and therefore does not outlive the cells. A row without cells is written at `marker_time`.
+    /// `INSERT`, unless the source says that the row outlives its cells. A row without cells is written at `marker_time`.
     fn cell_writes(&self, row: &TimedRow, marker_time: i64) -> Vec<BoundWrite<'_, S>> {
         let part = self.part;
         let columns = || part.columns.iter().enumerate().filter(|(at, _)| !self.by_column.contains_key(at));
@@ -216,7 +216,9 @@ impl<'a, S> PartStatements<'a, S> {
         let mut writes = Vec::new();
         if let Some(insert) = &self.insert {
             let oldest = row.cells().map(times).min();
-            let marker = oldest.unwrap_or_else(|| (marker_time, part.default_expiry(Instant::now())));
+            let (written, expiry) =
+                oldest.unwrap_or_else(|| (marker_time, part.default_expiry(Instant::now())));
+            let marker = (written, row.marker_expiry().unwrap_or(expiry));
             let group = groups.entry(marker).or_default();
             let singles = columns().filter(|(_, column)| column.layout == CellLayout::Single);
             let absent = if part.keeps_siblings() { RawParameter::Null } else { RawParameter::Unset };
@@ -475,7 +477,11 @@ mod tests {
                 expiry: Some(now + Duration::from_secs(seconds)),
             };
             let key = [Bytes::from("k")];
-            let row = TimedRow { key: key.to_vec(), columns: vec![(0..elements).map(cell).collect()] };
+            let row = TimedRow {
+                key: key.to_vec(),
+                columns: vec![(0..elements).map(cell).collect()],
+                expiry: None,
+            };
             let groups = statements.replacement(&key, Some(row), 7);
             assert!(groups.iter().flatten().next_back().unwrap().0.starts_with("DELETE"));
             assert_eq!(Vec::from_iter(groups.iter().map(Vec::len)), lengths);

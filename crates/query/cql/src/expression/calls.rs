@@ -117,6 +117,7 @@ impl Typer<'_> {
             ("ttl" | "writetime" | "maxwritetime", _) => return self.cell_times(name, arguments),
             ("context", _) => return self.context(arguments),
             ("deleted", _) => return self.deleted(arguments),
+            ("row_ttl", _) => return self.row_ttl(arguments),
             ("count_rows", []) => return self.count_rows(),
             ("from_json" | "fromjson", _) => {
                 let parameters = [Exactly(Type::Text)];
@@ -307,7 +308,7 @@ fn unknown_function(name: &str) -> PlanError {
         .map(|(known, _)| *known)
         .chain(COLLECTION_FUNCTIONS.map(|(known, _)| known))
         .chain(SIMILARITIES.map(|(known, _)| known))
-        .chain(["from_json", "writetime", "context", "deleted", "token"]);
+        .chain(["from_json", "writetime", "context", "deleted", "row_ttl", "token"]);
     invalid(match nearest(&name, names) {
         Some(known) => format!("Unknown function '{name}'; did you mean {known}?"),
         None => format!("Unknown function '{name}'; user-defined functions are not supported"),

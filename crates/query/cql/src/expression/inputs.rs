@@ -160,6 +160,11 @@ pub trait RowSource {
     fn ttl_s(&self, _column: &ColumnDef) -> Option<u64> {
         None
     }
+    /// Returns the remaining time to live of the row marker in seconds, which is `Some(None)` if it does not expire. Returns
+    /// `None` if the row has no live marker that could outlive its values.
+    fn marker_ttl_s(&self) -> Option<Option<u64>> {
+        None
+    }
     /// Returns the write timestamp and the remaining time to live in seconds of each entry of a multi-cell
     /// collection, in the order of [`RowSource::value`], or of each field of a multi-cell user-defined type.
     fn element_times(&self, _column: &ColumnDef) -> Vec<Option<(Micros, Option<u64>)>> {
@@ -186,6 +191,8 @@ pub(crate) enum RowInput {
     Value(ColumnDef, usize),
     WriteTime(ColumnDef),
     Ttl(ColumnDef),
+    /// Time until the marker and all cells of these columns have expired.
+    RowTtl(Vec<ColumnDef>),
     Context(ColumnDef),
     Deleted,
     /// Times of the cells of a multi-cell column, as a value of the given type: a map from the keys of a set or
@@ -235,6 +242,10 @@ impl RowInput {
                 row.write_time(column).map(write_time_bytes)
             }
             RowInput::Ttl(column) => row.ttl_s(column).map(ttl_bytes),
+            RowInput::RowTtl(columns) => {
+                meter.charge(columns.iter().map(|column| 1 + assembly_cost(row, column)).sum())?;
+                row_ttl_s(row, columns).map(ttl_bytes)
+            }
             RowInput::ElementTimes(column, kind, ty) => {
                 let build = || element_times(row, column, *kind, ty);
                 environment.assemble((column.id, Some(*kind)), 2 * assembly_cost(row, column), build)?
@@ -270,6 +281,21 @@ pub(crate) fn column_value<'r>(
         }
         ColumnKind::Clustering(_) => row.clustering_value(position),
     }
+}
+
+/// Returns the longest time to live of the marker and the cells of `columns`; `None` if one does not expire.
+fn row_ttl_s(row: &(impl RowSource + ?Sized), columns: &[ColumnDef]) -> Option<u64> {
+    let mut longest = row.marker_ttl_s().unwrap_or(Some(0))?;
+    for column in columns {
+        if column.is_multi_cell {
+            for (_, ttl) in row.element_times(column).into_iter().flatten() {
+                longest = longest.max(ttl?);
+            }
+        } else if row.cell_value(column).is_some() {
+            longest = longest.max(row.ttl_s(column)?);
+        }
+    }
+    (longest > 0).then_some(longest)
 }
 
 fn element_times(

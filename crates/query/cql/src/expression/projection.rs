@@ -122,7 +122,7 @@ impl Typer<'_> {
             Term::CountRows => "count".to_owned(),
             Term::Call { name, arguments } => match name.as_str() {
                 "count_rows" => "count".to_owned(),
-                "ttl" | "writetime" | "maxwritetime" | "context" | "deleted" => {
+                "ttl" | "writetime" | "maxwritetime" | "context" | "deleted" | "row_ttl" => {
                     format!("{name}({})", list(arguments))
                 }
                 _ => format!("system.{name}({})", list(arguments)),

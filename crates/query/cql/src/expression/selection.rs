@@ -149,6 +149,16 @@ impl<'a> Typer<'a> {
         Ok((ExpressionNode::Row(Box::new(RowInput::Deleted)), ColumnType::Boolean))
     }
 
+    /// Checks a call of `row_ttl`.
+    pub(super) fn row_ttl(&mut self, arguments: &[Term]) -> PlanResult<Typed> {
+        let [Term::Column(name)] = arguments else { return Err(not_a_column("row_ttl")) };
+        if self.columns[self.select_column(name)?].kind == ColumnKind::Static {
+            return Err(invalid(format!("row_ttl() does not apply to the static column {}", Quoted(name))));
+        }
+        let regulars = self.columns.iter().filter(|column| column.kind == ColumnKind::Regular);
+        Ok((ExpressionNode::Row(Box::new(RowInput::RowTtl(regulars.cloned().collect()))), ColumnType::Int))
+    }
+
     /// Checks a call of `ttl`, `writetime` or `maxwritetime`.
     pub(super) fn cell_times(&mut self, function: &str, arguments: &[Term]) -> PlanResult<Typed> {
         let [term] = arguments else { return Err(not_a_column(function)) };

@@ -19,6 +19,8 @@ use smallvec::SmallVec;
 #[derive(Default)]
 pub(crate) struct LiveCells {
     entries: SmallVec<[(ColumnId, RecordValue); 2]>,
+    /// Expiry of the row marker, if that is live and the row is not a single cell, which has the same.
+    pub marker: Option<Option<Micros>>,
     /// Whether this version is a deletion of the row.
     pub is_deletion: bool,
 }
@@ -101,9 +103,9 @@ impl DecodedRow {
         if versions.len() != 1 {
             versions.resize_with(1, LiveCells::default);
         }
-        let LiveCells { entries, is_deletion } = &mut versions[0];
+        let LiveCells { entries, marker, is_deletion } = &mut versions[0];
         entries.clear();
-        (*is_deletion, *reduced, *context, *state, *last_column) = Default::default();
+        (*marker, *is_deletion, *reduced, *context, *state, *last_column) = Default::default();
     }
 
     /// Adds the deletion of the row as its last version, if it has one.
@@ -281,8 +283,9 @@ impl RowDecoder<'_> {
             };
             if is_live {
                 exists = exists || self.table.makes_row_exist(column);
-                if column != MARKER {
-                    cells.entries.push((column, owned(cell)));
+                match column {
+                    MARKER => cells.marker = Some(cell.expires),
+                    _ => cells.entries.push((column, owned(cell))),
                 }
             } else if matches!(entry, RawColumn::Elements(_)) && self.is_key(column) {
                 cells.entries.extend(written_key_value(cell)?.map(|value| (column, owned(value))));
@@ -304,7 +307,10 @@ impl RowDecoder<'_> {
         row.exists_in(self.table, self.now).then(|| {
             let simple = shown.clone().filter(|cell| cell.path.is_empty());
             let entries = simple.map(|cell| (cell.column, cell.value.clone())).collect();
-            let mut cells = LiveCells { entries, is_deletion: false };
+            let marker = row.cells().first().filter(|cell| cell.column == MARKER).map(|cell| &cell.value);
+            let marker =
+                marker.filter(|marker| marker.visible(self.now).is_some()).map(|marker| marker.expires);
+            let mut cells = LiveCells { entries, marker, is_deletion: false };
 
             // Timestamp zero leaves the order of the siblings to their simple cells.
             let elements: Row = shown.filter(|cell| !cell.path.is_empty()).cloned().collect();
@@ -357,7 +363,7 @@ mod tests {
         let form = |written: u64, text: &'static str| {
             let value =
                 RecordValue { written: Micros(written), expires: None, data: Some(Bytes::from(text)) };
-            LiveCells { entries: [(2, value)].into_iter().collect(), is_deletion: false }
+            LiveCells { entries: [(2, value)].into_iter().collect(), ..LiveCells::default() }
         };
         let versions = [form(1, "1.500"), form(2, "1.50"), LiveCells::default()].into_iter().collect();
         let mut row = DecodedRow { versions, ..DecodedRow::default() };

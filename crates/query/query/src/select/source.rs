@@ -134,6 +134,10 @@ impl RowSource for VersionSource<'_> {
         self.seconds_until(self.cell(column)?.expires)
     }
 
+    fn marker_ttl_s(&self) -> Option<Option<u64>> {
+        self.cells.marker.map(|expires| self.seconds_until(expires))
+    }
+
     fn element_times(&self, column: &ColumnDef) -> Vec<Option<(Micros, Option<u64>)>> {
         let Some(block) = self.cell(column) else { return Vec::new() };
         let cells = ordered_cells(&column.ty, RawValue::new(Origin::Client, block), self.partition.now);

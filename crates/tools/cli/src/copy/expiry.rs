@@ -21,7 +21,7 @@ pub enum ValueTtl {
 /// The times to live of the values of a row, or of the static values of a partition.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct RecordExpiry {
-    /// The longest, which the row itself gets; `None` is the table's default.
+    /// That of the row itself, which is the longest of its values unless the file gives it; `None` is the table's default.
     pub row: Option<u32>,
     /// The values with another, by their position among the [`MappedColumns`].
     pub others: Vec<(usize, ValueTtl)>,
@@ -38,8 +38,13 @@ impl RecordExpiry {
         group: &MappedColumns,
         values: impl Iterator<Item = Option<&'v Bytes>>,
     ) -> anyhow::Result<RecordExpiry> {
+        let of_row = group
+            .row_ttl
+            .as_ref()
+            .map(|(index, key)| seconds(key, cells.text_or_empty(*index)?.trim_ascii()));
+        let of_row = of_row.transpose()?;
         if group.ttls.is_empty() {
-            return Ok(RecordExpiry::default());
+            return Ok(RecordExpiry { row: of_row, others: Vec::new() });
         }
         let (mut others, mut of_nulls) = (Vec::new(), None);
         for (at, ((_, column), value)) in group.columns.iter().zip(values).enumerate() {
@@ -48,7 +53,7 @@ impl RecordExpiry {
             match (value, text.as_deref().map(str::trim_ascii)) {
                 (None, None | Some("")) => {}
                 (None, Some(text)) => of_nulls = Some(seconds(column, text)?),
-                (Some(_), None) => others.push((at, ValueTtl::Whole(None))),
+                (Some(_), None) => others.push((at, ValueTtl::Whole(of_row))),
                 (Some(value), Some(text)) if text.starts_with('[') => {
                     others.push((at, of_entries(column, value, text)?))
                 }
@@ -61,7 +66,7 @@ impl RecordExpiry {
             ValueTtl::Whole(ttl) => Some(*ttl),
             ValueTtl::Entries(all) => all.iter().copied().map(Some).max_by_key(rank),
         });
-        let row = longest.max_by_key(rank).unwrap_or(of_nulls);
+        let row = of_row.or_else(|| longest.max_by_key(rank).unwrap_or(of_nulls));
         others.retain(|(_, ttl)| *ttl != ValueTtl::Whole(row));
         Ok(RecordExpiry { row, others })
     }

@@ -18,6 +18,10 @@ pub struct ExportLosses<'m> {
     pub probes: Vec<CopyColumn>,
     /// The position in a row of the first TTL among the probes.
     first_ttl: usize,
+    /// The position in a row of the row's own TTL, if that is the last probe.
+    row_ttl: Option<usize>,
+    /// Whether a row expires later than all its values, or without any.
+    needs_row_ttl: bool,
     /// The positions of the texts that a spreadsheet would see unguarded.
     texts: Vec<usize>,
     expiring_rows: u64,
@@ -31,14 +35,18 @@ impl<'m> ExportLosses<'m> {
         let mut probes =
             Vec::from_iter(missing_context(statics).filter(|_| schema.conflicts == ConflictMode::Siblings));
         let first_ttl = fields.len() + probes.len();
-        let expiring =
-            statics.schemas().chain(regulars.schemas()).filter(|column| column.ty != ColumnType::Counter);
-        probes.extend(
-            expiring
-                .map(|column| CopyColumn::Ttl(column.name.to_string()))
-                .filter(|ttl| !fields.contains(ttl)),
-        );
-        probes.truncate(SELECT_ITEMS_MAX.saturating_sub(fields.len()));
+        let ttl_of = |column: &ColumnSchema| CopyColumn::Ttl(column.name.to_string());
+        let mut row_ttl = None;
+        if schema.columns.iter().all(|column| column.ty != ColumnType::Counter) {
+            let ttls = statics.schemas().chain(regulars.schemas()).map(ttl_of);
+            probes.extend(ttls.filter(|ttl| !fields.contains(ttl)));
+            let room = SELECT_ITEMS_MAX.saturating_sub(fields.len());
+            if regulars.row_ttl.is_none() && probes.len() < room {
+                row_ttl = Some(fields.len() + probes.len());
+                probes.push(ttl_of(&key[0].1));
+            }
+            probes.truncate(room);
+        }
 
         let is_exposed = |column: &ColumnSchema| {
             matches!(column.ty, ColumnType::Text | ColumnType::Ascii)
@@ -47,7 +55,16 @@ impl<'m> ExportLosses<'m> {
         };
         let columns = key.iter().chain(&statics.columns).chain(&regulars.columns);
         let texts = columns.filter(|(_, column)| is_exposed(column)).map(|(index, _)| *index).collect();
-        ExportLosses { mapping, probes, first_ttl, texts, expiring_rows: 0, formulas: 0 }
+        ExportLosses {
+            mapping,
+            probes,
+            first_ttl,
+            row_ttl,
+            needs_row_ttl: false,
+            texts,
+            expiring_rows: 0,
+            formulas: 0,
+        }
     }
 
     /// Examines a row, given the one before it. Returns whether to write it: a sibling is left out if it differs in none
@@ -76,12 +93,24 @@ impl<'m> ExportLosses<'m> {
             }
         }
 
-        // The TTL of a collection is a list, of nulls if no element expires.
-        let mut ttls = row.iter().skip(self.first_ttl).flatten();
-        self.expiring_rows += u64::from(ttls.any(|ttl| ttl.bytes().any(|byte| byte.is_ascii_digit())));
+        self.expiring_rows += u64::from(self.loses_ttl(row));
         let texts = self.texts.iter().filter_map(|at| row.get(*at)?.as_deref());
         self.formulas += texts.filter(|text| is_formula(text)).count() as u64;
         Ok(true)
+    }
+
+    /// Returns whether a row or one of its values has a TTL that the file's columns do not keep.
+    fn loses_ttl(&mut self, row: &ExportedRow) -> bool {
+        // The TTL of a collection is a list, of nulls if no element expires.
+        let longest = |at: usize| {
+            let numbers = row.get(at)?.as_deref()?.split(|c: char| !c.is_ascii_digit());
+            numbers.filter_map(|number| number.parse::<u32>().ok()).max()
+        };
+        let probed = (self.first_ttl..self.row_ttl.unwrap_or(row.len())).filter_map(longest).max();
+        let listed = self.mapping.regulars.ttls.iter().filter_map(|(at, _)| longest(*at)).max();
+        let outlives = self.row_ttl.and_then(longest) > probed.max(listed);
+        self.needs_row_ttl |= outlives;
+        probed.is_some() || outlives
     }
 
     /// Returns the start of the COPY statement that keeps all siblings.
@@ -98,7 +127,9 @@ impl<'m> ExportLosses<'m> {
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         if self.expiring_rows > 0 {
-            let ttls = self.probes.iter().filter(|probe| matches!(probe, CopyColumn::Ttl(_))).cloned();
+            let needed = self.probes.len() - usize::from(self.row_ttl.is_some() && !self.needs_row_ttl);
+            let ttls =
+                self.probes[..needed].iter().filter(|probe| matches!(probe, CopyColumn::Ttl(_))).cloned();
             let rows = format_count(self.expiring_rows, "row");
             warnings.push(format!(
                 "values of {rows} expire, but their TTLs were not exported. To keep them, use {}",

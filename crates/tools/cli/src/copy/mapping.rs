@@ -4,6 +4,7 @@ use super::statement::CopyColumn;
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use dunlin_client::{ColumnKind, ColumnSchema, ColumnType, TableSchema};
+use dunlin_cql::syntax::name::Quoted;
 use dunlin_types::ConflictMode;
 use dunlin_types::display::listed;
 
@@ -38,6 +39,8 @@ pub struct MappedColumns {
     pub columns: Vec<(usize, ColumnSchema)>,
     /// The columns whose remaining time to live is in the file, each with the index of that.
     pub ttls: Vec<(usize, ColumnSchema)>,
+    /// Index of the remaining time to live of the row itself, and the key column that selects it.
+    pub row_ttl: Option<(usize, ColumnSchema)>,
     /// Index of their causal context, and the column that selects it. Consecutive records with the same key and context
     /// are siblings.
     pub context: Option<(usize, ColumnSchema)>,
@@ -118,9 +121,23 @@ impl Mapping {
 
     /// Returns the columns without a TTL in the file, although others of their group have one.
     pub fn columns_lacking_ttl(&self) -> impl Iterator<Item = &ColumnSchema> {
-        let groups = [&self.statics, &self.regulars].into_iter().filter(|group| !group.ttls.is_empty());
+        let groups = [&self.statics, &self.regulars]
+            .into_iter()
+            .filter(|group| !group.ttls.is_empty() && group.row_ttl.is_none());
         groups
             .flat_map(|group| group.schemas().filter(|column| group.ttls.iter().all(|(_, of)| of != *column)))
+    }
+
+    /// Returns the selector that reads a column of the file.
+    pub fn selector(&self, field: &CopyColumn) -> String {
+        match field {
+            CopyColumn::Ttl(name)
+                if self.schema.primary_key().iter().any(|column| *column.name == **name) =>
+            {
+                format!("ROW_TTL({})", Quoted(name))
+            }
+            _ => field.to_string(),
+        }
     }
 
     /// Returns the start of the INSERT statement of a key and some columns, up to its values.
@@ -152,10 +169,15 @@ impl Mapping {
             CopyColumn::Context(_) => {
                 bail!("{field}: list the context of at most one regular and one static column")
             }
-            CopyColumn::Ttl(_) if column.ty == ColumnType::Counter => {
+            CopyColumn::Ttl(_)
+                if self.schema.columns.iter().any(|column| column.ty == ColumnType::Counter) =>
+            {
                 bail!("{field}: counters do not expire")
             }
-            CopyColumn::Ttl(_) if column.kind.is_key() => bail!("{field}: a key column has no TTL"),
+            CopyColumn::Ttl(_) if column.kind.is_key() => {
+                let earlier = group.row_ttl.replace((index, column.clone()));
+                ensure!(earlier.is_none(), "{field}: list the TTL of at most one key column");
+            }
             CopyColumn::Ttl(_) => group.ttls.push((index, column.clone())),
         }
 

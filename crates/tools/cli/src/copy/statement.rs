@@ -27,7 +27,7 @@ pub enum CopyColumn {
     Column(String),
     /// `CONTEXT(column)`: the key's causal context.
     Context(String),
-    /// `TTL(column)`: the value's remaining time to live.
+    /// `TTL(column)`: the remaining time to live of the value or, for a key column, of the row.
     Ttl(String),
 }
 
@@ -56,7 +56,7 @@ impl CopyColumn {
     }
 }
 
-/// Formats the entry as a selector of a SELECT statement.
+/// Formats the entry as in the column list of a COPY statement.
 impl fmt::Display for CopyColumn {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -31,8 +31,8 @@ pub async fn unload(
     let mapping = Mapping::new(&schema, &copy.columns)?;
     let mut out = ExportWriter::open(copy, &mapping)?;
     let mut losses = ExportLosses::new(&mapping, copy);
-    let select =
-        format!("SELECT {} FROM {}", listed(mapping.fields.iter().chain(&losses.probes)), schema.name);
+    let selectors = mapping.fields.iter().chain(&losses.probes).map(|field| mapping.selector(field));
+    let select = format!("SELECT {} FROM {}", listed(selectors), schema.name);
 
     let mut previous = ExportedRow::new();
     let mut page: Option<String> = None;

@@ -137,7 +137,10 @@ impl RandomTable {
 
     fn column_list(&self) -> String {
         let contexts = if self.has_siblings { ", CONTEXT(s), CONTEXT(a)" } else { "" };
-        format!("k, c{}{contexts}", String::from_iter(COLUMNS.map(|name| format!(", {name}, TTL({name})"))))
+        format!(
+            "k, c, TTL(k){}{contexts}",
+            String::from_iter(COLUMNS.map(|name| format!(", {name}, TTL({name})")))
+        )
     }
 }
 
@@ -161,11 +164,11 @@ fn contents(host: &str, columns: &str, table: &str) -> Vec<String> {
             _ => assert!(ttl.is_null(), "{ttl}"),
         }
     }
-    let (out, _) = run(host, &format!("SELECT {columns} FROM {table};"));
+    let (out, _) = run(host, &format!("SELECT {} FROM {table};", columns.replace("TTL(k)", "ROW_TTL(k)")));
     let mut rows = Vec::from_iter(out.lines().map(|line| {
         let mut row: Map<String, Value> = serde_json::from_str(line).unwrap();
         row.retain(|name, _| !name.starts_with("context("));
-        for (_, ttl) in row.iter_mut().filter(|(name, _)| name.starts_with("ttl(")) {
+        for (_, ttl) in row.iter_mut().filter(|(name, _)| name.contains("ttl(")) {
             round(ttl);
         }
         Value::from(row).to_string()
@@ -232,6 +235,25 @@ fn an_export_says_what_it_cannot_keep() {
         COPY dunlin.t (k, c, s, code, tags, TTL(s), TTL(code), TTL(tags)) TO";
     shell("COPY t TO STDOUT", 0, "1,1,birds,=1+1,{1}\n", remedy);
     shell("COPY t (k, c, code, tags, TTL(code)) TO STDOUT", 0, "", "values of 1 row expire");
+    run(
+        host,
+        "CREATE TABLE seen (k int PRIMARY KEY, v int); CREATE TABLE copy (k int PRIMARY KEY, v int);
+         INSERT INTO seen (k) VALUES (1) USING TTL 15000; INSERT INTO seen (k) VALUES (2);
+         UPDATE seen USING TTL 25000 SET v = 3 WHERE k = 3;",
+    );
+    shell("COPY seen (k, v, TTL(v)) TO STDOUT", 0, "", "1 row expire, but their TTLs were not exported");
+    shell("COPY seen TO STDOUT", 0, "", "COPY dunlin.seen (k, v, TTL(v), TTL(k)) TO");
+    let file = server.dir.path().join("seen.csv");
+    let file = file.to_str().unwrap();
+    run(host, &format!("COPY seen (k, v, TTL(k)) TO '{file}' WITH header = true; COPY copy FROM '{file}';"));
+    assert_eq!(
+        contents(host, "k, TTL(k), TTL(v)", "copy"),
+        [
+            r#"{"k":1,"row_ttl(k)":20000,"ttl(v)":null}"#,
+            r#"{"k":2,"row_ttl(k)":null,"ttl(v)":null}"#,
+            r#"{"k":3,"row_ttl(k)":30000,"ttl(v)":30000}"#
+        ]
+    );
     shell("COPY t TO STDOUT", 0, "", "may run 1 cell of this export as a formula");
     let (_, out, err) =
         outcome(&dunlin(&["shell", host, "-e", "COPY t (k, c, code) TO STDOUT WITH spreadsheet = true"]));

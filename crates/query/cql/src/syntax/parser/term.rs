@@ -225,7 +225,9 @@ impl StatementParser<'_> {
                 self.expect_keyword("AS")?;
                 Term::Cast(Box::new(term), self.scalar_type()?)
             }
-            "ttl" | "writetime" | "maxwritetime" | "context" | "deleted" if position.allows_columns => {
+            "ttl" | "writetime" | "maxwritetime" | "context" | "deleted" | "row_ttl"
+                if position.allows_columns =>
+            {
                 let position = TermPosition { depth: position.depth + 1, ..position };
                 self.check_nesting(position.depth)?;
                 let column = self.column_or_call(position)?;

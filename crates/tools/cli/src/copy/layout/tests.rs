@@ -136,7 +136,7 @@ fn a_file_that_does_not_fit_is_refused_with_the_remedy() {
         (PEOPLE, "format = 'json'", "{\"id\": 1, \"x\": 2}\n{\"y\": 3}\n", "\"x\", \"y\" are not among"),
         (PRICES, "", "Sku,day,cents,CENTS", "cents is listed twice"),
         (PRICES, "", "Sku,day,ttl(cents)", "TTL(cents) applies only to cents"),
-        (PRICES, "", "Sku,day,ttl(day)", "TTL(day): a key column has no TTL"),
+        (PRICES, "", "Sku,day,ttl(Sku),ttl(day)", "TTL(day): list the TTL of at most one key column"),
         (PRICES, "", "Sku,day,context(cents),context(n)", "CONTEXT(n): list the context of at most one"),
     ] {
         let found = rows(columns, options, file);
