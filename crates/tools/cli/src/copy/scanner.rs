@@ -97,7 +97,7 @@ impl RecordScanner {
                     self.at += 1;
                     self.state = CellState::Quoted;
                 }
-                CellState::Closed => return self.reject_text_after_quote(dialect),
+                CellState::Closed => return self.reject_text_after_quote(bytes, dialect),
             }
         }
         match self.state {
@@ -138,13 +138,18 @@ impl RecordScanner {
         ScanStep::Record(self.at..self.at + length)
     }
 
-    fn reject_text_after_quote(&self, dialect: CsvDialect) -> ScanStep {
+    fn reject_text_after_quote(&self, bytes: &[u8], dialect: CsvDialect) -> ScanStep {
         let CsvDialect { quote, escape, .. } = dialect;
+        let remedy = if escape != quote {
+            format!("quotes inside a cell must be escaped by {} (see WITH escape = ...)", char::from(escape))
+        } else if bytes[..self.at].ends_with(&[b'\\', quote]) {
+            "if a backslash escapes quotes in this file, add escape = '\\'".to_owned()
+        } else {
+            "quotes inside a cell must be escaped by doubling (see WITH escape = ...)".to_owned()
+        };
+        let column = self.spans.len();
         ScanStep::Malformed(format!(
-            "unexpected character after the closing quote of column {}: quotes inside a cell \
-             must be escaped by {} (see WITH escape = ...)",
-            self.spans.len(),
-            if escape == quote { "doubling".to_owned() } else { char::from(escape).to_string() },
+            "unexpected character after the closing quote of column {column}: {remedy}"
         ))
     }
 }

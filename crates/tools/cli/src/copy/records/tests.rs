@@ -83,6 +83,7 @@ fn malformed_record_skips_only_its_first_line() {
             "1! a,\"say \\\"hi\\\"\" <- unexpected character after the closing quote of column 2"
         )
     );
+    assert!(found[0].ends_with("add escape = '\\'"), "{found:?}");
     assert!(
         found[1].starts_with("2! b,5\" pipe <- column 2 has a quote inside an unquoted cell"),
         "{found:?}"
