@@ -1,9 +1,11 @@
 //! The rows that reads show of concurrent writes, the encoding of cell maps, and what purging knows of them.
 
 use crate::cell_history::{A, B, MAP, Place, X, Y, actor, changes, place_of, table};
+use dunlin_types::random::SeededRng;
 use dunlin_types::record::row::Row;
 use dunlin_types::record::{SiblingSet, own_row};
 use dunlin_types::{Context, Dot, DotInterval, Micros, Record, RecordBytes, RecordValue};
+use std::collections::BTreeSet;
 
 const NOW: Micros = Micros(50);
 
@@ -178,5 +180,38 @@ fn one_different_element_of_a_large_map_is_merged_wherever_it_is() {
             expected.sort_unstable();
             assert_eq!(shown(&merged(&[&changed, &other])), [expected], "{key}, {value:?}");
         }
+    }
+}
+
+#[test]
+fn large_maps_with_a_common_past_merge_like_their_cells() {
+    let mut rng = SeededRng::new(7, 0u64);
+    let cells = |set: &SiblingSet| {
+        let all = set.cells(NOW).unwrap();
+        BTreeSet::from_iter(all.iter().map(|(dot, cell)| (place_of(cell), dot)))
+    };
+    let mut replicas = [SiblingSet::default(), SiblingSet::default()];
+    for at in 1..1500 {
+        let host = u8::from(rng.chance(0.5));
+        let own = &mut replicas[usize::from(host)];
+        let place = (3, u8::try_from(rng.between(1, 200)).unwrap());
+        let expires = rng.chance(0.1).then_some(1000 + at);
+        let value = rng.chance(0.8).then_some(host);
+        *own = expiring(own, own.seen(), (host, at, expires), &[(place, value)]);
+        if rng.chance(0.02) {
+            let dot = Dot { actor: actor(2), counter: at };
+            own.renew(&table(), (dot, Micros(at)), Some(Micros(3000 + at)), NOW).unwrap();
+        } else if rng.chance(0.5) {
+            continue;
+        }
+
+        let (before, both) = (replicas.each_ref().map(cells), merged(&replicas.each_ref()));
+        let stays = |cell: &(Place, Dot)| {
+            (0..2).all(|at| before[at].contains(cell) || !replicas[at].seen().covers(cell.1))
+        };
+        let expected = BTreeSet::from_iter(before.iter().flatten().copied().filter(stays));
+        assert_eq!(cells(&both), expected, "at {at}");
+        assert_eq!(merged(&[&replicas[1], &replicas[0]]), both, "at {at}");
+        replicas = [both.clone(), both];
     }
 }

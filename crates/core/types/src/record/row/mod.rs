@@ -21,4 +21,5 @@ pub use cells::{Row, RowCell};
 pub use encode::encode_cells;
 pub(super) use encode::{AsRawCell, encode_insert, encode_sorted, put_insert};
 pub(super) use merge::{merge_encoded, overwrites};
+pub(in crate::record) use raw::shared_prefix;
 pub use raw::{RawCell, RawColumn, RawElements, RawRow, is_single_cell, single_cell};

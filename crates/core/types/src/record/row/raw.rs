@@ -147,6 +147,35 @@ impl<'a> RawElements<'a> {
         Ok(Some((path, read_content(&mut self.reader, bits, write)?)))
     }
 
+    /// Returns the bytes of the elements that have not been read.
+    fn unread(&self) -> &'a [u8] {
+        let block = self.block.data.unwrap_or_default();
+        &block[block.len() - self.reader.remaining()..]
+    }
+
+    /// Moves two cursors whose last elements were equal past some of the next ones that have the same bytes in both.
+    /// Stops before the first for which `may_skip` is false.
+    #[inline]
+    fn skip_shared(&mut self, other: &mut RawElements<'a>, mut may_skip: impl FnMut() -> bool) {
+        let shared = shared_prefix(self.unread(), other.unread());
+        let mut reader = ByteReader::from_slice(shared);
+        let mut next = || {
+            let bits = reader.u8("element flags").ok().filter(|bits| bits & flags::NEW_ORIGIN == 0)?;
+            let path = reader.slice("path").ok()?;
+            let zigzag = if bits & flags::NEW_TIME != 0 { reader.varint("write time").ok()? } else { 0 };
+            read_content(&mut reader, bits, self.block).ok()?;
+            may_skip().then(|| (path, (zigzag >> 1) ^ (zigzag & 1).wrapping_neg(), reader.remaining()))
+        };
+        let (mut path, mut written, mut left) = (self.path, self.written, shared.len());
+        while let Some(element) = next() {
+            (path, written.0, left) = (element.0, written.0.wrapping_add(element.1), element.2);
+        }
+        for cursor in [self, other] {
+            cursor.reader = ByteReader::from_slice(&cursor.unread()[shared.len() - left..]);
+            (cursor.path, cursor.written) = (path, written);
+        }
+    }
+
     fn read_origin(&mut self) -> Result<Origin, DecodeError> {
         let bad = self.reader.error("origin reference");
         match usize::try_from(self.reader.varint("origin reference")?) {
@@ -159,6 +188,13 @@ impl<'a> RawElements<'a> {
                 .ok_or(bad),
         }
     }
+}
+
+/// Returns a common prefix, in whole blocks of 32 bytes. It has at most 2 KiB, so that a call takes constant time.
+#[inline]
+pub(in crate::record) fn shared_prefix<'a>(one: &'a [u8], other: &[u8]) -> &'a [u8] {
+    let blocks = one.as_chunks::<32>().0.iter().zip(other.as_chunks::<32>().0);
+    &one[..32 * blocks.take(64).take_while(|(a, b)| a == b).count()]
 }
 
 /// Reads the expiry and data of a cell. `write` has its origin and timestamp, and the expiry of the record.
@@ -318,6 +354,17 @@ impl<'a> RawRow<'a> {
                     self.elements = Some((column, RawElements::new(block)))
                 }
             }
+        }
+    }
+
+    /// Moves two cursors whose last cells were equal past some of the elements that follow in both, without decoding them
+    /// twice. Stops before the first for which `may_skip` is false.
+    #[inline]
+    pub(in crate::record) fn skip_shared(&mut self, other: &mut RawRow<'a>, may_skip: impl FnMut() -> bool) {
+        if let (Some((_, own)), Some((_, others))) = (&mut self.elements, &mut other.elements)
+            && own.block.expires == others.block.expires
+        {
+            own.skip_shared(others, may_skip);
         }
     }
 

@@ -7,7 +7,7 @@
 
 use crate::codec::{ByteReader, DecodeError, put_bytes, put_varint};
 use crate::ids::{Actor, Generation, HostId};
-use crate::record::row::{AsRawCell, RawCell, RawRow, encode_sorted};
+use crate::record::row::{AsRawCell, RawCell, RawRow, encode_sorted, shared_prefix};
 use crate::record::value::{Origin, RawValue, RecordValue};
 use crate::version::Dot;
 use bytes::Bytes;
@@ -106,30 +106,51 @@ pub fn read_layers<'a>(
 /// Cursor over one row of a map.
 struct Layer<'a> {
     row: RawRow<'a>,
-    dots: ByteReader<'a>,
+    /// The dots that have not been read.
+    dots: &'a [u8],
+    /// Counter and renewal number of the last dot that was read.
+    last: (u64, u64),
     /// The current cell; `None` at the end.
     cell: Option<DottedCell<'a>>,
 }
 
-impl Layer<'_> {
+/// Reads the index of a cell's actor, and its counter and renewal number, given those of the `last` cell.
+#[inline(always)]
+fn read_dot(dots: &mut ByteReader<'_>, last: (u64, u64)) -> Result<(u64, (u64, u64)), DecodeError> {
+    let head = dots.varint("actor of a cell")?;
+    let zigzag = dots.varint("counter of a cell")?;
+    let counter = last.0.wrapping_add((zigzag >> 1) ^ (zigzag & 1).wrapping_neg());
+    let renewal = if head & 1 != 0 { dots.varint("renewal of a cell")? } else { last.1 };
+    Ok((head >> 1, (counter, renewal)))
+}
+
+impl<'a> Layer<'a> {
     #[inline(always)]
     fn advance(&mut self, actors: &[Actor]) -> Result<(), DecodeError> {
-        let (counter, mut renewal) =
-            self.cell.as_ref().map_or((0, 0), |last| (last.dot.counter, last.renewal));
+        let mut dots = ByteReader::from_slice(self.dots);
         let Some(cell) = self.row.next_cell()? else {
             self.cell = None;
-            return self.dots.clone().finish("dots of cells");
+            return dots.finish("dots of cells");
         };
-        let head = self.dots.varint("actor of a cell")?;
-        let actor = usize::try_from(head >> 1).ok().and_then(|index| actors.get(index));
-        let actor = *actor.ok_or_else(|| self.dots.error("actor of a cell"))?;
-        let zigzag = self.dots.varint("counter of a cell")?;
-        let counter = counter.wrapping_add((zigzag >> 1) ^ (zigzag & 1).wrapping_neg());
-        if head & 1 != 0 {
-            renewal = self.dots.varint("renewal of a cell")?;
-        }
+        let (index, last @ (counter, renewal)) = read_dot(&mut dots, self.last)?;
+        let actor = usize::try_from(index).ok().and_then(|index| actors.get(index));
+        let actor = *actor.ok_or_else(|| dots.error("actor of a cell"))?;
+        (self.dots, self.last) = (&self.dots[self.dots.len() - dots.remaining()..], last);
         self.cell = Some(DottedCell { dot: Dot { actor, counter }, renewal, cell });
         Ok(())
+    }
+
+    /// Lets the next `advance` of two layers with the same actors and the same current element skip some more of those.
+    #[inline]
+    fn skip_shared(&mut self, other: &mut Layer<'a>) {
+        let shared = shared_prefix(self.dots, other.dots);
+        let (mut dots, mut last, mut left) = (ByteReader::from_slice(shared), self.last, shared.len());
+        self.row.skip_shared(&mut other.row, || {
+            read_dot(&mut dots, last).map(|(_, next)| (last, left) = (next, dots.remaining())).is_ok()
+        });
+        for layer in [self, other] {
+            (layer.dots, layer.last) = (&layer.dots[shared.len() - left..], last);
+        }
     }
 }
 
@@ -151,7 +172,7 @@ impl<'a> MapCursor<'a> {
             cursor.actors.push(Actor { host, generation: Generation(reader.varint("actor: generation")?) });
         }
         for (row, dots) in rows {
-            let mut layer = Layer { row: RawRow::open(row)?, dots: ByteReader::from_slice(dots), cell: None };
+            let mut layer = Layer { row: RawRow::open(row)?, dots, last: (0, 0), cell: None };
             layer.advance(&cursor.actors)?;
             cursor.layers.push(layer);
         }
@@ -179,8 +200,7 @@ impl<'a> MapCursor<'a> {
 pub(super) fn decode(map: &[u8]) -> Result<Vec<DottedCell<'_>>, DecodeError> {
     let mut cursor = MapCursor::open(map)?;
     // A dot takes at least two bytes. The spare room is for the first cells, and for those that a write adds.
-    let mut cells =
-        Vec::with_capacity(cursor.layers.iter().map(|layer| layer.dots.remaining() / 2 + 3).sum());
+    let mut cells = Vec::with_capacity(cursor.layers.iter().map(|layer| layer.dots.len() / 2 + 3).sum());
     while let Some(cell) = cursor.cell() {
         cells.push(*cell);
         cursor.advance()?;
@@ -209,7 +229,10 @@ fn encode(cells: &[DottedCell<'_>]) -> Vec<u8> {
     }
     put_bytes(&mut out, &table);
 
-    let is_same_place = |a: &DottedCell<'_>, b: &DottedCell<'_>| a.cell.key() == b.cell.key();
+    let is_same_place = |a: &DottedCell<'_>, b: &DottedCell<'_>| {
+        // Neighbouring paths mostly differ at their ends, which saves a call.
+        a.cell.path.last() == b.cell.path.last() && a.cell.key() == b.cell.key()
+    };
     if !cells.windows(2).any(|pair| is_same_place(&pair[0], &pair[1])) {
         put_layer(&mut out, cells, &actors);
         return out;
@@ -271,10 +294,10 @@ impl MapJoin {
 pub fn join_maps(maps: [&[u8]; 2], spares: impl Fn(usize, Dot) -> bool) -> MapJoin {
     let join = || {
         // Most merges equal one of the maps, and need no cell copied.
-        let equals = merge_cells(maps, &spares, |_| {})?;
+        let equals = merge_cells(maps, &spares, None)?;
         let mut cells = Vec::new();
         if equals == [false; 2] {
-            merge_cells(maps, &spares, |cell| cells.push(*cell))?;
+            merge_cells(maps, &spares, Some(&mut cells))?;
         }
         Ok::<_, DecodeError>(MapJoin { equals, new: encode(&cells) })
     };
@@ -287,13 +310,16 @@ pub fn join_maps(maps: [&[u8]; 2], spares: impl Fn(usize, Dot) -> bool) -> MapJo
     }
 }
 
-/// Calls `keep` with each cell of the merge of two maps, and returns [`MapJoin::equals`].
+/// Returns [`MapJoin::equals`] for two maps, and adds the cells of their merge to `kept`.
 fn merge_cells<'a>(
     maps: [&'a [u8]; 2],
     spares: &impl Fn(usize, Dot) -> bool,
-    mut keep: impl FnMut(&DottedCell<'a>),
+    mut kept: Option<&mut Vec<DottedCell<'a>>>,
 ) -> Result<[bool; 2], DecodeError> {
     let mut cursors = [MapCursor::open(maps[0])?, MapCursor::open(maps[1])?];
+    // Versions of a large collection mostly have the same bytes.
+    let skips = kept.is_none() && cursors[0].actors == cursors[1].actors;
+    let mut keep = |cell: &DottedCell<'a>| kept.iter_mut().for_each(|cells| cells.push(*cell));
     let mut equals = [true; 2];
     loop {
         let (which, cell) = match [cursors[0].cell(), cursors[1].cell()] {
@@ -307,6 +333,14 @@ fn merge_cells<'a>(
                     let rank = a.rank().cmp(&b.rank());
                     keep(if rank.is_ge() { a } else { b });
                     equals = [equals[0] && rank.is_ge(), equals[1] && rank.is_le()];
+                    if skips
+                        && rank.is_eq()
+                        && !a.cell.path.is_empty()
+                        && let [one, other] = &mut cursors
+                        && let ([one], [other]) = (&mut one.layers[..], &mut other.layers[..])
+                    {
+                        one.skip_shared(other);
+                    }
                     cursors[0].advance()?;
                     cursors[1].advance()?;
                     continue;
