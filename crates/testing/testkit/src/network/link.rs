@@ -55,6 +55,8 @@ pub enum LinkState {
 pub struct SimLink {
     /// Time since which the link has been blocked, if it is.
     pub blocked_since: Option<Nanos>,
+    /// Number of faults that block it.
+    pub blocks: u32,
     /// Probability that one transmission is lost and retransmitted later.
     pub loss: f64,
     /// Extra latency added to every message.

@@ -178,15 +178,23 @@ impl Network {
     /// Blocks all messages in one direction.
     pub fn block(&self, from: MachineId, to: MachineId) {
         let now = self.world.now();
-        self.state.lock().links.entry((from, to)).or_default().blocked_since.get_or_insert(now);
+        self.change_link(from, to, |link| {
+            link.blocks += 1;
+            link.blocked_since.get_or_insert(now);
+        });
     }
 
-    /// Unblocks one direction. Queued messages are delivered, except those held for the idle timeout or
-    /// longer.
+    /// Reverts one call of [`Network::block`]. After the last, queued messages are delivered, except those held for the idle
+    /// timeout or longer.
     pub fn unblock(&self, from: MachineId, to: MachineId) {
         let now = self.world.now();
         let mut state = self.state.lock();
-        state.links.entry((from, to)).or_default().blocked_since = None;
+        let link = state.links.entry((from, to)).or_default();
+        link.blocks = link.blocks.saturating_sub(1);
+        if link.blocks > 0 {
+            return;
+        }
+        link.blocked_since = None;
         let held = state.held.remove(&(from, to)).unwrap_or_default();
         for HeldMessage { since, message } in held {
             if now - since >= IDLE_TIMEOUT {
@@ -221,8 +229,8 @@ impl Network {
         }
         let paths: Vec<SimPath> = self.state.lock().links.keys().copied().collect();
         for (from, to) in paths {
-            self.unblock(from, to);
             self.change_link(from, to, |link| *link = SimLink::default());
+            self.unblock(from, to);
         }
     }
 

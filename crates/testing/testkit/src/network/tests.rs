@@ -137,6 +137,9 @@ fn blocked_request_arrives_after_the_caller_timed_out() {
     let pair = pair(1, NetworkConditions::default());
     let [a, b] = pair.hosts;
     pair.network.block(a, b);
+    // A fault that overlaps the first does not end it.
+    pair.network.block(a, b);
+    pair.network.unblock(a, b);
     let response = pair.call(Lane::Request, Duration::from_secs(2));
     pair.run(5);
     assert_eq!(response.lock().clone(), Some(Err(TransportError::Timeout)));
