@@ -6,9 +6,8 @@
 use super::bundle::read_members;
 use super::decoded::Record;
 use super::paxos_state::PaxosRecord;
-use super::raw::{
-    JoinResult, RecordView, has_only_later_siblings, is_last_write_wins, join, join_paxos, latest_value,
-};
+use super::raw::{JoinResult, RecordView, is_last_write_wins, join, join_paxos, latest_value};
+use super::raw_siblings::has_only_later_siblings;
 use super::row::is_single_cell;
 use crate::codec::{ByteReader, DecodeError};
 

@@ -15,6 +15,7 @@ mod paxos_changes;
 mod paxos_state;
 mod range_tombstones;
 pub mod raw;
+mod raw_siblings;
 pub mod row;
 mod siblings;
 pub mod trim;

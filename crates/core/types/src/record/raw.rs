@@ -8,42 +8,14 @@ use super::bundle::{BundleMember, member_records, read_members};
 use super::decoded::{LwwRecord, Record};
 use super::paxos_state::{acceptor_state, merged_parts, parts};
 use super::range_tombstones::RangeTombstones;
+use super::raw_siblings::{RawSiblingSet, read_sibling, read_siblings, skip_context, with_versions};
 use super::row::{RawRow, is_single_cell, overwrites, put_insert};
-use super::siblings::{CopyRank, MapJoin, SiblingSet, SiblingValue, join_maps, read_layers};
+use super::siblings::{MapJoin, join_maps, read_layers};
 use super::value::{Origin, RawValue};
 use crate::codec::{ByteReader, DecodeError};
 use crate::time::Hlc;
-use crate::version::{DOT_BYTES_MIN, read_dot};
-use std::cell::RefCell;
-use std::ops::Range;
 
 pub use super::view::RecordView;
-
-/// Skips the causal context of an encoded siblings record and returns the number of siblings that follow.
-#[inline(always)]
-pub(super) fn skip_context(reader: &mut ByteReader<'_>) -> Result<usize, DecodeError> {
-    for _ in 0..reader.count(DOT_BYTES_MIN, "version vector")? {
-        read_dot(reader)?;
-    }
-    skip_intervals(reader)?;
-    reader.count(DOT_BYTES_MIN + 2, "siblings")
-}
-
-#[inline(always)]
-fn skip_intervals(reader: &mut ByteReader<'_>) -> Result<(), DecodeError> {
-    for _ in 0..reader.count(DOT_BYTES_MIN, "intervals")? {
-        read_dot(reader)?;
-        reader.varint("interval: length")?;
-    }
-    Ok(())
-}
-
-/// Reads the next sibling of an encoded record. Its dot is skipped, so its origin is given as [`Origin::Client`].
-#[inline(always)]
-pub(super) fn read_sibling<'a>(reader: &mut ByteReader<'a>) -> Result<RawValue<'a>, DecodeError> {
-    read_dot(reader)?;
-    RawValue::read(reader, Origin::Client)
-}
 
 /// Returns the value of a last_write_wins record, to be read with [`RawRow`]; `None` for any other kind.
 ///
@@ -89,7 +61,7 @@ pub(super) fn put_single_cell_record(out: &mut Vec<u8>, cell: RawValue<'_>) {
     put_insert(out, cell);
 }
 
-/// Returns the [stored row](SiblingSet::stored_rows) or tombstone of a siblings record that has exactly one, without its
+/// Returns the [stored row](super::SiblingSet::stored_rows) or tombstone of a siblings record that has exactly one, without its
 /// origin; `None` for any other record.
 ///
 /// # Errors
@@ -105,7 +77,7 @@ pub fn only_sibling(bytes: &[u8]) -> Result<Option<RawValue<'_>>, DecodeError> {
     Ok(last.filter(|_| count == 1))
 }
 
-/// Calls `visitor` with the value of a last_write_wins record, or with each [stored row](SiblingSet::stored_rows) and
+/// Calls `visitor` with the value of a last_write_wins record, or with each [stored row](super::SiblingSet::stored_rows) and
 /// tombstone of a siblings record, without its origin. Other records have no values.
 ///
 /// # Errors
@@ -126,7 +98,7 @@ pub fn for_each_value<'a>(bytes: &'a [u8], mut visitor: impl FnMut(RawValue<'a>)
     read_layers(reader.rest(), |row, _| visitor(row)).map(drop)
 }
 
-/// Returns whether a record is of a `siblings` table and [has a cell map](SiblingSet::has_cell_map).
+/// Returns whether a record is of a `siblings` table and [has a cell map](super::SiblingSet::has_cell_map).
 pub fn has_cell_map(bytes: &[u8]) -> bool {
     let [Record::SIBLINGS, rest @ ..] = bytes else { return false };
     let mut reader = ByteReader::from_slice(rest);
@@ -144,84 +116,6 @@ pub enum JoinResult {
     Second,
     /// The merged record is new and was written to `out`.
     New,
-}
-
-/// Sibling set with undecoded values, each given as the index of its source record, a byte range in it, and its rank.
-pub(super) type RawSiblingSet = SiblingSet<(usize, Range<usize>, CopyRank)>;
-
-impl SiblingValue for (usize, Range<usize>, CopyRank) {
-    fn rank(&self) -> CopyRank {
-        self.2
-    }
-}
-
-/// Maximum size in bytes of encoded records that are merged or validated in reusable thread-local buffers.
-/// Larger records use temporary buffers, so that their memory is not retained.
-const VERSIONS_BYTES_MAX: usize = 64 << 10;
-
-thread_local! {
-    /// Reusable buffers for the version information of two siblings records. Every replica validates and
-    /// merges every write, and allocating each time would cost more than that work.
-    static VERSIONS: RefCell<[RawSiblingSet; 2]> = RefCell::default();
-}
-
-/// Runs `work` with two buffers for decoding sibling sets: the reusable thread-local ones, unless the
-/// records' total size `bytes` is too large.
-pub(super) fn with_versions<T>(bytes: usize, work: impl FnOnce(&mut [RawSiblingSet; 2]) -> T) -> T {
-    if bytes > VERSIONS_BYTES_MAX { work(&mut Default::default()) } else { VERSIONS.with_borrow_mut(work) }
-}
-
-/// Decodes the causal context and dots of an encoded record into `set`, tagging each value with `which`, the
-/// record's index (0 or 1) in a merge. It must be a siblings record. Calls `visitor` with each value, and returns
-/// the encoded cell map.
-pub(super) fn read_siblings<'a>(
-    bytes: &'a [u8],
-    which: usize,
-    set: &mut RawSiblingSet,
-    mut visitor: impl FnMut(RawValue<'a>),
-) -> Result<&'a [u8], DecodeError> {
-    let mut reader = ByteReader::from_slice(bytes);
-    reader.u8("record kind")?;
-    set.read_values(&mut reader, |reader| {
-        let start = bytes.len() - reader.remaining();
-        let value = RawValue::read(reader, Origin::Client)?;
-        visitor(value);
-        Ok((which, start..bytes.len() - reader.remaining(), CopyRank::of(value)))
-    })?;
-    let map = reader.rest();
-    read_layers(map, |_, _| {}).map(|_| map)
-}
-
-/// Returns whether the valid siblings record `new` has seen all that `old` has, and has no write that `old` has seen.
-/// Returns `false` also if it would take more than the version vectors and values to tell. Of `old`, reads only the context.
-pub(super) fn has_only_later_siblings(new: &[u8], old: &[u8]) -> Result<bool, DecodeError> {
-    let ([Record::SIBLINGS, new @ ..], [Record::SIBLINGS, old @ ..]) = (new, old) else { return Ok(false) };
-    let mut reader = ByteReader::from_slice(new);
-    with_versions(old.len(), |[set, _]| {
-        let seen = set.read_context(&mut ByteReader::from_slice(old))?;
-        let mut uncovered = seen.vector();
-        for _ in 0..reader.count(DOT_BYTES_MIN, "version vector")? {
-            let dot = read_dot(&mut reader)?;
-            if let [(actor, counter), rest @ ..] = uncovered
-                && *actor == dot.actor
-                && *counter <= dot.counter
-            {
-                uncovered = rest;
-            }
-        }
-        if !uncovered.is_empty() || !seen.intervals().is_empty() {
-            return Ok(false);
-        }
-
-        skip_intervals(&mut reader)?;
-        for _ in 0..reader.count(DOT_BYTES_MIN + 2, "siblings")? {
-            if seen.covers(read_dot(&mut reader)?) {
-                return Ok(false);
-            }
-            RawValue::read(&mut reader, Origin::Client)?;
-        }
-        Ok(reader.remaining() == 0)
-    })
 }
 
 /// Validates an encoded record as strictly as [`Record::decode`], without copying its values.

@@ -4,7 +4,7 @@ use super::bundle::read_members;
 use super::decoded::Record;
 use super::paxos_state::{RawChanges, acceptor_state};
 use super::range_tombstones::RangeTombstones;
-use super::raw::{read_sibling, read_siblings, skip_context, with_versions};
+use super::raw_siblings::{read_sibling, read_siblings, skip_context, with_versions};
 use super::row::{RawRow, is_single_cell};
 use super::siblings::{SiblingSet, read_layers};
 use super::value::{Origin, RawValue, RecordValue};
