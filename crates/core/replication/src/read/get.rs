@@ -3,7 +3,6 @@
 //! requested context.
 
 use super::read_repair::ReadRepair;
-use super::undelivered::UndeliveredHints;
 use crate::coordinator::{Coordinator, GetOutcome, GetRequest, check_read_level};
 use crate::core::{ReplicationCore, count};
 use crate::load::hot_keys::KeyAccess;
@@ -25,10 +24,11 @@ use dunlin_types::partition::Slice;
 use dunlin_types::partition::key::STATICS;
 use dunlin_types::runtime::{MaybeReady, boxed};
 use dunlin_types::{
-    ClusterError, Consistency, Context as Seen, ErrorCode, Key, KeyRef, Micros, MonoTime, Record,
+    ClusterError, Consistency, Context as Seen, ErrorCode, HostId, Key, KeyRef, Micros, MonoTime, Record,
     RecordBytes, ReplicaOutcome,
 };
 use smallvec::SmallVec;
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -60,12 +60,12 @@ impl Coordinator {
         self.read_key_with(request, None)
     }
 
-    /// Like [`Coordinator::read_key`]. A caller that has [read the hints](RequestTarget::record_hints_read) passes them,
-    /// and they are added to the result.
+    /// Like [`Coordinator::read_key`]. A caller that has [read the hints](RequestTarget::record_hints_read) passes the
+    /// holders that are missing, and the records that it has found, which are added to the result.
     pub(crate) async fn read_key_with(
         &self,
         request: &GetRequest,
-        hints: Option<&UndeliveredHints>,
+        hints: Option<(&BTreeSet<HostId>, &[RecordBytes])>,
     ) -> Result<GetOutcome, Box<Failure>> {
         check_read_level(request.consistency)?;
         let core = &*self.core;
@@ -79,8 +79,8 @@ impl Coordinator {
         let mut view = core.views.load();
         loop {
             let mut target = self.read_target(view, request)?;
-            if let Some(hints) = hints {
-                target.record_hints_read(&hints.missing);
+            if let Some((missing, _)) = hints {
+                target.record_hints_read(missing);
             }
             let mut read =
                 ReadExecutor::new(self, &target, &request.key, ReadPurpose::Client, started..deadline);
@@ -97,7 +97,12 @@ impl Coordinator {
                     read.fanout.responses.failure(FailureCause::LayoutChanged)
                 }
                 Err(failure) if !matches!(failure.cause, FailureCause::ContextNotCovered) => failure,
-                Ok(found) if let Some(hints) = hints => return boxed(hints.add_to(&mut read, found)).await,
+                Ok(found) if let Some((_, hinted)) = hints => {
+                    return Ok(GetOutcome {
+                        record: boxed(read.add_hinted(found.record, hinted)).await?,
+                        ..found
+                    });
+                }
                 result => return result,
             };
             view = layout_retry.after(&target.view, failure).await?;

@@ -25,9 +25,9 @@ use std::collections::BTreeSet;
 #[derive(Default)]
 pub(crate) struct UndeliveredHints {
     /// Merge of the hints that were found.
-    record: Option<RecordBytes>,
+    pub record: Option<RecordBytes>,
     /// Number of nodes that had some.
-    holders: u32,
+    pub holders: u32,
     /// Nodes that have reported counted hints, but have not responded.
     pub missing: BTreeSet<HostId>,
 }

@@ -351,7 +351,8 @@ impl Coordinator {
         let deadline = core.runtime.mono().after(read.timeout);
         let hints = UndeliveredHints::read(self, &target, (&read.key, read.slice.as_ref()), deadline).await?;
         let read = GetRequest { timeout: core.remaining(deadline), ..read.clone() };
-        self.read_key_with(&read, Some(&hints)).await
+        let found = self.read_key_with(&read, Some((&hints.missing, hints.record.as_slice()))).await?;
+        Ok(GetOutcome { fallbacks: found.fallbacks.max(hints.holders), ..found })
     }
 }
 
