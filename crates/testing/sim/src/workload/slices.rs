@@ -30,6 +30,8 @@ pub(super) struct ReturnedRow {
     /// Id and value of the row; `None` for a partition that has only a static cell.
     pub row: Option<(KeyId, String)>,
     context: Option<String>,
+    /// The other regular column, which may be the only one in which two siblings differ.
+    other: Option<ReplyCell>,
 }
 
 impl ReturnedRow {
@@ -41,7 +43,13 @@ impl ReturnedRow {
             (None, None, Some(_)) => None,
             _ => return None,
         };
-        Some(ReturnedRow { static_row: id(text(0)?)?, static_value: text(3), row, context: text(4) })
+        Some(ReturnedRow {
+            static_row: id(text(0)?)?,
+            static_value: text(3),
+            row,
+            context: text(4),
+            other: cells.get(5).cloned(),
+        })
     }
 }
 
@@ -127,6 +135,7 @@ impl SimClient {
         let items = match (self.workload.options.table.clustering, with_context) {
             (None, _) => "k, k, v",
             (_, false) => "k, c, v, s",
+            (_, true) if self.workload.options.has_rows() => "k, c, v, s, CONTEXT(v), w",
             (_, true) => "k, c, v, s, CONTEXT(v)",
         };
         let text = format!("SELECT {items} FROM {KEYSPACE}.{TABLE}{clauses} {using};");
@@ -179,7 +188,10 @@ impl SimClient {
         if order == SortOrder::Descending {
             selection.rows.reverse();
         }
-        for &key in rows_read(&selection.rows, &rows, limit)? {
+        let whole = |each: &ReturnedRow| {
+            each.row.as_ref().map(|(key, value)| (*key, format!("{value} {:?}", each.other)))
+        };
+        for &key in rows_read(&selection.rows, &Vec::from_iter(returned.iter().filter_map(whole)), limit)? {
             let values: Vec<String> =
                 rows.iter().filter(|row| row.0 == key).map(|row| row.1.clone()).collect();
             let first = rows.iter().position(|row| row.0 == key);
