@@ -208,7 +208,7 @@ class Migration:
             self.source.execute(f"BEGIN UNLOGGED BATCH USING TIMESTAMP 100 {' '.join(inserts)} APPLY BATCH")
 
 
-def every_cell_is_copied_exactly(m):
+def every_cell_is_copied_exactly(m, from_cassandra):
     for statement in DATA.split(";\n")[:-1]:
         m.source.execute(statement)
     migrate(
@@ -226,7 +226,9 @@ def every_cell_is_copied_exactly(m):
     if "will be rejected" in migrate("check", m.address, "--only", m.keyspace, "--schema-only"):
         raise Failed("check --schema-only has read rows")
     m.run("verify", status=1, says=["the target has no table"])
-    m.run("copy", says=["'elsewhere'", "Copied 10 rows", "1 row with only a key"])
+    # Only Dunlin tells the TTL of such a row.
+    key_only = ["1 row with only a key"] if from_cassandra else []
+    m.run("copy", says=["'elsewhere'", "Copied 10 rows", *key_only])
     m.target.execute(f"USE {m.keyspace}")
     m.run("copy", "counts")
     # The encodings of values from before ALTER TYPE may differ.
@@ -608,7 +610,7 @@ def main():
                 print("passed")
                 return
         with Migration(source, target) as m:
-            every_cell_is_copied_exactly(m)
+            every_cell_is_copied_exactly(m, bool(args.cassandra))
             differences_are_listed_and_repaired(m)
             a_killed_copy_resumes_within_a_partition(m, args.wide if args.cassandra else 300)
             writes_to_both_clusters_are_merged(m)
