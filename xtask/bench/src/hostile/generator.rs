@@ -46,7 +46,7 @@ const TERMS: [(char, &str); 8] = [
 ];
 
 /// Items of a `SELECT` from a user table.
-const ITEMS: &str = "$i;$d;$t;$x;t;l;m;w;m[1];m[1..];to_json(w);token(k);ttl(l);writetime(m);maxwritetime(l);context(t);deleted(t)";
+const ITEMS: &str = "$i;$d;$t;$x;t;l;m;w;m[1];m[1..];to_json(w);token(k);ttl(l);writetime(m);maxwritetime(l);context(t);deleted(t);row_ttl(t)";
 const PARTITIONS: &str = "k = 0;k = 0;k = 1;k = 2;k = 3;k = 4;k = 5;k = 6;i = 1;k IN (0, 1, 2, 3, 4, 5, 6)";
 const AGGREGATES: &str = "count($x);min($t);max($t);sum($d);avg($d)";
 const CONDITIONS: &str =
