@@ -262,7 +262,11 @@ fn detached_for_hints(
         // Invariant V17: a part of a cell map could have a removal without the value that replaced it.
         let set = SiblingWrite::siblings_in(record, row).filter(|set| !set.has_cell_map())?;
         let (_, value) = set.values().iter().find(|(other, _)| *other == dot)?;
-        Some(SiblingSet::detached(&write_context(core, version, record, row, table), dot, value.clone()))
+        // A client's context may cover the stamps of writes that it has not seen, which the hint must not remove.
+        let context = write_context(core, version, record, row, table);
+        let covers_stamp =
+            set.values().iter().any(|(other, value)| value.is_stamp() && context.covers(*other));
+        Some(if covers_stamp { set.clone() } else { SiblingSet::detached(&context, dot, value.clone()) })
     };
     Some(RecordBytes::from_record(&write.join(write.rows.iter().map(detached).collect::<Option<_>>()?)))
 }

@@ -53,6 +53,30 @@ fn hint_of_a_partial_write_carries_no_deleted_cell_past_a_purge() {
 }
 
 #[test]
+fn hint_of_a_whole_write_keeps_the_stamp_that_its_owners_keep() {
+    run(options(3), "'dc1': 3", |script| async move {
+        create_row(&script).await;
+        script.execute(0, "ALTER TABLE ks.t ADD s set<int>").await;
+        script.execute(0, "ALTER TABLE ks.t WITH gc_grace_seconds = 60").await;
+        let read = context(&script.execute(0, "SELECT v, CONTEXT(v) FROM ks.t WHERE k = 'a'").await);
+        script.execute(0, "UPDATE ks.t USING CONSISTENCY ALL SET s = s - {1} WHERE k = 'a'").await;
+        script.sleep(31).await;
+
+        script.cluster.crash(2, true);
+        let whole = "INSERT INTO ks.t (k, v, w, s) VALUES ('a', 'new', null, null)";
+        script.execute(0, &format!("{whole} USING CONTEXT '{read}'")).await;
+        let (at, node) = (script.at(), script.node(0));
+        let written = node.store.get(at.borrowed()).await.unwrap();
+        assert!(matches!(&written, Some(Record::Siblings(set)) if set.values().len() == 2), "{written:?}");
+
+        script.until("the hint is stored", || node.hints.count() > 0).await;
+        script.start(2).await;
+        script.until("the hint is delivered", || node.hints.count() == 0).await;
+        assert_eq!(script.node(2).store.get(at.borrowed()).await.unwrap(), written);
+    });
+}
+
+#[test]
 fn client_that_writes_beside_an_unseen_cell_removes_its_own_elements_with_a_short_context() {
     run(options(3), "'dc1': 3", |script| async move {
         create_row(&script).await;
