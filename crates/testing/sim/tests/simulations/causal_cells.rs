@@ -58,7 +58,7 @@ fn hint_of_a_whole_write_keeps_the_stamp_that_its_owners_keep() {
         create_row(&script).await;
         script.execute(0, "ALTER TABLE ks.t ADD s set<int>").await;
         script.execute(0, "ALTER TABLE ks.t WITH gc_grace_seconds = 60").await;
-        let read = context(&script.execute(0, "SELECT v, CONTEXT(v) FROM ks.t WHERE k = 'a'").await);
+        let read = context(&script.execute(0, "UPDATE ks.t SET v = 'read' WHERE k = 'a'").await);
         script.execute(0, "UPDATE ks.t USING CONSISTENCY ALL SET s = s - {1} WHERE k = 'a'").await;
         script.sleep(31).await;
 
