@@ -1,8 +1,14 @@
 //! Table of the calls to one peer: a slot for each, with its deadline and later its outcome. Performs no I/O.
+//!
+//! The large calls of [`Lane::Request`] have a limit of their own, so that they never displace small ones. Beyond it
+//! they wait for their turn, for as long as their callers, which account for their memory, wait for them.
 
+use super::frame::LANE_BODY_MAX;
 use crate::batch::Lane;
 use crate::response::{CallOutcome, TaggedObserver, TransportError};
+use bytes::Bytes;
 use slab::Slab;
+use std::collections::VecDeque;
 use std::task::{Poll, Waker};
 use tokio::time::Instant;
 
@@ -17,6 +23,22 @@ fn bytes_max(lane: Lane) -> usize {
         Lane::Request => 16 << 20,
         Lane::Bulk => 8 << 20,
     }
+}
+
+/// Index of the load of the large calls of [`Lane::Request`], after those of the lanes.
+const LARGE_REQUESTS: usize = 3;
+
+/// Returns the index of the load that a call counts towards.
+fn load_index(lane: Lane, bytes: usize) -> usize {
+    if lane == Lane::Request && bytes > LANE_BODY_MAX { LARGE_REQUESTS } else { lane as usize }
+}
+
+/// A call that needs a stream of its own, and has none yet.
+pub(super) struct LargeRequest {
+    pub id: u64,
+    pub lane: Lane,
+    pub deadline: Instant,
+    pub body: Bytes,
 }
 
 /// Outgoing call that is waiting for its response.
@@ -84,22 +106,40 @@ pub(super) struct CallTable {
     slots: Slab<Slot>,
     /// Sequence number of the latest call.
     sequence: u32,
-    load: [LaneLoad; 3],
+    load: [LaneLoad; 4],
+    /// The large calls of [`Lane::Request`] that wait for their turn, and their size. They count as in flight.
+    queued: VecDeque<LargeRequest>,
+    queued_bytes: usize,
     /// Lower bound on the deadlines of all calls in flight.
     earliest: Option<Instant>,
 }
 
 impl CallTable {
     /// Returns whether the calls and bytes in flight on `lane` are below their limits, so that it can accept
-    /// another call.
-    pub fn has_capacity(&self, lane: Lane) -> bool {
-        let load = self.load[lane as usize];
-        load.calls < CALLS_MAX && load.bytes < bytes_max(lane)
+    /// a call of `bytes`.
+    pub fn has_capacity(&self, lane: Lane, bytes: usize) -> bool {
+        let index = load_index(lane, bytes);
+        let load = self.load[index];
+        load.calls < CALLS_MAX && (load.bytes < bytes_max(lane) || index == LARGE_REQUESTS)
+    }
+
+    /// Queues a large call of [`Lane::Request`] that was just inserted.
+    pub fn queue(&mut self, large: LargeRequest) {
+        self.queued_bytes += large.body.len();
+        self.queued.push_back(large);
+    }
+
+    /// Removes the oldest queued call, if it may be sent now.
+    pub fn next_queued(&mut self) -> Option<LargeRequest> {
+        let sent_bytes = self.load[LARGE_REQUESTS].bytes - self.queued_bytes;
+        let large = self.queued.pop_front_if(|_| sent_bytes < bytes_max(Lane::Request))?;
+        self.queued_bytes -= large.body.len();
+        Some(large)
     }
 
     /// Adds a call and returns its id. The caller must later take its outcome or abandon it.
     pub fn insert(&mut self, call: PendingCall) -> u64 {
-        let load = &mut self.load[call.lane as usize];
+        let load = &mut self.load[load_index(call.lane, call.bytes)];
         load.calls += 1;
         load.bytes += call.bytes;
         self.earliest = Some(self.earliest.map_or(call.deadline, |earliest| earliest.min(call.deadline)));
@@ -117,9 +157,15 @@ impl CallTable {
         else {
             return;
         };
-        let load = &mut self.load[slot.call.lane as usize];
-        load.calls -= 1;
-        load.bytes -= slot.call.bytes;
+        let index = load_index(slot.call.lane, slot.call.bytes);
+        self.load[index].calls -= 1;
+        self.load[index].bytes -= slot.call.bytes;
+        if index == LARGE_REQUESTS
+            && let Some(at) = self.queued.iter().position(|large| large.id == id)
+        {
+            self.queued.remove(at);
+            self.queued_bytes -= slot.call.bytes;
+        }
 
         ended.count += 1;
         if let SlotState::Abandoned(observer) = &mut slot.state {
@@ -147,8 +193,12 @@ impl CallTable {
         Poll::Pending
     }
 
-    /// Has the slot of a call freed as soon as the call has ended. Until then, it counts as in flight.
+    /// Has the slot of a call freed as soon as the call has ended. Until then, it counts as in flight. A call that
+    /// is still queued ends now, so that those for a slow peer do not pile up.
     pub fn abandon(&mut self, id: u64, observer: Option<TaggedObserver>, ended: &mut EndedCalls) {
+        if self.queued.iter().any(|large| large.id == id) {
+            self.end(id, Err(TransportError::Overloaded), ended);
+        }
         let slot = self.slot_of_caller(id);
         if slot.is_in_flight() {
             slot.state = SlotState::Abandoned(observer);
@@ -218,7 +268,6 @@ fn index_of(id: u64) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bytes::Bytes;
     use std::time::Duration;
 
     const TIMED_OUT: Poll<CallOutcome> = Poll::Ready(Err(TransportError::Timeout));
@@ -294,18 +343,41 @@ mod tests {
     }
 
     #[test]
+    fn large_requests_take_turns_unless_they_are_abandoned_or_expire() {
+        let now = Instant::now();
+        let mut calls = CallTable::default();
+        let body = Bytes::from(vec![0; bytes_max(Lane::Request)]);
+        let [first, abandoned, expired, last] = [30, 30, 10, 30].map(|ms| {
+            let call = PendingCall { bytes: body.len(), ..call(now, ms) };
+            let id = calls.insert(call);
+            calls.queue(LargeRequest { id, lane: call.lane, deadline: call.deadline, body: body.clone() });
+            id
+        });
+        let next = |calls: &mut CallTable| calls.next_queued().map(|large| large.id);
+        assert_eq!([next(&mut calls), next(&mut calls)], [Some(first), None]);
+
+        let mut ended = EndedCalls::default();
+        calls.abandon(abandoned, None, &mut ended);
+        assert_eq!((ended.count, &ended.abandoned[0].1), (1, &Err(TransportError::Overloaded)));
+        calls.fail_expired(now + Duration::from_millis(10));
+        assert_eq!(calls.poll(expired, Waker::noop()), TIMED_OUT);
+        respond(&mut calls, first, "");
+        assert_eq!([next(&mut calls), next(&mut calls)], [Some(last), None]);
+    }
+
+    #[test]
     fn lanes_are_bounded_by_count_and_bytes() {
         let now = Instant::now();
         let mut calls = CallTable::default();
         for _ in 0..CALLS_MAX {
-            assert!(calls.has_capacity(Lane::Request));
+            assert!(calls.has_capacity(Lane::Request, 100));
             calls.insert(call(now, 1));
         }
-        assert!(!calls.has_capacity(Lane::Request));
-        assert!(calls.has_capacity(Lane::Gossip));
+        assert!(!calls.has_capacity(Lane::Request, 100));
+        assert!(calls.has_capacity(Lane::Gossip, 100));
         calls.insert(PendingCall { bytes: 64 << 20, lane: Lane::Bulk, ..call(now, 1) });
-        assert!(!calls.has_capacity(Lane::Bulk));
+        assert!(!calls.has_capacity(Lane::Bulk, 100));
         assert_eq!(calls.fail_all(&TransportError::Broken).count, CALLS_MAX + 1);
-        assert!(calls.has_capacity(Lane::Request) && calls.has_capacity(Lane::Bulk));
+        assert!(calls.has_capacity(Lane::Request, 100) && calls.has_capacity(Lane::Bulk, 100));
     }
 }

@@ -52,7 +52,7 @@ use state::{OutboundPeer, TransportShared};
 use stats::TransportCounters;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -143,7 +143,7 @@ impl QuicTransport {
             log_limiter: PeerLogLimiter::default(),
             runtime: runtime.clone(),
             closed: AtomicBool::new(false),
-            in_flight: AtomicUsize::new(0),
+            in_flight: Arc::default(),
             sweep: Notify::new(),
         });
 

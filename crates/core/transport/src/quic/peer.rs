@@ -4,12 +4,12 @@
 //! in progress. During backoff after a failed attempt, calls fail immediately. When a connection closes, all
 //! its calls fail and the next call dials again.
 
-use super::calls::{EndedCalls, PendingCall};
+use super::calls::{EndedCalls, LargeRequest, PendingCall};
 use super::cert_rotation;
 use super::dial::{self, Cause, ConnectionFailure, Dialled};
 use super::frame::{self, FrameBatch, FrameReader, LANE_BODY_MAX, LANE_FRAME_MAX, LANES, OWN_STREAM_MAX};
 use super::send::{write_batch, write_only_frame};
-use super::state::{LargeRequest, OutboundLink, OutboundPeer, OutboundState, TransportShared};
+use super::state::{OutboundLink, OutboundPeer, OutboundState, TransportShared};
 use super::stats::TransportCounters;
 use super::traffic::PeerTraffic;
 use crate::batch::Lane;
@@ -73,7 +73,8 @@ impl OutboundPeer {
         self.connect_if_idle(shared, &mut state, lane, now)?;
 
         // A timed-out call frees its slot but leaves its frame queued, so unsent bytes need their own limit.
-        if !state.calls.has_capacity(lane) || state.unsent[index].bytes.len() >= UNSENT_BYTES_MAX {
+        if !state.calls.has_capacity(lane, body.len()) || state.unsent[index].bytes.len() >= UNSENT_BYTES_MAX
+        {
             TransportCounters::add(&shared.counters.overloaded, 1);
             return Err(TransportError::Overloaded);
         }
@@ -86,15 +87,11 @@ impl OutboundPeer {
         // A large request gets a stream of its own, so that it does not hold up the others in its lane.
         if body.len() > LANE_BODY_MAX {
             let large = LargeRequest { id, lane, deadline, body };
-            match &state.link {
-                OutboundLink::Up(connection) => {
-                    let connection = connection.clone();
-                    let traffic = state.traffic.clone();
-                    let session =
-                        OutboundSession { shared: shared.clone(), peer: self.clone(), connection, traffic };
-                    shared.runtime.spawn(send_large(session, large));
-                }
-                _ => state.large.push(large),
+            if lane == Lane::Request {
+                state.calls.queue(large);
+                self.start_queued(shared, &mut state);
+            } else {
+                self.start_large(shared, &mut state, large);
             }
         } else if state.unsent[index].push(&frame::request_head(id, timeout, body.len()), &body) {
             self.wake[index].notify_one();
@@ -103,6 +100,26 @@ impl OutboundPeer {
         drop(state);
         shared.call_started();
         Ok(id)
+    }
+
+    /// Sends a large call, or keeps it until the connection is established.
+    fn start_large(
+        self: &Arc<Self>,
+        shared: &Arc<TransportShared>,
+        state: &mut OutboundState,
+        large: LargeRequest,
+    ) {
+        let OutboundLink::Up(connection) = &state.link else { return state.large.push(large) };
+        let (connection, traffic) = (connection.clone(), state.traffic.clone());
+        let session = OutboundSession { shared: shared.clone(), peer: self.clone(), connection, traffic };
+        shared.runtime.spawn(send_large(session, large));
+    }
+
+    /// Starts the queued calls whose turn has come.
+    fn start_queued(self: &Arc<Self>, shared: &Arc<TransportShared>, state: &mut OutboundState) {
+        while let Some(large) = state.calls.next_queued() {
+            self.start_large(shared, state, large);
+        }
     }
 
     /// Starts a connection attempt unless the peer is connected or one is running. Fails during reconnect backoff.
@@ -431,10 +448,11 @@ async fn send_large(session: OutboundSession, large: LargeRequest) {
         frame::only_frame(content).and_then(frame::parse_response).ok().filter(|response| response.id == id)
     };
 
-    match timeout_at(deadline, exchange).await {
-        Ok(Some(response)) => session.complete(id, response.into_outcome()),
-        Ok(None) => session.complete(id, Err(TransportError::Broken)),
-        // The timeout sweeper has failed the call, or will do so within its interval.
-        Err(_) => {}
-    }
+    let outcome = match timeout_at(deadline, exchange).await {
+        Ok(Some(response)) => response.into_outcome(),
+        Ok(None) => Err(TransportError::Broken),
+        Err(_) => Err(TransportError::Timeout),
+    };
+    session.complete(id, outcome);
+    session.peer.start_queued(&session.shared, &mut session.peer.state.lock());
 }

@@ -1,18 +1,16 @@
 //! State that the tasks of a transport share: for each peer that it calls, the connection, the calls in flight and
 //! the unsent frames.
 
-use super::calls::{CallTable, EndedCalls};
+use super::calls::{CallTable, EndedCalls, LargeRequest};
 use super::endpoint::jittered;
 use super::frame::FrameBatch;
 use super::log_limiter::PeerLogLimiter;
 use super::runtime::TransportSpawner;
 use super::stats::{PeerStats, TransportCounters};
 use super::traffic::PeerTraffic;
-use crate::batch::Lane;
 use crate::interface::Handler;
 use crate::response::{CallOutcome, ResponseSlots, TaggedObserver, TransportError};
 use crate::tls::TlsIdentity;
-use bytes::Bytes;
 use dunlin_types::Backoff;
 use parking_lot::Mutex;
 use quinn::Connection;
@@ -34,8 +32,10 @@ const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(50), max: Dura
 pub(super) struct OutboundPeer {
     pub(super) addr: SocketAddr,
     pub(super) state: Mutex<OutboundState>,
-    /// Notifiers that wake the task writing to each traffic class's stream, indexed by [`Lane`].
+    /// Notifiers that wake the task writing to each traffic class's stream, indexed by [`Lane`](crate::Lane).
     pub(super) wake: [Notify; 3],
+    /// The transport's [count of calls](TransportShared::in_flight).
+    in_flight: Arc<AtomicUsize>,
 }
 
 pub(super) struct OutboundState {
@@ -60,15 +60,8 @@ pub(super) enum OutboundLink {
     Up(Connection),
 }
 
-pub(super) struct LargeRequest {
-    pub(super) id: u64,
-    pub(super) lane: Lane,
-    pub(super) deadline: Instant,
-    pub(super) body: Bytes,
-}
-
 impl OutboundPeer {
-    pub fn new(addr: SocketAddr) -> OutboundPeer {
+    pub fn new(addr: SocketAddr, in_flight: Arc<AtomicUsize>) -> OutboundPeer {
         let state = OutboundState {
             link: OutboundLink::Idle { retry_at: None, last_attempt: None },
             name: None,
@@ -80,7 +73,7 @@ impl OutboundPeer {
             failures: 0,
             last_failure: None,
         };
-        OutboundPeer { addr, state: Mutex::new(state), wake: Default::default() }
+        OutboundPeer { addr, state: Mutex::new(state), wake: Default::default(), in_flight }
     }
 
     /// Returns whether the peer has no connection and no calls, so that it can be evicted.
@@ -117,6 +110,9 @@ impl ResponseSlots for OutboundPeer {
     fn abandon(&self, id: u64, observer: Option<TaggedObserver>) {
         let mut ended = EndedCalls::default();
         self.state.lock().calls.abandon(id, observer, &mut ended);
+        if ended.count > 0 {
+            self.in_flight.fetch_sub(ended.count, Ordering::Relaxed);
+        }
         ended.notify();
     }
 }
@@ -160,7 +156,7 @@ pub(super) struct TransportShared {
     pub(super) runtime: TransportSpawner,
     pub(super) closed: AtomicBool,
     /// Number of calls in flight to all peers. The timeout sweeper sleeps while it is zero.
-    pub(super) in_flight: AtomicUsize,
+    pub(super) in_flight: Arc<AtomicUsize>,
     pub(super) sweep: Notify,
 }
 
@@ -173,7 +169,7 @@ impl TransportShared {
         if peers.len() >= PEERS_MAX {
             peers.retain(|_, peer| !peer.is_idle());
         }
-        let peer = Arc::new(OutboundPeer::new(addr));
+        let peer = Arc::new(OutboundPeer::new(addr, self.in_flight.clone()));
         peers.insert(addr, peer.clone());
         peer
     }

@@ -214,6 +214,21 @@ fn garbage_is_ignored() {
 }
 
 #[test]
+fn large_requests_wait_for_their_turn_and_displace_no_small_one() {
+    on_one_thread(async {
+        let ca = ca();
+        let (a, b) = (start(ca.path(), "a"), start(ca.path(), "b"));
+        b.listen(Arc::new(Echo));
+        let large = Bytes::from(vec![7; 1 << 20]);
+        let bodies: Vec<_> = std::iter::repeat_n(large, 20).chain([Bytes::from("small")]).collect();
+        let calls = bodies.iter().map(|body| a.call(b.local_addr(), Lane::Request, body.clone(), TIMEOUT));
+        for (response, body) in join_all(calls).await.into_iter().zip(&bodies) {
+            assert_eq!(response.map(|echo| echo.len()), Ok(body.len()));
+        }
+    });
+}
+
+#[test]
 fn calls_in_flight_are_bounded() {
     on_one_thread(async {
         let ca = ca();
