@@ -1,6 +1,7 @@
 //! Disk space monitoring, and rejection of writes when the disk is nearly full.
 //!
-//! Client writes may fill the disk up to a threshold. The space above it is for deletions and replica repair.
+//! Client writes may fill the disk up to a threshold. The space above it is for deletions and replica repair, and
+//! for the flushes and compactions that free space again. What the memtables hold counts as on the disk already.
 //! Because other programs may use the same disk, a reserve file also holds some space, which is released when
 //! no other space is left.
 
@@ -13,14 +14,16 @@ use dunlin_types::NotReadyReason;
 use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 /// Message for the threshold at which client writes are rejected.
-const FULL: &str = "over 95 % full: client writes other than deletions are rejected";
+const FULL: &str = "nearly full: client writes other than deletions are rejected";
 /// Name of the placeholder file that holds disk space in reserve and is deleted when the disk fills up.
 const RESERVE: &str = "reserve";
 /// The file that reserves emergency disk space takes at most `1 / RESERVE_SHARE` of the disk.
 const RESERVE_SHARE: u64 = 100;
+/// Number of refreshes between two flushes while the disk is full: about ten seconds on an idle node.
+const REFRESHES_PER_FLUSH: u32 = 50;
 
 /// Disk space monitor of a node, shared by all writers.
 pub struct Disk {
@@ -31,6 +34,11 @@ pub struct Disk {
     reserve: Mutex<Reserve>,
     /// Whether disk usage is above the threshold for client writes.
     full: AtomicBool,
+    /// Position of the commit log from which client writes are rejected, because that threshold may have been reached
+    /// since the last refresh. Zero while the disk is full.
+    full_at: AtomicU64,
+    /// Number of refreshes that have found the disk full.
+    full_refreshes: AtomicU32,
     /// Result of the last query of the file system. Never locked during disk I/O.
     pub(super) space: Mutex<Option<Space>>,
 }
@@ -56,6 +64,8 @@ impl Disk {
             reserve_bytes_max,
             reserve,
             full: AtomicBool::new(false),
+            full_at: AtomicU64::new(u64::MAX),
+            full_refreshes: AtomicU32::new(0),
             space: Mutex::new(space),
         };
         if let Some(space) = space {
@@ -69,7 +79,7 @@ impl Disk {
         if let Some(reason) = engine.failure() {
             return Err(reason.into());
         }
-        if write == ClientWrite::Value && self.full.load(Ordering::Relaxed) {
+        if write == ClientWrite::Value && engine.written().0 >= self.full_at.load(Ordering::Relaxed) {
             Err(StoreError::DiskFull(format!("it is {FULL}")))
         } else {
             Ok(())
@@ -82,9 +92,9 @@ impl Disk {
         let failure = engine.failure();
         // The lock serialises refreshes, so that the latest one determines the readiness state.
         let mut reserve = self.reserve.lock();
-        if let Ok(space) = self.fs.space() {
+        if let Ok(space) = engine.space() {
             *self.space.lock() = Some(space);
-            self.update_full(space);
+            self.update_full(engine, space);
             self.release_reserve(&mut reserve, space, matches!(failure, Some(EngineError::DiskFull(_))));
             if *reserve == Reserve::Absent && failure.is_none() && space.free_bytes >= 2 * margin_bytes(space)
             {
@@ -123,9 +133,22 @@ impl Disk {
 
     /// Updates the disk-full flag. It clears only somewhat below the threshold, so that temporary files do
     /// not make it flap.
-    fn update_full(&self, space: Space) {
+    fn update_full(&self, engine: &Engine, space: Space) {
+        // On a small disk, compaction needs more than the margin.
+        let margin = margin_bytes(space);
+        let claimed = engine.unflushed_bytes().max(engine.reclaiming_bytes().saturating_sub(margin));
+        let left = Space { free_bytes: space.free_bytes.saturating_sub(claimed), ..space };
         let was_full = self.full.load(Ordering::Relaxed);
-        let full = if was_full { is_nearly_full(space) } else { is_full(space) };
+        let full = if was_full { is_nearly_full(left) } else { is_full(left) };
+
+        // A write takes its space twice: in the commit log, and in an SSTable.
+        let full_at = if full { 0 } else { engine.written().0 + (left.free_bytes - margin) / 2 + 1 };
+        self.full_at.store(full_at, Ordering::Relaxed);
+        // No further writes would fill the memtables that hold the deletions.
+        if full && self.full_refreshes.fetch_add(1, Ordering::Relaxed).is_multiple_of(REFRESHES_PER_FLUSH) {
+            engine.flush_to_free_space();
+        }
+
         if full != was_full {
             self.full.store(full, Ordering::Relaxed);
             let free_bytes = space.free_bytes;

@@ -75,12 +75,16 @@ impl CommitLog {
         Ok(true)
     }
 
-    /// Zero-fills about `step_bytes` more of a spare file, if the next segment will need one: syncing into
-    /// previously written space takes half the time. Returns whether there was work to do. After an error,
+    /// Zero-fills about `step_bytes` more of a spare file, if the next segment will need one and the disk `has_room`:
+    /// syncing into previously written space takes half the time. Returns whether there was work to do. After an error,
     /// such as a full disk, the file is deleted and a later call starts over.
-    pub(crate) fn prepare_spare(&self, step_bytes: u64) -> Result<bool, EngineError> {
+    pub(crate) fn prepare_spare(
+        &self,
+        step_bytes: u64,
+        has_room: impl FnOnce() -> bool,
+    ) -> Result<bool, EngineError> {
         let mut housekeeping = self.housekeeping.lock();
-        if housekeeping.preparing.is_none() && !self.needs_spare_segment() {
+        if housekeeping.preparing.is_none() && !(self.needs_spare_segment() && has_room()) {
             return Ok(false);
         }
         let result = self.prepare_step(&mut housekeeping, step_bytes);

@@ -52,7 +52,7 @@ impl Engine {
             if step.worked {
                 return Ok(step);
             }
-            if self.release_log()? || self.log.prepare_spare(self.options.step_bytes)? {
+            if self.release_log()? || self.prepare_spare_segment()? {
                 return Ok(MaintenanceStep::WORKED);
             }
         }
@@ -210,6 +210,24 @@ impl Engine {
         {
             oldest.freeze(&self.log);
         }
+    }
+
+    /// Has the memtables flushed if there is room for them, so that compaction sees their deletions. Does not wait for
+    /// the flushes.
+    pub fn flush_to_free_space(&self) {
+        if self.check_space(self.unflushed_bytes()).is_ok() {
+            for table in self.tables.load().values().filter(|table| table.state().frozen.is_empty()) {
+                table.freeze(&self.log);
+            }
+        }
+    }
+
+    /// Continues to preallocate the next log segment. Beginning one only saves time, so it needs ample space.
+    fn prepare_spare_segment(&self) -> Result<bool, EngineError> {
+        let has_room = || {
+            self.room().is_ok_and(|room| room / 2 >= self.options.log_segment_bytes + self.reclaiming_bytes())
+        };
+        self.log.prepare_spare(self.options.step_bytes, has_room)
     }
 
     /// Releases the log segments that no memtable needs any more. Returns `false` if there are none.

@@ -1,7 +1,7 @@
 //! Integration tests for a full disk: the condition is reported, the cluster keeps serving, and the node
 //! recovers once space is freed.
 
-use crate::hub::{Hub, run, run_in_real_time};
+use crate::hub::{Hub, environment, run, run_in_real_time};
 use crate::support::{config, is_converged, ok, start, start_on, until};
 use dunlin_admin::params::Params;
 use dunlin_node::Node;
@@ -65,6 +65,37 @@ fn commit_log_reopens_after_full_disk_without_data_loss() {
         for node in nodes {
             node.stop().await;
         }
+    });
+}
+
+#[test]
+fn disk_that_clients_have_filled_recovers_once_they_delete_rows() {
+    run(async {
+        let disk = MemFs::new();
+        disk.set_capacity(Some(3 << 20));
+        let node = start(&Arc::new(Hub::default()), &disk, config(1, 1), 1);
+        until("one node", || is_converged(std::slice::from_ref(&node), 1)).await;
+
+        let runtime = environment().runtime;
+        let mut rows = 0_u32;
+        let refusal = loop {
+            // The value must not compress.
+            let value: String = (0..1200).map(|_| format!("{:016x}", runtime.random())).collect();
+            let insert = format!("INSERT INTO dunlin.blobs (key, value) VALUES ('k{rows}', 0x{value})");
+            match node.session().execute(&insert).await.code() {
+                None => rows += 1,
+                Some(code) => break code,
+            }
+        };
+        assert_eq!(refusal.name(), "DISK_FULL");
+        for row in (0..rows).filter(|row| row % 11 > 0) {
+            ok(&node, &format!("DELETE FROM dunlin.blobs WHERE key = 'k{row}'")).await;
+        }
+
+        until("the space is freed", || disk.space().is_ok_and(|space| space.free_bytes > 3 << 19)).await;
+        until("writes are accepted", || node.store.check_client_write(ClientWrite::Value).is_ok()).await;
+        write(&node, 0..10).await;
+        node.stop().await;
     });
 }
 

@@ -155,7 +155,7 @@ fn step(
         }
         6 | 7 => drop(log.commit()?),
         8 => drop(log.write_out()?),
-        9 => drop(log.prepare_spare(700)?),
+        9 => drop(log.prepare_spare(700, || true)?),
         10 => drop(log.write_sync_mark()?),
         _ => {
             // Pretend that some or all of the durable records have been flushed to SSTables.
@@ -254,13 +254,13 @@ fn single_commit_writes_one_block() {
 fn spare_files_are_prepared_and_reused() {
     let fs = disk();
     let (log, _) = open(&fs).expect("open");
-    assert!(!log.prepare_spare(1 << 20).expect("nothing to do"), "no spare is needed yet");
+    assert!(!log.prepare_spare(1 << 20, || true).expect("nothing to do"), "no spare is needed yet");
     let mut number = 1;
     while log.statistics().segments == 1 {
         append(&log, number).expect("append");
         log.commit().expect("commit");
         number += 1;
-        while log.prepare_spare(600).expect("prepare") {}
+        while log.prepare_spare(600, || true).expect("prepare") {}
         if log.statistics().segments == 1 && log.statistics().bytes > 1_100 {
             assert_eq!(log.statistics().spares, 1);
         }
@@ -278,7 +278,7 @@ fn spare_files_are_prepared_and_reused() {
     fs.set_capacity(Some(used + 1_000));
     let mut result = Ok(true);
     while result == Ok(true) {
-        result = log.prepare_spare(600);
+        result = log.prepare_spare(600, || true);
     }
     assert!(matches!(result, Err(EngineError::DiskFull(_))), "{result:?}");
     assert!(fs.files().iter().all(|(path, _)| !path.ends_with(".tmp")));
@@ -303,7 +303,7 @@ fn concurrent_commits_share_syncs_and_all_complete() {
                     assert!(durable >= position && log.durable() >= position);
                     if n % 30 == 0 {
                         log.write_sync_mark().expect("mark");
-                        log.prepare_spare(1 << 20).expect("prepare");
+                        log.prepare_spare(1 << 20, || true).expect("prepare");
                     }
                 }
             });
@@ -414,7 +414,7 @@ fn records_survive_reopen_on_real_files() {
                 match n % 5 {
                     0..3 => drop(log.commit().expect("commit")),
                     3 => drop(log.write_out().expect("write")),
-                    _ => while log.prepare_spare(64 << 10).expect("prepare") {},
+                    _ => while log.prepare_spare(64 << 10, || true).expect("prepare") {},
                 }
             }
             log.commit().expect("commit");

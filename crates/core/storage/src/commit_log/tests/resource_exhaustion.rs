@@ -59,7 +59,7 @@ fn spare_file_is_used_when_disk_is_full() {
         log.commit().expect("commit");
         number += 1;
     }
-    while log.prepare_spare(1 << 20).expect("prepare") {}
+    while log.prepare_spare(1 << 20, || true).expect("prepare") {}
     assert_eq!(log.statistics().spares, 1);
     fs.set_capacity(Some(used(&fs)));
     for _ in 0..4 {
