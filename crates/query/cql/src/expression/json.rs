@@ -10,7 +10,8 @@ use crate::value::nested::{element_type, join_elements, separator, with_all_fiel
 use crate::value::time::time_of_day;
 use crate::value::validate::{OmittedFields, check_count, check_elements, check_size};
 use crate::value::{TypeError, elements, validate, value_bytes, value_literal_from_text, value_text};
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
+use data_encoding::HEXLOWER;
 use dunlin_types::TableDef;
 use dunlin_types::schema::{ColumnDef, ColumnType};
 use serde_json::value::RawValue;
@@ -230,14 +231,141 @@ pub enum NonFinite {
     Text,
 }
 
+/// Receiver of the JSON of a value.
+pub trait JsonOutput {
+    /// The error of a write.
+    type Error: From<PlanError>;
+
+    /// Appends JSON.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the output is full.
+    fn put(&mut self, json: &str) -> Result<(), Self::Error>;
+
+    /// Appends a text or a blob, which may be long.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the output is full.
+    fn put_string(&mut self, string: JsonString) -> Result<(), Self::Error> {
+        string.into_iter().try_for_each(|part| self.put(&part))
+    }
+}
+
+impl JsonOutput for String {
+    type Error = PlanError;
+
+    fn put(&mut self, json: &str) -> PlanResult<()> {
+        if self.len() + json.len() > COMPUTED_ROW_BYTES_MAX {
+            return Err(too_large(format!("the JSON of a value exceeds {COMPUTED_ROW_BYTES_MAX} bytes")));
+        }
+        self.push_str(json);
+        Ok(())
+    }
+}
+
+/// The JSON of a text or a blob, as an iterator over its parts. The whole can be six times as long as the value.
+pub struct JsonString {
+    /// What is left of the value; `None` after the last part.
+    rest: Option<Bytes>,
+    is_text: bool,
+    is_open: bool,
+}
+
+impl JsonString {
+    /// Bytes of the value that make one part.
+    pub const PART_BYTES: usize = 16 << 10;
+
+    /// Returns `None` unless the value is a blob or a valid text.
+    fn new(ty: &ColumnType, value: &Bytes) -> Option<JsonString> {
+        let is_text = matches!(ty, ColumnType::Text | ColumnType::Ascii) && str::from_utf8(value).is_ok();
+        (is_text || *ty == ColumnType::Blob).then(|| JsonString {
+            rest: Some(value.clone()),
+            is_text,
+            is_open: false,
+        })
+    }
+
+    /// Returns the size of what is left of the value.
+    pub fn value_bytes(&self) -> usize {
+        self.rest.as_ref().map_or(0, Bytes::len)
+    }
+}
+
+impl Iterator for JsonString {
+    type Item = String;
+
+    fn next(&mut self) -> Option<String> {
+        let rest = self.rest.as_mut()?;
+        let mut part = &rest[..rest.len().min(JsonString::PART_BYTES)];
+        let mut out = String::with_capacity(part.len() + 4);
+        if !std::mem::replace(&mut self.is_open, true) {
+            out += if self.is_text { "\"" } else { "\"0x" };
+        }
+        if self.is_text {
+            // A character that the part would cut is left to the next.
+            let text = part.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+            escape(text, &mut out);
+            part = text.as_bytes();
+        } else {
+            HEXLOWER.encode_append(part, &mut out);
+        }
+        rest.advance(part.len());
+        if rest.is_empty() {
+            self.rest = None;
+            out.push('"');
+        }
+        Some(out)
+    }
+}
+
 /// Formats a value as JSON. Fails if the result is too large: each level of map keys can double it, by escaping
 /// the escapes.
 pub fn to_json(ty: &ColumnType, value: Option<&Bytes>, non_finite: NonFinite) -> PlanResult<String> {
-    let Some(value) = value else { return Ok("null".to_owned()) };
-    match elements(ty, value) {
-        Some(elements) => nested_json(ty, &with_all_fields(ty, elements), non_finite),
-        None => Ok(scalar_json(ty, value, non_finite)),
+    let mut out = String::new();
+    write_json(ty, value, non_finite, &mut out).map(|()| out)
+}
+
+/// Writes a value as JSON.
+///
+/// # Errors
+///
+/// Fails if `out` does, or if the key of a map is too large.
+pub fn write_json<O: JsonOutput>(
+    ty: &ColumnType,
+    value: Option<&Bytes>,
+    non_finite: NonFinite,
+    out: &mut O,
+) -> Result<(), O::Error> {
+    let Some(value) = value else { return out.put("null") };
+    let Some(elements) = elements(ty, value) else {
+        let long = (value.len() > JsonString::PART_BYTES).then(|| JsonString::new(ty, value)).flatten();
+        return match long {
+            Some(string) => out.put_string(string),
+            None => out.put(&scalar_json(ty, value, non_finite)),
+        };
+    };
+
+    let is_map = matches!(ty, ColumnType::Map(_));
+    let is_object = is_map || matches!(ty, ColumnType::User(_));
+    out.put(if is_object { "{" } else { "[" })?;
+    for (at, element) in with_all_fields(ty, elements).iter().enumerate() {
+        let element_type = element_type(ty, at).unwrap_or(&ColumnType::Blob);
+        out.put(separator(ty, at))?;
+        if let ColumnType::User(user) = ty {
+            out.put(&(object_key(&user.fields[at].name) + ": "))?;
+        }
+        let is_string = matches!(element_type, ColumnType::Text | ColumnType::Blob) && element.is_some();
+        if is_map && at % 2 == 0 && !is_string {
+            // The keys of a JSON object must be strings.
+            let json = to_json(element_type, element.as_ref(), non_finite)?;
+            out.put(&if json.starts_with('"') { json } else { string(&json) })?;
+        } else {
+            write_json(element_type, element.as_ref(), non_finite, out)?;
+        }
     }
+    out.put(if is_object { "}" } else { "]" })
 }
 
 fn scalar_json(ty: &ColumnType, value: &Bytes, non_finite: NonFinite) -> String {
@@ -257,24 +385,6 @@ fn scalar_json(ty: &ColumnType, value: &Bytes, non_finite: NonFinite) -> String 
     }
 }
 
-fn nested_json(ty: &ColumnType, elements: &[Option<Bytes>], non_finite: NonFinite) -> PlanResult<String> {
-    let is_map = matches!(ty, ColumnType::Map(_));
-    let mut out = String::new();
-    for (at, element) in elements.iter().enumerate() {
-        let json = to_json(element_type(ty, at).unwrap_or(&ColumnType::Blob), element.as_ref(), non_finite)?;
-        out += separator(ty, at);
-        if let ColumnType::User(user) = ty {
-            out.extend([&object_key(&user.fields[at].name), ": "]);
-        }
-        // The keys of a JSON object must be strings.
-        out += &if is_map && at % 2 == 0 && !json.starts_with('"') { string(&json) } else { json };
-        if out.len() > COMPUTED_ROW_BYTES_MAX {
-            return Err(too_large(format!("the JSON of a value exceeds {COMPUTED_ROW_BYTES_MAX} bytes")));
-        }
-    }
-    Ok(if is_map || matches!(ty, ColumnType::User(_)) { format!("{{{out}}}") } else { format!("[{out}]") })
-}
-
 /// Returns the key of a result column in a row of `SELECT JSON`, or that of a field.
 pub(crate) fn object_key(name: &str) -> String {
     if name.to_lowercase() == name { string(name) } else { string(&format!("\"{name}\"")) }
@@ -284,19 +394,23 @@ pub(crate) fn object_key(name: &str) -> String {
 fn string(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 2);
     out.push('"');
+    escape(text, &mut out);
+    out + "\""
+}
+
+fn escape(text: &str, out: &mut String) {
     for c in text.chars() {
         match c {
             '"' | '\\' => out.extend(['\\', c]),
-            '\u{8}' => out += "\\b",
-            '\t' => out += "\\t",
-            '\n' => out += "\\n",
-            '\u{c}' => out += "\\f",
-            '\r' => out += "\\r",
+            '\u{8}' => *out += "\\b",
+            '\t' => *out += "\\t",
+            '\n' => *out += "\\n",
+            '\u{c}' => *out += "\\f",
+            '\r' => *out += "\\r",
             ..' ' => write!(out, "\\u{:04X}", u32::from(c)).expect("writing to a string cannot fail"),
             _ => out.push(c),
         }
     }
-    out + "\""
 }
 
 /// Returns the result of `CAST(value AS text)`.
