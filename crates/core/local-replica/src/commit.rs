@@ -4,7 +4,7 @@ use crate::backpressure::Backpressure;
 use crate::commit_queue::CommitQueue;
 use crate::disk::Disk;
 use crate::large::LargeRecords;
-use crate::read_pool::{ReadPool, ThreadSource};
+use crate::read_pool::{ReadPool, ReadPoolLimits, ThreadSource};
 use crate::row_sizes::RowSizes;
 use crate::stall::{Progress, StallMonitor};
 use arc_swap::ArcSwap;
@@ -53,10 +53,10 @@ impl StoreCore {
         disk: Disk,
         runtime: SharedRuntime,
         thread_source: impl ThreadSource + 'static,
-        read_threads: usize,
+        read_limits: ReadPoolLimits,
     ) -> StoreCore {
         StoreCore {
-            reads: ReadPool::new(Arc::clone(&engine), runtime.clone(), thread_source, read_threads),
+            reads: ReadPool::new(Arc::clone(&engine), runtime.clone(), thread_source, read_limits),
             row_sizes: RowSizes::new(runtime.clone()),
             backpressure: Arc::new(Backpressure::new(Arc::clone(&engine))),
             engine,

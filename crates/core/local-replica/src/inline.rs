@@ -6,6 +6,7 @@ use super::commit_queue::CommitQueue;
 use super::disk::Disk;
 use super::handle::{StoreDriver, StoreHandle};
 use super::jobs::{EngineJob, JobQueue};
+use super::read_pool::ReadPoolLimits;
 use super::read_pool::{ReadWork, ThreadSource};
 use dunlin_ranges::Ranges;
 use dunlin_replication::replica::store::StoreFuture;
@@ -24,7 +25,7 @@ const STUCK_SYNC_US: u64 = 1_000_000;
 /// Interval at which the simulated store checks for flush and compaction work while idle.
 const MAINTENANCE_EVERY: Duration = Duration::from_millis(100);
 /// Number of reads that run at once; low, so that reads also wait in the queue.
-const READ_THREADS: usize = 8;
+const READ_LIMITS: ReadPoolLimits = ReadPoolLimits { threads: 8, undelivered_bytes: 128 << 20 };
 
 struct InlineDriver {
     core: Arc<StoreCore>,
@@ -45,7 +46,7 @@ impl StoreHandle {
         runtime: &SharedRuntime,
     ) -> Arc<StoreHandle> {
         let core =
-            StoreCore::new(Arc::new(engine), ranges, disk, runtime.clone(), runtime.clone(), READ_THREADS);
+            StoreCore::new(Arc::new(engine), ranges, disk, runtime.clone(), runtime.clone(), READ_LIMITS);
         let driver = Arc::new(InlineDriver {
             core: Arc::new(core),
             commit: Arc::default(),

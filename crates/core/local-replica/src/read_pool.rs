@@ -16,9 +16,7 @@ use tokio::sync::oneshot;
 
 /// Maximum number of queued reads of each priority.
 const QUEUED_MAX: usize = 4096;
-/// Size of the results that their workers have not taken yet, from which no read starts (invariant E7).
-pub(super) const UNDELIVERED_BYTES_MAX: usize = 128 << 20;
-/// Size up to which a result does not count towards [`UNDELIVERED_BYTES_MAX`].
+/// Size up to which a result does not count towards [`ReadPoolLimits::undelivered_bytes`].
 const SMALL_RESULT_BYTES: usize = 64 << 10;
 /// Number of clients' reads in the pool from which workers no longer try the page cache. Most reads miss it
 /// then, and a miss costs the worker several times as much as handing the read over.
@@ -87,6 +85,7 @@ struct ReadQueues {
     client: Queue,
     background: Queue,
     undelivered_bytes: usize,
+    undelivered_bytes_max: usize,
 }
 
 /// Counts a large result of `bytes` until its caller has taken or discarded it, which drops the returned guard.
@@ -114,22 +113,31 @@ struct Queue {
 /// A read, which is given the pool, or `None` if the queue is full. Returns whether it ran.
 type Read = Box<dyn FnOnce(Option<&Arc<Pool>>) -> bool + Send>;
 
+/// The limits of a [`ReadPool`].
+#[derive(Clone, Copy)]
+pub(crate) struct ReadPoolLimits {
+    /// Number of reads that run at once. One always may.
+    pub threads: usize,
+    /// Size of the results that their workers have not taken yet, from which no read starts (invariant E7).
+    pub undelivered_bytes: usize,
+}
+
 impl ReadPool {
-    /// Creates a pool that runs up to `threads_max` reads at once, and at least one.
+    /// Creates a pool without reads.
     pub(super) fn new(
         engine: Arc<Engine>,
         runtime: SharedRuntime,
         thread_source: impl ThreadSource + 'static,
-        threads_max: usize,
+        limits: ReadPoolLimits,
     ) -> ReadPool {
-        let (queues, client_reads) = Default::default();
+        let queues = ReadQueues { undelivered_bytes_max: limits.undelivered_bytes, ..ReadQueues::default() };
         ReadPool(Arc::new(Pool {
             engine,
             runtime,
             thread_source: Box::new(thread_source),
-            threads_max: threads_max.max(1),
-            queues,
-            client_reads,
+            threads_max: limits.threads.max(1),
+            queues: queues.into(),
+            client_reads: AtomicUsize::new(0),
         }))
     }
 
@@ -250,7 +258,7 @@ impl ReadPool {
     pub(super) fn progress(&self) -> Progress {
         let queues = self.0.queues.lock();
         let is_awaited = self.0.client_reads.load(Ordering::Relaxed) >= PROGRESS_READS_MIN
-            && queues.undelivered_bytes < UNDELIVERED_BYTES_MAX;
+            && queues.undelivered_bytes < queues.undelivered_bytes_max;
         is_awaited.then_some(queues.client.stats.completed + queues.background.stats.completed)
     }
 
@@ -311,7 +319,7 @@ impl ReadQueues {
     fn may_start(&self, priority: ReadPriority, threads_max: usize) -> bool {
         let background = self.background.stats.running;
         self.client.stats.running + background < threads_max
-            && self.undelivered_bytes < UNDELIVERED_BYTES_MAX
+            && self.undelivered_bytes < self.undelivered_bytes_max
             && (priority == ReadPriority::Client || background < threads_max.div_ceil(4))
     }
 

@@ -1,6 +1,6 @@
 //! Tests of the read pool's order and limits, on a runtime whose threads run only when the test says so.
 
-use super::read_pool::{ReadPool, ReadPoolCounts, ReadPriority, UNDELIVERED_BYTES_MAX};
+use super::read_pool::{ReadPool, ReadPoolCounts, ReadPoolLimits, ReadPriority};
 use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::{Engine, EngineOptions, ReadMode};
 use dunlin_testkit::fs::MemFs;
@@ -11,6 +11,8 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
+
+const UNDELIVERED_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Default)]
 struct ManualRuntime {
@@ -68,7 +70,12 @@ impl PoolTest {
         let engine = Engine::open(Arc::new(MemFs::new()), EngineOptions::small()).unwrap();
         let runtime = Arc::new(ManualRuntime::default());
         let shared: SharedRuntime = runtime.clone();
-        let pool = ReadPool::new(Arc::new(engine), shared.clone(), shared, threads);
+        let pool = ReadPool::new(
+            Arc::new(engine),
+            shared.clone(),
+            shared,
+            ReadPoolLimits { threads, undelivered_bytes: UNDELIVERED_BYTES_MAX },
+        );
         PoolTest { runtime, pool, ran: Arc::default() }
     }
 

@@ -23,7 +23,14 @@ fn write_that_starts_to_wait_after_the_last_commit_completes() {
     engine.create_table(table.id, table_options(&table)).unwrap();
     let ranges = Arc::new(Ranges::default());
     let disk = Disk::open(fs, Arc::default(), 0);
-    let core = StoreCore::new(engine, ranges, disk, runtime.clone(), runtime, 1);
+    let core = StoreCore::new(
+        engine,
+        ranges,
+        disk,
+        runtime.clone(),
+        runtime,
+        crate::read_pool::ReadPoolLimits { threads: 1, undelivered_bytes: usize::MAX },
+    );
     let queue = core.add_queue(|| ());
     let value = RecordValue { written: Micros(1), expires: None, data: Some("v".into()) };
     let record = RecordBytes::from_record(&Record::Latest(LwwRecord::new(HostId([1; 16]), value)));

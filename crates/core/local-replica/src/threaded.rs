@@ -10,6 +10,7 @@ use super::handle::{StoreDriver, StoreHandle};
 use super::jobs::{EngineJob, JobQueue};
 use super::notifier::ThreadNotifier;
 use super::rate_limiter::{CompactionRateLimiter, StoreLoad};
+use super::read_pool::ReadPoolLimits;
 use super::read_threads::ReadThreads;
 use dunlin_ranges::Ranges;
 use dunlin_replication::replica::store::{StoreError, StoreFuture};
@@ -37,6 +38,8 @@ const READ_THREAD_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct ThreadOptions {
     /// Maximum number of threads that read SSTables for requests, repair and streaming.
     pub read_threads: usize,
+    /// Size of the large results that their workers have not taken yet, in bytes, from which no read starts.
+    pub undelivered_bytes: usize,
     /// Number of compaction threads; at least one is started.
     pub compaction_threads: usize,
     /// Combined compaction write limit in bytes per second; 0 means unlimited.
@@ -76,8 +79,9 @@ impl StoreHandle {
         options: ThreadOptions,
     ) -> io::Result<Arc<StoreHandle>> {
         let reads = ReadThreads::start(options.read_threads, READ_THREAD_IDLE_TIMEOUT)?;
-        let core =
-            StoreCore::new(Arc::new(engine), ranges, disk, runtime.clone(), reads, options.read_threads);
+        let limits =
+            ReadPoolLimits { threads: options.read_threads, undelivered_bytes: options.undelivered_bytes };
+        let core = StoreCore::new(Arc::new(engine), ranges, disk, runtime.clone(), reads, limits);
         let driver = Arc::new(ThreadedDriver {
             core: Arc::new(core),
             options,

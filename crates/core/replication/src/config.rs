@@ -19,6 +19,9 @@ pub struct ReplicationConfig {
     pub fold_elements_min: usize,
     /// Size in bytes of each [memory for large records](crate::load::record_memory).
     pub record_memory_bytes: usize,
+    /// Number of request ids that a node remembers in order to recognise retried writes. Must exceed the number of
+    /// writes that can arrive while one message is in flight.
+    pub request_ids: usize,
     /// Repair and range transfer settings.
     pub repair: RepairConfig,
 }
@@ -31,6 +34,7 @@ impl Default for ReplicationConfig {
             tombstone_period_bits: dunlin_types::partition::key::PERIOD_BITS,
             fold_elements_min: 64,
             record_memory_bytes: 256 << 20,
+            request_ids: 262_144,
             repair: RepairConfig::default(),
         }
     }

@@ -16,6 +16,9 @@ pub struct EngineOptions {
     pub log_segment_bytes: u64,
     /// Commit log size above which the table that pins the oldest segment is flushed.
     pub log_bytes_max: u64,
+    /// Size of the records that wait to be written to the commit log, in bytes, from which writes are rejected as
+    /// overloaded. At most 128 MiB are used.
+    pub log_buffer_bytes: usize,
     /// Alignment of commit log writes, rounded to a power of two from 512 bytes to 64 KiB. Disks and page
     /// caches write 4 KiB at a time; direct I/O is not used on a disk that needs a larger alignment.
     pub log_block_bytes: u64,
@@ -61,6 +64,7 @@ impl Default for EngineOptions {
         EngineOptions {
             log_segment_bytes: 64 << 20,
             log_bytes_max: 512 << 20,
+            log_buffer_bytes: 128 << 20,
             log_block_bytes: 4096,
             log_spares_max: 2,
             archive_bytes_max: 0,

@@ -5,8 +5,8 @@
 pub const KEY_BYTES_MAX: usize = 65_535;
 /// Maximum value size, in bytes.
 pub const VALUE_BYTES_MAX: usize = 16 << 20;
-/// Maximum statement length in bytes, including the terminator.
-pub const STATEMENT_BYTES_MAX: usize = 32 << 20;
+/// Maximum statement length in bytes, including the terminator: the largest blob in hexadecimal, with its key and context.
+pub const STATEMENT_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX + (1 << 20);
 /// Maximum number of pipelined statements awaiting a response on one connection.
 pub const PIPELINE_MAX: usize = 1024;
 /// Maximum number of client connections per node.

@@ -273,7 +273,7 @@ impl Node {
         let mut all = AdmissionStats::default();
         for stats in self.workers.iter().map(|worker| worker.clients.admission.stats()) {
             all.in_flight += stats.in_flight;
-            all.limit = (all.limit + stats.limit).min(self.config.limits.statements);
+            all.limit = (all.limit + stats.limit).min(self.config.statements_max());
             all.waiting += stats.waiting;
             all.rejected += stats.rejected;
         }

@@ -29,6 +29,8 @@ pub const OPEN_FILES_MAX: u64 = 16_384;
 
 /// Lower bound of the adaptive statement concurrency limit, however high the latency.
 const STATEMENTS_MIN: usize = 64;
+/// Approximate memory of a cached request id.
+const REQUEST_ID_BYTES: usize = 184;
 
 /// Execution mode of the store's blocking work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -49,6 +51,7 @@ pub fn engine(config: &Config, mode: StoreMode) -> EngineOptions {
         StoreMode::Threads => EngineOptions {
             log_segment_bytes: config.storage.log_segment_size.0,
             log_bytes_max: config.storage.log_size_max.0,
+            log_buffer_bytes: shares.log_buffer.to_usize(),
             archive_bytes_max,
             memtable_bytes: shares.memtable.0,
             memtables_bytes_max: shares.memtables.0,
@@ -69,6 +72,7 @@ pub fn threads(config: &Config) -> ThreadOptions {
     let storage = &config.storage;
     ThreadOptions {
         read_threads: storage.read_threads,
+        undelivered_bytes: config.memory_shares().undelivered.to_usize(),
         compaction_threads: storage.compaction_threads,
         compaction_bytes_per_second: storage.compaction_bytes_per_second.0,
         flush_every_bytes: config.memory_shares().memtable.0 / 8,
@@ -100,6 +104,7 @@ pub fn replication(config: &Config, mode: StoreMode) -> ReplicationConfig {
     ReplicationConfig {
         speculative_after: Duration::from_millis(config.replication.speculative_after_ms),
         record_memory_bytes: config.memory_shares().records.to_usize(),
+        request_ids: config.memory_shares().request_ids.to_usize() / REQUEST_ID_BYTES,
         repair: RepairConfig {
             interval: Duration::from_secs(config.repair.interval_s).into(),
             verify_interval: Duration::from_secs(config.repair.verify_interval_s),
@@ -122,7 +127,7 @@ pub fn clocks(config: &Config) -> ClockSettings {
 
 /// Returns the limits and timeouts for the clients of a node with `workers`.
 pub fn clients(config: &Config, workers: usize) -> ClientSettings {
-    let ceiling = config.limits.statements;
+    let ceiling = config.statements_max();
     let shares = config.memory_shares();
     ClientSettings {
         admission: AdmissionSettings {
@@ -137,7 +142,8 @@ pub fn clients(config: &Config, workers: usize) -> ClientSettings {
         read_timeout: Duration::from_millis(config.replication.read_timeout_ms).into(),
         write_timeout: Duration::from_millis(config.replication.write_timeout_ms).into(),
         workers,
-        connections: config.limits.connections,
+        connections: config.connections_max(),
+        connection_bytes: config.connection_buffer_size(),
         statement_bytes: config.statement_size_max().to_usize(),
         value_bytes: config.limits.value_size_max.to_usize(),
         watch_polls: config.limits.watch_polls,

@@ -22,6 +22,10 @@ pub(crate) const LONG_BYTES: usize = 16 << 10;
 pub(crate) const RECEIVE_BUDGET_EXHAUSTED: &str =
     "out of receive memory: too many large statements are being received at once";
 
+/// Error message for a request of the native protocol that would have to wait, but has no memory for that.
+pub(crate) const WAITING_BUDGET_EXHAUSTED: &str =
+    "node overloaded: memory for queued statements is exhausted; retry later";
+
 /// The state of a connection that its driver and its codec share.
 pub(crate) struct ConnectionState {
     pub services: Arc<ClientServices>,
@@ -44,7 +48,7 @@ pub(crate) struct ConnectionState {
 impl ConnectionState {
     pub fn new(services: Arc<ClientServices>, client: Arc<ConnectedClient>) -> ConnectionState {
         ConnectionState {
-            output: OutputBuffer::new(&services.unsent_budget),
+            output: OutputBuffer::new(&services.unsent_budget, services.settings.connection_bytes),
             services,
             client,
             timeouts: ConnectionTimeouts::default(),
@@ -83,6 +87,19 @@ pub(crate) enum PartialRequest {
     Continuous,
 }
 
+/// The answer to whether a connection may read more input.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum InputRoom {
+    /// It may.
+    Free,
+    /// It must wait for memory.
+    Awaited,
+    /// The buffered input must be checked again first.
+    Changed,
+    /// It has no memory, and cannot skip the request.
+    Exhausted,
+}
+
 /// A client protocol: splits input into requests, orders and runs them, and encodes their responses.
 ///
 /// The driver owns the stream and calls these methods from a single task.
@@ -97,12 +114,11 @@ pub(crate) trait Codec: Send {
     fn read_buffer(&mut self) -> &mut BytesMut;
 
     /// Called after the driver has read bytes into the codec's input buffer.
-    fn on_read(&mut self) {}
+    fn on_read(&mut self);
 
-    /// Returns `Ready` if the memory of a partly received request was reclaimed for other connections, so
-    /// that the input must be checked again. Called while waiting for input; the task is woken when that
-    /// happens.
-    fn poll_eviction(&mut self, context: &Context<'_>) -> Poll<()>;
+    /// Reserves the memory of a partly received request. Called before each attempt to read; the task is woken when the
+    /// answer changes.
+    fn input_room(&mut self, context: &mut Context<'_>) -> InputRoom;
 
     /// Returns the kind of the request that is partly received, if there is one.
     fn partial_request(&self) -> Option<PartialRequest>;

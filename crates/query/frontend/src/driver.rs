@@ -3,10 +3,11 @@
 //! It reads and writes the stream, applies backpressure and timeouts, yields to other connections, and
 //! drains. A [`Codec`] supplies the protocol. The driver allocates nothing per request.
 
-use crate::codec::{Codec, ConnectionState, PartialRequest};
+use crate::codec::{Codec, ConnectionState, InputRoom, PartialRequest};
 use crate::future_set::FutureSet;
 use crate::stream::{self, ClientStream, LINGER};
 use crate::timeouts::PeerAction;
+use bytes::BufMut;
 use dunlin_types::MonoTime;
 use dunlin_types::runtime::{BoxFuture, boxed, timeout};
 use std::future::poll_fn;
@@ -171,9 +172,7 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
 
         progress |= self.pause.take_if(|pause| pause.as_mut().poll(context).is_ready()).is_some();
         self.check_for_reset()?;
-        if self.awaits_input()
-            && (self.codec.poll_eviction(context).is_ready() || self.poll_read(context)?.is_ready())
-        {
+        if self.awaits_input() && self.poll_read(context)?.is_ready() {
             self.state.starved = false;
             progress = true;
         }
@@ -230,10 +229,22 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
     }
 
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.codec.input_room(context) {
+            InputRoom::Free => {}
+            InputRoom::Awaited => {
+                // The node is not reading, so the silence is not the peer's.
+                self.state.timeouts.restart_silence();
+                return Poll::Pending;
+            }
+            InputRoom::Changed => return Poll::Ready(Ok(())),
+            InputRoom::Exhausted => return Poll::Ready(Err(io::ErrorKind::OutOfMemory.into())),
+        }
+
+        // What is read beyond the end of a large request must need no share of the budget.
         let buffer = self.codec.read_buffer();
-        let free = buffer.capacity() - buffer.len();
-        debug_assert!(free > 0, "the codec reserves space, which it charges to the budget for receiving");
-        let bytes = ready!(pin!(self.stream.read_buf(buffer)).poll(context))?;
+        let free = (buffer.capacity() - buffer.len()).min(self.state.services.settings.connection_bytes);
+        debug_assert!(free > 0, "the codec reserves space");
+        let bytes = ready!(pin!(self.stream.read_buf(&mut buffer.limit(free))).poll(context))?;
         self.codec.on_read();
         self.state.reading = bytes > 0;
         if bytes == 0 {

@@ -111,7 +111,7 @@ impl ClientListener {
     ) -> io::Result<ClientListener> {
         let services =
             workers.first().cloned().ok_or_else(|| io::Error::other("no worker serves clients"))?;
-        let receiving = ReceiveBudget::new(services.settings.input_bytes, Arc::clone(services.runtime()));
+        let receiving = ReceiveBudget::of_port(&services);
         let tls = tls.map(|acceptor| {
             Arc::new(ListenerTls {
                 acceptor,
@@ -202,7 +202,7 @@ impl ClientListener {
                 let reason = if few_descriptors {
                     "no file descriptors are left for clients: raise the hard limit"
                 } else {
-                    "limits.connections has been reached"
+                    "the limit has been reached: raise limits.connections, or node.memory, which allows one for 128 KiB"
                 };
                 warn!(%peer, open, times, reason, "rejecting client connections");
             }
@@ -272,7 +272,8 @@ impl ConnectionSetup {
         let Some(tls) = tls else { return self.run(stream, false, None).await };
         // Boxed, so that the future of a plaintext connection does not reserve space for TLS state.
         let accepted = boxed(accept_tls(stream, self.peer, &self.services, tls)).await?;
-        let Some(stream) = accepted else { return Ok(()) };
+        let Some(mut stream) = accepted else { return Ok(()) };
+        stream.get_mut().1.set_buffer_limit(Some(self.services.settings.connection_bytes));
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let user = certificate.and_then(ClientSubject::of_certificate).map(AuthenticatedUser::of_subject);
         boxed(self.run(stream, true, user)).await

@@ -14,9 +14,6 @@ use tokio::io::AsyncWrite;
 
 /// Responses share a chunk, and therefore a socket write, until the chunk reaches this size.
 const CHUNK_BYTES: usize = 64 << 10;
-/// Bytes that a connection may buffer without drawing on the node-wide budget for unsent responses, so that
-/// slow readers of large values cannot block small reads.
-pub(crate) const ALLOWANCE_BYTES: usize = 64 << 10;
 
 /// Error message for a read whose response does not fit in the budget for unsent responses.
 pub(crate) const UNSENT_BUDGET_EXHAUSTED: &str =
@@ -31,19 +28,22 @@ pub(crate) struct OutputBuffer {
     unsent: usize,
     /// The stream may still buffer written bytes, as TLS does.
     needs_flush: bool,
+    /// Bytes that need no reservation, so that slow readers of large values cannot block small reads.
+    free_bytes: usize,
     reservation: BudgetReservation,
     /// Present once a native connection has switched to segments. Only the last chunk has an unfinished one.
     segments: Option<SegmentEncoder>,
 }
 
 impl OutputBuffer {
-    /// Creates an empty buffer that draws on `budget`.
-    pub fn new(budget: &Arc<Budget>) -> OutputBuffer {
+    /// Creates an empty buffer that draws on `budget` beyond `free_bytes`.
+    pub fn new(budget: &Arc<Budget>, free_bytes: usize) -> OutputBuffer {
         OutputBuffer {
             chunks: VecDeque::new(),
             sent: 0,
             unsent: 0,
             needs_flush: false,
+            free_bytes,
             reservation: BudgetReservation::empty(budget),
             segments: None,
         }
@@ -78,7 +78,7 @@ impl OutputBuffer {
 
     fn charge(&self, waiting: usize) -> usize {
         // The first chunk is in memory until all of it is sent.
-        (self.sent + self.unsent + waiting).saturating_sub(ALLOWANCE_BYTES)
+        (self.sent + self.unsent + waiting).saturating_sub(self.free_bytes)
     }
 
     /// Appends the bytes that `write` produces.
@@ -139,7 +139,7 @@ impl OutputBuffer {
             self.needs_flush = true;
             if self.sent == chunk.len() {
                 self.sent = 0;
-                if chunk.len() < CHUNK_BYTES {
+                if chunk.len() < CHUNK_BYTES && chunk.capacity() <= self.free_bytes {
                     // Only the last chunk can be partly filled; reuse its allocation.
                     chunk.clear();
                 } else {
@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn response_that_shrinks_during_encoding_keeps_no_spare_capacity() {
-        let mut output = OutputBuffer::new(&Arc::new(Budget::new(0)));
+        let mut output = OutputBuffer::new(&Arc::new(Budget::new(0)), CHUNK_BYTES);
         output.put(|out| {
             out.resize(16 * CHUNK_BYTES, 0);
             out.truncate(10);
@@ -185,7 +185,7 @@ mod tests {
     fn segments_are_complete_across_chunks_and_partial_writes() {
         for format in [SegmentFormat::Plain, SegmentFormat::Lz4] {
             let (mut ours, mut theirs) = tokio::io::duplex(5000);
-            let mut output = OutputBuffer::new(&Arc::new(Budget::new(0)));
+            let mut output = OutputBuffer::new(&Arc::new(Budget::new(0)), CHUNK_BYTES);
             output.use_segments(format);
             let (mut input, mut frames) = (bytes::BytesMut::new(), bytes::BytesMut::new());
             let mut expected = Vec::new();
@@ -209,7 +209,7 @@ mod tests {
     #[test]
     fn sent_bytes_are_freed_even_if_peer_never_catches_up() {
         let (mut ours, mut theirs) = tokio::io::duplex(5000);
-        let (mut output, mut read) = (OutputBuffer::new(&Arc::new(Budget::new(0))), [0; 5000]);
+        let (mut output, mut read) = (OutputBuffer::new(&Arc::new(Budget::new(0)), CHUNK_BYTES), [0; 5000]);
         output.put(|out| out.extend([0; 5000]));
         for round in 1..=255 {
             output.put(|out| out.extend([round; 5000]));

@@ -2,29 +2,24 @@
 
 use dunlin_cql::{Meter, Operation};
 use dunlin_query::{ClientServices, QueryError, RequestBudget};
-use dunlin_types::runtime::blocking;
 use std::sync::Arc;
 use uuid::Uuid;
 
-/// Plans a request of `bytes` on another thread, so that the worker's other connections go on (invariant E1). `plan`
-/// is given `text`, for whose syntax tree memory is reserved first.
+/// Plans a large request of `bytes` as [`RequestBudget::of_large`] does. `plan` is given `text`, for whose syntax tree
+/// memory is reserved first.
 pub(crate) async fn plan_large(
     services: &Arc<ClientServices>,
     text: &str,
     bytes: usize,
-    plan: impl FnOnce(&str, &Meter<'_>) -> Result<Operation, QueryError> + Send + 'static,
+    plan: impl Fn(&str, &Meter<'_>) -> Result<Operation, QueryError> + Send + Sync + 'static,
 ) -> Result<(Box<Operation>, RequestBudget), QueryError> {
-    let mut budget = RequestBudget::of_large(services, bytes)?;
     let text = text.to_owned();
-    let runtime = services.runtime();
-    let services = Arc::clone(services);
-
-    let work = move || {
-        let operation = budget.plan_large(&services, [text.as_str()], |meter| plan(&text, meter))?;
-        budget.release_tree(&services, &operation);
-        Ok((Box::new(operation), budget))
-    };
-    blocking(&**runtime, work).await.ok_or_else(QueryError::stopping)?
+    RequestBudget::of_large(services, bytes, move |services, budget| {
+        let operation = budget.plan_large(services, [text.as_str()], |meter| plan(&text, meter))?;
+        budget.release_tree(services, &operation)?;
+        Ok(Box::new(operation))
+    })
+    .await
 }
 
 /// Derives a request id from a hash.

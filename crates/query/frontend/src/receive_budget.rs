@@ -1,134 +1,251 @@
-//! Memory budget for large statements that are being received. The memory of a peer that has stopped sending
-//! can be reclaimed for others.
+//! Memory budget for large requests, from their first bytes until they are planned.
+//!
+//! A connection that lacks memory is not read, so its peer waits. The oldest request is served first, and one at a time
+//! may exceed the budget, so requests that each hold a part of it cannot block each other. While a request waits, the
+//! memory of peers that have nearly stopped sending is reclaimed.
 
+use dunlin_query::ClientServices;
 use dunlin_types::MonoTime;
-use dunlin_types::runtime::SharedRuntime;
+use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::task::{Context, Waker};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-/// Minimum time without data from a peer before its memory may be reclaimed.
-const SILENT_MIN: Duration = Duration::from_secs(1);
+/// Time in which a peer must send [`PROGRESS_BYTES`] to keep its memory while others wait for it.
+const PROGRESS_TIME: Duration = Duration::from_secs(2);
+const PROGRESS_BYTES: usize = 64 << 10;
+/// Interval at which a request that waits for memory checks its deadline, and looks for such peers.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Factor by which a share may exceed the received bytes of a request whose size is known. Reserving early lets requests
+/// complete one after the other; reserving all at once would let a peer hold memory by merely announcing it.
+const AHEAD_FACTOR: usize = 8;
 
-/// Memory budget for partly received statements, shared by all connections of a port.
+/// Memory budget for partly received requests, shared by all connections of a port.
 pub struct ReceiveBudget {
     runtime: SharedRuntime,
+    capacity: usize,
+    /// Bytes that a connection may buffer without a share.
+    pub(crate) free_bytes: usize,
+    /// Longest wait for memory.
+    wait: Duration,
     inner: Mutex<ReceiveBudgetState>,
 }
 
+#[derive(Default)]
 struct ReceiveBudgetState {
-    left: usize,
-    /// Number of per-connection shares of the budget created so far; also the id of the newest.
+    used: usize,
+    /// Number of shares created so far; also the id of the newest.
     created: u64,
     shares: BTreeMap<u64, ShareEntry>,
+    /// The shares that wait to grow.
+    waiting: BTreeMap<u64, Waker>,
+    /// The share that may exceed the budget.
+    overdrawn: Option<u64>,
 }
 
 struct ShareEntry {
     bytes: usize,
-    last_received: MonoTime,
-    /// Waker of a connection that is waiting for more of its statement. Only such a connection can have its
-    /// memory reclaimed for others.
-    waiting: Option<Waker>,
+    /// The time and the size of the request when it last made progress.
+    progress: (MonoTime, usize),
+    /// Waker of a connection that is waiting for its peer. Only such a connection can lose its memory to others.
+    reading: Option<Waker>,
 }
 
-/// One connection's share of the memory budget for partly received statements; released on drop.
+/// One connection's share of a [`ReceiveBudget`]; released on drop.
 pub(crate) struct ReceiveShare {
-    receiving: Arc<ReceiveBudget>,
-    number: u64,
+    pub budget: Arc<ReceiveBudget>,
+    /// Id of its entry, while the request is large.
+    number: Option<u64>,
+    bytes: usize,
+    /// The deadline of the current wait for memory, and the timer of its next check.
+    wait: Option<(MonoTime, BoxFuture<'static, ()>)>,
 }
 
 impl ReceiveBudget {
-    /// Creates a budget of `bytes` bytes.
-    pub fn new(bytes: usize, runtime: SharedRuntime) -> Arc<ReceiveBudget> {
-        let inner = ReceiveBudgetState { left: bytes, created: 0, shares: BTreeMap::new() };
-        Arc::new(ReceiveBudget { runtime, inner: Mutex::new(inner) })
+    /// Creates the budget of one of a node's ports.
+    pub fn of_port(services: &ClientServices) -> Arc<ReceiveBudget> {
+        let settings = &services.settings;
+        Arc::new(ReceiveBudget {
+            runtime: Arc::clone(services.runtime()),
+            capacity: settings.input_bytes,
+            free_bytes: settings.connection_bytes,
+            wait: settings.stall_timeout,
+            inner: Mutex::default(),
+        })
     }
 
-    /// Creates a share of zero bytes.
-    pub(crate) fn share(self: &Arc<Self>) -> ReceiveShare {
-        let mut inner = self.inner.lock();
-        inner.created += 1;
-        let number = inner.created;
-        inner
-            .shares
-            .insert(number, ShareEntry { bytes: 0, last_received: self.runtime.mono(), waiting: None });
-        ReceiveShare { receiving: Arc::clone(self), number }
+    /// Creates a budget of `capacity` bytes, with the other settings of a node that has much memory.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn new(capacity: usize, runtime: SharedRuntime) -> Arc<ReceiveBudget> {
+        let (free_bytes, wait) = (64 << 10, Duration::from_secs(30));
+        Arc::new(ReceiveBudget { runtime, capacity, free_bytes, wait, inner: Mutex::default() })
     }
 
     /// Returns the number of bytes still available.
     #[cfg(test)]
     pub fn left(&self) -> usize {
-        self.inner.lock().left
+        self.capacity.saturating_sub(self.inner.lock().used)
     }
 }
 
 impl ReceiveBudgetState {
-    /// Reclaims the memory of the connection whose peer has sent nothing for longest. Returns false if no
-    /// peer has been silent long enough.
-    fn evict_longest_silent(&mut self, now: MonoTime) -> bool {
-        let silent =
-            |held: &ShareEntry| held.waiting.is_some() && now.since(held.last_received) >= SILENT_MIN;
-        let longest =
-            self.shares.iter().filter(|(_, held)| silent(held)).min_by_key(|(_, held)| held.last_received);
-        let Some((&number, _)) = longest else { return false };
-        if let Some(held) = self.shares.remove(&number) {
-            self.left += held.bytes;
-            held.waiting.into_iter().for_each(Waker::wake);
+    fn add(&mut self, now: MonoTime) -> u64 {
+        self.created += 1;
+        self.shares.insert(self.created, ShareEntry { bytes: 0, progress: (now, 0), reading: None });
+        self.created
+    }
+
+    /// Grants `more` bytes to a share if it is its turn. With `reclaims_at`, takes them from stalled peers if necessary.
+    fn grant(&mut self, number: u64, more: usize, capacity: usize, reclaims_at: Option<MonoTime>) -> bool {
+        if self.overdrawn != Some(number) {
+            if self.waiting.first_key_value().is_some_and(|(first, _)| *first < number) {
+                return false;
+            }
+            while self.used + more > capacity {
+                if self.overdrawn.is_none() {
+                    self.overdrawn = Some(number);
+                    break;
+                }
+                if !reclaims_at.is_some_and(|now| self.evict_longest_stalled(now)) {
+                    return false;
+                }
+            }
         }
+        self.used += more;
+        self.waiting.remove(&number);
+        self.wake_first();
         true
+    }
+
+    /// Reclaims the memory of the connection whose peer has made no progress for longest. Returns false if none has
+    /// stalled for long enough.
+    fn evict_longest_stalled(&mut self, now: MonoTime) -> bool {
+        let is_stalled =
+            |held: &ShareEntry| held.reading.is_some() && now.since(held.progress.0) >= PROGRESS_TIME;
+        let stalled = self.shares.iter().filter(|(_, held)| is_stalled(held));
+        let Some((&number, _)) = stalled.min_by_key(|(_, held)| held.progress.0) else { return false };
+        self.remove(number);
+        true
+    }
+
+    /// Removes a share, unless it was evicted.
+    fn remove(&mut self, number: u64) {
+        let Some(held) = self.shares.remove(&number) else { return };
+        self.used -= held.bytes;
+        self.waiting.remove(&number);
+        self.overdrawn.take_if(|overdrawn| *overdrawn == number);
+        held.reading.into_iter().for_each(Waker::wake);
+        self.wake_first();
+    }
+
+    fn wake_first(&self) {
+        if let Some((_, first)) = self.waiting.first_key_value() {
+            first.wake_by_ref();
+        }
     }
 }
 
 impl ReceiveShare {
-    /// Grows this connection's share to `bytes` in total, reclaiming memory from peers that have stopped
-    /// sending if necessary; never shrinks it. Returns false if the memory is not available.
-    pub fn grow(&self, bytes: usize) -> bool {
-        let now = self.receiving.runtime.mono();
-        let mut inner = self.receiving.inner.lock();
-        // A missing entry means that the share was evicted.
-        let Some(held) = inner.shares.get_mut(&self.number) else { return false };
-        // A connection that is growing its share must not evict itself.
-        held.waiting = None;
-        let more = bytes.saturating_sub(held.bytes);
-        while inner.left < more {
-            if !inner.evict_longest_silent(now) {
-                return false;
-            }
-        }
-        inner.left -= more;
-        inner.shares.get_mut(&self.number).expect("only a waiting share is evicted").bytes += more;
-        true
+    /// Creates a share of zero bytes.
+    pub fn new(budget: Arc<ReceiveBudget>) -> ReceiveShare {
+        ReceiveShare { budget, number: None, bytes: 0, wait: None }
     }
 
-    /// Records that more of the statement was received.
-    pub fn mark_active(&self) {
-        let now = self.receiving.runtime.mono();
-        if let Some(held) = self.receiving.inner.lock().shares.get_mut(&self.number) {
-            (held.last_received, held.waiting) = (now, None);
+    /// Returns whether the request is large.
+    pub fn is_used(&self) -> bool {
+        self.number.is_some()
+    }
+
+    /// Returns whether the connection has the memory for `bytes`.
+    pub fn covers(&self, bytes: usize) -> bool {
+        bytes <= self.bytes.max(self.budget.free_bytes)
+    }
+
+    /// Waits until the connection has the memory for the `held` bytes of a request of at most `total`, and so may read
+    /// more. Yields false, and is then empty, if that takes too long or the memory was reclaimed for others. That can
+    /// happen until the next call of [`ReceiveShare::keep`], and wakes the task.
+    #[inline]
+    pub fn poll_room(&mut self, context: &mut Context<'_>, held: usize, total: Option<usize>) -> Poll<bool> {
+        if self.number.is_none() && held <= self.budget.free_bytes {
+            return Poll::Ready(true);
+        }
+        loop {
+            let polled = self.poll_entry(context, held, total);
+            if polled.is_ready() {
+                self.wait = None;
+                if polled == Poll::Ready(false) {
+                    self.release();
+                }
+                return polled;
+            }
+            let ReceiveBudget { runtime, wait, .. } = &*self.budget;
+            let (_, timer) =
+                self.wait.get_or_insert_with(|| (runtime.mono().after(*wait), runtime.sleep(CHECK_INTERVAL)));
+            std::task::ready!(timer.as_mut().poll(context));
+            *timer = runtime.sleep(CHECK_INTERVAL);
         }
     }
 
-    /// Returns whether this connection's memory was reclaimed for others. If not, marks the connection as
-    /// waiting for input, and wakes its task if that happens later.
-    pub fn poll_evicted(&self, context: &Context<'_>) -> bool {
-        match self.receiving.inner.lock().shares.get_mut(&self.number) {
-            Some(held) => {
-                held.waiting = Some(context.waker().clone());
-                false
+    fn poll_entry(&mut self, context: &Context<'_>, held: usize, total: Option<usize>) -> Poll<bool> {
+        let ReceiveBudget { runtime, capacity, wait, inner, .. } = &*self.budget;
+        let now = runtime.mono();
+        let mut inner = inner.lock();
+        let number = *self.number.get_or_insert_with(|| inner.add(now));
+        let Some(entry) = inner.shares.get_mut(&number).filter(|_| held <= *capacity) else {
+            return Poll::Ready(false);
+        };
+        entry.reading = None;
+
+        let must_grow = held > self.bytes;
+        if must_grow {
+            let wanted =
+                total.map_or(2 * held, |total| total.min(AHEAD_FACTOR * held)).clamp(held, *capacity);
+            let deadline = self.wait.as_ref().map(|(deadline, _)| *deadline);
+            // After a pause of the node itself, the peers first get the time to be read.
+            let has_waited = deadline.is_some_and(|deadline| deadline.since(now) + CHECK_INTERVAL <= *wait);
+            if !inner.grant(number, wanted - self.bytes, *capacity, has_waited.then_some(now)) {
+                inner.waiting.insert(number, context.waker().clone());
+                return if deadline.is_some_and(|deadline| now >= deadline) {
+                    Poll::Ready(false)
+                } else {
+                    Poll::Pending
+                };
             }
-            None => true,
+            self.bytes = wanted;
+        }
+
+        let entry = inner.shares.get_mut(&number).expect("only a share that waits for its peer is evicted");
+        if must_grow || held >= entry.progress.1 + PROGRESS_BYTES {
+            entry.progress = (now, held);
+        }
+        (entry.bytes, entry.reading) = (self.bytes, Some(context.waker().clone()));
+        Poll::Ready(true)
+    }
+
+    /// Records that the connection no longer waits for its peer.
+    #[inline]
+    pub fn keep(&self) {
+        if let Some(number) = self.number
+            && let Some(entry) = self.budget.inner.lock().shares.get_mut(&number)
+        {
+            entry.reading = None;
+        }
+    }
+
+    /// Returns the memory to the budget.
+    #[inline]
+    pub fn release(&mut self) {
+        if let Some(number) = self.number.take() {
+            (self.bytes, self.wait) = (0, None);
+            self.budget.inner.lock().remove(number);
         }
     }
 }
 
 impl Drop for ReceiveShare {
     fn drop(&mut self) {
-        let mut inner = self.receiving.inner.lock();
-        // An evicted share has no entry: its bytes were already returned to the budget.
-        if let Some(held) = inner.shares.remove(&self.number) {
-            inner.left += held.bytes;
-        }
+        self.release();
     }
 }

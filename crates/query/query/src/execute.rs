@@ -3,6 +3,7 @@
 use crate::diagnostics::{self, StatementDiagnostics};
 use crate::error::QueryError;
 use crate::limits::admission::{AdmissionPermit, QueueWait};
+use crate::limits::large_writes::LargeWritePermit;
 use crate::limits::role_limits::{RoleLimiter, StatementCost};
 use crate::limits::statement_class::StatementClass;
 use crate::logins::AuthenticatedUser;
@@ -117,6 +118,9 @@ async fn dispatch(
         return Ok(result);
     }
 
+    let is_large = prepared.budget.large_bytes() > 0;
+    let _turn = if is_large { boxed(wait_as_large_write(services, prepared)).await? } else { None };
+
     // The statement was planned under a schema that may have changed, and the node may be draining.
     services.runtime().preemption_point("statement_planned");
     if !asks_the_way(services, &prepared.operation) {
@@ -129,6 +133,7 @@ async fn dispatch(
     }
 
     let operation = &mut *prepared.operation;
+    prepared.budget.reserve_for_keys(services, operation)?;
     let login = prepared.login.as_deref();
     let wait = queue_wait(services, operation, prepared.wait);
     let permit = services.admission.acquire(prepared.session, class, wait).await;
@@ -189,6 +194,15 @@ async fn dispatch(
         diagnostics.ended = Some(now);
     }
     outcome
+}
+
+/// Waits for the turn of a large statement, if it is a write.
+async fn wait_as_large_write<'a>(
+    services: &'a ClientServices,
+    prepared: &mut PlannedStatement,
+) -> Result<Option<LargeWritePermit<'a>>, QueryError> {
+    let (wait, timeout) = (services.settings.stall_timeout, services.write_timeout(None));
+    services.large_writes.enter(&mut prepared.operation, prepared.budget.large_bytes(), wait, timeout).await
 }
 
 /// Checks the permissions of the statement's role under the current view. Returns the statement's class, and the

@@ -7,19 +7,22 @@ use crate::error::QueryError;
 use crate::limits::budget::BudgetReservation;
 use crate::limits::role_limits::RoleUsage;
 use crate::pacer::UNITS_PER_YIELD;
-use crate::services::ClientServices;
+use crate::services::{ClientServices, KEYS_IN_PARALLEL};
 use crate::tracking::connected::ConnectedClient;
 use dunlin_cql::syntax::lexer::count_terms;
 use dunlin_cql::{MemoryAccount, Meter, Operation, PlanError};
 use dunlin_types::ErrorCode;
-use dunlin_types::runtime::boxed;
+use dunlin_types::runtime::{blocking, boxed};
 use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// Memory that a request may keep without a reservation, and the amount by which a reservation grows.
 pub(crate) const FREE_BYTES: usize = 64 << 10;
 /// Approximate memory of a parsed and typed term.
 const TERM_BYTES: usize = 128;
+/// Approximate memory of a read or write of one key while it runs.
+const RUNNING_KEY_BYTES: usize = 4 << 10;
 /// Work that binding may do for each byte of the request.
 const BINDING_UNITS_PER_BYTE: u64 = 256;
 /// Approximate work of parsing and checking a byte of a request.
@@ -38,8 +41,10 @@ const LONG_UNITS: u64 = 100_000_000;
 pub struct RequestBudget {
     /// Size of a large request.
     text_bytes: usize,
-    /// Size of its syntax tree, or of the expressions that were made from it.
+    /// Size of its syntax tree, or of the operation that was made from it.
     tree_bytes: usize,
+    /// Size below which the reservation does not shrink while the request is being planned.
+    floor_bytes: usize,
     /// Size of the values that were bound or read.
     held: AtomicUsize,
     worked: AtomicU64,
@@ -50,14 +55,40 @@ pub struct RequestBudget {
 }
 
 impl RequestBudget {
-    /// Creates the budget of a large request of `bytes`.
+    /// Waits for the memory of a large request of `bytes`, and runs `plan` on another thread, so that the worker's other
+    /// connections go on (invariant E1). If `plan` needs more than is left, the request releases its memory, waits for
+    /// more, and is planned again. Requests thus never wait for each other's memory.
     ///
     /// # Errors
     ///
-    /// Fails with `OVERLOADED` if the node has too little memory left.
-    pub fn of_large(services: &ClientServices, bytes: usize) -> Result<RequestBudget, QueryError> {
-        let reservation = Mutex::new(Some(services.reserve_work(bytes)?));
-        Ok(RequestBudget { text_bytes: bytes, reservation, ..RequestBudget::default() })
+    /// Fails if `plan` does, if the memory does not become available, or if the node is stopping.
+    pub async fn of_large<T: Send + 'static>(
+        services: &Arc<ClientServices>,
+        bytes: usize,
+        plan: impl Fn(&ClientServices, &mut RequestBudget) -> Result<T, QueryError> + Send + Sync + 'static,
+    ) -> Result<(T, RequestBudget), QueryError> {
+        let plan = Arc::new(plan);
+        let max = services.settings.work_bytes;
+        let mut floor_bytes = bytes;
+        loop {
+            let reservation = Mutex::new(Some(services.wait_for_work(floor_bytes).await?));
+            let mut budget =
+                RequestBudget { text_bytes: bytes, floor_bytes, reservation, ..RequestBudget::default() };
+            let (plan, shared) = (Arc::clone(&plan), Arc::clone(services));
+            let work = move || (plan(&shared, &mut budget), budget);
+            let (planned, mut budget) =
+                blocking(&**services.runtime(), work).await.ok_or_else(QueryError::stopping)?;
+
+            if floor_bytes < max && planned.as_ref().is_err_and(|error| error.code == ErrorCode::Overloaded) {
+                let needed = (bytes + budget.tree_bytes + budget.held()).next_multiple_of(FREE_BYTES);
+                floor_bytes = needed.max(2 * floor_bytes).min(max);
+                continue;
+            }
+            let planned = planned?;
+            budget.floor_bytes = 0;
+            budget.shrink(services);
+            return Ok((planned, budget));
+        }
     }
 
     /// Reserves memory for parsing the `texts` of a large request one at a time, and then calls `plan`. Must not run
@@ -79,12 +110,47 @@ impl RequestBudget {
         Metering::off_worker(services, self).plan(self.text_bytes, plan)
     }
 
-    /// Releases the memory of the syntax tree if the planned operation keeps no expressions.
-    pub fn release_tree(&mut self, services: &ClientServices, planned: &Operation) {
+    /// Releases the memory of the syntax tree if the planned operation keeps no expressions, and reserves that of its
+    /// execution.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there is too little memory.
+    pub fn release_tree(&mut self, services: &ClientServices, planned: &Operation) -> Result<(), QueryError> {
         if matches!(planned, Operation::Write(_) | Operation::Batch(_)) {
             self.tree_bytes = 0;
-            self.shrink(services);
         }
+        self.reserve_for_keys(services, planned)
+    }
+
+    /// Reserves the memory for executing an operation on several keys, which even a short statement can name by hundreds.
+    #[inline]
+    pub(crate) fn reserve_for_keys(
+        &mut self,
+        services: &ClientServices,
+        planned: &Operation,
+    ) -> Result<(), QueryError> {
+        let (keys, bytes) = match planned {
+            Operation::Batch(batch) => (
+                batch.writes.len(),
+                batch.bytes.saturating_sub(batch.data_bytes) + size_of_val(&batch.writes[..]),
+            ),
+            Operation::Select(select) if let keys @ [_, _, ..] = select.partitions.keys() => {
+                (keys.len(), size_of_val(keys))
+            }
+            _ => return Ok(()),
+        };
+        // An estimate must not make a statement too large.
+        let room = services.settings.work_bytes.saturating_sub(self.text_bytes + self.held());
+        let bytes = (bytes + RUNNING_KEY_BYTES * keys.min(KEYS_IN_PARALLEL)).min(room / 2);
+        self.tree_bytes = self.tree_bytes.max(bytes);
+        Ok(self.set_held(services, self.held())?)
+    }
+
+    /// Returns the size of a large request, and zero for a small one.
+    #[inline]
+    pub(crate) fn large_bytes(&self) -> usize {
+        self.text_bytes
     }
 
     /// Releases the memory of a large request's text, and returns its size.
@@ -120,17 +186,12 @@ impl RequestBudget {
 
     fn resize(&self, services: &ClientServices, held: usize) -> Result<(), PlanError> {
         let kept = self.tree_bytes + held;
-        let max = services.settings.work_bytes;
-        let bytes = match self.text_bytes + kept {
-            _ if kept <= FREE_BYTES => self.text_bytes,
-            total if total <= max => total.next_multiple_of(FREE_BYTES).min(max),
-            _ => {
-                let message = format!(
-                    "the statement needs more than {max} bytes of memory: send fewer values, or select less data"
-                );
-                return Err(PlanError { code: ErrorCode::TooLarge, message });
-            }
-        };
+        let mut bytes = self.text_bytes;
+        if kept > FREE_BYTES {
+            services.check_work(bytes + kept)?;
+            bytes = (bytes + kept).next_multiple_of(FREE_BYTES).min(services.settings.work_bytes);
+        }
+        let bytes = bytes.max(self.floor_bytes);
         let mut reservation = self.reservation.lock();
         if reservation.get_or_insert_with(|| BudgetReservation::empty(&services.work_budget)).resize(bytes) {
             return Ok(());

@@ -8,20 +8,21 @@ use crate::context_token::ContextTokens;
 use crate::error::QueryError;
 use crate::limits::admission::{Admission, AdmissionSettings};
 use crate::limits::budget::{Budget, BudgetReservation};
+use crate::limits::large_writes::LargeWrites;
 use crate::limits::role_limits::RoleLimiters;
 use crate::tracking::audit::{AuditFilter, AuditLog};
 use crate::tracking::connected::{ConnectedClient, ConnectionRegistry};
 use crate::tracking::table_access::TableAccess;
 use crate::tracking::trace_export::TraceExportQueue;
 use dunlin_cas::Proposer;
-use dunlin_cql::PlanCache;
 use dunlin_cql::operation::SchemaChange;
+use dunlin_cql::{PlanCache, PlanError};
 use dunlin_replication::config::Reloadable;
 use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::readiness::Readiness;
 use dunlin_replication::view::View;
 use dunlin_types::cluster_time::ClusterTime;
-use dunlin_types::runtime::{BoxFuture, SharedRuntime};
+use dunlin_types::runtime::{BoxFuture, SharedRuntime, timeout};
 use dunlin_types::schema::IndexDef;
 use dunlin_types::{
     ClusterError, Consistency, Context, ErrorCode, HostId, Key, NotReadyReason, TableDef, TableId,
@@ -119,15 +120,17 @@ pub struct ClientSettings {
     pub pipeline: usize,
     /// Maximum number of statements executing concurrently on one connection.
     pub pipeline_in_parallel: usize,
+    /// Bytes of input, and again of output, that a connection may buffer without drawing on a budget; at least 16 KiB.
+    pub connection_bytes: usize,
     /// Memory budget in bytes for partly received large statements, for each client port.
     pub input_bytes: usize,
     /// Memory budget in bytes for large statements that are executing or queued, and for results in progress.
     pub work_bytes: usize,
-    /// Memory budget in bytes for unsent responses across all connections of all protocols, beyond a small
-    /// allowance per connection.
+    /// Memory budget in bytes for unsent responses across all connections of all protocols, beyond
+    /// [`ClientSettings::connection_bytes`].
     pub unsent_bytes: usize,
     /// Time after which a connection is closed if it reads none of its response or sends no more of a large
-    /// statement.
+    /// statement. Also the longest wait of a large statement for memory, or for its turn.
     pub stall_timeout: Duration,
     /// Time allowed for receiving a complete statement before the connection is closed.
     pub receive_timeout: Duration,
@@ -170,6 +173,7 @@ impl Default for ClientSettings {
             value_bytes: dunlin_types::limits::VALUE_BYTES_MAX,
             pipeline: dunlin_types::limits::PIPELINE_MAX,
             pipeline_in_parallel: 128,
+            connection_bytes: 64 << 10,
             input_bytes: 512 << 20,
             work_bytes: 512 << 20,
             unsent_bytes: 512 << 20,
@@ -204,13 +208,15 @@ pub struct FrontEndStats {
 /// Function that returns the name and the current value of each of the node's settings.
 pub type SettingsReader = Box<dyn Fn() -> Vec<(String, String)> + Send + Sync>;
 
+/// Error message for a statement that finds the memory for large statements exhausted.
+const WORK_EXHAUSTED: &str = "node overloaded: too many large statements are being executed; retry later";
 /// Maximum number of long-running reads that a node coordinates.
 const LONG_READS_MAX: usize = 256;
 /// Maximum number of threads of a node that read system tables or describe the schema.
 const CATALOG_READS_MAX: usize = 4;
 
-/// State shared by the client sessions of one worker. The coordinator, the counters, the plans and admission
-/// control are the worker's own; the rest is common to all workers of the node.
+/// State shared by the client sessions of one worker. The coordinator, the counters, the plans, admission control
+/// and the limit on large writes are the worker's own; the rest is common to all workers of the node.
 #[repr(align(128))]
 pub struct ClientServices {
     /// Index of the worker; 0 is the main worker.
@@ -251,6 +257,7 @@ pub struct ClientServices {
     pub superuser: Arc<OnceLock<FileSecret>>,
     /// Source of `system_views.settings`, set by the process that can change the settings.
     pub configuration: Arc<OnceLock<SettingsReader>>,
+    pub(crate) large_writes: LargeWrites,
     pub(crate) catalog_reads: Arc<Semaphore>,
     pub(crate) passwords: Arc<Passwords>,
     pub(crate) throttle: Arc<LoginThrottle>,
@@ -274,6 +281,7 @@ impl ClientServices {
             backend,
             watch_polls: Arc::new(Semaphore::new(settings.watch_polls)),
             work_budget: Arc::new(Budget::new(settings.work_bytes)),
+            large_writes: LargeWrites::new(runtime.clone(), settings.work_bytes),
             unsent_budget: Arc::new(Budget::new(settings.unsent_bytes)),
             audit: AuditLog::new(runtime.clone(), settings.audit.clone()),
             admission: Admission::new(runtime, settings.admission, settings.workers),
@@ -303,6 +311,7 @@ impl ClientServices {
         Arc::new(ClientServices {
             worker,
             admission: self.admission.for_worker(coordinator.core().runtime.clone()),
+            large_writes: LargeWrites::new(coordinator.core().runtime.clone(), self.settings.work_bytes),
             proposer: self.proposer.for_worker(coordinator.clone()),
             watch: self.watch.for_worker(coordinator.clone()),
             coordinator,
@@ -426,9 +435,35 @@ impl ClientServices {
     ///
     /// # Errors
     ///
-    /// Fails with `OVERLOADED` if the budget for large statements is exhausted.
+    /// Fails with `OVERLOADED` if the budget for large statements is exhausted, and with `TOO_LARGE` if `bytes` exceed
+    /// all of it.
     pub fn reserve_work(&self, bytes: usize) -> Result<BudgetReservation, QueryError> {
-        let message = "node overloaded: too many large statements are being executed; retry later";
-        self.work_budget.reserve(bytes).ok_or_else(|| QueryError::out_of_memory(message))
+        self.check_work(bytes)?;
+        self.work_budget.reserve(bytes).ok_or_else(|| QueryError::out_of_memory(WORK_EXHAUSTED))
+    }
+
+    /// Like [`ClientServices::reserve_work`], but waits for the memory for up to the stall timeout. The caller must hold
+    /// none of it meanwhile. Cancel-safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `OVERLOADED` after that time, and at once with `TOO_LARGE`.
+    pub async fn wait_for_work(&self, bytes: usize) -> Result<BudgetReservation, QueryError> {
+        self.check_work(bytes)?;
+        let reserved = self.work_budget.reserve_in_turn(bytes);
+        let reserved = timeout(&**self.runtime(), self.settings.stall_timeout, reserved).await;
+        reserved.ok_or_else(|| QueryError::out_of_memory(WORK_EXHAUSTED))
+    }
+
+    /// Fails with `TOO_LARGE` if `bytes` exceed the whole budget for large statements.
+    pub(crate) fn check_work(&self, bytes: usize) -> Result<(), PlanError> {
+        let max = self.settings.work_bytes;
+        if bytes <= max {
+            return Ok(());
+        }
+        let message = format!(
+            "the statement needs more than {max} bytes of memory: send fewer values, or select less data"
+        );
+        Err(PlanError { code: ErrorCode::TooLarge, message })
     }
 }

@@ -25,10 +25,6 @@ use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Number of request ids that a node remembers in order to recognise retried writes. Must exceed the number of writes
-/// that can arrive while one message is in flight.
-const REQUEST_IDS_MAX: usize = 262_144;
-
 /// Coordinates the client reads, writes and scans of one worker. Cheap to clone.
 #[derive(Clone)]
 pub struct Coordinator {
@@ -192,7 +188,7 @@ pub struct IndexCoverage {
 impl Coordinator {
     /// Creates a coordinator from the node's shared core and hint store.
     pub fn new(core: Arc<ReplicationCore>, hints: Arc<HintStore>) -> Coordinator {
-        let requests = Arc::new(IdempotencyCache::new(REQUEST_IDS_MAX));
+        let requests = Arc::new(IdempotencyCache::new(core.config.request_ids));
         let background_calls = Arc::new(BackgroundCalls::new(core.clone(), hints.clone()));
         Coordinator { core, hints, requests, updates: Arc::default(), background_calls }
     }

@@ -44,7 +44,7 @@ use std::sync;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-/// Buffer size at which appends are rejected until the buffer has been written out.
+/// Highest buffer size at which appends are rejected until the buffer has been written out.
 const BUFFER_BYTES_MAX: usize = 128 << 20;
 /// Maximum record size. Twice this size plus a key fits into a frame.
 const RECORD_BYTES_MAX: usize = dunlin_types::limits::RECORD_BYTES_MAX;
@@ -167,7 +167,7 @@ impl CommitLog {
         appender.check()?;
         assert!(!self.is_closed(), "invariant D2: nothing is appended to a closed log");
         // Bounds the size of a frame: the buffer never exceeds its limit by more than one record.
-        if appender.buffer.len() >= BUFFER_BYTES_MAX {
+        if appender.buffer.len() >= self.options.buffer_bytes.min(BUFFER_BYTES_MAX) {
             return Err(EngineError::Overloaded { bytes: appender.buffer.len() as u64 });
         }
 

@@ -235,6 +235,7 @@ pub(crate) struct LogOptions {
     /// Frame alignment in bytes. Direct I/O is not used on a disk that needs a larger alignment.
     pub(crate) block_bytes: u64,
     pub(crate) spares_max: usize,
+    pub(crate) buffer_bytes: usize,
     /// Position that all new records must follow.
     pub(crate) start_min: u64,
     pub(crate) stopwatch: Option<Stopwatch>,
@@ -247,6 +248,7 @@ impl LogOptions {
             segment_bytes: options.log_segment_bytes,
             block_bytes: options.log_block_bytes,
             spares_max: options.log_spares_max,
+            buffer_bytes: options.log_buffer_bytes,
             start_min: 0,
             stopwatch: options.stopwatch,
         }

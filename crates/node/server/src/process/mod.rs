@@ -281,10 +281,10 @@ impl Server {
         let requests_max = node.config.limits.admin_requests;
         let observer = workers.runtimes[0].watch("admin");
         let routes = admin::admin_routes(admin_api.clone(), guard, requests_max);
-        let mut http = vec![tokio::spawn(admin.serve(routes, observer.clone()))];
+        let mut http = vec![tokio::spawn(admin.serve(routes, node.config.memory(), observer.clone()))];
         if let Some(metrics) = metrics {
             let routes = admin::metrics_routes(admin_api.clone(), requests_max);
-            http.push(tokio::spawn(metrics.serve(routes, observer)));
+            http.push(tokio::spawn(metrics.serve(routes, node.config.memory(), observer)));
         }
 
         let (drain, draining) = watch::channel(false);
@@ -358,7 +358,8 @@ fn listen_cql(
     client: SocketAddr,
     tls: Option<SharedAcceptor>,
 ) -> anyhow::Result<Option<ClientListener>> {
-    let native = Arc::new(NativeServices::new(node.main().clients.settings.work_bytes / 2));
+    let shares = node.config.memory_shares();
+    let native = Arc::new(NativeServices::new(shares.work.to_usize() / 2, shares.prepared.to_usize()));
     let protocol = Protocol::Native(native.clone());
     let Some(listener) = listen_optional(node, OptionalPort::cql(&node.config), client, protocol, tls)?
     else {

@@ -30,6 +30,7 @@ fn disk(fs: &Arc<MemFs>) -> Disk {
 fn options() -> ThreadOptions {
     ThreadOptions {
         read_threads: 4,
+        undelivered_bytes: 128 << 20,
         compaction_threads: 2,
         compaction_bytes_per_second: 0,
         flush_every_bytes: 16 << 10,

@@ -4,20 +4,19 @@ use super::problem::HttpProblem;
 use super::response::HttpResponse;
 use super::routes;
 use super::session::HttpSession;
-use super::timed_stream::TimedStream;
+use super::timed_stream::{BUFFER_BYTES, TimedStream};
 use crate::codec::RECEIVE_BUDGET_EXHAUSTED;
 use crate::receive_budget::{ReceiveBudget, ReceiveShare};
 use crate::stream::{ClientStream, LINGER, close_gracefully};
 use bytes::{Bytes, BytesMut};
-use dunlin_query::{ClientServices, QueryError};
-use dunlin_types::ErrorCode;
+use dunlin_query::QueryError;
 use dunlin_types::runtime::{boxed, timeout};
 use futures::FutureExt;
 use hyper::body::{Body, Incoming};
 use hyper::header::{CONNECTION, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Request, StatusCode};
+use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use scopeguard::ScopeGuard;
 use std::convert::Infallible;
@@ -29,10 +28,11 @@ use std::sync::Arc;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
-/// Size of hyper's buffers, and so the maximum size of a request line with its headers.
-const BUFFER_BYTES: usize = 128 << 10;
-/// Bytes of a body that a connection may buffer without drawing on its port's budget.
-const FREE_BYTES: usize = 64 << 10;
+/// Maximum size of the body of a request that is not a permitted write.
+const IGNORED_BYTES_MAX: usize = 64 << 10;
+/// Approximate memory of the decoded keys of a `POST`, for each byte of its body, and at most.
+const DECODED_BYTES_PER_BYTE: usize = 32;
+const DECODED_BYTES_MAX: usize = 1 << 20;
 
 /// Serves a connection in memory until the peer closes it.
 ///
@@ -42,7 +42,7 @@ const FREE_BYTES: usize = 64 << 10;
 #[cfg(feature = "testing")]
 pub async fn serve_in_memory(
     stream: tokio::io::DuplexStream,
-    services: Arc<ClientServices>,
+    services: Arc<dunlin_query::ClientServices>,
     receiving: Arc<ReceiveBudget>,
 ) -> io::Result<()> {
     serve(stream, HttpSession::new(services, Arc::default(), None), receiving, std::future::pending()).await
@@ -69,7 +69,10 @@ pub(crate) async fn serve(
         .header_read_timeout(None)
         .title_case_headers(true)
         .max_buf_size(BUFFER_BYTES)
-        .serve_connection(TokioIo::new(TimedStream::new(&mut stream, services)), service);
+        .serve_connection(
+            TokioIo::new(TimedStream::new(&mut stream, &session, ReceiveShare::new(Arc::clone(&receiving)))),
+            service,
+        );
 
     let served = tokio::select! {
         biased;
@@ -95,14 +98,23 @@ async fn respond(
     request: Request<Incoming>,
 ) -> Result<HttpResponse, Infallible> {
     let (head, body) = request.into_parts();
+    // hyper would keep the buffer of a long head for as long as the connection is open.
+    let has_long_head = session.take_unparsed_bytes() > session.services.settings.connection_bytes;
     let access = routes::check_access(&session, &head).await;
 
-    // Only a permitted write may use the port's memory. A small body is always read, to keep the connection usable.
+    // Only a permitted write may have a large body. A small body is always read, to keep the connection usable.
     let may_be_large = access.login.is_ok() && !head.method.is_safe();
-    let max = if may_be_large { session.services.settings.statement_bytes } else { FREE_BYTES };
-    let mut share = None;
-    let body = receive(&session.services, body, max, &receiving, &mut share).await;
-    let must_close = body.is_err();
+    let max = if may_be_large { session.services.settings.statement_bytes } else { IGNORED_BYTES_MAX };
+    let mut share = ReceiveShare::new(receiving);
+    let mut body = receive(&session, body, max, &mut share).await;
+    if let Ok(keys) = &body
+        && may_be_large
+        && head.method == Method::POST
+    {
+        let bytes = keys.len() + (DECODED_BYTES_PER_BYTE * keys.len()).min(DECODED_BYTES_MAX);
+        body = reserve(&mut share, bytes, Some(bytes)).await.and(body);
+    }
+    let must_close = has_long_head || body.is_err();
 
     // hyper drops this future if the connection fails, but a write that has started must run to completion.
     let handling = Box::pin(routes::respond(Arc::clone(&session), access, head, body));
@@ -118,50 +130,63 @@ async fn respond(
     Ok(response)
 }
 
-/// Reads a body of at most `max` bytes, and charges a large one to `share`. Allocates only for bytes that have arrived.
+/// Reads a body of at most `max` bytes, and charges a large one to `share`.
 async fn receive(
-    services: &ClientServices,
+    session: &HttpSession,
     mut body: Incoming,
     max: usize,
-    receiving: &Arc<ReceiveBudget>,
-    share: &mut Option<ReceiveShare>,
+    share: &mut ReceiveShare,
 ) -> Result<Bytes, HttpProblem> {
+    let services = &session.services;
+    let total = body.size_hint().exact().and_then(|total| usize::try_from(total).ok());
     let mut received = BytesMut::new();
     loop {
         if body.size_hint().lower().saturating_add(received.len() as u64) > max as u64 {
-            let message = format!("the body of this request may have at most {max} bytes");
-            return Err(QueryError::not_applied(ErrorCode::TooLarge, message).into());
+            return Err(HttpProblem::long_body(max));
         }
+        reserve(share, received.len(), total).await?;
         if body.is_end_stream() {
             break;
         }
 
         // After `100 Continue`, the stream does not know that a request is incomplete.
-        let next = next_bytes(&mut body, share.as_ref());
+        let next = next_bytes(&mut body, share, received.len());
         let next = timeout(&**services.runtime(), services.settings.stall_timeout, next).await;
+        share.keep();
+        session.take_unparsed_bytes();
         let Some(bytes) = next.ok_or_else(timed_out)?? else { break };
-
-        let total = received.len() + bytes.len();
-        if total > FREE_BYTES && !share.get_or_insert_with(|| receiving.share()).grow(total) {
-            return Err(out_of_memory());
+        if let Some(total) = total.filter(|total| share.covers(*total)) {
+            received.reserve(total - received.len());
         }
         received.extend_from_slice(&bytes);
     }
     Ok(received.freeze())
 }
 
-/// Waits for more of a body; `None` at its end. Fails if its memory is reclaimed meanwhile.
-async fn next_bytes(body: &mut Incoming, share: Option<&ReceiveShare>) -> Result<Option<Bytes>, HttpProblem> {
+/// Waits for the memory for `held` bytes of a request of `total`.
+async fn reserve(share: &mut ReceiveShare, held: usize, total: Option<usize>) -> Result<(), HttpProblem> {
+    if share.covers(held) {
+        return Ok(());
+    }
+    let has_room = poll_fn(|context| share.poll_room(context, held, total)).await;
+    share.keep();
+    if has_room { Ok(()) } else { Err(out_of_memory()) }
+}
+
+/// Waits for more of a body of which `held` bytes have arrived; `None` at its end. Fails if their memory is reclaimed
+/// meanwhile.
+async fn next_bytes(
+    body: &mut Incoming,
+    share: &mut ReceiveShare,
+    held: usize,
+) -> Result<Option<Bytes>, HttpProblem> {
     let frame = poll_fn(|context| {
-        if share.is_some_and(|share| share.poll_evicted(context)) {
+        if !ready!(share.poll_room(context, held, None)) {
             return Poll::Ready(Err(out_of_memory()));
         }
         Poll::Ready(ready!(Pin::new(&mut *body).poll_frame(context)).transpose().map_err(unreadable))
     })
     .await?;
-    if let Some(share) = share {
-        share.mark_active();
-    }
     Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
 }
 

@@ -6,6 +6,7 @@ use super::session::RequestExecutor;
 use crate::codec::LONG_BYTES;
 use bytes::Bytes;
 use dunlin_cql::expression::JsonValues;
+use dunlin_types::runtime::boxed;
 use dunlin_types::schema::{ColumnDef, ColumnType};
 use dunlin_types::{BoundValue, TableDef};
 use serde::Deserialize;
@@ -48,13 +49,18 @@ pub(super) async fn with_json<T: Send + 'static>(
     request: &TableRequest,
     decode: impl FnOnce(&JsonDecoder<'_>, &[u8]) -> Result<T, HttpProblem> + Send + 'static,
 ) -> Result<T, HttpProblem> {
-    let services = Arc::clone(&executor.session.services);
     let table = Arc::clone(&request.table);
     let body = request.body.clone();
     let is_long = body.len() >= LONG_BYTES;
+    let mut reserved = None;
+    if is_long {
+        let counted = body.clone();
+        let bytes = executor.compute(true, move || Ok(JsonValues::memory_for(&counted))).await?;
+        reserved = Some(boxed(executor.session.services.wait_for_work(bytes)).await?);
+    }
 
     let work = move || {
-        let _reserved = is_long.then(|| services.reserve_work(JsonValues::memory_for(&body))).transpose()?;
+        let _reserved = reserved;
         decode(&JsonDecoder { table: &table, values: JsonValues::default() }, &body)
     };
     executor.compute(is_long, work).await

@@ -11,10 +11,9 @@ use dunlin_cql::text::watch::WatchChange;
 use dunlin_cql::{ReplyCell, user_table};
 use dunlin_query::QueryError;
 use dunlin_types::{ErrorCode, TableDef};
-use futures::{StreamExt, stream};
-use http_body_util::{Either, StreamBody};
+use futures::StreamExt;
+use futures::stream::{self, BoxStream};
 use hyper::StatusCode;
-use hyper::body::Frame;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +28,8 @@ struct EventSource {
     prefix: Option<String>,
     /// A resume token, or `now`.
     since: Option<String>,
+    /// The size of a page that has not been shortened.
+    page_rows: Option<u32>,
 }
 
 /// Starts a stream of events. The first poll does not wait, and decides the status.
@@ -43,6 +44,7 @@ pub(super) async fn watch(
     }
     let last_id = request.header("Last-Event-ID")?.filter(|id| !id.is_empty());
     let mut source = EventSource {
+        page_rows: executor.state.page_rows,
         executor,
         table: Arc::clone(&request.table),
         key: request.key.clone(),
@@ -65,24 +67,47 @@ pub(super) async fn watch(
             Err(problem) if problem.error.code == ErrorCode::Overloaded => {
                 let delay = problem.error.retry_after.unwrap_or(WAIT).min(WAIT);
                 source.executor.session.services.runtime().sleep(delay).await;
-                (Bytes::from_static(b": overloaded\n\n"), Some(source))
+                (only(": overloaded\n\n"), Some(source))
             }
-            Err(problem) => (problem_event(&problem), None),
+            Err(problem) => (only(problem_event(&problem)), None),
         })
     });
 
-    let frames = stream::iter([first]).chain(later).map(Frame::data).map(Ok).boxed();
-    Ok(response::full(StatusCode::OK, EVENT_STREAM, Bytes::new())
-        .map(|_| Either::Right(StreamBody::new(frames))))
+    Ok(response::streamed(StatusCode::OK, EVENT_STREAM, first.chain(later.flatten()).boxed()))
 }
 
 impl EventSource {
     /// Returns the events of the next page. After an error, the next call reads the same page.
-    async fn poll(&mut self, wait: Duration) -> Result<Bytes, HttpProblem> {
-        let table = self.current_table()?;
-        let mut statement = BoundStatement::read("WATCH", &table, &self.key);
+    async fn poll(&mut self, wait: Duration) -> Result<BoxStream<'static, Bytes>, HttpProblem> {
+        self.executor.state.page_rows = self.page_rows;
+        loop {
+            let table = self.current_table()?;
+            let page = self.executor.read(self.statement(&table, wait)?).await?;
+            // The statement may have been planned after a column was added, whose values the token would then skip. A
+            // token for `now` skips no values, and a later one would miss changes.
+            if self.current_table()?.columns != table.columns && self.since.as_deref() != Some("now") {
+                return Ok(only(": the columns have changed\n\n"));
+            }
+
+            let rows = page.rows.len();
+            let token = page.rows.last().and_then(|row| row.last()).map_or("", text_of).to_owned();
+            let encoded = self.executor.encode(page, move |page, mut events| {
+                write_page(&mut events, &table, &page.rows, &token)?;
+                Ok((events.into_stream(), token))
+            });
+            let encoded = encoded.await;
+            if !self.executor.shorten_pages(rows, &encoded) {
+                let (events, token) = encoded?;
+                self.since = Some(token);
+                return Ok(events);
+            }
+        }
+    }
+
+    fn statement(&self, table: &TableDef, wait: Duration) -> Result<BoundStatement, HttpProblem> {
+        let mut statement = BoundStatement::read("WATCH", table, &self.key);
         if let Some(prefix) = &self.prefix {
-            statement.prefix(&table, &self.key, prefix)?;
+            statement.prefix(table, &self.key, prefix)?;
         }
         statement.push(format_args!(" USING WAIT {}s", wait.as_secs()));
         match self.since.as_deref() {
@@ -90,23 +115,7 @@ impl EventSource {
             Some("now") => statement.push(" AND SINCE NOW"),
             Some(token) => statement.bind(" AND SINCE", token.to_owned()),
         }
-
-        let page = self.executor.read(statement).await?;
-        // The statement may have been planned after a column was added, whose values the token would then skip. A
-        // token for `now` skips no values, and a later one would miss changes.
-        if self.current_table()?.columns != table.columns && self.since.as_deref() != Some("now") {
-            return Ok(Bytes::from_static(b": the columns have changed\n\n"));
-        }
-        let token = page.rows.last().and_then(|row| row.last()).map_or("", text_of).to_owned();
-        let (events, token) = self
-            .executor
-            .encode(page, move |page, mut events| {
-                write_page(&mut events, &table, &page.rows, &token)?;
-                Ok((events.finish(), token))
-            })
-            .await?;
-        self.since = Some(token);
-        Ok(events)
+        Ok(statement)
     }
 
     fn current_table(&self) -> Result<Arc<TableDef>, QueryError> {
@@ -115,6 +124,10 @@ impl EventSource {
         let dropped = || QueryError::new(ErrorCode::Invalid, format!("table {keyspace}.{name} was dropped"));
         table.filter(|table| table.lineage == *lineage).ok_or_else(dropped)
     }
+}
+
+fn only(event: impl Into<Bytes>) -> BoxStream<'static, Bytes> {
+    stream::iter([event.into()]).boxed()
 }
 
 fn change_of(row: &[ReplyCell]) -> Option<WatchChange> {

@@ -7,12 +7,14 @@ use super::rows::{KeyState, ReadResult, key_cells};
 use super::session::RequestExecutor;
 use super::statement::{BoundStatement, Precondition, WriteClauses, only_value};
 use super::{accept, decode};
+use bytes::Bytes;
 use dunlin_cql::ReplyCell;
 use dunlin_cql::value::value_text;
-use dunlin_query::QueryResult;
+use dunlin_query::{ClientServices, QueryResult};
 use dunlin_types::schema::ColumnType;
 use dunlin_types::{ConflictMode, ErrorCode, TableDef};
 use hyper::header::ETAG;
+use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -62,6 +64,13 @@ fn value_type(table: &TableDef) -> &'static str {
     }
 }
 
+/// Returns the maximum size of the body of a `PUT`, if that is stored as it is.
+pub(super) fn value_bytes_max(services: &ClientServices, head: Parts) -> Option<usize> {
+    let table = TableRequest::parse(services, head, Bytes::new()).ok()?.table;
+    let is_stored = matches!(table.regulars(), [only] if matches!(only.ty, ColumnType::Blob | ColumnType::Text | ColumnType::Ascii));
+    is_stored.then(|| services.settings.value_bytes.min(services.settings.statement_bytes))
+}
+
 /// Returns the status and the body for the state of a key.
 fn representation(
     state: &KeyState<'_>,
@@ -77,7 +86,7 @@ fn representation(
     if wants_json || status != StatusCode::OK {
         state.write_object(&mut body)?;
         body.push("\n")?;
-        return Ok(response::full(status, JSON, body.finish()));
+        return Ok(body.into_response(status, JSON));
     }
 
     let media_type = match state.values[0] {
@@ -94,7 +103,7 @@ fn representation(
             JSON
         }
     };
-    Ok(response::full(status, media_type, body.finish()))
+    Ok(body.into_response(status, media_type))
 }
 
 /// Answers a `PUT`, `PATCH` or `DELETE`.

@@ -51,21 +51,31 @@ pub(super) async fn list(
     if let Some(page) = request.parameter("page").filter(|page| !page.is_empty()) {
         select.bind(" USING PAGE", page.to_owned());
     }
-    let result = executor.read(select).await?;
 
-    let table = Arc::clone(table);
-    let encode = move |result: &ReadResult, mut body: BodyBuffer| {
-        let key_columns = table.primary_key().len();
-        let keys = result.rows.chunk_by(|a, b| a[..key_columns] == b[..key_columns]);
-        let states = keys.map(|rows| KeyState::new(&table, rows.iter().map(Vec::as_slice)));
-        let present = states.filter(|state| state.is_row() && !state.values.is_empty());
+    loop {
+        let result = executor.read(select.clone()).await?;
+        let (rows, table) = (result.rows.len(), Arc::clone(table));
+        let encoded = executor.encode(result, move |result, body| encode_page(&table, result, body)).await;
+        if !executor.shorten_pages(rows, &encoded) {
+            return encoded;
+        }
+    }
+}
 
-        body.push(r#"{"rows":["#)?;
-        body.push_list(present, |out, state| state.write_object(out))?;
-        body.push(format!("],\"page\":{}}}\n", json!(result.page)))?;
-        Ok(response::full(StatusCode::OK, JSON, body.finish()))
-    };
-    executor.encode(result, encode).await
+fn encode_page(
+    table: &TableDef,
+    result: &ReadResult,
+    mut body: BodyBuffer,
+) -> Result<HttpResponse, HttpProblem> {
+    let key_columns = table.primary_key().len();
+    let keys = result.rows.chunk_by(|a, b| a[..key_columns] == b[..key_columns]);
+    let states = keys.map(|rows| KeyState::new(table, rows.iter().map(Vec::as_slice)));
+    let present = states.filter(|state| state.is_row() && !state.values.is_empty());
+
+    body.push(r#"{"rows":["#)?;
+    body.push_list(present, |out, state| state.write_object(out))?;
+    body.push(format!("],\"page\":{}}}\n", json!(result.page)))?;
+    Ok(body.into_response(StatusCode::OK, JSON))
 }
 
 /// Deletes the rows whose key begins with the path and the prefix.
@@ -234,11 +244,11 @@ async fn read_keys(
         if index > 0 {
             body.push(",")?;
         }
-        body.push_list(objects.into_iter().collect::<Result<Vec<_>, _>>()?, BodyBuffer::push)?;
+        body.push_list(objects.into_iter().collect::<Result<Vec<_>, _>>()?, BodyBuffer::append)?;
     }
 
     body.push("]}\n")?;
-    Ok(response::full(StatusCode::OK, JSON, body.finish()))
+    Ok(body.into_response(StatusCode::OK, JSON))
 }
 
 async fn read_object(

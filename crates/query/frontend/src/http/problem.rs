@@ -28,6 +28,12 @@ impl From<QueryError> for HttpProblem {
 }
 
 impl HttpProblem {
+    /// Creates the problem of a request whose body exceeds `max` bytes.
+    pub fn long_body(max: usize) -> HttpProblem {
+        let message = format!("the body of this request may have at most {max} bytes");
+        QueryError::not_applied(ErrorCode::TooLarge, message).into()
+    }
+
     /// Creates the problem of an invalid request, with status 400.
     pub fn invalid(message: impl Into<String>) -> HttpProblem {
         QueryError::not_applied(ErrorCode::Invalid, message).into()

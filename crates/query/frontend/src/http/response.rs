@@ -1,11 +1,13 @@
 //! Responses, whose bodies are charged to the node's budget for unsent responses.
 
-use crate::output::{ALLOWANCE_BYTES, UNSENT_BUDGET_EXHAUSTED};
+use crate::output::UNSENT_BUDGET_EXHAUSTED;
 use bytes::Bytes;
+use dunlin_cql::expression::{JsonOutput, JsonString};
 use dunlin_query::limits::budget::BudgetReservation;
 use dunlin_query::{ClientServices, QueryError};
 use dunlin_types::ErrorCode;
-use futures::stream::BoxStream;
+use futures::StreamExt;
+use futures::stream::{self, BoxStream};
 use http_body_util::{Either, Full, StreamBody};
 use hyper::body::Frame;
 use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue};
@@ -23,7 +25,10 @@ pub(super) const BYTES: &str = "application/octet-stream";
 pub(super) const TEXT: &str = "text/plain; charset=utf-8";
 pub(super) const EVENT_STREAM: &str = "text/event-stream";
 
-/// A response with a complete body, or with a stream of events.
+/// Memory for the parts of long strings that wait in hyper's buffer.
+const PARTS_BYTES: usize = 16 * JsonString::PART_BYTES;
+
+/// A response with a complete body, or with one that is produced as it is sent.
 pub(super) type HttpResponse =
     Response<Either<Full<Bytes>, StreamBody<BoxStream<'static, Result<Frame<Bytes>, Infallible>>>>>;
 
@@ -41,15 +46,31 @@ pub(super) fn full(status: StatusCode, media_type: &'static str, body: Bytes) ->
     response
 }
 
+/// Returns a response whose body is produced as it is sent.
+pub(super) fn streamed(
+    status: StatusCode,
+    media_type: &'static str,
+    body: BoxStream<'static, Bytes>,
+) -> HttpResponse {
+    let frames = body.map(Frame::data).map(Ok).boxed();
+    full(status, media_type, Bytes::new()).map(|_| Either::Right(StreamBody::new(frames)))
+}
+
 /// Adds a header, and escapes its text if that has control characters.
 pub(super) fn add_header(response: &mut HttpResponse, name: HeaderName, text: &str) {
     let value = HeaderValue::from_str(text).or_else(|_| text.escape_default().to_string().try_into());
     response.headers_mut().append(name, value.expect("escaped text is printable ASCII"));
 }
 
-/// The body of a response to a read. Its memory stays reserved until it has been sent.
+/// The body of a response to a read. Its memory stays reserved until it has been sent. Long texts and blobs become JSON
+/// only then, so that a value needs no more memory than its own size.
 pub(super) struct BodyBuffer {
     bytes: Vec<u8>,
+    /// The long strings, each with its position in `bytes`.
+    strings: Vec<(usize, JsonString)>,
+    /// Memory of both.
+    held: usize,
+    free_bytes: usize,
     bytes_max: usize,
     reservation: BudgetReservation,
 }
@@ -58,7 +79,10 @@ impl BodyBuffer {
     pub fn new(services: &ClientServices) -> BodyBuffer {
         BodyBuffer {
             bytes: Vec::new(),
-            // As JSON, a blob takes twice its size.
+            strings: Vec::new(),
+            held: 0,
+            free_bytes: services.settings.connection_bytes,
+            // As JSON, a short blob takes twice its size.
             bytes_max: services.settings.unsent_bytes.min(2 * services.settings.unpaged_bytes),
             reservation: BudgetReservation::empty(&services.unsent_budget),
         }
@@ -66,15 +90,41 @@ impl BodyBuffer {
 
     /// Appends bytes. Fails if the response becomes too large, or the node has no memory for it.
     pub fn push(&mut self, bytes: impl AsRef<[u8]>) -> Result<(), QueryError> {
-        let total = self.bytes.len() + bytes.as_ref().len();
+        self.hold(bytes.as_ref().len())?;
+        self.bytes.extend_from_slice(bytes.as_ref());
+        Ok(())
+    }
+
+    /// Appends another body, and fails like [`BodyBuffer::push`].
+    pub fn append(&mut self, other: BodyBuffer) -> Result<(), QueryError> {
+        let BodyBuffer { bytes, strings, reservation, .. } = other;
+        drop(reservation);
+        for (at, string) in strings {
+            self.insert_string(self.bytes.len() + at, string)?;
+        }
+        self.push(bytes)
+    }
+
+    fn insert_string(&mut self, at: usize, string: JsonString) -> Result<(), QueryError> {
+        let value_bytes = string.value_bytes();
+        self.hold(value_bytes + if self.strings.is_empty() { PARTS_BYTES.min(6 * value_bytes) } else { 0 })?;
+        self.strings.push((at, string));
+        Ok(())
+    }
+
+    fn hold(&mut self, bytes: usize) -> Result<(), QueryError> {
+        let total = self.held + bytes;
         if total > self.bytes_max {
-            let message = format!("the response exceeds {} bytes: read fewer keys at once", self.bytes_max);
+            let message = format!(
+                "the response needs more than {} bytes of memory: read fewer keys at once",
+                self.bytes_max
+            );
             return Err(QueryError::not_applied(ErrorCode::TooLarge, message));
         }
-        if total > ALLOWANCE_BYTES && !self.reservation.resize(total - ALLOWANCE_BYTES) {
+        if total > self.free_bytes && !self.reservation.resize(total - self.free_bytes) {
             return Err(QueryError::overloaded(UNSENT_BUDGET_EXHAUSTED, Duration::from_secs(1)));
         }
-        self.bytes.extend_from_slice(bytes.as_ref());
+        self.held = total;
         Ok(())
     }
 
@@ -93,8 +143,36 @@ impl BodyBuffer {
         Ok(())
     }
 
-    pub fn finish(self) -> Bytes {
-        Bytes::from_owner(self)
+    pub fn into_response(self, status: StatusCode, media_type: &'static str) -> HttpResponse {
+        if self.strings.is_empty() {
+            return full(status, media_type, Bytes::from_owner(self));
+        }
+        streamed(status, media_type, self.into_stream())
+    }
+
+    /// Returns the body in parts, none of which is empty.
+    pub fn into_stream(mut self) -> BoxStream<'static, Bytes> {
+        let strings = std::mem::take(&mut self.strings);
+        let bytes = Bytes::from_owner(self);
+        let last = bytes.slice(strings.last().map_or(0, |(at, _)| *at)..);
+        let mut start = 0;
+        let parts = strings.into_iter().flat_map(move |(at, string)| {
+            let before = bytes.slice(std::mem::replace(&mut start, at)..at);
+            std::iter::once(before).chain(string.map(Bytes::from))
+        });
+        stream::iter(parts.chain([last]).filter(|part| !part.is_empty())).boxed()
+    }
+}
+
+impl JsonOutput for BodyBuffer {
+    type Error = QueryError;
+
+    fn put(&mut self, json: &str) -> Result<(), QueryError> {
+        self.push(json)
+    }
+
+    fn put_string(&mut self, string: JsonString) -> Result<(), QueryError> {
+        self.insert_string(self.bytes.len(), string)
     }
 }
 

@@ -75,6 +75,14 @@ pub(super) async fn respond(
     head: Parts,
     body: Result<Bytes, HttpProblem>,
 ) -> HttpResponse {
+    let body = match body {
+        Err(problem)
+            if problem.error.code == ErrorCode::TooLarge && login.is_ok() && head.method == Method::PUT =>
+        {
+            Err(key::value_bytes_max(&session.services, head.clone()).map_or(problem, HttpProblem::long_body))
+        }
+        body => body,
+    };
     let outcome = match (login, body) {
         (Ok(login), Ok(body)) => route(&session, login, head, body).await,
         (Ok(None), Err(problem)) => {

@@ -4,7 +4,7 @@ use super::response::BodyBuffer;
 use super::statement::only_value;
 use bytes::Bytes;
 use dunlin_cql::ReplyCell;
-use dunlin_cql::expression::{NonFinite, to_json};
+use dunlin_cql::expression::{NonFinite, write_json};
 use dunlin_query::{QueryError, QueryRows};
 use dunlin_types::TableDef;
 use dunlin_types::schema::{ColumnDef, ColumnType};
@@ -136,11 +136,11 @@ fn write_column(out: &mut BodyBuffer, column: &ColumnDef, cell: &ReplyCell) -> R
 }
 
 fn write_cell(out: &mut BodyBuffer, cell: &ReplyCell) -> Result<(), QueryError> {
-    out.push(match cell {
+    match cell {
         // A client would write a null back, and so lose the value.
-        ReplyCell::Value(ty, value) => to_json(ty, Some(value), NonFinite::Text)?,
-        _ => json!(cell.to_text().as_deref()).to_string(),
-    })
+        ReplyCell::Value(ty, value) => write_json(ty, Some(value), NonFinite::Text, out),
+        _ => out.push(json!(cell.to_text().as_deref()).to_string()),
+    }
 }
 
 pub(super) fn text_of(cell: &ReplyCell) -> &str {

@@ -24,7 +24,7 @@ use hyper::header::HeaderValue;
 use parking_lot::Mutex;
 use std::iter::once;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 
 /// Maximum number of warnings in a response. Clients limit the size of headers.
 const WARNINGS_MAX: usize = 8;
@@ -36,6 +36,9 @@ pub(crate) struct HttpSession {
     pub policy: Arc<OriginPolicy>,
     /// Session id, used for fair queueing in admission control.
     number: u64,
+    /// Number of bytes that hyper has read since it last passed on a head or a part of a body. Only the connection's task
+    /// uses it.
+    pub(super) unparsed_bytes: AtomicUsize,
     certificate: Option<Arc<AuthenticatedUser>>,
     /// The last login, and the hash of its `Authorization` header if it had one.
     last_login: Mutex<Option<(Option<blake3::Hash>, Arc<AuthenticatedUser>)>>,
@@ -50,7 +53,15 @@ impl HttpSession {
     ) -> Arc<HttpSession> {
         let number = services.next_session_id();
         let client = Arc::default();
-        Arc::new(HttpSession { services, client, policy, number, certificate, last_login: Mutex::default() })
+        let (unparsed_bytes, last_login) = Default::default();
+        Arc::new(HttpSession { services, client, policy, number, unparsed_bytes, certificate, last_login })
+    }
+
+    /// Returns and resets [`HttpSession::unparsed_bytes`].
+    pub(super) fn take_unparsed_bytes(&self) -> usize {
+        let bytes = self.unparsed_bytes.load(Ordering::Relaxed);
+        self.unparsed_bytes.store(0, Ordering::Relaxed);
+        bytes
     }
 
     /// Returns the user of a request; `None` if the cluster requires no login. A request never inherits the login of an
@@ -222,6 +233,18 @@ impl RequestExecutor {
         self.compute(is_long, move || encode(&result, body)).await
     }
 
+    /// Halves the size of pages if `encoded`, a page of `rows`, is too large to send. Returns whether it did, and the page
+    /// should be read again.
+    pub fn shorten_pages<T>(&mut self, rows: usize, encoded: &Result<T, HttpProblem>) -> bool {
+        let rows = u32::try_from(rows).unwrap_or(u32::MAX).min(self.state.page_rows.unwrap_or(u32::MAX));
+        let is_too_long =
+            rows > 1 && encoded.as_ref().is_err_and(|problem| problem.error.code == ErrorCode::TooLarge);
+        if is_too_long {
+            self.state.page_rows = Some(rows / 2);
+        }
+        is_too_long
+    }
+
     async fn plan(&self, statement: &BoundStatement) -> Result<(Box<Operation>, RequestBudget), QueryError> {
         let HttpSession { services, client, .. } = &*self.session;
         let BoundStatement { text, values } = statement;
@@ -243,8 +266,8 @@ impl RequestExecutor {
         let values = values.clone();
         let state = self.state.clone();
         boxed(plan_large(services, text, statement.bytes(), move |text, meter| {
-            let plan = match cached {
-                Some(plan) => plan,
+            let plan = match &cached {
+                Some(plan) => Arc::clone(plan),
                 None => Arc::new(prepare(text, &schema, &state)?),
             };
             Ok(plan.bind(&values, &schema, &state, meter)?)

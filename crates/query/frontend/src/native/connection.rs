@@ -7,7 +7,9 @@ use super::outcome::RequestOutcome;
 use super::reply::{ResponseEnvelope, failure};
 use super::session::NativeSession;
 use super::turn::ConnectionTurn;
-use crate::codec::{Codec, ConnectionState, PartialRequest, RECEIVE_BUDGET_EXHAUSTED};
+use crate::codec::{
+    Codec, ConnectionState, InputRoom, PartialRequest, RECEIVE_BUDGET_EXHAUSTED, WAITING_BUDGET_EXHAUSTED,
+};
 use crate::driver::ConnectionDriver;
 use crate::output::UNSENT_BUDGET_EXHAUSTED;
 use crate::receive_budget::ReceiveBudget;
@@ -94,8 +96,8 @@ impl Codec for NativeCodec {
         self.input.on_read();
     }
 
-    fn poll_eviction(&mut self, context: &Context<'_>) -> Poll<()> {
-        if self.input.poll_evicted(context) { Poll::Ready(()) } else { Poll::Pending }
+    fn input_room(&mut self, context: &mut Context<'_>) -> InputRoom {
+        self.input.room(context)
     }
 
     fn partial_request(&self) -> Option<PartialRequest> {
@@ -139,6 +141,9 @@ impl Codec for NativeCodec {
             self.planning = None;
             self.dispatch(state, stream, outcome);
             progress = Poll::Ready(());
+        }
+        if self.planning.is_none() {
+            self.input.release_taken();
         }
 
         // Queued requests wait while the client is not reading, because their responses would only pile up.
@@ -191,6 +196,8 @@ impl Codec for NativeCodec {
     }
 
     fn poll_discard(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        // It may be first in the queue for memory.
+        self.planning = None;
         let _ = self.in_flight.poll(context, |_, _| ControlFlow::Continue(()));
         if self.in_flight.is_running() { Poll::Pending } else { Poll::Ready(()) }
     }
@@ -245,11 +252,7 @@ impl NativeCodec {
             let timeout = if access.is_read() { &settings.read_timeout } else { &settings.write_timeout };
             self.in_flight.queue(request, state.services.runtime().mono().after(timeout.get()), held);
         } else {
-            self.reject(
-                state,
-                stream,
-                "node overloaded: memory for queued statements is exhausted; retry later",
-            );
+            self.reject(state, stream, WAITING_BUDGET_EXHAUSTED);
         }
     }
 

@@ -1,21 +1,20 @@
 //! The input buffer of a native connection: unwraps segments, splits frames, and charges large ones to the memory
 //! budget for partly received requests.
 
+use crate::codec::InputRoom;
 use crate::receive_budget::{ReceiveBudget, ReceiveShare};
 use bytes::{Buf, BytesMut};
 use dunlin_native::frame::{self, HEADER_BYTES};
-use dunlin_native::segment::SegmentFormat;
+use dunlin_native::segment::{PAYLOAD_BYTES_MAX, SegmentFormat};
 use dunlin_native::{FrameFormat, NativeFrame, NativeFrameError};
 use std::sync::Arc;
-use std::task::Context;
+use std::task::{Context, Poll};
 
 /// Initial read size. It doubles, up to `READ_BYTES_MAX`, while reads fill the buffer.
 const READ_BYTES_MIN: usize = 1 << 10;
 const READ_BYTES_MAX: usize = 32 << 10;
-/// Bytes of a frame that a connection may buffer without drawing on its port's memory budget for partly
-/// received requests. An incomplete segment, of at most 128 KiB, is not charged either: until its checksum has
-/// arrived, its requests are unknown and could not be rejected one by one.
-const FREE_BYTES: usize = 64 << 10;
+/// Upper bound on the size of a segment.
+const SEGMENT_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + 64;
 
 /// Input buffer of a native connection, split into frames. Memory is allocated only for bytes received, never
 /// for the length that a header declares.
@@ -25,10 +24,14 @@ pub(super) struct NativeInput {
     /// The format of the connection's segments, and those that are not unwrapped yet; `None` without segments.
     segments: Option<(SegmentFormat, BytesMut)>,
     read_bytes: usize,
-    receiving: Arc<ReceiveBudget>,
-    /// This connection's share of the memory budget for partly received requests; present while a large frame
-    /// is buffered.
-    share: Option<ReceiveShare>,
+    /// This connection's share of the memory budget for partly received requests.
+    share: ReceiveShare,
+    /// The share of the frame that was taken last, until that is planned.
+    taken: Option<ReceiveShare>,
+    /// Whether unwrapping has stopped for lack of memory.
+    is_paused: bool,
+    /// Stream id of a frame that has just been rejected.
+    rejected: Option<i16>,
     /// Remaining bytes of a rejected frame, to be discarded as they arrive.
     skipping: usize,
 }
@@ -46,8 +49,10 @@ impl NativeInput {
             buffer: BytesMut::new(),
             segments: None,
             read_bytes: READ_BYTES_MIN,
-            receiving,
-            share: None,
+            share: ReceiveShare::new(receiving),
+            taken: None,
+            is_paused: false,
+            rejected: None,
             skipping: 0,
         }
     }
@@ -87,16 +92,48 @@ impl NativeInput {
     pub fn on_read(&mut self) {
         let buffer = self.received();
         if buffer.len() == buffer.capacity() {
-            self.read_bytes = READ_BYTES_MAX.min(self.read_bytes * 2);
+            self.read_bytes = READ_BYTES_MAX.min(self.share.budget.free_bytes / 2).min(self.read_bytes * 2);
         }
-        if let Some(share) = &self.share {
-            share.mark_active();
+        self.share.keep();
+    }
+
+    fn held(&self) -> usize {
+        self.buffer.len() + self.segments.as_ref().map_or(0, |(_, bytes)| bytes.len())
+    }
+
+    /// Reserves the memory of the buffered input. If there is none, skips the partly received frame.
+    pub fn room(&mut self, context: &mut Context<'_>) -> InputRoom {
+        let header = self.buffer.first_chunk::<HEADER_BYTES>().map(|&[_, _, high, low, _, length @ ..]| {
+            (i16::from_be_bytes([high, low]), HEADER_BYTES + u32::from_be_bytes(length) as usize)
+        });
+        let total =
+            header.map_or(0, |(_, bytes)| bytes) + if self.has_segments() { SEGMENT_BYTES_MAX } else { 0 };
+        let held = self.held();
+        match (self.share.poll_room(context, held, Some(total)), header) {
+            (Poll::Pending, _) => InputRoom::Awaited,
+            (Poll::Ready(true), _) if std::mem::take(&mut self.is_paused) => {
+                self.share.keep();
+                InputRoom::Changed
+            }
+            (Poll::Ready(true), _) => InputRoom::Free,
+            (Poll::Ready(false), Some((stream, bytes))) => {
+                debug_assert_eq!(
+                    self.skipping, 0,
+                    "a header is read only after the rejected frame has been skipped"
+                );
+                // The header gives the frame's length, so the rest can be skipped and the connection stays usable.
+                self.skipping = bytes - self.buffer.len();
+                (self.buffer, self.rejected) = (BytesMut::new(), Some(stream));
+                InputRoom::Changed
+            }
+            // Until the checksum of a segment has arrived, its requests are unknown and cannot be rejected one by one.
+            (Poll::Ready(false), None) => InputRoom::Exhausted,
         }
     }
 
-    /// Returns whether the memory of a partly received frame was reclaimed; see [`ReceiveShare::poll_evicted`].
-    pub fn poll_evicted(&self, context: &Context<'_>) -> bool {
-        self.share.as_ref().is_some_and(|share| share.poll_evicted(context))
+    /// Releases the memory of the frame that was taken last.
+    pub fn release_taken(&mut self) {
+        self.taken = None;
     }
 
     /// Returns the next frame, or `None` if it is incomplete. A segment is unwrapped only when the frames before it
@@ -115,7 +152,8 @@ impl NativeInput {
                 return Ok(Some(item));
             }
             let Some((segments, bytes)) = &mut self.segments else { return Ok(None) };
-            if !segments.take(bytes, &mut self.buffer)? {
+            self.is_paused = !self.share.covers(self.buffer.len());
+            if self.is_paused || !segments.take(bytes, &mut self.buffer)? {
                 return Ok(None);
             }
         }
@@ -126,31 +164,24 @@ impl NativeInput {
         format: &mut FrameFormat,
         bytes_max: usize,
     ) -> Result<Option<NativeInputItem>, NativeFrameError> {
+        if let Some(stream) = self.rejected.take() {
+            return Ok(Some(NativeInputItem::OutOfMemory(stream)));
+        }
         let skipped = self.skipping.min(self.buffer.len());
         self.buffer.advance(skipped);
         self.skipping -= skipped;
 
-        if let Some(frame) = frame::take(&mut self.buffer, format, bytes_max)? {
-            if self.share.take().is_some() {
-                // Copy the remaining bytes, so that they do not keep the large frame's allocation alive.
-                self.buffer = BytesMut::from(&self.buffer[..]);
+        let frame = frame::take(&mut self.buffer, format, bytes_max)?;
+        if self.share.is_used() && self.held() <= self.share.budget.free_bytes {
+            // Copy the remaining bytes, so that they do not keep the large allocations alive.
+            self.buffer = BytesMut::from(&self.buffer[..]);
+            if let Some((_, bytes)) = &mut self.segments {
+                *bytes = BytesMut::from(&bytes[..]);
             }
-            return Ok(Some(NativeInputItem::Frame(frame)));
+            let next = ReceiveShare::new(Arc::clone(&self.share.budget));
+            self.taken = Some(std::mem::replace(&mut self.share, next));
         }
-
-        let held = self.buffer.len();
-        let Some(&[_, _, high, low, _, length @ ..]) = self.buffer.first_chunk::<HEADER_BYTES>() else {
-            return Ok(None);
-        };
-        if held <= FREE_BYTES || self.share.get_or_insert_with(|| self.receiving.share()).grow(held) {
-            return Ok(None);
-        }
-
-        debug_assert_eq!(self.skipping, 0, "a header is read only after the rejected frame has been skipped");
-        // The header gives the frame's length, so the rest can be skipped and the connection stays usable.
-        self.skipping = HEADER_BYTES + u32::from_be_bytes(length) as usize - held;
-        (self.buffer, self.share) = (BytesMut::new(), None);
-        Ok(Some(NativeInputItem::OutOfMemory(i16::from_be_bytes([high, low]))))
+        Ok(frame.map(NativeInputItem::Frame))
     }
 
     /// Frees memory that an idle connection does not need.
@@ -178,10 +209,14 @@ pub fn frames_in_segments<'a>(
     for bytes in reads {
         input.read_buffer().extend_from_slice(bytes);
         input.on_read();
-        while let Some(item) = input.take(&mut format, bytes_max).transpose() {
-            match item {
-                Ok(NativeInputItem::Frame(frame)) => frames.push(frame),
-                Ok(NativeInputItem::OutOfMemory(_)) => {}
+        loop {
+            match input.take(&mut format, bytes_max) {
+                Ok(Some(NativeInputItem::Frame(frame))) => frames.push(frame),
+                Ok(Some(NativeInputItem::OutOfMemory(_))) => {}
+                Ok(None)
+                    if input.room(&mut Context::from_waker(std::task::Waker::noop()))
+                        == InputRoom::Changed => {}
+                Ok(None) => break,
                 Err(error) => return (frames, Some(error)),
             }
         }

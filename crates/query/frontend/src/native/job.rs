@@ -156,7 +156,7 @@ impl PlanningJob {
         let plan = budget
             .plan_large(services, unprepared.map(JobStatement::text), |meter| self.work(schema, meter))?;
         if let NativePlan::Run(operation, _) = &plan {
-            budget.release_tree(services, operation);
+            budget.release_tree(services, operation)?;
         }
         Ok(plan)
     }

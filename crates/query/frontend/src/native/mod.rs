@@ -34,9 +34,6 @@ use dunlin_query::ClientServices;
 use dunlin_query::limits::budget::Budget;
 use std::sync::Arc;
 
-/// Default memory budget for queued statements across all native connections.
-const WAITING_BYTES: usize = 256 << 20;
-
 /// State shared by all native protocol sessions of a node.
 pub struct NativeServices {
     statements: prepared::PreparedCache,
@@ -44,17 +41,18 @@ pub struct NativeServices {
     waiting: Arc<Budget>,
 }
 
+#[cfg(any(test, feature = "testing"))]
 impl Default for NativeServices {
     fn default() -> NativeServices {
-        NativeServices::new(WAITING_BYTES)
+        NativeServices::new(256 << 20, 32 << 20)
     }
 }
 
 impl NativeServices {
-    /// Creates the state, with a memory budget in bytes for the queued statements of all connections.
-    pub fn new(waiting_bytes: usize) -> NativeServices {
+    /// Creates the state, with memory budgets in bytes for the queued statements of all connections, and for prepared ones.
+    pub fn new(waiting_bytes: usize, prepared_bytes: usize) -> NativeServices {
         NativeServices {
-            statements: prepared::PreparedCache::default(),
+            statements: prepared::PreparedCache::new(prepared_bytes),
             listeners: events::EventListeners::default(),
             waiting: Arc::new(Budget::new(waiting_bytes)),
         }

@@ -16,11 +16,8 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
 
-/// Maximum size of the prepared statement cache in bytes. The least recently used statements are evicted
-/// first.
-const BYTES_MAX: usize = 32 << 20;
-/// Maximum size in bytes of a worker's copies of the statements that it has executed.
-const WORKER_BYTES_MAX: usize = 4 << 20;
+/// A worker's copies of the statements that it has executed take at most `1 / WORKER_SHARE` of the node's cache.
+const WORKER_SHARE: usize = 8;
 /// Approximate size in bytes of a compiled statement without its text and terms, and of each statement of a batch.
 const STATEMENT_BYTES: usize = 1024;
 /// Approximate size in bytes of a compiled term or result column.
@@ -157,14 +154,15 @@ pub(super) struct CachedStatement {
 
 /// A node's cache of prepared statements. A worker executes its own copy of a statement, so that executions on
 /// different workers share no lock and no reference count.
-#[derive(Default)]
 pub(super) struct PreparedCache {
-    node: Mutex<Lru<BYTES_MAX>>,
-    workers: Striped<Mutex<Lru<WORKER_BYTES_MAX>>>,
+    /// Maximum size of the node's statements.
+    bytes_max: usize,
+    node: Mutex<Lru>,
+    workers: Striped<Mutex<Lru>>,
 }
 
-/// Statements of at most `BYTES` bytes in all; the least recently used are evicted first.
-struct Lru<const BYTES: usize> {
+/// Statements, of which the least recently used are evicted first.
+struct Lru {
     by_id: LruCache<Bytes, LruEntry>,
     bytes: usize,
 }
@@ -175,8 +173,8 @@ struct LruEntry {
     checked: Weak<Schema>,
 }
 
-impl<const BYTES: usize> Default for Lru<BYTES> {
-    fn default() -> Lru<BYTES> {
+impl Default for Lru {
+    fn default() -> Lru {
         Lru { by_id: LruCache::unbounded(), bytes: 0 }
     }
 }
@@ -215,9 +213,13 @@ impl CachedStatement {
 }
 
 impl PreparedCache {
+    pub fn new(bytes_max: usize) -> PreparedCache {
+        PreparedCache { bytes_max, node: Mutex::default(), workers: Striped::default() }
+    }
+
     pub fn add(&self, worker: usize, id: Bytes, statement: CachedStatement) {
         self.workers.get(worker).lock().remove(&id);
-        self.node.lock().add(id, Arc::new(statement));
+        self.node.lock().add(id, Arc::new(statement), self.bytes_max);
     }
 
     /// Returns a worker's copy of the statement with this id, unless its bind markers or result columns have
@@ -236,17 +238,21 @@ impl PreparedCache {
         }
         let copy = Arc::new(shared.copy(schema)?);
         // Copy the id: it may be a slice that keeps a large request's buffer alive.
-        self.workers.get(worker).lock().add(Bytes::copy_from_slice(id), Arc::clone(&copy));
+        self.workers.get(worker).lock().add(
+            Bytes::copy_from_slice(id),
+            Arc::clone(&copy),
+            self.bytes_max / WORKER_SHARE,
+        );
         Some(copy)
     }
 }
 
-impl<const BYTES: usize> Lru<BYTES> {
-    /// Adds a statement, even if it exceeds the limit on its own.
-    fn add(&mut self, id: Bytes, statement: Arc<CachedStatement>) {
+impl Lru {
+    /// Adds a statement, even if it exceeds `bytes_max` on its own.
+    fn add(&mut self, id: Bytes, statement: Arc<CachedStatement>, bytes_max: usize) {
         self.remove(&id);
         self.bytes += statement.bytes();
-        while self.bytes > BYTES
+        while self.bytes > bytes_max
             && let Some((_, oldest)) = self.by_id.pop_lru()
         {
             self.bytes -= oldest.statement.bytes();
@@ -287,7 +293,7 @@ mod tests {
 
     #[test]
     fn statement_prepared_on_one_worker_is_copied_once_by_each() {
-        let (cache, schema, id) = (PreparedCache::default(), Arc::default(), Bytes::from("id"));
+        let (cache, schema, id) = (PreparedCache::new(1 << 20), Arc::default(), Bytes::from("id"));
         assert!(cache.get(1, &id, &schema).is_none());
         cache.add(0, id.clone(), statement(BATCH.to_owned()));
         let [first, second, again] = [0, 1, 1].map(|worker| cache.get(worker, &id, &schema).unwrap());
@@ -297,14 +303,15 @@ mod tests {
 
     #[test]
     fn least_recently_used_statements_are_evicted() {
-        let mut statements = Lru::<{ BYTES_MAX >> 10 }>::default();
+        const BYTES_MAX: usize = 32 << 10;
+        let mut statements = Lru::default();
         let long = "x".repeat(1 << 10);
         let id = |n: u32| Bytes::from(n.to_string());
         for n in 0..100 {
-            statements.add(id(n), Arc::new(statement(long.clone())));
+            statements.add(id(n), Arc::new(statement(long.clone())), BYTES_MAX);
             assert!(statements.get(&id(0)).is_some(), "evicted after {n} other statements were added");
         }
-        assert!(statements.bytes <= BYTES_MAX >> 10);
+        assert!(statements.bytes <= BYTES_MAX);
         assert!(statements.get(&id(1)).is_none());
         assert!(statements.get(&id(99)).is_some());
     }

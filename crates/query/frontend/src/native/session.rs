@@ -12,11 +12,11 @@ use super::reply::{
 use super::statement_id::{SentColumns, StatementAliases, accepts_values_of, id_of};
 use super::turn::ConnectionTurn;
 use super::{NativeServices, describe};
-use crate::codec::LONG_BYTES;
+use crate::codec::{LONG_BYTES, WAITING_BUDGET_EXHAUSTED};
 use bytes::Bytes;
 use dunlin_cql::operation::authorization::AuthRequirement;
 use dunlin_cql::text::reply::TraceLine;
-use dunlin_cql::{ClientProtocol, FunctionSources, InMemoryQuery, Meter, Operation, SessionState};
+use dunlin_cql::{ClientProtocol, FunctionSources, InMemoryQuery, Operation, SessionState};
 use dunlin_native::column::ColumnSpecs;
 use dunlin_native::request::{DecodedRequest, Parameters, QueryOrId, RequestStatement};
 use dunlin_native::response::{NativeError, NativeErrorKind, NativeEvent, PreparedResult};
@@ -34,7 +34,7 @@ use dunlin_query::{
 };
 use dunlin_types::Consistency;
 use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
-use dunlin_types::runtime::{BoxFuture, blocking, boxed_in_place};
+use dunlin_types::runtime::{BoxFuture, boxed_in_place};
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
@@ -149,9 +149,30 @@ impl NativeSession {
         turn: &ConnectionTurn,
         frame: NativeFrame,
     ) -> Result<RequestOutcome, NativeError> {
-        let DecodedRequest { request, tracing, bytes } =
-            DecodedRequest::read(frame, self.format, self.max_request_bytes(turn))?;
+        let received = frame.body.len();
+        let decoded = DecodedRequest::read(frame, self.format, self.max_request_bytes(turn))?;
+        // The budget for receiving covers a large request only as it was sent, and it may have to wait for more memory.
+        let expanded = decoded.bytes.saturating_sub(received);
+        if expanded <= self.services.settings.connection_bytes {
+            return self.handle_decoded(turn, decoded);
+        }
+        let held = self.native.waiting.reserve(expanded);
+        let held =
+            held.ok_or_else(|| NativeError::new(NativeErrorKind::Overloaded, WAITING_BUDGET_EXHAUSTED))?;
+        Ok(match self.handle_decoded(turn, decoded)? {
+            RequestOutcome::Planning(planning) => RequestOutcome::Planning(Box::pin(async move {
+                let _held = held;
+                planning.await
+            })),
+            outcome => outcome,
+        })
+    }
 
+    fn handle_decoded(
+        &mut self,
+        turn: &ConnectionTurn,
+        DecodedRequest { request, tracing, bytes }: DecodedRequest,
+    ) -> Result<RequestOutcome, NativeError> {
         let is_handshake = matches!(request, NativeRequest::Startup(_) | NativeRequest::Options);
         if !is_handshake && !self.is_started {
             return Err(NativeError::protocol("unexpected request: the connection must begin with STARTUP"));
@@ -341,19 +362,16 @@ impl NativeSession {
             return Ok(self.finish_prepare(&text, prepared).into());
         }
 
-        // A large statement is planned on another thread, so that it does not delay the worker's other connections.
-        let mut budget = RequestBudget::of_large(&self.services, bytes).map_err(native_error)?;
         let session = self.clone();
-        let services = Arc::clone(&self.services);
-        let work = move || {
-            let prepare = |meter: &Meter<'_>| plan::prepare(&text, &state, &schema, meter);
-            (budget.plan_large(&services, [text.as_str()], prepare), text)
-        };
+        let text: Arc<str> = text.into();
         Ok(RequestOutcome::Planning(Box::pin(async move {
-            match blocking(&**session.services.runtime(), work).await {
-                Some((prepared, text)) => session.finish_prepare(&text, prepared).into(),
-                None => RequestOutcome::Done(error_response(QueryError::stopping())),
-            }
+            let shared = Arc::clone(&text);
+            let prepared = RequestBudget::of_large(&session.services, bytes, move |services, budget| {
+                budget
+                    .plan_large(services, [&*shared], |meter| plan::prepare(&shared, &state, &schema, meter))
+            });
+            let prepared = prepared.await.map(|(prepared, _)| prepared);
+            session.finish_prepare(&text, prepared).into()
         })))
     }
 
@@ -418,16 +436,16 @@ impl NativeSession {
             return self.execute_plan(planned, budget, &job);
         }
 
-        // A large request is planned on another thread, so that it does not delay the worker's other connections.
-        let mut budget = RequestBudget::of_large(services, bytes).map_err(native_error)?;
         let session = self.clone();
+        let job = Arc::new(job);
         Ok(RequestOutcome::Planning(Box::pin(async move {
-            let schema = Arc::clone(&session.services.coordinator.core().views.peek().schema);
-            let services = Arc::clone(&session.services);
-            let work = move || (job.work_large(&services, &schema, &mut budget), budget, job);
-            let outcome = match blocking(&**session.services.runtime(), work).await {
-                Some((planned, budget, job)) => session.execute_plan(planned, budget, &job),
-                None => Err(native_error(QueryError::stopping())),
+            let shared = Arc::clone(&job);
+            let planned = RequestBudget::of_large(&session.services, bytes, move |services, budget| {
+                shared.work_large(services, &services.view().schema, budget)
+            });
+            let outcome = match planned.await {
+                Ok((plan, budget)) => session.execute_plan(Ok(plan), budget, &job),
+                Err(error) => Err(session.rejection(job.statements.texts(), error)),
             };
             outcome.unwrap_or_else(|error| NativeResponse::Error(error).into())
         })))
@@ -462,7 +480,7 @@ impl NativeSession {
             }
             NativePlan::Run(operation, shape) => {
                 let access = AccessedKeys::of(&operation);
-                let bytes = planned_bytes(&operation).max(job.bytes);
+                let bytes = plan::planned_bytes(&operation).max(job.bytes);
                 let response = boxed_in_place(|| self.execute(job, budget, operation, shape));
                 match access {
                     Some(access) => {
@@ -570,18 +588,5 @@ impl NativeSession {
     /// Returns the user and the text with which the trace of a request is stored.
     fn traced(&self, statements: &JobStatements) -> (Option<String>, String) {
         (self.user().map(|user| user.name.clone()), statements.texts().next().unwrap_or_default().to_owned())
-    }
-}
-
-/// Returns the approximate size in bytes of the parts of an operation that can be larger than its request.
-fn planned_bytes(operation: &Operation) -> usize {
-    match operation {
-        Operation::Select(select) => {
-            let keys = select.partitions.keys().iter().map(|key| size_of_val(key) + key.as_bytes().len());
-            let rows = select.rows.iter().map(|rows| size_of_val(rows) + rows.start.len() + rows.end.len());
-            keys.chain(rows).sum()
-        }
-        Operation::Batch(batch) => batch.bytes,
-        _ => 0,
     }
 }

@@ -8,7 +8,7 @@ use super::input::{InputFrame, TextInput};
 use super::pipeline::Pipeline;
 use super::reply::{WRITE_TIME_FIELD, error_reply};
 use super::session::TextSession;
-use crate::codec::{BACKLOG_BYTES, Codec, ConnectionState, LONG_BYTES, PartialRequest};
+use crate::codec::{BACKLOG_BYTES, Codec, ConnectionState, InputRoom, LONG_BYTES, PartialRequest};
 use crate::driver::ConnectionDriver;
 use crate::output::UNSENT_BUDGET_EXHAUSTED;
 use crate::receive_budget::ReceiveBudget;
@@ -81,10 +81,12 @@ impl Codec for TextCodec {
         self.input.read_buffer()
     }
 
-    fn poll_eviction(&mut self, context: &Context<'_>) -> Poll<()> {
-        // The error is sent only when the rest of the statement has arrived.
-        self.input.poll_eviction(context);
-        Poll::Pending
+    fn on_read(&mut self) {
+        self.input.on_read();
+    }
+
+    fn input_room(&mut self, context: &mut Context<'_>) -> InputRoom {
+        self.input.room(context)
     }
 
     fn partial_request(&self) -> Option<PartialRequest> {

@@ -1,6 +1,6 @@
 //! Splits a connection's bytes into statements and enforces size and memory limits.
 
-use crate::codec::{PartialRequest, RECEIVE_BUDGET_EXHAUSTED};
+use crate::codec::{InputRoom, PartialRequest, RECEIVE_BUDGET_EXHAUSTED};
 use crate::protocol_sniff::{ForeignProtocol, SniffResult, sniff};
 use crate::receive_budget::{ReceiveBudget, ReceiveShare};
 use bytes::{Buf, BytesMut};
@@ -9,12 +9,9 @@ use dunlin_cql::{Splitter, SyntaxError};
 use dunlin_query::QueryError;
 use dunlin_types::ErrorCode;
 use std::sync::Arc;
-use std::task::Context;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// Buffer size that a connection may use without drawing on its port's memory budget for partly received
-/// statements.
-const FREE_BYTES: usize = 64 << 10;
 /// Buffer space reserved for each read.
 const READ_BYTES: usize = 8 << 10;
 /// A rejected statement is skipped to its end, but for at most this multiple of the statement size limit.
@@ -56,10 +53,8 @@ pub(super) struct TextInput {
     /// The first bytes were identified as the text protocol.
     protocol_detected: bool,
     statement_bytes_max: usize,
-    receiving: Arc<ReceiveBudget>,
-    /// This connection's share of the memory budget for partly received statements; present while the buffer
-    /// exceeds `FREE_BYTES`.
-    share: Option<ReceiveShare>,
+    /// This connection's share of the memory budget for partly received statements.
+    share: ReceiveShare,
 }
 
 impl TextInput {
@@ -72,57 +67,53 @@ impl TextInput {
             skipping: None,
             protocol_detected: false,
             statement_bytes_max,
-            receiving,
-            share: None,
+            share: ReceiveShare::new(receiving),
         }
     }
 
     /// Returns the buffer with spare capacity to read into. After reading, call [`TextInput::take`].
     pub fn read_buffer(&mut self) -> &mut BytesMut {
         if self.buffer.capacity() - self.buffer.len() < READ_BYTES / 2 {
-            self.grow();
+            // Doubling, so that a long statement is copied a bounded number of times.
+            self.buffer.reserve(READ_BYTES.max(self.buffer.len()));
         }
         &mut self.buffer
     }
 
-    fn grow(&mut self) {
-        // Doubling, so that a long statement is copied a bounded number of times.
-        let wanted = (self.buffer.len() + READ_BYTES).max(self.buffer.len() * 2);
-        let charge = wanted.saturating_sub(FREE_BYTES);
-        if charge > 0 && !self.share.get_or_insert_with(|| self.receiving.share()).grow(charge) {
+    /// Reserves the memory of a partly received statement, and discards the statement if there is none. The error is
+    /// sent only when the rest of it has arrived.
+    pub fn room(&mut self, context: &mut Context<'_>) -> InputRoom {
+        let Poll::Ready(has_room) = self.share.poll_room(context, self.buffer.len(), None) else {
+            return InputRoom::Awaited;
+        };
+        if !has_room {
             self.skip(InputRejection::NoMemory);
-            self.shrink();
-            self.buffer.reserve(READ_BYTES);
-            return;
         }
-        self.buffer.reserve(wanted - self.buffer.len());
+        InputRoom::Free
     }
 
-    /// Discards the partly received statement if its memory was reclaimed for other connections. Call it
-    /// while waiting for more input; the task is woken on eviction.
-    pub fn poll_eviction(&mut self, context: &Context<'_>) {
-        if self.share.as_ref().is_some_and(|share| share.poll_evicted(context)) {
-            self.skip(InputRejection::NoMemory);
-            self.shrink();
-        }
+    /// Records that bytes were read into the buffer.
+    pub fn on_read(&self) {
+        self.share.keep();
     }
 
     /// Discards the buffered part of the current statement, and the remainder as it arrives.
     fn skip(&mut self, why: InputRejection) {
         self.skipping = Some((why, self.buffer.len()));
-        self.buffer.clear();
+        self.buffer = BytesMut::new();
         self.scanned = 0;
+        self.share.release();
     }
 
     /// Releases memory if the buffer is empty.
     fn shrink(&mut self) {
-        if self.buffer.is_empty() && self.buffer.capacity() > FREE_BYTES {
-            self.buffer = BytesMut::new();
-        }
         if self.buffer.is_empty() {
-            self.share = None;
+            self.share.release();
             // Reuse the start of the allocation, which is still in the CPU cache.
             let _ = self.buffer.try_reclaim(self.buffer.capacity() + 1);
+            if self.buffer.capacity() > self.share.budget.free_bytes {
+                self.buffer = BytesMut::new();
+            }
         }
     }
 
@@ -136,7 +127,7 @@ impl TextInput {
         let sniffing = !self.protocol_detected && !self.buffer.is_empty();
         // A comment after a statement does not count as a partial statement.
         let partial = sniffing || self.skipping.is_some() || self.splitter.open_construct().is_some();
-        let is_large = self.share.is_some() || self.skipping.is_some();
+        let is_large = self.share.is_used() || self.skipping.is_some();
         partial.then_some(if is_large { PartialRequest::Continuous } else { PartialRequest::Interactive })
     }
 
@@ -151,9 +142,6 @@ impl TextInput {
             }
         }
 
-        if let Some(share) = &self.share {
-            share.mark_active();
-        }
         if self.skipping.is_some() {
             return self.take_skipped();
         }
@@ -224,6 +212,11 @@ impl TextInput {
         self.scanned = 0;
         // Skip the trailing newline too, so that the buffer is empty after a single statement.
         self.skip_blanks();
+        if self.share.is_used() {
+            // Copy the remaining bytes, so that they do not keep the large statement's allocation alive.
+            self.buffer = BytesMut::from(&self.buffer[..]);
+            self.share.release();
+        }
         self.shrink();
     }
 
@@ -362,20 +355,30 @@ mod tests {
         assert_eq!(out, ["Lost(TooLong)"]);
     }
 
-    #[test]
-    fn large_statements_share_receive_budget() {
-        let (mut first, memory) = input(1 << 20, 1 << 20);
-        let mut second = TextInput::new(1 << 20, Arc::clone(&memory));
-        let piece = [b'x'; 8192];
-        for _ in 0..100 {
-            assert!(frames(&mut first, &[&piece]).is_empty());
+    /// Feeds up to `count` pieces of a statement while the input has room, and returns how many are left.
+    fn feed(input: &mut TextInput, mut count: usize) -> usize {
+        while count > 0 && input.room(&mut Context::from_waker(std::task::Waker::noop())) == InputRoom::Free {
+            input.on_read();
+            assert!(frames(input, &[&[b'x'; 8192]]).is_empty());
+            count -= 1;
         }
-        assert!(memory.left() < 1 << 19);
-        let mut rejected = frames(&mut second, &[&piece[..]; 100]);
-        rejected.append(&mut frames(&mut second, &[b";y;"]));
-        assert_eq!(rejected, ["Rejected(NoMemory)", "y;"]);
-        assert_eq!(frames(&mut first, &[b";"])[0].len(), 819_201);
-        drop((first, second));
-        assert_eq!(memory.left(), 1 << 20);
+        count
+    }
+
+    #[test]
+    fn large_statement_waits_for_the_receive_budget() {
+        crate::text::tests::run(async {
+            let (mut first, memory) = input(1 << 20, 1 << 20);
+            let [mut second, mut third] = [(); 2].map(|()| TextInput::new(1 << 20, Arc::clone(&memory)));
+            assert_eq!([feed(&mut first, 100), feed(&mut second, 100)], [0, 0], "one may exceed the budget");
+            let left = feed(&mut third, 100);
+            assert!(left > 90, "{left}");
+
+            assert_eq!(frames(&mut second, &[b";y"])[0].len(), 819_201);
+            assert_eq!(feed(&mut third, left), 0);
+            assert_eq!(frames(&mut third, &[b";"])[0].len(), 819_201);
+            drop(first);
+            assert_eq!(memory.left(), 1 << 20);
+        });
     }
 }

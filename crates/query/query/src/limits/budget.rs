@@ -2,10 +2,17 @@
 
 use super::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
+use tokio::sync::{Mutex, Notify};
 
-/// A shared memory budget, stored as the number of bytes still available.
+/// A shared memory budget.
 #[derive(Debug)]
-pub struct Budget(AtomicUsize);
+pub struct Budget {
+    capacity: usize,
+    available: AtomicUsize,
+    /// Held by the first of those that wait for memory.
+    turn: Mutex<()>,
+    released: Notify,
+}
 
 /// Bytes reserved from a [`Budget`]; released on drop.
 #[derive(Debug)]
@@ -17,26 +24,45 @@ pub struct BudgetReservation {
 impl Budget {
     /// Creates a budget of `bytes` bytes.
     pub fn new(bytes: usize) -> Budget {
-        Budget(AtomicUsize::new(bytes))
+        Budget {
+            capacity: bytes,
+            available: AtomicUsize::new(bytes),
+            turn: Mutex::new(()),
+            released: Notify::new(),
+        }
     }
 
     /// Returns the number of bytes that are not reserved.
     pub fn available(&self) -> usize {
-        self.0.load(Ordering::Relaxed)
+        self.available.load(Ordering::Relaxed)
     }
 
-    /// Deducts `bytes` if that many are available.
-    fn take(&self, bytes: usize) -> bool {
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(bytes)).is_ok()
+    /// Deducts `bytes` if that leaves `spare`.
+    fn take(&self, bytes: usize, spare: usize) -> bool {
+        let take = |left: usize| left.checked_sub(bytes).filter(|left| *left >= spare);
+        self.available.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
     }
 
     fn release(&self, bytes: usize) {
-        self.0.fetch_add(bytes, Ordering::Relaxed);
+        if bytes > 0 {
+            self.available.fetch_add(bytes, Ordering::Relaxed);
+            self.released.notify_one();
+        }
     }
 
     /// Reserves `bytes` until the returned guard is dropped, or returns `None` if too few are available.
     pub fn reserve(self: &Arc<Self>, bytes: usize) -> Option<BudgetReservation> {
-        self.take(bytes).then(|| BudgetReservation { budget: Arc::clone(self), bytes })
+        self.take(bytes, 0).then(|| BudgetReservation { budget: Arc::clone(self), bytes })
+    }
+
+    /// Waits behind earlier callers until `bytes` can be reserved, which must not exceed the budget. Half of the rest
+    /// of the budget stays available for those that cannot wait. Cancel-safe.
+    pub async fn reserve_in_turn(self: &Arc<Self>, bytes: usize) -> BudgetReservation {
+        let _turn = self.turn.lock().await;
+        while !self.take(bytes, self.capacity.saturating_sub(bytes) / 2) {
+            self.released.notified().await;
+        }
+        BudgetReservation { budget: Arc::clone(self), bytes }
     }
 }
 
@@ -50,7 +76,7 @@ impl BudgetReservation {
     pub fn resize(&mut self, bytes: usize) -> bool {
         if bytes < self.bytes {
             self.budget.release(self.bytes - bytes);
-        } else if bytes > self.bytes && !self.budget.take(bytes - self.bytes) {
+        } else if bytes > self.bytes && !self.budget.take(bytes - self.bytes, 0) {
             return false;
         }
         self.bytes = bytes;
@@ -64,7 +90,7 @@ impl BudgetReservation {
             let missing = bytes - self.bytes;
             let take = |left: usize| Some(left.saturating_sub(missing));
             let (Ok(left) | Err(left)) =
-                self.budget.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
+                self.budget.available.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
             self.bytes += left.min(missing);
         }
     }

@@ -6,6 +6,7 @@ pub mod budget;
 pub mod concurrency_limit;
 pub(crate) mod costly;
 mod fair_queue;
+pub(crate) mod large_writes;
 pub mod quota;
 #[cfg(test)]
 mod quota_tests;

@@ -54,7 +54,7 @@ impl SimClientPort {
     /// Creates the client ports of each worker of a newly started node.
     pub fn for_workers(node: &Node) -> Arc<[Arc<SimClientPort>]> {
         let (main, native) = (&node.main().clients, Arc::<NativeServices>::default());
-        let receiving = ReceiveBudget::new(main.settings.input_bytes, main.runtime().clone());
+        let receiving = ReceiveBudget::of_port(main);
         let create = |(worker, Worker { clients, .. }): (usize, &Worker)| {
             let (services, native, receiving) = (clients.clone(), native.clone(), receiving.clone());
             Arc::new(SimClientPort { worker, services, native, receiving, open: Mutex::default() })

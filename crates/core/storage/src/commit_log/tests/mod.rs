@@ -16,7 +16,14 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 
 fn tiny() -> LogOptions {
-    LogOptions { segment_bytes: 4 << 10, block_bytes: 512, spares_max: 2, start_min: 0, stopwatch: None }
+    LogOptions {
+        segment_bytes: 4 << 10,
+        block_bytes: 512,
+        spares_max: 2,
+        buffer_bytes: usize::MAX,
+        start_min: 0,
+        stopwatch: None,
+    }
 }
 
 /// Opens the log and returns the numbers of the replayed test records, after checking their tokens, keys and
@@ -396,13 +403,7 @@ fn records_survive_reopen_on_real_files() {
         let fs = OsFs::new(dir.path()).expect("open the directory");
         fs.create_dir(segment::DIR).expect("create");
         let fs: Arc<dyn Fs> = Arc::new(fs);
-        let options = LogOptions {
-            segment_bytes: 256 << 10,
-            block_bytes: 4096,
-            spares_max: 2,
-            start_min: 0,
-            stopwatch: None,
-        };
+        let options = LogOptions { segment_bytes: 256 << 10, block_bytes: 4096, ..tiny() };
         let mut expected: Vec<u64> = Vec::new();
         for round in 0..3 {
             let (log, replayed) = open_with(&fs, options, Threads::default()).expect("open");

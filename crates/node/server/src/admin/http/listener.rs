@@ -4,6 +4,7 @@ use super::guard::AdminCaller;
 use anyhow::Context;
 use axum::{Extension, Router};
 use dunlin_frontend::SharedAcceptor;
+use dunlin_node::config::Size;
 use dunlin_types::runtime::{TaskObserver, instrumented};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -20,6 +21,11 @@ use tokio::time::{sleep, timeout};
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 /// Time allowed for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Size of a connection's buffers, and so the maximum size of a request line with its headers. It may have a key, of
+/// which each byte is escaped.
+const BUFFER_BYTES: usize = 256 << 10;
+/// Bytes of `node.memory` for which a port accepts one connection.
+const MEMORY_PER_CONNECTION: usize = 2 << 20;
 
 /// An open HTTP port.
 pub(crate) struct HttpListener {
@@ -48,9 +54,10 @@ impl HttpListener {
     }
 
     /// Serves `routes` until the future is dropped. Connection tasks are reported to `watch`. Connections beyond the
-    /// port's share of the file descriptors are closed immediately.
-    pub(crate) async fn serve(self, routes: Router, watch: Arc<dyn TaskObserver>) {
-        let connections_max = dunlin_frontend::descriptors::admin_connections_max();
+    /// port's share of the file descriptors, or of the node's `memory`, are closed immediately.
+    pub(crate) async fn serve(self, routes: Router, memory: Size, watch: Arc<dyn TaskObserver>) {
+        let connections_max = dunlin_frontend::descriptors::admin_connections_max()
+            .min(memory.to_usize() / MEMORY_PER_CONNECTION);
         let mut connections = JoinSet::new();
         let mut is_full = false;
 
@@ -96,6 +103,6 @@ async fn serve_connection(stream: TcpStream, tls: Option<SharedAcceptor>, routes
 
 async fn serve_requests(stream: impl AsyncRead + AsyncWrite + Unpin, routes: Router) {
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
+    http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(BUFFER_BYTES);
     let _ = http.serve_connection(TokioIo::new(stream), TowerToHyperService::new(routes)).await;
 }

@@ -69,8 +69,8 @@ const QUERIES_MAX: usize = 4;
 const STATUS_QUERIES: [&str; 4] = [Status::PATH, Info::PATH, Version::PATH, Ring::PATH];
 /// The endpoints that have a body. That of any other request is not read.
 const UPLOADS: [&str; 4] = [Define::PATH, Load::PATH, LoadFiles::PATH, LoadRole::PATH];
-/// Maximum size of the body of an upload.
-const RECORDS_BYTES_MAX: usize = MESSAGE_BYTES_MAX;
+/// The uploads in progress take at most `1 / UPLOADS_SHARE` of `node.memory`. A larger one runs alone.
+const UPLOADS_SHARE: usize = 16;
 /// The challenge that makes a browser ask for the admin token.
 const BROWSER_CHALLENGE: &str = "Basic realm=\"Dunlin: any user name, and the admin token as the password\"";
 
@@ -85,14 +85,19 @@ enum QueryPool {
 struct AdminServer {
     api: Arc<AdminApi>,
     request_permits: Semaphore,
+    /// Memory for the bodies of uploads, in KiB, and all of it.
+    upload_memory: (Semaphore, u32),
     /// Bounds the queries on blocking threads, which go on when their request has timed out or was abandoned.
     query_permits: [Arc<Semaphore>; 2],
 }
 
 impl AdminServer {
     fn new(api: AdminApi, requests_max: usize) -> Arc<AdminServer> {
+        let upload_kib =
+            u32::try_from((api.node.config.memory().to_usize() / UPLOADS_SHARE) >> 10).unwrap_or(u32::MAX);
         Arc::new(AdminServer {
             api: Arc::new(api),
+            upload_memory: (Semaphore::new(upload_kib as usize), upload_kib),
             request_permits: Semaphore::new(requests_max),
             query_permits: std::array::from_fn(|_| Arc::new(Semaphore::new(QUERIES_MAX))),
         })
@@ -215,8 +220,14 @@ async fn execute(
     Query(params): Query<Params>,
     body: Body,
 ) -> Response {
-    let body = if UPLOADS.contains(&endpoint.as_str()) { read_upload(body).await } else { Ok(Bytes::new()) };
-    match body {
+    if !UPLOADS.contains(&endpoint.as_str()) {
+        return json_response(admin.api.execute(&endpoint, &params, Bytes::new()).await);
+    }
+    let (memory, all) = &admin.upload_memory;
+    let kib = body.size_hint().exact().and_then(|bytes| u32::try_from(bytes >> 10).ok());
+    let _reserved = memory.acquire_many(kib.map_or(*all, |kib| kib.min(*all))).await;
+    let bytes_max = MESSAGE_BYTES_MAX.min(admin.api.node.config.memory().to_usize() / 2);
+    match read_upload(body, bytes_max).await {
         Ok(body) => json_response(admin.api.execute(&endpoint, &params, body).await),
         Err((status, error)) => error_response(status, &error),
     }
@@ -225,17 +236,14 @@ async fn execute(
 /// Reads a body, and copies each chunk as it arrives. Joining them at the end would block the worker, and need twice the
 /// memory.
 #[expect(clippy::cast_possible_truncation, reason = "usize has 64 bits")]
-async fn read_upload(body: Body) -> Result<Bytes, (StatusCode, String)> {
-    let mut bytes = Vec::with_capacity(body.size_hint().lower().min(RECORDS_BYTES_MAX as u64) as usize);
+async fn read_upload(body: Body, bytes_max: usize) -> Result<Bytes, (StatusCode, String)> {
+    let mut bytes = Vec::with_capacity(body.size_hint().lower().min(bytes_max as u64) as usize);
     let mut chunks = body.into_data_stream();
     while let Some(chunk) = chunks.next().await {
         let chunk =
             chunk.map_err(|error| (StatusCode::BAD_REQUEST, format!("cannot read the body: {error}")))?;
-        if bytes.len() + chunk.len() > RECORDS_BYTES_MAX {
-            return Err((
-                StatusCode::PAYLOAD_TOO_LARGE,
-                format!("the body exceeds {RECORDS_BYTES_MAX} bytes"),
-            ));
+        if bytes.len() + chunk.len() > bytes_max {
+            return Err((StatusCode::PAYLOAD_TOO_LARGE, format!("the body exceeds {bytes_max} bytes")));
         }
         bytes.extend_from_slice(&chunk);
     }

@@ -6,21 +6,25 @@ use futures::FutureExt;
 use std::pin::pin;
 use std::time::Duration;
 
-struct TestEvents {
+pub(super) struct TestEvents {
     body: Incoming,
     unread: String,
     last_id: String,
 }
 
 impl TestEvents {
-    async fn open(stream: DuplexStream, line: &str, headers: &[(&str, &str)]) -> TestEvents {
+    pub async fn open(stream: DuplexStream, line: &str, headers: &[(&str, &str)]) -> TestEvents {
         let response = TestHttpClient::over(stream).await.start(line, headers, b"").await;
         assert_eq!(response.headers()["Content-Type"], "text/event-stream");
         TestEvents { body: response.into_body(), unread: String::new(), last_id: String::new() }
     }
 
     async fn receive(&mut self) {
-        let bytes = self.body.frame().await.unwrap().unwrap().into_data().unwrap();
+        let mut bytes = Vec::new();
+        // A frame may end within a character.
+        while bytes.is_empty() || str::from_utf8(&bytes).is_err() {
+            bytes.extend(self.body.frame().await.unwrap().unwrap().into_data().unwrap());
+        }
         self.unread += str::from_utf8(&bytes).unwrap();
     }
 
@@ -43,7 +47,7 @@ impl TestEvents {
     }
 
     /// Returns the next event that is not the end of a page.
-    async fn change(&mut self) -> Value {
+    pub async fn change(&mut self) -> Value {
         for _ in 0..10 {
             let event = self.next().await;
             if event["change"] != "more" && event["change"] != "caught_up" {

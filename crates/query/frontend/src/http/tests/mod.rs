@@ -6,6 +6,7 @@ mod bounds;
 mod events;
 mod headers;
 mod key;
+mod large;
 mod many;
 
 use super::session::HttpSession;
@@ -61,8 +62,16 @@ async fn create_reader(node: &TestNode, options: &str) -> String {
 
 /// Opens a connection, which the node closes when `drain` completes.
 fn open(node: &TestNode, drain: impl Future<Output = ()> + Send + 'static) -> DuplexStream {
+    open_on(node, ReceiveBudget::of_port(&node.services), drain)
+}
+
+/// Like [`open`], on a port with this budget.
+fn open_on(
+    node: &TestNode,
+    receiving: Arc<ReceiveBudget>,
+    drain: impl Future<Output = ()> + Send + 'static,
+) -> DuplexStream {
     let services = Arc::clone(&node.services);
-    let receiving = ReceiveBudget::new(services.settings.input_bytes, Arc::clone(services.runtime()));
     let policy =
         OriginPolicy { names: vec!["db.example".into()], origins: vec!["https://shop.example".into()] };
     let (ours, theirs) = tokio::io::duplex(4096);

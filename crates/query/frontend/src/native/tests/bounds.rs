@@ -176,16 +176,15 @@ fn partial_frame_does_not_starve_others_of_memory() {
         other.send(1, QUERY, &insert(500 << 10)).await;
         assert_eq!(other.next_response().await.unwrap().1, RESULT, "a declared length reserves no memory");
         half.stream.write_all(&vec![0; 1000 << 10]).await.unwrap();
-        let taken = async {
-            loop {
-                other.send(1, QUERY, &insert(500 << 10)).await;
-                if other.next_response().await.unwrap().1 == RESULT {
-                    break;
-                }
-                tokio::time::sleep(Duration::from_millis(200)).await;
-            }
-        };
-        tokio::time::timeout(TIMEOUT, taken).await.expect("the silent connection's memory is reclaimed");
+        let mut beyond_budget = constrained.connect().await;
+        beyond_budget.stream.write_all(&[4, 0, 0, 7, QUERY, 0, 0x10, 0, 0]).await.unwrap();
+        beyond_budget.stream.write_all(&vec![0; 1000 << 10]).await.unwrap();
+        other.send(1, QUERY, &insert(500 << 10)).await;
+        assert_eq!(
+            other.next_response().await.unwrap().1,
+            RESULT,
+            "the silent connection's memory is reclaimed"
+        );
         let (stream, _, body) = half.next_response().await.unwrap();
         assert_eq!((stream, &body[..4]), (7, &OVERLOADED[..]));
         half.stream.write_all(&[0; 16 << 10]).await.unwrap();

@@ -426,11 +426,12 @@ fn too_many_siblings_error_carries_resolving_context() {
 }
 
 #[test]
-fn large_statements_are_rejected_when_budget_is_exhausted() {
+fn large_statement_waits_for_the_budget_until_the_stall_timeout() {
     run(async {
-        let settings = ClientSettings { work_bytes: 40 << 10, ..ClientSettings::default() };
+        let stall_timeout = Duration::from_millis(200);
+        let settings = ClientSettings { work_bytes: 40 << 10, stall_timeout, ..ClientSettings::default() };
         let node = TestNode::with(settings).await;
-        let mut session = TextSession::new(Arc::clone(&node.services));
+        let session = TextSession::new(Arc::clone(&node.services));
         let insert = format!("INSERT INTO kv (key, value) VALUES ('a', '{}')", "x".repeat(30 << 10));
         let first = session.prepare(&insert).await.unwrap_or_else(|reply| panic!("{reply:?}"));
         let rejected =
@@ -440,8 +441,54 @@ fn large_statements_are_rejected_when_budget_is_exhausted() {
             session.prepare("SELECT * FROM kv WHERE key = 'a'").await.is_ok(),
             "small statements are not charged to the budget"
         );
-        assert_eq!(session.run(first).await.code(), None);
-        assert_eq!(session.execute(&insert).await.code(), None, "the reservation was released");
+        let (second, ()) = futures::join!(session.prepare(&insert), async { drop(first) });
+        assert!(second.is_ok(), "the reservation was passed on");
+    });
+}
+
+#[test]
+fn large_write_waits_for_its_turn_before_anything_is_applied() {
+    run(async {
+        let mut settings = ClientSettings::default();
+        (settings.admission.limit.floor, settings.admission.limit.ceiling) = (1, 1);
+        settings.admission.wait = Duration::from_secs(3600);
+        let node = TestNode::with(settings).await;
+        let execute = async |text: String| TextSession::new(Arc::clone(&node.services)).execute(&text).await;
+        let insert = |bytes, using| {
+            execute(format!("INSERT INTO kv (key, value) VALUES ('a', '{}') {using}", "x".repeat(bytes)))
+        };
+
+        // The first two have their turn, and keep it while they wait for admission.
+        let admission = &node.services.admission;
+        let permit = admission.acquire(u64::MAX, Default::default(), Duration::ZERO).await;
+        let others = async {
+            while admission.stats().waiting < 2 {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            let late = insert(20_000, "USING TIMEOUT 20ms").await;
+            assert_eq!((late.code(), late.field("applied")), (Some(ErrorCode::Overloaded), Some("no")));
+            assert_eq!(admission.stats().rejected, 0);
+            futures::join!(insert(20_000, ""), async { drop(permit) }).0
+        };
+        let (first, second, patient) = futures::join!(insert(600_000, ""), insert(600_000, ""), others);
+        assert_eq!([first.code(), second.code(), patient.code()], [None; 3]);
+    });
+}
+
+#[test]
+fn short_statement_with_many_keys_is_charged_to_the_budget() {
+    run(async {
+        let node = TestNode::start().await;
+        let mut session = TextSession::new(Arc::clone(&node.services));
+        let keys = (0..100).map(|n| format!("'{n}'")).collect::<Vec<_>>().join(",");
+        for verb in ["SELECT *", "DELETE"] {
+            let statement = format!("{verb} FROM kv WHERE key IN ({keys})");
+            let others = node.services.reserve_work(node.services.settings.work_bytes).unwrap();
+            let reply = session.execute(&statement).await;
+            assert_eq!((reply.code(), reply.field("applied")), (Some(ErrorCode::Overloaded), Some("no")));
+            drop(others);
+            assert_eq!(session.execute(&statement).await.code(), None);
+        }
     });
 }
 

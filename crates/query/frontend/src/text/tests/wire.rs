@@ -27,7 +27,7 @@ pub struct TextTestClient {
 
 /// Creates the receive budget that the connections of a port share.
 fn receive_budget(node: &TestNode) -> Arc<ReceiveBudget> {
-    ReceiveBudget::new(node.services.settings.input_bytes, Arc::clone(node.services.runtime()))
+    ReceiveBudget::of_port(&node.services)
 }
 
 impl TextTestClient {
