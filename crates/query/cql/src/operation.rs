@@ -2,6 +2,7 @@
 //! filled in.
 
 pub mod authorization;
+mod fingerprint;
 mod in_memory;
 mod read;
 mod schema;
@@ -22,7 +23,8 @@ pub use read::{
 pub use schema::{ColumnChange, FieldChange, RoleChange, SchemaChange, SetRole, TypeChange};
 pub(crate) use write::contexts_of;
 pub use write::{
-    Addition, BatchOperation, CasOperation, ListChange, ListOperation, Renewal, WriteOperation, WriteOrigin,
+    Addition, BatchOperation, CasOperation, DriverStamp, ListChange, ListOperation, Renewal, WriteOperation,
+    WriteOrigin,
 };
 
 /// Validated statement, ready for execution.

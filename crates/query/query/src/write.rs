@@ -13,9 +13,10 @@ use bytes::Bytes;
 use dunlin_cql::operation::{BatchOperation, ListChange, WriteOperation, WriteOrigin};
 use dunlin_replication::batch::BatchError;
 use dunlin_replication::coordinator::{PutOutcome, PutRequest, WriteTime};
+use dunlin_replication::message::{FINGERPRINT_REVISION, FingerprintedId, RequestId};
 use dunlin_replication::write::mutation::row_key;
 use dunlin_types::error::WriteApplied;
-use dunlin_types::mutation::{ChangeKind, Mutation};
+use dunlin_types::mutation::{ChangeKind, ElementOperation, Mutation};
 use dunlin_types::record::row::Row;
 use dunlin_types::runtime::boxed;
 use dunlin_types::schema::ConflictMode;
@@ -101,13 +102,14 @@ fn replan(
 /// their cells depend on the stored rows.
 #[inline(always)]
 fn to_request(services: &ClientServices, write: &mut WriteOperation) -> Result<PutRequest, QueryError> {
+    let request_id = write.request.map(|id| with_fingerprint(services, id.into_bytes(), write));
     if !write.contexts.is_empty() {
         open_contexts(services, write)?;
     }
     let Mutation { partition, changes } = &mut write.mutation;
     Ok(PutRequest {
         table: Arc::clone(&write.table),
-        request_id: write.request.map(|id| id.into_bytes()),
+        request_id,
         consistency: write.consistency,
         timeout: services.write_timeout(write.timeout),
         durability: write.durability,
@@ -117,6 +119,14 @@ fn to_request(services: &ClientServices, write: &mut WriteOperation) -> Result<P
             changes: if write.lists.is_empty() { std::mem::take(changes) } else { changes.clone() },
         },
     })
+}
+
+/// Returns the id by which replicas tell a retry of `write` from another write with the client's `id`.
+fn with_fingerprint(services: &ClientServices, id: RequestId, write: &WriteOperation) -> RequestId {
+    if services.coordinator.core().views.peek().revision < FINGERPRINT_REVISION {
+        return id;
+    }
+    FingerprintedId::new(id, write.fingerprint()).encode()
 }
 
 /// Gives the changes of a write the contexts in its tokens.
@@ -391,29 +401,29 @@ async fn resolve_lists(
     }
     let started = services.runtime().mono();
     loop {
-        let outcome = edit_lists(services, request, &write.lists, searched).await;
+        let outcome = edit_lists(services, request, write, searched).await;
         if outcome.is_ok() || !replan(services, request, write, started) {
             return outcome;
         }
     }
 }
 
-/// Adds the cells of `lists` to their changes in `request`, and removes changes that have no effect. `searched`
+/// Adds the cells of the lists of `write` to their changes in `request`, and removes changes that have no effect. `searched`
 /// counts the elements that the statement or batch has examined.
 ///
 /// The write has no `IF`. An operation by index or by value first reads the list at the level of the write.
 async fn edit_lists(
     services: &ClientServices,
     request: &mut PutRequest,
-    lists: &[ListChange],
+    write: &WriteOperation,
     searched: &AtomicUsize,
 ) -> Result<(), QueryError> {
     let runtime = services.runtime();
-    let mut editor = ListEditor::new(write_id(request, lists).unwrap_or_else(|| runtime.random()), searched);
+    let mut editor = ListEditor::new(write_id(request, write).unwrap_or_else(|| runtime.random()), searched);
     let deadline = runtime.mono().after(request.timeout);
 
     let mut read = None::<(Bytes, Vec<Row>)>;
-    for of_list in by_list(lists) {
+    for of_list in by_list(&write.lists) {
         let change = of_list[0].change;
         let needs_read = of_list.iter().any(ListChange::needs_read);
         if let ChangeKind::Write { row: suffix, .. } = &request.mutation.changes[change].kind
@@ -436,15 +446,29 @@ async fn edit_lists(
 }
 
 /// Returns an id that a retry of the write shares: the hash of its request id, or else of its timestamps and list
-/// operations. Returns `None` if a retry cannot be told from a new write.
-fn write_id(request: &PutRequest, lists: &[ListChange]) -> Option<u64> {
+/// operations, and of the client if its driver has chosen them. Returns `None` if a retry cannot be told from a new write.
+fn write_id(request: &PutRequest, write: &WriteOperation) -> Option<u64> {
     let mut hasher = blake3::Hasher::new();
     if let Some(id) = &request.request_id {
         hasher.update(id);
     } else {
-        for list in lists {
-            hasher.update(&request.mutation.changes[list.change].timestamp?.0.to_le_bytes());
+        for list in &write.lists {
+            let change = &request.mutation.changes[list.change];
+            let timestamp = change.timestamp?;
+            hasher.update(&timestamp.0.to_le_bytes());
             list.hash_with(|bytes| _ = hasher.update(bytes));
+
+            // Equal assignments with one timestamp do not remove each other's elements, so they must share them.
+            let mut elements = change.kind.elements().iter();
+            let assigns =
+                elements.any(|one| one.column == list.column && one.operation == ElementOperation::Clear);
+            if let Some(client) = write
+                .stamp
+                .filter(|stamp| stamp.micros == timestamp && !assigns)
+                .and_then(|stamp| stamp.client)
+            {
+                hasher.update(&client.to_le_bytes());
+            }
         }
     }
     hasher.finalize().as_bytes().first_chunk().copied().map(u64::from_le_bytes)

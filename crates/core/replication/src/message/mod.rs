@@ -9,6 +9,7 @@ mod paxos_codec;
 mod rejection;
 pub mod relay;
 pub mod repair;
+mod request_id;
 pub mod reset;
 pub mod restore;
 pub mod rows;
@@ -20,11 +21,12 @@ mod wire;
 mod write;
 
 pub use rejection::ReplicaRejection;
+pub use request_id::{FingerprintedId, RequestId, WriteFingerprint};
 pub(crate) use wire::RequestRef;
 pub use wire::{RequestHead, RequestKind};
 pub use write::{
-    IdempotentWrite, KnownWrite, Lookup, MergeReason, MergeRequest, RequestId, RequestIdLookup,
-    SiblingOutcome, SiblingWrite, WaitLimit, WriteMark,
+    IdempotentWrite, KnownWrite, Lookup, MergeReason, MergeRequest, RequestIdLookup, SiblingOutcome,
+    SiblingWrite, WaitLimit, WriteMark,
 };
 
 use crate::replica::store::SnapshotRequest;
@@ -45,6 +47,8 @@ use std::sync::Arc;
 pub const REVISION: u32 = 2;
 /// First revision in which a record may [have a cell map](dunlin_types::record::SiblingSet::has_cell_map).
 pub const CELL_MAP_REVISION: u32 = 2;
+/// First revision in which the id of a write covers its contents, and that of a driver's write also its client.
+pub const FINGERPRINT_REVISION: u32 = 2;
 
 /// An internode request with its sender and the ring layouts under which it was sent.
 /// It is sent in the form of [`Envelope::encode`]; `Deserialize` serves only to build samples.

@@ -1,5 +1,6 @@
 //! Internode messages that write records, and that recognise the retry of a write by its request id.
 
+use super::request_id::RequestId;
 use super::rows::RowWrite;
 use bytes::Bytes;
 use dunlin_types::{
@@ -86,9 +87,6 @@ impl MergeRequest {
     }
 }
 
-/// Client-chosen id of one write, identical in all its retries.
-pub type RequestId = [u8; 16];
-
 /// Identifier of a write within a record, used to check whether the record covers that write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum WriteMark {
@@ -162,6 +160,8 @@ pub enum Lookup {
         /// Suggested delay before retrying, in milliseconds.
         retry_after_ms: u32,
     },
+    /// The replica has another write of this key with that id. Only an id with a fingerprint gets this response.
+    Reused,
 }
 
 /// A previously applied write, as found on a replica by its request id.

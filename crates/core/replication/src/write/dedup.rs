@@ -8,13 +8,14 @@
 //! acknowledged write. The coordinator assigns a later timestamp when replicas report this. If it missed
 //! their responses, they report it again to the coordinator of the retry.
 
+use super::idempotency_cache::CachedId;
 use crate::config::RETRY_AFTER_MS;
 use crate::coordinator::Coordinator;
 use crate::message::{
     KnownWrite, Lookup, ReplicaRequest, ReplicaResponse, RequestId, RequestIdLookup, WaitLimit, WriteMark,
 };
 use crate::quorum::calls::{Call, CallResult};
-use crate::quorum::errors::overloaded;
+use crate::quorum::errors::{not_applied, overloaded};
 use crate::quorum::fanout::{Event, Fanout, Response, or_timer};
 use crate::quorum::liveness::check_responsiveness;
 use crate::quorum::mask::Mask;
@@ -26,7 +27,7 @@ use crate::view::hedge::{HedgedOperation, Responsiveness};
 use bytes::Bytes;
 use dunlin_types::record::Bundle;
 use dunlin_types::runtime::timeout;
-use dunlin_types::{ClusterError, Consistency, Key, KeyRef, MonoTime, Record, ReplicaOutcome};
+use dunlin_types::{ClusterError, Consistency, ErrorCode, Key, KeyRef, MonoTime, Record, ReplicaOutcome};
 use std::future::Ready;
 use std::time::Duration;
 
@@ -42,6 +43,8 @@ struct LookupResponses {
     not_applied: Mask,
     /// Whether a replica already had a later timestamp when the write first arrived.
     was_superseded: bool,
+    /// Whether a replica has another write with this id.
+    is_reused: bool,
     /// Retry delay in milliseconds, from a node that knows the request id but could not read its record in time.
     busy: Option<u32>,
     /// Replicas whose last response was of that kind.
@@ -58,6 +61,7 @@ impl LookupResponses {
                 let both = self.found.take().into_iter().chain([applied]);
                 self.found = both.max_by_key(|known| (known.record.written_max(), known.mark.time()));
             }
+            Lookup::Reused => self.is_reused = true,
             Lookup::Unknown => self.not_applied.insert(index),
             Lookup::Superseded => {
                 self.not_applied.insert(index);
@@ -74,7 +78,7 @@ impl LookupResponses {
     /// applied; a `last_write_wins` timestamp does not, because it may have lost to a later one on other
     /// replicas.
     fn is_conclusive(&self) -> bool {
-        matches!(self.found, Some(KnownWrite { mark: WriteMark::Dot(_), .. }))
+        self.is_reused || matches!(self.found, Some(KnownWrite { mark: WriteMark::Dot(_), .. }))
     }
 }
 
@@ -83,7 +87,7 @@ impl Coordinator {
     /// it has yet to take effect. `rows` are the suffixes of a bundle in a `siblings` table.
     ///
     /// Fails with OVERLOADED if the nodes that know the id cannot read the record in time, because the write
-    /// might otherwise be applied twice.
+    /// might otherwise be applied twice. Fails with INVALID if the id belongs to another write of the key.
     pub(crate) async fn find_duplicate(
         &self,
         target: &RequestTarget,
@@ -108,6 +112,10 @@ impl Coordinator {
             self.query_peers(target, &request, &mut lookup, deadline).await;
             lookup.busy = lookup.busy.or(busy.filter(|_| !lookup.busy_replicas.is_empty()));
         }
+        if lookup.is_reused && lookup.found.is_none() {
+            let message = "the request id was already used for another write of this key: use a new id";
+            return Err(not_applied(ErrorCode::Invalid, message, target.level));
+        }
         if let (None, Some(retry_after_ms)) = (&lookup.found, lookup.busy) {
             let message = "a replica is too busy to check whether this request was already applied: retry later \
                            with the same request id";
@@ -130,9 +138,11 @@ impl Coordinator {
         RequestIdLookup { at, id, rows, limit }: &RequestIdLookup,
         wait: Duration,
     ) -> Result<Lookup, StoreError> {
-        let Some(write) = self.requests.get(*id, at.table, &at.key) else {
-            let superseded_by = self.requests.superseded_by(*id, at.table, &at.key);
-            return Ok(superseded_by.map_or(Lookup::Unknown, |_| Lookup::Superseded));
+        let (mark, is_reused) = match self.requests.find(*id, at.table, &at.key) {
+            None => return Ok(Lookup::Unknown),
+            Some(CachedId::Superseded) => return Ok(Lookup::Superseded),
+            Some(CachedId::Applied(mark)) => (mark, false),
+            Some(CachedId::Reused(mark)) => (mark, true),
         };
 
         let wait = match limit {
@@ -144,11 +154,14 @@ impl Coordinator {
         };
         // A cached id counts only if the stored record covers the write. The read gets half of the time: without
         // a response, the caller would take this node for unreachable and apply the write again.
-        let read = self.read_covering(at.borrowed(), rows, write.mark);
+        let read = self.read_covering(at.borrowed(), rows, mark);
         Ok(match timeout(&*self.core.runtime, wait / 2, read).await {
             None | Some(Err(StoreError::Overloaded)) => Lookup::Busy { retry_after_ms: RETRY_AFTER_MS },
-            Some(record) => record?
-                .map_or(Lookup::Unknown, |record| Lookup::Applied(KnownWrite { mark: write.mark, record })),
+            Some(record) => match record? {
+                None => Lookup::Unknown,
+                Some(_) if is_reused => Lookup::Reused,
+                Some(record) => Lookup::Applied(KnownWrite { mark, record }),
+            },
         })
     }
 
@@ -192,6 +205,7 @@ impl Coordinator {
                 (Some(index), response) => lookup.record(index, response),
                 (None, Lookup::Applied(found)) => lookup.found = Some(found),
                 (None, Lookup::Busy { retry_after_ms }) => lookup.busy = Some(retry_after_ms),
+                (None, Lookup::Reused) => lookup.is_reused = true,
                 (None, _) => {}
             }
         }

@@ -2,7 +2,7 @@
 //! write.
 
 use super::{Mutex, MutexGuard};
-use crate::message::{IdempotentWrite, RequestId, WriteMark};
+use crate::message::{FingerprintedId, IdempotentWrite, RequestId, WriteFingerprint, WriteMark};
 use dunlin_types::codec::{DecodeError, stable};
 use dunlin_types::striped::Padded;
 use dunlin_types::{Hlc, Key, TableId};
@@ -35,10 +35,17 @@ fn hash_table_key(table: TableId, key: &Key) -> TableKeyHash {
     hash.as_bytes()[..16].try_into().expect("a BLAKE3 hash has 32 bytes")
 }
 
+/// Hash of a client's id, and the start of a [`TableKeyHash`]. The writes of one statement to several keys share an id.
+type EntryKey = (u64, u64);
+
+fn entry_key(id: FingerprintedId, key_hash: &TableKeyHash) -> EntryKey {
+    (id.client_id, u64::from_le_bytes(*key_hash.first_chunk().expect("the hash has 16 bytes")))
+}
+
 #[derive(Debug, Default)]
 struct IdempotencyEntries {
-    by_id: BTreeMap<RequestId, IdempotencyEntry>,
-    order: VecDeque<RequestId>,
+    by_id: BTreeMap<EntryKey, (IdempotencyEntry, WriteFingerprint)>,
+    order: VecDeque<EntryKey>,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -50,11 +57,22 @@ struct IdempotencyEntry {
     superseded_by: Option<Hlc>,
 }
 
+/// What the cache knows about an id and a key.
+pub(crate) enum CachedId {
+    /// The same write was applied with this version.
+    Applied(WriteMark),
+    /// The same `last_write_wins` write has not taken effect here, because of a later timestamp.
+    Superseded,
+    /// Another write was applied with this version.
+    Reused(WriteMark),
+}
+
 impl IdempotencyEntries {
     /// Adds or replaces an entry, and evicts the oldest if there are more than `max`.
-    fn insert(&mut self, id: RequestId, entry: IdempotencyEntry, max: usize) {
-        if self.by_id.insert(id, entry).is_none() {
-            self.order.push_back(id);
+    fn insert(&mut self, id: FingerprintedId, entry: IdempotencyEntry, max: usize) {
+        let key = entry_key(id, &entry.key_hash);
+        if self.by_id.insert(key, (entry, id.fingerprint)).is_none() {
+            self.order.push_back(key);
         }
         if self.order.len() > max
             && let Some(oldest) = self.order.pop_front()
@@ -70,30 +88,29 @@ impl IdempotencyCache {
         IdempotencyCache { max: max / stripes, stripes: (0..stripes).map(|_| Padded::default()).collect() }
     }
 
-    /// Locks the stripe of an id. Clients may number their ids in any of the bytes, so all are mixed.
-    #[expect(clippy::cast_possible_truncation, reason = "takes the low bits")]
-    fn stripe(&self, id: RequestId) -> MutexGuard<'_, IdempotencyEntries> {
-        let mix = |hash: u64, word: u64| (hash.rotate_left(32) ^ word).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-        let id = u128::from_le_bytes(id);
-        let hash = [id as u64, (id >> 64) as u64, 0].into_iter().fold(0, mix);
-        self.stripes[(hash >> 32) as usize % self.stripes.len()].lock()
+    fn stripe(&self, id: FingerprintedId) -> MutexGuard<'_, IdempotencyEntries> {
+        self.stripes[(id.client_id >> 32) as usize % self.stripes.len()].lock()
     }
 
-    /// Returns the cached write with this id for this table and key. An id may be cached although its
+    /// Returns the cached write with this id and these contents for this table and key. An id may be cached although its
     /// write failed here, so callers must verify that a record covers the write.
     pub(crate) fn get(&self, id: RequestId, table: TableId, key: &Key) -> Option<IdempotentWrite> {
-        let entry = self.entry(id, table, key).filter(|entry| entry.superseded_by.is_none())?;
-        Some(IdempotentWrite { id, mark: entry.mark })
+        let CachedId::Applied(mark) = self.find(id, table, key)? else { return None };
+        Some(IdempotentWrite { id, mark })
     }
 
-    /// Returns the later timestamp that prevented the write with this id from taking effect here, if any.
-    pub(crate) fn superseded_by(&self, id: RequestId, table: TableId, key: &Key) -> Option<Hlc> {
-        self.entry(id, table, key)?.superseded_by
-    }
-
-    fn entry(&self, id: RequestId, table: TableId, key: &Key) -> Option<IdempotencyEntry> {
-        let entry = self.stripe(id).by_id.get(&id).copied();
-        entry.filter(|entry| entry.key_hash == hash_table_key(table, key))
+    /// Like [`IdempotencyCache::get`], but also finds a write that has not taken effect, or has other contents.
+    pub(crate) fn find(&self, id: RequestId, table: TableId, key: &Key) -> Option<CachedId> {
+        let id = FingerprintedId::decode(id);
+        // Most ids are new, and their keys need not be hashed.
+        self.stripe(id).by_id.range((id.client_id, 0)..=(id.client_id, u64::MAX)).next()?;
+        let key_hash = hash_table_key(table, key);
+        let (entry, fingerprint) = self.stripe(id).by_id.get(&entry_key(id, &key_hash)).copied()?;
+        match (entry.superseded_by, fingerprint.matches(id.fingerprint)) {
+            (None, true) => Some(CachedId::Applied(entry.mark)),
+            (None, false) => Some(CachedId::Reused(entry.mark)),
+            (Some(_), is_same) => is_same.then_some(CachedId::Superseded),
+        }
     }
 
     /// Caches the request id of an applied write.
@@ -112,13 +129,17 @@ impl IdempotencyCache {
         later: Option<Hlc>,
     ) {
         let key_hash = hash_table_key(table, key);
-        let mut stripe = self.stripe(write.id);
+        let id = FingerprintedId::decode(write.id);
+        let mut stripe = self.stripe(id);
         let first = later.and_then(|by| {
-            let known = stripe.by_id.get(&write.id).filter(|entry| entry.key_hash == key_hash);
-            known.map_or(Some(by), |entry| entry.superseded_by)
+            let known = stripe.by_id.get(&entry_key(id, &key_hash));
+            known
+                .filter(|(_, fingerprint)| fingerprint.matches(id.fingerprint))
+                .map_or(Some(by), |(entry, _)| entry.superseded_by)
         });
         let superseded_by = first.filter(|first| matches!(write.mark, WriteMark::Time(at) if at <= *first));
-        stripe.insert(write.id, IdempotencyEntry { key_hash, mark: write.mark, superseded_by }, self.max);
+        let entry = IdempotencyEntry { key_hash, mark: write.mark, superseded_by };
+        stripe.insert(id, entry, self.max);
     }
 
     /// Serializes the cache, each stripe oldest first.
@@ -129,7 +150,10 @@ impl IdempotencyCache {
         let mut entries: Vec<(RequestId, IdempotencyEntry)> = Vec::new();
         for stripe in &self.stripes {
             let inner = stripe.lock();
-            entries.extend(inner.order.iter().filter_map(|id| Some((*id, *inner.by_id.get(id)?))));
+            entries.extend(inner.order.iter().filter_map(|key| {
+                let (entry, fingerprint) = *inner.by_id.get(key)?;
+                Some((FingerprintedId { client_id: key.0, fingerprint }.encode(), entry))
+            }));
         }
         stable::encode(&entries)
     }
@@ -142,6 +166,7 @@ impl IdempotencyCache {
     pub fn decode(&self, bytes: &[u8]) -> Result<(), DecodeError> {
         let entries: Vec<(RequestId, IdempotencyEntry)> = stable::decode(bytes, "request ids")?;
         for (id, entry) in entries {
+            let id = FingerprintedId::decode(id);
             self.stripe(id).insert(id, entry, self.max);
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! Tests of the idempotency cache.
 
-use super::idempotency_cache::{IdempotencyCache, STRIPE_IDS_MIN};
-use crate::message::{IdempotentWrite, WriteMark};
+use super::idempotency_cache::{CachedId, IdempotencyCache, STRIPE_IDS_MIN};
+use crate::message::{FingerprintedId, IdempotentWrite, WriteMark};
 use dunlin_types::codec::ByteReader;
 use dunlin_types::{Actor, Dot, Generation, HostId, Key, Micros, TableId};
 
@@ -64,10 +64,25 @@ fn superseded_write_counts_once_it_passes_the_first_conflicting_timestamp() {
         );
         let restarted = IdempotencyCache::new(9);
         restarted.decode(&cache.encode()).unwrap();
-        (restarted.get(id, TableId(1), &key).is_some(), restarted.superseded_by(id, TableId(1), &key))
+        matches!(restarted.find(id, TableId(1), &key).unwrap(), CachedId::Superseded)
     };
-    assert_eq!(attempt(10, 50), (false, Some(Micros(50))));
-    assert_eq!(attempt(50, 60), (false, Some(Micros(50))));
-    assert_eq!(attempt(51, 70), (true, None));
-    assert_eq!(attempt(20, 80), (true, None));
+    assert_eq!(
+        [attempt(10, 50), attempt(50, 60), attempt(51, 70), attempt(20, 80)],
+        [true, true, false, false]
+    );
+}
+
+#[test]
+fn id_without_a_fingerprint_matches_any_also_after_a_restart() {
+    let (key, id, mark) = (Key::new("k").unwrap(), [1; 16], WriteMark::Time(Micros(1)));
+    let [first, second] = [2, 4].map(|contents| FingerprintedId::new(id, contents).encode());
+    for (stored, asked, is_same) in
+        [(id, first, true), (first, id, true), (first, first, true), (first, second, false)]
+    {
+        let (cache, restarted) = (IdempotencyCache::new(9), IdempotencyCache::new(9));
+        cache.record(IdempotentWrite { id: stored, mark }, TableId(1), &key);
+        restarted.decode(&cache.encode()).unwrap();
+        let found = restarted.find(asked, TableId(1), &key).unwrap();
+        assert_eq!(matches!(found, CachedId::Applied(_)), is_same);
+    }
 }

@@ -7,7 +7,7 @@ use crate::syntax::name::Quoted;
 use bytes::Bytes;
 use dunlin_types::mutation::{Change, ChangeKind, Mutation};
 use dunlin_types::schema::{ColumnDef, ColumnId};
-use dunlin_types::{Consistency, Durability, SerialConsistency, TableDef};
+use dunlin_types::{Consistency, Durability, Micros, SerialConsistency, TableDef};
 use serde::{Deserialize, Serialize};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +34,10 @@ pub struct WriteOperation {
     pub request: Option<Uuid>,
     /// Whether a key comes from a function such as `uuid()`, so that a retry would write elsewhere.
     pub has_generated_key: bool,
+    /// Columns whose assignments call a function such as `now()`, and so differ in a retry.
+    pub generated: BTreeSet<ColumnId>,
+    /// The timestamp that a driver has sent with a write to a `last_write_wins` table.
+    pub stamp: Option<DriverStamp>,
     /// Consistency level from the statement, the enclosing batch or the session, in that order.
     pub consistency: Consistency,
     /// Whether only owners count for the level, even in a keyspace with sloppy quorums.
@@ -42,6 +46,15 @@ pub struct WriteOperation {
     pub timeout: Option<Duration>,
     /// Durability from the statement, or else from the keyspace's `durable_writes` option.
     pub durability: Durability,
+}
+
+/// The timestamp of a driver's request, which the changes without `USING TIMESTAMP` get.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DriverStamp {
+    /// The timestamp.
+    pub micros: Micros,
+    /// Hash of the client's identity; `None` while some nodes would not take it into account.
+    pub client: Option<u64>,
 }
 
 impl WriteOperation {
@@ -216,7 +229,7 @@ pub struct CasOperation {
     pub renewal: Option<Renewal>,
     /// Replicas that take part in Paxos.
     pub serial: SerialConsistency,
-    /// Columns whose assignments or conditions call a function such as `now()`, and so differ in a retry.
+    /// Columns whose conditions call a function such as `now()`, and so differ in a retry.
     pub generated: BTreeSet<ColumnId>,
     /// Whether a statement with `IF` assigns to a static column. A failure then shows the static row.
     pub writes_statics: bool,

@@ -11,9 +11,8 @@ use crate::operation::{BatchOperation, CasOperation, ListChange, Operation, Writ
 use crate::syntax::statement::{UsingOptions, WriteStatement};
 use dunlin_types::mutation::{BatchKind, Change, ChangeKind, ElementChange};
 use dunlin_types::partition::key::STATICS;
-use dunlin_types::schema::ColumnId;
 use dunlin_types::{Durability, Key, TableId};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use uuid::Uuid;
 
 impl Planner<'_> {
@@ -106,15 +105,13 @@ pub struct BatchBuilder {
     bytes: usize,
     /// Whether a statement restricts a key with `IN`.
     has_in: bool,
-    /// See [`CasOperation::generated`].
-    generated: BTreeSet<ColumnId>,
 }
 
 impl BatchBuilder {
     /// Starts an empty batch.
     pub fn new(kind: BatchKind) -> BatchBuilder {
-        let (writes, origins, partitions, generated) = Default::default();
-        BatchBuilder { kind, writes, origins, partitions, rows: 0, bytes: 0, has_in: false, generated }
+        let (writes, origins, partitions) = Default::default();
+        BatchBuilder { kind, writes, origins, partitions, rows: 0, bytes: 0, has_in: false }
     }
 
     /// Adds the writes of the statement at `position`, starting at 1.
@@ -136,7 +133,6 @@ impl BatchBuilder {
             statement.check_consistency(planner)?;
         }
         self.has_in |= statement.has_in;
-        self.generated.extend(&statement.generated);
 
         let mut others = Vec::new();
         let Operation::Write(mut write) = statement.bind(planner, environment, &mut others)? else {
@@ -211,9 +207,7 @@ impl BatchBuilder {
         if !write.contexts.is_empty() {
             return Err(invalid("CONTEXT cannot be used in a batch with IF"));
         }
-        let cas = write.cas.get_or_insert_default();
-        cas.is_batch = true;
-        cas.generated.extend(self.generated);
+        write.cas.get_or_insert_default().is_batch = true;
         Ok(write)
     }
 }
@@ -247,6 +241,7 @@ fn combine(write: &mut WriteOperation, next: WriteOperation) -> PlanResult<()> {
     write.request = write.request.zip(next.request).map(mix);
 
     write.has_generated_key |= next.has_generated_key;
+    write.generated.extend(next.generated);
     write.is_strict |= next.is_strict;
     write.timeout = write.timeout.max(next.timeout);
     if next.durability == Durability::Synced {

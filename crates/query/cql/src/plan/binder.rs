@@ -65,6 +65,8 @@ impl PreparedWrite {
             cas,
             request,
             has_generated_key: self.has_generated_key,
+            generated: self.generated.clone(),
+            stamp: None,
             consistency: consistency.without_paxos(),
             is_strict,
             timeout: using.timeout,
@@ -212,7 +214,6 @@ impl PreparedWrite {
         let mut cas = Box::new(CasOperation {
             additions: std::mem::take(&mut builder.additions),
             serial,
-            generated: self.generated.clone(),
             ..CasOperation::default()
         });
 

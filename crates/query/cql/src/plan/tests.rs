@@ -103,6 +103,8 @@ fn writes_take_their_defaults_from_session_table_and_keyspace() {
         contexts: Vec::new(),
         request: None,
         has_generated_key: false,
+        generated: Default::default(),
+        stamp: None,
         consistency: Consistency::Quorum,
         timeout: None,
         is_strict: false,

@@ -3,6 +3,7 @@
 use dunlin_native::{FrameCompression, NativeResponse, ProtocolVersion};
 use dunlin_query::system::CQL_VERSION;
 use dunlin_types::schema::role::Secret;
+use std::net::SocketAddr;
 
 /// Authenticator class name that tells drivers to send a user name and password.
 pub(super) const AUTHENTICATOR: &str = "org.apache.cassandra.auth.PasswordAuthenticator";
@@ -24,4 +25,13 @@ pub(super) fn supported() -> NativeResponse {
         ("COMPRESSION".to_owned(), algorithms.into()),
         ("PROTOCOL_VERSIONS".to_owned(), versions.into()),
     ])
+}
+
+/// Returns a hash that all connections of one client share, to any node: of its `CLIENT_ID`, or else of its IP address.
+pub(super) fn client_identity(id: Option<&str>, peer: Option<&SocketAddr>) -> u64 {
+    let address = || peer.map(|peer| peer.ip().to_canonical().to_string()).unwrap_or_default();
+    let name = id.filter(|id| !id.is_empty()).map_or_else(address, str::to_owned);
+    u64::from_le_bytes(
+        *blake3::hash(name.as_bytes()).as_bytes().first_chunk().expect("a BLAKE3 hash has 32 bytes"),
+    )
 }

@@ -89,6 +89,8 @@ pub(super) struct PlanningJob {
     pub statements: JobStatements,
     pub parameters: Box<Parameters>,
     pub state: SessionState,
+    /// See [`dunlin_cql::operation::DriverStamp::client`].
+    pub client: Option<u64>,
     /// Time at which the request was received.
     pub started: MonoTime,
     pub tracing: bool,
@@ -122,10 +124,10 @@ impl PlanningJob {
                 )));
             }
 
-            if let Some(micros) = self.parameters.timestamp {
-                plan::apply_timestamp(operation, micros);
-            }
             apply_payload(&self.parameters.payload, operation, shape)?;
+            if let Some(micros) = self.parameters.timestamp {
+                plan::apply_timestamp(operation, micros, self.client);
+            }
             shape.metadata = self.rows_metadata();
         }
         Ok(work)

@@ -4,7 +4,7 @@ use super::prepared::{CachedStatement, CompiledKind, CompiledStatement};
 use super::reply::{ResponseFormat, invalid};
 use super::statement_id::result_id_of;
 use crate::planning::hashed_id;
-use dunlin_cql::operation::{Describe, SchemaChange, TypeChange, WriteOperation};
+use dunlin_cql::operation::{Describe, DriverStamp, SchemaChange, TypeChange, WriteOperation};
 use dunlin_cql::syntax::statement::Statement as Parsed;
 use dunlin_cql::syntax::statement::{CreateTable, RoleListing, SchemaStatement, Since};
 use dunlin_cql::{InMemoryQuery, Meter, Operation, SessionState, parse_with_markers, plan_metered};
@@ -146,8 +146,8 @@ fn response_format(operation: &Operation, shape: ResponseFormat) -> ResponseForm
 
 /// Applies the client's timestamp to a request's writes. In a `last_write_wins` table it orders the writes.
 /// In a siblings table it goes into the request id, which distinguishes a driver's retry (same timestamp)
-/// from a new write of the same value.
-pub(super) fn apply_timestamp(operation: &mut Operation, micros: i64) {
+/// from a new write of the same value. Several clients can have the same timestamp, so the id covers the `client` too.
+pub(super) fn apply_timestamp(operation: &mut Operation, micros: i64, client: Option<u64>) {
     let writes = match operation {
         Operation::Write(write) => std::slice::from_mut(write),
         Operation::Batch(batch) => &mut batch.writes,
@@ -155,16 +155,17 @@ pub(super) fn apply_timestamp(operation: &mut Operation, micros: i64) {
     };
     // Paxos orders its own writes. Two clients can send one statement with one timestamp, so it is no id for them.
     for (index, write) in (0..).zip(writes).filter(|(_, write)| write.cas.is_none()) {
-        stamp_write(write, micros, index);
+        stamp_write(write, micros, client, index);
     }
 }
 
 /// Applies the client's timestamp to one write. `index` is its position in the batch.
-fn stamp_write(write: &mut WriteOperation, micros: i64, index: u32) {
+fn stamp_write(write: &mut WriteOperation, micros: i64, client: Option<u64>, index: u32) {
     match write.table.conflicts {
         ConflictMode::LastWriteWins => {
             // Clamp timestamps before 1970 to the oldest possible time.
             let micros = Micros(u64::try_from(micros).unwrap_or(0));
+            write.stamp = Some(DriverStamp { micros, client });
             for change in &mut write.mutation.changes {
                 change.timestamp.get_or_insert(micros);
             }
@@ -183,6 +184,10 @@ fn stamp_write(write: &mut WriteOperation, micros: i64, index: u32) {
             }
             for list in &write.lists {
                 list.hash_with(|bytes| _ = hasher.update(bytes));
+            }
+            // The fingerprint adds the TTLs and the contexts, but would not tell generated values apart.
+            if let Some(client) = client {
+                hasher.update(&client.to_le_bytes()).update(&write.fingerprint().to_le_bytes());
             }
 
             write.request = Some(hashed_id(hasher.finalize()));
@@ -207,6 +212,19 @@ fn hash_change(hasher: &mut blake3::Hasher, change: &ChangeKind) {
             .update(header.map(u64::to_le_bytes).as_flattened())
             .update(path)
             .update(data.unwrap_or_default());
+    }
+}
+
+/// Returns the approximate size in bytes of the parts of an operation that can be larger than its request.
+pub(super) fn planned_bytes(operation: &Operation) -> usize {
+    match operation {
+        Operation::Select(select) => {
+            let keys = select.partitions.keys().iter().map(|key| size_of_val(key) + key.as_bytes().len());
+            let rows = select.rows.iter().map(|rows| size_of_val(rows) + rows.start.len() + rows.end.len());
+            keys.chain(rows).sum()
+        }
+        Operation::Batch(batch) => batch.bytes,
+        _ => 0,
     }
 }
 

@@ -1,6 +1,6 @@
 //! A native protocol session: handles one connection's requests, independently of its socket.
 
-use super::handshake::{AUTHENTICATOR, credentials, supported};
+use super::handshake::{AUTHENTICATOR, client_identity, credentials, supported};
 use super::job::{JobStatement, JobStatements, PlanningJob, StatementSource, texts_of};
 use super::order::AccessedKeys;
 use super::outcome::{RequestOutcome, in_order};
@@ -32,9 +32,10 @@ use dunlin_query::{
     ClientServices, Metering, PlannedStatement, QueryError, QueryResponse, RequestBudget, execute,
     fallback_warning,
 };
-use dunlin_types::Consistency;
+use dunlin_replication::message::FINGERPRINT_REVISION;
 use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
 use dunlin_types::runtime::{BoxFuture, boxed_in_place};
+use dunlin_types::{Consistency, ErrorCode};
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
@@ -63,6 +64,8 @@ pub struct NativeSession {
     number: u64,
     /// Identity and statistics of the session's client.
     pub client: Arc<ConnectedClient>,
+    /// See [`client_identity`].
+    identity: u64,
     /// The user, set by successful authentication.
     user: Arc<OnceLock<Arc<AuthenticatedUser>>>,
     /// The login of the client's certificate, which `STARTUP` takes. If that names no role that may log in, the client
@@ -76,6 +79,8 @@ pub struct NativeSession {
     awaits_credentials: bool,
     /// `STARTUP` succeeded while no login was required.
     is_anonymous: bool,
+    /// The client has asked for errors instead of backpressure.
+    throws_on_overload: bool,
     /// `STARTUP` was received.
     is_started: bool,
     /// Protocol version and compression of the connection.
@@ -95,6 +100,7 @@ impl NativeSession {
             keyspace: String::new(),
             number,
             client: Arc::default(),
+            identity: 0,
             user: Arc::default(),
             certificate: None,
             aliases: Arc::default(),
@@ -102,6 +108,7 @@ impl NativeSession {
             trace_read: Arc::default(),
             awaits_credentials: false,
             is_anonymous: false,
+            throws_on_overload: false,
             is_started: false,
             format: FrameFormat::default(),
             registered: BTreeSet::new(),
@@ -211,6 +218,8 @@ impl NativeSession {
         }
 
         let option = |name: &str| options.iter().find(|o| o.0 == name).map(|(_, value)| value.as_str());
+        self.identity = client_identity(option("CLIENT_ID"), self.client.peer.get());
+        self.throws_on_overload = option("THROW_ON_OVERLOAD") == Some("1");
         self.client.set_driver(
             option("DRIVER_NAME").unwrap_or_default(),
             option("DRIVER_VERSION").unwrap_or_default(),
@@ -322,7 +331,7 @@ impl NativeSession {
     ) -> Result<Vec<JobStatement>, NativeError> {
         if statements.len() > KEYS_PER_STATEMENT_MAX {
             let message = format!("too many statements in batch: the maximum is {KEYS_PER_STATEMENT_MAX}");
-            return Err(NativeError::invalid(message));
+            return Err(self.too_large([], message));
         }
         statements.into_iter().map(|statement| self.resolve(turn, statement, false)).collect()
     }
@@ -350,7 +359,7 @@ impl NativeSession {
     ) -> Result<RequestOutcome, NativeError> {
         if text.len() > PREPARED_BYTES_MAX {
             let message = "statement too large to prepare: use bind markers (?) for its values";
-            return Err(NativeError::invalid(message));
+            return Err(self.too_large([text.as_str()], message));
         }
 
         let state = self.state(&Parameters { keyspace, ..Parameters::default() });
@@ -400,6 +409,14 @@ impl NativeSession {
         native_error(error)
     }
 
+    fn too_large<'t>(
+        &self,
+        texts: impl IntoIterator<Item = &'t str>,
+        message: impl Into<String>,
+    ) -> NativeError {
+        self.rejection(texts, QueryError::not_applied(ErrorCode::TooLarge, message))
+    }
+
     fn run(
         &mut self,
         turn: &ConnectionTurn,
@@ -416,13 +433,16 @@ impl NativeSession {
         let bytes = bytes + prepared.map(|statement| statement.text.len()).sum::<usize>();
         let max = services.settings.statement_bytes;
         if bytes > max {
-            return Err(NativeError::invalid(format!(
+            let message = format!(
                 "request too large: {bytes} bytes including the text of its prepared statements, the maximum is {max}"
-            )));
+            );
+            return Err(self.too_large(statements.texts(), message));
         }
 
         let state = self.state(&parameters);
-        let job = PlanningJob { statements, parameters, state, started: turn.began, tracing, bytes };
+        let revision = services.coordinator.core().views.peek().revision;
+        let client = (revision >= FINGERPRINT_REVISION).then_some(self.identity);
+        let job = PlanningJob { statements, parameters, state, client, started: turn.began, tracing, bytes };
 
         if bytes < LONG_BYTES {
             let budget = RequestBudget::default();
@@ -461,7 +481,7 @@ impl NativeSession {
             // A large request is planned outside its session, so it cannot change the session's keyspace.
             NativePlan::Use(_) => {
                 let message = format!("USE statement too large: it must be shorter than {LONG_BYTES} bytes");
-                return Err(NativeError::invalid(message));
+                return Err(self.too_large(job.statements.texts(), message));
             }
             // Traces may come from other nodes, for which later requests must not wait.
             NativePlan::System(query, columns) if reads_traces(&query) => RequestOutcome::Running(
@@ -566,7 +586,9 @@ impl NativeSession {
         );
         // The native protocol has no retry-after delay: many drivers send a rejected request straight to the next node, and
         // tools abort. So queue for up to half the write timeout, leaving the rest for execution.
-        prepared.wait = services.settings.write_timeout.get() / 2;
+        if !self.throws_on_overload {
+            prepared.wait = services.settings.write_timeout.get() / 2;
+        }
         let traced = tracing.then(|| Box::new(self.traced(statements)));
 
         async move {

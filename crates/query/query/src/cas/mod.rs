@@ -33,7 +33,8 @@ pub(crate) async fn execute(
     started: MonoTime,
 ) -> Result<QueryResult, QueryError> {
     let is_conditional = write.is_conditional();
-    let cas = write.cas.take().unwrap_or_default();
+    let mut cas = write.cas.take().unwrap_or_default();
+    cas.generated.append(&mut write.generated);
     check_contexts(services, write, &cas)?;
 
     let statement = CasStatement::take_from(write, &cas);

@@ -11,6 +11,7 @@ mod idioms;
 mod pages;
 mod payload;
 mod recreated;
+mod retries;
 mod system_schema;
 mod version_5;
 mod watch;

@@ -13,6 +13,7 @@ mod limits;
 pub(crate) mod pipe;
 mod queries;
 mod renewal;
+mod request_ids;
 mod role_management;
 mod roles;
 mod rows;
