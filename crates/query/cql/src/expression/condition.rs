@@ -65,6 +65,11 @@ impl ColumnCondition {
         let part = value.and_then(|value| self.part.select(ty, value));
         part.map_or(self.accepts_null, |(ty, value)| matches(ty, &self.test, Some(value))) != self.is_negated
     }
+
+    /// Returns whether the condition is `!= null`.
+    pub fn is_not_null(&self) -> bool {
+        self.accepts_null && self.is_negated
+    }
 }
 
 impl TestedPart {

@@ -77,12 +77,19 @@ impl BoundStatement {
             self.values.push(value);
         }
         self.push(")");
-        self.condition(table, clauses);
+        self.condition(table, clauses.condition.as_ref());
         self.using(clauses);
     }
 
-    /// Appends an `UPDATE`. Without values, it renews the TTL.
-    pub fn update(&mut self, table: &TableDef, key: &[Bytes], row: Vec<BoundValue>, clauses: &WriteClauses) {
+    /// Appends a renewal of the TTL. It is applied only if a read would find the key.
+    pub fn renew(&mut self, table: &TableDef, key: &[Bytes], clauses: &WriteClauses) {
+        self.update(table, key, Vec::new(), clauses);
+        if clauses.condition.is_none() {
+            self.condition(table, Some(&Precondition::Present));
+        }
+    }
+
+    fn update(&mut self, table: &TableDef, key: &[Bytes], row: Vec<BoundValue>, clauses: &WriteClauses) {
         self.table("UPDATE", table);
         self.using(clauses);
         for (index, (column, value)) in table.regulars().iter().zip(row).enumerate() {
@@ -90,7 +97,7 @@ impl BoundStatement {
             self.values.push(value);
         }
         self.restrict(table, key);
-        self.condition(table, clauses);
+        self.condition(table, clauses.condition.as_ref());
     }
 
     /// Appends a deletion of the rows whose primary key begins with `key`.
@@ -98,7 +105,7 @@ impl BoundStatement {
         self.table("DELETE FROM", table);
         self.using(clauses);
         self.restrict(table, key);
-        self.condition(table, clauses);
+        self.condition(table, clauses.condition.as_ref());
     }
 
     /// Restricts the key column after those in `key` to a prefix. `LIKE` could not match a literal `%`.
@@ -173,8 +180,8 @@ impl BoundStatement {
         }
     }
 
-    fn condition(&mut self, table: &TableDef, clauses: &WriteClauses) {
-        match &clauses.condition {
+    fn condition(&mut self, table: &TableDef, condition: Option<&Precondition>) {
+        match condition {
             None => {}
             Some(Precondition::Absent) if let Some(column) = only_value(table) => {
                 self.push(format_args!(" IF {} = null", Quoted(&column.name)))

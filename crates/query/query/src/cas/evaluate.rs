@@ -37,7 +37,7 @@ fn decide(input: &CasInput<'_>) -> Result<CasDecision, QueryError> {
     let statement = CasStatement::decode(input.statement)?;
     let stored = StoredRows::new(input.table, input.current, input.now, statement.reduces_siblings);
     for (suffix, condition) in &statement.conditions {
-        if !holds(&stored, suffix, condition)? {
+        if !holds(&stored, suffix, condition, statement.renewal.is_some())? {
             return result::encode(&stored, &statement).map(CasDecision::Reject);
         }
     }
@@ -52,8 +52,14 @@ fn decide(input: &CasInput<'_>) -> Result<CasDecision, QueryError> {
     }
 }
 
-/// Returns whether a condition holds for every version of a row that the client's reads show.
-fn holds(stored: &StoredRows<'_>, suffix: &[u8], condition: &RowCondition) -> Result<bool, QueryError> {
+/// Returns whether a condition holds for every version of a row that the client's reads show. A renewal keeps
+/// all versions, so one of them suffices for its `!= null`.
+fn holds(
+    stored: &StoredRows<'_>,
+    suffix: &[u8],
+    condition: &RowCondition,
+    is_renewal: bool,
+) -> Result<bool, QueryError> {
     let conditions = match condition {
         RowCondition::NotExists => return Ok(stored.versions(suffix)?.is_empty()),
         RowCondition::Exists => return Ok(!stored.versions(suffix)?.is_empty()),
@@ -67,9 +73,11 @@ fn holds(stored: &StoredRows<'_>, suffix: &[u8], condition: &RowCondition) -> Re
     }
     for condition in conditions {
         let column = stored.column(condition.column)?;
+        let mut spare = if is_renewal && condition.is_not_null() { versions.len() - 1 } else { 0 };
         for cells in &versions {
             if !condition.holds(&column.ty, stored.value(cells, column)?.as_deref()) {
-                return Ok(false);
+                let Some(left) = spare.checked_sub(1) else { return Ok(false) };
+                spare = left;
             }
         }
     }

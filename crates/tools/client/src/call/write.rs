@@ -246,12 +246,19 @@ impl<'a> WriteKeyCall<'a> {
                 let column = schema.value_column(name)?;
                 self.update(schema, &[(column, format!("{column} + {amount}"))], &clause)
             }
-            KeyChange::Renew => Ok(format!(
-                "UPDATE {}{} WHERE {}{clause}",
-                self.table,
-                self.using,
-                row_condition(schema, &self.key)?
-            )),
+            KeyChange::Renew => {
+                // A row can outlive its only value, and `get` then finds no key.
+                let clause = match schema.value_columns() {
+                    [only] if only.kind == ColumnKind::Regular => format!(" IF {only} != null"),
+                    _ => clause,
+                };
+                Ok(format!(
+                    "UPDATE {}{} WHERE {}{clause}",
+                    self.table,
+                    self.using,
+                    row_condition(schema, &self.key)?
+                ))
+            }
             KeyChange::Delete => row_condition(schema, &self.key).map(delete),
             KeyChange::DeleteRange(bounds) => slice_condition(schema, &self.key, bounds).map(delete),
         }

@@ -304,3 +304,14 @@ async fn update_is_rejected_where_the_last_write_wins() {
     let error = client.update(&lww(), 5, |_| 1.5).await.unwrap_err();
     assert!(matches!(error, ClientError::NoSiblings { .. }) && seen.all().len() == 1, "{error}");
 }
+
+#[tokio::test]
+async fn renewal_requires_the_only_value_of_a_key() {
+    let (addr, seen) = always(Some("COLUMNS\t[applied]\nROW\tfalse\nEND\trows=1\n")).await;
+    let client = Client::builder().nodes([addr]).build().unwrap();
+    let ttl = Duration::from_secs(9);
+    assert!(!client.renew(&t(), "k", ttl).await.unwrap().was_applied());
+    assert!(!client.renew(&"users".parse().unwrap(), 1, ttl).await.unwrap().was_applied());
+    let sent = seen.all();
+    assert!(sent[0].ends_with("IF value != null;") && sent[1].ends_with("IF EXISTS;"), "{sent:?}");
+}

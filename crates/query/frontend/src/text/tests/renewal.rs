@@ -91,3 +91,18 @@ fn renewal_keeps_every_sibling_also_from_a_deletion_that_has_not_seen_it() {
         expect(session, &steps).await;
     });
 }
+
+#[test]
+fn renewal_of_a_value_disregards_a_sibling_without_one() {
+    run(async {
+        let (_node, session) = &mut start("siblings").await;
+        let renew = "UPDATE u USING TTL 1000 $ IF w != null";
+        let steps = [
+            ("INSERT INTO u (k, w) VALUES (1, null) USING CONTEXT ''", ""),
+            (renew, "false -"),
+            ("INSERT INTO u (k, w) VALUES (1, 'a') USING CONTEXT ''", ""),
+            (renew, "true"),
+        ];
+        expect(session, &steps).await;
+    });
+}
