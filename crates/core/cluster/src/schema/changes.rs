@@ -8,6 +8,7 @@ use crate::layout::store::{self, OperateError};
 use crate::membership::shared::MembershipCore;
 use crate::schema::electorate::{Electorate, schema_error};
 use crate::schema::proposer::SchemaProposer;
+use crate::schema::truncation::truncate;
 use crate::schema::{self, keyspaces_with_tables};
 use dunlin_cql::operation::SchemaChange;
 use dunlin_replication::view::View;
@@ -71,6 +72,7 @@ impl SchemaChanges {
                 Electorate::of(self.core.chain(), &view)?;
                 self.alter_replication(from, to, timeout).await
             }
+            SchemaChange::Truncate(table) => truncate(&self.core, &self.proposer, table, timeout).await,
             change => self.proposer.commit_definition(change, if_needed, timeout).await,
         }
     }

@@ -12,6 +12,7 @@ pub(crate) mod distributor;
 mod electorate;
 pub(crate) mod proposer;
 pub(crate) mod rounds;
+mod truncation;
 
 use dunlin_cql::operation::SchemaChange;
 use dunlin_ring::Layout;

@@ -36,7 +36,7 @@ struct PreparedBallot {
 /// Runs Paxos on changes of the schema and the ring.
 pub(crate) struct SchemaProposer {
     core: Arc<MembershipCore>,
-    distributor: Arc<SchemaDistributor>,
+    pub(super) distributor: Arc<SchemaDistributor>,
     pub(crate) rounds: VotingRounds,
     /// Serialises this node's schema proposals, and stores the promise that lets the next one skip the
     /// prepare phase.

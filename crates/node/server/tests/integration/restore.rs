@@ -261,7 +261,7 @@ fn deleted_rows_stay_deleted_when_a_late_node_returns() {
             until("it is down", || nodes.iter().all(|n| n.view().alive.len() == 2)).await;
             ok(&nodes[0], "DELETE FROM dunlin.t USING CONSISTENCY QUORUM WHERE p = 0").await;
             ok(&nodes[0], "DELETE FROM dunlin.t USING CONSISTENCY QUORUM WHERE p = 1 AND c = 1").await;
-            let name = remove(&nodes, "TRUNCATE").await;
+            let name = remove(&nodes, "DROP TABLE").await;
             let task = restore(&nodes[1], &name, &[]).await.expect("two of three suffice");
             assert!(task.contains("n3 is down"), "{task}");
             assert_rows(&nodes[0], ROWS - 3).await;

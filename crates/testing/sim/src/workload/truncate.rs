@@ -31,7 +31,7 @@ fn violation(rule: Rule, message: String) -> Violation {
 }
 
 impl SimClient {
-    /// Truncates a table under reads and writes, and then while a node is down, and undoes that.
+    /// Truncates a table under reads and writes, drops it while a node is down, and undoes that.
     ///
     /// # Errors
     ///
@@ -44,9 +44,10 @@ impl SimClient {
         let conflicts = self.rng.pick(&["siblings", "last_write_wins"]);
         let columns = "(k int, c int, v int, PRIMARY KEY (k, c))";
         self.query(&format!("CREATE KEYSPACE emptied WITH replication = {};", simple(3))).await?;
-        self.query(&format!("CREATE TABLE emptied.t {columns} WITH conflicts = '{conflicts}';")).await?;
+        let create = format!("CREATE TABLE emptied.t {columns} WITH conflicts = '{conflicts}';");
+        self.query(&create).await?;
         self.truncate_under_load().await?;
-        self.undo_with_a_late_node().await?;
+        self.undo_with_a_late_node(&create).await?;
         self.cluster.world.trace_event("truncation undone", &[]);
         self.query("DROP KEYSPACE emptied;").await.map(drop)
     }
@@ -115,7 +116,7 @@ impl SimClient {
         self.expect_rows(&required, &(100..(RACERS + 1) * 100).collect()).await
     }
 
-    async fn undo_with_a_late_node(&mut self) -> Result<(), Violation> {
+    async fn undo_with_a_late_node(&mut self, create: &str) -> Result<(), Violation> {
         self.query("TRUNCATE emptied.t;").await?;
         self.insert_rows(0..12).await?;
         let (cluster, late) = (self.cluster.clone(), self.ready_machine(&[]));
@@ -129,7 +130,9 @@ impl SimClient {
         let id =
             cluster.running(machine).and_then(|on| Some(on.node.view().schema.table("emptied", "t")?.id));
         let Some(id) = id else { return Ok(()) };
-        self.query("TRUNCATE emptied.t;").await?;
+        // `TRUNCATE` would need the node that is down.
+        self.query("DROP TABLE emptied.t;").await?;
+        self.query(create).await?;
         // This is rejected if the node that is down has the only replica of some token in its data center.
         if is_early && self.undo(machine, id).await.is_ok() {
             self.expect_rows(&rows, &rows).await?;

@@ -28,6 +28,7 @@ mod saved_runs;
 mod script;
 mod seeds;
 mod topology;
+mod truncate;
 mod warnings;
 
 /// The allocator of the binary. With 200 nodes, that of glibc takes much of the time.
