@@ -94,22 +94,31 @@ impl FromStr for NodeAddress {
 /// Query that lists a node's peers.
 pub const PEERS_QUERY: &str = "SELECT * FROM system.nodes WHERE is_local = false";
 
+/// Query that returns the data centre of a node.
+pub const DATA_CENTER_QUERY: &str = "SELECT data_center FROM system.local";
+
 /// A peer that clients can connect to.
 pub(crate) struct ListedPeer<'r> {
     pub addr: &'r str,
     pub is_up: bool,
+    pub data_center: Option<&'r str>,
 }
 
 /// Extracts the peers from the reply to [`PEERS_QUERY`]. Returns `None` if the reply has no addresses column.
 pub(crate) fn listed_peers(reply: &StatementReply) -> Option<Vec<ListedPeer<'_>>> {
     let address = reply.column("client_address")?;
     let is_up = reply.column("is_up");
+    let data_center = reply.column("data_center");
     let peers = reply.rows.iter().filter_map(|row| {
         let cell = |at: usize| row.get(at)?.as_deref();
         let addr = cell(address)?;
         // A wildcard address cannot be connected to.
         let is_routable = addr.parse().is_ok_and(|addr: SocketAddr| !addr.ip().is_unspecified());
-        is_routable.then(|| ListedPeer { addr, is_up: is_up.and_then(cell).is_none_or(|up| up == "true") })
+        is_routable.then(|| ListedPeer {
+            addr,
+            is_up: is_up.and_then(cell).is_none_or(|up| up == "true"),
+            data_center: data_center.and_then(cell),
+        })
     });
     Some(peers.collect())
 }

@@ -42,8 +42,10 @@ use std::time::Duration;
 /// applied, the returned error says so. Otherwise it is the last one that a node replied with, if any did.
 ///
 /// Conditional writes and counter increments get a request id also in [`Client::execute`]
-/// ([`crate::ExactlyOnceStatement`]), and are never applied twice. Their retries end after [`crate::RETRY_WINDOW`], and
-/// at a local consistency level they stay in one data centre.
+/// ([`crate::ExactlyOnceStatement`]), and are never applied twice. Their retries end after [`crate::RETRY_WINDOW`].
+///
+/// **Data centres.** A call at a local level goes only to nodes in the data centre of the first contact node, or of the
+/// next one if that cannot be reached at the first such call.
 ///
 /// **Cancellation.** Dropping a call only discards its reply: a statement that was already sent may still be
 /// applied, and its reply is never delivered to another call.

@@ -4,8 +4,8 @@ use crate::address::{ListedPeer, listed_peers};
 use crate::node::{PoolSettings, PooledNode};
 use crate::reply::StatementReply;
 use parking_lot::RwLock;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 /// Maximum number of nodes, so that a peer list cannot grow the client without limit.
 const NODES_MAX: usize = 1000;
@@ -16,13 +16,15 @@ pub(crate) struct NodePool {
     pub settings: Arc<PoolSettings>,
     nodes: RwLock<Vec<Arc<PooledNode>>>,
     turn: AtomicUsize,
+    /// The data centre in which calls at a local level run: that of the first contact node that could be asked.
+    pub home: OnceLock<String>,
 }
 
 impl NodePool {
     /// Creates the pool from the contact nodes, of which there must be at least one.
     pub(crate) fn new(given: Vec<String>, settings: Arc<PoolSettings>) -> NodePool {
         let nodes = given.into_iter().map(|addr| Arc::new(PooledNode::new(addr, true, &settings))).collect();
-        NodePool { settings, nodes: RwLock::new(nodes), turn: AtomicUsize::new(0) }
+        NodePool { settings, nodes: RwLock::new(nodes), turn: AtomicUsize::new(0), home: OnceLock::new() }
     }
 
     /// Returns the addresses of all known nodes.
@@ -34,25 +36,40 @@ impl NodePool {
         self.nodes.read().len()
     }
 
-    /// Returns whether a node exists that is not in `tried` and not in backoff.
-    pub(crate) fn has_untried(&self, tried: &[Arc<PooledNode>]) -> bool {
-        self.nodes.read().iter().any(|node| !is_in(node, tried) && node.backoff_until().is_none())
+    /// Returns whether a call may go to a node. At a local level, that must be one in the home data centre, or one whose
+    /// data centre has yet to be checked.
+    fn is_eligible(&self, node: &PooledNode, is_local: bool) -> bool {
+        !is_local
+            || self
+                .home
+                .get()
+                .map_or(node.is_contact, |home| node.data_center.get().is_none_or(|own| own == home))
+    }
+
+    /// Returns whether a call can go to a node that is not in `tried` and not in backoff.
+    pub(crate) fn has_untried(&self, tried: &[Arc<PooledNode>], is_local: bool) -> bool {
+        let is_untried = |node: &Arc<PooledNode>| !is_in(node, tried) && node.backoff_until().is_none();
+        self.nodes.read().iter().any(|node| self.is_eligible(node, is_local) && is_untried(node))
     }
 
     /// Picks the node for the next attempt. Prefers nodes that are not in `tried` and not in backoff.
-    pub(crate) fn pick(&self, tried: &[Arc<PooledNode>]) -> Arc<PooledNode> {
-        let nodes = self.nodes.read();
-        let healthy: Vec<&Arc<PooledNode>> =
-            nodes.iter().filter(|node| node.backoff_until().is_none()).collect();
+    pub(crate) fn pick(&self, tried: &[Arc<PooledNode>], is_local: bool) -> Arc<PooledNode> {
+        let all = self.nodes.read();
+        if is_local && let Some(name) = all[0].data_center.get() {
+            self.home.get_or_init(|| name.clone());
+        }
+        let nodes = || all.iter().filter(|node| self.is_eligible(node, is_local));
+        let healthy: Vec<&Arc<PooledNode>> = nodes().filter(|node| node.backoff_until().is_none()).collect();
         let untried: Vec<&Arc<PooledNode>> =
             healthy.iter().copied().filter(|node| !is_in(node, tried)).collect();
         let choice = match (untried.is_empty(), healthy.is_empty()) {
+            (false, _) if is_local && self.home.get().is_none() => untried.first().copied(),
             (false, _) => self.choose(&untried),
             (true, false) => self.choose(&healthy),
             // All nodes are in backoff: prefer one not tried yet, then the one whose backoff ends first.
-            (true, true) => nodes.iter().min_by_key(|node| (is_in(node, tried), node.backoff_until())),
+            (true, true) => nodes().min_by_key(|node| (is_in(node, tried), node.backoff_until())),
         };
-        choice.expect("the pool has at least one node").clone()
+        choice.expect("a contact node is always eligible").clone()
     }
 
     /// Of the next two nodes in round-robin order, returns the one with fewer statements in flight. Without load
@@ -78,9 +95,12 @@ impl NodePool {
             let is_listed = || listed.iter().any(|peer| node.is_at(peer.addr));
             node.is_contact || std::ptr::eq(&**node, reporter) || is_listed()
         });
-        for ListedPeer { addr, is_up } in listed {
+        for ListedPeer { addr, is_up, data_center } in listed {
             if is_up && nodes.len() < NODES_MAX && !nodes.iter().any(|node| node.is_at(addr)) {
                 nodes.push(Arc::new(PooledNode::new(addr.to_owned(), false, &self.settings)));
+            }
+            if let Some((node, name)) = nodes.iter().find(|node| node.is_at(addr)).zip(data_center) {
+                node.data_center.get_or_init(|| name.to_owned());
             }
         }
         // Remove discovered nodes that turn out to be a contact node given by host name.

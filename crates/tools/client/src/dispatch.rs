@@ -1,17 +1,18 @@
 //! Sends statements to nodes and retries them, based on the error, the remaining time and node health.
 
-use crate::address::PEERS_QUERY;
+use crate::address::{DATA_CENTER_QUERY, PEERS_QUERY};
 use crate::cluster::NodePool;
 use crate::connection::Connection;
 use crate::connector::TIMEOUT_MAX;
 use crate::error::ClientError;
 use crate::node::{PooledNode, StatementAttempt};
 use crate::reply::StatementReply;
-use crate::retry::{DualStopwatch, Idempotence, RETRY_WINDOW, retry_delay};
+use crate::retry::{DualStopwatch, Idempotence, RETRY_WINDOW, is_local, retry_delay};
 use crate::schema::TableSchema;
 use bytes::Bytes;
 use dunlin_cql::syntax::name::TableName;
-use dunlin_types::{Consistency, ErrorCode};
+use dunlin_cql::syntax::statement::UsingOptions;
+use dunlin_types::ErrorCode;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
@@ -81,28 +82,24 @@ impl Dispatch {
     }
 
     /// Executes a statement, retrying on other nodes where that is safe. The attempt limit is the number of
-    /// nodes plus one, or [`ATTEMPTS_MIN`] if that is higher.
+    /// nodes plus one, or [`ATTEMPTS_MIN`] if that is higher. A statement that `is_local` stays in the home data centre.
     pub(crate) async fn run(
         self: &Arc<Self>,
         text: Bytes,
         idempotence: Idempotence,
+        is_local: bool,
         mut deadline: CallDeadline,
     ) -> Result<StatementReply, ClientError> {
         self.start_discovery();
-        let (window, is_local) = match idempotence {
-            Idempotence::ExactlyOnce { is_local } => {
-                deadline.at = deadline.at.min(Instant::now() + RETRY_WINDOW);
-                let by_default = self.cluster.settings.consistency.is_some_and(Consistency::is_local);
-                (Some(DualStopwatch::start()), is_local || by_default)
-            }
-            _ => (None, false),
-        };
+        let window = (idempotence == Idempotence::ExactlyOnce).then(|| {
+            deadline.at = deadline.at.min(Instant::now() + RETRY_WINDOW);
+            DualStopwatch::start()
+        });
 
-        let mut data_center = None;
         let mut tried: Vec<Arc<PooledNode>> = Vec::new();
         let mut earlier: Option<ClientError> = None;
         loop {
-            let node = self.cluster.pick(&tried);
+            let node = self.cluster.pick(&tried, is_local);
             // Recomputed for each attempt, because connecting to a node may have discovered others.
             let attempts_max = (self.cluster.len() + 1).max(ATTEMPTS_MIN);
             let is_last = tried.len() + 1 >= attempts_max;
@@ -110,7 +107,7 @@ impl Dispatch {
 
             let outcome = async {
                 if is_local {
-                    Box::pin(self.check_data_center(&node, data_center.as_ref(), &attempt)).await?;
+                    self.check_data_center(&node, attempt.response).await?;
                 }
                 self.attempt(&node, &attempt).await
             };
@@ -119,12 +116,9 @@ impl Dispatch {
                 Err(error) => error,
             };
 
-            if error.maybe_applied() && data_center.is_none() {
-                data_center = node.data_center.get().cloned();
-            }
             tried.push(node);
             let failed = u32::try_from(tried.len()).unwrap_or(u32::MAX);
-            let pause = retry_delay(idempotence, &error, failed, self.cluster.has_untried(&tried));
+            let pause = retry_delay(idempotence, &error, failed, self.cluster.has_untried(&tried, is_local));
             let error = error_to_report(earlier, error);
 
             match pause {
@@ -172,27 +166,27 @@ impl Dispatch {
         Ok(())
     }
 
-    /// Looks up the node's data centre, within the time of `attempt`, and fails if another one is required.
-    async fn check_data_center(
-        &self,
-        node: &PooledNode,
-        required: Option<&String>,
-        attempt: &StatementAttempt,
-    ) -> Result<(), ClientError> {
-        if node.data_center.get().is_none() {
-            let text = Bytes::from("SELECT data_center FROM system.local;\n");
-            let query = StatementAttempt { text, changes: false, is_long_query: false, ..*attempt };
-            let reply = self.attempt(node, &query).await?;
+    /// Fails unless a node is in the home data centre. If its data centre is unknown, it must name that by `at`.
+    pub(crate) async fn check_data_center(&self, node: &PooledNode, at: Instant) -> Result<(), ClientError> {
+        let own = if let Some(known) = node.data_center.get() {
+            known
+        } else {
+            let deadline = CallDeadline { at, ..self.deadline(None) };
+            let query =
+                self.plan_attempt(text(DATA_CENTER_QUERY.to_owned()), Idempotence::ReadOnly, deadline, false);
+            let reply = Box::pin(self.attempt(node, &query)).await?;
             let name = reply.rows.first().and_then(|row| row.first()?.as_deref());
-            node.data_center.get_or_init(|| name.unwrap_or(&node.addr).to_owned());
+            node.data_center.get_or_init(|| name.unwrap_or(&node.addr).to_owned())
+        };
+
+        let home = self.cluster.home.get_or_init(|| own.clone());
+        if own == home {
+            return Ok(());
         }
-        match required.filter(|_| node.data_center.get() != required) {
-            Some(name) => Err(ClientError::Handshake {
-                addr: node.addr.clone(),
-                what: format!("it is not in data centre {name}"),
-            }),
-            None => Ok(()),
-        }
+        Err(ClientError::Handshake {
+            addr: node.addr.clone(),
+            what: format!("it is not in data centre {home}"),
+        })
     }
 
     /// Computes the deadlines of one attempt. While other nodes can be tried, connecting gets at most half of
@@ -222,11 +216,13 @@ impl Dispatch {
     pub(crate) async fn with_schema<T>(
         self: &Arc<Self>,
         table: &TableName,
+        using: &UsingOptions,
         idempotence: impl Fn(&TableSchema) -> Idempotence,
         deadline: CallDeadline,
         statement: impl Fn(&TableSchema) -> Result<String, ClientError>,
         decode: impl Fn(StatementReply, &TableSchema) -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
+        let is_local = is_local(using, self.cluster.settings.consistency);
         let cached = self.schemas.get(table);
         let schema = match &cached {
             Some(cached) => cached.clone(),
@@ -234,7 +230,7 @@ impl Dispatch {
         };
 
         let outcome = match statement(&schema).map(text) {
-            Ok(text) => self.run(text, idempotence(&schema), deadline).await,
+            Ok(text) => self.run(text, idempotence(&schema), is_local, deadline).await,
             Err(error) => Err(error),
         };
         let error = match outcome.and_then(|reply| decode(reply, &schema)) {
@@ -260,7 +256,7 @@ impl Dispatch {
             return Err(error);
         }
         // Safe even if not idempotent: a write was either never sent or rejected as invalid.
-        let reply = self.run(text(statement(&fresh)?), idempotence(&fresh), deadline).await?;
+        let reply = self.run(text(statement(&fresh)?), idempotence(&fresh), is_local, deadline).await?;
         decode(reply, &fresh)
     }
 
@@ -270,7 +266,8 @@ impl Dispatch {
         table: &TableName,
         deadline: CallDeadline,
     ) -> Result<Arc<TableSchema>, ClientError> {
-        let listed = self.run(text(TableSchema::query(table)), Idempotence::ReadOnly, deadline).await?;
+        let listed =
+            self.run(text(TableSchema::query(table)), Idempotence::ReadOnly, false, deadline).await?;
         let found = TableSchema::find(&listed, table).map(Arc::new);
         self.schemas.set(table, found.clone());
         found.ok_or_else(|| ClientError::NoTable { table: table.to_string() })
@@ -304,7 +301,7 @@ async fn refresh(dispatch: Weak<Dispatch>) {
     loop {
         sleep(REFRESH_INTERVAL).await;
         let Some(dispatch) = dispatch.upgrade() else { return };
-        let node = dispatch.cluster.pick(&[]);
+        let node = dispatch.cluster.pick(&[], false);
         let began = Instant::now();
         // A success says nothing about the node's health: one that has left answers too.
         if let Err(error) = dispatch.refresh_from(&node, dispatch.deadline(None).at).await {

@@ -49,7 +49,7 @@ mod tls;
 mod tokens;
 mod value;
 
-pub use address::{CLIENT_PORT, NodeAddress, PEERS_QUERY, ParseAddressError};
+pub use address::{CLIENT_PORT, DATA_CENTER_QUERY, NodeAddress, PEERS_QUERY, ParseAddressError};
 pub use builder::{BuildError, ClientBuilder};
 pub use call::{
     ChangeBatch, ConditionalOutcome, GetResult, RowStream, ScanRow, TableChange, WatchCall, WatchStream,

@@ -58,7 +58,7 @@ pub(crate) struct PooledNode {
     pub addr: String,
     /// Whether this is a contact node given by the user. Those are never removed.
     pub is_contact: bool,
-    /// The node's data centre, once a statement has needed it.
+    /// The node's data centre, once a peer has listed it or a statement has needed it.
     pub data_center: OnceLock<String>,
     settings: Arc<PoolSettings>,
     /// Socket address of the most recent connection.

@@ -25,10 +25,7 @@ pub(crate) enum Idempotence {
     /// applied.
     Deduplicated,
     /// The write goes through Paxos with a request id, so it is retried within [`RETRY_WINDOW`].
-    ExactlyOnce {
-        /// Whether it has a local consistency level, at which a retry must stay in the same data centre.
-        is_local: bool,
-    },
+    ExactlyOnce,
     /// The statement modifies nothing and is always safe to retry.
     ReadOnly,
 }
@@ -70,11 +67,11 @@ pub(crate) fn retry_delay(
             Some(failure.retry_after().unwrap_or(BACKOFF.initial).min(BACKOFF.max))
         }
         (
-            Idempotence::Deduplicated | Idempotence::ExactlyOnce { .. },
+            Idempotence::Deduplicated | Idempotence::ExactlyOnce,
             ErrorCode::WriteTimeout | ErrorCode::WriteFailure,
         ) => Some(backoff()),
         // The node may be on the minority side of a network partition.
-        (Idempotence::ExactlyOnce { .. }, ErrorCode::Unavailable) if has_untried => Some(Duration::ZERO),
+        (Idempotence::ExactlyOnce, ErrorCode::Unavailable) if has_untried => Some(Duration::ZERO),
         (Idempotence::ReadOnly, _) if failure.is_temporary() => Some(Duration::ZERO),
         _ => None,
     }
@@ -142,7 +139,7 @@ impl ExactlyOnceStatement {
         if members.iter().any(|write| write.using.request.is_some()) {
             return None;
         }
-        let is_local = is_local(using) || members.iter().any(|write| is_local(&write.using));
+        let is_local = is_local(using, None) || members.iter().any(|write| is_local(&write.using, None));
         // A version 7 UUID starts with the time, so replicas store new ids next to each other.
         match *using.request.get_or_insert_with(|| Bindable::Given(Uuid::now_v7())) {
             Bindable::Given(request) => {
@@ -165,9 +162,25 @@ fn uses_paxos(write: &WriteStatement) -> bool {
         || matches!(&write.action, WriteAction::Update { assignments, .. } if assignments.iter().any(is_increment))
 }
 
-fn is_local(using: &UsingOptions) -> bool {
-    using.consistency.is_some_and(Consistency::is_local)
+/// Returns whether a statement with these options has a local level, in a session with the level `default`.
+pub(crate) fn is_local(using: &UsingOptions, default: Option<Consistency>) -> bool {
+    using.consistency.or(default).is_some_and(Consistency::is_local)
         || using.serial == Some(SerialConsistency::LocalSerial)
+}
+
+/// Like [`is_local`], for the text of a statement.
+pub(crate) fn is_local_text(text: &str, default: Option<Consistency>) -> bool {
+    const KEYWORD: &[u8] = b"CONSISTENCY";
+    let has_level = text.as_bytes().windows(KEYWORD.len()).any(|word| word.eq_ignore_ascii_case(KEYWORD));
+    match has_level.then(|| dunlin_cql::parse(text)) {
+        Some(Ok(Statement::Select(select) | Statement::Watch(select))) => is_local(&select.using, default),
+        Some(Ok(Statement::Write(write))) => is_local(&write.using, default),
+        Some(Ok(Statement::Batch { using, writes, .. })) => {
+            let default = using.consistency.or(default);
+            is_local(&using, default) || writes.iter().any(|write| is_local(&write.using, default))
+        }
+        _ => default.is_some_and(Consistency::is_local),
+    }
 }
 
 #[cfg(test)]

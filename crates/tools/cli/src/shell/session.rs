@@ -5,8 +5,8 @@ use crate::settings::Settings;
 use anyhow::{anyhow, ensure};
 use dunlin_client::failover::{FailoverError, FailoverEvent, OnLostReply};
 use dunlin_client::{
-    ClientError, ErrorReply, ExactlyOnceStatement, FailoverConnection, PEERS_QUERY, RETRY_WINDOW,
-    StatementReply,
+    ClientError, DATA_CENTER_QUERY, ErrorReply, ExactlyOnceStatement, FailoverConnection, PEERS_QUERY,
+    RETRY_WINDOW, StatementReply,
 };
 use dunlin_cql::Statement;
 use dunlin_cql::syntax::statement::SessionStatement;
@@ -56,7 +56,7 @@ impl StatementFailure {
 }
 
 impl ShellSession {
-    /// Connects to the first reachable host and discovers the other nodes' addresses for failover. The
+    /// Connects to the first reachable host and discovers the other nodes of its data centre for failover. The
     /// configured timeout applies to connecting, and later to each statement.
     ///
     /// # Errors
@@ -71,7 +71,7 @@ impl ShellSession {
             was_resent: false,
         };
         match session.query(PEERS_QUERY).await {
-            Ok(peers) => session.connection.add_peers(&peers),
+            Ok(peers) => session.add_near_peers(peers).await?,
             Err(error) => {
                 // Every node has `system.nodes`; a server that rejects the query as invalid is not one that this
                 // shell can use. Any other error reply still shows that this is a usable node.
@@ -98,6 +98,16 @@ impl ShellSession {
         fork.remove_setting("PAGING");
         fork.remove_setting("TRACING");
         fork
+    }
+
+    /// Adds the peers in this node's data centre. Any statement may have a local level, which means other replicas elsewhere.
+    async fn add_near_peers(&mut self, mut peers: StatementReply) -> anyhow::Result<()> {
+        if let Some(column) = peers.column("data_center").filter(|_| !peers.rows.is_empty()) {
+            let own = self.query(DATA_CENTER_QUERY).await?;
+            peers.rows.retain(|peer| peer.get(column) == own.rows.first().and_then(|row| row.first()));
+        }
+        self.connection.add_peers(&peers);
+        Ok(())
     }
 
     /// Records a session statement to replay on new connections, replacing any earlier one for the same

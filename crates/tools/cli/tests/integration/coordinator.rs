@@ -1,6 +1,6 @@
 //! Tests that `--host` names the coordinator of a command.
 
-use crate::scripted::{check, failure_status, node, ok_node, table};
+use crate::scripted::{check, dunlin, failure_status, node, ok_node, outcome, table};
 
 /// Starts a fake node that advertises `peer`, and fails every read and write with the error `code`.
 fn failing_node(peer: String, code: &'static str) -> String {
@@ -33,4 +33,25 @@ fn commands_go_to_the_named_node_and_single_requests_to_no_other() {
         check(&arguments, failure_status(arguments[0]), "", "from the named node");
         assert_eq!(received.take(), [""; 0], "{command}");
     }
+}
+
+#[test]
+fn shell_fails_over_only_within_its_data_center() {
+    let serving = |row: &'static str| {
+        node(move |statement| {
+            statement.contains("FROM kv").then(|| format!("COLUMNS\tkey\nROW\t{row}\nEND\trows=1\n"))
+        })
+    };
+    let (far, near) = (serving("far"), serving("near"));
+    let first = node(move |statement| match statement {
+        "SELECT * FROM system.nodes WHERE is_local = false;" => Some(format!(
+            "COLUMNS\tclient_address\tdata_center\nROW\t{far}\twest\nROW\t{near}\teast\nEND\trows=2\n"
+        )),
+        _ if statement.contains("system.local") => {
+            Some("COLUMNS\tdata_center\nROW\teast\nEND\trows=1\n".to_owned())
+        }
+        _ => (!statement.contains("FROM kv")).then(|| "OK\n".to_owned()),
+    });
+    let read = "SELECT * FROM kv USING CONSISTENCY LOCAL_QUORUM";
+    assert_eq!(outcome(&dunlin(&["shell", &first, "-e", read])).1, "near\n");
 }

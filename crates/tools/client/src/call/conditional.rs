@@ -143,7 +143,7 @@ impl<'a> ConditionalCall<'a> {
     }
 
     /// Sets the replicas of which a majority must agree. Default: SERIAL. LOCAL_SERIAL is linearizable only if all
-    /// clients of the partition use nodes of one data centre; see [`crate::ClientBuilder::discovery`].
+    /// clients of the partition have their contact nodes in the same data centre.
     pub fn serial_consistency(mut self, level: SerialConsistency) -> ConditionalCall<'a> {
         self.writes[0].0.using.serial = Some(level);
         self
@@ -157,8 +157,7 @@ impl<'a> ConditionalCall<'a> {
 
     async fn run_until(mut self, deadline: CallDeadline) -> Result<ConditionalOutcome, ClientError> {
         let first = &mut self.writes[0].0;
-        let is_local = first.using.serial == Some(SerialConsistency::LocalSerial);
-        let idempotence = Idempotence::ExactlyOnce { is_local };
+        let idempotence = Idempotence::ExactlyOnce;
         first.using.request.get_or_insert_with(|| Bindable::Given(Uuid::now_v7()));
         first.using.timeout = server_timeout(first.timeout, idempotence);
         let dispatch = first.dispatch;
@@ -172,7 +171,10 @@ impl<'a> ConditionalCall<'a> {
                 None => writes,
             })
         };
-        dispatch.with_schema(table, |_| idempotence, deadline, statement, ConditionalOutcome::decode).await
+        let using = batch.as_ref().unwrap_or(&self.writes[0].0.using);
+        dispatch
+            .with_schema(table, using, |_| idempotence, deadline, statement, ConditionalOutcome::decode)
+            .await
     }
 
     /// Removes the options that apply to a whole batch from all writes, and returns those of the first.

@@ -3,8 +3,9 @@
 use crate::dispatch::{CallDeadline, Dispatch};
 use crate::error::ClientError;
 use crate::reply::StatementReply;
-use crate::retry::{ExactlyOnceStatement, Idempotence};
+use crate::retry::{ExactlyOnceStatement, Idempotence, is_local_text};
 use crate::statement;
+use bytes::Bytes;
 use dunlin_cql::Statement;
 use futures::future::BoxFuture;
 use std::future::IntoFuture;
@@ -43,17 +44,26 @@ impl<'a> ExecuteCall<'a> {
         }
     }
 
+    async fn run(
+        &self,
+        text: impl Into<Bytes>,
+        idempotence: Idempotence,
+        deadline: CallDeadline,
+    ) -> Result<StatementReply, ClientError> {
+        let is_local = is_local_text(self.statement, self.dispatch.cluster.settings.consistency);
+        self.dispatch.run(text.into(), idempotence, is_local, deadline).await
+    }
+
     /// Executes a statement that is not read-only. `text` is its encoded form.
     async fn modify(&self, text: Vec<u8>, deadline: CallDeadline) -> Result<StatementReply, ClientError> {
         if let Some(once) = dunlin_cql::parse(self.statement).ok().and_then(ExactlyOnceStatement::of) {
-            let idempotence = Idempotence::ExactlyOnce { is_local: once.is_local };
-            match self.dispatch.run(once.text.into(), idempotence, deadline).await {
+            match self.run(once.text, Idempotence::ExactlyOnce, deadline).await {
                 // Nothing was applied, and the statement may be valid without a request id.
                 Err(ClientError::Failed(error)) if error.is_invalid() => {}
                 outcome => return outcome,
             }
         }
-        self.dispatch.run(text.into(), Idempotence::NotIdempotent, deadline).await
+        self.run(text, Idempotence::NotIdempotent, deadline).await
     }
 
     /// Fetches the pages that follow an empty one, until one has rows or is the last.
@@ -64,7 +74,7 @@ impl<'a> ExecuteCall<'a> {
             while reply.skip_empty_page(&mut select) {
                 let text = format!("{select};\n");
                 let deadline = self.deadline();
-                reply.continue_with(self.dispatch.run(text.into(), Idempotence::ReadOnly, deadline).await?);
+                reply.continue_with(self.run(text, Idempotence::ReadOnly, deadline).await?);
             }
         }
         Ok(reply)
@@ -82,7 +92,7 @@ impl<'a> IntoFuture for ExecuteCall<'a> {
             let mut text = Vec::new();
             statement::append_shared(&mut text, self.statement)?;
             let outcome = if statement::is_read_only(self.statement) {
-                dispatch.run(text.into(), Idempotence::ReadOnly, deadline).await
+                self.run(text, Idempotence::ReadOnly, deadline).await
             } else {
                 self.modify(text, deadline).await
             };

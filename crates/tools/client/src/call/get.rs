@@ -152,7 +152,9 @@ impl<'a> GetCall<'a> {
         let decode = |reply, schema: &TableSchema| {
             self.decode_reply(reply, schema, &selection.resolve(schema)?, decode)
         };
-        self.dispatch.with_schema(self.table, |_| Idempotence::ReadOnly, deadline, statement, decode).await
+        self.dispatch
+            .with_schema(self.table, &self.using, |_| Idempotence::ReadOnly, deadline, statement, decode)
+            .await
     }
 
     fn statement(&self, schema: &TableSchema, selection: &ColumnSelection) -> Result<String, ClientError> {

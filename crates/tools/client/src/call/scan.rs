@@ -151,7 +151,9 @@ impl ScanCall {
         let deadline = self.dispatch.deadline(self.timeout);
         let statement = |schema: &TableSchema| self.statement(schema, page.as_ref());
         let decode = |reply, schema: &TableSchema| self.decode_page(reply, schema, decode);
-        self.dispatch.with_schema(&self.table, |_| Idempotence::ReadOnly, deadline, statement, decode).await
+        self.dispatch
+            .with_schema(&self.table, &self.using, |_| Idempotence::ReadOnly, deadline, statement, decode)
+            .await
     }
 
     fn decode_page<T>(

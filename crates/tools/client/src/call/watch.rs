@@ -4,6 +4,7 @@ use super::changes::{ChangeBatch, decode_batch};
 use super::clauses::{ClusteringBounds, ColumnSelection, RowScope, selectors, where_clause};
 use crate::address::PEERS_QUERY;
 use crate::connection::Connection;
+use crate::connector::TIMEOUT_MAX;
 use crate::dispatch::{Dispatch, is_not_ready};
 use crate::error::ClientError;
 use crate::node::PooledNode;
@@ -107,8 +108,7 @@ impl WatchCall {
         self
     }
 
-    /// Overrides the client's consistency level. A local level means LOCAL_QUORUM, and any other QUORUM. At a local
-    /// level, a failover to another data centre causes a reset.
+    /// Overrides the client's consistency level. A local level means LOCAL_QUORUM, and any other QUORUM.
     pub fn consistency(mut self, level: Consistency) -> WatchCall {
         self.consistency = Some(level);
         self
@@ -214,12 +214,19 @@ struct WatchPoller {
 }
 
 impl WatchPoller {
+    fn is_local(&self) -> bool {
+        self.call
+            .consistency
+            .or(self.call.dispatch.cluster.settings.consistency)
+            .is_some_and(Consistency::is_local)
+    }
+
     async fn next(&mut self) -> Result<WatchUpdate, ClientError> {
         if let Some(retries) = self.failures.checked_sub(1) {
             sleep(BACKOFF.delay(retries)).await;
         }
         let (node, connection) = self.session.take().unzip();
-        let node = node.unwrap_or_else(|| self.call.dispatch.cluster.pick(&self.tried));
+        let node = node.unwrap_or_else(|| self.call.dispatch.cluster.pick(&self.tried, self.is_local()));
         let began = Instant::now();
         let outcome = self.poll(&node, connection).await;
         node.record_outcome(outcome.as_ref(), began.elapsed());
@@ -239,7 +246,7 @@ impl WatchPoller {
         let cluster = &self.call.dispatch.cluster;
         (self.is_caught_up, self.failures) = (false, self.failures.saturating_add(1));
         self.tried.push(node);
-        let has_untried = cluster.has_untried(&self.tried);
+        let has_untried = cluster.has_untried(&self.tried, self.is_local());
         if !has_untried {
             self.tried.clear();
         }
@@ -258,6 +265,11 @@ impl WatchPoller {
         connection: Option<Connection>,
     ) -> Result<(ChangeBatch, Connection), ClientError> {
         let call = &self.call;
+        if self.is_local() {
+            call.dispatch
+                .check_data_center(node, Instant::now() + call.dispatch.timeout.min(TIMEOUT_MAX))
+                .await?;
+        }
         let mut connection = match connection {
             Some(connection) => connection,
             None => call.dispatch.open_dedicated(node).await?,

@@ -189,16 +189,14 @@ impl<'a> WriteKeyCall<'a> {
         // Paxos decides every write to a counter table, including deletions.
         let idempotence = |schema: &TableSchema| match self.using.request {
             Some(_) if schema.columns.iter().any(|column| column.ty == ColumnType::Counter) => {
-                Idempotence::ExactlyOnce {
-                    is_local: self.using.consistency.is_some_and(Consistency::is_local),
-                }
+                Idempotence::ExactlyOnce
             }
             _ => idempotence,
         };
 
         let statement = |schema: &TableSchema| self.statement(schema, &WriteCondition::Always);
         dispatch
-            .with_schema(self.table, idempotence, deadline, statement, |reply, _| {
+            .with_schema(self.table, &self.using, idempotence, deadline, statement, |reply, _| {
                 Ok(WriteReceipt {
                     context: reply.field("context").map(Context::new),
                     fallbacks: reply.fallbacks(),

@@ -239,3 +239,40 @@ fn write_in_flight_at_runtime_shutdown_may_have_been_applied() {
     assert_eq!(seen.count(), 1);
     nodes.unwrap().join().unwrap();
 }
+
+/// Starts a mock node in a data centre that lists `peers`, each with its address and data centre.
+async fn in_data_center(name: &'static str, peers: &[(&str, &str)]) -> (String, MockStatementLog) {
+    let rows = Vec::from_iter(peers.iter().map(|(addr, center)| format!("ROW\t{addr}\t{center}\n")));
+    let peers = format!("COLUMNS\tclient_address\tdata_center\n{}END\trows={}\n", rows.concat(), rows.len());
+    let local = format!("COLUMNS\tdata_center\nROW\t{name}\nEND\trows=1\n");
+    node::with_peers(peers, move |text| {
+        let reply = if text.contains("system.local") { local.clone() } else { ROWS.to_owned() };
+        Box::pin(std::future::ready(Some(reply)))
+    })
+    .await
+}
+
+#[tokio::test]
+async fn local_level_stays_in_the_data_center_of_the_contact_node() {
+    use dunlin_client::Consistency::{LocalOne, LocalQuorum, Quorum};
+
+    for (default, of_call, is_local) in [
+        (LocalQuorum, None, true),
+        (Quorum, Some(LocalOne), true),
+        (Quorum, None, false),
+        (LocalOne, Some(Quorum), false),
+    ] {
+        let (far, seen_far) = in_data_center("west", &[]).await;
+        let (near, seen_near) = in_data_center("east", &[(&far, "west")]).await;
+        let (contact, _) = in_data_center("east", &[(&far, "west"), (&near, "east")]).await;
+        let client = Client::builder().nodes([contact]).consistency(default).build().unwrap();
+        let (table, using) = (t(), of_call.map(|level| format!(" USING CONSISTENCY {level}")));
+        for _ in 0..10 {
+            client.execute(&format!("SELECT * FROM t{}", using.clone().unwrap_or_default())).await.unwrap();
+            let get = client.get(&table, "k");
+            if let Some(level) = of_call { get.consistency(level).await } else { get.await }.unwrap();
+        }
+        assert_eq!(seen_far.count() == 0, is_local, "{default} {of_call:?}");
+        assert!(!is_local || seen_near.count() > 0, "{default} {of_call:?}");
+    }
+}
