@@ -70,6 +70,8 @@ struct LogState {
     bytes: usize,
     /// Entries that are not in the file yet.
     unsynced: BTreeSet<BatchId>,
+    /// Batches that must never be replayed, but may still be in the file.
+    withdrawn: BTreeSet<BatchId>,
     /// Counter of the last id that this node has assigned.
     last_counter: u64,
     /// Ids that this node has assigned and whose records may yet reach their first replica, each with the counter of
@@ -103,6 +105,26 @@ impl OpenBatch {
     /// Keeps a partition from being folded until the batch is in the log, which then does so, or has failed.
     pub fn prevent_fold(&self, table: TableId, token: Token) {
         self.log.state.lock().floors_read.entry(self.id).or_default().push((table, token));
+    }
+
+    /// Durably removes a batch that only this log has, and that was sent to no replica. Returns `false` if the file cannot
+    /// be written; the batch is then replayed. Runs to completion even if the future is dropped.
+    pub async fn withdraw(self, batch: Arc<LoggedBatch>) -> bool {
+        let runtime = Arc::clone(&self.log.runtime);
+        // The batch stays open until the file is written, so that it is neither replayed nor counted as finished.
+        let withdraw = move || {
+            let open = self;
+            let OpenBatch { log, id, .. } = &open;
+            log.release(*id);
+            log.state.lock().withdrawn.insert(*id);
+            let is_gone = log.erase_withdrawn(*id);
+            if !is_gone {
+                let bytes = batch.size();
+                log.state.lock().insert(batch, bytes, None);
+            }
+            is_gone
+        };
+        blocking(&*runtime, withdraw).await == Some(true)
     }
 }
 
@@ -251,6 +273,21 @@ impl BatchLog {
         self.write(file);
     }
 
+    /// Makes sure that the file lacks a withdrawn batch. One rewrite serves all that wait. Blocks on disk I/O.
+    fn erase_withdrawn(&self, id: BatchId) -> bool {
+        let mut file = self.file.lock();
+        let mut withdrawn = self.state.lock().withdrawn.clone();
+        if !withdrawn.contains(&id) {
+            return true;
+        }
+        self.rewrite(&mut file);
+        if file.is_none() {
+            withdrawn = BTreeSet::from([id]);
+        }
+        self.state.lock().withdrawn.retain(|other| !withdrawn.contains(other));
+        file.is_some()
+    }
+
     /// Stops all changes to the file, so that queued work cannot affect the next process. Blocks on disk I/O.
     pub(crate) fn close(&self) {
         let mut file = self.file.lock();
@@ -357,7 +394,7 @@ impl BatchLog {
 
 /// The file of the batch log (`docs/internals/formats.md`), open for appending. Every function blocks on disk I/O.
 ///
-/// Batches are appended. Removals are not recorded, because replaying a batch again is harmless; the file is
+/// Batches are appended. Removals are not recorded, because replaying an applied batch is harmless; the file is
 /// rewritten once it consists mostly of removed batches.
 struct BatchFile {
     file: Arc<dyn FsFile>,

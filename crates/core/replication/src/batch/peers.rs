@@ -1,15 +1,16 @@
 //! The copies of a logged batch on other nodes.
 
 use crate::bulk::{self, OnStall};
-use crate::core::{ReplicationCore, decode_response};
+use crate::core::{CallError, ReplicationCore, decode_response};
 use crate::message::hints::{BatchId, BatchLogRequest, FoldScope, LoggedBatch};
-use crate::message::{ReplicaRequest, ReplicaResponse};
+use crate::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use crate::quorum::errors::outcome_of;
 use crate::view::View;
 use crate::view::hedge::HedgedOperation;
 use crate::view::peer::PeerNode;
 use dunlin_transport::Lane;
-use dunlin_types::MonoTime;
 use dunlin_types::runtime::timeout;
+use dunlin_types::{MonoTime, ReplicaOutcome};
 use futures::FutureExt;
 use futures::future::{Either, join, select};
 use futures::stream::{FuturesUnordered, Stream, StreamExt, select_all};
@@ -76,27 +77,40 @@ impl BatchPeers {
 
     /// Returns whether all nodes confirm that none of their batches prevents a fold.
     pub async fn allow_fold(&self, core: &ReplicationCore, scope: FoldScope, timeout: Duration) -> bool {
-        self.call(core, BatchLogRequest::CheckFold(scope), timeout).all(std::future::ready).await
+        self.call(core, BatchLogRequest::CheckFold(scope), timeout)
+            .all(|result| std::future::ready(result.is_ok()))
+            .await
     }
 
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Sends the batch, and returns whether two logs have stored it durably by the deadline, or this node's if there is no
-    /// other node. `own` is the result of this node's log. A further node is added whenever the logs fail or are late.
+    /// Returns the outcomes among `failures` if they show that none of the nodes has the batch.
+    pub fn refusals(&self, failures: &[CallError]) -> Option<Vec<ReplicaOutcome>> {
+        let refusals = failures.iter().filter(|failure| matches!(failure, CallError::NotSent(_)));
+        let refusals: Vec<_> = refusals.map(|failure| failure.outcome()).collect();
+        (refusals.len() == self.0.len()).then_some(refusals)
+    }
+
+    /// Sends the batch, and waits until two logs have stored it durably, or this node's if there is no other node. `own` is
+    /// the result of this node's log. A further node is added whenever the logs fail or are late. If there are too few by the
+    /// deadline, returns the failures of the other nodes.
     pub async fn store(
         &mut self,
         core: &ReplicationCore,
         batch: &LoggedBatch,
         own: impl Future<Output = bool> + Send,
         deadline: MonoTime,
-    ) -> bool {
+    ) -> Result<(), Vec<CallError>> {
         let view = core.views.load();
         let send = |to: &BatchPeers| {
-            to.call(core, BatchLogRequest::Store(batch.clone()), core.remaining(deadline)).left_stream()
+            to.call(core, BatchLogRequest::Store(batch.clone()), core.remaining(deadline))
+                .map(|result| result.map_err(Some))
+                .left_stream()
         };
-        let own = pin!(own);
+        let own = pin!(own.map(|is_stored| if is_stored { Ok(()) } else { Err(None) }));
+        let mut failures = Vec::new();
         let mut logs = select_all([send(self), own.into_stream().right_stream()]);
         let mut missing = if self.is_empty() { 1 } else { 2 };
         let mut delay = core.hedge_delay(&view, view.me, HedgedOperation::Write);
@@ -104,14 +118,15 @@ impl BatchPeers {
         let started = core.runtime.mono();
         while missing > 0 {
             match timeout(&*core.runtime, delay, logs.next()).await {
-                Some(Some(is_stored)) => missing -= usize::from(is_stored),
+                Some(Some(Ok(()))) => missing -= 1,
+                Some(Some(Err(failure))) => failures.extend(failure),
                 Some(None) | None => {
                     let has_time = !core.remaining(deadline).is_zero();
                     if has_time && let Some(spare) = self.add_spare(core, &view, batch.id) {
                         logs.push(send(&spare));
                     }
                     if logs.is_empty() {
-                        return false;
+                        return Err(failures);
                     }
                     // If all nodes are overloaded, further copies only add to the load.
                     delay = delay.saturating_mul(2);
@@ -122,7 +137,7 @@ impl BatchPeers {
         if let Some(me) = view.peers.get(&view.me) {
             me.center.observe(HedgedOperation::Write, core.runtime.mono().since(started));
         }
-        true
+        Ok(())
     }
 
     /// Adds and returns the best node that has not been asked, if there is one and the limit allows it.
@@ -178,17 +193,22 @@ impl BatchPeers {
         self.call(core, BatchLogRequest::Remove(id), REMOVE_TIMEOUT).count().await;
     }
 
+    /// Calls all nodes. One that refuses a request before it has any effect counts as one to which nothing was sent.
     fn call(
         &self,
         core: &ReplicationCore,
         request: BatchLogRequest,
         timeout: Duration,
-    ) -> impl Stream<Item = bool> + Send + use<> {
+    ) -> impl Stream<Item = Result<(), CallError>> + Send + use<> {
         let body = core.views.peek().encode(ReplicaRequest::BatchLog(request));
         let calls =
             self.0.iter().map(|peer| core.transport.call(peer.address, Lane::Request, body.clone(), timeout));
-        calls
-            .collect::<FuturesUnordered<_>>()
-            .map(|response| decode_response(response) == Ok(ReplicaResponse::BatchLogged))
+        calls.collect::<FuturesUnordered<_>>().map(|response| match decode_response(response)? {
+            ReplicaResponse::BatchLogged => Ok(()),
+            ReplicaResponse::Rejected(
+                why @ (ReplicaRejection::Overloaded { .. } | ReplicaRejection::DiskFull),
+            ) => Err(CallError::NotSent(outcome_of(&why))),
+            _ => Err(CallError::Unknown(ReplicaOutcome::Failed)),
+        })
     }
 }

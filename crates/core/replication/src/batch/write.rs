@@ -6,18 +6,22 @@
 use super::part::{BatchPart, BatchPreparation};
 use crate::batch::log::OpenBatch;
 use crate::batch::peers::BatchPeers;
+use crate::config::RETRY_AFTER_MS;
 use crate::coordinator::{Coordinator, PutOutcome, PutRequest, WriteTime};
 use crate::core::count;
 use crate::load::hot_keys::KeyAccess;
 use crate::message::hints::{Hint, LoggedBatch};
-use crate::quorum::errors::{not_started_error, rejection_error, with_applied, write_error};
+use crate::quorum::errors::{
+    not_applied, not_started_error, overloaded, rejection_error, with_applied, write_error,
+};
+use crate::quorum::failure::FailureCause;
 use crate::write::confirmed_time::{check_horizons, confirmed_time};
 use crate::write::kind::WriteKind;
 use crate::write::replicate::WriteFanout;
 use crate::write::version::VersionedWrite;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{boxed, timeout};
-use dunlin_types::{ClusterError, ConflictMode, ErrorCode, Hlc, MonoTime};
+use dunlin_types::{ClusterError, ConflictMode, Consistency, ErrorCode, Hlc, MonoTime, ReplicaOutcome};
 use futures::{FutureExt, TryFutureExt};
 
 use futures::future::{join_all, try_join_all};
@@ -162,7 +166,8 @@ impl Coordinator {
         }
 
         // Invariant V5: the batch has its final versions, and is logged, before any replica sees a part of it.
-        let peers = self.log(Arc::new(logged), first.request, end).await.map_err(BatchError::at(None))?;
+        let (open, peers) =
+            self.log(batch.open, Arc::new(logged), first.request, end).await.map_err(BatchError::at(None))?;
 
         let mut superseded_by = None;
         let mut copied = Vec::with_capacity(parts.len());
@@ -182,17 +187,18 @@ impl Coordinator {
             }
         }
 
-        self.remove_when_copied(batch.open, peers, copied);
+        self.remove_when_copied(open, peers, copied);
         Ok(superseded_by)
     }
 
     /// Stores a batch durably in any two logs, or in that of this node if no other is up.
     async fn log(
         &self,
+        open: OpenBatch,
         batch: Arc<LoggedBatch>,
         request: &PutRequest,
         end: MonoTime,
-    ) -> Result<BatchPeers, Box<ClusterError>> {
+    ) -> Result<(OpenBatch, BatchPeers), Box<ClusterError>> {
         let core = &*self.core;
         let log = &self.hints.batches;
         let level = request.consistency;
@@ -215,14 +221,21 @@ impl Coordinator {
             local = result;
             result == Some(true)
         });
-        if peers.store(core, &batch, own, deadline).await {
-            return Ok(peers);
+        let Err(failures) = peers.store(core, &batch, own, deadline).await else { return Ok((open, peers)) };
+
+        let cause = peers.refusals(&failures).and_then(|refusals| FailureCause::of_refusals(&refusals));
+        if let Some(cause) = cause.filter(|_| local == Some(true))
+            && timeout(&*core.runtime, core.remaining(deadline), open.withdraw(batch)).await == Some(true)
+        {
+            return Err(refused_by_logs(&cause, level));
         }
 
+        let is_late = failures.iter().any(|failure| failure.outcome() == ReplicaOutcome::Timeout);
         let (code, message) = match local {
-            Some(true) => {
+            Some(true) if is_late => {
                 (ErrorCode::WriteTimeout, "no other node stored the batch in its batch log in time")
             }
+            Some(true) => (ErrorCode::WriteFailure, "no other node could store the batch in its batch log"),
             Some(false) => (ErrorCode::WriteFailure, "this node cannot write its batch log: see its log"),
             None => (ErrorCode::WriteTimeout, "this node did not write its batch log in time"),
         };
@@ -264,6 +277,19 @@ impl Coordinator {
             }
             drop(open);
         }));
+    }
+}
+
+/// Returns the error for a batch that is in no log, because the other nodes have refused it.
+fn refused_by_logs(cause: &FailureCause, level: Consistency) -> Box<ClusterError> {
+    match cause {
+        FailureCause::DiskFull => {
+            not_applied(ErrorCode::DiskFull, "no other node can log the batch, because disks are full", level)
+        }
+        FailureCause::Overloaded => {
+            overloaded("no other node has room in its batch log: retry later", level, RETRY_AFTER_MS)
+        }
+        _ => not_applied(ErrorCode::Unavailable, "no other node can be reached to log the batch", level),
     }
 }
 

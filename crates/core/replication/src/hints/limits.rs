@@ -62,7 +62,7 @@ impl HintStore {
             && counted < self.config.target_bytes_max.get()
     }
 
-    fn is_disk_full(&self) -> bool {
+    pub(super) fn is_disk_full(&self) -> bool {
         disk_space::is_full(*self.space.lock())
     }
 

@@ -28,7 +28,11 @@ impl HintStore {
             return Err(ReplicaRejection::Malformed);
         }
         if owner.is_some_and(|owner| !self.has_room_as_fallback(owner)) {
-            return Err(ReplicaRejection::DiskFull);
+            return Err(if self.is_disk_full() {
+                ReplicaRejection::DiskFull
+            } else {
+                StoreError::Overloaded.into()
+            });
         }
         if core.views.peek().table(at.table).is_none() {
             return Err(ReplicaRejection::UnknownTable);

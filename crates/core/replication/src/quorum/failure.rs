@@ -9,7 +9,10 @@ use crate::view::View;
 use dunlin_ring::LayoutStamp;
 use dunlin_types::display::format_count;
 use dunlin_types::error::WriteApplied;
-use dunlin_types::{ClusterError, Consistency, ErrorCode, HostId, ReplicaOutcome};
+use dunlin_types::{ClusterError, Consistency, ErrorCode, HostId, NotReadyReason, ReplicaOutcome};
+
+/// The outcome at a replica that has rejected a write because its disk is full.
+pub(crate) const DISK_FULL: ReplicaOutcome = ReplicaOutcome::NotServing(NotReadyReason::DiskFull);
 
 /// Failure of one attempt of a request. It is boxed in results, which keeps successful ones small.
 #[derive(Debug)]
@@ -33,6 +36,8 @@ pub enum FailureCause {
     TooFewReplies,
     /// Every live replica rejected a write for overload.
     Overloaded,
+    /// Every live replica rejected a write, at least one because its disk is full.
+    DiskFull,
     /// The node with this name, to which a write was forwarded, did not respond.
     ForwardingFailed(String),
     /// Replicas differ, and too few stored the merged record.
@@ -52,11 +57,15 @@ pub(super) struct ReplicaReport {
     pub level: Option<Consistency>,
     /// Number of replicas required from the set that is furthest from meeting the level.
     pub required: u32,
-    /// Number of those that succeeded; if nothing was sent, of those that are up.
+    /// Number of those that succeeded; if nothing was sent, of those that are up and have not failed.
     pub available: u32,
     pub alive: u32,
     /// Node name and outcome of each replica.
     pub outcomes: Vec<(String, ReplicaOutcome)>,
+    /// Likewise for the fallback replicas that have not succeeded.
+    pub fallbacks: Vec<(String, ReplicaOutcome)>,
+    /// Whether the level was missed because replicas are overloaded.
+    pub is_overloaded: bool,
     /// Names of the former owners that the level also needs.
     pub former_owners: Vec<String>,
     pub is_timeout: bool,
@@ -123,6 +132,21 @@ pub fn corrupt(reason: impl std::fmt::Display) -> Box<Failure> {
 }
 
 impl FailureCause {
+    /// Returns the cause if nodes with these outcomes have stored nothing. An unreachable one must not have been sent anything.
+    pub(crate) fn of_refusals(outcomes: &[ReplicaOutcome]) -> Option<FailureCause> {
+        use ReplicaOutcome::{Down, Overloaded, Unreachable};
+
+        if !outcomes.iter().all(|outcome| matches!(*outcome, DISK_FULL | Overloaded | Down | Unreachable)) {
+            None
+        } else if outcomes.contains(&DISK_FULL) {
+            Some(FailureCause::DiskFull)
+        } else if outcomes.contains(&Overloaded) {
+            Some(FailureCause::Overloaded)
+        } else {
+            Some(FailureCause::Unavailable)
+        }
+    }
+
     pub(super) fn is_unsent(&self) -> bool {
         matches!(self, FailureCause::Unavailable | FailureCause::TooManyCalls)
     }
@@ -142,7 +166,11 @@ impl Failure {
 
     /// Returns the client's error for a read.
     pub fn into_read_error(self) -> Box<ClusterError> {
-        let code = if self.is_timeout() { ErrorCode::ReadTimeout } else { ErrorCode::ReadFailure };
+        let code = match self.cause {
+            _ if self.is_timeout() => ErrorCode::ReadTimeout,
+            FailureCause::TooFewReplies if self.replicas.is_overloaded => ErrorCode::Overloaded,
+            _ => ErrorCode::ReadFailure,
+        };
         Box::new(self.into_error(code, "responded"))
     }
 
@@ -192,7 +220,17 @@ impl Failure {
         let error = match cause {
             FailureCause::Unavailable => ClusterError::new(ErrorCode::Unavailable, replicas.too_few_up()),
             FailureCause::TooManyCalls => overloaded(&replicas.too_few_up()),
+            FailureCause::TooFewReplies if missed == ErrorCode::Overloaded => {
+                overloaded(&replicas.too_few_replies(verb))
+            }
             FailureCause::TooFewReplies => ClusterError::new(missed, replicas.too_few_replies(verb)),
+            FailureCause::DiskFull => ClusterError::new(
+                ErrorCode::DiskFull,
+                format!("no replica accepted the write{}", replicas.cause_notes()),
+            ),
+            FailureCause::Overloaded if !replicas.fallbacks.is_empty() => {
+                overloaded(&format!("no replica accepted the write{}", replicas.cause_notes()))
+            }
             FailureCause::Overloaded => overloaded(
                 "every live replica is overloaded: retry later, and check `nodetool status` for a compaction backlog",
             ),
@@ -216,7 +254,10 @@ impl Failure {
             FailureCause::Other(error) => *error,
         };
 
-        let ReplicaReport { level, required, alive, outcomes, .. } = replicas;
+        let ReplicaReport { level, required, available, alive, mut outcomes, fallbacks, .. } = replicas;
+        outcomes.extend(fallbacks);
+        // Clients compare this count with the required one.
+        let alive = if error.code == ErrorCode::Unavailable { available } else { alive };
         ClusterError { consistency: level, required, received, alive, replicas: outcomes, ..error }
     }
 }
@@ -230,16 +271,34 @@ impl ReplicaReport {
 
     fn too_few_replies(&self, verb: &str) -> String {
         let when = if self.is_timeout { " in time" } else { "" };
-        let mut message =
-            format!("{}, {} {verb}{when}{}", self.needs("replica"), self.available, self.topology_note());
-        let corrupt = self.outcomes.iter().filter(|(_, outcome)| *outcome == ReplicaOutcome::Corrupt);
-        let names = corrupt.map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ");
-        if !names.is_empty() {
-            message += &format!(
-                "; data is being resynchronised or is corrupt on {names}: run `nodetool status` there"
-            );
-        }
-        message
+        let (needs, topology) = (self.needs("replica"), self.topology_note());
+        format!("{needs}, {} {verb}{when}{topology}{}", self.available, self.cause_notes())
+    }
+
+    /// Names the nodes whose outcomes need an operator.
+    fn cause_notes(&self) -> String {
+        let note = |nodes: &[&[(String, ReplicaOutcome)]], outcome, before: &str, after: &str| {
+            let found = nodes.iter().copied().flatten().filter(|node| node.1 == outcome);
+            let names = found.map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ");
+            if names.is_empty() { names } else { format!("; {before} {names}: {after}") }
+        };
+        let all = [&self.outcomes[..], &self.fallbacks];
+        [
+            note(
+                &all,
+                ReplicaOutcome::Corrupt,
+                "data is being resynchronised or is corrupt on",
+                "run `nodetool status` there",
+            ),
+            note(&all, DISK_FULL, "the disk is full on", "free disk space there"),
+            note(
+                &all[1..],
+                ReplicaOutcome::Overloaded,
+                "no further hints can be taken by the fallback replicas",
+                "bring back the owners",
+            ),
+        ]
+        .concat()
     }
 
     fn needs(&self, noun: &str) -> String {

@@ -5,10 +5,11 @@
 //! fewer may be awaited. Reads and writes so use the same first N healthy nodes, and their quorums overlap.
 
 use super::calls::Call;
+use super::errors::outcome_of;
 use super::fanout::{Fanout, Response};
 use super::levels::is_strong;
 use super::mask::Mask;
-use super::responses::Responses;
+use super::responses::{FallbackFailure, Responses};
 use super::target::{FallbackCandidates, RequestTarget};
 use crate::core::{ReplicationCore, decode_response};
 use crate::message::{ReplicaRequest, ReplicaResponse};
@@ -31,7 +32,7 @@ pub(crate) fn silence_limit(left: Duration) -> Duration {
     SILENCE.min(left / 3)
 }
 
-/// The work of a fallback replica. The error is reported as the outcome at its owner.
+/// The work of a fallback replica. The error is its outcome.
 pub(crate) type FallbackCall<T> = BoxFuture<'static, Result<T, ReplicaOutcome>>;
 
 /// Progress of a request with a sloppy quorum, whose owners reply with `R` and fallback replicas with `T`.
@@ -48,6 +49,7 @@ pub(crate) enum SloppyStep<R, T> {
 
 /// An outstanding call to a fallback replica.
 struct Substitute<T> {
+    host: HostId,
     /// Index of the owner for which it counts.
     owner: usize,
     silent_at: MonoTime,
@@ -109,6 +111,20 @@ impl<'a, T: Send> Fallbacks<'a, T> {
     pub fn ask_all(&mut self) -> bool {
         self.owners_silent_at = self.core.runtime.mono().after(self.silence);
         !std::mem::replace(&mut self.asks_all, true)
+    }
+
+    /// Adds to the `responses` of a read that has failed the fallback replicas that have responded, and those that are late.
+    pub fn report(&self, responses: &mut Responses<'_>) {
+        for owner in (self.replaced & !responses.tally().done()).indexes() {
+            responses.record(owner, ReplicaOutcome::Hinted);
+        }
+        for &Substitute { host, owner, .. } in &self.calls {
+            responses.fallback_failures.push(FallbackFailure {
+                host,
+                owner,
+                outcome: ReplicaOutcome::Timeout,
+            });
+        }
     }
 
     /// Returns the outstanding calls, each with the index of its owner.
@@ -195,7 +211,7 @@ impl<'a, T: Send> Fallbacks<'a, T> {
         for (owner, fallback) in candidates.assign(missing) {
             self.core.runtime.event("fallback_called", fallback.short(), target.token.0);
             let call = call(fallback, target.replicas.hosts[owner]);
-            self.calls.push(Substitute { owner, silent_at: now.after(self.silence), call });
+            self.calls.push(Substitute { host: fallback, owner, silent_at: now.after(self.silence), call });
         }
     }
 
@@ -210,13 +226,12 @@ impl<'a, T: Send> Fallbacks<'a, T> {
 
         for at in 0..self.calls.len() {
             let Poll::Ready(result) = self.calls[at].call.poll_unpin(context) else { continue };
-            let owner = self.calls.remove(at).owner;
+            let Substitute { host, owner, .. } = self.calls.remove(at);
             match result {
                 Ok(_) => self.replaced.insert(owner),
-                Err(outcome) if !self.target.replicas.alive.contains(owner) => {
-                    owners.responses.record(owner, outcome);
+                Err(outcome) => {
+                    owners.responses.fallback_failures.push(FallbackFailure { host, owner, outcome })
                 }
-                Err(_) => {}
             }
             return Poll::Ready(SloppyStep::Fallback(result.ok()));
         }
@@ -237,6 +252,7 @@ pub(crate) fn call_fallback<T: 'static>(
     });
     Box::pin(async move {
         match decode_response(response.ok_or(ReplicaOutcome::Down)?.await) {
+            Ok(ReplicaResponse::Rejected(rejection)) => Err(outcome_of(&rejection)),
             Ok(response) => reply_in(response).ok_or(ReplicaOutcome::Failed),
             Err(error) => Err(error.outcome()),
         }

@@ -5,8 +5,16 @@ use super::mask::Mask;
 use super::target::RequestTarget;
 use super::tracker::{QuorumProgress, QuorumTally};
 use crate::core::{ReplicationCore, count};
-use dunlin_types::{Consistency, ReplicaOutcome};
+use dunlin_types::{Consistency, HostId, ReplicaOutcome};
 use smallvec::SmallVec;
+
+/// A call to a fallback replica that has not succeeded.
+pub(super) struct FallbackFailure {
+    pub host: HostId,
+    /// Index of the owner for which it would have counted.
+    pub owner: usize,
+    pub outcome: ReplicaOutcome,
+}
 
 /// The outcomes at the replicas of one target, counted against its consistency level.
 pub struct Responses<'a> {
@@ -17,6 +25,7 @@ pub struct Responses<'a> {
     pub(crate) outcomes: SmallVec<[Option<ReplicaOutcome>; 6]>,
     /// Replicas that were called, or have an outcome without a call.
     called: Mask,
+    pub(super) fallback_failures: Vec<FallbackFailure>,
 }
 
 impl<'a> Responses<'a> {
@@ -24,7 +33,13 @@ impl<'a> Responses<'a> {
     #[inline]
     pub fn new(target: &'a RequestTarget) -> Responses<'a> {
         let outcomes = SmallVec::from_elem(None, target.replicas.hosts.len());
-        Responses { target, tally: target.tally(), outcomes, called: Mask::EMPTY }
+        Responses {
+            target,
+            tally: target.tally(),
+            outcomes,
+            called: Mask::EMPTY,
+            fallback_failures: Vec::new(),
+        }
     }
 
     /// Returns the successes and failures.
@@ -82,28 +97,51 @@ impl<'a> Responses<'a> {
         self.called & !self.tally.done() & !self.tally.failed()
     }
 
+    /// Returns the replicas that have this outcome, or whose fallback replica has.
+    fn with_outcome(&self, outcome: ReplicaOutcome) -> Mask {
+        let own = (0..self.outcomes.len()).filter(|index| self.outcomes[*index] == Some(outcome));
+        let fallbacks = self.fallback_failures.iter().filter(|failure| failure.outcome == outcome);
+        own.chain(fallbacks.map(|failure| failure.owner)).collect()
+    }
+
+    /// Returns why a write was applied nowhere, if every replica is down or has refused it, as has every fallback replica.
+    pub(crate) fn refusal(&self) -> Option<FailureCause> {
+        let fallbacks = self.fallback_failures.iter().map(|failure| Some(failure.outcome));
+        let outcomes: Vec<_> = self.outcomes.iter().copied().chain(fallbacks).collect::<Option<_>>()?;
+        FailureCause::of_refusals(&outcomes).filter(|_| !outcomes.contains(&ReplicaOutcome::Unreachable))
+    }
+
     /// Returns the failure of the request in its present state, without reasons for a retry.
     pub fn failure(&self, cause: FailureCause) -> Box<Failure> {
         let RequestTarget { view, table, token, replicas, needs, level, .. } = self.target;
+        // An obstacle is the cause only if the level could have been met without it.
+        let would_meet = |more: Mask| !more.is_empty() && self.tally.possible_with(self.tally.done() | more);
+        let silent = self.with_outcome(ReplicaOutcome::Timeout)
+            | self.outstanding()
+            | (self.uncalled() & replicas.alive);
         let is_timeout = match cause {
             FailureCause::ForwardingFailed(_) => true,
             FailureCause::Unavailable
             | FailureCause::TooManyCalls
             | FailureCause::Overloaded
+            | FailureCause::DiskFull
             | FailureCause::Other(_) => false,
             // Corruption is reported as a failure even if other replicas also timed out.
-            _ if self.outcomes.contains(&Some(ReplicaOutcome::Corrupt)) => false,
-            _ => self.outcomes.iter().any(|outcome| matches!(outcome, None | Some(ReplicaOutcome::Timeout))),
+            _ => would_meet(silent) && !self.outcomes.contains(&Some(ReplicaOutcome::Corrupt)),
         };
+        let overloaded = self.with_outcome(ReplicaOutcome::Overloaded);
 
         let outcome = |index: usize| match self.outcomes[index] {
             Some(outcome) => outcome,
             None if !replicas.alive.contains(index) => ReplicaOutcome::Down,
-            None if is_timeout => ReplicaOutcome::Timeout,
+            None if self.called.contains(index) => ReplicaOutcome::Timeout,
             None => ReplicaOutcome::NotAsked,
         };
+        let fallbacks =
+            self.fallback_failures.iter().map(|failure| (view.name_of(failure.host), failure.outcome));
 
-        let counted = if cause.is_unsent() { replicas.alive } else { self.tally.done() };
+        let counted =
+            if cause.is_unsent() { replicas.alive & !self.tally.failed() } else { self.tally.done() };
         let (required, available) = self.tally.shortfall(counted);
         let hosts = replicas.hosts.iter().enumerate();
         let former_owners = view.former_owners(table, *token).filter(|_| *level == Consistency::All);
@@ -113,6 +151,8 @@ impl<'a> Responses<'a> {
             available,
             alive: replicas.alive.count(),
             outcomes: hosts.map(|(index, host)| (view.name_of(*host), outcome(index))).collect(),
+            fallbacks: fallbacks.collect(),
+            is_overloaded: !is_timeout && !overloaded.is_empty() && would_meet(silent | overloaded),
             former_owners: former_owners.map(|host| view.name_of(host)).collect(),
             is_timeout,
             is_topology_changing: needs.len() > 1

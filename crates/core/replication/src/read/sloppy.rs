@@ -152,7 +152,10 @@ impl ReadExecutor<'_> {
                     hinted.push(record);
                 }
                 SloppyStep::Fallback(_) => {}
-                SloppyStep::Failed => return Err(self.failure(FailureCause::TooFewReplies)),
+                SloppyStep::Failed => {
+                    fallbacks.report(&mut self.fanout.responses);
+                    return Err(self.failure(FailureCause::TooFewReplies));
+                }
                 SloppyStep::Met => match self.tracker.merged() {
                     Err(index) => self.reject_undecodable(index),
                     Ok(stored) => {

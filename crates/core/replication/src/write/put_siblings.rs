@@ -135,7 +135,7 @@ impl Coordinator {
             _ if target.has_fallbacks() || (target.level == Consistency::Any && !has_failed_check) => {
                 Attempt::Done(boxed(self.put_hinted(request, target, deadline)).await)
             }
-            last => Attempt::Done(Err(self.not_coordinated_error(&responses, failed, last))),
+            last => Attempt::Done(Err(self.not_coordinated_error(responses, failed, last))),
         }
     }
 
@@ -143,7 +143,7 @@ impl Coordinator {
     /// replica.
     fn not_coordinated_error(
         &self,
-        responses: &Responses<'_>,
+        mut responses: Responses<'_>,
         failed: Option<Box<ClusterError>>,
         rejection: Option<ReplicaRejection>,
     ) -> Box<ClusterError> {
@@ -154,6 +154,8 @@ impl Coordinator {
             }
             (None, None) => {
                 count(&self.core.stats.unavailable);
+                // The other live replicas may not coordinate this write.
+                responses.record_missing(responses.target.replicas.alive, ReplicaOutcome::NotAsked);
                 if responses.outcomes.contains(&Some(ReplicaOutcome::Overloaded)) {
                     FailureCause::TooManyCalls
                 } else {

@@ -269,21 +269,29 @@ impl<'a> WriteFanout<'a> {
         }
 
         let error = round.fanout.failure(FailureCause::TooFewReplies).into_write_error(WriteApplied::Maybe);
+        let refusal = self.refusal(&round.fanout);
         let missing: Vec<_> =
             self.target.hosts(replicas.all() & !round.fanout.responses.tally().done()).collect();
         let hint = self.hint_source().to_hint(&coordinator.hints);
         self.target.record_fallbacks(self.target.is_sloppy.into());
         boxed(async move {
-            match hint {
-                Some(hint)
-                    if coordinator.hints.add_synced(&coordinator.core, &missing, &hint).await
-                        == HintOutcome::Accepted =>
-                {
-                    Ok(())
-                }
+            let stored = match hint {
+                Some(hint) => coordinator.hints.add_synced(&coordinator.core, &missing, &hint).await,
+                None => HintOutcome::Rejected,
+            };
+            match stored {
+                HintOutcome::Accepted => Ok(()),
+                HintOutcome::Rejected => Err(refusal.unwrap_or(error)),
                 _ => Err(error),
             }
         })
+    }
+
+    /// Returns the client's error if the write was certainly applied nowhere.
+    fn refusal(&self, fanout: &Fanout<'_, MergeRequest>) -> Option<Box<ClusterError>> {
+        let cause = fanout.responses.refusal().filter(|_| !self.options.maybe_applied)?;
+        assert!(fanout.calls.is_empty(), "a write reported as not applied is in flight nowhere");
+        Some(fanout.failure(cause).into_write_error(WriteApplied::No))
     }
 
     /// Returns the client's error, and stores hints unless replicas have declined the write.
@@ -292,8 +300,8 @@ impl<'a> WriteFanout<'a> {
         WriteRound { mut fanout, declined, floor, has_fallbacks, .. }: WriteRound<'_>,
     ) -> Box<ClusterError> {
         let RequestTarget { table, level, .. } = &*self.target;
-        let maybe_applied = self.options.maybe_applied || has_fallbacks;
         if declined > 0 {
+            let maybe_applied = self.options.maybe_applied || has_fallbacks;
             // No hints: they would bypass the limit.
             let is_declined = !maybe_applied && declined >= self.target.replicas.alive.count();
             if floor > Micros(0) {
@@ -305,16 +313,9 @@ impl<'a> WriteFanout<'a> {
             return with_applied(row_too_large(&table.def, *level), applied);
         }
 
-        let outcomes = &fanout.responses.outcomes;
-        let is_declined =
-            |outcome| matches!(outcome, Some(ReplicaOutcome::Overloaded | ReplicaOutcome::Down));
-        if !maybe_applied
-            && outcomes.contains(&Some(ReplicaOutcome::Overloaded))
-            && outcomes.iter().copied().all(is_declined)
-        {
-            assert!(fanout.calls.is_empty(), "a write reported as not applied is in flight nowhere");
-            // No hints: they would apply the write later.
-            return fanout.failure(FailureCause::Overloaded).into_write_error(WriteApplied::No);
+        // No hints: they would apply the write later.
+        if let Some(error) = self.refusal(&fanout) {
+            return error;
         }
 
         let failure = fanout.failure(FailureCause::TooFewReplies);

@@ -6,6 +6,7 @@ use crate::load::backpressure::{await_turn, turn_deadline};
 use crate::message::hints::{Hint, HintOutcome, HintsPurpose, HintsRequest};
 use crate::message::{MergeRequest, ReplicaRejection, ReplicaRequest, ReplicaResponse, RequestRef};
 use crate::quorum::calls::{Call, CallResult, ReplicaError};
+use crate::quorum::failure::DISK_FULL;
 use crate::quorum::fallback::{FallbackCall, call_fallback};
 use crate::replica::checks::admit_merge;
 use crate::replica::local::later_write;
@@ -13,7 +14,7 @@ use crate::replica::store::DurabilityFuture;
 use crate::view::View;
 use bytes::Bytes;
 use dunlin_types::runtime::{BoxFuture, timeout};
-use dunlin_types::{Hlc, HostId, MonoTime, ReplicaOutcome};
+use dunlin_types::{Hlc, HostId, MonoTime, NotReadyReason, ReplicaOutcome};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -145,22 +146,31 @@ pub(crate) fn store_on_fallback(
     deadline: MonoTime,
 ) -> FallbackCall<Option<Hlc>> {
     let Some(hint) = hint else { return Box::pin(std::future::ready(Err(ReplicaOutcome::Failed))) };
+    let is_full = view.not_serving.get(&fallback) == Some(&NotReadyReason::DiskFull);
+    let result_of = move |(outcomes, written_max): (Vec<HintOutcome>, _)| match outcomes[..] {
+        [HintOutcome::Accepted] => Ok(written_max),
+        [HintOutcome::Rejected] => Err(if is_full { DISK_FULL } else { ReplicaOutcome::Overloaded }),
+        _ => Err(ReplicaOutcome::Failed),
+    };
+
     if fallback == view.me {
         let core = Arc::clone(core);
         let store = Arc::clone(store);
         return Box::pin(async move {
             let stored = store.compare_and_store(&core, owner, vec![hint]);
-            match timeout(&*core.runtime, core.remaining(deadline), stored).await {
-                Some((outcomes, written_max)) if outcomes == [HintOutcome::Accepted] => Ok(written_max),
-                Some(_) => Err(ReplicaOutcome::Failed),
-                None => Err(ReplicaOutcome::Timeout),
-            }
+            result_of(
+                timeout(&*core.runtime, core.remaining(deadline), stored)
+                    .await
+                    .ok_or(ReplicaOutcome::Timeout)?,
+            )
         });
     }
 
     let request = HintsRequest { purpose: HintsPurpose::Fallback(owner), hints: vec![hint] };
-    call_fallback(core, (view, fallback), ReplicaRequest::Hints(request), deadline, |response| {
-        let ReplicaResponse::Hints(response) = response else { return None };
-        (response.outcomes == [HintOutcome::Accepted]).then_some(response.written_max)
-    })
+    let stored =
+        call_fallback(core, (view, fallback), ReplicaRequest::Hints(request), deadline, |response| {
+            let ReplicaResponse::Hints(response) = response else { return None };
+            Some((response.outcomes, response.written_max))
+        });
+    Box::pin(async move { result_of(stored.await?) })
 }

@@ -175,7 +175,7 @@ fn leaving_node_passes_on_a_batch_that_it_cannot_replay() {
     let cluster = RequestTestCluster::new(3, 1).with_wide_table(LastWriteWins);
     cluster.sim.run(async {
         for node in 1..3 {
-            cluster.link(node, LinkState::Unreachable);
+            cluster.link(node, LinkState::RequestLost);
         }
         let failure = put_logged(&cluster, pair(&cluster, "a")).await.unwrap_err();
         assert_eq!((failure.index, failure.error.applied), (None, Some(WriteApplied::Maybe)));
@@ -382,4 +382,25 @@ fn replay_copies_no_batch_to_a_stalled_node() {
     cluster.sim.run(cluster.pause(REPLAY_MS));
     assert_eq!(take_asked_logs(&cluster), [1]);
     assert_eq!(cluster.stored_texts(1), ["a", "a"]);
+}
+
+#[test]
+fn batch_that_no_other_log_accepts_is_refused_and_never_replayed() {
+    for (link, code) in
+        [(LinkState::Up, ErrorCode::DiskFull), (LinkState::Unreachable, ErrorCode::Unavailable)]
+    {
+        let mut cluster = RequestTestCluster::wide(LastWriteWins);
+        let disk = Arc::new(MemFs::new());
+        cluster.nodes[0] = cluster.make_node(0, Arc::clone(&disk));
+        for other in [1, 2] {
+            cluster.nodes[other].store.full.store(true, Ordering::SeqCst);
+            cluster.link(other, link);
+        }
+
+        let BatchError { error, .. } =
+            cluster.sim.run(put_logged(&cluster, pair(&cluster, "a"))).unwrap_err();
+        assert_eq!((error.code, error.applied), (code, Some(WriteApplied::No)), "{error:?}");
+        assert_eq!(logged(&cluster), [0; 3]);
+        assert_eq!(cluster.make_node(0, Arc::new(disk.fork())).hints.batches.count(), 0);
+    }
 }

@@ -5,6 +5,7 @@
 mod alter;
 mod batch_log;
 mod bookkeeping;
+mod causes;
 mod cold_records;
 mod counted_hints;
 mod data_centers;

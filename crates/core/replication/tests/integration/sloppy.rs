@@ -188,8 +188,8 @@ fn fallback_that_cannot_store_the_hint_does_not_count() {
         take_down(&cluster, &[2]);
         let error = cluster.put(0, cluster.blind_write(&key, "v", Consistency::All)).await.unwrap_err();
         assert_eq!(error.applied, Some(WriteApplied::Maybe));
-        assert!(error.replicas.contains(&("n2".into(), ReplicaOutcome::Failed)), "{:?}", error.replicas);
-        assert_eq!(error.received, 2);
+        let missing = [("n2".into(), ReplicaOutcome::Down), ("n3".into(), ReplicaOutcome::Overloaded)];
+        assert_eq!((error.received, &error.replicas[2..]), (2, &missing[..]));
         // The coordinator then stores a hint itself, as for any replica that is down.
         assert_eq!(hints(&cluster), [(0, vec![2])]);
     });

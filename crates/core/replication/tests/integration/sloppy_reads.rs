@@ -20,7 +20,7 @@ use std::time::Duration;
 pub const OWNERS: [usize; 3] = [0, 1, 2];
 
 /// Returns a cluster with three replicas, and a key of the [`OWNERS`].
-fn cluster_of(nodes: usize) -> (RequestTestCluster, Key) {
+pub fn cluster_of(nodes: usize) -> (RequestTestCluster, Key) {
     let cluster = RequestTestCluster::sloppy(nodes, 3);
     let key = cluster.key_at(&cluster.layout, 3, &OWNERS);
     (cluster, key)
@@ -39,7 +39,7 @@ fn ring_from(cluster: &RequestTestCluster, key: &Key) -> Vec<usize> {
 }
 
 /// Reads the key of a write, with its level and timeout.
-async fn read_back(
+pub async fn read_back(
     cluster: &RequestTestCluster,
     node: usize,
     write: &PutRequest,
