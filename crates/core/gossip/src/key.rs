@@ -50,6 +50,9 @@ pub const HANDED_OFF: &str = "handed_off";
 /// Gossip key for the number of tables that delay writes, or recently did, because flushes or compactions
 /// are behind. Decimal text.
 pub const BACKLOG: &str = "backlog";
+/// Gossip key for the first few tables of which the node has corrupt SSTables, as text for operators. Absent or empty if
+/// there are none.
+pub const CORRUPT: &str = "corrupt";
 /// Gossip key that is present if the node has `client.superuser_file`, and therefore keeps logins turned on.
 pub const SUPERUSER_FILE: &str = "superuser_file";
 

@@ -51,6 +51,13 @@ fn is_only_replica(view: &View, table: TableId) -> bool {
     layout.vnodes.iter().any(|vnode| view.replicas(table, token(vnode)).hosts[..] == [view.me])
 }
 
+impl TableCorruption {
+    /// Returns the name of the table with its keyspace.
+    pub fn table_name(&self) -> String {
+        format!("{}.{}", self.name.0, self.name.1)
+    }
+}
+
 impl fmt::Display for TableCorruption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (keyspace, table) = &self.name;

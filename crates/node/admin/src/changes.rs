@@ -11,6 +11,8 @@ pub struct Transition {
     pub changes: Vec<TopologyChange>,
     /// Names of down, stalled or failing nodes that must come back or be removed before the topology changes can continue.
     pub waits_for: Vec<String>,
+    /// For each of those that is up, by name: why it holds up the changes, and the remedy.
+    pub obstacles: BTreeMap<String, String>,
     /// Progress of each node that is streaming, or has streamed, data for the topology changes.
     pub copying: Vec<StreamingStatus>,
 }

@@ -69,7 +69,7 @@ mod tests {
              version vnodes",
         );
         check::<LayoutSummary>("active version");
-        check::<Transition>("changes copying waits_for");
+        check::<Transition>("changes copying obstacles waits_for");
         check::<TopologyChange>("blocked change host_id name");
         check::<StreamingStatus>("bytes bytes_left eta_s node ranges ranges_copied ranges_done rate_bytes");
         check::<StagedResponse>("host_id name see staged");

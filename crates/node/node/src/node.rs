@@ -22,7 +22,7 @@ use anyhow::Context as _;
 use dunlin_cluster::Membership;
 use dunlin_cluster::clocks::ClusterClock;
 use dunlin_cluster::identity::Identity;
-use dunlin_local_replica::warnings::{backlogs, find_corruption};
+use dunlin_local_replica::warnings::{TableCorruption, backlogs, find_corruption};
 use dunlin_local_replica::{StoreHandle, run_job};
 use dunlin_query::limits::admission::AdmissionStats;
 use dunlin_ranges::{RangeEvent, RangeFile, RangeStates, Ranges};
@@ -488,6 +488,10 @@ impl StatusReporter {
 
             if let Some(load) = load {
                 self.membership.gossiper().announce_load(load, self.hints.count());
+            }
+            if let Some(found) = &corruption {
+                let names = found.iter().map(TableCorruption::table_name);
+                self.membership.gossiper().announce_corruption(names);
             }
             for corruption in corruption.into_iter().flatten() {
                 let files = corruption.files.len();

@@ -75,7 +75,7 @@ fn missing(goal: WaitGoal, info: &InfoResponse, status: &StatusResponse) -> Opti
 /// Describes a topology change on one line, and returns the fraction completed. Each range counts twice: once
 /// when streamed, and once when repaired against the other owners.
 pub fn describe_progress(transition: &Transition) -> (String, Option<f64>) {
-    let Transition { changes, waits_for, copying } = transition;
+    let Transition { changes, waits_for, obstacles, copying } = transition;
     let mut text = match changes.as_slice() {
         [] => "the remaining nodes are applying the change".to_owned(),
         [change] => change.describe(),
@@ -84,8 +84,13 @@ pub fn describe_progress(transition: &Transition) -> (String, Option<f64>) {
     if let Some(reason) = changes.iter().find_map(|change| change.blocked.as_ref()) {
         text += &format!("; blocked, because {reason}");
     }
-    if !waits_for.is_empty() {
-        text += &format!("; waiting for {}, which must be brought back or removed", waits_for.join(", "));
+    for (name, obstacle) in obstacles {
+        text += &format!("; waiting for {name}, {obstacle}");
+    }
+    let down: Vec<&str> =
+        waits_for.iter().filter(|name| !obstacles.contains_key(*name)).map(String::as_str).collect();
+    if !down.is_empty() {
+        text += &format!("; waiting for {}, which must be brought back or removed", down.join(", "));
     }
 
     let sum = |of: fn(&StreamingStatus) -> u64| copying.iter().map(of).sum::<u64>();

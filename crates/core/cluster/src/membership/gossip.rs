@@ -25,6 +25,8 @@ const PAUSE_WARNING_MIN: Duration = Duration::from_secs(2);
 const RESOLVE_INTERVAL_DEGRADED: Duration = Duration::from_secs(1);
 /// Interval between seed name resolutions while all names resolve and all members are up.
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
+/// Maximum number of corrupt tables that a node names in gossip.
+const CORRUPT_TABLES_MAX: usize = 3;
 
 /// Runs this node's gossip rounds, and fetches the chain and schema from peers whose digests differ.
 pub struct Gossiper {
@@ -83,6 +85,17 @@ impl Gossiper {
     /// Announces through gossip how many of this node's tables have a compaction backlog.
     pub fn announce_backlog(&self, tables: usize) {
         self.core.update_state(|state| state.gossip.set(key::BACKLOG, tables.to_string()));
+    }
+
+    /// Announces through gossip the names of the tables of which this node has corrupt SSTables.
+    pub fn announce_corruption(&self, tables: impl Iterator<Item = String>) {
+        let tables = tables.take(CORRUPT_TABLES_MAX).collect::<Vec<_>>().join(", ");
+        let is_announced = |state: &MembershipState| {
+            state.gossip.text(state.me(), key::CORRUPT).unwrap_or_default() == tables
+        };
+        if !is_announced(&self.core.state.lock()) {
+            self.core.update_state(|state| state.gossip.set(key::CORRUPT, tables));
+        }
     }
 
     /// Returns whether a live peer has announced a compaction backlog.

@@ -1,7 +1,7 @@
 //! Integration tests for a node whose data is corrupt or older than the writes it acknowledged.
 
 use crate::hub::{Hub, run};
-use crate::support::{address, config, is_converged, ok, start, stop, until};
+use crate::support::{address, config, is_converged, ok, start, start_cluster, stop, stop_all, until};
 use dunlin_admin::params::Params;
 use dunlin_node::Node;
 use dunlin_replication::replica::store::ReplicaStore;
@@ -238,5 +238,27 @@ fn restored_node_reuses_no_dots_and_serves_no_reads_until_resynced() {
             cluster.check(prefix, 2, "ONE", 2 * KEYS).await;
         }
         cluster.stop().await;
+    });
+}
+
+#[test]
+fn change_that_waits_for_a_corrupt_node_names_the_table() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), Vec::from([(); 4].map(|()| MemFs::new())));
+        let nodes = start_cluster(&hub, &disks, config_without_repair).await;
+        let mut cluster = ThreeNodeCluster { hub, disks, nodes };
+        cluster.write("a").await;
+        cluster.nodes[3].flush().await.expect("an SSTable");
+        assert!(corrupt_sstables(&cluster.disks[3]) > 0);
+        stop(cluster.nodes.remove(3)).await;
+        cluster.nodes.push(start(&cluster.hub, &cluster.disks[3], config_without_repair(4), 4));
+        until("four nodes again", || is_converged(&cluster.nodes, 4)).await;
+
+        let api = AdminApi::new(cluster.nodes[3].clone(), None, None);
+        crate::support::post(&api, "decommission", &Params::new()).await.expect("the change is staged");
+        let cause = "waiting for n4, which has corrupt SSTables of dunlin.kv";
+        crate::support::sleep(dunlin_repair::streaming::transfer::FAILING_AFTER).await;
+        until("another node names the cause", || warnings(&cluster.nodes[0]).contains(cause)).await;
+        stop_all(&cluster.nodes).await;
     });
 }

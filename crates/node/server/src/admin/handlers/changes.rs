@@ -3,7 +3,7 @@
 
 use bytesize::ByteSize;
 use dunlin_admin::{StreamingStatus, TopologyChange, Transition};
-use dunlin_cluster::{BlockedChangeReport, StreamProgress, TopologySnapshot};
+use dunlin_cluster::{BlockedChangeReport, ObservedNode, StreamProgress, TopologySnapshot};
 use dunlin_cql::schema::describe;
 use dunlin_gossip::key;
 use dunlin_node::Node;
@@ -12,7 +12,7 @@ use dunlin_replication::view::View;
 use dunlin_ring::{ChangeSubject, Layout, LayoutChain, MemberProgress, ReplicationOverride, StagedChange};
 use dunlin_types::HostId;
 use dunlin_types::limits::VNODES_MAX;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Mean number of vnodes for each member below which a doubling is due.
 const VNODES_PER_MEMBER_MIN: usize = 5;
@@ -48,7 +48,25 @@ pub(super) fn transition_in(topology: &TopologySnapshot, view: &View) -> Option<
         Some(streaming_status(n.name.clone(), progress)).filter(|copying| copying.ranges > 0)
     });
     let waits_for = names_of(&topology.awaited, chain, view);
-    Some(Transition { waits_for, copying: copying.collect(), changes })
+    let awaited = topology.nodes.iter().filter(|node| node.up && waits_for.contains(&node.name));
+    let obstacles = awaited.map(|node| (node.name.clone(), obstacle_of(node, topology, view))).collect();
+    Some(Transition { waits_for, obstacles, copying: copying.collect(), changes })
+}
+
+/// Returns a relative clause that says why a change waits for a node that is up, and what to do.
+fn obstacle_of(node: &ObservedNode, topology: &TopologySnapshot, view: &View) -> String {
+    if view.is_stalled(node.host) {
+        "whose disk has stalled: fix the disk, or stop and remove the node".to_owned()
+    } else if topology.progress.get(&node.host).is_some_and(MemberProgress::is_out_of_space) {
+        "which has no room for its new ranges: free disk space there, or cancel the change (nodetool abort)"
+            .to_owned()
+    } else if let Some(tables) = node.value(key::CORRUPT).filter(|tables| !tables.is_empty()) {
+        format!("which has corrupt SSTables of {tables}: run `nodetool scrub` there")
+    } else {
+        "which cannot stream, because its data is corrupt or being resynchronised, or it cannot reach its sources: run \
+         `nodetool status` and `nodetool layout` there"
+            .to_owned()
+    }
 }
 
 /// Returns the topology changes that have not completed yet.
@@ -133,7 +151,8 @@ fn streaming_status(node: String, progress: StreamProgress) -> StreamingStatus {
 pub(super) fn warnings(node: &Node) -> Vec<String> {
     let topology = node.membership.status().topology();
     let view = node.view();
-    let Transition { changes, waits_for, copying } = transition_in(&topology, &view).unwrap_or_default();
+    let Transition { changes, waits_for, obstacles, copying } =
+        transition_in(&topology, &view).unwrap_or_default();
 
     let mut lines: Vec<String> = changes
         .iter()
@@ -153,7 +172,7 @@ pub(super) fn warnings(node: &Node) -> Vec<String> {
         .collect();
 
     if let Some(chain) = &topology.chain {
-        lines.extend(describe_waits(&topology, chain, &view, waits_for));
+        lines.extend(describe_waits(chain, waits_for, &obstacles));
         lines.extend(describe_missed(chain, &view));
         lines.extend(describe_too_few_vnodes(chain.newest()));
     }
@@ -165,32 +184,13 @@ pub(super) fn warnings(node: &Node) -> Vec<String> {
 
 /// Describes the nodes that the pending changes wait for, each with its remedy.
 fn describe_waits(
-    topology: &TopologySnapshot,
     chain: &LayoutChain,
-    view: &View,
-    names: Vec<String>,
+    mut down: Vec<String>,
+    obstacles: &BTreeMap<String, String>,
 ) -> Vec<String> {
-    let mut lines = Vec::new();
-    let mut down = Vec::new();
-    for name in names {
-        match topology.nodes.iter().find(|node| node.name == name && node.up) {
-            None => down.push(name),
-            Some(node) if view.is_stalled(node.host) => lines.push(format!(
-                "the change is waiting for {name}, whose disk has stalled: fix the disk, or stop and remove the node"
-            )),
-            Some(node) if topology.progress.get(&node.host).is_some_and(MemberProgress::is_out_of_space) => {
-                lines.push(format!(
-                    "the change is waiting for {name}, which has no room for its new ranges: free disk space there, or \
-                     cancel the change (nodetool abort)"
-                ));
-            }
-            Some(_) => lines.push(format!(
-                "the change is waiting for {name}, which cannot stream, because its data is corrupt or being \
-                 resynchronised, or it cannot reach its sources: run `nodetool status` and `nodetool layout` there"
-            )),
-        }
-    }
-
+    let describe = |(name, obstacle)| format!("the change is waiting for {name}, {obstacle}");
+    let mut lines: Vec<String> = obstacles.iter().map(describe).collect();
+    down.retain(|name| !obstacles.contains_key(name));
     if down.is_empty() {
         return lines;
     }
