@@ -28,9 +28,9 @@ pub(crate) enum ContactFailure {
 /// What this node has recorded about its contacts with other nodes.
 #[derive(Default)]
 pub(crate) struct Contacts {
-    /// Addresses with a gossip exchange in progress, to allow only one per peer.
-    pub(crate) exchanging: Mutex<BTreeSet<SocketAddr>>,
-    /// Likewise for fetches of the chain and schema. Those wait for the disks of both nodes, and gossip must not.
+    /// Addresses with a gossip exchange in progress, each with whether the peer was reachable when that began.
+    exchanging: Mutex<BTreeSet<(SocketAddr, bool)>>,
+    /// Addresses from which the chain or schema is being fetched. Fetches wait for the disks of both nodes, and gossip must not.
     pub(crate) fetching: Mutex<BTreeSet<SocketAddr>>,
     /// Failure of the most recent request to each address. A successful request clears the entry.
     failures: Mutex<BTreeMap<SocketAddr, ContactFailure>>,
@@ -41,6 +41,21 @@ pub(crate) struct Contacts {
 }
 
 impl Contacts {
+    /// Records the start of a gossip exchange, unless one is in progress. One that began while the peer was unreachable
+    /// may only be waiting for its timeout, so it does not count once the peer `is_reachable`.
+    pub(crate) fn begin_exchange(&self, address: SocketAddr, is_reachable: bool) -> bool {
+        let mut exchanging = self.exchanging.lock();
+        !exchanging.contains(&(address, true)) && exchanging.insert((address, is_reachable))
+    }
+
+    pub(crate) fn end_exchange(&self, address: SocketAddr, was_reachable: bool) {
+        self.exchanging.lock().remove(&(address, was_reachable));
+    }
+
+    pub(crate) fn is_exchanging(&self, address: SocketAddr) -> bool {
+        self.exchanging.lock().range((address, false)..=(address, true)).next().is_some()
+    }
+
     pub(crate) fn record(&self, address: SocketAddr, failure: Option<ContactFailure>) {
         let mut failures = self.failures.lock();
         failures.remove(&address);

@@ -11,7 +11,7 @@ use dunlin_replication::handed_off::HandoffReport;
 use dunlin_transport::routing::PeerPorts;
 use dunlin_types::HostId;
 use dunlin_types::cluster_time::{LEASE_ERROR_MAX, TimeSource};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -163,7 +163,7 @@ impl Gossiper {
                 }
 
                 // A node without a cluster does not gossip; the `bootstrap` module handles discovery.
-                if state.chain.is_some() { chosen } else { Vec::new() }
+                if state.chain.is_some() { with_reachability(state, chosen) } else { Vec::new() }
             });
 
             if due {
@@ -171,8 +171,8 @@ impl Gossiper {
                 self.status.log_clock_skew(false);
                 self.update_absent_voters();
             }
-            for address in targets {
-                self.spawn_exchange(address);
+            for (address, is_reachable) in targets {
+                self.spawn_exchange(address, is_reachable);
             }
 
             let wait = next_tick.since(self.core.runtime.mono());
@@ -201,7 +201,7 @@ impl Gossiper {
         let first = state.chain.as_ref()?.proposers(&state.gossip.live()).next()?;
         let address = state.address(first).filter(|_| first != state.me())?;
         // An exchange that is in progress may have sent the earlier report.
-        if self.core.contacts.exchanging.lock().contains(&address) {
+        if self.core.contacts.is_exchanging(address) {
             state.is_progress_unsent = true;
             self.core.gossip_now.notify_one();
         }
@@ -209,14 +209,14 @@ impl Gossiper {
     }
 
     /// Starts a gossip exchange in its own task, unless one with that address is in progress.
-    fn spawn_exchange(self: &Arc<Self>, address: SocketAddr) {
-        if !self.core.contacts.exchanging.lock().insert(address) {
+    fn spawn_exchange(self: &Arc<Self>, address: SocketAddr, is_reachable: bool) {
+        if !self.core.contacts.begin_exchange(address, is_reachable) {
             return;
         }
         let this = Arc::clone(self);
         let task = async move {
             let peer = this.core.exchange_gossip(address).await;
-            this.core.contacts.exchanging.lock().remove(&address);
+            this.core.contacts.end_exchange(address, is_reachable);
             if let Some(peer) = peer {
                 this.reconcile_with(peer);
             }
@@ -284,4 +284,12 @@ impl Gossiper {
                 .await;
         }
     }
+}
+
+/// Pairs each address with whether a member is reachable there.
+fn with_reachability(state: &MembershipState, addresses: Vec<SocketAddr>) -> Vec<(SocketAddr, bool)> {
+    let live: BTreeMap<SocketAddr, HostId> =
+        state.live_members().into_iter().map(|(host, at)| (at, host)).collect();
+    let is_reachable = |address| live.get(&address).is_some_and(|host| state.is_reachable(*host));
+    addresses.into_iter().map(|address| (address, is_reachable(address))).collect()
 }

@@ -16,8 +16,6 @@ const WITH_FALLBACKS_WITHIN: Nanos = 3 * SECOND;
 const RECOVERY: Nanos = 5 * SECOND;
 /// Time for which a node that starts without a majority waits before it serves.
 const LONE_WAIT: Nanos = 10 * SECOND;
-/// Time for which a gossip exchange that began during a partition can keep a node from beginning another.
-const GOSSIP_TIMEOUT: Nanos = 2 * SECOND;
 /// Time in which a node must notice that its disk hangs.
 const DISK_DETECTION: Nanos = 5 * SECOND;
 /// Time for which a node that has hung still appears to respond: its last response travels, and then replaces a ping.
@@ -121,8 +119,8 @@ impl TimedRequest {
         Some(if is_prompt { WITH_OWNERS_WITHIN } else { WITH_FALLBACKS_WITHIN })
     }
 
-    /// Returns whether the coordinator may have started lone, and has yet to read the clocks of its peers: over a thin
-    /// link, or just after a partition. A lone node that reaches a peer waits for those readings.
+    /// Returns whether the coordinator may have started lone, and has yet to read the clocks of its peers over a thin
+    /// link. A lone node that reaches a peer waits for those readings.
     fn may_wait_for_clocks(&self, faults: &[PlannedFault]) -> bool {
         let may_have_started_lone = faults.iter().any(|crash| {
             let (SimFault::Kill { machine, lasts } | SimFault::Power { machine, lasts }) = crash.fault else {
@@ -133,13 +131,8 @@ impl TimedRequest {
                 && lone_at <= self.period.end
                 && faults.iter().any(|other| is_in_progress(other, &(lone_at..lone_at)))
         });
-        let delays_readings = |planned: &PlannedFault| match planned.fault {
-            SimFault::ThinLink { .. } => self.overlaps(planned),
-            SimFault::Split { lasts, .. } | SimFault::Cut { lasts, .. } => {
-                let healed = planned.at + lasts;
-                (healed..healed + GOSSIP_TIMEOUT).contains(&self.period.start)
-            }
-            _ => false,
+        let delays_readings = |planned: &PlannedFault| {
+            matches!(planned.fault, SimFault::ThinLink { .. }) && self.overlaps(planned)
         };
         may_have_started_lone && faults.iter().any(delays_readings)
     }

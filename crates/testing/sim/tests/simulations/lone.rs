@@ -3,6 +3,7 @@
 use crate::script::{self, Script};
 use dunlin_query::LONE_WARNING;
 use dunlin_sim::options::SimOptions;
+use dunlin_types::time::MILLISECOND;
 
 const HOUR: i64 = 3_600_000_000;
 
@@ -194,4 +195,27 @@ fn rolled_back_lone_node_that_repeats_a_generation_repeats_no_dot() {
         reveal_rollback(&script).await;
         assert_eq!(values(&script, 1, "ALL").await, ["lone", "second"]);
     });
+}
+
+#[test]
+fn lone_node_reads_the_clocks_as_soon_as_a_partition_heals() {
+    for phase_ms in [0, 500, 1000, 1500] {
+        script::run(script::options(3), "'dc1': 3", move |script| async move {
+            let cluster = &script.cluster;
+            cluster.crash(0, true);
+            for other in 1..3 {
+                cluster.network.block(cluster.host(0), cluster.host(other));
+                cluster.network.block(cluster.host(other), cluster.host(0));
+            }
+            start_lone(&script, 0).await;
+            cluster.world.sleep(phase_ms * MILLISECOND).await;
+
+            cluster.network.heal();
+            // A write waits for a confirmed time for half of its timeout.
+            for _ in 0..60 {
+                script.execute(0, &insert("a", "new", "ONE AND TIMEOUT 1s")).await;
+                cluster.world.sleep(50 * MILLISECOND).await;
+            }
+        });
+    }
 }
