@@ -52,6 +52,20 @@ jobs:
             target/differential
           if-no-files-found: ignore
 
+  dependencies:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+      - run: rustup update stable
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          environment-name: dependencies
+          create-args: cargo-deny=0.19.0
+      # This fetches the current advisories.
+      - run: cargo deny check
+        shell: bash -el {0}
+
   fuzz:
     runs-on: ubuntu-latest
     timeout-minutes: 90

@@ -149,3 +149,15 @@ fn secrets_are_never_logged_shown_or_stored() {
     assert_ne!(grep(dir, "$argon2id$", &["n2/data"]), "");
     assert_eq!(grep(dir, "$argon2id$", &["n1/log", "n2/log", "answers"]), "");
 }
+
+#[test]
+fn warning_about_many_siblings_has_no_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = LocalCluster::start(dir.path(), 1);
+    for sibling in 0..30 {
+        let insert = format!("INSERT INTO kv (key, value) VALUES ('{MARK}', '{sibling}') USING CONTEXT ''");
+        statement(cluster.client(1), &insert).unwrap();
+    }
+    wait_until("the warning", || !grep(dir.path(), "many or large siblings", &["n1/log"]).is_empty());
+    assert_eq!(grep(dir.path(), MARK, &["n1/log"]), "");
+}

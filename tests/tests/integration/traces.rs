@@ -7,7 +7,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 
 /// Accepts one export request, if one is pending, and returns its spans, each with its node name.
-fn collect(collector: &TcpListener) -> Vec<(String, Value)> {
+fn collect(collector: &TcpListener, status: &str) -> Vec<(String, Value)> {
     let Ok((stream, _)) = collector.accept() else { return Vec::new() };
     let mut reader = BufReader::new(&stream);
     let head: Vec<String> =
@@ -15,7 +15,7 @@ fn collect(collector: &TcpListener) -> Vec<(String, Value)> {
     assert_eq!(head[0], "POST /v1/traces HTTP/1.1");
     let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
     let body: Value = serde_json::from_reader(reader.take(length.expect("a length"))).expect("JSON");
-    let _ = (&stream).write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}");
+    let _ = write!(&stream, "HTTP/1.1 {status}\r\ncontent-length: 2\r\n\r\n{{}}");
     assert!(!body.to_string().contains("private"), "traces must not contain keys or values: {body}");
     let mut spans = Vec::new();
     for resource in body["resourceSpans"].as_array().expect("resources") {
@@ -55,11 +55,13 @@ fn a_trace_shows_every_replica() {
 
     let id = &written.split_once("trace id ").expect("an id").1[..32];
     let mut spans = Vec::new();
-    wait_until("the trace is exported", || {
-        spans = collect(&collector);
-        spans.retain(|(_, span)| span["traceId"] == id);
-        !spans.is_empty()
-    });
+    for status in ["429 Too Many Requests", "200 OK"] {
+        wait_until("the trace is exported, and again after a refusal", || {
+            spans = collect(&collector, status);
+            spans.retain(|(_, span)| span["traceId"] == id);
+            !spans.is_empty()
+        });
+    }
     let parent = |span: &&Value| {
         spans.iter().map(|(_, other)| other).find(|other| other["spanId"] == span["parentSpanId"])
     };
@@ -75,7 +77,7 @@ fn a_trace_shows_every_replica() {
     cluster.nodetool_json(1, &["config", "set", "tracing.probability", "1"]);
     assert!(ask("DELETE FROM kv WHERE key = 'a'").starts_with("OK"));
     wait_until("the sampled trace is exported", || {
-        collect(&collector).iter().any(|(_, span)| span["name"] == "delete")
+        collect(&collector, "200 OK").iter().any(|(_, span)| span["name"] == "delete")
     });
     drop(collector);
     assert!(ask("DELETE FROM kv WHERE key = 'b'").starts_with("OK"));

@@ -1,4 +1,4 @@
-//! The statically linked build. glibc is linked in, so host names are resolved through DNS and `/etc/hosts` only.
+//! The statically linked build. glibc is linked in, and `name_service.c` limits it to DNS and `/etc/hosts`.
 
 use crate::build::{cargo, host_target, rustflags, target_dir};
 use crate::process::{RunCommand, command};
@@ -63,6 +63,8 @@ pub(super) fn build(profile: Profile<'_>) -> Result<PathBuf> {
         build.arg(format!("--config=profile.release.package.{name}.opt-level='s'"));
     }
     build.args(["--", "-Clink-arg=-Wl,-z,pack-relative-relocs"]);
+    // The linker is the C compiler, which also compiles this file.
+    build.arg(concat!("-Clink-arg=", env!("CARGO_MANIFEST_DIR"), "/src/package/name_service.c"));
     // Identical code folding needs lld, which is Rust's default linker on this target only.
     if host == "x86_64-unknown-linux-gnu" {
         build.arg("-Clink-arg=-Wl,--icf=all");

@@ -32,7 +32,7 @@ const MULTIPART_BYTES_MIN: usize = 8 << 20;
 const PARTS_MAX: usize = 3;
 /// Maximum number of concurrent requests that test whether objects can be read.
 const PROBES_MAX: usize = 32;
-/// Request timeout; long enough to upload one part at 1 MB/s.
+/// Request timeout without `AWS_TIMEOUT`; long enough to upload one part at 1 MB/s.
 const TIMEOUT: &str = "2 minutes";
 const TEMPORARY: &str = ".tmp";
 
@@ -61,7 +61,8 @@ impl ObjectFs {
             .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
         s3_settings::check(bucket, environment).with_context(|| format!("cannot open {url}"))?;
         let timeout = AmazonS3ConfigKey::Client(ClientConfigKey::Timeout);
-        let store = AmazonS3Builder::from_env().with_config(timeout, TIMEOUT).with_url(url);
+        let limit = std::env::var("AWS_TIMEOUT").unwrap_or_else(|_| TIMEOUT.to_owned());
+        let store = AmazonS3Builder::from_env().with_config(timeout, limit).with_url(url);
         // Objects are deleted one at a time, and not every store supports bulk deletion.
         let store = store.with_disable_bulk_delete(true).build().with_context(|| url.to_owned())?;
         Ok(ObjectFs::with_store(Arc::new(store), prefix.trim_matches('/'))?)

@@ -53,7 +53,7 @@ impl AtomicFile {
         self.file.write_all(bytes)
     }
 
-    /// Fsyncs the file and atomically renames it to its final path.
+    /// Gives the file its final path, atomically and durably.
     ///
     /// # Errors
     ///
@@ -69,7 +69,11 @@ impl AtomicFile {
         }
         std::fs::rename(&self.temporary, &self.path)?;
         self.is_linked = false;
-        Ok(())
+        match File::open(self.path.with_file_name(".")) {
+            // A directory that can only be written cannot be synced.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+            directory => directory?.sync_all(),
+        }
     }
 }
 

@@ -61,8 +61,7 @@ impl CheckpointFile {
         let write = || -> io::Result<()> {
             let mut file = AtomicFile::create(self.path.clone())?;
             file.write_all((serde_json::to_string(contents)? + "\n").as_bytes())?;
-            file.commit()?;
-            File::open(self.path.with_file_name("."))?.sync_all()
+            file.commit()
         };
         write().with_context(|| format!("cannot save the --checkpoint {}", self.path.display()))
     }

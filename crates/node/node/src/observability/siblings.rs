@@ -14,17 +14,17 @@ const SUSPECTS_MAX: usize = 4;
 /// Maximum number of characters of a key shown in messages.
 const KEY_CHARS_MAX: usize = 100;
 
-/// Logs the keys with many or large siblings found since the last call. Then reads and measures one key
+/// Logs the tables of the keys with many or large siblings found since the last call. Then reads and measures one key
 /// reported earlier, to see if it is resolved, and the keys that the store flagged as large.
 pub(crate) async fn check(core: &ReplicationCore, store: &StoreHandle) {
     let view = core.views.load();
-    for (table, key, SiblingSetSize { siblings, bytes }) in core.large_siblings.take_unreported() {
-        let key = name(&view, table, &key);
+    for (table, _, SiblingSetSize { siblings, bytes }) in core.large_siblings.take_unreported() {
         tracing::warn!(
-            key,
+            table = view.name_of_table(table),
             siblings,
             bytes,
-            "key has many or large siblings: read it and write back a merged value with the context"
+            "key has many or large siblings: `nodetool status` names it; read it and write back a merged value with \
+             the context"
         );
     }
     let mut keys = store.large_records().take(SUSPECTS_MAX);

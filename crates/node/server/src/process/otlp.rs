@@ -2,7 +2,7 @@
 //! "OTLP/HTTP").
 //!
 //! The coordinator sends the whole trace, each span under the resource of the node that did the work. Traces
-//! that the collector does not accept are dropped and counted.
+//! that the collector does not accept are dropped and counted, after a few more attempts if it is overloaded.
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use dunlin_replication::trace::{Span, SpanKind};
 use dunlin_replication::view::View;
 use dunlin_types::HostId;
 use dunlin_types::runtime::blocking;
-use hyper::{Request, header};
+use hyper::{Request, StatusCode, header};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,6 +24,10 @@ use std::time::Duration;
 const EXPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for one request to the collector.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Number of times that a request is repeated while the collector is overloaded.
+const RETRIES_MAX: u32 = 3;
+/// Longest pause before such a repetition, whatever the collector asks for.
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Maximum number of traces per request.
 const BATCH_MAX: usize = 128;
 
@@ -49,10 +53,7 @@ async fn export(clients: Arc<ClientServices>, address: String, cluster: String) 
             let encode = move || request(&batch, &view, &cluster).to_string();
             let Some(body) = blocking(&**clients.runtime(), encode).await else { return };
 
-            let sent = tokio::time::timeout(EXPORT_TIMEOUT, post(&address, body))
-                .await
-                .context("the request timed out")
-                .flatten();
+            let sent = send(&address, body.into()).await;
             if let Err(error) = &sent {
                 clients.traces.dropped.fetch_add(count as u64, Ordering::Relaxed);
                 if !has_failed {
@@ -68,17 +69,34 @@ async fn export(clients: Arc<ClientServices>, address: String, cluster: String) 
     }
 }
 
-async fn post(address: &str, body: String) -> anyhow::Result<()> {
+/// Sends a request, and repeats it after the statuses that the protocol calls retryable.
+async fn send(address: &str, body: Bytes) -> anyhow::Result<()> {
+    let mut retries = 0;
+    loop {
+        let sent = tokio::time::timeout(EXPORT_TIMEOUT, post(address, body.clone())).await;
+        let (status, pause) = sent.context("the request timed out")??;
+        if retries == RETRIES_MAX || !matches!(status.as_u16(), 429 | 502..=504) {
+            ensure!(status.is_success(), "the collector responded with {status}");
+            return Ok(());
+        }
+        tokio::time::sleep(pause.unwrap_or(EXPORT_INTERVAL * (1 << retries)).min(RETRY_PAUSE_MAX)).await;
+        retries += 1;
+    }
+}
+
+/// Returns the status of the response, and its `Retry-After` if that is a number of seconds.
+async fn post(address: &str, body: Bytes) -> anyhow::Result<(StatusCode, Option<Duration>)> {
     let mut connection = HttpConnection::open(address).await?;
     let request = Request::post("/v1/traces")
         .header(header::HOST, address)
         .header(header::CONTENT_TYPE, "application/json");
-    let request = request.header(header::CONNECTION, "close").body(Bytes::from(body))?;
-    let status = connection.send(request).await.map(|response| response.status());
-    let status =
-        status.context("request failed; check that this is the OTLP/HTTP port (4318), not the gRPC port")?;
-    ensure!(status.is_success(), "the collector responded with {status}");
-    Ok(())
+    let request = request.header(header::CONNECTION, "close").body(body)?;
+    let response = connection.send(request).await;
+    let response = response
+        .context("request failed; check that this is the OTLP/HTTP port (4318), not the gRPC port")?;
+    let pause_s =
+        response.headers().get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+    Ok((response.status(), pause_s.map(Duration::from_secs)))
 }
 
 /// Encodes a batch of traces as an OTLP `ExportTraceServiceRequest`.

@@ -64,7 +64,7 @@ pub(crate) async fn serve(
     let mut connection = http1::Builder::new()
         // Tools such as netcat close their side and still read. This also keeps hyper from reading during a request.
         .half_close(true)
-        // hyper would read the system's clock. No response may be cached, so none needs a date.
+        // hyper would read the system's clock.
         .auto_date_header(false)
         .header_read_timeout(None)
         .title_case_headers(true)

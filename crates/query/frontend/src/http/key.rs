@@ -13,7 +13,7 @@ use dunlin_cql::value::value_text;
 use dunlin_query::{ClientServices, QueryResult};
 use dunlin_types::schema::ColumnType;
 use dunlin_types::{ConflictMode, ErrorCode, TableDef};
-use hyper::header::ETAG;
+use hyper::header::{ETAG, HeaderValue, VARY};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use std::borrow::Cow;
@@ -33,20 +33,28 @@ pub(super) async fn read(
     let table = Arc::clone(&request.table);
     let key = key_cells(&table, &request.key);
     let wants_json = accept::prefers(&request.headers, JSON, &[value_type(&table)]);
+    let schema_time = request.schema_time;
     let encode = move |result: &ReadResult, body| {
         let state = KeyState::of_read(&table, &key, result);
         let mut response = representation(&state, wants_json, body)?;
+        // JSON names the columns, so the same version of a key has another body after a change of the schema.
+        let tag = if wants_json || value_type(&table) == JSON {
+            format!("\"{}.{schema_time:x}{}\"", state.context, u8::from(wants_json))
+        } else {
+            format!("\"{}\"", state.context)
+        };
         // Conditions apply only to a read that would succeed (RFC 9110, 13.2.1).
         if response.status() == StatusCode::OK {
             if required.is_some_and(|tags| !tags.include(state.context)) {
                 response = failed_condition(CHANGED);
-            } else if known.is_some_and(|tags| tags.include(state.context)) {
+            } else if known.is_some_and(|tags| tags.include(tag.trim_matches('"'))) {
                 response = response::empty(StatusCode::NOT_MODIFIED);
             }
         }
 
         add_header(&mut response, CONTEXT, state.context);
-        add_header(&mut response, ETAG, &format!("\"{}\"", state.context));
+        add_header(&mut response, ETAG, &tag);
+        response.headers_mut().insert(VARY, HeaderValue::from_static("Accept"));
         if let Some(ttl_s) = state.ttl_s {
             add_header(&mut response, TTL, &ttl_s.to_string());
         }
@@ -124,13 +132,20 @@ pub(super) async fn write(
         _ => Vec::new(),
     };
 
+    // The ETag of a 404 also matches, and the row may have outlived its value.
+    let has_etag =
+        attempts.iter().any(|clauses| matches!(clauses.condition, Some(Precondition::Unchanged(_))));
+    if method == Method::PATCH && has_etag && is_missing(executor, request).await? {
+        return Ok(failed_condition("the key does not exist"));
+    }
+
     let mut refusal = Cow::Borrowed("If-Match has no ETag");
     for clauses in attempts {
         let mut statement = BoundStatement::default();
         match *method {
             Method::PUT => statement.put(table, key, row.clone(), &clauses),
             Method::DELETE => statement.delete(table, key, &clauses),
-            _ => statement.update(table, key, Vec::new(), &clauses),
+            _ => statement.renew(table, key, &clauses),
         }
 
         let mut response = response::empty(StatusCode::NO_CONTENT);
@@ -154,6 +169,14 @@ pub(super) async fn write(
         };
     }
     Ok(failed_condition(&refusal))
+}
+
+/// Returns whether a linearizable read finds no value of the key.
+async fn is_missing(executor: &RequestExecutor, request: &TableRequest) -> Result<bool, HttpProblem> {
+    let mut read = BoundStatement::read("SELECT", &request.table, &request.key);
+    read.push(format_args!(" USING CONSISTENCY {}", request.levels()?.serial));
+    let result = executor.read(read).await?;
+    Ok(KeyState::of_read(&request.table, &[], &result).values.is_empty())
 }
 
 /// Returns the clauses of the statements to try until one is applied: one for each ETag in `If-Match`, or else just one.

@@ -5,8 +5,9 @@
 //! node (DNS rebinding) sends a host that is not one of the node's names. IP addresses are always accepted as
 //! hosts, because they cannot be rebound.
 
+use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
-use hyper::{HeaderMap, StatusCode, header};
+use hyper::{HeaderMap, StatusCode, Version, header};
 use std::net::IpAddr;
 
 /// The host names and origins that an HTTP port accepts. Both are compared without regard to case.
@@ -27,15 +28,7 @@ impl OriginPolicy {
     pub fn check(&self, headers: &HeaderMap) -> Result<(), (StatusCode, String)> {
         let text = |name| headers.get_all(name).iter().map(|value| value.to_str().unwrap_or("?"));
 
-        for host in text(header::HOST) {
-            if !host.parse::<Authority>().is_ok_and(|authority| self.is_known_host(authority.host())) {
-                let why = format!(
-                    "unknown host name {host:?}: connect to the node by IP address, or add the name to \
-                     admin.names"
-                );
-                return Err((StatusCode::MISDIRECTED_REQUEST, why));
-            }
-        }
+        text(header::HOST).try_for_each(|host| self.check_host(host))?;
 
         for origin in text(header::ORIGIN) {
             let site = origin.split_once("://").map_or("", |(_, site)| site);
@@ -46,6 +39,26 @@ impl OriginPolicy {
             }
         }
         Ok(())
+    }
+
+    /// Like [`Self::check`], and checks that a request names its host as RFC 9112 requires in section 3.2.
+    pub(super) fn check_request(&self, head: &Parts) -> Result<(), (StatusCode, String)> {
+        let hosts = head.headers.get_all(header::HOST).iter().count();
+        if hosts > 1 || (hosts == 0 && head.version >= Version::HTTP_11) {
+            return Err((StatusCode::BAD_REQUEST, "a request needs exactly one Host header".to_owned()));
+        }
+        head.uri.authority().map_or(Ok(()), |target| self.check_host(target.as_str()))?;
+        self.check(&head.headers)
+    }
+
+    fn check_host(&self, host: &str) -> Result<(), (StatusCode, String)> {
+        if host.parse::<Authority>().is_ok_and(|authority| self.is_known_host(authority.host())) {
+            return Ok(());
+        }
+        let why = format!(
+            "unknown host name {host:?}: connect to the node by IP address, or add the name to admin.names"
+        );
+        Err((StatusCode::MISDIRECTED_REQUEST, why))
     }
 
     fn is_known_host(&self, host: &str) -> bool {

@@ -28,6 +28,8 @@ const TAGS_MAX: usize = 16;
 /// A request to `/v1/KEYSPACE/TABLE`, or below it.
 pub(super) struct TableRequest {
     pub table: Arc<TableDef>,
+    /// Time of the last change to the schema that has this table.
+    pub schema_time: u64,
     /// Values of the first columns of the primary key.
     pub key: Vec<Bytes>,
     pub body: Bytes,
@@ -44,7 +46,8 @@ impl TableRequest {
                 "the path must be /v1/KEYSPACE/TABLE/KEY, such as /v1/dunlin/kv/cart; see /v1/openapi.json",
             ));
         };
-        let table = user_table(&services.view().schema, &decode(keyspace)?, &decode(table)?)
+        let view = services.view();
+        let table = user_table(&view.schema, &decode(keyspace)?, &decode(table)?)
             .map_err(|error| services.planning_error(error.into()))?;
         let parameters = parse_query(head.uri.query().unwrap_or_default())?;
 
@@ -58,7 +61,8 @@ impl TableRequest {
         let key = columns.iter().zip(texts).map(|(column, text)| parse_value(column, &decode(text)?));
         let key = key.collect::<Result<_, _>>()?;
 
-        Ok(TableRequest { table, key, body, headers: head.headers, parameters })
+        let schema_time = view.schema.version().0.0;
+        Ok(TableRequest { table, schema_time, key, body, headers: head.headers, parameters })
     }
 
     /// Returns whether the path has the whole primary key.
@@ -146,7 +150,10 @@ impl TableRequest {
             return Err(HttpProblem::invalid(format!("{name} takes either *, or at most {TAGS_MAX} ETags")));
         }
         // A proxy that compresses a response makes its tag weak. It still names exactly one version of the key.
-        let contexts = tags.into_iter().map(|tag| tag.strip_prefix("W/").unwrap_or(tag).trim_matches('"'));
+        let tags = tags.into_iter().map(|tag| tag.strip_prefix("W/").unwrap_or(tag).trim_matches('"'));
+        // `If-Match` tests the version of the key, in whichever form that was read.
+        let contexts =
+            tags.map(|tag| tag.split_once('.').filter(|_| name == "If-Match").map_or(tag, |parts| parts.0));
         Ok(Some(EntityTags::Contexts(contexts.map(str::to_owned).collect())))
     }
 

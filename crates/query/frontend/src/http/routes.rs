@@ -56,7 +56,7 @@ pub(super) struct RequestAccess {
 
 /// Checks the host, the origin and the login of a request. This comes first, because errors reveal which tables exist.
 pub(super) async fn check_access(session: &HttpSession, head: &Parts) -> RequestAccess {
-    if let Err(rejection) = session.policy.check(&head.headers) {
+    if let Err(rejection) = session.policy.check_request(head) {
         session.log_out();
         return RequestAccess { login: Err(foreign_request(rejection)), origin: None };
     }
@@ -95,6 +95,7 @@ pub(super) async fn respond(
 
     let headers = response.headers_mut();
     headers.extend(COMMON_HEADERS);
+    headers.insert(header::DATE, session.date());
     if let Some(origin) = origin {
         headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
         headers.extend(CORS_HEADERS);

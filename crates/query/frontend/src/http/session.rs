@@ -25,9 +25,12 @@ use parking_lot::Mutex;
 use std::iter::once;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
+use std::time::{Duration, UNIX_EPOCH};
 
 /// Maximum number of warnings in a response. Clients limit the size of headers.
 const WARNINGS_MAX: usize = 8;
+/// Last second of the year 9999, after which HTTP has no dates.
+const DATE_MAX_S: u64 = 253_402_300_799;
 
 /// The state that the requests of a connection share.
 pub(crate) struct HttpSession {
@@ -42,6 +45,8 @@ pub(crate) struct HttpSession {
     certificate: Option<Arc<AuthenticatedUser>>,
     /// The last login, and the hash of its `Authorization` header if it had one.
     last_login: Mutex<Option<(Option<blake3::Hash>, Arc<AuthenticatedUser>)>>,
+    /// The last `Date` header, and its time in seconds.
+    date: Mutex<Option<(u64, HeaderValue)>>,
 }
 
 impl HttpSession {
@@ -53,8 +58,8 @@ impl HttpSession {
     ) -> Arc<HttpSession> {
         let number = services.next_session_id();
         let client = Arc::default();
-        let (unparsed_bytes, last_login) = Default::default();
-        Arc::new(HttpSession { services, client, policy, number, unparsed_bytes, certificate, last_login })
+        let (unparsed_bytes, last_login, date) = Default::default();
+        Arc::new(HttpSession { services, client, policy, number, unparsed_bytes, certificate, last_login, date })
     }
 
     /// Returns and resets [`HttpSession::unparsed_bytes`].
@@ -62,6 +67,15 @@ impl HttpSession {
         let bytes = self.unparsed_bytes.load(Ordering::Relaxed);
         self.unparsed_bytes.store(0, Ordering::Relaxed);
         bytes
+    }
+
+    /// Returns the value of the `Date` header.
+    pub(super) fn date(&self) -> HeaderValue {
+        let now_s = (self.services.runtime().wall().0 / 1_000_000).min(DATE_MAX_S);
+        let mut last = self.date.lock();
+        last.take_if(|(at_s, _)| *at_s != now_s);
+        let format = || httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(now_s)).try_into();
+        last.get_or_insert_with(|| (now_s, format().expect("a date is ASCII"))).1.clone()
     }
 
     /// Returns the user of a request; `None` if the cluster requires no login. A request never inherits the login of an

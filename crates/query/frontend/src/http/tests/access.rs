@@ -48,8 +48,11 @@ fn public_request_is_not_recorded_under_the_login_of_an_earlier_one() {
         let credentials = create_reader(&node, "{}").await;
         audit::select(&node, &[AuditCategory::Rejected], &[], &[]);
 
-        let read = format!("GET /v1/dunlin/kv/a HTTP/1.1\r\nAuthorization: {credentials}\r\n\r\n");
-        let oversized = "OPTIONS /v1/dunlin/kv/a HTTP/1.1\r\nContent-Length: 2000000000\r\n\r\n";
+        let read = format!(
+            "GET /v1/dunlin/kv/a HTTP/1.1\r\nHost: localhost\r\nAuthorization: {credentials}\r\n\r\n"
+        );
+        let oversized =
+            "OPTIONS /v1/dunlin/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2000000000\r\n\r\n";
         let responses = until_closed(&node, &(read + oversized)).await;
 
         assert!(responses.contains("HTTP/1.1 404") && responses.contains("HTTP/1.1 413"), "{responses}");

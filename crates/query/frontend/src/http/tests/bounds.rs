@@ -5,8 +5,8 @@ use dunlin_query::ClientSettings;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-const PUT: &str = "PUT /v1/dunlin/kv/a HTTP/1.1\r\n";
-const GET: &str = "GET /v1/dunlin/kv/a HTTP/1.1\r\n\r\n";
+const PUT: &str = "PUT /v1/dunlin/kv/a HTTP/1.1\r\nHost: localhost\r\n";
+const GET: &str = "GET /v1/dunlin/kv/a HTTP/1.1\r\nHost: localhost\r\n\r\n";
 const SHORT: Duration = Duration::from_millis(20);
 
 /// Sends a request, and returns all that arrives until the node closes the connection.
@@ -49,8 +49,10 @@ fn client_that_waits_for_a_response_is_not_silent() {
             tokio::time::sleep(10 * SHORT).await;
             node.store.release();
         };
-        let (response, ()) =
-            futures::join!(until_closed(&node, "GET /v1/dunlin/kv/slow HTTP/1.1\r\n\r\n"), release);
+        let (response, ()) = futures::join!(
+            until_closed(&node, "GET /v1/dunlin/kv/slow HTTP/1.1\r\nHost: localhost\r\n\r\n"),
+            release
+        );
         assert!(response.starts_with("HTTP/1.1 404"), "{response}");
     });
 }

@@ -117,7 +117,8 @@ fn watch_since_now_skips_no_change_if_a_column_is_added_during_its_first_poll() 
     run(async {
         let node = node_with(&[FILES]).await;
         let session = HttpSession::new(Arc::clone(&node.services), Arc::default(), None);
-        let (head, ()) = Request::get("/v1/dunlin/files?watch&since=now").body(()).unwrap().into_parts();
+        let request = Request::get("/v1/dunlin/files?watch&since=now").header("Host", "localhost");
+        let (head, ()) = request.body(()).unwrap().into_parts();
         let access = routes::check_access(&session, &head).await;
 
         // The pause comes after the statement is built, and before it is planned.

@@ -125,3 +125,38 @@ fn if_match_takes_lists_and_weak_tags_and_applies_to_reads() {
         client.expect(400, "GET kv", &[("If-Match", "\"other\"")], "").await;
     });
 }
+
+#[test]
+fn etag_belongs_to_one_representation() {
+    run(async {
+        let create = "CREATE TABLE t (k int PRIMARY KEY, a int) WITH conflicts = 'last_write_wins'";
+        let node = node_with(&[create]).await;
+        let mut client = TestHttpClient::connect(&node).await;
+        client.put("t/1", "1").await;
+        let mut read = client.get(200, "t/1").await;
+        assert_eq!(read.header("Vary"), "Accept");
+        assert!(read.header("Date").ends_with(" GMT"));
+        client.expect(200, "GET t/1", &[AS_JSON, ("If-None-Match", read.header("ETag"))], "").await;
+
+        for change in ["ALTER TABLE t ADD y int", "ALTER TABLE t ADD z int", "ALTER TABLE t DROP y"] {
+            execute(&node, &[change]).await;
+            read = client.expect(200, "GET t/1", &[("If-None-Match", read.header("ETag"))], "").await;
+            client.expect(304, "GET t/1", &[("If-None-Match", read.header("ETag"))], "").await;
+        }
+        client.expect(204, "DELETE t/1", &[("If-Match", read.header("ETag"))], "").await;
+    });
+}
+
+#[test]
+fn request_must_name_a_known_host() {
+    run(async {
+        let node = TestNode::start().await;
+        let mut client = TestHttpClient::connect(&node).await;
+        client.get(404, "http://db.example/v1/dunlin/kv/a").await;
+        client.get(421, "http://evil.example/v1/dunlin/kv/a").await;
+        client.expect(400, "GET kv/a", &[("Host", "localhost"), ("Host", "localhost")], "").await;
+        let nameless = Request::get("/v1/dunlin/kv/a").body(Full::default()).unwrap();
+        client.0.ready().await.unwrap();
+        assert_eq!(client.0.send_request(nameless).await.unwrap().status(), 400);
+    });
+}

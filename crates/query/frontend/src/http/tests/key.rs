@@ -196,3 +196,34 @@ fn mistakes_are_problems_that_change_nothing() {
         }
     });
 }
+
+#[test]
+fn key_whose_value_has_expired_is_not_renewed() {
+    run(async {
+        let node =
+            node_with(&["CREATE TABLE leases (k text PRIMARY KEY, v text) WITH default_time_to_live = 2"])
+                .await;
+        let mut client = TestHttpClient::connect(&node).await;
+        client.put("leases/a?ttl=600", "ann").await;
+        client.expect(204, "PUT leases/a", &[("If-Match", "*")], "bob").await;
+        node.advance_wall_clock(Duration::from_secs(5));
+
+        let missing = client.get(404, "leases/a").await;
+        client.expect(404, "PATCH leases/a?ttl=60", &[], "").await;
+        client.expect(412, "PATCH leases/a?ttl=60", &[("If-Match", missing.header("ETag"))], "").await;
+    });
+}
+
+#[test]
+fn another_body_under_a_used_idempotency_key_is_refused() {
+    run(async {
+        let node = TestNode::start().await;
+        let mut client = TestHttpClient::connect(&node).await;
+        let id = &[("Idempotency-Key", "order-7")];
+        client.expect(204, "PUT kv/a", id, "pending").await;
+        assert_eq!(client.expect(400, "PUT kv/a", id, "paid").await.json()["applied"], "no");
+        client.expect(400, "DELETE kv/a", id, "").await;
+        client.expect(400, "POST kv", id, r#"{"put": [{"key": "a", "value": "paid"}]}"#).await;
+        assert_eq!(client.get(200, "kv/a").await.body, "pending");
+    });
+}

@@ -100,10 +100,13 @@ impl TestHttpClient {
     /// Sends a request such as `GET kv/a`, whose path is relative to the default keyspace.
     async fn start(&mut self, line: &str, headers: &[(&str, &str)], body: &[u8]) -> Response<Incoming> {
         let (method, path) = line.split_once(' ').unwrap();
-        let base = if path.starts_with('/') { "" } else { "/v1/dunlin/" };
+        let base = if path.starts_with('/') || path.starts_with("http:") { "" } else { "/v1/dunlin/" };
         let mut request = Request::builder().method(method).uri(format!("{base}{path}"));
         for (name, value) in headers {
             request = request.header(*name, *value);
+        }
+        if headers.iter().all(|(name, _)| *name != "Host") {
+            request = request.header("Host", "localhost");
         }
         self.0.ready().await.unwrap();
         self.0.send_request(request.body(Full::from(body.to_vec())).unwrap()).await.unwrap()
