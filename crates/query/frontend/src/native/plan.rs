@@ -286,16 +286,3 @@ fn is_fully_qualified(statement: &Parsed) -> bool {
         _ => false,
     }
 }
-
-/// Returns the approximate size in bytes of the parts of an operation that can be larger than its request.
-pub(super) fn planned_bytes(operation: &Operation) -> usize {
-    match operation {
-        Operation::Select(select) => {
-            let keys = select.partitions.keys().iter().map(|key| size_of_val(key) + key.as_bytes().len());
-            let rows = select.rows.iter().map(|rows| size_of_val(rows) + rows.start.len() + rows.end.len());
-            keys.chain(rows).sum()
-        }
-        Operation::Batch(batch) => batch.bytes,
-        _ => 0,
-    }
-}
