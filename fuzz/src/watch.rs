@@ -8,7 +8,8 @@ use super::support::{joined, parts};
 use bytes::Bytes;
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::message::watch::{WatchAction, WatchMessage, WatchReply};
-use dunlin_replication::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use dunlin_replication::message::{ReplicaRejection, ReplicaResponse};
+use dunlin_replication::replica::receivers::{ReceivedCall, RequestReceiver, Serving};
 use dunlin_testcluster::wide_table::{MODES, delete, set, suffix};
 use dunlin_testcluster::{RequestTestCluster, host};
 use dunlin_testkit::network::LinkState;
@@ -19,6 +20,7 @@ use dunlin_types::partition::{KeyRange, Slice};
 use dunlin_types::watch::{ChangeCursor, ChangeScan, ChangesRequest, WatchScope};
 use dunlin_types::{ConflictMode, Consistency, Generation, KeyAddress, TokenRange};
 use dunlin_watch::{WatchEvent, WatchStart};
+use std::sync::Arc;
 use std::time::Duration;
 use watcher::{TestWatcher, WatchCluster};
 
@@ -130,6 +132,24 @@ pub fn request_seeds() -> Vec<Vec<u8>> {
     SERVER.with(|cluster| actions(cluster)).iter().map(|action| codec::encode(action).to_vec()).collect()
 }
 
+/// Responds to each call with the first of its replies that is of the right kind.
+struct FixedReplies(Vec<WatchReply>);
+
+impl RequestReceiver<WatchMessage> for FixedReplies {
+    fn receive(self: Arc<Self>, _: ReceivedCall<'_>, message: WatchMessage) -> Serving<'_> {
+        let reply = self.0.iter().find(|reply| {
+            matches!(
+                (&message.action, reply),
+                (WatchAction::Changes { .. }, WatchReply::Changes { .. })
+                    | (WatchAction::Lookup { .. }, WatchReply::Lookup(_))
+                    | (WatchAction::Rows(..), WatchReply::Rows(_))
+            )
+        });
+        let response = reply.map(|reply| ReplicaResponse::Watch(Box::new(reply.clone())));
+        Box::pin(std::future::ready(response.ok_or(ReplicaRejection::Malformed)))
+    }
+}
+
 /// Polls two replicas, of which one responds with the first part of the input that is a reply of the right kind. A poll
 /// may fail, but a page must have only valid records within its limit, and a token that can be used.
 pub fn reply(data: &[u8]) {
@@ -140,19 +160,7 @@ pub fn reply(data: &[u8]) {
     }
     let mut cluster = filled(2);
     let faulty = cluster.make_incarnation(1, Generation(2));
-    faulty.serve(move |_, envelope, _| {
-        let ReplicaRequest::Watch(call) = envelope.request else { panic!("a poll makes no other call") };
-        let reply = replies.iter().find(|reply| {
-            matches!(
-                (&call.action, reply),
-                (WatchAction::Changes { .. }, WatchReply::Changes { .. })
-                    | (WatchAction::Lookup { .. }, WatchReply::Lookup(_))
-                    | (WatchAction::Rows(..), WatchReply::Rows(_))
-            )
-        });
-        let response = reply.map(|reply| ReplicaResponse::Watch(Box::new(reply.clone())));
-        std::future::ready(response.ok_or(ReplicaRejection::Malformed))
-    });
+    faulty.handler.add_receivers(|receivers| receivers.watch = Arc::new(FixedReplies(replies)));
     cluster.nodes[1] = faulty;
     let mut watcher = TestWatcher::new(&cluster, 4);
     for _ in 0..3 {

@@ -13,7 +13,6 @@ use dunlin_storage::fs::Space;
 use dunlin_types::runtime::{SharedRuntime, TaskHandle, blocking};
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Runs the store's commits, maintenance and jobs, which all wait for the disk.
@@ -174,12 +173,6 @@ impl StoreHandle {
         let sample = || (self.core.log_progress(), reads.progress());
         let watch = stalls.watch(&**runtime, &disk.readiness, sample);
         futures::future::join(watch, stalls.probe(&**runtime, &disk.fs)).await;
-    }
-
-    /// Like [`ReplicaStore::disk_wait`], for the commit log alone.
-    #[inline]
-    pub fn log_wait(&self) -> Duration {
-        self.core.stalls.log_wait()
     }
 
     /// Returns the size and free space of the disk as of the last periodic check, without waiting for it.

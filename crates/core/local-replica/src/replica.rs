@@ -375,6 +375,10 @@ impl ReplicaStore for StoreHandle {
         self.core.stalls.longest_wait()
     }
 
+    fn log_wait(&self) -> Duration {
+        self.core.stalls.log_wait()
+    }
+
     fn is_archiving(&self) -> bool {
         self.engine().archive_stats().is_some()
     }

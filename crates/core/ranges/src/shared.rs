@@ -180,6 +180,11 @@ impl Ranges {
         self.states.lock().horizon(table, range)
     }
 
+    /// Returns the purge horizon of one token.
+    pub fn horizon_at(&self, table: TableId, token: Token) -> Micros {
+        self.horizon(table, TokenRange::single(token))
+    }
+
     /// Returns [`RangeStates::floor`].
     pub fn floor(&self, table: TableId, range: TokenRange) -> Micros {
         self.states.lock().floor(table, range)

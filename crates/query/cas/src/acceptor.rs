@@ -21,6 +21,7 @@ use dunlin_replication::message::paxos::{
 use dunlin_replication::message::{ReplicaRejection, ReplicaResponse};
 use dunlin_replication::paxos_table::ballot_floor;
 use dunlin_replication::replica::Replica;
+use dunlin_replication::replica::receivers::{ReceivedCall, Serving};
 use dunlin_replication::replica::started::StartedRequest;
 use dunlin_replication::replica::store::{DurabilityFuture, StoreError, StoreFuture, TokenRecords};
 use dunlin_replication::replica::vote::{AppliedVote, VoteAdmission};
@@ -136,24 +137,22 @@ pub(crate) async fn await_turns(
 /// Executes the steps that close ballots of another node's proposers, without waiting for the commit log. A step that
 /// fails or is rejected is skipped, and its register left to recovery.
 ///
-/// # Errors
-///
-/// Fails if there are more than [`CLOSING_BATCH_MAX`] steps.
-pub async fn close_ballots(
-    replica: &Replica,
-    sender: (HostId, Fence),
-    steps: &[PaxosRequest],
-    deadline: MonoTime,
-) -> Result<(), ReplicaRejection> {
-    if steps.len() > CLOSING_BATCH_MAX {
-        return Err(ReplicaRejection::Malformed);
-    }
-    for step in steps {
-        if replica.check_voting(sender.1, step.at.table, step.at.token).is_ok() {
-            drop(begin_step(replica.coordinator().core(), sender, step, deadline).await);
+/// The request is rejected if it has more than [`CLOSING_BATCH_MAX`] steps.
+pub fn close_ballots(call: ReceivedCall<'_>, steps: Vec<PaxosRequest>) -> Serving<'_> {
+    let ReceivedCall { replica, sender, timeout } = call;
+    let core = replica.coordinator().core();
+    boxed(async move {
+        let deadline = core.runtime.mono().after(timeout);
+        if steps.len() > CLOSING_BATCH_MAX {
+            return Err(ReplicaRejection::Malformed);
         }
-    }
-    Ok(())
+        for step in &steps {
+            if replica.check_voting(sender.1, step.at.table, step.at.token).is_ok() {
+                drop(begin_step(core, sender, step, deadline).await);
+            }
+        }
+        Ok(ReplicaResponse::PaxosClosed)
+    })
 }
 
 /// Votes on a request. Completes at once if the register is in memory. The caller has checked that the node

@@ -6,11 +6,12 @@ use dunlin_replication::core::{ReplicationCore, decode_response};
 use dunlin_replication::message::watch::{WatchAction, WatchMessage, WatchReply};
 use dunlin_replication::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_replication::replica::checks::is_witness;
+use dunlin_replication::replica::receivers::{ReceivedCall, RequestReceiver, Serving};
 use dunlin_replication::replica::store::StoreError;
 use dunlin_ring::Fence;
 use dunlin_transport::Lane;
 use dunlin_types::partition::key::STATICS;
-use dunlin_types::runtime::{self, BoxFuture};
+use dunlin_types::runtime::{self, BoxFuture, boxed};
 use dunlin_types::watch::WatchScope;
 use dunlin_types::{HostId, Key, TableId, Token, TokenRange, TokenRanges};
 use std::sync::{Arc, Weak};
@@ -26,6 +27,16 @@ pub struct WatchReplica {
     pub(crate) core: Arc<ReplicationCore>,
     /// Shared by all workers.
     pub(crate) subscriptions: Arc<WatchSubscriptions>,
+}
+
+impl RequestReceiver<WatchMessage> for WatchReplica {
+    fn receive(self: Arc<Self>, call: ReceivedCall<'_>, message: WatchMessage) -> Serving<'_> {
+        boxed(async move {
+            let is_ready = call.replica.check_serving().is_ok() && !self.core.views.peek().is_lone;
+            let reply = self.serve(call.sender, message, is_ready, call.timeout).await?;
+            Ok(ReplicaResponse::Watch(Box::new(reply)))
+        })
+    }
 }
 
 impl WatchReplica {

@@ -3,7 +3,7 @@
 //! The nodes run on the executor and the network of [`dunlin_testkit`], and each has the real store on an in-memory
 //! disk. They have no gossip or membership: a test sets their views. This crate depends on no crate above the store,
 //! so that a change to the coordinator compiles little before its tests run. The tests of those crates add their own
-//! receivers with [`TestClusterNode::serve`].
+//! receivers with [`ReplicaHandler::add_receivers`].
 
 #![allow(clippy::unwrap_used, reason = "a failure of test support is a failure of the test")]
 

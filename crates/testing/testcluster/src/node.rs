@@ -7,9 +7,11 @@ use dunlin_replication::config::ReplicationConfig;
 use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::core::{CoreParts, ReplicationCore};
 use dunlin_replication::hints::{HintConfig, HintStore};
-use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use dunlin_replication::message::{Envelope, ReplicaResponse};
 use dunlin_replication::readiness::Readiness;
 use dunlin_replication::replica::Replica;
+use dunlin_replication::replica::dispatcher::Dispatcher;
+use dunlin_replication::replica::receivers::{ReceivedCall, Receivers, RequestReceiver, Serving};
 use dunlin_replication::view::View;
 use dunlin_replication::view::current::{PeerSync, Views};
 use dunlin_ring::LayoutStamp;
@@ -18,9 +20,10 @@ use dunlin_testkit::time::time_of;
 use dunlin_transport::{Handler, Incoming, Transport};
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{Actor, Generation, HlcClock, HostId};
+use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// A node of a test cluster, with access to its parts.
@@ -70,7 +73,7 @@ impl TestClusterNode {
         let coordinator = Coordinator::new(Arc::clone(&core), Arc::clone(&hints));
         let readiness = Arc::new(Readiness::default());
         let replica = Replica::new(coordinator.clone(), readiness.clone());
-        let handler = Arc::new(ReplicaHandler { replica, other: OnceLock::new() });
+        let handler = Arc::new(ReplicaHandler(Mutex::new(Dispatcher { replica, receivers: no_receivers() })));
         transport.listen(handler.clone());
         TestClusterNode {
             host,
@@ -85,74 +88,58 @@ impl TestClusterNode {
             readiness,
         }
     }
-
-    /// Passes the requests that the replica does not serve (Paxos, `WATCH`, repair and streaming) to `receiver`,
-    /// with the replica and the sender's timeout.
-    ///
-    /// # Panics
-    ///
-    /// Panics if the node has a receiver already.
-    pub fn serve<F>(&self, receiver: impl Fn(Replica, Envelope, Duration) -> F + Send + Sync + 'static)
-    where
-        F: Future<Output = Result<ReplicaResponse, ReplicaRejection>> + Send + 'static,
-    {
-        let boxed: Receiver =
-            Box::new(move |replica, envelope, timeout| Box::pin(receiver(replica, envelope, timeout)));
-        assert!(self.handler.other.set(boxed).is_ok(), "the node has a receiver already");
-    }
 }
 
-type Receiver = Box<
-    dyn Fn(Replica, Envelope, Duration) -> BoxFuture<'static, Result<ReplicaResponse, ReplicaRejection>>
-        + Send
-        + Sync,
->;
-
-/// Passes each request to its receiver, as a node does.
-pub struct ReplicaHandler {
-    replica: Replica,
-    other: OnceLock<Receiver>,
-}
+/// Passes each request to the node's dispatcher.
+pub struct ReplicaHandler(Mutex<Dispatcher>);
 
 impl ReplicaHandler {
-    /// Executes a request whose sender waits for `timeout`.
-    pub fn dispatch(
-        self: &Arc<Self>,
-        envelope: Envelope,
-        timeout: Duration,
-    ) -> BoxFuture<'_, ReplicaResponse> {
-        use ReplicaRequest::{Paxos, PaxosClose, Propose, Repair, Stream, Watch};
-        Box::pin(async move {
-            if let ReplicaRequest::Relay(request) = envelope.request {
-                let handler = Arc::clone(self);
-                let execute = move |inner| async move { handler.dispatch(inner, timeout).await };
-                let relayed = self.replica.relay(*request, timeout, execute);
-                return relayed.await.unwrap_or_else(ReplicaResponse::Rejected);
-            }
-            self.replica.resolve_tables(&envelope, timeout).await;
-            if !matches!(
-                envelope.request,
-                Paxos(_) | PaxosClose(_) | Propose(_) | Repair(_) | Stream(_) | Watch(_)
-            ) {
-                return self.replica.serve(envelope, timeout).await;
-            }
-            let receiver = self.other.get().expect("the test has added a receiver");
-            receiver(self.replica.clone(), envelope, timeout).await.unwrap_or_else(ReplicaResponse::Rejected)
-        })
+    /// Returns the dispatcher, with the receivers that it has now.
+    pub fn dispatcher(&self) -> Dispatcher {
+        self.0.lock().unwrap().clone()
     }
 
-    async fn execute(self: &Arc<Self>, call: &Incoming) -> Bytes {
-        self.dispatch(Envelope::decode(&call.body).unwrap(), call.timeout).await.encode()
+    /// Lets a test add its receivers. A request for which it has added none causes a panic.
+    pub fn add_receivers(&self, add: impl FnOnce(&mut Receivers)) {
+        add(&mut self.0.lock().unwrap().receivers);
+    }
+
+    /// Executes a request whose sender waits for `timeout`.
+    pub fn dispatch(&self, envelope: Envelope, timeout: Duration) -> BoxFuture<'static, ReplicaResponse> {
+        let dispatcher = self.dispatcher();
+        Box::pin(async move { dispatcher.handle(envelope, timeout).await })
     }
 }
 
 impl Handler for ReplicaHandler {
-    fn handle(self: Arc<Self>, incoming: Incoming) -> BoxFuture<'static, Bytes> {
+    fn handle(self: Arc<Self>, call: Incoming) -> BoxFuture<'static, Bytes> {
+        let dispatcher = self.dispatcher();
         Box::pin(async move {
-            let (handler, call) = (&self, &incoming);
-            let execute = move || handler.execute(call);
-            handler.replica.reserve_response(call, execute().await, execute).await
+            let response = dispatcher.serve(Dispatcher::decode(&call), call.timeout).await;
+            dispatcher.reserve_response(&call, response).await
         })
+    }
+}
+
+/// Stands in for the receivers that a test has not added.
+struct NoReceiver;
+
+impl<Request: Debug> RequestReceiver<Request> for NoReceiver {
+    fn receive(self: Arc<Self>, _: ReceivedCall<'_>, request: Request) -> Serving<'_> {
+        panic!("the test has added no receiver for {request:?}")
+    }
+}
+
+fn no_receivers() -> Receivers {
+    Receivers {
+        vote: |_, _, _, step, _| panic!("the test has added no receiver for {step:?}"),
+        close_ballots: |call, steps| Arc::new(NoReceiver).receive(call, steps),
+        propose: Arc::new(NoReceiver),
+        watch: Arc::new(NoReceiver),
+        repair: Arc::new(NoReceiver),
+        stream: Arc::new(NoReceiver),
+        restore: Arc::new(NoReceiver),
+        reset: Arc::new(NoReceiver),
     }
 }
 

@@ -10,7 +10,8 @@ use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::hints::HintStore;
 use dunlin_replication::message::repair::RepairRequest;
 use dunlin_replication::message::stream::{StreamAction, StreamRequest, StreamResponse};
-use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use dunlin_replication::message::{ReplicaRejection, ReplicaResponse};
+use dunlin_replication::replica::receivers::{ReceivedCall, RequestReceiver, Serving};
 use dunlin_replication::view::current::Views;
 use dunlin_replication::view::{View, ViewParts};
 use dunlin_ring::{Layout, LayoutStamp, Member, VnodeCount};
@@ -299,9 +300,7 @@ fn node(i: usize, net: &RecordingNetwork, view: View, leaves_max: usize) -> Repa
         }
     };
     drop(node.core.runtime.spawn("save-ranges", Box::pin(save)));
-    let responders = [(); 2].map(|()| Arc::new(Responder::of(&repairer)));
     let restarts = Arc::new(AtomicBool::new(false));
-    let is_restarting = Arc::clone(&restarts);
     let source_faults = Arc::new(SourceFaults {
         fails_from: u64::MAX.into(),
         corrupts_pages: false.into(),
@@ -309,30 +308,50 @@ fn node(i: usize, net: &RecordingNetwork, view: View, leaves_max: usize) -> Repa
         cut_from: OnceLock::new(),
         skipped_roots: OnceLock::new(),
     });
-    let stream = (Arc::clone(&source_faults), Arc::clone(&repairer));
-    node.serve(move |replica, Envelope { from, fence, request }, _| {
-        let has_restarted = is_restarting.load(Ordering::Relaxed)
-            && matches!(request, ReplicaRequest::Repair(RepairRequest::Ended { .. }));
-        let responder = Arc::clone(&responders[usize::from(has_restarted)]);
-        let (faults, repairer) = stream.clone();
-        async move {
-            match request {
-                ReplicaRequest::Repair(_) if faults.cut_from.get() == Some(&from) => {
-                    Err(ReplicaRejection::Failed("test".to_owned()))
-                }
-                ReplicaRequest::Repair(mut request) => {
-                    if let (RepairRequest::Roots { ranges, .. }, Some(skipped)) =
-                        (&mut request, faults.skipped_roots.get())
-                    {
-                        skipped.fetch_add(ranges.split_off(1).len() as u64, Ordering::Relaxed);
-                    }
-                    responder.serve(replica.coordinator().core(), (from, fence), request).await
-                }
-                ReplicaRequest::Stream(request) => faults.serve(&repairer, *request).await,
-                other => panic!("{other:?}"),
-            }
-        }
+    let receiver = Arc::new(FaultyReceiver {
+        responders: [(); 2].map(|()| Responder::of(&repairer)),
+        repairer: Arc::clone(&repairer),
+        restarts: Arc::clone(&restarts),
+        faults: Arc::clone(&source_faults),
+    });
+    node.handler.add_receivers(|receivers| {
+        receivers.repair = receiver.clone();
+        receivers.stream = receiver;
     });
     let TestClusterNode { store, views, core, handler, hints, .. } = node;
     RepairClusterNode { store, views, repairer, core, handler, hints, restarts, source_faults }
+}
+
+/// Serves repair and streaming, with the faults that a test has set.
+struct FaultyReceiver {
+    /// The responder, and the one that has replaced it at the end of an exchange if the node `restarts`.
+    responders: [Responder; 2],
+    repairer: Arc<Repairer>,
+    restarts: Arc<AtomicBool>,
+    faults: Arc<SourceFaults>,
+}
+
+impl RequestReceiver<RepairRequest> for FaultyReceiver {
+    fn receive(self: Arc<Self>, call: ReceivedCall<'_>, mut request: RepairRequest) -> Serving<'_> {
+        Box::pin(async move {
+            if self.faults.cut_from.get() == Some(&call.sender.0) {
+                return Err(ReplicaRejection::Failed("test".to_owned()));
+            }
+            if let (RepairRequest::Roots { ranges, .. }, Some(skipped)) =
+                (&mut request, self.faults.skipped_roots.get())
+            {
+                skipped.fetch_add(ranges.split_off(1).len() as u64, Ordering::Relaxed);
+            }
+            let has_restarted =
+                self.restarts.load(Ordering::Relaxed) && matches!(request, RepairRequest::Ended { .. });
+            let responder = &self.responders[usize::from(has_restarted)];
+            responder.serve(call.replica.coordinator().core(), call.sender, request).await
+        })
+    }
+}
+
+impl RequestReceiver<StreamRequest> for FaultyReceiver {
+    fn receive(self: Arc<Self>, _: ReceivedCall<'_>, request: StreamRequest) -> Serving<'_> {
+        Box::pin(async move { self.faults.serve(&self.repairer, request).await })
+    }
 }

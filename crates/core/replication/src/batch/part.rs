@@ -17,7 +17,7 @@ use crate::write::sibling_write::PerRow;
 use crate::write::version::{Author, PriorRow, VersionedWrite, Versioner};
 use dunlin_types::limits::{MUTATION_BYTES_MAX, MUTATION_SIBLING_ROWS_MAX};
 use dunlin_types::schema::ConflictMode;
-use dunlin_types::{ClusterError, ErrorCode, Hlc, Key, Micros, MonoTime, Record, TokenRange};
+use dunlin_types::{ClusterError, ErrorCode, Hlc, Key, Micros, MonoTime, Record};
 use futures::future::try_join_all;
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -190,7 +190,7 @@ impl Coordinator {
     /// Merges this node's copy of a row into `prior`, if it is a replica, so that the write may go by its purge horizon.
     async fn add_own_copy(&self, prior: &mut PriorRow<'_>, target: &RequestTarget, key: &Key) {
         let core = &self.core;
-        let horizon = core.ranges.horizon(target.table_id(), TokenRange::single(target.token));
+        let horizon = core.ranges.horizon_at(target.table_id(), target.token);
         if horizon > Micros(0)
             && target.view.is_read_from(target.table_id(), target.token, core.me())
             && let Ok(Some(own)) = core.local.read(target.address(key.as_bytes()), None).await

@@ -163,7 +163,7 @@ async fn apply(core: &ReplicationCore, view: &View, mut hint: Hint) -> HintOutco
 /// Invariant R20: the hint's own write keeps a tombstone from being purged only once it is on a replica. But a replica has
 /// seen every write from before its purge horizon, so one that its record does not cover was purged.
 async fn remove_purged(core: &ReplicationCore, Hint { at, record, .. }: &mut Hint) -> Option<()> {
-    let horizon = core.ranges.horizon(at.table, TokenRange::single(at.token));
+    let horizon = core.ranges.horizon_at(at.table, at.token);
     let rows = match record {
         Record::Bundle(bundle) => bundle.members_mut().collect(),
         row => vec![(&[][..], row)],

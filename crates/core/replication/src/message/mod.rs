@@ -6,6 +6,7 @@
 pub mod hints;
 pub mod paxos;
 mod paxos_codec;
+pub mod properties;
 mod rejection;
 pub mod relay;
 pub mod repair;
@@ -62,7 +63,7 @@ pub struct Envelope {
     pub request: ReplicaRequest,
 }
 
-/// Request from one node to another.
+/// Request from one node to another. Each has a row in the table of [`ReplicaRequest::properties`].
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum ReplicaRequest {
     /// Coordinates a write to a `siblings` table. Not idempotent: never resent once it may have arrived.

@@ -395,7 +395,8 @@ pub enum RepairResponse {
     },
     /// Labels of the requested tree nodes, in request order.
     Nodes(Vec<RepairDigest>),
-    /// One list of summaries per slice, in request order. Trailing slices that did not fit are omitted.
+    /// The summaries of the records in each [`KeySlice`] of a `List` request, in its order. A response that is full has
+    /// no lists for the remaining slices, which the initiator must request again.
     Lists {
         /// Record summaries of each slice, sorted by token and key.
         lists: Vec<Vec<KeySummary>>,

@@ -2,6 +2,7 @@
 //! as the consistency level requires. It does more only if replicas differ, are slow, or do not cover the
 //! requested context.
 
+use super::found_hints::UndeliveredHints;
 use super::read_repair::ReadRepair;
 use crate::coordinator::{Coordinator, GetOutcome, GetRequest, check_read_level};
 use crate::core::{ReplicationCore, count};
@@ -24,11 +25,10 @@ use dunlin_types::partition::Slice;
 use dunlin_types::partition::key::STATICS;
 use dunlin_types::runtime::{MaybeReady, boxed};
 use dunlin_types::{
-    ClusterError, Consistency, Context as Seen, ErrorCode, HostId, Key, KeyRef, Micros, MonoTime, Record,
+    ClusterError, Consistency, Context as Seen, ErrorCode, Key, KeyRef, Micros, MonoTime, Record,
     RecordBytes, ReplicaOutcome,
 };
 use smallvec::SmallVec;
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -60,12 +60,11 @@ impl Coordinator {
         self.read_key_with(request, None)
     }
 
-    /// Like [`Coordinator::read_key`]. A caller that has [read the hints](RequestTarget::record_hints_read) passes the
-    /// holders that are missing, and the records that it has found, which are added to the result.
+    /// Like [`Coordinator::read_key`], and adds the `hints` that the caller has read, if any, to the result.
     pub(crate) async fn read_key_with(
         &self,
         request: &GetRequest,
-        hints: Option<(&BTreeSet<HostId>, &[RecordBytes])>,
+        hints: Option<&UndeliveredHints>,
     ) -> Result<GetOutcome, Box<Failure>> {
         check_read_level(request.consistency)?;
         let core = &*self.core;
@@ -79,8 +78,8 @@ impl Coordinator {
         let mut view = core.views.load();
         loop {
             let mut target = self.read_target(view, request)?;
-            if let Some((missing, _)) = hints {
-                target.record_hints_read(missing);
+            if let Some(hints) = hints {
+                target.record_hints_read(&hints.missing);
             }
             let mut read =
                 ReadExecutor::new(self, &target, &request.key, ReadPurpose::Client, started..deadline);
@@ -97,11 +96,8 @@ impl Coordinator {
                     read.fanout.responses.failure(FailureCause::LayoutChanged)
                 }
                 Err(failure) if !matches!(failure.cause, FailureCause::ContextNotCovered) => failure,
-                Ok(found) if let Some((_, hinted)) = hints => {
-                    return Ok(GetOutcome {
-                        record: boxed(read.add_hinted(found.record, hinted)).await?,
-                        ..found
-                    });
+                Ok(found) if let Some(hints) = hints => {
+                    return boxed(read.add_undelivered(found, hints)).await;
                 }
                 result => return result,
             };

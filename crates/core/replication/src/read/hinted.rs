@@ -3,13 +3,25 @@
 //! Invariant R20: a partial write carries the cells that it has read, which the owners may since have deleted and purged.
 //! An owner has seen every write from before its purge horizon, so one that only a hint has was purged.
 
+use super::found_hints::UndeliveredHints;
 use super::get::ReadExecutor;
+use crate::coordinator::GetOutcome;
 use crate::message::{ReplicaRequest, ReplicaResponse};
 use crate::quorum::failure::{Failure, FailureCause, corrupt};
 use crate::quorum::fallback::call_fallback;
-use dunlin_types::{ClusterError, ErrorCode, HostId, Micros, RecordBytes, TokenRange};
+use dunlin_types::{ClusterError, ErrorCode, HostId, Micros, RecordBytes};
 
 impl ReadExecutor<'_> {
+    /// Adds the `hints` that were read before this read to what it has `found`.
+    pub(crate) async fn add_undelivered(
+        &mut self,
+        found: GetOutcome,
+        hints: &UndeliveredHints,
+    ) -> Result<GetOutcome, Box<Failure>> {
+        let record = self.add_hinted(found.record, hints.record.as_slice()).await?;
+        Ok(GetOutcome { record, fallbacks: found.fallbacks.max(hints.holders), has_owner: found.has_owner })
+    }
+
     /// Merges the records of fallback replicas into `stored`, which is that of the owners that have responded.
     pub(super) async fn add_hinted(
         &mut self,
@@ -42,7 +54,7 @@ impl ReadExecutor<'_> {
     async fn purge_horizon_of(&mut self, owner: HostId) -> Result<Micros, Box<Failure>> {
         let ReadExecutor { core, target, .. } = *self;
         if owner == core.me() {
-            return Ok(core.ranges.horizon(target.table_id(), TokenRange::single(target.token)));
+            return Ok(core.ranges.horizon_at(target.table_id(), target.token));
         }
         let request = ReplicaRequest::PurgeHorizon(target.table_id(), target.token);
         let horizon = call_fallback(core, (&target.view, owner), request, self.fanout.deadline, |response| {

@@ -3,10 +3,10 @@
 //! A read that misses such a hint is stale for a while, but a deletion that misses it is undone by the handoff. The hints
 //! are read before the owners, so that one which is delivered meanwhile is found in either place.
 
-use super::get::ReadExecutor;
+use super::found_hints::UndeliveredHints;
 use super::hinted::merge;
 use super::sloppy::{HOLDERS_MAX, hint_request, live_holders, read_on_fallback};
-use crate::coordinator::{Coordinator, GetOutcome};
+use crate::coordinator::Coordinator;
 use crate::core::{ReplicationCore, count};
 use crate::quorum::calls::ReplicaCalls;
 use crate::quorum::failure::Failure;
@@ -17,20 +17,9 @@ use crate::quorum::tracker::QuorumTally;
 use crate::view::hedge::HedgedOperation;
 use dunlin_types::partition::Slice;
 use dunlin_types::runtime::timeout;
-use dunlin_types::{ClusterError, ErrorCode, HostId, Key, MonoTime, RecordBytes};
+use dunlin_types::{ClusterError, ErrorCode, HostId, Key, MonoTime};
 use futures::FutureExt;
 use std::collections::BTreeSet;
-
-/// The undelivered hints for one key or slice.
-#[derive(Default)]
-pub(crate) struct UndeliveredHints {
-    /// Merge of the hints that were found.
-    pub record: Option<RecordBytes>,
-    /// Number of nodes that had some.
-    pub holders: u32,
-    /// Nodes that have reported counted hints, but have not responded.
-    pub missing: BTreeSet<HostId>,
-}
 
 impl UndeliveredHints {
     /// Asks the nodes that may have hints for a key or slice of `target`, for at most a third of the time that is left.
@@ -84,16 +73,6 @@ impl UndeliveredHints {
                 }
             }
         }
-    }
-
-    /// Adds the hints to what the `read` that has followed has found.
-    pub async fn add_to(
-        &self,
-        read: &mut ReadExecutor<'_>,
-        found: GetOutcome,
-    ) -> Result<GetOutcome, Box<Failure>> {
-        let record = read.add_hinted(found.record, self.record.as_slice()).await?;
-        Ok(GetOutcome { record, fallbacks: found.fallbacks.max(self.holders), has_owner: found.has_owner })
     }
 
     /// Returns whether the live owners can make up for the missing nodes.

@@ -1,13 +1,18 @@
 //! Replica side of internode requests: checks ring layout and ownership, then operates on the local store.
+//!
+//! Every request enters through the [`dispatcher`].
 
 pub mod backdated;
 pub mod checks;
+pub mod dispatcher;
 pub mod durability;
 pub(crate) mod floor;
 pub(crate) mod ingest;
 pub mod local;
 pub mod observer;
+pub mod receivers;
 mod relay;
+mod scan;
 pub mod started;
 pub mod store;
 mod store_error;
@@ -16,11 +21,8 @@ pub mod vote;
 use crate::coordinator::Coordinator;
 use crate::core::{ReplicationCore, count};
 use crate::load::backpressure::{await_turn, delay_max};
-use crate::load::record_memory::{KeptRecords, UNIT_BYTES};
-use crate::message::hints::BatchLogRequest;
 use crate::message::{
-    Envelope, MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRejection, ReplicaRequest,
-    ReplicaResponse,
+    MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRejection, ReplicaResponse,
 };
 use crate::quorum::errors::outcome_of;
 use crate::quorum::stale_layout::UnknownTables;
@@ -32,15 +34,11 @@ use crate::replica::started::{AppliedMerge, AppliedWrite, MergeBatch, StartedReq
 use crate::replica::store::{DurabilityFuture, StoreError, StoreFuture};
 use crate::replica::vote::AppliedVote;
 use crate::view::View;
-use crate::write::local_update::CoordinateError;
-use bytes::Bytes;
 use dunlin_ring::Fence;
 use dunlin_transport::batch::CallResponses;
-use dunlin_transport::{Incoming, Lane};
 use dunlin_types::runtime::{MaybeReady, boxed};
 use dunlin_types::{
-    Hlc, HostId, MonoTime, NotReadyReason, Record, RecordBytes, ReplicaOutcome, TableDef, TableId, Token,
-    TokenRange, runtime,
+    Hlc, HostId, MonoTime, NotReadyReason, Record, RecordBytes, ReplicaOutcome, TableId, Token, runtime,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,43 +75,9 @@ impl Replica {
         &self.coordinator
     }
 
-    /// Returns whether each table of a request is known either to exist or to be dropped.
-    #[inline]
-    pub fn knows_tables(&self, request: &ReplicaRequest) -> bool {
-        let view = self.core.views.peek();
-        tables_of(request).all(|table| self.knows_table(&view, table))
-    }
-
-    /// Returns whether a table is known either to exist or to be dropped.
-    #[inline]
-    pub fn knows_table(&self, view: &View, table: TableId) -> bool {
-        self.unknown.is_resolved(view, table)
-    }
-
-    /// Exchanges schemas with the sender of a request, unless this node [knows its tables](Replica::knows_tables).
-    pub async fn resolve_tables(&self, envelope: &Envelope, timeout: Duration) {
-        self.unknown.resolve(&self.core, tables_of(&envelope.request), envelope.from, timeout).await;
-    }
-
-    /// Executes a request whose tables are resolved. Requests of Paxos, `WATCH`, repair and streaming have other
-    /// receivers, and are rejected as malformed.
-    pub async fn serve(&self, envelope: Envelope, timeout: Duration) -> ReplicaResponse {
-        let sender = (envelope.from, envelope.fence);
-        let started = match envelope.request {
-            ReplicaRequest::Merge(request) => {
-                self.start_merge(&self.core.views.peek(), sender, request, timeout)
-            }
-            ReplicaRequest::Read(request) => {
-                self.start_read(&self.core.views.peek(), sender, &request, timeout)
-            }
-            request => return self.response_of(boxed(self.handle_other(sender, request, timeout)).await),
-        };
-        self.finish(started).await
-    }
-
     /// Applies a merge whose table is resolved, unless the store delays it. `view` must be the current one.
     #[inline]
-    pub fn start_merge(
+    fn start_merge(
         &self,
         view: &View,
         sender: (HostId, Fence),
@@ -131,7 +95,7 @@ impl Replica {
     /// Starts a read whose table is resolved. It ends at once if the record is in memory and durable. `view` must be
     /// the current one.
     #[inline]
-    pub fn start_read(
+    fn start_read(
         &self,
         view: &View,
         sender: (HostId, Fence),
@@ -189,38 +153,6 @@ impl Replica {
         }
     }
 
-    /// Returns whether an encoded response is so small that it needs no [reservation](Replica::reserve_response).
-    #[inline]
-    pub fn is_small(response: &Bytes) -> bool {
-        response.len() <= UNIT_BYTES
-    }
-
-    /// Returns the encoded response to a call, given the result of its first execution.
-    ///
-    /// Invariant E7: a large response to a client's read keeps its memory reserved until it is sent. If there is too
-    /// little, the response is dropped, and the read is executed again once there is enough.
-    pub async fn reserve_response<F: Future<Output = Bytes>>(
-        &self,
-        call: &Incoming,
-        mut response: Bytes,
-        execute: impl Fn() -> F,
-    ) -> Bytes {
-        let core = &*self.core;
-        let mut kept = KeptRecords::default();
-        while !Replica::is_small(&response) && call.lane == Lane::Request && is_read(&call.body) {
-            kept.bytes = response.len();
-            if core.response_memory.try_reserve(&mut kept) {
-                return kept.attach_to(response);
-            }
-            drop(response);
-            if !boxed(core.response_memory.wait(&mut kept, 1, &*core.runtime, call.timeout)).await {
-                return self.reject(StoreError::Overloaded.into()).encode();
-            }
-            response = execute().await;
-        }
-        response
-    }
-
     /// Returns the response that reports a result.
     #[inline]
     pub fn response_of(&self, result: Result<ReplicaResponse, ReplicaRejection>) -> ReplicaResponse {
@@ -234,77 +166,11 @@ impl Replica {
         ReplicaResponse::Rejected(rejection)
     }
 
-    /// Executes any request other than a merge or a single-key read.
-    async fn handle_other(
-        &self,
-        sender: (HostId, Fence),
-        request: ReplicaRequest,
-        timeout: Duration,
-    ) -> Result<ReplicaResponse, ReplicaRejection> {
-        let local = &self.core.local;
-        match request {
-            ReplicaRequest::Coordinate(ref write, limit) => {
-                self.check_serving()?;
-                let deadline = self.forwarded_deadline(timeout);
-                match self.coordinator.coordinate_forwarded(write, sender, limit, deadline).await {
-                    Ok(outcome) => Ok(ReplicaResponse::Coordinated(Ok(outcome))),
-                    Err(CoordinateError::Failed(error)) => Ok(ReplicaResponse::Coordinated(Err(error))),
-                    Err(CoordinateError::Rejected(rejection)) => Err(rejection),
-                }
-            }
-            ReplicaRequest::TraceSession(id) => Ok(ReplicaResponse::TraceSession(self.core.traces.get(id))),
-            ReplicaRequest::Ping => {
-                self.check_serving()?;
-                let core = &self.core;
-                Ok(ReplicaResponse::Pong {
-                    is_disk_slow: core.is_slow(&core.views.peek(), core.me(), core.runtime.mono()),
-                })
-            }
-            ReplicaRequest::Scan(request) => {
-                let ranges = (request.table, &[request.range][..]);
-                self.scan(sender, ranges, timeout, |_| local.scan(request)).await.map(ReplicaResponse::Page)
-            }
-            ReplicaRequest::ScanStep(step) if step.is_valid() => {
-                let ranges = (step.table, &step.ranges()[..]);
-                let reply = self.scan(sender, ranges, timeout, |table| local.scan_step(table, *step));
-                Ok(ReplicaResponse::ScanStep(Box::new(reply.await?)))
-            }
-            ReplicaRequest::IndexStep(step) if step.is_valid() => {
-                let ranges = (step.table, &step.tokens.clone()[..]);
-                let reply = self.scan(sender, ranges, timeout, |table| local.index_step(table, *step));
-                Ok(ReplicaResponse::IndexStep(Box::new(reply.await?)))
-            }
-            ReplicaRequest::LookupRequestId(request) => {
-                Ok(ReplicaResponse::Lookup(self.coordinator.lookup_request_id(&request, timeout).await?))
-            }
-            // Invariant D10: delivery and replay take an unknown table for dropped.
-            ReplicaRequest::Hints(_) | ReplicaRequest::BatchLog(_) if !self.knows_tables(&request) => {
-                Err(ReplicaRejection::UnknownTable)
-            }
-            ReplicaRequest::Hints(request) => {
-                let received = boxed(self.coordinator.hints.receive(&self.core, sender, request));
-                received.await.map(ReplicaResponse::Hints)
-            }
-            ReplicaRequest::ReadHints(request) => {
-                boxed(self.coordinator.hints.read(&self.core, *request, timeout))
-                    .await
-                    .map(ReplicaResponse::Record)
-            }
-            ReplicaRequest::PurgeHorizon(table, token) => {
-                Ok(ReplicaResponse::PurgeHorizon(self.core.ranges.horizon(table, TokenRange::single(token))))
-            }
-            ReplicaRequest::BatchLog(request) => {
-                self.coordinator.hints.batches.receive(&self.core, request).await
-            }
-            ReplicaRequest::Snapshot(request) => Ok(ReplicaResponse::Snapshot(local.snapshot(request).await)),
-            ReplicaRequest::Ingest(request) => {
-                let received = boxed(self.ingestions.receive(&self.core, sender, *request));
-                received.await.map(|()| ReplicaResponse::Ingested)
-            }
-            // Invalid steps and nested traces are malformed; merges and reads are handled in `serve`; the rest has other
-            // receivers.
-            _ => Err(ReplicaRejection::Malformed),
-        }
+    fn pong(&self) -> Result<ReplicaResponse, ReplicaRejection> {
+        self.check_serving()?;
+        let core = &self.core;
+        let is_disk_slow = core.is_slow(&core.views.peek(), core.me(), core.runtime.mono());
+        Ok(ReplicaResponse::Pong { is_disk_slow })
     }
 
     /// Checks that this node is ready to serve.
@@ -511,37 +377,6 @@ impl Replica {
             _ => ReplicaResponse::Record(record),
         }
     }
-
-    /// Runs `read` with the table's definition, if this node may serve the ranges to the sender.
-    async fn scan<T, F: Future<Output = Result<T, StoreError>> + Send>(
-        &self,
-        sender: (HostId, Fence),
-        (table, ranges): (TableId, &[TokenRange]),
-        timeout: Duration,
-        read: impl FnOnce(Arc<TableDef>) -> F,
-    ) -> Result<T, ReplicaRejection> {
-        let view = self.core.views.load();
-        // A range may span several vnodes. Checking its ends suffices, because the coordinator groups
-        // vnodes by owners.
-        let ends: Vec<_> = ranges.iter().flat_map(|range| [range.first, range.last]).collect();
-        check_read(&self.core, &view, sender, table, &ends)?;
-
-        let page = read(Arc::clone(&view.table(table).ok_or(ReplicaRejection::UnknownTable)?.def));
-        // The store reads ranges one at a time, so a scan whose sender has timed out must leave the queue.
-        let page = runtime::timeout(&*self.core.runtime, timeout, page).await;
-        let page = page.ok_or_else(|| ReplicaRejection::Failed("the scan timed out".into()))??;
-        self.finish_read(sender.1.read, &view)?;
-        Ok(page)
-    }
-}
-
-/// Returns whether an encoded request only reads records, so that it may be executed again.
-fn is_read(body: &Bytes) -> bool {
-    use ReplicaRequest::{IndexStep, Read, ReadHints, Scan, ScanStep, Traced};
-    Envelope::decode(body).is_ok_and(|envelope| match envelope.request {
-        Traced(inner) => is_read(&inner),
-        request => matches!(request, Read(_) | ReadHints(_) | Scan(_) | ScanStep(_) | IndexStep(_)),
-    })
 }
 
 /// Strips the sibling data from a record, for [`ReplicaReadKind::Versions`]. A corrupt record is returned
@@ -554,40 +389,4 @@ fn without_data(record: RecordBytes) -> RecordBytes {
     }
     set.strip_data();
     RecordBytes::from_record(&Record::Siblings(set))
-}
-
-/// Returns the tables that must be in the local schema to serve a request.
-fn tables_of(request: &ReplicaRequest) -> impl Iterator<Item = TableId> {
-    let (one, hints) = match request {
-        ReplicaRequest::Coordinate(request, _) => (Some(request.table), None),
-        ReplicaRequest::Merge(MergeRequest { at, .. }) | ReplicaRequest::Read(ReadRequest { at, .. }) => {
-            (Some(at.table), None)
-        }
-        ReplicaRequest::Scan(request) => (Some(request.table), None),
-        ReplicaRequest::ScanStep(request) => (Some(request.table), None),
-        ReplicaRequest::IndexStep(request) => (Some(request.table), None),
-        ReplicaRequest::Ingest(request) => (Some(request.table), None),
-        ReplicaRequest::Paxos(request) => (Some(request.at.table.paxos()), None),
-        ReplicaRequest::Watch(call) => (call.action.range().map(|(table, _)| table), None),
-        ReplicaRequest::Hints(request) => (None, Some(&request.hints)),
-        ReplicaRequest::BatchLog(BatchLogRequest::Store(batch)) => (None, Some(&batch.writes)),
-        ReplicaRequest::LookupRequestId(_)
-        | ReplicaRequest::BatchLog(
-            BatchLogRequest::Remove(_) | BatchLogRequest::Postpone(_) | BatchLogRequest::CheckFold(_),
-        )
-        | ReplicaRequest::Repair(_)
-        | ReplicaRequest::Stream(_)
-        | ReplicaRequest::PaxosClose(_)
-        | ReplicaRequest::Propose(_)
-        | ReplicaRequest::Relay(_)
-        | ReplicaRequest::Ping
-        | ReplicaRequest::TraceSession(_)
-        | ReplicaRequest::Snapshot(_)
-        | ReplicaRequest::Restore(_)
-        | ReplicaRequest::Reset(_)
-        | ReplicaRequest::ReadHints(_)
-        | ReplicaRequest::PurgeHorizon(..)
-        | ReplicaRequest::Traced(_) => (None, None),
-    };
-    one.into_iter().chain(hints.into_iter().flatten().map(|hint| hint.at.table))
 }

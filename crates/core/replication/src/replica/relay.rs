@@ -3,9 +3,8 @@
 use super::Replica;
 use crate::bulk::{self, OnStall};
 use crate::core::ReplicationCore;
-use crate::message::hints::HintsPurpose;
 use crate::message::relay::RelayRequest;
-use crate::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use crate::message::{Envelope, ReplicaRejection, ReplicaResponse};
 use crate::quorum::calls::ReplicaCalls;
 use crate::quorum::mask::REPLICAS_MAX;
 use bytes::Bytes;
@@ -29,7 +28,7 @@ impl Replica {
     /// # Errors
     ///
     /// Fails if the request is malformed or may not be relayed. Nothing is then executed or sent.
-    pub async fn relay<F: Future<Output = ReplicaResponse> + Send + 'static>(
+    pub(super) async fn relay<F: Future<Output = ReplicaResponse> + Send + 'static>(
         &self,
         request: RelayRequest,
         timeout: Duration,
@@ -37,12 +36,8 @@ impl Replica {
     ) -> Result<ReplicaResponse, ReplicaRejection> {
         let RelayRequest { others, wait_ms, sent, request: body } = request;
         let envelope = Envelope::decode(&body).map_err(|_| ReplicaRejection::Malformed)?;
-        let lane = match &envelope.request {
-            _ if others.len() > REPLICAS_MAX => return Err(ReplicaRejection::Malformed),
-            ReplicaRequest::Merge(_) | ReplicaRequest::Paxos(_) => Lane::Request,
-            ReplicaRequest::Hints(hints) if hints.purpose == HintsPurpose::Deliver => Lane::Bulk,
-            _ => return Err(ReplicaRejection::Malformed),
-        };
+        let relayed_on = envelope.request.properties().relayed_on;
+        let lane = relayed_on.filter(|_| others.len() <= REPLICAS_MAX).ok_or(ReplicaRejection::Malformed)?;
 
         let core = &*self.core;
         let deadline = core.runtime.mono().after(timeout);
@@ -120,8 +115,8 @@ fn pass_on(
     deadline: MonoTime,
     calls: &mut ReplicaCalls<PassedCall<'_>>,
 ) {
-    // Invariant L11: the purge margin of the others has run while this node was paused. The deadline does not show that
-    // pause, because it counts from when the request was read.
+    // Invariant L11: if this node was paused before it read the request, the others may since have purged a tombstone
+    // that deletes the write. `deadline` counts from after such a pause, so only the sender's time reveals it.
     let (now, age_max) = (core.runtime.wall(), core.time.bounds.send_delay);
     if sent < now.before(age_max) || sent > now.after(age_max) {
         return;

@@ -283,6 +283,11 @@ pub trait ReplicaStore: Send + Sync {
         Duration::ZERO
     }
 
+    /// Like [`ReplicaStore::disk_wait`], for the commit log alone.
+    fn log_wait(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// Returns whether the commit log is archived. Ingested records would be missing from that archive.
     fn is_archiving(&self) -> bool {
         false

@@ -1,10 +1,8 @@
 //! Tracing of internode calls, on both the calling and the serving side.
 
 use super::{RequestTrace, SpanKind, current, within};
-use crate::message::paxos::{PaxosAction, PaxosResponse};
-use crate::message::{
-    Envelope, MergeReason, ReplicaReadKind, ReplicaRejection, ReplicaRequest, ReplicaResponse,
-};
+use crate::message::paxos::PaxosResponse;
+use crate::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use crate::view::current::Views;
 use bytes::Bytes;
 use dunlin_transport::{Lane, PendingResponse, Transport};
@@ -34,7 +32,7 @@ impl TracingTransport {
         let peers = view.peers.values().filter(|peer| peer.address == to);
         let host = peers.max_by_key(|peer| view.is_alive(peer.host))?.host;
         let envelope = Envelope::decode(body).ok()?;
-        let span = trace.open(SpanKind::Client(host), name_of(&envelope.request))?;
+        let span = trace.open(SpanKind::Client(host), envelope.request.properties().name)?;
         if body.len() <= WRAPPED_BYTES_MAX {
             *body = Envelope { request: ReplicaRequest::Traced(body.clone()), ..envelope }.encode();
         }
@@ -73,42 +71,12 @@ pub async fn serve<F: Future<Output = ReplicaResponse>>(
     let Ok(envelope) = Envelope::decode(&inner) else {
         return ReplicaResponse::Rejected(ReplicaRejection::Malformed);
     };
-    let trace = RequestTrace::begin(runtime.clone(), me, name_of(&envelope.request), runtime.mono());
+    let trace = RequestTrace::begin(runtime.clone(), me, envelope.request.properties().name, runtime.mono());
     let response = within(Some(&trace), std::pin::pin!(handle(envelope))).await;
     trace.end(error_of(&response));
     match response.encode() {
         encoded if encoded.len() <= WRAPPED_BYTES_MAX => ReplicaResponse::Traced(encoded, trace.spans()),
         _ => response,
-    }
-}
-
-fn name_of(request: &ReplicaRequest) -> &'static str {
-    match request {
-        ReplicaRequest::Coordinate(..) => "forwarded write",
-        ReplicaRequest::Merge(merge) if merge.reason == MergeReason::Repair && merge.idempotent.is_none() => {
-            "read repair"
-        }
-        ReplicaRequest::Merge(_) => "write",
-        ReplicaRequest::Read(read) if read.slice.is_some() => "slice",
-        ReplicaRequest::Read(read) if read.wanted == ReplicaReadKind::Digest => "digest read",
-        ReplicaRequest::Read(_) => "read",
-        ReplicaRequest::Scan(_) | ReplicaRequest::ScanStep(_) => "scan",
-        ReplicaRequest::IndexStep(_) => "index lookup",
-        ReplicaRequest::Hints(_) => "hint",
-        ReplicaRequest::ReadHints(_) => "fallback read",
-        ReplicaRequest::PurgeHorizon(..) => "purge horizon",
-        ReplicaRequest::LookupRequestId(_) => "request id lookup",
-        ReplicaRequest::BatchLog(_) => "batch log",
-        ReplicaRequest::Paxos(request) => match request.action {
-            PaxosAction::Prepare(_) => "Paxos prepare",
-            PaxosAction::Accept { .. } => "Paxos accept",
-            PaxosAction::Read => "serial read",
-        },
-        ReplicaRequest::Propose(_) => "Paxos request",
-        ReplicaRequest::Watch(_) => "watch",
-        ReplicaRequest::Relay(_) => "relayed write",
-        ReplicaRequest::Ping => "ping",
-        _ => "call",
     }
 }
 

@@ -13,7 +13,7 @@ use dunlin_types::limits::{MUTATION_BYTES_MAX, ROW_BYTES_MAX};
 use dunlin_types::paxos::PaxosScope;
 use dunlin_types::record::{Bundle, SiblingSet};
 use dunlin_types::{
-    ClusterError, ConflictMode, Consistency, ErrorCode, Key, Micros, MonoTime, Record, TableDef, TokenRange,
+    ClusterError, ConflictMode, Consistency, ErrorCode, Key, Micros, MonoTime, Record, TableDef,
 };
 
 impl Coordinator {
@@ -135,8 +135,7 @@ impl Coordinator {
         // The proposer is a replica, and has read its own copy.
         let key = request.key()?;
         let token = self.core.views.peek().newest_layout().map(|layout| layout.token(&request.table, &key));
-        let horizon =
-            token.map(|token| self.core.ranges.horizon(request.table.id, TokenRange::single(token)));
+        let horizon = token.map(|token| self.core.ranges.horizon_at(request.table.id, token));
         let prior = |set: SiblingSet| PriorRow { horizon: horizon.unwrap_or_default(), ..set.into() };
         let priors = write.split(current.cloned()).into_iter().map(prior).collect();
         let versioner = Versioner::new(&self.core, &request.table);

@@ -25,7 +25,6 @@ use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{boxed, timeout};
 use dunlin_types::{
     ClusterError, Consistency, Dot, ErrorCode, Generation, HostId, Micros, MonoTime, Record, TableId, Token,
-    TokenRange,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -126,7 +125,7 @@ impl AssignmentAttempt<'_> {
         let mut priors: PerRow<_> = priors.iter().zip(sets).map(|(prior, set)| prior.with(set)).collect();
         // Only a row with a cell map can have outlived cells that expired long ago.
         for prior in priors.iter_mut().filter(|prior| prior.set.has_cell_map()) {
-            prior.horizon = core.ranges.horizon(target.table_id(), TokenRange::single(target.token));
+            prior.horizon = core.ranges.horizon_at(target.table_id(), target.token);
         }
         let range = &LocalRange { core, table: target.table_id(), token: target.token, wall: now.wall };
         let author = Author::Replica { range, detach_threshold_bytes };

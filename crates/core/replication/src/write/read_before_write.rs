@@ -16,8 +16,8 @@ use crate::quorum::errors::not_applied;
 use crate::quorum::failure::{Failure, FailureCause};
 use crate::quorum::stale_layout::LayoutRetry;
 use crate::quorum::target::RequestTarget;
+use crate::read::found_hints::UndeliveredHints;
 use crate::read::get::{ReadExecutor, ReadPurpose};
-use crate::read::undelivered::UndeliveredHints;
 use crate::replica::store::check_rows_read;
 use crate::write::confirmed_time::confirmed_time;
 use dunlin_types::codec::DecodeError;
@@ -217,7 +217,7 @@ impl PriorReader<'_> {
             if !found.has_owner {
                 return Err(no_owner(self.target.level).into());
             }
-            found = hints.add_to(executor, found).await?;
+            found = executor.add_undelivered(found, hints).await?;
         }
         self.target.record_fallbacks(found.fallbacks);
         Ok(found.record)
@@ -351,8 +351,7 @@ impl Coordinator {
         let deadline = core.runtime.mono().after(read.timeout);
         let hints = UndeliveredHints::read(self, &target, (&read.key, read.slice.as_ref()), deadline).await?;
         let read = GetRequest { timeout: core.remaining(deadline), ..read.clone() };
-        let found = self.read_key_with(&read, Some((&hints.missing, hints.record.as_slice()))).await?;
-        Ok(GetOutcome { fallbacks: found.fallbacks.max(hints.holders), ..found })
+        self.read_key_with(&read, Some(&hints)).await
     }
 }
 

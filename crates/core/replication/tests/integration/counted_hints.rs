@@ -9,6 +9,7 @@ use dunlin_replication::hints::{HintConfig, HintStore};
 use dunlin_replication::message::hints::{Hint, HintOutcome, HintsPurpose, HintsRequest};
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_replication::replica::Replica;
+use dunlin_replication::replica::dispatcher::Dispatcher;
 use dunlin_replication::view::View;
 use dunlin_storage::fs::{Fs, OpenMode};
 use dunlin_testcluster::{RequestTestCluster, context, host, member, text_table};
@@ -51,7 +52,7 @@ fn call_fallback(
     let request = HintsRequest { purpose: HintsPurpose::Fallback(host(target)), hints: vec![hint] };
     let envelope = Envelope::decode(&node.views.load().encode(ReplicaRequest::Hints(request))).unwrap();
 
-    cluster.sim.run(replica.serve(envelope, WAIT))
+    cluster.sim.run(Dispatcher { replica, ..node.handler.dispatcher() }.handle(envelope, WAIT))
 }
 
 /// Like [`call_fallback`], and returns the outcome for the hint.

@@ -4,13 +4,13 @@
 //! merges and the proposals of Paxos are applied in order, and then wait for one position of the commit log. Any other
 //! request has a future of its own, so that it delays none of its neighbours.
 
-use super::dispatcher::Dispatcher;
 use crate::observability::metrics::RequestMetrics;
 use bytes::Bytes;
 use dunlin_cluster::Membership;
 use dunlin_query::limits::quota::Quota;
+use dunlin_replication::message::properties::RequestClass;
 use dunlin_replication::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
-use dunlin_replication::replica::Replica;
+use dunlin_replication::replica::dispatcher::Dispatcher;
 use dunlin_replication::replica::started::{MergeBatch, StartedRequest};
 use dunlin_transport::batch::{BatchedCall, CallBatch};
 use dunlin_transport::{Incoming, Lane};
@@ -51,13 +51,14 @@ impl RequestServer {
     /// Serves a batch. Returns the number of its calls, and of those that were rejected as overloaded.
     pub(super) fn serve(self: &Arc<Self>, batch: &mut dyn CallBatch) -> (u64, u64) {
         let lane = batch.caller().lane;
-        let started = self.dispatcher.core.runtime.mono();
+        let core = self.dispatcher.replica.coordinator().core();
+        let started = core.runtime.mono();
         let is_load = lane == Lane::Request;
         let admitted = |calls| Admitted { server: Arc::clone(self), calls, lane, started, is_load };
         // Invariant R1: no record is exchanged before both nodes have checked for a rollback.
         let is_verified = self.membership.gate().is_sender_verified(&batch.caller().peer_name);
 
-        let views = &self.dispatcher.core.views;
+        let views = &core.views;
         let mut view = views.load();
         let (mut calls, mut overloaded, mut ended) = (0, 0, 0);
         // One for each durability, so that no buffered write waits for the fsync of another.
@@ -78,7 +79,7 @@ impl RequestServer {
                     continue;
                 }
                 Some(Some(StartedRequest::Ended(response))) => match response.encode() {
-                    response if Replica::is_small(&response) => {
+                    response if Dispatcher::is_small(&response) => {
                         batch.respond(call.id, response);
                         self.release(1);
                         ended += 1;
@@ -119,7 +120,7 @@ impl RequestServer {
         if calls == 0 {
             return;
         }
-        let core = &self.dispatcher.core;
+        let core = self.dispatcher.replica.coordinator().core();
         let now = core.runtime.mono();
         let calls = u32::try_from(calls).expect("a batch is small");
         self.metrics.replica_requests(lane, now.since(started), calls);
@@ -176,8 +177,7 @@ impl Admitted {
             CallProgress::Started(response) => response.await.encode(),
             CallProgress::Executed(response) => response,
         };
-        let execute = || boxed(dispatcher.serve(Dispatcher::decode(call), call.timeout));
-        dispatcher.replica.reserve_response(call, response, execute).await
+        dispatcher.reserve_response(call, response).await
     }
 
     fn end(self) {
@@ -191,10 +191,9 @@ impl Drop for Admitted {
     }
 }
 
-/// Returns whether background work must yield to a request. A topology change sends pings, which must not throttle its
-/// own streaming as if clients were active.
+/// Returns whether background work must yield to a request.
 fn is_client_load(lane: Lane, request: &ReplicaRequest) -> bool {
-    lane == Lane::Request && !matches!(request, ReplicaRequest::Ping)
+    lane == Lane::Request && request.properties().class != RequestClass::Probe
 }
 
 #[cfg(test)]

@@ -1,9 +1,7 @@
 //! Dispatches requests from other nodes to membership or replication, according to their traffic class (lane).
 
 mod batch;
-mod dispatcher;
-
-pub use dispatcher::Dispatcher;
+pub(crate) mod receivers;
 
 use crate::observability::metrics::RequestMetrics;
 use arc_swap::ArcSwapOption;
@@ -13,6 +11,7 @@ use dunlin_cluster::Membership;
 use dunlin_cluster::message::{MembershipMessage, MembershipRejection};
 use dunlin_query::limits::quota::Quota;
 use dunlin_replication::message::{ReplicaRejection, ReplicaResponse};
+use dunlin_replication::replica::dispatcher::Dispatcher;
 use dunlin_transport::batch::{CallBatch, serve_as_batch, serve_each};
 use dunlin_transport::{Handler, Incoming, Lane};
 use dunlin_types::NotReadyReason;

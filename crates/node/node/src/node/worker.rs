@@ -2,20 +2,24 @@
 
 use super::parts::{NodeParts, WorkerParts};
 use super::startup::LocalData;
-use crate::handler::{Dispatcher, NodeHandler};
+use crate::handler::NodeHandler;
+use crate::handler::receivers::RepairReceiver;
 use crate::maintenance::reset::ResetMember;
 use crate::maintenance::restore::RestoreCalls;
 use crate::observability::metrics::RequestMetrics;
 use crate::settings;
+use dunlin_cas::acceptor;
 use dunlin_cluster::Membership;
 use dunlin_cql::operation::SchemaChange;
 use dunlin_local_replica::StoreHandle;
 use dunlin_query::limits::quota::Quota;
 use dunlin_query::{ClientBackend, ClientServices, TableAccess};
-use dunlin_repair::{Repairer, Responder};
+use dunlin_repair::Repairer;
 use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::readiness::Readiness;
 use dunlin_replication::replica::Replica;
+use dunlin_replication::replica::dispatcher::Dispatcher;
+use dunlin_replication::replica::receivers::Receivers;
 use dunlin_transport::Transport;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use dunlin_types::schema::IndexDef;
@@ -39,6 +43,8 @@ pub struct Worker {
     pub handler: Arc<NodeHandler>,
     /// Receivers to which the handler passes the requests about records.
     pub dispatcher: Dispatcher,
+    /// This node's part in a reset of the purge horizons.
+    pub reset: Arc<ResetMember>,
     /// Counters and latency histograms of this worker's requests.
     pub metrics: Arc<RequestMetrics>,
 }
@@ -55,7 +61,12 @@ impl Worker {
         let config = &parts.config;
         let count = parts.workers.len();
         let replica = Replica::new(main.clone(), local.readiness.clone());
-        let repair = Arc::new(Responder::of(repairer));
+        let repair = Arc::new(RepairReceiver::of(repairer));
+        let reset = Arc::new(ResetMember {
+            repairer: repairer.clone(),
+            hints: local.hints.clone(),
+            clocks: local.clocks.clone(),
+        });
         let quota = Quota::new(config.limits.internode_requests, count);
 
         let mut workers: Vec<Worker> = Vec::with_capacity(count);
@@ -88,28 +99,37 @@ impl Worker {
                 "invariant V1: all workers write as the current incarnation"
             );
 
-            let dispatcher = Dispatcher {
-                core: coordinator.core().clone(),
-                replica: replica.for_worker(coordinator.clone()),
-                proposer: clients.proposer.clone(),
+            let receivers = Receivers {
+                vote: acceptor::start,
+                close_ballots: acceptor::close_ballots,
+                propose: clients.proposer.clone(),
                 watch: clients.watch.replica.clone(),
                 repair: repair.clone(),
-                repairer: repairer.clone(),
-                reset: ResetMember {
-                    repairer: repairer.clone(),
-                    hints: local.hints.clone(),
-                    clocks: local.clocks.clone(),
-                },
-                store: local.store.clone(),
-                restore: RestoreCalls { coordinator: coordinator.clone(), store: local.store.clone() },
+                stream: repair.clone(),
+                restore: Arc::new(RestoreCalls {
+                    coordinator: coordinator.clone(),
+                    store: local.store.clone(),
+                }),
+                reset: reset.clone(),
             };
+            let dispatcher = Dispatcher { replica: replica.for_worker(coordinator.clone()), receivers };
             let handler = Arc::new(NodeHandler::new(
                 membership.clone(),
                 dispatcher.clone(),
                 quota.for_worker(),
                 metrics.clone(),
             ));
-            workers.push(Worker { runtime, transport, clients, coordinator, handler, dispatcher, metrics });
+            let reset = reset.clone();
+            workers.push(Worker {
+                runtime,
+                transport,
+                clients,
+                coordinator,
+                handler,
+                dispatcher,
+                reset,
+                metrics,
+            });
         }
         workers
     }

@@ -20,6 +20,7 @@ use dunlin_replication::quorum::errors::{
 use dunlin_replication::quorum::liveness::{check_responsiveness, probe_in_background};
 use dunlin_replication::quorum::stale_layout::sync_schema_with;
 use dunlin_replication::quorum::target::RequestTarget;
+use dunlin_replication::replica::receivers::{ReceivedCall, RequestReceiver, Serving};
 use dunlin_replication::trace;
 use dunlin_replication::view::View;
 use dunlin_replication::view::hedge::HedgedOperation;
@@ -179,7 +180,7 @@ impl Proposer {
     /// # Errors
     ///
     /// Fails if the sender's ring layout or this node's schema is outdated.
-    pub async fn serve(
+    async fn serve(
         self: &Arc<Self>,
         request: Arc<ProposeRequest>,
         sender: (HostId, Fence),
@@ -403,5 +404,16 @@ fn operation_of(scope: &PaxosScope) -> HedgedOperation {
         HedgedOperation::GlobalProposal
     } else {
         HedgedOperation::LocalProposal
+    }
+}
+
+impl RequestReceiver<Arc<ProposeRequest>> for Proposer {
+    fn receive(self: Arc<Self>, call: ReceivedCall<'_>, request: Arc<ProposeRequest>) -> Serving<'_> {
+        let ReceivedCall { replica, sender, timeout } = call;
+        boxed(async move {
+            replica.check_serving()?;
+            let result = self.serve(request, sender, replica.forwarded_deadline(timeout)).await?;
+            Ok(ReplicaResponse::Proposed(result))
+        })
     }
 }

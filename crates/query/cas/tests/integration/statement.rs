@@ -3,7 +3,6 @@
 use dunlin_cas::{CasDecision, CasEvaluator, CasInput, CasOutcome, CasReads, CasRequest};
 use dunlin_cas::{PaxosStats, Proposer, acceptor};
 use dunlin_replication::coordinator::GetRequest;
-use dunlin_replication::message::{Envelope, ReplicaRequest, ReplicaResponse};
 use dunlin_testcluster::wide_table::{delete, set, suffix};
 use dunlin_testcluster::{RequestTestCluster, TestClusterNode, key};
 use dunlin_transport::codec;
@@ -84,30 +83,10 @@ impl std::ops::DerefMut for CasCluster {
 /// Makes a node serve Paxos requests, and returns its proposer.
 pub fn add_proposer(node: &TestClusterNode) -> Arc<Proposer> {
     let proposer = Proposer::new(node.coordinator.clone(), Arc::new(NumberEvaluator));
-    let served = proposer.clone();
-    node.serve(move |replica, Envelope { from, fence, request }, timeout| {
-        let proposer = served.clone();
-        async move {
-            let core = replica.coordinator().core();
-            Ok(match request {
-                ReplicaRequest::Paxos(request) => {
-                    let started =
-                        acceptor::start(&replica, &core.views.peek(), (from, fence), *request, timeout);
-                    replica.finish(started).await
-                }
-                ReplicaRequest::PaxosClose(steps) => {
-                    let deadline = core.runtime.mono().after(timeout);
-                    acceptor::close_ballots(&replica, (from, fence), &steps, deadline).await?;
-                    ReplicaResponse::PaxosClosed
-                }
-                ReplicaRequest::Propose(request) => {
-                    replica.check_serving()?;
-                    let deadline = replica.forwarded_deadline(timeout);
-                    ReplicaResponse::Proposed(proposer.serve(request, (from, fence), deadline).await?)
-                }
-                other => panic!("{other:?}"),
-            })
-        }
+    node.handler.add_receivers(|receivers| {
+        receivers.vote = acceptor::start;
+        receivers.close_ballots = acceptor::close_ballots;
+        receivers.propose = proposer.clone();
     });
     proposer
 }

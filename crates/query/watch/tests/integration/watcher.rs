@@ -1,6 +1,5 @@
 //! A client of `WATCH` that keeps a copy of the `rows` table.
 
-use dunlin_replication::message::{Envelope, ReplicaRequest, ReplicaResponse};
 use dunlin_testcluster::wide_table::set;
 use dunlin_testcluster::{RequestTestCluster, TestClusterNode};
 use dunlin_types::watch::WatchScope;
@@ -101,16 +100,7 @@ impl WatchCluster {
     pub fn new(cluster: RequestTestCluster) -> WatchCluster {
         let add_watch = |node: &TestClusterNode| {
             let watch = WatchCoordinator::new(node.coordinator.clone());
-            let served = watch.replica.clone();
-            node.serve(move |replica, Envelope { from, fence, request }, timeout| {
-                let ReplicaRequest::Watch(call) = request else { panic!("{request:?}") };
-                let watch = served.clone();
-                async move {
-                    let reply =
-                        watch.serve((from, fence), *call, replica.check_serving().is_ok(), timeout).await?;
-                    Ok(ReplicaResponse::Watch(Box::new(reply)))
-                }
-            });
+            node.handler.add_receivers(|receivers| receivers.watch = watch.replica.clone());
             watch
         };
         WatchCluster { watches: cluster.nodes.iter().map(add_watch).collect(), inner: cluster }

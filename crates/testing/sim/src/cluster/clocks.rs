@@ -135,7 +135,7 @@ impl SimCluster {
     /// Returns the command's error.
     pub async fn reset_horizons(&self) -> Result<usize, String> {
         let node = self.running(0).ok_or("the node is down")?.node;
-        let member = node.main().dispatcher.reset.clone();
+        let member = node.main().reset.clone();
         let task =
             spawn_detached(&*node.runtime, "operator", async move { member.reset_cluster(&|_| {}).await });
         task.await.map_err(|_| "the node has stopped")?

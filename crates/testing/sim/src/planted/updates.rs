@@ -4,9 +4,9 @@
 use crate::bug::Bug;
 use bytes::Bytes;
 use dunlin_node::Node;
-use dunlin_node::handler::Dispatcher;
 use dunlin_replication::message::scan::{IndexStepReply, IndexStepRequest, ScanStepReply, ScanStepRequest};
 use dunlin_replication::message::{Envelope, ReplicaRequest};
+use dunlin_replication::replica::dispatcher::Dispatcher;
 use dunlin_replication::replica::store::{
     ClientWrite, DurabilityFuture, IngestCheck, PinGuard, RecordUpdate, ReplicaStore, SnapshotRequest,
     StoreError, StoreFuture, TokenFn, UpdateFn, Updated, WriteObserver,
@@ -214,6 +214,10 @@ impl ReplicaStore for ColdStore {
 
     fn check_client_write(&self, write: ClientWrite) -> Result<(), StoreError> {
         self.inner.check_client_write(write)
+    }
+
+    fn log_wait(&self) -> Duration {
+        self.inner.log_wait()
     }
 
     fn check_row_size(&self, at: KeyRef<'_>, limit: usize) -> MaybeReady<Result<(), StoreError>> {

@@ -69,7 +69,7 @@ impl TableRepairState {
 
 /// Handles `resethorizons`: starts a task that resets the purge horizons of all members.
 pub(super) fn reset_horizons(node: &Arc<Node>, tasks: &Arc<OperatorTasks>) -> Result<TaskStatus, AdminError> {
-    let member = node.main().dispatcher.reset.clone();
+    let member = node.main().reset.clone();
     tasks.start_on_worker(node, api::ResetHorizons, String::new(), move |report| {
         Box::pin(
             async move { Ok(ResetHorizonsResult { nodes_reset: member.reset_cluster(&*report).await? }) },
