@@ -23,10 +23,11 @@ mod watch;
 
 use bytes::Bytes;
 use dunlin_cluster::message::MembershipMessage;
-use dunlin_cql::operation::SchemaChange;
+use dunlin_cql::Splitter;
 use dunlin_cql::text::reply::{CqlReply, ReplyReader};
 use dunlin_cql::value::{value_bytes, value_literal_from_text, value_text};
-use dunlin_cql::{Operation, SessionState, Splitter};
+use dunlin_planner::operation::SchemaChange;
+use dunlin_planner::{Operation, SessionState};
 use dunlin_repair::merkle::tree_cache::TreeCache;
 use dunlin_replication::framing::put_frame;
 use dunlin_replication::hints::segment::{HEADER_BYTES, header, read_hints};
@@ -241,7 +242,7 @@ fn replica_message(data: &[u8]) {
             let list = ColumnType::List(ColumnType::Varint.into());
             for ty in [ColumnType::Int, ColumnType::Double, ColumnType::Decimal, ColumnType::Uuid, list] {
                 for condition in &filter.conditions {
-                    dunlin_cql::expression::condition::matches(
+                    dunlin_planner::expression::condition::matches(
                         &ty,
                         &condition.test,
                         Some(&[0, 0, 0, 1, 0, 0, 0, 1, 7]),
@@ -390,7 +391,7 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
     for (text, number) in definitions.into_iter().zip(1..) {
         let statement = dunlin_cql::parse(text).expect("the definitions are valid");
         let stamp = (Micros(number), HostId([1; 16]));
-        match dunlin_cql::plan(statement, &schema, &SessionState::default()) {
+        match dunlin_planner::plan(statement, &schema, &SessionState::default()) {
             Ok(Operation::Schema(SchemaChange::CreateKeyspace(def))) => {
                 schema.set_keyspace(&def.name.clone(), stamp, Some(def));
             }
@@ -423,7 +424,7 @@ fn statement(bytes: &[u8]) {
     let printed = statement.to_string();
     let again = dunlin_cql::parse(&printed);
     assert_eq!(again.as_ref().map(ToString::to_string), Ok(printed.clone()), "{printed}");
-    let _ = dunlin_cql::plan(statement, &SCHEMA, &SessionState::default());
+    let _ = dunlin_planner::plan(statement, &SCHEMA, &SessionState::default());
 }
 
 fn language_seeds() -> Vec<Vec<u8>> {

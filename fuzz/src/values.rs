@@ -2,12 +2,14 @@
 //! the type.
 
 use bytes::Bytes;
-use dunlin_cql::expression::{Environment, Typer};
+use dunlin_cql::Literal;
 use dunlin_cql::syntax::term::Term;
 use dunlin_cql::text::cell_text::parse_cell;
-use dunlin_cql::value::key::{clustering_intervals, decode_ordered, encode_ordered, is_lossy};
+use dunlin_cql::value::ordered::{decode_ordered, encode_ordered, is_lossy};
 use dunlin_cql::value::{validate, value_text};
-use dunlin_cql::{Literal, Meter};
+use dunlin_planner::Meter;
+use dunlin_planner::expression::{Environment, Typer};
+use dunlin_planner::value::key::clustering_intervals;
 use dunlin_types::partition::{KeyRange, key::ROW};
 use dunlin_types::schema::{ColumnKind, ColumnType as Type, Columns, FieldDef, SortOrder, UserType};
 use dunlin_types::{BoundValue, ConflictMode, TableDef, TableId};

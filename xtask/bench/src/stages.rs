@@ -9,7 +9,7 @@ pub(crate) const COMMIT_LOG: &str = "commit log";
 /// allocator and `dunlin_types`, belong to the stage of their caller.
 const STAGES: &[(&str, &[&str])] = &[
     ("front end", &["dunlin_frontend::", "dunlin_native::"]),
-    ("binding", &["dunlin_cql::plan", "dunlin_cql::syntax"]),
+    ("binding", &["dunlin_planner::plan", "dunlin_cql::syntax"]),
     ("execution", &["dunlin_query::"]),
     (
         "accounting",

@@ -19,7 +19,7 @@ const LAYERS: &[&[&str]] = &[
         "dunlin-storage",
         "dunlin-transport",
     ],
-    &["dunlin-ranges", "dunlin-client"],
+    &["dunlin-ranges", "dunlin-planner", "dunlin-client"],
     &["dunlin-replication"],
     &["dunlin-cas", "dunlin-watch", "dunlin-local-replica"],
     &["dunlin-repair"],
@@ -60,6 +60,7 @@ const PURE: &[&str] = &[
     "dunlin-gossip",
     "dunlin-paxos",
     "dunlin-cql",
+    "dunlin-planner",
     "dunlin-native",
 ];
 

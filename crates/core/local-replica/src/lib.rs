@@ -81,7 +81,7 @@ pub fn table_options(def: &TableDef) -> TableOptions {
         dir: table_directory(&def.keyspace, &def.name),
         compression: def.compression,
         compaction: def.compaction,
-        definition: dunlin_cql::schema::describe::stored_table(def),
+        definition: dunlin_planner::schema::describe::stored_table(def),
         dropped_columns: def.columns.dropped(),
     }
 }

@@ -6,8 +6,8 @@
 //! A lone node knows only its stored schema and its own configuration.
 
 use crate::node::Node;
-use dunlin_cql::operation::SchemaChange;
 use dunlin_gossip::key;
+use dunlin_planner::operation::SchemaChange;
 use dunlin_query::services::SCHEMA_TIMEOUT;
 use dunlin_query::{ClientServices, FileSecret, QueryError};
 use dunlin_replication::view::View;

@@ -174,7 +174,7 @@ pub fn orphaned(engine: &Engine, schema: &Schema) -> Vec<(TableId, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dunlin_cql::schema::default_schema;
+    use dunlin_planner::schema::default_schema;
     use dunlin_types::{HostId, Micros};
 
     #[test]

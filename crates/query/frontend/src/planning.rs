@@ -1,6 +1,6 @@
 //! Steps of planning that the protocols share.
 
-use dunlin_cql::{Meter, Operation};
+use dunlin_planner::{Meter, Operation};
 use dunlin_query::{ClientServices, QueryError, RequestBudget};
 use std::sync::Arc;
 use uuid::Uuid;

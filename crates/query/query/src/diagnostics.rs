@@ -2,8 +2,8 @@
 
 use crate::services::ClientServices;
 use crate::tracking::trace_export::TracedStatement;
-use dunlin_cql::Operation;
 use dunlin_cql::text::reply::TraceLine;
+use dunlin_planner::Operation;
 use dunlin_replication::trace::{RequestTrace, SPANS_MAX, Span, SpanKind};
 use dunlin_replication::view::View;
 use dunlin_types::{Consistency, ErrorCode, Micros, MonoTime};

@@ -1,6 +1,7 @@
 //! The error of a statement, independent of the protocol that reports it.
 
-use dunlin_cql::{PlanError, SyntaxError};
+use dunlin_cql::SyntaxError;
+use dunlin_planner::PlanError;
 use dunlin_types::error::{ReplicaOutcome, WriteApplied};
 use dunlin_types::{ClusterError, Consistency, Context, ErrorCode};
 use std::time::Duration;

@@ -5,8 +5,8 @@
 
 use crate::error::QueryError;
 use bytes::Bytes;
-use dunlin_cql::operation::{ListChange, ListOperation};
 use dunlin_cql::syntax::name::Quoted;
+use dunlin_planner::operation::{ListChange, ListOperation};
 use dunlin_types::limits::LIST_ELEMENTS_SEARCHED_MAX;
 use dunlin_types::mutation::{Change, ChangeKind, ElementChange, ElementOperation};
 use dunlin_types::record::row::list::{self, ListSortKey};

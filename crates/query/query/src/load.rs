@@ -1,8 +1,8 @@
 //! Turns the rows of a bulk load into records, without a node. Types and limits are checked as for an `INSERT`.
 
 use crate::list_editor::{ListEditor, by_list};
-use dunlin_cql::operation::WriteOperation;
-use dunlin_cql::{Meter, Operation, PreparedStatement, SessionState};
+use dunlin_planner::operation::WriteOperation;
+use dunlin_planner::{Meter, Operation, PreparedStatement, SessionState};
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::write::loaded_record;
 use dunlin_types::codec::DecodeError;
@@ -106,7 +106,7 @@ mod tests {
     #[test]
     fn unset_clustering_values_shorten_the_key_only_in_a_compact_table() {
         use dunlin_types::schema::{ColumnKind, ColumnType, Columns, SortOrder};
-        let schema = dunlin_cql::schema::default_schema((Micros(1), HostId([1; 16])), 7, 3);
+        let schema = dunlin_planner::schema::default_schema((Micros(1), HostId([1; 16])), 7, 3);
         let clustering = ColumnKind::Clustering(SortOrder::Ascending);
         let kinds = [
             ("k", ColumnKind::PartitionKey),
@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn loads_of_some_columns_keep_the_others_and_a_bounded_context() {
-        let schema = dunlin_cql::schema::default_schema((Micros(1), HostId([1; 16])), 7, 3);
+        let schema = dunlin_planner::schema::default_schema((Micros(1), HostId([1; 16])), 7, 3);
         let table = TableDef::key_value(TableId(1), "dunlin", "t", ConflictMode::Siblings);
         let load = |stored: &SiblingSet, time: u64, insert: &str| {
             let encoder = RowEncoder::new(schema.keyspace("dunlin").unwrap(), &table, insert, Micros(time))?;
@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn later_pass_and_later_load_win_in_any_order() {
-        let schema = dunlin_cql::schema::default_schema((Micros(1), HostId([1; 16])), 7, 3);
+        let schema = dunlin_planner::schema::default_schema((Micros(1), HostId([1; 16])), 7, 3);
         for mode in [ConflictMode::Siblings, ConflictMode::LastWriteWins] {
             let table = TableDef::key_value(TableId(1), "dunlin", "t", mode);
             let record = |time, line, value: &'static str| {

@@ -10,7 +10,7 @@ use crate::error::QueryError;
 use crate::services::ClientServices;
 use crate::tracked::begin_login;
 use crate::tracking::connected::ConnectedClient;
-use dunlin_cql::operation::authorization::{AuthRequirement, check_requirements};
+use dunlin_planner::operation::authorization::{AuthRequirement, check_requirements};
 use dunlin_transport::tls::ClientSubject;
 use dunlin_types::ErrorCode;
 use dunlin_types::schema::Schema;

@@ -5,7 +5,7 @@ use dunlin_types::runtime::Runtime;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Mutex;
 
-/// Work after which a connection yields, in the units of a [`dunlin_cql::Meter`]: about a millisecond.
+/// Work after which a connection yields, in the units of a [`dunlin_planner::Meter`]: about a millisecond.
 pub(crate) const UNITS_PER_YIELD: u64 = 1_000_000;
 /// Number of keys that a statement starts before it yields: less than a millisecond of work.
 const KEYS_PER_YIELD: u64 = 8;

@@ -10,7 +10,7 @@ use crate::pacer::UNITS_PER_YIELD;
 use crate::services::{ClientServices, KEYS_IN_PARALLEL};
 use crate::tracking::connected::ConnectedClient;
 use dunlin_cql::syntax::lexer::count_terms;
-use dunlin_cql::{MemoryAccount, Meter, Operation, PlanError};
+use dunlin_planner::{MemoryAccount, Meter, Operation, PlanError};
 use dunlin_types::ErrorCode;
 use dunlin_types::runtime::{blocking, boxed};
 use parking_lot::Mutex;

@@ -2,7 +2,7 @@
 
 use crate::error::QueryError;
 use dunlin_cql::text::reply::TraceLine;
-use dunlin_cql::{ResultCells, ResultColumn};
+use dunlin_planner::{ResultCells, ResultColumn};
 use dunlin_types::{Micros, TableDef};
 use std::sync::Arc;
 

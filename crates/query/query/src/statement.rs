@@ -5,7 +5,7 @@ use crate::request_budget::RequestBudget;
 use crate::services::ClientServices;
 use crate::tracked::TrackedStatement;
 use crate::tracking::connected::ConnectedClient;
-use dunlin_cql::Operation;
+use dunlin_planner::Operation;
 use dunlin_types::mutation::{Change, ChangeKind};
 use dunlin_types::runtime::Runtime;
 use dunlin_types::{Key, MonoTime, TableDef};

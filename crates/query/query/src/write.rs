@@ -10,7 +10,7 @@ use crate::replan::follow_truncation;
 use crate::result::QueryResult;
 use crate::services::{ClientServices, KEYS_IN_PARALLEL};
 use bytes::Bytes;
-use dunlin_cql::operation::{BatchOperation, ListChange, WriteOperation, WriteOrigin};
+use dunlin_planner::operation::{BatchOperation, ListChange, WriteOperation, WriteOrigin};
 use dunlin_replication::batch::BatchError;
 use dunlin_replication::coordinator::{PutOutcome, PutRequest, WriteTime};
 use dunlin_replication::message::{FINGERPRINT_REVISION, FingerprintedId, RequestId};

@@ -5,9 +5,10 @@ use crate::connection::DriverSession;
 use crate::options::{remove_rejected, table_notes};
 use crate::system_schema::{CatalogObject, SystemSchemaRows};
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use dunlin_cql::schema::{self, SchemaOutcome};
+use dunlin_cql::Statement;
 use dunlin_cql::syntax::statement::{CreateTable, SchemaStatement};
-use dunlin_cql::{ClientProtocol, Operation, SessionState, Statement};
+use dunlin_planner::schema::{self, SchemaOutcome};
+use dunlin_planner::{ClientProtocol, Operation, SessionState};
 use dunlin_types::schema::{ColumnType, Schema};
 use dunlin_types::{HostId, Micros, TableDef};
 
@@ -138,7 +139,7 @@ impl SchemaCatalog {
 
     fn plan(&self, statement: Statement) -> Result<Operation> {
         let session = SessionState { protocol: ClientProtocol::Native, ..SessionState::default() };
-        dunlin_cql::plan(statement, &self.schema, &session).map_err(|error| anyhow!(error.message))
+        dunlin_planner::plan(statement, &self.schema, &session).map_err(|error| anyhow!(error.message))
     }
 }
 

@@ -8,8 +8,9 @@ use crate::part::{RowVersions, TablePart, TimedRow};
 use crate::writer::{BoundWrite, PartStatements};
 use anyhow::{Result, anyhow, bail, ensure};
 use bytes::Bytes;
-use dunlin_cql::operation::{ListChange, WriteOperation};
-use dunlin_cql::{ClientProtocol, Meter, Operation, PreparedStatement, SessionState, parse_with_markers};
+use dunlin_cql::parse_with_markers;
+use dunlin_planner::operation::{ListChange, WriteOperation};
+use dunlin_planner::{ClientProtocol, Meter, Operation, PreparedStatement, SessionState};
 use dunlin_types::limits::{
     MUTATION_BYTES_MAX, ROW_BYTES_MAX, SIBLINGS_BYTES_MAX, SIBLINGS_MAX, TIMESTAMP_AHEAD_MAX_US,
     VALUE_BYTES_MAX,

@@ -10,7 +10,7 @@ use crate::schema::electorate::{Electorate, schema_error};
 use crate::schema::proposer::SchemaProposer;
 use crate::schema::truncation::truncate;
 use crate::schema::{self, keyspaces_with_tables};
-use dunlin_cql::operation::SchemaChange;
+use dunlin_planner::operation::SchemaChange;
 use dunlin_replication::view::View;
 use dunlin_ring::{ChangeSubject, LayoutChain, StageError};
 use dunlin_types::runtime::{spawn_detached, timeout as within};

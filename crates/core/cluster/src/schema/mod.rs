@@ -1,6 +1,6 @@
 //! Consensus on the schema: a majority of the members agrees on each change (`proposer`, `rounds`, `acceptor`), and the
 //! result is applied and sent to all nodes (`distributor`). [`SchemaChanges`](crate::SchemaChanges) is the entry
-//! point, and [`dunlin_cql::schema`] computes the effect of a change.
+//! point, and [`dunlin_planner::schema`] computes the effect of a change.
 //!
 //! The decisions on the ring go through the same register, so each is ordered with the schema changes.
 //!
@@ -14,7 +14,7 @@ pub(crate) mod proposer;
 pub(crate) mod rounds;
 mod truncation;
 
-use dunlin_cql::operation::SchemaChange;
+use dunlin_planner::operation::SchemaChange;
 use dunlin_ring::Layout;
 use dunlin_types::KeyspaceDef;
 use dunlin_types::schema::{Replication, Schema};

@@ -5,7 +5,7 @@
 use crate::membership::shared::MembershipCore;
 use crate::schema::electorate::schema_error;
 use crate::schema::proposer::SchemaProposer;
-use dunlin_cql::operation::SchemaChange;
+use dunlin_planner::operation::SchemaChange;
 use dunlin_replication::view::View;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::{ClusterError, ErrorCode, HostId, NotReadyReason, ReplicaOutcome, TableDef};

@@ -7,7 +7,7 @@ use super::nearest::{NearestRows, RankedRow, find_nearest};
 use super::row_filter::ReplicaRowFilter;
 use crate::index_step::CandidateList;
 use crate::scan_step::RowVerdict;
-use dunlin_cql::value::index_term::TermEncoder;
+use dunlin_planner::value::index_term::TermEncoder;
 use dunlin_replication::message::scan::{IndexStepRequest, ScanFilter, ScanSource};
 use dunlin_storage::{Engine, EngineError, IndexLookup, LogPosition, ReadMode};
 use dunlin_types::filter::{ColumnFilter, IndexPredicate};

@@ -1,8 +1,8 @@
 //! Extraction of the terms of secondary indexes from encoded records, for the storage engine.
 
 use bytes::Bytes;
-use dunlin_cql::value::index_term::TermEncoder;
-use dunlin_cql::value::key::{clustering_values, partition_values};
+use dunlin_planner::value::index_term::TermEncoder;
+use dunlin_planner::value::key::{clustering_values, partition_values};
 use dunlin_storage::TermExtractor;
 use dunlin_types::TableDef;
 use dunlin_types::codec::DecodeError;

@@ -6,7 +6,7 @@
 use super::index_terms::for_each_cell;
 use super::row_filter::ReplicaRowFilter;
 use crate::scan_step::RowVerdict;
-use dunlin_cql::value::similarity::score;
+use dunlin_planner::value::similarity::score;
 use dunlin_replication::message::scan::{IndexStepRequest, ScanFilter, ScanSource};
 use dunlin_storage::{Engine, EngineError, LogPosition, VectorLookup, VectorRanking};
 use dunlin_types::filter::ValueTest;

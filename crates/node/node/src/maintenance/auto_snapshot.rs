@@ -151,7 +151,7 @@ mod tests {
     #[test]
     fn dropped_table_is_snapshotted_until_expiry() {
         let engine = Engine::open(Arc::new(MemFs::new()), EngineOptions::small()).unwrap();
-        let schema = dunlin_cql::schema::default_schema((Micros(1), HostId::from_words(1, 1)), 1, 3);
+        let schema = dunlin_planner::schema::default_schema((Micros(1), HostId::from_words(1, 1)), 1, 3);
         let def = schema.table("dunlin", "kv").unwrap();
         let value = RecordValue { written: Micros(1), expires: None, data: Some("x".into()) };
         let record = Record::Latest(LwwRecord::new(HostId::from_words(1, 1), value));

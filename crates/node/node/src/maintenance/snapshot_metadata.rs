@@ -4,7 +4,7 @@
 use crate::config::Config;
 use bytes::Bytes;
 use dunlin_admin::{SnapshotMember, SnapshotMetadata, SnapshotRole, SnapshotTableDef};
-use dunlin_cql::schema::describe;
+use dunlin_planner::schema::describe;
 use dunlin_replication::view::View;
 use dunlin_ring::Member;
 use dunlin_storage::Engine;

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use dunlin_cql::text::cell_text;
 use dunlin_cql::text::cell_text::parse_cell;
-use dunlin_cql::value::key::{clustering_values, encode_clustering, partition_key, partition_values};
 use dunlin_cql::value::{literal_text, value_text};
+use dunlin_planner::value::key::{clustering_values, encode_clustering, partition_key, partition_values};
 use dunlin_types::display::listed;
 use dunlin_types::partition::key::{ROW, prefix, split};
 use dunlin_types::partition::{KeyRange, Slice};

@@ -5,7 +5,7 @@ use super::request::{TableRequest, parse_value};
 use super::session::RequestExecutor;
 use crate::codec::LONG_BYTES;
 use bytes::Bytes;
-use dunlin_cql::expression::JsonValues;
+use dunlin_planner::expression::JsonValues;
 use dunlin_types::runtime::boxed;
 use dunlin_types::schema::{ColumnDef, ColumnType};
 use dunlin_types::{BoundValue, TableDef};

@@ -9,7 +9,7 @@ use super::session::RequestExecutor;
 use super::statement::{BoundStatement, WriteClauses};
 use bytes::Bytes;
 use dunlin_cql::limits::{MARKERS_MAX, PAGE_ROWS_DEFAULT, PAGE_ROWS_MAX};
-use dunlin_cql::value::key::encode_clustering;
+use dunlin_planner::value::key::encode_clustering;
 use dunlin_query::QueryError;
 use dunlin_query::pacer::Pacer;
 use dunlin_types::runtime::boxed;

@@ -4,7 +4,7 @@ use super::problem::HttpProblem;
 use crate::planning::hashed_id;
 use bytes::Bytes;
 use dunlin_cql::text::cell_text::parse_cell;
-use dunlin_cql::{SessionState, user_table};
+use dunlin_planner::{SessionState, user_table};
 use dunlin_query::ClientServices;
 use dunlin_types::TableDef;
 use dunlin_types::display::listed;

@@ -2,7 +2,7 @@
 
 use crate::output::UNSENT_BUDGET_EXHAUSTED;
 use bytes::Bytes;
-use dunlin_cql::expression::{JsonOutput, JsonString};
+use dunlin_planner::expression::{JsonOutput, JsonString};
 use dunlin_query::limits::budget::BudgetReservation;
 use dunlin_query::{ClientServices, QueryError};
 use dunlin_types::ErrorCode;

@@ -4,7 +4,7 @@ use super::response::BodyBuffer;
 use super::statement::only_value;
 use bytes::Bytes;
 use dunlin_cql::ReplyCell;
-use dunlin_cql::expression::{NonFinite, write_json};
+use dunlin_planner::expression::{NonFinite, write_json};
 use dunlin_query::{QueryError, QueryRows};
 use dunlin_types::TableDef;
 use dunlin_types::schema::{ColumnDef, ColumnType};

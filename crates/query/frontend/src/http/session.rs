@@ -8,8 +8,9 @@ use super::statement::BoundStatement;
 use crate::codec::LONG_BYTES;
 use crate::planning::plan_large;
 use data_encoding::BASE64;
-use dunlin_cql::operation::authorization::AuthRequirement;
-use dunlin_cql::{Operation, PreparedStatement, ReplyCell, SessionState, parse_with_markers};
+use dunlin_cql::{ReplyCell, parse_with_markers};
+use dunlin_planner::operation::authorization::AuthRequirement;
+use dunlin_planner::{Operation, PreparedStatement, SessionState};
 use dunlin_query::logins::AuthenticatedUser;
 use dunlin_query::tracked::audit_unplanned;
 use dunlin_query::tracking::connected::ConnectedClient;
@@ -59,7 +60,16 @@ impl HttpSession {
         let number = services.next_session_id();
         let client = Arc::default();
         let (unparsed_bytes, last_login, date) = Default::default();
-        Arc::new(HttpSession { services, client, policy, number, unparsed_bytes, certificate, last_login, date })
+        Arc::new(HttpSession {
+            services,
+            client,
+            policy,
+            number,
+            unparsed_bytes,
+            certificate,
+            last_login,
+            date,
+        })
     }
 
     /// Returns and resets [`HttpSession::unparsed_bytes`].

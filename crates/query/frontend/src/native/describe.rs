@@ -1,12 +1,12 @@
 //! Server-side `DESCRIBE` for `cqlsh`, with the result columns of Cassandra 4.
 
-use dunlin_cql::ResultCells;
-use dunlin_cql::operation::Describe;
-use dunlin_cql::schema::{describe, system_tables};
 use dunlin_cql::syntax::name::Quoted;
 use dunlin_cql::system;
 use dunlin_native::column::{ColumnSpecs, ColumnType};
 use dunlin_native::response::RowsResult;
+use dunlin_planner::ResultCells;
+use dunlin_planner::operation::Describe;
+use dunlin_planner::schema::{describe, system_tables};
 use dunlin_query::routing::{REPLICA_COLUMNS, replica_rows};
 use dunlin_replication::view::View;
 use dunlin_types::schema::{IndexDef, TableDef, UserType};

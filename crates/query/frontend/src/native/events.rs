@@ -1,8 +1,8 @@
 //! Pushes topology, status and schema events to registered connections. Drivers rely on them to discover new
 //! nodes.
 
-use dunlin_cql::schema::describe::types_of_keyspace;
 use dunlin_native::response::{NativeEvent, SchemaChangeNotice, SchemaChangeTarget, SchemaChangeType};
+use dunlin_planner::schema::describe::types_of_keyspace;
 use dunlin_query::ClientServices;
 use dunlin_replication::view::View;
 use dunlin_types::HostId;

@@ -4,11 +4,11 @@ use super::payload::apply_payload;
 use super::plan::{self, NativePlan};
 use super::prepared::{CachedStatement, CompiledStatement};
 use super::reply::invalid;
-use dunlin_cql::{BatchBuilder, Meter, SessionState};
 use dunlin_native::NativeRequest;
 use dunlin_native::column::RowsMetadata;
 use dunlin_native::request::{Parameters, QueryOrId};
 use dunlin_native::response::WriteType;
+use dunlin_planner::{BatchBuilder, Meter, SessionState};
 use dunlin_query::{ClientServices, QueryError, RequestBudget};
 use dunlin_types::display::format_count;
 use dunlin_types::mutation::BatchKind;
@@ -89,7 +89,7 @@ pub(super) struct PlanningJob {
     pub statements: JobStatements,
     pub parameters: Box<Parameters>,
     pub state: SessionState,
-    /// See [`dunlin_cql::operation::DriverStamp::client`].
+    /// See [`dunlin_planner::operation::DriverStamp::client`].
     pub client: Option<u64>,
     /// Time at which the request was received.
     pub started: MonoTime,

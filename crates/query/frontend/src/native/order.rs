@@ -4,8 +4,8 @@
 //! partition key start in arrival order, each after the earlier ones have finished, unless their order cannot
 //! matter or Paxos determines it (invariant V14).
 
-use dunlin_cql::Operation;
-use dunlin_cql::operation::{ListChange, WriteOperation};
+use dunlin_planner::Operation;
+use dunlin_planner::operation::{ListChange, WriteOperation};
 use dunlin_query::statement::{key_hash, row_hash};
 use dunlin_types::mutation::{Change, ChangeKind, ElementChange, ElementOperation};
 use dunlin_types::schema::ConflictMode;

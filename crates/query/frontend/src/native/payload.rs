@@ -3,7 +3,7 @@
 use super::reply::{CONTEXT_KEY, ResponseFormat, invalid};
 use bytes::Bytes;
 use dunlin_cql::limits::TOKEN_TEXT_BYTES_MAX;
-use dunlin_cql::operation::{Operation, SelectOperation, SiblingRows, WriteOperation};
+use dunlin_planner::operation::{Operation, SelectOperation, SiblingRows, WriteOperation};
 use dunlin_query::QueryError;
 use dunlin_types::ConflictMode;
 use uuid::Uuid;

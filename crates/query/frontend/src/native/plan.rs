@@ -4,13 +4,14 @@ use super::prepared::{CachedStatement, CompiledKind, CompiledStatement};
 use super::reply::{ResponseFormat, invalid};
 use super::statement_id::result_id_of;
 use crate::planning::hashed_id;
-use dunlin_cql::operation::{Describe, DriverStamp, SchemaChange, TypeChange, WriteOperation};
+use dunlin_cql::parse_with_markers;
 use dunlin_cql::syntax::statement::Statement as Parsed;
 use dunlin_cql::syntax::statement::{CreateTable, RoleListing, SchemaStatement, Since};
-use dunlin_cql::{InMemoryQuery, Meter, Operation, SessionState, parse_with_markers, plan_metered};
 use dunlin_native::column::ColumnSpecs;
 use dunlin_native::request::Parameters;
 use dunlin_native::response::{self, SchemaChangeTarget, SchemaChangeType, WriteType};
+use dunlin_planner::operation::{Describe, DriverStamp, SchemaChange, TypeChange, WriteOperation};
+use dunlin_planner::{InMemoryQuery, Meter, Operation, SessionState, plan_metered};
 use dunlin_query::QueryError;
 use dunlin_query::error::ErrorDetail;
 use dunlin_query::system::roles::{role_columns, user_columns};
@@ -284,18 +285,5 @@ fn is_fully_qualified(statement: &Parsed) -> bool {
         Parsed::Batch { writes, .. } => writes.iter().all(|write| write.table.keyspace.is_some()),
         Parsed::Schema { statement: SchemaStatement::Truncate(table), .. } => table.keyspace.is_some(),
         _ => false,
-    }
-}
-
-/// Returns the approximate size in bytes of the parts of an operation that can be larger than its request.
-pub(super) fn planned_bytes(operation: &Operation) -> usize {
-    match operation {
-        Operation::Select(select) => {
-            let keys = select.partitions.keys().iter().map(|key| size_of_val(key) + key.as_bytes().len());
-            let rows = select.rows.iter().map(|rows| size_of_val(rows) + rows.start.len() + rows.end.len());
-            keys.chain(rows).sum()
-        }
-        Operation::Batch(batch) => batch.bytes,
-        _ => 0,
     }
 }

@@ -4,10 +4,9 @@
 use super::reply::context_column;
 use bytes::Bytes;
 use dunlin_cql::system;
-use dunlin_cql::{
-    ClientProtocol, InMemorySelect, PreparedStatement, SessionState, Statement, parse_with_markers,
-};
+use dunlin_cql::{Statement, parse_with_markers};
 use dunlin_native::column::{ColumnSpecs, ColumnType, ResultId};
+use dunlin_planner::{ClientProtocol, InMemorySelect, PreparedStatement, SessionState};
 use dunlin_query::QueryError;
 use dunlin_types::schema::Schema;
 use dunlin_types::striped::Striped;
@@ -318,7 +317,7 @@ mod tests {
 
     #[test]
     fn each_statement_of_a_batch_counts_towards_its_size() {
-        let schema = dunlin_cql::schema::default_schema((Micros(1), HostId::NONE), 1, 1);
+        let schema = dunlin_planner::schema::default_schema((Micros(1), HostId::NONE), 1, 1);
         let text = format!("BEGIN BATCH {} APPLY BATCH", "DELETE FROM kv WHERE key = ?;".repeat(100));
         let compiled = CompiledStatement::new(&text, &SessionState::default(), &schema).unwrap();
         assert!(CachedStatement { compiled, ..statement(text) }.bytes() > 100 * STATEMENT_BYTES);

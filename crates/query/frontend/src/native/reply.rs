@@ -4,13 +4,13 @@
 //! `IS_BOOTSTRAPPING` or a broken connection. A write that may have been applied therefore fails with
 //! `WRITE_TIMEOUT` or `WRITE_FAILURE`, which no driver retries.
 
-use dunlin_cql::{ResultCells, ResultColumn};
 use dunlin_native::NativeResponse;
 use dunlin_native::column::{ColumnSpecs, ColumnType, RowsMetadata};
 use dunlin_native::response::{
     self, FailureReason, FailureReasons, NativeError, NativeErrorKind, ReplicaCounts, ResponseExtras,
     RowsResult, WriteType,
 };
+use dunlin_planner::{ResultCells, ResultColumn};
 use dunlin_query::error::{BatchLogState, ErrorDetail};
 use dunlin_query::{ClientServices, ConditionResult, QueryError, QueryResult, QueryRows};
 use dunlin_types::error::ReplicaOutcome;

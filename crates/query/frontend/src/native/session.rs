@@ -14,9 +14,7 @@ use super::turn::ConnectionTurn;
 use super::{NativeServices, describe};
 use crate::codec::{LONG_BYTES, WAITING_BUDGET_EXHAUSTED};
 use bytes::Bytes;
-use dunlin_cql::operation::authorization::AuthRequirement;
 use dunlin_cql::text::reply::TraceLine;
-use dunlin_cql::{ClientProtocol, FunctionSources, InMemoryQuery, Operation, SessionState};
 use dunlin_native::column::ColumnSpecs;
 use dunlin_native::request::{DecodedRequest, Parameters, QueryOrId, RequestStatement};
 use dunlin_native::response::{NativeError, NativeErrorKind, NativeEvent, PreparedResult};
@@ -24,6 +22,8 @@ use dunlin_native::segment::SegmentFormat;
 use dunlin_native::{
     FrameCompression, FrameFormat, NativeFrame, NativeRequest, NativeResponse, ProtocolVersion,
 };
+use dunlin_planner::operation::authorization::AuthRequirement;
+use dunlin_planner::{ClientProtocol, FunctionSources, InMemoryQuery, Operation, SessionState};
 use dunlin_query::logins::AuthenticatedUser;
 use dunlin_query::system::{self, read_catalog, reads_traces, store_trace};
 use dunlin_query::tracked::{TrackedStatement, audit_unplanned};

@@ -16,8 +16,8 @@
 
 use super::prepared::{CachedStatement, CompiledStatement};
 use bytes::Bytes;
-use dunlin_cql::schema::describe;
 use dunlin_native::column::{ColumnSpecs, ResultId};
+use dunlin_planner::schema::describe;
 use dunlin_types::schema::ColumnType;
 use lru::LruCache;
 use parking_lot::Mutex;

@@ -1,7 +1,8 @@
 //! Conversion of statement results and errors to text protocol replies, as described in `docs/reference/protocol.md`.
 
 use dunlin_cql::text::reply::ReplyField;
-use dunlin_cql::{Body, CqlReply, MemoryAccount, ReplyCell, ResultCells, ResultColumn};
+use dunlin_cql::{Body, CqlReply, ReplyCell};
+use dunlin_planner::{MemoryAccount, ResultCells, ResultColumn};
 use dunlin_query::error::{BatchProgress, ErrorDetail, QuorumCounts};
 use dunlin_query::{Metering, QueryError, QueryResponse, QueryResult, QueryRows};
 use dunlin_types::error::WriteApplied;

@@ -3,12 +3,11 @@
 use super::reply::{error_reply, format_cells, needs_formatting, reply};
 use crate::codec::LONG_BYTES;
 use crate::planning::plan_large;
-use dunlin_cql::operation::authorization::{AuthRequirement, requirements};
 use dunlin_cql::syntax::splitter::LiteralStarts;
 use dunlin_cql::syntax::statement::SessionStatement;
-use dunlin_cql::{
-    CqlReply, FunctionSources, Meter, Operation, SessionState, StatementShape, parse, plan_metered,
-};
+use dunlin_cql::{CqlReply, parse};
+use dunlin_planner::operation::authorization::{AuthRequirement, requirements};
+use dunlin_planner::{FunctionSources, Meter, Operation, SessionState, StatementShape, plan_metered};
 use dunlin_query::logins::AuthenticatedUser;
 use dunlin_query::tracked::audit_unplanned;
 use dunlin_query::tracking::connected::ConnectedClient;

@@ -3,8 +3,8 @@
 use crate::error::QueryError;
 use bytes::Bytes;
 use dunlin_cas::CasReads;
-use dunlin_cql::expression::condition::RowCondition;
-use dunlin_cql::operation::{Addition, CasOperation, ListChange, Renewal, WriteOperation};
+use dunlin_planner::expression::condition::RowCondition;
+use dunlin_planner::operation::{Addition, CasOperation, ListChange, Renewal, WriteOperation};
 use dunlin_transport::codec;
 use dunlin_types::mutation::ChangeKind;
 use dunlin_types::partition::key::{STATICS, is_row};

@@ -1,7 +1,7 @@
 //! Warnings about statements that are valid but costly, with the default thresholds of Cassandra 5.0. They begin with
 //! Cassandra's words, by which applications filter their logs.
 
-use dunlin_cql::operation::{BatchOperation, Partitions, SelectOperation};
+use dunlin_planner::operation::{BatchOperation, Partitions, SelectOperation};
 use dunlin_types::TokenRange;
 use std::collections::BTreeSet;
 

@@ -5,7 +5,7 @@
 //! while writes wait and complete quickly, and shrinks while they come near their timeout.
 
 use crate::error::QueryError;
-use dunlin_cql::Operation;
+use dunlin_planner::Operation;
 use dunlin_types::MonoTime;
 use dunlin_types::runtime::{SharedRuntime, timeout};
 use parking_lot::Mutex;

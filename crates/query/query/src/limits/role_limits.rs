@@ -6,8 +6,8 @@
 
 use crate::error::QueryError;
 use crate::tracking::connected::ConnectedClient;
-use dunlin_cql::Operation;
-use dunlin_cql::operation::{Partitions, WriteOperation};
+use dunlin_planner::Operation;
+use dunlin_planner::operation::{Partitions, WriteOperation};
 use dunlin_types::runtime::{Runtime, timeout};
 use dunlin_types::schema::Schema;
 use dunlin_types::schema::role::RoleLimits;

@@ -1,7 +1,7 @@
 //! The classes of statements that admission control limits separately.
 
-use dunlin_cql::Operation;
-use dunlin_cql::operation::WriteOperation;
+use dunlin_planner::Operation;
+use dunlin_planner::operation::WriteOperation;
 use dunlin_replication::view::View;
 use dunlin_ring::Vnode;
 use dunlin_types::{Consistency, Key, TableDef};

@@ -1,8 +1,8 @@
 //! The result rows of a page: kept in read order, or sorted by clustering columns or by similarity.
 
-use dunlin_cql::operation::SelectOperation;
-use dunlin_cql::value::key::{ClusteringValues, encode_clustering};
-use dunlin_cql::{Meter, PlanError, ResultCells};
+use dunlin_planner::operation::SelectOperation;
+use dunlin_planner::value::key::{ClusteringValues, encode_clustering};
+use dunlin_planner::{Meter, PlanError, ResultCells};
 
 /// A row of a sorted result.
 #[derive(Default)]

@@ -5,7 +5,7 @@
 
 use crate::diagnostics::StatementDiagnostics;
 use crate::services::ClientServices;
-use dunlin_cql::operation::SelectOperation;
+use dunlin_planner::operation::SelectOperation;
 use dunlin_replication::message::scan::ScanBatch;
 use dunlin_types::filter::IndexPredicate;
 use dunlin_types::schema::{ColumnKind, IndexId};

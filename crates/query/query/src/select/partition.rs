@@ -5,7 +5,7 @@ use super::cursor::ReadPosition;
 use crate::context_token::BadToken;
 use crate::error::QueryError;
 use crate::services::ClientServices;
-use dunlin_cql::operation::{Partitions, SelectOperation};
+use dunlin_planner::operation::{Partitions, SelectOperation};
 use dunlin_replication::coordinator::GetRequest;
 use dunlin_replication::message::scan::ScanSource;
 use dunlin_types::partition::{Cut, KeyRange, KeyRanges, Slice, key};

@@ -3,8 +3,8 @@
 use crate::error::QueryError;
 use crate::row_state::RowState;
 use bytes::Bytes;
-use dunlin_cql::PlanError;
-use dunlin_cql::value::multi_cell::{assemble_block, has_live_element, ordered_cells};
+use dunlin_planner::PlanError;
+use dunlin_planner::value::multi_cell::{assemble_block, has_live_element, ordered_cells};
 use dunlin_types::cluster_time::UNCONFIRMED_TIME;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::record::raw::{latest_value, only_sibling};

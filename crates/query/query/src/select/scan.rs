@@ -13,7 +13,7 @@ use crate::pacer::Pacer;
 use crate::request_budget::FREE_BYTES;
 use crate::services::KEYS_IN_PARALLEL;
 use bytes::Bytes;
-use dunlin_cql::operation::TokenBounds;
+use dunlin_planner::operation::TokenBounds;
 use dunlin_replication::message::scan::{ScanBatch, ScanSource};
 use dunlin_ring::Layout;
 use dunlin_types::partition::Cut;

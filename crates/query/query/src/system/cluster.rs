@@ -2,7 +2,7 @@
 
 use super::schema::version;
 use super::source::{SystemCell, SystemRows, SystemSource, blob, boolean, inet, int, sorted, text, texts};
-use dunlin_cql::schema::system_tables;
+use dunlin_planner::schema::system_tables;
 use dunlin_ring::{Layout, Member, Partitioner};
 use dunlin_types::{HostId, NotReadyReason};
 use std::net::SocketAddr;

@@ -3,11 +3,11 @@
 use super::source::{
     SystemCell, SystemRows, SystemSource, bigint, blob, boolean, double, int, sorted, text, text_map, texts,
 };
-use dunlin_cql::schema::describe::{cassandra_options, dropped_type, index_target, table_uuid};
-use dunlin_cql::schema::system_tables;
 use dunlin_cql::syntax::type_name::TypeName;
 use dunlin_cql::system;
 use dunlin_cql::text::column_list;
+use dunlin_planner::schema::describe::{cassandra_options, dropped_type, index_target, table_uuid};
+use dunlin_planner::schema::system_tables;
 use dunlin_types::TableDef;
 use dunlin_types::schema::{
     ColumnDef, ColumnKind, ColumnType, FieldDef, IndexKind, KeptOption, Replication, Schema, SortOrder,

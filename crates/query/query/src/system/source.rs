@@ -2,9 +2,9 @@
 
 use crate::services::ClientServices;
 use bytes::Bytes;
-use dunlin_cql::InMemoryQuery;
 use dunlin_cql::value::join_elements;
 use dunlin_native::wire::inet_bytes;
+use dunlin_planner::InMemoryQuery;
 use dunlin_replication::message::trace::TraceSession;
 use dunlin_replication::view::View;
 use dunlin_types::TableDef;

@@ -2,9 +2,9 @@
 
 use super::source::{SystemCell, SystemRows, SystemSource, bigint, blob, inet, int, text, text_map};
 use crate::services::ClientServices;
-use dunlin_cql::InMemoryQuery;
 use dunlin_cql::syntax::redact::redact;
 use dunlin_cql::text::reply::TraceLine;
+use dunlin_planner::InMemoryQuery;
 use dunlin_replication::message::trace::{TraceId, TraceSession, TraceSessionEvent};
 use dunlin_types::{HostId, Micros, MonoTime};
 use std::sync::Arc;

@@ -7,8 +7,8 @@
 //! So a cancellation never leaves a write, a batch, a Paxos round or a schema change half done.
 
 use crate::error::QueryError;
-use dunlin_cql::Operation;
 use dunlin_cql::syntax::redact::redact;
+use dunlin_planner::Operation;
 use dunlin_types::runtime::Runtime;
 use dunlin_types::{ErrorCode, MonoTime};
 use parking_lot::Mutex;

@@ -1,6 +1,6 @@
 //! The user tables that a statement reads or writes, for the metrics of each table.
 
-use dunlin_cql::Operation;
+use dunlin_planner::Operation;
 use dunlin_types::TableId;
 use smallvec::{SmallVec, smallvec};
 

@@ -6,7 +6,7 @@ use super::{KEYSPACE, PLACES_TABLE, RECONNECT, SimRow};
 use crate::oracle::places::{Place, PlacedWrite};
 use bytes::Bytes;
 use dunlin_check::oracle::{KeyId, WriteOutcome};
-use dunlin_cql::value::key::encode_ordered;
+use dunlin_cql::value::ordered::encode_ordered;
 use dunlin_types::record::SiblingSet;
 use dunlin_types::record::row::{Row, RowCell};
 use dunlin_types::schema::ColumnType;

@@ -73,7 +73,7 @@ impl SimRow {
             SimRow::Clustered(k, c, order) => {
                 let (kind, mut suffix) = (ColumnKind::Clustering(*order), vec![ROW]);
                 let column = ColumnDef::from(("", ColumnType::Text, kind));
-                dunlin_cql::value::key::encode_clustering(&column, c.as_bytes(), &mut suffix);
+                dunlin_planner::value::key::encode_clustering(&column, c.as_bytes(), &mut suffix);
                 storage_key(k.as_bytes(), &suffix)
             }
         };

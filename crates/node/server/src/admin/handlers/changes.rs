@@ -4,10 +4,10 @@
 use bytesize::ByteSize;
 use dunlin_admin::{StreamingStatus, TopologyChange, Transition};
 use dunlin_cluster::{BlockedChangeReport, ObservedNode, StreamProgress, TopologySnapshot};
-use dunlin_cql::schema::describe;
 use dunlin_gossip::key;
 use dunlin_node::Node;
 use dunlin_node::observability::metrics::SampleWriter;
+use dunlin_planner::schema::describe;
 use dunlin_replication::view::View;
 use dunlin_ring::{ChangeSubject, Layout, LayoutChain, MemberProgress, ReplicationOverride, StagedChange};
 use dunlin_types::HostId;

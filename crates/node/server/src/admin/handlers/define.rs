@@ -5,15 +5,16 @@ use crate::admin::AdminError;
 use dunlin_admin::params::required;
 use dunlin_admin::{DefineParams, DefineResponse, SnapshotRole, parse_load_level};
 use dunlin_cluster::schema::check_data_centers;
-use dunlin_cql::operation::{RoleChange, SchemaChange, TypeChange};
-use dunlin_cql::schema::describe;
+use dunlin_cql::Statement;
 use dunlin_cql::syntax::name::TableName;
 use dunlin_cql::syntax::statement::SchemaStatement;
 use dunlin_cql::syntax::type_name::TypeName;
-use dunlin_cql::{Operation, SessionState, Statement};
 use dunlin_local_replica::run_job;
 use dunlin_node::Node;
 use dunlin_node::maintenance::snapshot_metadata::import_role;
+use dunlin_planner::operation::{RoleChange, SchemaChange, TypeChange};
+use dunlin_planner::schema::describe;
+use dunlin_planner::{Operation, SessionState};
 use dunlin_replication::coordinator::ScanRequest;
 use dunlin_replication::write::confirmed_time::wait_for_time;
 use dunlin_ring::too_few_nodes;
@@ -208,7 +209,7 @@ fn plan_create(
         } => *if_needed = true,
         _ => return Ok(None),
     }
-    match dunlin_cql::plan(statement, schema, session) {
+    match dunlin_planner::plan(statement, schema, session) {
         Ok(Operation::SchemaIfNeeded(change)) => Ok(Some(change)),
         Ok(_) => Ok(None),
         Err(error) => {
@@ -474,7 +475,7 @@ mod tests {
 
     #[test]
     fn an_existing_type_may_have_more_fields() {
-        let mut schema = dunlin_cql::schema::default_schema((Micros(1), HostId([1; 16])), 7, 3);
+        let mut schema = dunlin_planner::schema::default_schema((Micros(1), HostId([1; 16])), 7, 3);
         let present = plan_definition(&schema, "CREATE TYPE item (a int, b int)");
         let Ok(SchemaChange::Type(TypeChange::Create(present))) = present else { panic!("not a type") };
         schema.set_user_type("dunlin", "item", (Micros(2), HostId([1; 16])), Some(present));
@@ -496,7 +497,7 @@ mod tests {
 
     #[test]
     fn other_names_need_a_definition_of_the_same_table_that_has_them() {
-        let mut schema = dunlin_cql::schema::default_schema((Micros(1), HostId([1; 16])), 7, 3);
+        let mut schema = dunlin_planner::schema::default_schema((Micros(1), HostId([1; 16])), 7, 3);
         let table = |key: &str, fields: &str| {
             let stored = format!(
                 "CREATE TABLE t (a int, b int, c int, v item, PRIMARY KEY ({key})); CREATE TYPE item ({fields});"

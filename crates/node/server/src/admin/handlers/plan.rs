@@ -9,9 +9,9 @@ use dunlin_admin::{
 };
 use dunlin_cluster::BlockedChangeReport;
 use dunlin_cluster::schema::{check_data_centers, keyspaces_with_tables};
-use dunlin_cql::operation::SchemaChange;
-use dunlin_cql::schema::describe;
 use dunlin_node::Node;
+use dunlin_planner::operation::SchemaChange;
+use dunlin_planner::schema::describe;
 use dunlin_replication::view::View;
 use dunlin_ring::{
     ChangeTarget, Layout, LayoutChain, LayoutPreview, Member, Placement, StageError, StagedChange, data_loss,

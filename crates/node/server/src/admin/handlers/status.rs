@@ -10,11 +10,11 @@ use dunlin_admin::{
 };
 use dunlin_cluster::ObservedNode;
 use dunlin_cluster::message::announced_revision;
-use dunlin_cql::schema::describe;
 use dunlin_gossip::key;
 use dunlin_node::observability::keys::KeyArgument;
 use dunlin_node::settings::VERSION;
 use dunlin_node::{Node, load_bytes};
+use dunlin_planner::schema::describe;
 use dunlin_replication::view::View;
 use dunlin_ring::{Layout, Placement, moves_between};
 use dunlin_types::schema::{ColumnDef, Replication};

@@ -134,11 +134,11 @@ const SYSTEM_TABLES: &[(&str, &str, Need)] = &[
 
 /// The sources of the syntax tree, from which the kinds of statements are read.
 const SYNTAX_TREE: &str = concat!(
-    include_str!("../../../../../query/cql/src/syntax/statement.rs"),
-    include_str!("../../../../../query/cql/src/syntax/statement/data.rs"),
-    include_str!("../../../../../query/cql/src/syntax/statement/schema.rs"),
+    include_str!("../../../../../core/cql/src/syntax/statement.rs"),
+    include_str!("../../../../../core/cql/src/syntax/statement/data.rs"),
+    include_str!("../../../../../core/cql/src/syntax/statement/schema.rs"),
 );
-const SYSTEM_SCHEMA: &str = include_str!("../../../../../query/cql/src/system.cql");
+const SYSTEM_SCHEMA: &str = include_str!("../../../../../core/cql/src/system.cql");
 
 /// Returns every entry of the matrix. Panics if a kind of statement or a system table has none.
 pub fn entries() -> Vec<(String, Need)> {

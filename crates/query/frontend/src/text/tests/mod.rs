@@ -30,8 +30,8 @@ mod watch;
 mod wire;
 
 use bytes::Bytes;
-use dunlin_cql::operation::SchemaChange;
-use dunlin_cql::schema::SchemaOutcome;
+use dunlin_planner::operation::SchemaChange;
+use dunlin_planner::schema::SchemaOutcome;
 use dunlin_query::{ClientBackend, ClientServices, ClientSettings, FileSecret};
 use dunlin_replication::config::ReplicationConfig;
 use dunlin_replication::coordinator::Coordinator;
@@ -212,14 +212,14 @@ impl ClientBackend for Backend {
     ) -> BoxFuture<'static, Result<Vec<String>, Box<ClusterError>>> {
         let schema = Schema::clone(&self.views.load().schema);
         let clock = schema.stamp_max().0 + 1;
-        let changed = dunlin_cql::schema::apply(&schema, change, if_needed, (Micros(clock), ME), clock);
+        let changed = dunlin_planner::schema::apply(&schema, change, if_needed, (Micros(clock), ME), clock);
         let warning = match changed {
             Ok(SchemaOutcome::Changed(next)) => {
                 self.set_schema(next);
                 None
             }
             Ok(SchemaOutcome::Unchanged(warning)) => warning,
-            Err(dunlin_cql::PlanError { code, message }) => {
+            Err(dunlin_planner::PlanError { code, message }) => {
                 return Box::pin(async move { Err(Box::new(ClusterError::new(code, message))) });
             }
         };

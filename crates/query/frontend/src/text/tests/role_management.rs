@@ -3,8 +3,8 @@
 use super::roles::node_with_roles;
 use super::session::TestShell;
 use super::{TestNode, run};
-use dunlin_cql::operation::{RoleChange, SchemaChange, SetRole};
 use dunlin_cql::syntax::statement::PermissionGrant;
+use dunlin_planner::operation::{RoleChange, SchemaChange, SetRole};
 use dunlin_query::ClientBackend;
 use dunlin_types::ErrorCode::{self, Invalid, Unauthenticated, Unauthorized};
 use dunlin_types::schema::role::{Permission, Resource, Secret};

@@ -2,7 +2,7 @@
 
 use super::session::TestShell;
 use super::{SUPERUSER_PASSWORD, TestNode, run};
-use dunlin_cql::operation::{RoleChange, SchemaChange, SetRole};
+use dunlin_planner::operation::{RoleChange, SchemaChange, SetRole};
 use dunlin_query::{ClientBackend, FileSecret};
 use dunlin_types::ErrorCode;
 use std::time::Duration;

@@ -80,7 +80,9 @@ fn reads_and_pages_continue_in_the_emptied_table() {
         for mode in MODES {
             let (node, mut shell) = filled(mode).await;
             let mut first = shell.session.prepare("SELECT v FROM t WHERE p = 1").await.unwrap();
-            let dunlin_cql::Operation::Select(select) = &mut *first.operation else { panic!("not a read") };
+            let dunlin_planner::Operation::Select(select) = &mut *first.operation else {
+                panic!("not a read")
+            };
             select.page_rows = Some(1);
             let first = execute::run(&node.services, &mut first, false).await.outcome;
             let Ok(QueryResult::Rows(first)) = first else { panic!("{first:?}") };

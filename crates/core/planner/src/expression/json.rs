@@ -1,0 +1,444 @@
+//! Values and rows as JSON, in the form that Cassandra reads and writes. Casts to text print values the same way.
+
+use super::types::{MappedAddress, is_meaningless, is_number};
+use crate::error::{PlanError, PlanResult, field_position, invalid, too_large, unknown_column};
+use bytes::{Buf, Bytes};
+use data_encoding::HEXLOWER;
+use dunlin_cql::limits::COMPUTED_ROW_BYTES_MAX;
+use dunlin_cql::syntax::lexer::shorten;
+use dunlin_cql::syntax::literal::Literal;
+use dunlin_cql::syntax::name::Quoted;
+use dunlin_cql::value::nested::{element_type, join_elements, separator, with_all_fields};
+use dunlin_cql::value::time::time_of_day;
+use dunlin_cql::value::validate::{OmittedFields, check_count, check_elements, check_size};
+use dunlin_cql::value::{TypeError, elements, validate, value_bytes, value_literal_from_text, value_text};
+use dunlin_types::TableDef;
+use dunlin_types::schema::{ColumnDef, ColumnType};
+use serde_json::value::RawValue;
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::fmt::{Debug, LowerExp, Write};
+use std::net::Ipv6Addr;
+
+/// Parses the document of an `INSERT JSON` into the columns that it names and their values; `None` is null.
+/// Names are converted to lower case unless they are in double quotes within the JSON string.
+///
+/// # Errors
+///
+/// Fails if the document is not a JSON object, names an unknown column, or has an invalid value.
+pub(crate) fn json_row<'a>(
+    table: &'a TableDef,
+    json: &[u8],
+    mapped: MappedAddress,
+) -> Result<Vec<(&'a ColumnDef, Option<Bytes>)>, PlanError> {
+    // Raw values keep all digits of a `decimal` or `varint`.
+    let object: BTreeMap<String, &RawValue> =
+        first_value(json).and_then(|object| serde_json::from_str(object.get())).map_err(|error| {
+            if error.is_data() {
+                invalid("INSERT JSON takes a JSON object with the names of columns as keys")
+            } else {
+                invalid(format!("invalid JSON: {error}"))
+            }
+        })?;
+
+    let mut row = BTreeMap::new();
+    let omitted = OmittedFields::default();
+    for (key, value) in object {
+        let name = name_of_key(&key);
+        let column = table.column(&name).ok_or_else(|| {
+            unknown_column(Some(table), table.columns(), &name)
+                .prefixed("JSON values map contains unrecognized column: ")
+        })?;
+        let value = canonical_value(&column.ty, value.get(), mapped, &omitted).map_err(|error| {
+            invalid(format!("invalid JSON value for column {} of type {}: {error}", Quoted(&name), column.ty))
+        })?;
+
+        // As in Cassandra, a key that is spelled like the column yields to any other spelling of it.
+        if key != name || !row.contains_key(&column.id) {
+            row.insert(column.id, (column, value));
+        }
+    }
+    Ok(row.into_values().collect())
+}
+
+/// Returns the approximate memory that splitting a document into its elements takes.
+pub(crate) fn parsing_bytes(json: &[u8]) -> usize {
+    32 * json.iter().filter(|byte| **byte == b',').count()
+}
+
+/// Parser of the JSON values of one request, which share its limit on omitted fields.
+#[derive(Default)]
+pub struct JsonValues(OmittedFields);
+
+impl JsonValues {
+    /// Returns the approximate memory in bytes that parsing the values in a document takes.
+    pub fn memory_for(document: &[u8]) -> usize {
+        document.len() + parsing_bytes(document)
+    }
+
+    /// Parses a value as `fromJson` does in the text protocol; `None` is null.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the value does not have the type, or is too large.
+    pub fn parse(&self, ty: &ColumnType, json: &RawValue) -> Result<Option<Bytes>, TypeError> {
+        canonical_value(ty, json.get(), MappedAddress::Ipv6, &self.0)
+    }
+}
+
+/// Parses a JSON document as a value of type `ty`.
+pub(super) fn from_json(
+    ty: &ColumnType,
+    json: &[u8],
+    mapped: MappedAddress,
+    omitted: &OmittedFields,
+) -> Result<Option<Bytes>, TypeError> {
+    canonical_value(ty, first_value(json).map_err(malformed)?.get(), mapped, omitted)
+}
+
+/// Returns the first value of a document. As in Cassandra, any text after it is ignored.
+fn first_value(json: &[u8]) -> serde_json::Result<&RawValue> {
+    serde_json::Deserializer::from_slice(json)
+        .into_iter()
+        .next()
+        .unwrap_or_else(|| serde_json::from_slice(json))
+}
+
+/// Returns the name of the column or field that a key of an object stands for.
+fn name_of_key(key: &str) -> String {
+    let quoted = key.strip_prefix('"').and_then(|key| key.strip_suffix('"'));
+    quoted.map_or_else(|| key.to_lowercase(), str::to_owned)
+}
+
+fn malformed(error: serde_json::Error) -> TypeError {
+    TypeError(format!("invalid JSON: {error}"))
+}
+
+/// Converts one well-formed JSON value. A value of any type may be given as a string.
+fn canonical_value(
+    ty: &ColumnType,
+    json: &str,
+    mapped: MappedAddress,
+    omitted: &OmittedFields,
+) -> Result<Option<Bytes>, TypeError> {
+    match unsorted_value(ty, json, mapped, omitted)? {
+        Some(value) if !ty.is_scalar() => validate(ty, &value).map(Some),
+        value => Ok(value),
+    }
+}
+
+/// Like [`canonical_value`], but keeps duplicates, so that the limit on the size also limits the work.
+fn unsorted_value(
+    ty: &ColumnType,
+    json: &str,
+    mapped: MappedAddress,
+    omitted: &OmittedFields,
+) -> Result<Option<Bytes>, TypeError> {
+    if ty.is_scalar() || json == "null" {
+        return Ok(scalar(ty, json)?.map(|value| mapped.apply(ty, value)));
+    }
+    let unquoted: Option<String> =
+        json.starts_with('"').then(|| serde_json::from_str(json)).transpose().map_err(malformed)?;
+    let mut elements = Vec::new();
+    let mut bytes = 0;
+    for (at, json) in element_texts(ty, unquoted.as_deref().unwrap_or(json), omitted)?.iter().enumerate() {
+        let element =
+            unsorted_value(element_type(ty, at).unwrap_or(&ColumnType::Blob), json, mapped, omitted)
+                .map_err(|error| error.in_element(ty, at))?;
+        bytes += element.as_ref().map_or(0, Bytes::len);
+        check_size(bytes)?;
+        elements.push(element);
+    }
+    check_elements(ty, &elements)?;
+    Ok(Some(join_elements(ty, &elements)))
+}
+
+/// Splits an array or object into the JSON of each element of a value of type `ty`.
+fn element_texts<'a>(
+    ty: &ColumnType,
+    json: &'a str,
+    omitted: &OmittedFields,
+) -> Result<Vec<Cow<'a, str>>, TypeError> {
+    let expected = |what| TypeError(format!("expected a JSON {what}, found {}", shorten(json)));
+    let object = || serde_json::from_str::<BTreeMap<String, &RawValue>>(json).map_err(|_| expected("object"));
+
+    match ty {
+        ColumnType::Map(_) => Ok(object()?
+            .into_iter()
+            .flat_map(|(key, value)| [string(&key).into(), value.get().into()])
+            .collect()),
+        ColumnType::User(user) => {
+            let given = object()?;
+            omitted.add(user.fields.len().saturating_sub(given.len()))?;
+            let mut fields = vec![Cow::from("null"); user.fields.len()];
+            for (key, value) in given {
+                let at =
+                    field_position(user, &name_of_key(&key)).map_err(|error| TypeError(error.message))?;
+                fields[at] = value.get().into();
+            }
+            Ok(fields)
+        }
+        _ => {
+            let array: Vec<&RawValue> = serde_json::from_str(json).map_err(|_| expected("array"))?;
+            if let ColumnType::Tuple(fields) = ty
+                && fields.len() != array.len()
+            {
+                return Err(TypeError(format!("expected {} fields, found {}", fields.len(), array.len())));
+            }
+            check_count(ty, array.len())?;
+            Ok(array.into_iter().map(|element| element.get().into()).collect())
+        }
+    }
+}
+
+fn scalar(ty: &ColumnType, json: &str) -> Result<Option<Bytes>, TypeError> {
+    let literal = match json.bytes().next() {
+        Some(b'n') => return Ok(None),
+        Some(first @ (b't' | b'f')) => Literal::Boolean(first == b't'),
+        Some(b'-' | b'0'..=b'9') if is_number(ty) || *ty == ColumnType::Timestamp => {
+            Literal::number(json.to_owned())
+        }
+        Some(b'"') => {
+            let text: String = serde_json::from_str(json).map_err(malformed)?;
+            match ty {
+                ColumnType::Duration if text.is_empty() => Literal::Duration(ZERO_DURATION.to_owned()),
+                ColumnType::Boolean if text.is_empty() => Literal::Boolean(false),
+                _ if text.is_empty()
+                    && !matches!(ty, ColumnType::Blob | ColumnType::Varint)
+                    && validate(ty, &Bytes::new()).is_ok() =>
+                {
+                    return Ok(Some(Bytes::new()));
+                }
+                ColumnType::Boolean => value_literal_from_text(ty, &text.to_ascii_lowercase())?,
+                _ => value_literal_from_text(ty, &text)?,
+            }
+        }
+        _ => return Err(TypeError(format!("{} is not a valid {ty}", shorten(json)))),
+    };
+
+    value_bytes(ty, literal).map(Some)
+}
+
+/// The duration that is an empty string in JSON.
+const ZERO_DURATION: &str = "0s";
+
+/// The form of NaN and the infinities, for which JSON has no numbers.
+#[derive(Clone, Copy)]
+pub enum NonFinite {
+    /// `null`, as in Cassandra.
+    Null,
+    /// A string such as `"NaN"`, which is parsed back to the same value.
+    Text,
+}
+
+/// Receiver of the JSON of a value.
+pub trait JsonOutput {
+    /// The error of a write.
+    type Error: From<PlanError>;
+
+    /// Appends JSON.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the output is full.
+    fn put(&mut self, json: &str) -> Result<(), Self::Error>;
+
+    /// Appends a text or a blob, which may be long.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the output is full.
+    fn put_string(&mut self, string: JsonString) -> Result<(), Self::Error> {
+        string.into_iter().try_for_each(|part| self.put(&part))
+    }
+}
+
+impl JsonOutput for String {
+    type Error = PlanError;
+
+    fn put(&mut self, json: &str) -> PlanResult<()> {
+        if self.len() + json.len() > COMPUTED_ROW_BYTES_MAX {
+            return Err(too_large(format!("the JSON of a value exceeds {COMPUTED_ROW_BYTES_MAX} bytes")));
+        }
+        self.push_str(json);
+        Ok(())
+    }
+}
+
+/// The JSON of a text or a blob, as an iterator over its parts. The whole can be six times as long as the value.
+pub struct JsonString {
+    /// What is left of the value; `None` after the last part.
+    rest: Option<Bytes>,
+    is_text: bool,
+    is_open: bool,
+}
+
+impl JsonString {
+    /// Bytes of the value that make one part.
+    pub const PART_BYTES: usize = 16 << 10;
+
+    /// Returns `None` unless the value is a blob or a valid text.
+    fn new(ty: &ColumnType, value: &Bytes) -> Option<JsonString> {
+        let is_text = matches!(ty, ColumnType::Text | ColumnType::Ascii) && str::from_utf8(value).is_ok();
+        (is_text || *ty == ColumnType::Blob).then(|| JsonString {
+            rest: Some(value.clone()),
+            is_text,
+            is_open: false,
+        })
+    }
+
+    /// Returns the size of what is left of the value.
+    pub fn value_bytes(&self) -> usize {
+        self.rest.as_ref().map_or(0, Bytes::len)
+    }
+}
+
+impl Iterator for JsonString {
+    type Item = String;
+
+    fn next(&mut self) -> Option<String> {
+        let rest = self.rest.as_mut()?;
+        let mut part = &rest[..rest.len().min(JsonString::PART_BYTES)];
+        let mut out = String::with_capacity(part.len() + 4);
+        if !std::mem::replace(&mut self.is_open, true) {
+            out += if self.is_text { "\"" } else { "\"0x" };
+        }
+        if self.is_text {
+            // A character that the part would cut is left to the next.
+            let text = part.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+            escape(text, &mut out);
+            part = text.as_bytes();
+        } else {
+            HEXLOWER.encode_append(part, &mut out);
+        }
+        rest.advance(part.len());
+        if rest.is_empty() {
+            self.rest = None;
+            out.push('"');
+        }
+        Some(out)
+    }
+}
+
+/// Formats a value as JSON. Fails if the result is too large: each level of map keys can double it, by escaping
+/// the escapes.
+pub fn to_json(ty: &ColumnType, value: Option<&Bytes>, non_finite: NonFinite) -> PlanResult<String> {
+    let mut out = String::new();
+    write_json(ty, value, non_finite, &mut out).map(|()| out)
+}
+
+/// Writes a value as JSON.
+///
+/// # Errors
+///
+/// Fails if `out` does, or if the key of a map is too large.
+pub fn write_json<O: JsonOutput>(
+    ty: &ColumnType,
+    value: Option<&Bytes>,
+    non_finite: NonFinite,
+    out: &mut O,
+) -> Result<(), O::Error> {
+    let Some(value) = value else { return out.put("null") };
+    let Some(elements) = elements(ty, value) else {
+        let long = (value.len() > JsonString::PART_BYTES).then(|| JsonString::new(ty, value)).flatten();
+        return match long {
+            Some(string) => out.put_string(string),
+            None => out.put(&scalar_json(ty, value, non_finite)),
+        };
+    };
+
+    let is_map = matches!(ty, ColumnType::Map(_));
+    let is_object = is_map || matches!(ty, ColumnType::User(_));
+    out.put(if is_object { "{" } else { "[" })?;
+    for (at, element) in with_all_fields(ty, elements).iter().enumerate() {
+        let element_type = element_type(ty, at).unwrap_or(&ColumnType::Blob);
+        out.put(separator(ty, at))?;
+        if let ColumnType::User(user) = ty {
+            out.put(&(object_key(&user.fields[at].name) + ": "))?;
+        }
+        let is_string = matches!(element_type, ColumnType::Text | ColumnType::Blob) && element.is_some();
+        if is_map && at % 2 == 0 && !is_string {
+            // The keys of a JSON object must be strings.
+            let json = to_json(element_type, element.as_ref(), non_finite)?;
+            out.put(&if json.starts_with('"') { json } else { string(&json) })?;
+        } else {
+            write_json(element_type, element.as_ref(), non_finite, out)?;
+        }
+    }
+    out.put(if is_object { "}" } else { "]" })
+}
+
+fn scalar_json(ty: &ColumnType, value: &Bytes, non_finite: NonFinite) -> String {
+    if is_meaningless(ty, value) {
+        return string("");
+    }
+    let text = cassandra_text(ty, value);
+    match ty {
+        ColumnType::Float | ColumnType::Double if text.ends_with(char::is_alphabetic) => match non_finite {
+            NonFinite::Null => "null".to_owned(),
+            NonFinite::Text => string(&text),
+        },
+        ColumnType::Timestamp => string(&text.replace('T', " ")),
+        ColumnType::Duration if text == ZERO_DURATION => string(""),
+        _ if is_number(ty) || *ty == ColumnType::Boolean => text,
+        _ => string(&text),
+    }
+}
+
+/// Returns the key of a result column in a row of `SELECT JSON`, or that of a field.
+pub(crate) fn object_key(name: &str) -> String {
+    if name.to_lowercase() == name { string(name) } else { string(&format!("\"{name}\"")) }
+}
+
+/// Quotes a string. Unlike `serde_json`, Cassandra writes escapes with upper-case hex digits.
+fn string(text: &str) -> String {
+    let mut out = String::with_capacity(text.len() + 2);
+    out.push('"');
+    escape(text, &mut out);
+    out + "\""
+}
+
+fn escape(text: &str, out: &mut String) {
+    for c in text.chars() {
+        match c {
+            '"' | '\\' => out.extend(['\\', c]),
+            '\u{8}' => *out += "\\b",
+            '\t' => *out += "\\t",
+            '\n' => *out += "\\n",
+            '\u{c}' => *out += "\\f",
+            '\r' => *out += "\\r",
+            ..' ' => write!(out, "\\u{:04X}", u32::from(c)).expect("writing to a string cannot fail"),
+            _ => out.push(c),
+        }
+    }
+}
+
+/// Returns the result of `CAST(value AS text)`.
+pub(super) fn cassandra_text(ty: &ColumnType, value: &Bytes) -> String {
+    let special = || {
+        let bytes = &value[..];
+        Some(match ty {
+            ColumnType::Float => java_float_text(f32::from_be_bytes(bytes.try_into().ok()?)),
+            ColumnType::Double => java_float_text(f64::from_be_bytes(bytes.try_into().ok()?)),
+            ColumnType::Time => format!("{:.9}", time_of_day(i64::from_be_bytes(bytes.try_into().ok()?))?),
+            ColumnType::Inet => Ipv6Addr::from(<[u8; 16]>::try_from(bytes).ok()?)
+                .segments()
+                .map(|group| format!("{group:x}"))
+                .join(":"),
+            _ => return None,
+        })
+    };
+    special().unwrap_or_else(|| value_text(ty, value).to_string())
+}
+
+/// Formats a number like Java's `Double.toString`: with at least one digit after the point, and with an
+/// exponent unless the magnitude is from 0.001 to less than 10,000,000.
+pub(super) fn java_float_text(x: impl LowerExp + Debug) -> String {
+    let scientific = format!("{x:e}");
+    match scientific.split_once('e') {
+        None => scientific.replace("inf", "Infinity"),
+        Some((_, exponent)) if matches!(exponent.parse(), Ok(-3..7)) => format!("{x:?}"),
+        Some((digits, exponent)) if digits.contains('.') => format!("{digits}E{exponent}"),
+        Some((digit, exponent)) => format!("{digit}.0E{exponent}"),
+    }
+}
