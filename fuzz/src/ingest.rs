@@ -3,7 +3,7 @@
 use super::support::{Records, TABLE, contents, joined, latest, merge, open, parts};
 use dunlin_replication::message::ReplicaRequest;
 use dunlin_replication::message::restore::IngestRequest;
-use dunlin_replication::write::record_batch::RecordBatch;
+use dunlin_replication::write::load::record_batch::RecordBatch;
 use dunlin_storage::fuzzing::sstable::resealed_page;
 use dunlin_storage::{BlockPage, BlockPageBuilder, Engine, EngineError, TermExtractor};
 use dunlin_testcluster::RequestTestCluster;

@@ -29,8 +29,11 @@
 
 #![cfg_attr(not(test), warn(clippy::cast_possible_truncation))]
 
+pub mod backpressure;
 pub mod batch;
+pub mod batch_log;
 pub mod bulk;
+pub mod checks;
 pub mod config;
 pub mod coordinator;
 pub mod core;

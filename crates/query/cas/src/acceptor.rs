@@ -13,8 +13,8 @@
 //! reads decides, and the witness only stores a copy, as it would in a repair.
 
 use dunlin_paxos::acceptor::{Preempted, accept, is_stored, may_be_lost, prepare};
+use dunlin_replication::backpressure::{await_turn, turn_deadline};
 use dunlin_replication::core::ReplicationCore;
-use dunlin_replication::load::backpressure::{await_turn, turn_deadline};
 use dunlin_replication::message::paxos::{
     CLOSING_BATCH_MAX, PaxosAction, PaxosRequest, PaxosResponse, PaxosVote,
 };

@@ -20,7 +20,7 @@ use dunlin_cql::syntax::statement::RoleListing;
 use dunlin_planner::Operation;
 use dunlin_planner::operation::authorization::requirements;
 use dunlin_planner::operation::{Partitions, SelectOperation};
-use dunlin_replication::load::backpressure::delay_max;
+use dunlin_replication::backpressure::delay_max;
 use dunlin_replication::trace::within;
 use dunlin_types::error::NotReadyReason;
 use dunlin_types::mutation::ChangeKind;

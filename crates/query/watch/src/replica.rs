@@ -2,10 +2,10 @@
 
 use crate::request::{PAGE_BYTES, PAGE_ROWS_MAX, WAIT_MAX};
 use crate::subscriptions::{Subscriber, WatchSubscriptions};
+use dunlin_replication::checks::is_witness;
 use dunlin_replication::core::{ReplicationCore, decode_response};
 use dunlin_replication::message::watch::{WatchAction, WatchMessage, WatchReply};
 use dunlin_replication::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
-use dunlin_replication::replica::checks::is_witness;
 use dunlin_replication::replica::receivers::{ReceivedCall, RequestReceiver, Serving};
 use dunlin_replication::replica::store::StoreError;
 use dunlin_ring::Fence;

@@ -1,7 +1,7 @@
 //! Closes the gaps between the intervals that this node's batches have left in a row's context
 //! (`docs/internals/decisions/intervals.md`). That needs every replica, so no batch waits for it.
 
-use super::log::OpenBatch;
+use crate::batch_log::OpenBatch;
 use crate::coordinator::{Coordinator, GetRequest};
 use crate::message::MergeRequest;
 use crate::quorum::fanout::Fanout;

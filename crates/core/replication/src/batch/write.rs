@@ -1,11 +1,11 @@
 //! The coordinator's side of a logged batch.
 //!
-//! The coordinator builds the final record of every partition, stores them in the [batch log](crate::batch::log),
+//! The coordinator builds the final record of every partition, stores them in the [batch log](crate::batch_log),
 //! and only then sends them to their replicas.
 
 use super::part::{BatchPart, BatchPreparation};
-use crate::batch::log::OpenBatch;
-use crate::batch::peers::BatchPeers;
+use crate::batch_log::OpenBatch;
+use crate::batch_log::copies::BatchPeers;
 use crate::config::RETRY_AFTER_MS;
 use crate::coordinator::{Coordinator, PutOutcome, PutRequest, WriteTime};
 use crate::core::count;
@@ -16,8 +16,8 @@ use crate::quorum::errors::{
 };
 use crate::quorum::failure::FailureCause;
 use crate::write::confirmed_time::{check_horizons, confirmed_time};
-use crate::write::kind::WriteKind;
 use crate::write::replicate::WriteFanout;
+use crate::write::replicate::kind::WriteKind;
 use crate::write::version::VersionedWrite;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{boxed, timeout};

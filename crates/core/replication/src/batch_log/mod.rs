@@ -3,6 +3,8 @@
 //! A batch is logged on two of three nodes before any part of it is applied. Each of them replays
 //! it unless it is removed first. See `docs/internals/decisions/batch-log.md`.
 
+pub(crate) mod copies;
+
 use crate::config::RETRY_AFTER_MS;
 use crate::core::ReplicationCore;
 use crate::framing::{put_frame, take_frame};

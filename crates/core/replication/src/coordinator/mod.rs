@@ -1,18 +1,29 @@
 //! Request coordinator: finds the replicas of a key, sends the request, counts responses and repairs stale
 //! replicas.
 //!
-//! Its methods are in [`crate::write`], [`crate::read`] and [`crate::batch`].
+//! This directory has its state, and the requests that it takes. Its methods are in [`crate::write`], [`crate::read`] and
+//! [`crate::batch`].
+
+pub mod idempotency_cache;
+#[cfg(test)]
+mod idempotency_cache_tests;
+pub mod stragglers;
+pub mod update_queue;
+
+// `idempotency_cache` imports these names from here, so that `tests/interleavings.rs` can substitute model-checked
+// versions.
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::config::RETRY_AFTER_MS;
+use crate::coordinator::idempotency_cache::IdempotencyCache;
+use crate::coordinator::stragglers::BackgroundCalls;
+use crate::coordinator::update_queue::UpdateQueue;
 use crate::core::{ReplicationCore, decode_response};
 use crate::hints::HintStore;
 use crate::message::scan::{ScanFilter, ScanSource};
 use crate::message::{ReplicaRequest, ReplicaResponse, RequestId};
 use crate::replica::store::SnapshotRequest;
 use crate::view::{TableView, View};
-use crate::write::idempotency_cache::IdempotencyCache;
-use crate::write::stragglers::BackgroundCalls;
-use crate::write::update_queue::UpdateQueue;
 use dunlin_transport::Lane;
 use dunlin_types::filter::IndexPredicate;
 use dunlin_types::mutation::Mutation;

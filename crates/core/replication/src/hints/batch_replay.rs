@@ -5,7 +5,7 @@ use super::intake::is_too_old;
 use super::routing::owners_by_layout;
 use super::sender::{Deliveries, HintSender, Owners, is_leaving};
 use super::{HintOrigin, HintStore, QueueTarget};
-use crate::batch::peers::{BatchPeers, has_enough_copies};
+use crate::batch_log::copies::{BatchPeers, has_enough_copies};
 use crate::core::{ReplicationCore, count};
 use crate::message::hints::{Hint, HintOutcome, LoggedBatch};
 use crate::quorum::mask::Mask;

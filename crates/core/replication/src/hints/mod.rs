@@ -35,7 +35,7 @@ pub use backlog::HintBacklogs;
 pub use stats::{HintStats, HintsDropped};
 pub use target::{CenterId, QueueTarget};
 
-use crate::batch::log::BatchLog;
+use crate::batch_log::BatchLog;
 use crate::config::Reloadable;
 use crate::core::ReplicationCore;
 use crate::message::hints::{Hint, HintOutcome, lowest_timestamp};

@@ -1,6 +1,5 @@
 //! Client load on a node: hot keys, latencies, the memory for records, and the throttle of background work.
 
-pub mod backpressure;
 pub mod foreground;
 pub mod hot_keys;
 pub mod latencies;

@@ -13,7 +13,7 @@ use crate::message::{
 use crate::replica::store::StoreError;
 use crate::trace;
 use crate::view::View;
-use crate::write::local_update::CoordinateError;
+use crate::write::siblings::CoordinateError;
 use bytes::Bytes;
 use dunlin_transport::codec::CodecError;
 use dunlin_transport::{Incoming, Lane};

@@ -3,11 +3,9 @@
 //! Every request enters through the [`dispatcher`].
 
 pub mod backdated;
-pub mod checks;
 pub mod dispatcher;
 pub mod durability;
 pub(crate) mod floor;
-pub(crate) mod ingest;
 pub mod local;
 pub mod observer;
 pub mod receivers;
@@ -18,22 +16,22 @@ pub mod store;
 mod store_error;
 pub mod vote;
 
+use crate::backpressure::{await_turn, delay_max};
+use crate::checks::{admit_merge, check_read, check_write, is_witness};
 use crate::coordinator::Coordinator;
 use crate::core::{ReplicationCore, count};
-use crate::load::backpressure::{await_turn, delay_max};
 use crate::message::{
     MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRejection, ReplicaResponse,
 };
 use crate::quorum::errors::outcome_of;
 use crate::quorum::stale_layout::UnknownTables;
 use crate::readiness::Readiness;
-use crate::replica::checks::{admit_merge, check_read, check_write, is_witness};
-use crate::replica::ingest::OpenIngestions;
 use crate::replica::local::later_write;
 use crate::replica::started::{AppliedMerge, AppliedWrite, MergeBatch, StartedRequest};
 use crate::replica::store::{DurabilityFuture, StoreError, StoreFuture};
 use crate::replica::vote::AppliedVote;
 use crate::view::View;
+use crate::write::load::on_owner::OpenIngestions;
 use dunlin_ring::Fence;
 use dunlin_transport::batch::CallResponses;
 use dunlin_types::runtime::{MaybeReady, boxed};

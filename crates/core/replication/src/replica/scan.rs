@@ -1,9 +1,9 @@
 //! The replica's side of scans and index queries.
 
 use super::Replica;
+use crate::checks::check_read;
 use crate::message::scan::{IndexStepReply, IndexStepRequest, ScanStepReply, ScanStepRequest};
 use crate::message::{ReplicaRejection, ScanReplicaRequest};
-use crate::replica::checks::check_read;
 use crate::replica::store::StoreError;
 use dunlin_ring::Fence;
 use dunlin_types::{HostId, RecordPage, TableDef, TableId, TokenRange, runtime};

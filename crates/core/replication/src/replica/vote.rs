@@ -1,10 +1,10 @@
 //! The checks by which a replica admits a step of Paxos, and repeats before its vote may count (invariant P2).
 
+use crate::checks::{check_read, check_write, is_witness};
 use crate::core::ReplicationCore;
 use crate::message::paxos::{PaxosRequest, PaxosResponse, PaxosVote};
 use crate::message::{ReplicaRejection, ReplicaResponse};
 use crate::paxos_table::check_may_vote;
-use crate::replica::checks::{check_read, check_write, is_witness};
 use crate::view::View;
 use dunlin_ring::Fence;
 use dunlin_types::paxos::Ballot;

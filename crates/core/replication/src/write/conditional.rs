@@ -1,9 +1,9 @@
 //! The records of conditional statements, which supersede everything that their statement has read.
 
-use super::kind::WriteKind;
 use super::mutation::expiry_after;
 use super::range_delete::RangeReader;
 use super::replicate::WriteFanout;
+use super::replicate::kind::WriteKind;
 use super::version::{Author, PriorRow, Versioner, renew_latest};
 use crate::coordinator::{Coordinator, PutRequest, WriteTime};
 use crate::quorum::errors::row_too_large;

@@ -8,9 +8,9 @@
 //! acknowledged write. The coordinator assigns a later timestamp when replicas report this. If it missed
 //! their responses, they report it again to the coordinator of the retry.
 
-use super::idempotency_cache::CachedId;
 use crate::config::RETRY_AFTER_MS;
 use crate::coordinator::Coordinator;
+use crate::coordinator::idempotency_cache::CachedId;
 use crate::message::{
     KnownWrite, Lookup, ReplicaRequest, ReplicaResponse, RequestId, RequestIdLookup, WaitLimit, WriteMark,
 };

@@ -1,7 +1,7 @@
 //! Folding of collections: finds the rows with many dead elements in the local replica, and replaces them on all
 //! replicas (`docs/internals/decisions/folding.md`).
 
-use crate::batch::peers::BatchPeers;
+use crate::batch_log::copies::BatchPeers;
 use crate::coordinator::{Coordinator, GetRequest};
 use crate::core::count;
 use crate::message::hints::FoldScope;

@@ -1,19 +1,13 @@
 //! Start of a write, on the node that received it.
 
-use super::kind::WriteKind;
-use super::replicate::WriteFanout;
 use crate::coordinator::{Coordinator, PutOutcome, PutRequest, WriteTime};
 use crate::load::hot_keys::KeyAccess;
 use crate::message::SiblingOutcome;
-use crate::quorum::failure::FailureCause;
-use crate::quorum::responses::Responses;
 use crate::write::confirmed_time::{check_horizons, confirmed_time};
 use dunlin_types::cluster_time::Confirmed;
-use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::boxed;
 use dunlin_types::schema::ConflictMode;
-use dunlin_types::{ClusterError, Consistency, Key, Record, TableDef};
-use std::time::Duration;
+use dunlin_types::{ClusterError, Consistency};
 
 impl Coordinator {
     /// Changes one partition. Not cancel-safe: the write may still be applied after the future is dropped.
@@ -103,33 +97,5 @@ impl Coordinator {
         let SiblingOutcome { context, fallbacks } =
             self.put_siblings(&write, &request.table, deadline).await?;
         Ok(PutOutcome { context: request.context_row().map(|_| context), fallbacks })
-    }
-
-    /// Merges a record durably into the live replicas of its key, with the versions that it has, as for a restore from
-    /// a backup. Idempotent.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the table is unknown, or if too few replicas for `level` acknowledge in time. The error's
-    /// `applied` field says whether some replicas may have the record.
-    pub async fn restore_record(
-        &self,
-        table: &TableDef,
-        key: Key,
-        record: Record,
-        level: Consistency,
-        timeout: Duration,
-    ) -> Result<(), Box<ClusterError>> {
-        let core = &self.core;
-        let target = self.target(core.views.load(), table, &key, level)?;
-        // A hint cannot help at ANY, since restored values are usually older than `gc_grace_seconds`.
-        if !target.tally().possible_with(target.replicas.alive) {
-            return Err(Responses::new(&target)
-                .failure(FailureCause::Unavailable)
-                .into_write_error(WriteApplied::No));
-        }
-
-        let deadline = core.runtime.mono().after(timeout);
-        WriteFanout::new(self, target, (&key, &record), WriteKind::Restore, deadline).run().await.map(drop)
     }
 }

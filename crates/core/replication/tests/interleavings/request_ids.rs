@@ -1,6 +1,6 @@
 //! Concurrent attempts of one write change the idempotency cache as if one had followed the other.
 
-#[path = "../../src/write/idempotency_cache.rs"]
+#[path = "../../src/coordinator/idempotency_cache.rs"]
 mod idempotency_cache;
 
 use crate::TABLE;

@@ -11,7 +11,7 @@ use dunlin_node::maintenance::restore::{
     load_records,
 };
 use dunlin_ranges::RangeEvent;
-use dunlin_replication::write::record_batch::RecordBatch;
+use dunlin_replication::write::load::record_batch::RecordBatch;
 use dunlin_server::AdminApi;
 use dunlin_storage::fs::{Fs, create_dirs, read_file, replace_file};
 use dunlin_testkit::fs::MemFs;

@@ -8,6 +8,7 @@ use super::Proposer;
 use super::voters::PartitionVoters;
 use crate::acceptor::{AcceptorStep, begin_step};
 use dunlin_paxos::{Ballot, ChangeSet, Phase, Preempted};
+use dunlin_replication::coordinator::stragglers::BackgroundCalls;
 use dunlin_replication::core::{ReplicationCore, count};
 use dunlin_replication::hints::{HintStore, QueueTarget};
 use dunlin_replication::message::paxos::{PaxosAction, PaxosRequest, PaxosResponse, PaxosVote};
@@ -22,8 +23,7 @@ use dunlin_replication::quorum::target::RequestTarget;
 use dunlin_replication::quorum::tracker::QuorumProgress;
 use dunlin_replication::view::View;
 use dunlin_replication::view::hedge::HedgedOperation;
-use dunlin_replication::write::missed::MissedReplicas;
-use dunlin_replication::write::stragglers::BackgroundCalls;
+use dunlin_replication::write::replicate::missed::MissedReplicas;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::{
     ClusterError, ErrorCode, HostId, Key, KeyAddress, Micros, MonoTime, RecordBytes, ReplicaOutcome,

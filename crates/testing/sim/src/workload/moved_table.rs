@@ -14,7 +14,7 @@ use dunlin_node::maintenance::restore::{BatchWriter, LoadSource, RestoreCalls, l
 use dunlin_query::load::RowEncoder;
 use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_replication::view::View;
-use dunlin_replication::write::record_batch::RecordBatch;
+use dunlin_replication::write::load::record_batch::RecordBatch;
 use dunlin_types::consistency::majority;
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use dunlin_types::{BoundValue, Consistency, Durability, Key, KeyRef, Micros, Record, RecordBytes, TableDef};

@@ -1,7 +1,9 @@
 //! Writes to `last_write_wins` tables.
 
-use super::kind::WriteKind;
+mod nested_ranges;
+
 use super::replicate::WriteFanout;
+use super::replicate::kind::WriteKind;
 use super::version::Versioner;
 use crate::coordinator::{Coordinator, PutOutcome, PutRequest, WriteTime};
 use crate::core::count;

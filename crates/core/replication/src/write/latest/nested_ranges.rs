@@ -5,8 +5,8 @@
 //! ends of a new range go to records with longer prefixes, and only the middle stays. Its bounds are then short, and the
 //! same for many deletions.
 
-use super::read_before_write::ROWS_IN_PARALLEL;
 use crate::coordinator::{Coordinator, GetRequest};
+use crate::write::read_before_write::ROWS_IN_PARALLEL;
 use bytes::Bytes;
 use dunlin_types::partition::{KeyRange, key};
 use dunlin_types::record::{Bundle, BundleMember, RangeTombstones};

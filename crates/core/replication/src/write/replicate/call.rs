@@ -1,14 +1,14 @@
 //! The call that merges a record into one replica: local, remote, or a fallback replica of a sloppy quorum.
 
+use crate::backpressure::{await_turn, turn_deadline};
+use crate::checks::admit_merge;
 use crate::coordinator::Coordinator;
 use crate::core::ReplicationCore;
-use crate::load::backpressure::{await_turn, turn_deadline};
 use crate::message::hints::{Hint, HintOutcome, HintsPurpose, HintsRequest};
 use crate::message::{MergeRequest, ReplicaRejection, ReplicaRequest, ReplicaResponse, RequestRef};
 use crate::quorum::calls::{Call, CallResult, ReplicaError};
 use crate::quorum::failure::DISK_FULL;
 use crate::quorum::fallback::{FallbackCall, call_fallback};
-use crate::replica::checks::admit_merge;
 use crate::replica::local::later_write;
 use crate::replica::store::DurabilityFuture;
 use crate::view::View;

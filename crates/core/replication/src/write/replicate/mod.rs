@@ -2,10 +2,14 @@
 //! acknowledgements that the consistency level requires. Merging a record is idempotent, so the fanout is
 //! repeated if the layout changes during the write.
 
-use super::kind::{HintPolicy, WriteKind, WriteOptions};
-use super::missed::MissedReplicas;
-use super::write_call::{Acknowledgement, PendingWrite, store_on_fallback};
-use crate::batch::peers::has_enough_copies;
+pub mod call;
+pub(crate) mod kind;
+pub mod missed;
+
+use super::replicate::call::{Acknowledgement, PendingWrite, store_on_fallback};
+use super::replicate::kind::{HintPolicy, WriteKind, WriteOptions};
+use super::replicate::missed::MissedReplicas;
+use crate::batch_log::copies::has_enough_copies;
 use crate::coordinator::Coordinator;
 use crate::core::count;
 use crate::hints::{HintStore, QueueTarget};

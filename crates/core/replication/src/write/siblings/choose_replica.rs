@@ -17,7 +17,7 @@ use smallvec::SmallVec;
 use std::sync::Arc;
 
 /// The live replicas that may still coordinate one write. Each is asked at most twice.
-pub(super) struct CoordinatorOrder<'a> {
+pub(super) struct ReplicaOrder<'a> {
     core: &'a ReplicationCore,
     target: &'a RequestTarget,
     /// Indexes of the replicas, best first.
@@ -31,7 +31,7 @@ pub(super) struct CoordinatorOrder<'a> {
     limit: WaitLimit,
 }
 
-impl<'a> CoordinatorOrder<'a> {
+impl<'a> ReplicaOrder<'a> {
     /// Prefers owners in the read layout (they have all the data), then serving nodes, then those whose links can meet
     /// the level, then those that are not lone, then near and responsive ones, then this node. At a `LOCAL_*` level only
     /// replicas in this node's data centre qualify, because a remote one would treat its own data centre as local.
@@ -84,7 +84,7 @@ impl<'a> CoordinatorOrder<'a> {
         }
 
         let limit = core.takeovers.extended_wait_ms(now).map_or(WaitLimit::HedgeDelay, WaitLimit::Extended);
-        CoordinatorOrder { core, target, order, spare, gave_up: Mask::EMPTY, gave_up_at: now, limit }
+        ReplicaOrder { core, target, order, spare, gave_up: Mask::EMPTY, gave_up_at: now, limit }
     }
 
     /// Returns the index of the next replica to ask, and how long it should wait for its reads. Silent replicas are
@@ -122,7 +122,7 @@ impl<'a> CoordinatorOrder<'a> {
 
     /// Returns the position of a remaining replica that responds before it counts as silent.
     async fn await_any(&self, pings: Pings<'_>, deadline: MonoTime) -> Option<usize> {
-        let CoordinatorOrder { core, target, .. } = *self;
+        let ReplicaOrder { core, target, .. } = *self;
         let started = core.runtime.mono();
         let wait = silence_limit(deadline.since(started));
         let found = await_late_response(core, pings, wait).await;
@@ -146,7 +146,7 @@ impl<'a> CoordinatorOrder<'a> {
     /// Records that a replica has coordinated the write. If it was quick, those that gave up are slow. Otherwise
     /// they gave up in vain.
     pub fn record_success(&self, index: usize) {
-        let CoordinatorOrder { core, target, .. } = *self;
+        let ReplicaOrder { core, target, .. } = *self;
         let replaced = self.gave_up.without(index);
         if replaced.is_empty() {
             return;

@@ -1,7 +1,7 @@
 //! Forwarding of a write to a `siblings` table to the replica that coordinates it.
 
-use super::coordinators::CoordinatorOrder;
-use super::local_update::{CoordinateError, CoordinatedWrite};
+use super::choose_replica::ReplicaOrder;
+use super::{CoordinateError, CoordinatedWrite};
 use crate::coordinator::Coordinator;
 use crate::core::{CallError, count};
 use crate::message::{
@@ -71,7 +71,7 @@ impl Coordinator {
         let mut reasons = RetryReasons::default();
         let mut last: Option<ReplicaRejection> = None;
         let mut failed: Option<Box<ClusterError>> = None;
-        let mut order = CoordinatorOrder::new(&self.core, target);
+        let mut order = ReplicaOrder::new(&self.core, target);
 
         while let Some((index, limit)) = order.next(deadline).await {
             let host = replicas.hosts[index];

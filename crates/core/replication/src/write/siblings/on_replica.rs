@@ -4,12 +4,10 @@
 //! writes its local record atomically, which assigns the write's dot, and sends the merged record to the
 //! other replicas.
 
-use super::client_context::{context_with, write_context};
-use super::kind::WriteKind;
-use super::local_update::{CoordinateError, CoordinatedWrite, Observed, Version};
-use super::read_before_write::PriorReader;
-use super::replicate::WriteFanout;
-use super::version::{Author, Versioner};
+use super::read_first::PriorReader;
+use super::update_locally::{Observed, Version};
+use super::write_context::{context_with, write_context};
+use super::{CoordinateError, CoordinatedWrite};
 use crate::coordinator::{Coordinator, WriteTime};
 use crate::core::{ReplicationCore, count};
 use crate::message::hints::{Hint, HintOutcome};
@@ -21,6 +19,9 @@ use crate::quorum::target::RequestTarget;
 use crate::replica::store::Updated;
 use crate::trace;
 use crate::write::confirmed_time::{check_horizons, confirmed_time};
+use crate::write::replicate::WriteFanout;
+use crate::write::replicate::kind::WriteKind;
+use crate::write::version::{Author, Versioner};
 use dunlin_ring::Fence;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::record::SiblingSet;

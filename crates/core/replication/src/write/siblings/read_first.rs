@@ -1,4 +1,4 @@
-//! The reads that precede a write whose effect depends on the key's current state.
+//! The read of the other replicas that precedes a `siblings` write, if the write depends on their state.
 //!
 //! Invariant V8: a write without a context supersedes whatever a read at its consistency level returns, so the
 //! coordinating replica performs that read first (the query phase of a multi-writer register: Lynch and Shvartsman
@@ -6,31 +6,24 @@
 //! some cells of a row also needs the other cells of the writes that it has seen. `docs/internals/decisions/writes-without-context.md` explains why the read
 //! cannot overlap the write.
 
-use super::sibling_write::PerRow;
-use super::version::PriorRow;
-use crate::coordinator::{Coordinator, GetOutcome, GetRequest, PutRequest};
+use crate::coordinator::Coordinator;
 use crate::core::ReplicationCore;
 use crate::message::rows::RowWrite;
 use crate::message::{ReplicaReadKind, SiblingWrite};
-use crate::quorum::errors::not_applied;
 use crate::quorum::failure::{Failure, FailureCause};
 use crate::quorum::stale_layout::LayoutRetry;
 use crate::quorum::target::RequestTarget;
 use crate::read::found_hints::UndeliveredHints;
 use crate::read::get::{ReadExecutor, ReadPurpose};
 use crate::replica::store::check_rows_read;
-use crate::write::confirmed_time::confirmed_time;
-use dunlin_types::codec::DecodeError;
-use dunlin_types::partition::{KeyRange, Slice};
+use crate::write::read_before_write::{ROWS_IN_PARALLEL, no_owner};
+use crate::write::sibling_write::PerRow;
+use crate::write::version::PriorRow;
 use dunlin_types::record::SiblingSet;
-use dunlin_types::record::row::Row;
 use dunlin_types::runtime::{boxed, boxed_in_place};
-use dunlin_types::{ClusterError, Consistency, Context, ErrorCode, Key, MonoTime, Record, RecordBytes};
+use dunlin_types::{ClusterError, Consistency, Context, MonoTime, Record, RecordBytes};
 use futures::future::try_join_all;
 use std::sync::Arc;
-
-/// Maximum number of rows of one write that are read at a time.
-pub(crate) const ROWS_IN_PARALLEL: usize = 32;
 
 /// State of a row on other replicas, as read before a write.
 pub(crate) enum PriorState {
@@ -57,19 +50,6 @@ impl PriorState {
             PriorState::Rows(rows) => set.merge(rows),
         }
         set.into()
-    }
-}
-
-impl PutRequest {
-    /// Returns a read at the level of this write, or at ONE if that is ANY.
-    pub(crate) fn read_of(&self, key: &Key, slice: Option<Slice>) -> GetRequest {
-        let consistency =
-            if self.consistency == Consistency::Any { Consistency::One } else { self.consistency };
-        GetRequest {
-            slice,
-            is_strict: self.is_strict,
-            ..GetRequest::new(&self.table, key.clone(), consistency, self.timeout)
-        }
     }
 }
 
@@ -292,82 +272,6 @@ impl PriorReader<'_> {
             view = layout_retry.after(&target.view, failure).await.map_err(write_error)?;
         }
     }
-}
-
-impl Coordinator {
-    /// Reads the row with this key suffix at the level of a write that depends on it, and returns its siblings.
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`Coordinator::get`], but with a write error that says `applied=no`.
-    pub async fn read_row_for(
-        &self,
-        write: &PutRequest,
-        suffix: &[u8],
-    ) -> Result<Vec<Row>, Box<ClusterError>> {
-        // A slice includes the range tombstones that only some replicas have.
-        let slice = write.table.is_clustered().then(|| {
-            Slice::new(KeyRange::single(suffix).intersection(&KeyRange::rows()).into_iter().collect())
-        });
-        let (found, _) = self.read_for(write, &write.read_of(&write.key_of(&[])?, slice)).await?;
-        let now = confirmed_time(&self.core, write.consistency, write.timeout).await?;
-
-        let record =
-            if let Some(Record::Bundle(bundle)) = &found { bundle.get(suffix) } else { found.as_ref() };
-        record
-            .map_or(Ok(Vec::new()), |record| record.sibling_rows(now))
-            .map_err(|error| corrupt(write, &error))
-    }
-
-    /// Performs a client read on behalf of a write, and reports its failure as that of the write. An owner must respond.
-    /// Also returns the number of fallback replicas that did.
-    pub(crate) async fn read_for(
-        &self,
-        write: &PutRequest,
-        read: &GetRequest,
-    ) -> Result<(Option<Record>, u32), Box<ClusterError>> {
-        let found = self
-            .read_with_hints(read)
-            .await
-            .map_err(|failure| failure.into_read_before_write_error(write.consistency))?;
-        if !found.has_owner {
-            return Err(no_owner(write.consistency));
-        }
-
-        let record = found.record.map(|record| record.decode()).transpose();
-        Ok((record.map_err(|error| corrupt(write, &error))?, found.fallbacks))
-    }
-
-    /// Like [`Coordinator::read_key`], but first reads the [`UndeliveredHints`], if the request counts any.
-    async fn read_with_hints(&self, read: &GetRequest) -> Result<GetOutcome, Box<Failure>> {
-        let core = &*self.core;
-        let mut target = self.read_target(core.views.load(), read)?;
-        // Also at ALL, where no fallback replica counts for the read itself.
-        target.allow_fallbacks();
-        if read.is_strict || !target.is_sloppy {
-            return self.read_key(read).await;
-        }
-
-        let deadline = core.runtime.mono().after(read.timeout);
-        let hints = UndeliveredHints::read(self, &target, (&read.key, read.slice.as_ref()), deadline).await?;
-        let read = GetRequest { timeout: core.remaining(deadline), ..read.clone() };
-        self.read_key_with(&read, Some(&hints)).await
-    }
-}
-
-/// Returns the error of a write that depends on rows which only the owners have.
-fn no_owner(level: Consistency) -> Box<ClusterError> {
-    let message = "the write must first read what it deletes or changes, and no owner of the key responds: retry \
-                   later, or delete or replace a whole row with the context of a read";
-    Box::new(ClusterError { required: 1, ..*not_applied(ErrorCode::Unavailable, message, level) })
-}
-
-fn corrupt(write: &PutRequest, error: &DecodeError) -> Box<ClusterError> {
-    not_applied(
-        ErrorCode::WriteFailure,
-        format!("the read before the write failed: {error}"),
-        write.consistency,
-    )
 }
 
 fn observed(found: Option<RecordBytes>, read: PriorRead<'_>) -> PriorState {

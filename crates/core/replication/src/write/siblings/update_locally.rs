@@ -1,15 +1,14 @@
 //! The read-modify-write of the coordinating replica's own record, which gives a `siblings` write its version.
 //!
 //! It is one synchronous step under the token's mutex. If the record is not in memory, the store delays writes, or an
-//! earlier update of the partition is waiting, the write first waits in [`super::update_queue`] and is then admitted again.
+//! earlier update of the partition is waiting, the write first waits in [`crate::coordinator::update_queue`] and is then admitted again.
 
-use super::read_before_write::PriorState;
-use super::sibling_write::PerRow;
-use super::version::{Author, LocalRangeState, Versioner};
+use super::read_first::PriorState;
+use super::{CoordinateError, CoordinatedWrite};
+use crate::backpressure::{await_turn, turn_deadline};
 use crate::config::RETRY_AFTER_MS;
 use crate::coordinator::{Coordinator, WriteTime};
 use crate::core::{ReplicationCore, count};
-use crate::load::backpressure::{await_turn, turn_deadline};
 use crate::message::{IdempotentWrite, KnownWrite, ReplicaRejection, SiblingWrite, WaitLimit, WriteMark};
 use crate::quorum::errors::{not_applied, not_started_error, overloaded, write_error};
 use crate::quorum::fallback::silence_limit;
@@ -19,12 +18,14 @@ use crate::quorum::target::RequestTarget;
 use crate::replica::store::{ClientWrite, RecordUpdate, StoreError, StoreFuture, Updated};
 use crate::view::hedge::HedgedOperation;
 use crate::view::{TableView, View};
+use crate::write::sibling_write::PerRow;
+use crate::write::version::{Author, LocalRangeState, Versioner};
 use bytes::Bytes;
 use dunlin_ring::Fence;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{boxed, timeout};
 use dunlin_types::{
-    ClusterError, Consistency, Dot, ErrorCode, Generation, HostId, Micros, MonoTime, Record, TableId, Token,
+    ClusterError, Consistency, Dot, ErrorCode, Generation, Micros, MonoTime, Record, TableId, Token,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,29 +37,6 @@ const WEAK_HEDGE_DELAYS: u32 = 4;
 /// If the siblings that a write does not supersede total at least this many bytes, the write is stored and
 /// sent without them, to avoid rewriting them.
 const DETACH_THRESHOLD_BYTES: usize = 16 << 10;
-
-/// Failure of a replica to coordinate a write.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum CoordinateError {
-    /// Nothing was applied; the write may be forwarded to another replica.
-    #[error(transparent)]
-    Rejected(#[from] ReplicaRejection),
-    /// The write failed; another replica may be tried only if the error says `applied=no`.
-    #[error(transparent)]
-    Failed(#[from] Box<ClusterError>),
-}
-
-/// A write that this replica coordinates.
-pub(crate) struct CoordinatedWrite<'a> {
-    pub coordinator: &'a Coordinator,
-    pub request: &'a SiblingWrite,
-    /// The node that forwarded the write, if any, and its ring layouts.
-    pub sender: Option<&'a (HostId, Fence)>,
-    pub limit: WaitLimit,
-    pub deadline: MonoTime,
-    /// Replicas and quorum requirements of the write; recomputed if the ring layout changes.
-    pub target: Arc<RequestTarget>,
-}
 
 /// Result of asking the other replicas before a write.
 pub(crate) enum Observed {

@@ -1,7 +1,7 @@
 //! The context in the response to a write in a `siblings` table. It covers no cell in a conflict that the client has not
 //! seen, because its next write would remove that cell.
 
-use super::local_update::Version;
+use super::update_locally::Version;
 use crate::core::ReplicationCore;
 use crate::message::rows::RowWrite;
 use crate::message::{SiblingWrite, WriteMark};

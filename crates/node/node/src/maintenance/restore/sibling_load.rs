@@ -8,7 +8,7 @@ use dunlin_admin::LOAD_BATCH_BYTES;
 use dunlin_query::pacer::Pacer;
 use dunlin_replication::coordinator::GetRequest;
 use dunlin_replication::write::large_siblings::SiblingSetSize;
-use dunlin_replication::write::record_batch::RecordBatch;
+use dunlin_replication::write::load::record_batch::RecordBatch;
 use dunlin_replication::write::{is_load, replaced_loads, supersede_loads};
 use dunlin_types::limits::{SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
 use dunlin_types::runtime::blocking;

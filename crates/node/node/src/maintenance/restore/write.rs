@@ -7,7 +7,7 @@ use super::purge_check::PurgeCheck;
 use bytes::Bytes;
 use dunlin_query::pacer::Pacer;
 use dunlin_replication::coordinator::ScanRequest;
-use dunlin_replication::write::record_batch::RecordBatch;
+use dunlin_replication::write::load::record_batch::RecordBatch;
 use dunlin_types::record::raw::floor_max;
 use dunlin_types::record::raw::has_cell_map;
 use dunlin_types::runtime::{Runtime, blocking, timeout};
