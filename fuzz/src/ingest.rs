@@ -1,8 +1,8 @@
 //! Fuzz targets for ingestion: the pages of blocks that streaming, a restore and a bulk load send, and their batches.
 
 use super::support::{Records, TABLE, contents, joined, latest, merge, open, parts};
-use dunlin_replication::message::ReplicaRequest;
-use dunlin_replication::message::restore::IngestRequest;
+use dunlin_peers::message::ReplicaRequest;
+use dunlin_peers::message::restore::IngestRequest;
 use dunlin_replication::write::load::record_batch::RecordBatch;
 use dunlin_storage::fuzzing::sstable::resealed_page;
 use dunlin_storage::{BlockPage, BlockPageBuilder, Engine, EngineError, TermExtractor};

@@ -26,21 +26,21 @@ use dunlin_cluster::message::MembershipMessage;
 use dunlin_cql::Splitter;
 use dunlin_cql::text::reply::{CqlReply, ReplyReader};
 use dunlin_cql::value::{value_bytes, value_literal_from_text, value_text};
+use dunlin_peers::message::hints::Hint;
+use dunlin_peers::message::relay::RelayRequest;
+use dunlin_peers::message::scan::{
+    IndexStepRequest, ScanBatch, ScanFilter, ScanPart, ScanPartReply, ScanSource, ScanStepReply,
+    ScanStepRequest,
+};
+use dunlin_peers::message::{
+    Envelope, IdempotentWrite, MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRequest,
+    ReplicaResponse, RequestIdLookup, ScanReplicaRequest, WaitLimit, WriteMark,
+};
 use dunlin_planner::operation::SchemaChange;
 use dunlin_planner::{Operation, SessionState};
 use dunlin_repair::merkle::tree_cache::TreeCache;
 use dunlin_replication::framing::put_frame;
 use dunlin_replication::hints::segment::{HEADER_BYTES, header, read_hints};
-use dunlin_replication::message::hints::Hint;
-use dunlin_replication::message::relay::RelayRequest;
-use dunlin_replication::message::scan::{
-    IndexStepRequest, ScanBatch, ScanFilter, ScanPart, ScanPartReply, ScanSource, ScanStepReply,
-    ScanStepRequest,
-};
-use dunlin_replication::message::{
-    Envelope, IdempotentWrite, MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRequest,
-    ReplicaResponse, RequestIdLookup, ScanReplicaRequest, WaitLimit, WriteMark,
-};
 use dunlin_ring::{ClusterFacts, Fence, LayoutChain};
 use dunlin_storage::{TableObserver, fuzzing};
 use dunlin_testkit::engine_fuzzing;

@@ -6,9 +6,9 @@ mod watcher;
 
 use super::support::{joined, parts};
 use bytes::Bytes;
+use dunlin_peers::message::watch::{WatchAction, WatchMessage, WatchReply};
+use dunlin_peers::message::{ReplicaRejection, ReplicaResponse};
 use dunlin_replication::coordinator::PutRequest;
-use dunlin_replication::message::watch::{WatchAction, WatchMessage, WatchReply};
-use dunlin_replication::message::{ReplicaRejection, ReplicaResponse};
 use dunlin_replication::replica::receivers::{ReceivedCall, RequestReceiver, Serving};
 use dunlin_testcluster::wide_table::{MODES, delete, set, suffix};
 use dunlin_testcluster::{RequestTestCluster, host};

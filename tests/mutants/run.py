@@ -28,16 +28,20 @@ from tests.mutants.build import COPY, ROOT, WORK, build, digest, directory_of, p
 
 # The files that each scope mutates, and the crates whose tests may kill its mutants.
 SCOPES = {
-    "types": (["types/**/*.rs"], ["types", "ring", "cql", "replication", "ranges", "paxos", "cas", "watch", "cluster"]),
-    "ring": (["ring/**/*.rs"], ["ring", "replication"]),
-    "ranges": (["ranges/**/*.rs"], ["ranges", "replication", "cas"]),
+    "types": (
+        ["types/**/*.rs"],
+        ["types", "ring", "cql", "peers", "replication", "ranges", "paxos", "cas", "watch", "cluster"],
+    ),
+    "ring": (["ring/**/*.rs"], ["ring", "peers", "replication"]),
+    "ranges": (["ranges/**/*.rs"], ["ranges", "peers", "replication", "cas"]),
     "fanout": (
-        [f"replication/quorum/{name}.rs" for name in ("levels", "mask", "tracker", "responses", "calls", "fanout")],
-        ["replication", "cas", "watch"],
+        ["peers/levels.rs", "peers/mask.rs"]
+        + [f"replication/quorum/{name}.rs" for name in ("tracker", "responses", "calls", "fanout")],
+        ["peers", "replication", "cas", "watch"],
     ),
     "routing": (
-        ["replication/quorum/target.rs", "replication/quorum/fallback.rs", "replication/view/replica_set.rs"],
-        ["replication", "cas", "watch"],
+        ["replication/quorum/target.rs", "replication/quorum/fallback.rs", "peers/view/replica_set.rs"],
+        ["peers", "replication", "cas", "watch"],
     ),
     "paxos": (["paxos/**/*.rs", "cas/acceptor.rs", "cas/proposer/round.rs"], ["paxos", "cas"]),
 }

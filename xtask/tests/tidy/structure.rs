@@ -34,7 +34,13 @@ fn imports_have_no_cycles(crates: &[Crate<'_>]) {
 }
 
 fn modules_are_layered(crates: &[Crate<'_>]) {
-    let is_layered = under(&["crates/core/types/", "crates/testing/sim/", "bench/"]);
+    let is_layered = under(&[
+        "crates/core/types/",
+        "crates/core/peers/",
+        "crates/core/replication/",
+        "crates/testing/sim/",
+        "bench/",
+    ]);
     let mut graph = import_graph(crates);
     graph.retain(|file, _| is_layered(file));
     let modules = among_modules(&graph);

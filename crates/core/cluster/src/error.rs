@@ -2,7 +2,7 @@
 
 use crate::identity::IdentityError;
 use dunlin_gossip::GossipRejection;
-use dunlin_replication::replica::store::StoreError;
+use dunlin_peers::store::StoreError;
 use dunlin_ring::{Partitioner, StageError};
 use dunlin_storage::EngineError;
 use dunlin_transport::codec::CodecError;

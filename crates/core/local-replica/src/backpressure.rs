@@ -5,7 +5,7 @@
 //! by only one write for each iteration of a worker's loop.
 
 use crate::write_rate::{Turn, WriteRate};
-use dunlin_replication::replica::store::{StoreError, StoreFuture};
+use dunlin_peers::store::{StoreError, StoreFuture};
 use dunlin_storage::{Backlog, Engine};
 use dunlin_types::runtime::SharedRuntime;
 use dunlin_types::{MonoTime, TableId};
@@ -112,7 +112,7 @@ impl Backpressure {
         Backpressure { engine, state: Mutex::default() }
     }
 
-    /// Implements [`delay_write`](dunlin_replication::replica::store::ReplicaStore::delay_write) for the worker that has
+    /// Implements [`delay_write`](dunlin_peers::store::ReplicaStore::delay_write) for the worker that has
     /// this runtime. Takes no lock unless the table is behind.
     #[inline]
     pub(crate) fn delay(

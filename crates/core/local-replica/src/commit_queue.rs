@@ -2,8 +2,8 @@
 //! therefore share no lock in the store, and a commit wakes each worker at most once.
 
 use super::waiters::Waiters;
-use dunlin_replication::replica::durability::{AwaitedPosition, LogWaitQueue};
-use dunlin_replication::replica::store::StoreError;
+use dunlin_peers::store::StoreError;
+use dunlin_peers::store::durability::{AwaitedPosition, LogWaitQueue};
 use parking_lot::{RwLock, RwLockReadGuard};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Poll, Waker};

@@ -5,9 +5,9 @@
 //! Because other programs may use the same disk, a reserve file also holds some space, which is released when
 //! no other space is left.
 
-use dunlin_replication::disk_space::{is_full, is_nearly_full, margin_bytes};
-use dunlin_replication::readiness::Readiness;
-use dunlin_replication::replica::store::{ClientWrite, StoreError};
+use dunlin_peers::disk_space::{is_full, is_nearly_full, margin_bytes};
+use dunlin_peers::readiness::Readiness;
+use dunlin_peers::store::{ClientWrite, StoreError};
 use dunlin_storage::fs::{Fs, OpenMode, Space};
 use dunlin_storage::{Engine, EngineError};
 use dunlin_types::NotReadyReason;

@@ -7,7 +7,7 @@ use crate::commit_queue::CommitQueue;
 use crate::jobs::EngineJob;
 use crate::large::LargeRecords;
 use crate::read_pool::ReadPool;
-use dunlin_replication::replica::store::{ReplicaStore, StoreError, StoreFuture};
+use dunlin_peers::store::{ReplicaStore, StoreError, StoreFuture};
 use dunlin_storage::Engine;
 use dunlin_storage::fs::Space;
 use dunlin_types::runtime::{SharedRuntime, TaskHandle, blocking};

@@ -2,10 +2,10 @@
 
 use crate::scan_step::{RowVerdict, stored_key};
 use bytes::Bytes;
-use dunlin_replication::message::scan::{
+use dunlin_peers::message::scan::{
     CandidateOutput, IndexCandidate, IndexStepReply, IndexStepRequest, ScanStepRequest,
 };
-use dunlin_replication::replica::store::StoreError;
+use dunlin_peers::store::StoreError;
 use dunlin_types::partition::key::{self, END};
 use dunlin_types::{RecordBytes, TableDef, Token, TokenRange};
 use std::ops::ControlFlow;

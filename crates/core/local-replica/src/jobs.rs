@@ -4,7 +4,7 @@ use super::Mutex;
 #[cfg(any(test, feature = "testing"))]
 use super::atomic::{AtomicUsize, Ordering};
 use super::notifier::ThreadNotifier;
-use dunlin_replication::replica::store::StoreError;
+use dunlin_peers::store::StoreError;
 use dunlin_storage::{Engine, EngineError};
 use dunlin_types::runtime::BoxFuture;
 use std::collections::VecDeque;

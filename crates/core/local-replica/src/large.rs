@@ -5,7 +5,7 @@
 //! large writes, and large records seen by reads, scans and repair; the node's sibling monitor then
 //! looks up these keys and reports them.
 
-use dunlin_replication::write::large_siblings::SiblingSetSize;
+use dunlin_peers::node::large_siblings::SiblingSetSize;
 use dunlin_types::limits::{REPLICATION_FACTORS_SUM_MAX, SIBLINGS_BYTES_MAX};
 use dunlin_types::record::RawBundle;
 use dunlin_types::{

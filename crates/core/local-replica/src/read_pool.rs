@@ -4,7 +4,7 @@
 //! simulator runs the same code as production.
 
 use crate::stall::Progress;
-use dunlin_replication::replica::store::StoreError;
+use dunlin_peers::store::StoreError;
 use dunlin_storage::{Engine, EngineError, ReadMode};
 use dunlin_types::runtime::SharedRuntime;
 use parking_lot::Mutex;

@@ -1,7 +1,7 @@
 //! Tests of the read pool's order and limits, on a runtime whose threads run only when the test says so.
 
 use super::read_pool::{ReadPool, ReadPoolCounts, ReadPoolLimits, ReadPriority};
-use dunlin_replication::replica::store::StoreError;
+use dunlin_peers::store::StoreError;
 use dunlin_storage::{Engine, EngineOptions, ReadMode};
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::runtime::{BoxFuture, Clock, Rng, Runtime, SharedRuntime, TaskHandle, reschedule};

@@ -11,15 +11,16 @@ use crate::read::{self, PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
 use crate::read_pool::ReadPriority;
 use crate::snapshot_ranges::snapshot_ranges;
 use bytes::Bytes;
-use dunlin_ranges::RangeEvent;
-use dunlin_replication::message::scan::{
+use dunlin_peers::message::SnapshotRequest;
+use dunlin_peers::message::scan::{
     CandidateOutput, IndexCandidate, IndexStepReply, IndexStepRequest, ScanBatch, ScanStepReply,
     ScanStepRequest,
 };
-use dunlin_replication::replica::store::{
-    ClientWrite, DurabilityFuture, IngestCheck, PinGuard, ReplicaStore, SnapshotRequest, StoreError,
-    StoreFuture, TokenFn, TokenRecords, UpdateFn, Updated, WriteObserver, read_for_update,
+use dunlin_peers::store::{
+    ClientWrite, DurabilityFuture, IngestCheck, PinGuard, ReplicaStore, StoreError, StoreFuture, TokenFn,
+    TokenRecords, UpdateFn, Updated, WriteObserver, read_for_update,
 };
+use dunlin_ranges::RangeEvent;
 use dunlin_storage::{
     BlockPage, ChangeSource, ChangedTokensPage, ChangedTokensRequest, Engine, EngineError, Ingestion,
     LockedToken, LogPosition, ReadMode, RecordStats,

@@ -5,7 +5,7 @@
 //! has been written to its partition to change the outcome.
 
 use super::read_pool::{ReadPool, ReadPriority};
-use dunlin_replication::replica::store::StoreError;
+use dunlin_peers::store::StoreError;
 use dunlin_storage::Engine;
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
 use dunlin_types::{KeyRef, MonoTime, TableId, Token};

@@ -4,10 +4,10 @@
 //! digests therefore hold the same rows, and what one of them has filtered is what filtering their merge gives.
 
 use bytes::Bytes;
-use dunlin_replication::message::scan::{
+use dunlin_peers::message::scan::{
     ScanBatch, ScanPart, ScanPartReply, ScanStepReply, ScanStepRequest, last_row,
 };
-use dunlin_replication::replica::store::StoreError;
+use dunlin_peers::store::StoreError;
 use dunlin_types::partition::key::STATICS;
 use dunlin_types::partition::{KeyRanges, Slice};
 use dunlin_types::record::RawBundle;
@@ -243,7 +243,7 @@ pub(crate) fn stored_key(key: Bytes) -> Result<Key, StoreError> {
 mod tests {
     use super::*;
     use RowVerdict::{Count, Return, ReturnWithRows, Skip};
-    use dunlin_replication::message::scan::ScanSource;
+    use dunlin_peers::message::scan::ScanSource;
     use dunlin_types::{TableId, TokenRange};
 
     fn request(with_data: bool) -> ScanStepRequest {

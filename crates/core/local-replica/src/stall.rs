@@ -4,7 +4,7 @@
 //! commit log, of the read pool, and of a probe that also keeps an idle disk in use. Only a lack of progress counts, not
 //! the length of a queue, so a busy disk is not a stalled one. Requests do no work for this, and reporting needs no disk.
 
-use dunlin_replication::readiness::Readiness;
+use dunlin_peers::readiness::Readiness;
 use dunlin_storage::fs::{AlignedBuffer, Fs, OpenMode};
 use dunlin_types::NotReadyReason;
 use dunlin_types::runtime::{Runtime, blocking};

@@ -2,8 +2,8 @@
 
 use crate::commit::StoreCore;
 use crate::{Disk, table_options};
+use dunlin_peers::store::DurabilityFuture;
 use dunlin_ranges::Ranges;
-use dunlin_replication::replica::store::DurabilityFuture;
 use dunlin_storage::{Engine, EngineOptions};
 use dunlin_testkit::fs::MemFs;
 use dunlin_testkit::{InstantRuntime, run};

@@ -2,8 +2,8 @@
 
 use super::Mutex;
 use super::atomic::{AtomicU64, AtomicUsize, Ordering};
-use dunlin_replication::replica::durability::AwaitedPosition;
-use dunlin_replication::replica::store::StoreError;
+use dunlin_peers::store::StoreError;
+use dunlin_peers::store::durability::AwaitedPosition;
 use dunlin_storage::LogPosition;
 use dunlin_types::Durability;
 use std::collections::VecDeque;

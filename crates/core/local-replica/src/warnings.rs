@@ -2,7 +2,7 @@
 //! are behind.
 
 use crate::handle::StoreHandle;
-use dunlin_replication::view::View;
+use dunlin_peers::view::View;
 use dunlin_storage::{Backlog, Engine};
 use dunlin_types::{MonoTime, TableId};
 use std::collections::BTreeMap;

@@ -11,8 +11,8 @@ mod readers;
 #[path = "../src/waiters.rs"]
 mod waiters;
 
-use dunlin_replication::replica::durability::AwaitedPosition;
-use dunlin_replication::replica::store::StoreError;
+use dunlin_peers::store::StoreError;
+use dunlin_peers::store::durability::AwaitedPosition;
 use dunlin_storage::LogPosition;
 use dunlin_testkit::loom_sync::Mutex;
 use dunlin_types::Durability;

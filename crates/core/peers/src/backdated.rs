@@ -9,7 +9,7 @@ use dunlin_types::{Micros, Record, RecordBytes, TokenRange};
 /// Takes note of a client's write or a restored record, before it is merged. Costs one atomic load while the node trusts
 /// all its data.
 #[inline]
-pub(crate) fn note_write(core: &ReplicationCore, write: &MergeRequest) {
+pub fn note_write(core: &ReplicationCore, write: &MergeRequest) {
     let at = &write.at;
     if !core.ranges.may_serve(at.table, TokenRange::single(at.token)) {
         note_untrusted(core, write);
@@ -17,7 +17,7 @@ pub(crate) fn note_write(core: &ReplicationCore, write: &MergeRequest) {
 }
 
 /// Like [`note_write`], for a hint whose encoded record is `record`.
-pub(crate) fn note_hint(core: &ReplicationCore, hint: &Hint, record: &RecordBytes) {
+pub fn note_hint(core: &ReplicationCore, hint: &Hint, record: &RecordBytes) {
     if !core.ranges.may_serve(hint.at.table, TokenRange::single(hint.at.token)) {
         note_untrusted(core, &MergeRequest::repair(hint.at.clone(), record.clone(), hint.created));
     }

@@ -1,24 +1,24 @@
 //! State shared by the coordinator, replica, hint delivery and repair: a node's I/O interfaces and settings.
 
 use crate::config::{RETRY_AFTER_MS, ReplicationConfig};
-use crate::detached_dots::DetachedDots;
-use crate::handed_off::HandoffReports;
-use crate::hint_expiry::HintExpiry;
 use crate::load::foreground::ForegroundLoad;
 use crate::load::record_memory::{KeptRecords, RecordMemory};
 use crate::message::{MergeRequest, ReplicaResponse};
-use crate::replica::local::LocalReplica;
-use crate::replica::observer::RangeObserver;
-use crate::replica::store::ReplicaStore;
+use crate::node::detached_dots::DetachedDots;
+use crate::node::handed_off::HandoffReports;
+use crate::node::hint_expiry::HintExpiry;
+use crate::node::large_siblings::LargeSiblingSets;
+use crate::node::unfinished_registers::UnfinishedRegisters;
+use crate::store::ReplicaStore;
+use crate::store::local::LocalReplica;
+use crate::store::observer::RangeObserver;
 use crate::timers::{Timer, Timers};
 use crate::trace::{TraceSessions, TracingTransport};
-use crate::unfinished_registers::UnfinishedRegisters;
 use crate::view::View;
 use crate::view::current::Views;
 use crate::view::hedge::{HedgedOperation, Responsiveness};
 use crate::view::peer::PeerNode;
 use crate::view::takeover::Takeovers;
-use crate::write::large_siblings::LargeSiblingSets;
 use bytes::Bytes;
 use dunlin_ranges::Ranges;
 use dunlin_transport::{Lane, Transport, TransportError};
@@ -130,9 +130,9 @@ pub struct ReplicationCore {
     pub response_memory: RecordMemory,
     /// Keys with many or large siblings.
     pub large_siblings: Arc<LargeSiblingSets>,
-    pub(crate) takeovers: Arc<Takeovers>,
-    pub(crate) detached_dots: Arc<DetachedDots>,
-    pub(crate) hint_expiry: Arc<HintExpiry>,
+    pub takeovers: Arc<Takeovers>,
+    pub detached_dots: Arc<DetachedDots>,
+    pub hint_expiry: Arc<HintExpiry>,
     /// The members' reports on their counted hints.
     pub handoff: Arc<HandoffReports>,
     /// State of the local replica's ranges: trust, repair times and purge horizons.
@@ -208,7 +208,7 @@ impl ReplicationCore {
     }
 
     /// Returns the actor of the dots that this node issues for clients (invariant V1).
-    pub(crate) fn dot_actor(&self) -> Actor {
+    pub fn dot_actor(&self) -> Actor {
         let mut actor = self.actor;
         let salt = self.views.peek().actor_salt.to_be_bytes();
         for (byte, salt) in actor.host.0[SALTED_BYTES].iter_mut().zip(salt) {
@@ -224,7 +224,7 @@ impl ReplicationCore {
     }
 
     /// Returns a timer that expires after `duration`.
-    pub(crate) fn timer(&self, duration: Duration) -> Timer<'_> {
+    pub fn timer(&self, duration: Duration) -> Timer<'_> {
         self.timers.at(self.runtime.mono().after(duration))
     }
 
@@ -241,7 +241,7 @@ impl ReplicationCore {
 
     /// Like [`ReplicationCore::responsiveness`], for a member of `view`.
     #[inline]
-    pub(crate) fn responsiveness_of(&self, view: &View, peer: &PeerNode, now: MonoTime) -> Responsiveness {
+    pub fn responsiveness_of(&self, view: &View, peer: &PeerNode, now: MonoTime) -> Responsiveness {
         let host = peer.host;
         if view.is_stalled(host) {
             return Responsiveness::Silent;
@@ -277,7 +277,7 @@ impl ReplicationCore {
     }
 
     /// Waits for the memory that a coordinated read lacked. The read must have dropped its records.
-    pub(crate) async fn wait_for_read_memory(
+    pub async fn wait_for_read_memory(
         &self,
         kept: &mut KeptRecords,
         deadline: MonoTime,
@@ -312,14 +312,14 @@ impl ReplicationCore {
     }
 
     /// Returns the time before which the timestamp of a write that was made at `made` counts as backdated.
-    pub(crate) fn backdated_before(&self, made: Micros) -> Micros {
+    pub fn backdated_before(&self, made: Micros) -> Micros {
         made.before(self.time.bounds.backdating)
     }
 
     /// Returns the time before which the elements of a write need a replica that has lost no floor. A new owner that
     /// is still a witness (invariant L9) needs none, because the old owners that acknowledge the write have checked it.
     #[inline]
-    pub(crate) fn floor_needed_before(&self, request: &MergeRequest, record: &RecordView) -> Micros {
+    pub fn floor_needed_before(&self, request: &MergeRequest, record: &RecordView) -> Micros {
         let is_new_owner = || {
             let view = self.views.peek();
             view.read == 0 && !view.is_read_from(request.at.table, request.at.token, view.me)

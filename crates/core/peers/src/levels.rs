@@ -1,7 +1,7 @@
 //! Quorum requirements: each consistency level expressed as sets of replicas and the number that must respond
 //! from each.
 
-use super::mask::Mask;
+use crate::mask::Mask;
 use dunlin_types::Consistency;
 use dunlin_types::consistency::majority;
 use dunlin_types::schema::Replication;

@@ -29,7 +29,7 @@ impl Mask {
 
     /// Returns the set that has replica `i` if bit `i` is set.
     #[cfg(test)]
-    pub(crate) fn from_bits(bits: u64) -> Mask {
+    pub fn from_bits(bits: u64) -> Mask {
         Mask(bits)
     }
 

@@ -49,7 +49,7 @@ pub struct Timer<'a> {
 }
 
 impl Timers {
-    pub(crate) fn new(runtime: SharedRuntime) -> Arc<Timers> {
+    pub fn new(runtime: SharedRuntime) -> Arc<Timers> {
         Arc::new(Timers { runtime, state: Mutex::default() })
     }
 

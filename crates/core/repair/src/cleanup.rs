@@ -13,10 +13,10 @@ mod plan;
 pub use plan::{CleanupOutcome, CleanupPlan};
 
 use crate::maintenance::{Maintenance, POLL_INTERVAL};
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::store::StoreError;
+use dunlin_peers::view::View;
 use dunlin_ranges::{RangeEffects, RangeEvent, RangeStates};
-use dunlin_replication::core::ReplicationCore;
-use dunlin_replication::replica::store::StoreError;
-use dunlin_replication::view::View;
 use dunlin_storage::{Engine, EngineError, TableContents};
 use dunlin_types::runtime::blocking;
 use dunlin_types::{MonoTime, TableId, TokenRange, TokenRanges};

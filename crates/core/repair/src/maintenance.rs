@@ -3,8 +3,8 @@
 
 use crate::exchange::repairer::Repairer;
 use dunlin_local_replica::{StoreHandle, run_job};
-use dunlin_replication::core::ReplicationCore;
-use dunlin_replication::handed_off::HandoffReport;
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::node::handed_off::HandoffReport;
 use dunlin_storage::fs::Fs;
 use dunlin_types::cluster_time::TimeMarks;
 use dunlin_types::runtime::BoxFuture;

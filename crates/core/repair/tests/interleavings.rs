@@ -10,8 +10,8 @@ mod read_plan;
 #[path = "../src/merkle/tree_cache.rs"]
 mod tree_cache;
 
+use dunlin_peers::message::repair::{NodeSum, RangeSums};
 use dunlin_repair::merkle::{baselines, chunk_cache, leaf, tree};
-use dunlin_replication::message::repair::{NodeSum, RangeSums};
 use dunlin_storage::TableObserver;
 use dunlin_testkit::loom_sync::{Mutex, model, spawn};
 use dunlin_types::record::LwwRecord;

@@ -1,8 +1,8 @@
 //! How each kind of write waits while the local replica's flushes or compactions are behind
 //! (`docs/internals/decisions/backpressure.md`).
 
-use crate::core::ReplicationCore;
-use crate::replica::store::{StoreError, StoreFuture};
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::store::{StoreError, StoreFuture};
 use dunlin_types::MonoTime;
 use dunlin_types::runtime::timeout;
 use std::time::Duration;

@@ -1,9 +1,9 @@
 //! The checks by which a replica admits or rejects a read or a write. They uphold invariants L2 and R14 on its side.
 
-use crate::core::ReplicationCore;
-use crate::message::{MergeReason, MergeRequest, ReplicaRejection};
-use crate::replica::backdated::note_write;
-use crate::view::View;
+use dunlin_peers::backdated::note_write;
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::message::{MergeReason, MergeRequest, ReplicaRejection};
+use dunlin_peers::view::View;
 use dunlin_ring::Fence;
 use dunlin_types::{CheckedRecord, HostId, TableId, Token};
 

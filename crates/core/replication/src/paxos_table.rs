@@ -3,13 +3,13 @@
 //! Paxos state consists of ordinary records, so transfer, handover, repair and resynchronisation move it like any
 //! other data (`docs/internals/decisions/paxos.md`).
 
-use crate::core::ReplicationCore;
-use crate::message::paxos::{PaxosAction, PaxosRequest, PaxosResponse};
-use crate::message::{ReplicaResponse, RequestRef};
 use crate::quorum::calls::{Call, CallResult};
-use crate::replica::store::StoreError;
-use crate::view::View;
 use bytes::Bytes;
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::message::paxos::{PaxosAction, PaxosRequest, PaxosResponse};
+use dunlin_peers::message::{ReplicaResponse, RequestRef};
+use dunlin_peers::store::StoreError;
+use dunlin_peers::view::View;
 use dunlin_types::{Micros, TableId, Token, TokenRange};
 use std::future::Ready;
 

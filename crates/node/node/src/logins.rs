@@ -7,10 +7,10 @@
 
 use crate::node::Node;
 use dunlin_gossip::key;
+use dunlin_peers::view::View;
 use dunlin_planner::operation::SchemaChange;
 use dunlin_query::services::SCHEMA_TIMEOUT;
 use dunlin_query::{ClientServices, FileSecret, QueryError};
-use dunlin_replication::view::View;
 use dunlin_types::ErrorCode;
 use std::sync::Arc;
 use std::time::Duration;

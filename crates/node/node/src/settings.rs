@@ -7,11 +7,11 @@ use crate::config::{AuditSection, ClientSection, Config, ConfigError};
 use dunlin_cluster::clocks::ClockSettings;
 use dunlin_cluster::{JoinMode, MembershipSettings};
 use dunlin_local_replica::ThreadOptions;
+use dunlin_peers::config::{RepairConfig, ReplicationConfig};
 use dunlin_query::ClientSettings;
 use dunlin_query::limits::admission::AdmissionSettings;
 use dunlin_query::limits::concurrency_limit::ConcurrencyLimitSettings;
 use dunlin_query::tracking::audit::AuditFilter;
-use dunlin_replication::config::{RepairConfig, ReplicationConfig};
 use dunlin_replication::hints::HintConfig;
 use dunlin_ring::Member;
 use dunlin_storage::EngineOptions;
@@ -185,7 +185,7 @@ pub fn membership(config: &Config, entry: JoinMode, is_new: bool) -> MembershipS
         gossip_interval: Duration::from_millis(config.gossip.interval_ms),
         phi_threshold: config.gossip.phi_threshold,
         version: VERSION,
-        revision: dunlin_replication::message::REVISION,
+        revision: dunlin_peers::message::REVISION,
     }
 }
 

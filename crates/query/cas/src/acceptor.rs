@@ -13,20 +13,18 @@
 //! reads decides, and the witness only stores a copy, as it would in a repair.
 
 use dunlin_paxos::acceptor::{Preempted, accept, is_stored, may_be_lost, prepare};
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::message::paxos::{CLOSING_BATCH_MAX, PaxosAction, PaxosRequest, PaxosResponse, PaxosVote};
+use dunlin_peers::message::{ReplicaRejection, ReplicaResponse};
+use dunlin_peers::store::{DurabilityFuture, StoreError, StoreFuture, TokenRecords};
+use dunlin_peers::trace::local_span;
+use dunlin_peers::view::View;
 use dunlin_replication::backpressure::{await_turn, turn_deadline};
-use dunlin_replication::core::ReplicationCore;
-use dunlin_replication::message::paxos::{
-    CLOSING_BATCH_MAX, PaxosAction, PaxosRequest, PaxosResponse, PaxosVote,
-};
-use dunlin_replication::message::{ReplicaRejection, ReplicaResponse};
 use dunlin_replication::paxos_table::ballot_floor;
 use dunlin_replication::replica::Replica;
 use dunlin_replication::replica::receivers::{ReceivedCall, Serving};
 use dunlin_replication::replica::started::StartedRequest;
-use dunlin_replication::replica::store::{DurabilityFuture, StoreError, StoreFuture, TokenRecords};
 use dunlin_replication::replica::vote::{AppliedVote, VoteAdmission};
-use dunlin_replication::trace::local_span;
-use dunlin_replication::view::View;
 use dunlin_ring::Fence;
 use dunlin_types::paxos::{Ballot, ReceiptId};
 use dunlin_types::record::raw::check;

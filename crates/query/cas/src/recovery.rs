@@ -2,11 +2,11 @@
 //! registers can be purged without another statement on the partition.
 
 use crate::proposer::Proposer;
-use dunlin_replication::core::ReplicationCore;
-use dunlin_replication::readiness::Readiness;
-use dunlin_replication::replica::store::StoreError;
-use dunlin_replication::unfinished_registers::{RegisterAddress, StalledRegister, paxos_state};
-use dunlin_replication::view::{CountedLayouts, TableView, View};
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::node::unfinished_registers::{RegisterAddress, StalledRegister, paxos_state};
+use dunlin_peers::readiness::Readiness;
+use dunlin_peers::store::StoreError;
+use dunlin_peers::view::{CountedLayouts, TableView, View};
 use dunlin_types::paxos::PaxosScope;
 use dunlin_types::{Consistency, KeyRef, TableId, Token, TokenRange};
 use futures::StreamExt;

@@ -1,7 +1,7 @@
 //! Conditional statements as the query layer submits and evaluates them.
 
 use bytes::Bytes;
-use dunlin_replication::message::RequestId;
+use dunlin_peers::message::RequestId;
 use dunlin_types::mutation::Change;
 use dunlin_types::partition::KeyRanges;
 use dunlin_types::paxos::PaxosScope;

@@ -3,9 +3,9 @@
 use crate::services::ClientServices;
 use crate::tracking::trace_export::TracedStatement;
 use dunlin_cql::text::reply::TraceLine;
+use dunlin_peers::trace::{RequestTrace, SPANS_MAX, Span, SpanKind};
+use dunlin_peers::view::View;
 use dunlin_planner::Operation;
-use dunlin_replication::trace::{RequestTrace, SPANS_MAX, Span, SpanKind};
-use dunlin_replication::view::View;
 use dunlin_types::{Consistency, ErrorCode, Micros, MonoTime};
 
 /// Warning in the responses of a [lone](View::is_lone) node.

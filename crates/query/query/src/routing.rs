@@ -5,7 +5,7 @@ use crate::error::QueryError;
 use crate::result::QueryRows;
 use crate::select::key_too_long;
 use crate::services::ClientServices;
-use dunlin_replication::view::{CountedLayouts, LayoutPlacement, View};
+use dunlin_peers::view::{CountedLayouts, LayoutPlacement, View};
 use dunlin_ring::{Member, Partitioner};
 use dunlin_types::{Consistency, ErrorCode, Key, TableDef, Token};
 

@@ -1,7 +1,7 @@
 //! The contents of a resume token: how far a watcher has read each replica, and when that no longer suffices.
 
 use crate::request::WatchResetReason;
-use dunlin_replication::view::View;
+use dunlin_peers::view::View;
 use dunlin_ring::LayoutStamp;
 use dunlin_types::partition::KeyRange;
 use dunlin_types::watch::ChangeCursor;

@@ -2,12 +2,12 @@
 
 use crate::request::{PAGE_BYTES, PAGE_ROWS_MAX, WAIT_MAX};
 use crate::subscriptions::{Subscriber, WatchSubscriptions};
+use dunlin_peers::core::{ReplicationCore, decode_response};
+use dunlin_peers::message::watch::{WatchAction, WatchMessage, WatchReply};
+use dunlin_peers::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use dunlin_peers::store::StoreError;
 use dunlin_replication::checks::is_witness;
-use dunlin_replication::core::{ReplicationCore, decode_response};
-use dunlin_replication::message::watch::{WatchAction, WatchMessage, WatchReply};
-use dunlin_replication::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_replication::replica::receivers::{ReceivedCall, RequestReceiver, Serving};
-use dunlin_replication::replica::store::StoreError;
 use dunlin_ring::Fence;
 use dunlin_transport::Lane;
 use dunlin_types::partition::key::STATICS;

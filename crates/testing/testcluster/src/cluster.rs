@@ -3,8 +3,8 @@
 use crate::network::{RecordingNetwork, VirtualTime};
 use crate::node::TestClusterNode;
 use bytes::Bytes;
+use dunlin_peers::view::{View, ViewParts};
 use dunlin_replication::coordinator::{GetRequest, PutOutcome, PutRequest};
-use dunlin_replication::view::{View, ViewParts};
 use dunlin_ring::{Layout, Member, MissedTransfers, VnodeCount};
 use dunlin_testkit::executor::{DRIVER, WALL_START_MICROS};
 use dunlin_testkit::fs::MemFs;

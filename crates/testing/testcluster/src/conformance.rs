@@ -3,9 +3,7 @@
 //!
 //! A failing case panics.
 
-use dunlin_replication::replica::store::{
-    RecordUpdate, ReplicaStore, StoreError, TokenRecords, WriteObserver,
-};
+use dunlin_peers::store::{RecordUpdate, ReplicaStore, StoreError, TokenRecords, WriteObserver};
 use dunlin_storage::BlockPageBuilder;
 use dunlin_types::record::{Bundle, LwwRecord, SiblingSet};
 use dunlin_types::schema::Compression;

@@ -1,6 +1,6 @@
 //! The virtual time and the network of a test cluster.
 
-use dunlin_replication::message::Envelope;
+use dunlin_peers::message::Envelope;
 use dunlin_testkit::executor::{MachineId, SimRuntime, SimWorld};
 use dunlin_testkit::network::{Bottleneck, LinkState, Network, NetworkConditions, SimTransport};
 use dunlin_types::time::{MILLISECOND, Nanos};

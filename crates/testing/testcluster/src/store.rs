@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 use dunlin_local_replica::{Disk, StoreHandle, table_options};
-use dunlin_replication::message::scan::{IndexStepReply, IndexStepRequest, ScanStepReply, ScanStepRequest};
-use dunlin_replication::replica::store::{
-    ClientWrite, DurabilityFuture, IngestCheck, PinGuard, RecordUpdate, ReplicaStore, SnapshotRequest,
-    StoreError, StoreFuture, TokenFn, TokenRecords, UpdateFn, Updated, WriteObserver, read_for_update,
+use dunlin_peers::message::SnapshotRequest;
+use dunlin_peers::message::scan::{IndexStepReply, IndexStepRequest, ScanStepReply, ScanStepRequest};
+use dunlin_peers::store::{
+    ClientWrite, DurabilityFuture, IngestCheck, PinGuard, RecordUpdate, ReplicaStore, StoreError,
+    StoreFuture, TokenFn, TokenRecords, UpdateFn, Updated, WriteObserver, read_for_update,
 };
 use dunlin_storage::{
     BlockPage, ChangedTokensPage, ChangedTokensRequest, Engine, EngineOptions, Ingestion, LogHistory,

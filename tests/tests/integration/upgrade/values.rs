@@ -2,10 +2,10 @@
 
 use crate::upgrade::golden;
 use crate::upgrade::specimen::specimen;
+use dunlin_peers::read_digest::ReadHasher;
 use dunlin_ranges::{HeldRanges, LostRanges, RepairRecords};
 use dunlin_repair::merkle::leaf::LeafWrite;
 use dunlin_repair::merkle::tree::RecordHasher;
-use dunlin_replication::read_digest::ReadHasher;
 use dunlin_storage::format::FORMAT;
 use dunlin_testkit::golden::assert_equal;
 use dunlin_types::paxos::{PaxosScope, register_key};

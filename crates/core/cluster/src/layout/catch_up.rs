@@ -1,9 +1,9 @@
 //! The tasks by which a member makes up for the topology changes that went on without it, and reports that.
 
 use crate::membership::shared::MembershipCore;
+use dunlin_peers::view::View;
 use dunlin_repair::Repairer;
 use dunlin_repair::streaming::handover::hand_over_missed;
-use dunlin_replication::view::View;
 use dunlin_ring::{MemberProgress, MissedRanges};
 use std::sync::Arc;
 

@@ -3,12 +3,12 @@
 use crate::membership::shared::MembershipCore;
 use crate::membership::state::MembershipState;
 use dunlin_gossip::key;
+use dunlin_peers::bulk::Throughput;
+use dunlin_peers::store::StoreError;
 use dunlin_repair::Repairer;
 use dunlin_repair::streaming::transfer::{
     FAILING_AFTER, TransferError, TransferProgress, are_gains_trusted, gains, sync_layout,
 };
-use dunlin_replication::bulk::Throughput;
-use dunlin_replication::replica::store::StoreError;
 use dunlin_ring::{Layout, LayoutStamp, MemberProgress, Obstacle};
 use dunlin_types::MonoTime;
 use dunlin_types::runtime::timeout;

@@ -4,7 +4,7 @@ use crate::layout::store::{self, OperateError};
 use crate::membership::shared::MembershipCore;
 use crate::membership::state::join_request::JoinMode;
 use crate::schema::proposer::SchemaProposer;
-use dunlin_replication::view::View;
+use dunlin_peers::view::View;
 use dunlin_ring::{ChangeSubject, StageError, StagedChange};
 use dunlin_types::HostId;
 use dunlin_types::runtime::timeout;

@@ -7,7 +7,7 @@ use crate::membership::status::ClusterStatus;
 use crate::rollback::gate::TrafficGate;
 use crate::schema::distributor::SchemaDistributor;
 use dunlin_gossip::key;
-use dunlin_replication::handed_off::HandoffReport;
+use dunlin_peers::node::handed_off::HandoffReport;
 use dunlin_transport::routing::PeerPorts;
 use dunlin_types::HostId;
 use dunlin_types::cluster_time::{LEASE_ERROR_MAX, TimeSource};

@@ -14,8 +14,8 @@ use crate::schema::proposer::SchemaProposer;
 use crate::{JoinMode, MembershipParts, MembershipSettings, NameResolver, RunLog, SchemaSink};
 use bytes::Bytes;
 use dunlin_paxos::Ballot;
+use dunlin_peers::view::View;
 use dunlin_ranges::{RangeStates, Ranges, StoredRanges};
-use dunlin_replication::view::View;
 use dunlin_ring::{ClusterFacts, Layout, LayoutChain, Member, Partitioner, StagedChange, VnodeCount};
 use dunlin_storage::fs::{Fs, create_dirs};
 use dunlin_storage::{Engine, EngineOptions};
@@ -98,7 +98,7 @@ fn new_node() -> Arc<MembershipCore> {
     create_dirs(&*fs, dunlin_storage::state_file::DIR).unwrap();
     let settings = MembershipSettings {
         cluster_name: "test".into(),
-        revision: dunlin_replication::message::REVISION,
+        revision: dunlin_peers::message::REVISION,
         vnodes: 16,
         partitioner: Partitioner::SipHash,
         join_mode: JoinMode::Discover,

@@ -1,7 +1,7 @@
 //! The voters of an epoch and their quorums.
 
 use dunlin_paxos::Quorum;
-use dunlin_replication::view::View;
+use dunlin_peers::view::View;
 use dunlin_ring::LayoutChain;
 use dunlin_types::consistency::majority;
 use dunlin_types::error::WriteApplied;

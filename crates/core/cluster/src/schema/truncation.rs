@@ -5,8 +5,8 @@
 use crate::membership::shared::MembershipCore;
 use crate::schema::electorate::schema_error;
 use crate::schema::proposer::SchemaProposer;
+use dunlin_peers::view::View;
 use dunlin_planner::operation::SchemaChange;
-use dunlin_replication::view::View;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::{ClusterError, ErrorCode, HostId, NotReadyReason, ReplicaOutcome, TableDef};
 use futures::future::join_all;

@@ -6,8 +6,8 @@
 use super::index_terms::for_each_cell;
 use super::row_filter::ReplicaRowFilter;
 use crate::scan_step::RowVerdict;
+use dunlin_peers::message::scan::{IndexStepRequest, ScanFilter, ScanSource};
 use dunlin_planner::value::similarity::score;
-use dunlin_replication::message::scan::{IndexStepRequest, ScanFilter, ScanSource};
 use dunlin_storage::{Engine, EngineError, LogPosition, VectorLookup, VectorRanking};
 use dunlin_types::filter::ValueTest;
 use dunlin_types::partition::KeyRange;
@@ -34,7 +34,7 @@ impl RankedRow {
 pub(super) struct NearestRows {
     /// In (token, key) order.
     pub rows: Vec<RankedRow>,
-    /// See [`dunlin_replication::message::scan::IndexStepReply::floor`].
+    /// See [`dunlin_peers::message::scan::IndexStepReply::floor`].
     pub floor: Option<f64>,
     pub visible_at: LogPosition,
 }

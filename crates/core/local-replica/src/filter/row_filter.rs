@@ -3,11 +3,11 @@
 
 use crate::scan_step::RowVerdict;
 use bytes::{Bytes, BytesMut};
+use dunlin_peers::message::scan::ScanFilter;
 use dunlin_planner::PlanError;
 use dunlin_planner::expression::condition::matches;
 use dunlin_planner::value::key::{KeyValues, clustering_values, partition_values};
 use dunlin_planner::value::multi_cell::assemble_block;
-use dunlin_replication::message::scan::ScanFilter;
 use dunlin_types::cluster_time::UNCONFIRMED_TIME;
 use dunlin_types::filter::ValueTest;
 use dunlin_types::partition::KeyRange;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Size up to which the records of a read need no reservation, and the unit of reservations.
-pub(crate) const UNIT_BYTES: usize = 64 << 10;
+pub const UNIT_BYTES: usize = 64 << 10;
 
 /// Memory that the reads of all workers share. Those that wait get it in order. Cheap to clone.
 #[derive(Clone)]
@@ -42,7 +42,7 @@ impl RecordMemory {
 
     /// Returns whether the records need more memory than is reserved.
     #[inline]
-    pub(crate) fn is_lacking(&self, kept: &KeptRecords) -> bool {
+    pub fn is_lacking(&self, kept: &KeptRecords) -> bool {
         self.missing_units(kept) > 0
     }
 
@@ -72,7 +72,7 @@ impl RecordMemory {
 
     /// Releases the reservation of records that were dropped, and waits for memory for `copies` times their size.
     /// Returns `false` after `timeout`.
-    pub(crate) async fn wait(
+    pub async fn wait(
         &self,
         kept: &mut KeptRecords,
         copies: usize,
@@ -90,7 +90,7 @@ impl RecordMemory {
 
 impl KeptRecords {
     /// Returns `message`, which now keeps the reservation until its last part is dropped.
-    pub(crate) fn attach_to(self, message: Bytes) -> Bytes {
+    pub fn attach_to(self, message: Bytes) -> Bytes {
         Bytes::from_owner(ReservedMessage { message, _kept: self })
     }
 }

@@ -6,7 +6,7 @@
 //! [`SLOW_FACTOR`] times its baseline, however the slow requests are spread over time. Work is charged after it
 //! is done, as a pause. Concurrent transfers share one token bucket, and thus one rate.
 
-use crate::quorum::speculative_retry::Quantile;
+use crate::view::speculative_retry::Quantile;
 use dunlin_types::{MonoTime, TokenBucket};
 use std::time::Duration;
 

@@ -30,18 +30,18 @@ pub struct Hint {
 impl Hint {
     /// Returns the time at which the oldest part was written. A row of siblings counts with its latest write, and may
     /// carry much older ones (invariant R20).
-    pub(crate) fn since(&self) -> Micros {
+    pub fn since(&self) -> Micros {
         oldest_row(&self.record).unwrap_or(self.created).min(self.created)
     }
 
     /// Returns the earliest date that a replica can give this hint, however the clocks step back later (invariant T4).
-    pub(crate) fn earliest_date(&self) -> Micros {
+    pub fn earliest_date(&self) -> Micros {
         self.since().min(self.marks.highest)
     }
 
     /// Merges another hint for the same key into this one. The earlier time is kept, so that merging cannot extend the
     /// life of the older hint.
-    pub(crate) fn merge(&mut self, other: &Hint) {
+    pub fn merge(&mut self, other: &Hint) {
         debug_assert!(!matches!(other.record, Record::Bundle(_)), "invariant V2: bundles are not merged");
         self.created = self.created.min(other.created);
         self.marks.highest = self.marks.highest.min(other.marks.highest);
@@ -50,7 +50,7 @@ impl Hint {
 }
 
 /// Returns the lowest timestamp in a record of a `last_write_wins` table.
-pub(crate) fn lowest_timestamp(record: &RecordBytes) -> Option<Micros> {
+pub fn lowest_timestamp(record: &RecordBytes) -> Option<Micros> {
     record.view().ok().filter(|_| record.is_last_write_wins()).map(|view| view.written_min)
 }
 
@@ -115,7 +115,7 @@ pub enum HintOutcome {
 
 impl HintOutcome {
     /// Returns whether the receiver needs the hint no more.
-    pub(crate) fn is_done(self) -> bool {
+    pub fn is_done(self) -> bool {
         matches!(self, HintOutcome::Accepted | HintOutcome::Obsolete)
     }
 }
@@ -133,7 +133,7 @@ pub struct HintsResponse {
 
 impl HintsResponse {
     /// Returns whether every hint was merged or stored.
-    pub(crate) fn has_accepted_all(&self) -> bool {
+    pub fn has_accepted_all(&self) -> bool {
         self.outcomes.iter().all(|outcome| *outcome == HintOutcome::Accepted)
     }
 }
@@ -177,7 +177,7 @@ pub enum BatchLogRequest {
 
 impl LoggedBatch {
     /// Returns the approximate size in memory, in bytes.
-    pub(crate) fn size(&self) -> usize {
+    pub fn size(&self) -> usize {
         let of = |write: &Hint| {
             size_of::<Hint>() + write.at.key.as_bytes().len() + write.record.approximate_size()
         };

@@ -23,14 +23,12 @@ mod write;
 
 pub use rejection::ReplicaRejection;
 pub use request_id::{FingerprintedId, RequestId, WriteFingerprint};
-pub(crate) use wire::RequestRef;
-pub use wire::{RequestHead, RequestKind};
+pub use wire::{RequestHead, RequestKind, RequestRef};
 pub use write::{
     IdempotentWrite, KnownWrite, Lookup, MergeReason, MergeRequest, RequestIdLookup, SiblingOutcome,
     SiblingWrite, WaitLimit, WriteMark,
 };
 
-use crate::replica::store::SnapshotRequest;
 use bytes::Bytes;
 use dunlin_ring::Fence;
 use dunlin_types::partition::Slice;
@@ -154,6 +152,17 @@ pub struct ScanReplicaRequest {
     pub limit: u32,
     /// Approximate maximum size of the page in bytes.
     pub bytes: u32,
+}
+
+/// Request to take a snapshot of all tables.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct SnapshotRequest {
+    /// Name of the snapshot.
+    pub name: String,
+    /// Creation time, by the clock of the requesting node.
+    pub created: Micros,
+    /// Metadata stored with the snapshot, describing its origin.
+    pub metadata: Bytes,
 }
 
 /// [Digest](crate::read_digest) of a record; `None` if the record is absent.

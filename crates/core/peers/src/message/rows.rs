@@ -30,12 +30,12 @@ pub struct RowWrite {
 
 impl RowWrite {
     /// Returns the versions that the write supersedes because the client has named them.
-    pub(crate) fn given_context(&self) -> Option<&Context> {
+    pub fn given_context(&self) -> Option<&Context> {
         self.context.as_ref().or(self.deleted_versions.as_deref())
     }
 
     /// Returns whether the write leaves a value column of the row, or some of its elements, as they are.
-    pub(crate) fn omits_columns(&self, table: &TableDef) -> bool {
+    pub fn omits_columns(&self, table: &TableDef) -> bool {
         let all = if self.is_static(table) { table.statics() } else { table.regulars() };
         let is_assigned = |(id, is_block): &(ColumnId, bool)| {
             !is_block && table.column_by_id(*id).is_some_and(|column| !column.kind.is_key())
@@ -46,25 +46,25 @@ impl RowWrite {
     }
 
     /// Returns whether the write leaves the row marker as it is.
-    pub(crate) fn omits_marker(&self, table: &TableDef) -> bool {
+    pub fn omits_marker(&self, table: &TableDef) -> bool {
         self.value.is_some()
             && entries_of(self.value.as_deref()).next() != Some((MARKER, false))
             && !self.is_static(table)
     }
 
     /// Returns whether the write leaves some places of the row, and so needs the cells of the writes that it has seen.
-    pub(crate) fn needs_rows(&self, table: &TableDef) -> bool {
+    pub fn needs_rows(&self, table: &TableDef) -> bool {
         self.omits_marker(table) || self.omits_columns(table)
     }
 
     /// Returns whether the writes that `seen` covers may have a column that was added after `table`, and that the write
     /// would leave (invariant V15).
-    pub(crate) fn may_omit_added_column(&self, seen: &Context, table: &TableDef) -> bool {
+    pub fn may_omit_added_column(&self, seen: &Context, table: &TableDef) -> bool {
         self.value.is_some() && !self.is_rewrite && seen.last_column() > table.columns.last_id()
     }
 
     /// Returns the highest column of the write if that was added after the table's creation, and otherwise 0.
-    pub(crate) fn last_added_column(&self, table: &TableDef) -> ColumnId {
+    pub fn last_added_column(&self, table: &TableDef) -> ColumnId {
         let data = self.value.as_deref().filter(|data| !is_single_cell(data));
         let last = data.and_then(|data| entries_of(Some(data)).last()).map(|(id, _)| id);
         // Key columns get the highest ids at creation and are never dropped, so every version of the schema agrees.
@@ -73,7 +73,7 @@ impl RowWrite {
 
     /// Returns whether the write deletes the row, a column or an element without a context that names their versions.
     /// Replacing a collection by other elements is an overwrite, and does not count.
-    pub(crate) fn is_blind_deletion(&self, table: &TableDef) -> bool {
+    pub fn is_blind_deletion(&self, table: &TableDef) -> bool {
         if self.context.is_some() {
             return false;
         }
@@ -93,7 +93,7 @@ impl RowWrite {
     }
 
     /// Returns the key suffix of the row, which must be of a table with clustering columns.
-    pub(crate) fn suffix(&self) -> Bytes {
+    pub fn suffix(&self) -> Bytes {
         self.key.bytes().slice_ref(key::split(self.key.as_bytes()).unwrap_or_default().1)
     }
 

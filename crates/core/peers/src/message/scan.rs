@@ -165,12 +165,12 @@ impl ScanStepRequest {
     }
 
     /// Returns the tokens of the parts.
-    pub(crate) fn ranges(&self) -> Vec<TokenRange> {
+    pub fn ranges(&self) -> Vec<TokenRange> {
         self.parts.iter().map(|part| part.range).collect()
     }
 
     /// Returns whether the limits are within their bounds, and the source and the parts are well-formed.
-    pub(crate) fn is_valid(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         let all = self.source.tokens();
         let is_valid_part = |ScanPart { range, records, .. }: &ScanPart| {
             [all.first, range.first, range.last, all.last].is_sorted()
@@ -226,7 +226,7 @@ impl ScanBatch {
     }
 
     /// Appends the result for the records that follow.
-    pub(crate) fn append(&mut self, next: ScanBatch) {
+    pub fn append(&mut self, next: ScanBatch) {
         if self.entries.is_empty() {
             self.entries = next.entries;
         } else {
@@ -327,7 +327,7 @@ impl IndexStepRequest {
     pub const SHORT_CANDIDATES: u32 = 128;
 
     /// Returns whether the limits are within their bounds and the source is well-formed.
-    pub(crate) fn is_valid(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         let all = self.source.tokens();
         (1..=Self::CANDIDATES_MAX).contains(&self.candidates)
             && self.bytes <= ScanStepRequest::BYTES_MAX
@@ -339,7 +339,7 @@ impl IndexStepRequest {
 }
 
 impl IndexCandidate {
-    pub(crate) fn position(&self) -> (Token, &Key) {
+    pub fn position(&self) -> (Token, &Key) {
         (self.token, &self.key)
     }
 }
@@ -355,7 +355,7 @@ impl IndexStepReply {
     }
 
     /// Returns whether the candidates are in order, and their records can be decoded.
-    pub(crate) fn is_well_formed(&self) -> bool {
+    pub fn is_well_formed(&self) -> bool {
         self.candidates.is_sorted_by(|a, b| a.position() < b.position())
             && self.candidates.iter().all(|candidate| match &candidate.output {
                 CandidateOutput::Record(record) => record.view().is_ok(),

@@ -48,7 +48,7 @@ const READ_KINDS: [ReplicaReadKind; 3] =
 
 /// A request whose parts are borrowed, for senders that may need to resend it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum RequestRef<'a> {
+pub enum RequestRef<'a> {
     Coordinate(&'a SiblingWrite, WaitLimit),
     Merge(&'a MergeRequest),
     Read { at: KeyRef<'a>, wanted: ReplicaReadKind, slice: Option<&'a Slice> },
@@ -65,7 +65,7 @@ enum FirstVariant<'a> {
 impl RequestRef<'_> {
     /// Encodes the request with its envelope.
     #[inline]
-    pub(crate) fn encode(self, from: HostId, fence: Fence) -> Bytes {
+    pub fn encode(self, from: HostId, fence: Fence) -> Bytes {
         codec::encode_with(|out| {
             out.extend_from_slice(&from.0);
             put_varint(out, fence.newest.version);

@@ -98,7 +98,7 @@ pub enum WriteMark {
 
 impl WriteMark {
     /// Returns the timestamp of a `last_write_wins` write.
-    pub(crate) fn time(self) -> Option<Hlc> {
+    pub fn time(self) -> Option<Hlc> {
         if let WriteMark::Time(at) = self { Some(at) } else { None }
     }
 

@@ -16,7 +16,7 @@ const ROWS_MIN: usize = 1 << 16;
 
 /// Source of such dots, shared by the workers of a node.
 #[derive(Default)]
-pub(crate) struct DetachedDots(Mutex<RecentRows>);
+pub struct DetachedDots(Mutex<RecentRows>);
 
 /// The counter of the last write of each recent row, by a hash of the row and the actor. A collision only makes an
 /// interval shorter.

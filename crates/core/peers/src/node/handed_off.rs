@@ -60,17 +60,17 @@ impl HandoffReports {
     }
 
     /// Returns whether any member has reported counted hints.
-    pub(crate) fn is_pending(&self) -> bool {
+    pub fn is_pending(&self) -> bool {
         self.is_pending.load(Ordering::Relaxed)
     }
 
     /// Returns whether this member has reported counted hints.
-    pub(crate) fn is_pending_on(&self, host: HostId) -> bool {
+    pub fn is_pending_on(&self, host: HostId) -> bool {
         self.by_member.lock().get(&host).is_some_and(|report| report.counted > 0)
     }
 
     /// Returns the [`HandoffReport::restored`] of a member.
-    pub(crate) fn restored(&self, host: HostId) -> Micros {
+    pub fn restored(&self, host: HostId) -> Micros {
         self.by_member.lock().get(&host).map_or(Micros(0), |report| report.restored)
     }
 

@@ -30,7 +30,7 @@ impl SiblingSetSize {
     }
 
     /// Like [`SiblingSetSize::of`]. With `table`, a row of nothing but dropped columns does not count.
-    pub(crate) fn of_rows(set: &SiblingSet, table: Option<&TableDef>, now: Micros) -> SiblingSetSize {
+    pub fn of_rows(set: &SiblingSet, table: Option<&TableDef>, now: Micros) -> SiblingSetSize {
         let stored = || set.stored_rows().filter(|row| row.visible(now).is_some());
         // These are the rows of a read, and need not be decoded.
         let is_short = |row: &RecordValue| row.data.as_deref().is_some_and(is_single_cell);
@@ -47,7 +47,7 @@ impl SiblingSetSize {
     }
 
     /// Returns the size with one more sibling.
-    pub(crate) fn with(self, value: &RecordValue) -> SiblingSetSize {
+    pub fn with(self, value: &RecordValue) -> SiblingSetSize {
         SiblingSetSize { siblings: self.siblings + 1, bytes: self.bytes + value.data_bytes() }
     }
 

@@ -3,7 +3,7 @@
 //! Such a wait is only a position in the log. It allocates nothing, and the waits of several writes can be joined into
 //! one.
 
-use super::store_error::StoreError;
+use super::error::StoreError;
 use dunlin_storage::LogPosition;
 use dunlin_types::Durability;
 use dunlin_types::runtime::{BoxFuture, MaybeReady};

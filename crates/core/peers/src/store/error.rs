@@ -33,7 +33,7 @@ pub enum StoreError {
     /// An SSTable of received blocks cannot be written, for a reason on this node. Nothing was applied.
     #[error("{0}")]
     IngestFailed(String),
-    /// An update needs a record that is not in memory. Call [`ReplicaStore::pin`](super::store::ReplicaStore::pin), then repeat the update.
+    /// An update needs a record that is not in memory. Call [`ReplicaStore::pin`](super::ReplicaStore::pin), then repeat the update.
     #[error("the record is not in memory")]
     NotInMemory,
     /// A row is too large for a client to add elements to it.

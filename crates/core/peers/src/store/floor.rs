@@ -10,7 +10,7 @@ use dunlin_types::record::row::Row;
 use dunlin_types::{Hlc, Record};
 
 /// The elements with a client's timestamp that a write adds to one row.
-pub(crate) struct AddedElements {
+pub struct AddedElements {
     /// Suffix of the row's key after the key of the write.
     pub suffix: Bytes,
     elements: Row,

@@ -1,11 +1,10 @@
 //! The local replica as used by both coordinator and replica: the store combined with the hybrid clock.
 
+use crate::message::SnapshotRequest;
 use crate::message::scan::{IndexStepReply, IndexStepRequest, ScanStepReply, ScanStepRequest};
 use crate::message::{MergeReason, MergeRequest, ScanReplicaRequest};
-use crate::replica::floor::AddedElements;
-use crate::replica::store::{
-    ClientWrite, DurabilityFuture, PinGuard, ReplicaStore, SnapshotRequest, StoreError, StoreFuture,
-};
+use crate::store::floor::AddedElements;
+use crate::store::{ClientWrite, DurabilityFuture, PinGuard, ReplicaStore, StoreError, StoreFuture};
 use crate::trace::local_span;
 use dunlin_types::cluster_time::Confirmed;
 use dunlin_types::partition::Slice;
@@ -30,7 +29,7 @@ const PIECE_BYTES: usize = 16 << 10;
 pub struct LocalReplica {
     /// The underlying store.
     pub store: Arc<dyn ReplicaStore>,
-    pub(crate) runtime: SharedRuntime,
+    pub runtime: SharedRuntime,
     clock: Arc<HlcClock>,
     /// Follows the write times of `siblings` records, and dates only writes to such tables.
     siblings_clock: Arc<HlcClock>,
@@ -50,7 +49,7 @@ impl LocalReplica {
     /// Returns the wait for the turn of a merge, unless it may be applied now. A repair never waits, because a read or a
     /// decision of Paxos depends on it. A client's retry, which has a request id, does.
     #[inline]
-    pub(crate) fn delay_merge(&self, request: &MergeRequest) -> Option<StoreFuture<()>> {
+    pub fn delay_merge(&self, request: &MergeRequest) -> Option<StoreFuture<()>> {
         if request.reason == MergeReason::Repair && request.idempotent.is_none() {
             return None;
         }
@@ -73,7 +72,7 @@ impl LocalReplica {
     }
 
     /// Returns the time of a write to a `siblings` table: later than the [observed](LocalReplica::observe) records.
-    pub(crate) fn sibling_time(&self, wall: Hlc) -> Hlc {
+    pub fn sibling_time(&self, wall: Hlc) -> Hlc {
         let now = self.clock.tick(wall);
         if self.siblings_clock.is_behind(now) { now } else { self.siblings_clock.tick(now) }
     }
@@ -123,14 +122,14 @@ impl LocalReplica {
     }
 
     /// Reads a page of a range for a client. Fails if the range has lost data that was not refetched yet.
-    pub(crate) async fn scan(&self, request: ScanReplicaRequest) -> Result<RecordPage, StoreError> {
+    pub async fn scan(&self, request: ScanReplicaRequest) -> Result<RecordPage, StoreError> {
         let ScanReplicaRequest { table, range, after, limit, bytes } = request;
         let read = || self.store.scan(table, range, after, limit.max(1) as usize, bytes as usize);
         self.read_ranges("storage scan", table, &[range], read).await
     }
 
     /// Executes a step of a client's scan. Fails like [`LocalReplica::scan`].
-    pub(crate) async fn scan_step(
+    pub async fn scan_step(
         &self,
         table: Arc<TableDef>,
         request: ScanStepRequest,
@@ -141,7 +140,7 @@ impl LocalReplica {
     }
 
     /// Executes a step of an index query. Fails like [`LocalReplica::scan`].
-    pub(crate) async fn index_step(
+    pub async fn index_step(
         &self,
         table: Arc<TableDef>,
         request: IndexStepRequest,
@@ -186,7 +185,7 @@ impl LocalReplica {
     /// Like [`LocalReplica::merge`], for a request whose checked record is `record`. A client's write with
     /// elements fails, and applies nothing, if a row has reached the [size limit](RawRow::size_limit) for it, or
     /// has a floor that rejects it. Elements from before `backdated_before` also need a range that has lost no data.
-    pub(crate) fn merge_request(
+    pub fn merge_request(
         &self,
         request: &MergeRequest,
         record: &CheckedRecord<'_>,
@@ -299,7 +298,7 @@ impl LocalReplica {
     }
 
     /// Takes this node's part of a cluster-wide snapshot. An error is the message that is sent to the requesting node.
-    pub(crate) async fn snapshot(&self, request: SnapshotRequest) -> Result<(), String> {
+    pub async fn snapshot(&self, request: SnapshotRequest) -> Result<(), String> {
         self.store.snapshot(request).await.map_err(|error| match error {
             // Pass on the store's message without the variant's prefix.
             StoreError::Corrupt(message) => message,
@@ -319,14 +318,14 @@ impl LocalReplica {
 }
 
 /// Returns the size in bytes from which a row rejects this encoded `last_write_wins` write, if any.
-pub(crate) fn size_limit(record: &[u8]) -> Option<usize> {
+pub fn size_limit(record: &[u8]) -> Option<usize> {
     RawRow::open(latest_value(record).ok()??).ok()?.size_limit()
 }
 
 /// Interprets the result of [`ReplicaStore::written_since`] for a write. A record that is corrupt counts as
 /// absent, so that it can be overwritten; reads report the corruption. One that was not read remains an error,
 /// because the write might be acknowledged although that record supersedes it.
-pub(crate) fn later_write(found: Result<Option<Hlc>, StoreError>) -> Result<Option<Hlc>, StoreError> {
+pub fn later_write(found: Result<Option<Hlc>, StoreError>) -> Result<Option<Hlc>, StoreError> {
     match found {
         Err(StoreError::Corrupt(_) | StoreError::UnknownTable(_)) => Ok(None),
         found => found,

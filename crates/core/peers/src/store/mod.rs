@@ -3,10 +3,17 @@
 //! In production, commits run on a dedicated thread with group commit. The simulator runs them inline in
 //! virtual time. Both are built on `dunlin_storage::Engine`.
 
-pub use super::durability::DurabilityFuture;
-pub use super::store_error::StoreError;
-pub use crate::message::scan::all_decodable;
+pub mod durability;
+mod error;
+pub mod floor;
+pub mod local;
+pub mod observer;
 
+pub use crate::message::scan::all_decodable;
+pub use durability::DurabilityFuture;
+pub use error::StoreError;
+
+use crate::message::SnapshotRequest;
 use crate::message::scan::{IndexStepReply, IndexStepRequest, ScanStepReply, ScanStepRequest};
 use bytes::Bytes;
 use dunlin_storage::{
@@ -36,17 +43,6 @@ pub enum ClientWrite {
 
 /// Result of an operation of the store that may wait for the disk.
 pub type StoreFuture<T> = BoxFuture<'static, Result<T, StoreError>>;
-
-/// Request to take a snapshot of all tables.
-#[derive(Clone, PartialEq, Debug, serde::Serialize, serde::Deserialize)]
-pub struct SnapshotRequest {
-    /// Name of the snapshot.
-    pub name: String,
-    /// Creation time, by the clock of the requesting node.
-    pub created: Micros,
-    /// Metadata stored with the snapshot, describing its origin.
-    pub metadata: Bytes,
-}
 
 /// The caller's part of a read-modify-write. Its methods run under the token's mutex, which every write of the
 /// token takes, so they must be fast and must neither block nor call the store. Each is called at most once.
@@ -99,7 +95,7 @@ pub fn read_for_update(
 }
 
 /// Fails with TOO_LARGE if a write that has read `bytes` of existing rows may read no more.
-pub(crate) fn check_rows_read(bytes: usize) -> Result<(), Box<ClusterError>> {
+pub fn check_rows_read(bytes: usize) -> Result<(), Box<ClusterError>> {
     if bytes <= MUTATION_BYTES_MAX {
         return Ok(());
     }

@@ -5,7 +5,7 @@
 //! cleaned up. The record must then be cleaned up too. Otherwise it would be trusted if the node gained the
 //! range again, long after its tombstone was purged.
 
-use crate::replica::store::WriteObserver;
+use crate::store::WriteObserver;
 use crate::view::current::Views;
 use dunlin_ranges::Ranges;
 use dunlin_types::{Hlc, TableId, Token};

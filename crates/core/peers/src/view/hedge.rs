@@ -64,7 +64,7 @@ impl CenterLatencies {
     }
 
     /// Returns the hedge delay of an operation, which is at least `least` and that of a read.
-    pub(crate) fn hedge_delay(&self, operation: HedgedOperation, least: Duration) -> Duration {
+    pub fn hedge_delay(&self, operation: HedgedOperation, least: Duration) -> Duration {
         let of = |operation: HedgedOperation| self.medians[operation as usize].load(Ordering::Relaxed);
         let median = match of(operation).max(of(HedgedOperation::Read)) {
             0 if self.is_far => UNMEASURED_FAR,

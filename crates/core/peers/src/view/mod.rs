@@ -10,9 +10,10 @@ mod current_tests;
 pub mod hedge;
 mod keyspace;
 pub mod peer;
-pub(crate) mod replica_set;
+pub mod replica_set;
+pub mod speculative_retry;
 mod table;
-pub(crate) mod takeover;
+pub mod takeover;
 
 // `current` imports these names from here, so that `tests/interleavings.rs` can substitute model-checked
 // versions.
@@ -21,9 +22,9 @@ use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
 use std::sync::atomic::AtomicUsize;
 
+use crate::levels::{CandidateReplicas, QuorumRequirements};
+use crate::mask::Mask;
 use crate::message::{CELL_MAP_REVISION, Envelope, REVISION, ReplicaRequest};
-use crate::quorum::levels::{CandidateReplicas, QuorumRequirements};
-use crate::quorum::mask::Mask;
 use crate::view::hedge::CenterLatencies;
 use crate::view::keyspace::replication_under;
 pub use crate::view::keyspace::{KeyspaceView, LayoutPlacement};
@@ -192,7 +193,7 @@ impl View {
     /// Returns an equal view for another worker. It shares the ring layouts and placements, which requests only
     /// read, but no reference count or latency estimate that they update. The estimates continue those of
     /// `previous`, the worker's last copy.
-    pub(crate) fn copy(self: &Arc<View>, previous: Option<&View>) -> View {
+    pub fn copy(self: &Arc<View>, previous: Option<&View>) -> View {
         let old_schema = previous.and_then(|p| Some((&p.original.as_ref()?.schema, &p.schema)));
         let schema = match old_schema {
             Some((original, copy)) if Arc::ptr_eq(original, &self.schema) => Arc::clone(copy),
@@ -289,7 +290,7 @@ impl View {
 
     /// Returns whether a member is in another data centre than this node.
     #[inline]
-    pub(crate) fn is_far(&self, peer: &PeerNode) -> bool {
+    pub fn is_far(&self, peer: &PeerNode) -> bool {
         self.has_far_peers && peer.data_center != self.data_center
     }
 
@@ -299,7 +300,7 @@ impl View {
     }
 
     /// Groups the replicas `among` of `hosts` by data centre. Returns the groups of two or more in other data centres.
-    pub(crate) fn far_groups(&self, hosts: &[HostId], among: Mask) -> SmallVec<[Mask; 2]> {
+    pub fn far_groups(&self, hosts: &[HostId], among: Mask) -> SmallVec<[Mask; 2]> {
         let mut groups: SmallVec<[(&str, Mask); 2]> = SmallVec::new();
         for (index, host) in hosts.iter().enumerate() {
             let Some(center) = self.far_center(*host).filter(|_| among.contains(index)) else { continue };
@@ -409,7 +410,7 @@ impl View {
     }
 
     /// Returns whether this node owns a token in the newest ring layout, and has finished streaming for that.
-    pub(crate) fn has_streamed_token(&self, table: TableId, token: Token) -> bool {
+    pub fn has_streamed_token(&self, table: TableId, token: Token) -> bool {
         let newest = self.table(table).and_then(|table| table.keyspace.placements.last());
         self.has_streamed && newest.is_some_and(|placed| placed.replicas(token).contains(&self.me))
     }

@@ -33,7 +33,7 @@ pub struct PeerNode {
     pub health: Arc<PeerHealth>,
     /// Latencies of the node's data centre; preserved like `health`.
     pub center: Arc<CenterLatencies>,
-    pub(crate) slow: Arc<SlowNodeRecord>,
+    pub slow: Arc<SlowNodeRecord>,
 }
 
 /// Exponentially smoothed response latency of a peer.
@@ -70,7 +70,7 @@ pub struct PeerHealth {
 
 impl PeerHealth {
     /// Records a completed call: its duration, and whether a response arrived.
-    pub(crate) fn record_call(&self, now: MonoTime, took: Duration, responded: bool) {
+    pub fn record_call(&self, now: MonoTime, took: Duration, responded: bool) {
         self.latency.observe(took);
         if responded {
             self.record_response(now);
@@ -78,7 +78,7 @@ impl PeerHealth {
     }
 
     /// Records that a read of one key has waited for the peer in vain, so that later reads prefer others.
-    pub(crate) fn penalize(&self, waited: Duration) {
+    pub fn penalize(&self, waited: Duration) {
         // `waited` alone may be below the latency of other peers, whose samples include forwarded writes.
         let usual = Duration::from_nanos(self.latency.nanos());
         self.latency.observe(waited.max(usual * SLOW_PENALTY).min(SLOW_SAMPLE_MAX));
@@ -106,7 +106,7 @@ impl PeerHealth {
 
     /// Returns whether the peer is not fresh, and has also been silent for longer than its calls usually take. Under
     /// load, responses arrive in bursts, and a shorter pause is no sign of a failure.
-    pub(crate) fn is_overdue(&self, now: MonoTime) -> bool {
+    pub fn is_overdue(&self, now: MonoTime) -> bool {
         !self.has_responded_within(Duration::from_nanos(self.latency.nanos()).clamp(FRESH, PAUSE_MAX), now)
     }
 
@@ -117,12 +117,12 @@ impl PeerHealth {
     }
 
     /// Returns whether the peer has responded after `at`.
-    pub(crate) fn has_responded_since(&self, at: MonoTime) -> bool {
+    pub fn has_responded_since(&self, at: MonoTime) -> bool {
         self.last_response.load(Ordering::Relaxed) > at.0
     }
 
     /// Returns whether `interval` has passed since the last background ping. If so, the caller must send another.
-    pub(crate) fn try_start_probe(&self, now: MonoTime, interval: Duration) -> bool {
+    pub fn try_start_probe(&self, now: MonoTime, interval: Duration) -> bool {
         let before = self.last_probe.load(Ordering::Relaxed);
         let is_due = before == 0 || now.since(MonoTime(before)) >= interval;
         if is_due {

@@ -1,6 +1,6 @@
 //! Replica sets: the owners of a token in one or more ring layouts.
 
-use crate::quorum::mask::{Mask, REPLICAS_MAX};
+use crate::mask::{Mask, REPLICAS_MAX};
 use dunlin_types::HostId;
 use smallvec::SmallVec;
 
@@ -27,7 +27,7 @@ impl ReplicaSet {
     /// on it are UNAVAILABLE until fewer layouts are active. Use this only for requests;
     /// [`crate::view::View::other_owners`] never omits an owner.
     #[inline]
-    pub(crate) fn of<'a>(
+    pub fn of<'a>(
         layouts: impl IntoIterator<Item = &'a [HostId]>,
         read: usize,
         is_alive: impl Fn(HostId) -> bool,

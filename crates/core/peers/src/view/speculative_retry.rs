@@ -87,18 +87,18 @@ pub struct Quantile {
 
 impl Quantile {
     /// Creates an estimator for the quantile `share`, between 0 and 1.
-    pub(crate) fn new(share: f64) -> Quantile {
+    pub fn new(share: f64) -> Quantile {
         Quantile { share, nanos: AtomicU64::new(0) }
     }
 
-    pub(crate) fn estimate(&self) -> Option<Duration> {
+    pub fn estimate(&self) -> Option<Duration> {
         let nanos = self.nanos.load(Ordering::Relaxed);
         (nanos > 0).then(|| Duration::from_nanos(nanos))
     }
 
     /// Adds a sample. Concurrent calls may lose samples, which is acceptable for an estimate.
     #[expect(clippy::cast_possible_truncation, reason = "drops the fraction")]
-    pub(crate) fn observe(&self, took: Duration) {
+    pub fn observe(&self, took: Duration) {
         let sample = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX) as f64;
         let old = self.nanos.load(Ordering::Relaxed) as f64;
         let new = match old {

@@ -1,7 +1,7 @@
 //! The part of a cluster view that describes one table.
 
 use super::keyspace::KeyspaceView;
-use crate::quorum::speculative_retry::SpeculativeRetry;
+use crate::view::speculative_retry::SpeculativeRetry;
 use dunlin_types::schema::Schema;
 use dunlin_types::{TableDef, TableId};
 use std::collections::BTreeMap;

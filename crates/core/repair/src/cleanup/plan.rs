@@ -2,10 +2,10 @@
 
 use crate::exchange::repairer::Repairer;
 use crate::maintenance::Maintenance;
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::view::current::Views;
+use dunlin_peers::view::{TableView, View};
 use dunlin_ranges::{RangeEvent, Ranges};
-use dunlin_replication::core::ReplicationCore;
-use dunlin_replication::view::current::Views;
-use dunlin_replication::view::{TableView, View};
 use dunlin_storage::{Engine, EngineError, EngineProgressCallback};
 use dunlin_types::runtime::blocking;
 use dunlin_types::{TableId, TokenRange, TokenRanges};

@@ -5,10 +5,10 @@ use super::initiator::{Exchange, RangeDiffBatch, RepairError};
 use super::lists::PendingSlices;
 use super::sums::{DifferingNode, by_range, request_length};
 use crate::merkle::node_changes::RECORDS_PER_TOKEN;
-use dunlin_ranges::purge::ExchangeRole;
-use dunlin_replication::message::repair::{
+use dunlin_peers::message::repair::{
     CHANGED_MAX, LabelPair, NodeChanges, RangeNodes, RepairPurpose, RepairRequest, RepairResponse,
 };
+use dunlin_ranges::purge::ExchangeRole;
 use dunlin_types::{Token, TokenRange};
 use std::collections::BTreeSet;
 

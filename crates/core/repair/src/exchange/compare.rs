@@ -8,13 +8,13 @@ use super::initiator::{
 use super::repairer::{ExchangeParams, PairOutcome, Repairer};
 use super::respond::{RepairClusterInfo, record_ended};
 use crate::merkle::tree::{LEAF_RECORDS, LEAVES_LOG2_MAX, RecordHasher};
-use dunlin_ranges::RangeEvent;
-use dunlin_ranges::horizon::RestoredTableTimes;
-use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
-use dunlin_replication::message::repair::{
+use dunlin_peers::message::repair::{
     DifferingRange, EndedRanges, LISTED_MAX, ROOTS_MAX, RangeRoot, RepairPurpose, RepairRequest,
     RepairResponse,
 };
+use dunlin_ranges::RangeEvent;
+use dunlin_ranges::horizon::RestoredTableTimes;
+use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_types::{HostId, Micros, TokenRange};
 use std::sync::atomic::Ordering;
 

@@ -1,6 +1,6 @@
 //! The difference between two replicas' lists of record summaries.
 
-use dunlin_replication::message::repair::{KEYS_BYTES_MAX, KeySummary, LISTED_MAX, OldRow, RepairDigest};
+use dunlin_peers::message::repair::{KEYS_BYTES_MAX, KeySummary, LISTED_MAX, OldRow, RepairDigest};
 use dunlin_types::{Key, Position, Token};
 use std::collections::BTreeMap;
 

@@ -4,12 +4,12 @@ use super::diff::RecordListDiff;
 use super::respond::{covering, entry_bytes, merge_all};
 use crate::merkle::read::RepairReader;
 use crate::merkle::tree::RecordHasher;
-use dunlin_ranges::horizon::Purged;
-use dunlin_replication::message::ReplicaRejection;
-use dunlin_replication::message::repair::{
+use dunlin_peers::message::ReplicaRejection;
+use dunlin_peers::message::repair::{
     DifferingRange, RECORDS_MAX, RangeRoot, RepairDigest, RepairPurpose, RepairRequest, RepairResponse,
 };
-use dunlin_replication::replica::store::{StoreError, all_decodable};
+use dunlin_peers::store::{StoreError, all_decodable};
+use dunlin_ranges::horizon::Purged;
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{HostId, Key, Micros, MonoTime, Position, ScannedRecord, TableId, Token, TokenRange};
 use futures::future::join;

@@ -5,7 +5,7 @@ use super::initiator::{Exchange, RangeDiffBatch, RepairError};
 use crate::merkle::chunk_scan::ChunkScan;
 use crate::merkle::read::{CONCURRENT_SLICES, ListBudget};
 use crate::merkle::tree::HashSum;
-use dunlin_replication::message::repair::{
+use dunlin_peers::message::repair::{
     ChunkSummary, KeySlice, KeySummary, RepairRequest, RepairResponse, SLICES_MAX, TokenTail,
 };
 use dunlin_types::{Key, Micros, Position, Token, TokenRange};

@@ -4,7 +4,7 @@ use super::initiator::{Exchange, RangeDiff, RangeDiffBatch, RepairError};
 use super::lists::PendingSlices;
 use super::sums::DifferingNode;
 use crate::merkle::tree::{LEAVES_LOG2_MAX, MerkleTree};
-use dunlin_replication::message::repair::{LEVELS_MAX, PARENTS_MAX, RepairRequest, RepairResponse};
+use dunlin_peers::message::repair::{LEVELS_MAX, PARENTS_MAX, RepairRequest, RepairResponse};
 use dunlin_types::{Micros, TokenRange, TokenRanges};
 
 impl Exchange<'_> {

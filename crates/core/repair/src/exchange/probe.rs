@@ -3,13 +3,13 @@
 use super::compare::RootsComparison;
 use super::initiator::{ExchangePeer, RepairError};
 use super::repairer::{ExchangeParams, Repairer};
-use dunlin_ranges::horizon::{CommonRestores, RestoredTableTimes};
-use dunlin_ranges::{RangeEvent, RangeStates};
-use dunlin_replication::message::ReplicaRejection;
-use dunlin_replication::message::repair::{
+use dunlin_peers::message::ReplicaRejection;
+use dunlin_peers::message::repair::{
     MemberTimes, ROOTS_MAX, RangeRoot, RepairPurpose, RepairRequest, RepairResponse,
 };
-use dunlin_replication::view::View;
+use dunlin_peers::view::View;
+use dunlin_ranges::horizon::{CommonRestores, RestoredTableTimes};
+use dunlin_ranges::{RangeEvent, RangeStates};
 use dunlin_types::consistency::majority;
 use dunlin_types::runtime::timeout;
 use dunlin_types::{HostId, Micros, TableId, TokenRange, TokenRanges};

@@ -5,14 +5,14 @@ use super::respond::{RepairClusterInfo, Responder};
 use crate::merkle::read::RepairReader;
 use crate::merkle::tree_cache::TreeCache;
 use crate::streaming::state::StreamState;
+use dunlin_peers::bulk::{self, OnStall, Throughput};
+use dunlin_peers::core::{ReplicationCore, decode_response};
+use dunlin_peers::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
+use dunlin_peers::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use dunlin_peers::node::stored_hints::StoredHints;
+use dunlin_peers::view::current::Views;
 use dunlin_ranges::purge::OwnedVnode;
 use dunlin_ranges::{RangeEvent, RangeStates};
-use dunlin_replication::bulk::{self, OnStall, Throughput};
-use dunlin_replication::core::{ReplicationCore, decode_response};
-use dunlin_replication::hints::HintStore;
-use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
-use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
-use dunlin_replication::view::current::Views;
 use dunlin_ring::{Fence, FenceMismatch, LayoutStamp};
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{HostId, Micros, NotReadyReason, PartitionerKey, TableId, Token, TokenRange};
@@ -110,7 +110,11 @@ pub struct Repairer {
 impl Repairer {
     /// Creates a repairer with the settings in `core.config.repair`. `trees` must already be the
     /// [`dunlin_storage::TableObserver`] of the replica's storage.
-    pub fn new(core: Arc<ReplicationCore>, trees: Arc<TreeCache>, hints: Arc<HintStore>) -> Arc<Repairer> {
+    pub fn new(
+        core: Arc<ReplicationCore>,
+        trees: Arc<TreeCache>,
+        hints: Arc<dyn StoredHints>,
+    ) -> Arc<Repairer> {
         // Invariant R9: only the horizon invalidates a leaf whose tombstones were purged. A checkpoint may have
         // outlived that horizon, which is discarded when its range is given away.
         for table in trees.tables() {
@@ -208,8 +212,8 @@ impl Repairer {
     }
 
     /// Returns the hints that this node has yet to deliver.
-    pub fn hints(&self) -> &HintStore {
-        &self.reader.hints
+    pub fn hints(&self) -> &dyn StoredHints {
+        &*self.reader.hints
     }
 
     /// Returns a handle for sending repair requests to `host`.

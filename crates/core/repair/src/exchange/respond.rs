@@ -4,16 +4,16 @@ use crate::merkle::chunk_scan::ChunkScan;
 use crate::merkle::read::{CONCURRENT_SLICES, ListBudget, RepairReader};
 use crate::merkle::tree::{LEAVES_LOG2_MAX, RecordHasher};
 use bytes::Bytes;
-use dunlin_ranges::RangeEvent;
-use dunlin_ranges::horizon::Purged;
-use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
-use dunlin_replication::message::ReplicaRejection;
-use dunlin_replication::message::repair::{
+use dunlin_peers::message::ReplicaRejection;
+use dunlin_peers::message::repair::{
     ChunkSummary, DifferingRange, ENDED_MAX, EndedRanges, KeySlice, LEVELS_MAX, MemberTimes, NODES_MAX,
     OldRow, PARENTS_MAX, RECORDS_MAX, ROOTS_MAX, ROOTS_RECORDS_MAX, RangeNodes, RangeRoot, RangeSums,
     RepairDigest, RepairPurpose, RepairRequest, RepairResponse, SLICES_MAX, TokenTail,
 };
-use dunlin_replication::replica::store::{StoreError, all_decodable};
+use dunlin_peers::store::{StoreError, all_decodable};
+use dunlin_ranges::RangeEvent;
+use dunlin_ranges::horizon::Purged;
+use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_ring::LayoutStamp;
 use dunlin_types::partition::{KeyRange, KeyRanges, Slice, key};
 use dunlin_types::record::{RangeTombstones, RawBundle};

@@ -2,10 +2,10 @@
 
 use super::initiator::{RangeRepairResult, RepairError};
 use super::repairer::{Divergence, ExchangeParams, PairOutcome, Repairer};
+use dunlin_peers::message::ReplicaRejection;
+use dunlin_peers::message::repair::{ENDED_MAX, RepairPurpose};
+use dunlin_peers::view::{TableView, View};
 use dunlin_ranges::purge::OwnedVnode;
-use dunlin_replication::message::ReplicaRejection;
-use dunlin_replication::message::repair::{ENDED_MAX, RepairPurpose};
-use dunlin_replication::view::{TableView, View};
 use dunlin_types::{HostId, TableId, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -265,7 +265,7 @@ impl Repairer {
                 return;
             }
             // Each pair of replicas would send the writes that the hints are about to bring.
-            let backlog = self.reader.hints.backlogs.duration(&view, peer, self.core.runtime.mono());
+            let backlog = self.reader.hints.backlog_duration(&view, peer, self.core.runtime.mono());
             if backlog.is_some_and(|lasted| lasted / BACKLOG_INTERVALS_MAX < self.interval()) {
                 return;
             }

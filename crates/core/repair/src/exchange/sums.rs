@@ -3,10 +3,10 @@
 
 use super::initiator::{Exchange, RepairError};
 use crate::merkle::tree::LEAF_RECORDS;
-use dunlin_ranges::purge::ExchangeRole;
-use dunlin_replication::message::repair::{
+use dunlin_peers::message::repair::{
     NODES_MAX, NodeSum, RangeNodes, RangeSums, RepairRequest, RepairResponse,
 };
+use dunlin_ranges::purge::ExchangeRole;
 use dunlin_types::{Micros, TokenRange};
 
 /// Estimated number of records for which one request asks. The closer in time the two replicas read them, the less

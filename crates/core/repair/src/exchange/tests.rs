@@ -13,17 +13,17 @@ use super::respond::{RepairClusterInfo, Responder};
 use crate::merkle::read::RepairReader;
 use crate::merkle::tree::RecordHasher;
 use crate::merkle::tree_cache::TreeCache;
-use dunlin_ranges::RangeEvent;
-use dunlin_ranges::Ranges;
-use dunlin_replication::config::RepairConfig;
-use dunlin_replication::hints::{HintConfig, HintStore};
-use dunlin_replication::message::ReplicaRejection;
-use dunlin_replication::message::repair::{
+use dunlin_peers::config::RepairConfig;
+use dunlin_peers::message::ReplicaRejection;
+use dunlin_peers::message::repair::{
     KeySlice, RangeRoot, RangeSums, RepairPurpose, RepairRequest, RepairResponse,
 };
-use dunlin_replication::replica::local::LocalReplica;
-use dunlin_replication::replica::observer::RangeObserver;
-use dunlin_replication::replica::store::ReplicaStore;
+use dunlin_peers::store::ReplicaStore;
+use dunlin_peers::store::local::LocalReplica;
+use dunlin_peers::store::observer::RangeObserver;
+use dunlin_ranges::RangeEvent;
+use dunlin_ranges::Ranges;
+use dunlin_replication::hints::{HintConfig, HintStore};
 use dunlin_ring::LayoutStamp;
 use dunlin_testcluster::FaultyStore;
 use dunlin_testkit::fs::MemFs;

@@ -3,8 +3,8 @@
 use super::baselines::decode_generation;
 use super::leaf::LeafRead;
 use super::tree::HashSum;
-use dunlin_replication::message::repair::RepairDigest;
-use dunlin_replication::message::stream::LeafLabel;
+use dunlin_peers::message::repair::RepairDigest;
+use dunlin_peers::message::stream::LeafLabel;
 use dunlin_types::Micros;
 use dunlin_types::codec::{ByteReader, DecodeError, put_varint};
 

@@ -4,7 +4,7 @@ use super::baselines::Baselines;
 use super::cached_leaf::{CachedLeaf, INVALID, LABELLED, UNCHANGED, VALID};
 use super::leaf::{LeafRead, LeafWrite};
 use super::tree::{HashSum, leaf_of, leaves_log2_max};
-use dunlin_replication::message::repair::{LabelPair, RepairDigest};
+use dunlin_peers::message::repair::{LabelPair, RepairDigest};
 use dunlin_types::codec::{ByteReader, DecodeError, put_varint};
 use dunlin_types::{Micros, Token, TokenRange};
 

@@ -4,8 +4,8 @@ use super::cached_chunks::{Chunk, ChunkGap};
 use super::leaf::LeafRead;
 use super::read::{RepairReader, SlicePages};
 use super::tree::RecordHasher;
-use dunlin_replication::message::repair::{KeySlice, TokenTail};
-use dunlin_replication::replica::store::StoreError;
+use dunlin_peers::message::repair::{KeySlice, TokenTail};
+use dunlin_peers::store::StoreError;
 use dunlin_types::{Key, ScannedRecord, TableId};
 
 /// Number of chunks after which a scan yields to other tasks.

@@ -8,7 +8,7 @@ use super::cached_leaf::CachedLeaf;
 use super::cached_tree::CachedTree;
 use super::tree::leaves_log2_max;
 use super::tree_cache::{TreeCache, TreeReadPlan};
-use dunlin_replication::message::stream::{LeafLabel, TreeLabels};
+use dunlin_peers::message::stream::{LeafLabel, TreeLabels};
 use dunlin_types::{TableId, TokenRange};
 use std::sync::Arc;
 

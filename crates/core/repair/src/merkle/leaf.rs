@@ -2,7 +2,7 @@
 //! Also the effect of a write on the leaf's label.
 
 use super::tree::{HashSum, RecordHasher};
-use dunlin_replication::message::repair::RepairDigest;
+use dunlin_peers::message::repair::RepairDigest;
 use dunlin_types::codec::{ByteReader, DecodeError, put_varint};
 use dunlin_types::record::trim::trim_expiring;
 use dunlin_types::{CheckedRecord, KeyRef, Micros, Record, RecordBytes, ScannedRecord};

@@ -5,11 +5,9 @@ use super::leaf::LeafRead;
 use super::read::RepairReader;
 use super::tree::{self, HashSum, MerkleTree, RecordHasher};
 use super::tree_cache::TreeReadPlan;
+use dunlin_peers::message::repair::{KeySlice, ROOTS_RECORDS_MAX, RepairDigest, RepairPurpose, TokenTail};
+use dunlin_peers::store::StoreError;
 use dunlin_ranges::purge::ExchangeId;
-use dunlin_replication::message::repair::{
-    KeySlice, ROOTS_RECORDS_MAX, RepairDigest, RepairPurpose, TokenTail,
-};
-use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::LogPosition;
 use dunlin_types::{Micros, RecordPage, TableId, Token, TokenRange};
 use std::ops::Range;

@@ -7,9 +7,9 @@ use super::leaf::LeafRead;
 use super::leaf_scan::{LeafScan, runs_of};
 use super::read::RepairReader;
 use super::tree::{HashSum, RecordHasher};
+use dunlin_peers::message::repair::{NodeSum, ROOTS_RECORDS_MAX, RangeSums, RepairPurpose};
+use dunlin_peers::store::StoreError;
 use dunlin_ranges::purge::ExchangeRole;
-use dunlin_replication::message::repair::{NodeSum, ROOTS_RECORDS_MAX, RangeSums, RepairPurpose};
-use dunlin_replication::replica::store::StoreError;
 use dunlin_types::TableId;
 
 impl RepairReader {

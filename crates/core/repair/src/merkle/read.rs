@@ -3,18 +3,18 @@
 use super::chunk_cache;
 use super::leaf::trimmed_digest;
 use super::tree_cache::TreeCache;
-use dunlin_ranges::horizon::PurgeTime;
-use dunlin_ranges::{RangeEvent, Ranges};
-use dunlin_replication::config::RepairConfig;
-use dunlin_replication::hints::{HintStore, QueueTarget};
-use dunlin_replication::load::foreground::ForegroundLoad;
-use dunlin_replication::message::ReplicaRejection;
-use dunlin_replication::message::repair::{
+use dunlin_peers::config::RepairConfig;
+use dunlin_peers::load::foreground::ForegroundLoad;
+use dunlin_peers::message::ReplicaRejection;
+use dunlin_peers::message::repair::{
     KEYS_BYTES_MAX, KeySlice, KeySummary, LISTED_MAX, RECORD_BYTES_MAX, RECORDS_MAX, RepairPurpose,
 };
-use dunlin_replication::replica::local::LocalReplica;
-use dunlin_replication::replica::store::StoreError;
-use dunlin_replication::unfinished_registers::UnfinishedRegisters;
+use dunlin_peers::node::stored_hints::StoredHints;
+use dunlin_peers::node::unfinished_registers::UnfinishedRegisters;
+use dunlin_peers::store::StoreError;
+use dunlin_peers::store::local::LocalReplica;
+use dunlin_ranges::horizon::PurgeTime;
+use dunlin_ranges::{RangeEvent, Ranges};
 use dunlin_types::cluster_time::ClusterTime;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime, timeout};
@@ -85,7 +85,7 @@ pub struct RepairReader {
     /// State of the local replica's ranges.
     pub ranges: Arc<Ranges>,
     /// Hints that this node has yet to deliver.
-    pub hints: Arc<HintStore>,
+    pub hints: Arc<dyn StoredHints>,
 }
 
 /// Maximum time for which the end of an exchange waits for the purge horizons to be saved.
@@ -100,9 +100,11 @@ impl RepairReader {
     /// Returns the latest time at which a backdated write was on its way from this node to another than `asker`. Any
     /// hint may be such a write, also from before a restart.
     pub(crate) fn last_backdated(&self, asker: HostId) -> Micros {
-        let own = QueueTarget::Node(asker);
-        let has_hints = self.hints.stats().iter().any(|hints| hints.target != own && hints.count > 0);
-        if has_hints { self.runtime.wall() } else { self.ranges.last_backdated() }
+        if self.hints.has_hints_except_for(asker) {
+            self.runtime.wall()
+        } else {
+            self.ranges.last_backdated()
+        }
     }
 
     /// Returns the repair time that an exchange establishes if it starts now, or `None` if it establishes none.

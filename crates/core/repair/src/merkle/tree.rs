@@ -9,7 +9,7 @@
 //!
 //! Records are stored in token order, so each leaf is a contiguous slice of the range.
 
-use dunlin_replication::message::repair::RepairDigest;
+use dunlin_peers::message::repair::RepairDigest;
 use dunlin_types::{Key, PartitionerKey, Token, TokenRange};
 use std::ops::Add;
 

@@ -6,8 +6,8 @@
 use super::margin::PurgeMargin;
 use crate::exchange::repairer::Repairer;
 use crate::maintenance::ClusterState;
-use dunlin_replication::core::ReplicationCore;
-use dunlin_replication::view::{TableView, View};
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::view::{TableView, View};
 use dunlin_types::{HostId, Micros};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -9,10 +9,10 @@ mod margin;
 mod paxos;
 
 use crate::maintenance::{ClusterState, Maintenance};
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::view::View;
 use dunlin_ranges::purge::{OwnedVnode, VnodeRepairStatus};
 use dunlin_ranges::{RangeEvent, RangeStates};
-use dunlin_replication::core::ReplicationCore;
-use dunlin_replication::view::View;
 use dunlin_storage::PurgeRule;
 use dunlin_types::cluster_time::Steady;
 use dunlin_types::runtime::{SharedRuntime, spawn_detached};

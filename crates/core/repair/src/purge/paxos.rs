@@ -7,10 +7,10 @@
 //! An old proposal may also be in a message that was sent just before it was superseded. A limit therefore takes
 //! effect only when the purge margin has passed since it was computed.
 
+use dunlin_peers::node::unfinished_registers::UnfinishedRegisters;
+use dunlin_peers::view::{TableView, View};
 use dunlin_ranges::Ranges;
 use dunlin_ranges::purge::OwnedVnode;
-use dunlin_replication::unfinished_registers::UnfinishedRegisters;
-use dunlin_replication::view::{TableView, View};
 use dunlin_types::{Micros, TableId, Token};
 use std::collections::BTreeMap;
 use std::time::Duration;

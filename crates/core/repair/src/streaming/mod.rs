@@ -16,7 +16,7 @@ pub mod source;
 pub(crate) mod state;
 pub mod transfer;
 
-use dunlin_replication::view::{TableView, View};
+use dunlin_peers::view::{TableView, View};
 use dunlin_ring::{LayoutStamp, OwnerChange};
 use dunlin_types::{HostId, TableId, TokenRange};
 

@@ -2,7 +2,7 @@
 
 use crate::exchange::initiator::{RepairError, RepairOutcome};
 use crate::exchange::repairer::Repairer;
-use dunlin_replication::core::ReplicationCore;
+use dunlin_peers::core::ReplicationCore;
 use dunlin_ring::LayoutStamp;
 use dunlin_types::{HostId, LogLimiter, MonoTime, TableId, Token, TokenRange};
 use parking_lot::Mutex;

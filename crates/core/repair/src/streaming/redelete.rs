@@ -1,6 +1,6 @@
 //! The parts of a local record that the other owners have deleted and purged, and the tombstones that delete them again.
 
-use dunlin_replication::replica::backdated::write_times;
+use dunlin_peers::backdated::write_times;
 use dunlin_types::record::row::{Row, RowCell};
 use dunlin_types::record::{LwwRecord, SiblingSet};
 use dunlin_types::{Dot, Micros, Record, RecordValue};

@@ -31,12 +31,12 @@ use crate::exchange::initiator::{
 use crate::exchange::probe::PeerRestore;
 use crate::exchange::repairer::{ExchangeParams, Repairer};
 use crate::exchange::schedule::co_replicas;
+use dunlin_peers::message::ReplicaRejection;
+use dunlin_peers::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
+use dunlin_peers::store::{StoreError, StoreFuture};
+use dunlin_peers::view::View;
 use dunlin_ranges::horizon::Purged;
 use dunlin_ranges::{BackdatedWrite, RangeStates};
-use dunlin_replication::message::ReplicaRejection;
-use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
-use dunlin_replication::replica::store::{StoreError, StoreFuture};
-use dunlin_replication::view::View;
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{
     Dot, Durability, HostId, KeyRef, Micros, MonoTime, Position, Record, RecordBytes, ScannedRecord, TableId,

@@ -6,9 +6,9 @@
 //! - The replica is a witness (invariant L9). Every write that it has acknowledged is also on a quorum of those owners.
 //! - It has only gained the vnode, and so still has all that it has acknowledged. It then counts for the majority.
 
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::view::{TableView, View};
 use dunlin_ranges::RangeStates;
-use dunlin_replication::core::ReplicationCore;
-use dunlin_replication::view::{TableView, View};
 use dunlin_ring::transition::{local_group, missing_from_majority};
 use dunlin_types::paxos::ROUND_TIMEOUT_MAX;
 use dunlin_types::{HostId, MonoTime, TokenRange, TokenRanges};

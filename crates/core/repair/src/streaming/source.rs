@@ -6,14 +6,12 @@
 use super::state::is_active;
 use crate::exchange::initiator::{RangeRepairResult, RepairError};
 use crate::exchange::repairer::{ExchangeParams, Repairer};
-use dunlin_replication::core::ReplicationCore;
-use dunlin_replication::message::repair::{ROOTS_MAX, RepairPurpose};
-use dunlin_replication::message::stream::{
-    PulledTokens, StreamAction, StreamRequest, StreamResponse, TreeLabels,
-};
-use dunlin_replication::message::{ReplicaRejection, ReplicaResponse};
-use dunlin_replication::replica::store::StoreError;
-use dunlin_replication::view::View;
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::message::repair::{ROOTS_MAX, RepairPurpose};
+use dunlin_peers::message::stream::{PulledTokens, StreamAction, StreamRequest, StreamResponse, TreeLabels};
+use dunlin_peers::message::{ReplicaRejection, ReplicaResponse};
+use dunlin_peers::store::StoreError;
+use dunlin_peers::view::View;
 use dunlin_ring::LayoutStamp;
 use dunlin_types::runtime::timeout;
 use dunlin_types::{HostId, MonoTime, Position, TableId, TokenRange, TokenRanges};

@@ -1,9 +1,9 @@
 //! State that a node's copies share, as their source and as their receiver: what it has pulled, and their rate.
 
 use bytes::Bytes;
-use dunlin_replication::core::ReplicationCore;
-use dunlin_replication::message::stream::PulledTokens;
-use dunlin_replication::view::View;
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::message::stream::PulledTokens;
+use dunlin_peers::view::View;
 use dunlin_ring::LayoutStamp;
 use dunlin_types::codec::stable;
 use dunlin_types::{HostId, MonoTime, TableId, TokenBucket, TokenRange};

@@ -1,19 +1,19 @@
 //! Test cluster with real views, layouts and messages; a message takes no time.
 
 use bytes::Bytes;
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::message::repair::RepairRequest;
+use dunlin_peers::message::stream::{StreamAction, StreamRequest, StreamResponse};
+use dunlin_peers::message::{ReplicaRejection, ReplicaResponse};
+use dunlin_peers::view::current::Views;
+use dunlin_peers::view::{View, ViewParts};
 use dunlin_repair::Repairer;
 use dunlin_repair::Responder;
 use dunlin_repair::merkle::tree_cache::TreeCache;
 use dunlin_repair::streaming::source;
 use dunlin_repair::streaming::transfer::{self, TransferError, TransferProgress};
-use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::hints::HintStore;
-use dunlin_replication::message::repair::RepairRequest;
-use dunlin_replication::message::stream::{StreamAction, StreamRequest, StreamResponse};
-use dunlin_replication::message::{ReplicaRejection, ReplicaResponse};
 use dunlin_replication::replica::receivers::{ReceivedCall, RequestReceiver, Serving};
-use dunlin_replication::view::current::Views;
-use dunlin_replication::view::{View, ViewParts};
 use dunlin_ring::{Layout, LayoutStamp, Member, VnodeCount};
 use dunlin_testcluster::{FaultyStore, RecordingNetwork, ReplicaHandler, TestClusterNode, VirtualTime};
 use dunlin_testkit::fs::MemFs;
@@ -289,7 +289,7 @@ pub fn view(i: usize, layouts: &[Arc<Layout>], schema: &Arc<Schema>, count: usiz
 fn node(i: usize, net: &RecordingNetwork, view: View, leaves_max: usize) -> RepairClusterNode {
     let node = TestClusterNode::start(net, address(i), view, Arc::default(), Generation(1));
     let trees = Arc::new(TreeCache::new(leaves_max));
-    let repairer = Repairer::new(Arc::clone(&node.core), trees, Arc::clone(&node.hints));
+    let repairer = Repairer::new(Arc::clone(&node.core), trees, node.hints.clone());
     node.store.observe_tables(repairer.trees().clone());
     let (ranges, fs) = (Arc::clone(&node.core.ranges), MemFs::new());
     dunlin_storage::fs::create_dirs(&fs, "system").unwrap();

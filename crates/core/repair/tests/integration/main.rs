@@ -12,17 +12,17 @@ mod tables;
 mod thin_links;
 
 use cluster::{RepairTestCluster, TABLE, address, host, schema, text_table, view};
+use dunlin_peers::message::hints::Hint;
+use dunlin_peers::message::{
+    Envelope, MergeReason, MergeRequest, ReplicaRejection, ReplicaRequest, ReplicaResponse,
+};
+use dunlin_peers::store::{StoreError, StoreFuture};
+use dunlin_peers::view::View;
 use dunlin_ranges::horizon::PurgeTime;
 use dunlin_ranges::{BackdatedWrite, RangeEvent};
 use dunlin_repair::streaming::resync::ResyncOutcome;
 use dunlin_repair::streaming::transfer::{self, TransferError, TransferProgress};
 use dunlin_repair::{PairOutcome, PairReport, RepairError, RepairScope};
-use dunlin_replication::message::hints::Hint;
-use dunlin_replication::message::{
-    Envelope, MergeReason, MergeRequest, ReplicaRejection, ReplicaRequest, ReplicaResponse,
-};
-use dunlin_replication::replica::store::{StoreError, StoreFuture};
-use dunlin_replication::view::View;
 use dunlin_ring::LayoutStamp;
 use dunlin_testkit::network::LinkState;
 use dunlin_types::record::LwwRecord;

@@ -4,7 +4,7 @@ use super::baselines::{repair, repair_all};
 use super::cluster::{RepairTestCluster, TABLE, host, text_table};
 use super::{purged, resync};
 use bytes::Bytes;
-use dunlin_replication::replica::store::ReplicaStore;
+use dunlin_peers::store::ReplicaStore;
 use dunlin_testkit::run;
 use dunlin_types::partition::{KeyRange, key};
 use dunlin_types::record::row::Row;

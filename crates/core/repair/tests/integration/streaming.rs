@@ -2,11 +2,11 @@
 
 use super::cluster::{RepairTestCluster, TABLE, address, host, member, schema_with};
 use super::purged;
+use dunlin_peers::message::ReplicaRequest;
+use dunlin_peers::message::stream::{StreamAction, StreamRequest};
 use dunlin_repair::Repairer;
 use dunlin_repair::streaming::source;
 use dunlin_repair::streaming::transfer::{TransferProgress, sync_layout};
-use dunlin_replication::message::ReplicaRequest;
-use dunlin_replication::message::stream::{StreamAction, StreamRequest};
 use dunlin_ring::{LayoutStamp, Member};
 use dunlin_testkit::network::LinkState;
 use dunlin_types::record::{LwwRecord, SiblingSet};
@@ -147,7 +147,7 @@ fn interrupted_copy_resumes_after_a_restart_and_inherits_no_horizon_early() {
 
     cluster.nodes[0].source_faults.fails_from.store(u64::MAX, Relaxed);
     cluster.net.calls.lock().unwrap().clear();
-    let restarted = Repairer::new(Arc::clone(&node.core), Arc::default(), Arc::clone(&node.hints));
+    let restarted = Repairer::new(Arc::clone(&node.core), Arc::default(), node.hints.clone());
     cluster.sim.run(sync(&cluster, &restarted));
     assert!(exported(&cluster, 0).iter().all(|range| range.first.0 >= HALF));
     assert_eq!(restarted.stats.records_read.load(Relaxed), 0);

@@ -3,9 +3,9 @@
 
 use crate::batch_log::OpenBatch;
 use crate::coordinator::{Coordinator, GetRequest};
-use crate::message::MergeRequest;
 use crate::quorum::fanout::Fanout;
 use crate::quorum::target::RequestTarget;
+use dunlin_peers::message::MergeRequest;
 use dunlin_types::{Consistency, Context, DotInterval, Key, Record, RecordBytes};
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,17 +5,17 @@
 
 use crate::batch_log::OpenBatch;
 use crate::coordinator::{Coordinator, GetRequest, PutRequest, WriteTime};
-use crate::message::rows::RowWrite;
-use crate::message::{KnownWrite, MergeReason, SiblingWrite, WriteMark};
 use crate::quorum::errors::{below_floor, not_applied};
 use crate::quorum::target::RequestTarget;
-use crate::replica::floor::AddedElements;
 use crate::write::latest::LocalTimestamp;
 use crate::write::range_delete::RangeReader;
 use crate::write::read_before_write::ROWS_IN_PARALLEL;
 use crate::write::sibling_write::PerRow;
 use crate::write::siblings::read_first::PriorReader;
 use crate::write::version::{Author, PriorRow, VersionedWrite, Versioner};
+use dunlin_peers::message::rows::RowWrite;
+use dunlin_peers::message::{KnownWrite, MergeReason, SiblingWrite, WriteMark};
+use dunlin_peers::store::floor::AddedElements;
 use dunlin_types::limits::{MUTATION_BYTES_MAX, MUTATION_SIBLING_ROWS_MAX};
 use dunlin_types::schema::ConflictMode;
 use dunlin_types::{ClusterError, ErrorCode, Hlc, Key, Micros, MonoTime, Record};

@@ -6,11 +6,7 @@
 use super::part::{BatchPart, BatchPreparation};
 use crate::batch_log::OpenBatch;
 use crate::batch_log::copies::BatchPeers;
-use crate::config::RETRY_AFTER_MS;
 use crate::coordinator::{Coordinator, PutOutcome, PutRequest, WriteTime};
-use crate::core::count;
-use crate::load::hot_keys::KeyAccess;
-use crate::message::hints::{Hint, LoggedBatch};
 use crate::quorum::errors::{
     not_applied, not_started_error, overloaded, rejection_error, with_applied, write_error,
 };
@@ -19,6 +15,10 @@ use crate::write::confirmed_time::{check_horizons, confirmed_time};
 use crate::write::replicate::WriteFanout;
 use crate::write::replicate::kind::WriteKind;
 use crate::write::version::VersionedWrite;
+use dunlin_peers::config::RETRY_AFTER_MS;
+use dunlin_peers::core::count;
+use dunlin_peers::load::hot_keys::KeyAccess;
+use dunlin_peers::message::hints::{Hint, LoggedBatch};
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{boxed, timeout};
 use dunlin_types::{ClusterError, ConflictMode, Consistency, ErrorCode, Hlc, MonoTime, ReplicaOutcome};

@@ -1,13 +1,13 @@
 //! The copies of a logged batch on other nodes.
 
-use crate::bulk::{self, OnStall};
-use crate::core::{CallError, ReplicationCore, decode_response};
-use crate::message::hints::{BatchId, BatchLogRequest, FoldScope, LoggedBatch};
-use crate::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use crate::quorum::errors::outcome_of;
-use crate::view::View;
-use crate::view::hedge::HedgedOperation;
-use crate::view::peer::PeerNode;
+use dunlin_peers::bulk::{self, OnStall};
+use dunlin_peers::core::{CallError, ReplicationCore, decode_response};
+use dunlin_peers::message::hints::{BatchId, BatchLogRequest, FoldScope, LoggedBatch};
+use dunlin_peers::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use dunlin_peers::view::View;
+use dunlin_peers::view::hedge::HedgedOperation;
+use dunlin_peers::view::peer::PeerNode;
 use dunlin_transport::Lane;
 use dunlin_types::runtime::timeout;
 use dunlin_types::{MonoTime, ReplicaOutcome};

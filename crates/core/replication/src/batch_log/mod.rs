@@ -5,14 +5,14 @@
 
 pub(crate) mod copies;
 
-use crate::config::RETRY_AFTER_MS;
-use crate::core::ReplicationCore;
 use crate::framing::{put_frame, take_frame};
-use crate::message::hints::{BatchId, BatchLogRequest, FoldScope, LoggedBatch};
-use crate::message::{ReplicaRejection, ReplicaResponse};
-use crate::replica::floor::AddedElements;
-use crate::replica::store::ClientWrite;
 use bytes::Bytes;
+use dunlin_peers::config::RETRY_AFTER_MS;
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::message::hints::{BatchId, BatchLogRequest, FoldScope, LoggedBatch};
+use dunlin_peers::message::{ReplicaRejection, ReplicaResponse};
+use dunlin_peers::store::ClientWrite;
+use dunlin_peers::store::floor::AddedElements;
 use dunlin_storage::fs::{self, Fs, FsFile, OpenMode};
 use dunlin_types::runtime::{SharedRuntime, blocking};
 use dunlin_types::{Backoff, MonoTime, TableId, Token};

@@ -2,7 +2,7 @@
 //! write.
 
 use super::{Mutex, MutexGuard};
-use crate::message::{FingerprintedId, IdempotentWrite, RequestId, WriteFingerprint, WriteMark};
+use dunlin_peers::message::{FingerprintedId, IdempotentWrite, RequestId, WriteFingerprint, WriteMark};
 use dunlin_types::codec::{DecodeError, stable};
 use dunlin_types::striped::Padded;
 use dunlin_types::{Hlc, Key, TableId};

@@ -1,7 +1,7 @@
 //! Tests of the idempotency cache.
 
 use super::idempotency_cache::{CachedId, IdempotencyCache, STRIPE_IDS_MIN};
-use crate::message::{FingerprintedId, IdempotentWrite, WriteMark};
+use dunlin_peers::message::{FingerprintedId, IdempotentWrite, WriteMark};
 use dunlin_types::codec::ByteReader;
 use dunlin_types::{Actor, Dot, Generation, HostId, Key, Micros, TableId};
 

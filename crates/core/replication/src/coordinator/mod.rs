@@ -14,16 +14,16 @@ pub mod update_queue;
 // versions.
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::config::RETRY_AFTER_MS;
 use crate::coordinator::idempotency_cache::IdempotencyCache;
 use crate::coordinator::stragglers::BackgroundCalls;
 use crate::coordinator::update_queue::UpdateQueue;
-use crate::core::{ReplicationCore, decode_response};
 use crate::hints::HintStore;
-use crate::message::scan::{ScanFilter, ScanSource};
-use crate::message::{ReplicaRequest, ReplicaResponse, RequestId};
-use crate::replica::store::SnapshotRequest;
-use crate::view::{TableView, View};
+use dunlin_peers::config::RETRY_AFTER_MS;
+use dunlin_peers::core::{ReplicationCore, decode_response};
+use dunlin_peers::message::SnapshotRequest;
+use dunlin_peers::message::scan::{ScanFilter, ScanSource};
+use dunlin_peers::message::{ReplicaRequest, ReplicaResponse, RequestId};
+use dunlin_peers::view::{TableView, View};
 use dunlin_transport::Lane;
 use dunlin_types::filter::IndexPredicate;
 use dunlin_types::mutation::Mutation;

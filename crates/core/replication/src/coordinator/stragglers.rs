@@ -1,11 +1,11 @@
 //! Stragglers: replica calls still outstanding after their request has met its consistency level and
 //! returned.
 
-use crate::core::ReplicationCore;
 use crate::hints::HintStore;
 use crate::quorum::calls::{Call, outcome_of_response};
 use crate::quorum::fanout::Fanout;
 use crate::shared_task::SharedTask;
+use dunlin_peers::core::ReplicationCore;
 use dunlin_transport::{CallObserver, CallOutcome};
 use dunlin_types::ReplicaOutcome;
 use dunlin_types::runtime::BoxFuture;

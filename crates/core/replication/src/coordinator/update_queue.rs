@@ -4,8 +4,8 @@
 //! its own queues, so updates that one worker began in order are applied in order, and no update waits for
 //! another worker. Atomicity does not depend on the queues: the store provides it.
 
-use crate::replica::store::PinGuard;
 use bytes::Bytes;
+use dunlin_peers::store::PinGuard;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! The other data centres with which this node is exchanging a backlog of hints. Free of I/O.
 
 use super::target::CenterId;
-use crate::view::View;
+use dunlin_peers::view::View;
 use dunlin_types::{HostId, MonoTime};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// For each data centre, the times of the first and the latest batch that was sent to it or received from it.
 #[derive(Default)]
-pub struct HintBacklogs(Mutex<BTreeMap<CenterId, Range<MonoTime>>>);
+pub(super) struct HintBacklogs(Mutex<BTreeMap<CenterId, Range<MonoTime>>>);
 
 impl HintBacklogs {
     /// Records a batch to or from `host`.
@@ -27,7 +27,7 @@ impl HintBacklogs {
     }
 
     /// Returns for how long a backlog has been crossing the link to the data centre of `host`, if one is.
-    pub fn duration(&self, view: &View, host: HostId, now: MonoTime) -> Option<Duration> {
+    pub(super) fn duration(&self, view: &View, host: HostId, now: MonoTime) -> Option<Duration> {
         let batches = self.0.lock().get(&CenterId::of(view.far_center(host)?))?.clone();
         (now.since(batches.end) < PAUSE_MAX).then(|| now.since(batches.start))
     }

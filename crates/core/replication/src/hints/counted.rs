@@ -6,10 +6,9 @@
 use super::pending::CountedHints;
 use super::queue::HintQueue;
 use super::{HintOrigin, HintStore};
-use crate::core::ReplicationCore;
-use crate::handed_off::HandoffReport;
-use crate::message::hints::{Hint, HintOutcome};
-use crate::view::{TableView, View};
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::message::hints::{Hint, HintOutcome};
+use dunlin_peers::view::{TableView, View};
 use dunlin_types::cluster_time::TimeMarks;
 use dunlin_types::consistency::majority;
 use dunlin_types::{ConflictMode, Hlc, HostId, Micros, Token};
@@ -73,25 +72,12 @@ impl HintStore {
         outcomes
     }
 
-    /// Returns the report to gossip. The marks must have been `saved` to disk, so that it
-    /// stays true after a restart.
-    pub fn handoff_report(&self, saved: TimeMarks, restored: Micros) -> HandoffReport {
-        let counted = self.counted_total();
-        let handed_off = counted.earliest.into_iter().fold(self.counts_from(saved), Micros::min);
-        HandoffReport { handed_off, resets: saved.resets, counted: counted.count, restored }
-    }
-
-    /// Returns the number of counted hints for all targets.
-    pub fn counted(&self) -> u64 {
-        self.counted_total().count
-    }
-
-    fn counted_total(&self) -> CountedHints {
+    pub(super) fn counted_total(&self) -> CountedHints {
         self.targets.lock().values().map(HintQueue::counted).fold(CountedHints::default(), CountedHints::plus)
     }
 
     /// Returns the earliest date of a new counted hint. Like the marks, it falls only in a reset.
-    fn counts_from(&self, marks: TimeMarks) -> Micros {
+    pub(super) fn counts_from(&self, marks: TimeMarks) -> Micros {
         marks.highest.before(self.time.bounds.timeout)
     }
 }

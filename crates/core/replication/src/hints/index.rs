@@ -4,8 +4,8 @@
 //! The files are the only copy, so a read never shows a hint that was delivered, and that no longer holds back purging.
 
 use super::target::QueueTarget;
-use crate::message::hints::Hint;
 use bytes::Bytes;
+use dunlin_peers::message::hints::Hint;
 use dunlin_types::partition::key::{self, ROW, STATICS};
 use dunlin_types::partition::{KeyRange, Slice};
 use dunlin_types::{Hlc, KeyAddress, Record};

@@ -2,12 +2,12 @@
 
 use super::pending::weight;
 use super::{HintOrigin, HintStore};
-use crate::core::ReplicationCore;
-use crate::message::ReplicaRejection;
-use crate::message::hints::{HINTS_MAX, Hint, HintOutcome, HintsPurpose, HintsRequest, HintsResponse};
-use crate::replica::backdated::note_hint;
-use crate::replica::store::{ClientWrite, StoreError};
-use crate::view::View;
+use dunlin_peers::backdated::note_hint;
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::message::ReplicaRejection;
+use dunlin_peers::message::hints::{HINTS_MAX, Hint, HintOutcome, HintsPurpose, HintsRequest, HintsResponse};
+use dunlin_peers::store::{ClientWrite, StoreError};
+use dunlin_peers::view::View;
 use dunlin_ranges::horizon::{DeferredWrite, PurgeTime, WriteAdmission};
 use dunlin_ring::Fence;
 use dunlin_types::{Durability, HostId, KeyRef, Micros, Record, RecordBytes, TableId, TokenRange};

@@ -3,8 +3,8 @@
 use super::queue::HintQueue;
 use super::target::QueueTarget;
 use super::{HintOrigin, HintStore};
-use crate::disk_space;
-use crate::message::hints::Hint;
+use dunlin_peers::disk_space;
+use dunlin_peers::message::hints::Hint;
 use dunlin_types::HostId;
 
 impl HintStore {

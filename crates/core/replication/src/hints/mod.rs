@@ -21,6 +21,7 @@ mod index;
 mod intake;
 mod limits;
 mod pending;
+mod queries;
 mod queue;
 mod rate;
 mod read;
@@ -31,15 +32,15 @@ mod sender;
 mod stats;
 mod target;
 
-pub use backlog::HintBacklogs;
+use backlog::HintBacklogs;
 pub use stats::{HintStats, HintsDropped};
 pub use target::{CenterId, QueueTarget};
 
 use crate::batch_log::BatchLog;
-use crate::config::Reloadable;
-use crate::core::ReplicationCore;
-use crate::message::hints::{Hint, HintOutcome, lowest_timestamp};
-use crate::view::View;
+use dunlin_peers::config::Reloadable;
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::message::hints::{Hint, HintOutcome, lowest_timestamp};
+use dunlin_peers::view::View;
 use dunlin_storage::fs::{Fs, Space};
 use dunlin_types::cluster_time::{ClusterTime, TimeMarks};
 use dunlin_types::runtime::{SharedRuntime, blocking, timeout};
@@ -119,7 +120,7 @@ pub struct HintStore {
     /// Logged batches. They are stored beside the hints, and replayed as hints.
     pub batches: Arc<BatchLog>,
     /// Backlogs that are being delivered to or from other data centres.
-    pub backlogs: HintBacklogs,
+    backlogs: HintBacklogs,
     total_bytes_max: u64,
     /// Never held during disk I/O, because workers take it.
     targets: Mutex<BTreeMap<QueueTarget, HintQueue>>,

@@ -1,7 +1,7 @@
 //! Write buffer for hints: one hint per key, with later records merged into it.
 
 use crate::framing::put_frame;
-use crate::message::hints::Hint;
+use dunlin_peers::message::hints::Hint;
 use dunlin_types::{KeyAddress, Micros, Record};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

@@ -1,6 +1,6 @@
 //! Rates that a receiver of hints grants to their senders.
 
-use crate::load::foreground::ForegroundLoad;
+use dunlin_peers::load::foreground::ForegroundLoad;
 use dunlin_types::{HostId, MonoTime};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

@@ -3,10 +3,10 @@
 use super::HintStore;
 use super::queue::HintFrameReader;
 use super::reader::HintReader;
-use crate::core::ReplicationCore;
-use crate::message::ReplicaRejection;
-use crate::message::hints::{Hint, HintReadRequest};
-use crate::replica::store::StoreError;
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::message::ReplicaRejection;
+use dunlin_peers::message::hints::{Hint, HintReadRequest};
+use dunlin_peers::store::StoreError;
 use dunlin_types::runtime::timeout;
 use dunlin_types::{KeyAddress, Micros, NotReadyReason, RecordBytes};
 use std::io;

@@ -2,8 +2,8 @@
 
 use super::index::{Frame, HintIndex, RowAddress};
 use super::queue::HintFrameReader;
-use crate::message::hints::Hint;
 use bytes::Bytes;
+use dunlin_peers::message::hints::Hint;
 use dunlin_types::partition::{Cut, Slice, key};
 use dunlin_types::record::Bundle;
 use dunlin_types::{KeyAddress, Micros, Record};

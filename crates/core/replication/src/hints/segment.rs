@@ -2,8 +2,8 @@
 //! Segments are append-only and are deleted as a whole.
 
 use crate::framing::{skip_frame, take_frame};
-use crate::message::hints::Hint;
 use bytes::Bytes;
+use dunlin_peers::message::hints::Hint;
 use dunlin_types::HostId;
 use std::ops::Range;
 

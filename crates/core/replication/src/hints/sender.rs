@@ -2,16 +2,16 @@
 
 use super::HintConfig;
 use super::intake::apply_locally;
-use crate::bulk::{self, OnStall};
-use crate::core::{CallError, ReplicationCore, count, decode_response};
-use crate::message::hints::{HINTS_MAX, Hint, HintsPurpose, HintsRequest, HintsResponse};
-use crate::message::relay::RelayRequest;
-use crate::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
-use crate::quorum::mask::Mask;
 use crate::quorum::relay::choose_relay;
-use crate::view::View;
-use crate::view::peer::PeerNode;
 use bytes::Bytes;
+use dunlin_peers::bulk::{self, OnStall};
+use dunlin_peers::core::{CallError, ReplicationCore, count, decode_response};
+use dunlin_peers::mask::Mask;
+use dunlin_peers::message::hints::{HINTS_MAX, Hint, HintsPurpose, HintsRequest, HintsResponse};
+use dunlin_peers::message::relay::RelayRequest;
+use dunlin_peers::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use dunlin_peers::view::View;
+use dunlin_peers::view::peer::PeerNode;
 use dunlin_types::HostId;
 use futures::future::join_all;
 use smallvec::SmallVec;

@@ -1,6 +1,6 @@
 //! The target of a hint queue: one node, or the replicas in a data centre. Free of I/O.
 
-use crate::view::View;
+use dunlin_peers::view::View;
 use dunlin_types::HostId;
 use std::fmt;
 

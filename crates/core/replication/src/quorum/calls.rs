@@ -1,11 +1,11 @@
 //! Calls to replicas: how a request is executed on this node or sent to another, and how it can end.
 
 use super::errors::outcome_of;
-use crate::core::{ReplicationCore, decode_response};
-use crate::message::{ReplicaRejection, ReplicaResponse};
-use crate::replica::store::StoreError;
-use crate::view::View;
 use bytes::Bytes;
+use dunlin_peers::core::{ReplicationCore, decode_response};
+use dunlin_peers::message::{ReplicaRejection, ReplicaResponse};
+use dunlin_peers::store::StoreError;
+use dunlin_peers::view::View;
 use dunlin_transport::{CallObserver, CallOutcome, Lane, PendingResponse, TransportError};
 use dunlin_types::{HostId, MonoTime, ReplicaOutcome};
 use smallvec::SmallVec;
@@ -59,7 +59,7 @@ pub trait Call {
     }
 }
 
-/// Measurements that the responses to a [`Call`] add to the [health](crate::view::peer::PeerHealth) of their senders.
+/// Measurements that the responses to a [`Call`] add to the [health](dunlin_peers::view::peer::PeerHealth) of their senders.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Measures {
     /// Nothing, which saves reading the clock.

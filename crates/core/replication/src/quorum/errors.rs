@@ -1,9 +1,9 @@
 //! Errors that do not depend on the responses of several replicas, and the conversions from a store's error to a
 //! replica's rejection to a client's error.
 
-use crate::config::RETRY_AFTER_MS;
-use crate::message::ReplicaRejection;
-use crate::replica::store::StoreError;
+use dunlin_peers::config::RETRY_AFTER_MS;
+use dunlin_peers::message::ReplicaRejection;
+use dunlin_peers::store::StoreError;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::limits::{KEY_BYTES_MAX, ROW_BYTES_MAX};
 use dunlin_types::{ClusterError, Consistency, ErrorCode, Hlc, NotReadyReason, ReplicaOutcome, TableDef};

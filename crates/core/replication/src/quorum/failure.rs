@@ -3,9 +3,9 @@
 //! The same failure is worded differently for a read, a write, and the read that precedes a write. It is therefore
 //! passed on as a [`Failure`], and converted once, when the request gives up.
 
-use crate::config::RETRY_AFTER_MS;
-use crate::message::ReplicaRejection;
-use crate::view::View;
+use dunlin_peers::config::RETRY_AFTER_MS;
+use dunlin_peers::message::ReplicaRejection;
+use dunlin_peers::view::View;
 use dunlin_ring::LayoutStamp;
 use dunlin_types::display::format_count;
 use dunlin_types::error::WriteApplied;

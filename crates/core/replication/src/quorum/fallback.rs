@@ -7,13 +7,13 @@
 use super::calls::Call;
 use super::errors::outcome_of;
 use super::fanout::{Fanout, Response};
-use super::levels::is_strong;
-use super::mask::Mask;
 use super::responses::{FallbackFailure, Responses};
 use super::target::{FallbackCandidates, RequestTarget};
-use crate::core::{ReplicationCore, decode_response};
-use crate::message::{ReplicaRequest, ReplicaResponse};
-use crate::view::View;
+use dunlin_peers::core::{ReplicationCore, decode_response};
+use dunlin_peers::levels::is_strong;
+use dunlin_peers::mask::Mask;
+use dunlin_peers::message::{ReplicaRequest, ReplicaResponse};
+use dunlin_peers::view::View;
 use dunlin_transport::Lane;
 use dunlin_types::runtime::{BoxFuture, timeout};
 use dunlin_types::{HostId, MonoTime, ReplicaOutcome};

@@ -6,14 +6,14 @@
 
 use super::calls::{Call, CallResult, EndedCall, Execution, OutstandingCall, ReplicaCalls, ReplicaError};
 use super::failure::{Failure, FailureCause, RetryReasons};
-use super::levels::is_strong;
-use super::mask::Mask;
 use super::relay::{RelayKind, call_through_relay};
 use super::responses::Responses;
 use super::target::RequestTarget;
-use crate::core::ReplicationCore;
-use crate::view::View;
 use bytes::Bytes;
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::levels::is_strong;
+use dunlin_peers::mask::Mask;
+use dunlin_peers::view::View;
 use dunlin_types::{HostId, MonoTime, ReplicaOutcome};
 use futures::FutureExt;
 use smallvec::SmallVec;

@@ -5,12 +5,12 @@
 //! hedged. A slow peer is pinged in the background, so that no request has to find out whether it is still silent.
 
 use super::calls::ReplicaCalls;
-use super::mask::Mask;
-use crate::core::{ReplicationCore, decode_response};
-use crate::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
-use crate::view::hedge::{HedgedOperation, Responsiveness};
-use crate::view::peer::PeerNode;
-use crate::view::{ReplicaSet, View};
+use dunlin_peers::core::{ReplicationCore, decode_response};
+use dunlin_peers::mask::Mask;
+use dunlin_peers::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use dunlin_peers::view::hedge::{HedgedOperation, Responsiveness};
+use dunlin_peers::view::peer::PeerNode;
+use dunlin_peers::view::{ReplicaSet, View};
 use dunlin_transport::Lane;
 use dunlin_types::runtime::{BoxFuture, boxed, timeout};
 use dunlin_types::{HostId, MonoTime};

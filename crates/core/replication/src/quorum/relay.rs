@@ -5,13 +5,13 @@
 //! the replica is called directly.
 
 use super::liveness::check_responsiveness;
-use crate::core::{ReplicationCore, count};
-use crate::message::relay::RelayRequest;
-use crate::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
-use crate::view::View;
-use crate::view::hedge::HedgedOperation;
-use crate::view::peer::PeerNode;
 use bytes::Bytes;
+use dunlin_peers::core::{ReplicationCore, count};
+use dunlin_peers::message::relay::RelayRequest;
+use dunlin_peers::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use dunlin_peers::view::View;
+use dunlin_peers::view::hedge::HedgedOperation;
+use dunlin_peers::view::peer::PeerNode;
 use dunlin_transport::{Lane, PendingResponse, TransportError};
 use dunlin_types::runtime::{BoxFuture, boxed};
 use dunlin_types::{HostId, MonoTime};

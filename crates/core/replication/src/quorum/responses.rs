@@ -1,10 +1,10 @@
 //! The outcome of a request at each of its replicas. Free of I/O.
 
 use super::failure::{Failure, FailureCause, ReplicaReport, RetryReasons};
-use super::mask::Mask;
 use super::target::RequestTarget;
 use super::tracker::{QuorumProgress, QuorumTally};
-use crate::core::{ReplicationCore, count};
+use dunlin_peers::core::{ReplicationCore, count};
+use dunlin_peers::mask::Mask;
 use dunlin_types::{Consistency, HostId, ReplicaOutcome};
 use smallvec::SmallVec;
 

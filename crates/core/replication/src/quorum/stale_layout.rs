@@ -5,8 +5,8 @@
 //! then exchange schemas before either relies on its own.
 
 use super::failure::{Failure, RetryReasons};
-use crate::core::{ReplicationCore, count};
-use crate::view::View;
+use dunlin_peers::core::{ReplicationCore, count};
+use dunlin_peers::view::View;
 use dunlin_types::runtime::{boxed, timeout};
 use dunlin_types::{HostId, MonoTime, TableId};
 use std::collections::BTreeSet;

@@ -2,8 +2,8 @@
 //! layout or two with every overlap, one to three data centres, and every combination of replica states.
 
 use super::tracker::{QuorumProgress, QuorumTally};
-use crate::quorum::levels::{QuorumRequirements, needs_in};
-use crate::quorum::mask::Mask;
+use dunlin_peers::levels::{QuorumRequirements, needs_in};
+use dunlin_peers::mask::Mask;
 use dunlin_types::Consistency;
 use dunlin_types::schema::Replication;
 use std::collections::BTreeMap;

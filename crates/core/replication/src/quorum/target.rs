@@ -1,14 +1,14 @@
 //! Routing of a request under one cluster view, computed once: replicas, quorum requirements and fallback
 //! replicas.
 
-use super::levels::{QuorumRequirements, is_strong};
 use super::liveness::{Proximity, check_proximity};
-use super::mask::Mask;
 use super::tracker::QuorumTally;
-use crate::core::ReplicationCore;
-use crate::view::hedge::HedgedOperation;
-use crate::view::peer::PeerNode;
-use crate::view::{CountedLayouts, ReplicaSet, TableView, View};
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::levels::{QuorumRequirements, is_strong};
+use dunlin_peers::mask::Mask;
+use dunlin_peers::view::hedge::HedgedOperation;
+use dunlin_peers::view::peer::PeerNode;
+use dunlin_peers::view::{CountedLayouts, ReplicaSet, TableView, View};
 use dunlin_types::{Consistency, HostId, KeyAddress, MonoTime, TableId, Token};
 use smallvec::SmallVec;
 use std::cmp::Reverse;

@@ -1,10 +1,10 @@
 //! I/O-free response trackers: decide whether a consistency level is met, whether replicas differ, and which
 //! need repair.
 
-use crate::message::RecordDigest;
-use crate::quorum::levels::QuorumRequirement;
-use crate::quorum::mask::Mask;
-use crate::read_digest::ReadHasher;
+use dunlin_peers::levels::QuorumRequirement;
+use dunlin_peers::mask::Mask;
+use dunlin_peers::message::RecordDigest;
+use dunlin_peers::read_digest::ReadHasher;
 use dunlin_types::RecordBytes;
 use smallvec::SmallVec;
 

@@ -1,9 +1,9 @@
 //! Exhaustive tests of the read tracker against a reference implementation, for up to five replicas.
 
 use super::tracker::{QuorumTally, ReadReply, ReadStep, ReadTracker};
-use crate::quorum::levels::{QuorumRequirements, needs_in};
-use crate::quorum::mask::Mask;
-use crate::read_digest::ReadHasher;
+use dunlin_peers::levels::{QuorumRequirements, needs_in};
+use dunlin_peers::mask::Mask;
+use dunlin_peers::read_digest::ReadHasher;
 use dunlin_types::record::LwwRecord;
 use dunlin_types::schema::Replication;
 use dunlin_types::{Consistency, HostId, Micros, PartitionerKey, Record, RecordBytes, RecordValue};

@@ -6,9 +6,9 @@
 use super::found_hints::UndeliveredHints;
 use super::get::ReadExecutor;
 use crate::coordinator::GetOutcome;
-use crate::message::{ReplicaRequest, ReplicaResponse};
 use crate::quorum::failure::{Failure, FailureCause, corrupt};
 use crate::quorum::fallback::call_fallback;
+use dunlin_peers::message::{ReplicaRequest, ReplicaResponse};
 use dunlin_types::{ClusterError, ErrorCode, HostId, Micros, RecordBytes};
 
 impl ReadExecutor<'_> {

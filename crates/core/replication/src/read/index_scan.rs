@@ -4,15 +4,15 @@
 
 use super::scan_calls::{ScanAssignment, StepCall, gather};
 use crate::coordinator::{Coordinator, GetRequest, IndexCoverage, IndexScanRequest, check_read_level};
-use crate::core::count;
-use crate::message::scan::{
-    CandidateOutput, IndexCandidate, IndexStepReply, IndexStepRequest, ScanBatch, ScanSource,
-    ScanStepRequest, last_row,
-};
 use crate::quorum::failure::{Failure, corrupt};
 use crate::quorum::stale_layout::LayoutRetry;
 use crate::quorum::target::RequestTarget;
-use crate::view::View;
+use dunlin_peers::core::count;
+use dunlin_peers::message::scan::{
+    CandidateOutput, IndexCandidate, IndexStepReply, IndexStepRequest, ScanBatch, ScanSource,
+    ScanStepRequest, last_row,
+};
+use dunlin_peers::view::View;
 use dunlin_types::partition::key::{self, END, STATICS};
 use dunlin_types::partition::{KeyRange, KeyRanges, Slice};
 use dunlin_types::record::RawBundle;

@@ -2,9 +2,9 @@
 //! stored traces.
 
 use crate::coordinator::Coordinator;
-use crate::message::trace::{TraceId, TraceSession};
-use crate::message::{ReadRequest, ReplicaReadKind, ReplicaRequest, ReplicaResponse};
-use crate::view::View;
+use dunlin_peers::message::trace::{TraceId, TraceSession};
+use dunlin_peers::message::{ReadRequest, ReplicaReadKind, ReplicaRequest, ReplicaResponse};
+use dunlin_peers::view::View;
 use dunlin_transport::Lane;
 use dunlin_types::partition::Slice;
 use dunlin_types::{HostId, KeyAddress, Record, ReplicaOutcome};

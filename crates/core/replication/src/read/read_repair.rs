@@ -2,16 +2,16 @@
 //! ones. Reads, scans and watches all repair here.
 
 use crate::coordinator::Coordinator;
-use crate::core::count;
-use crate::message::MergeRequest;
 use crate::quorum::failure::{Failure, FailureCause, RetryReasons, corrupt};
 use crate::quorum::fanout::{Event, Fanout, or_timer};
-use crate::quorum::levels::is_strong;
-use crate::quorum::mask::Mask;
 use crate::quorum::responses::Responses;
 use crate::quorum::target::RequestTarget;
 use crate::quorum::tracker::{QuorumProgress, ReadReply, ReadTracker};
-use crate::view::hedge::HedgedOperation;
+use dunlin_peers::core::count;
+use dunlin_peers::levels::is_strong;
+use dunlin_peers::mask::Mask;
+use dunlin_peers::message::MergeRequest;
+use dunlin_peers::view::hedge::HedgedOperation;
 use dunlin_types::record::raw::RecordView;
 use dunlin_types::record::{BundleWriter, RangeTombstones, RawBundle};
 use dunlin_types::{HostId, Key, Micros, MonoTime, Record, RecordBytes, ReplicaOutcome, TableDef};

@@ -8,10 +8,10 @@
 use super::scan_step::StepExecutor;
 use super::scan_window::TableDensity;
 use crate::coordinator::{Coordinator, ScanRequest, check_read_level};
-use crate::message::scan::{ScanBatch, ScanFilter, ScanPart, ScanSource, ScanStepRequest};
 use crate::quorum::failure::{Failure, FailureCause};
 use crate::quorum::stale_layout::LayoutRetry;
 use crate::quorum::target::RequestTarget;
+use dunlin_peers::message::scan::{ScanBatch, ScanFilter, ScanPart, ScanSource, ScanStepRequest};
 use dunlin_types::{ClusterError, Consistency, TableDef};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -2,20 +2,22 @@
 //! of tokens. A node gets one call for all the sets for which it is chosen at the same time, and another for those
 //! of which it is only a witness.
 
-use crate::core::ReplicationCore;
-use crate::load::record_memory::KeptRecords;
-use crate::message::scan::{IndexStepReply, IndexStepRequest, ScanBatch, ScanStepReply, ScanStepRequest};
-use crate::message::{ReplicaRequest, ReplicaResponse, ScanReplicaRequest};
 use crate::quorum::calls::{Call, CallResult, Measures};
 use crate::quorum::failure::Failure;
 use crate::quorum::fanout::{Event, RangeFanout, RangeResponse, TargetPositions, or_timer};
 use crate::quorum::responses::Responses;
 use crate::quorum::target::RequestTarget;
 use crate::quorum::tracker::QuorumProgress;
-use crate::replica::store::all_decodable;
-use crate::view::View;
-use crate::view::hedge::HedgedOperation;
 use bytes::Bytes;
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::load::record_memory::KeptRecords;
+use dunlin_peers::message::scan::{
+    IndexStepReply, IndexStepRequest, ScanBatch, ScanStepReply, ScanStepRequest,
+};
+use dunlin_peers::message::{ReplicaRequest, ReplicaResponse, ScanReplicaRequest};
+use dunlin_peers::store::all_decodable;
+use dunlin_peers::view::View;
+use dunlin_peers::view::hedge::HedgedOperation;
 use dunlin_types::runtime::{BoxFuture, boxed};
 use dunlin_types::{HostId, MonoTime, RecordPage, TableDef};
 use smallvec::SmallVec;

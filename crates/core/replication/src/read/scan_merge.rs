@@ -3,10 +3,10 @@
 use super::read_repair::ReadRepair;
 use super::scan_calls::gather;
 use crate::coordinator::Coordinator;
-use crate::message::ScanReplicaRequest;
-use crate::message::scan::ScanBatch;
 use crate::quorum::failure::{Failure, corrupt};
 use crate::quorum::target::RequestTarget;
+use dunlin_peers::message::ScanReplicaRequest;
+use dunlin_peers::message::scan::ScanBatch;
 use dunlin_types::record::{BundleWriter, RawBundle};
 use dunlin_types::{HostId, Key, MonoTime, Position, Record, RecordBytes, RecordPage, ScannedRecord, Token};
 use futures::stream::{self, StreamExt};

@@ -3,11 +3,13 @@
 use super::scan_calls::{ScanAssignment, StepCall, gather};
 use super::scan_merge::PartMerge;
 use crate::coordinator::Coordinator;
-use crate::core::count;
-use crate::message::ScanReplicaRequest;
-use crate::message::scan::{ScanBatch, ScanFilter, ScanPart, ScanPartReply, ScanSource, ScanStepRequest};
 use crate::quorum::failure::Failure;
 use crate::quorum::target::RequestTarget;
+use dunlin_peers::core::count;
+use dunlin_peers::message::ScanReplicaRequest;
+use dunlin_peers::message::scan::{
+    ScanBatch, ScanFilter, ScanPart, ScanPartReply, ScanSource, ScanStepRequest,
+};
 use dunlin_types::{MonoTime, Token};
 use futures::future::join_all;
 use std::collections::BTreeMap;

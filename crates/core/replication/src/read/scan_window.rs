@@ -4,9 +4,9 @@
 //! should hold the records that it needs: the whole ring for a small table, and one vnode for a large one. A wrong
 //! estimate costs work or round trips, and never changes a result.
 
-use crate::core::ReplicationCore;
-use crate::message::scan::{ScanPart, ScanStepRequest};
-use crate::view::{TableView, View};
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::message::scan::{ScanPart, ScanStepRequest};
+use dunlin_peers::view::{TableView, View};
 use dunlin_storage::RecordStats;
 use dunlin_types::{Token, TokenRange, TokenRanges};
 

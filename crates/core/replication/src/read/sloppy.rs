@@ -4,16 +4,16 @@
 
 use super::get::ReadExecutor;
 use crate::coordinator::{Coordinator, GetOutcome};
-use crate::core::{ReplicationCore, count};
-use crate::message::hints::HintReadRequest;
-use crate::message::{ReplicaRequest, ReplicaResponse};
 use crate::quorum::errors::outcome_of;
 use crate::quorum::failure::{Failure, FailureCause};
 use crate::quorum::fallback::{FallbackCall, Fallbacks, SloppyStep, call_fallback, silence_limit};
-use crate::quorum::mask::Mask;
 use crate::quorum::target::RequestTarget;
-use crate::view::View;
-use crate::view::hedge::HedgedOperation;
+use dunlin_peers::core::{ReplicationCore, count};
+use dunlin_peers::mask::Mask;
+use dunlin_peers::message::hints::HintReadRequest;
+use dunlin_peers::message::{ReplicaRequest, ReplicaResponse};
+use dunlin_peers::view::View;
+use dunlin_peers::view::hedge::HedgedOperation;
 use dunlin_types::partition::Slice;
 use dunlin_types::partition::key::STATICS;
 use dunlin_types::record::RawBundle;

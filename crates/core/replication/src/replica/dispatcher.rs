@@ -4,17 +4,17 @@
 use super::Replica;
 use super::receivers::{ReceivedCall, Receivers, Serving};
 use super::started::StartedRequest;
-use crate::load::record_memory::{KeptRecords, UNIT_BYTES};
-use crate::message::properties::{RequestClass, RequestProperties, RequestTables};
-use crate::message::{
+use crate::write::siblings::CoordinateError;
+use bytes::Bytes;
+use dunlin_peers::load::record_memory::{KeptRecords, UNIT_BYTES};
+use dunlin_peers::message::properties::{RequestClass, RequestProperties, RequestTables};
+use dunlin_peers::message::{
     Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse, RequestHead, RequestKind, SiblingWrite,
     WaitLimit,
 };
-use crate::replica::store::StoreError;
-use crate::trace;
-use crate::view::View;
-use crate::write::siblings::CoordinateError;
-use bytes::Bytes;
+use dunlin_peers::store::StoreError;
+use dunlin_peers::trace;
+use dunlin_peers::view::View;
 use dunlin_transport::codec::CodecError;
 use dunlin_transport::{Incoming, Lane};
 use dunlin_types::NotReadyReason;

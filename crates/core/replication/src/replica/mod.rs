@@ -2,36 +2,29 @@
 //!
 //! Every request enters through the [`dispatcher`].
 
-pub mod backdated;
 pub mod dispatcher;
-pub mod durability;
-pub(crate) mod floor;
-pub mod local;
-pub mod observer;
 pub mod receivers;
 mod relay;
 mod scan;
 pub mod started;
-pub mod store;
-mod store_error;
 pub mod vote;
 
 use crate::backpressure::{await_turn, delay_max};
 use crate::checks::{admit_merge, check_read, check_write, is_witness};
 use crate::coordinator::Coordinator;
-use crate::core::{ReplicationCore, count};
-use crate::message::{
-    MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRejection, ReplicaResponse,
-};
 use crate::quorum::errors::outcome_of;
 use crate::quorum::stale_layout::UnknownTables;
-use crate::readiness::Readiness;
-use crate::replica::local::later_write;
 use crate::replica::started::{AppliedMerge, AppliedWrite, MergeBatch, StartedRequest};
-use crate::replica::store::{DurabilityFuture, StoreError, StoreFuture};
 use crate::replica::vote::AppliedVote;
-use crate::view::View;
 use crate::write::load::on_owner::OpenIngestions;
+use dunlin_peers::core::{ReplicationCore, count};
+use dunlin_peers::message::{
+    MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRejection, ReplicaResponse,
+};
+use dunlin_peers::readiness::Readiness;
+use dunlin_peers::store::local::later_write;
+use dunlin_peers::store::{DurabilityFuture, StoreError, StoreFuture};
+use dunlin_peers::view::View;
 use dunlin_ring::Fence;
 use dunlin_transport::batch::CallResponses;
 use dunlin_types::runtime::{MaybeReady, boxed};

@@ -2,14 +2,14 @@
 
 use super::Replica;
 use super::started::StartedRequest;
-use crate::message::paxos::{PaxosRequest, ProposeRequest};
-use crate::message::repair::RepairRequest;
-use crate::message::reset::ResetStep;
-use crate::message::restore::RestoreRequest;
-use crate::message::stream::StreamRequest;
-use crate::message::watch::WatchMessage;
-use crate::message::{ReplicaRejection, ReplicaResponse};
-use crate::view::View;
+use dunlin_peers::message::paxos::{PaxosRequest, ProposeRequest};
+use dunlin_peers::message::repair::RepairRequest;
+use dunlin_peers::message::reset::ResetStep;
+use dunlin_peers::message::restore::RestoreRequest;
+use dunlin_peers::message::stream::StreamRequest;
+use dunlin_peers::message::watch::WatchMessage;
+use dunlin_peers::message::{ReplicaRejection, ReplicaResponse};
+use dunlin_peers::view::View;
 use dunlin_ring::Fence;
 use dunlin_types::HostId;
 use dunlin_types::runtime::BoxFuture;

@@ -1,13 +1,13 @@
 //! The relay's side of a write from another data centre (`docs/internals/decisions/relay.md`).
 
 use super::Replica;
-use crate::bulk::{self, OnStall};
-use crate::core::ReplicationCore;
-use crate::message::relay::RelayRequest;
-use crate::message::{Envelope, ReplicaRejection, ReplicaResponse};
 use crate::quorum::calls::ReplicaCalls;
-use crate::quorum::mask::REPLICAS_MAX;
 use bytes::Bytes;
+use dunlin_peers::bulk::{self, OnStall};
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::mask::REPLICAS_MAX;
+use dunlin_peers::message::relay::RelayRequest;
+use dunlin_peers::message::{Envelope, ReplicaRejection, ReplicaResponse};
 use dunlin_transport::Lane;
 use dunlin_types::runtime::{BoxFuture, boxed};
 use dunlin_types::{HostId, Micros, MonoTime, runtime};

@@ -2,9 +2,9 @@
 
 use super::Replica;
 use crate::checks::check_read;
-use crate::message::scan::{IndexStepReply, IndexStepRequest, ScanStepReply, ScanStepRequest};
-use crate::message::{ReplicaRejection, ScanReplicaRequest};
-use crate::replica::store::StoreError;
+use dunlin_peers::message::scan::{IndexStepReply, IndexStepRequest, ScanStepReply, ScanStepRequest};
+use dunlin_peers::message::{ReplicaRejection, ScanReplicaRequest};
+use dunlin_peers::store::StoreError;
 use dunlin_ring::Fence;
 use dunlin_types::{HostId, RecordPage, TableDef, TableId, TokenRange, runtime};
 use std::sync::Arc;

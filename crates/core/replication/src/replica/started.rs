@@ -1,8 +1,8 @@
 //! Merges, reads and votes that a replica has started.
 
-use super::durability::LogWait;
 use super::vote::AppliedVote;
-use crate::message::{IdempotentWrite, ReplicaResponse};
+use dunlin_peers::message::{IdempotentWrite, ReplicaResponse};
+use dunlin_peers::store::durability::LogWait;
 use dunlin_ring::{Fence, LayoutStamp};
 use dunlin_transport::batch::CallId;
 use dunlin_types::runtime::BoxFuture;

@@ -1,11 +1,11 @@
 //! The checks by which a replica admits a step of Paxos, and repeats before its vote may count (invariant P2).
 
 use crate::checks::{check_read, check_write, is_witness};
-use crate::core::ReplicationCore;
-use crate::message::paxos::{PaxosRequest, PaxosResponse, PaxosVote};
-use crate::message::{ReplicaRejection, ReplicaResponse};
 use crate::paxos_table::check_may_vote;
-use crate::view::View;
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::message::paxos::{PaxosRequest, PaxosResponse, PaxosVote};
+use dunlin_peers::message::{ReplicaRejection, ReplicaResponse};
+use dunlin_peers::view::View;
 use dunlin_ring::Fence;
 use dunlin_types::paxos::Ballot;
 use dunlin_types::{HostId, NotReadyReason, TableId, Token};

@@ -1,7 +1,7 @@
 //! The time of a request: a majority of the members must confirm it, and a write must follow the purge horizons.
 
-use crate::core::ReplicationCore;
 use crate::quorum::errors::{not_applied, with_applied};
+use dunlin_peers::core::ReplicationCore;
 use dunlin_types::cluster_time::Confirmed;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::{ClusterError, Consistency, ErrorCode, Micros, TableDef};

@@ -8,23 +8,23 @@
 //! acknowledged write. The coordinator assigns a later timestamp when replicas report this. If it missed
 //! their responses, they report it again to the coordinator of the retry.
 
-use crate::config::RETRY_AFTER_MS;
 use crate::coordinator::Coordinator;
 use crate::coordinator::idempotency_cache::CachedId;
-use crate::message::{
-    KnownWrite, Lookup, ReplicaRequest, ReplicaResponse, RequestId, RequestIdLookup, WaitLimit, WriteMark,
-};
 use crate::quorum::calls::{Call, CallResult};
 use crate::quorum::errors::{not_applied, overloaded};
 use crate::quorum::fanout::{Event, Fanout, Response, or_timer};
 use crate::quorum::liveness::check_responsiveness;
-use crate::quorum::mask::Mask;
 use crate::quorum::target::RequestTarget;
 use crate::quorum::tracker::QuorumProgress;
-use crate::replica::store::StoreError;
-use crate::view::View;
-use crate::view::hedge::{HedgedOperation, Responsiveness};
 use bytes::Bytes;
+use dunlin_peers::config::RETRY_AFTER_MS;
+use dunlin_peers::mask::Mask;
+use dunlin_peers::message::{
+    KnownWrite, Lookup, ReplicaRequest, ReplicaResponse, RequestId, RequestIdLookup, WaitLimit, WriteMark,
+};
+use dunlin_peers::store::StoreError;
+use dunlin_peers::view::View;
+use dunlin_peers::view::hedge::{HedgedOperation, Responsiveness};
 use dunlin_types::record::Bundle;
 use dunlin_types::runtime::timeout;
 use dunlin_types::{ClusterError, Consistency, ErrorCode, Key, KeyRef, MonoTime, Record, ReplicaOutcome};

@@ -3,8 +3,8 @@
 
 use crate::batch_log::copies::BatchPeers;
 use crate::coordinator::{Coordinator, GetRequest};
-use crate::core::count;
-use crate::message::hints::FoldScope;
+use dunlin_peers::core::count;
+use dunlin_peers::message::hints::FoldScope;
 use dunlin_types::record::LwwRecord;
 use dunlin_types::record::fold::{FoldRule, latest_row};
 use dunlin_types::record::raw::floor_max;

@@ -19,7 +19,6 @@ mod conditional;
 pub mod confirmed_time;
 pub(crate) mod dedup;
 pub(crate) mod fold;
-pub mod large_siblings;
 pub(crate) mod latest;
 pub mod load;
 pub mod mutation;

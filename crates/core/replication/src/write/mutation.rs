@@ -3,8 +3,8 @@
 use crate::coordinator::{Coordinator, PutRequest};
 use crate::quorum::errors::{key_too_large, not_applied, ring_unknown, with_applied};
 use crate::quorum::target::RequestTarget;
-use crate::view::View;
 use bytes::Bytes;
+use dunlin_peers::view::View;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::limits::{
     KEY_BYTES_MAX, MUTATION_BYTES_MAX, MUTATION_CHANGES_MAX, TIMESTAMP_AHEAD_MAX_US, VALUE_BYTES_MAX,

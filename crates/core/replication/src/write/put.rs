@@ -1,9 +1,9 @@
 //! Start of a write, on the node that received it.
 
 use crate::coordinator::{Coordinator, PutOutcome, PutRequest, WriteTime};
-use crate::load::hot_keys::KeyAccess;
-use crate::message::SiblingOutcome;
 use crate::write::confirmed_time::{check_horizons, confirmed_time};
+use dunlin_peers::load::hot_keys::KeyAccess;
+use dunlin_peers::message::SiblingOutcome;
 use dunlin_types::cluster_time::Confirmed;
 use dunlin_types::runtime::boxed;
 use dunlin_types::schema::ConflictMode;

@@ -5,9 +5,9 @@
 
 use super::sibling_write::PerRow;
 use crate::coordinator::{Coordinator, GetRequest, PutOutcome, PutRequest};
-use crate::message::SiblingWrite;
-use crate::message::rows::RowWrite;
 use crate::quorum::errors::{not_applied, with_applied};
+use dunlin_peers::message::SiblingWrite;
+use dunlin_peers::message::rows::RowWrite;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::partition::{KeyRange, Slice};
 use dunlin_types::record::{Bundle, RangeTombstones};

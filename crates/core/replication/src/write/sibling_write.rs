@@ -4,9 +4,9 @@
 
 use super::mutation::{expiry, row_of};
 use crate::coordinator::PutRequest;
-use crate::message::SiblingWrite;
-use crate::message::rows::RowWrite;
 use bytes::Bytes;
+use dunlin_peers::message::SiblingWrite;
+use dunlin_peers::message::rows::RowWrite;
 use dunlin_types::limits::{MUTATION_CHANGES_MAX, MUTATION_SIBLING_ROWS_MAX};
 use dunlin_types::mutation::{Change, ChangeKind};
 use dunlin_types::partition::key;

@@ -3,10 +3,10 @@
 use crate::data_centers::{relays, two_centers};
 use crate::hints::start_delivery;
 use crate::slow_nodes::mark_stalled;
+use dunlin_peers::message::ReplicaRequest;
+use dunlin_peers::message::hints::BatchLogRequest;
 use dunlin_replication::batch::BatchError;
 use dunlin_replication::coordinator::PutRequest;
-use dunlin_replication::message::ReplicaRequest;
-use dunlin_replication::message::hints::BatchLogRequest;
 use dunlin_testcluster::wide_table::{MODES, delete, set};
 use dunlin_testcluster::{EditWrite, RequestTestCluster, member};
 use dunlin_testkit::fs::MemFs;

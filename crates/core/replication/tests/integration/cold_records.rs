@@ -1,9 +1,9 @@
 //! Tests of requests whose record must first be read from disk.
 
-use dunlin_replication::coordinator::PutRequest;
-use dunlin_replication::message::{
+use dunlin_peers::message::{
     Envelope, ReadRequest, ReplicaReadKind, ReplicaRejection, ReplicaRequest, ReplicaResponse,
 };
+use dunlin_replication::coordinator::PutRequest;
 use dunlin_testcluster::{EditWrite, RequestTestCluster, host, key, member, text_table};
 use dunlin_types::error::WriteApplied;
 use dunlin_types::schema::Replication;

@@ -2,15 +2,16 @@
 
 use crate::hints::{is_accounted_for, old_hint, start_delivery, wait_delivered};
 use crate::incarnations::set_grace;
+use dunlin_peers::message::hints::{Hint, HintOutcome, HintsPurpose, HintsRequest};
+use dunlin_peers::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use dunlin_peers::node::handed_off::HandoffReport;
+use dunlin_peers::node::stored_hints::StoredHints;
+use dunlin_peers::view::View;
 use dunlin_replication::coordinator::{Coordinator, GetRequest};
-use dunlin_replication::handed_off::HandoffReport;
 use dunlin_replication::hints::segment::HEADER_BYTES;
 use dunlin_replication::hints::{HintConfig, HintStore};
-use dunlin_replication::message::hints::{Hint, HintOutcome, HintsPurpose, HintsRequest};
-use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_replication::replica::Replica;
 use dunlin_replication::replica::dispatcher::Dispatcher;
-use dunlin_replication::view::View;
 use dunlin_storage::fs::{Fs, OpenMode};
 use dunlin_testcluster::{RequestTestCluster, context, host, member, text_table};
 use dunlin_testkit::fs::{FsFault, FsOperationKind, MemFs};

@@ -2,13 +2,13 @@
 
 use crate::hints::{is_accounted_for, start_delivery};
 use crate::scan::scan;
+use dunlin_peers::message::hints::{Hint, HintsPurpose, HintsRequest};
+use dunlin_peers::message::relay::RelayRequest;
+use dunlin_peers::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use dunlin_peers::view::{View, ViewParts};
 use dunlin_replication::coordinator::{GetRequest, PutRequest};
 use dunlin_replication::hints::CenterId;
 use dunlin_replication::hints::QueueTarget::{self, Center, Node};
-use dunlin_replication::message::hints::{Hint, HintsPurpose, HintsRequest};
-use dunlin_replication::message::relay::RelayRequest;
-use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
-use dunlin_replication::view::{View, ViewParts};
 use dunlin_ring::Member;
 use dunlin_testcluster::{RequestTestCluster, context, host, key, member_in, visible_values};
 use dunlin_testkit::network::LinkState;

@@ -1,8 +1,8 @@
 //! Deduplication tests: a write retried with the same request id is applied once, whichever node coordinates
 //! the retry.
 
+use dunlin_peers::store::ReplicaStore;
 use dunlin_replication::coordinator::PutRequest;
-use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_testcluster::{EditWrite, RequestTestCluster, context, insert, key, text_table};
 use dunlin_testkit::network::LinkState;
 use dunlin_types::error::WriteApplied;

@@ -1,15 +1,15 @@
 //! Tests of the fan-outs by themselves: whom they call, and how they count and report the responses.
 
 use bytes::Bytes;
+use dunlin_peers::mask::Mask;
+use dunlin_peers::message::{ReadRequest, ReplicaReadKind, ReplicaRequest, ReplicaResponse};
+use dunlin_peers::view::View;
 use dunlin_replication::coordinator::PutRequest;
-use dunlin_replication::message::{ReadRequest, ReplicaReadKind, ReplicaRequest, ReplicaResponse};
 use dunlin_replication::quorum::calls::{Call, CallResult, Measures};
 use dunlin_replication::quorum::failure::FailureCause;
 use dunlin_replication::quorum::fanout::{Fanout, RangeFanout};
-use dunlin_replication::quorum::mask::Mask;
 use dunlin_replication::quorum::responses::Responses;
 use dunlin_replication::quorum::target::RequestTarget;
-use dunlin_replication::view::View;
 use dunlin_testcluster::{RequestTestCluster, host, key, member, member_in, text_table};
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::schema::Replication;

@@ -1,7 +1,7 @@
 //! Read tests: digests, read repair, slow and corrupt replicas, and the session guarantee.
 
+use dunlin_peers::message::{MergeReason, ReplicaReadKind, ReplicaRequest};
 use dunlin_replication::coordinator::{GetRequest, PutRequest};
-use dunlin_replication::message::{MergeReason, ReplicaReadKind, ReplicaRequest};
 use dunlin_testcluster::{RequestTestCluster, context, key};
 use dunlin_testkit::network::LinkState;
 use dunlin_types::{Consistency, ErrorCode, ReplicaOutcome};

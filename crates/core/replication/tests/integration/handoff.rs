@@ -3,11 +3,11 @@
 
 use crate::hints::{is_accounted_for, start_delivery, wait_delivered};
 use crate::slow_nodes::mark_stalled;
+use dunlin_peers::message::hints::{Hint, HintOutcome, HintsPurpose, HintsRequest};
+use dunlin_peers::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use dunlin_peers::view::{View, ViewParts};
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::hints::QueueTarget::Node;
-use dunlin_replication::message::hints::{Hint, HintOutcome, HintsPurpose, HintsRequest};
-use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
-use dunlin_replication::view::{View, ViewParts};
 use dunlin_testcluster::{EditWrite, RequestTestCluster, host, insert, key, member, text_table};
 use dunlin_testkit::network::LinkState;
 use dunlin_types::schema::Replication;

@@ -1,10 +1,10 @@
 //! Hint storage tests: hints are stored for replicas that missed a write, survive a restart, and are
 //! delivered once the replica is up.
 
+use dunlin_peers::message::hints::Hint;
 use dunlin_ranges::RangeEvent;
 use dunlin_replication::hints::QueueTarget::Node;
 use dunlin_replication::hints::{HintConfig, HintStats, HintStore, delivery};
-use dunlin_replication::message::hints::Hint;
 use dunlin_storage::fs::{Fs as _, OpenMode};
 use dunlin_testcluster::{RequestTestCluster, TestClusterNode, host, key, text_table};
 use dunlin_testkit::fs::MemFs;

@@ -2,11 +2,11 @@
 
 use crate::counted_hints::report;
 use crate::hints::start_delivery;
+use dunlin_peers::message::hints::Hint;
+use dunlin_peers::store::ReplicaStore;
+use dunlin_peers::view::View;
 use dunlin_ranges::RangeEvent;
 use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
-use dunlin_replication::message::hints::Hint;
-use dunlin_replication::replica::store::ReplicaStore;
-use dunlin_replication::view::View;
 use dunlin_testcluster::{RequestTestCluster, host, key, member, text_table};
 use dunlin_types::Consistency::{All, One};
 use dunlin_types::schema::Schema;

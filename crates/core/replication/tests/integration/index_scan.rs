@@ -1,7 +1,7 @@
 //! Tests of the calls of index queries. The test store lists every record as a candidate.
 
+use dunlin_peers::message::scan::{ScanFilter, ScanSource};
 use dunlin_replication::coordinator::IndexScanRequest;
-use dunlin_replication::message::scan::{ScanFilter, ScanSource};
 use dunlin_testcluster::{RequestTestCluster, key, member, text_table};
 use dunlin_testkit::network::LinkState;
 use dunlin_types::filter::IndexPredicate;

@@ -1,7 +1,7 @@
 //! Tests of what an owner ingests of a restore or bulk load.
 
-use dunlin_replication::message::restore::IngestRequest;
-use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use dunlin_peers::message::restore::IngestRequest;
+use dunlin_peers::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_storage::BlockPageBuilder;
 use dunlin_testcluster::{RequestTestCluster, host, text_table};
 use dunlin_types::record::LwwRecord;

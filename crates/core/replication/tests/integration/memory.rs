@@ -1,7 +1,7 @@
 //! Tests of the memory for large records that wait for another node.
 
+use dunlin_peers::load::record_memory::{KeptRecords, RecordMemory};
 use dunlin_replication::coordinator::ScanRequest;
-use dunlin_replication::load::record_memory::{KeptRecords, RecordMemory};
 use dunlin_testcluster::{RequestTestCluster, key};
 use dunlin_types::{Consistency, ErrorCode, Key, TokenRange};
 use futures::future::{join, join_all};

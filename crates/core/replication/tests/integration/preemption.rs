@@ -3,14 +3,14 @@
 
 use crate::hints::{start_delivery, wait_delivered};
 use crate::scan::scan_all;
-use dunlin_ranges::RangeEvent;
-use dunlin_ranges::purge::{ExchangeId, ExchangeRole, OwnedVnode};
-use dunlin_replication::coordinator::PutRequest;
-use dunlin_replication::message::hints::Hint;
-use dunlin_replication::message::{
+use dunlin_peers::message::hints::Hint;
+use dunlin_peers::message::{
     Envelope, MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRejection, ReplicaRequest,
     ReplicaResponse,
 };
+use dunlin_ranges::RangeEvent;
+use dunlin_ranges::purge::{ExchangeId, ExchangeRole, OwnedVnode};
+use dunlin_replication::coordinator::PutRequest;
 use dunlin_ring::{Layout, LayoutStamp};
 use dunlin_testcluster::{RequestTestCluster, host, key, member, text_table};
 use dunlin_testkit::network::LinkState;

@@ -2,12 +2,12 @@
 
 use crate::hints::is_accounted_for;
 use crate::incarnations::{BEYOND_MARGIN_MS, mark_repaired};
+use dunlin_peers::message::ReplicaRequest;
+use dunlin_peers::store::ReplicaStore;
+use dunlin_peers::view::hedge::Responsiveness;
 use dunlin_ranges::RangeEvent;
 use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_replication::hints::{HintConfig, HintStore};
-use dunlin_replication::message::ReplicaRequest;
-use dunlin_replication::replica::store::ReplicaStore;
-use dunlin_replication::view::hedge::Responsiveness;
 use dunlin_testcluster::{EditWrite, RequestTestCluster, context, insert, key, text_table};
 use dunlin_testkit::fs::{FsFault, FsOperationKind, MemFs};
 use dunlin_testkit::network::LinkState;

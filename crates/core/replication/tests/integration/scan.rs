@@ -1,8 +1,8 @@
 //! Scan tests: ordering, paging, and merging of replicas that differ.
 
+use dunlin_peers::message::ReplicaRequest;
+use dunlin_peers::message::scan::ScanBatch;
 use dunlin_replication::coordinator::ScanRequest;
-use dunlin_replication::message::ReplicaRequest;
-use dunlin_replication::message::scan::ScanBatch;
 use dunlin_testcluster::{RequestTestCluster, host, key, member, text_table};
 use dunlin_testkit::network::LinkState;
 use dunlin_types::runtime::BoxFuture;

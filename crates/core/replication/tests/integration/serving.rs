@@ -1,9 +1,9 @@
 //! Tests of nodes that are not serving, and of tables that only one side knows.
 
-use dunlin_replication::message::{
+use dunlin_peers::message::{
     Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse, ScanReplicaRequest,
 };
-use dunlin_replication::view::{View, ViewParts};
+use dunlin_peers::view::{View, ViewParts};
 use dunlin_testcluster::{RequestTestCluster, host, key};
 use dunlin_types::error::WriteApplied;
 use dunlin_types::{Consistency, ErrorCode, NotReadyReason, ReplicaOutcome, Token, TokenRange};

@@ -2,11 +2,12 @@
 //! later.
 
 use crate::hints::{start_delivery, wait_delivered};
+use dunlin_peers::node::handed_off::HandoffReport;
+use dunlin_peers::node::stored_hints::StoredHints;
+use dunlin_peers::view::View;
 use dunlin_replication::coordinator::PutRequest;
-use dunlin_replication::handed_off::HandoffReport;
 use dunlin_replication::hints::QueueTarget::Node;
 use dunlin_replication::hints::{HintConfig, HintStore};
-use dunlin_replication::view::View;
 use dunlin_testcluster::{EditWrite, RequestTestCluster, host, key, member, text_table, visible_values};
 use dunlin_testkit::fs::MemFs;
 use dunlin_testkit::network::LinkState;

@@ -3,8 +3,8 @@
 use crate::hints::start_delivery;
 use crate::sloppy::{announce_hints, hand_off, take_down};
 use crate::sloppy_reads::{OWNERS, wide_cluster};
+use dunlin_peers::node::handed_off::HandoffReport;
 use dunlin_replication::coordinator::PutRequest;
-use dunlin_replication::handed_off::HandoffReport;
 use dunlin_testcluster::wide_table::{delete, set, suffix};
 use dunlin_testcluster::{EditWrite, RequestTestCluster, host};
 use dunlin_testkit::network::LinkState;

@@ -2,6 +2,7 @@
 
 use crate::sloppy::{announce_hints, hand_off, hints, take_down, write};
 use bytes::Bytes;
+use dunlin_peers::node::stored_hints::StoredHints;
 use dunlin_ranges::RangeEvent;
 use dunlin_replication::coordinator::{GetOutcome, GetRequest, PutRequest};
 use dunlin_testcluster::wide_table::{MODES, delete, set, suffix};

@@ -2,8 +2,8 @@
 
 use crate::data_centers::{relays, two_centers};
 use crate::scan::scan;
+use dunlin_peers::view::View;
 use dunlin_replication::coordinator::PutRequest;
-use dunlin_replication::view::View;
 use dunlin_testcluster::{RequestTestCluster, host, key};
 use dunlin_testkit::network::LinkState;
 use dunlin_types::Consistency::{All, EachQuorum, LocalQuorum, One, Quorum};

@@ -2,9 +2,10 @@
 
 use crate::data_centers::two_centers;
 use crate::hints::{start_delivery, wait_delivered};
+use dunlin_peers::message::hints::{BatchId, BatchLogRequest, Hint, LoggedBatch};
+use dunlin_peers::message::{Envelope, ReplicaRequest, ReplicaResponse};
+use dunlin_peers::node::stored_hints::StoredHints;
 use dunlin_replication::hints::{CenterId, QueueTarget};
-use dunlin_replication::message::hints::{BatchId, BatchLogRequest, Hint, LoggedBatch};
-use dunlin_replication::message::{Envelope, ReplicaRequest, ReplicaResponse};
 use dunlin_testcluster::{RequestTestCluster, host, key};
 use dunlin_testkit::network::{Bottleneck, LinkState};
 use dunlin_types::record::LwwRecord;
@@ -70,7 +71,7 @@ fn hints_of_several_nodes_cross_a_thin_link_once_however_long_one_takes() {
 
         let sees_backlog = |(node, peer): (usize, usize)| {
             let node = &cluster.nodes[node];
-            node.hints.backlogs.duration(&node.views.load(), host(peer), node.core.runtime.mono()).is_some()
+            node.hints.backlog_duration(&node.views.load(), host(peer), node.core.runtime.mono()).is_some()
         };
         assert_eq!([(0, 5), (5, 0), (0, 1)].map(sees_backlog), [true, true, false]);
     }

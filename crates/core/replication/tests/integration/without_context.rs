@@ -2,8 +2,8 @@
 //! writes.
 
 use bytes::Bytes;
+use dunlin_peers::message::{ReplicaReadKind, ReplicaRequest, ReplicaResponse};
 use dunlin_replication::coordinator::PutRequest;
-use dunlin_replication::message::{ReplicaReadKind, ReplicaRequest, ReplicaResponse};
 use dunlin_testcluster::{EditWrite, RequestTestCluster, context, key};
 use dunlin_testkit::network::LinkState;
 use dunlin_types::Consistency::{All, One, Quorum};

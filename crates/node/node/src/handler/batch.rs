@@ -7,9 +7,9 @@
 use crate::observability::metrics::RequestMetrics;
 use bytes::Bytes;
 use dunlin_cluster::Membership;
+use dunlin_peers::message::properties::RequestClass;
+use dunlin_peers::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_query::limits::quota::Quota;
-use dunlin_replication::message::properties::RequestClass;
-use dunlin_replication::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_replication::replica::dispatcher::Dispatcher;
 use dunlin_replication::replica::started::{MergeBatch, StartedRequest};
 use dunlin_transport::batch::{BatchedCall, CallBatch};

@@ -2,13 +2,13 @@
 
 use crate::maintenance::reset::ResetMember;
 use crate::maintenance::restore::{self, RestoreCalls};
+use dunlin_peers::message::ReplicaResponse;
+use dunlin_peers::message::repair::RepairRequest;
+use dunlin_peers::message::reset::ResetStep;
+use dunlin_peers::message::restore::RestoreRequest;
+use dunlin_peers::message::stream::StreamRequest;
 use dunlin_repair::streaming::source;
 use dunlin_repair::{Repairer, Responder};
-use dunlin_replication::message::ReplicaResponse;
-use dunlin_replication::message::repair::RepairRequest;
-use dunlin_replication::message::reset::ResetStep;
-use dunlin_replication::message::restore::RestoreRequest;
-use dunlin_replication::message::stream::StreamRequest;
 use dunlin_replication::replica::receivers::{ReceivedCall, RequestReceiver, Serving};
 use dunlin_types::runtime::boxed;
 use std::sync::Arc;

@@ -10,10 +10,10 @@ pub mod snapshot_metadata;
 
 use crate::config::Config;
 use dunlin_local_replica::{StoreHandle, run_job};
+use dunlin_peers::readiness::Readiness;
+use dunlin_peers::view::View;
+use dunlin_peers::view::current::Views;
 use dunlin_replication::coordinator::Coordinator;
-use dunlin_replication::readiness::Readiness;
-use dunlin_replication::view::View;
-use dunlin_replication::view::current::Views;
 use dunlin_storage::{Engine, EngineError};
 use dunlin_types::cluster_time::ClusterTime;
 use dunlin_types::runtime::{SharedRuntime, blocking};

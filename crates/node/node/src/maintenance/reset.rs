@@ -1,14 +1,14 @@
 //! `nodetool resethorizons`, the only way in which a purge horizon falls (`docs/internals/decisions/time.md`).
 
 use dunlin_cluster::clocks::ClusterClock;
+use dunlin_peers::core::decode_response;
+use dunlin_peers::message::reset::{ResetStatus, ResetStep};
+use dunlin_peers::message::{ReplicaRequest, ReplicaResponse};
+use dunlin_peers::view::View;
 use dunlin_ranges::RangeStates;
 use dunlin_ranges::horizon::PurgeTime;
 use dunlin_repair::{RepairScope, Repairer};
-use dunlin_replication::core::decode_response;
 use dunlin_replication::hints::HintStore;
-use dunlin_replication::message::reset::{ResetStatus, ResetStep};
-use dunlin_replication::message::{ReplicaRequest, ReplicaResponse};
-use dunlin_replication::view::View;
 use dunlin_transport::Lane;
 use dunlin_types::HostId;
 use dunlin_types::runtime::{spawn_detached, timeout};

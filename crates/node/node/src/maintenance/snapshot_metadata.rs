@@ -4,8 +4,8 @@
 use crate::config::Config;
 use bytes::Bytes;
 use dunlin_admin::{SnapshotMember, SnapshotMetadata, SnapshotRole, SnapshotTableDef};
+use dunlin_peers::view::View;
 use dunlin_planner::schema::describe;
-use dunlin_replication::view::View;
 use dunlin_ring::Member;
 use dunlin_storage::Engine;
 use dunlin_storage::format::FORMAT;

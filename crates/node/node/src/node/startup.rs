@@ -12,15 +12,15 @@ use dunlin_cluster::{
     ClusterFiles, Membership, MembershipParts, MembershipSettings, RunLog, TIME_FILE, find_replaced_files,
 };
 use dunlin_local_replica::{Disk, StoreHandle};
+use dunlin_peers::core::{CoreParts, ReplicationCore};
+use dunlin_peers::readiness::Readiness;
 use dunlin_ranges::horizon::PurgeTime;
 use dunlin_ranges::{LastRun, RangeEvent, RangeFile, RangeStates, Ranges, StoredRanges};
 use dunlin_repair::Repairer;
 use dunlin_repair::merkle::tree::RecordHasher;
 use dunlin_repair::merkle::tree_cache::TreeCache;
 use dunlin_replication::coordinator::Coordinator;
-use dunlin_replication::core::{CoreParts, ReplicationCore};
 use dunlin_replication::hints::HintStore;
-use dunlin_replication::readiness::Readiness;
 use dunlin_storage::fs::{Fs, create_dirs};
 use dunlin_storage::state_file::StateFile;
 use dunlin_storage::{Engine, EngineError};

@@ -2,9 +2,9 @@
 
 use super::keys::storage_key_literals;
 use dunlin_local_replica::{ReadPriority, StoreHandle};
-use dunlin_replication::core::ReplicationCore;
-use dunlin_replication::view::View;
-use dunlin_replication::write::large_siblings::SiblingSetSize;
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::node::large_siblings::SiblingSetSize;
+use dunlin_peers::view::View;
 use dunlin_storage::{Engine, EngineError, ReadMode};
 use dunlin_types::{Key, KeyAddress, KeyRef, Record, TableId};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! The sizes of a simulated node. They are small, so that a simulation reaches every size limit.
 
 use crate::config::Config;
-use dunlin_replication::config::{RepairConfig, ReplicationConfig};
+use dunlin_peers::config::{RepairConfig, ReplicationConfig};
 use dunlin_storage::EngineOptions;
 
 /// Factor by which the block cache is smaller than the configured one.

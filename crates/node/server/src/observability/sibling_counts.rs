@@ -5,8 +5,8 @@
 
 use dunlin_local_replica::ReadPriority;
 use dunlin_node::Node;
-use dunlin_replication::replica::store::StoreError;
-use dunlin_replication::write::large_siblings::SiblingSetSize;
+use dunlin_peers::node::large_siblings::SiblingSetSize;
+use dunlin_peers::store::StoreError;
 use dunlin_storage::{Engine, ReadMode};
 use dunlin_types::record::raw::only_sibling;
 use dunlin_types::{ConflictMode, Micros, Record, TableId, Token, TokenRange};

@@ -7,7 +7,7 @@ use crate::support::{
 };
 use dunlin_node::Node;
 use dunlin_node::config::Config;
-use dunlin_replication::replica::store::ReplicaStore;
+use dunlin_peers::store::ReplicaStore;
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::{FsFault, FsOperation, FsOperationKind, MemFs};
 use dunlin_types::record::LwwRecord;

@@ -4,7 +4,7 @@ use crate::hub::{Hub, run};
 use crate::support::{address, config, is_converged, ok, start, start_cluster, stop, stop_all, until};
 use dunlin_admin::params::Params;
 use dunlin_node::Node;
-use dunlin_replication::replica::store::ReplicaStore;
+use dunlin_peers::store::ReplicaStore;
 use dunlin_server::AdminApi;
 use dunlin_storage::fs::{Fs, OpenMode, read_file, replace_file};
 use dunlin_storage::snapshot::RESTORED;

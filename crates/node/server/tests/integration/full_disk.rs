@@ -5,7 +5,7 @@ use crate::hub::{Hub, environment, run, run_in_real_time};
 use crate::support::{config, is_converged, ok, start, start_on, until};
 use dunlin_admin::params::Params;
 use dunlin_node::Node;
-use dunlin_replication::replica::store::{ClientWrite, ReplicaStore};
+use dunlin_peers::store::{ClientWrite, ReplicaStore};
 use dunlin_server::AdminApi;
 use dunlin_storage::fs::{Fs, OsFs};
 use dunlin_testkit::fs::{FsFault, FsOperation, FsOperationKind, MemFs};

@@ -5,8 +5,8 @@ use crate::support::{
     address, config, is_converged, now, ok, sleep, start, start_cluster, three_disks, until, warns,
 };
 use dunlin_node::Node;
-use dunlin_replication::message::hints::{HintsPurpose, HintsRequest};
-use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use dunlin_peers::message::hints::{HintsPurpose, HintsRequest};
+use dunlin_peers::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_server::admin::AdminApi;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::NotReadyReason;

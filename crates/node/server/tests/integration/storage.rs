@@ -5,7 +5,7 @@ use crate::support::{config, is_converged, ok, params, post, start, stop, try_st
 use dunlin_admin::params::Params;
 use dunlin_node::Node;
 use dunlin_node::config::Size;
-use dunlin_replication::replica::store::ReplicaStore;
+use dunlin_peers::store::ReplicaStore;
 use dunlin_server::AdminApi;
 use dunlin_storage::fs::{Fs, create_dirs, replace_file};
 use dunlin_storage::{EngineOptions, scrub_directory};

@@ -4,9 +4,9 @@
 use dunlin_local_replica::{Disk, StoreHandle, ThreadOptions, table_options};
 use dunlin_node::runtime::TokioRuntime;
 use dunlin_node::settings::StoreMode;
+use dunlin_peers::store::{ReplicaStore, StoreError, TokenRecords};
 use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_ranges::{RangeEvent, Ranges};
-use dunlin_replication::replica::store::{ReplicaStore, StoreError, TokenRecords};
 use dunlin_storage::{Engine, EngineOptions};
 use dunlin_testcluster::{FaultyStore, conformance};
 use dunlin_testkit::engine::EngineExt;

@@ -4,9 +4,9 @@
 //! one for a replica is sent at once, and those that follow it closely are sent together. A serial read cannot skip the
 //! proposer before they have arrived, so nothing is batched while such reads come to it.
 
+use dunlin_peers::message::ReplicaRequest;
+use dunlin_peers::message::paxos::{CLOSING_BATCH_MAX, PaxosRequest};
 use dunlin_replication::coordinator::stragglers::BackgroundCalls;
-use dunlin_replication::message::ReplicaRequest;
-use dunlin_replication::message::paxos::{CLOSING_BATCH_MAX, PaxosRequest};
 use dunlin_transport::Lane;
 use dunlin_types::{HostId, MonoTime};
 use futures::FutureExt;

@@ -17,8 +17,8 @@ mod voters;
 
 use crate::request::CasEvaluator;
 use closing::ClosingQueues;
+use dunlin_peers::core::ReplicationCore;
 use dunlin_replication::coordinator::Coordinator;
-use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::shared_task::SharedTask;
 use dunlin_ring::LayoutStamp;
 use dunlin_types::MonoTime;

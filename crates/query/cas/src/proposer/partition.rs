@@ -11,13 +11,13 @@ use super::read_plan::{QuorumReads, ReadPlan};
 use super::round::{BallotError, PaxosRound};
 use super::voters::{PartitionVoters, corrupt};
 use dunlin_paxos::{Ballot, ChangeSet, NextProposal, next_ballot};
-use dunlin_replication::core::count;
-use dunlin_replication::message::paxos::{
+use dunlin_peers::core::count;
+use dunlin_peers::message::paxos::{
     PaxosAction, PaxosReads, PaxosRequest, PaxosVote, ProposeOutcome, ProposedOperation,
 };
+use dunlin_peers::trace;
 use dunlin_replication::paxos_table::purge_floor;
 use dunlin_replication::quorum::errors::not_applied;
-use dunlin_replication::trace;
 use dunlin_replication::write::confirmed_time::check_horizons;
 use dunlin_types::paxos::{PaxosScope, ROUND_TIMEOUT_MAX};
 use dunlin_types::record::{PartitionChanges, PaxosRecord};

@@ -3,8 +3,8 @@
 //! All workers share the queues, so that they do not preempt each other. A register has a queue exactly while
 //! it has a proposer, which runs on the worker that created the queue. Every method takes one lock once.
 
-use dunlin_replication::message::paxos::{ProposeRequest, ProposeResult};
-use dunlin_replication::trace::RequestTrace;
+use dunlin_peers::message::paxos::{ProposeRequest, ProposeResult};
+use dunlin_peers::trace::RequestTrace;
 use dunlin_types::paxos::RegisterKey;
 use dunlin_types::striped::Striped;
 use dunlin_types::{MonoTime, TableId, Token};

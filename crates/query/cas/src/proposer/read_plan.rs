@@ -1,7 +1,7 @@
 //! The reads of one round for a batch of operations, and the merge of the voters' results.
 
 use bytes::Bytes;
-use dunlin_replication::message::paxos::{PaxosReads, PaxosVote, ProposedOperation, ProposedWrite};
+use dunlin_peers::message::paxos::{PaxosReads, PaxosVote, ProposedOperation, ProposedWrite};
 use dunlin_replication::read::read_repair::without_obsolete;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::limits::{MUTATION_BYTES_MAX, MUTATION_CHANGES_MAX};

@@ -8,11 +8,15 @@ use super::partition::PartitionProposer;
 use super::queue::{Enqueued, QUEUED_MAX, Submission};
 use super::voters::PartitionVoters;
 use crate::acceptor::{await_turns, take_turns};
-use dunlin_replication::config::RETRY_AFTER_MS;
-use dunlin_replication::core::{CallError, count, decode_response};
-use dunlin_replication::load::hot_keys::KeyAccess;
-use dunlin_replication::message::paxos::{ProposeRequest, ProposeResult, ProposedOperation};
-use dunlin_replication::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use dunlin_peers::config::RETRY_AFTER_MS;
+use dunlin_peers::core::{CallError, count, decode_response};
+use dunlin_peers::load::hot_keys::KeyAccess;
+use dunlin_peers::message::paxos::{ProposeRequest, ProposeResult, ProposedOperation};
+use dunlin_peers::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use dunlin_peers::trace;
+use dunlin_peers::view::View;
+use dunlin_peers::view::hedge::HedgedOperation;
+use dunlin_peers::view::peer::PeerNode;
 use dunlin_replication::quorum::calls::ReplicaCalls;
 use dunlin_replication::quorum::errors::{
     not_applied, outcome_unknown, overloaded, rejection_error, with_applied,
@@ -21,10 +25,6 @@ use dunlin_replication::quorum::liveness::{check_responsiveness, probe_in_backgr
 use dunlin_replication::quorum::stale_layout::sync_schema_with;
 use dunlin_replication::quorum::target::RequestTarget;
 use dunlin_replication::replica::receivers::{ReceivedCall, RequestReceiver, Serving};
-use dunlin_replication::trace;
-use dunlin_replication::view::View;
-use dunlin_replication::view::hedge::HedgedOperation;
-use dunlin_replication::view::peer::PeerNode;
 use dunlin_ring::Fence;
 use dunlin_transport::Lane;
 use dunlin_types::error::WriteApplied;

@@ -7,18 +7,18 @@ use super::voters::{PartitionVoters, corrupt};
 use crate::acceptor::begin_step;
 use crate::request::{CasOutcome, CasReads, CasRequest, SerialRead};
 use dunlin_paxos::is_quiescent;
-use dunlin_replication::coordinator::GetRequest;
-use dunlin_replication::core::{ReplicationCore, count};
-use dunlin_replication::load::hot_keys::KeyAccess;
-use dunlin_replication::message::paxos::{
+use dunlin_peers::core::{ReplicationCore, count};
+use dunlin_peers::load::hot_keys::KeyAccess;
+use dunlin_peers::message::paxos::{
     PaxosAction, PaxosReads, PaxosResponse, PaxosVote, ProposeOutcome, ProposeRequest, ProposedOperation,
     ProposedWrite,
 };
+use dunlin_peers::view::View;
+use dunlin_peers::view::hedge::HedgedOperation;
+use dunlin_replication::coordinator::GetRequest;
 use dunlin_replication::quorum::errors::{outcome_unknown, with_applied};
 use dunlin_replication::quorum::fanout::Fanout;
 use dunlin_replication::quorum::tracker::QuorumProgress;
-use dunlin_replication::view::View;
-use dunlin_replication::view::hedge::HedgedOperation;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::partition::Slice;
 use dunlin_types::paxos::{PaxosScope, ReceiptId};

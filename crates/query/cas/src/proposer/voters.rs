@@ -2,12 +2,12 @@
 
 use super::queue::RegisterId;
 use dunlin_paxos::Quorum;
-use dunlin_replication::message::paxos::{PaxosAction, PaxosReads, PaxosRequest};
+use dunlin_peers::levels::{QuorumRequirement, QuorumRequirements};
+use dunlin_peers::mask::Mask;
+use dunlin_peers::message::paxos::{PaxosAction, PaxosReads, PaxosRequest};
+use dunlin_peers::view::{CountedLayouts, TableView, View};
 use dunlin_replication::quorum::errors::{key_too_large, not_applied, ring_unknown};
-use dunlin_replication::quorum::levels::{QuorumRequirement, QuorumRequirements};
-use dunlin_replication::quorum::mask::Mask;
 use dunlin_replication::quorum::target::RequestTarget;
-use dunlin_replication::view::{CountedLayouts, TableView, View};
 use dunlin_types::codec::DecodeError;
 use dunlin_types::paxos::{PaxosScope, RegisterKey, register_key};
 use dunlin_types::{ClusterError, Consistency, ErrorCode, Key, SerialConsistency, TableDef, TableId};

@@ -1,9 +1,9 @@
 //! Tests of single steps of a Paxos acceptor.
 
 use crate::statement::add_proposer;
+use dunlin_peers::message::paxos::{PaxosAction, PaxosReads, PaxosRequest, PaxosResponse, PaxosVote};
+use dunlin_peers::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_ranges::RangeEvent;
-use dunlin_replication::message::paxos::{PaxosAction, PaxosReads, PaxosRequest, PaxosResponse, PaxosVote};
-use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_testcluster::{RequestTestCluster, host, key, member};
 use dunlin_types::paxos::{Ballot, PaxosScope, Proposal, ReceiptId, register_key};
 use dunlin_types::record::{LwwRecord, PartitionChanges, PaxosRecord, Receipt, ReceiptOutcome};

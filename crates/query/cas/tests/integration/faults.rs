@@ -3,13 +3,13 @@
 use crate::statement::CasCluster;
 use crate::statement::NumberStatement::{Increment, Insert};
 use dunlin_cas::CasRequest;
+use dunlin_peers::message::ReplicaRequest;
+use dunlin_peers::view::hedge::HedgedOperation;
 use dunlin_ranges::RangeEvent;
 use dunlin_repair::streaming::handover::losses;
 use dunlin_repair::streaming::transfer::gains;
 use dunlin_replication::coordinator::PutRequest;
-use dunlin_replication::message::ReplicaRequest;
 use dunlin_replication::quorum::target::RequestTarget;
-use dunlin_replication::view::hedge::HedgedOperation;
 use dunlin_testcluster::wide_table::set;
 use dunlin_testcluster::{RequestTestCluster, host, key, member, member_in};
 use dunlin_testkit::fs::MemFs;

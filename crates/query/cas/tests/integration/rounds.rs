@@ -3,8 +3,8 @@
 use crate::statement::CasCluster;
 use crate::statement::NumberStatement::Insert;
 use dunlin_cas::CasRequest;
-use dunlin_replication::message::ReplicaRequest;
-use dunlin_replication::message::paxos::PaxosAction;
+use dunlin_peers::message::ReplicaRequest;
+use dunlin_peers::message::paxos::PaxosAction;
 use dunlin_testcluster::{RequestTestCluster, host, key, member};
 use dunlin_testkit::network::LinkState;
 use dunlin_types::{ConflictMode, Consistency, Micros, MonoTime, SerialConsistency};

@@ -4,11 +4,11 @@ use dunlin_cql::syntax::name::Quoted;
 use dunlin_cql::system;
 use dunlin_native::column::{ColumnSpecs, ColumnType};
 use dunlin_native::response::RowsResult;
+use dunlin_peers::view::View;
 use dunlin_planner::ResultCells;
 use dunlin_planner::operation::Describe;
 use dunlin_planner::schema::{describe, system_tables};
 use dunlin_query::routing::{REPLICA_COLUMNS, replica_rows};
-use dunlin_replication::view::View;
 use dunlin_types::schema::{IndexDef, TableDef, UserType};
 use std::sync::Arc;
 

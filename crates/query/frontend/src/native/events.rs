@@ -2,9 +2,9 @@
 //! nodes.
 
 use dunlin_native::response::{NativeEvent, SchemaChangeNotice, SchemaChangeTarget, SchemaChangeType};
+use dunlin_peers::view::View;
 use dunlin_planner::schema::describe::types_of_keyspace;
 use dunlin_query::ClientServices;
-use dunlin_replication::view::View;
 use dunlin_types::HostId;
 use dunlin_types::TableDef;
 use dunlin_types::schema::Schema;

@@ -22,6 +22,7 @@ use dunlin_native::segment::SegmentFormat;
 use dunlin_native::{
     FrameCompression, FrameFormat, NativeFrame, NativeRequest, NativeResponse, ProtocolVersion,
 };
+use dunlin_peers::message::FINGERPRINT_REVISION;
 use dunlin_planner::operation::authorization::AuthRequirement;
 use dunlin_planner::{ClientProtocol, FunctionSources, InMemoryQuery, Operation, SessionState};
 use dunlin_query::logins::AuthenticatedUser;
@@ -32,7 +33,6 @@ use dunlin_query::{
     ClientServices, Metering, PlannedStatement, QueryError, QueryResponse, RequestBudget, execute,
     fallback_warning,
 };
-use dunlin_replication::message::FINGERPRINT_REVISION;
 use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
 use dunlin_types::runtime::{BoxFuture, boxed_in_place};
 use dunlin_types::{Consistency, ErrorCode};

@@ -1,8 +1,8 @@
 //! The classes of statements that admission control limits separately.
 
+use dunlin_peers::view::View;
 use dunlin_planner::Operation;
 use dunlin_planner::operation::WriteOperation;
-use dunlin_replication::view::View;
 use dunlin_ring::Vnode;
 use dunlin_types::{Consistency, Key, TableDef};
 

@@ -5,8 +5,8 @@
 
 use crate::diagnostics::StatementDiagnostics;
 use crate::services::ClientServices;
+use dunlin_peers::message::scan::ScanBatch;
 use dunlin_planner::operation::SelectOperation;
-use dunlin_replication::message::scan::ScanBatch;
 use dunlin_types::filter::IndexPredicate;
 use dunlin_types::schema::{ColumnKind, IndexId};
 

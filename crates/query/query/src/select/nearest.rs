@@ -3,8 +3,8 @@
 //! Replicas list their best rows, down to a *floor*. Invariant F4: the result is returned only if all its rows reach
 //! the highest floor. Otherwise the search is repeated with more candidates, and at last as an exact scan.
 
+use dunlin_peers::message::scan::{IndexStepRequest, ScanSource};
 use dunlin_planner::operation::SelectOperation;
-use dunlin_replication::message::scan::{IndexStepRequest, ScanSource};
 use dunlin_types::filter::{ColumnFilter, IndexPredicate, ValueTest};
 use dunlin_types::schema::IndexKind;
 

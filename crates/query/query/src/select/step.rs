@@ -2,10 +2,8 @@
 
 use super::page::ResultPage;
 use crate::error::QueryError;
+use dunlin_peers::message::scan::{IndexStepRequest, ScanBatch, ScanFilter, ScanSource, ScanStepRequest};
 use dunlin_replication::coordinator::{IndexScanRequest, ScanRequest};
-use dunlin_replication::message::scan::{
-    IndexStepRequest, ScanBatch, ScanFilter, ScanSource, ScanStepRequest,
-};
 use dunlin_types::filter::{ColumnFilter, ValueTest};
 use dunlin_types::partition::KeyRange;
 use dunlin_types::runtime::boxed;

@@ -5,7 +5,7 @@
 
 use super::source::{SystemCell, SystemRows, SystemSource, bigint, text};
 use crate::error::QueryError;
-use dunlin_replication::view::{LayoutPlacement, View};
+use dunlin_peers::view::{LayoutPlacement, View};
 use dunlin_types::{ErrorCode, Token};
 use std::collections::BTreeMap;
 

@@ -4,8 +4,8 @@ use super::source::{SystemCell, SystemRows, SystemSource, bigint, blob, inet, in
 use crate::services::ClientServices;
 use dunlin_cql::syntax::redact::redact;
 use dunlin_cql::text::reply::TraceLine;
+use dunlin_peers::message::trace::{TraceId, TraceSession, TraceSessionEvent};
 use dunlin_planner::InMemoryQuery;
-use dunlin_replication::message::trace::{TraceId, TraceSession, TraceSessionEvent};
 use dunlin_types::{HostId, Micros, MonoTime};
 use std::sync::Arc;
 use uuid::timestamp::UUID_TICKS_BETWEEN_EPOCHS;

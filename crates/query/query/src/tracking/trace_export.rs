@@ -1,6 +1,6 @@
 //! Queue of finished statement traces that await export.
 
-use dunlin_replication::trace::RequestTrace;
+use dunlin_peers::trace::RequestTrace;
 use dunlin_types::{Consistency, Micros, TableDef};
 use parking_lot::Mutex;
 use std::sync::Arc;

@@ -6,7 +6,7 @@
 use super::owners::{OwnerCalls, ScopeOwners, WatchRound};
 use crate::progress::WatchProgress;
 use crate::request::{PAGE_BYTES, PAGE_ROWS_MAX};
-use dunlin_replication::message::watch::{WatchAction, WatchReply};
+use dunlin_peers::message::watch::{WatchAction, WatchReply};
 use dunlin_replication::quorum::failure::{Failure, corrupt};
 use dunlin_replication::quorum::target::RequestTarget;
 use dunlin_replication::read::read_repair::is_purgeable;

@@ -5,9 +5,11 @@
 
 use super::WatchCoordinator;
 use bytes::Bytes;
-use dunlin_replication::core::ReplicationCore;
-use dunlin_replication::message::watch::{WatchAction, WatchMessage, WatchReply};
-use dunlin_replication::message::{ReplicaRequest, ReplicaResponse};
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::message::watch::{WatchAction, WatchMessage, WatchReply};
+use dunlin_peers::message::{ReplicaRequest, ReplicaResponse};
+use dunlin_peers::view::hedge::{HedgedOperation, Responsiveness};
+use dunlin_peers::view::{TableView, View};
 use dunlin_replication::quorum::calls::{Call, CallResult, ReplicaError};
 use dunlin_replication::quorum::failure::Failure;
 use dunlin_replication::quorum::fanout::{RangeFanout, RangeResponse};
@@ -16,8 +18,6 @@ use dunlin_replication::quorum::responses::Responses;
 use dunlin_replication::quorum::target::RequestTarget;
 use dunlin_replication::quorum::tracker::QuorumProgress;
 use dunlin_replication::read::read_repair::ReadRepair;
-use dunlin_replication::view::hedge::{HedgedOperation, Responsiveness};
-use dunlin_replication::view::{TableView, View};
 use dunlin_ring::{LayoutStamp, Member, Placement, Vnode};
 use dunlin_types::consistency::majority;
 use dunlin_types::partition::Slice;

@@ -5,7 +5,7 @@ use super::owners::{ScopeOwners, WatchRound};
 use crate::progress::{DeletedRanges, WatchProgress};
 use crate::request::{PAGE_BYTES, WatchEvent, WatchRequest};
 use bytes::Bytes;
-use dunlin_replication::core::count;
+use dunlin_peers::core::count;
 use dunlin_replication::quorum::failure::{Failure, corrupt};
 use dunlin_types::partition::{Cut, KeyRange, Slice, key};
 use dunlin_types::record::{BundleWriter, RangeTombstones, RawBundle};

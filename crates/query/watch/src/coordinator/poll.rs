@@ -10,11 +10,11 @@ use crate::request::{
 };
 use crate::subscriptions::RegisteredPoll;
 use crate::token::WatchTokens;
-use dunlin_replication::core::count;
-use dunlin_replication::message::watch::{WatchAction, WatchReply};
+use dunlin_peers::core::count;
+use dunlin_peers::message::watch::{WatchAction, WatchReply};
+use dunlin_peers::view::View;
 use dunlin_replication::quorum::failure::Failure;
 use dunlin_replication::quorum::stale_layout::LayoutRetry;
-use dunlin_replication::view::View;
 use dunlin_replication::write::confirmed_time::wait_for_time;
 use dunlin_ring::LayoutStamp;
 use dunlin_types::runtime::{self, boxed};

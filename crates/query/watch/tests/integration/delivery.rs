@@ -1,9 +1,9 @@
 //! Tests of what `WATCH` delivers, how often, and how soon.
 
 use crate::watcher::{TestWatcher, WatchCluster};
+use dunlin_peers::message::ReplicaRejection;
+use dunlin_peers::message::watch::{WatchAction, WatchMessage};
 use dunlin_replication::coordinator::PutRequest;
-use dunlin_replication::message::ReplicaRejection;
-use dunlin_replication::message::watch::{WatchAction, WatchMessage};
 use dunlin_testcluster::wide_table::{MODES, delete, set, set_in};
 use dunlin_testcluster::{RequestTestCluster, host, member};
 use dunlin_testkit::network::LinkState;

@@ -5,7 +5,7 @@ use super::{RunningNode, SimCluster, inspect};
 use crate::values::unpadded;
 use bytes::Bytes;
 use dunlin_check::oracle::{Rule, Violation};
-use dunlin_replication::replica::store::ReplicaStore;
+use dunlin_peers::store::ReplicaStore;
 use dunlin_ring::StagedChange;
 use dunlin_types::record::raw::RecordView;
 use dunlin_types::record::trim::{trim_dropped, trim_expired};

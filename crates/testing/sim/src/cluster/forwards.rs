@@ -3,7 +3,7 @@
 use super::{RecordedForward, SimCluster};
 use crate::oracle::ForwardedWrite;
 use bytes::Bytes;
-use dunlin_replication::message::{Envelope, ReplicaRequest};
+use dunlin_peers::message::{Envelope, ReplicaRequest};
 use dunlin_transport::{Handler, Lane, PendingResponse, Transport};
 use dunlin_types::Key;
 use dunlin_types::time::Nanos;

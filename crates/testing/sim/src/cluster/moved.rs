@@ -3,8 +3,8 @@
 use super::stored::stored_keys;
 use super::{ConvergedRecords, RunningNode, SimCluster};
 use dunlin_check::oracle::{Rule, Violation};
-use dunlin_replication::replica::store::ReplicaStore;
-use dunlin_replication::view::View;
+use dunlin_peers::store::ReplicaStore;
+use dunlin_peers::view::View;
 use dunlin_ring::{LayoutChain, Member};
 use dunlin_types::{HostId, Key, KeyRef, Micros, Record, TableDef, TableId, Token};
 use std::collections::BTreeMap;

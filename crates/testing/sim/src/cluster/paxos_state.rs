@@ -3,7 +3,7 @@
 use super::SimCluster;
 use dunlin_check::oracle::{Rule, Violation};
 use dunlin_node::Node;
-use dunlin_replication::view::{CountedLayouts, TableView, View};
+use dunlin_peers::view::{CountedLayouts, TableView, View};
 use dunlin_storage::ReadMode;
 use dunlin_types::paxos::PaxosScope;
 use dunlin_types::time::{Nanos, SECOND};

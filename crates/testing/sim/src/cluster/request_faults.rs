@@ -4,9 +4,9 @@
 use super::SimCluster;
 use crate::bug::Bug;
 use bytes::Bytes;
-use dunlin_replication::message::hints::HintsPurpose;
-use dunlin_replication::message::stream::StreamResponse;
-use dunlin_replication::message::{Envelope, MergeReason, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use dunlin_peers::message::hints::HintsPurpose;
+use dunlin_peers::message::stream::StreamResponse;
+use dunlin_peers::message::{Envelope, MergeReason, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_types::time::{MILLISECOND, Nanos};
 
 /// Maximum delay of a request.

@@ -1,7 +1,7 @@
 //! Direct reads of what nodes store.
 
 use dunlin_node::Node;
-use dunlin_replication::replica::store::{ReplicaStore, StoreError};
+use dunlin_peers::store::{ReplicaStore, StoreError};
 use dunlin_storage::{Engine, ReadMode};
 use dunlin_types::partition::key;
 use dunlin_types::record::RangeTombstones;

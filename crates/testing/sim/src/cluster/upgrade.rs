@@ -3,7 +3,7 @@
 use super::SimCluster;
 use crate::random::RandomPurpose;
 use dunlin_check::oracle::Rule;
-use dunlin_replication::message::CELL_MAP_REVISION;
+use dunlin_peers::message::CELL_MAP_REVISION;
 use dunlin_types::random::SeededRng;
 use dunlin_types::time::{MILLISECOND, SECOND};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ impl SimCluster {
         for machine in 0..self.options.nodes {
             self.world.sleep(rng.below(pause_max)).await;
             if let Some(old) = self.running(machine).filter(|old| old.node.identity.cluster().is_some()) {
-                let is_early = |view: Arc<dunlin_replication::view::View>| {
+                let is_early = |view: Arc<dunlin_peers::view::View>| {
                     view.revision >= CELL_MAP_REVISION && view.peers.contains_key(&old.node.identity.host())
                 };
                 if self.running_all().iter().any(|other| is_early(other.node.view())) {

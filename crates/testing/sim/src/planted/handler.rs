@@ -3,8 +3,8 @@
 use crate::bug::Bug;
 use bytes::Bytes;
 use dunlin_node::Node;
-use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
-use dunlin_replication::readiness::Readiness;
+use dunlin_peers::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use dunlin_peers::readiness::Readiness;
 use dunlin_ring::Fence;
 use dunlin_storage::{Engine, ReadMode};
 use dunlin_testkit::executor::SimWorld;

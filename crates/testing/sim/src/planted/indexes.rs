@@ -3,8 +3,8 @@
 use crate::bug::Bug;
 use dunlin_local_replica::term_extractors;
 use dunlin_node::Node;
-use dunlin_replication::message::scan::{CandidateOutput, IndexCandidate};
-use dunlin_replication::message::{ReplicaRequest, ReplicaResponse};
+use dunlin_peers::message::scan::{CandidateOutput, IndexCandidate};
+use dunlin_peers::message::{ReplicaRequest, ReplicaResponse};
 use dunlin_storage::TermExtractor;
 use dunlin_types::Key;
 use dunlin_types::schema::IndexId;

@@ -3,11 +3,11 @@
 use super::indexes;
 use crate::bug::Bug;
 use dunlin_node::Node;
-use dunlin_replication::message::relay::RelayRequest;
-use dunlin_replication::message::repair::{NodeSum, RepairPurpose, RepairRequest, RepairResponse};
-use dunlin_replication::message::stream::{StreamAction, StreamRequest, StreamResponse};
-use dunlin_replication::message::{Envelope, ReplicaRequest, ReplicaResponse};
-use dunlin_replication::replica::store::ReplicaStore;
+use dunlin_peers::message::relay::RelayRequest;
+use dunlin_peers::message::repair::{NodeSum, RepairPurpose, RepairRequest, RepairResponse};
+use dunlin_peers::message::stream::{StreamAction, StreamRequest, StreamResponse};
+use dunlin_peers::message::{Envelope, ReplicaRequest, ReplicaResponse};
+use dunlin_peers::store::ReplicaStore;
 use dunlin_storage::{BlockPage, BlockPageBuilder};
 use dunlin_types::record::raw::RecordView;
 use dunlin_types::schema::Compression;

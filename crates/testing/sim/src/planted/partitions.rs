@@ -2,8 +2,8 @@
 
 use crate::bug::Bug;
 use bytes::Bytes;
-use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
-use dunlin_replication::message::{MergeReason, ReplicaRequest, ReplicaResponse};
+use dunlin_peers::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
+use dunlin_peers::message::{MergeReason, ReplicaRequest, ReplicaResponse};
 use dunlin_testkit::executor::WALL_START_MICROS;
 use dunlin_types::partition::Cut;
 use dunlin_types::record::Bundle;

@@ -2,11 +2,9 @@
 
 use crate::bug::Bug;
 use dunlin_node::Node;
-use dunlin_replication::message::paxos::{
-    PaxosAction, PaxosRequest, PaxosResponse, PaxosVote, ProposedOperation,
-};
-use dunlin_replication::message::repair::RepairRequest;
-use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use dunlin_peers::message::paxos::{PaxosAction, PaxosRequest, PaxosResponse, PaxosVote, ProposedOperation};
+use dunlin_peers::message::repair::RepairRequest;
+use dunlin_peers::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_types::paxos::{PaxosScope, ReceiptId, register_key};
 use dunlin_types::record::{PartitionChanges, PaxosRecord};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Bugs planted in the messages that carry partial writes and renewals.
 
 use crate::bug::Bug;
-use dunlin_replication::message::{ReplicaRequest, ReplicaResponse};
+use dunlin_peers::message::{ReplicaRequest, ReplicaResponse};
 use dunlin_replication::write::is_paxos;
 use dunlin_types::record::SiblingSet;
 use dunlin_types::record::row::Row;

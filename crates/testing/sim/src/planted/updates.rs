@@ -4,13 +4,14 @@
 use crate::bug::Bug;
 use bytes::Bytes;
 use dunlin_node::Node;
-use dunlin_replication::message::scan::{IndexStepReply, IndexStepRequest, ScanStepReply, ScanStepRequest};
-use dunlin_replication::message::{Envelope, ReplicaRequest};
-use dunlin_replication::replica::dispatcher::Dispatcher;
-use dunlin_replication::replica::store::{
-    ClientWrite, DurabilityFuture, IngestCheck, PinGuard, RecordUpdate, ReplicaStore, SnapshotRequest,
-    StoreError, StoreFuture, TokenFn, UpdateFn, Updated, WriteObserver,
+use dunlin_peers::message::SnapshotRequest;
+use dunlin_peers::message::scan::{IndexStepReply, IndexStepRequest, ScanStepReply, ScanStepRequest};
+use dunlin_peers::message::{Envelope, ReplicaRequest};
+use dunlin_peers::store::{
+    ClientWrite, DurabilityFuture, IngestCheck, PinGuard, RecordUpdate, ReplicaStore, StoreError,
+    StoreFuture, TokenFn, UpdateFn, Updated, WriteObserver,
 };
+use dunlin_replication::replica::dispatcher::Dispatcher;
 use dunlin_storage::{
     BlockPage, ChangedTokensPage, ChangedTokensRequest, Ingestion, LogPosition, RecordStats,
 };

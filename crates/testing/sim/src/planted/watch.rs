@@ -1,8 +1,8 @@
 //! Bugs planted in the messages of `WATCH`. A coordinator's own replica gets no message, and stays correct.
 
 use crate::bug::Bug;
-use dunlin_replication::message::watch::{WatchAction, WatchReply};
-use dunlin_replication::message::{Envelope, MergeReason, ReplicaRequest, ReplicaResponse};
+use dunlin_peers::message::watch::{WatchAction, WatchReply};
+use dunlin_peers::message::{Envelope, MergeReason, ReplicaRequest, ReplicaResponse};
 use dunlin_types::watch::{ChangeCursor, ChangeGap};
 use dunlin_types::{Key, Record};
 use parking_lot::Mutex;

@@ -7,13 +7,13 @@ use crate::bug::Bug;
 use bytes::Bytes;
 use dunlin_cluster::message::{HistoryMessage, MembershipMessage};
 use dunlin_node::Node;
-use dunlin_replication::message::hints::{HintOutcome, HintsPurpose, HintsResponse};
-use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
-use dunlin_replication::message::restore::RestoreReply;
-use dunlin_replication::message::{
+use dunlin_peers::message::hints::{HintOutcome, HintsPurpose, HintsResponse};
+use dunlin_peers::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
+use dunlin_peers::message::restore::RestoreReply;
+use dunlin_peers::message::{
     Envelope, MergeReason, MergeRequest, ReplicaReadKind, ReplicaRequest, ReplicaResponse,
 };
-use dunlin_replication::replica::store::ReplicaStore;
+use dunlin_peers::store::ReplicaStore;
 use dunlin_transport::{Handler, Lane, PendingResponse, Transport, TransportError};
 use dunlin_types::record::fold::FoldRule;
 use dunlin_types::{Consistency, Context, Durability, Record, RecordBytes, RecordPage};

@@ -9,7 +9,7 @@ use super::moved_table::{MovedTable, PARTITIONS, SETTLE_WITHIN, not_healed};
 use super::topology::simple;
 use crate::cluster::OUTAGES;
 use dunlin_check::oracle::{Rule, Violation};
-use dunlin_replication::view::View;
+use dunlin_peers::view::View;
 use dunlin_types::TableId;
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use std::collections::BTreeSet;

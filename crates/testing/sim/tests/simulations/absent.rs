@@ -1,9 +1,9 @@
 //! Tests of topology changes that go on without a member, and of that member's return.
 
 use crate::script::{self, Script};
+use dunlin_peers::message::ReplicaRequest;
+use dunlin_peers::message::repair::{RepairPurpose, RepairRequest};
 use dunlin_ranges::RangeEvent;
-use dunlin_replication::message::ReplicaRequest;
-use dunlin_replication::message::repair::{RepairPurpose, RepairRequest};
 use dunlin_sim::cluster::RunningNode;
 use dunlin_sim::fault::SimFault;
 use dunlin_sim::options::SimOptions;

@@ -2,7 +2,7 @@
 
 use crate::script::{self, Script};
 use dunlin_check::oracle::TableMode;
-use dunlin_replication::message::ReplicaRequest;
+use dunlin_peers::message::ReplicaRequest;
 use dunlin_sim::bug::Bug;
 use dunlin_sim::cli::run_all;
 use dunlin_sim::fault::{PlannedFault, SimFault};

@@ -1,6 +1,7 @@
 //! Tests that a write which only fallback replicas have acknowledged reaches its owners, without a grace period.
 
 use crate::script::{self, Script};
+use dunlin_peers::node::stored_hints::StoredHints;
 use dunlin_ranges::RangeEvent;
 use dunlin_sim::options::SimOptions;
 use dunlin_types::Micros;

@@ -1,8 +1,8 @@
 //! Tests of values that expire while a replica is down.
 
 use crate::script::{self, Script};
-use dunlin_replication::message::ReplicaRequest;
-use dunlin_replication::replica::store::ReplicaStore;
+use dunlin_peers::message::ReplicaRequest;
+use dunlin_peers::store::ReplicaStore;
 use dunlin_testkit::engine::EngineExt;
 use dunlin_types::time::SECOND;
 use dunlin_types::{KeyRef, Micros, TokenRange};

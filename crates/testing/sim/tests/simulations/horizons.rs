@@ -1,7 +1,7 @@
 //! Tests of steps back of all clocks: the refusal of writes, and `nodetool resethorizons`.
 
 use crate::script::{self, Script};
-use dunlin_replication::message::ReplicaRequest;
+use dunlin_peers::message::ReplicaRequest;
 use dunlin_sim::options::SimOptions;
 use dunlin_types::{Micros, TokenRange};
 use std::time::Duration;

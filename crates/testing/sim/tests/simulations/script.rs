@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use dunlin_node::Node;
-use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaResponse};
-use dunlin_replication::replica::store::ReplicaStore;
+use dunlin_peers::message::{Envelope, ReplicaRejection, ReplicaResponse};
+use dunlin_peers::store::ReplicaStore;
 use dunlin_sim::cluster::SimCluster;
 use dunlin_sim::options::{Protocols, SimOptions};
 use dunlin_testkit::engine::EngineExt;

@@ -3,7 +3,7 @@
 
 use crate::script;
 use dunlin_check::oracle::TableMode;
-use dunlin_replication::message::ReplicaRequest;
+use dunlin_peers::message::ReplicaRequest;
 use dunlin_sim::cli::run_all;
 use dunlin_sim::cluster::SimCluster;
 use dunlin_sim::fault::SimFault;

@@ -1,7 +1,7 @@
 //! Tests of the check that every warning of a node has a fault that explains it.
 
 use dunlin_check::oracle::Rule;
-use dunlin_replication::replica::store::StoreError;
+use dunlin_peers::store::StoreError;
 use dunlin_sim::log_check::WarningCollector;
 use dunlin_testkit::executor::SimWorld;
 use dunlin_types::time::{Nanos, SECOND};

@@ -3,7 +3,7 @@
 use crate::local::{ClusterListing, DIR_VARIABLE, dunlin_command};
 use anyhow::{Context, bail, ensure};
 use dunlin_admin::{ExplainResponse, HintStatusResponse, KeyReplica};
-use dunlin_replication::disk_space::is_nearly_full;
+use dunlin_peers::disk_space::is_nearly_full;
 use dunlin_storage::fs::{Fs, OsFs, Space};
 use dunlin_terminal::outln_or_stop;
 use serde::de::DeserializeOwned;

@@ -1,7 +1,7 @@
 //! Logging of peers going down and coming back up, with name, address, duration and the effect on replica
 //! availability.
 
-use dunlin_replication::view::View;
+use dunlin_peers::view::View;
 use dunlin_types::schema::Replication;
 use dunlin_types::{HostId, MonoTime};
 use std::net::SocketAddr;

@@ -26,7 +26,7 @@ pub(crate) struct LoneState {
     pub(super) checked: Option<MonoTime>,
     /// Whether this node serves although its startup sync is incomplete.
     pub(super) is_lone: bool,
-    /// See [`dunlin_replication::view::View::actor_salt`].
+    /// See [`dunlin_peers::view::View::actor_salt`].
     pub(super) actor_salt: u32,
 }
 

@@ -19,7 +19,7 @@ use super::join_request::LEFT;
 use super::{MembershipState, schema_digest};
 use crate::clocks::votes::ClockVoter;
 use dunlin_gossip::key;
-use dunlin_replication::view::{LayoutPlacement, View};
+use dunlin_peers::view::{LayoutPlacement, View};
 use dunlin_ring::{ChangeSubject, Layout, Member};
 use dunlin_types::consistency::majority;
 use dunlin_types::runtime::Runtime;

@@ -7,7 +7,7 @@ use super::{MembershipState, schema_digest};
 use crate::schema::keyspaces_with_tables;
 use bytes::Bytes;
 use dunlin_gossip::{GossipEvent, key};
-use dunlin_replication::view::View;
+use dunlin_peers::view::View;
 use dunlin_ring::LayoutChain;
 use dunlin_types::runtime::Runtime;
 use dunlin_types::{Generation, HostId};

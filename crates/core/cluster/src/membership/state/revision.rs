@@ -41,7 +41,7 @@ impl MembershipState {
 
     /// Returns the names of the nodes that keep the revision in use from rising, in alphabetical order.
     pub(super) fn outdated_nodes(&self) -> Vec<String> {
-        if self.revision >= dunlin_replication::message::REVISION {
+        if self.revision >= dunlin_peers::message::REVISION {
             return Vec::new();
         }
         let nodes = self.nodes_with_a_say().into_iter();

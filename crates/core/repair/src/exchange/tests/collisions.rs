@@ -1,7 +1,7 @@
 //! Repair of keys that have the same token.
 
 use super::{RANGE, RepairTestNode, exchange, scattered_token};
-use dunlin_replication::message::repair::RepairPurpose;
+use dunlin_peers::message::repair::RepairPurpose;
 use std::sync::atomic::Ordering;
 
 const KEYS: u32 = 4000;

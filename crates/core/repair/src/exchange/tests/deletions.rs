@@ -2,8 +2,8 @@
 
 use super::{RANGE, RepairTestNode, TABLE, exchange};
 use crate::exchange::initiator::RepairOutcome;
-use dunlin_replication::message::repair::{RECORDS_MAX, RepairPurpose};
-use dunlin_replication::replica::store::ReplicaStore;
+use dunlin_peers::message::repair::{RECORDS_MAX, RepairPurpose};
+use dunlin_peers::store::ReplicaStore;
 use dunlin_testkit::run;
 use dunlin_types::record::LwwRecord;
 use dunlin_types::record::row::Row;

@@ -3,9 +3,9 @@
 use super::{FaultyStore, PARTITIONER, RANGE, RepairTestNode, TABLE, exchange, scattered_token};
 use crate::exchange::initiator::RepairOutcome;
 use crate::merkle::tree::RecordHasher;
-use dunlin_replication::message::repair::RepairPurpose;
-use dunlin_replication::replica::local::LocalReplica;
-use dunlin_replication::replica::store::ReplicaStore;
+use dunlin_peers::message::repair::RepairPurpose;
+use dunlin_peers::store::ReplicaStore;
+use dunlin_peers::store::local::LocalReplica;
 use dunlin_storage::TableObserver;
 use dunlin_testkit::executor::{SimRuntime, SimWorld};
 use dunlin_testkit::run;

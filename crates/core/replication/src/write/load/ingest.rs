@@ -5,11 +5,11 @@
 
 use super::record_batch::RecordBatch;
 use crate::coordinator::Coordinator;
-use crate::core::{CallError, ReplicationCore, decode_response};
-use crate::message::restore::IngestRequest;
-use crate::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
-use crate::view::View;
 use crate::write::load::on_owner::{ARCHIVING, INGEST_TIMEOUT, OpenIngestions};
+use dunlin_peers::core::{CallError, ReplicationCore, decode_response};
+use dunlin_peers::message::restore::IngestRequest;
+use dunlin_peers::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use dunlin_peers::view::View;
 use dunlin_ring::Layout;
 use dunlin_storage::{BlockPage, BlockPageBuilder};
 use dunlin_transport::Lane;

@@ -1,11 +1,11 @@
 //! An owner's side of a restore or bulk load: collects the pages of a batch in an SSTable, and ingests that.
 
-use crate::core::ReplicationCore;
-use crate::message::ReplicaRejection;
-use crate::message::restore::IngestRequest;
-use crate::replica::store::{ClientWrite, StoreError};
-use crate::view::current::Views;
 use bytes::Bytes;
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::message::ReplicaRejection;
+use dunlin_peers::message::restore::IngestRequest;
+use dunlin_peers::store::{ClientWrite, StoreError};
+use dunlin_peers::view::current::Views;
 use dunlin_ranges::Ranges;
 use dunlin_ring::{Fence, LayoutStamp};
 use dunlin_storage::Ingestion;

@@ -1,8 +1,8 @@
 //! A batch of a restore or bulk load. Its records stay encoded, because most only pass through the node.
 
 use crate::quorum::target::RequestTarget;
-use crate::view::{TableView, View};
 use bytes::Bytes;
+use dunlin_peers::view::{TableView, View};
 use dunlin_ring::Layout;
 use dunlin_types::codec::{ByteReader, DecodeError, put_bytes};
 use dunlin_types::record::raw;

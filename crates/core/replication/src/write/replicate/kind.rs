@@ -1,11 +1,11 @@
 //! The kinds of write, and how each is replicated.
 
 use crate::coordinator::PutRequest;
-use crate::core::ReplicationCore;
-use crate::message::{IdempotentWrite, MergeReason, SiblingWrite, WriteMark};
 use crate::quorum::target::RequestTarget;
-use crate::replica::store::DurabilityFuture;
 use crate::write::version::VersionedWrite;
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::message::{IdempotentWrite, MergeReason, SiblingWrite, WriteMark};
+use dunlin_peers::store::DurabilityFuture;
 use dunlin_types::{ConflictMode, Consistency, Durability, Micros, RecordBytes};
 use tokio::sync::oneshot;
 

@@ -2,9 +2,9 @@
 //! crosses the link once. Free of I/O.
 
 use crate::hints::QueueTarget;
-use crate::quorum::mask::Mask;
 use crate::quorum::responses::{Responses, is_success};
-use crate::view::View;
+use dunlin_peers::mask::Mask;
+use dunlin_peers::view::View;
 use dunlin_types::{HostId, ReplicaOutcome};
 use smallvec::SmallVec;
 

@@ -3,14 +3,14 @@
 //! Such a write cannot be hedged, because two replicas would give it two versions (invariant V13). Instead, a replica
 //! that the level does not need gives up if its reads are slow, and only then is the next one asked.
 
-use crate::core::ReplicationCore;
-use crate::message::WaitLimit;
 use crate::quorum::fallback::silence_limit;
-use crate::quorum::levels::is_strong;
 use crate::quorum::liveness::{Pings, Proximity, await_late_response, check_proximity, first_responsive};
-use crate::quorum::mask::Mask;
 use crate::quorum::target::RequestTarget;
-use crate::view::hedge::{HedgedOperation, Responsiveness};
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::levels::is_strong;
+use dunlin_peers::mask::Mask;
+use dunlin_peers::message::WaitLimit;
+use dunlin_peers::view::hedge::{HedgedOperation, Responsiveness};
 use dunlin_types::runtime::boxed;
 use dunlin_types::{HostId, MonoTime};
 use smallvec::SmallVec;

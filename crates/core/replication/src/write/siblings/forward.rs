@@ -3,16 +3,16 @@
 use super::choose_replica::ReplicaOrder;
 use super::{CoordinateError, CoordinatedWrite};
 use crate::coordinator::Coordinator;
-use crate::core::{CallError, count};
-use crate::message::{
-    ReplicaRejection, ReplicaResponse, RequestRef, SiblingOutcome, SiblingWrite, WaitLimit,
-};
 use crate::quorum::errors::{outcome_of, rejection_error};
 use crate::quorum::failure::{FailureCause, RetryReasons};
 use crate::quorum::responses::Responses;
 use crate::quorum::stale_layout::{LayoutRetry, sync_schema_with};
 use crate::quorum::target::RequestTarget;
-use crate::view::hedge::HedgedOperation;
+use dunlin_peers::core::{CallError, count};
+use dunlin_peers::message::{
+    ReplicaRejection, ReplicaResponse, RequestRef, SiblingOutcome, SiblingWrite, WaitLimit,
+};
+use dunlin_peers::view::hedge::HedgedOperation;
 use dunlin_transport::Lane;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::boxed;

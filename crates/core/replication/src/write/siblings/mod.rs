@@ -18,8 +18,8 @@ mod update_locally;
 mod write_context;
 
 use crate::coordinator::Coordinator;
-use crate::message::{ReplicaRejection, SiblingWrite, WaitLimit};
 use crate::quorum::target::RequestTarget;
+use dunlin_peers::message::{ReplicaRejection, SiblingWrite, WaitLimit};
 use dunlin_ring::Fence;
 use dunlin_types::{ClusterError, HostId, MonoTime};
 use std::sync::Arc;

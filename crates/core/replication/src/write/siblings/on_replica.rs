@@ -9,19 +9,19 @@ use super::update_locally::{Observed, Version};
 use super::write_context::{context_with, write_context};
 use super::{CoordinateError, CoordinatedWrite};
 use crate::coordinator::{Coordinator, WriteTime};
-use crate::core::{ReplicationCore, count};
-use crate::message::hints::{Hint, HintOutcome};
-use crate::message::{
-    IdempotentWrite, KnownWrite, ReplicaRejection, SiblingOutcome, SiblingWrite, WaitLimit, WriteMark,
-};
 use crate::quorum::errors::{not_applied, write_error};
 use crate::quorum::target::RequestTarget;
-use crate::replica::store::Updated;
-use crate::trace;
 use crate::write::confirmed_time::{check_horizons, confirmed_time};
 use crate::write::replicate::WriteFanout;
 use crate::write::replicate::kind::WriteKind;
 use crate::write::version::{Author, Versioner};
+use dunlin_peers::core::{ReplicationCore, count};
+use dunlin_peers::message::hints::{Hint, HintOutcome};
+use dunlin_peers::message::{
+    IdempotentWrite, KnownWrite, ReplicaRejection, SiblingOutcome, SiblingWrite, WaitLimit, WriteMark,
+};
+use dunlin_peers::store::Updated;
+use dunlin_peers::trace;
 use dunlin_ring::Fence;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::record::SiblingSet;

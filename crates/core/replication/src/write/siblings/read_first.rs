@@ -7,18 +7,18 @@
 //! cannot overlap the write.
 
 use crate::coordinator::Coordinator;
-use crate::core::ReplicationCore;
-use crate::message::rows::RowWrite;
-use crate::message::{ReplicaReadKind, SiblingWrite};
 use crate::quorum::failure::{Failure, FailureCause};
 use crate::quorum::stale_layout::LayoutRetry;
 use crate::quorum::target::RequestTarget;
 use crate::read::found_hints::UndeliveredHints;
 use crate::read::get::{ReadExecutor, ReadPurpose};
-use crate::replica::store::check_rows_read;
 use crate::write::read_before_write::{ROWS_IN_PARALLEL, no_owner};
 use crate::write::sibling_write::PerRow;
 use crate::write::version::PriorRow;
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::message::rows::RowWrite;
+use dunlin_peers::message::{ReplicaReadKind, SiblingWrite};
+use dunlin_peers::store::check_rows_read;
 use dunlin_types::record::SiblingSet;
 use dunlin_types::runtime::{boxed, boxed_in_place};
 use dunlin_types::{ClusterError, Consistency, Context, MonoTime, Record, RecordBytes};

@@ -6,21 +6,23 @@
 use super::read_first::PriorState;
 use super::{CoordinateError, CoordinatedWrite};
 use crate::backpressure::{await_turn, turn_deadline};
-use crate::config::RETRY_AFTER_MS;
 use crate::coordinator::{Coordinator, WriteTime};
-use crate::core::{ReplicationCore, count};
-use crate::message::{IdempotentWrite, KnownWrite, ReplicaRejection, SiblingWrite, WaitLimit, WriteMark};
 use crate::quorum::errors::{not_applied, not_started_error, overloaded, write_error};
 use crate::quorum::fallback::silence_limit;
-use crate::quorum::levels::is_strong;
-use crate::quorum::mask::Mask;
 use crate::quorum::target::RequestTarget;
-use crate::replica::store::{ClientWrite, RecordUpdate, StoreError, StoreFuture, Updated};
-use crate::view::hedge::HedgedOperation;
-use crate::view::{TableView, View};
 use crate::write::sibling_write::PerRow;
 use crate::write::version::{Author, LocalRangeState, Versioner};
 use bytes::Bytes;
+use dunlin_peers::config::RETRY_AFTER_MS;
+use dunlin_peers::core::{ReplicationCore, count};
+use dunlin_peers::levels::is_strong;
+use dunlin_peers::mask::Mask;
+use dunlin_peers::message::{
+    IdempotentWrite, KnownWrite, ReplicaRejection, SiblingWrite, WaitLimit, WriteMark,
+};
+use dunlin_peers::store::{ClientWrite, RecordUpdate, StoreError, StoreFuture, Updated};
+use dunlin_peers::view::hedge::HedgedOperation;
+use dunlin_peers::view::{TableView, View};
 use dunlin_ring::Fence;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{boxed, timeout};

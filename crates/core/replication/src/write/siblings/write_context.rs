@@ -2,9 +2,9 @@
 //! seen, because its next write would remove that cell.
 
 use super::update_locally::Version;
-use crate::core::ReplicationCore;
-use crate::message::rows::RowWrite;
-use crate::message::{SiblingWrite, WriteMark};
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::message::rows::RowWrite;
+use dunlin_peers::message::{SiblingWrite, WriteMark};
 use dunlin_types::record::SiblingSet;
 use dunlin_types::{Context, Dot, DotInterval, Record, TableDef};
 

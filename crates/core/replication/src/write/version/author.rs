@@ -8,7 +8,7 @@ use std::borrow::Cow;
 /// The party that assigns the dot of a write to a `siblings` table.
 ///
 /// A version vector entry covers all earlier writes of its actor, so only an author that has seen those writes may
-/// add one. Each kind of author has its own actor, and the others add [intervals](crate::detached_dots).
+/// add one. Each kind of author has its own actor, and the others add [intervals](dunlin_peers::node::detached_dots).
 #[derive(Clone, Copy)]
 pub(crate) enum Author<'a> {
     /// A replica of the key, under the token's mutex. This is the usual case, and the only one in Dynamo.

@@ -5,8 +5,8 @@ use super::Versioner;
 use super::author::{Author, PriorRow};
 use super::row::RowVersion;
 use crate::coordinator::WriteTime;
-use crate::message::SiblingWrite;
 use crate::write::sibling_write::PerRow;
+use dunlin_peers::message::SiblingWrite;
 use dunlin_types::paxos::PaxosScope;
 use dunlin_types::record::SiblingSet;
 use dunlin_types::{Actor, ClusterError, Dot, DotInterval, Generation, Hlc, HostId, Micros, Record};
@@ -129,10 +129,10 @@ pub fn is_paxos(actor: Actor) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::detached_dots::DetachedDots;
-    use crate::message::rows::RowWrite;
-    use crate::write::large_siblings::LargeSiblingSets;
     use crate::write::version::LocalRangeState;
+    use dunlin_peers::message::rows::RowWrite;
+    use dunlin_peers::node::detached_dots::DetachedDots;
+    use dunlin_peers::node::large_siblings::LargeSiblingSets;
     use dunlin_types::partition::key;
     use dunlin_types::schema::ConflictMode;
     use dunlin_types::{Consistency, Context, Durability, Key, RecordValue, TableDef, TableId};

@@ -4,10 +4,10 @@
 //! deleted or expired, have no values to merge. A write supersedes the oldest of them, as if its client had read them.
 
 use super::Versioner;
-use crate::message::SiblingWrite;
-use crate::message::rows::RowWrite;
 use crate::quorum::errors::row_too_large;
-use crate::write::large_siblings::SiblingSetSize;
+use dunlin_peers::message::SiblingWrite;
+use dunlin_peers::message::rows::RowWrite;
+use dunlin_peers::node::large_siblings::SiblingSetSize;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::limits::{ROW_BYTES_MAX, SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
 use dunlin_types::record::row::{RawRow, Row, is_single_cell};

@@ -8,10 +8,10 @@
 
 use super::{Author, PriorRow, Versioner};
 use crate::coordinator::{PutRequest, WriteTime};
-use crate::detached_dots::DetachedDots;
-use crate::message::SiblingWrite;
-use crate::message::rows::RowWrite;
-use crate::write::large_siblings::LargeSiblingSets;
+use dunlin_peers::message::SiblingWrite;
+use dunlin_peers::message::rows::RowWrite;
+use dunlin_peers::node::detached_dots::DetachedDots;
+use dunlin_peers::node::large_siblings::LargeSiblingSets;
 use dunlin_types::partition::key;
 use dunlin_types::record::SiblingSet;
 use dunlin_types::{

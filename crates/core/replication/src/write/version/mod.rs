@@ -16,11 +16,11 @@ pub use dot::is_paxos;
 pub use load::{is_load, loaded_record, replaced_loads, supersede_loads};
 pub(crate) use renewal::renew_latest;
 
-use super::large_siblings::LargeSiblingSets;
-use crate::core::ReplicationCore;
-use crate::detached_dots::DetachedDots;
-use crate::message::{MergeReason, WriteMark};
-use crate::view::current::Views;
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::message::{MergeReason, WriteMark};
+use dunlin_peers::node::detached_dots::DetachedDots;
+use dunlin_peers::node::large_siblings::LargeSiblingSets;
+use dunlin_peers::view::current::Views;
 use dunlin_types::cluster_time::ClusterTime;
 use dunlin_types::{Actor, ConflictMode, Record, TableDef};
 use std::sync::atomic::AtomicU64;

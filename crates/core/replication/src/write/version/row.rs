@@ -7,11 +7,11 @@
 use super::Versioner;
 use super::author::{Author, LocalRangeState, PriorRow};
 use crate::coordinator::WriteTime;
-use crate::message::SiblingWrite;
-use crate::message::rows::RowWrite;
 use crate::quorum::errors::not_applied;
-use crate::write::large_siblings::SiblingSetSize;
 use bytes::Bytes;
+use dunlin_peers::message::SiblingWrite;
+use dunlin_peers::message::rows::RowWrite;
+use dunlin_peers::node::large_siblings::SiblingSetSize;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::record::row::{Row, RowCell};
 use dunlin_types::record::{SiblingSet, own_row};

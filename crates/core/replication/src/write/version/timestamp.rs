@@ -2,9 +2,9 @@
 
 use super::{VersionedWrite, Versioner};
 use crate::coordinator::{PutRequest, WriteTime};
-use crate::message::{KnownWrite, MergeReason, WriteMark};
 use crate::write::mutation::{expiry, row_of};
 use bytes::Bytes;
+use dunlin_peers::message::{KnownWrite, MergeReason, WriteMark};
 use dunlin_types::mutation::{Change, ChangeKind};
 use dunlin_types::record::row::{Row, encode_cells};
 use dunlin_types::record::{Bundle, LwwRecord, Origin, RangeTombstones};

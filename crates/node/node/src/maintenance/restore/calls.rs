@@ -2,10 +2,10 @@
 
 use super::serve::serve;
 use dunlin_local_replica::StoreHandle;
+use dunlin_peers::core::decode_response;
+use dunlin_peers::message::restore::{RestoreReply, RestoreRequest};
+use dunlin_peers::message::{ReplicaRequest, ReplicaResponse};
 use dunlin_replication::coordinator::Coordinator;
-use dunlin_replication::core::decode_response;
-use dunlin_replication::message::restore::{RestoreReply, RestoreRequest};
-use dunlin_replication::message::{ReplicaRequest, ReplicaResponse};
 use dunlin_transport::Lane;
 use dunlin_types::HostId;
 use dunlin_types::runtime::timeout;

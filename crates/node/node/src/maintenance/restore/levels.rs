@@ -4,7 +4,7 @@
 //! would leave a slow replica behind.
 
 use super::error::{RestoreWriteError, replaced_error};
-use dunlin_replication::view::{TableView, View};
+use dunlin_peers::view::{TableView, View};
 use dunlin_ring::too_few_nodes;
 use dunlin_types::{Consistency, TableDef};
 use std::sync::OnceLock;

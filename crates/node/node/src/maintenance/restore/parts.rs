@@ -4,7 +4,7 @@
 //! every member, but here up to half of the replicas of any token may be lacking. The others then have every write and
 //! every deletion that was acknowledged at QUORUM.
 
-use dunlin_replication::message::restore::StoredSnapshotPart;
+use dunlin_peers::message::restore::StoredSnapshotPart;
 use dunlin_types::schema::Replication;
 use dunlin_types::snapshot::{
     SnapshotConflictKind, SnapshotMember, SnapshotMetadata, SnapshotTableDef, find_conflicts,

@@ -6,7 +6,7 @@
 use super::calls::RestoreCalls;
 use super::error::RestoreWriteError;
 use super::levels::{absent_owners, current_table};
-use dunlin_replication::message::restore::{RestoreReply, RestoreRequest};
+use dunlin_peers::message::restore::{RestoreReply, RestoreRequest};
 use dunlin_replication::write::load::record_batch::RecordBatch;
 use dunlin_types::runtime::timeout;
 use dunlin_types::{Consistency, HostId, Micros, TableDef};

@@ -2,11 +2,9 @@
 
 use dunlin_admin::SnapshotMetadata;
 use dunlin_local_replica::{StoreHandle, run_job, table_of_directory};
+use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::message::restore::{RestorePageRequest, RestoreReply, RestoreRequest, StoredSnapshotPart};
 use dunlin_ranges::RangeEvent;
-use dunlin_replication::core::ReplicationCore;
-use dunlin_replication::message::restore::{
-    RestorePageRequest, RestoreReply, RestoreRequest, StoredSnapshotPart,
-};
 use dunlin_storage::{Engine, EngineError};
 use dunlin_types::{Key, Micros, RecordBytes, RecordPage, ScannedRecord, TokenRange, TokenRanges};
 

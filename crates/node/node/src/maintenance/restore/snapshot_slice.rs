@@ -6,7 +6,7 @@ use super::levels::lacks_nodes;
 use super::purge_check::PurgeCheck;
 use super::write::BatchWriter;
 use dunlin_admin::LoadBatch;
-use dunlin_replication::message::restore::{
+use dunlin_peers::message::restore::{
     MergedSlice, RestorePageRequest, RestoreReply, RestoreRequest, SnapshotSlice,
 };
 use dunlin_storage::RangeFilter;

@@ -10,7 +10,7 @@ use super::parts::{RestorePart, RestoreParts};
 use super::purge_check::PurgeCheck;
 use super::snapshot_slice::{SliceError, merge_slice};
 use dunlin_admin::{RestoreParams, SnapshotMetadata, missed_rows_warning, slice_count};
-use dunlin_replication::message::restore::{
+use dunlin_peers::message::restore::{
     MergedSlice, RestorePageRequest, RestoreReply, RestoreRequest, SnapshotSlice,
 };
 use dunlin_types::{HostId, Micros, Position, TableDef, TableId, TokenRange, TokenRanges};

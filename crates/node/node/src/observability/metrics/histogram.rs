@@ -1,6 +1,6 @@
 //! A latency histogram with the sum that Prometheus expects.
 
-use dunlin_replication::load::latencies::{BOUNDS_US, LatencyBuckets, seconds};
+use dunlin_peers::load::latencies::{BOUNDS_US, LatencyBuckets, seconds};
 use prometheus_client::encoding::{MetricEncoder, NoLabelSet};
 use std::fmt;
 use std::time::Duration;

@@ -111,8 +111,8 @@ impl Metrics {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dunlin_peers::load::latencies::LatencyBuckets;
     use dunlin_query::TableAccess;
-    use dunlin_replication::load::latencies::LatencyBuckets;
     use dunlin_transport::Lane;
     use dunlin_types::{Consistency, ErrorCode};
 

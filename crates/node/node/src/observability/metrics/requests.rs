@@ -3,8 +3,8 @@
 
 use super::histogram::RequestHistogram;
 use super::sample::SampleWriter;
+use dunlin_peers::load::latencies::LatencyBuckets;
 use dunlin_query::TableAccess;
-use dunlin_replication::load::latencies::LatencyBuckets;
 use dunlin_transport::Lane;
 use dunlin_types::{Consistency, ErrorCode, TableId};
 use parking_lot::Mutex;

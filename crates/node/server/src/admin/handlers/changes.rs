@@ -7,8 +7,8 @@ use dunlin_cluster::{BlockedChangeReport, ObservedNode, StreamProgress, Topology
 use dunlin_gossip::key;
 use dunlin_node::Node;
 use dunlin_node::observability::metrics::SampleWriter;
+use dunlin_peers::view::View;
 use dunlin_planner::schema::describe;
-use dunlin_replication::view::View;
 use dunlin_ring::{ChangeSubject, Layout, LayoutChain, MemberProgress, ReplicationOverride, StagedChange};
 use dunlin_types::HostId;
 use dunlin_types::limits::VNODES_MAX;

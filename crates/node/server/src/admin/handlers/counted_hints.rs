@@ -3,8 +3,8 @@
 
 use dunlin_node::Node;
 use dunlin_node::observability::metrics::SampleWriter;
-use dunlin_replication::handed_off::HandoffReport;
-use dunlin_replication::view::{TableView, View};
+use dunlin_peers::node::handed_off::HandoffReport;
+use dunlin_peers::view::{TableView, View};
 use dunlin_types::display::format_count;
 use dunlin_types::{HostId, Micros};
 

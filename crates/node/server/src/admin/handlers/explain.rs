@@ -9,8 +9,8 @@ use dunlin_admin::{ExplainResponse, KeyParams, KeyReplica, PeerReachability};
 use dunlin_cql::ReplyCell;
 use dunlin_node::Node;
 use dunlin_node::observability::keys::KeyArgument;
+use dunlin_peers::view::View;
 use dunlin_query::routing::replicas_with_reasons;
-use dunlin_replication::view::View;
 use dunlin_ring::Member;
 use dunlin_types::record::Bundle;
 use dunlin_types::{

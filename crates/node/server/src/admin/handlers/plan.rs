@@ -10,9 +10,9 @@ use dunlin_admin::{
 use dunlin_cluster::BlockedChangeReport;
 use dunlin_cluster::schema::{check_data_centers, keyspaces_with_tables};
 use dunlin_node::Node;
+use dunlin_peers::view::View;
 use dunlin_planner::operation::SchemaChange;
 use dunlin_planner::schema::describe;
-use dunlin_replication::view::View;
 use dunlin_ring::{
     ChangeTarget, Layout, LayoutChain, LayoutPreview, Member, Placement, StageError, StagedChange, data_loss,
     moves_between, rack_distribution, too_few_nodes,

@@ -7,8 +7,8 @@ use dunlin_admin::{
     CancelResponse, RepairCounts, RepairList, RepairParams, RepairPeer, RepairStatus, TaskStatus,
 };
 use dunlin_node::Node;
+use dunlin_peers::view::View;
 use dunlin_repair::{PairOutcome, PairReport, RepairProgress, RepairScope};
-use dunlin_replication::view::View;
 use dunlin_types::runtime::TaskHandle;
 use dunlin_types::{HostId, MonoTime};
 use parking_lot::Mutex;

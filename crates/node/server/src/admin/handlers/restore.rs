@@ -17,7 +17,7 @@ use dunlin_node::maintenance::restore::{
     BackupAccess, BatchWriter, LoadSource, PurgeCheck, RestoreCalls, RestoreWriteError, RestoredRows,
     TableRestore, load_records, replaced_error,
 };
-use dunlin_replication::view::View;
+use dunlin_peers::view::View;
 use dunlin_transport::codec;
 use dunlin_types::{Micros, TableDef};
 use std::sync::Arc;

@@ -6,7 +6,7 @@ use crate::admin::AdminError;
 use dunlin_admin::TaskStatus;
 use dunlin_admin::endpoint::TaskEndpoint;
 use dunlin_node::Node;
-use dunlin_replication::replica::store::StoreError;
+use dunlin_peers::store::StoreError;
 use dunlin_storage::{Engine, EngineError, EngineProgress};
 use dunlin_types::TableId;
 use dunlin_types::runtime::{BoxFuture, timeout};

@@ -11,8 +11,8 @@ use dunlin_admin::{
 };
 use dunlin_node::Node;
 use dunlin_node::observability::metrics::SampleWriter;
+use dunlin_peers::view::{TableView, View};
 use dunlin_ranges::purge::OwnedVnode;
-use dunlin_replication::view::{TableView, View};
 use dunlin_types::{HostId, Micros};
 use std::collections::BTreeMap;
 use std::sync::Arc;

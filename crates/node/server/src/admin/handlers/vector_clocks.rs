@@ -2,7 +2,7 @@
 
 use dunlin_admin::{ClockEntry, RowClock, SiblingDot};
 use dunlin_node::observability::keys::storage_key_literals;
-use dunlin_replication::core::SALTED_BYTES;
+use dunlin_peers::core::SALTED_BYTES;
 use dunlin_replication::write::{is_load, is_paxos};
 use dunlin_types::record::SiblingSet;
 use dunlin_types::{Actor, Context, Dot, Generation, HostId, Key, Micros, Record, TableDef};

@@ -4,7 +4,7 @@ use dunlin_admin::TableScope;
 use dunlin_admin::params::ParamError;
 use dunlin_node::Node;
 use dunlin_node::config::ConfigError;
-use dunlin_replication::replica::store::StoreError;
+use dunlin_peers::store::StoreError;
 use dunlin_types::runtime::blocking;
 use dunlin_types::schema::Schema;
 use dunlin_types::schema::role::SYSTEM_KEYSPACES;

@@ -3,8 +3,8 @@
 use super::{DIVERGENCES, FilterCluster};
 use crate::hub::{run, run_in_real_time};
 use crate::support::{ok, until};
+use dunlin_peers::message::scan::{ScanFilter, ScanSource};
 use dunlin_replication::coordinator::IndexScanRequest;
-use dunlin_replication::message::scan::{ScanFilter, ScanSource};
 use dunlin_types::filter::{ColumnFilter, Comparison, IndexPredicate, ValueTest};
 use dunlin_types::schema::IndexId;
 use dunlin_types::{Consistency, Micros, TableDef, TokenRange};

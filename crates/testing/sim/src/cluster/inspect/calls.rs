@@ -4,7 +4,7 @@
 use crate::cluster::SimCluster;
 use bytes::Bytes;
 use dunlin_check::oracle::Rule;
-use dunlin_replication::message::{Envelope, MergeReason, ReplicaRequest, ReplicaResponse};
+use dunlin_peers::message::{Envelope, MergeReason, ReplicaRequest, ReplicaResponse};
 use dunlin_transport::{Handler, Incoming, Lane};
 use dunlin_types::runtime::BoxFuture;
 use std::sync::{Arc, Weak};

@@ -1,6 +1,6 @@
 //! State that the periodic checks of ring layouts (versions of the token ring) keep between inspections.
 
-use dunlin_replication::view::LayoutPlacement;
+use dunlin_peers::view::LayoutPlacement;
 use dunlin_ring::{Layout, LayoutStamp};
 use dunlin_types::{HostId as NodeId, Key, Micros, Record, TableId, Token, TokenRange};
 use std::collections::BTreeMap;

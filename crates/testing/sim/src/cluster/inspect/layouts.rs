@@ -6,7 +6,7 @@ use crate::cluster::stored::range_deleted_at;
 use crate::cluster::{RunningNode, SimCluster};
 use bytes::Bytes;
 use dunlin_check::oracle::Rule;
-use dunlin_replication::view::{LayoutPlacement, View};
+use dunlin_peers::view::{LayoutPlacement, View};
 use dunlin_ring::{Layout, LayoutStamp, Member};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_types::consistency::majority;

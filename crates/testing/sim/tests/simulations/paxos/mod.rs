@@ -1,8 +1,8 @@
 //! Scripted tests of the Paxos rules that matter only in situations which random faults rarely produce.
 
 use crate::script::{options, row, run};
-use dunlin_replication::message::repair::RepairRequest;
-use dunlin_replication::message::{Envelope, ReplicaRequest};
+use dunlin_peers::message::repair::RepairRequest;
+use dunlin_peers::message::{Envelope, ReplicaRequest};
 use dunlin_sim::options::SimOptions;
 use dunlin_storage::fs::replace_file;
 use dunlin_storage::snapshot::RESTORED;

@@ -5,7 +5,7 @@ mod restart;
 use crate::merkle::leaf::LeafRead;
 use crate::merkle::tree::{HashSum, LEAF_RECORDS};
 use crate::merkle::tree_cache::TreeCache;
-use dunlin_replication::message::repair::{NodeSum, RangeSums};
+use dunlin_peers::message::repair::{NodeSum, RangeSums};
 use dunlin_storage::{ObserverState, TableObserver};
 use dunlin_types::codec::DecodeError;
 use dunlin_types::record::LwwRecord;
