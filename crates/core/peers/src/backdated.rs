@@ -11,14 +11,14 @@ use dunlin_types::{Micros, Record, RecordBytes, TokenRange};
 #[inline]
 pub fn note_write(core: &ReplicationCore, write: &MergeRequest) {
     let at = &write.at;
-    if !core.ranges.may_serve(at.table, TokenRange::single(at.token)) {
+    if !core.node.ranges.may_serve(at.table, TokenRange::single(at.token)) {
         note_untrusted(core, write);
     }
 }
 
 /// Like [`note_write`], for a hint whose encoded record is `record`.
 pub fn note_hint(core: &ReplicationCore, hint: &Hint, record: &RecordBytes) {
-    if !core.ranges.may_serve(hint.at.table, TokenRange::single(hint.at.token)) {
+    if !core.node.ranges.may_serve(hint.at.table, TokenRange::single(hint.at.token)) {
         note_untrusted(core, &MergeRequest::repair(hint.at.clone(), record.clone(), hint.created));
     }
 }
@@ -32,7 +32,9 @@ fn note_untrusted(core: &ReplicationCore, write: &MergeRequest) {
         let mut times = write_times(row);
         times.dedup();
         for written in times.into_iter().filter(|written| *written < before) {
-            core.ranges.apply(at.table, RangeEvent::Backdated(BackdatedWrite::new(at.token, key, written)));
+            core.node
+                .ranges
+                .apply(at.table, RangeEvent::Backdated(BackdatedWrite::new(at.token, key, written)));
         }
     };
 

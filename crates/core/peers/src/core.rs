@@ -1,24 +1,19 @@
-//! State shared by the coordinator, replica, hint delivery and repair: a node's I/O interfaces and settings.
+//! The state of a worker, which its coordinator, replica, hint delivery and repair share, and its calls to peers.
 
 use crate::config::{RETRY_AFTER_MS, ReplicationConfig};
 use crate::load::foreground::ForegroundLoad;
 use crate::load::record_memory::{KeptRecords, RecordMemory};
 use crate::message::{MergeRequest, ReplicaResponse};
-use crate::node::detached_dots::DetachedDots;
-use crate::node::handed_off::HandoffReports;
-use crate::node::hint_expiry::HintExpiry;
-use crate::node::large_siblings::LargeSiblingSets;
-use crate::node::unfinished_registers::UnfinishedRegisters;
+use crate::node::NodeCore;
 use crate::store::ReplicaStore;
 use crate::store::local::LocalReplica;
 use crate::store::observer::RangeObserver;
 use crate::timers::{Timer, Timers};
-use crate::trace::{TraceSessions, TracingTransport};
+use crate::trace::TracingTransport;
 use crate::view::View;
 use crate::view::current::Views;
 use crate::view::hedge::{HedgedOperation, Responsiveness};
 use crate::view::peer::PeerNode;
-use crate::view::takeover::Takeovers;
 use bytes::Bytes;
 use dunlin_ranges::Ranges;
 use dunlin_transport::{Lane, Transport, TransportError};
@@ -96,14 +91,13 @@ pub struct RequestStats {
     pub rows_folded: AtomicU64,
 }
 
-/// A worker's I/O interfaces, settings and counters, shared by all replication components on that worker.
-#[derive(Clone)]
+/// The state of one worker, which all replication components on it share.
 #[repr(align(128))]
 pub struct ReplicationCore {
+    /// The state that this worker shares with the node's other workers.
+    pub node: NodeCore,
     /// Clock, timers, task spawning and randomness.
     pub runtime: SharedRuntime,
-    /// The confirmed and the steady time, and the purge margin.
-    pub time: ClusterTime,
     /// Source of the current cluster view.
     pub views: Arc<Views>,
     /// Transport to other nodes.
@@ -112,41 +106,14 @@ pub struct ReplicationCore {
     pub timers: Arc<Timers>,
     /// The local replica.
     pub local: LocalReplica,
-    /// The node's hybrid logical clock.
-    pub clock: Arc<HlcClock>,
-    /// This node's identity in version vectors: its host id and the generation of the current process run.
-    pub actor: Actor,
-    /// Counter of the last dot (write version) that this node has assigned since it started.
-    pub dots: Arc<AtomicU64>,
-    /// Replication settings.
-    pub config: ReplicationConfig,
     /// Request counters of this worker.
     pub stats: Arc<RequestStats>,
-    /// Client load on this node, used to throttle background work.
+    /// This worker's handle on the node's client load, which is used to throttle background work.
     pub foreground: Arc<ForegroundLoad>,
-    /// Memory for the records of coordinated reads that wait for other replicas.
-    pub read_memory: RecordMemory,
-    /// Memory for unsent responses to reads. It is separate, so that two nodes cannot wait for each other.
-    pub response_memory: RecordMemory,
-    /// Keys with many or large siblings.
-    pub large_siblings: Arc<LargeSiblingSets>,
-    pub takeovers: Arc<Takeovers>,
-    pub detached_dots: Arc<DetachedDots>,
-    pub hint_expiry: Arc<HintExpiry>,
-    /// The members' reports on their counted hints.
-    pub handoff: Arc<HandoffReports>,
-    /// State of the local replica's ranges: trust, repair times and purge horizons.
-    pub ranges: Arc<Ranges>,
-    /// Observer of all writes to the local replica.
-    pub observer: Arc<RangeObserver>,
-    /// Paxos registers of the local replica that hold changes.
-    pub unfinished: Arc<UnfinishedRegisters>,
-    /// Recent traces that native protocol clients requested from this node.
-    pub traces: Arc<TraceSessions>,
 }
 
 impl ReplicationCore {
-    /// Creates the core, wrapping the transport so that traced requests record their calls.
+    /// Creates the core of a node's first worker, wrapping the transport so that traced requests record their calls.
     pub fn new(parts: CoreParts) -> Arc<ReplicationCore> {
         let observer = Arc::new(RangeObserver::new(parts.ranges.clone(), Some(parts.views.clone())));
         parts.store.observe(observer.clone());
@@ -154,19 +121,12 @@ impl ReplicationCore {
         let transport = TracingTransport { inner: parts.transport, views: parts.views.clone() };
         let record_memory_bytes = parts.config.record_memory_bytes;
 
-        Arc::new(ReplicationCore {
-            timers: Timers::new(parts.runtime.clone()),
-            runtime: parts.runtime,
+        let node = NodeCore {
             time: parts.time,
-            views: parts.views,
-            transport,
-            local,
             clock: parts.clock,
             actor: parts.actor,
             dots: parts.dots,
             config: parts.config,
-            stats: Arc::default(),
-            foreground: Arc::default(),
             read_memory: RecordMemory::new(record_memory_bytes),
             response_memory: RecordMemory::new(record_memory_bytes),
             large_siblings: Arc::default(),
@@ -178,6 +138,16 @@ impl ReplicationCore {
             observer,
             unfinished: Arc::default(),
             traces: Arc::default(),
+        };
+        Arc::new(ReplicationCore {
+            node,
+            timers: Timers::new(parts.runtime.clone()),
+            runtime: parts.runtime,
+            views: parts.views,
+            transport,
+            local,
+            stats: Arc::default(),
+            foreground: Arc::default(),
         })
     }
 
@@ -198,18 +168,20 @@ impl ReplicationCore {
             views,
             stats: Arc::default(),
             foreground: Arc::new(self.foreground.for_worker()),
-            ..self.clone()
+            node: self.node.clone(),
         })
     }
 
     /// Returns this node's host id.
+    #[inline]
     pub fn me(&self) -> HostId {
-        self.actor.host
+        self.node.actor.host
     }
 
     /// Returns the actor of the dots that this node issues for clients (invariant V1).
+    #[inline]
     pub fn dot_actor(&self) -> Actor {
-        let mut actor = self.actor;
+        let mut actor = self.node.actor;
         let salt = self.views.peek().actor_salt.to_be_bytes();
         for (byte, salt) in actor.host.0[SALTED_BYTES].iter_mut().zip(salt) {
             *byte ^= salt;
@@ -224,17 +196,20 @@ impl ReplicationCore {
     }
 
     /// Returns a timer that expires after `duration`.
+    #[inline]
     pub fn timer(&self, duration: Duration) -> Timer<'_> {
         self.timers.at(self.runtime.mono().after(duration))
     }
 
     /// Returns the time after which a request that waits for `host`, which may be this node, also tries another way.
+    #[inline]
     pub fn hedge_delay(&self, view: &View, host: HostId, operation: HedgedOperation) -> Duration {
-        let least = self.config.speculative_after;
+        let least = self.node.config.speculative_after;
         view.peers.get(&host).map_or(least, |peer| peer.center.hedge_delay(operation, least))
     }
 
     /// Returns how `host`, which may be this node, has responded recently.
+    #[inline]
     pub fn responsiveness(&self, view: &View, host: HostId, now: MonoTime) -> Responsiveness {
         view.peers.get(&host).map_or(Responsiveness::Silent, |peer| self.responsiveness_of(view, peer, now))
     }
@@ -257,6 +232,7 @@ impl ReplicationCore {
     }
 
     /// Returns whether `host` is slow or silent.
+    #[inline]
     pub fn is_slow(&self, view: &View, host: HostId, now: MonoTime) -> bool {
         self.responsiveness(view, host, now) != Responsiveness::Normal
     }
@@ -271,6 +247,7 @@ impl ReplicationCore {
     }
 
     /// Returns whether this node's disk has made no progress for the hedge delay.
+    #[inline]
     fn is_disk_slow(&self, view: &View) -> bool {
         let wait = self.local.store.disk_wait();
         !wait.is_zero() && wait >= self.hedge_delay(view, view.me, HedgedOperation::Write)
@@ -283,7 +260,7 @@ impl ReplicationCore {
         deadline: MonoTime,
     ) -> Result<(), Box<ClusterError>> {
         // The second copy is for a speculative read, or a replica that differs.
-        if self.read_memory.wait(kept, 2, &*self.runtime, self.remaining(deadline)).await {
+        if self.node.read_memory.wait(kept, 2, &*self.runtime, self.remaining(deadline)).await {
             return Ok(());
         }
         let message = "node overloaded: reads of large records use all of their memory; retry later";
@@ -312,8 +289,9 @@ impl ReplicationCore {
     }
 
     /// Returns the time before which the timestamp of a write that was made at `made` counts as backdated.
+    #[inline]
     pub fn backdated_before(&self, made: Micros) -> Micros {
-        made.before(self.time.bounds.backdating)
+        made.before(self.node.time.bounds.backdating)
     }
 
     /// Returns the time before which the elements of a write need a replica that has lost no floor. A new owner that

@@ -121,6 +121,7 @@ pub fn factor_sum(replication: &Replication) -> usize {
 
 /// Returns whether reads at a consistency level are monotonic (a later read never returns older data). Such
 /// reads wait for the read repair they need, and must meet the level in every active ring layout.
+#[inline]
 pub fn is_strong(level: Consistency) -> bool {
     !matches!(level, Consistency::Any | Consistency::One | Consistency::LocalOne)
 }

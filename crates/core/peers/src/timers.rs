@@ -49,11 +49,12 @@ pub struct Timer<'a> {
 }
 
 impl Timers {
-    pub fn new(runtime: SharedRuntime) -> Arc<Timers> {
+    pub(crate) fn new(runtime: SharedRuntime) -> Arc<Timers> {
         Arc::new(Timers { runtime, state: Mutex::default() })
     }
 
     /// Returns a timer that expires at `deadline`. If that has passed, the timer expires soon, but not in its first poll.
+    #[inline]
     pub fn at(self: &Arc<Self>, deadline: MonoTime) -> Timer<'_> {
         Timer { timers: self, deadline, key: None }
     }

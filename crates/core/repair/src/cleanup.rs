@@ -14,6 +14,7 @@ pub use plan::{CleanupOutcome, CleanupPlan};
 
 use crate::maintenance::{Maintenance, POLL_INTERVAL};
 use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::node::NodeCore;
 use dunlin_peers::store::StoreError;
 use dunlin_peers::view::View;
 use dunlin_ranges::{RangeEffects, RangeEvent, RangeStates};
@@ -90,7 +91,7 @@ impl Cleanup {
     pub fn failures(&self) -> Vec<(TableId, StoreError)> {
         let failures: Vec<_> =
             self.failures.lock().iter().map(|(id, failure)| (*id, failure.error.clone())).collect();
-        let is_due = |table| self.node.core().ranges.read(|states| states.is_cleanup_due(table));
+        let is_due = |table| self.node.core().node.ranges.read(|states| states.is_cleanup_due(table));
         failures.into_iter().filter(|(table, _)| is_due(*table)).collect()
     }
 
@@ -124,7 +125,7 @@ impl Cleanup {
     /// It may seem to have owned the range all along, if it has skipped the epochs in which it did not. At a start, the
     /// previous layouts are those for which the held ranges were saved.
     fn release_gains_of_new_layout(&self, view: &View) {
-        let ranges = &self.node.core().ranges;
+        let ranges = &self.node.core().node.ranges;
         let [_, new] = &view.layouts[..] else { return };
         if ranges.read(RangeStates::held_layouts).contains(&new.digest()) {
             return;
@@ -150,14 +151,14 @@ impl Cleanup {
             if !ranges.is_empty() && marked.insert(id, missed.epoch) != Some(missed.epoch) {
                 // Invariant S1: `Repairer::discard` has a preemption point, and the caller holds locks.
                 self.node.repairer.evict_trees(id, ranges);
-                self.node.core().ranges.apply(id, RangeEvent::NotStreamed(ranges));
+                self.node.core().node.ranges.apply(id, RangeEvent::NotStreamed(ranges));
                 self.node.core().runtime.event("missed_gain_marked", id.0, missed.epoch);
             }
         }
     }
 
     fn update_owned_ranges(&self, view: &View) {
-        let ranges = &self.node.core().ranges;
+        let ranges = &self.node.core().node.ranges;
         let held = ranges.read(RangeStates::held);
         let mut by_keyspace: BTreeMap<&str, Arc<TokenRanges>> = BTreeMap::new();
         let mut changed = Vec::new();
@@ -207,7 +208,7 @@ impl Cleanup {
             for gained in all {
                 self.verify(Arc::new(gained)).await;
             }
-            core.ranges.request_save();
+            core.node.ranges.request_save();
         }
     }
 
@@ -234,7 +235,7 @@ impl Cleanup {
     /// Invariant S3: has a table cleaned up again if a delayed write has reached a range that was given away. If a newer
     /// layout is expected, the writes may be in the right place, and are reported only once it is overdue.
     fn report_unowned_writes(&self, followed: &mut FollowedViews, expects_layout: bool) {
-        let ReplicationCore { runtime, time, ranges, observer, .. } = self.node.core();
+        let ReplicationCore { runtime, node: NodeCore { time, ranges, observer, .. }, .. } = self.node.core();
         if !expects_layout
             || runtime.mono().since(followed.reported) > POLL_INTERVAL + time.bounds.layout_delay
         {
@@ -254,7 +255,7 @@ impl Cleanup {
     }
 
     async fn clean_tables(&self) {
-        let ReplicationCore { runtime, views, ranges, .. } = self.node.core();
+        let ReplicationCore { runtime, views, node: NodeCore { ranges, .. }, .. } = self.node.core();
         loop {
             runtime.sleep(POLL_INTERVAL).await;
             let Some(view) = self.followed.lock().view.clone() else { continue };
@@ -276,7 +277,7 @@ impl Cleanup {
     }
 
     async fn clean(&self, view: &Arc<View>, table: TableId) {
-        let ReplicationCore { runtime, views, ranges, .. } = self.node.core();
+        let ReplicationCore { runtime, views, node: NodeCore { ranges, .. }, .. } = self.node.core();
         ranges.apply(table, RangeEvent::CleanupStarted);
         let Some(plan) = CleanupPlan::prepare(&self.node, view, table).await.map(Arc::new) else { return };
 

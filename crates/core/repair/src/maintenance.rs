@@ -4,6 +4,7 @@
 use crate::exchange::repairer::Repairer;
 use dunlin_local_replica::{StoreHandle, run_job};
 use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::node::NodeCore;
 use dunlin_peers::node::handed_off::HandoffReport;
 use dunlin_storage::fs::Fs;
 use dunlin_types::cluster_time::TimeMarks;
@@ -62,7 +63,7 @@ impl Maintenance {
 
     /// Saves the state of the ranges whenever that is requested, until the future is dropped.
     pub async fn save_ranges(self, fs: Arc<dyn Fs>) {
-        let ReplicationCore { ranges, runtime, .. } = self.core();
+        let ReplicationCore { runtime, node: NodeCore { ranges, .. }, .. } = self.core();
         loop {
             ranges.save_requested().await;
             loop {

@@ -25,7 +25,7 @@ pub async fn await_turn(
     until: MonoTime,
 ) -> Result<(), StoreError> {
     let runtime = &*core.runtime;
-    let hedge_delay = core.config.speculative_after;
+    let hedge_delay = core.node.config.speculative_after;
     let mut result = timeout(runtime, hedge_delay.min(core.remaining(until)), &mut turn).await;
     if result.is_none() && !core.remaining(until).is_zero() {
         core.record_slow(&core.views.peek(), core.me());

@@ -33,11 +33,11 @@ pub(crate) fn admit_merge<'a>(
     let MergeRequest { at, record, made, reason, .. } = request;
     let checked = record.checked().map_err(|_| ReplicaRejection::Malformed)?;
     if *reason == MergeReason::Repair {
-        let fresh_from = core.runtime.wall().before(core.time.bounds.copy_age);
-        let is_stale = core.ranges.is_stale_copy(at.table, at.token, record, *made, fresh_from);
+        let fresh_from = core.runtime.wall().before(core.node.time.bounds.copy_age);
+        let is_stale = core.node.ranges.is_stale_copy(at.table, at.token, record, *made, fresh_from);
         return if is_stale { Err(ReplicaRejection::StaleCopy) } else { Ok(checked) };
     }
-    if core.ranges.is_before_horizon(at.table, at.token, *made) {
+    if core.node.ranges.is_before_horizon(at.table, at.token, *made) {
         return Err(ReplicaRejection::outdated_record());
     }
     core.local.check_space_for(checked.view())?;

@@ -51,5 +51,5 @@ pub fn ballot_floor(core: &ReplicationCore, base: TableId, token: Token) -> Micr
 pub fn purge_floor(core: &ReplicationCore, table: TableId, token: Token) -> Micros {
     let view = core.views.peek();
     let vnode = view.newest_layout().map(|layout| layout.range_of(layout.vnode_of(token)));
-    vnode.map_or(Micros(0), |vnode| core.ranges.floor(table, vnode))
+    vnode.map_or(Micros(0), |vnode| core.node.ranges.floor(table, vnode))
 }

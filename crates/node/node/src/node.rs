@@ -137,7 +137,7 @@ impl Node {
         let node = Arc::new(Node {
             config,
             runtime,
-            time: coordinator.core().time.clone(),
+            time: coordinator.core().node.time.clone(),
             identity,
             membership,
             store,
@@ -179,7 +179,7 @@ impl Node {
         self.membership.observe_views(move |view| following.follow(view));
 
         debug_assert!(
-            core.dots.load(Ordering::Relaxed) == 0,
+            core.node.dots.load(Ordering::Relaxed) == 0,
             "invariant V1: an incarnation writes nothing before it has started"
         );
         for worker in &self.workers {
@@ -472,7 +472,7 @@ impl StatusReporter {
             let view = self.membership.views().load();
             self.metrics.retain_tables(&view.schema.tables().map(|table| table.lineage).collect());
             let keep = self.keep_dropped;
-            let now = core.time.steady_for(keep).unwrap_or_default();
+            let now = core.node.time.steady_for(keep).unwrap_or_default();
             let is_full =
                 matches!(self.store.check_client_write(ClientWrite::Value), Err(StoreError::DiskFull(_)));
 

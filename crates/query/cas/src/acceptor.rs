@@ -350,7 +350,7 @@ impl<'a> AcceptorStep<'a> {
             if is_highest {
                 // Invariant P8: purging learns of the changes before the vote is sent.
                 debug_assert_eq!(oldest_change, checked.record.oldest_change());
-                self.core.unfinished.note(at, oldest_change);
+                self.core.node.unfinished.note(at, oldest_change);
             }
         }
         Ok(())

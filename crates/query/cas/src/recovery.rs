@@ -52,11 +52,11 @@ async fn index_tables(core: &ReplicationCore) {
 }
 
 async fn index_table(core: &ReplicationCore, table: TableId) -> Result<(), StoreError> {
-    if !core.unfinished.begin_scan(table) {
+    if !core.node.unfinished.begin_scan(table) {
         return Ok(());
     }
 
-    let config = &core.config.repair;
+    let config = &core.node.config.repair;
     let mut after = None;
     loop {
         let page = core
@@ -65,10 +65,10 @@ async fn index_table(core: &ReplicationCore, table: TableId) -> Result<(), Store
             .scan(table, TokenRange::ALL, after, config.page_records, config.page_bytes)
             .await?;
         for entry in &page.entries {
-            core.unfinished.note_record(KeyRef::new(table, entry.token, &entry.key), &entry.record);
+            core.node.unfinished.note_record(KeyRef::new(table, entry.token, &entry.key), &entry.record);
         }
         if !page.more {
-            core.unfinished.end_scan(table);
+            core.node.unfinished.end_scan(table);
             return Ok(());
         }
         after = page.last_position();
@@ -78,7 +78,7 @@ async fn index_table(core: &ReplicationCore, table: TableId) -> Result<(), Store
 
 async fn run_round(proposer: &Arc<Proposer>) {
     let core = &*proposer.core;
-    let due = core.unfinished.begin_round(|table| core.views.peek().is_paxos_table(*table));
+    let due = core.node.unfinished.begin_round(|table| core.views.peek().is_paxos_table(*table));
     futures::stream::iter(due).for_each_concurrent(CONCURRENCY, |at| recover(proposer, at)).await;
 }
 
@@ -94,9 +94,10 @@ async fn recover(proposer: &Arc<Proposer>, at: RegisterAddress) {
     let changes =
         record.as_ref().and_then(paxos_state).and_then(|state| state.register().zip(state.oldest_change()));
     let Some(((partition, scope), oldest_change)) = changes else {
-        return core.unfinished.confirm(&at, None);
+        return core.node.unfinished.confirm(&at, None);
     };
-    core.unfinished
+    core.node
+        .unfinished
         .confirm(&at, Some(StalledRegister { table: base, partition: partition.clone(), oldest_change }));
 
     if !is_responsible(&view, table, at.token, &scope) {

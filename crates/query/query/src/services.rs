@@ -343,7 +343,7 @@ impl ClientServices {
 
     /// Returns the time on which the cluster agrees.
     pub fn time(&self) -> &ClusterTime {
-        &self.coordinator.core().time
+        &self.coordinator.core().node.time
     }
 
     /// Counts a new session and returns its id, by which admission control queues its statements.

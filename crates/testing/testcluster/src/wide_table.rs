@@ -129,7 +129,7 @@ impl RequestTestCluster {
 
     /// Writes through node 1, whose clock is set ahead, without node 0 noticing.
     pub async fn put_ahead_of_first(&self, request: PutRequest) {
-        self.nodes[1].core.clock.observe(Micros(self.wall().0 + 30_000_000), self.wall());
+        self.nodes[1].core.node.clock.observe(Micros(self.wall().0 + 30_000_000), self.wall());
         self.mark_down(1, &[0]);
         self.put(1, request).await.unwrap();
         self.mark_down(1, &[]);

@@ -142,7 +142,7 @@ impl RequestSampler {
     }
 
     /// Records the latency of a sampled request.
-    pub fn end(&self, sample: SampledRequest, took: Duration) {
+    pub(crate) fn end(&self, sample: SampledRequest, took: Duration) {
         let latencies = &mut self.windows.lock().current.latencies;
         let histogram_key = (sample.table, sample.access);
         if latencies.len() < TABLES_MAX || latencies.contains_key(&histogram_key) {

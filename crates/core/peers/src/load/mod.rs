@@ -4,4 +4,4 @@ pub mod foreground;
 pub mod hot_keys;
 pub mod latencies;
 pub mod record_memory;
-pub mod throttle;
+pub(crate) mod throttle;

@@ -15,6 +15,7 @@ pub mod reset;
 pub mod restore;
 pub mod rows;
 pub mod scan;
+mod sibling_write;
 pub mod stream;
 pub mod trace;
 pub mod watch;

@@ -7,6 +7,10 @@ use dunlin_types::record::{Origin, RawValue};
 use dunlin_types::schema::{ColumnId, MARKER};
 use dunlin_types::{Context, Key, Micros, RecordValue, TableDef};
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
+
+/// One item for each row of a [`SiblingWrite`](super::SiblingWrite), in the same order.
+pub type PerRow<T> = SmallVec<[T; 1]>;
 
 /// A write to one row of a `siblings` table.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -30,11 +34,13 @@ pub struct RowWrite {
 
 impl RowWrite {
     /// Returns the versions that the write supersedes because the client has named them.
+    #[inline]
     pub fn given_context(&self) -> Option<&Context> {
         self.context.as_ref().or(self.deleted_versions.as_deref())
     }
 
     /// Returns whether the write leaves a value column of the row, or some of its elements, as they are.
+    #[inline]
     pub fn omits_columns(&self, table: &TableDef) -> bool {
         let all = if self.is_static(table) { table.statics() } else { table.regulars() };
         let is_assigned = |(id, is_block): &(ColumnId, bool)| {
@@ -46,6 +52,7 @@ impl RowWrite {
     }
 
     /// Returns whether the write leaves the row marker as it is.
+    #[inline]
     pub fn omits_marker(&self, table: &TableDef) -> bool {
         self.value.is_some()
             && entries_of(self.value.as_deref()).next() != Some((MARKER, false))
@@ -53,17 +60,20 @@ impl RowWrite {
     }
 
     /// Returns whether the write leaves some places of the row, and so needs the cells of the writes that it has seen.
+    #[inline]
     pub fn needs_rows(&self, table: &TableDef) -> bool {
         self.omits_marker(table) || self.omits_columns(table)
     }
 
     /// Returns whether the writes that `seen` covers may have a column that was added after `table`, and that the write
     /// would leave (invariant V15).
+    #[inline]
     pub fn may_omit_added_column(&self, seen: &Context, table: &TableDef) -> bool {
         self.value.is_some() && !self.is_rewrite && seen.last_column() > table.columns.last_id()
     }
 
     /// Returns the highest column of the write if that was added after the table's creation, and otherwise 0.
+    #[inline]
     pub fn last_added_column(&self, table: &TableDef) -> ColumnId {
         let data = self.value.as_deref().filter(|data| !is_single_cell(data));
         let last = data.and_then(|data| entries_of(Some(data)).last()).map(|(id, _)| id);
@@ -93,10 +103,12 @@ impl RowWrite {
     }
 
     /// Returns the key suffix of the row, which must be of a table with clustering columns.
+    #[inline]
     pub fn suffix(&self) -> Bytes {
         self.key.bytes().slice_ref(key::split(self.key.as_bytes()).unwrap_or_default().1)
     }
 
+    #[inline]
     fn is_static(&self, table: &TableDef) -> bool {
         table.is_clustered() && matches!(key::split(self.key.as_bytes()), Some((_, [STATICS])))
     }

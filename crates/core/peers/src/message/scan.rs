@@ -339,6 +339,7 @@ impl IndexStepRequest {
 }
 
 impl IndexCandidate {
+    /// Returns the candidate's token and key.
     pub fn position(&self) -> (Token, &Key) {
         (self.token, &self.key)
     }

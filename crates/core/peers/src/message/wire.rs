@@ -49,10 +49,16 @@ const READ_KINDS: [ReplicaReadKind; 3] =
 /// A request whose parts are borrowed, for senders that may need to resend it.
 #[derive(Clone, Copy, Debug)]
 pub enum RequestRef<'a> {
+    /// A [`ReplicaRequest::Coordinate`].
     Coordinate(&'a SiblingWrite, WaitLimit),
+    /// A [`ReplicaRequest::Merge`].
     Merge(&'a MergeRequest),
+    /// A [`ReplicaRequest::Read`].
+    #[allow(missing_docs, reason = "the fields are those of `ReadRequest`")]
     Read { at: KeyRef<'a>, wanted: ReplicaReadKind, slice: Option<&'a Slice> },
+    /// A [`ReplicaRequest::Paxos`].
     Paxos(&'a PaxosRequest),
+    /// Any other request.
     Other(&'a ReplicaRequest),
 }
 

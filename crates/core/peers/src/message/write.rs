@@ -98,11 +98,13 @@ pub enum WriteMark {
 
 impl WriteMark {
     /// Returns the timestamp of a `last_write_wins` write.
+    #[inline]
     pub fn time(self) -> Option<Hlc> {
         if let WriteMark::Time(at) = self { Some(at) } else { None }
     }
 
     /// Returns whether `record` contains the write or a version that superseded it.
+    #[inline]
     pub fn is_in(self, record: &Record) -> bool {
         match (self, record) {
             (WriteMark::Dot(dot), Record::Siblings(set)) => set.seen().covers(dot),

@@ -60,6 +60,7 @@ impl HandoffReports {
     }
 
     /// Returns whether any member has reported counted hints.
+    #[inline]
     pub fn is_pending(&self) -> bool {
         self.is_pending.load(Ordering::Relaxed)
     }

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 /// The latest observations that hints are gone, shared by all workers of a node. Replacing one by a later one is always
 /// safe.
 #[derive(Default)]
-pub(crate) struct HintExpiry {
+pub struct HintExpiry {
     /// For the tables whose hints all expire.
     expired: Mutex<Option<Observation>>,
     /// For the tables that may have counted hints, which may be delivered much later.

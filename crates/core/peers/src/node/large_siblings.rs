@@ -47,6 +47,7 @@ impl SiblingSetSize {
     }
 
     /// Returns the size with one more sibling.
+    #[inline]
     pub fn with(self, value: &RecordValue) -> SiblingSetSize {
         SiblingSetSize { siblings: self.siblings + 1, bytes: self.bytes + value.data_bytes() }
     }

@@ -83,6 +83,7 @@ pub enum DurabilityFuture {
 
 impl DurabilityFuture {
     /// Returns a future that completes at once.
+    #[inline]
     pub fn ready(result: Result<(), StoreError>) -> DurabilityFuture {
         DurabilityFuture::Other(MaybeReady::ready(result))
     }

@@ -1,8 +1,10 @@
 //! Errors of the local store.
 
+use crate::config::RETRY_AFTER_MS;
+use crate::message::ReplicaRejection;
 use dunlin_storage::EngineError;
 use dunlin_types::codec::DecodeError;
-use dunlin_types::{ClusterError, Hlc, TableId};
+use dunlin_types::{ClusterError, Hlc, NotReadyReason, TableId};
 
 /// Error from the local store. A failed write applied nothing unless the variant says otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -64,6 +66,23 @@ impl From<EngineError> for StoreError {
             EngineError::DiskFull(what) => StoreError::DiskFull(what),
             EngineError::WouldBlock => StoreError::NotInMemory,
             other => StoreError::Corrupt(other.to_string()),
+        }
+    }
+}
+
+/// Callers handle [`StoreError::Rejected`] first, because it carries its own client error.
+impl From<StoreError> for ReplicaRejection {
+    fn from(error: StoreError) -> ReplicaRejection {
+        match error {
+            StoreError::UnknownTable(_) => ReplicaRejection::UnknownTable,
+            StoreError::DiskFull(_) => ReplicaRejection::DiskFull,
+            StoreError::RowTooLarge => ReplicaRejection::RowTooLarge,
+            StoreError::BelowFloor(floor) => ReplicaRejection::BelowFloor(floor),
+            StoreError::Overloaded => ReplicaRejection::Overloaded { retry_after_ms: RETRY_AFTER_MS },
+            StoreError::Stopping => ReplicaRejection::NotServing(NotReadyReason::Draining),
+            StoreError::ReadOnly(why) => ReplicaRejection::ReadOnly(why),
+            StoreError::Corrupt(what) => ReplicaRejection::Corrupt(what),
+            other => ReplicaRejection::Failed(other.to_string()),
         }
     }
 }

@@ -29,7 +29,7 @@ const PIECE_BYTES: usize = 16 << 10;
 pub struct LocalReplica {
     /// The underlying store.
     pub store: Arc<dyn ReplicaStore>,
-    pub runtime: SharedRuntime,
+    runtime: SharedRuntime,
     clock: Arc<HlcClock>,
     /// Follows the write times of `siblings` records, and dates only writes to such tables.
     siblings_clock: Arc<HlcClock>,
@@ -72,12 +72,14 @@ impl LocalReplica {
     }
 
     /// Returns the time of a write to a `siblings` table: later than the [observed](LocalReplica::observe) records.
+    #[inline]
     pub fn sibling_time(&self, wall: Hlc) -> Hlc {
         let now = self.clock.tick(wall);
         if self.siblings_clock.is_behind(now) { now } else { self.siblings_clock.tick(now) }
     }
 
     /// Returns a hybrid clock timestamp.
+    #[inline]
     pub fn timestamp(&self, now: Confirmed) -> Hlc {
         self.clock.tick(now.micros())
     }
@@ -185,6 +187,7 @@ impl LocalReplica {
     /// Like [`LocalReplica::merge`], for a request whose checked record is `record`. A client's write with
     /// elements fails, and applies nothing, if a row has reached the [size limit](RawRow::size_limit) for it, or
     /// has a floor that rejects it. Elements from before `backdated_before` also need a range that has lost no data.
+    #[inline]
     pub fn merge_request(
         &self,
         request: &MergeRequest,
@@ -289,6 +292,7 @@ impl LocalReplica {
     }
 
     /// Checks that the disk has enough free space to accept `record` as a client write.
+    #[inline]
     pub fn check_space_for(&self, record: &RecordView) -> Result<(), StoreError> {
         self.store.check_client_write(if record.tombstone {
             ClientWrite::Deletion
@@ -318,6 +322,7 @@ impl LocalReplica {
 }
 
 /// Returns the size in bytes from which a row rejects this encoded `last_write_wins` write, if any.
+#[inline]
 pub fn size_limit(record: &[u8]) -> Option<usize> {
     RawRow::open(latest_value(record).ok()??).ok()?.size_limit()
 }
@@ -325,6 +330,7 @@ pub fn size_limit(record: &[u8]) -> Option<usize> {
 /// Interprets the result of [`ReplicaStore::written_since`] for a write. A record that is corrupt counts as
 /// absent, so that it can be overwritten; reads report the corruption. One that was not read remains an error,
 /// because the write might be acknowledged although that record supersedes it.
+#[inline]
 pub fn later_write(found: Result<Option<Hlc>, StoreError>) -> Result<Option<Hlc>, StoreError> {
     match found {
         Err(StoreError::Corrupt(_) | StoreError::UnknownTable(_)) => Ok(None),

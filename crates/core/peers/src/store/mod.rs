@@ -26,7 +26,7 @@ use dunlin_types::record::Bundle;
 use dunlin_types::runtime::{BoxFuture, MaybeReady};
 use dunlin_types::watch::{ChangesPage, ChangesRequest, RecordPositions, WatchScope};
 use dunlin_types::{
-    CheckedRecord, ClusterError, Durability, Hlc, KeyRef, Micros, Position, Record, RecordBytes, RecordPage,
+    CheckedRecord, ClusterError, Durability, Hlc, KeyRef, Position, Record, RecordBytes, RecordPage,
     ScannedRecord, TableDef, TableId, Token, TokenRange,
 };
 use std::sync::Arc;

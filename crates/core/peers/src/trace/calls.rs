@@ -21,7 +21,7 @@ const WRAPPED_BYTES_MAX: usize = 32 << 20;
 pub struct TracingTransport {
     /// The worker's transport.
     pub inner: Arc<dyn Transport>,
-    pub views: Arc<Views>,
+    pub(crate) views: Arc<Views>,
 }
 
 impl TracingTransport {

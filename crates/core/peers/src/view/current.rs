@@ -129,6 +129,7 @@ impl Views {
     }
 
     /// Returns the current cluster view as an `Arc` that may be held for long.
+    #[inline]
     pub fn load(&self) -> Arc<View> {
         Guard::into_inner(self.peek())
     }

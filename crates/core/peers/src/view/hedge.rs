@@ -64,6 +64,7 @@ impl CenterLatencies {
     }
 
     /// Returns the hedge delay of an operation, which is at least `least` and that of a read.
+    #[inline]
     pub fn hedge_delay(&self, operation: HedgedOperation, least: Duration) -> Duration {
         let of = |operation: HedgedOperation| self.medians[operation as usize].load(Ordering::Relaxed);
         let median = match of(operation).max(of(HedgedOperation::Read)) {
@@ -87,6 +88,7 @@ pub enum Responsiveness {
 
 impl Responsiveness {
     /// Returns a sort key in which another data centre comes after the slow nodes of this one, but before silent nodes.
+    #[inline]
     pub fn rank(self, is_far: bool) -> (bool, bool, Responsiveness) {
         (self == Responsiveness::Silent, is_far, self)
     }
@@ -94,7 +96,7 @@ impl Responsiveness {
 
 /// The times at which a node exceeded the hedge delay, shared by all workers.
 #[derive(Debug, Default)]
-pub(crate) struct SlowNodeRecord {
+pub struct SlowNodeRecord {
     /// First and last time of the latest series, in which no gap exceeds twice [`SLOW_FOR_MAX`].
     first: AtomicU64,
     last: AtomicU64,

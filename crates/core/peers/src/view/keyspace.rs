@@ -21,6 +21,7 @@ pub struct LayoutPlacement {
 
 impl LayoutPlacement {
     /// Returns the replicas of a token in preference order.
+    #[inline]
     pub fn replicas(&self, token: Token) -> &[HostId] {
         self.placement.replicas(self.layout.vnode_of(token))
     }

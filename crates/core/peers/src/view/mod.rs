@@ -193,7 +193,7 @@ impl View {
     /// Returns an equal view for another worker. It shares the ring layouts and placements, which requests only
     /// read, but no reference count or latency estimate that they update. The estimates continue those of
     /// `previous`, the worker's last copy.
-    pub fn copy(self: &Arc<View>, previous: Option<&View>) -> View {
+    pub(crate) fn copy(self: &Arc<View>, previous: Option<&View>) -> View {
         let old_schema = previous.and_then(|p| Some((&p.original.as_ref()?.schema, &p.schema)));
         let schema = match old_schema {
             Some((original, copy)) if Arc::ptr_eq(original, &self.schema) => Arc::clone(copy),
@@ -226,6 +226,7 @@ impl View {
     }
 
     /// Returns the table with the given id.
+    #[inline]
     pub fn table(&self, id: TableId) -> Option<&TableView> {
         self.tables.get(&id)
     }
@@ -257,6 +258,7 @@ impl View {
     }
 
     /// Returns the newest active ring layout, or `None` until the node has joined a cluster.
+    #[inline]
     pub fn newest_layout(&self) -> Option<&Arc<Layout>> {
         self.layouts.last()
     }
@@ -268,6 +270,7 @@ impl View {
     }
 
     /// Returns whether `host` is believed to be up.
+    #[inline]
     pub fn is_alive(&self, host: HostId) -> bool {
         host == self.me || self.alive.contains(&host)
     }
@@ -295,6 +298,7 @@ impl View {
     }
 
     /// Returns the data centre of a member, unless it is this node's.
+    #[inline]
     pub fn far_center(&self, host: HostId) -> Option<&str> {
         self.peers.get(&host).map(|peer| peer.data_center.as_str()).filter(|name| *name != self.data_center)
     }
@@ -389,12 +393,14 @@ impl View {
     }
 
     /// Returns whether `host` owns the token in any active ring layout.
+    #[inline]
     pub fn owns(&self, table: &TableView, token: Token, host: HostId) -> bool {
         table.keyspace.placements.iter().any(|placed| placed.replicas(token).contains(&host))
     }
 
     /// Returns whether `host` is currently read from for the token: it is an owner in the ring layout that
     /// serves reads, and so has finished streaming it.
+    #[inline]
     pub fn is_read_from(&self, table: TableId, token: Token, host: HostId) -> bool {
         let placed = self.table(table).and_then(|table| table.keyspace.placements.get(table.keyspace.read));
         placed.is_some_and(|placed| placed.replicas(token).contains(&host))

@@ -33,6 +33,7 @@ pub struct PeerNode {
     pub health: Arc<PeerHealth>,
     /// Latencies of the node's data centre; preserved like `health`.
     pub center: Arc<CenterLatencies>,
+    /// When the peer was last late.
     pub slow: Arc<SlowNodeRecord>,
 }
 
@@ -52,6 +53,7 @@ impl Latency {
     }
 
     /// Returns the smoothed latency in nanoseconds; 0 before the first sample.
+    #[inline]
     pub fn nanos(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
@@ -70,6 +72,7 @@ pub struct PeerHealth {
 
 impl PeerHealth {
     /// Records a completed call: its duration, and whether a response arrived.
+    #[inline]
     pub fn record_call(&self, now: MonoTime, took: Duration, responded: bool) {
         self.latency.observe(took);
         if responded {
@@ -85,6 +88,7 @@ impl PeerHealth {
     }
 
     /// Records that the peer responded.
+    #[inline]
     pub fn record_response(&self, now: MonoTime) {
         self.last_response.store(now.0, Ordering::Relaxed);
     }
@@ -100,12 +104,14 @@ impl PeerHealth {
     }
 
     /// Returns whether the peer responded so recently that it can be assumed to be up.
+    #[inline]
     pub fn is_fresh(&self, now: MonoTime) -> bool {
         self.has_responded_within(FRESH, now)
     }
 
     /// Returns whether the peer is not fresh, and has also been silent for longer than its calls usually take. Under
     /// load, responses arrive in bursts, and a shorter pause is no sign of a failure.
+    #[inline]
     pub fn is_overdue(&self, now: MonoTime) -> bool {
         !self.has_responded_within(Duration::from_nanos(self.latency.nanos()).clamp(FRESH, PAUSE_MAX), now)
     }
@@ -117,6 +123,7 @@ impl PeerHealth {
     }
 
     /// Returns whether the peer has responded after `at`.
+    #[inline]
     pub fn has_responded_since(&self, at: MonoTime) -> bool {
         self.last_response.load(Ordering::Relaxed) > at.0
     }

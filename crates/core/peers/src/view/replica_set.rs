@@ -110,6 +110,7 @@ impl ReplicaSet {
     }
 
     /// Returns whether `replicas` are all the nodes whose data counts: every owner, with no former owner beside them.
+    #[inline]
     pub fn are_all(&self, replicas: Mask) -> bool {
         replicas == self.all() && self.former_owners == 0
     }

@@ -49,6 +49,7 @@ impl SpeculativeRetry {
 
     /// Returns the current retry delay. `fallback` is the node's setting, which also caps a percentile-based
     /// delay.
+    #[inline]
     pub fn delay(&self, fallback: Duration) -> Duration {
         match self {
             SpeculativeRetry::Fixed(wait) => *wait,
@@ -91,6 +92,8 @@ impl Quantile {
         Quantile { share, nanos: AtomicU64::new(0) }
     }
 
+    /// Returns the current estimate, if there has been a sample.
+    #[inline]
     pub fn estimate(&self) -> Option<Duration> {
         let nanos = self.nanos.load(Ordering::Relaxed);
         (nanos > 0).then(|| Duration::from_nanos(nanos))

@@ -14,7 +14,7 @@ const EXTENDED_FOR: Duration = Duration::from_secs(5);
 
 /// The latest takeovers of the writes that this node has received, shared by all workers.
 #[derive(Debug, Default)]
-pub(crate) struct Takeovers {
+pub struct Takeovers {
     /// Duration of the last one; zero if it was quick.
     last_ms: AtomicU32,
     wait_ms: AtomicU32,
@@ -38,6 +38,7 @@ impl Takeovers {
     }
 
     /// Returns the milliseconds before which no replica should give up, if takeovers are slow at present.
+    #[inline]
     pub fn extended_wait_ms(&self, now: MonoTime) -> Option<u32> {
         let wait_ms = self.wait_ms.load(Ordering::Relaxed);
         (wait_ms > 0 && now.0 < self.extended_until.load(Ordering::Relaxed)).then_some(wait_ms)

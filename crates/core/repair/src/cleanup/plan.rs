@@ -3,6 +3,7 @@
 use crate::exchange::repairer::Repairer;
 use crate::maintenance::Maintenance;
 use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::node::NodeCore;
 use dunlin_peers::view::current::Views;
 use dunlin_peers::view::{TableView, View};
 use dunlin_ranges::{RangeEvent, Ranges};
@@ -69,7 +70,7 @@ impl CleanupPlan {
         if unconfirmed.len() < stored.len() {
             node.repairer.invalidate(table, &ranges);
         }
-        let ReplicationCore { views, ranges: states, .. } = node.core();
+        let ReplicationCore { views, node: NodeCore { ranges: states, .. }, .. } = node.core();
         Some(CleanupPlan {
             view: Arc::clone(view),
             table,

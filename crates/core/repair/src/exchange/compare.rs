@@ -163,11 +163,11 @@ impl Repairer {
         let mut started = Vec::new();
         let now = self.reader.repair_time(params.purpose);
         for &range in ranges.iter().take(window.min(ROOTS_MAX)) {
-            let horizon = self.core.ranges.horizon(params.table, range);
+            let horizon = self.core.node.ranges.horizon(params.table, range);
             // Invariant R8: record the start time before reading the tree, so that the tree includes every tombstone
             // that the repair time will cover. The next request starts the ranges again that do not fit in this one.
             if let Some(now) = now {
-                self.core.ranges.apply(params.table, RangeEvent::ExchangeStarted(range, exchange, now));
+                self.core.node.ranges.apply(params.table, RangeEvent::ExchangeStarted(range, exchange, now));
             }
             started.push((range, horizon));
         }
@@ -238,10 +238,11 @@ impl Repairer {
                     if (1..=roots.len()).contains(&(compared as usize)) =>
                 {
                     self.core
+                        .node
                         .ranges
                         .apply(table, RangeEvent::AllRestored(&restores.common, self.reader.now().as_ref()));
                     if !restores.common.is_empty() {
-                        self.core.ranges.request_save();
+                        self.core.node.ranges.request_save();
                     }
 
                     return Ok(RootsComparison {
@@ -313,7 +314,7 @@ impl Repairer {
         if attempt >= TRIES_MAX || !error.is_transient() {
             return Err(error);
         }
-        self.core.runtime.sleep(self.core.config.repair.retry_pause * attempt).await;
+        self.core.runtime.sleep(self.core.node.config.repair.retry_pause * attempt).await;
         Ok(())
     }
 

@@ -94,12 +94,12 @@ impl Repairer {
         table: TableId,
         peers: &[PeerRestore<'_>],
     ) -> Result<Option<HostId>, RepairError> {
-        let own = self.core.ranges.read(|states| states.restored_table(table)).map(|at| (at, view.me));
+        let own = self.core.node.ranges.read(|states| states.restored_table(table)).map(|at| (at, view.me));
         // A node that has lost data in another way would merge the snapshots of two peers too.
         let may_merge = !view.is_paxos_table(table) && peers.len() + usize::from(own.is_some()) > 1;
         let Some(placed) = view.table(table).filter(|_| may_merge) else { return Ok(None) };
 
-        let kept = self.core.time.bounds.tombstone_life(placed.def.gc_grace_s);
+        let kept = self.core.node.time.bounds.tombstone_life(placed.def.gc_grace_s);
         let outdated = |all: &Vec<(RestoredTableTimes, HostId)>| {
             let (oldest, host) = all.iter().map(|(times, host)| (times.taken, *host)).min()?;
             // The grace period may have been shorter when a snapshot was taken.
@@ -142,7 +142,7 @@ impl Repairer {
         lost: &TokenRanges,
         peers: &[PeerRestore<'_>],
     ) {
-        let ranges = &self.core.ranges;
+        let ranges = &self.core.node.ranges;
         let own = ranges.read(|states| states.restores(table)).own;
         let held = ranges.read(RangeStates::held).remove(&table);
         let Some(held) = held.filter(|_| own > Micros(0)) else { return };
@@ -218,7 +218,7 @@ impl Repairer {
                 let range = ranges
                     .get(theirs.index as usize)
                     .ok_or(RepairError::Protocol("invalid response to Roots"))?;
-                self.core.ranges.inherit(params.table, *range, theirs.purged);
+                self.core.node.ranges.inherit(params.table, *range, theirs.purged);
             }
             ranges = &ranges[found.compared..];
         }

@@ -108,7 +108,7 @@ pub struct Repairer {
 }
 
 impl Repairer {
-    /// Creates a repairer with the settings in `core.config.repair`. `trees` must already be the
+    /// Creates a repairer with the settings in `core.node.config.repair`. `trees` must already be the
     /// [`dunlin_storage::TableObserver`] of the replica's storage.
     pub fn new(
         core: Arc<ReplicationCore>,
@@ -119,7 +119,7 @@ impl Repairer {
         // outlived that horizon, which is discarded when its range is given away.
         for table in trees.tables() {
             for range in trees.ranges(table) {
-                if core.ranges.floor(table, range) == Micros(0) {
+                if core.node.ranges.floor(table, range) == Micros(0) {
                     trees.invalidate_purgeable(table, range);
                 }
             }
@@ -127,13 +127,13 @@ impl Repairer {
 
         let reader = RepairReader {
             runtime: core.runtime.clone(),
-            time: core.time.clone(),
+            time: core.node.time.clone(),
             local: core.local.clone(),
             trees,
             foreground: core.foreground.clone(),
-            config: core.config.repair.clone(),
-            unfinished: core.unfinished.clone(),
-            ranges: core.ranges.clone(),
+            config: core.node.config.repair.clone(),
+            unfinished: core.node.unfinished.clone(),
+            ranges: core.node.ranges.clone(),
             hints,
             records_read: Arc::default(),
         };
@@ -166,7 +166,7 @@ impl Repairer {
     pub fn discard(&self, table: TableId, ranges: &[TokenRange], event: RangeEvent<'_>) {
         self.evict_trees(table, ranges);
         self.core.runtime.preemption_point("trees_discarded");
-        self.core.ranges.apply(table, event);
+        self.core.node.ranges.apply(table, event);
     }
 
     /// Evicts the cached Merkle trees of `ranges`. Unlike [`Repairer::discard`], it may be called under a lock.
@@ -180,7 +180,7 @@ impl Repairer {
     /// owns, and the baselines and repair times with nodes that have left the cluster.
     pub async fn drop_unowned(&self) {
         let trees = self.trees();
-        let repaired = self.core.ranges.read(RangeStates::repaired_tables);
+        let repaired = self.core.node.ranges.read(RangeStates::repaired_tables);
         let tables: BTreeSet<TableId> = trees.tables().into_iter().chain(repaired).collect();
         for table in tables {
             // Reload the view for each table: a vnode gained since the previous yield has a purge horizon
@@ -196,7 +196,7 @@ impl Repairer {
 
             trees.retain(table, is_owned);
             trees.retain_baselines(table, is_member);
-            self.core.ranges.apply(table, RangeEvent::Pruned(&is_owned, &is_member));
+            self.core.node.ranges.apply(table, RangeEvent::Pruned(&is_owned, &is_member));
             self.core.runtime.yield_now().await;
         }
     }

@@ -180,7 +180,7 @@ impl Repairer {
 
             failure = results.into_iter().next();
             if attempt < REACH_TRIES {
-                self.core.runtime.sleep(self.core.config.repair.retry_pause * attempt).await;
+                self.core.runtime.sleep(self.core.node.config.repair.retry_pause * attempt).await;
             }
         }
         vec![failure]
@@ -230,12 +230,12 @@ impl Repairer {
 
     /// Returns the interval of scheduled repair; zero if it is disabled.
     pub fn interval(&self) -> Duration {
-        self.core.config.repair.interval.get()
+        self.core.node.config.repair.interval.get()
     }
 
     /// Sets the repair interval and restarts the schedule, cancelling any scheduled exchange in progress.
     pub fn set_interval(&self, interval: Duration) {
-        self.core.config.repair.interval.set(interval);
+        self.core.node.config.repair.interval.set(interval);
         self.rescheduled.notify_one();
     }
 

@@ -31,7 +31,7 @@ impl Repairer {
     /// Runs the rolling verification of the Merkle trees until the future is dropped. Returns at once if it is
     /// disabled.
     pub async fn verify_trees(self: Arc<Self>) {
-        let interval = self.core.config.repair.verify_interval;
+        let interval = self.core.node.config.repair.verify_interval;
         if interval.is_zero() {
             return;
         }
@@ -68,7 +68,7 @@ impl Repairer {
             if due_runs(range, leaves, since..now, period_us).next().is_none() {
                 return Ok(());
             }
-            let horizon = self.core.ranges.horizon(table, range);
+            let horizon = self.core.node.ranges.horizon(table, range);
             let Some(plan) = self.reader.plan_tree(table, range, horizon) else { return Ok(()) };
             for run in due_runs(range, 1 << plan.leaves_log2, since..now, period_us) {
                 self.verify_leaves(hasher, &plan, run).await?;
@@ -95,7 +95,7 @@ impl Repairer {
         let scanned = LeafScan::new(&self.reader, hasher, plan).run(run.clone(), &mut leaves).await;
 
         // Sums also change if compactions were allowed to purge more in the meantime.
-        let is_comparable = self.core.ranges.horizon(table, range) == horizon;
+        let is_comparable = self.core.node.ranges.horizon(table, range) == horizon;
         let differs = |(index, (cached, read)): (usize, (Option<LeafRead>, &LeafRead))| {
             cached.filter(|cached| is_comparable && cached.sum != read.sum).map(|_| index)
         };
@@ -104,9 +104,9 @@ impl Repairer {
 
         if !wrong.is_empty() {
             // Earlier exchanges may have taken the replicas for equal because of these leaves.
-            self.core.ranges.apply(table, RangeEvent::Invalidated(&[range]));
+            self.core.node.ranges.apply(table, RangeEvent::Invalidated(&[range]));
             self.core.runtime.sleep(WRITES_SETTLE).await;
-            let floor = self.core.ranges.floor(table, range);
+            let floor = self.core.node.ranges.floor(table, range);
             let before: Vec<LeafRead> = plan.cached().map(Option::unwrap_or_default).collect();
             wrong.retain(|index| plan.is_current(*index) && !before[*index].may_include_purged(floor));
             self.report_wrong(plan, wrong.len() as u64);

@@ -19,15 +19,18 @@ pub(super) fn exchange_reports(repairer: &Repairer, cluster: &dyn ClusterState) 
     let view = core.views.load();
     let sloppy = view.tables().filter(|table| table.may_have_counted_hints());
     // One time stands for all tables, so that the report has a fixed size.
-    let restored = core.ranges.read(|states| sloppy.map(|table| states.restores(table.def.id).own).min());
-    let Some(restored) = restored else { return core.handoff.set(BTreeMap::new()) };
+    let restored =
+        core.node.ranges.read(|states| sloppy.map(|table| states.restores(table.def.id).own).min());
+    let Some(restored) = restored else { return core.node.handoff.set(BTreeMap::new()) };
 
     cluster.announce_handoff(repairer.hints().handoff_report(cluster.saved_marks(), restored));
 
     // A report from before a reset may lie in the future.
-    let resets = core.time.marks().resets;
+    let resets = core.node.time.marks().resets;
     let report_of = |host: HostId| cluster.handoff_report(host).filter(|report| report.resets == resets);
-    core.handoff.set(view.peers.keys().map(|host| (*host, report_of(*host).unwrap_or_default())).collect());
+    core.node
+        .handoff
+        .set(view.peers.keys().map(|host| (*host, report_of(*host).unwrap_or_default())).collect());
 }
 
 /// Times before which counted hints allow purging.
@@ -53,7 +56,7 @@ impl HandoffPurgeLimits {
 
     /// Returns the latest purge horizon under which no counted hint of a table is discarded.
     pub(super) fn limit(&self, core: &ReplicationCore, table: &TableView) -> Micros {
-        let handed_off = core.handoff.handed_off(table);
-        handed_off.map_or(self.schema_known, |time| time.before(core.time.bounds.date_error))
+        let handed_off = core.node.handoff.handed_off(table);
+        handed_off.map_or(self.schema_known, |time| time.before(core.node.time.bounds.date_error))
     }
 }

@@ -10,6 +10,7 @@ mod paxos;
 
 use crate::maintenance::{ClusterState, Maintenance};
 use dunlin_peers::core::ReplicationCore;
+use dunlin_peers::node::NodeCore;
 use dunlin_peers::view::View;
 use dunlin_ranges::purge::{OwnedVnode, VnodeRepairStatus};
 use dunlin_ranges::{RangeEvent, RangeStates};
@@ -90,7 +91,7 @@ impl TombstonePurger {
         let core = self.node.core();
         self.pass_limits_to_engine();
         let started = loop {
-            match core.time.steady() {
+            match core.node.time.steady() {
                 Some(now) => break now.micros(),
                 None => core.runtime.sleep(CHECK_INTERVAL_MIN).await,
             }
@@ -99,7 +100,7 @@ impl TombstonePurger {
         // After a restore, fallback replicas show undone writes until they have this report.
         exchange_reports(&self.node.repairer, &*cluster);
 
-        let mut margin = PurgeMargin::new(core.time.bounds.margin, started);
+        let mut margin = PurgeMargin::new(core.node.time.bounds.margin, started);
         let mut paxos = PaxosPurgeLimits::new(margin.length);
         let mut handoff = HandoffPurgeLimits::new(margin.length);
         let mut pruned = Weak::new();
@@ -112,8 +113,8 @@ impl TombstonePurger {
             exchange_reports(&self.node.repairer, &*cluster);
 
             // Invariants T1 and T2: no limit rises without a steady time.
-            let Some(now) = core.time.steady().map(Steady::micros) else {
-                core.ranges.request_save();
+            let Some(now) = core.node.time.steady().map(Steady::micros) else {
+                core.node.ranges.request_save();
                 continue;
             };
             let arrived = margin.arrived_before(now);
@@ -121,7 +122,7 @@ impl TombstonePurger {
             let view = core.views.load();
             handoff.update(&view, now);
             // Invariant D10: until the layout and schema are known, no repair state may be dropped.
-            let has_schema = view.tables().next().is_some() && !core.ranges.is_everything_lost();
+            let has_schema = view.tables().next().is_some() && !core.node.ranges.is_everything_lost();
             if view.newest_layout().is_some() && has_schema {
                 // Within one view only exchanges that were in flight leave state to drop, so prune once per
                 // cycle or when the view changes.
@@ -135,18 +136,18 @@ impl TombstonePurger {
                     self.pass_margin(&view).await;
                     margin_began = now;
                 }
-                paxos.update(&view, &core.ranges, &core.unfinished, now, arrived);
+                paxos.update(&view, &core.node.ranges, &core.node.unfinished, now, arrived);
                 self.raise_limits(&*cluster, &view, arrived, &paxos, &handoff).await;
             }
 
             // This also saves the horizons that were inherited since the last round.
-            core.ranges.request_save();
+            core.node.ranges.request_save();
         }
     }
 
     /// Discards the repair times that lie in the future.
     async fn discard_future_repairs(&self) {
-        let ReplicationCore { runtime, ranges, .. } = self.node.core();
+        let ReplicationCore { runtime, node: NodeCore { ranges, .. }, .. } = self.node.core();
         for tables in ranges.read(RangeStates::repaired_tables).chunks(TABLES_PER_YIELD) {
             for table in tables {
                 let Some(time) = self.node.repairer.reader.now() else { return };
@@ -158,7 +159,7 @@ impl TombstonePurger {
 
     /// Settles the repair times that were noted a margin ago.
     async fn pass_margin(&self, view: &View) {
-        let ReplicationCore { runtime, ranges, .. } = self.node.core();
+        let ReplicationCore { runtime, node: NodeCore { ranges, .. }, .. } = self.node.core();
         for table in view.tables() {
             ranges.apply(table.def.id, RangeEvent::MarginPassed(view.owned(table)));
             runtime.yield_now().await;
@@ -174,7 +175,7 @@ impl TombstonePurger {
         paxos: &PaxosPurgeLimits,
         handoff: &HandoffPurgeLimits,
     ) {
-        let ReplicationCore { runtime, ranges, time, views, .. } = self.node.core();
+        let ReplicationCore { runtime, views, node: NodeCore { ranges, time, .. }, .. } = self.node.core();
         let mut coverage = BTreeMap::new();
         let mut steps: BTreeMap<TableId, Vec<(&OwnedVnode, Steady)>> = BTreeMap::new();
         for table in view.tables() {
@@ -248,9 +249,9 @@ impl TombstonePurger {
         let core = self.node.core();
         // The receiver is stored in the state of the ranges, so a reference to the store or core would form a cycle.
         let engine = Arc::clone(self.node.store.engine());
-        let time = core.time.clone();
+        let time = core.node.time.clone();
         let views = Arc::clone(&core.views);
-        core.ranges.on_purge_limits(Box::new(move |table, mut limits| {
+        core.node.ranges.on_purge_limits(Box::new(move |table, mut limits| {
             add_missing_limits(&views.load(), table, &mut limits);
             let Some(rule) = PurgeRule::new(time.steady().unwrap_or_default().cutoff(), limits) else {
                 let table = views.load().name_of_table(table);

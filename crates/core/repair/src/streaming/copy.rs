@@ -78,7 +78,7 @@ impl<'a> RangeCopier<'a> {
             }
 
             // Invariant R3: unless the ranges are saved as held, a restart takes the copied files for old data.
-            self.transfer.core.ranges.saved().await;
+            self.transfer.core.node.ranges.saved().await;
             let tables = self.plan(view, unfinished);
             self.copy_tables(&tables).await?;
             // The rest of an unfinished vnode may come from another source.
@@ -180,7 +180,9 @@ impl<'a> RangeCopier<'a> {
         for (gain, missing) in unfinished {
             let key = (gain.table, gain.range.first);
             let size = sizes.get(&key).copied().unwrap_or(0);
-            if size >= core.config.repair.stream_page_bytes as u64 && missing.first() == Some(&gain.range) {
+            if size >= core.node.config.repair.stream_page_bytes as u64
+                && missing.first() == Some(&gain.range)
+            {
                 let stored = core.local.store.stored_bytes(gain.table, vec![gain.range]).await;
                 if stored.is_ok_and(|stored| stored.iter().sum::<u64>() >= size / 2) {
                     found.push(key);
@@ -251,7 +253,7 @@ impl<'a> RangeCopier<'a> {
         &self,
         tables: &BTreeMap<(bool, TableId), Vec<VnodeCopy>>,
     ) -> Result<(), StoreError> {
-        let run_bytes = RUN_PAGES_MIN * self.transfer.core.config.repair.stream_page_bytes as u64;
+        let run_bytes = RUN_PAGES_MIN * self.transfer.core.node.config.repair.stream_page_bytes as u64;
         let mut runs = Vec::new();
         for ((_, table), vnodes) in tables {
             let bytes = vnodes.iter().map(|vnode| vnode.size).fold(0, u64::saturating_add);

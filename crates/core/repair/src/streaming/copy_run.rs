@@ -136,7 +136,7 @@ impl TableCopy<'_> {
 
     /// Returns the vnodes whose labels are to be copied, each with its source: those of which it sends all pages.
     fn with_labels(self, group: &[VnodeCopy], gathered: &GatheredRanges) -> Vec<(TokenRange, HostId)> {
-        let bytes_min = self.transfer.core.config.repair.stream_page_bytes as u64 / LABELS_PAGE_DIVISOR;
+        let bytes_min = self.transfer.core.node.config.repair.stream_page_bytes as u64 / LABELS_PAGE_DIVISOR;
         let has_labels = |vnode: &&VnodeCopy| {
             vnode.missing.first() == Some(&vnode.range)
                 && gathered.sizes.get(&vnode.range.first).is_some_and(|size| *size > bytes_min)
@@ -199,7 +199,7 @@ impl TableCopy<'_> {
     /// Returns the size in bytes for a page from `source`. Each waits behind the others in flight, so they all shrink
     /// until a whole window passes in the time of a batch.
     fn page_bytes(self, source: HostId) -> u64 {
-        let configured = self.transfer.core.config.repair.stream_page_bytes as u64;
+        let configured = self.transfer.core.node.config.repair.stream_page_bytes as u64;
         configured.min(self.transfer.repairer.peer(source).batch_bytes())
     }
 
@@ -210,7 +210,7 @@ impl TableCopy<'_> {
         gathered: &GatheredRanges,
         sender: mpsc::Sender<Result<FetchedPiece<'v>, RepairError>>,
     ) -> Result<(), RepairError> {
-        let configured = self.transfer.core.config.repair.stream_page_bytes as u64;
+        let configured = self.transfer.core.node.config.repair.stream_page_bytes as u64;
         let mut calls = FuturesOrdered::new();
         for vnode in vnodes {
             let size = gathered.sizes[&vnode.range.first];
@@ -340,7 +340,7 @@ impl TableCopy<'_> {
                 }
                 Err(error) => return Err(error.into()),
             }
-            core.runtime.sleep(core.config.repair.retry_pause).await;
+            core.runtime.sleep(core.node.config.repair.retry_pause).await;
         }
 
         self.transfer.repairer.stats.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
@@ -361,10 +361,10 @@ impl TableCopy<'_> {
             let shared = Arc::clone(core);
             // Invariant R14: no page may be so old that its values can have been deleted and purged.
             let check = move || {
-                let fresh_from = shared.runtime.wall().before(shared.time.bounds.copy_age);
+                let fresh_from = shared.runtime.wall().before(shared.node.time.bounds.copy_age);
                 is_active(&shared.views.load(), layout)
                     && !requested.iter().any(|(first, at)| {
-                        *at < fresh_from && shared.ranges.is_before_horizon(table, *first, *at)
+                        *at < fresh_from && shared.node.ranges.is_before_horizon(table, *first, *at)
                     })
             };
             let bytes = ingestion.bytes();
@@ -400,7 +400,7 @@ impl TableCopy<'_> {
                 }
                 Err(error) => return Err(self.blame(source, error)),
             }
-            core.runtime.sleep(core.config.repair.retry_pause).await;
+            core.runtime.sleep(core.node.config.repair.retry_pause).await;
         }
         Err(RepairError::Unreachable("another request to it has just failed".to_owned()))
     }

@@ -57,7 +57,7 @@ impl LabelCopy<'_> {
             return Vec::new();
         }
         let core = self.transfer.core;
-        let bytes = core.config.repair.stream_page_bytes;
+        let bytes = core.node.config.repair.stream_page_bytes;
         let (records, unread) = match core.local.store.scan(self.table, piece, None, usize::MAX, bytes).await
         {
             Ok(page) if !page.more => return page.entries,

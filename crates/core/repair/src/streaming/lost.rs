@@ -7,6 +7,7 @@ use bytes::Bytes;
 use dunlin_local_replica::run_job;
 use dunlin_peers::core::ReplicationCore;
 use dunlin_peers::message::SnapshotRequest;
+use dunlin_peers::node::NodeCore;
 use dunlin_peers::node::unfinished_registers::paxos_state;
 use dunlin_peers::store::StoreFuture;
 use dunlin_peers::view::View;
@@ -36,7 +37,7 @@ pub async fn run(
     cluster: Arc<dyn ClusterState>,
     describe: Box<dyn Fn(TableId) -> Bytes + Send + Sync>,
 ) {
-    let ReplicationCore { runtime, views, ranges, .. } = node.core();
+    let ReplicationCore { runtime, views, node: NodeCore { ranges, .. }, .. } = node.core();
     let mut task = ResyncTask {
         node: &node,
         cluster: &*cluster,
@@ -89,7 +90,7 @@ impl ResyncTask<'_> {
     /// Makes one attempt to resynchronise each table's lost ranges. Returns whether it resynchronised any, or
     /// is still waiting for the end of Paxos rounds.
     async fn resync_tables(&mut self, view: &View, marks: BTreeMap<TableId, LostMark>) -> bool {
-        let ReplicationCore { runtime, views, ranges, .. } = self.node.core();
+        let ReplicationCore { runtime, views, node: NodeCore { ranges, .. }, .. } = self.node.core();
         let started = runtime.mono();
         self.cleared
             .retain(|table, (cleared, _)| marks.get(table).is_some_and(|mark| mark.is_part_of(cleared)));
@@ -127,7 +128,7 @@ impl ResyncTask<'_> {
             return false;
         }
         debug_assert!(
-            !mark.ranges.iter().any(|range| self.node.core().ranges.may_serve(table, *range)),
+            !mark.ranges.iter().any(|range| self.node.core().node.ranges.may_serve(table, *range)),
             "invariant P7: Paxos state is deleted only where votes do not use it"
         );
 
@@ -155,7 +156,7 @@ impl ResyncTask<'_> {
     /// Invariant R2: takes an automatic snapshot of a table before its resynchronisation deletes anything. The last one
     /// suffices unless it was removed, more ranges were lost since, or backdated writes may have been forgotten.
     fn keep_snapshot(&self, table: TableId, mark: &LostMark) -> StoreFuture<()> {
-        let state = (mark.clone(), self.node.core().ranges.read(RangeStates::backdated_rotations));
+        let state = (mark.clone(), self.node.core().node.ranges.read(RangeStates::backdated_rotations));
         let suffices = |((taken_for, rotations), _): &&ResyncSnapshot| {
             mark.is_part_of(taken_for) && *rotations == state.1
         };
@@ -195,7 +196,7 @@ impl ResyncTask<'_> {
         mark: &LostMark,
         lost_since: MonoTime,
     ) -> Option<TokenRanges> {
-        let ReplicationCore { runtime, views, ranges, .. } = self.node.core();
+        let ReplicationCore { runtime, views, node: NodeCore { ranges, .. }, .. } = self.node.core();
         let view = views.load();
         // The schema is persisted before the engine creates a table, so a table missing from it was dropped.
         let Some(def) = view.table(table).map(|table| &table.def) else {

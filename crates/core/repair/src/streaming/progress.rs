@@ -121,7 +121,7 @@ impl<'a> Transfer<'a> {
     pub(super) fn check_failing(&self) {
         let is_stuck = self.core.runtime.mono().since(*self.advanced.lock()) >= FAILING_AFTER;
         self.report(|progress| {
-            let has_fault = progress.last_error.is_some() || !self.core.ranges.is_all_trusted();
+            let has_fault = progress.last_error.is_some() || !self.core.node.ranges.is_all_trusted();
             progress.is_failing = is_stuck && has_fault && !progress.waiting_for.is_empty();
         });
     }

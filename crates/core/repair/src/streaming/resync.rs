@@ -169,7 +169,7 @@ async fn delete_purged(
     lost_since: MonoTime,
     before_deletion: &(dyn Fn() -> StoreFuture<()> + Sync),
 ) -> Result<u64, RepairError> {
-    let rotations = repairer.core.ranges.read(RangeStates::backdated_rotations);
+    let rotations = repairer.core.node.ranges.read(RangeStates::backdated_rotations);
     let remembered_since = if rotations == 0 { lost_since } else { repairer.core.runtime.mono() };
     let settled = backdated_settled(repairer, remembered_since).await;
     let mut total = 0;
@@ -180,7 +180,7 @@ async fn delete_purged(
         total += check.run(range).await?;
         // This replica now lacks what the owners purged, and must report that horizon when another
         // replica resynchronises from it.
-        repairer.core().ranges.inherit(table, range, purged);
+        repairer.core().node.ranges.inherit(table, range, purged);
     }
 
     repairer.ambiguous_tables.lock().remove(&table);
@@ -230,7 +230,7 @@ async fn fetch(
 /// unless a member has recently coordinated one, has hints for the others, or does not respond.
 async fn backdated_settled(repairer: &Repairer, since: MonoTime) -> MonoTime {
     let members = repairer.times_of_members().await;
-    let (runtime, lifetime) = (&repairer.core.runtime, repairer.core.time.bounds.flight);
+    let (runtime, lifetime) = (&repairer.core.runtime, repairer.core.node.time.bounds.flight);
     let now = runtime.wall();
     let last = members.into_iter().map(|times| times.map_or(now, |times| times.backdated));
     let last = last.fold(repairer.reader.last_backdated(repairer.core.me()), Micros::max);
@@ -335,7 +335,7 @@ impl DeletionCheck<'_> {
 
     /// Fails if a backdated write was forgotten that `settled` does not allow for. It would look like a deleted value.
     fn check_remembered(&self) -> Result<(), RepairError> {
-        if self.repairer.core.ranges.read(RangeStates::backdated_rotations) <= self.rotations + 1 {
+        if self.repairer.core.node.ranges.read(RangeStates::backdated_rotations) <= self.rotations + 1 {
             return Ok(());
         }
         let reason = "too many writes with an old timestamp arrived during the resynchronisation";
@@ -384,11 +384,11 @@ impl DeletionCheck<'_> {
     /// and were written before their purge horizon.
     fn deletion(&self, mine: &ScannedRecord, theirs: Option<&Record>) -> Result<Option<Record>, RepairError> {
         let core = &self.repairer.core;
-        let actor = core.actor.in_table(self.table);
-        let new_dot = || Dot { actor, counter: core.dots.fetch_add(1, Ordering::Relaxed) + 1 };
+        let actor = core.node.actor.in_table(self.table);
+        let new_dot = || Dot { actor, counter: core.node.dots.fetch_add(1, Ordering::Relaxed) + 1 };
         let is_new = |written| {
             let write = BackdatedWrite::new(mine.token, mine.key.as_bytes(), written);
-            core.ranges.read(|states| states.was_backdated(self.table, write))
+            core.node.ranges.read(|states| states.was_backdated(self.table, write))
         };
         let record = mine.record.decode().map_err(StoreError::from)?;
         self.check_dates(&record, theirs, &is_new)?;
@@ -413,7 +413,7 @@ impl DeletionCheck<'_> {
         // Current writes may still be on their way to the other owners.
         let core = &self.repairer.core;
         let now = core.runtime.wall();
-        let current = now.before(core.time.bounds.margin)..now.after(core.time.bounds.clock_error);
+        let current = now.before(core.node.time.bounds.margin)..now.after(core.node.time.bounds.clock_error);
         let is_ambiguous =
             |written| (horizon..floor).contains(&written) && !current.contains(&written) && !is_new(written);
         if !has_missing_write(mine, theirs, is_ambiguous) {

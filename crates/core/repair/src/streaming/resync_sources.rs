@@ -42,7 +42,7 @@ impl<'a> ResyncSources<'a> {
     ) -> ResyncSources<'a> {
         let is_paxos = table.base.is_some();
         let gained = |states: &RangeStates| states.lost_gains(table.def.id);
-        let gained = if is_paxos { TokenRanges::default() } else { core.ranges.read(gained) };
+        let gained = if is_paxos { TokenRanges::default() } else { core.node.ranges.read(gained) };
         let allows_majority = !is_paxos || have_rounds_ended(lost_since, core.runtime.mono());
         ResyncSources { view, table, missing: gained.complement(), allows_majority, failed: BTreeSet::new() }
     }

@@ -102,7 +102,7 @@ impl StreamSource<'_> {
         self.check(&[range])?;
         // Invariant R18: a page can have a write that has yet to reach its label. This waits for such writes (S5).
         self.core.local.store.sync().await?;
-        let plan = reader.plan_tree(self.table, range, self.core.ranges.horizon(self.table, range));
+        let plan = reader.plan_tree(self.table, range, self.core.node.ranges.horizon(self.table, range));
         self.check(&[range])?;
         let run = *streams.run.get_or_init(|| self.core.runtime.random());
         Ok(StreamResponse::Labels(plan.map(|plan| TreeLabels {

@@ -103,13 +103,15 @@ impl StreamState {
     /// would delay every change of the rate.
     pub(super) async fn pace(&self, core: &ReplicationCore, bytes: usize) {
         let mut bucket = self.bucket.lock().await;
-        core.foreground.throttle_bytes(&*core.runtime, bytes, core.config.repair.stream_rate_min.get()).await;
+        core.foreground
+            .throttle_bytes(&*core.runtime, bytes, core.node.config.repair.stream_rate_min.get())
+            .await;
         keep_rate(core, &mut bucket, bytes).await;
     }
 
     /// Pauses for the messages of an exchange, according to the configured rate. An exchange yields to clients itself.
     pub(crate) async fn pace_exchange(&self, core: &ReplicationCore, bytes: usize) {
-        if core.config.repair.stream_rate.get() > 0 {
+        if core.node.config.repair.stream_rate.get() > 0 {
             let mut bucket = self.bucket.lock().await;
             keep_rate(core, &mut bucket, bytes).await;
         }
@@ -117,7 +119,7 @@ impl StreamState {
 }
 
 async fn keep_rate(core: &ReplicationCore, bucket: &mut TokenBucket, bytes: usize) {
-    let rate = core.config.repair.stream_rate.get();
+    let rate = core.node.config.repair.stream_rate.get();
     if rate > 0 {
         let now = core.runtime.mono();
         bucket.charge(now, Duration::from_secs_f64(bytes as f64 / rate as f64));

@@ -93,8 +93,10 @@ pub fn gains(view: &View, layout: LayoutStamp) -> Vec<GainedRange> {
 
 /// Invariant R3: returns whether this node may serve all its [`gains`]. Otherwise it does not count for their quorums.
 pub fn are_gains_trusted(core: &ReplicationCore, layout: LayoutStamp) -> bool {
-    core.ranges.is_all_trusted()
-        || gains(&core.views.load(), layout).iter().all(|gain| core.ranges.may_serve(gain.table, gain.range))
+    core.node.ranges.is_all_trusted()
+        || gains(&core.views.load(), layout)
+            .iter()
+            .all(|gain| core.node.ranges.may_serve(gain.table, gain.range))
 }
 
 /// Returns the one of a data centre's new owners that fetches a range from another data centre. Each does so for a
@@ -257,7 +259,7 @@ impl Transfer<'_> {
         let mut finished = |range: RangeRepairResult| {
             done.push(range.range);
             // The streamed data lacks the tombstones that the source purged, so its horizon applies here too.
-            core.ranges.inherit(table, range.range, range.purged);
+            core.node.ranges.inherit(table, range.range, range.purged);
             self.report(|progress| progress.outcome.add(range.outcome));
             self.range_copied(table, range.range);
         };
@@ -345,7 +347,7 @@ pub async fn sync_layout(
             core.runtime.event("transfer_done", version, state.outcome.records_received);
             return Ok(state);
         }
-        core.runtime.sleep(core.config.repair.retry_pause).await;
+        core.runtime.sleep(core.node.config.repair.retry_pause).await;
     }
 }
 

@@ -70,8 +70,8 @@ fn cleanup_stops_when_the_node_regains_a_range() {
         }
 
         // Invariant R3: the cleanup has ended, so it holds up no resynchronisation.
-        node.core.ranges.apply(TABLE, RangeEvent::Corrupted(&[TokenRange::ALL]));
-        cluster.sim.run(node.core.ranges.saved());
-        assert_eq!(*node.core.ranges.read(RangeStates::marks)[&TABLE].ranges, [TokenRange::ALL]);
+        node.core.node.ranges.apply(TABLE, RangeEvent::Corrupted(&[TokenRange::ALL]));
+        cluster.sim.run(node.core.node.ranges.saved());
+        assert_eq!(*node.core.node.ranges.read(RangeStates::marks)[&TABLE].ranges, [TokenRange::ALL]);
     }
 }

@@ -291,7 +291,7 @@ fn node(i: usize, net: &RecordingNetwork, view: View, leaves_max: usize) -> Repa
     let trees = Arc::new(TreeCache::new(leaves_max));
     let repairer = Repairer::new(Arc::clone(&node.core), trees, node.hints.clone());
     node.store.observe_tables(repairer.trees().clone());
-    let (ranges, fs) = (Arc::clone(&node.core.ranges), MemFs::new());
+    let (ranges, fs) = (Arc::clone(&node.core.node.ranges), MemFs::new());
     dunlin_storage::fs::create_dirs(&fs, "system").unwrap();
     let save = async move {
         loop {

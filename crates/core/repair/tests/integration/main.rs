@@ -97,7 +97,7 @@ fn both_sides_of_an_exchange_record_the_repair_time() {
     let scope = RepairScope { peers: Some(vec![host(1)]), ..RepairScope::default() };
     assert!(cluster.sim.run(cluster.nodes[0].repairer.run_once(&scope, &|_| {})).is_complete());
     let at = |node: usize, peers: &[usize]| {
-        let ranges = cluster.nodes[node].core.ranges.clone();
+        let ranges = cluster.nodes[node].core.node.ranges.clone();
         let peers = peers.iter().map(|p| host(*p)).collect();
         let vnodes = cluster.layouts[0].vnodes.iter().map(|v| cluster.layouts[0].range_of(v));
         vnodes.map(|range| ranges.repaired_at(TABLE, range, &peers)).collect::<Vec<_>>()
@@ -114,7 +114,7 @@ fn failed_exchange_records_no_repair_time() {
     cluster.set_down(1);
     cluster.sim.run(cluster.nodes[0].repairer.run_once(&RepairScope::default(), &|_| {}));
     let range = cluster.layouts[0].range_of(cluster.layouts[0].vnode_of(Token(0)));
-    let ranges = cluster.nodes[0].core.ranges.clone();
+    let ranges = cluster.nodes[0].core.node.ranges.clone();
     assert_eq!(ranges.repaired_at(TABLE, range, &[host(1)].into()), Err(host(1)));
     assert!(ranges.repaired_at(TABLE, range, &[host(2)].into()).is_ok());
 }
@@ -126,7 +126,7 @@ fn exchange_with_a_peer_that_restarts_records_no_repair_time() {
     let report = cluster.sim.run(cluster.nodes[0].repairer.run_once(&RepairScope::default(), &|_| {}));
     assert!(!report.is_complete());
     let range = cluster.layouts[0].range_of(cluster.layouts[0].vnode_of(Token(0)));
-    let ranges = &cluster.nodes[0].core.ranges;
+    let ranges = &cluster.nodes[0].core.node.ranges;
     assert_eq!(ranges.repaired_at(TABLE, range, &[host(1)].into()), Err(host(1)));
     assert!(ranges.repaired_at(TABLE, range, &[host(2)].into()).is_ok());
 }
@@ -157,6 +157,7 @@ fn purged(cluster: &RepairTestCluster, node: usize, before: u64) {
         cluster.nodes[node]
             .repairer
             .core()
+            .node
             .ranges
             .apply(TABLE, RangeEvent::HorizonInherited(range, Micros(before)));
     }
@@ -198,7 +199,7 @@ fn replica_that_lost_data_is_not_a_repair_source() {
         assert!(total.ranges_needing_resync >= 16, "{initiator}: {total:?}");
     }
     assert_eq!((cluster.contents(0).len(), cluster.contents(1).len(), cluster.contents(2).len()), (1, 1, 1));
-    let ranges = cluster.nodes[0].core.ranges.clone();
+    let ranges = cluster.nodes[0].core.node.ranges.clone();
     let range = cluster.layouts[0].range_of(cluster.layouts[0].vnode_of(Token(0)));
     assert!(
         ranges.repaired_at(TABLE, range, &[host(1)].into()).is_err(),
@@ -312,7 +313,7 @@ fn resync_fails_if_an_owner_is_unreachable() {
 fn replica_that_has_only_gained_its_ranges_does_without_an_owner_that_fails() {
     let cluster = RepairTestCluster::new(3, 3);
     cluster.set_down(2);
-    cluster.nodes[0].core.ranges.apply(TABLE, RangeEvent::NotStreamed(&[TokenRange::ALL]));
+    cluster.nodes[0].core.node.ranges.apply(TABLE, RangeEvent::NotStreamed(&[TokenRange::ALL]));
     let done = resync(&cluster, 0);
     assert_eq!((done.ranges, done.peers, done.has_skipped_owner), (TokenRange::ALL.into(), 1, true));
 
@@ -396,6 +397,7 @@ fn a_new_owner_inherits_the_purge_horizon_even_of_empty_ranges() {
     let records = cluster.nodes[3]
         .repairer
         .core()
+        .node
         .ranges
         .read(|states| states.records())
         .remove(&TABLE)
@@ -554,7 +556,7 @@ fn scheduled_repair_converges_all_replicas() {
         for node in &cluster.nodes {
             let schedule = timeout(
                 &*node.core.runtime,
-                2 * node.core.config.repair.interval.get(),
+                2 * node.core.node.config.repair.interval.get(),
                 Arc::clone(&node.repairer).run(),
             );
             assert!(cluster.sim.run(schedule).is_none(), "pass {pass}");
@@ -575,7 +577,7 @@ fn scheduled_repair_skips_a_stalled_peer() {
             view.not_serving.insert(host(stalled), NotReadyReason::DiskStalled);
             node.views.set(view);
 
-            let period = 4 * node.core.config.repair.interval.get();
+            let period = 4 * node.core.node.config.repair.interval.get();
             cluster.sim.run(timeout(&*node.core.runtime, period, Arc::clone(&node.repairer).run()));
         }
 
@@ -618,7 +620,7 @@ const HOUR_US: u64 = 3_600_000_000;
 
 fn reset_horizons(cluster: &RepairTestCluster, node: usize) {
     let core = &cluster.nodes[node].core;
-    core.ranges.update(|states| states.reset_horizons(PurgeTime::read(&core.time).unwrap()));
+    core.node.ranges.update(|states| states.reset_horizons(PurgeTime::read(&core.node.time).unwrap()));
 }
 
 #[test]
@@ -640,7 +642,7 @@ fn new_owner_gets_expiring_rows_although_the_horizon_was_in_the_future() {
     cluster.grow(&[0, 1, 2, 3]);
     cluster.sync(3).unwrap();
     cluster.assert_complete(3, 50);
-    let records = &cluster.nodes[3].core.ranges.read(|states| states.records())[&TABLE];
+    let records = &cluster.nodes[3].core.node.ranges.read(|states| states.records())[&TABLE];
     assert!(!records.is_empty());
     assert!(
         records.iter().all(|record| record.horizon < now && record.before_reset.0 == now.0 + 8 * HOUR_US)
@@ -672,8 +674,8 @@ fn repair_passes_the_horizon_on_in_both_directions() {
     }
     let range = cluster.layouts[0].range_of(cluster.layouts[0].vnode_of(Token(0)));
     for node in &cluster.nodes {
-        assert_eq!(node.core.ranges.horizon(TABLE, range), Micros(10));
-        assert!(node.core.ranges.read(|states| states.are_horizons_saved(TABLE)));
+        assert_eq!(node.core.node.ranges.horizon(TABLE, range), Micros(10));
+        assert!(node.core.node.ranges.read(|states| states.are_horizons_saved(TABLE)));
     }
 }
 
@@ -685,9 +687,9 @@ fn resync_keeps_backdated_writes_that_are_on_their_way_to_the_other_owner() {
     for key in 1..=2 {
         cluster.put(0, key, 5);
     }
-    cluster.nodes[1].core.ranges.note_backdated(cluster.nodes[1].core.runtime.wall());
+    cluster.nodes[1].core.node.ranges.note_backdated(cluster.nodes[1].core.runtime.wall());
     let node = &cluster.nodes[0];
-    node.core.ranges.apply(TABLE, RangeEvent::Corrupted(&[TokenRange::ALL]));
+    node.core.node.ranges.apply(TABLE, RangeEvent::Corrupted(&[TokenRange::ALL]));
     let key = |number: u32| Key::new(number.to_be_bytes().to_vec()).unwrap();
     let at =
         |key: Key| KeyAddress { table: TABLE, token: cluster.layouts[0].token(&text_table(), &key), key };
@@ -713,7 +715,7 @@ fn cluster_with_old_value() -> RepairTestCluster {
     let cluster = RepairTestCluster::new(2, 2);
     purged(&cluster, 1, 10);
     cluster.put(0, 1, 5);
-    cluster.nodes[0].core.ranges.apply(TABLE, RangeEvent::Corrupted(&[TokenRange::ALL]));
+    cluster.nodes[0].core.node.ranges.apply(TABLE, RangeEvent::Corrupted(&[TokenRange::ALL]));
     cluster
 }
 
@@ -743,8 +745,8 @@ fn resync_waits_for_the_hint_of_a_backdated_write_that_it_does_not_remember() {
 fn resync_deletes_nothing_after_it_has_forgotten_backdated_writes() {
     let cluster = cluster_with_old_value();
     let core = &cluster.nodes[0].core;
-    core.ranges.note_backdated(core.runtime.wall());
-    let (ranges, sleep) = (Arc::clone(&core.ranges), core.runtime.sleep(Duration::from_secs(20)));
+    core.node.ranges.note_backdated(core.runtime.wall());
+    let (ranges, sleep) = (Arc::clone(&core.node.ranges), core.runtime.sleep(Duration::from_secs(20)));
     let flood = async move {
         sleep.await;
         for number in 0..=1u64 << 18 {

@@ -48,7 +48,7 @@ fn exported(cluster: &RepairTestCluster, node: usize) -> Vec<TokenRange> {
 
 fn horizon(cluster: &RepairTestCluster, node: usize, token: u64) -> Micros {
     let layout = &cluster.layouts[0];
-    cluster.nodes[node].core.ranges.horizon(TABLE, layout.range_of(layout.vnode_of(Token(token))))
+    cluster.nodes[node].core.node.ranges.horizon(TABLE, layout.range_of(layout.vnode_of(Token(token))))
 }
 
 /// Returns an owner with 128 values of 32 KiB that do not compress, and a node that gains all its ranges.
@@ -261,7 +261,7 @@ fn both_sides_of_a_copy_throttle_under_client_load() {
 #[test]
 fn both_sides_of_a_copy_keep_to_the_configured_rate() {
     for node in 0..2 {
-        let ms = copy_ms(|cluster| cluster.nodes[node].core.config.repair.stream_rate.set(1 << 20));
+        let ms = copy_ms(|cluster| cluster.nodes[node].core.node.config.repair.stream_rate.set(1 << 20));
         assert!((3900..4500).contains(&ms), "node {node}: {ms} ms");
     }
 }
@@ -271,8 +271,8 @@ fn running_copy_follows_a_change_of_the_rate() {
     for node in 0..2 {
         let ms = copy_ms(|cluster| {
             let core = Arc::clone(&cluster.nodes[node].core);
-            core.config.repair.stream_rate.set(1 << 20);
-            cluster.sim.after(SECOND, Box::new(move || core.config.repair.stream_rate.set(0)));
+            core.node.config.repair.stream_rate.set(1 << 20);
+            cluster.sim.after(SECOND, Box::new(move || core.node.config.repair.stream_rate.set(0)));
         });
         assert!((1000..2000).contains(&ms), "node {node}: {ms} ms");
     }
@@ -351,7 +351,7 @@ fn exchange_of_a_transfer_keeps_to_the_configured_rate() {
     for ((token, key), record) in cluster.contents(0).into_iter().take(48) {
         cluster.nodes[0].store.load(KeyRef::new(TABLE, Token(token.0 + 1000), &key), &record);
     }
-    cluster.nodes[1].core.config.repair.stream_rate.set(1 << 20);
+    cluster.nodes[1].core.node.config.repair.stream_rate.set(1 << 20);
     let started = cluster.sim.now_ms();
     cluster.sync(1).unwrap();
     assert_eq!(exchanged(&cluster, 1), 48);

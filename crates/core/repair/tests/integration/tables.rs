@@ -56,7 +56,7 @@ fn tables_share_the_end_of_their_exchanges_and_fail_with_it() {
     let range = cluster.layouts[0].range_of(cluster.layouts[0].vnode_of(Token(0)));
     for table in tables {
         let is_repaired = |(node, peer): (usize, usize)| {
-            cluster.nodes[node].core.ranges.repaired_at(table, range, &[host(peer)].into()).is_ok()
+            cluster.nodes[node].core.node.ranges.repaired_at(table, range, &[host(peer)].into()).is_ok()
         };
         assert_eq!([(0, 1), (1, 0), (0, 2), (2, 0)].map(is_repaired), [false, false, true, true]);
     }
@@ -68,7 +68,7 @@ fn repair_does_not_count_while_one_owner_lacks_the_newest_layout() {
     cluster.grow(&[0, 2]);
     let range = cluster.layouts[0].range_of(cluster.layouts[0].vnode_of(Token(0)));
     let is_repaired = |node: usize| {
-        cluster.nodes[node].core.ranges.repaired_at(TABLE, range, &[host(1 - node)].into()).is_ok()
+        cluster.nodes[node].core.node.ranges.repaired_at(TABLE, range, &[host(1 - node)].into()).is_ok()
     };
     let repair = |node: usize| {
         let report = cluster.sim.run(cluster.nodes[node].repairer.run_once(&RepairScope::default(), &|_| {}));

@@ -34,7 +34,7 @@ impl Coordinator {
         }
 
         let Ok(permit) = Arc::clone(&self.hints.batches.shortening).try_acquire_owned() else { return };
-        let timeout = TIMEOUT.min(self.core.time.bounds.send_delay);
+        let timeout = TIMEOUT.min(self.core.node.time.bounds.send_delay);
         let read = GetRequest::new(&target.table.def, key.detached(), Consistency::All, timeout);
         let coordinator = self.clone();
         self.background_calls.add(Box::pin(async move {

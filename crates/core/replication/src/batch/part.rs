@@ -10,10 +10,9 @@ use crate::quorum::target::RequestTarget;
 use crate::write::latest::LocalTimestamp;
 use crate::write::range_delete::RangeReader;
 use crate::write::read_before_write::ROWS_IN_PARALLEL;
-use crate::write::sibling_write::PerRow;
 use crate::write::siblings::read_first::PriorReader;
 use crate::write::version::{Author, PriorRow, VersionedWrite, Versioner};
-use dunlin_peers::message::rows::RowWrite;
+use dunlin_peers::message::rows::{PerRow, RowWrite};
 use dunlin_peers::message::{KnownWrite, MergeReason, SiblingWrite, WriteMark};
 use dunlin_peers::store::floor::AddedElements;
 use dunlin_types::limits::{MUTATION_BYTES_MAX, MUTATION_SIBLING_ROWS_MAX};
@@ -191,7 +190,7 @@ impl Coordinator {
     /// Merges this node's copy of a row into `prior`, if it is a replica, so that the write may go by its purge horizon.
     async fn add_own_copy(&self, prior: &mut PriorRow<'_>, target: &RequestTarget, key: &Key) {
         let core = &self.core;
-        let horizon = core.ranges.horizon_at(target.table_id(), target.token);
+        let horizon = core.node.ranges.horizon_at(target.table_id(), target.token);
         if horizon > Micros(0)
             && target.view.is_read_from(target.table_id(), target.token, core.me())
             && let Ok(Some(own)) = core.local.read(target.address(key.as_bytes()), None).await

@@ -69,20 +69,21 @@ impl Coordinator {
         let in_flight = core.foreground.enter(&*core.runtime, KeyAccess::Write, first.table.id, partition);
         // Purging relies on a record not being sent long after it was built.
         let timeouts = requests.iter().map(|request| request.timeout);
-        let end = in_flight.started.after(timeouts.fold(core.time.bounds.send_delay, Duration::max));
+        let end = in_flight.started.after(timeouts.fold(core.node.time.bounds.send_delay, Duration::max));
         let begin = |time| BatchPreparation { open: self.hints.batches.begin(core), time, bytes: 0.into() };
         let wall =
             confirmed_time(core, first.consistency, first.timeout).await.map_err(BatchError::at(None))?;
         check_horizons(core, wall, None, first.consistency).map_err(BatchError::at(None))?;
         let has_only_siblings =
             requests.iter().all(|request| request.table.conflicts == ConflictMode::Siblings);
-        let written = if has_only_siblings { core.local.sibling_time(wall) } else { core.clock.tick(wall) };
+        let written =
+            if has_only_siblings { core.local.sibling_time(wall) } else { core.node.clock.tick(wall) };
 
         // All parts are read first, because their common timestamp must be later than all that they supersede.
         let mut batch = begin(WriteTime { wall, written });
         let mut parts = self.prepare_parts(&batch, requests, end).await?;
         if let Some(latest) = parts.iter().filter_map(|part| part.latest).max() {
-            batch.time.written = core.clock.tick_after(latest, batch.time.wall);
+            batch.time.written = core.node.clock.tick_after(latest, batch.time.wall);
         }
 
         let mut time = batch.time;
@@ -91,7 +92,7 @@ impl Coordinator {
         let mut fallbacks = fallbacks_of(&parts);
         if let Some(later) = later.filter(|later| *later >= time.written) {
             // As for a single write, one repetition with a later timestamp supersedes every acknowledged write.
-            time.written = core.clock.tick_after(later, core.runtime.wall());
+            time.written = core.node.clock.tick_after(later, core.runtime.wall());
             parts.retain(BatchPart::adjusts_timestamp);
             self.log_and_send(begin(time), &parts, end, &mut dropped).await.map_err(BatchError::logged)?;
             fallbacks = fallbacks.max(fallbacks_of(&parts));

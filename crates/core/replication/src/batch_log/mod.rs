@@ -195,7 +195,7 @@ impl BatchLog {
         let mut state = self.state.lock();
         state.last_counter += 1;
         let id = BatchId { actor: core.dot_actor().batch_actor(), counter: state.last_counter };
-        state.unfinished.insert(id, core.detached_dots.last());
+        state.unfinished.insert(id, core.node.detached_dots.last());
         // Invariant V5: a version vector entry of the batch actor may cover only finished batches.
         let finished = *state.unfinished.values().next().expect("this batch is unfinished");
         OpenBatch { log: Arc::clone(self), id, finished }

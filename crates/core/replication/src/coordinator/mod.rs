@@ -199,7 +199,7 @@ pub struct IndexCoverage {
 impl Coordinator {
     /// Creates a coordinator from the node's shared core and hint store.
     pub fn new(core: Arc<ReplicationCore>, hints: Arc<HintStore>) -> Coordinator {
-        let requests = Arc::new(IdempotencyCache::new(core.config.request_ids));
+        let requests = Arc::new(IdempotencyCache::new(core.node.config.request_ids));
         let background_calls = Arc::new(BackgroundCalls::new(core.clone(), hints.clone()));
         Coordinator { core, hints, requests, updates: Arc::default(), background_calls }
     }

@@ -59,7 +59,7 @@ impl HintStore {
     }
 
     async fn replay(self: &Arc<Self>, core: &Arc<ReplicationCore>, LoggedBatch { id, writes }: &LoggedBatch) {
-        if core.views.peek().layouts.is_empty() || core.ranges.is_everything_lost() {
+        if core.views.peek().layouts.is_empty() || core.node.ranges.is_everything_lost() {
             return;
         }
 

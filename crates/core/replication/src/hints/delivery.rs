@@ -41,7 +41,7 @@ async fn deliver_hints(core: &Arc<ReplicationCore>, hints: &Arc<HintStore>) {
             let backing_off = backoffs.get(&target).is_some_and(|(until, _)| now < *until);
             // At most one delivery per target: two would send the same segment and overwrite each other's
             // progress. Invariant D10: after a rollback, the tables, grace periods and owners may be outdated.
-            if !backing_off && !busy.contains(&target) && !core.ranges.is_everything_lost() {
+            if !backing_off && !busy.contains(&target) && !core.node.ranges.is_everything_lost() {
                 busy.push(target);
                 active.push(hints.deliver(core, target));
             }
@@ -92,7 +92,7 @@ fn merge_by_key(
     let mut all: BTreeMap<HintKey, MergedHints> = BTreeMap::new();
     for (frame, hint) in segment.hints {
         // The offset is the same in a retry, even if an earlier hint has become unreadable.
-        let address = hint_key(&hint, frame.start, core.time.bounds.send_delay);
+        let address = hint_key(&hint, frame.start, core.node.time.bounds.send_delay);
         if after.as_ref().is_some_and(|after| address <= *after) {
             continue;
         }

@@ -68,7 +68,7 @@ pub(super) fn is_too_old(core: &ReplicationCore, view: &View, hint: &Hint) -> bo
     }
     let grace_s = view.table(hint.at.table).map_or(0, |table| table.def.gc_grace_s);
     let grace = Duration::from_secs(grace_s.into());
-    core.time.steady_for(grace).is_some_and(|now| hint.since() < now.before(grace).cutoff())
+    core.node.time.steady_for(grace).is_some_and(|now| hint.since() < now.before(grace).cutoff())
 }
 
 /// Merges hints into the local replica. As with writes, hints sent under an outdated ring layout are not
@@ -119,21 +119,21 @@ async fn apply(core: &ReplicationCore, view: &View, mut hint: Hint) -> HintOutco
         Some(_) => {}
     }
 
-    let Some(time) = PurgeTime::read(&core.time) else {
+    let Some(time) = PurgeTime::read(&core.node.time) else {
         return HintOutcome::Failed;
     };
     // A new owner has the horizons once it has streamed. It serves reads only after a leaving node has delivered its
     // counted hints.
     let has_range = view.is_read_from(table, token, core.me()) || view.has_streamed_token(table, token);
-    let knows_horizon = has_range && core.ranges.may_serve(table, TokenRange::single(token));
+    let knows_horizon = has_range && core.node.ranges.may_serve(table, TokenRange::single(token));
     let write =
         DeferredWrite { token, created: hint.created, since: hint.since(), marks: hint.marks, knows_horizon };
 
-    match core.ranges.admit(table, write, time) {
+    match core.node.ranges.admit(table, write, time) {
         WriteAdmission::Apply => {}
         WriteAdmission::Obsolete => return HintOutcome::Obsolete,
         WriteAdmission::Undone => {
-            if core.ranges.count_undone_write(table) {
+            if core.node.ranges.count_undone_write(table) {
                 tracing::warn!(%table, "discarding hints from before a restore or rollback; if no other replica accepts them, the \
                      writes among them at ANY or with a sloppy quorum are lost, and `nodetool status` says so");
             }
@@ -149,7 +149,7 @@ async fn apply(core: &ReplicationCore, view: &View, mut hint: Hint) -> HintOutco
     note_hint(core, &hint, &record);
     let merged = core.local.merge(hint.at.borrowed(), &record, Durability::Synced).await;
     // An exchange may have started and read the replica since the admission.
-    core.ranges.note_tombstone(table, token, write.deleted_from(time));
+    core.node.ranges.note_tombstone(table, token, write.deleted_from(time));
     match merged {
         Ok(()) => HintOutcome::Accepted,
         Err(StoreError::UnknownTable(_)) => HintOutcome::UnknownTable,
@@ -163,7 +163,7 @@ async fn apply(core: &ReplicationCore, view: &View, mut hint: Hint) -> HintOutco
 /// Invariant R20: the hint's own write keeps a tombstone from being purged only once it is on a replica. But a replica has
 /// seen every write from before its purge horizon, so one that its record does not cover was purged.
 async fn remove_purged(core: &ReplicationCore, Hint { at, record, .. }: &mut Hint) -> Option<()> {
-    let horizon = core.ranges.horizon_at(at.table, at.token);
+    let horizon = core.node.ranges.horizon_at(at.table, at.token);
     let rows = match record {
         Record::Bundle(bundle) => bundle.members_mut().collect(),
         row => vec![(&[][..], row)],

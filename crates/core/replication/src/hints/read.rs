@@ -38,13 +38,13 @@ impl HintStore {
             return Err(ReplicaRejection::UnknownTable);
         }
         // After a rollback, the hints may have been delivered long ago.
-        if core.ranges.is_everything_lost() {
+        if core.node.ranges.is_everything_lost() {
             return Err(ReplicaRejection::NotServing(NotReadyReason::Starting));
         }
 
         // No horizon passes an undelivered hint (invariant R16). Earlier hints are thus from an old copy of their files,
         // and their values may have been deleted and purged.
-        let horizon = horizon.max(core.ranges.read(|states| states.latest_horizon(at.table)));
+        let horizon = horizon.max(core.node.ranges.read(|states| states.latest_horizon(at.table)));
         let restored = all_owners_restored(core, &at);
         let is_visible = move |hint: &Hint| hint.earliest_date() >= horizon && hint.created >= restored;
 
@@ -81,9 +81,9 @@ fn all_owners_restored(core: &ReplicationCore, at: &KeyAddress) -> Micros {
     let view = core.views.load();
     let owners = view.table(at.table).map(|table| view.replicas(table, at.token).hosts).unwrap_or_default();
     let restored = owners.iter().map(|owner| {
-        let time = core.handoff.restored(*owner);
+        let time = core.node.handoff.restored(*owner);
         // An owner ignores a time from a clock that was ahead.
-        if core.time.bounds.is_far_ahead(time, core.runtime.wall()) { Micros(0) } else { time }
+        if core.node.time.bounds.is_far_ahead(time, core.runtime.wall()) { Micros(0) } else { time }
     });
     restored.min().unwrap_or_default()
 }

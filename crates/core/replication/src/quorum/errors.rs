@@ -1,9 +1,8 @@
-//! Errors that do not depend on the responses of several replicas, and the conversions from a store's error to a
-//! replica's rejection to a client's error.
+//! Errors that do not depend on the responses of several replicas, and the conversion of a replica's rejection to a
+//! client's error.
 
 use dunlin_peers::config::RETRY_AFTER_MS;
 use dunlin_peers::message::ReplicaRejection;
-use dunlin_peers::store::StoreError;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::limits::{KEY_BYTES_MAX, ROW_BYTES_MAX};
 use dunlin_types::{ClusterError, Consistency, ErrorCode, Hlc, NotReadyReason, ReplicaOutcome, TableDef};
@@ -108,23 +107,6 @@ pub fn rejection_error(rejection: &ReplicaRejection, level: Consistency) -> Box<
     };
     let error = not_applied(code, format!("no replica accepted the write: {rejection}"), level);
     Box::new(ClusterError { retry_after_ms, ..*error })
-}
-
-/// Callers handle [`StoreError::Rejected`] first, because it carries its own client error.
-impl From<StoreError> for ReplicaRejection {
-    fn from(error: StoreError) -> ReplicaRejection {
-        match error {
-            StoreError::UnknownTable(_) => ReplicaRejection::UnknownTable,
-            StoreError::DiskFull(_) => ReplicaRejection::DiskFull,
-            StoreError::RowTooLarge => ReplicaRejection::RowTooLarge,
-            StoreError::BelowFloor(floor) => ReplicaRejection::BelowFloor(floor),
-            StoreError::Overloaded => ReplicaRejection::Overloaded { retry_after_ms: RETRY_AFTER_MS },
-            StoreError::Stopping => ReplicaRejection::NotServing(NotReadyReason::Draining),
-            StoreError::ReadOnly(why) => ReplicaRejection::ReadOnly(why),
-            StoreError::Corrupt(what) => ReplicaRejection::Corrupt(what),
-            other => ReplicaRejection::Failed(other.to_string()),
-        }
-    }
 }
 
 /// Converts a replica's rejection into the per-replica outcome reported in errors.

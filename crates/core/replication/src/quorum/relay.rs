@@ -147,7 +147,7 @@ impl RelayedCall {
     /// Returns a future that completes when the other replicas should be called although the relay may still respond.
     fn failover(self: Arc<Self>) -> BoxFuture<'static, ()> {
         let hedge_delay =
-            self.relay.center.hedge_delay(HedgedOperation::Write, self.core.config.speculative_after);
+            self.relay.center.hedge_delay(HedgedOperation::Write, self.core.node.config.speculative_after);
         let delay = match self.kind {
             _ if self.core.runtime.buggify("relay_early_failover") => Duration::from_millis(2),
             RelayKind::Awaited => hedge_delay.saturating_add(AWAITED_WAIT),

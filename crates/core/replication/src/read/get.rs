@@ -224,7 +224,7 @@ impl<'a> ReadExecutor<'a> {
             key,
             slice: None,
             purpose,
-            handed_off: coordinator.core.handoff.handed_off(&target.table),
+            handed_off: coordinator.core.node.handoff.handed_off(&target.table),
             started,
             order: target.read_order(core, started),
             fanout: Fanout::new(core, target, deadline),
@@ -247,7 +247,7 @@ impl<'a> ReadExecutor<'a> {
                 },
                 (Err(failure), _) => failure,
             };
-            if !self.core.read_memory.is_lacking(&self.kept) {
+            if !self.core.node.read_memory.is_lacking(&self.kept) {
                 return Err(failure);
             }
             boxed(self.restart_with_memory()).await?;
@@ -277,7 +277,7 @@ impl<'a> ReadExecutor<'a> {
     /// Reserves memory for the replies so far, before they are kept waiting.
     #[inline]
     pub(super) fn keep_replies(&mut self) -> Result<(), Box<Failure>> {
-        if self.core.read_memory.try_reserve(&mut self.kept) {
+        if self.core.node.read_memory.try_reserve(&mut self.kept) {
             Ok(())
         } else {
             Err(self.failure(FailureCause::TooFewReplies))
@@ -318,7 +318,8 @@ impl<'a> ReadExecutor<'a> {
         &mut self,
         since: MonoTime,
     ) -> Result<Option<RecordBytes>, Box<Failure>> {
-        let speculative_delay = self.target.table.speculative_retry.delay(self.core.config.speculative_after);
+        let speculative_delay =
+            self.target.table.speculative_retry.delay(self.core.node.config.speculative_after);
         let mut timer = self.core.timers.at(since.after(speculative_delay.min(self.retry_delay_max())));
 
         loop {
@@ -473,7 +474,7 @@ impl<'a> ReadExecutor<'a> {
     pub(super) fn has_all_that_remains(&self, hinted: Option<Micros>) -> bool {
         let RequestTarget { table, replicas, .. } = self.target;
         let grace = Duration::from_secs(table.def.gc_grace_s.into());
-        let now = self.core.time.confirmed();
+        let now = self.core.node.time.confirmed();
         replicas.are_all(self.fanout.responses.tally().done())
             && hinted.is_none_or(|time| now.is_some_and(|now| time < now.micros().before(grace)))
             && hinted.zip(self.handed_off).is_none_or(|(time, handed_off)| time < handed_off)

@@ -54,7 +54,7 @@ impl ReadExecutor<'_> {
     async fn purge_horizon_of(&mut self, owner: HostId) -> Result<Micros, Box<Failure>> {
         let ReadExecutor { core, target, .. } = *self;
         if owner == core.me() {
-            return Ok(core.ranges.horizon_at(target.table_id(), target.token));
+            return Ok(core.node.ranges.horizon_at(target.table_id(), target.token));
         }
         let request = ReplicaRequest::PurgeHorizon(target.table_id(), target.token);
         let horizon = call_fallback(core, (&target.view, owner), request, self.fanout.deadline, |response| {

@@ -86,7 +86,7 @@ impl Coordinator {
 
         let max = if core.runtime.buggify("scan_short_step") { 2 } else { IndexStepRequest::CANDIDATES_MAX };
         let limit = request.limit.clamp(1, max);
-        let bytes = core.config.scan_page_bytes.min(ScanStepRequest::BYTES_MAX);
+        let bytes = core.node.config.scan_page_bytes.min(ScanStepRequest::BYTES_MAX);
         // The best rows of a vector search may all be on one node.
         let is_ranked = request.predicate.is_ranked();
         let extra = if is_ranked { limit } else { EXTRA_CANDIDATES };
@@ -184,7 +184,7 @@ impl CandidateMerge<'_> {
                 let merged = merged.map_err(|failure| failure.into_read_error())?;
                 bytes += merged.bytes();
                 batch.append(merged);
-                batch.more |= bytes > core.config.scan_page_bytes as usize
+                batch.more |= bytes > core.node.config.scan_page_bytes as usize
                     || core.remaining(self.deadline) < self.request.timeout / 4 * 3;
                 if batch.more {
                     break;

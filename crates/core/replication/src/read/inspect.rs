@@ -38,7 +38,7 @@ impl Coordinator {
         let view = self.core.views.load();
         let recorded_it = |host: HostId| id.ends_with(&host.0[..6]);
         if recorded_it(core.me()) {
-            return core.traces.get(id);
+            return core.node.traces.get(id);
         }
         let peer = view.peers.values().find(|peer| recorded_it(peer.host) && view.is_alive(peer.host))?;
         let body = view.encode(ReplicaRequest::TraceSession(id));

@@ -169,8 +169,8 @@ impl Coordinator {
     /// Returns the purge horizon, or zero without a steady time. Half of the purge margin allows for clock errors.
     pub fn purgeable_before(&self, table: &TableDef) -> Micros {
         table.grace_start(
-            self.core.time.bounds.date_error,
-            self.core.time.steady().unwrap_or_default().micros(),
+            self.core.node.time.bounds.date_error,
+            self.core.node.time.steady().unwrap_or_default().micros(),
         )
     }
 }

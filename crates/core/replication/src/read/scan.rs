@@ -31,7 +31,7 @@ impl Coordinator {
         let core = &*self.core;
         let limit = limit.clamp(1, ScanStepRequest::TOTAL_RECORDS_MAX);
         let deadline = core.runtime.mono().after(timeout);
-        let page_bytes = core.config.scan_page_bytes;
+        let page_bytes = core.node.config.scan_page_bytes;
         if let Some((token, _)) = &after {
             rest.first = rest.first.max(*token).min(rest.last);
         }

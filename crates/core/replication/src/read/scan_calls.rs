@@ -110,7 +110,7 @@ pub(super) async fn gather<C: Call>(
     let mut kept = KeptRecords::default();
     let replies = loop {
         match gather_once(core, targets, deadline, size, &request, &mut kept).await {
-            Err(_) if core.read_memory.is_lacking(&kept) => {}
+            Err(_) if core.node.read_memory.is_lacking(&kept) => {}
             result => break result?,
         }
         core.wait_for_read_memory(&mut kept, deadline).await?;
@@ -166,7 +166,7 @@ async fn gather_once<C: Call>(
             && all[unmet].next_spare(&orders[unmet]).is_none();
         // The deadline is checked first, because the local replica would respond even after it has passed.
         let is_late = core.remaining(deadline).is_zero();
-        if failed.is_some() || is_exhausted || is_late || !core.read_memory.try_reserve(kept) {
+        if failed.is_some() || is_exhausted || is_late || !core.node.read_memory.try_reserve(kept) {
             return Err(fanout.failure(&all[unmet]));
         }
 

@@ -157,7 +157,7 @@ impl StepExecutor<'_> {
     }
 
     fn part_bytes(self) -> u32 {
-        self.coordinator.core().config.scan_page_bytes.min(ScanStepRequest::BYTES_MAX)
+        self.coordinator.core().node.config.scan_page_bytes.min(ScanStepRequest::BYTES_MAX)
     }
 }
 

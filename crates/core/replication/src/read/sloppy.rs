@@ -52,7 +52,7 @@ impl ReadExecutor<'_> {
 
         loop {
             match boxed(self.run_with_fallbacks(after, silent)).await {
-                Err(_) if self.core.read_memory.is_lacking(&self.kept) => {
+                Err(_) if self.core.node.read_memory.is_lacking(&self.kept) => {
                     boxed(self.restart_with_memory()).await?
                 }
                 result => return result,
@@ -64,7 +64,7 @@ impl ReadExecutor<'_> {
     /// without them, so only nodes that report such hints are asked, and only for a hedge delay.
     async fn with_undelivered(&mut self, record: Option<RecordBytes>) -> Result<GetOutcome, Box<Failure>> {
         let ReadExecutor { coordinator, core, target, key, slice, .. } = *self;
-        if !core.handoff.is_pending() || target.has_read_hints || self.keep_replies().is_err() {
+        if !core.node.handoff.is_pending() || target.has_read_hints || self.keep_replies().is_err() {
             return Ok(GetOutcome::of_owners(record));
         }
 
@@ -219,13 +219,13 @@ pub(super) fn live_holders(core: &ReplicationCore, target: &RequestTarget) -> im
     // The first fallback replicas may have been down too, and a holder may since be leaving or have become an owner.
     let ring = view.layouts.first().into_iter().flat_map(|layout| layout.walk(target.token));
     ring.filter(|&host| {
-        core.handoff.is_pending_on(host) && view.is_alive(host) && view.far_center(host).is_none()
+        core.node.handoff.is_pending_on(host) && view.is_alive(host) && view.far_center(host).is_none()
     })
 }
 
 /// Returns the request to a node that stands in for no owner.
 pub(super) fn hint_request(core: &ReplicationCore, at: KeyAddress, slice: Option<&Slice>) -> HintReadRequest {
-    let horizon = core.ranges.read(|states| states.latest_horizon(at.table));
+    let horizon = core.node.ranges.read(|states| states.latest_horizon(at.table));
     HintReadRequest { owner: None, horizon, at, slice: slice.cloned() }
 }
 

@@ -103,7 +103,7 @@ fn successors(target: &RequestTarget) -> impl Iterator<Item = HostId> {
 fn reported_holders(core: &ReplicationCore, target: &RequestTarget) -> BTreeSet<HostId> {
     let is_global = is_strong(target.level) && !target.level.is_local();
     let nodes = successors(target).filter(|host| is_global || target.view.far_center(*host).is_none());
-    nodes.take(HOLDERS_MAX).filter(|host| core.handoff.is_pending_on(*host)).collect()
+    nodes.take(HOLDERS_MAX).filter(|host| core.node.handoff.is_pending_on(*host)).collect()
 }
 
 /// Returns the nodes that a read would ask, and the first fallback replicas, whose reports may be outdated.

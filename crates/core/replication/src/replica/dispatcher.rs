@@ -154,7 +154,7 @@ impl Dispatcher {
                 boxed(coordinator.hints.read(core, *read, timeout).map_ok(Response::Record))
             }
             Request::PurgeHorizon(table, token) => {
-                respond(Ok(Response::PurgeHorizon(core.ranges.horizon_at(table, token))))
+                respond(Ok(Response::PurgeHorizon(core.node.ranges.horizon_at(table, token))))
             }
 
             Request::Paxos(step) => {
@@ -173,7 +173,7 @@ impl Dispatcher {
             Request::Reset(step) => receivers.reset.clone().receive(call, step),
 
             Request::Ping => respond(replica.pong()),
-            Request::TraceSession(id) => respond(Ok(Response::TraceSession(core.traces.get(id)))),
+            Request::TraceSession(id) => respond(Ok(Response::TraceSession(core.node.traces.get(id)))),
             // `serve` has unwrapped the request, so this trace is nested in another.
             Request::Traced(_) => respond(Err(ReplicaRejection::Malformed)),
         }
@@ -192,7 +192,7 @@ impl Dispatcher {
     fn rejects_writes(&self, timeout: Duration) -> bool {
         let core = &self.replica.core;
         let stalled_for = core.local.store.log_wait();
-        stalled_for >= REJECT_WRITES_AFTER && stalled_for / 2 >= timeout.min(core.time.bounds.timeout)
+        stalled_for >= REJECT_WRITES_AFTER && stalled_for / 2 >= timeout.min(core.node.time.bounds.timeout)
     }
 
     /// Returns whether an encoded response is so small that it needs no [reservation](Dispatcher::reserve_response).
@@ -213,11 +213,11 @@ impl Dispatcher {
             && class_of(&call.body) == Some(RequestClass::Read)
         {
             kept.bytes = response.len();
-            if core.response_memory.try_reserve(&mut kept) {
+            if core.node.response_memory.try_reserve(&mut kept) {
                 return kept.attach_to(response);
             }
             drop(response);
-            if !boxed(core.response_memory.wait(&mut kept, 1, &*core.runtime, call.timeout)).await {
+            if !boxed(core.node.response_memory.wait(&mut kept, 1, &*core.runtime, call.timeout)).await {
                 return self.replica.reject(StoreError::Overloaded.into()).encode();
             }
             response = boxed(self.serve(Dispatcher::decode(call), call.timeout)).await;

@@ -117,7 +117,7 @@ fn pass_on(
 ) {
     // Invariant L11: if this node was paused before it read the request, the others may since have purged a tombstone
     // that deletes the write. `deadline` counts from after such a pause, so only the sender's time reveals it.
-    let (now, age_max) = (core.runtime.wall(), core.time.bounds.send_delay);
+    let (now, age_max) = (core.runtime.wall(), core.node.time.bounds.send_delay);
     if sent < now.before(age_max) || sent > now.after(age_max) {
         return;
     }

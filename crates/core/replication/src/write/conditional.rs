@@ -135,7 +135,7 @@ impl Coordinator {
         // The proposer is a replica, and has read its own copy.
         let key = request.key()?;
         let token = self.core.views.peek().newest_layout().map(|layout| layout.token(&request.table, &key));
-        let horizon = token.map(|token| self.core.ranges.horizon_at(request.table.id, token));
+        let horizon = token.map(|token| self.core.node.ranges.horizon_at(request.table.id, token));
         let prior = |set: SiblingSet| PriorRow { horizon: horizon.unwrap_or_default(), ..set.into() };
         let priors = write.split(current.cloned()).into_iter().map(prior).collect();
         let versioner = Versioner::new(&self.core, &request.table);

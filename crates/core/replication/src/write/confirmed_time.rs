@@ -28,7 +28,7 @@ pub async fn wait_for_time(
     level: Consistency,
     timeout: Duration,
 ) -> Result<Micros, Box<ClusterError>> {
-    let now = core.time.wait_confirmed(&*core.runtime, timeout / 2).await;
+    let now = core.node.time.wait_confirmed(&*core.runtime, timeout / 2).await;
     now.map(Confirmed::micros).ok_or_else(|| {
         let message = format!(
             "no majority of the nodes confirms the clock of {}, and {subject} depends on the time: use \
@@ -54,13 +54,13 @@ pub fn check_horizons(
     table: Option<&TableDef>,
     level: Consistency,
 ) -> Result<(), Box<ClusterError>> {
-    let Some(behind) = core.time.behind_by(now) else { return Ok(()) };
+    let Some(behind) = core.node.time.behind_by(now) else { return Ok(()) };
 
     // The grace period may have been raised since this node's horizons were set.
     let allows = |table: &TableDef| {
-        let horizon = || core.ranges.read(|states| states.latest_horizon(table.id));
+        let horizon = || core.node.ranges.read(|states| states.latest_horizon(table.id));
         behind < Duration::from_secs(table.gc_grace_s.into())
-            && horizon() <= now.before(core.time.bounds.date_error)
+            && horizon() <= now.before(core.node.time.bounds.date_error)
     };
     if table.is_some_and(allows) {
         return Ok(());
@@ -69,7 +69,7 @@ pub fn check_horizons(
     let message = format!(
         "the clocks have stepped back by {} s, so this request could be dated before a purge horizon: correct the \
          clocks, or if they are right now, run `nodetool resethorizons`",
-        core.time.marks().highest.0.saturating_sub(now.0) / 1_000_000
+        core.node.time.marks().highest.0.saturating_sub(now.0) / 1_000_000
     );
     Err(not_applied(ErrorCode::Unavailable, message, level))
 }

@@ -146,9 +146,9 @@ impl Coordinator {
         };
 
         let wait = match limit {
-            WaitLimit::HedgeDelay => wait.min(self.core.config.speculative_after),
+            WaitLimit::HedgeDelay => wait.min(self.core.node.config.speculative_after),
             WaitLimit::Extended(ms) => {
-                wait.min(self.core.config.speculative_after.max(Duration::from_millis((*ms).into())))
+                wait.min(self.core.node.config.speculative_after.max(Duration::from_millis((*ms).into())))
             }
             WaitLimit::Deadline => wait,
         };

@@ -34,18 +34,19 @@ impl Coordinator {
         pause_factor: u32,
     ) -> Option<Micros> {
         let core = &self.core;
-        let config = &self.core.config.repair;
-        let now = self.core.time.steady()?.cutoff();
-        let retention = core.time.bounds.tombstone_life(table.gc_grace_s);
+        let config = &self.core.node.config.repair;
+        let now = self.core.node.time.steady()?.cutoff();
+        let retention = core.node.time.bounds.tombstone_life(table.gc_grace_s);
         let retention_us = u64::try_from(retention.as_micros()).ok()?;
         // The grace period may have been raised since the horizon was set.
-        let before = core.ranges.horizon(table.id, range).min(Micros(now.0.saturating_sub(retention_us)));
+        let before =
+            core.node.ranges.horizon(table.id, range).min(Micros(now.0.saturating_sub(retention_us)));
         if before <= after {
             return Some(after);
         }
         self.check_foldable(table, range)?;
 
-        let rule = FoldRule { table, before, elements_min: core.config.fold_elements_min, retention_us };
+        let rule = FoldRule { table, before, elements_min: core.node.config.fold_elements_min, retention_us };
         let mut position = None;
         let mut next = now;
         loop {
@@ -110,7 +111,7 @@ impl Coordinator {
         let def = Arc::clone(&target.table.def);
         let read = GetRequest::new(&def, key.clone(), level, timeout);
         let stored = self.read_stored_row(&read).await?;
-        let now = self.core.time.for_read();
+        let now = self.core.node.time.for_read();
         let conflict = |a: &Row, b: &Row| a.loses_elements_to(b, now) || b.loses_elements_to(a, now);
         if conflict(&row, &stored) {
             return Ok(false);
@@ -222,7 +223,7 @@ impl Coordinator {
         let copies = self.read_each_replica(&view, at, None, &replicas.hosts, TIMEOUT).await;
         let is_stable = view.layouts.len() == 1 && self.core.views.peek().fence.newest == view.fence.newest;
         // After a long pause, a copy may have been deleted and its tombstone purged.
-        let is_recent = self.core.runtime.mono().since(started) <= self.core.time.bounds.flight;
+        let is_recent = self.core.runtime.mono().since(started) <= self.core.node.time.bounds.flight;
         copies.into_iter().map(Result::ok).collect::<Option<_>>().filter(|_| is_stable && is_recent)
     }
 }

@@ -26,14 +26,14 @@ impl Coordinator {
     ///
     /// Fails with `applied=no` if one of them depends on the time, and no majority of the members confirms it.
     pub async fn write_time(&self, requests: &[PutRequest]) -> Result<WriteTime, Box<ClusterError>> {
-        let wall = match self.core.time.confirmed().map(Confirmed::micros) {
+        let wall = match self.core.node.time.confirmed().map(Confirmed::micros) {
             Some(wall) => wall,
             None => match requests.iter().find(|request| self.depends_on_time(request)) {
                 Some(request) => confirmed_time(&self.core, request.consistency, request.timeout).await?,
                 None => self.core.runtime.wall(),
             },
         };
-        Ok(WriteTime { wall, written: self.core.clock.tick(wall) })
+        Ok(WriteTime { wall, written: self.core.node.clock.tick(wall) })
     }
 
     /// Returns whether a wrong time could lose the write or hide later ones: it gets a timestamp or an expiry from this
@@ -66,11 +66,12 @@ impl Coordinator {
         let in_flight = core.foreground.enter(&*core.runtime, KeyAccess::Write, request.table.id, partition);
         let deadline = in_flight.started.after(request.timeout);
 
-        let wall = match time.map(|time| time.wall).or_else(|| core.time.confirmed().map(Confirmed::micros)) {
-            Some(wall) => wall,
-            None => boxed(self.write_time(std::slice::from_ref(request))).await?.wall,
-        };
-        if core.time.behind_by(wall).is_some() {
+        let wall =
+            match time.map(|time| time.wall).or_else(|| core.node.time.confirmed().map(Confirmed::micros)) {
+                Some(wall) => wall,
+                None => boxed(self.write_time(std::slice::from_ref(request))).await?.wall,
+            };
+        if core.node.time.behind_by(wall).is_some() {
             let table = (!self.may_be_only_hinted(request)).then_some(&*request.table);
             check_horizons(core, wall, table, request.consistency)?;
         }
@@ -81,7 +82,7 @@ impl Coordinator {
         }
 
         if request.table.conflicts == ConflictMode::LastWriteWins {
-            let tick = || if request.needs_timestamp() { core.clock.tick(wall) } else { wall };
+            let tick = || if request.needs_timestamp() { core.node.clock.tick(wall) } else { wall };
             let time = time.unwrap_or_else(|| WriteTime { wall, written: tick() });
             return self.put_latest(request, time, deadline).await;
         }

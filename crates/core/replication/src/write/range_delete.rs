@@ -3,11 +3,10 @@
 //! Invariant V3: a range tombstone would delete writes which nobody has seen, so the range is read, and exactly the
 //! versions that were read are superseded.
 
-use super::sibling_write::PerRow;
 use crate::coordinator::{Coordinator, GetRequest, PutOutcome, PutRequest};
 use crate::quorum::errors::{not_applied, with_applied};
 use dunlin_peers::message::SiblingWrite;
-use dunlin_peers::message::rows::RowWrite;
+use dunlin_peers::message::rows::{PerRow, RowWrite};
 use dunlin_types::error::WriteApplied;
 use dunlin_types::partition::{KeyRange, Slice};
 use dunlin_types::record::{Bundle, RangeTombstones};

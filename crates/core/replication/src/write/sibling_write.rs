@@ -6,19 +6,16 @@ use super::mutation::{expiry, row_of};
 use crate::coordinator::PutRequest;
 use bytes::Bytes;
 use dunlin_peers::message::SiblingWrite;
-use dunlin_peers::message::rows::RowWrite;
-use dunlin_types::limits::{MUTATION_CHANGES_MAX, MUTATION_SIBLING_ROWS_MAX};
+use dunlin_peers::message::rows::{PerRow, RowWrite};
+use dunlin_types::limits::MUTATION_SIBLING_ROWS_MAX;
 use dunlin_types::mutation::{Change, ChangeKind};
 use dunlin_types::partition::key;
+use dunlin_types::record::Origin;
 use dunlin_types::record::row::{Row, encode_cells};
-use dunlin_types::record::{Bundle, Origin, SiblingSet};
 use dunlin_types::schema::MARKER;
-use dunlin_types::{ClusterError, Context, Key, Micros, Record, RecordValue, TableDef};
-use smallvec::{SmallVec, smallvec};
+use dunlin_types::{ClusterError, Context, Key, Micros, RecordValue, TableDef};
+use smallvec::smallvec;
 use std::collections::BTreeMap;
-
-/// One item for each row of a [`SiblingWrite`], in the same order.
-pub(crate) type PerRow<T> = SmallVec<[T; 1]>;
 
 impl PutRequest {
     /// Returns the write to the rows that the request names. Other rows in its ranges have yet to be read.
@@ -127,65 +124,4 @@ fn combine(table: &TableDef, suffix: &[u8], changes: &[&Change], wall: Micros) -
         deleted.sort_unstable();
     }
     Row::from_writes(writes.chain((!deleted.is_empty()).then_some((&deleted[..], &[][..], None))))
-}
-
-impl SiblingWrite {
-    /// Returns the size of the keys and values in bytes.
-    pub(crate) fn bytes(&self) -> usize {
-        self.rows.iter().map(|row| row.key.as_bytes().len() + row.value.as_ref().map_or(0, Bytes::len)).sum()
-    }
-
-    /// Returns the key under which the write is stored. One from another node must be [valid](Self::is_valid).
-    pub(crate) fn key(&self) -> &Key {
-        self.prefix.as_ref().unwrap_or_else(|| &self.rows[0].key)
-    }
-
-    /// Returns whether a write from another node names distinct rows of one partition.
-    pub(crate) fn is_valid(&self, table: &TableDef) -> bool {
-        let prefix_of = |row| match key::split(row) {
-            Some((prefix, [key::STATICS] | [key::ROW, ..])) => Some(prefix),
-            _ => None,
-        };
-        let Some(prefix) = &self.prefix else {
-            return self.rows.len() == 1
-                && (!table.is_clustered() || prefix_of(self.key().as_bytes()).is_some());
-        };
-
-        table.is_clustered()
-            && (1..=MUTATION_CHANGES_MAX).contains(&self.rows.len())
-            && self.rows.is_sorted_by(|a, b| a.key < b.key)
-            && self.rows.iter().all(|row| prefix_of(row.key.as_bytes()) == Some(prefix.as_bytes()))
-    }
-
-    /// Returns the suffixes of the rows if they are written as a bundle, and none otherwise.
-    pub(crate) fn members(&self) -> Vec<Bytes> {
-        if self.prefix.is_some() { self.rows.iter().map(RowWrite::suffix).collect() } else { Vec::new() }
-    }
-
-    /// Returns the siblings of one of the rows in a record under this write's key.
-    pub(crate) fn siblings_in<'a>(record: &'a Record, row: &RowWrite) -> Option<&'a SiblingSet> {
-        match record {
-            Record::Siblings(set) => Some(set),
-            Record::Bundle(bundle) => SiblingWrite::siblings_in(bundle.get(&row.suffix())?, row),
-            _ => None,
-        }
-    }
-
-    /// Splits a record under this write's key into the siblings of each row.
-    pub(crate) fn split(&self, record: Option<Record>) -> PerRow<SiblingSet> {
-        if let Some(Record::Siblings(set)) = record {
-            return smallvec![set];
-        }
-        let of = |row| SiblingWrite::siblings_in(record.as_ref()?, row).cloned();
-        self.rows.iter().map(|row| of(row).unwrap_or_default()).collect()
-    }
-
-    /// Combines the siblings of each row into a record under this write's key.
-    pub(crate) fn join(&self, mut sets: PerRow<SiblingSet>) -> Record {
-        if self.prefix.is_none() {
-            return Record::Siblings(sets.pop().unwrap_or_default());
-        }
-        let members = self.rows.iter().map(RowWrite::suffix).zip(sets.into_iter().map(Record::Siblings));
-        Record::Bundle(Bundle::new(members.collect(), None))
-    }
 }

@@ -28,6 +28,7 @@ pub fn report(cluster: &RequestTestCluster, node: usize, handed_off: Micros) {
     let report = HandoffReport { handed_off, ..HandoffReport::default() };
     cluster.nodes[node]
         .core
+        .node
         .handoff
         .set((0..cluster.nodes.len()).map(|index| (host(index), report)).collect());
 }

@@ -164,7 +164,7 @@ fn write_supersedes_a_later_timestamp_behind_the_relay() {
         ..cluster.write(&key("k"), value, level)
     };
     cluster.sim.run(async {
-        cluster.nodes[3].core.clock.observe(Micros(cluster.wall().0 + 30_000_000), cluster.wall());
+        cluster.nodes[3].core.node.clock.observe(Micros(cluster.wall().0 + 30_000_000), cluster.wall());
         cluster.mark_down(3, &[0, 1, 2, 4]);
         cluster.put(3, write("ahead", Consistency::LocalQuorum)).await.unwrap();
         cluster.put(0, write("v", Consistency::All)).await.unwrap();

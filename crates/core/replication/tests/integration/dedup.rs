@@ -22,7 +22,7 @@ fn idempotent_write(cluster: &RequestTestCluster, value: &str) -> PutRequest {
 }
 
 fn dots(cluster: &RequestTestCluster) -> u64 {
-    cluster.nodes.iter().map(|node| node.core.dots.load(Ordering::SeqCst)).sum()
+    cluster.nodes.iter().map(|node| node.core.node.dots.load(Ordering::SeqCst)).sum()
 }
 
 #[test]

@@ -17,9 +17,9 @@ use std::time::Duration;
 fn row_that_cannot_be_folded_neither_ends_the_search_nor_repeats_it_at_once() {
     let cluster = RequestTestCluster::wide(ConflictMode::LastWriteWins);
     let (node, table) = (&cluster.nodes[0], TableDef { gc_grace_s: 80, ..TableDef::clone(&cluster.rows) });
-    let retention_ms = 80_000 + node.core.time.bounds.margin.as_secs() * 1000;
+    let retention_ms = 80_000 + node.core.node.time.bounds.margin.as_secs() * 1000;
     let search = |after| {
-        node.core.ranges.apply(table.id, RangeEvent::HorizonInherited(TokenRange::ALL, cluster.wall()));
+        node.core.node.ranges.apply(table.id, RangeEvent::HorizonInherited(TokenRange::ALL, cluster.wall()));
         node.coordinator.fold_vnode(&table, TokenRange::ALL, after, 0)
     };
     let element = |n: u8| ElementChange {
@@ -59,7 +59,7 @@ fn fold_waits_for_a_logged_batch_that_adds_an_old_element() {
         cluster.put(0, cluster.mutate("p", [write(removals)])).await.unwrap();
         cluster.pause(1000).await;
         cluster.put(0, cluster.mutate("p", [write(vec![element(vec![200], false)])])).await.unwrap();
-        cluster.pause(64_000 + node.core.time.bounds.margin.as_secs() * 1000).await;
+        cluster.pause(64_000 + node.core.node.time.bounds.margin.as_secs() * 1000).await;
         let old =
             Change { timestamp: Some(Micros(began.0 + 800_000)), ..write(vec![element(vec![50, 1], true)]) };
         let requests = [cluster.mutate("p", [old])];
@@ -71,7 +71,7 @@ fn fold_waits_for_a_logged_batch_that_adds_an_old_element() {
         // The second node's horizon is before the element, but it would fold up to the floor of the first.
         for (node, horizon_us) in [(node, 3_000_000), (&cluster.nodes[0], 500_000)] {
             let horizon = Micros(began.0 + horizon_us);
-            node.core.ranges.apply(table.id, RangeEvent::HorizonInherited(TokenRange::ALL, horizon));
+            node.core.node.ranges.apply(table.id, RangeEvent::HorizonInherited(TokenRange::ALL, horizon));
             node.coordinator.fold_vnode(table, TokenRange::ALL, Micros(0), 0).await.unwrap();
             assert_eq!(node.core.stats.rows_folded.load(Relaxed), 0);
         }

@@ -340,7 +340,7 @@ fn hint_from_before_the_horizon_is_dropped_without_a_later_one_for_its_key() {
     let cluster = RequestTestCluster::new(3, 3);
     let horizon = cluster.wall().before(Duration::from_secs(1000));
     let purged = RangeEvent::HorizonInherited(TokenRange::ALL, horizon);
-    cluster.nodes[1].core.ranges.apply(cluster.latest.id, purged);
+    cluster.nodes[1].core.node.ranges.apply(cluster.latest.id, purged);
     let hints = &cluster.nodes[0].hints;
     assert!(hints.add(host(1), old_hint(&cluster, "deleted", 2000)));
     assert!(hints.add(host(1), old_hint(&cluster, "new", 0)));
@@ -354,7 +354,7 @@ fn hint_from_before_the_horizon_is_dropped_without_a_later_one_for_its_key() {
 #[test]
 fn old_hint_waits_until_a_replica_that_lost_data_knows_the_horizon() {
     let cluster = RequestTestCluster::new(3, 3);
-    cluster.nodes[1].core.ranges.apply(cluster.latest.id, RangeEvent::Corrupted(&[TokenRange::ALL]));
+    cluster.nodes[1].core.node.ranges.apply(cluster.latest.id, RangeEvent::Corrupted(&[TokenRange::ALL]));
     assert!(cluster.nodes[0].hints.add(host(1), old_hint(&cluster, "old", 2000)));
     start_delivery(&cluster, 0);
     assert!(!cluster.sim.run(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(10))));

@@ -31,9 +31,10 @@ pub fn mark_repaired(cluster: &RequestTestCluster, key: &Key, peers: &[usize]) {
     let range = cluster.layout.range_of(cluster.layout.vnode_of(token));
     for peer in peers {
         let exchange = ExchangeId { peer: host(*peer), side: ExchangeRole::Initiator, number: 1 };
-        core.ranges
-            .apply(table, RangeEvent::ExchangeStarted(range, exchange, core.clock.tick(cluster.wall())));
-        core.ranges.apply(table, RangeEvent::ExchangeEnded(range, exchange));
+        core.node
+            .ranges
+            .apply(table, RangeEvent::ExchangeStarted(range, exchange, core.node.clock.tick(cluster.wall())));
+        core.node.ranges.apply(table, RangeEvent::ExchangeEnded(range, exchange));
     }
 }
 

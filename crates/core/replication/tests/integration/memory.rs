@@ -44,9 +44,9 @@ fn coordinator_keeps_no_large_record_waiting_without_memory() {
     cluster.sim.run(async {
         store(&cluster, &large, VALUE_BYTES).await;
         store(&cluster, &small, 1).await;
-        check_reads_wait(&cluster, &large, &node.core.read_memory).await;
+        check_reads_wait(&cluster, &large, &node.core.node.read_memory).await;
 
-        let _others = reserve_all(&node.core.read_memory);
+        let _others = reserve_all(&node.core.node.read_memory);
         assert_eq!(cluster.values(0, &small, Consistency::All).await, ["x"]);
         let error = cluster.get(0, cluster.read(&large, Consistency::All)).await.unwrap_err();
         assert_eq!(error.code, ErrorCode::Overloaded, "{error:?}");
@@ -69,6 +69,6 @@ fn replica_sends_no_large_response_without_memory() {
     let large = cluster.key_at(&cluster.layout, 1, &[1]);
     cluster.sim.run(async {
         store(&cluster, &large, VALUE_BYTES).await;
-        check_reads_wait(&cluster, &large, &cluster.nodes[1].core.response_memory).await;
+        check_reads_wait(&cluster, &large, &cluster.nodes[1].core.node.response_memory).await;
     });
 }

@@ -92,7 +92,7 @@ fn a_replica_does_not_acknowledge_a_write_applied_after_the_layout_changed() {
         idempotent: None,
     });
     join.assert_rejected_after("local_merge", request);
-    let unowned = &join.cluster.nodes[join.loser].core.observer;
+    let unowned = &join.cluster.nodes[join.loser].core.node.observer;
     assert_eq!(
         unowned.take_unowned_writes(),
         [join.cluster.latest.id].into(),
@@ -116,7 +116,7 @@ fn a_coordinator_sends_a_write_that_it_applied_late_to_the_new_owners() {
 #[test]
 fn a_write_under_a_layout_that_arrives_later_is_not_cleaned_up() {
     let join = Join::new();
-    let (cluster, unowned) = (&join.cluster, &join.cluster.nodes[3].core.observer);
+    let (cluster, unowned) = (&join.cluster, &join.cluster.nodes[3].core.node.observer);
     for node in 0..3 {
         cluster.set_layouts(node, &[&cluster.layout, &join.next], 2);
     }
@@ -203,7 +203,7 @@ fn a_merge_that_was_delayed_past_a_purge_is_rejected() {
     };
     cluster.sim.run(cluster.pause(1000));
     let purged = RangeEvent::HorizonInherited(TokenRange::ALL, cluster.wall());
-    node.core.ranges.apply(cluster.latest.id, purged);
+    node.core.node.ranges.apply(cluster.latest.id, purged);
     let send = |merge| {
         let envelope =
             Envelope { from: host(0), fence: node.views.load().fence, request: ReplicaRequest::Merge(merge) };
@@ -228,7 +228,7 @@ fn a_coordinator_that_becomes_an_owner_rejects_its_own_write_if_that_was_delayed
             if is_purged {
                 let purged = RangeEvent::HorizonInherited(TokenRange::ALL, cluster.wall());
                 for node in &cluster.nodes {
-                    node.core.ranges.apply(table.id, purged);
+                    node.core.node.ranges.apply(table.id, purged);
                 }
             }
             adopt_layout(3);
@@ -246,7 +246,7 @@ const MARGIN_MS: u64 = 240_000;
 
 /// Lets `node` purge the tombstones before `limit`.
 fn purge(cluster: &RequestTestCluster, node: usize, table: TableId, limit: Micros) {
-    let (ranges, peer) = (&cluster.nodes[node].core.ranges, host((node + 1) % 3));
+    let (ranges, peer) = (&cluster.nodes[node].core.node.ranges, host((node + 1) % 3));
     let exchange = ExchangeId { peer, side: ExchangeRole::Initiator, number: 1 };
     ranges.apply(table, RangeEvent::ExchangeStarted(TokenRange::ALL, exchange, limit));
     ranges.apply(table, RangeEvent::ExchangeEnded(TokenRange::ALL, exchange));

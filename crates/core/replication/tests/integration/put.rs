@@ -252,7 +252,7 @@ fn surviving_siblings_are_not_resent() {
     cluster.sim.run(async {
         for n in 0..40 {
             // As if another key was written in between, so that the dots are not consecutive.
-            core.dots.fetch_add(1, Ordering::SeqCst);
+            core.node.dots.fetch_add(1, Ordering::SeqCst);
             let value = format!("{n:02}{}", "x".repeat(100_000));
             let mut write = cluster.write(&key, &value, Consistency::All);
             write.change().context = Some(Context::new());
@@ -276,10 +276,10 @@ fn surviving_siblings_are_not_resent() {
         assert_eq!(sent.len(), 80);
         let whole = sent.iter().filter(|bytes| **bytes > 150_000).count();
         assert_eq!(whole, 2, "the full record is sent once per remote replica, to compact the dots");
-        assert_eq!(core.large_siblings.all().len(), 1, "the key is tracked as a large sibling set");
+        assert_eq!(core.node.large_siblings.all().len(), 1, "the key is tracked as a large sibling set");
         cluster.put(0, cluster.write(&key, "all in one", Consistency::Quorum)).await.unwrap();
         assert_eq!(cluster.values(1, &key, Consistency::All).await, ["all in one"]);
-        assert_eq!(core.large_siblings.all(), []);
+        assert_eq!(core.node.large_siblings.all(), []);
     });
 }
 
@@ -292,7 +292,7 @@ fn a_repeated_request_id_is_applied_once() {
         write.request_id = Some([9; 16]);
         let first = cluster.put(0, write.clone()).await.unwrap();
         assert_eq!(cluster.put(0, write).await.unwrap(), first);
-        assert_eq!(cluster.nodes[0].core.dots.load(Ordering::SeqCst), 1);
+        assert_eq!(cluster.nodes[0].core.node.dots.load(Ordering::SeqCst), 1);
     });
 }
 
@@ -345,7 +345,7 @@ fn last_write_wins_supersedes_earlier_acknowledged_writes_despite_clock_skew() {
             cluster.put(entry, write).await.unwrap();
             assert_reads("next").await;
             let core = &cluster.nodes[entry].core;
-            let ahead = core.clock.tick(core.runtime.wall()).0 - core.runtime.wall().0;
+            let ahead = core.node.clock.tick(core.runtime.wall()).0 - core.runtime.wall().0;
             assert!(ahead < 60_000_000, "the clock of node {entry} was advanced too far: {ahead} us");
         }
     });
@@ -490,7 +490,7 @@ fn earlier_incarnations_are_closed_after_repair_with_all_owners() {
         cluster.put(0, cluster.write(&key, "v", Consistency::All)).await.unwrap();
     });
     // Node 0 crashes and restarts as a new incarnation, with its data intact.
-    let old = cluster.nodes[0].core.actor.in_table(cluster.siblings.id);
+    let old = cluster.nodes[0].core.node.actor.in_table(cluster.siblings.id);
     let record = RecordBytes::from_record(&cluster.nodes[0].store.peek(&key).unwrap());
     cluster.nodes[0] = cluster.make_incarnation(0, Generation(old.generation.0 + 1));
     let node = &cluster.nodes[0];
@@ -573,16 +573,16 @@ fn writes_to_an_incomplete_range_get_standalone_dots() {
         };
         // Only a write beside a sibling returns its dot on its own.
         put().await.unwrap();
-        assert_eq!(dot_of(put().await.unwrap()), node.core.actor.in_table(table));
-        node.core.ranges.apply(table, RangeEvent::Deleting(&[range]));
-        assert_eq!(dot_of(put().await.unwrap()), node.core.actor.in_table(table).non_replica_actor());
+        assert_eq!(dot_of(put().await.unwrap()), node.core.node.actor.in_table(table));
+        node.core.node.ranges.apply(table, RangeEvent::Deleting(&[range]));
+        assert_eq!(dot_of(put().await.unwrap()), node.core.node.actor.in_table(table).non_replica_actor());
         for peer in [1, 2] {
             let exchange =
                 ExchangeId { peer: dunlin_testcluster::host(peer), side: ExchangeRole::Initiator, number: 1 };
-            node.core.ranges.apply(table, RangeEvent::ExchangeStarted(range, exchange, Micros(5)));
-            node.core.ranges.apply(table, RangeEvent::ExchangeEnded(range, exchange));
+            node.core.node.ranges.apply(table, RangeEvent::ExchangeStarted(range, exchange, Micros(5)));
+            node.core.node.ranges.apply(table, RangeEvent::ExchangeEnded(range, exchange));
         }
-        assert_eq!(dot_of(put().await.unwrap()), node.core.actor.in_table(table));
+        assert_eq!(dot_of(put().await.unwrap()), node.core.node.actor.in_table(table));
     });
 }
 
@@ -606,7 +606,7 @@ fn restored_record_is_merged_unchanged_by_every_owner() {
             )
         };
         let (table, token) = (cluster.siblings.id, cluster.layout.token(&text_table(), &key));
-        let ranges = &cluster.nodes[1].core.ranges;
+        let ranges = &cluster.nodes[1].core.node.ranges;
         ranges.apply(table, RangeEvent::Corrupted(&[dunlin_types::TokenRange::ALL]));
         cluster.sim.run(async {
             // A resumed restore may send the same record again.

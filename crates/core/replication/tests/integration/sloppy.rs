@@ -60,7 +60,7 @@ pub fn announce_hints(cluster: &RequestTestCluster) {
         .iter()
         .map(|node| (node.host, HandoffReport { counted: node.hints.counted(), ..Default::default() }));
     for node in &cluster.nodes {
-        node.core.handoff.set(reports.clone().collect());
+        node.core.node.handoff.set(reports.clone().collect());
     }
 }
 

@@ -162,7 +162,7 @@ fn deletion_at_each_quorum_tolerates_a_dead_holder_in_each_data_center() {
     assert_eq!(others.len(), 2);
     let report = HandoffReport { counted: 1, ..Default::default() };
     for node in &cluster.nodes {
-        node.core.handoff.set(others.iter().map(|other| (host(*other), report)).collect());
+        node.core.node.handoff.set(others.iter().map(|other| (host(*other), report)).collect());
     }
     take_down(&cluster, &others);
 

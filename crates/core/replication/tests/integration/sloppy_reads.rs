@@ -445,11 +445,11 @@ fn hint_that_the_restore_of_its_owner_has_undone_is_not_read() {
     let ring = ring_from(&cluster, &request.mutation.partition);
     let read_after_restore = |owners: &[usize], at| {
         for node in &cluster.nodes {
-            let mut reports = node.core.handoff.all();
+            let mut reports = node.core.node.handoff.all();
             for owner in owners {
                 reports.entry(host(*owner)).or_default().restored = at;
             }
-            node.core.handoff.set(reports);
+            node.core.node.handoff.set(reports);
         }
         values(&cluster.sim.run(read_back(&cluster, ring[3], &request)).unwrap())
     };
@@ -475,7 +475,7 @@ fn hint_from_before_a_purge_horizon_is_not_read() {
     let (cluster, request) = hinted_far_along_the_ring();
     cluster.sim.run(cluster.pause(1));
     let purged = RangeEvent::HorizonInherited(TokenRange::ALL, cluster.wall());
-    cluster.nodes[0].core.ranges.apply(request.table.id, purged);
+    cluster.nodes[0].core.node.ranges.apply(request.table.id, purged);
     assert!(values(&cluster.sim.run(read_back(&cluster, 0, &request)).unwrap()).is_empty());
 }
 
@@ -494,7 +494,7 @@ fn cell_that_a_hint_carries_is_not_read_once_the_owner_has_purged_it() {
         take_down(&cluster, &[1, 2]);
         assert_eq!(texts().await, ["oldnew"]);
         // The coordinator's own horizon stays at zero.
-        cluster.nodes[0].core.ranges.apply(cluster.rows.id, purged);
+        cluster.nodes[0].core.node.ranges.apply(cluster.rows.id, purged);
         assert_eq!(texts().await, ["new"]);
     });
 }

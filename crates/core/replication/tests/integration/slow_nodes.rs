@@ -180,7 +180,7 @@ fn write_is_forwarded_to_the_replica_that_is_not_lone() {
 #[test]
 fn write_supersedes_a_later_timestamp_on_the_slow_disk_of_its_coordinator() {
     let cluster = RequestTestCluster::new(3, 3);
-    cluster.nodes[1].core.clock.observe(Micros(cluster.wall().0 + 30_000_000), cluster.wall());
+    cluster.nodes[1].core.node.clock.observe(Micros(cluster.wall().0 + 30_000_000), cluster.wall());
     cluster.mark_down(1, &[2]);
     took(&cluster, cluster.put(1, latest(&cluster, cluster.write(&key("k"), "ahead", Quorum))));
 

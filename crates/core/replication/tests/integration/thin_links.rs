@@ -154,7 +154,7 @@ fn slow_owner_gets_redirected_hints_without_delaying_the_others() {
 
 /// Puts a batch of 100,000 bytes into the logs of `holders`, and lets all nodes replay for `seconds`.
 async fn replay(cluster: &RequestTestCluster, holders: Range<usize>, seconds: u64) {
-    let id = BatchId { actor: cluster.nodes[0].core.actor.batch_actor(), counter: 1 };
+    let id = BatchId { actor: cluster.nodes[0].core.node.actor.batch_actor(), counter: 1 };
     let batch = LoggedBatch { id, writes: vec![hint(cluster, "k", 100_000)] };
     for (index, node) in cluster.nodes.iter().enumerate() {
         if holders.contains(&index) {

@@ -34,7 +34,9 @@ pub(crate) async fn fold_loop(coordinator: Coordinator) {
     let core = coordinator.core();
     let mut folded_until = BTreeMap::new();
     loop {
-        core.runtime.sleep(FOLD_INTERVAL_MIN.max(core.time.bounds.margin / FOLD_CHECKS_PER_MARGIN)).await;
+        core.runtime
+            .sleep(FOLD_INTERVAL_MIN.max(core.node.time.bounds.margin / FOLD_CHECKS_PER_MARGIN))
+            .await;
         // Rebuilt in every round, so that it forgets dropped tables and lost vnodes.
         let view = core.views.load();
         let previous = std::mem::take(&mut folded_until);

@@ -166,7 +166,7 @@ impl ResetMember {
         let core = self.repairer.core();
         let time = self.time().await?;
         // Streaming and resynchronisation depend on the present horizons.
-        if core.views.peek().layouts.len() != 1 || !core.ranges.is_all_trusted() {
+        if core.views.peek().layouts.len() != 1 || !core.node.ranges.is_all_trusted() {
             return Err(
                 "a topology change or a resynchronisation is in progress: wait for it with `nodetool wait`"
                     .to_owned(),
@@ -176,8 +176,8 @@ impl ResetMember {
         match step {
             ResetStep::Check => {}
             ResetStep::Lower(number) => {
-                core.ranges.update(|states| states.reset_horizons(time));
-                core.ranges.saved().await;
+                core.node.ranges.update(|states| states.reset_horizons(time));
+                core.node.ranges.saved().await;
                 self.clocks.prepare_reset(number).await;
             }
             ResetStep::Repair => {
@@ -196,22 +196,23 @@ impl ResetMember {
         }
 
         Ok(ResetStatus {
-            is_behind: self.is_behind_a_horizon().await? || core.time.behind_by(time.now.micros()).is_some(),
+            is_behind: self.is_behind_a_horizon().await?
+                || core.node.time.behind_by(time.now.micros()).is_some(),
             undelivered: self.hints.count() + self.hints.batches.count(),
-            resets: core.time.marks().resets,
+            resets: core.node.time.marks().resets,
         })
     }
 
     /// Returns the time once a majority confirms it. Just after a step, the readings of the peers may be outdated.
     async fn time(&self) -> Result<PurgeTime, &'static str> {
         let core = self.repairer.core();
-        core.time.wait_confirmed(&*core.runtime, CONFIRMATION_TIMEOUT).await;
-        PurgeTime::read(&core.time).ok_or("no majority confirms the time: check NTP on all nodes")
+        core.node.time.wait_confirmed(&*core.runtime, CONFIRMATION_TIMEOUT).await;
+        PurgeTime::read(&core.node.time).ok_or("no majority confirms the time: check NTP on all nodes")
     }
 
     async fn is_behind_a_horizon(&self) -> Result<bool, &'static str> {
         let time = self.time().await?;
-        Ok(time.is_behind(self.repairer.core().ranges.read(RangeStates::highest_horizon)))
+        Ok(time.is_behind(self.repairer.core().node.ranges.read(RangeStates::highest_horizon)))
     }
 
     async fn repair(&self) -> Result<(), String> {

@@ -13,6 +13,7 @@ use dunlin_cluster::{
 };
 use dunlin_local_replica::{Disk, StoreHandle};
 use dunlin_peers::core::{CoreParts, ReplicationCore};
+use dunlin_peers::node::NodeCore;
 use dunlin_peers::readiness::Readiness;
 use dunlin_ranges::horizon::PurgeTime;
 use dunlin_ranges::{LastRun, RangeEvent, RangeFile, RangeStates, Ranges, StoredRanges};
@@ -226,7 +227,7 @@ impl LocalData {
 
         let repairer = Repairer::new(core.clone(), self.trees.clone(), hints.clone());
         // A checkpoint may have restored Merkle trees from before a range was lost.
-        for (table, ranges) in core.ranges.untrusted() {
+        for (table, ranges) in core.node.ranges.untrusted() {
             repairer.invalidate(table, &ranges);
         }
 
@@ -257,7 +258,7 @@ fn lose_replaced_tables(parts: &NodeParts, engine: &Engine, ranges: &Ranges, now
 
 /// Corrects the times of the restores once a time is confirmed. The node's clock showed `own` at `started`.
 pub(super) async fn correct_restore_times(core: Arc<ReplicationCore>, own: Micros, started: MonoTime) {
-    let ReplicationCore { runtime, time, ranges, .. } = &*core;
+    let ReplicationCore { runtime, node: NodeCore { time, ranges, .. }, .. } = &*core;
     let Some(now) = time.wait_confirmed(&**runtime, Duration::MAX).await else { return };
     let confirmed = now.micros().before(runtime.mono().since(started));
 

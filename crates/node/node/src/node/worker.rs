@@ -91,11 +91,11 @@ impl Worker {
 
             let coordinator = clients.coordinator.clone();
             debug_assert!(
-                Arc::ptr_eq(&coordinator.core().dots, &main.core().dots),
+                Arc::ptr_eq(&coordinator.core().node.dots, &main.core().node.dots),
                 "invariant V1: all workers number their writes from one counter"
             );
             debug_assert!(
-                coordinator.core().actor == local.identity.actor(),
+                coordinator.core().node.actor == local.identity.actor(),
                 "invariant V1: all workers write as the current incarnation"
             );
 

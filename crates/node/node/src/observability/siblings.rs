@@ -18,7 +18,7 @@ const KEY_CHARS_MAX: usize = 100;
 /// reported earlier, to see if it is resolved, and the keys that the store flagged as large.
 pub(crate) async fn check(core: &ReplicationCore, store: &StoreHandle) {
     let view = core.views.load();
-    for (table, _, SiblingSetSize { siblings, bytes }) in core.large_siblings.take_unreported() {
+    for (table, _, SiblingSetSize { siblings, bytes }) in core.node.large_siblings.take_unreported() {
         tracing::warn!(
             table = view.name_of_table(table),
             siblings,
@@ -28,7 +28,8 @@ pub(crate) async fn check(core: &ReplicationCore, store: &StoreHandle) {
         );
     }
     let mut keys = store.large_records().take(SUSPECTS_MAX);
-    if let (Some((table, key)), Some(layout)) = (core.large_siblings.next_to_recheck(), view.newest_layout())
+    if let (Some((table, key)), Some(layout)) =
+        (core.node.large_siblings.next_to_recheck(), view.newest_layout())
     {
         // If the table was dropped, the lookup finds nothing whatever the token.
         let token = view.table(table).map(|table| layout.token(&table.def, &key)).unwrap_or_default();
@@ -43,7 +44,7 @@ pub(crate) async fn check(core: &ReplicationCore, store: &StoreHandle) {
 
 /// Reads a key on the read pool and records the size of its siblings.
 async fn measure(core: &ReplicationCore, store: &StoreHandle, KeyAddress { table, token, key }: KeyAddress) {
-    let large_siblings = Arc::clone(&core.large_siblings);
+    let large_siblings = Arc::clone(&core.node.large_siblings);
     let now = core.runtime.wall();
     let job = move |engine: &Engine, mode: ReadMode| {
         match engine.read(KeyRef::new(table, token, &key), mode) {

@@ -120,10 +120,10 @@ const RELOADABLE: &[(&str, fn(&Node, &Config))] = &[
         node.repairer.set_interval(Duration::from_secs(new.repair.interval_s));
     }),
     ("repair.stream_rate", |node, new| {
-        node.repairer.core().config.repair.stream_rate.set(new.repair.stream_rate.0);
+        node.repairer.core().node.config.repair.stream_rate.set(new.repair.stream_rate.0);
     }),
     ("repair.stream_rate_min", |node, new| {
-        node.repairer.core().config.repair.stream_rate_min.set(new.repair.stream_rate_min.0);
+        node.repairer.core().node.config.repair.stream_rate_min.set(new.repair.stream_rate_min.0);
     }),
     ("tracing.probability", |node, new| {
         node.main().clients.settings.trace_probability.set(new.tracing.probability)
@@ -158,8 +158,8 @@ pub(crate) fn effective_config(node: &Node, mut config: Config) -> Config {
     config.replication.hints_target_size_max = Size(node.hints.config.target_bytes_max.get());
     config.replication.hints_rate = Size(node.hints.config.rate_bytes.get());
     config.repair.interval_s = node.repairer.interval().as_secs();
-    config.repair.stream_rate = Size(node.repairer.core().config.repair.stream_rate.get());
-    config.repair.stream_rate_min = Size(node.repairer.core().config.repair.stream_rate_min.get());
+    config.repair.stream_rate = Size(node.repairer.core().node.config.repair.stream_rate.get());
+    config.repair.stream_rate_min = Size(node.repairer.core().node.config.repair.stream_rate_min.get());
     config.tracing.probability = node.main().clients.settings.trace_probability.get();
     let audit = node.main().clients.audit.filter();
     config.audit.categories.clone_from(&audit.categories);

@@ -96,7 +96,7 @@ fn a_leaf_with_a_tombstone_is_not_restored_without_its_horizon() {
         let expected = labels(&nodes[0], Micros(u64::MAX));
         assert_ne!(expected, labels(&nodes[0], Micros(0)));
         // As if the ranges had been given away after the last checkpoint.
-        nodes[0].repairer.core().ranges.apply(table, RangeEvent::Pruned(&|_| false, &|_| true));
+        nodes[0].repairer.core().node.ranges.apply(table, RangeEvent::Pruned(&|_| false, &|_| true));
         stop(nodes.remove(0)).await;
         let restarted = start(&hub, &disks[0], manual_repair(1, 0), 1);
         assert_eq!(labels(&restarted, Micros(0)), expected);
@@ -119,7 +119,7 @@ fn verification_replaces_a_wrong_leaf_and_discards_its_repair_times() {
         until("the leaf is found", || repairer.stats.leaves_wrong.load(Ordering::Relaxed) == 1).await;
         assert_eq!(leaves(&nodes[0], table), right);
         let is_repaired =
-            |range| repairer.core().ranges.repaired_at(table, range, &[nodes[1].host()].into()).is_ok();
+            |range| repairer.core().node.ranges.repaired_at(table, range, &[nodes[1].host()].into()).is_ok();
         let ranges = repairer.trees().ranges(table);
         assert_eq!((is_repaired(ranges[0]), is_repaired(ranges[1])), (false, true));
     });

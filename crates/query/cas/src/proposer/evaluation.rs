@@ -135,7 +135,7 @@ impl<'a> BatchEvaluation<'a> {
         }
 
         let seen = input.current.map(Record::written_max).unwrap_or_default().max(self.state.written);
-        let version = self.proposal.next_version(core.clock.tick_after(seen, self.now));
+        let version = self.proposal.next_version(core.node.clock.tick_after(seen, self.now));
         debug_assert!(
             version.written > seen || seen.0 == u64::MAX,
             "invariant P6: a write is later than all that it has read"

@@ -179,7 +179,7 @@ impl PartitionProposer {
     /// Returns the time for ballots and TTLs. Invariant T1: without a confirmed time, another owner must propose.
     fn confirmed_time(&self) -> Result<Micros, Box<ClusterError>> {
         let core = &self.proposer.core;
-        let now = core.time.confirmed_for_leases().filter(|_| !core.views.peek().is_lone);
+        let now = core.node.time.confirmed_for_leases().filter(|_| !core.views.peek().is_lone);
         let now = now.ok_or_else(|| {
             let message = format!(
                 "no majority of the nodes confirms the clock of {}, the partition's proposer: check NTP on all \

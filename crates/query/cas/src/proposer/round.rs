@@ -100,7 +100,7 @@ impl<'a> PaxosRound<'a> {
     pub async fn run(&mut self, committed: Option<&RecordBytes>, hears_all: bool) -> Result<(), BallotError> {
         let core = &*self.proposer.core;
         let voters = self.voters;
-        let resyncs = core.ranges.resyncs();
+        let resyncs = core.node.ranges.resyncs();
         let committed = committed.map(|rows| (rows, core.runtime.wall()));
 
         let mut own_vote = self.vote_locally().await?;
@@ -114,7 +114,7 @@ impl<'a> PaxosRound<'a> {
             return Err(self.own_rejection(error.into()));
         }
         // This node may have lost its vote, and been resynchronised before the others received the request.
-        if core.ranges.resyncs() != resyncs {
+        if core.node.ranges.resyncs() != resyncs {
             return Err(BallotError::LayoutChanged);
         }
         if self.is_layout_stale() || !self.phase.has_succeeded(voters) {

@@ -143,7 +143,7 @@ fn step_that_only_commits_writes_rows_and_receipts_but_no_state() {
     let cluster = cluster();
     granted(&cluster, accept(5, 1));
     let vote = granted(&cluster, PaxosAction::Read);
-    assert_eq!((&vote.state, cluster.nodes[0].core.unfinished.count()), (&PaxosRecord::default(), 0));
+    assert_eq!((&vote.state, cluster.nodes[0].core.node.unfinished.count()), (&PaxosRecord::default(), 0));
     assert_eq!(applied(vote), change());
 }
 
@@ -152,7 +152,7 @@ fn delayed_step_does_not_reopen_a_closed_register() {
     let cluster = cluster();
     for (step, unfinished) in [(0, 1), (1, 1), (2, 0), (0, 0)] {
         granted(&cluster, accept(5, step));
-        assert_eq!(cluster.nodes[0].core.unfinished.count(), unfinished);
+        assert_eq!(cluster.nodes[0].core.node.unfinished.count(), unfinished);
     }
     assert_eq!(granted(&cluster, PaxosAction::Read).state.proposal(), Ok(proposal(5, 2)));
 }
@@ -306,6 +306,7 @@ fn ballots_up_to_the_purge_horizon_are_preempted() {
     let vnode = cluster.layout.range_of(cluster.layout.vnode_of(Token(1)));
     cluster.nodes[0]
         .core
+        .node
         .ranges
         .apply(cluster.latest.id.paxos(), RangeEvent::HorizonInherited(vnode, Micros(5)));
     for action in [prepare(5), accept(5, 0)] {

@@ -47,7 +47,7 @@ fn lone_write_takes_three_round_trips_and_leaves_no_changes() {
         assert_eq!(cluster.sim.now_ms(), 6);
         cluster.pause(10).await;
         assert_eq!(cluster.net.calls.lock().unwrap().len(), 2 + 1 + 2 + 2);
-        assert!(cluster.nodes.iter().all(|node| node.core.unfinished.count() == 0));
+        assert!(cluster.nodes.iter().all(|node| node.core.node.unfinished.count() == 0));
     });
 }
 
@@ -122,7 +122,7 @@ fn fast_client_clock_does_not_move_the_timestamps_of_other_partitions() {
         assert_eq!(cluster.serial_texts(0).await, ["7"]);
         cluster.pause(10).await;
         for node in &cluster.nodes {
-            assert_eq!(node.core.clock.tick(cluster.wall()), cluster.wall());
+            assert_eq!(node.core.node.clock.tick(cluster.wall()), cluster.wall());
         }
     });
 }
@@ -134,7 +134,7 @@ fn sibling_from_the_future_does_not_move_the_timestamps_of_other_tables() {
         cluster.put_ahead_of_first(cluster.mutate("p", [set(0, 1, "5")])).await;
         assert_eq!(cluster.serial_texts(2).await, ["5"]);
         cluster.pause(10).await;
-        assert_eq!(cluster.nodes[2].core.clock.tick(cluster.wall()), cluster.wall());
+        assert_eq!(cluster.nodes[2].core.node.clock.tick(cluster.wall()), cluster.wall());
     });
 }
 
@@ -169,7 +169,11 @@ fn change_supersedes_a_tombstone_from_the_future_that_only_a_slow_or_absent_vote
             let at = KeyRef::new(cluster.rows.id, cluster.layout.token(&cluster.rows, &key), &key);
             let vnode = cluster.layout.range_of(cluster.layout.vnode_of(at.token));
             for node in [proposer, second].into_iter().take(floors) {
-                cluster.nodes[node].core.ranges.apply(at.table, RangeEvent::FloorInherited(vnode, floor));
+                cluster.nodes[node]
+                    .core
+                    .node
+                    .ranges
+                    .apply(at.table, RangeEvent::FloorInherited(vnode, floor));
             }
             cluster.promise_everywhere(floor).await;
             let deleted = Record::Latest(LwwRecord::new(Origin::Client, RecordValue::tombstone(written)));
@@ -272,7 +276,7 @@ fn ballots_are_closed_at_once_for_a_while_after_a_serial_read_has_needed_the_pro
                 cluster.decide(proposer, Increment(0)).await;
             }
             cluster.pause(3).await;
-            cluster.nodes.iter().all(|node| node.core.unfinished.count() == 0)
+            cluster.nodes.iter().all(|node| node.core.node.unfinished.count() == 0)
         };
         for (total, quick_reads) in [("2", 0), ("4", 1), ("6", 2)] {
             assert_eq!(is_second_ballot_closed().await, quick_reads > 0);

@@ -181,7 +181,7 @@ fn ballots_of_different_partitions_are_closed_together() {
     with_replicas(async |cluster, _| {
         for _ in 0..2 {
             keep_busy(cluster).await;
-            assert!(cluster.nodes.iter().all(|node| node.core.unfinished.count() == 0));
+            assert!(cluster.nodes.iter().all(|node| node.core.node.unfinished.count() == 0));
             let calls = cluster.net.calls.lock().unwrap();
             let batches = calls.iter().filter_map(|(_, sent)| match &sent.request {
                 ReplicaRequest::PaxosClose(steps) => Some(steps.len()),
@@ -377,7 +377,7 @@ fn round_that_spans_a_resync_of_the_proposer_is_repeated() {
         let resync = async {
             cluster.pause(1).await;
             let table = cluster.rows.id.paxos();
-            let ranges = &node.core.ranges;
+            let ranges = &node.core.node.ranges;
             ranges.apply(table, RangeEvent::Corrupted(&[TokenRange::ALL]));
             // No time passes until the range is served again.
             let fs = MemFs::new();

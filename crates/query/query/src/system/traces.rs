@@ -32,7 +32,7 @@ pub fn store_trace(
     let id = time_uuid(started, u16::from_le_bytes([low, high]), core.me());
 
     let event = |TraceLine { micros, node, text }| TraceSessionEvent { micros, node, text };
-    core.traces.insert(TraceSession {
+    core.node.traces.insert(TraceSession {
         id,
         coordinator: core.me(),
         user,
@@ -56,7 +56,7 @@ pub(super) async fn fetch_traces(services: &ClientServices, query: &InMemoryQuer
         return Vec::new();
     }
     let core = services.coordinator.core();
-    let Some(ids) = query.values_of("session_id") else { return core.traces.all() };
+    let Some(ids) = query.values_of("session_id") else { return core.node.traces.all() };
     let deadline = core.runtime.mono().after(services.settings.read_timeout.get());
     let mut found = Vec::new();
     for id in ids.iter().filter_map(|id| TraceId::try_from(&id[..]).ok()) {

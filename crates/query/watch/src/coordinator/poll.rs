@@ -89,7 +89,7 @@ impl WatchCoordinator {
         self.coordinator.table_view(&view, table)?;
 
         // Invariant T1: a wrong time would reset the watcher, or hide the age of its token.
-        let now = match core.time.confirmed() {
+        let now = match core.node.time.confirmed() {
             Some(now) => now.micros(),
             None => boxed(wait_for_time(core, "a watch", request.consistency, request.timeout)).await?,
         };
@@ -207,7 +207,7 @@ impl<'a> WatchPoll<'a> {
 
         let owners = round.owners(self.request.scope.tokens())?;
         let started = self.watch.core.runtime.wall();
-        let flight = self.watch.core.time.bounds.flight;
+        let flight = self.watch.core.node.time.bounds.flight;
         let tokens = self.request.scope.tokens();
 
         let unread = self.progress.unread_owners();

@@ -78,7 +78,8 @@ impl SimCluster {
         let Some(period) = self.wrong_time() else { return };
         let is_right = |micros: u64| micros.abs_diff(self.true_micros()) <= RIGHT_WITHIN_US;
         let soon = Micros(self.true_micros() + RIGHT_WITHIN_US);
-        let has_right_hlc = |running: &RunningNode| running.node.coordinator().core().clock.is_behind(soon);
+        let has_right_hlc =
+            |running: &RunningNode| running.node.coordinator().core().node.clock.is_behind(soon);
         let has_recovered =
             || self.world.now() > period.end || (self.are_members_up() && nodes.iter().all(has_right_hlc));
         let are_right = (0..self.len()).all(|machine| is_right(self.world.wall_micros(self.host(machine))));

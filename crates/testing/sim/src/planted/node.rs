@@ -101,7 +101,7 @@ pub fn before_statement(planted: Option<Bug>, node: &Node) {
     if planted == Some(Bug::HalfLosesFloor) {
         forget_second_halves(node);
     }
-    let dots = &node.coordinator().core().dots;
+    let dots = &node.coordinator().core().node.dots;
     if planted == Some(Bug::DotsReused) && dots.load(Ordering::Relaxed) >= DOTS_MAX {
         dots.store(0, Ordering::Relaxed);
     }

@@ -43,7 +43,7 @@ fn hint_of_a_partial_write_carries_no_deleted_cell_past_a_purge() {
         let dot = Dot { actor: Actor { host: HostId([7; 16]), generation: Generation(1) }, counter: 1 };
         stale.change(&table, &stale.seen().clone(), (dot, &changes), (now, Default::default())).unwrap();
         stale.cover(dot.into());
-        let marks = node.coordinator().core().time.marks();
+        let marks = node.coordinator().core().node.time.marks();
         let hint = Hint { created: now, marks, at, record: Record::Siblings(stale), is_counted: false };
         assert!(node.hints.add(script.node(1).identity.host(), hint));
 

@@ -70,7 +70,7 @@ impl Coordinator {
             local = self.written_locally_since(&target, key, time.written, deadline).await?;
         }
         if let LocalTimestamp::Later(later) = local {
-            time.written = core.clock.tick_after(later, time.wall);
+            time.written = core.node.clock.tick_after(later, time.wall);
         }
 
         let is_retry = known.is_some();
@@ -100,7 +100,7 @@ impl Coordinator {
                 break;
             };
             core.runtime.event("write_superseded", target.token.0, 0);
-            time.written = core.clock.tick_after(later, core.runtime.wall());
+            time.written = core.node.clock.tick_after(later, core.runtime.wall());
             debug_assert!(
                 time.written > later || later.0 == u64::MAX,
                 "invariant V12: the repetition supersedes what a replica reported"

@@ -60,8 +60,8 @@ impl Coordinator {
         let view = core.views.load();
         let made = core.runtime.wall();
         // A resynchronisation waits that long for old records that are in flight.
-        let deadline = core.runtime.mono().after(INGEST_TIMEOUT.min(core.time.bounds.flight));
-        core.ranges.note_backdated(made);
+        let deadline = core.runtime.mono().after(INGEST_TIMEOUT.min(core.node.time.bounds.flight));
+        core.node.ranges.note_backdated(made);
 
         let table = view.table(table.id).ok_or("the table was dropped")?;
         let [layout] = &view.layouts[..] else { return Err(CHANGING.to_owned()) };

@@ -89,7 +89,7 @@ impl OpenIngestions {
         let mut file = self.take((from, table, id, part))?;
         let mut conditions = BatchConditions {
             views: Arc::clone(&core.views),
-            states: Arc::clone(&core.ranges),
+            states: Arc::clone(&core.node.ranges),
             layout: fence.newest,
             table,
             made,

@@ -113,7 +113,7 @@ impl WriteKind<'_> {
             },
             // A hint would be dated now, and could outlive the tombstone of a record this old.
             WriteKind::Restore => {
-                core.ranges.note_backdated(made);
+                core.node.ranges.note_backdated(made);
                 WriteOptions::new(MergeReason::Restore, Synced, HintPolicy::Never)
             }
         }
@@ -147,7 +147,7 @@ fn client_hints(
 ) -> HintPolicy {
     let before = core.backdated_before(made);
     if request.mutation.changes.iter().any(|change| change.timestamp.is_some_and(|at| at < before)) {
-        core.ranges.note_backdated(made);
+        core.node.ranges.note_backdated(made);
         if request.adds_element_before(before) {
             return HintPolicy::Uncounted;
         }
@@ -158,7 +158,7 @@ fn client_hints(
     if relies_on_hints
         && request.table.conflicts == ConflictMode::LastWriteWins
         && request.adds_element()
-        && core.time.marks().before_reset > made
+        && core.node.time.marks().before_reset > made
     {
         return HintPolicy::Uncounted;
     }

@@ -83,7 +83,8 @@ impl<'a> ReplicaOrder<'a> {
             order.retain(|index| !view.is_stalled(replicas.hosts[*index]));
         }
 
-        let limit = core.takeovers.extended_wait_ms(now).map_or(WaitLimit::HedgeDelay, WaitLimit::Extended);
+        let limit =
+            core.node.takeovers.extended_wait_ms(now).map_or(WaitLimit::HedgeDelay, WaitLimit::Extended);
         ReplicaOrder { core, target, order, spare, gave_up: Mask::EMPTY, gave_up_at: now, limit }
     }
 
@@ -155,10 +156,10 @@ impl<'a> ReplicaOrder<'a> {
         let now = core.runtime.mono();
         let took = now.since(self.gave_up_at);
         if took >= target.hedge_delay(core, target.counted(), HedgedOperation::Write) {
-            return core.takeovers.record_slow(now, took);
+            return core.node.takeovers.record_slow(now, took);
         }
 
-        core.takeovers.record_quick();
+        core.node.takeovers.record_quick();
         for host in target.hosts(replaced) {
             core.record_slow(&target.view, host);
         }

@@ -45,7 +45,7 @@ impl Coordinator {
         deadline: MonoTime,
     ) -> Result<SiblingOutcome, CoordinateError> {
         let core = &self.core;
-        let now = if let Some(now) = core.time.confirmed() {
+        let now = if let Some(now) = core.node.time.confirmed() {
             now.micros()
         } else {
             // A sender with another layout must learn of that at once, and also if no time is confirmed.

@@ -13,10 +13,9 @@ use crate::quorum::target::RequestTarget;
 use crate::read::found_hints::UndeliveredHints;
 use crate::read::get::{ReadExecutor, ReadPurpose};
 use crate::write::read_before_write::{ROWS_IN_PARALLEL, no_owner};
-use crate::write::sibling_write::PerRow;
 use crate::write::version::PriorRow;
 use dunlin_peers::core::ReplicationCore;
-use dunlin_peers::message::rows::RowWrite;
+use dunlin_peers::message::rows::{PerRow, RowWrite};
 use dunlin_peers::message::{ReplicaReadKind, SiblingWrite};
 use dunlin_peers::store::check_rows_read;
 use dunlin_types::record::SiblingSet;
@@ -72,7 +71,7 @@ impl<'a> PriorRead<'a> {
                 let is_enough =
                     target.level == Consistency::Any || target.is_met_by(|host| host == core.me());
                 let may_lack_hints = target.is_sloppy
-                    && (core.handoff.is_pending() || write.is_blind_deletion(&target.table.def));
+                    && (core.node.handoff.is_pending() || write.is_blind_deletion(&target.table.def));
                 (!is_enough || may_lack_hints).then_some(PriorRead {
                     level: target.level,
                     needs_rows,

@@ -6,20 +6,17 @@
 use super::read_first::PriorState;
 use super::{CoordinateError, CoordinatedWrite};
 use crate::backpressure::{await_turn, turn_deadline};
-use crate::coordinator::{Coordinator, WriteTime};
+use crate::coordinator::WriteTime;
 use crate::quorum::errors::{not_applied, not_started_error, overloaded, write_error};
 use crate::quorum::fallback::silence_limit;
-use crate::quorum::target::RequestTarget;
-use crate::write::sibling_write::PerRow;
 use crate::write::version::{Author, LocalRangeState, Versioner};
 use bytes::Bytes;
 use dunlin_peers::config::RETRY_AFTER_MS;
 use dunlin_peers::core::{ReplicationCore, count};
 use dunlin_peers::levels::is_strong;
 use dunlin_peers::mask::Mask;
-use dunlin_peers::message::{
-    IdempotentWrite, KnownWrite, ReplicaRejection, SiblingWrite, WaitLimit, WriteMark,
-};
+use dunlin_peers::message::rows::PerRow;
+use dunlin_peers::message::{IdempotentWrite, KnownWrite, ReplicaRejection, WaitLimit, WriteMark};
 use dunlin_peers::store::{ClientWrite, RecordUpdate, StoreError, StoreFuture, Updated};
 use dunlin_peers::view::hedge::HedgedOperation;
 use dunlin_peers::view::{TableView, View};
@@ -105,7 +102,7 @@ impl AssignmentAttempt<'_> {
         let mut priors: PerRow<_> = priors.iter().zip(sets).map(|(prior, set)| prior.with(set)).collect();
         // Only a row with a cell map can have outlived cells that expired long ago.
         for prior in priors.iter_mut().filter(|prior| prior.set.has_cell_map()) {
-            prior.horizon = core.ranges.horizon_at(target.table_id(), target.token);
+            prior.horizon = core.node.ranges.horizon_at(target.table_id(), target.token);
         }
         let range = &LocalRange { core, table: target.table_id(), token: target.token, wall: now.wall };
         let author = Author::Replica { range, detach_threshold_bytes };
@@ -355,7 +352,7 @@ impl LocalRange<'_> {
         let layout = view.newest_layout()?;
         let peers = view.other_owners(table, self.token);
         let range = layout.range_of(layout.vnode_of(self.token));
-        self.core.ranges.repaired_at(self.table, range, &peers).ok()
+        self.core.node.ranges.repaired_at(self.table, range, &peers).ok()
     }
 }
 
@@ -366,7 +363,7 @@ impl LocalRangeState for LocalRange<'_> {
     fn is_complete(&self) -> bool {
         let view = self.core.views.peek();
         view.is_read_from(self.table, self.token, self.core.me())
-            && (!self.core.ranges.is_incomplete(self.table, self.token)
+            && (!self.core.node.ranges.is_incomplete(self.table, self.token)
                 || view.table(self.table).is_some_and(|table| self.repaired_at(&view, table).is_some()))
     }
 
@@ -374,12 +371,12 @@ impl LocalRangeState for LocalRange<'_> {
     /// a hint that another replica receives afterwards.
     fn earlier_incarnations_ended(&self, incarnation: Generation) -> bool {
         let core = self.core;
-        let bounds = &core.time.bounds;
+        let bounds = &core.node.time.bounds;
         let view = core.views.peek();
         let Some(table) = view.table(self.table) else { return false };
 
         // A generation is at least the incarnation's start time in Unix seconds, unless the clock was behind then.
-        let Some(late_start) = core.time.late_start() else { return false };
+        let Some(late_start) = core.node.time.late_start() else { return false };
         let began = Micros(incarnation.0.saturating_mul(1_000_000)).max(late_start);
         let lifetime = bounds.tombstone_life(table.def.gc_grace_s);
         let hints_expire = began.after(lifetime);
@@ -388,15 +385,20 @@ impl LocalRangeState for LocalRange<'_> {
         }
 
         // Invariant R16: counted hints do not expire, so their delivery must have come as far.
-        let handed_off = core.handoff.handed_off(table).unwrap_or(Micros(u64::MAX));
-        if core.time.steady().is_none_or(|now| now.at_most(handed_off).before(lifetime).cutoff() <= began) {
+        let handed_off = core.node.handoff.handed_off(table).unwrap_or(Micros(u64::MAX));
+        if core
+            .node
+            .time
+            .steady()
+            .is_none_or(|now| now.at_most(handed_off).before(lifetime).cutoff() <= began)
+        {
             return false;
         }
 
         // The margin is for the nodes that learn of a shorter grace period later, and for their hints in flight.
-        let Some(now) = core.time.confirmed() else { return false };
+        let Some(now) = core.node.time.confirmed() else { return false };
         let last_delivery =
-            core.hint_expiry.observe(&view, table, hints_expire, now.micros()).after(bounds.margin);
+            core.node.hint_expiry.observe(&view, table, hints_expire, now.micros()).after(bounds.margin);
         self.repaired_at(&view, table).is_some_and(|at| at >= last_delivery)
     }
 }

@@ -59,14 +59,14 @@ impl<'a> Versioner<'a> {
             table,
             actor: match table.conflicts {
                 ConflictMode::Siblings => core.dot_actor().in_table(table.id),
-                ConflictMode::LastWriteWins => core.actor,
+                ConflictMode::LastWriteWins => core.node.actor,
             },
-            dots: &core.dots,
-            detached_dots: &core.detached_dots,
-            time: Some(&core.time),
-            backdated_after: core.time.bounds.backdating,
-            tombstone_period_bits: core.config.tombstone_period_bits,
-            large_siblings: &core.large_siblings,
+            dots: &core.node.dots,
+            detached_dots: &core.node.detached_dots,
+            time: Some(&core.node.time),
+            backdated_after: core.node.time.bounds.backdating,
+            tombstone_period_bits: core.node.config.tombstone_period_bits,
+            large_siblings: &core.node.large_siblings,
             views: Some(&core.views),
         }
     }

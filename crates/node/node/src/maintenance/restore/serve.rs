@@ -29,7 +29,7 @@ pub(super) async fn serve(
         RestoreRequest::Merge(_) => return Err("a slice cannot be read from one snapshot".to_owned()),
         RestoreRequest::Page(request) => {
             // A tombstone must not be purged before the restored row that it deletes has arrived.
-            core.ranges.apply(request.into, RangeEvent::Invalidated(&[TokenRange::ALL]));
+            core.node.ranges.apply(request.into, RangeEvent::Invalidated(&[TokenRange::ALL]));
             run_job(store, move |engine| read_page(engine, request).map(RestoreReply::Page)).await
         }
     };
@@ -40,8 +40,8 @@ pub(super) async fn serve(
 fn hold_back_purging(core: &ReplicationCore, table: &str) -> Option<Micros> {
     let (keyspace, name) = table.split_once('.')?;
     let id = core.views.load().schema.table(keyspace, name)?.id;
-    core.ranges.apply(id, RangeEvent::Invalidated(&[TokenRange::ALL]));
-    Some(core.ranges.read(|states| states.latest_horizon(id)))
+    core.node.ranges.apply(id, RangeEvent::Invalidated(&[TokenRange::ALL]));
+    Some(core.node.ranges.read(|states| states.latest_horizon(id)))
 }
 
 fn find_parts(engine: &Engine, name: &str, table: &str) -> Result<Vec<StoredSnapshotPart>, EngineError> {

@@ -56,7 +56,7 @@ fn awaited_members(node: &Node, view: &View, table: &TableView) -> Vec<(HostId, 
 
 /// Returns the last report of each member. That of a node which has left is discarded a few seconds after the view.
 fn reports_of_members(node: &Node, view: &View) -> impl Iterator<Item = (HostId, HandoffReport)> {
-    node.coordinator().core().handoff.all().into_iter().filter(|(host, _)| view.peers.contains_key(host))
+    node.coordinator().core().node.handoff.all().into_iter().filter(|(host, _)| view.peers.contains_key(host))
 }
 
 fn describe(view: &View, host: HostId, report: HandoffReport) -> String {
@@ -88,7 +88,7 @@ pub(super) fn removal_warning(node: &Node, host: HostId, name: &str) -> Option<S
 
 /// Writes the age of the earliest time that a member has reported.
 pub(super) fn samples(node: &Node, out: &mut SampleWriter<'_>) {
-    let reports = node.coordinator().core().handoff.all();
+    let reports = node.coordinator().core().node.handoff.all();
     let earliest = reports.values().map(|report| report.handed_off).filter(|time| *time > Micros(0)).min();
     let lag_s = earliest.map_or(0, |time| node.time.marks().highest.0.saturating_sub(time.0) / 1_000_000);
 

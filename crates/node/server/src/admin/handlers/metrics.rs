@@ -171,7 +171,7 @@ fn coordinator(node: &Node, out: &mut SampleWriter<'_>) {
     out.counter("unavailable", "Requests with too few live replicas", total(|s| &s.unavailable));
     out.counter("timeouts", "Requests that timed out", total(|s| &s.timeouts));
     let help = "Keys whose siblings have reached a quarter of the limit or more; capped at 100";
-    out.gauge("keys_with_many_siblings", help, node.coordinator().core().large_siblings.all().len());
+    out.gauge("keys_with_many_siblings", help, node.coordinator().core().node.large_siblings.all().len());
 }
 
 fn clients(node: &Node, out: &mut SampleWriter<'_>) {

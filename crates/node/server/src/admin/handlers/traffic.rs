@@ -295,13 +295,13 @@ pub(super) fn paxos_samples(node: &Node, out: &mut SampleWriter<'_>) {
         out.counter(name, help, paxos_total(node, counter));
     }
     let help = "Partitions with unfinished Paxos changes, including those of running statements";
-    out.gauge("paxos_unfinished", help, node.coordinator().core().unfinished.count());
+    out.gauge("paxos_unfinished", help, node.coordinator().core().node.unfinished.count());
 }
 
 /// Handles `paxosstats`.
 pub(super) fn paxos_stats(node: &Node, params: &TopParams) -> Result<PaxosStatsResponse, AdminError> {
     let view = node.view();
-    let unfinished = &node.coordinator().core().unfinished;
+    let unfinished = &node.coordinator().core().node.unfinished;
     let describe = |StalledRegister { table, partition, oldest_change }| {
         Some(StalledPartition {
             table: view.name_of_table(table),

@@ -378,7 +378,7 @@ pub(super) fn held_clock_step(node: &Node, lag_s_min: u64) -> Option<String> {
 /// Warns about keys with large sibling sets, largest first.
 fn siblings(node: &Node) -> Vec<String> {
     let view = node.view();
-    let mut keys = node.coordinator().core().large_siblings.all();
+    let mut keys = node.coordinator().core().node.large_siblings.all();
     keys.sort_by_key(|(_, _, SiblingSetSize { siblings, bytes })| std::cmp::Reverse((*bytes, *siblings)));
     let more = keys.len().saturating_sub(KEYS_NAMED_MAX);
     let named = keys.iter().take(KEYS_NAMED_MAX).map(|(table, key, SiblingSetSize { siblings, bytes })| {

@@ -78,7 +78,11 @@ fn abandoned_proposal_is_finished_after_a_restart() {
         script.sleep(10).await;
         assert_eq!(script.read(0, "QUORUM").await.as_deref(), Some("chosen"));
         assert!(
-            script.cluster.running_all().iter().all(|r| r.node.coordinator().core().unfinished.count() == 0)
+            script
+                .cluster
+                .running_all()
+                .iter()
+                .all(|r| r.node.coordinator().core().node.unfinished.count() == 0)
         );
     });
 }
