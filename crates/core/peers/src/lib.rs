@@ -1,4 +1,4 @@
-//! What a node needs in order to call its peers and to use its own replica, without the quorums of `dunlin-replication`.
+//! The parts with which a node calls its peers and uses its own replica. `dunlin-replication` builds quorums on them.
 //!
 //! Each worker has a [`core::ReplicationCore`], which holds these parts and the state of the whole [`node`].
 //!

@@ -20,7 +20,7 @@ async fn report_marked_gains(core: &MembershipCore, repairer: &Repairer) {
         tracing::info!(
             "this node has gained ranges while it was absent: it resynchronises them before it serves them"
         );
-        repairer.core().ranges.saved().await;
+        repairer.core().node.ranges.saved().await;
         core.update_state(|state| state.progress.gains_marked = epoch);
     }
 }

@@ -148,7 +148,7 @@ impl RangeStreamer {
         let runtime = &*self.core.runtime;
         loop {
             runtime.sleep(RETRY).await;
-            if timeout(runtime, FAILING_AFTER, repairer.core().ranges.saved()).await.is_none() {
+            if timeout(runtime, FAILING_AFTER, repairer.core().node.ranges.saved()).await.is_none() {
                 self.report(0, Some(Obstacle::Failure));
             }
         }
@@ -198,7 +198,7 @@ impl RangeStreamer {
                     let whole = StreamProgress::default().next(&done, took, &mut Throughput::default());
                     self.announce_progress(whole);
                     // Invariants P7 and R14: the floors and horizons that came with the data must be durable.
-                    repairer.core().ranges.saved().await;
+                    repairer.core().node.ranges.saved().await;
                     tracing::info!(
                         version,
                         ranges = done.ranges,

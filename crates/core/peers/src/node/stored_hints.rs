@@ -1,4 +1,4 @@
-//! What repair must know about the hints that this node has yet to deliver.
+//! Queries by which repair learns of the hints that this node has yet to deliver.
 
 use super::handed_off::HandoffReport;
 use crate::view::View;

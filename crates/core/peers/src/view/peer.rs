@@ -33,7 +33,7 @@ pub struct PeerNode {
     pub health: Arc<PeerHealth>,
     /// Latencies of the node's data centre; preserved like `health`.
     pub center: Arc<CenterLatencies>,
-    /// When the peer was last late.
+    /// Record of the last time that the node was late.
     pub slow: Arc<SlowNodeRecord>,
 }
 

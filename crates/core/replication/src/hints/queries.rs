@@ -1,4 +1,4 @@
-//! The hint store's answers to repair.
+//! The queries of the hint store that repair makes.
 
 use super::{HintStore, QueueTarget};
 use dunlin_peers::node::handed_off::HandoffReport;

@@ -123,7 +123,7 @@ impl Dispatcher {
             Request::Merge(merge) => finish(replica.start_merge(&core.views.peek(), sender, merge, timeout)),
             Request::LookupRequestId(lookup) => {
                 boxed(
-                    async move { Ok(Response::Lookup(coordinator.lookup_request_id(&lookup, timeout).await?)) },
+                    async move { coordinator.lookup_request_id(&lookup, timeout).await.map(Response::Lookup) },
                 )
             }
             Request::Relay(request) => {

@@ -16,7 +16,7 @@ use dunlin_types::runtime::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What the receiver of a request knows besides its content.
+/// The circumstances of a request, for its receiver.
 #[derive(Clone, Copy)]
 pub struct ReceivedCall<'a> {
     /// The replica of the worker at which the request has arrived.
