@@ -122,9 +122,8 @@ impl Dispatcher {
             Request::Coordinate(write, limit) => boxed_in_place(|| coordinate(call, write, limit)),
             Request::Merge(merge) => finish(replica.start_merge(&core.views.peek(), sender, merge, timeout)),
             Request::LookupRequestId(lookup) => {
-                boxed(
-                    async move { coordinator.lookup_request_id(&lookup, timeout).await.map(Response::Lookup) },
-                )
+                let found = async move { coordinator.lookup_request_id(&lookup, timeout).await };
+                boxed(found.map_ok(Response::Lookup))
             }
             Request::Relay(request) => {
                 let dispatcher = self.clone();
