@@ -3,6 +3,7 @@
 use crate::fail_if_any;
 use crate::repository::{METADATA, SOURCES};
 use cargo_metadata::DependencyKind;
+use cargo_metadata::camino::Utf8Path;
 use std::collections::{BTreeMap, BTreeSet};
 use xtask::process::root;
 
@@ -25,13 +26,16 @@ const LAYERS: &[&[&str]] = &[
     &["dunlin-repair"],
     &["dunlin-cluster", "dunlin-query", "dunlin-testkit"],
     &["dunlin-frontend", "dunlin-admin", "dunlin-testcluster"],
-    &["dunlin-node"],
+    &["dunlin-node", "dunlin-admin-client"],
     &["dunlin-server"],
     &["dunlin-check", "dunlin-backup", "dunlin-migrate"],
     &["dunlin-nodetool"],
     &["dunlin-cli", "dunlin-sim", "dunlin-features"],
     &["dunlin-tests", "xtask-bench"],
 ];
+
+/// The directories of `crates/`, lowest first.
+const GROUPS: &[&str] = &["core", "query", "node", "tools", "testing"];
 
 /// Crates that exist only for testing and are never part of a product binary.
 const TEST_ONLY: &[&str] = &["dunlin-testkit", "dunlin-testcluster", "dunlin-sim", "dunlin-tests"];
@@ -94,6 +98,31 @@ fn crates_depend_on_lower_layers_only() {
         }
     }
     fail_if_any("a crate may depend only on lower layers", found);
+}
+
+/// Returns the position among [`GROUPS`] of the crate at `path`; `None` if it is outside of `crates/`.
+fn group(path: &Utf8Path) -> Option<usize> {
+    let name = path.strip_prefix(METADATA.workspace_root.join("crates")).ok()?.iter().next()?;
+    Some(GROUPS.iter().position(|group| *group == name).expect("every directory of crates/ is in GROUPS"))
+}
+
+#[test]
+fn no_dependency_runs_upwards_between_groups() {
+    let packages = METADATA.workspace_packages();
+    let grouped =
+        Vec::from_iter(packages.iter().filter_map(|package| Some((package, group(&package.manifest_path)?))));
+    assert!(grouped.len() > 20, "too few crates were found");
+
+    let mut found = Vec::new();
+    for (package, mine) in grouped {
+        // Another rule keeps test support out of the product.
+        for dependency in package.dependencies.iter().filter(|d| !TEST_ONLY.contains(&d.name.as_str())) {
+            if dependency.path.as_deref().and_then(group).is_some_and(|theirs| theirs > mine) {
+                found.push(format!("{} -> {}", package.name, dependency.name));
+            }
+        }
+    }
+    fail_if_any("a crate may use only its own group and lower ones: move the shared code down", found);
 }
 
 #[test]

@@ -118,7 +118,7 @@ const MAY_ACCESS_FILES: &[&str] = &[
     "crates/tools/cli/",
     "crates/tools/migrate/",
     "crates/tools/nodetool/",
-    "crates/node/admin/src/client/",
+    "crates/tools/admin-client/",
     "crates/testing/sim/src/cli/",
     "crates/tools/terminal/",
     "crates/testing/testkit/src/golden.rs",

@@ -35,7 +35,11 @@ impl HttpConnection {
     }
 
     /// Starts HTTP on a stream to the server at `peer`.
-    pub(crate) async fn over(
+    ///
+    /// # Errors
+    ///
+    /// Fails if the stream breaks.
+    pub async fn over(
         peer: SocketAddr,
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     ) -> anyhow::Result<HttpConnection> {
@@ -71,7 +75,11 @@ impl HttpConnection {
 }
 
 /// Opens a TCP connection that sends small writes at once.
-pub(crate) async fn connect(address: &str) -> std::io::Result<TcpStream> {
+///
+/// # Errors
+///
+/// Fails if the name cannot be resolved or the connection cannot be established.
+pub async fn connect(address: &str) -> std::io::Result<TcpStream> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
     Ok(stream)

@@ -1,4 +1,4 @@
-//! The admin HTTP API of a node: its endpoints, their parameters and responses, and its client.
+//! The admin HTTP API of a node: its endpoints, and their parameters and responses.
 //!
 //! Each command is declared once, in [`endpoint`]. The node and its tools (`nodetool`, `dunlin backup`,
 //! `dunlin local`) share these types. Nodes and tools of different versions coexist during an upgrade, so a
@@ -7,12 +7,10 @@
 //! Field suffixes give the unit: `_bytes`, `_s`, `_us`. Tokens are decimal strings, because many JSON parsers
 //! round numbers beyond 2^53.
 //!
-//! Without features this crate performs no I/O. The feature `http` adds a minimal HTTP/1 client, and `client`
-//! adds the admin API client of the command-line tools, which is built on it.
+//! Without features this crate performs no I/O. The feature `http` adds a minimal HTTP/1 client, and `args`
+//! makes parameters usable as command-line arguments. The tools call the API through `dunlin-admin-client`.
 
 mod changes;
-#[cfg(feature = "client")]
-pub mod client;
 mod clocks;
 pub mod endpoint;
 #[cfg(feature = "http")]

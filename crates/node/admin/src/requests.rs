@@ -14,7 +14,7 @@ pub struct TableScope {
 
 /// Names the keyspace whose replication a response reflects.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "client", derive(clap::Args))]
+#[cfg_attr(feature = "args", derive(clap::Args))]
 pub struct KeyspaceParams {
     /// Show effective ownership, which counts every replica, for this keyspace [default: for all keyspaces, if
     /// they have the same replication]
@@ -43,7 +43,7 @@ pub struct TableParams {
 
 /// Names one key of a table.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "client", derive(clap::Args))]
+#[cfg_attr(feature = "args", derive(clap::Args))]
 pub struct KeyParams {
     /// Keyspace name
     pub keyspace: String,
@@ -51,7 +51,7 @@ pub struct KeyParams {
     pub table: String,
     /// Partition key, without quotes. Colons separate the values of several columns, and \: is a colon within a
     /// value. For explain, clustering values may follow
-    #[cfg_attr(feature = "client", arg(allow_negative_numbers = true))]
+    #[cfg_attr(feature = "args", arg(allow_negative_numbers = true))]
     pub key: String,
 }
 
@@ -67,7 +67,7 @@ pub struct TopParams {
 
 /// Names one setting.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "client", derive(clap::Args))]
+#[cfg_attr(feature = "args", derive(clap::Args))]
 pub struct SettingKey {
     /// Configuration key, as SECTION.KEY
     pub key: String,
@@ -75,7 +75,7 @@ pub struct SettingKey {
 
 /// Changes a reloadable setting until the next SIGHUP or restart.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "client", derive(clap::Args))]
+#[cfg_attr(feature = "args", derive(clap::Args))]
 pub struct SettingChange {
     /// Configuration key, as SECTION.KEY
     pub key: String,
@@ -111,7 +111,7 @@ pub struct TaskParams {
 
 /// Names a running statement.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "client", derive(clap::Args))]
+#[cfg_attr(feature = "args", derive(clap::Args))]
 pub struct QueryParams {
     /// Id of the statement, as `queries` lists it
     pub id: String,

@@ -10,11 +10,11 @@ use crate::options::AdminOptions;
 use crate::sort::{LoadPosition, SortPass, SortSpace, unwrap_record};
 use anyhow::Context;
 use bytes::Bytes;
-use dunlin_admin::client::{AdminClient, InvalidAdminRequest};
 use dunlin_admin::{
     InfoResponse, LoadBatch, LoadParams, LoadResponse, LoadTargetParams, LoadTargetResponse, endpoint as api,
     missed_rows_warning,
 };
+use dunlin_admin_client::{AdminClient, InvalidAdminRequest};
 use dunlin_ring::Partitioner;
 use dunlin_storage::EngineError;
 use dunlin_storage::archive::SortedRecords;

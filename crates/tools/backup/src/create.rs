@@ -8,10 +8,10 @@ use crate::probe;
 use crate::sstables::{self, Inventory};
 use crate::store::BackupStore;
 use anyhow::{Context, bail};
-use dunlin_admin::client::AdminClient;
 use dunlin_admin::{
     ClearSnapshotParams, CompleteBackup, InfoResponse, SnapshotMetadata, SnapshotParams, endpoint as api,
 };
+use dunlin_admin_client::AdminClient;
 use dunlin_storage::fs::{Fs, OsFs, read_file};
 use dunlin_storage::snapshot;
 use dunlin_terminal::{ProgressReporter, errln, explain, outln};

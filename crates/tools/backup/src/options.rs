@@ -1,8 +1,8 @@
 //! Options of the backup operations, which are also the arguments of `dunlin backup`.
 
 use clap::Args;
-use dunlin_admin::client::{AdminClient, AdminCredentials, admin_address};
 use dunlin_admin::{RESTORE_JOBS_MAX, parse_load_level};
+use dunlin_admin_client::{AdminClient, AdminCredentials, admin_address};
 use dunlin_types::Consistency;
 
 /// Parses the value of `--until` into microseconds since the Unix epoch; `latest` gives `u64::MAX`.

@@ -13,10 +13,10 @@ use crate::sort::{LoadPosition, SORT_MEMORY_BYTES, SortSpace};
 use crate::sstables::Inventory;
 use crate::store::BackupStore;
 use anyhow::{Context, bail};
-use dunlin_admin::client::AdminReply;
 use dunlin_admin::{
     DefineParams, DefineResponse, SnapshotMetadata, SnapshotRole, SnapshotTableDef, endpoint as api,
 };
+use dunlin_admin_client::AdminReply;
 use dunlin_cql::syntax::name::TableName;
 use dunlin_storage::archive::RecordSorter;
 use dunlin_storage::fs::remove_tree;

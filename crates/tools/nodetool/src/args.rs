@@ -8,8 +8,8 @@ pub use controls::{ControlCommand, StreamUnitArgs};
 pub use data::{RepairArgs, ScopeArgs, SnapshotArgs, SstableTaskArgs, joined};
 
 use clap::{ArgAction, Parser, Subcommand, ValueEnum};
-use dunlin_admin::client::{AdminCredentials, NodeAddress, admin_address};
 use dunlin_admin::{KeyParams, KeyspaceParams, QueryParams, SettingChange, SettingKey};
+use dunlin_admin_client::{AdminCredentials, NodeAddress, admin_address};
 use dunlin_terminal::{DocumentationCommand, Format, parse_seconds};
 use std::path::PathBuf;
 use std::time::Duration;

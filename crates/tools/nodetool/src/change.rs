@@ -6,10 +6,10 @@ use crate::render::{CommandReport, placement};
 use crate::session::NodeSession;
 use crate::wait::describe_progress;
 use anyhow::{Context, bail};
-use dunlin_admin::client::AdminReply;
 use dunlin_admin::{
     ChangeParams, PlanParams, PlannedChange, StagedResponse, StatusResponse, endpoint as api,
 };
+use dunlin_admin_client::AdminReply;
 use dunlin_terminal::{errln, printable};
 use std::io::IsTerminal as _;
 

@@ -7,12 +7,12 @@ use crate::render::{self, CommandReport as Report, names, placement, status, sto
 use crate::session::NodeSession;
 use crate::{change, controls, hints, indexes, selftest, tasks, wait};
 use anyhow::{Context, anyhow, bail, ensure};
-use dunlin_admin::client::AdminClient;
 use dunlin_admin::endpoint as api;
 use dunlin_admin::{
     CleanupResult, ClearSnapshotParams, ClusterSnapshot, InfoResponse, KeyspaceParams, LevelParams,
     LoggingLevel, RestoreParams, TableParams, TableScope, TaskParams, TopParams, VerifyResult,
 };
+use dunlin_admin_client::AdminClient;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

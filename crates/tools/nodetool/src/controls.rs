@@ -7,10 +7,10 @@ use crate::render::{self, CommandReport as Report};
 use crate::session::NodeSession;
 use anyhow::ensure;
 use bytesize::ByteSize;
-use dunlin_admin::client::AdminClient;
 use dunlin_admin::{
     AutoCompactionStatus, BinaryStatus, Setting, SettingChange, SettingKey, SwitchParams, endpoint as api,
 };
+use dunlin_admin_client::AdminClient;
 
 const COMPACTION_RATE: &str = "storage.compaction_bytes_per_second";
 const STREAM_RATE: &str = "repair.stream_rate";

@@ -5,9 +5,9 @@
 
 use crate::args::NodetoolCli;
 use anyhow::{bail, ensure};
-use dunlin_admin::client::{AdminClient, AdminResult, POLL_EVERY, admin_address};
 use dunlin_admin::endpoint::{self as api, Endpoint};
 use dunlin_admin::{InfoResponse, NodeStatusEntry, StatusResponse};
+use dunlin_admin_client::{AdminClient, AdminResult, POLL_EVERY, admin_address};
 use dunlin_terminal::ProgressReporter;
 use futures::{StreamExt, stream};
 use std::time::Duration;

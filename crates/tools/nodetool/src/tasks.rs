@@ -5,12 +5,12 @@ use crate::render::CommandReport;
 use crate::render::format::{age, size, table};
 use crate::session::NodeSession;
 use anyhow::{bail, ensure};
-use dunlin_admin::client::{AdminReply, AdminResult};
 use dunlin_admin::endpoint::{self as api, TaskEndpoint};
 use dunlin_admin::{
     CancelRepairParams, CancelResponse, RepairCounts, RepairParams, RepairStatus, TableScope, TaskList,
     TaskParams, TaskStatus,
 };
+use dunlin_admin_client::{AdminReply, AdminResult};
 use dunlin_types::display::format_count;
 use std::fmt::Write as _;
 

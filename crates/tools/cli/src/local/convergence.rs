@@ -6,8 +6,8 @@
 use super::listing::{LocalNodeState, NodeListing};
 use super::plan::NodePlan;
 use anyhow::{Context, ensure};
-use dunlin_admin::client::AdminClient;
 use dunlin_admin::{InfoResponse, NodeStatusEntry, StatusResponse, endpoint};
+use dunlin_admin_client::AdminClient;
 use dunlin_client::{ClientTls, ClusterPin, NodeAddress};
 use dunlin_terminal::{Format, ProgressReporter, errln, explain};
 use dunlin_types::NotReadyReason;

@@ -8,7 +8,7 @@ pub mod storage;
 pub mod traffic;
 
 use dunlin_admin::Setting;
-use dunlin_admin::client::AdminReply;
+use dunlin_admin_client::AdminReply;
 use dunlin_terminal::printable;
 use format::tree;
 use names::Labels;

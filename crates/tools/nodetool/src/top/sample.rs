@@ -4,11 +4,11 @@ use crate::args::NodetoolCli;
 use crate::render::format::size;
 use crate::session::Members;
 use crate::tasks;
-use dunlin_admin::client::AdminClient;
 use dunlin_admin::{
     CompactionReport, InfoResponse, NodeStatusEntry, ProxyHistograms, RunningCompaction, TaskList,
     endpoint as api,
 };
+use dunlin_admin_client::AdminClient;
 use dunlin_terminal::explain;
 use serde::Serialize;
 use std::collections::BTreeMap;

@@ -15,10 +15,10 @@ mod options;
 pub use dunlin_client::NodeAddress;
 pub use options::{AdminCredentials, admin_address};
 
-use crate::endpoint::{self, Access, Endpoint};
-use crate::http::{self, HttpConnection};
-use crate::params::url;
 use anyhow::{Context, anyhow, bail};
+use dunlin_admin::endpoint::{self, Access, Endpoint};
+use dunlin_admin::http::{self, HttpConnection};
+use dunlin_admin::params::url;
 use dunlin_client::{ClientTls, ClusterPin, tls_handshake};
 use dunlin_terminal::ProgressReporter;
 use hyper::body::Bytes;
