@@ -62,8 +62,9 @@ impl CopyOutput {
         if let Some(gzip) = self.gzip.filter(|_| !self.is_terminal) {
             self.destination.write(&gzip.finish()?)?;
         }
-        let CopyDestination::File(mut file) = self.destination else { return Ok(()) };
-        file.commit().with_context(|| cannot_write(&file.path))
+        let CopyDestination::File(file) = self.destination else { return Ok(()) };
+        let cannot = cannot_write(&file.path);
+        file.commit().context(cannot)
     }
 }
 

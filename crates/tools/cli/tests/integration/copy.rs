@@ -341,8 +341,7 @@ fn failed_export_to_standard_output_is_reported_as_incomplete() {
 }
 
 #[test]
-#[cfg(target_os = "linux")]
-fn a_killed_export_leaves_no_file() {
+fn a_killed_export_leaves_only_a_partial_file() {
     let dir = tempfile::tempdir().unwrap();
     let (reached, second_page) = std::sync::mpsc::channel();
     let host = node(move |text| {
@@ -359,7 +358,8 @@ fn a_killed_export_leaves_no_file() {
     second_page.recv().unwrap();
     child.kill().unwrap();
     child.wait().unwrap();
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+    let left = Vec::from_iter(std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path()));
+    assert!(matches!(&left[..], [file] if file.extension().unwrap() == "partial"), "{left:?}");
 }
 
 #[test]
