@@ -140,21 +140,27 @@ impl<'a> Typer<'a> {
         Ok((ExpressionNode::Row(Box::new(RowInput::Context(column))), ColumnType::Text))
     }
 
+    /// Checks the argument of a function of a whole row, which is any column that is not static.
+    fn select_row_column(&mut self, function: &str, arguments: &[Term]) -> PlanResult<()> {
+        let [Term::Column(name)] = arguments else { return Err(not_a_column(function)) };
+        if self.columns[self.select_column(name)?].kind == ColumnKind::Static {
+            return Err(invalid(format!(
+                "{function}() does not apply to the static column {}",
+                Quoted(name)
+            )));
+        }
+        Ok(())
+    }
+
     /// Checks a call of `deleted`.
     pub(super) fn deleted(&mut self, arguments: &[Term]) -> PlanResult<Typed> {
-        let [Term::Column(name)] = arguments else { return Err(not_a_column("deleted")) };
-        if self.columns[self.select_column(name)?].kind == ColumnKind::Static {
-            return Err(invalid(format!("deleted() does not apply to the static column {}", Quoted(name))));
-        }
+        self.select_row_column("deleted", arguments)?;
         Ok((ExpressionNode::Row(Box::new(RowInput::Deleted)), ColumnType::Boolean))
     }
 
     /// Checks a call of `row_ttl`.
     pub(super) fn row_ttl(&mut self, arguments: &[Term]) -> PlanResult<Typed> {
-        let [Term::Column(name)] = arguments else { return Err(not_a_column("row_ttl")) };
-        if self.columns[self.select_column(name)?].kind == ColumnKind::Static {
-            return Err(invalid(format!("row_ttl() does not apply to the static column {}", Quoted(name))));
-        }
+        self.select_row_column("row_ttl", arguments)?;
         let regulars = self.columns.iter().filter(|column| column.kind == ColumnKind::Regular);
         Ok((ExpressionNode::Row(Box::new(RowInput::RowTtl(regulars.cloned().collect()))), ColumnType::Int))
     }

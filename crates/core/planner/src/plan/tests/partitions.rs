@@ -159,6 +159,8 @@ fn clauses_that_do_not_fit_the_primary_key_are_rejected() {
         ("SELECT * FROM t WHERE k = 1 AND j IN (1, 2) ORDER BY a", "cannot be paged"),
         ("SELECT * FROM t PER PARTITION LIMIT 0", "must be at least 1"),
         ("SELECT k, s FROM t $ AND a = 1", "only static columns"),
+        ("SELECT deleted(s) FROM t", "deleted() does not apply to the static column s"),
+        ("SELECT row_ttl(s) FROM t", "row_ttl() does not apply to the static column s"),
         ("SELECT DISTINCT k, s FROM t", "must select the partition key"),
         ("SELECT DISTINCT v FROM t $", "not v"),
         ("INSERT INTO t (k, j, s, a) VALUES (1, 1, 1, 1)", "clustering keys are missing: b"),
