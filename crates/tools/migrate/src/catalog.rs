@@ -42,6 +42,8 @@ pub(crate) struct SchemaCatalog {
     pub schema: Schema,
     /// Whether the cluster is Dunlin, which quotes a user type that has the name of a built-in type.
     is_dunlin: bool,
+    /// Whether the cluster can tell when a row with only a key expires.
+    tells_row_ttl: bool,
 }
 
 impl SchemaCatalog {
@@ -49,18 +51,17 @@ impl SchemaCatalog {
     pub async fn read(cluster: &DriverSession) -> Result<SchemaCatalog> {
         let context =
             || format!("cannot read the schema of the {} (version {})", cluster.side, cluster.version);
-        Ok(SchemaCatalog::of(
-            &SystemSchemaRows::read(cluster).await.with_context(context)?,
-            cluster.is_dunlin,
-        ))
+        let rows = SystemSchemaRows::read(cluster).await.with_context(context)?;
+        let tells_row_ttl = cluster.has_row_function("row_ttl").await.with_context(context)?;
+        Ok(SchemaCatalog { is_dunlin: cluster.is_dunlin, tells_row_ttl, ..SchemaCatalog::default() }
+            .with(&rows))
     }
 
-    fn of(rows: &SystemSchemaRows, is_dunlin: bool) -> SchemaCatalog {
-        let mut catalog = SchemaCatalog { is_dunlin, ..SchemaCatalog::default() };
+    fn with(mut self, rows: &SystemSchemaRows) -> SchemaCatalog {
         for object in rows.objects() {
-            catalog.add_object(object);
+            self.add_object(object);
         }
-        catalog
+        self
     }
 
     /// Keeps the objects that the operator has chosen. A name that matches nothing is an error.
@@ -98,7 +99,7 @@ impl SchemaCatalog {
         let definition = definition.and_then(|text| self.define(&text, &mut notes));
         let mut object = CatalogObject { kind, keyspace, name, table, definition, notes };
         if let Some(table) = self.table(&object) {
-            object.notes.extend(table_notes(table, self.is_dunlin));
+            object.notes.extend(table_notes(table, self.tells_row_ttl));
             if let Some(name) = self.ambiguous_type(table).filter(|_| !self.is_dunlin) {
                 object.definition =
                     Err(anyhow!("{name} may mean the built-in type or the user type of that name"));
@@ -193,9 +194,20 @@ mod tests {
         assert_eq!(catalog.tables().next().unwrap().comment, "c");
     }
 
+    #[test]
+    fn rows_with_only_a_key_get_a_note_unless_dunlin_tells_their_ttl() {
+        for tells_row_ttl in [false, true] {
+            let mut catalog = SchemaCatalog { is_dunlin: true, tells_row_ttl, ..catalog() };
+            let text = "CREATE TABLE ks.keys (k int PRIMARY KEY)";
+            catalog.add("table".to_owned(), "ks".to_owned(), "keys".to_owned(), text);
+            let notes = &catalog.objects.last().unwrap().notes;
+            assert_eq!(notes.iter().any(|note| note.contains("only a key")), !tells_row_ttl);
+        }
+    }
+
     /// Plans a recording of `system_schema`. Returns it with a line for each object and each note.
     fn recorded(json: &str) -> (SchemaCatalog, Vec<String>) {
-        let catalog = SchemaCatalog::of(&serde_json::from_str(json).unwrap(), false);
+        let catalog = SchemaCatalog::default().with(&serde_json::from_str(json).unwrap());
         let mut lines = Vec::new();
         for object in &catalog.objects {
             lines.push(format!(

@@ -157,6 +157,17 @@ impl DriverSession {
         Ok(cluster)
     }
 
+    /// Returns whether the cluster has one of Dunlin's functions of a whole row. Release 0.1.0 lacks some.
+    pub async fn has_row_function(&self, name: &str) -> Result<bool> {
+        if !self.is_dunlin {
+            return Ok(false);
+        }
+        match self.prepare(&format!("SELECT {name}(key) FROM system.local")).await {
+            Err(error) if error.is::<InvalidRequest>() => Ok(false),
+            result => result.map(|_| true),
+        }
+    }
+
     pub fn data_centers(&self) -> BTreeSet<String> {
         self.session
             .get_cluster_state()

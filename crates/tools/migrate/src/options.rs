@@ -58,7 +58,7 @@ fn accepted_entries(
 }
 
 /// Describes what behaves differently in Dunlin, or may not be copied exactly.
-pub(crate) fn table_notes(table: &TableDef, is_dunlin: bool) -> impl Iterator<Item = String> {
+pub(crate) fn table_notes(table: &TableDef, tells_row_ttl: bool) -> impl Iterator<Item = String> {
     // An option is kept only if it differs from its default.
     let is_set = |option: &str| table.kept_options.contains_key(option);
     let has_list =
@@ -72,7 +72,7 @@ pub(crate) fn table_notes(table: &TableDef, is_dunlin: bool) -> impl Iterator<It
             "note: change lists only by appending, prepending or overwriting during the copy",
         ),
         (
-            table.regulars().is_empty() && !is_dunlin,
+            table.regulars().is_empty() && !tells_row_ttl,
             "note: the TTL of a row that has only a key cannot be read",
         ),
     ];

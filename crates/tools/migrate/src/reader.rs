@@ -182,12 +182,6 @@ async fn sibling_selectors(cluster: &DriverSession, part: &TablePart) -> Result<
 
 /// Returns the selector that calls one of Dunlin's functions of a regular row, unless the cluster lacks that function.
 async fn known_selector(cluster: &DriverSession, part: &TablePart, function: &str) -> Result<Option<String>> {
-    if !cluster.is_dunlin || part.is_static {
-        return Ok(None);
-    }
-    let selector = format!("{function}({})", Quoted(&part.key()[0].name));
-    match cluster.prepare(&part.select(std::slice::from_ref(&selector))).await {
-        Err(error) if error.is::<InvalidRequest>() => Ok(None),
-        result => result.map(|_| Some(selector)),
-    }
+    let is_known = !part.is_static && cluster.has_row_function(function).await?;
+    Ok(is_known.then(|| format!("{function}({})", Quoted(&part.key()[0].name))))
 }
