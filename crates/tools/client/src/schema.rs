@@ -93,6 +93,11 @@ impl TableSchema {
         &self.columns[self.primary_key().len()..]
     }
 
+    /// Returns whether the table has counters. Its other columns are then those of the key.
+    pub fn has_counters(&self) -> bool {
+        self.columns.last().is_some_and(|column| column.ty == ColumnType::Counter)
+    }
+
     /// Returns the only static or regular column.
     ///
     /// # Errors

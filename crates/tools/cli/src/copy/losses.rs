@@ -3,7 +3,7 @@
 use super::formulas::is_formula;
 use super::mapping::{MappedColumns, Mapping};
 use super::statement::{CopyColumn, CopyStatement};
-use dunlin_client::{ColumnSchema, ColumnType, SharedText};
+use dunlin_client::{ColumnSchema, ColumnType, CqlValue, SharedText};
 use dunlin_cql::limits::SELECT_ITEMS_MAX;
 use dunlin_types::ConflictMode;
 use dunlin_types::display::{format_count, listed};
@@ -20,11 +20,15 @@ pub struct ExportLosses<'m> {
     first_ttl: usize,
     /// The position in a row of the row's own TTL, if that is the last probe.
     row_ttl: Option<usize>,
-    /// Whether a row expires later than all its values, or without any.
+    /// Each regular column, with the positions in a row of its value and of its TTL.
+    value_ttls: Vec<(&'m ColumnSchema, usize, usize)>,
+    /// Whether a row outlives all its values, or expires without any.
     needs_row_ttl: bool,
     /// The positions of the texts that a spreadsheet would see unguarded.
     texts: Vec<usize>,
     expiring_rows: u64,
+    /// Rows that lose no TTL, but never expire although all their values do.
+    permanent_rows: u64,
     formulas: u64,
 }
 
@@ -37,7 +41,7 @@ impl<'m> ExportLosses<'m> {
         let first_ttl = fields.len() + probes.len();
         let ttl_of = |column: &ColumnSchema| CopyColumn::Ttl(column.name.to_string());
         let mut row_ttl = None;
-        if schema.columns.iter().all(|column| column.ty != ColumnType::Counter) {
+        if !schema.has_counters() {
             let ttls = statics.schemas().chain(regulars.schemas()).map(ttl_of);
             probes.extend(ttls.filter(|ttl| !fields.contains(ttl)));
             let room = SELECT_ITEMS_MAX.saturating_sub(fields.len());
@@ -47,6 +51,11 @@ impl<'m> ExportLosses<'m> {
             }
             probes.truncate(room);
         }
+        let with_ttl = |(at, column): &'m (usize, ColumnSchema)| {
+            let ttl = ttl_of(column);
+            Some((column, *at, fields.iter().chain(&probes).position(|selector| *selector == ttl)?))
+        };
+        let value_ttls = regulars.columns.iter().filter_map(with_ttl).collect();
 
         let is_exposed = |column: &ColumnSchema| {
             matches!(column.ty, ColumnType::Text | ColumnType::Ascii)
@@ -60,9 +69,11 @@ impl<'m> ExportLosses<'m> {
             probes,
             first_ttl,
             row_ttl,
+            value_ttls,
             needs_row_ttl: false,
             texts,
             expiring_rows: 0,
+            permanent_rows: 0,
             formulas: 0,
         }
     }
@@ -93,24 +104,37 @@ impl<'m> ExportLosses<'m> {
             }
         }
 
-        self.expiring_rows += u64::from(self.loses_ttl(row));
+        self.count_lost_ttls(row);
         let texts = self.texts.iter().filter_map(|at| row.get(*at)?.as_deref());
         self.formulas += texts.filter(|text| is_formula(text)).count() as u64;
         Ok(true)
     }
 
-    /// Returns whether a row or one of its values has a TTL that the file's columns do not keep.
-    fn loses_ttl(&mut self, row: &ExportedRow) -> bool {
-        // The TTL of a collection is a list, of nulls if no element expires.
-        let longest = |at: usize| {
-            let numbers = row.get(at)?.as_deref()?.split(|c: char| !c.is_ascii_digit());
-            numbers.filter_map(|number| number.parse::<u32>().ok()).max()
-        };
-        let probed = (self.first_ttl..self.row_ttl.unwrap_or(row.len())).filter_map(longest).max();
-        let listed = self.mapping.regulars.ttls.iter().filter_map(|(at, _)| longest(*at)).max();
-        let outlives = self.row_ttl.and_then(longest) > probed.max(listed);
+    /// Counts a row if the file's columns do not keep when it or one of its values expires.
+    fn count_lost_ttls(&mut self, row: &ExportedRow) {
+        let mut probed = self.first_ttl..self.row_ttl.unwrap_or(row.len());
+        let loses_value_ttl = probed.any(|at| ttls(row, at).next().is_some());
+        let own_ttl = self.row_ttl.and_then(|at| ttls(row, at).next());
+        let outlives = self.row_ttl.is_some() && self.outlives_values(row, own_ttl);
+
         self.needs_row_ttl |= outlives;
-        probed.is_some() || outlives
+        if loses_value_ttl || outlives && own_ttl.is_some() {
+            self.expiring_rows += 1;
+        } else if outlives {
+            self.permanent_rows += 1;
+        }
+    }
+
+    /// Returns whether a row with this TTL outlives its regular values, the longest TTL of which an import gives it.
+    fn outlives_values(&self, row: &ExportedRow, own_ttl: Option<u32>) -> bool {
+        let longest = self.value_ttls.iter().flat_map(|(.., ttl_at)| ttls(row, *ttl_at)).max();
+        let expires = |&(column, at, ttl_at): &(&ColumnSchema, usize, usize)| {
+            cell(row, at).is_none_or(|value| expires_entirely(column, value, cell(row, ttl_at)))
+        };
+        match own_ttl {
+            Some(_) => own_ttl > longest,
+            None => longest.is_some() && self.value_ttls.iter().all(expires),
+        }
     }
 
     /// Returns the start of the COPY statement that keeps all siblings.
@@ -126,14 +150,19 @@ impl<'m> ExportLosses<'m> {
     /// Returns what the user should know about the finished export.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
+        let needed = self.probes.len() - usize::from(self.row_ttl.is_some() && !self.needs_row_ttl);
+        let ttls = self.probes[..needed].iter().filter(|probe| matches!(probe, CopyColumn::Ttl(_)));
+        let form = self.form(ttls.cloned());
         if self.expiring_rows > 0 {
-            let needed = self.probes.len() - usize::from(self.row_ttl.is_some() && !self.needs_row_ttl);
-            let ttls =
-                self.probes[..needed].iter().filter(|probe| matches!(probe, CopyColumn::Ttl(_))).cloned();
             let rows = format_count(self.expiring_rows, "row");
             warnings.push(format!(
-                "values of {rows} expire, but their TTLs were not exported. To keep them, use {}",
-                self.form(ttls)
+                "values of {rows} expire, but their TTLs were not exported. To keep them, use {form}"
+            ));
+        }
+        if self.permanent_rows > 0 {
+            let rows = format_count(self.permanent_rows, "row");
+            warnings.push(format!(
+                "after an import, {rows} without a TTL would expire with the last value. To prevent that, use {form}"
             ));
         }
         if self.formulas > 0 {
@@ -151,4 +180,26 @@ impl<'m> ExportLosses<'m> {
 fn missing_context(group: &MappedColumns) -> Option<CopyColumn> {
     let column = group.schemas().next().filter(|_| group.context.is_none())?;
     Some(CopyColumn::Context(column.name.to_string()))
+}
+
+fn cell(row: &ExportedRow, at: usize) -> Option<&str> {
+    row.get(at)?.as_deref()
+}
+
+/// Returns the TTLs in a cell. That of a collection is a list, with a null for each element that does not expire.
+fn ttls(row: &ExportedRow, at: usize) -> impl Iterator<Item = u32> {
+    let numbers = cell(row, at).unwrap_or_default().split(|c: char| !c.is_ascii_digit());
+    numbers.filter_map(|number| number.parse().ok())
+}
+
+/// Returns whether every part of a value expires, given the texts of the value and of its TTL.
+fn expires_entirely(column: &ColumnSchema, value: &str, ttl: Option<&str>) -> bool {
+    let Some(ttl) = ttl else { return false };
+    let nulls = ttl.matches("null").count();
+    if nulls == 0 || !matches!(column.ty, ColumnType::User(_)) {
+        return nulls == 0;
+    }
+    // A null field has no TTL either.
+    let Ok(CqlValue::User(fields)) = CqlValue::from_text(&column.ty, value) else { return false };
+    nulls == fields.iter().filter(|(_, field)| matches!(field, CqlValue::Null)).count()
 }

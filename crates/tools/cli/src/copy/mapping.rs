@@ -3,7 +3,7 @@
 use super::statement::CopyColumn;
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
-use dunlin_client::{ColumnKind, ColumnSchema, ColumnType, TableSchema};
+use dunlin_client::{ColumnKind, ColumnSchema, TableSchema};
 use dunlin_cql::syntax::name::Quoted;
 use dunlin_types::ConflictMode;
 use dunlin_types::display::listed;
@@ -169,11 +169,7 @@ impl Mapping {
             CopyColumn::Context(_) => {
                 bail!("{field}: list the context of at most one regular and one static column")
             }
-            CopyColumn::Ttl(_)
-                if self.schema.columns.iter().any(|column| column.ty == ColumnType::Counter) =>
-            {
-                bail!("{field}: counters do not expire")
-            }
+            CopyColumn::Ttl(_) if self.schema.has_counters() => bail!("{field}: counters do not expire"),
             CopyColumn::Ttl(_) if column.kind.is_key() => {
                 let earlier = group.row_ttl.replace((index, column.clone()));
                 ensure!(earlier.is_none(), "{field}: list the TTL of at most one key column");

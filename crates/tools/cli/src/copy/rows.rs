@@ -6,7 +6,6 @@ use super::values::{CellLiteral, ParsedRecord, RecordValues};
 use super::writes::{RecordStatement, StatementWriter};
 use anyhow::{bail, ensure};
 use bytes::Bytes;
-use dunlin_client::ColumnType;
 use dunlin_cql::value::ordered::encode_ordered;
 use dunlin_types::ConflictMode;
 use dunlin_types::display::listed;
@@ -173,7 +172,7 @@ impl RowBuilder {
         let raw = if self.keeps_raw { raw.clone() } else { Bytes::new() };
         let statics = statics.filter(|statics| row.is_none() || self.open[1].values.last() != Some(statics));
 
-        if self.mapping.schema.columns.last().is_some_and(|column| column.ty == ColumnType::Counter) {
+        if self.mapping.schema.has_counters() {
             let (statement, hash) = self.increments(statics, row.as_ref())?;
             let row = PendingRow::new(line, hash, ImportedRow::Single(statement), raw);
             // In a batch, a retry could have another request id.

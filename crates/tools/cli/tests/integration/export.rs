@@ -218,6 +218,39 @@ fn random_tables_come_back_with_their_siblings_and_ttls() {
 }
 
 #[test]
+fn an_export_warns_of_rows_that_outlive_their_values() {
+    let server = ServerProcess::plain();
+    let host = server.host.as_str();
+    run(
+        host,
+        "CREATE TYPE pair (a int, b int);
+         CREATE TABLE t (k int, c int, s int STATIC, v int, p pair, tags set<int>, PRIMARY KEY (k, c));",
+    );
+    let permanent = "1 row without a TTL would expire with the last value";
+    let expiring = "values of 1 row expire";
+    for (row, later, warning) in [
+        ("(k, c) VALUES (1, 1)", "v = 1", Some(permanent)),
+        ("(k, c) VALUES (1, 1)", "p.a = 1", Some(permanent)),
+        ("(k, c, s) VALUES (1, 1, 1)", "v = 1", Some(permanent)),
+        ("(k, c, s) VALUES (1, 1, 1) USING TTL 9000", "v = 1", Some(expiring)),
+        ("(k, c, v) VALUES (1, 1, 1)", "p.a = 1", None),
+        ("(k, c, p) VALUES (1, 1, {b: 1})", "p.a = 1", None),
+        ("(k, c, tags) VALUES (1, 1, {1})", "tags = tags + {2}", None),
+    ] {
+        let writes =
+            format!("INSERT INTO t {row}; UPDATE t USING TTL 900 SET {later} WHERE k = 1 AND c = 1;");
+        run(host, &format!("DELETE FROM t WHERE k = 1; {writes}"));
+        let copy = "COPY t (k, c, s, v, p, tags, TTL(s), TTL(v), TTL(p), TTL(tags)) TO STDOUT";
+        let (status, _, err) = outcome(&dunlin(&["shell", host, "-e", copy]));
+        let is_expected = match warning {
+            Some(text) => err.contains(text) && err.contains("TTL(tags), TTL(k)) TO"),
+            None => !err.contains("warning"),
+        };
+        assert!(status == 0 && is_expected, "{writes}: {err}");
+    }
+}
+
+#[test]
 fn an_export_says_what_it_cannot_keep() {
     let server = ServerProcess::plain();
     let host = server.host.as_str();
