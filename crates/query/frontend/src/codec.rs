@@ -13,10 +13,6 @@ use std::task::{Context, Poll};
 /// Unsent response bytes at which a connection stops starting requests.
 pub(crate) const BACKLOG_BYTES: usize = 256 << 10;
 
-/// Size from which a request is charged to the memory budget for large statements and planned off the node's
-/// event-loop thread.
-pub(crate) const LONG_BYTES: usize = 16 << 10;
-
 /// Error message for a request that was skipped because the memory for receiving large statements is
 /// exhausted.
 pub(crate) const RECEIVE_BUDGET_EXHAUSTED: &str =

@@ -16,7 +16,6 @@ pub mod http;
 mod listener;
 pub mod native;
 mod output;
-mod planning;
 mod port;
 mod protocol_sniff;
 pub mod receive_budget;

@@ -301,13 +301,13 @@ impl ConnectionSetup {
             }
             Protocol::Native(native) => {
                 let mut session = NativeSession::new(services, native);
-                let _entered = enter("native", Arc::clone(&session.client));
+                let _entered = enter("native", Arc::clone(&session.entrance.client));
                 session.certificate = certified;
                 boxed(NativeConnection::new(stream, session, receiving).run(drained(drain))).await
             }
             Protocol::Http(policy) => {
                 let session = HttpSession::new(services, policy, certified);
-                let _entered = enter("http", Arc::clone(&session.client));
+                let _entered = enter("http", Arc::clone(&session.entrance.client));
                 boxed(http::connection::serve(stream, session, receiving, drained(drain))).await
             }
         }

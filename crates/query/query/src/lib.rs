@@ -1,7 +1,7 @@
 //! Statement execution for all client protocols: admission control, authentication, paging and the system
 //! tables.
 //!
-//! A front end passes a [`PlannedStatement`] to [`execute::run`], and encodes the [`QueryResult`] or
+//! A front end gets a [`PlannedStatement`] from its [`Entrance`], passes it to [`execute::run`], and encodes the [`QueryResult`] or
 //! [`QueryError`] in its own protocol. Nothing here needs a socket, so the simulator runs the same code.
 //!
 //! `auth`, [`limits`] and [`tracking`] have the state that [`ClientServices`] holds, and do not depend on it.
@@ -12,6 +12,7 @@ mod auth;
 mod cas;
 pub mod context_token;
 mod diagnostics;
+pub mod entrance;
 pub mod error;
 pub mod execute;
 pub mod limits;
@@ -39,6 +40,7 @@ pub use cas::CasStatement;
 #[cfg(feature = "testing")]
 pub use cas::{condition_seeds, fuzz_condition};
 pub use diagnostics::LONE_WARNING;
+pub use entrance::{Entrance, LONG_BYTES};
 pub use error::QueryError;
 pub use request_budget::{Metering, RequestBudget};
 pub use result::{ConditionResult, QueryResponse, QueryResult, QueryRows, fallback_warning};

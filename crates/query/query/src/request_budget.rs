@@ -62,7 +62,7 @@ impl RequestBudget {
     /// # Errors
     ///
     /// Fails if `plan` does, if the memory does not become available, or if the node is stopping.
-    pub async fn of_large<T: Send + 'static>(
+    pub(crate) async fn of_large<T: Send + 'static>(
         services: &Arc<ClientServices>,
         bytes: usize,
         plan: impl Fn(&ClientServices, &mut RequestBudget) -> Result<T, QueryError> + Send + Sync + 'static,
@@ -97,7 +97,7 @@ impl RequestBudget {
     /// # Errors
     ///
     /// Fails if `plan` does, or if there is too little memory.
-    pub fn plan_large<'t, T>(
+    pub(crate) fn plan_large<'t, T>(
         &mut self,
         services: &ClientServices,
         texts: impl IntoIterator<Item = &'t str>,
@@ -116,7 +116,11 @@ impl RequestBudget {
     /// # Errors
     ///
     /// Fails if there is too little memory.
-    pub fn release_tree(&mut self, services: &ClientServices, planned: &Operation) -> Result<(), QueryError> {
+    pub(crate) fn release_tree(
+        &mut self,
+        services: &ClientServices,
+        planned: &Operation,
+    ) -> Result<(), QueryError> {
         if matches!(planned, Operation::Write(_) | Operation::Batch(_)) {
             self.tree_bytes = 0;
         }
@@ -235,7 +239,7 @@ impl<'a> Metering<'a> {
 
     /// Runs the step that parses and binds all statements of a request of `bytes`.
     #[inline]
-    pub fn plan<T>(&self, bytes: usize, plan: impl FnOnce(&Meter<'_>) -> T) -> T {
+    pub(crate) fn plan<T>(&self, bytes: usize, plan: impl FnOnce(&Meter<'_>) -> T) -> T {
         self.spend(PARSING_UNITS_PER_BYTE * bytes as u64);
         self.step(|meter| {
             meter.allow(bytes, BINDING_UNITS_PER_BYTE);

@@ -11,7 +11,7 @@ use crate::limits::budget::{Budget, BudgetReservation};
 use crate::limits::large_writes::LargeWrites;
 use crate::limits::role_limits::RoleLimiters;
 use crate::tracking::audit::{AuditFilter, AuditLog};
-use crate::tracking::connected::{ConnectedClient, ConnectionRegistry};
+use crate::tracking::connected::ConnectionRegistry;
 use crate::tracking::table_access::TableAccess;
 use crate::tracking::trace_export::TraceExportQueue;
 use dunlin_cas::Proposer;
@@ -30,7 +30,7 @@ use dunlin_types::{
 use dunlin_watch::WatchCoordinator;
 use parking_lot::Mutex;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
@@ -344,18 +344,6 @@ impl ClientServices {
     /// Returns the time on which the cluster agrees.
     pub fn time(&self) -> &ClusterTime {
         &self.coordinator.core().time
-    }
-
-    /// Counts a new session and returns its id, by which admission control queues its statements.
-    pub fn next_session_id(&self) -> u64 {
-        self.stats.sessions.fetch_add(1, Ordering::Relaxed)
-    }
-
-    /// Counts a statement that has arrived from `client`.
-    #[inline]
-    pub fn count_statement(&self, client: &ConnectedClient) {
-        self.stats.statements.fetch_add(1, Ordering::Relaxed);
-        client.count_statement();
     }
 
     /// Returns the timeout of a write: the `given` one or the default, as far as the purge margin allows.

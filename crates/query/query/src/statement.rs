@@ -2,7 +2,6 @@
 
 use crate::logins::AuthenticatedUser;
 use crate::request_budget::RequestBudget;
-use crate::services::ClientServices;
 use crate::tracked::TrackedStatement;
 use crate::tracking::connected::ConnectedClient;
 use dunlin_cql::Operation;
@@ -35,29 +34,6 @@ pub struct PlannedStatement {
 }
 
 impl PlannedStatement {
-    /// Creates a statement that waits for admission for the configured time, and begins to track it.
-    #[inline(always)]
-    pub fn begin<'t>(
-        services: &Arc<ClientServices>,
-        client: &Arc<ConnectedClient>,
-        session: u64,
-        login: Option<Arc<AuthenticatedUser>>,
-        texts: impl Iterator<Item = &'t str> + Clone,
-        (operation, budget): (Box<Operation>, RequestBudget),
-        started: MonoTime,
-    ) -> PlannedStatement {
-        PlannedStatement {
-            tracked: TrackedStatement::begin(services, client, texts, Some(&operation), started),
-            operation,
-            started,
-            session,
-            wait: services.settings.admission.wait,
-            budget,
-            client: Arc::clone(client),
-            login,
-        }
-    }
-
     /// Returns whether the statement may run concurrently with others, because it touches at most one partition
     /// and no other state.
     pub fn is_concurrent(&self) -> bool {
@@ -154,4 +130,10 @@ pub fn row_hash(partition: u64, change: &Change) -> Option<u64> {
 /// statement. The hash outlasts a `TRUNCATE`, so that a statement that is run again keeps its place.
 pub fn key_hash(table: &TableDef, key: &Key) -> u64 {
     xxh3_64_with_seed(key.as_bytes(), table.lineage.0)
+}
+
+/// Derives a request id from a hash.
+pub fn hashed_id(hash: blake3::Hash) -> Uuid {
+    let bytes = hash.as_bytes().first_chunk().expect("a BLAKE3 hash has 32 bytes");
+    uuid::Builder::from_custom_bytes(*bytes).into_uuid()
 }

@@ -129,7 +129,7 @@ impl TrackedStatement {
 }
 
 /// Records a request that failed before it had a plan.
-pub fn audit_unplanned<'t>(
+pub(crate) fn audit_unplanned<'t>(
     services: &ClientServices,
     client: &ConnectedClient,
     texts: impl IntoIterator<Item = &'t str>,

@@ -123,10 +123,16 @@ fn to_request(services: &ClientServices, write: &mut WriteOperation) -> Result<P
 
 /// Returns the id by which replicas tell a retry of `write` from another write with the client's `id`.
 fn with_fingerprint(services: &ClientServices, id: RequestId, write: &WriteOperation) -> RequestId {
-    if services.coordinator.core().views.peek().revision < FINGERPRINT_REVISION {
+    if !has_fingerprints(services) {
         return id;
     }
-    FingerprintedId::new(id, write.fingerprint()).encode()
+    let derived_from = write.stamp.filter(|_| write.table.conflicts == ConflictMode::Siblings);
+    FingerprintedId::new(id, write.fingerprint(), derived_from.map(|stamp| stamp.client)).encode()
+}
+
+/// Returns whether all nodes tell writes apart by their contents and their clients.
+fn has_fingerprints(services: &ClientServices) -> bool {
+    services.coordinator.core().views.peek().revision >= FINGERPRINT_REVISION
 }
 
 /// Gives the changes of a write the contexts in its tokens.
@@ -419,7 +425,8 @@ async fn edit_lists(
     searched: &AtomicUsize,
 ) -> Result<(), QueryError> {
     let runtime = services.runtime();
-    let mut editor = ListEditor::new(write_id(request, write).unwrap_or_else(|| runtime.random()), searched);
+    let id = write_id(request, write, has_fingerprints(services));
+    let mut editor = ListEditor::new(id.unwrap_or_else(|| runtime.random()), searched);
     let deadline = runtime.mono().after(request.timeout);
 
     let mut read = None::<(Bytes, Vec<Row>)>;
@@ -447,7 +454,7 @@ async fn edit_lists(
 
 /// Returns an id that a retry of the write shares: the hash of its request id, or else of its timestamps and list
 /// operations, and of the client if its driver has chosen them. Returns `None` if a retry cannot be told from a new write.
-fn write_id(request: &PutRequest, write: &WriteOperation) -> Option<u64> {
+fn write_id(request: &PutRequest, write: &WriteOperation, covers_client: bool) -> Option<u64> {
     let mut hasher = blake3::Hasher::new();
     if let Some(id) = &request.request_id {
         hasher.update(id);
@@ -462,12 +469,10 @@ fn write_id(request: &PutRequest, write: &WriteOperation) -> Option<u64> {
             let mut elements = change.kind.elements().iter();
             let assigns =
                 elements.any(|one| one.column == list.column && one.operation == ElementOperation::Clear);
-            if let Some(client) = write
-                .stamp
-                .filter(|stamp| stamp.micros == timestamp && !assigns)
-                .and_then(|stamp| stamp.client)
+            if let Some(stamp) =
+                write.stamp.filter(|stamp| covers_client && stamp.micros == timestamp && !assigns)
             {
-                hasher.update(&client.to_le_bytes());
+                hasher.update(&stamp.client.to_le_bytes());
             }
         }
     }

@@ -10,14 +10,24 @@ pub type RequestId = [u8; 16];
 /// Bytes 8 and 9 of an encoded [`FingerprintedId`]. No standard UUID has them, because they name a reserved variant.
 const MARKER: [u8; 2] = [0xE7, 0x5D];
 
+/// Bit of a fingerprint that is always set.
+const KNOWN: u64 = 1;
+/// Bit of a fingerprint that is set if the id was derived from a driver's timestamp.
+const DERIVED: u64 = 2;
+
 /// Hash of what a write changes. Zero stands for unknown contents.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct WriteFingerprint([u8; 6]);
 
 impl WriteFingerprint {
     /// Returns whether two writes may be the same.
     pub fn matches(self, other: WriteFingerprint) -> bool {
         self == other || [self, other].contains(&WriteFingerprint::default())
+    }
+
+    /// Returns whether the id was derived from a driver's timestamp. Different writes may then share it.
+    pub fn is_derived(self) -> bool {
+        u64::from(self.0[0]) & DERIVED != 0
     }
 }
 
@@ -31,9 +41,11 @@ pub struct FingerprintedId {
 }
 
 impl FingerprintedId {
-    /// Combines a client's id with the hash of its write. Needs [`super::FINGERPRINT_REVISION`].
-    pub fn new(id: RequestId, contents: u64) -> FingerprintedId {
-        let [fingerprint @ .., _, _] = (contents | 1).to_le_bytes();
+    /// Combines an id with the hash of its write. `driver` is the hash of the client, if the id was derived from its
+    /// timestamp. Needs [`super::FINGERPRINT_REVISION`].
+    pub fn new(id: RequestId, contents: u64, driver: Option<u64>) -> FingerprintedId {
+        let bits = driver.map_or(contents & !DERIVED, |driver| (contents ^ driver) | DERIVED);
+        let [fingerprint @ .., _, _] = (bits | KNOWN).to_le_bytes();
         FingerprintedId { client_id: xxh3_64(&id), fingerprint: WriteFingerprint(fingerprint) }
     }
 

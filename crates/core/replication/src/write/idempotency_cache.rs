@@ -35,16 +35,18 @@ fn hash_table_key(table: TableId, key: &Key) -> TableKeyHash {
     hash.as_bytes()[..16].try_into().expect("a BLAKE3 hash has 32 bytes")
 }
 
-/// Hash of a client's id, and the start of a [`TableKeyHash`]. The writes of one statement to several keys share an id.
-type EntryKey = (u64, u64);
+/// Hash of a client's id, the start of a [`TableKeyHash`], and the fingerprint. The writes of one statement to several keys
+/// share an id, and so do equal writes of several drivers.
+type EntryKey = (u64, u64, WriteFingerprint);
 
-fn entry_key(id: FingerprintedId, key_hash: &TableKeyHash) -> EntryKey {
-    (id.client_id, u64::from_le_bytes(*key_hash.first_chunk().expect("the hash has 16 bytes")))
+fn first_entry_key(id: FingerprintedId, key_hash: &TableKeyHash) -> EntryKey {
+    let key = u64::from_le_bytes(*key_hash.first_chunk().expect("the hash has 16 bytes"));
+    (id.client_id, key, WriteFingerprint::default())
 }
 
 #[derive(Debug, Default)]
 struct IdempotencyEntries {
-    by_id: BTreeMap<EntryKey, (IdempotencyEntry, WriteFingerprint)>,
+    by_id: BTreeMap<EntryKey, IdempotencyEntry>,
     order: VecDeque<EntryKey>,
 }
 
@@ -68,10 +70,31 @@ pub(crate) enum CachedId {
 }
 
 impl IdempotencyEntries {
+    /// Returns the writes of a key that have this id, whatever their fingerprints.
+    fn with_id(
+        &self,
+        id: FingerprintedId,
+        key_hash: &TableKeyHash,
+    ) -> impl Iterator<Item = (WriteFingerprint, &IdempotencyEntry)> {
+        let first = first_entry_key(id, key_hash);
+        let entries = self.by_id.range(first..).take_while(move |(at, _)| (at.0, at.1) == (first.0, first.1));
+        entries.map(|(at, entry)| (at.2, entry))
+    }
+
+    /// Returns the write of which one with this id is a retry.
+    fn same_write(
+        &self,
+        id: FingerprintedId,
+        key_hash: &TableKeyHash,
+    ) -> Option<(WriteFingerprint, &IdempotencyEntry)> {
+        self.with_id(id, key_hash).find(|(fingerprint, _)| fingerprint.matches(id.fingerprint))
+    }
+
     /// Adds or replaces an entry, and evicts the oldest if there are more than `max`.
     fn insert(&mut self, id: FingerprintedId, entry: IdempotencyEntry, max: usize) {
-        let key = entry_key(id, &entry.key_hash);
-        if self.by_id.insert(key, (entry, id.fingerprint)).is_none() {
+        let (client_id, key, _) = first_entry_key(id, &entry.key_hash);
+        let key = (client_id, key, id.fingerprint);
+        if self.by_id.insert(key, entry).is_none() {
             self.order.push_back(key);
         }
         if self.order.len() > max
@@ -103,14 +126,16 @@ impl IdempotencyCache {
     pub(crate) fn find(&self, id: RequestId, table: TableId, key: &Key) -> Option<CachedId> {
         let id = FingerprintedId::decode(id);
         // Most ids are new, and their keys need not be hashed.
-        self.stripe(id).by_id.range((id.client_id, 0)..=(id.client_id, u64::MAX)).next()?;
+        let first = first_entry_key(id, &TableKeyHash::default());
+        self.stripe(id).by_id.range(first..).next().filter(|(at, _)| at.0 == id.client_id)?;
+
         let key_hash = hash_table_key(table, key);
-        let (entry, fingerprint) = self.stripe(id).by_id.get(&entry_key(id, &key_hash)).copied()?;
-        match (entry.superseded_by, fingerprint.matches(id.fingerprint)) {
-            (None, true) => Some(CachedId::Applied(entry.mark)),
-            (None, false) => Some(CachedId::Reused(entry.mark)),
-            (Some(_), is_same) => is_same.then_some(CachedId::Superseded),
+        let stripe = self.stripe(id);
+        if let Some((_, entry)) = stripe.same_write(id, &key_hash) {
+            return Some(entry.superseded_by.map_or(CachedId::Applied(entry.mark), |_| CachedId::Superseded));
         }
+        let (_, other) = stripe.with_id(id, &key_hash).find(|(_, entry)| entry.superseded_by.is_none())?;
+        (!id.fingerprint.is_derived()).then_some(CachedId::Reused(other.mark))
     }
 
     /// Caches the request id of an applied write.
@@ -131,12 +156,9 @@ impl IdempotencyCache {
         let key_hash = hash_table_key(table, key);
         let id = FingerprintedId::decode(write.id);
         let mut stripe = self.stripe(id);
-        let first = later.and_then(|by| {
-            let known = stripe.by_id.get(&entry_key(id, &key_hash));
-            known
-                .filter(|(_, fingerprint)| fingerprint.matches(id.fingerprint))
-                .map_or(Some(by), |(entry, _)| entry.superseded_by)
-        });
+        let known = stripe.same_write(id, &key_hash);
+        let first = later.and_then(|by| known.map_or(Some(by), |(_, entry)| entry.superseded_by));
+        let id = FingerprintedId { fingerprint: known.map_or(id.fingerprint, |known| known.0), ..id };
         let superseded_by = first.filter(|first| matches!(write.mark, WriteMark::Time(at) if at <= *first));
         let entry = IdempotencyEntry { key_hash, mark: write.mark, superseded_by };
         stripe.insert(id, entry, self.max);
@@ -151,8 +173,10 @@ impl IdempotencyCache {
         for stripe in &self.stripes {
             let inner = stripe.lock();
             entries.extend(inner.order.iter().filter_map(|key| {
-                let (entry, fingerprint) = *inner.by_id.get(key)?;
-                Some((FingerprintedId { client_id: key.0, fingerprint }.encode(), entry))
+                Some((
+                    FingerprintedId { client_id: key.0, fingerprint: key.2 }.encode(),
+                    *inner.by_id.get(key)?,
+                ))
             }));
         }
         stable::encode(&entries)

@@ -75,7 +75,7 @@ fn superseded_write_counts_once_it_passes_the_first_conflicting_timestamp() {
 #[test]
 fn id_without_a_fingerprint_matches_any_also_after_a_restart() {
     let (key, id, mark) = (Key::new("k").unwrap(), [1; 16], WriteMark::Time(Micros(1)));
-    let [first, second] = [2, 4].map(|contents| FingerprintedId::new(id, contents).encode());
+    let [first, second] = [4, 8].map(|contents| FingerprintedId::new(id, contents, None).encode());
     for (stored, asked, is_same) in
         [(id, first, true), (first, id, true), (first, first, true), (first, second, false)]
     {
@@ -84,5 +84,27 @@ fn id_without_a_fingerprint_matches_any_also_after_a_restart() {
         restarted.decode(&cache.encode()).unwrap();
         let found = restarted.find(asked, TableId(1), &key).unwrap();
         assert_eq!(matches!(found, CachedId::Applied(_)), is_same);
+    }
+}
+
+#[test]
+fn drivers_share_a_derived_id_and_retry_across_an_upgrade() {
+    let (key, id) = (Key::new("k").unwrap(), [1; 16]);
+    let [ann, bob] = [16, 32].map(|driver| FingerprintedId::new(id, 4, Some(driver)).encode());
+    let write = |id, at| IdempotentWrite { id, mark: WriteMark::Time(Micros(at)) };
+
+    let cache = IdempotencyCache::new(9);
+    cache.record(write(ann, 1), TableId(1), &key);
+    assert!(cache.find(bob, TableId(1), &key).is_none());
+    cache.record(write(bob, 2), TableId(1), &key);
+    assert_eq!(
+        [ann, bob].map(|id| cache.get(id, TableId(1), &key)),
+        [write(ann, 1), write(bob, 2)].map(Some)
+    );
+
+    for (stored, asked) in [(id, ann), (ann, id)] {
+        let cache = IdempotencyCache::new(9);
+        cache.record(write(stored, 1), TableId(1), &key);
+        assert_eq!(cache.get(asked, TableId(1), &key), Some(write(asked, 1)));
     }
 }

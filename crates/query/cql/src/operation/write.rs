@@ -36,7 +36,7 @@ pub struct WriteOperation {
     pub has_generated_key: bool,
     /// Columns whose assignments call a function such as `now()`, and so differ in a retry.
     pub generated: BTreeSet<ColumnId>,
-    /// The timestamp that a driver has sent with a write to a `last_write_wins` table.
+    /// The timestamp that a driver has sent, if it orders the write or the request id is derived from it.
     pub stamp: Option<DriverStamp>,
     /// Consistency level from the statement, the enclosing batch or the session, in that order.
     pub consistency: Consistency,
@@ -48,13 +48,13 @@ pub struct WriteOperation {
     pub durability: Durability,
 }
 
-/// The timestamp of a driver's request, which the changes without `USING TIMESTAMP` get.
+/// The timestamp of a driver's request. In a `last_write_wins` table, the changes without `USING TIMESTAMP` get it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DriverStamp {
     /// The timestamp.
     pub micros: Micros,
-    /// Hash of the client's identity; `None` while some nodes would not take it into account.
-    pub client: Option<u64>,
+    /// Hash of the client's identity.
+    pub client: u64,
 }
 
 impl WriteOperation {

@@ -9,7 +9,7 @@ use crate::codec::RECEIVE_BUDGET_EXHAUSTED;
 use crate::receive_budget::{ReceiveBudget, ReceiveShare};
 use crate::stream::{ClientStream, LINGER, close_gracefully};
 use bytes::{Bytes, BytesMut};
-use dunlin_query::QueryError;
+use dunlin_query::{Entrance, QueryError};
 use dunlin_types::runtime::{boxed, timeout};
 use futures::FutureExt;
 use hyper::body::{Body, Incoming};
@@ -59,7 +59,7 @@ pub(crate) async fn serve(
     receiving: Arc<ReceiveBudget>,
     drain: impl Future<Output = ()> + Send,
 ) -> io::Result<()> {
-    let HttpSession { services, client, .. } = &*session;
+    let Entrance { services, client, .. } = &session.entrance;
     let service = service_fn(|request| respond(Arc::clone(&session), Arc::clone(&receiving), request));
     let mut connection = http1::Builder::new()
         // Tools such as netcat close their side and still read. This also keeps hyper from reading during a request.
@@ -99,12 +99,13 @@ async fn respond(
 ) -> Result<HttpResponse, Infallible> {
     let (head, body) = request.into_parts();
     // hyper would keep the buffer of a long head for as long as the connection is open.
-    let has_long_head = session.take_unparsed_bytes() > session.services.settings.connection_bytes;
+    let has_long_head = session.take_unparsed_bytes() > session.entrance.services.settings.connection_bytes;
     let access = routes::check_access(&session, &head).await;
 
     // Only a permitted write may have a large body. A small body is always read, to keep the connection usable.
     let may_be_large = access.login.is_ok() && !head.method.is_safe();
-    let max = if may_be_large { session.services.settings.statement_bytes } else { IGNORED_BYTES_MAX };
+    let max =
+        if may_be_large { session.entrance.services.settings.statement_bytes } else { IGNORED_BYTES_MAX };
     let mut share = ReceiveShare::new(receiving);
     let mut body = receive(&session, body, max, &mut share).await;
     if let Ok(keys) = &body
@@ -119,7 +120,7 @@ async fn respond(
     // hyper drops this future if the connection fails, but a write that has started must run to completion.
     let handling = Box::pin(routes::respond(Arc::clone(&session), access, head, body));
     let mut handling = scopeguard::guard(handling, |unfinished| {
-        drop(session.services.runtime().spawn("client-connection", Box::pin(unfinished.map(drop))));
+        drop(session.entrance.services.runtime().spawn("client-connection", Box::pin(unfinished.map(drop))));
     });
     let mut response = handling.as_mut().await;
     drop(ScopeGuard::into_inner(handling));
@@ -137,7 +138,7 @@ async fn receive(
     max: usize,
     share: &mut ReceiveShare,
 ) -> Result<Bytes, HttpProblem> {
-    let services = &session.services;
+    let services = &session.entrance.services;
     let total = body.size_hint().exact().and_then(|total| usize::try_from(total).ok());
     let mut received = BytesMut::new();
     loop {

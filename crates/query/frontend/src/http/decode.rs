@@ -3,9 +3,9 @@
 use super::problem::HttpProblem;
 use super::request::{TableRequest, parse_value};
 use super::session::RequestExecutor;
-use crate::codec::LONG_BYTES;
 use bytes::Bytes;
 use dunlin_cql::expression::JsonValues;
+use dunlin_query::LONG_BYTES;
 use dunlin_types::runtime::boxed;
 use dunlin_types::schema::{ColumnDef, ColumnType};
 use dunlin_types::{BoundValue, TableDef};
@@ -56,7 +56,7 @@ pub(super) async fn with_json<T: Send + 'static>(
     if is_long {
         let counted = body.clone();
         let bytes = executor.compute(true, move || Ok(JsonValues::memory_for(&counted))).await?;
-        reserved = Some(boxed(executor.session.services.wait_for_work(bytes)).await?);
+        reserved = Some(boxed(executor.session.entrance.services.wait_for_work(bytes)).await?);
     }
 
     let work = move || {

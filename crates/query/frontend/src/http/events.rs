@@ -66,7 +66,7 @@ pub(super) async fn watch(
             // The client sent one request. It is the node that polls too often, for example for a role's limit.
             Err(problem) if problem.error.code == ErrorCode::Overloaded => {
                 let delay = problem.error.retry_after.unwrap_or(WAIT).min(WAIT);
-                source.executor.session.services.runtime().sleep(delay).await;
+                source.executor.session.entrance.services.runtime().sleep(delay).await;
                 (only(": overloaded\n\n"), Some(source))
             }
             Err(problem) => (only(problem_event(&problem)), None),
@@ -120,7 +120,7 @@ impl EventSource {
 
     fn current_table(&self) -> Result<Arc<TableDef>, QueryError> {
         let TableDef { keyspace, name, lineage, .. } = &*self.table;
-        let table = user_table(&self.executor.session.services.view().schema, keyspace, name).ok();
+        let table = user_table(&self.executor.session.entrance.services.view().schema, keyspace, name).ok();
         let dropped = || QueryError::new(ErrorCode::Invalid, format!("table {keyspace}.{name} was dropped"));
         table.filter(|table| table.lineage == *lineage).ok_or_else(dropped)
     }

@@ -233,7 +233,7 @@ async fn read_keys(
     keys: Vec<Vec<Bytes>>,
 ) -> Result<HttpResponse, HttpProblem> {
     let pacer = Pacer::default();
-    let mut body = BodyBuffer::new(&executor.session.services);
+    let mut body = BodyBuffer::new(&executor.session.entrance.services);
     body.push(r#"{"rows":["#)?;
 
     // A role's limits reject statements that would have to wait long for their turn.
@@ -257,7 +257,7 @@ async fn read_object(
     key: &[Bytes],
     pacer: &Pacer,
 ) -> Result<BodyBuffer, HttpProblem> {
-    let services = &executor.session.services;
+    let services = &executor.session.entrance.services;
     pacer.start_key(&**services.runtime()).await;
     let result = executor.read(BoundStatement::read("SELECT", &request.table, key)).await?;
 

@@ -1,11 +1,11 @@
 //! The parts of a request to a table: its key, parameters and headers.
 
 use super::problem::HttpProblem;
-use crate::planning::hashed_id;
 use bytes::Bytes;
 use dunlin_cql::text::cell_text::parse_cell;
 use dunlin_cql::{SessionState, user_table};
 use dunlin_query::ClientServices;
+use dunlin_query::statement::hashed_id;
 use dunlin_types::TableDef;
 use dunlin_types::display::listed;
 use dunlin_types::schema::ColumnDef;

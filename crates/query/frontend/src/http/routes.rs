@@ -79,7 +79,8 @@ pub(super) async fn respond(
         Err(problem)
             if problem.error.code == ErrorCode::TooLarge && login.is_ok() && head.method == Method::PUT =>
         {
-            Err(key::value_bytes_max(&session.services, head.clone()).map_or(problem, HttpProblem::long_body))
+            Err(key::value_bytes_max(&session.entrance.services, head.clone())
+                .map_or(problem, HttpProblem::long_body))
         }
         body => body,
     };
@@ -91,7 +92,7 @@ pub(super) async fn respond(
         }
         (Err(problem), _) | (_, Err(problem)) => Err(problem),
     };
-    let mut response = outcome.unwrap_or_else(|problem| session.record("", problem).into_response());
+    let mut response = outcome.unwrap_or_else(|problem| session.record(problem).into_response());
 
     let headers = response.headers_mut();
     headers.extend(COMMON_HEADERS);
@@ -127,7 +128,7 @@ async fn route(
         _ => {}
     }
 
-    let request = TableRequest::parse(&session.services, head, body)?;
+    let request = TableRequest::parse(&session.entrance.services, head, body)?;
     let mut executor = RequestExecutor::new(Arc::clone(session), login, request.levels()?);
     let wants_events = || accept::prefers(&request.headers, EVENT_STREAM, &[JSON, TEXT, BYTES]);
     let is_watch = is_read && (request.parameter("watch").is_some() || wants_events());

@@ -5,24 +5,17 @@ use super::problem::HttpProblem;
 use super::response::BodyBuffer;
 use super::rows::ReadResult;
 use super::statement::BoundStatement;
-use crate::codec::LONG_BYTES;
-use crate::planning::plan_large;
 use data_encoding::BASE64;
 use dunlin_cql::operation::authorization::AuthRequirement;
 use dunlin_cql::{Operation, PreparedStatement, ReplyCell, SessionState, parse_with_markers};
 use dunlin_query::logins::AuthenticatedUser;
-use dunlin_query::tracked::audit_unplanned;
-use dunlin_query::tracking::connected::ConnectedClient;
-use dunlin_query::{
-    ClientServices, Metering, PlannedStatement, QueryError, QueryResult, RequestBudget, execute,
-};
+use dunlin_query::{ClientServices, Entrance, LONG_BYTES, QueryError, QueryResult, RequestBudget, execute};
 use dunlin_types::ErrorCode;
 use dunlin_types::runtime::{blocking, boxed};
 use dunlin_types::schema::Schema;
 use dunlin_types::schema::role::Secret;
 use hyper::header::HeaderValue;
 use parking_lot::Mutex;
-use std::iter::once;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
@@ -34,11 +27,8 @@ const DATE_MAX_S: u64 = 253_402_300_799;
 
 /// The state that the requests of a connection share.
 pub(crate) struct HttpSession {
-    pub services: Arc<ClientServices>,
-    pub client: Arc<ConnectedClient>,
+    pub entrance: Entrance,
     pub policy: Arc<OriginPolicy>,
-    /// Session id, used for fair queueing in admission control.
-    number: u64,
     /// Number of bytes that hyper has read since it last passed on a head or a part of a body. Only the connection's task
     /// uses it.
     pub(super) unparsed_bytes: AtomicUsize,
@@ -56,10 +46,9 @@ impl HttpSession {
         policy: Arc<OriginPolicy>,
         certificate: Option<Arc<AuthenticatedUser>>,
     ) -> Arc<HttpSession> {
-        let number = services.next_session_id();
-        let client = Arc::default();
+        let entrance = Entrance::new(services);
         let (unparsed_bytes, last_login, date) = Default::default();
-        Arc::new(HttpSession { services, client, policy, number, unparsed_bytes, certificate, last_login, date })
+        Arc::new(HttpSession { entrance, policy, unparsed_bytes, certificate, last_login, date })
     }
 
     /// Returns and resets [`HttpSession::unparsed_bytes`].
@@ -71,7 +60,7 @@ impl HttpSession {
 
     /// Returns the value of the `Date` header.
     pub(super) fn date(&self) -> HeaderValue {
-        let now_s = (self.services.runtime().wall().0 / 1_000_000).min(DATE_MAX_S);
+        let now_s = (self.entrance.services.runtime().wall().0 / 1_000_000).min(DATE_MAX_S);
         let mut last = self.date.lock();
         last.take_if(|(at_s, _)| *at_s != now_s);
         let format = || httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(now_s)).try_into();
@@ -84,13 +73,15 @@ impl HttpSession {
         &self,
         authorization: Option<&HeaderValue>,
     ) -> Result<Option<Arc<AuthenticatedUser>>, HttpProblem> {
-        if !self.services.requires_login() {
+        if !self.entrance.services.requires_login() {
             return Ok(None);
         }
         let fingerprint = authorization.map(|header| blake3::hash(header.as_bytes()));
         let last = self.last_login.lock().take();
         let user = match last {
-            Some((earlier, user)) if earlier == fingerprint && !self.services.is_revoked(&user) => user,
+            Some((earlier, user)) if earlier == fingerprint && !self.entrance.services.is_revoked(&user) => {
+                user
+            }
             _ => boxed(self.authenticate(authorization)).await?,
         };
         *self.last_login.lock() = Some((fingerprint, Arc::clone(&user)));
@@ -101,7 +92,7 @@ impl HttpSession {
         &self,
         authorization: Option<&HeaderValue>,
     ) -> Result<Arc<AuthenticatedUser>, HttpProblem> {
-        let HttpSession { services, client, .. } = self;
+        let Entrance { services, client, .. } = &self.entrance;
         self.log_out();
 
         if let Some((role, password)) =
@@ -121,16 +112,15 @@ impl HttpSession {
     /// Forgets the last login, so that the audit log does not name it for another client's request.
     pub(super) fn log_out(&self) {
         *self.last_login.lock() = None;
-        self.client.details.lock().user.clear();
+        self.entrance.client.details.lock().user.clear();
     }
 
-    /// Adds a problem to the metrics and the audit log, unless they have it. `statement` is empty if there was none.
-    pub(super) fn record(&self, statement: &str, problem: HttpProblem) -> HttpProblem {
+    /// Adds a problem to the metrics and the audit log, unless they have it.
+    pub(super) fn record(&self, problem: HttpProblem) -> HttpProblem {
         if !problem.is_recorded {
-            self.services.backend.record_rejection(problem.error.code);
-            audit_unplanned(&self.services, &self.client, [statement], &problem.error);
+            self.entrance.record([], &problem.error);
         }
-        HttpProblem { is_recorded: true, ..problem }
+        problem
     }
 }
 
@@ -158,31 +148,22 @@ impl RequestExecutor {
         login: Option<Arc<AuthenticatedUser>>,
         levels: SessionState,
     ) -> RequestExecutor {
-        let state = SessionState { value_bytes_max: session.services.settings.value_bytes, ..levels };
+        let state =
+            SessionState { value_bytes_max: session.entrance.services.settings.value_bytes, ..levels };
         RequestExecutor { session, state, warnings: Mutex::default(), fallbacks: AtomicU32::new(0), login }
     }
 
     /// Plans and executes a statement. Not cancel-safe for a write.
     pub async fn execute(&self, statement: BoundStatement) -> Result<QueryResult, HttpProblem> {
-        let HttpSession { services, client, number, .. } = &*self.session;
+        let entrance @ Entrance { services, client, .. } = &self.session.entrance;
         let runtime = &**services.runtime();
         if let Some(until) = client.take_pause() {
             runtime.sleep(until.since(runtime.mono())).await;
         }
-        let started = runtime.mono();
-        services.count_statement(client);
-
-        let planned = match services.admission.try_shed(*number) {
-            Some(rejection) => Err(rejection),
-            None => self.plan(&statement).await,
-        };
         let text = statement.text.as_str();
-        let planned =
-            planned.map_err(|error| self.session.record(text, services.planning_error(error).into()))?;
-
-        let login = self.login.clone();
-        let mut planned =
-            PlannedStatement::begin(services, client, *number, login, once(text), planned, started);
+        let started = entrance.arrive(text).map_err(HttpProblem::recorded)?;
+        let planned = self.plan(&statement).await.map_err(HttpProblem::recorded)?;
+        let mut planned = entrance.begin(self.login.clone(), text, planned, started);
         planned.ensure_request_id(runtime);
         let response = execute::run(services, &mut planned, false).await;
 
@@ -203,7 +184,7 @@ impl RequestExecutor {
 
     /// Returns whether the request's role has limits.
     pub fn has_role_limits(&self) -> bool {
-        let services = &self.session.services;
+        let services = &self.session.entrance.services;
         self.login
             .as_ref()
             .is_some_and(|login| services.role_limiters.is_limited(&login.name, &services.view().schema))
@@ -226,7 +207,7 @@ impl RequestExecutor {
         if !is_long {
             return work();
         }
-        blocking(&**self.session.services.runtime(), work).await.ok_or_else(QueryError::stopping)?
+        blocking(&**self.session.entrance.services.runtime(), work).await.ok_or_else(QueryError::stopping)?
     }
 
     /// Runs `encode` on the result of a read and an empty body. A result that waits for another thread stays charged to
@@ -236,7 +217,7 @@ impl RequestExecutor {
         result: ReadResult,
         encode: impl FnOnce(&ReadResult, BodyBuffer) -> Result<T, HttpProblem> + Send + 'static,
     ) -> Result<T, HttpProblem> {
-        let services = &self.session.services;
+        let services = &self.session.entrance.services;
         let bytes: usize = result.rows.iter().flatten().map(ReplyCell::approximate_size).sum();
         let _reserved = (bytes >= LONG_BYTES).then(|| services.reserve_work(bytes)).transpose()?;
 
@@ -260,31 +241,30 @@ impl RequestExecutor {
     }
 
     async fn plan(&self, statement: &BoundStatement) -> Result<(Box<Operation>, RequestBudget), QueryError> {
-        let HttpSession { services, client, .. } = &*self.session;
-        let BoundStatement { text, values } = statement;
-        let schema = Arc::clone(&services.view().schema);
+        let entrance = &self.session.entrance;
+        let (text, bytes) = (statement.text.as_str(), statement.bytes());
+        let schema = Arc::clone(&entrance.services.view().schema);
         let parse = || prepare(text, &schema, &self.state);
         let cached = (text.len() < LONG_BYTES)
-            .then(|| services.plans.lock().get_or_prepare(text, &schema, parse))
-            .transpose()?;
+            .then(|| entrance.services.plans.lock().get_or_prepare(text, &schema, parse))
+            .transpose()
+            .map_err(|error| entrance.reject([text], error))?;
 
         if let Some(plan) = &cached
-            && statement.bytes() < LONG_BYTES
+            && bytes < LONG_BYTES
         {
-            let budget = RequestBudget::default();
-            let operation = Metering::new(services, client, &budget)
-                .plan(statement.bytes(), |meter| plan.bind(values, &schema, &self.state, meter))?;
-            return Ok((Box::new(operation), budget));
+            return entrance.plan_small(text, bytes, |meter| {
+                Ok(Box::new(plan.bind(&statement.values, &schema, &self.state, meter)?))
+            });
         }
 
-        let values = values.clone();
-        let state = self.state.clone();
-        boxed(plan_large(services, text, statement.bytes(), move |text, meter| {
+        let (values, state) = (statement.values.clone(), self.state.clone());
+        boxed(entrance.plan_large(Arc::<str>::from(text), bytes, move |text, meter| {
             let plan = match &cached {
                 Some(plan) => Arc::clone(plan),
                 None => Arc::new(prepare(text, &schema, &state)?),
             };
-            Ok(plan.bind(&values, &schema, &state, meter)?)
+            Ok(Box::new(plan.bind(&values, &schema, &state, meter)?))
         }))
         .await
     }

@@ -35,11 +35,10 @@ pub(super) struct TimedStream<'a, S> {
 impl<'a, S> TimedStream<'a, S> {
     pub fn new(stream: &'a mut S, session: &'a HttpSession, head: ReceiveShare) -> TimedStream<'a, S> {
         let timeouts = ConnectionTimeouts::default();
-        let HttpSession { services, unparsed_bytes, .. } = session;
         TimedStream {
             stream,
-            services,
-            unparsed_bytes,
+            services: &session.entrance.services,
+            unparsed_bytes: &session.unparsed_bytes,
             head,
             timeouts,
             is_receiving: false,

@@ -55,8 +55,8 @@ pub(crate) type NativeConnection<S> = ConnectionDriver<S, NativeCodec>;
 impl<S: ClientStream> NativeConnection<S> {
     /// Creates the state for a newly accepted connection.
     pub fn new(stream: S, session: NativeSession, receiving: Arc<ReceiveBudget>) -> NativeConnection<S> {
-        let services = &session.services;
-        let state = ConnectionState::new(Arc::clone(services), Arc::clone(&session.client));
+        let services = &session.entrance.services;
+        let state = ConnectionState::new(Arc::clone(services), Arc::clone(&session.entrance.client));
         let codec = NativeCodec {
             input: NativeInput::new(receiving),
             turn: None,

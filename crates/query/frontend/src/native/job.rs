@@ -9,7 +9,8 @@ use dunlin_native::NativeRequest;
 use dunlin_native::column::RowsMetadata;
 use dunlin_native::request::{Parameters, QueryOrId};
 use dunlin_native::response::WriteType;
-use dunlin_query::{ClientServices, QueryError, RequestBudget};
+use dunlin_query::QueryError;
+use dunlin_query::entrance::RequestTexts;
 use dunlin_types::display::format_count;
 use dunlin_types::mutation::BatchKind;
 use dunlin_types::schema::Schema;
@@ -63,10 +64,6 @@ impl JobStatements {
             JobStatements::Batch { statements, .. } => statements,
         }
     }
-
-    pub fn texts(&self) -> impl Iterator<Item = &str> + Clone {
-        self.all().iter().map(JobStatement::text)
-    }
 }
 
 /// Returns the statements that a request has as text.
@@ -90,12 +87,26 @@ pub(super) struct PlanningJob {
     pub parameters: Box<Parameters>,
     pub state: SessionState,
     /// See [`dunlin_cql::operation::DriverStamp::client`].
-    pub client: Option<u64>,
+    pub client: u64,
     /// Time at which the request was received.
     pub started: MonoTime,
     pub tracing: bool,
     /// Size of the request, with the text of its prepared statements.
     pub bytes: usize,
+}
+
+impl RequestTexts for PlanningJob {
+    fn all(&self) -> impl Iterator<Item = &str> + Clone {
+        self.statements.all().iter().map(JobStatement::text)
+    }
+
+    fn unparsed(&self) -> impl Iterator<Item = &str> {
+        self.statements
+            .all()
+            .iter()
+            .filter(|statement| statement.prepared().is_none())
+            .map(JobStatement::text)
+    }
 }
 
 impl PlanningJob {
@@ -145,22 +156,6 @@ impl PlanningJob {
             Some(_) if self.parameters.skips_metadata => RowsMetadata::Omitted,
             _ => RowsMetadata::Listed,
         }
-    }
-
-    /// Like [`PlanningJob::work`], for a large request and on another thread than the worker's.
-    pub fn work_large(
-        &self,
-        services: &ClientServices,
-        schema: &Schema,
-        budget: &mut RequestBudget,
-    ) -> Result<NativePlan, QueryError> {
-        let unprepared = self.statements.all().iter().filter(|statement| statement.prepared().is_none());
-        let plan = budget
-            .plan_large(services, unprepared.map(JobStatement::text), |meter| self.work(schema, meter))?;
-        if let NativePlan::Run(operation, _) = &plan {
-            budget.release_tree(services, operation)?;
-        }
-        Ok(plan)
     }
 
     fn plan_batch(

@@ -3,7 +3,6 @@
 use super::prepared::{CachedStatement, CompiledKind, CompiledStatement};
 use super::reply::{ResponseFormat, invalid};
 use super::statement_id::result_id_of;
-use crate::planning::hashed_id;
 use dunlin_cql::operation::{Describe, DriverStamp, SchemaChange, TypeChange, WriteOperation};
 use dunlin_cql::syntax::statement::Statement as Parsed;
 use dunlin_cql::syntax::statement::{CreateTable, RoleListing, SchemaStatement, Since};
@@ -12,7 +11,9 @@ use dunlin_native::column::ColumnSpecs;
 use dunlin_native::request::Parameters;
 use dunlin_native::response::{self, SchemaChangeTarget, SchemaChangeType, WriteType};
 use dunlin_query::QueryError;
+use dunlin_query::entrance::RequestPlan;
 use dunlin_query::error::ErrorDetail;
+use dunlin_query::statement::hashed_id;
 use dunlin_query::system::roles::{role_columns, user_columns};
 use dunlin_types::mutation::ChangeKind;
 use dunlin_types::schema::{Schema, UserType};
@@ -146,8 +147,8 @@ fn response_format(operation: &Operation, shape: ResponseFormat) -> ResponseForm
 
 /// Applies the client's timestamp to a request's writes. In a `last_write_wins` table it orders the writes.
 /// In a siblings table it goes into the request id, which distinguishes a driver's retry (same timestamp)
-/// from a new write of the same value. Several clients can have the same timestamp, so the id covers the `client` too.
-pub(super) fn apply_timestamp(operation: &mut Operation, micros: i64, client: Option<u64>) {
+/// from a new write of the same value. Several clients can have the same timestamp, so the `client` counts too.
+pub(super) fn apply_timestamp(operation: &mut Operation, micros: i64, client: u64) {
     let writes = match operation {
         Operation::Write(write) => std::slice::from_mut(write),
         Operation::Batch(batch) => &mut batch.writes,
@@ -160,14 +161,14 @@ pub(super) fn apply_timestamp(operation: &mut Operation, micros: i64, client: Op
 }
 
 /// Applies the client's timestamp to one write. `index` is its position in the batch.
-fn stamp_write(write: &mut WriteOperation, micros: i64, client: Option<u64>, index: u32) {
+fn stamp_write(write: &mut WriteOperation, micros: i64, client: u64, index: u32) {
+    // Clamp timestamps before 1970 to the oldest possible time.
+    let stamp = DriverStamp { micros: Micros(u64::try_from(micros).unwrap_or(0)), client };
     match write.table.conflicts {
         ConflictMode::LastWriteWins => {
-            // Clamp timestamps before 1970 to the oldest possible time.
-            let micros = Micros(u64::try_from(micros).unwrap_or(0));
-            write.stamp = Some(DriverStamp { micros, client });
+            write.stamp = Some(stamp);
             for change in &mut write.mutation.changes {
-                change.timestamp.get_or_insert(micros);
+                change.timestamp.get_or_insert(stamp.micros);
             }
         }
         ConflictMode::Siblings if write.request.is_none() => {
@@ -185,12 +186,9 @@ fn stamp_write(write: &mut WriteOperation, micros: i64, client: Option<u64>, ind
             for list in &write.lists {
                 list.hash_with(|bytes| _ = hasher.update(bytes));
             }
-            // The fingerprint adds the TTLs and the contexts, but would not tell generated values apart.
-            if let Some(client) = client {
-                hasher.update(&client.to_le_bytes()).update(&write.fingerprint().to_le_bytes());
-            }
 
             write.request = Some(hashed_id(hasher.finalize()));
+            write.stamp = Some(stamp);
         }
         ConflictMode::Siblings => {}
     }
@@ -287,15 +285,14 @@ fn is_fully_qualified(statement: &Parsed) -> bool {
     }
 }
 
-/// Returns the approximate size in bytes of the parts of an operation that can be larger than its request.
-pub(super) fn planned_bytes(operation: &Operation) -> usize {
-    match operation {
-        Operation::Select(select) => {
-            let keys = select.partitions.keys().iter().map(|key| size_of_val(key) + key.as_bytes().len());
-            let rows = select.rows.iter().map(|rows| size_of_val(rows) + rows.start.len() + rows.end.len());
-            keys.chain(rows).sum()
-        }
-        Operation::Batch(batch) => batch.bytes,
-        _ => 0,
+impl RequestPlan for NativePlan {
+    fn operation(&self) -> Option<&Operation> {
+        if let NativePlan::Run(operation, _) = self { Some(operation) } else { None }
+    }
+}
+
+impl RequestPlan for CachedStatement {
+    fn operation(&self) -> Option<&Operation> {
+        None
     }
 }

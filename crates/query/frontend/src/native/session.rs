@@ -12,11 +12,11 @@ use super::reply::{
 use super::statement_id::{SentColumns, StatementAliases, accepts_values_of, id_of};
 use super::turn::ConnectionTurn;
 use super::{NativeServices, describe};
-use crate::codec::{LONG_BYTES, WAITING_BUDGET_EXHAUSTED};
+use crate::codec::WAITING_BUDGET_EXHAUSTED;
 use bytes::Bytes;
 use dunlin_cql::operation::authorization::AuthRequirement;
 use dunlin_cql::text::reply::TraceLine;
-use dunlin_cql::{ClientProtocol, FunctionSources, InMemoryQuery, Operation, SessionState};
+use dunlin_cql::{ClientProtocol, FunctionSources, InMemoryQuery, Meter, Operation, SessionState};
 use dunlin_native::column::ColumnSpecs;
 use dunlin_native::request::{DecodedRequest, Parameters, QueryOrId, RequestStatement};
 use dunlin_native::response::{NativeError, NativeErrorKind, NativeEvent, PreparedResult};
@@ -24,15 +24,13 @@ use dunlin_native::segment::SegmentFormat;
 use dunlin_native::{
     FrameCompression, FrameFormat, NativeFrame, NativeRequest, NativeResponse, ProtocolVersion,
 };
+use dunlin_query::entrance::RequestTexts;
 use dunlin_query::logins::AuthenticatedUser;
 use dunlin_query::system::{self, read_catalog, reads_traces, store_trace};
-use dunlin_query::tracked::{TrackedStatement, audit_unplanned};
-use dunlin_query::tracking::connected::ConnectedClient;
+use dunlin_query::tracked::TrackedStatement;
 use dunlin_query::{
-    ClientServices, Metering, PlannedStatement, QueryError, QueryResponse, RequestBudget, execute,
-    fallback_warning,
+    ClientServices, Entrance, LONG_BYTES, QueryError, QueryResponse, RequestBudget, execute, fallback_warning,
 };
-use dunlin_replication::message::FINGERPRINT_REVISION;
 use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
 use dunlin_types::runtime::{BoxFuture, boxed_in_place};
 use dunlin_types::{Consistency, ErrorCode};
@@ -55,15 +53,11 @@ const EVENTS: [&str; 3] = ["TOPOLOGY_CHANGE", "STATUS_CHANGE", "SCHEMA_CHANGE"];
 /// what is known about the prepared statements.
 #[derive(Clone)]
 pub struct NativeSession {
-    pub(super) services: Arc<ClientServices>,
+    pub(crate) entrance: Entrance,
     pub(super) native: Arc<NativeServices>,
     /// Default keyspace, set by `USE`.
     keyspace: String,
     sources: FunctionSources,
-    /// Session id, used for fair queueing in admission control.
-    number: u64,
-    /// Identity and statistics of the session's client.
-    pub client: Arc<ConnectedClient>,
     /// See [`client_identity`].
     identity: u64,
     /// The user, set by successful authentication.
@@ -79,8 +73,6 @@ pub struct NativeSession {
     awaits_credentials: bool,
     /// `STARTUP` succeeded while no login was required.
     is_anonymous: bool,
-    /// The client has asked for errors instead of backpressure.
-    throws_on_overload: bool,
     /// `STARTUP` was received.
     is_started: bool,
     /// Protocol version and compression of the connection.
@@ -92,14 +84,11 @@ pub struct NativeSession {
 impl NativeSession {
     /// Creates a session. As in Cassandra, it has no keyspace until `USE`.
     pub fn new(services: Arc<ClientServices>, native: Arc<NativeServices>) -> NativeSession {
-        let number = services.next_session_id();
         NativeSession {
             sources: FunctionSources::new(services.runtime().clone(), services.time().clone()),
-            services,
+            entrance: Entrance::new(services),
             native,
             keyspace: String::new(),
-            number,
-            client: Arc::default(),
             identity: 0,
             user: Arc::default(),
             certificate: None,
@@ -108,7 +97,6 @@ impl NativeSession {
             trace_read: Arc::default(),
             awaits_credentials: false,
             is_anonymous: false,
-            throws_on_overload: false,
             is_started: false,
             format: FrameFormat::default(),
             registered: BTreeSet::new(),
@@ -134,15 +122,16 @@ impl NativeSession {
     /// when they connect, so the caller then closes the connection.
     pub fn is_login_revoked(&self) -> bool {
         match self.user() {
-            Some(user) => self.services.is_revoked(user),
-            None => self.is_anonymous && self.services.requires_login(),
+            Some(user) => self.entrance.services.is_revoked(user),
+            None => self.is_anonymous && self.entrance.services.requires_login(),
         }
     }
 
     /// Returns the maximum request size in bytes, which is lower until the client has logged in.
     pub fn max_request_bytes(&self, turn: &ConnectionTurn) -> usize {
-        let bytes = self.services.settings.statement_bytes;
-        let is_unauthenticated = self.user().is_none() && self.services.requires_login_under(&turn.schema);
+        let bytes = self.entrance.services.settings.statement_bytes;
+        let is_unauthenticated =
+            self.user().is_none() && self.entrance.services.requires_login_under(&turn.schema);
         if is_unauthenticated { bytes.min(UNAUTHENTICATED_BYTES_MAX) } else { bytes }
     }
 
@@ -160,7 +149,7 @@ impl NativeSession {
         let decoded = DecodedRequest::read(frame, self.format, self.max_request_bytes(turn))?;
         // The budget for receiving covers a large request only as it was sent, and it may have to wait for more memory.
         let expanded = decoded.bytes.saturating_sub(received);
-        if expanded <= self.services.settings.connection_bytes {
+        if expanded <= self.entrance.services.settings.connection_bytes {
             return self.handle_decoded(turn, decoded);
         }
         let held = self.native.waiting.reserve(expanded);
@@ -185,9 +174,11 @@ impl NativeSession {
             return Err(NativeError::protocol("unexpected request: the connection must begin with STARTUP"));
         }
         if !is_handshake && !matches!(request, NativeRequest::AuthResponse(_)) {
-            let authorized =
-                self.services.authorize_under(&turn.schema, self.user(), || vec![AuthRequirement::Login]);
-            authorized.map_err(|error| self.rejection(texts_of(&request), error))?;
+            let authorized = self
+                .entrance
+                .services
+                .authorize_under(&turn.schema, self.user(), || vec![AuthRequirement::Login]);
+            authorized.map_err(|error| native_error(self.entrance.reject(texts_of(&request), error)))?;
         }
 
         match request {
@@ -218,9 +209,11 @@ impl NativeSession {
         }
 
         let option = |name: &str| options.iter().find(|o| o.0 == name).map(|(_, value)| value.as_str());
-        self.identity = client_identity(option("CLIENT_ID"), self.client.peer.get());
-        self.throws_on_overload = option("THROW_ON_OVERLOAD") == Some("1");
-        self.client.set_driver(
+        self.identity = client_identity(option("CLIENT_ID"), self.entrance.client.peer.get());
+        // The protocol has no retry-after delay: many drivers send a rejected request straight to the next node, and tools
+        // abort.
+        self.entrance.is_patient = option("THROW_ON_OVERLOAD") != Some("1");
+        self.entrance.client.set_driver(
             option("DRIVER_NAME").unwrap_or_default(),
             option("DRIVER_VERSION").unwrap_or_default(),
         );
@@ -239,10 +232,10 @@ impl NativeSession {
             self.format.compression = Some(algorithm);
         }
 
-        let requires_login = self.services.requires_login();
+        let requires_login = self.entrance.services.requires_login();
         if let Some(login) = self.certificate.take()
             && requires_login
-            && self.services.login_by_certificate(&self.client, &login)
+            && self.entrance.services.login_by_certificate(&self.entrance.client, &login)
         {
             self.user.get_or_init(|| login);
         }
@@ -250,7 +243,7 @@ impl NativeSession {
         self.awaits_credentials = !self.is_started && requires_login && self.user().is_none();
         self.is_anonymous |= !self.is_started && !requires_login;
         self.is_started = true;
-        self.client.details.lock().protocol_version = Some(self.format.version().number());
+        self.entrance.client.details.lock().protocol_version = Some(self.format.version().number());
 
         Ok(if self.awaits_credentials {
             NativeResponse::Authenticate(AUTHENTICATOR)
@@ -277,7 +270,7 @@ impl NativeSession {
         };
         let session = self.clone();
         Ok(RequestOutcome::Running(Box::pin(async move {
-            match session.services.login(&session.client, name, password).await {
+            match session.entrance.services.login(&session.entrance.client, name, password).await {
                 Ok(login) => {
                     session.user.get_or_init(|| login);
                     NativeResponse::Authenticated.into()
@@ -296,8 +289,11 @@ impl NativeSession {
         assumes_columns: bool,
     ) -> Result<Arc<CachedStatement>, NativeError> {
         let target = self.aliases.resolve(id);
-        let cached =
-            self.native.statements.get(self.services.worker, target.as_ref().unwrap_or(id), &turn.schema);
+        let cached = self.native.statements.get(
+            self.entrance.services.worker,
+            target.as_ref().unwrap_or(id),
+            &turn.schema,
+        );
         cached.filter(|cached| !assumes_columns || self.sent_columns.are_current(id, cached)).ok_or_else(|| {
             // A driver that ignores the new id would otherwise loop forever between PREPARE and EXECUTE.
             if !self.aliases.note_unknown(id) {
@@ -345,7 +341,7 @@ impl NativeSession {
             page_rows: parameters.page_size,
             tracing: false,
             protocol: ClientProtocol::Native,
-            value_bytes_max: self.services.settings.value_bytes,
+            value_bytes_max: self.entrance.services.settings.value_bytes,
             sources: Some(self.sources.clone()),
         }
     }
@@ -365,29 +361,26 @@ impl NativeSession {
         let state = self.state(&Parameters { keyspace, ..Parameters::default() });
         let schema = Arc::clone(&turn.schema);
 
+        let plan = move |text: &str, meter: &Meter<'_>| plan::prepare(text, &state, &schema, meter);
         if bytes < LONG_BYTES {
-            let prepared = Metering::new(&self.services, &self.client, &RequestBudget::default())
-                .plan(bytes, |meter| plan::prepare(&text, &state, &schema, meter));
-            return Ok(self.finish_prepare(&text, prepared).into());
+            let prepared = self.entrance.plan_small(&*text, bytes, |meter| plan(&text, meter));
+            return Ok(self.finish_prepare(prepared).into());
         }
 
         let session = self.clone();
-        let text: Arc<str> = text.into();
         Ok(RequestOutcome::Planning(Box::pin(async move {
-            let shared = Arc::clone(&text);
-            let prepared = RequestBudget::of_large(&session.services, bytes, move |services, budget| {
-                budget
-                    .plan_large(services, [&*shared], |meter| plan::prepare(&shared, &state, &schema, meter))
-            });
-            let prepared = prepared.await.map(|(prepared, _)| prepared);
-            session.finish_prepare(&text, prepared).into()
+            let prepared = session.entrance.plan_large(Arc::<str>::from(text), bytes, plan).await;
+            session.finish_prepare(prepared).into()
         })))
     }
 
-    fn finish_prepare(&self, text: &str, prepared: Result<CachedStatement, QueryError>) -> NativeResponse {
+    fn finish_prepare(
+        &self,
+        prepared: Result<(CachedStatement, RequestBudget), QueryError>,
+    ) -> NativeResponse {
         let statement = match prepared {
-            Ok(statement) => statement,
-            Err(error) => return NativeResponse::Error(self.rejection([text], error)),
+            Ok((statement, _)) => statement,
+            Err(error) => return NativeResponse::Error(native_error(error)),
         };
         let markers = statement.compiled.marker_specs();
         let keys = statement.compiled.key_markers();
@@ -395,18 +388,10 @@ impl NativeSession {
         let result = statement.compiled.columns.clone();
         let result_id = statement.result_id;
         let keyspace = statement.keyspace.clone();
-        self.native.statements.add(self.services.worker, id.clone(), statement);
+        self.native.statements.add(self.entrance.services.worker, id.clone(), statement);
         let id = self.aliases.on_prepared(&id, |earlier| accepts_values_of(earlier, &keyspace, &markers));
         self.sent_columns.record(&id, result_id);
         NativeResponse::Prepared(PreparedResult { id, result_id, markers, keys, result })
-    }
-
-    /// Records that a statement was rejected before execution, and returns the error for the client.
-    fn rejection<'t>(&self, texts: impl IntoIterator<Item = &'t str>, error: QueryError) -> NativeError {
-        let error = self.services.planning_error(error);
-        audit_unplanned(&self.services, &self.client, texts, &error);
-        self.services.backend.record_rejection(error.code);
-        native_error(error)
     }
 
     fn too_large<'t>(
@@ -414,7 +399,7 @@ impl NativeSession {
         texts: impl IntoIterator<Item = &'t str>,
         message: impl Into<String>,
     ) -> NativeError {
-        self.rejection(texts, QueryError::not_applied(ErrorCode::TooLarge, message))
+        native_error(self.entrance.reject(texts, QueryError::not_applied(ErrorCode::TooLarge, message)))
     }
 
     fn run(
@@ -425,63 +410,54 @@ impl NativeSession {
         tracing: bool,
         bytes: usize,
     ) -> Result<RequestOutcome, NativeError> {
-        let services = &self.services;
-        services.count_statement(&self.client);
+        self.entrance.count();
 
         // A prepared statement's id is short, but binding it takes time in proportion to its text.
         let prepared = statements.all().iter().filter_map(JobStatement::prepared);
         let bytes = bytes + prepared.map(|statement| statement.text.len()).sum::<usize>();
-        let max = services.settings.statement_bytes;
+        let (state, client) = (self.state(&parameters), self.identity);
+        let job = PlanningJob { statements, parameters, state, client, started: turn.began, tracing, bytes };
+        let max = self.entrance.services.settings.statement_bytes;
         if bytes > max {
             let message = format!(
                 "request too large: {bytes} bytes including the text of its prepared statements, the maximum is {max}"
             );
-            return Err(self.too_large(statements.texts(), message));
+            return Err(self.too_large(job.all(), message));
         }
-
-        let state = self.state(&parameters);
-        let revision = services.coordinator.core().views.peek().revision;
-        let client = (revision >= FINGERPRINT_REVISION).then_some(self.identity);
-        let job = PlanningJob { statements, parameters, state, client, started: turn.began, tracing, bytes };
 
         if bytes < LONG_BYTES {
-            let budget = RequestBudget::default();
-            let planned = Metering::new(services, &self.client, &budget)
-                .plan(bytes, |meter| job.work(&turn.schema, meter));
-            if let Ok(NativePlan::Use(keyspace)) = planned {
+            let planned = self.entrance.plan_small(&job, bytes, |meter| job.work(&turn.schema, meter));
+            if let Ok((NativePlan::Use(keyspace), _)) = planned {
                 self.keyspace.clone_from(&keyspace);
-                self.client.details.lock().keyspace.clone_from(&keyspace);
+                self.entrance.client.details.lock().keyspace.clone_from(&keyspace);
                 return Ok(NativeResponse::Keyspace(keyspace).into());
             }
-            return self.execute_plan(planned, budget, &job);
+            return self.execute_plan(planned, &job);
         }
 
-        let session = self.clone();
-        let job = Arc::new(job);
+        let (session, job) = (self.clone(), Arc::new(job));
         Ok(RequestOutcome::Planning(Box::pin(async move {
-            let shared = Arc::clone(&job);
-            let planned = RequestBudget::of_large(&session.services, bytes, move |services, budget| {
-                shared.work_large(services, &services.view().schema, budget)
+            let services = Arc::clone(&session.entrance.services);
+            let planned = session.entrance.plan_large(Arc::clone(&job), bytes, move |job, meter| {
+                job.work(&services.view().schema, meter)
             });
-            let outcome = match planned.await {
-                Ok((plan, budget)) => session.execute_plan(Ok(plan), budget, &job),
-                Err(error) => Err(session.rejection(job.statements.texts(), error)),
-            };
-            outcome.unwrap_or_else(|error| NativeResponse::Error(error).into())
+            session
+                .execute_plan(planned.await, &job)
+                .unwrap_or_else(|error| NativeResponse::Error(error).into())
         })))
     }
 
     fn execute_plan(
         &self,
-        planned: Result<NativePlan, QueryError>,
-        budget: RequestBudget,
+        planned: Result<(NativePlan, RequestBudget), QueryError>,
         job: &PlanningJob,
     ) -> Result<RequestOutcome, NativeError> {
-        Ok(match planned.map_err(|error| self.rejection(job.statements.texts(), error))? {
+        let (plan, budget) = planned.map_err(native_error)?;
+        Ok(match plan {
             // A large request is planned outside its session, so it cannot change the session's keyspace.
             NativePlan::Use(_) => {
                 let message = format!("USE statement too large: it must be shorter than {LONG_BYTES} bytes");
-                return Err(self.too_large(job.statements.texts(), message));
+                return Err(self.too_large(job.all(), message));
             }
             // Traces may come from other nodes, for which later requests must not wait.
             NativePlan::System(query, columns) if reads_traces(&query) => RequestOutcome::Running(
@@ -491,7 +467,7 @@ impl NativeSession {
                 in_order(self.execute_locally(job, budget, self.clone().read_system(query, columns)))
             }
             NativePlan::Describe(what) => {
-                let services = Arc::clone(&self.services);
+                let services = Arc::clone(&self.entrance.services);
                 in_order(self.execute_locally(job, budget, async move {
                     let rows =
                         read_catalog(&services, move |services| Ok(describe::rows(&services.view(), &what)));
@@ -516,14 +492,14 @@ impl NativeSession {
     /// nor a serving node. The request's memory stays reserved until `work` ends.
     fn execute_locally(
         &self,
-        &PlanningJob { ref statements, started, tracing, .. }: &PlanningJob,
+        job @ &PlanningJob { started, tracing, .. }: &PlanningJob,
         budget: RequestBudget,
         work: impl Future<Output = Result<ResponseEnvelope, QueryError>> + Send + 'static,
     ) -> BoxFuture<'static, ResponseEnvelope> {
-        let services = Arc::clone(&self.services);
-        let client = Arc::clone(&self.client);
-        let mut tracked = TrackedStatement::begin(&services, &client, statements.texts(), None, started);
-        let traced = tracing.then(|| self.traced(statements));
+        let services = Arc::clone(&self.entrance.services);
+        let client = Arc::clone(&self.entrance.client);
+        let mut tracked = TrackedStatement::begin(&services, &client, job.all(), None, started);
+        let traced = tracing.then(|| self.traced(job));
 
         Box::pin(async move {
             let line = |text: &str| {
@@ -561,35 +537,22 @@ impl NativeSession {
         columns: Arc<ColumnSpecs>,
     ) -> Result<ResponseEnvelope, QueryError> {
         let _turn = if reads_traces(&query) { Some(self.trace_read.lock().await) } else { None };
-        system::read(&self.services, query, self.user(), |rows| rows_response(columns, rows).into()).await
+        system::read(&self.entrance.services, query, self.user(), |rows| rows_response(columns, rows).into())
+            .await
     }
 
     /// Not an `async fn`, whose future would hold its arguments twice.
     #[inline(always)]
     fn execute(
         &self,
-        &PlanningJob { ref statements, started, tracing, .. }: &PlanningJob,
+        job @ &PlanningJob { started, tracing, .. }: &PlanningJob,
         budget: RequestBudget,
         operation: Box<Operation>,
         shape: ResponseFormat,
     ) -> impl Future<Output = ResponseEnvelope> + use<> {
-        let services = Arc::clone(&self.services);
-        let login = self.user.get().cloned();
-        let mut prepared = PlannedStatement::begin(
-            &services,
-            &self.client,
-            self.number,
-            login,
-            statements.texts(),
-            (operation, budget),
-            started,
-        );
-        // The native protocol has no retry-after delay: many drivers send a rejected request straight to the next node, and
-        // tools abort. So queue for up to half the write timeout, leaving the rest for execution.
-        if !self.throws_on_overload {
-            prepared.wait = services.settings.write_timeout.get() / 2;
-        }
-        let traced = tracing.then(|| Box::new(self.traced(statements)));
+        let services = Arc::clone(&self.entrance.services);
+        let mut prepared = self.entrance.begin(self.user.get().cloned(), job, (operation, budget), started);
+        let traced = tracing.then(|| Box::new(self.traced(job)));
 
         async move {
             let QueryResponse { outcome, fallbacks, mut warnings, trace } =
@@ -608,7 +571,7 @@ impl NativeSession {
     }
 
     /// Returns the user and the text with which the trace of a request is stored.
-    fn traced(&self, statements: &JobStatements) -> (Option<String>, String) {
-        (self.user().map(|user| user.name.clone()), statements.texts().next().unwrap_or_default().to_owned())
+    fn traced(&self, job: &PlanningJob) -> (Option<String>, String) {
+        (self.user().map(|user| user.name.clone()), job.all().next().unwrap_or_default().to_owned())
     }
 }

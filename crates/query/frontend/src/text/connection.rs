@@ -8,7 +8,7 @@ use super::input::{InputFrame, TextInput};
 use super::pipeline::Pipeline;
 use super::reply::{WRITE_TIME_FIELD, error_reply};
 use super::session::TextSession;
-use crate::codec::{BACKLOG_BYTES, Codec, ConnectionState, InputRoom, LONG_BYTES, PartialRequest};
+use crate::codec::{BACKLOG_BYTES, Codec, ConnectionState, InputRoom, PartialRequest};
 use crate::driver::ConnectionDriver;
 use crate::output::UNSENT_BUDGET_EXHAUSTED;
 use crate::receive_budget::ReceiveBudget;
@@ -16,7 +16,7 @@ use crate::stream::ClientStream;
 use crate::timeouts::ExpiredTimeout;
 use bytes::BytesMut;
 use dunlin_cql::{Body, CqlReply};
-use dunlin_query::{PlannedStatement, QueryError};
+use dunlin_query::{LONG_BYTES, PlannedStatement, QueryError};
 use dunlin_types::ErrorCode;
 use dunlin_types::runtime::{boxed, boxed_in_place, reschedule};
 use std::future::poll_fn;
@@ -47,7 +47,8 @@ pub(crate) type TextConnection<S> = ConnectionDriver<S, TextCodec>;
 impl<S: ClientStream> TextConnection<S> {
     /// Creates the state for a newly accepted connection.
     pub fn new(stream: S, session: TextSession, receiving: Arc<ReceiveBudget>) -> TextConnection<S> {
-        let state = ConnectionState::new(Arc::clone(&session.services), Arc::clone(session.client()));
+        let state =
+            ConnectionState::new(Arc::clone(&session.entrance.services), Arc::clone(session.client()));
         let codec = TextCodec {
             session,
             input: TextInput::new(state.services.settings.statement_bytes, receiving),
@@ -219,17 +220,14 @@ impl TextCodec {
         match frame {
             InputFrame::Statement(length) => {
                 let prepared = match self.input.text(length) {
-                    Ok(text) => match self.session.shed(text) {
-                        Some(rejected) => Err(rejected),
-                        None if text.len() < LONG_BYTES => {
-                            self.session.prepare_small(text, &self.input.literals)
-                        }
-                        None => boxed(prepare_large(&self.session, text, &mut self.pipeline, state)).await,
-                    },
-                    Err(error) => Err(error.into()),
+                    Ok(text) if text.len() < LONG_BYTES => {
+                        self.session.prepare_small(text, &self.input.literals)
+                    }
+                    Ok(text) => boxed(prepare_large(&self.session, text, &mut self.pipeline, state)).await,
+                    Err(error) => Err(counted(state, error.into())),
                 };
                 self.input.consume(length);
-                return prepared.map_err(|error| self.reject(state, error)).ok();
+                return prepared.map_err(|error| self.reply_with(state, error)).ok();
             }
             InputFrame::Rejected(why) => self.reject(state, self.input.error(why)),
             InputFrame::Lost(why) => {
@@ -258,9 +256,14 @@ impl TextCodec {
         }
     }
 
-    /// Queues the reply to a statement that was not executed, preserving reply order.
+    /// Counts and answers input that is no statement.
     fn reject(&mut self, state: &mut ConnectionState, error: QueryError) {
-        state.services.backend.record_rejection(error.code);
+        let error = counted(state, error);
+        self.reply_with(state, error);
+    }
+
+    /// Queues the reply to a statement that was not executed, preserving reply order.
+    fn reply_with(&mut self, state: &mut ConnectionState, error: QueryError) {
         let reply = error_reply(error);
         if self.pipeline.is_empty() {
             put(state, &reply);
@@ -307,8 +310,13 @@ pub(super) fn admit(state: &mut ConnectionState, reply: CqlReply, waiting: usize
     } else {
         QueryError::overloaded(UNSENT_BUDGET_EXHAUSTED, Duration::from_secs(1))
     };
+    error_reply(counted(state, error))
+}
+
+/// Adds an error of the connection to the metrics.
+fn counted(state: &ConnectionState, error: QueryError) -> QueryError {
     state.services.backend.record_rejection(error.code);
-    error_reply(error)
+    error
 }
 
 fn put(state: &mut ConnectionState, reply: &CqlReply) {

@@ -1,8 +1,6 @@
 //! A text protocol session: its settings and the execution of its statements.
 
 use super::reply::{error_reply, format_cells, needs_formatting, reply};
-use crate::codec::LONG_BYTES;
-use crate::planning::plan_large;
 use dunlin_cql::operation::authorization::{AuthRequirement, requirements};
 use dunlin_cql::syntax::splitter::LiteralStarts;
 use dunlin_cql::syntax::statement::SessionStatement;
@@ -10,53 +8,46 @@ use dunlin_cql::{
     CqlReply, FunctionSources, Meter, Operation, SessionState, StatementShape, parse, plan_metered,
 };
 use dunlin_query::logins::AuthenticatedUser;
-use dunlin_query::tracked::audit_unplanned;
 use dunlin_query::tracking::connected::ConnectedClient;
-use dunlin_query::{ClientServices, Metering, PlannedStatement, QueryError, RequestBudget, execute};
+use dunlin_query::{
+    ClientServices, Entrance, LONG_BYTES, Metering, PlannedStatement, QueryError, RequestBudget, execute,
+};
 use dunlin_types::runtime::boxed;
 use dunlin_types::schema::Schema;
 use dunlin_types::schema::role::Secret;
 use dunlin_types::{ErrorCode, MonoTime};
-use std::iter::once;
 use std::sync::Arc;
-
-/// Leading keywords of statements that read or write data.
-const DATA_KEYWORDS: [&str; 6] = ["SELECT", "WATCH", "INSERT", "UPDATE", "DELETE", "BEGIN"];
 
 /// Executes one client's statements, in order unless the caller runs them concurrently.
 pub struct TextSession {
-    pub(super) services: Arc<ClientServices>,
+    pub(super) entrance: Entrance,
     state: SessionState,
     /// The user, set by a client certificate or a successful `LOGIN`.
     login: Option<Arc<AuthenticatedUser>>,
-    /// Session id, used for fair queueing in admission control.
-    number: u64,
-    client: Arc<ConnectedClient>,
     ended: bool,
 }
 
 impl TextSession {
     /// Creates a session with default settings.
     pub fn new(services: Arc<ClientServices>) -> TextSession {
-        let number = services.next_session_id();
         let state = SessionState {
             value_bytes_max: services.settings.value_bytes,
             sources: Some(FunctionSources::new(services.runtime().clone(), services.time().clone())),
             ..SessionState::default()
         };
-        let client = Arc::<ConnectedClient>::default();
-        client.details.lock().keyspace.clone_from(&state.keyspace);
-        TextSession { services, state, login: None, number, client, ended: false }
+        let entrance = Entrance::new(services);
+        entrance.client.details.lock().keyspace.clone_from(&state.keyspace);
+        TextSession { entrance, state, login: None, ended: false }
     }
 
     /// Returns the identity and statistics of the session's client.
     pub fn client(&self) -> &Arc<ConnectedClient> {
-        &self.client
+        &self.entrance.client
     }
 
     /// Logs the session in with its client's certificate. `LOGIN` can still change the user.
     pub fn accept_certificate(&mut self, user: Arc<AuthenticatedUser>) {
-        self.services.login_by_certificate(&self.client, &user);
+        self.entrance.services.login_by_certificate(&self.entrance.client, &user);
         self.login = Some(user);
     }
 
@@ -65,66 +56,44 @@ impl TextSession {
         self.ended
     }
 
-    /// Returns an overload error if admission control would reject the statement, so that it need not be
-    /// parsed. Inspects only its first keyword.
-    pub fn shed(&self, text: &str) -> Option<QueryError> {
-        if !self.services.admission.is_full() {
-            return None;
-        }
-        let keyword = text.trim_start().split(|c: char| !c.is_ascii_alphabetic()).next().unwrap_or_default();
-        let is_data_statement = DATA_KEYWORDS.iter().any(|w| w.eq_ignore_ascii_case(keyword));
-        if !is_data_statement || self.services.backend.readiness().not_ready_reason().is_some() {
-            return None;
-        }
-        let rejection = self.services.admission.try_shed(self.number)?;
-        self.services.count_statement(&self.client);
-        Some(self.audited(text, rejection))
-    }
-
-    /// Records in the audit log that a statement failed before it had a plan, and returns the error.
-    fn audited(&self, text: &str, error: QueryError) -> QueryError {
-        audit_unplanned(&self.services, &self.client, [text], &error);
-        error
-    }
-
-    /// Parses and plans a statement of less than [`LONG_BYTES`] against the current schema. Fails if it is invalid, or
-    /// the client must log in first.
+    /// Parses and plans a statement of less than [`LONG_BYTES`] against the current schema. Fails if it is invalid or shed,
+    /// or the client must log in first.
     pub(super) fn prepare_small(
         &self,
         text: &str,
         literals: &LiteralStarts,
     ) -> Result<Box<PlannedStatement>, QueryError> {
-        let schema = &self.services.coordinator.core().views.peek().schema;
+        let schema = &self.entrance.services.coordinator.core().views.peek().schema;
         let started = self.receive(text, schema)?;
-        let budget = RequestBudget::default();
-        if let Some(operation) = self.plan_cached(text, literals, schema, &budget) {
-            return Ok(self.begin(text, (operation, budget), started));
+        if let Some(planned) = self.plan_cached(text, literals, schema) {
+            return Ok(self.begin(text, planned, started));
         }
 
-        drop(budget);
-        let planned = self.plan_small(text, schema).map_err(|error| self.planning_error(text, error))?;
-        Ok(self.begin(text, planned, started))
+        let plan = |meter: &Meter<'_>| parse_and_plan(text, schema, &self.state, meter);
+        Ok(self.begin(text, self.entrance.plan_small(text, text.len(), plan)?, started))
     }
 
     /// Like [`TextSession::prepare_small`], for a longer statement, which is parsed off the worker's thread. Also fails
     /// if the memory for large statements is exhausted, or the node is stopping.
     pub(super) async fn prepare_large(&self, text: &str) -> Result<Box<PlannedStatement>, QueryError> {
-        let schema = Arc::clone(&self.services.view().schema);
+        let schema = Arc::clone(&self.entrance.services.view().schema);
         let started = self.receive(text, &schema)?;
         let state = self.state.clone();
-        let planned = plan_large(&self.services, text, text.len(), move |text, meter| {
+        let planned = self.entrance.plan_large(Arc::<str>::from(text), text.len(), move |text, meter| {
             parse_and_plan(text, &schema, &state, meter)
         });
-        let planned = planned.await.map_err(|error| self.planning_error(text, error))?;
-        Ok(self.begin(text, planned, started))
+        Ok(self.begin(text, planned.await?, started))
     }
 
-    /// Counts a statement and returns its time of arrival. Fails if the client must log in first.
+    /// Returns the time of arrival of a statement. Fails if it is shed, or the client must log in first.
     fn receive(&self, text: &str, schema: &Schema) -> Result<MonoTime, QueryError> {
-        let started = self.services.runtime().mono();
-        self.services.count_statement(&self.client);
-        match self.services.authorize_under(schema, self.login.as_deref(), || vec![AuthRequirement::Login]) {
-            Err(rejection) if self.needs_login(text) => Err(self.audited(text, rejection)),
+        let started = self.entrance.arrive(text)?;
+        match self
+            .entrance
+            .services
+            .authorize_under(schema, self.login.as_deref(), || vec![AuthRequirement::Login])
+        {
+            Err(rejection) if self.needs_login(text) => Err(self.entrance.reject([text], rejection)),
             _ => Ok(started),
         }
     }
@@ -132,10 +101,13 @@ impl TextSession {
     /// Returns whether a statement reveals anything about the cluster, including its schema.
     fn needs_login(&self, text: &str) -> bool {
         // Plan against an empty schema, so that the outcome cannot reveal which tables exist.
+        let plan = |meter: &Meter<'_>| parse_and_plan(text, &Schema::default(), &self.state, meter);
         text.len() >= LONG_BYTES
             || !self
-                .plan_small(text, &Schema::default())
-                .is_ok_and(|(operation, _)| requirements(&operation).is_empty())
+                .entrance
+                .metered(text.len(), plan)
+                .0
+                .is_ok_and(|operation| requirements(&operation).is_empty())
     }
 
     /// Binds a statement's literals to the worker's plan of its shape. Returns `None` if there can be no such plan, or
@@ -146,49 +118,30 @@ impl TextSession {
         text: &str,
         literals: &LiteralStarts,
         schema: &Arc<Schema>,
-        budget: &RequestBudget,
-    ) -> Option<Box<Operation>> {
+    ) -> Option<(Box<Operation>, RequestBudget)> {
         let shape = StatementShape::of(text, literals, &self.state)?;
-        let plan = self.services.plans.lock().get(&shape, schema)?;
-        Metering::new(&self.services, &self.client, budget)
-            .plan(text.len(), |meter| shape.bind(&plan, schema, meter).map(Box::new))
-    }
-
-    fn plan_small(&self, text: &str, schema: &Schema) -> Result<(Box<Operation>, RequestBudget), QueryError> {
-        let budget = RequestBudget::default();
-        let operation = Metering::new(&self.services, &self.client, &budget)
-            .plan(text.len(), |meter| parse_and_plan(text, schema, &self.state, meter))?;
-        Ok((Box::new(operation), budget))
-    }
-
-    fn planning_error(&self, text: &str, error: QueryError) -> QueryError {
-        self.audited(text, self.services.planning_error(error))
+        let plan = self.entrance.services.plans.lock().get(&shape, schema)?;
+        let (operation, budget) =
+            self.entrance.metered(text.len(), |meter| shape.bind(&plan, schema, meter).map(Box::new));
+        Some((operation?, budget))
     }
 
     /// Begins to track a statement. It is boxed, because it changes hands several times before it runs.
+    #[inline]
     fn begin(
         &self,
         text: &str,
         planned: (Box<Operation>, RequestBudget),
         started: MonoTime,
     ) -> Box<PlannedStatement> {
-        let TextSession { services, client, number, login, .. } = self;
-        Box::new(PlannedStatement::begin(
-            services,
-            client,
-            *number,
-            login.clone(),
-            once(text),
-            planned,
-            started,
-        ))
+        Box::new(self.entrance.begin(self.login.clone(), text, planned, started))
     }
 
     /// Executes a parsed and planned statement, including one that changes the session.
     pub async fn run(&mut self, prepared: Box<PlannedStatement>) -> CqlReply {
         match *prepared.operation {
             Operation::Use(keyspace) => {
-                self.client.details.lock().keyspace.clone_from(&keyspace);
+                self.entrance.client.details.lock().keyspace.clone_from(&keyspace);
                 self.state.keyspace = keyspace;
             }
             Operation::Session(statement) => match statement {
@@ -220,7 +173,7 @@ impl TextSession {
         &self,
         mut prepared: Box<PlannedStatement>,
     ) -> impl Future<Output = CqlReply> + Send + 'static {
-        let services = Arc::clone(&self.services);
+        let services = Arc::clone(&self.entrance.services);
         let tracing = self.state.tracing;
         async move {
             prepared.ensure_request_id(&**services.runtime());
@@ -238,9 +191,11 @@ impl TextSession {
     /// Answers `SHOW SESSION`, by which clients also check the cluster id before they log in.
     fn show(&self) -> CqlReply {
         let state = &self.state;
-        let view = self.services.view();
+        let view = self.entrance.services.view();
         let Some(layout) = view.newest_layout() else {
-            return error_reply(self.services.check_serving().err().unwrap_or_else(QueryError::no_cluster));
+            return error_reply(
+                self.entrance.services.check_serving().err().unwrap_or_else(QueryError::no_cluster),
+            );
         };
         CqlReply::ok_with("keyspace", &state.keyspace)
             .with("consistency", state.consistency.name())
@@ -262,13 +217,13 @@ impl TextSession {
 
     async fn login(&mut self, user: String, password: Secret) -> CqlReply {
         let mut reply = CqlReply::ok();
-        if !self.services.requires_login() {
+        if !self.entrance.services.requires_login() {
             reply
                 .warnings
                 .push("authentication is not enabled on this server; LOGIN has no effect".to_owned());
             return reply;
         }
-        match self.services.login(&self.client, user, password).await {
+        match self.entrance.services.login(&self.entrance.client, user, password).await {
             Ok(login) => self.login = Some(login),
             Err(rejected) => return error_reply(rejected),
         }
@@ -281,14 +236,14 @@ fn parse_and_plan(
     schema: &Schema,
     state: &SessionState,
     meter: &Meter<'_>,
-) -> Result<Operation, QueryError> {
+) -> Result<Box<Operation>, QueryError> {
     let statement = parse(text)?;
     let uses_paxos = statement.writes().iter().any(|write| {
         let keyspace = write.table.keyspace.as_deref().unwrap_or(&state.keyspace);
         write.condition.is_some()
             || schema.table(keyspace, &write.table.table).is_some_and(|table| table.has_counters())
     });
-    plan_metered(statement, schema, state, meter).map_err(|error| {
+    plan_metered(statement, schema, state, meter).map(Box::new).map_err(|error| {
         if uses_paxos && error.code != ErrorCode::Overloaded {
             QueryError::not_applied(error.code, error.message)
         } else {

@@ -122,7 +122,7 @@ fn watch_since_now_skips_no_change_if_a_column_is_added_during_its_first_poll() 
         let access = routes::check_access(&session, &head).await;
 
         // The pause comes after the statement is built, and before it is planned.
-        session.client.pause_until(node.services.runtime().mono().after(Duration::from_millis(100)));
+        session.entrance.client.pause_until(node.services.runtime().mono().after(Duration::from_millis(100)));
         let mut response = pin!(routes::respond(session, access, head, Ok(Bytes::new())));
         assert!(response.as_mut().now_or_never().is_none());
         execute(&node, &["ALTER TABLE files ADD size int"]).await;

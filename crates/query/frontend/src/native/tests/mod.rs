@@ -100,7 +100,7 @@ impl NativeTestClient {
     }
 
     fn handle_frame(&mut self, frame: NativeFrame) -> RequestOutcome {
-        self.session.handle_frame(&ConnectionTurn::begin(&self.session.services), frame)
+        self.session.handle_frame(&ConnectionTurn::begin(&self.session.entrance.services), frame)
     }
 
     async fn request(&mut self, opcode: u8, body: Vec<u8>) -> ResponseEnvelope {
@@ -234,27 +234,6 @@ fn paging_resumes_in_any_session_and_unpaged_result_is_complete() {
         }
         let whole = client.rows("SELECT k FROM lww", TestParameters::default()).await;
         assert_eq!((whole.count, cells(&whole)), (25, keys));
-    });
-}
-
-#[test]
-fn driver_retry_is_applied_once() {
-    run(async {
-        let (node, native) = (TestNode::start().await, Arc::<NativeServices>::default());
-        let mut client = NativeTestClient::new(&node, &native).await;
-        let first = "INSERT INTO kv (key, value) VALUES ('k', 'first')";
-        let at = |at| TestParameters { timestamp: Some(at), ..TestParameters::default() };
-        assert_eq!(client.query(first, at(1000)).await.message, NativeResponse::Void);
-        let second = "INSERT INTO kv (key, value) VALUES ('k', 'second')";
-        assert_eq!(client.query(second, at(2000)).await.message, NativeResponse::Void);
-        // The response to the first write was lost: its late retry must not undo the second write.
-        assert_eq!(client.query(first, at(1000)).await.message, NativeResponse::Void);
-        let rows = client.rows("SELECT value FROM kv WHERE key = 'k'", TestParameters::default()).await;
-        assert_eq!(cells(&rows).iter().map(text).collect::<Vec<_>>(), ["second"]);
-        // The same statement with another timestamp is a new write.
-        assert_eq!(client.query(first, at(3000)).await.message, NativeResponse::Void);
-        let rows = client.rows("SELECT value FROM kv WHERE key = 'k'", TestParameters::default()).await;
-        assert_eq!(cells(&rows).iter().map(text).collect::<Vec<_>>(), ["first"]);
     });
 }
 

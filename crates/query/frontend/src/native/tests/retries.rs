@@ -2,7 +2,7 @@
 
 use super::conflicts::texts;
 use super::payload::query_with_payload;
-use super::{NativeSession, NativeTestClient, STARTUP, TestParameters, failure};
+use super::{NativeServices, NativeSession, NativeTestClient, STARTUP, TestParameters, cells, failure, text};
 use crate::text::tests::{TestNode, audit, run};
 use dunlin_native::NativeResponse;
 use dunlin_native::response::NativeErrorKind;
@@ -18,7 +18,7 @@ use std::time::Duration;
 /// Connects from the address `peer`, with one option in `STARTUP`.
 async fn connect(node: &TestNode, peer: &str, (name, value): (&str, &str)) -> NativeTestClient {
     let mut client = NativeTestClient { session: NativeSession::new(node.services.clone(), Arc::default()) };
-    client.session.client.peer.set(peer.parse().unwrap()).unwrap();
+    client.session.entrance.client.peer.set(peer.parse().unwrap()).unwrap();
     let mut options = vec![0, 1];
     put_string(&mut options, name);
     put_string(&mut options, value);
@@ -118,5 +118,26 @@ fn requests_that_are_too_large_are_audited() {
         failure(client.query(&format!("USE dunlin{padding}"), TestParameters::default()).await);
         let records = [AuditStream::Data, AuditStream::Rejected].map(|stream| audit::take(&node, stream));
         assert_eq!(records.concat().len(), 2);
+    });
+}
+
+#[test]
+fn driver_retry_is_applied_once() {
+    run(async {
+        let (node, native) = (TestNode::start().await, Arc::<NativeServices>::default());
+        let mut client = NativeTestClient::new(&node, &native).await;
+        let first = "INSERT INTO kv (key, value) VALUES ('k', 'first')";
+        let at = |at| TestParameters { timestamp: Some(at), ..TestParameters::default() };
+        assert_eq!(client.query(first, at(1000)).await.message, NativeResponse::Void);
+        let second = "INSERT INTO kv (key, value) VALUES ('k', 'second')";
+        assert_eq!(client.query(second, at(2000)).await.message, NativeResponse::Void);
+        // The response to the first write was lost: its late retry must not undo the second write.
+        assert_eq!(client.query(first, at(1000)).await.message, NativeResponse::Void);
+        let rows = client.rows("SELECT value FROM kv WHERE key = 'k'", TestParameters::default()).await;
+        assert_eq!(cells(&rows).iter().map(text).collect::<Vec<_>>(), ["second"]);
+        // The same statement with another timestamp is a new write.
+        assert_eq!(client.query(first, at(3000)).await.message, NativeResponse::Void);
+        let rows = client.rows("SELECT value FROM kv WHERE key = 'k'", TestParameters::default()).await;
+        assert_eq!(cells(&rows).iter().map(text).collect::<Vec<_>>(), ["first"]);
     });
 }

@@ -159,15 +159,16 @@ fn statement_is_shed_without_parsing_when_overloaded() {
         let admission = AdmissionSettings { limit, queue: 0, wait: LONG };
         let node = TestNode::with(ClientSettings { admission, ..ClientSettings::default() }).await;
         let mut session = TextSession::new(Arc::clone(&node.services));
-        assert!(session.shed("SELECT nonsense").is_none(), "a permit is free");
+        assert!(session.entrance.arrive("SELECT nonsense").is_ok(), "a permit is free");
         let permit = node.services.admission.acquire(1, StatementClass::default(), LONG).await;
         assert!(permit.is_ok());
-        let rejected =
-            crate::text::reply::error_reply(session.shed("  SELECT nonsense").expect("no permit is free"));
+        let rejected = crate::text::reply::error_reply(
+            session.entrance.arrive("  SELECT nonsense").expect_err("no permit is free"),
+        );
         assert_eq!(rejected.code(), Some(ErrorCode::Overloaded));
         assert!(String::from_utf8_lossy(&rejected.to_bytes()).contains("applied=no"));
         for other in ["CONSISTENCY ONE", "USE dunlin", "SHOW VERSION", "-- a comment\nSELECT 1", ""] {
-            assert!(session.shed(other).is_none(), "{other}");
+            assert!(session.entrance.arrive(other).is_ok(), "{other}");
         }
         drop(permit);
         assert_eq!(session.execute("SELECT * FROM kv WHERE key = 'a'").await.code(), None);
