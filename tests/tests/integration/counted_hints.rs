@@ -33,5 +33,7 @@ fn status_names_the_members_that_delay_purging_and_commands_warn_before_writes_a
     });
 
     assert!(output(&["truncatehints"]).contains("warning: discarded"));
-    assert!(output(&["removenode", "n3", "--force"]).contains("warning: the counted hints on n3"));
+    assert!(
+        output(&["removenode", "n3", "--force", "--no-wait"]).contains("warning: the counted hints on n3")
+    );
 }

@@ -385,7 +385,8 @@ pub struct ChangeArgs {
     /// allow this
     #[arg(long = "accept-data-loss", value_name = "KEYSPACE,...", value_delimiter = ',')]
     pub keyspaces: Vec<String>,
-    /// Return once the change has completed; the default if standard output is a terminal
+    /// Return once the change has completed; the default for decommission and removenode, and for other changes
+    /// if standard output is a terminal
     #[arg(long, conflicts_with = "no_wait")]
     pub wait: bool,
     /// Return as soon as the change has started

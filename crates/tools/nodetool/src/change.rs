@@ -72,19 +72,13 @@ fn print_warning(staged: &StagedResponse) {
     }
 }
 
-/// Returns whether to wait for a change to complete: with `--wait`, or by default if standard output is a
-/// terminal.
-fn should_wait(args: &ChangeArgs) -> bool {
-    args.wait || std::io::stdout().is_terminal() && !args.no_wait
-}
-
-/// Optionally waits until a node that has requested to join has joined.
+/// Waits until a node that has requested to join has joined: with `--wait`, or by default if standard output is a terminal.
 async fn follow_join(
     node: &mut NodeSession,
     staged: StagedResponse,
     args: &ChangeArgs,
 ) -> anyhow::Result<CommandReport> {
-    if should_wait(args) {
+    if args.wait || std::io::stdout().is_terminal() && !args.no_wait {
         return crate::wait::run(node, WaitGoal::Joined).await;
     }
     let nodes = node.admin.call(api::Status, &()).await?.read()?.nodes;
@@ -95,13 +89,14 @@ async fn follow_join(
     Ok(CommandReport::done(&format!("{} has requested to join: {advice}", staged.name)))
 }
 
-/// Optionally waits for a decommission or removal to complete. A decommissioned node must also deliver its hints.
+/// Waits for a decommission or removal to complete, also in a script, whose next step may wipe a node. A decommissioned
+/// node must also deliver its hints.
 async fn follow_leave(
     node: &mut NodeSession,
     staged: AdminReply<StagedResponse>,
     args: &ChangeArgs,
 ) -> anyhow::Result<CommandReport> {
-    if !should_wait(args) {
+    if args.no_wait {
         return Ok(CommandReport::new(staged, removal_started));
     }
     let StagedResponse { name, host_id, .. } = staged.read()?;

@@ -301,13 +301,13 @@ fn set_keyspace_options(def: &mut KeyspaceDef, options: Vec<WithOption>) -> Plan
 /// Parses the `replication` option. For `NetworkTopologyStrategy`, a `replication_factor` stays among the data
 /// centers, together with any zeros that override it, because only the cluster knows what it expands to.
 ///
-/// As in Cassandra, an option without any factor takes that of the `previous` replication if it has a single one, and
-/// otherwise 1.
+/// An option without any factor takes that of the `previous` replication. If that has one for each data center, it is
+/// rejected, whereas Cassandra would drop all replicas but one.
 fn replication(mut options: SubOptions, previous: &Replication) -> PlanResult<Replication> {
     let class = with::class(&options).to_owned();
     options.remove("class");
     if options.is_empty() {
-        let count = if let Replication::Simple(count) = previous { *count } else { 1 };
+        let Replication::Simple(count) = previous else { return Err(config(REPLICATION)) };
         options.insert("replication_factor".to_owned(), count.to_string());
     }
 

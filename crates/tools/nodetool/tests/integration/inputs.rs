@@ -119,11 +119,10 @@ fn removal_succeeds_if_the_node_left_and_fails_if_aborted() {
             json!({ "version": "1", "staged": true, "name": "n4", "host_id": "h4",
                 "nodes": [{ "name": "n4", "host_id": "h4", "state": state }] })
         });
-        let (status, out, err) =
-            outcome(&nodetool(&["--port", &port, "removenode", "n4", "--force", "--wait"], &[]));
+        let (status, out, err) = outcome(&nodetool(&["--port", &port, "removenode", "n4", "--force"], &[]));
         assert_eq!(status, expected, "{out}{err}");
         assert!((out + &err).contains(if expected == 0 { "has left" } else { "aborted" }));
-        let (status, out, _) = outcome(&nodetool(&["--port", &port, "removenode", "n4"], &[]));
+        let (status, out, _) = outcome(&nodetool(&["--port", &port, "removenode", "n4", "--no-wait"], &[]));
         assert!(status == 0 && out.contains("`nodetool wait`"), "{out}");
     }
 }
@@ -201,7 +200,7 @@ fn decommission_waits_for_hint_delivery() {
                 "targets": [{ "target": "n2", "host_id": "h2", "count": 3 - gone, "kept_ever": 3, "gone_ever": gone }] })
         });
         let (status, out, err) =
-            outcome(&nodetool(&["--port", &port, "decommission", "--wait", "--timeout", "2"], &[]));
+            outcome(&nodetool(&["--port", &port, "decommission", "--timeout", "2"], &[]));
         assert_eq!((status, out.contains("can be stopped")), (expected, expected == 0), "{out}{err}");
         assert_eq!(err.contains("hints are still pending"), expected == 1, "{err}");
     }

@@ -21,8 +21,8 @@ fn arguments_for(subcommand: &str) -> Option<&'static [&'static str]> {
         "compactionstats" | "tablestats" | "flush" | "compact" | "verify" | "scrub" | "cleanup"
         | "resethorizons" => &[],
         "snapshot" | "listsnapshots" | "repair" | "tombstones" | "listpendinghints" | "drain" => &[],
-        "config" | "failuredetector" | "decommission" | "plan" | "plan decommission" | "wait" | "version"
-        | "ready" | "reloadssl" | "disablelogins" => &[],
+        "config" | "failuredetector" | "plan" | "plan decommission" | "wait" | "version" | "ready"
+        | "reloadssl" | "disablelogins" => &[],
         "compactionhistory" | "disablebinary" | "enablebinary" | "statusbinary" | "getlogginglevels" => &[],
         "disableautocompaction" | "enableautocompaction" | "statusautocompaction" | "truncatehints" => &[],
         "getcompactionthroughput" | "getstreamthroughput" | "pausehandoff" | "resumehandoff" => &[],
@@ -39,7 +39,9 @@ fn arguments_for(subcommand: &str) -> Option<&'static [&'static str]> {
         "config set" => &["log.level", "warn"],
         "setlogginglevel" => &["debug"],
         "explain" | "getendpoints" | "getsstables" => &["shop", "baskets", "alice"],
-        "clearsnapshot" | "replace" | "removenode" | "abort" | "plan removenode" | "plan replace" => &["n1"],
+        "clearsnapshot" | "replace" | "abort" | "plan removenode" | "plan replace" => &["n1"],
+        "decommission" => &["--no-wait"],
+        "removenode" => &["n1", "--no-wait"],
         "plan weight" => &["n1", "2"],
         "plan replication" => &["shop", "3"],
         "completions" => &["bash"],

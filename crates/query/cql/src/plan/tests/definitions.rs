@@ -236,6 +236,19 @@ fn replication_without_a_factor_keeps_the_previous_one() {
 }
 
 #[test]
+fn factors_of_data_centers_are_not_dropped_by_omission() {
+    let mut schema = schema();
+    super::define(
+        &mut schema,
+        "CREATE KEYSPACE k WITH replication = {'class': 'NetworkTopologyStrategy', 'a': 3}",
+    );
+    for class in ["SimpleStrategy", "NetworkTopologyStrategy"] {
+        let alter = parse(&format!("ALTER KEYSPACE k WITH replication = {{'class': '{class}'}}")).unwrap();
+        assert_eq!(plan(alter, &schema, &SessionState::default()).unwrap_err().code, Config);
+    }
+}
+
+#[test]
 fn options_that_only_cassandra_has_select_last_write_wins() {
     for (options, expected) in [
         ("gc_grace_seconds = 5 AND compaction = 'tiered' AND comment = 'c'", ConflictMode::Siblings),
