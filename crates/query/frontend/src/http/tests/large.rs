@@ -110,7 +110,7 @@ fn request_that_can_never_fit_is_told_the_limit() {
         let refusal = TestHttpClient::connect(&node).await.expect(413, "PUT lists/a", &[], list).await.json();
         assert!(refusal["detail"].as_str().unwrap().contains("2097152 bytes"), "{refusal}");
 
-        let head = "PUT /v1/dunlin/kv/a HTTP/1.1\r\nContent-Length: 50000000\r\nExpect: 100-continue\r\n\r\n";
+        let head = "PUT /v1/dunlin/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 50000000\r\nExpect: 100-continue\r\n\r\n";
         let refusal = until_closed(&TestNode::start().await, head).await;
         assert!(refusal.contains("at most 16777216 bytes"), "{refusal}");
     });
@@ -122,7 +122,8 @@ fn long_head_is_charged_and_ends_its_connection() {
         let node = small_node(&[]).await;
         let receiving = ReceiveBudget::of_port(&node.services);
         let mut stream = open_on(&node, Arc::clone(&receiving), pending());
-        let head = format!("GET /v1/dunlin/kv/a HTTP/1.1\r\nLong: {}", "a".repeat(100_000));
+        let head =
+            format!("GET /v1/dunlin/kv/a HTTP/1.1\r\nHost: localhost\r\nLong: {}", "a".repeat(100_000));
         stream.write_all(head.as_bytes()).await.unwrap();
         assert!(receiving.left() < MEMORY - 90_000);
 
